@@ -1,0 +1,185 @@
+//! Runs of the checker, bugs that it has to find, bad input, and the size of a group.
+//!
+//! `RINGKV_SEEDS=0..100000 cargo test -p ringkv --lib cluster::raft::tests::decided` runs other seeds than the usual ones.
+
+use super::checker::{Batch, ROUNDS_MAX, THEMES, Theme, World};
+use super::members::Members;
+use super::message::{Body, Change, Corrupt, Data, Entry, EntryId, Message, NodeId, Record, Refused};
+use super::recover::Start;
+use super::seal::{Durable, Output, Promise, Sealed, Seq};
+use super::{Group, INDEX_MAX, Planted, UNDECIDED_MAX};
+use crate::base::prng::{Prng, seeds};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+const PLANTED_SEEDS: u64 = 400;
+
+#[test]
+fn decided_entries_stay_and_faults_end() {
+    let (mut decided, mut leaders, mut rounds, mut seen) = (0, 0, 0, BTreeMap::new());
+    for seed in seeds(1200) {
+        let theme = THEMES[(seed % THEMES.len() as u64) as usize];
+        let world = World::new(seed, theme, None).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        world.seen.iter().for_each(|(what, times)| *seen.entry(*what).or_insert(0) += times);
+        (decided, leaders, rounds) = (decided + world.decided.len(), leaders + world.leaders.len(), rounds.max(world.rounds));
+    }
+    assert!(decided > 20_000 && leaders > 2000 && rounds < ROUNDS_MAX, "{decided} entries, {leaders} leaders, {rounds} rounds, {seen:?}");
+    assert!(seen.len() == 10 && seen.values().all(|times| *times > 100), "{seen:?}");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_history() {
+    let history = |seed| World::new(seed, Theme::Any, None).run().map(|world| (world.decided, world.leaders)).ok();
+    assert!((0..10).all(|seed| history(seed).is_some() && history(seed) == history(seed)));
+}
+
+/// One of some 30 seeds finds each of them.
+#[test]
+fn every_planted_bug_is_found() {
+    for (planted, theme) in [
+        (Planted::CountsOldTerm, Theme::Leaders),
+        (Planted::VotesBlindly, Theme::Memory),
+        (Planted::VotesTwice, Theme::Memory),
+        (Planted::AcknowledgesEarly, Theme::Any),
+        (Planted::IgnoresPrevious, Theme::Leaders),
+        (Planted::InstallClears, Theme::Memory),
+        (Planted::ResumesAfterHandOver, Theme::Members),
+        (Planted::LearnerCounts, Theme::Members),
+        (Planted::LeavesJointEarly, Theme::Members),
+        (Planted::IgnoresEpoch, Theme::Members),
+        (Planted::MissingDataCounts, Theme::Memory),
+    ] {
+        let found = (0..PLANTED_SEEDS).find_map(|seed| World::new(seed, theme, Some(planted)).run().err().map(|why| (seed, why)));
+        assert!(found.is_some(), "{planted:?} was not found in {PLANTED_SEEDS} seeds");
+    }
+}
+
+/// A number near `known`, or one that no correct peer would send.
+fn number(prng: &mut Prng, known: u64) -> u64 {
+    let odd = [0, 1, known.saturating_sub(1), known, known + 1, known + 9, 1 << 20, INDEX_MAX - 1, INDEX_MAX, u64::MAX];
+    odd[prng.below(odd.len() as u64) as usize]
+}
+
+fn garbage(prng: &mut Prng, group: &Group<Batch>) -> (NodeId, Message<Batch>) {
+    let last = group.last();
+    let term = number(prng, group.term());
+    let mut id = || EntryId { term: number(prng, last.term), index: number(prng, last.index) };
+    let (at, other) = (id(), id());
+    let members = Rc::new(Members::new(at.term, &[at.index % 7, 2][..(other.index % 3) as usize]));
+    let data = if other.term % 2 == 0 { Data::Batch(other.index) } else { Data::Members(members.clone()) };
+    let entry = Some(Entry { term: other.term, data }).filter(|_| at.index % 2 == 0);
+    let body = match prng.below(13) {
+        0 => Body::AskPreVote { last: at },
+        1 => Body::PreVote,
+        2 => Body::AskVote { last: at, is_successor: true },
+        3 => Body::Vote,
+        4..7 => Body::Append { prev: at, entry, commit: other.index, all_have: other.term },
+        7 => Body::Install { base: at, members },
+        8 => Body::Appended { matched: at.index, commit: other.index, is_whole: true },
+        9 => Body::Mismatch { prev: at.index, retry: other.index },
+        10 => Body::Newer,
+        11 => Body::Confirmed { round: at.index },
+        _ => Body::Freed { successor: at.index % 7 },
+    };
+    (prng.below(8), Message { term, body })
+}
+
+/// Does what an engine does, with a log that is flushed at once.
+fn settle(group: &mut Group<Batch>, out: &mut Output<Batch>, logged: &mut Seq) {
+    loop {
+        let sealed = group.persist(out, |_| {
+            *logged += 1;
+            Ok::<Seq, ()>(*logged)
+        });
+        let sealed: Vec<Sealed<Batch>> = sealed.expect("it cannot fail").collect();
+        if sealed.is_empty() {
+            break;
+        }
+        for sealed in sealed {
+            if let Ok(Promise::Own(own)) = sealed.open(Durable::up_to(*logged)) {
+                group.on_durable(own, out);
+            }
+        }
+    }
+    out.messages.clear();
+    while group.next_decided().is_some() {}
+}
+
+#[test]
+fn garbage_from_peers_does_no_harm() {
+    let (mut ignored, mut taken) = (BTreeMap::new(), 0);
+    for seed in 0..100 {
+        let mut world = World::new(seed, Theme::Any, None);
+        (0..1000).for_each(|_| world.step());
+        let mut prng = Prng::new(seed);
+        for node in &world.nodes {
+            let (mut group, mut out, mut logged) = (node.group.clone(), Output::default(), 1 << 40);
+            for step in 0..200 {
+                let (from, message) = garbage(&mut prng, &group);
+                let commit = group.commit();
+                match group.on_message(from, message, &mut out) {
+                    Ok(()) => taken += 1,
+                    Err(why) => *ignored.entry(why).or_insert(0) += 1,
+                }
+                assert!(group.commit() >= commit);
+                match step % 10 {
+                    0 => _ = group.campaign(&mut out),
+                    1 => _ = group.propose(step, &mut out),
+                    2 => _ = group.nudge(&mut out),
+                    3 => _ = group.reconfigure(step, &[1, 2 + step % 3], &mut out),
+                    4 => _ = group.on_silent(from),
+                    _ => {}
+                }
+                settle(&mut group, &mut out, &mut logged);
+            }
+        }
+    }
+    assert!(ignored.len() == 6 && taken > 10_000, "{taken} taken, ignored: {ignored:?}");
+}
+
+fn alone() -> (Group<Batch>, Output<Batch>) {
+    (Group::new(1, Start { members: Rc::new(Members::new(1, &[1])), ..Start::default() }), Output::default())
+}
+
+#[test]
+fn a_group_alone_decides_when_its_log_is_durable() {
+    let (mut group, mut out) = alone();
+    group.campaign(&mut out).expect("it may lead");
+    settle(&mut group, &mut out, &mut 0);
+    let ids: Vec<EntryId> = (0..UNDECIDED_MAX).map(|batch| group.propose(batch, &mut out).expect("there is room")).collect();
+    assert_eq!(group.propose(9, &mut out), Err(Refused::Full));
+    let mut records = Vec::new();
+    let sealed = group.persist(&mut out, |record| {
+        records.push(record);
+        Ok::<Seq, ()>(10 + records.len() as Seq)
+    });
+    let sealed = sealed.expect("it cannot fail").next().expect("its own log counts");
+    let sealed = sealed.open(Durable::up_to(17)).expect_err("the last record is not durable");
+    assert!(group.next_decided().is_none() && sealed.after() == 18);
+    let Ok(Promise::Own(own)) = sealed.open(Durable::up_to(18)) else { panic!("it is durable") };
+    group.on_durable(own, &mut out);
+    assert!(ids.iter().all(|id| group.next_decided().is_some_and(|(decided, _)| decided == *id)));
+    assert!(out.messages.is_empty());
+    assert_eq!(
+        (group.reconfigure(2, &[], &mut out), group.reconfigure(2, &[1, 1], &mut out)),
+        (Err(Refused::BadVoters), Err(Refused::BadVoters))
+    );
+    // After a restart it knows what was decided from the records alone.
+    let start = Start { applied: EntryId { term: 1, index: 1 }, members: group.members().clone() };
+    let group = Group::recover(1, start, records).expect("sound records");
+    assert_eq!((group.commit(), group.last().index), (9, 9));
+}
+
+#[test]
+fn records_that_contradict_each_other_are_refused() {
+    let record = |term, vote, change| Record { term, vote: Some(vote), commit: 0, missing: 0, change };
+    let entry = |term, index| Change::Entry { index, entry: Entry { term, data: Data::Batch(0) } };
+    for (records, why) in [
+        (vec![record(2, 1, Change::None), record(1, 1, Change::None)], Corrupt::TermFalls { from: 2, to: 1 }),
+        (vec![record(2, 1, Change::None), record(2, 3, Change::None)], Corrupt::TwoVotes { term: 2 }),
+        (vec![record(2, 1, entry(2, 2))], Corrupt::Gap { after: 0 }),
+        (vec![record(2, 1, entry(3, 1))], Corrupt::ImpossibleTerm { index: 1 }),
+    ] {
+        assert_eq!(Group::<Batch>::recover(1, Start::default(), records).err(), Some(why));
+    }
+}
