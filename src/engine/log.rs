@@ -1,0 +1,281 @@
+//! Where an engine's records go: into its own log (`wal`), or to somebody else who keeps a log (`Journal`). Replicas of databases keep one
+//! together (`strict`): there a record counts as durable once most of them have it, and tables never hold what may yet be undone.
+
+use super::wal::{DurableHook, FullHook, Wal, WalStats};
+use super::{EngineError, Seq};
+use crate::io::signal::Signal;
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+
+/// A log that replicas keep together. It tells the engine how far its records are decided (`Engine::decide`).
+pub trait Journal {
+    /// Whether a record of this size is taken now.
+    ///
+    /// # Errors
+    /// `Overloaded`, `DiskFull`, `TooLarge`.
+    fn admits(&self, bytes: usize) -> Result<(), EngineError>;
+
+    /// Queues a record under its sequence, which is one above that of the last one. All records of a turn are decided together.
+    fn append(&self, seq: Seq, record: &[u8]);
+
+    /// Bytes that still fit beside the records of this turn, whatever `admits` says.
+    fn room_bytes(&self) -> usize;
+
+    /// Everything up to `upto` is in tables, durably.
+    fn release(&self, upto: Seq);
+
+    /// The share of its room that records take which are not in tables, 0 to 1.
+    fn fullness(&self) -> f64;
+
+    /// No other node can have changed the data by now, so what is read here is the newest.
+    fn is_newest(&self) -> bool;
+
+    /// How many other replicas have the decided record `seq` on disk, and how many others there are.
+    fn copies(&self, seq: Seq) -> (usize, usize);
+
+    /// A turn of the core ends: what was queued in it goes out.
+    fn end_turn(&self);
+}
+
+type SharedHook = Rc<dyn Fn(Result<Seq, String>)>;
+
+#[derive(Default)]
+struct KeptState {
+    last: Seq,
+    decided: Seq,
+    stopped: Option<String>,
+    hook: Option<SharedHook>,
+    stats: WalStats,
+}
+
+/// The engine's side of a journal.
+pub(super) struct Kept {
+    journal: Weak<dyn Journal>,
+    state: RefCell<KeptState>,
+    progress: Signal,
+}
+
+impl Kept {
+    /// Tables hold everything up to `released`.
+    pub fn new(journal: Weak<dyn Journal>, released: Seq) -> Kept {
+        let state = KeptState { last: released, decided: released, ..KeptState::default() };
+        Kept { journal, state: RefCell::new(state), progress: Signal::new() }
+    }
+
+    fn append(&self, record: &[u8]) -> Result<Seq, EngineError> {
+        let journal = self.journal.upgrade().ok_or_else(|| EngineError::Stopped("closed".into()))?;
+        journal.admits(record.len())?;
+        Ok(self.append_admitted(&*journal, record))
+    }
+
+    pub fn append_admitted(&self, journal: &dyn Journal, record: &[u8]) -> Seq {
+        let seq = self.state.borrow().last + 1;
+        journal.append(seq, record);
+        self.took(seq, record.len());
+        seq
+    }
+
+    /// A record is here.
+    pub fn took(&self, seq: Seq, bytes: usize) {
+        let mut state = self.state.borrow_mut();
+        state.last = seq;
+        state.stats.records += 1;
+        state.stats.record_bytes += bytes as u64;
+    }
+
+    /// Everything up to `upto` is decided.
+    pub fn decide(&self, upto: Seq) {
+        let hook = {
+            let mut state = self.state.borrow_mut();
+            state.decided = state.decided.max(upto);
+            state.hook.clone()
+        };
+        self.progress.raise();
+        let decided = self.state.borrow().decided;
+        hook.iter().for_each(|hook| hook(Ok(decided)));
+    }
+
+    async fn wait(&self, seq: Seq, also: impl Fn() -> bool) -> Result<(), EngineError> {
+        loop {
+            let wait = self.progress.wait();
+            if self.state.borrow().decided >= seq && also() {
+                return Ok(());
+            }
+            if let Some(why) = self.stopped() {
+                return Err(EngineError::Stopped(why));
+            }
+            wait.await;
+        }
+    }
+
+    fn stopped(&self) -> Option<String> {
+        self.state.borrow().stopped.clone()
+    }
+
+    /// Nothing is taken or decided any more.
+    pub fn stop(&self, why: &str) {
+        self.state.borrow_mut().stopped.get_or_insert_with(|| why.to_owned());
+        self.progress.raise();
+    }
+}
+
+/// See the module.
+pub(super) enum Log {
+    Own(Wal),
+    Kept(Kept),
+}
+
+impl Log {
+    /// As `Wal::append`; `Journal::append`, where every record is urgent.
+    pub fn append(&self, record: &[u8], urgent: bool) -> Result<Seq, EngineError> {
+        match self {
+            Log::Own(wal) => wal.append(record, urgent),
+            Log::Kept(kept) => kept.append(record),
+        }
+    }
+
+    /// Nothing up to here can be lost or undone.
+    #[inline]
+    pub fn durable(&self) -> Seq {
+        match self {
+            Log::Own(wal) => wal.durable(),
+            Log::Kept(kept) => kept.state.borrow().decided,
+        }
+    }
+
+    /// The sequence of the last record.
+    pub fn last(&self) -> Seq {
+        match self {
+            Log::Own(wal) => wal.last(),
+            Log::Kept(kept) => kept.state.borrow().last,
+        }
+    }
+
+    /// As `Wal::last_group`. Records of a journal are decided one by one.
+    pub fn last_group(&self) -> Seq {
+        match self {
+            Log::Own(wal) => wal.last_group(),
+            Log::Kept(kept) => kept.state.borrow().last,
+        }
+    }
+
+    /// Waits until `seq` is durable, and the engine `is_newest`.
+    ///
+    /// # Errors
+    /// `Stopped` when it never will be.
+    pub async fn wait(&self, seq: Seq) -> Result<(), EngineError> {
+        match self {
+            Log::Own(wal) => wal.wait(seq).await,
+            Log::Kept(kept) => kept.wait(seq, || self.is_newest()).await,
+        }
+    }
+
+    /// Waits until nothing up to `seq` can be undone. What is in an engine's own log never is.
+    ///
+    /// # Errors
+    /// `Stopped` when that will never be.
+    pub async fn settled(&self, seq: Seq) -> Result<(), EngineError> {
+        match self {
+            Log::Own(_) => Ok(()),
+            Log::Kept(kept) => kept.wait(seq, || true).await,
+        }
+    }
+
+    /// As `Wal::raise_clock`. A journal's next leader finds the clock in its records.
+    pub fn raise_clock(&self, hlc: u64) {
+        if let Log::Own(wal) = self {
+            wal.raise_clock(hlc);
+        }
+    }
+
+    pub fn release(&self, upto: Seq) {
+        match self {
+            Log::Own(wal) => wal.release(upto),
+            Log::Kept(kept) => kept.journal.upgrade().iter().for_each(|journal| journal.release(upto)),
+        }
+    }
+
+    pub fn on_durable(&self, hook: DurableHook) {
+        match self {
+            Log::Own(wal) => wal.on_durable(hook),
+            Log::Kept(kept) => kept.state.borrow_mut().hook = Some(Rc::from(hook)),
+        }
+    }
+
+    pub fn on_full(&self, hook: FullHook) {
+        if let Log::Own(wal) = self {
+            wal.on_full(hook);
+        }
+    }
+
+    pub fn hold(&self, held: bool) {
+        if let Log::Own(wal) = self {
+            wal.hold(held);
+        }
+    }
+
+    pub fn wanted_bytes(&self) -> u64 {
+        if let Log::Own(wal) = self { wal.wanted_bytes() } else { 0 }
+    }
+
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, Log::Own(wal) if wal.is_disk_full())
+    }
+
+    pub fn stopped(&self) -> Option<String> {
+        match self {
+            Log::Own(wal) => wal.stopped(),
+            Log::Kept(kept) => kept.stopped(),
+        }
+    }
+
+    pub fn fullness(&self) -> f64 {
+        match self {
+            Log::Own(wal) => wal.fullness(),
+            Log::Kept(kept) => kept.journal.upgrade().map_or(0.0, |journal| journal.fullness()),
+        }
+    }
+
+    pub fn segment_numbers(&self) -> Vec<u64> {
+        if let Log::Own(wal) = self { wal.segment_numbers() } else { Vec::new() }
+    }
+
+    pub fn stats(&self) -> WalStats {
+        match self {
+            Log::Own(wal) => wal.stats(),
+            Log::Kept(kept) => kept.state.borrow().stats,
+        }
+    }
+
+    /// As `Wal::close`. A journal goes on: who keeps it ends it.
+    ///
+    /// # Errors
+    /// `Stopped` where something never became durable.
+    pub async fn close(&self) -> Result<(), EngineError> {
+        match self {
+            Log::Own(wal) => wal.close().await,
+            Log::Kept(kept) => {
+                kept.stop("closed");
+                Ok(())
+            }
+        }
+    }
+
+    /// The engine's side of its journal, if it has one.
+    pub fn kept(&self) -> Option<&Kept> {
+        if let Log::Kept(kept) = self { Some(kept) } else { None }
+    }
+
+    #[inline]
+    pub fn is_newest(&self) -> bool {
+        match self {
+            Log::Own(_) => true,
+            Log::Kept(kept) => kept.journal.upgrade().is_some_and(|journal| journal.is_newest()),
+        }
+    }
+
+    #[inline]
+    pub fn journal(&self) -> Option<Rc<dyn Journal>> {
+        self.kept()?.journal.upgrade()
+    }
+}

@@ -1,0 +1,131 @@
+//! An engine whose records somebody else keeps (`log::Journal`): opening it, and bringing it records that others have written.
+
+use super::batch::Batch;
+use super::format::wal::{Record, VoidRecord, parse_record};
+use super::log::{Journal, Kept, Log};
+use super::manifest::{self, Manifest, State};
+use super::recover::NodeStore;
+use super::store::{Engine, EngineConfig};
+use super::store_open::{Replayed, assemble, ceiling, open_tables};
+use super::{EngineError, Seq, room};
+use crate::base::codec::Malformed;
+use crate::base::time::hlc_ms;
+use crate::io::Io;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+
+impl Engine {
+    /// Opens the only shard of a node's folder as its tables have it. The journal then brings the records behind `last()`.
+    ///
+    /// # Errors
+    /// Damage, with file and offset; a later format; of the disk.
+    pub async fn open_with(
+        io: &Io,
+        store: &Arc<NodeStore>,
+        config: EngineConfig,
+        journal: Weak<dyn Journal>,
+    ) -> Result<Engine, EngineError> {
+        let dir = store.shard_dir(config.core);
+        if !manifest::exists(io, &dir).await? {
+            manifest::write_new(io, &dir, store.identity(), &State::default()).await?;
+        }
+        room::give_up(io, &dir).await?;
+        let manifest = Manifest::open_settled(io, &dir, store.identity()).await?;
+        let released = manifest.state().released;
+        let tables = open_tables(io, store, &config, manifest).await?;
+        let replayed = Replayed::new(&config, store.vnodes());
+        let above = ceiling(&tables, &replayed, 0);
+        // Records that are still to come may give keys other deadlines, so only time up to the newest stamp has surely passed.
+        tables.expiry().opened_ms.set(hlc_ms(above).min(io.host_wall_ms()).saturating_sub(config.reclaim_after_ms));
+        let log = Log::Kept(Kept::new(journal, released));
+        let engine = Engine { core: Rc::new(assemble(io, store, config, log, tables, replayed, above)) };
+        engine.start();
+        Ok(engine)
+    }
+
+    /// Takes the next record, which is decided. Only while it `has_memory`.
+    ///
+    /// # Errors
+    /// It makes no sense.
+    pub fn take_record(&self, seq: Seq, record: &[u8]) -> Result<(), EngineError> {
+        if seq != self.last() + 1 {
+            return Err(EngineError::corrupt("a record of the journal", seq, Malformed("records before it are missing")));
+        }
+        self.core.wal.kept().expect("an engine with a journal").took(seq, record.len());
+        self.join_record(seq, record)
+    }
+
+    /// Stores a batch that must be decided together with the records of this turn, however full memory and disk are. It has to fit into
+    /// `Journal::room_bytes`.
+    pub fn write_beside(&self, batch: &Batch) {
+        if let (Some(kept), Some(journal)) = (self.core.wal.kept(), self.journal()) {
+            let seq = kept.append_admitted(&*journal, batch.record());
+            self.join_record(seq, batch.record()).expect("a batch that was encoded here");
+        }
+    }
+
+    /// Makes namespaces of a vnode void at every replica, in one step. Nothing may be written to them or read until this returns.
+    ///
+    /// # Errors
+    /// As `write`: nothing has changed. `Stopped`: nobody knows.
+    pub async fn void_everywhere(&self, void: VoidRecord) -> Result<(), EngineError> {
+        self.core.wal.append(&void.encode(), true)?;
+        self.core.seal_with(Some(void));
+        self.core.progress.until(|| !self.is_voiding() || self.stopped().is_some()).await;
+        self.stopped().map_or(Ok(()), |why| Err(EngineError::Stopped(why)))
+    }
+
+    /// Reads may still find what a record has made void.
+    pub fn is_voiding(&self) -> bool {
+        self.core.mems.borrow().sealed.iter().any(|sealed| sealed.void.is_some())
+    }
+
+    fn join_record(&self, seq: Seq, record: &[u8]) -> Result<(), EngineError> {
+        let core = &self.core;
+        let damaged = |what| EngineError::corrupt("a record of the journal", seq, what);
+        if let Some(void) = VoidRecord::decode(record).filter(|void| void.vnode < core.store.vnodes()) {
+            core.seal_with(Some(void));
+            return Ok(());
+        }
+        if let Record::Batch(mut cells) = parse_record(record).map_err(damaged)? {
+            while let Some(cell) = cells.next_cell().map_err(damaged)? {
+                core.clock.borrow_mut().observe(cell.cell.newest().hlc());
+                core.put_into_memory(cell.place, &cell.cell, seq);
+            }
+        }
+        if core.mems.borrow().active.bytes() >= core.config.memtable_bytes {
+            core.seal();
+        }
+        Ok(())
+    }
+
+    /// Begins to write memory as a table if that is due, for its own size or for the log's.
+    pub fn flush_if_due(&self) {
+        if self.core.is_due() {
+            self.core.seal();
+        }
+    }
+
+    /// The journal's records up to `upto` are decided. Also called when `is_newest` has changed.
+    pub fn decide(&self, upto: Seq) {
+        self.core.wal.kept().iter().for_each(|kept| kept.decide(upto));
+    }
+
+    /// Whether replicas keep its log together.
+    #[inline]
+    pub fn has_journal(&self) -> bool {
+        self.core.wal.kept().is_some()
+    }
+
+    /// As `Journal::is_newest`; an engine with a log of its own has the newest of all that it holds.
+    #[inline]
+    pub fn is_newest(&self) -> bool {
+        self.core.wal.is_newest()
+    }
+
+    /// The log that replicas keep together, if this engine has one.
+    #[inline]
+    pub fn journal(&self) -> Option<Rc<dyn Journal>> {
+        self.core.wal.journal()
+    }
+}

@@ -1,0 +1,134 @@
+//! The thread that has this node's replica of a cluster's databases (`strict`). Each life of the replica has an executor of its own. If the
+//! replica fails, the node goes on: it serves plain values, and relays Redis clients to the other replicas.
+
+use super::{FORGET_AFTER_MS, Failure};
+use crate::base::metrics::Report;
+use crate::config::{Config, MEMORY_BYTES_MIN_PER_CORE, exit};
+use crate::engine::EngineConfig;
+use crate::io::driver::{Backend, Driver};
+use crate::io::executor::Executor;
+use crate::io::host;
+use crate::limits::RECLAIM_AFTER_MS;
+use crate::shard::common::annex::{Annex, DATABASES_CORE, DATABASES_FOLDER};
+use crate::shard::common::dial::Published;
+use crate::shard::common::plan::Plan;
+use crate::strict::{Ended, Host, Setup, live};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Without `--redis-memory`, the databases may borrow this part of a node's memory. The cores' caches of blocks have more than that.
+const BORROWED_PART: u64 = 4;
+/// Memory is borrowed in steps of this.
+const BORROWED_STEP: usize = 1 << 20;
+/// A segment of the log takes the largest entry. A start reads the whole log into memory, so little memory means few segments.
+const SEGMENT_BYTES: usize = 20 << 20;
+const SEGMENTS: (usize, usize) = (4, 16);
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// See the module.
+pub(super) struct DatabasesThread {
+    node: Arc<Plan>,
+    me: u64,
+    annex: Arc<Annex>,
+    backend: Backend,
+    /// It shares the CPU of the last core.
+    cpu: Option<usize>,
+    memory_bytes: usize,
+    is_memory_borrowed: bool,
+}
+
+impl DatabasesThread {
+    /// None on a node by itself.
+    pub fn new(config: &Config, node: &Arc<Plan>, backend: Backend) -> Option<DatabasesThread> {
+        let cluster = node.cluster.as_ref()?;
+        let borrowed = (config.memory_bytes / BORROWED_PART).max(MEMORY_BYTES_MIN_PER_CORE);
+        Some(DatabasesThread {
+            node: node.clone(),
+            me: cluster.node,
+            annex: cluster.annex.clone()?,
+            backend,
+            cpu: config.cores.last().copied().filter(|_| config.is_pinned),
+            memory_bytes: config.redis_memory_bytes.unwrap_or(borrowed) as usize,
+            is_memory_borrowed: config.redis_memory_bytes.is_none(),
+        })
+    }
+
+    /// Runs until the node stops, or the replica fails.
+    pub fn run(self) {
+        if let Some(cpu) = self.cpu {
+            // The cores say so if pinning does not work.
+            let _ = host::pin_to_cpu(cpu);
+        }
+        // The cores may still be moving a lone node's databases here.
+        while self.node.port.load(Ordering::Acquire) == 0 && !self.annex.is_stopping() {
+            host::sleep(LOOK_EVERY);
+        }
+        let (thread, mut last) = (Rc::new(self), Ended::Again);
+        while !thread.annex.is_stopping() {
+            match thread.run_life(last) {
+                Ok(ended) => last = ended,
+                Err(Failure { text, .. }) => {
+                    thread.warn(&format!("this node's replica of the databases has stopped: {text}"));
+                    thread.node.board.stopped(DATABASES_CORE, &text);
+                    thread.annex.stop();
+                }
+            }
+            thread.publish(Report::new(), 0);
+        }
+    }
+
+    fn run_life(self: &Rc<DatabasesThread>, last: Ended) -> Result<Ended, Failure> {
+        let (plan, annex) = (Arc::new(self.plan()), self.annex.clone());
+        // The cores may have taken all memory that io_uring may lock.
+        let opened = Driver::open(self.backend, 0, &annex.wakers).or_else(|_| Driver::open(Backend::Epoll, 0, &annex.wakers));
+        let (driver, _) = opened.map_err(|error| Failure::new(exit::FAILED, error.to_string()))?;
+        let mut executor = Executor::new(driver, 0, annex.wakers.clone());
+        executor.set_spin(Duration::ZERO);
+        let io = executor.handle();
+        let nodes = Rc::new(Published { io: io.clone(), me: self.me, annex: annex.clone() });
+        let setup = Setup { plan: plan.clone(), nodes, host: self.clone(), annex, may_have_granted: last != Ended::Founded, planted: None };
+        executor.run(live(io, setup)).map_err(|failure| failure.about(&plan.data).into())
+    }
+
+    fn plan(&self) -> Plan {
+        let node = &self.node;
+        let engine = EngineConfig {
+            writer: self.me as u16,
+            forget_after_ms: Some(FORGET_AFTER_MS),
+            reclaim_after_ms: RECLAIM_AFTER_MS,
+            wal_segment_bytes: SEGMENT_BYTES,
+            wal_segments_max: (self.memory_bytes / SEGMENT_BYTES).clamp(SEGMENTS.0, SEGMENTS.1),
+            wal_pending_bytes_max: 2 * SEGMENT_BYTES,
+            ..EngineConfig::new(0, self.memory_bytes, host::random_u64())
+        };
+        Plan {
+            redis: node.redis.clone(),
+            redis_port: node.redis_port.load(Ordering::Relaxed).into(),
+            port: node.port.load(Ordering::Relaxed).into(),
+            ..Plan::of_replica(node.data.join(DATABASES_FOLDER), node.listen, self.memory_bytes, engine)
+        }
+    }
+}
+
+impl Host for DatabasesThread {
+    fn clock_trouble(&self) -> Option<String> {
+        self.node.cluster.as_ref()?.board.as_ref()?.clock_trouble(host::mono(), host::wall_ms())
+    }
+
+    fn folder_trouble(&self) -> Option<String> {
+        self.node.board.lost()
+    }
+
+    fn warn(&self, sentence: &str) {
+        self.node.cluster.iter().for_each(|cluster| (cluster.warn)(sentence));
+    }
+
+    fn publish(&self, report: Report, memory_bytes: usize) {
+        self.node.board.publish_databases(report);
+        if self.is_memory_borrowed {
+            self.annex.borrowed_bytes.store(memory_bytes / BORROWED_STEP * BORROWED_STEP, Ordering::Relaxed);
+        }
+    }
+}

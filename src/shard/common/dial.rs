@@ -1,0 +1,107 @@
+//! Opens a link to another node: to one of its cores, or to its databases.
+
+use super::annex::{Annex, Caller, DATABASES_CORE};
+use super::line::{Dialled, Line, Nodes, Unreached};
+use crate::base::drill;
+use crate::cluster::databases::Placement;
+use crate::io::{Io, Socket, SocketAddr};
+use crate::limits::{HELLO_BYTES_MAX, LINK_CONNECT_MS_MAX, PEER_FRAME_BYTES_MAX};
+use crate::wire::command::Reply;
+use crate::wire::frame::{FrameReader, HEADER_BYTES};
+use crate::wire::native::decode_reply;
+use crate::wire::peer_hello::{self, PEER_VERSION_MIN, PeerHello, peer_version, transcript};
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A link, and what came over it already. The error is a sentence where the other side refuses.
+pub type Attempt = Result<(Socket, FrameReader, Vec<u8>), Option<String>>;
+
+/// Connects and says hello. The error is a sentence where the other refuses, or is not whom it should be.
+pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16)) -> Attempt {
+    if drill::is_cut_off() {
+        return Err(None);
+    }
+    let socket = io.connect_node(address).await;
+    let socket = socket.map_err(|why| matches!(why.kind(), ErrorKind::Unsupported | ErrorKind::InvalidData).then(|| why.to_string()))?;
+    let (one, two) = (io.random_u64().to_le_bytes(), io.random_u64().to_le_bytes());
+    let mut nonce = [0; 16];
+    nonce[..8].copy_from_slice(&one);
+    nonce[8..].copy_from_slice(&two);
+    let hello = PeerHello {
+        version_min: PEER_VERSION_MIN,
+        version_max: peer_version(),
+        cluster: caller.cluster,
+        vnodes: caller.vnodes,
+        from: caller.me,
+        to: node,
+        boot: caller.boot,
+        core,
+        epoch: caller.epoch,
+        wall_ms: io.host_wall_ms(),
+        nonce,
+    };
+    let mut bytes = Vec::new();
+    peer_hello::encode_hello(&mut bytes, &hello);
+    io.send(&socket, bytes).await.map_err(|_| None)?;
+    let mut said = Vec::new();
+    let welcome = loop {
+        let chunk = io.receive_chunk(&socket).await.map_err(|_| None)?.ok_or(None)?;
+        said.extend_from_slice(&chunk);
+        let mut reader = FrameReader::new(HELLO_BYTES_MAX);
+        let Some(frame) = reader.feed(&said).next() else { continue };
+        let frame = frame.map_err(|_| Some("what answers there is no node of ringkv".to_owned()))?;
+        if frame.kind == crate::wire::native::kind::ERROR {
+            let why = match decode_reply(frame.kind, frame.body) {
+                Ok(Reply::Error(error)) => error.message.to_owned(),
+                _ => "it refuses".to_owned(),
+            };
+            return Err(Some(why));
+        }
+        let welcome = peer_hello::decode_welcome(&frame).map_err(|error| Some(error.what.to_owned()))?;
+        let used = HEADER_BYTES + frame.body.len();
+        said.drain(..used);
+        break welcome;
+    };
+    if welcome.from != node {
+        return Err(Some(format!("at {address} is node {}", welcome.from)));
+    }
+    if !caller.key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof) {
+        return Err(Some("it has another cluster key".to_owned()));
+    }
+    let mut proof = Vec::new();
+    peer_hello::encode_proof(&mut proof, &caller.key.prove(&transcript(true, &hello, &welcome.nonce)));
+    io.send(&socket, proof).await.map_err(|_| None)?;
+    Ok((socket, FrameReader::new(PEER_FRAME_BYTES_MAX), said))
+}
+
+/// The nodes of a real cluster, as core 0 has published them.
+pub struct Published {
+    pub io: Io,
+    pub me: u64,
+    pub annex: Arc<Annex>,
+}
+
+impl Nodes for Published {
+    fn me(&self) -> u64 {
+        self.me
+    }
+
+    fn placement(&self) -> Option<Arc<Placement>> {
+        self.annex.directory()?.placement.clone()
+    }
+
+    fn dial(&self, node: u64) -> Dialled<'_> {
+        Box::pin(async move {
+            let directory = self.annex.directory().ok_or(Unreached::Silent)?;
+            let (_, address) = directory.addresses.iter().find(|(id, _)| *id == node).ok_or(Unreached::Silent)?;
+            let called = call(&self.io, &directory.caller, *address, (node, DATABASES_CORE));
+            match self.io.within(Duration::from_millis(LINK_CONNECT_MS_MAX), called).await {
+                Some(Ok((socket, _, rest))) => Ok(Line::new(&self.io, socket, &rest)),
+                // Released programs say it with these words.
+                Some(Err(Some(why))) if why.ends_with(&format!("core {DATABASES_CORE} is wanted")) => Err(Unreached::Older),
+                _ => Err(Unreached::Silent),
+            }
+        })
+    }
+}

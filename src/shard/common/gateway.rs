@@ -1,0 +1,190 @@
+//! Finds the leader of a cluster's databases, for the clients of one core.
+//!
+//! From its first use on, a core listens to the status of each node that has the databases. The leader is the node that serves in the
+//! highest term. This is only a hint: a leader that was deposed answers nothing.
+
+use super::line::{Line, Nodes, Unreached};
+use crate::base::time::Mono;
+use crate::cluster::databases::Placement;
+use crate::io::signal::Signal;
+use crate::io::{Class, Io};
+use crate::wire::relay::{Purpose, Status};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How often a replica sends its status while nothing changes.
+pub const STATUS_EVERY: Duration = Duration::from_millis(250);
+/// A replica counts as missing after this long without a status.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const OLDER_PAUSE: Duration = Duration::from_secs(1);
+/// Clients are refused once a majority has been missing for this long: a restart of a replica takes less.
+const MISSING_MAX: Duration = Duration::from_secs(1);
+/// Clients wait so long for an election, and for the new leader to read its log.
+const ELECTION_MAX: Duration = Duration::from_secs(15);
+
+/// A node that serves the databases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Leader {
+    pub term: u64,
+    pub node: u64,
+}
+
+/// See the module.
+pub struct Gateway {
+    pub io: Io,
+    pub nodes: Rc<dyn Nodes>,
+    /// What each watched node said last. None: it is being dialled for the first time.
+    said: RefCell<BTreeMap<u64, Option<Result<Status, Unreached>>>>,
+    leader: Cell<Option<Leader>>,
+    /// When there last was a leader, and a majority. None before the first use.
+    last_seen: Cell<Option<(Mono, Mono)>>,
+    /// Raised when the leader changes, and again and again while there is none.
+    pub changed: Signal,
+}
+
+impl Gateway {
+    pub fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Gateway> {
+        let (said, leader, last_seen, changed) = Default::default();
+        Rc::new(Gateway { io: io.clone(), nodes, said, leader, last_seen, changed })
+    }
+
+    fn begin(self: &Rc<Gateway>) {
+        if self.last_seen.get().is_none() {
+            self.last_seen.set(Some((self.io.now(), self.io.now())));
+            drop(self.io.spawn(Class::Foreground, self.clone().keep_watching()));
+        }
+    }
+
+    async fn keep_watching(self: Rc<Gateway>) {
+        loop {
+            for node in self.nodes.placement().iter().flat_map(|placement| placement.holders()) {
+                self.said.borrow_mut().entry(node).or_insert_with(|| {
+                    drop(self.io.spawn(Class::Foreground, self.clone().watch(node)));
+                    None
+                });
+            }
+            self.judge();
+            self.io.sleep(LOOK_EVERY).await;
+        }
+    }
+
+    async fn watch(self: Rc<Gateway>, node: u64) {
+        let is_holder = || self.nodes.placement().is_some_and(|placement| placement.holders().contains(&node));
+        let note = |said| {
+            self.said.borrow_mut().insert(node, Some(said));
+            self.judge();
+        };
+        while is_holder() {
+            let mut opened = Line::open(&*self.nodes, node, &Purpose::Status).await;
+            while let Ok(line) = &mut opened
+                && let Some(Ok(status)) = self.io.within(SILENT_AFTER, line.receive()).await.flatten().map(Status::read)
+                && (status.serves || is_holder())
+            {
+                note(Ok(status));
+            }
+            let why = opened.err().unwrap_or(Unreached::Silent);
+            note(Err(why));
+            self.io.sleep(if why == Unreached::Older { OLDER_PAUSE } else { LOOK_EVERY }).await;
+        }
+        self.said.borrow_mut().remove(&node);
+    }
+
+    fn said_by(&self, node: u64) -> Option<Result<Status, Unreached>> {
+        self.said.borrow().get(&node).cloned().flatten()
+    }
+
+    fn is_missing(&self, node: u64) -> bool {
+        matches!(self.said_by(node), Some(Err(_)))
+    }
+
+    fn judge(&self) {
+        let serving = |(node, said): (&u64, &Option<Result<Status, Unreached>>)| match said {
+            Some(Ok(status)) if status.serves => Some(Leader { term: status.term, node: *node }),
+            _ => None,
+        };
+        let (leader, now) = (self.said.borrow().iter().filter_map(serving).max(), self.io.now());
+        let has_majority = self.nodes.placement().is_none_or(|placement| placement.most_owners(|node| !self.is_missing(node)));
+        let (led, majority) = self.last_seen.get().unwrap_or((now, now));
+        // Time without a majority does not count against the election that follows it.
+        let led = if leader.is_some() || self.leader.get().is_some() || !has_majority { now } else { led };
+        self.last_seen.set(Some((led, if has_majority { now } else { majority })));
+        if self.leader.replace(leader) != leader || leader.is_none() {
+            self.changed.raise();
+        }
+    }
+
+    /// The leader, as far as this core knows now.
+    pub fn leader(&self) -> Option<Leader> {
+        self.leader.get()
+    }
+
+    /// No leader is to be expected soon.
+    pub fn is_down(&self) -> bool {
+        let is_late = |(led, majority)| self.io.now().since(led) > ELECTION_MAX || self.io.now().since(majority) > MISSING_MAX;
+        self.leader().is_none() && (self.last_seen.get().is_some_and(is_late) || self.has_older())
+    }
+
+    /// The group cannot be founded, because a node runs an older program.
+    fn has_older(&self) -> bool {
+        self.is_unfounded() && self.said.borrow().values().any(|said| *said == Some(Err(Unreached::Older)))
+    }
+
+    /// Waits for a leader, unless the databases are down.
+    pub async fn find(self: &Rc<Gateway>) -> Option<Leader> {
+        self.begin();
+        self.changed.until(|| self.leader().is_some() || self.is_down()).await;
+        self.leader()
+    }
+
+    /// As `find`, and waits until every holder was tried.
+    pub async fn hear_all(self: &Rc<Gateway>) {
+        self.find().await;
+        while self.said.borrow().values().any(Option::is_none) {
+            self.io.sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// The cluster has no databases yet: a majority of their owners has no data of them.
+    pub fn is_unfounded(&self) -> bool {
+        let is_empty = |node| self.said_by(node).is_some_and(|said| said.map_or_else(|why| why == Unreached::Older, |it| !it.has_data()));
+        let has_data = self.said.borrow().values().flatten().flatten().any(Status::has_data);
+        !has_data && self.nodes.placement().is_none_or(|placement| placement.most_owners(is_empty))
+    }
+
+    /// Whether the databases' vnode may flip: the group has the members that `placement` is on its way to, or there is no group.
+    pub fn has_moved(self: &Rc<Gateway>, placement: &Placement) -> bool {
+        self.begin();
+        let is_settled = |status: &Status| status.settled_epoch >= placement.since;
+        self.said.borrow().values().flatten().flatten().any(is_settled) || self.is_unfounded()
+    }
+
+    /// Why there is no leader, for people.
+    pub fn trouble(&self) -> String {
+        let Some(placement) = self.nodes.placement() else { return "the cluster waits for its founders".to_owned() };
+        let missing = listed(placement.holders().into_iter().filter(|node| self.is_missing(*node)));
+        match () {
+            () if self.is_unfounded() => "the databases begin when all nodes run, with a program that has databases in clusters".to_owned(),
+            () if missing.is_empty() => "the databases have no leader that this node reaches".to_owned(),
+            () => format!("the databases need a majority of nodes {}; no answer from {missing}", listed(placement.holders())),
+        }
+    }
+
+    /// What `ringkv cluster databases` says.
+    pub fn describe(&self) -> Result<String, String> {
+        let (Leader { term, node }, placement) = self.leader().zip(self.nodes.placement()).ok_or_else(|| self.trouble())?;
+        let state = |holder| match self.said_by(holder) {
+            _ if holder == node => format!("leads in term {term}"),
+            Some(Ok(status)) if status.has_data() => format!("has the log up to entry {}", status.last.1),
+            Some(Ok(_)) => "waits for a copy".to_owned(),
+            _ => "does not answer".to_owned(),
+        };
+        Ok(placement.holders().into_iter().map(|holder| format!("node {holder} {}\n", state(holder))).collect())
+    }
+}
+
+fn listed(nodes: impl IntoIterator<Item = u64>) -> String {
+    nodes.into_iter().map(|node| node.to_string()).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,81 @@
+//! A connection to the databases of a node, in frames (`wire::relay`), and the seam through which such connections are made.
+
+use crate::base::drill;
+use crate::cluster::databases::Placement;
+use crate::io::{Io, Socket};
+use crate::wire::relay::{Frames, Purpose, put_frame};
+use std::pin::Pin;
+use std::sync::Arc;
+
+/// Why there is no line to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unreached {
+    Silent,
+    /// Its program knows no databases in clusters.
+    Older,
+}
+
+pub type Dialled<'a> = Pin<Box<dyn Future<Output = Result<Line, Unreached>> + 'a>>;
+
+/// The cluster as the databases see it. Real nodes and the simulator each have one.
+pub trait Nodes {
+    fn me(&self) -> u64;
+
+    /// None until the cluster is founded.
+    fn placement(&self) -> Option<Arc<Placement>>;
+
+    /// Connects to a node's databases, within a second.
+    fn dial(&self, node: u64) -> Dialled<'_>;
+}
+
+/// See the module. Dropping it ends the connection.
+pub struct Line {
+    io: Io,
+    pub socket: Socket,
+    frames: Frames,
+}
+
+impl Line {
+    /// `rest`: what came over the socket already.
+    pub fn new(io: &Io, socket: Socket, rest: &[u8]) -> Line {
+        let mut frames = Frames::default();
+        frames.feed(rest);
+        Line { io: io.clone(), socket, frames }
+    }
+
+    /// Dials a node and says what for.
+    pub async fn open(nodes: &dyn Nodes, node: u64, purpose: &Purpose) -> Result<Line, Unreached> {
+        let line = nodes.dial(node).await?;
+        line.send(|out| purpose.put(out)).await.ok_or(Unreached::Silent)?;
+        Ok(line)
+    }
+
+    /// Sends a frame whose body `fill` appends. None: the connection has ended.
+    pub async fn send(&self, fill: impl FnOnce(&mut Vec<u8>)) -> Option<()> {
+        if drill::is_cut_off() {
+            return None;
+        }
+        let mut out = Vec::new();
+        put_frame(&mut out, fill);
+        self.io.send(&self.socket, out).await.ok().map(drop)
+    }
+
+    /// The body of the next frame. None: the connection has ended, or the frame is damaged. Nothing is lost if this is dropped early.
+    pub async fn receive(&mut self) -> Option<&[u8]> {
+        while !self.frames.is_ready() {
+            self.frames.feed(&self.io.receive_chunk(&self.socket).await.ok()??);
+        }
+        self.frames.take().ok().filter(|_| !drill::is_cut_off())
+    }
+
+    /// Whether `receive` would not wait.
+    pub fn is_ready(&self) -> bool {
+        self.frames.is_ready()
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        self.io.close(&self.socket);
+    }
+}

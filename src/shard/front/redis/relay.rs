@@ -1,0 +1,118 @@
+//! A Redis client of a node in a cluster. If this node leads the databases, they get the connection itself. Else the client is relayed to
+//! the leader, and stays connected when another node takes over (`common::upstream`).
+
+use super::client::{About, Client};
+use crate::io::Socket;
+use crate::io::host::{Nudge, nudge};
+use crate::io::signal::{Either, either};
+use crate::limits::ROUND_BYTES_MAX;
+use crate::shard::common::annex::Delivery;
+use crate::shard::common::conn::Conn;
+use crate::shard::common::gateway::Gateway;
+use crate::shard::common::upstream::{Event, Stranded, Upstream};
+use crate::shard::flow::receipt::Receipt;
+use crate::shard::front::shard::Shard;
+use crate::wire::relay::Introduction;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long a refused client may take to read why. A connection that is closed with unread bytes is reset, and the reason is lost.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// Serves a client that has sent `said`, until it goes, or until it selects a database behind which a namespace stands. Then it comes
+/// back with its state and its unread bytes.
+pub async fn serve(
+    shard: &Rc<Shard>,
+    gateway: &Rc<Gateway>,
+    socket: Socket,
+    (about, is_new): (About, bool),
+    mut said: Vec<u8>,
+) -> Option<(Socket, About, Vec<u8>)> {
+    let (io, address) = (&shard.io, about.address);
+    // The databases cannot give a connection back.
+    if is_new
+        && !shard.node.redis().has_merging()
+        && gateway.find().await.is_some_and(|leader| leader.node == gateway.nodes.me())
+        && let Some(annex) = shard.cluster.as_ref().and_then(|cluster| cluster.annex.as_ref())
+    {
+        if let Ok((parcel, rest)) = io.detach(socket).await {
+            annex.deliver(Delivery::Client { parcel, address, rest: [said, rest].concat() });
+        }
+        return None;
+    }
+    let conn = Rc::new(Conn::new(&shard.admit, Some((io.clone(), socket.clone()))));
+    shard.connections.add(&conn, &socket);
+    let client = Rc::new(Client::new(about.clone(), conn.clone(), &shard.redis.clients));
+    let password = shard.node.redis().password_hash();
+    let state = client.state();
+    let mut upstream = Upstream::new(gateway, Introduction { address: address.to_string(), password, state, ..Introduction::default() });
+    let ended = match upstream.connect().await {
+        Ok(()) => relay(shard, &client, &socket, &mut upstream, &mut said).await,
+        refused => refused,
+    };
+    // An error would say that an open round has not happened, and nobody knows that.
+    if ended == Err(Stranded::NoLeader) && !upstream.is_busy() {
+        client.give(Receipt::FULFILLED, &mut format!("-CLUSTERDOWN {}\r\n", gateway.trouble()).into_bytes());
+        io.within(LINGER, async { while let Ok(Some(_)) = io.receive_chunk(&socket).await {} }).await;
+    }
+    let back = upstream.given_back().map(|(state, unread)| (about.with_state(state), [unread, &said[..]].concat()));
+    drop(upstream);
+    conn.drained.until(|| conn.closed.get() || client.is_quiet() && !conn.is_sending()).await;
+    let back = back.filter(|_| !conn.closed.get());
+    conn.close();
+    if back.is_none() {
+        io.close(&socket);
+    }
+    back.map(|(about, unread)| (socket, about, unread))
+}
+
+/// Passes requests and answers on until either side ends.
+async fn relay(shard: &Shard, client: &Rc<Client>, socket: &Socket, upstream: &mut Upstream, said: &mut Vec<u8>) -> Result<(), Stranded> {
+    let mut answers = Vec::new();
+    let (mut has_ended, mut waits) = (false, false);
+    loop {
+        client.room().await;
+        if !upstream.is_busy() && !said.is_empty() {
+            client.asked.set(shard.io.now());
+            upstream.send(&std::mem::take(said)).await;
+        }
+        // A client that has ended its side still gets its answers, but nothing is taken from a queue for it.
+        if client.conn.closed.get() || has_ended && (waits || !upstream.is_busy()) {
+            return Ok(());
+        }
+        let heard = async {
+            if has_ended {
+                std::future::pending().await
+            } else if said.len() < ROUND_BYTES_MAX {
+                shard.io.receive_chunk(socket).await.ok().flatten()
+            } else if waits {
+                shard.io.ended(socket).await;
+                None
+            } else {
+                std::future::pending().await
+            }
+        };
+        match either(heard, upstream.receive(&mut answers)).await {
+            Either::One(Some(chunk)) => said.extend_from_slice(&chunk),
+            Either::One(None) => has_ended = true,
+            Either::Other(event) => {
+                waits = event == Event::Waits || waits && event == Event::Answers;
+                match event {
+                    Event::Answers => client.give(Receipt::FULFILLED, &mut answers),
+                    Event::End if upstream.given_back().is_some() => return Ok(()),
+                    Event::Waits | Event::End => {}
+                    Event::ShutDown => drop(nudge(std::process::id(), Nudge::Terminate)),
+                    Event::Bye => return Ok(()),
+                    Event::Lost => {
+                        upstream.connect().await?;
+                        // The new leader must not take anything for a client that has gone meanwhile.
+                        if shard.io.has_ended(socket) {
+                            return Ok(());
+                        }
+                        upstream.repeat().await;
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! How a connection gets its session: from the port, from another core, or in a cluster from the node that has taken it in.
+
+use super::moving::Luggage;
+use super::{End, Rounds, Session};
+use crate::io::tls::{NodeTls, PLAIN_REFUSED};
+use crate::io::{Class, Listener, Parcel, Socket, SocketAddr, within};
+use crate::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
+use crate::shard::common::conn::Conn;
+use crate::shard::common::connections::Counted;
+use crate::shard::common::line::Line;
+use crate::shard::common::mailbox::{Letter, Mail};
+use crate::shard::common::refusals::Reason;
+use crate::shard::front::redis::client::{About, Client};
+use crate::shard::front::redis::relay;
+use crate::shard::front::shard::Shard;
+use crate::shard::keyspace::figures::Count;
+use crate::wire::relay::{Introduction, Reply};
+use crate::wire::resp::RequestReader;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// While a core takes no more connections, one that is to move there looks again after this long.
+const MOVE_PAUSE: Duration = Duration::from_millis(1);
+
+/// A client waits so long at a time while this node and the leader know different namespaces.
+const NEWS_PAUSE: Duration = Duration::from_millis(50);
+const NO_PASSWORD: &str = "-DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \
+                           --redis-password-file\r\n";
+const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
+
+/// A connection on its way to another core, with what it has sent and nobody has read.
+pub struct Moved {
+    pub parcel: Parcel,
+    pub about: About,
+    luggage: Luggage,
+    pub rest: Vec<u8>,
+}
+
+impl Letter for Moved {}
+
+/// Takes connections in until the shard closes.
+pub async fn listen(shard: Rc<Shard>, listener: Listener) {
+    let io = shard.io.clone();
+    while !shard.is_closing() {
+        match io.accept(&listener).await {
+            Ok((socket, address)) if shard.node.redis().is_protected && !address.ip().is_loopback() => {
+                drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::NoPassword)));
+            }
+            Ok((socket, address)) if NodeTls::current().is_some() && shard.connections.count() < CORE_CONNECTIONS_MAX => {
+                drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, address)));
+            }
+            Ok((socket, address)) => take_in(&shard, socket, address, Vec::new()),
+            Err(_) if !shard.is_closing() => {
+                shard.stats.refusals.add(Reason::Connections);
+                io.sleep(Duration::from_millis(10)).await;
+            }
+            Err(_) => return,
+        }
+    }
+}
+
+/// A new connection to a node with TLS.
+async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, address: SocketAddr) {
+    let Some(entered) = shard.enter(&socket, address).await else { return };
+    if entered.is_refused {
+        shard.redis.figures.add(Count::Rejected, 1);
+        shard.io.within(Duration::from_secs(1), shard.io.send(&socket, format!("-DENIED {PLAIN_REFUSED}\r\n").into_bytes())).await;
+        return super::listen_on(&shard, &socket).await;
+    }
+    drop(counted);
+    take_in(&shard, socket, address, entered.said);
+}
+
+/// Says why a client is not served.
+async fn deny(shard: Rc<Shard>, socket: Socket, reason: Reason) {
+    shard.redis.figures.add(Count::Rejected, 1);
+    shard.stats.refusals.add(reason);
+    let why = if reason == Reason::NoPassword { NO_PASSWORD } else { TOO_MANY_CLIENTS };
+    let _ = within(&shard.io, shard.io.now().plus(Duration::from_secs(1)), shard.io.send(&socket, why.into())).await;
+    shard.io.close(&socket);
+}
+
+/// A new connection, and what came over it already.
+pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, rest: Vec<u8>) {
+    let io = &shard.io;
+    if shard.connections.count() >= CORE_CONNECTIONS_MAX {
+        return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::Connections)));
+    }
+    let counted = Counted::new(&shard.common);
+    let about = About {
+        is_known: shard.node.redis().password.is_none() && shard.users.table().is_open(),
+        ..About::new(shard.redis.clients.next_id(), address, io.now())
+    };
+    // Where namespaces stand behind databases, a client logs in and selects one without a leader.
+    if shard.has_databases_elsewhere() && !shard.node.redis().has_merging() {
+        return send_to_leader(shard.clone(), counted, socket, (about, true), rest);
+    }
+    drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, Luggage::none(), rest), None)));
+}
+
+/// Relays a client until it goes or comes back. `about` also says whether it is new.
+fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: (About, bool), said: Vec<u8>) {
+    let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.clone()) else { return shard.io.close(&socket) };
+    drop(shard.clone().io.spawn(Class::Foreground, async move {
+        if let Some((socket, about, unread)) = relay::serve(&shard, &gateway, socket, about, said).await {
+            if !shard.node.redis().is_merging(about.database) {
+                shard.io.sleep(NEWS_PAUSE).await;
+            }
+            serve(shard, counted, socket, (about, Luggage::none(), unread), None).await;
+        }
+    }));
+}
+
+/// A client that a node relays to this one, which leads in `term`.
+pub async fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, term: u64) {
+    let counted = Counted::new(&shard.common);
+    let Some((about, rounds)) = Rounds::welcome(&shard, line, client, term).await else { return };
+    if shard.connections.count() <= CORE_CONNECTIONS_MAX {
+        return serve(shard, counted, rounds.line.socket.clone(), (about, Luggage::none(), Vec::new()), Some(Box::new(rounds))).await;
+    }
+    shard.stats.refusals.add(Reason::Connections);
+    for reply in [Reply::Answers(TOO_MANY_CLIENTS.as_bytes()), Reply::Bye] {
+        rounds.line.send(|out| reply.put(out)).await;
+    }
+}
+
+/// A connection from another core.
+pub async fn adopt(shard: Rc<Shard>, moved: Moved) {
+    let counted = Counted::new(&shard.common);
+    match shard.io.attach(moved.parcel).await {
+        Ok(socket) if shard.connections.count() <= CORE_CONNECTIONS_MAX => {
+            serve(shard, counted, socket, (moved.about, moved.luggage, moved.rest), None).await;
+        }
+        Ok(socket) => deny(shard, socket, Reason::Connections).await,
+        Err(_) => {}
+    }
+}
+
+async fn serve(
+    shard: Rc<Shard>,
+    counted: Counted,
+    socket: Socket,
+    (about, luggage, rest): (About, Luggage, Vec<u8>),
+    mut rounds: Option<Box<Rounds>>,
+) {
+    let conn = Rc::new(Conn::new(&shard.admit, Some((shard.io.clone(), socket.clone()))));
+    conn.is_client.set(true);
+    shard.connections.add(&conn, &socket);
+    let mut client = Client::new(about, conn.clone(), &shard.redis.clients);
+    client.relayed = rounds.as_ref().map(|rounds| rounds.relayed.clone());
+    let client = Rc::new(client);
+    shard.redis.clients.add(&client);
+    let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+    reader.feed(&rest);
+    drop(rest);
+    let number = client.about.borrow().database;
+    let (end, luggage) = match shard.find_database(number).await {
+        Ok(database) => {
+            let mut session = Session::new(shard.clone(), client.clone(), database);
+            session.unpack(luggage);
+            let end = session.read(&socket, rounds.as_deref_mut(), &mut reader).await;
+            session.stop_listening();
+            (end, session.pack(&client))
+        }
+        // SWAPDB has moved it since the connection came or left for here.
+        Err(core) => (End::Moves(usize::from(core)), luggage),
+    };
+    let (id, is_target) = (client.about.borrow().id, client.about.borrow().is_target);
+    if is_target && !matches!(end, End::Moves(_)) {
+        shard.redis.tracking.target_gone(id);
+    }
+    if end != End::Broken {
+        client.tell_node(&Reply::Bye);
+        conn.drained.until(|| conn.closed.get() || client.is_quiet()).await;
+    }
+    if end == End::Relayed && !conn.closed.get() {
+        conn.drained.until(|| conn.closed.get() || !conn.is_sending()).await;
+        conn.close();
+        let (about, said) = (client.about.borrow().clone(), [&luggage.request(), reader.rest()].concat());
+        return send_to_leader(shard, counted, socket, (about, false), said);
+    }
+    if let End::Moves(core) = end
+        && has_room_at(&shard, &conn, core).await
+    {
+        let about = client.about.borrow().clone();
+        if let Ok((parcel, unread)) = shard.io.detach(socket).await {
+            let rest = [reader.rest(), &unread].concat();
+            shard.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, luggage, rest })));
+        }
+        return conn.close();
+    }
+    conn.close();
+    let until = shard.io.now().plus(Duration::from_secs(1));
+    let _ = within(&shard.io, until, conn.drained.until(|| !conn.is_sending())).await;
+    shard.io.close(&socket);
+}
+
+/// Waits until a core takes another connection: after SWAPDB, all clients of a database may come at once. False: the client has gone.
+async fn has_room_at(shard: &Shard, conn: &Conn, core: usize) -> bool {
+    while !conn.closed.get() && !shard.is_closing() && !shard.mailbox.has_room_for_connections(core) {
+        shard.io.sleep(MOVE_PAUSE).await;
+    }
+    !conn.closed.get() && !shard.is_closing()
+}

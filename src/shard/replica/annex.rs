@@ -1,0 +1,49 @@
+//! What the cores of a cluster's node do for its databases: see `common::annex`.
+
+use super::cluster::Cluster;
+use super::replicate::{Proven, prove};
+use crate::cluster::databases::Placement;
+use crate::io::Socket;
+use crate::limits::HELLO_MS_MAX;
+use crate::shard::common::annex::{Annex, Delivery, Directory};
+use crate::wire::peer_hello::PeerHello;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Passes on a link whose hello was answered, once it has shown that it has the cluster's key.
+pub async fn pass_link(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
+    let io = &cluster.io;
+    let proven = io.within(Duration::from_millis(HELLO_MS_MAX), prove(cluster, &socket, hello, nonce, rest)).await;
+    if let (Some(Proven::Yes(rest)), Some(annex)) = (proven, &cluster.annex)
+        && let Ok((parcel, unread)) = io.detach(socket).await
+    {
+        annex.deliver(Delivery::Peer { from: hello.from, parcel, rest: [rest, unread].concat() });
+    }
+}
+
+/// Lends the databases memory. Core 0 also tells them what it knows of the cluster.
+pub async fn keep_serving(cluster: Rc<Cluster>, annex: Arc<Annex>) {
+    let mut lent = 0;
+    while !cluster.is_ending() {
+        if cluster.core() == 0 {
+            publish(&cluster, &annex);
+        }
+        let wanted = annex.borrowed_bytes.load(Ordering::Relaxed) / usize::from(cluster.node.cores);
+        if std::mem::replace(&mut lent, wanted) != wanted {
+            cluster.engine.lend(wanted);
+        }
+        cluster.io.sleep(LOOK_EVERY).await;
+    }
+}
+
+fn publish(cluster: &Cluster, annex: &Annex) {
+    let topology = cluster.topology();
+    let addresses: Vec<_> = topology.nodes().iter().filter_map(|node| Some((node.spec.id, cluster.address_of(node.spec.id)?))).collect();
+    if annex.directory().is_none_or(|last| last.caller.epoch != topology.epoch() || last.addresses != addresses) {
+        annex.publish(Directory { caller: cluster.caller(), addresses, placement: Placement::of(&topology).map(Arc::new) });
+    }
+}

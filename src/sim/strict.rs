@@ -1,0 +1,276 @@
+//! The databases of a simulated cluster: five replicas, of which a placement names three, and clients that are relayed to the leader. Nodes
+//! lose power, stand still, are cut off and get wrong clocks, and the databases move. At the end all owners but one are given up.
+//!
+//! Replicas, gateways and upstreams are production code. The topology is played here: each machine learns a placement a little later.
+
+mod clients;
+mod machines;
+
+use super::seeds::{self, Kind, Outcome, Summary, Switch};
+use crate::base::prng::Prng;
+use crate::cluster::databases::Placement;
+use crate::config::SimRun;
+use crate::io::sim::{CrashSite, World};
+use crate::io::{Class, Task};
+use crate::shard::common::gateway::Gateway;
+use crate::strict::Planted;
+use clients::History;
+use machines::{Machine, Node};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+const NODES: usize = 5;
+/// Machines with clients. Each can be cut off together with a node.
+const SITES: usize = 2;
+const STEP_MS: u64 = 50;
+/// Without faults, everything comes to an end within this.
+const PATIENCE_MS: u64 = 120_000;
+/// What runs count: rounds that were answered although their leader was lost, and rounds whose outcome stayed unknown.
+const REPEATED: &str = "rounds repeated";
+const UNKNOWN: &str = "rounds unknown";
+
+/// Groups of faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FaultSet {
+    crash: bool,
+    cut: bool,
+    slow: bool,
+    clock: bool,
+    full: bool,
+    moves: bool,
+}
+
+pub type Setup = seeds::Setup<FaultSet>;
+
+impl Kind for FaultSet {
+    type Planted = Planted;
+
+    const FLAGS: &'static str = " --databases";
+    const WHAT: &'static str = " of a cluster's databases";
+    const SEEDS: u64 = 100;
+    const COMMANDS: u64 = 8_000;
+    const CRASHES_MIN: u64 = 0;
+    const COUNTS: &'static [(&'static str, u64)] = &[(REPEATED, 0), (UNKNOWN, 0)];
+    const PLANTED: &'static [Planted] = &[Planted::LeaseIgnored, Planted::AcknowledgesEarly, Planted::NoteIgnored, Planted::OwnClock];
+    const FAULTS: FaultSet = FaultSet { crash: true, cut: true, slow: true, clock: true, full: true, moves: true };
+    const SWITCHES: &'static [Switch<FaultSet>] = &[
+        ("clock", |set| set.clock = false),
+        ("slow", |set| set.slow = false),
+        ("full", |set| set.full = false),
+        ("moves", |set| set.moves = false),
+        ("cut", |set| set.cut = false),
+        ("crash", |set| set.crash = false),
+    ];
+
+    fn name(planted: Planted) -> &'static str {
+        match planted {
+            Planted::LeaseIgnored => "lease_ignored",
+            Planted::AcknowledgesEarly => "acknowledges_early",
+            Planted::NoteIgnored => "note_ignored",
+            Planted::OwnClock => "own_clock",
+        }
+    }
+
+    fn run(setup: &Setup) -> Outcome {
+        let mut run = Run::new(setup);
+        if let Err(why) = run.go() {
+            run.history.fail(why);
+        }
+        let Run { world, history, outcome, .. } = run;
+        let fingerprint = world.fingerprint();
+        world.end();
+        Outcome {
+            commands: history.commands.get(),
+            acknowledged: history.writes.get(),
+            counts: [(REPEATED, history.repeated.get()), (UNKNOWN, history.unknown.get())].into(),
+            failures: history.failures.take(),
+            timeline: history.timeline.take(),
+            fingerprint,
+            ..outcome
+        }
+    }
+
+    fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
+        let count = |name| all.counts.get(name).map_or(0, |(sum, _)| *sum);
+        (count(REPEATED) <= count(UNKNOWN)).then(|| "too few rounds outlived their leader".to_owned()).into_iter().collect()
+    }
+}
+
+struct Run {
+    setup: Setup,
+    world: World,
+    prng: Prng,
+    nodes: Vec<Node>,
+    sites: Vec<(Rc<Machine>, Rc<Gateway>)>,
+    placement: Arc<Placement>,
+    history: Rc<History>,
+    outcome: Outcome,
+}
+
+impl Run {
+    fn new(setup: &Setup) -> Run {
+        let mut prng = Prng::new(setup.seed);
+        let world = World::new(prng.next_u64());
+        let history = Rc::new(History::new(&world));
+        let nodes = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), setup.planted, &mut prng)).collect();
+        let sites = (0..SITES).map(|_| Machine::new(&world, 0, &history)).map(|machine| (machine.clone(), machine.gateway())).collect();
+        let (owners, all) = (vec![1, 2, 3], (1..=NODES as u64).collect());
+        let placement = Arc::new(Placement { epoch: 2, since: 1, destination: owners.clone(), owners, nodes: all, leaving: None });
+        Run {
+            setup: setup.clone(),
+            world,
+            prng,
+            nodes,
+            sites,
+            placement,
+            history,
+            outcome: Outcome { seed: setup.seed, ..Outcome::default() },
+        }
+    }
+
+    fn go(&mut self) -> Result<(), String> {
+        let gateways: Vec<_> = self.sites.iter().map(|(_, gateway)| gateway.clone()).collect();
+        let clients = clients::start(&gateways, &self.history, &mut self.prng);
+        let mut calm_ms = self.prng.between(0, 1_500);
+        while self.history.commands.get() < self.setup.commands {
+            self.pass(calm_ms)?;
+            self.disturb()?;
+            calm_ms = self.prng.between(0, 4_000);
+            if self.prng.one_in(2) {
+                let writes = self.history.writes.get();
+                self.wait("no write is answered", |run| run.history.writes.get() > writes)?;
+            }
+        }
+        self.history.is_over.set(true);
+        self.wait("clients still wait", |_| clients.iter().all(Task::is_done))?;
+        self.wait("the databases do not move", |run| run.placement.owners == run.placement.destination)?;
+        self.look()?;
+        // The look has waited until every replica has everything. So any of them must do alone.
+        let survivor = self.placement.owners[self.prng.below(3) as usize];
+        self.note("lost", format!("all owners but node {survivor} are given up"));
+        let (lost, nodes): (Vec<u64>, _) =
+            self.placement.nodes.iter().partition(|it| **it != survivor && self.placement.owners.contains(it));
+        lost.iter().for_each(|node| self.nodes[*node as usize - 1].fall(true));
+        self.placement = Arc::new(Placement { nodes: nodes.clone(), ..(*self.placement).clone() });
+        self.place(vec![survivor], nodes);
+        self.wait("the survivor gets no replicas", |run| run.placement.owners.len() == 3)?;
+        self.look()
+    }
+
+    fn look(&mut self) -> Result<(), String> {
+        let gateway = self.sites[0].1.clone();
+        let look = gateway.io.clone().spawn(Class::Foreground, clients::look(gateway, self.history.clone()));
+        self.wait("the last look is not answered", |_| look.is_done())
+    }
+
+    fn note(&mut self, fault: &str, what: String) {
+        *self.outcome.faults.entry(fault.to_owned()).or_default() += 1;
+        self.history.note(&what);
+    }
+
+    fn place(&mut self, owners: Vec<u64>, destination: Vec<u64>) {
+        let epoch = self.placement.epoch + 1;
+        self.history.note(&format!("epoch {epoch}: owners {owners:?}, destination {destination:?}"));
+        self.placement = Arc::new(Placement { epoch, since: epoch, owners, destination, ..(*self.placement).clone() });
+    }
+
+    /// Time goes on: lives begin anew, machines learn the placement, and a move that is complete flips.
+    fn pass(&mut self, ms: u64) -> Result<(), String> {
+        for _ in 0..ms.div_ceil(STEP_MS) {
+            for machine in self.nodes.iter().map(|node| &node.machine).chain(self.sites.iter().map(|(machine, _)| machine)) {
+                if self.prng.one_in(3) {
+                    machine.placement.replace(Some(self.placement.clone()));
+                }
+            }
+            self.nodes.iter_mut().try_for_each(Node::keep_alive)?;
+            self.world.run_for(Duration::from_micros(STEP_MS * self.prng.between(500, 1500)));
+            if self.placement.owners != self.placement.destination && self.sites[0].1.has_moved(&self.placement) {
+                self.place(self.placement.destination.clone(), self.placement.destination.clone());
+            }
+        }
+        self.history.failures.borrow_mut().pop().map_or(Ok(()), Err)
+    }
+
+    fn wait(&mut self, complaint: &str, is_done: impl Fn(&Run) -> bool) -> Result<(), String> {
+        for _ in 0..PATIENCE_MS / STEP_MS {
+            self.pass(STEP_MS)?;
+            if is_done(self) {
+                return Ok(());
+            }
+        }
+        Err(format!("{complaint}, long after the last fault"))
+    }
+
+    /// One fault, mostly at the leader, until it is over.
+    fn disturb(&mut self) -> Result<(), String> {
+        let leader = self.sites[0].1.leader().filter(|_| !self.prng.one_in(3));
+        let me = leader.map_or_else(|| self.prng.between(1, NODES as u64), |leader| leader.node);
+        let (at, faults, world) = (me as usize - 1, self.setup.faults, self.world.clone());
+        let (machine, long_ms) = (self.nodes[at].machine.clone(), self.prng.between(1, 6_000));
+        match self.prng.below(11) {
+            0..3 if faults.crash => {
+                self.note("power", format!("node {me} loses power at an operation of its disk"));
+                let site = [CrashSite::Before, CrashSite::During, CrashSite::After][self.prng.below(3) as usize];
+                world.crash_at_op(machine.id, world.disk_ops(machine.id) + self.prng.between(1, 30), site);
+                world.run_until(Duration::from_secs(1), || !world.is_up(machine.id));
+                self.outcome.crashes += 1;
+                self.nodes[at].fall(self.prng.one_in(2));
+                if self.prng.one_in(4) {
+                    self.note("power of all", "and so do all others".into());
+                    self.nodes.iter_mut().for_each(|node| node.fall(true));
+                    self.nodes.iter_mut().for_each(|node| node.is_wanted = node.machine.me != me);
+                }
+            }
+            3 if faults.crash => {
+                self.note("stop", format!("node {me} stops"));
+                self.nodes[at].stop();
+                self.wait("a node does not stop", |run| run.world.cores(machine.id) == 0)?;
+            }
+            4 | 5 if faults.cut => return self.cut_off(&machine, long_ms),
+            6 if faults.slow => {
+                self.note("slow", format!("node {me} stands still now and then, and its disk is slow"));
+                world.faults(machine.id, |it| (it.pause_one_in, it.pause_us_max, it.slow_one_in) = (300, 4_000_000, 20));
+            }
+            7 if faults.clock => {
+                self.note("clock", format!("the clock of node {me} is an hour off"));
+                machine.set_clock_off(if self.prng.one_in(4) { -3_600_000 } else { 3_600_000 });
+            }
+            8 if faults.full => {
+                self.note("full", format!("the disk of node {me} is full"));
+                world.set_capacity(machine.id, world.disk_bytes(machine.id));
+            }
+            9 | 10 if faults.moves => {
+                let mut destination = self.placement.nodes.clone();
+                (3..NODES).for_each(|_| _ = destination.remove(self.prng.below(destination.len() as u64) as usize));
+                if self.placement.owners == self.placement.destination {
+                    self.note("move", "the databases move".into());
+                    self.place(self.placement.owners.clone(), destination);
+                }
+                // The next fault meets the move.
+                return self.disturb();
+            }
+            _ => {}
+        }
+        self.pass(long_ms)?;
+        world.faults(machine.id, |it| (it.pause_one_in, it.slow_one_in) = (0, 0));
+        world.set_capacity(machine.id, u64::MAX);
+        machine.set_clock_off(if faults.clock { self.prng.below(500) as i64 - 250 } else { 0 });
+        self.nodes[at].is_wanted = true;
+        Ok(())
+    }
+
+    /// Cuts a node off, in one or both directions, and perhaps some clients with it.
+    fn cut_off(&mut self, node: &Machine, ms: u64) -> Result<(), String> {
+        let (has_clients, ways) = (!self.prng.one_in(3), self.prng.below(5));
+        self.note("cut", format!("node {} is cut off for {ms} ms; clients with it: {has_clients}", node.me));
+        let all = self.nodes.iter().map(|node| node.machine.id).chain(self.sites.iter().map(|(machine, _)| machine.id));
+        let (here, there): (Vec<_>, Vec<_>) = all.partition(|id| *id == node.id || has_clients && *id == self.sites[1].0.id);
+        let pairs = here.iter().flat_map(|a| there.iter().map(|b| (*a, *b)));
+        let paths: Vec<_> = pairs.flat_map(|(a, b)| [(ways != 0).then_some((a, b)), (ways != 1).then_some((b, a))]).flatten().collect();
+        paths.iter().for_each(|(from, to)| self.world.cut(*from, *to));
+        self.pass(ms)?;
+        paths.iter().for_each(|(from, to)| self.world.heal(*from, *to));
+        Ok(())
+    }
+}

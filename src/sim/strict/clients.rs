@@ -1,0 +1,307 @@
+//! Clients of a simulated cluster's databases, and what each must see.
+//!
+//! | client | what holds |
+//! | --- | --- |
+//! | registers | each history is linearizable |
+//! | counter | every increment that was answered counts once, in pipelines and scripts too |
+//! | queue | no element comes twice, and none is lost unless the outcome of a pop is unknown |
+//! | all types | the database equals a model; a transaction or FLUSHDB with an unknown outcome is whole or absent |
+//! | deadlines | a key that was made permanent stays |
+
+use crate::base::prng::Prng;
+use crate::cluster::linearize::{Did, Op, is_linearizable};
+use crate::io::sim::World;
+use crate::io::{Class, Task};
+use crate::shard::common::gateway::Gateway;
+use crate::shard::common::upstream::{Event, Upstream};
+use crate::sim::databases::{Model, apply, draw, encoded, lines, read_model, strings};
+use crate::wire::relay::{Introduction, SessionState};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Operations on one register; `linearize` takes twice as many.
+const REGISTER_OPS: usize = 60;
+const MODEL_DATABASE: u8 = 1;
+
+/// What happened, and what clients saw.
+pub struct History {
+    pub world: World,
+    pub timeline: RefCell<Vec<String>>,
+    pub failures: RefCell<Vec<String>>,
+    pub commands: Cell<u64>,
+    pub writes: Cell<u64>,
+    pub repeated: Cell<u64>,
+    pub unknown: Cell<u64>,
+    pub is_over: Cell<bool>,
+    known: RefCell<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The same register has so many operations in a row.
+    ops: Vec<Op>,
+    pushed: BTreeSet<String>,
+    popped: BTreeSet<String>,
+    unknown_pops: usize,
+    model: Model,
+    permanent: Vec<String>,
+}
+
+impl History {
+    pub fn new(world: &World) -> History {
+        let (timeline, failures, commands, writes, repeated, unknown, is_over, known) = Default::default();
+        History { world: world.clone(), timeline, failures, commands, writes, repeated, unknown, is_over, known }
+    }
+
+    pub fn note(&self, what: &str) {
+        self.timeline.borrow_mut().push(format!("{:>10.4} s  {what}", self.world.now().0 as f64 / 1e9));
+    }
+
+    pub fn fail(&self, why: String) {
+        self.failures.borrow_mut().push(why);
+    }
+}
+
+fn add(counter: &Cell<u64>, count: usize) {
+    counter.set(counter.get() + count as u64);
+}
+
+/// A connection that is made anew whenever it has ended.
+struct Talker {
+    gateway: Rc<Gateway>,
+    history: Rc<History>,
+    prng: Prng,
+    database: u8,
+    upstream: Option<Upstream>,
+}
+
+impl Talker {
+    /// Pauses. False: the run is over.
+    async fn goes_on(&mut self, pause_ms_max: u64) -> bool {
+        self.gateway.io.sleep(Duration::from_millis(self.prng.below(pause_ms_max))).await;
+        !self.history.is_over.get()
+    }
+
+    /// A connection whose outcomes are unknown may still be at work at the leader, so the next one has that ended first.
+    async fn connect(&mut self) -> Upstream {
+        loop {
+            let state = SessionState { is_known: true, ..SessionState::default() };
+            let address = format!("10.9.9.{}:1", self.database);
+            let mut upstream = Upstream::new(&self.gateway, Introduction { state, address: address.clone(), ..Introduction::default() });
+            let kill = if self.database == 0 { "ping".to_owned() } else { format!("client kill addr {address}") };
+            let first = encoded(&lines(&[&format!("select {}", self.database), &kill]));
+            if upstream.connect().await.is_ok() && self.round(&mut upstream, &first, &mut Vec::new()).await.is_some() {
+                return upstream;
+            }
+            self.gateway.io.sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    async fn round(&self, upstream: &mut Upstream, bytes: &[u8], answers: &mut Vec<u8>) -> Option<()> {
+        upstream.send(bytes).await;
+        let mut is_repeated = false;
+        loop {
+            match upstream.receive(answers).await {
+                Event::Answers | Event::Waits => {}
+                Event::End => break,
+                Event::Bye | Event::ShutDown => return None,
+                Event::Lost => {
+                    upstream.connect().await.ok()?;
+                    upstream.repeat().await;
+                    is_repeated = true;
+                }
+            }
+        }
+        add(&self.history.repeated, usize::from(is_repeated));
+        Some(())
+    }
+
+    /// Sends commands, now and then cut into two rounds. The strings of each answer; none if the outcome is unknown, or a full disk or
+    /// another leader has refused one.
+    async fn ask(&mut self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
+        let mut upstream = match self.upstream.take() {
+            Some(upstream) => upstream,
+            None => self.connect().await,
+        };
+        let (bytes, mut said, mut at) = (encoded(commands), Vec::new(), 0);
+        let (first, second) = bytes.split_at(if self.prng.one_in(4) { self.prng.below(bytes.len() as u64) as usize } else { 0 });
+        add(&self.history.commands, commands.len());
+        for part in [first, second].into_iter().filter(|part| !part.is_empty()) {
+            if self.round(&mut upstream, part, &mut said).await.is_none() {
+                add(&self.history.unknown, 1);
+                return None;
+            }
+        }
+        self.upstream = Some(upstream);
+        let mut answers = vec![Vec::new(); commands.len()];
+        if answers.iter_mut().try_for_each(|found| strings(&said, &mut at, found)).is_none() || at != said.len() {
+            self.history.fail(format!("{commands:?} were answered by {}", said.escape_ascii()));
+        }
+        let is_refused = answers.iter().flatten().any(|text| text.starts_with("-OOM") || text.starts_with("-EXECABORT"));
+        (!is_refused).then_some(answers)
+    }
+
+    async fn say(&mut self, line: &str) -> Option<Vec<String>> {
+        self.ask(&lines(&[line])).await?.pop()
+    }
+
+    /// The same, until there is an answer.
+    async fn insist(&mut self, line: &str) -> Vec<String> {
+        loop {
+            if let Some(answer) = self.say(line).await {
+                return answer;
+            }
+            self.gateway.io.sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    async fn use_registers(mut self, writes: bool) {
+        let history = self.history.clone();
+        while self.goes_on(150).await {
+            let at = history.known.borrow().ops.len();
+            let (key, value, is_put) = (at / REGISTER_OPS, at as u32 + 1, writes && self.prng.one_in(2));
+            let op = Op { began: history.world.now().0, ended: None, did: if is_put { Did::Put(value) } else { Did::Got(0) } };
+            history.known.borrow_mut().ops.push(op);
+            let line = if is_put { format!("set r{key} {value}") } else { format!("get r{key}") };
+            if let Some(answer) = self.say(&line).await {
+                let did = if is_put { op.did } else { Did::Got(answer.first().map_or(0, |text| text.parse().unwrap_or(u32::MAX))) };
+                history.known.borrow_mut().ops[at] = Op { ended: Some(history.world.now().0), did, ..op };
+            }
+        }
+    }
+
+    async fn count(mut self) {
+        let script = self.insist("script load return(redis.call('incr','counter'))").await.concat();
+        let (mut last, mut doubts) = (0, 0);
+        while self.goes_on(60).await {
+            let line = if self.prng.one_in(3) { format!("evalsha {script} 0") } else { "incr counter".to_owned() };
+            let commands = lines(&vec![line.as_str(); self.prng.between(1, 4) as usize]);
+            let Some(answers) = self.ask(&commands).await else {
+                doubts += commands.len();
+                continue;
+            };
+            for answer in answers {
+                let got = answer.concat()[1..].parse().unwrap_or(0);
+                if !(last + 1..=last + 1 + doubts).contains(&got) {
+                    self.history
+                        .fail(format!("the counter was {last}, with {doubts} unknown increments, and the next one gives {answer:?}"));
+                }
+                (last, doubts) = (got, 0);
+                add(&self.history.writes, 1);
+            }
+        }
+    }
+
+    async fn push(mut self) {
+        while self.goes_on(100).await {
+            let element = format!("{}{}", self.prng.next_u64(), "e".repeat(self.prng.below(1500) as usize));
+            if self.say(&format!("rpush queue {element}")).await.is_some() {
+                self.history.known.borrow_mut().pushed.insert(element);
+                add(&self.history.writes, 1);
+            }
+        }
+    }
+
+    async fn pop(mut self) {
+        while self.goes_on(80).await {
+            let answer = self.say("blpop queue 1").await;
+            let mut known = self.history.known.borrow_mut();
+            known.unknown_pops += usize::from(answer.is_none());
+            if answer.and_then(|mut answer| answer.pop()).is_some_and(|element| !known.popped.insert(element)) {
+                self.history.fail("an element of the queue came twice".to_owned());
+            }
+        }
+    }
+
+    /// Reads the database of all types. It must equal the model, or `other`.
+    async fn compare(&mut self, other: &Model) {
+        let found = read_model(async |line| Ok(self.insist(line).await)).await;
+        let model = &mut self.history.known.borrow_mut().model;
+        match found {
+            Ok(found) if found == *model || found == *other => *model = found,
+            found => self.history.fail(format!("the database is {found:?}, and should be {model:?}")),
+        }
+    }
+
+    async fn use_all_types(mut self) {
+        let mut serial = 0;
+        while self.goes_on(60).await {
+            let (count, mut after) = (self.prng.between(1, 4), self.history.known.borrow().model.clone());
+            let mut step: Vec<_> = (1..=count).map(|at| draw(&mut self.prng, serial + at)).collect();
+            step.iter().for_each(|words| apply(&mut after, words));
+            serial += count;
+            if self.prng.one_in(300) {
+                (step, after) = (lines(&["flushdb"]), Model::new());
+            } else if count > 1 {
+                step = [lines(&["multi"]), step, lines(&["exec"])].concat();
+            }
+            let is_answered = self.ask(&step).await.is_some();
+            if is_answered {
+                self.history.known.borrow_mut().model.clone_from(&after);
+                add(&self.history.writes, 1);
+            }
+            if !is_answered || self.prng.one_in(100) {
+                self.compare(&after).await;
+            }
+        }
+    }
+
+    async fn use_deadlines(mut self) {
+        while self.goes_on(100).await {
+            let key = format!("d{}", self.prng.next_u64());
+            self.say(&format!("set {key} kept px 1000")).await;
+            self.goes_on(1_200).await;
+            if self.say(&format!("persist {key}")).await.is_some_and(|answer| answer == [":1"]) {
+                self.history.known.borrow_mut().permanent.push(key);
+            }
+        }
+    }
+}
+
+/// Starts all clients. They end when the run is over.
+pub fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, prng: &mut Prng) -> Vec<Task<()>> {
+    let start = |number: usize| {
+        let (gateway, database) = (&gateways[number % gateways.len()], [MODEL_DATABASE, 2, 3].get(number).copied().unwrap_or(0));
+        let talker = Talker { gateway: gateway.clone(), history: history.clone(), prng: prng.fork(), database, upstream: None };
+        gateway.io.spawn(Class::Foreground, async move {
+            match number {
+                0 => talker.use_all_types().await,
+                1 | 2 => talker.count().await,
+                3 => talker.push().await,
+                4 => talker.pop().await,
+                5 | 6 => talker.use_deadlines().await,
+                // Those that may be cut off with a leader only read: a write would hold them up.
+                _ => talker.use_registers(number.is_multiple_of(2)).await,
+            }
+        })
+    };
+    (0..11).map(start).collect()
+}
+
+/// Checks everything at rest, and waits until all replicas have it.
+pub async fn look(gateway: Rc<Gateway>, history: Rc<History>) {
+    let mut talker = Talker { gateway, history: history.clone(), prng: Prng::new(1), database: 0, upstream: None };
+    let left: BTreeSet<String> = talker.insist("lrange queue 0 -1").await.into_iter().collect();
+    let (model, permanent) = {
+        let known = history.known.borrow();
+        let lost = known.pushed.iter().filter(|element| !known.popped.contains(*element) && !left.contains(*element)).count();
+        if lost > known.unknown_pops || !left.is_disjoint(&known.popped) {
+            history
+                .fail(format!("{lost} elements of the queue are lost after {} unknown pops, or popped ones are back", known.unknown_pops));
+        }
+        if let Some(ops) = known.ops.chunks(REGISTER_OPS).find(|ops| !is_linearizable(ops)) {
+            history.fail(format!("a register has an impossible history: {ops:?}"));
+        }
+        (known.model.clone(), known.permanent.clone())
+    };
+    for key in permanent {
+        if talker.insist(&format!("get {key}")).await != ["kept"] {
+            history.fail(format!("{key} was made permanent, and is gone"));
+        }
+    }
+    (talker.database, talker.upstream) = (MODEL_DATABASE, None);
+    talker.compare(&model).await;
+    while talker.insist("wait 2 0").await != [":2"] {}
+}

@@ -1,0 +1,173 @@
+//! Simulated machines for replicas of the databases and their clients: what core 0 and the databases' thread do on a real node.
+
+use super::clients::History;
+use crate::base::metrics::Report;
+use crate::base::prng::Prng;
+use crate::cluster::databases::Placement;
+use crate::engine::EngineConfig;
+use crate::io::sim::{Faults, MachineId, World};
+use crate::io::wakers::Wakers;
+use crate::io::{Class, Io, Socket, SocketAddr, Task};
+use crate::limits::{CLOCK_SKEW_MS_MAX, RECLAIM_AFTER_MS};
+use crate::shard::common::annex::{Annex, Delivery};
+use crate::shard::common::gateway::Gateway;
+use crate::shard::common::line::{Dialled, Line, Nodes, Unreached};
+use crate::shard::common::plan::{Plan, StartFailure};
+use crate::sim::scenario::small_engine;
+use crate::strict::{Ended, Host, Planted, Setup, live};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Nodes are the world's first machines.
+fn address_of(node: u64) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, node as u8], 7400))
+}
+
+pub struct Machine {
+    pub id: MachineId,
+    /// 0: it has only clients.
+    pub me: u64,
+    pub placement: RefCell<Option<Arc<Placement>>>,
+    clock_off_ms: Cell<i64>,
+    history: Rc<History>,
+}
+
+impl Machine {
+    pub fn new(world: &World, me: u64, history: &Rc<History>) -> Rc<Machine> {
+        let id =
+            world.add_machine(Faults { sync_us: 500 + world.random_u64() % 4_000, net_us: 300, chunk_one_in: 20, ..Faults::default() });
+        Rc::new(Machine { id, me, placement: RefCell::default(), clock_off_ms: Cell::new(0), history: history.clone() })
+    }
+
+    /// Starts a core for clients.
+    pub fn gateway(self: Rc<Machine>) -> Rc<Gateway> {
+        let io = self.history.world.spawn_core(self.id, 0, &Wakers::new(1));
+        Gateway::new(&io.clone(), Rc::new(Dialler { io, machine: self }))
+    }
+
+    pub fn set_clock_off(&self, ms: i64) {
+        self.clock_off_ms.set(ms);
+        self.history.world.set_wall_offset_ms(self.id, ms);
+    }
+}
+
+impl Host for Machine {
+    fn clock_trouble(&self) -> Option<String> {
+        (self.clock_off_ms.get().unsigned_abs() > CLOCK_SKEW_MS_MAX).then(|| "its clock is off".to_owned())
+    }
+
+    fn folder_trouble(&self) -> Option<String> {
+        None
+    }
+
+    fn warn(&self, sentence: &str) {
+        self.history.note(&format!("node {}: {sentence}", self.me));
+    }
+
+    fn publish(&self, _: Report, _: usize) {}
+}
+
+/// The hello of a link is one byte each way: the id of the node that dials, and any answer.
+struct Dialler {
+    io: Io,
+    machine: Rc<Machine>,
+}
+
+impl Nodes for Dialler {
+    fn me(&self) -> u64 {
+        self.machine.me
+    }
+
+    fn placement(&self) -> Option<Arc<Placement>> {
+        self.machine.placement.borrow().clone()
+    }
+
+    fn dial(&self, node: u64) -> Dialled<'_> {
+        let greeted = async move {
+            let socket = self.io.connect(address_of(node)).await.ok()?;
+            self.io.send(&socket, vec![self.me() as u8]).await.ok()?;
+            self.io.receive_chunk(&socket).await.ok()??;
+            Some(Line::new(&self.io, socket, &[]))
+        };
+        Box::pin(async { self.io.within(Duration::from_secs(1), greeted).await.flatten().ok_or(Unreached::Silent) })
+    }
+}
+
+async fn listen(io: Io, me: u64, annex: Arc<Annex>) {
+    let greet = async |io: Io, socket: Socket, annex: Arc<Annex>| {
+        let from = u64::from(io.receive_chunk(&socket).await.ok()??[0]);
+        io.send(&socket, vec![0]).await.ok()?;
+        let (parcel, rest) = io.detach(socket).await.ok()?;
+        annex.deliver(Delivery::Peer { from, parcel, rest });
+        Some(())
+    };
+    let Ok(listener) = io.listen(address_of(me)).await else { return };
+    while let Ok((socket, _)) = io.accept(&listener).await {
+        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, annex.clone())));
+    }
+}
+
+/// A machine with a replica.
+pub struct Node {
+    pub machine: Rc<Machine>,
+    /// It is started whenever it does not run.
+    pub is_wanted: bool,
+    plan: Arc<Plan>,
+    planted: Option<Planted>,
+    annex: Arc<Annex>,
+    life: Option<Task<Result<Ended, StartFailure>>>,
+}
+
+impl Node {
+    pub fn new(machine: Rc<Machine>, planted: Option<Planted>, prng: &mut Prng) -> Node {
+        let (writer, forget_after_ms) = (machine.me as u16, Some(10_000));
+        let engine = EngineConfig { writer, forget_after_ms, reclaim_after_ms: RECLAIM_AFTER_MS, ..small_engine(prng, 1) };
+        let plan = Arc::new(Plan::of_replica("/databases".into(), address_of(machine.me), 4 << 20, engine));
+        Node { machine, is_wanted: true, plan, planted, annex: Arc::default(), life: None }
+    }
+
+    /// Begins the next life, if the last one is over.
+    ///
+    /// # Errors
+    /// That one has failed, or has not given back its memory.
+    pub fn keep_alive(&mut self) -> Result<(), String> {
+        let (machine, world) = (self.machine.clone(), &self.machine.history.world);
+        if world.cores(machine.id) > 0 {
+            return Ok(());
+        }
+        let last = self.life.take().and_then(|life| life.take_result()).transpose().map_err(|why| format!("node {}: {why}", machine.me))?;
+        if last.is_some() && Arc::strong_count(&self.plan) > 1 {
+            return Err(format!("node {}: a life has ended, and its shard or replica is still in memory", machine.me));
+        }
+        if self.is_wanted {
+            machine.warn(&format!("begins, after {last:?}"));
+            let Plan { data, listen: address, memory_bytes, engine, .. } = &*self.plan;
+            (self.plan, self.annex) = (Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone())), Arc::default());
+            let (plan, annex, planted) = (self.plan.clone(), self.annex.clone(), self.planted);
+            self.life = Some(world.start(machine.id, 0, &self.annex.wakers, |io| {
+                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, annex.clone())));
+                let nodes = Rc::new(Dialler { io: io.clone(), machine: machine.clone() });
+                live(io, Setup { plan, nodes, host: machine, annex, may_have_granted: last != Some(Ended::Founded), planted })
+            }));
+        }
+        Ok(())
+    }
+
+    /// It loses its power, or is killed.
+    pub fn fall(&mut self, is_power: bool) {
+        let world = &self.machine.history.world;
+        if is_power {
+            world.crash(self.machine.id)
+        } else {
+            world.kill(self.machine.id)
+        }
+        (self.life, self.is_wanted) = (None, false);
+    }
+
+    pub fn stop(&mut self) {
+        self.annex.stop();
+        self.is_wanted = false;
+    }
+}

@@ -1,0 +1,84 @@
+//! The connections over which a replica sends letters to the others. Letters on a broken connection are lost; the group repeats what
+//! matters. The receiver sends a pulse back, so a path that has gone silent is dialled anew without waiting for TCP.
+
+use super::codec::{Letter, put_letter};
+use crate::cluster::raft::message::NodeId;
+use crate::io::signal::{Signal, race};
+use crate::io::{Class, Io, Socket};
+use crate::shard::common::line::{Line, Nodes};
+use crate::wire::relay::{Purpose, put_frame};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Entries are dropped while so many bytes wait for a node. Other letters are small, and are dropped at the second bound.
+const ENTRIES_BYTES_MAX: usize = 8 << 20;
+const WAITING_BYTES_MAX: usize = 32 << 20;
+const RETRY: Duration = Duration::from_millis(50);
+const PULSE_EVERY: Duration = Duration::from_millis(500);
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+
+/// Letters for one node.
+#[derive(Default)]
+struct Outbox {
+    frames: RefCell<Vec<u8>>,
+    work: Signal,
+}
+
+/// The lines to all others.
+pub struct Lines {
+    io: Io,
+    nodes: Rc<dyn Nodes>,
+    outboxes: RefCell<BTreeMap<NodeId, Rc<Outbox>>>,
+    /// A line is new, so letters may have been lost.
+    pub is_renewed: Cell<bool>,
+}
+
+impl Lines {
+    pub fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Lines> {
+        Rc::new(Lines { io: io.clone(), nodes, outboxes: RefCell::default(), is_renewed: Cell::new(false) })
+    }
+
+    /// Sends a letter as soon as there is a connection.
+    pub fn say(self: &Rc<Lines>, to: NodeId, letter: &Letter) {
+        let mut outboxes = self.outboxes.borrow_mut();
+        let outbox = outboxes.entry(to).or_insert_with(|| {
+            let outbox = Rc::new(Outbox::default());
+            drop(self.io.spawn(Class::Foreground, self.clone().keep_up(to, outbox.clone())));
+            outbox
+        });
+        if outbox.frames.borrow().len() < if letter.entry_bytes().is_some() { ENTRIES_BYTES_MAX } else { WAITING_BYTES_MAX } {
+            put_frame(&mut outbox.frames.borrow_mut(), |out| put_letter(out, letter));
+            outbox.work.raise();
+        }
+    }
+
+    async fn keep_up(self: Rc<Lines>, to: NodeId, outbox: Rc<Outbox>) {
+        let (io, has_work) = (&self.io, || outbox.work.until(|| !outbox.frames.borrow().is_empty()));
+        loop {
+            has_work().await;
+            if let Ok(mut line) = Line::open(&*self.nodes, to, &Purpose::Letters).await {
+                self.is_renewed.set(true);
+                let socket = line.socket.clone();
+                let sending = async {
+                    while io.send(&socket, outbox.frames.take()).await.is_ok() {
+                        has_work().await;
+                    }
+                };
+                race(sending, async { while io.within(SILENT_AFTER, line.receive()).await.flatten().is_some() {} }).await;
+            }
+            outbox.frames.take();
+            io.sleep(RETRY).await;
+        }
+    }
+}
+
+/// Sends pulses over a line that brings letters, until it ends.
+pub async fn keep_pulsing(io: Io, socket: Socket) {
+    let mut pulse = Vec::new();
+    put_frame(&mut pulse, |_| ());
+    while io.send(&socket, pulse.clone()).await.is_ok() {
+        io.sleep(PULSE_EVERY).await;
+    }
+}
