@@ -1,0 +1,283 @@
+//! All items of a key. `State::join` takes in shares in any order and any number of times, and the result is the same.
+
+use super::item::{Horizon, Item};
+use super::share::{Payload, ReplicaName, Share};
+use crate::base::checksum::{hash64, hash64_seeded};
+use crate::base::codec::Malformed;
+use crate::base::record::{Cell, Version};
+use crate::base::time::WallMs;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// Memory of an item and of a share, beside their bytes.
+pub(super) const ITEM_BYTES: usize = 112;
+pub(super) const SHARE_BYTES: usize = 56;
+
+/// What an item is. The numbers are stored. Where replicas have given a key several types, the highest shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sort {
+    Deadline = 0,
+    Value = 1,
+    Member = 2,
+    Field = 3,
+}
+
+const SORTS: [Sort; 4] = [Sort::Deadline, Sort::Value, Sort::Member, Sort::Field];
+
+/// Names an item. Items lie in the order of their hashes, so that ranges of hashes divide a key evenly.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ItemName {
+    /// 0 for the value and the deadline.
+    pub hash: u64,
+    pub sort: Sort,
+    pub bytes: Box<[u8]>,
+}
+
+impl ItemName {
+    pub fn new(sort: Sort, bytes: &[u8]) -> ItemName {
+        ItemName { hash: if sort >= Sort::Member { hash_of(bytes) } else { 0 }, sort, bytes: bytes.into() }
+    }
+
+    pub fn value() -> ItemName {
+        ItemName::new(Sort::Value, b"")
+    }
+
+    pub fn deadline() -> ItemName {
+        ItemName::new(Sort::Deadline, b"")
+    }
+
+    /// From the stored number of its sort.
+    pub fn decode(sort: u8, bytes: &[u8]) -> Result<ItemName, Malformed> {
+        let sort = SORTS.get(usize::from(sort)).filter(|sort| **sort >= Sort::Member || bytes.is_empty());
+        Ok(ItemName::new(*sort.ok_or(Malformed("unknown sort of item"))?, bytes))
+    }
+
+    /// The element of the cell that has a replica's share.
+    pub fn element(&self, replica: ReplicaName) -> Vec<u8> {
+        [&[self.sort as u8][..], &self.bytes, &replica.to_be_bytes()].concat()
+    }
+
+    fn of_element(element: &[u8]) -> Result<(ItemName, ReplicaName), Malformed> {
+        match element.split_last_chunk() {
+            Some(([sort, bytes @ ..], replica)) => Ok((ItemName::decode(*sort, bytes)?, u64::from_be_bytes(*replica))),
+            _ => Err(Malformed("the place of a share is too short")),
+        }
+    }
+}
+
+/// Of a member or field. It is also the cursor of a scan, so it fits the numbers of any language.
+pub fn hash_of(member: &[u8]) -> u64 {
+    (hash64(member) >> 11).max(1)
+}
+
+/// All hashes.
+pub const WHOLE: RangeInclusive<u64> = 0..=u64::MAX >> 11;
+
+/// A share as it is stored and sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShareCell {
+    pub element: Vec<u8>,
+    pub version: Version,
+    /// None for a tombstone.
+    pub bytes: Vec<u8>,
+}
+
+impl ShareCell {
+    pub fn cell(&self) -> Cell<'_> {
+        if self.bytes.is_empty() { Cell::tombstone(self.version) } else { Cell::value(self.version, &self.bytes) }
+    }
+}
+
+/// An item as memory keeps it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Packed {
+    /// In the order of names.
+    pub shares: Vec<(ReplicaName, Version, Box<[u8]>)>,
+    pub sum: u64,
+    /// Of the newest write that is not replaced; 0: there is none.
+    pub written_ms: WallMs,
+}
+
+impl Packed {
+    pub fn item(&self) -> Item<'_> {
+        let shares =
+            self.shares.iter().map(|(replica, version, bytes)| (*replica, *version, Share::decode(bytes).expect("checked by join")));
+        Item { shares: shares.collect() }
+    }
+
+    fn is_live(&self, expired_ms: WallMs) -> bool {
+        self.written_ms >= expired_ms.max(1)
+    }
+}
+
+/// What a share adds to the sums that replicas compare.
+fn sum_of(hash: u64, sort: Sort, replica: ReplicaName, version: Version) -> u64 {
+    hash64_seeded(&version.to_bytes(), hash ^ replica.wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(sort as u32))
+}
+
+/// See the module. Call `settle` before reading.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    items: BTreeMap<ItemName, Packed>,
+    /// Items that are there, by sort.
+    live: [usize; 4],
+    sum: u64,
+    bytes: usize,
+    floor: Version,
+    /// When the key last expired, and when it will; 0: never.
+    expired_ms: WallMs,
+    deadline_ms: WallMs,
+    /// No write in it is newer.
+    newest_ms: WallMs,
+}
+
+impl State {
+    /// Takes in a share, unless a newer one of that replica is here.
+    ///
+    /// # Errors
+    /// It is no share; nothing has changed.
+    pub fn join(&mut self, element: &[u8], version: Version, bytes: &[u8]) -> Result<(), Malformed> {
+        let (name, replica) = ItemName::of_element(element)?;
+        self.newest_ms = Share::decode(bytes)?.entries.iter().map(|entry| entry.written_ms).fold(self.newest_ms, u64::max);
+        let (hash, sort, name_bytes) = (name.hash, name.sort, name.bytes.len());
+        let packed = self.items.entry(name).or_default();
+        let mut more = sum_of(hash, sort, replica, version);
+        match packed.shares.binary_search_by_key(&replica, |(name, ..)| *name) {
+            Ok(at) if packed.shares[at].1 >= version => return Ok(()),
+            Ok(at) => {
+                let (_, old_version, old_bytes) = std::mem::replace(&mut packed.shares[at], (replica, version, bytes.into()));
+                more = more.wrapping_sub(sum_of(hash, sort, replica, old_version));
+                self.bytes -= old_bytes.len();
+            }
+            Err(at) => {
+                self.bytes += SHARE_BYTES + if packed.shares.is_empty() { ITEM_BYTES + name_bytes } else { 0 };
+                packed.shares.reserve_exact(1);
+                packed.shares.insert(at, (replica, version, bytes.into()));
+            }
+        }
+        self.bytes += bytes.len();
+        (packed.sum, self.sum) = (packed.sum.wrapping_add(more), self.sum.wrapping_add(more));
+        self.live[sort as usize] -= usize::from(packed.is_live(self.expired_ms));
+        let written_ms = packed.item().entries().map(|entry| entry.written_ms).max();
+        packed.written_ms = written_ms.unwrap_or(0);
+        self.live[sort as usize] += usize::from(packed.is_live(self.expired_ms));
+        Ok(())
+    }
+
+    /// Drops the tombstones that a floor has passed, as compaction does (G3).
+    pub fn forget(&mut self, floor: Version) {
+        if floor <= std::mem::replace(&mut self.floor, floor) {
+            return;
+        }
+        self.items.retain(|name, packed| {
+            for (replica, version, _) in packed.shares.extract_if(.., |(_, version, bytes)| bytes.is_empty() && *version <= floor) {
+                let less = sum_of(name.hash, name.sort, replica, version);
+                (packed.sum, self.sum) = (packed.sum.wrapping_sub(less), self.sum.wrapping_sub(less));
+                self.bytes -= SHARE_BYTES;
+            }
+            self.bytes -= if packed.shares.is_empty() { ITEM_BYTES + name.bytes.len() } else { 0 };
+            !packed.shares.is_empty()
+        });
+    }
+
+    /// When the key last expired, and when it will, as seen at `now_ms`. Of concurrent deadlines the latest holds.
+    pub(super) fn expiry(&self, now_ms: WallMs) -> (WallMs, WallMs) {
+        let (mut latest_ms, mut expired_ms) = (0, 0);
+        for entry in self.item(&ItemName::deadline()).entries() {
+            if let Payload::Deadline { at_ms, past_ms } = entry.payload {
+                (latest_ms, expired_ms) = (latest_ms.max(if at_ms == 0 { WallMs::MAX } else { at_ms }), expired_ms.max(past_ms));
+            }
+        }
+        match latest_ms {
+            WallMs::MAX => (expired_ms, 0),
+            at_ms if at_ms <= now_ms => (expired_ms.max(at_ms), 0),
+            at_ms => (expired_ms, at_ms),
+        }
+    }
+
+    /// Lets time pass.
+    pub fn settle(&mut self, now_ms: WallMs) {
+        let before_ms = self.expired_ms;
+        (self.expired_ms, self.deadline_ms) = self.expiry(now_ms);
+        if self.expired_ms != before_ms {
+            self.live = [0; 4];
+            self.items
+                .iter()
+                .filter(|(_, packed)| packed.is_live(self.expired_ms))
+                .for_each(|(name, _)| self.live[name.sort as usize] += 1);
+        }
+    }
+
+    pub(super) fn horizon(&self, now_ms: WallMs) -> Horizon {
+        Horizon { now_ms, expired_ms: self.expired_ms }
+    }
+
+    pub(super) fn deadline_ms(&self) -> WallMs {
+        self.deadline_ms
+    }
+
+    pub(super) fn newest_ms(&self) -> WallMs {
+        self.newest_ms
+    }
+
+    pub(super) fn floor(&self) -> Version {
+        self.floor
+    }
+
+    /// About the memory that it takes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Items, the removed ones among them.
+    pub fn items(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(super) fn item(&self, name: &ItemName) -> Item<'_> {
+        self.items.get(name).map(Packed::item).unwrap_or_default()
+    }
+
+    pub(super) fn has(&self, name: &ItemName) -> bool {
+        self.items.get(name).is_some_and(|packed| packed.is_live(self.expired_ms))
+    }
+
+    pub(super) fn count(&self, sort: Sort) -> usize {
+        self.live[sort as usize]
+    }
+
+    /// The key's type; None: it is absent.
+    pub(super) fn sort(&self) -> Option<Sort> {
+        SORTS[1..].iter().copied().rfind(|sort| self.count(*sort) > 0)
+    }
+
+    pub(super) fn range(&self, hashes: &RangeInclusive<u64>) -> impl Iterator<Item = (&ItemName, &Packed)> + use<'_> {
+        let (first, last) = (ItemName { hash: *hashes.start(), ..ItemName::deadline() }, *hashes.end());
+        self.items.range(first..).take_while(move |(name, _)| name.hash <= last)
+    }
+
+    /// The value, members and fields that are there, from a hash on.
+    pub(super) fn live_from(&self, hash: u64) -> impl Iterator<Item = (&ItemName, &Packed)> {
+        self.range(&(hash..=u64::MAX)).filter(|(name, packed)| name.sort != Sort::Deadline && packed.is_live(self.expired_ms))
+    }
+
+    /// Equal on two replicas if they have the same shares in a range.
+    pub fn sum(&self, hashes: &RangeInclusive<u64>) -> u64 {
+        if *hashes == WHOLE { self.sum } else { self.range(hashes).fold(0, |sum, (_, packed)| sum.wrapping_add(packed.sum)) }
+    }
+
+    /// The shares in a range.
+    pub fn cells(&self, hashes: &RangeInclusive<u64>) -> impl Iterator<Item = ShareCell> + use<'_> {
+        self.range(hashes).flat_map(|(name, packed)| {
+            let shares = packed.shares.iter();
+            shares.map(|(replica, version, bytes)| ShareCell { element: name.element(*replica), version: *version, bytes: bytes.to_vec() })
+        })
+    }
+
+    /// Whether another replica's share is newer than what is here. Below the floor nothing is (G4).
+    pub fn lacks(&self, cell: &ShareCell) -> bool {
+        let Ok((name, replica)) = ItemName::of_element(&cell.element) else { return false };
+        let held = self.items.get(&name).and_then(|packed| packed.shares.iter().find(|(name, ..)| *name == replica));
+        cell.version > self.floor && held.is_none_or(|(_, version, _)| *version < cell.version)
+    }
+}

@@ -1,0 +1,68 @@
+//! Which shares nobody needs any more (C5). A replica tidies the shares of all, also of those that have left, where every replica has the
+//! same. One pass takes out the writes that are replaced or expired. The next takes out the notes that replaced them. An empty share is a
+//! tombstone, which is forgotten like any other.
+
+use super::item::{Horizon, Item};
+use super::share::{Entry, Payload, Replaced};
+use super::state::{ShareCell, Sort, State, WHOLE};
+use crate::base::record::Version;
+use crate::base::time::WallMs;
+use crate::limits::CLOCK_SKEW_MS_MAX;
+use std::ops::RangeInclusive;
+
+/// Items that are looked at in one step, and about the bytes that it writes.
+const ITEMS_MAX: usize = 512;
+const BYTES_MAX: usize = 256 * 1024;
+
+/// Shares that may be stored if all replicas have the same in `range` and in the key's deadline.
+pub struct Rewrite {
+    pub range: RangeInclusive<u64>,
+    pub cells: Vec<ShareCell>,
+}
+
+/// What can go from the items from a hash on, under `version`; and the hash to go on at.
+pub fn plan(state: &State, from: u64, version: Version, now_ms: WallMs) -> (Vec<Rewrite>, Option<u64>) {
+    // Expired by every clock.
+    let now_ms = now_ms.saturating_sub(2 * CLOCK_SKEW_MS_MAX);
+    let (expired_ms, deadline_ms) = state.expiry(now_ms);
+    let (horizon, mut rewrites, mut bytes) = (Horizon { now_ms, expired_ms }, Vec::new(), 0);
+    for (seen, (name, packed)) in state.range(&(from..=u64::MAX)).enumerate() {
+        if (seen >= ITEMS_MAX || bytes > BYTES_MAX) && name.hash > from {
+            return (rewrites, Some(name.hash));
+        }
+        let (item, mut cells) = (packed.item(), Vec::new());
+        let is_idle = name.sort == Sort::Deadline && is_deadline_idle(state, horizon, deadline_ms);
+        // Of concurrent deadlines the one that holds goes last, so that no other holds meanwhile.
+        let holding = item.entries().max_by_key(latest).filter(|_| is_idle && item.entries().count() > 1);
+        for (replica, _, share) in &item.shares {
+            let mut kept = item.kept(*replica, horizon);
+            kept.entries.retain(|entry| !is_idle || Some(*entry) == holding);
+            kept.replaced.retain(|replaced| is_needed(&item, replaced, state.floor()));
+            if kept != *share {
+                cells.push(ShareCell { element: name.element(*replica), version, bytes: kept.encode() });
+            }
+        }
+        if !cells.is_empty() {
+            bytes += cells.iter().map(|cell| cell.element.len() + cell.bytes.len()).sum::<usize>();
+            rewrites.push(Rewrite { range: if is_idle { WHOLE } else { name.hash..=name.hash }, cells });
+        }
+    }
+    (rewrites, None)
+}
+
+fn latest(entry: &Entry<'_>) -> WallMs {
+    if let Payload::Deadline { at_ms, .. } = entry.payload { at_ms.wrapping_sub(1) } else { 0 }
+}
+
+/// The key's deadline hides nothing, and will not.
+fn is_deadline_idle(state: &State, horizon: Horizon, deadline_ms: WallMs) -> bool {
+    let mut others = state.range(&WHOLE).filter(|(name, packed)| name.sort != Sort::Deadline && packed.written_ms != 0);
+    others.all(|(_, packed)| deadline_ms == 0 && (horizon.expired_ms == 0 || packed.item().entries().all(|entry| horizon.shows(&entry))))
+}
+
+/// A write that the note replaces is still here, or may yet come.
+fn is_needed(item: &Item<'_>, replaced: &Replaced, floor: Version) -> bool {
+    let share = item.shares.iter().find(|(replica, ..)| *replica == replaced.replica);
+    let known = share.map_or(floor, |(_, version, _)| floor.max(*version));
+    known.hlc() < replaced.up_to || share.is_some_and(|(.., share)| share.entries.iter().any(|entry| entry.first_dot() <= replaced.up_to))
+}

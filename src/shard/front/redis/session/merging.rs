@@ -1,0 +1,171 @@
+//! Databases behind which a namespace with a conflict policy stands. Their commands become native requests of this node.
+//!
+//! In a cluster such a client needs no leader. It stays on a core of its own node, is relayed when it uses another database, and comes back
+//! when it selects this one again.
+
+use super::{End, Session};
+use crate::command::table::{How, Row, Server};
+use crate::command::words::row_of;
+use crate::conflict::commands::{self, needs_order};
+use crate::shard::front::own::OwnRequest;
+use crate::shard::front::redis::client::Wants;
+use crate::shard::front::rights::row_for_rules;
+use crate::shard::keyspace::figures::Count;
+use crate::wire::call::Item;
+use crate::wire::command::{Command, LevelsAsked, Request};
+use crate::wire::number::parse_i64;
+use crate::wire::relay::{Reply, SessionState};
+use crate::wire::resp::{Ahead, Args, RequestReader};
+use std::rc::Rc;
+
+/// Commands of a pipeline that are under way together, and the bytes of their requests.
+const AHEAD_MAX: usize = 128;
+const AHEAD_BYTES_MAX: usize = 256 * 1024;
+/// Reads whose answers are small.
+const SMALL_READS: [&str; 9] = ["get", "hget", "sismember", "hexists", "scard", "hlen", "ttl", "pttl", "type"];
+/// What clients say before they select a database.
+const GREETINGS: [&str; 9] = ["hello", "auth", "select", "ping", "echo", "quit", "reset", "client|setname", "client|setinfo"];
+
+/// A command that only such namespaces have.
+pub(super) fn is_own(args: Args<'_>) -> bool {
+    commands::named(&args[0]).is_some()
+}
+
+impl Session {
+    #[inline]
+    pub(super) fn is_merging(&self) -> bool {
+        self.shard.node.redis().has_merging() && self.shard.node.redis().is_merging(self.client.about.borrow().database)
+    }
+
+    #[inline]
+    pub(super) fn may_be_elsewhere(&self) -> bool {
+        self.shard.node.redis().has_merging() || self.shard.has_databases_elsewhere()
+    }
+
+    /// Carries out the commands of one key that come next, side by side. Those of the same key keep their order. A leader gives the client
+    /// back to its node instead.
+    pub(super) async fn merge_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
+        if self.again.is_some() || self.queue.is_some() || self.client.is_subscribed() {
+            return None;
+        }
+        if self.shard.engine.has_journal() {
+            self.give();
+            let state = SessionState { goes_home: true, ..self.client.state() };
+            self.client.tell_node(&Reply::End { unfinished: reader.rest().len() as u64, state });
+            return Some(End::Done);
+        }
+        let redis = &self.shard.clone().redis;
+        let mut ahead = Ahead::default();
+        while self.client.about.borrow().is_known
+            && self.client.wants.get() == Wants::All
+            && !redis.pause.is_on()
+            && !redis.monitors.is_on()
+        {
+            let mut asked = Vec::new();
+            ahead.clear();
+            while asked.len() < AHEAD_MAX && reader.look_ahead(&mut ahead, AHEAD_BYTES_MAX) {
+                let args = reader.args_ahead(&ahead, asked.len());
+                let is_small = |row: &commands::Row| row.is_write && row.takes(args.len()) || SMALL_READS.contains(&row.name);
+                if !args.get(0).and_then(commands::named).is_some_and(is_small)
+                    || !row_of(args).is_some_and(|row| self.has_rights(row, args))
+                {
+                    break;
+                }
+                asked.push(self.ask_namespace(args));
+            }
+            for (at, request) in asked.iter().enumerate() {
+                self.answer_from(request, reader.args_ahead(&ahead, at)).await;
+            }
+            reader.skip(&ahead, asked.len());
+            redis.figures.add(Count::Commands, asked.len() as u64);
+            match self.end_or_give().await {
+                None if !asked.is_empty() => self.client.last.set(self.shard.io.now()),
+                end => return end,
+            }
+        }
+        None
+    }
+
+    fn ask_namespace(&self, args: Args<'_>) -> Rc<OwnRequest> {
+        let namespace = self.shard.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
+        let command = Command::NamespaceCall { words: args.iter().collect::<Vec<_>>().into() };
+        OwnRequest::begin(&self.shard, &Request { deadline_ms: 0, namespace, levels: LevelsAsked::default(), command })
+    }
+
+    async fn answer_from(&mut self, request: &OwnRequest, args: Args<'_>) {
+        let is_status = ["set", "setex", "psetex", "hmset", "resolve", "type", "flushdb"].iter().any(|name| args.is(0, name));
+        let mut out = self.answer();
+        let answered = request.items(|item| match item {
+            Item::Null => out.null(),
+            Item::Number(number) => out.int(number),
+            Item::Bytes(text) if is_status => out.status(&String::from_utf8_lossy(text)),
+            Item::Bytes(bytes) => out.bulk(bytes),
+            Item::Array(len) if args.is(0, "smembers") => out.set(len as usize),
+            Item::Array(len) => out.array(len as usize),
+            Item::Map(pairs) => out.map(pairs as usize),
+            Item::Error(text) => out.error(text),
+        });
+        if let Err(failure) = answered.await {
+            out.error(&failure.in_redis_words());
+        }
+    }
+
+    /// One command, by itself.
+    pub(super) async fn merge_own(&mut self, args: Args<'_>) {
+        if !self.client.about.borrow().is_known {
+            return self.refuse("NOAUTH Authentication required.");
+        }
+        if let Some(row) = row_for_rules(args).filter(|row| !self.has_rights(row, args)) {
+            return self.refuse_for_rights(row, args);
+        }
+        if self.queue.is_some() {
+            return self.refuse(&needs_order(b"multi"));
+        }
+        self.answer_from(&self.ask_namespace(args), args).await;
+    }
+
+    /// True: a namespace has answered the command, or the leader will, or it was refused.
+    pub(super) async fn went_elsewhere(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+        let is_away = self.shard.has_databases_elsewhere();
+        if self.names_merging_database(row, args) {
+            self.refuse(&needs_order(row.name.as_bytes()));
+        } else if !self.is_merging() {
+            if !is_away || GREETINGS.contains(&row.name) {
+                return false;
+            }
+            self.begin_anew(args);
+            self.end = Some(End::Relayed);
+        } else if row.name == "multi" {
+            // Libraries send the whole transaction before they read this. None of it may run.
+            self.queue.get_or_insert_default();
+            self.refuse(&needs_order(b"multi"));
+        } else {
+            let is_about_node =
+                row.group == "connection" || ["info", "time", "command", "acl"].iter().any(|name| row.name.starts_with(name));
+            let is_keyless = matches!(row.how, How::Own(_)) && row.has_flag("loading") && !super::moving::needs_database(row);
+            if is_about_node || is_keyless && !is_away || matches!(row.how, How::Own(Server::Exec | Server::Discard)) {
+                return false;
+            }
+            self.wait_out_pause(row).await;
+            if self.end.is_none() {
+                self.merge_own(args).await;
+            }
+        }
+        true
+    }
+
+    /// A transaction, a swap or a copy would reach the strict database that a namespace hides.
+    fn names_merging_database(&self, row: &Row, args: Args<'_>) -> bool {
+        let is_one = |at: usize| {
+            let number = args.get(at).and_then(parse_i64).and_then(|number| u8::try_from(number).ok());
+            number.is_some_and(|number| self.shard.node.redis().is_merging(number))
+        };
+        match row.name {
+            "select" => self.queue.is_some() && is_one(1),
+            "swapdb" => is_one(1) || is_one(2),
+            "move" => is_one(2),
+            "copy" => (3..args.len()).any(|at| args.is(at, "db") && is_one(at + 1)),
+            _ => false,
+        }
+    }
+}
