@@ -1,0 +1,57 @@
+//! What rules need to know of each command, worked out once.
+
+use crate::command::table::{Row, TABLE};
+use crate::command::words::WORDS;
+use std::sync::LazyLock;
+
+/// What a command does to a key, as bits. A command may need neither, as STRLEN does: then any pattern of the key will do.
+pub const READ: u8 = 1;
+pub const WRITE: u8 = 2;
+
+/// In the order of Redis.
+pub const CATEGORIES: &str = "keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast slow \
+                              blocking dangerous connection transaction scripting";
+
+/// All commands, and all words of those that have several.
+pub fn all() -> impl Iterator<Item = &'static Row> {
+    TABLE.iter().chain(WORDS)
+}
+
+/// Its place in `all`.
+#[inline]
+pub(super) fn number_of(row: &Row) -> usize {
+    let at = std::ptr::from_ref(row).addr().wrapping_sub(TABLE.as_ptr().addr()) / size_of::<Row>();
+    if at < TABLE.len() { at } else { all().position(|other| other.name == row.name).expect("every row is in a table") }
+}
+
+/// By the flags of a group of keys.
+pub(super) fn access_of(flags: &str) -> u8 {
+    flags.split(' ').fold(0, |access, flag| match flag {
+        "access" => access | READ,
+        "update" | "insert" | "delete" => access | WRITE,
+        _ => access,
+    })
+}
+
+pub(super) struct Facts {
+    /// What it needs of its first argument, if that is its only key whatever follows.
+    pub one_key: Option<u8>,
+    /// Rules about namespaces hold for it.
+    pub touches_data: bool,
+}
+
+/// In the order of `all`.
+pub(super) static FACTS: LazyLock<Vec<Facts>> = LazyLock::new(|| {
+    let facts = |row: &Row| {
+        let sample: crate::wire::resp::OwnedArgs = [&b"x"[..]; 8].into_iter().collect();
+        let is_plain =
+            row.keys == (1, 1, 1) && !row.has_flag("movablekeys") && row.group != "pubsub" && !["set", "bitfield"].contains(&row.name);
+        let one_key = match row.keys_with_flags(sample.args())[..] {
+            [(1, flags)] if is_plain => Some(access_of(flags)),
+            _ => None,
+        };
+        let is_about_data = |category| ["keyspace", "read", "write", "scripting"].contains(&category);
+        Facts { one_key, touches_data: row.keys.0 > 0 && row.group != "pubsub" || row.categories().any(is_about_data) }
+    };
+    all().map(facts).collect()
+});

@@ -1,0 +1,250 @@
+//! One set of rules: commands, keys, channels and namespaces. A request is allowed if one selector of its user allows all of it.
+
+use super::commands::{self, CATEGORIES, FACTS, READ, WRITE, access_of, number_of};
+use super::patterns::Patterns;
+use crate::command::glob::fits;
+use crate::command::table::Row;
+use crate::command::words::named;
+use crate::wire::resp::Args;
+
+pub(super) const SYNTAX: &str = "Syntax error";
+const UNKNOWN: &str = "Unknown command or category name in ACL";
+
+/// What `role:NAME` stands for.
+const ROLES: [(&str, &str); 3] = [
+    ("admin", "allkeys allchannels +@all"),
+    ("monitor", "+ping +info"),
+    ("backup", "%R~* +@read +ping +info +select +function|list +function|dump +eval_ro +save"),
+];
+
+/// Why a request is refused. Where selectors differ, the highest is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denial {
+    Command,
+    Namespace,
+    /// By its place among the arguments.
+    Key(usize),
+    Channel(usize),
+    /// The option at this place reads keys that the request does not name.
+    AnyKey(usize),
+}
+
+/// A request, as rules see it.
+#[derive(Clone, Copy)]
+pub struct Deed<'a> {
+    pub row: &'a Row,
+    pub args: Args<'a>,
+    /// None: a strict database.
+    pub namespace: Option<&'a str>,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct Selector {
+    /// In the order of `commands::all`.
+    allowed: Vec<bool>,
+    /// Commands that are allowed with one first argument.
+    first_words: Vec<(usize, Vec<u8>)>,
+    /// What has made both, beginning with `+@all` or `-@all`.
+    pub commands: Vec<Vec<u8>>,
+    keys: Patterns,
+    channels: Vec<Vec<u8>>,
+    /// `ns:PATTERN` and `databases`. Without any, the selector holds everywhere.
+    pub places: Vec<Vec<u8>>,
+}
+
+pub(super) fn has_blank(text: &[u8]) -> bool {
+    text.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0B))
+}
+
+impl Selector {
+    /// It allows no command and no key.
+    pub fn new(has_all_channels: bool) -> Selector {
+        let (first_words, keys, places) = Default::default();
+        let channels = if has_all_channels { vec![b"*".to_vec()] } else { Vec::new() };
+        Selector { allowed: vec![false; FACTS.len()], first_words, commands: vec![b"-@all".to_vec()], keys, channels, places }
+    }
+
+    /// # Errors
+    /// In the words of Redis.
+    pub fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
+        match &rule.to_ascii_lowercase()[..] {
+            _ if has_blank(rule) => return Err(SYNTAX),
+            b"allkeys" | b"~*" => self.keys.add(b"*", READ | WRITE),
+            b"resetkeys" => self.keys = Patterns::default(),
+            b"allchannels" | b"&*" => self.channels = vec![b"*".to_vec()],
+            b"resetchannels" => self.channels.clear(),
+            b"allcommands" => return self.apply(b"+@all"),
+            b"nocommands" => return self.apply(b"-@all"),
+            b"everywhere" => self.places.clear(),
+            b"databases" => add_once(&mut self.places, b"databases"),
+            [b'n', b's', b':', _, ..] => add_once(&mut self.places, &[b"ns:", &rule[3..]].concat()),
+            [b'~' | b'%', ..] => return self.add_keys(rule),
+            [b'&', ..] if self.has_all_channels() => {
+                return Err("Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any effect. \
+                            Try 'resetchannels' to start with an empty list of channels");
+            }
+            [b'&', ..] => add_once(&mut self.channels, &rule[1..]),
+            lower @ [b'+' | b'-', ..] => return self.change_commands(lower),
+            other => {
+                let role = other.strip_prefix(b"role:").ok_or(SYNTAX)?;
+                let (_, rules) = ROLES.iter().find(|(name, _)| name.as_bytes() == role).ok_or("A role is admin, monitor or backup")?;
+                let has_all_keys = self.keys.allow_all(READ | WRITE);
+                return rules
+                    .split(' ')
+                    .filter(|rule| !has_all_keys || !rule.starts_with('%'))
+                    .try_for_each(|rule| self.apply(rule.as_bytes()));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_keys(&mut self, rule: &[u8]) -> Result<(), &'static str> {
+        if self.keys.allow_all(READ | WRITE) {
+            return Err("Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. Try \
+                        'resetkeys' to start with an empty list of patterns");
+        }
+        let mut parts = rule.splitn(2, |byte| *byte == b'~');
+        let access = match &parts.next().unwrap_or_default().to_ascii_lowercase()[..] {
+            b"" | b"%rw" | b"%wr" => READ | WRITE,
+            b"%r" => READ,
+            b"%w" => WRITE,
+            _ => return Err(SYNTAX),
+        };
+        self.keys.add(parts.next().unwrap_or_default(), access);
+        Ok(())
+    }
+
+    fn change_commands(&mut self, rule: &[u8]) -> Result<(), &'static str> {
+        let (is_allowed, name) = (rule[0] == b'+', &rule[1..]);
+        let is_under = |other: &[u8]| name == b"@all" || other.strip_prefix(name).is_some_and(|rest| matches!(rest, [] | [b'|', ..]));
+        let category = name.strip_prefix(b"@").and_then(|name| CATEGORIES.split(' ').find(|known| known.as_bytes() == name));
+        let is_meant = |row: &Row| category.map_or_else(|| is_under(row.name.as_bytes()), |name| row.categories().any(|has| has == name));
+        let meant: Vec<usize> = commands::all().enumerate().filter(|(_, row)| is_meant(row)).map(|(at, _)| at).collect();
+        meant.iter().for_each(|at| self.allowed[*at] = is_allowed);
+        self.first_words.retain(|(at, _)| !meant.contains(at));
+        if meant.is_empty() {
+            let bar = name.iter().rposition(|byte| *byte == b'|').filter(|_| is_allowed).ok_or(UNKNOWN)?;
+            match named(&name[..bar]).ok_or(UNKNOWN)? {
+                row if row.name.contains('|') => return Err("Allowing first-arg of a subcommand is not supported"),
+                _ if bar + 1 == name.len() => return Err(SYNTAX),
+                row if row.has_words => return Err(UNKNOWN),
+                row => self.first_words.push((number_of(row), name[bar + 1..].to_vec())),
+            }
+        }
+        self.commands.retain(|earlier| !is_under(&earlier[1..]));
+        self.commands.push(rule.to_vec());
+        Ok(())
+    }
+
+    fn has_all_channels(&self) -> bool {
+        self.channels == [b"*"]
+    }
+
+    /// It allows everything.
+    pub fn is_unbounded(&self) -> bool {
+        self.commands == [b"+@all"] && self.keys.allow_all(READ | WRITE) && self.has_all_channels() && self.places.is_empty()
+    }
+
+    pub fn key_rules(&self) -> Vec<Vec<u8>> {
+        self.keys.rules()
+    }
+
+    pub fn channel_rules(&self) -> Vec<Vec<u8>> {
+        self.channels.iter().map(|pattern| [b"&", &pattern[..]].concat()).collect()
+    }
+
+    /// The rules that make it.
+    pub fn text(&self) -> Vec<u8> {
+        let reset = if self.has_all_channels() { Vec::new() } else { vec![b"resetchannels".to_vec()] };
+        [self.places.clone(), self.key_rules(), reset, self.channel_rules(), self.commands.clone()].concat().join(&b' ')
+    }
+
+    /// A pattern that a client subscribes to must stand in the rules as it is.
+    pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.has_all_channels() || self.channels.iter().any(|pattern| if is_pattern { pattern == name } else { fits(pattern, name) })
+    }
+
+    #[inline]
+    pub fn check(&self, Deed { row, args, namespace }: Deed<'_>) -> Result<(), Denial> {
+        let number = number_of(row);
+        let is_first = |(at, word): &(usize, Vec<u8>)| *at == number && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(word));
+        if !self.allowed[number] && !row.is_open && !self.first_words.iter().any(is_first) {
+            return Err(Denial::Command);
+        }
+        let is_here = |place: &Vec<u8>| match (place.strip_prefix(b"ns:"), namespace) {
+            (Some(pattern), Some(name)) => fits(pattern, name.as_bytes()),
+            (pattern, name) => pattern.is_none() && name.is_none(),
+        };
+        let facts = &FACTS[number];
+        if facts.touches_data && !self.places.is_empty() && !self.places.iter().any(is_here) {
+            return Err(Denial::Namespace);
+        }
+        match facts.one_key.zip(args.get(1)) {
+            Some((access, key)) => self.keys.allow(key, access).then_some(()).ok_or(Denial::Key(1)),
+            None => self.denial_of_arguments(row, args).map_or(Ok(()), Err),
+        }
+    }
+
+    fn denial_of_arguments(&self, row: &Row, args: Args<'_>) -> Option<Denial> {
+        if row.group == "pubsub" {
+            let end = match row.name {
+                "publish" | "spublish" => args.len().min(2),
+                "subscribe" | "ssubscribe" | "psubscribe" => args.len(),
+                _ => 0,
+            };
+            return (1..end).find(|at| !self.allows_channel(&args[*at], row.name == "psubscribe")).map(Denial::Channel);
+        }
+        if self.keys.allow_all(READ | WRITE) {
+            return None;
+        }
+        // Of several destinations the last one is used.
+        let stores = |at: &usize| {
+            (row.name == "sort" || row.name.starts_with("georadius")) && (args.is(at - 1, "store") || args.is(at - 1, "storedist"))
+        };
+        let mut keys = row.keys_with_flags(args).into_iter().chain((3..args.len()).filter(stores).map(|at| (at, "update")));
+        let key = keys.find(|(at, flags)| !self.keys.allow(&args[*at], access_of(flags)));
+        let reads_any = |at: &usize| match row.name {
+            "sort" | "sort_ro" => args.is(*at, "get") || args.is(*at, "by") && args.get(at + 1).is_some_and(|by| by.contains(&b'*')),
+            // A native scan with values.
+            "scan" => args.len() == 3 && args.is(*at, "values"),
+            _ => false,
+        };
+        key.map(|(at, _)| Denial::Key(at))
+            .or_else(|| (2..args.len()).find(reads_any).filter(|_| !self.keys.allow_all(READ)).map(Denial::AnyKey))
+    }
+}
+
+pub(super) fn add_once(list: &mut Vec<Vec<u8>>, more: &[u8]) {
+    if !list.iter().any(|known| known == more) {
+        list.push(more.to_vec());
+    }
+}
+
+impl Denial {
+    /// As ACL LOG has them: the reason, and what was refused.
+    pub fn object<'a>(self, deed: Deed<'a>) -> (&'static str, &'a [u8]) {
+        match self {
+            Denial::Command | Denial::AnyKey(_) => ("command", deed.row.name.as_bytes()),
+            Denial::Namespace => ("namespace", deed.namespace.unwrap_or("databases").as_bytes()),
+            Denial::Key(at) => ("key", deed.args.get(at).unwrap_or_default()),
+            Denial::Channel(at) => ("channel", deed.args.get(at).unwrap_or_default()),
+        }
+    }
+
+    /// In the words of Redis, which names keys and channels only to administrators.
+    pub fn sentence(self, user: &[u8], deed: Deed<'_>, is_verbose: bool) -> String {
+        let (reason, object) = self.object(deed);
+        let (user, object) = (String::from_utf8_lossy(user), String::from_utf8_lossy(object));
+        match self {
+            Denial::Command => format!("User {user} has no permissions to run the '{object}' command"),
+            Denial::AnyKey(at) => {
+                let option = String::from_utf8_lossy(&deed.args[at]).to_uppercase();
+                format!("{option} option of {} denied due to insufficient ACL permissions.", object.trim_end_matches("_ro").to_uppercase())
+            }
+            Denial::Namespace if deed.namespace.is_none() => format!("User {user} has no permissions to access the databases"),
+            Denial::Key(_) | Denial::Channel(_) if !is_verbose => format!("No permissions to access a {reason}"),
+            _ => format!("User {user} has no permissions to access the '{object}' {reason}"),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Rules, their texts, and tables that merge.
+
+use super::patterns::Patterns;
+use super::selector::Deed;
+use super::table::UserTable;
+use super::user::{User, words_of};
+use crate::base::prng::Prng;
+use crate::command::glob::fits;
+use crate::command::words::row_of;
+use crate::wire::resp::OwnedArgs;
+
+fn user(rules: &str) -> Result<User, String> {
+    User::new(b"ada", false).with(words_of(rules.as_bytes()), false)
+}
+
+/// A line may begin with `in NAMESPACE`.
+fn allows(user: &User, line: &str) -> bool {
+    let (namespace, line) =
+        line.strip_prefix("in ").and_then(|rest| rest.split_once(' ')).map_or((None, line), |(name, line)| (Some(name), line));
+    let words: OwnedArgs = words_of(line.as_bytes()).collect();
+    user.check(Deed { row: row_of(words.args()).unwrap(), args: words.args(), namespace }).is_ok()
+}
+
+#[test]
+fn rules_allow_what_they_say_and_no_more() {
+    for (rules, allowed, refused) in [
+        ("+@all -@dangerous ~a:*", "get a:1, mset a:1 b a:2 b, ping", "get b, mset a:1 x b x, flushall, rename a:1 b, eval s 1 b"),
+        ("+@all %R~r* %W~w*", "get r, set w 1, strlen w, copy r w, lpush w x", "set r 1, get w, set w 1 get, lpop w, copy w r"),
+        ("+@all ~a", "sort a by nosort, sort a store a", "sort a by b*, sort_ro a get b*, sort a store b, sort a store a store b"),
+        ("+@all ~a", "georadius a 0 0 1 m store a", "georadius a 0 0 1 m store a store b, georadius a 0 0 1 m storedist b, scan 0 values"),
+        ("+@all ~a ~streams", "xread streams a 0", "xread streams a b 0 0, xreadgroup group streams c streams b >, migrate h 1 b 0 5"),
+        ("+get ~a (+set ~b)", "get a, set b 1, auth x", "get b, set a 1"),
+        ("+client -client|kill +select|0", "client id, select 0", "client kill id 1, select 1"),
+        ("+@pubsub &n*", "publish news x, psubscribe n*, unsubscribe x, spublish n x", "subscribe news x, psubscribe ne*, spublish x x"),
+        ("+@all ~* ns:cart*", "in carts get k, ping, select 1", "in default get k, get k, flushall, eval s 0, in default scan 0"),
+        ("+@all ~* databases", "get k", "in default get k"),
+        ("role:backup", "in carts get k, dump k, scan 0 values, info", "set k v, config set a b"),
+        ("role:monitor", "info", "get k, scan 0"),
+    ] {
+        let user = user(rules).unwrap();
+        allowed.split(", ").for_each(|line| assert!(allows(&user, line), "{rules}: {line}"));
+        refused.split(", ").for_each(|line| assert!(!allows(&user, line), "{rules}: {line}"));
+    }
+}
+
+#[test]
+fn the_text_of_any_user_makes_the_same_user() {
+    let rules = "on off >a <a nopass ~a* %R~a* %W~* %R~* ~ % ~x) allkeys resetkeys &c &* +@all -@all +@read -@string +get -get \
+                 +get|a +client \
+                 -client|id +select|0 ns:a databases everywhere ( ) (+set ~b) role:backup clearselectors + +| #1";
+    let (words, mut prng): (Vec<_>, _) = (rules.split(' ').collect(), Prng::new(1));
+    let users = (0..600).filter_map(|_| user(&(0..6).map(|_| *prng.pick(&words).unwrap()).collect::<Vec<_>>().join(" ")).ok());
+    let checked = users.inspect(|first| {
+        let again = user(&String::from_utf8(first.text()).unwrap()).unwrap();
+        assert_eq!(again.text(), first.text());
+        for line in ["get a", "get b", "set b 1", "client id", "select 0", "in a get a", "publish c x"] {
+            assert_eq!(allows(first, line), allows(&again, line), "{}: {line}", first.text().escape_ascii());
+        }
+    });
+    assert!(checked.count() > 50);
+}
+
+#[test]
+fn the_tree_of_patterns_finds_what_a_list_finds() {
+    let mut prng = Prng::new(2);
+    let mut text = |letters: &[u8]| (0..prng.between(1, 5)).map(|_| *prng.pick(letters).unwrap()).collect::<Vec<u8>>();
+    for _ in 0..300 {
+        let mut patterns = Patterns::default();
+        (0..8).for_each(|number| patterns.add(&text(b"aaabbb*?[]\\"), 1 + number % 3));
+        for (key, access) in (0..40).map(|number| (text(b"ab"), number % 4)) {
+            let by_list = patterns.list.iter().any(|(pattern, allowed)| allowed & access == access && fits(pattern, &key));
+            assert_eq!(patterns.allow(&key, access), by_list);
+        }
+    }
+}
+
+#[test]
+fn tables_merge_user_by_user_and_a_deleted_user_stays_deleted() {
+    let mut one = UserTable::default();
+    one.load("# ours\nuser ada on >a\n\n  USER bob\ton >b ~* +get\nuser default on nopass +@all", false, 100).unwrap();
+    let (mut other, first) = (one.clone(), one.log_in(b"ada", b"a", None).unwrap());
+    one.set(b"ada", None, 50);
+    other.set(b"bob", Some(User::new(b"bob", false)), 200);
+    one.merge(&other.encode()).unwrap();
+    other.merge(&one.encode()).unwrap();
+    assert_eq!((one.encode(), one.log_in(b"ada", b"a", None), one.log_in(b"bob", b"b", None)), (other.encode(), None, None));
+    one.set(b"ada", user("on >a").ok(), 0);
+    assert!(one.log_in(b"ada", b"a", None).is_some() && one.get(first).is_none(), "connections of the first one do not come back");
+    assert_eq!((one.log_in(b"default", b"x", Some(false)), one.log_in(b"ada", b"x", Some(true))), (None, None), "the file is default's");
+    assert!(one.load("user ada\nuser bob +nothing", false, 0).unwrap_err().starts_with("line 2: "));
+}
+
+#[test]
+fn the_bytes_of_users_are_frozen() {
+    let mut table = UserTable::default();
+    table.load("user default on >a", false, 5).unwrap();
+    let rules = "on sanitize-payload #ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb resetchannels -@all";
+    assert_eq!(table.encode(), [b"\x01\x07default\x05\0\0\0\0\0\0\0\0\x69", rules.as_bytes()].concat());
+}

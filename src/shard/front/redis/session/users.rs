@@ -1,0 +1,241 @@
+//! The rights of a Redis client, and the command ACL. A change is answered when it is on disk, in a cluster at most nodes.
+
+use super::{End, Session};
+use crate::acl::UserId;
+use crate::acl::commands::{self, CATEGORIES};
+use crate::acl::selector::{Deed, Denial, Selector};
+use crate::acl::table::UserTable;
+use crate::acl::user::{User, hash_of};
+use crate::command::db::{Done, Stop};
+use crate::command::strings::integer;
+use crate::command::table::Row;
+use crate::command::words::row_of;
+use crate::io::host;
+use crate::limits::USERS_BYTES_MAX;
+use crate::shard::front::redis::server::clients::line_of;
+use crate::shard::front::rights::as_it_came;
+use crate::wire::resp::{Answer, Args};
+use ring::rand::SecureRandom;
+use std::time::Duration;
+
+/// How long a change may take to be stored, and how often that is looked at.
+const SETTLE_MAX: Duration = Duration::from_secs(30);
+const SETTLE_PAUSE: Duration = Duration::from_millis(2);
+const NO_FILE: &str = "This Redis instance is not configured to use an ACL file. Users are kept in the data folder; --aclfile names a file";
+
+fn put_selector(selector: &Selector, out: &mut Answer<'_>) {
+    let (commands, places) = (selector.commands.clone(), selector.places.clone());
+    let fields = [("commands", commands), ("keys", selector.key_rules()), ("channels", selector.channel_rules()), ("namespaces", places)];
+    for (name, rules) in &fields[..fields_of(selector)] {
+        out.bulk(name.as_bytes());
+        out.bulk(&rules.join(&b' '));
+    }
+}
+
+fn fields_of(selector: &Selector) -> usize {
+    3 + usize::from(!selector.places.is_empty())
+}
+
+fn put_user(user: &User, out: &mut Answer<'_>) {
+    out.map(3 + fields_of(&user.selectors[0]));
+    out.bulk(b"flags");
+    out.set(user.flags().len());
+    user.flags().iter().for_each(|flag| out.bulk(flag.as_bytes()));
+    out.bulk(b"passwords");
+    put_list(&user.hashes, out);
+    put_selector(&user.selectors[0], out);
+    out.bulk(b"selectors");
+    out.array(user.selectors.len() - 1);
+    for selector in &user.selectors[1..] {
+        out.map(fields_of(selector));
+        put_selector(selector, out);
+    }
+}
+
+fn put_list(texts: impl IntoIterator<Item = impl AsRef<[u8]>>, out: &mut Answer<'_>) {
+    let texts: Vec<_> = texts.into_iter().collect();
+    out.array(texts.len());
+    texts.iter().for_each(|text| out.bulk(text.as_ref()));
+}
+
+/// So many random bits, in hexadecimal digits.
+fn password(bits: i64) -> Result<Vec<u8>, &'static str> {
+    if !(1..=4096).contains(&bits) {
+        return Err("ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096");
+    }
+    let mut digits = vec![0; (bits as usize).div_ceil(4)];
+    ring::rand::SystemRandom::new().fill(&mut digits).map_err(|_| "ERR the system gives no random numbers")?;
+    Ok(digits.into_iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
+}
+
+impl Session {
+    pub(super) fn user(&self) -> UserId {
+        self.client.about.borrow().user
+    }
+
+    /// Shows a command as rules see it in the client's database.
+    #[inline]
+    fn with_deed<R>(&self, row: &Row, args: Args<'_>, look: impl FnOnce(Deed<'_>) -> R) -> R {
+        let table = self.is_merging().then(|| self.shard.namespaces());
+        let namespace = table.as_ref().map(|table| table.behind(self.client.about.borrow().database).map_or("", |row| &row.name));
+        look(Deed { row, args, namespace })
+    }
+
+    #[inline]
+    pub(super) fn has_rights(&self, row: &Row, args: Args<'_>) -> bool {
+        let (users, user) = (&self.shard.users, self.user());
+        users.is_unbounded(user) || self.with_deed(row, args, |deed| users.check(user, deed).is_ok())
+    }
+
+    /// The client as ACL LOG shows it. The log also learns how long it may be.
+    pub(super) fn line_for_log(&self) -> String {
+        self.shard.users.known().log.entries_max = self.shard.redis.settings.text_of("acllog-max-len").parse().unwrap_or(usize::MAX);
+        line_of(&self.client, &self.shard)
+    }
+
+    /// Logs why a command is not allowed, and gives the error.
+    fn denial(&self, row: &Row, args: Args<'_>) -> String {
+        let (users, context) = (&self.shard.users, if self.queue.is_some() { "multi" } else { "toplevel" });
+        self.with_deed(row, args, |deed| {
+            let denial = users.check(self.user(), deed).err().unwrap_or(Denial::Command);
+            let why = users.deny(self.user(), deed, denial, (context, &self.line_for_log()), self.shard.io.wall_ms());
+            format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
+        })
+    }
+
+    pub(super) fn refuse_for_rights(&mut self, row: &Row, args: Args<'_>) {
+        if self.shard.users.table().get(self.user()).is_none() {
+            self.end = Some(End::Broken);
+        }
+        let why = self.denial(row, args);
+        if row.name == "exec" {
+            self.forget_transaction();
+            return self.refuse(&format!("EXECABORT Transaction discarded because of: {why}"));
+        }
+        self.refuse(&why);
+    }
+
+    /// Why a command of a transaction is allowed no longer.
+    pub(super) fn lost_right(&self, args: Args<'_>) -> Option<String> {
+        let (row, words) = as_it_came(args)?;
+        (!self.has_rights(row, words.args())).then(|| self.denial(row, words.args()))
+    }
+
+    pub(super) async fn acl(&mut self, row: &Row, args: Args<'_>) {
+        let done = match row.name {
+            "acl|setuser" | "acl|deluser" | "acl|load" | "acl|save" => self.change_users(row, args).await,
+            _ => self.show_users(row, args),
+        };
+        if let Err(Stop::Error(text)) = done {
+            self.answer().error(&text);
+        }
+    }
+
+    fn show_users(&mut self, row: &Row, args: Args<'_>) -> Done {
+        let (shard, table, text) = (self.shard.clone(), self.shard.users.table(), |at| super::cut(&args[at]));
+        // The password of the port's file is one of the user `default`.
+        let shown = |user: &User| {
+            let mut user = user.clone();
+            if let Some(password) = shard.node.redis().password.as_ref().filter(|_| user.name == b"default") {
+                user.hashes.extend(Some(hash_of(password)).filter(|_| !user.has_password(password)));
+                user.takes_any_password = false;
+            }
+            user
+        };
+        match (row.name, args.len()) {
+            ("acl|whoami", _) => {
+                let name = shard.users.name(self.user());
+                self.answer().bulk(&name);
+            }
+            ("acl|users", _) => put_list(table.all().iter().map(|user| &user.name), &mut self.answer()),
+            ("acl|list", _) => put_list(table.all().iter().map(|user| shown(user).line()), &mut self.answer()),
+            ("acl|getuser", _) => match table.named(&args[2]) {
+                Some((_, user)) => put_user(&shown(user), &mut self.answer()),
+                None => self.answer().null(),
+            },
+            ("acl|cat", 2) => put_list(CATEGORIES.split(' '), &mut self.answer()),
+            ("acl|cat", 3) => {
+                let name =
+                    CATEGORIES.split(' ').find(|name| args.is(2, name)).ok_or_else(|| format!("ERR Unknown category '{}'", text(2)))?;
+                put_list(commands::all().filter(|row| row.categories().any(|has| has == name)).map(|row| row.name), &mut self.answer());
+            }
+            ("acl|genpass", 2 | 3) => self.answer().bulk(&password(args.get(2).map_or(Ok(256), integer)?)?),
+            ("acl|log", 3) if args.is(2, "reset") => {
+                shard.users.known().log.clear();
+                self.answer().ok();
+            }
+            ("acl|log", 2 | 3) => {
+                let count = args.get(2).map_or(Ok(10), integer)?.max(0) as usize;
+                shard.users.known().log.answer(count, shard.io.wall_ms(), &mut self.answer());
+            }
+            ("acl|dryrun", _) => {
+                let (_, user) = table.named(&args[2]).ok_or_else(|| format!("ERR User '{}' not found", text(2)))?;
+                let tried = row_of(args.from(3)).ok_or_else(|| format!("ERR Command '{}' not found", text(3)))?;
+                if !tried.takes(args.len() - 3) {
+                    return Err(format!("ERR wrong number of arguments for '{}' command", tried.name).into());
+                }
+                match self.with_deed(tried, args.from(3), |deed| user.check(deed).map_err(|denial| denial.sentence(&user.name, deed, true)))
+                {
+                    Ok(()) => self.answer().ok(),
+                    Err(why) => self.answer().bulk(why.as_bytes()),
+                }
+            }
+            _ => return Err(format!("ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.", text(1)).into()),
+        }
+        Ok(())
+    }
+
+    async fn change_users(&mut self, row: &Row, args: Args<'_>) -> Done {
+        let (shard, deleted) = (self.shard.clone(), self.changed_users(row, args).map_err(|why| format!("ERR {why}"))?);
+        let (generation, until) = (shard.users.generation(), shard.io.now().plus(SETTLE_MAX));
+        self.client.tally.changes_users.set(true);
+        shard.end_forbidden();
+        while shard.users.known().settled < generation && shard.io.now() < until && !shard.is_ending() {
+            shard.io.sleep(SETTLE_PAUSE).await;
+        }
+        if !shard.may_stay(&self.client) {
+            self.end = Some(End::Done);
+        }
+        self.client.tally.changes_users.set(self.end.is_some());
+        if shard.users.known().settled < generation {
+            return Err("ERR the change holds at this node, but it is not on the disks of most nodes yet".into());
+        }
+        if row.name == "acl|deluser" {
+            self.answer().count(deleted)
+        } else {
+            self.answer().ok()
+        }
+        Ok(())
+    }
+
+    /// Gives how many users it has deleted.
+    fn changed_users(&self, row: &Row, args: Args<'_>) -> Result<usize, String> {
+        let (users, now_ms) = (&self.shard.users, self.shard.io.host_wall_ms());
+        let has_all_channels = self.shard.redis.settings.text_of("acl-pubsub-default") == "allchannels";
+        let file = users.file.as_ref().map(|(path, _)| path).ok_or(NO_FILE);
+        match row.name {
+            "acl|setuser" => users.change(None, |table: &mut UserTable| {
+                let user = table.named(&args[2]).map_or_else(|| User::new(&args[2], has_all_channels), |(_, user)| User::clone(user));
+                table.set(&args[2], Some(user.with(args.from(3).iter(), has_all_channels)?), now_ms);
+                table.check_size().map(|()| 0)
+            }),
+            "acl|deluser" if args.from(2).iter().any(|name| name == b"default") => Err("The 'default' user cannot be removed".to_owned()),
+            "acl|deluser" => users.change(None, |table| {
+                let before = table.all().len();
+                args.from(2).iter().for_each(|name| table.set(name, None, now_ms));
+                Ok(before - table.all().len())
+            }),
+            "acl|load" => {
+                let (path, text) = (file?, host::read_text(file?, 2 * USERS_BYTES_MAX)?);
+                let loaded = users.change(Some(&text), |table| table.load(&text, has_all_channels, now_ms));
+                loaded.map(|()| 0).map_err(|why| format!("{}, {why}. Nothing has changed", path.display()))
+            }
+            _ => {
+                let lines = users.table().all().iter().flat_map(|user| [user.line(), b"\n".to_vec()]).flatten().collect();
+                let text = String::from_utf8(lines).map_err(|_| "a name or pattern is no text in UTF-8, so no file can hold it")?;
+                host::replace_file(file?, &text, true)?;
+                users.change(Some(&text), |_| Ok(0))
+            }
+        }
+    }
+}

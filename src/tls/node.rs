@@ -1,0 +1,158 @@
+//! A node's certificate, key and authorities: checked, and ready for connections in both directions.
+
+use super::pem::PemFile;
+use super::session::{Session, Trust, provider};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, ServerConnection, SignatureScheme};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What the files of a node hold.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Files {
+    pub cert: PemFile,
+    pub key: PemFile,
+    /// A node by itself needs none.
+    pub ca: Option<PemFile>,
+}
+
+/// See the module.
+pub struct Credentials {
+    server: Arc<ServerConfig>,
+    /// For other nodes.
+    client: Option<Trust>,
+    /// When the first certificate of its chain ends, or the last of its authorities; seconds since 1970.
+    pub ends_s: i64,
+}
+
+/// Seconds since 1970 as people read them.
+pub fn date(seconds: i64) -> String {
+    let at = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0) as u64);
+    format!("{} {:02}:{:02} UTC", at.date(), at.hour(), at.minute())
+}
+
+/// From when until when a certificate is valid (RFC 5280, 4.1).
+fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
+    let parts = |der: &[u8]| yasna::parse_der(der, |reader| reader.collect_sequence_of(|part| part.read_der())).ok();
+    let time = |der: &[u8]| {
+        let short = yasna::parse_der(der, |reader| reader.read_utctime()).map(|time| time.datetime().unix_timestamp());
+        short.or_else(|_| yasna::parse_der(der, |reader| reader.read_generalized_time()).map(|time| time.datetime().unix_timestamp())).ok()
+    };
+    let fields = parts(parts(certificate)?.first()?)?;
+    let has_version = fields.first()?.starts_with(&[0xA0]);
+    let times = parts(fields.get(3 + usize::from(has_version))?)?;
+    Some((time(times.first()?)?, time(times.get(1)?)?))
+}
+
+/// When a certificate ends that is valid now.
+fn end_of(certificate: &[u8], file: &PemFile, now_s: i64) -> Result<i64, String> {
+    let (name, now) = (&file.name, date(now_s));
+    match validity(certificate) {
+        None => Err(format!("{name} has no certificate that can be read")),
+        Some((from_s, _)) if now_s < from_s => Err(format!("{name} is not valid before {}, and it is {now} here", date(from_s))),
+        Some((_, until_s)) if now_s > until_s => Err(format!("{name} ended on {}, and it is {now} here", date(until_s))),
+        Some((_, until_s)) => Ok(until_s),
+    }
+}
+
+impl Credentials {
+    /// # Errors
+    /// A sentence that names the file and the cause.
+    pub fn new(Files { cert, key, ca }: &Files, is_in_cluster: bool, now_s: i64) -> Result<Credentials, String> {
+        let (chain, said) = (cert.certificates()?, |why: Error| why.to_string());
+        let mut ends_s = end_of(&chain[0], cert, now_s)?;
+        // A bundle may keep an ended certificate for old clients.
+        ends_s = chain.iter().filter_map(|one| end_of(one, cert, now_s).ok()).fold(ends_s, i64::min);
+        let (mut clients, mut client) = (WebPkiClientVerifier::no_client_auth(), None);
+        if let Some(ca) = ca {
+            let ends: Vec<_> = ca.certificates()?.iter().map(|one| end_of(one, ca, now_s)).collect();
+            ends_s = ends_s.min(ends.iter().flatten().copied().max().map_or_else(|| ends[0].clone(), Ok)?);
+            let (roots, now) = (Arc::new(ca.roots()?), UnixTime::since_unix_epoch(Duration::from_secs(now_s as u64)));
+            let nodes = Arc::new(AnyNode { roots: roots.clone(), algorithms: provider().signature_verification_algorithms });
+            let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(said)?;
+            let config =
+                builder.dangerous().with_custom_certificate_verifier(nodes.clone()).with_client_auth_cert(chain.clone(), key.key()?);
+            client = Some(Trust(Arc::new(config.map_err(|why| key.unusable(cert, &why))?)));
+            nodes
+                .verify(&chain[0], &chain[1..], now)
+                .map_err(|why| format!("{} is not a server's certificate from {} ({why})", cert.name, ca.name))?;
+            // Only nodes show certificates. A client that is asked for one, such as a browser, may go on without.
+            if is_in_cluster {
+                let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).allow_unauthenticated().build();
+                clients = verifier.map_err(|why| why.to_string())?;
+                let as_client = clients.verify_client_cert(&chain[0], &chain[1..], now);
+                as_client.map_err(|_| format!("{} lacks the usage clientAuth, which a node of a cluster needs", cert.name))?;
+            }
+        } else if is_in_cluster {
+            return Err("a node of a cluster needs tls-ca, to check the certificates of the others".to_owned());
+        }
+        let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(said)?;
+        let mut server =
+            builder.with_client_cert_verifier(clients).with_single_cert(chain, key.key()?).map_err(|why| key.unusable(cert, &why))?;
+        // Clients of databases keep their connections, and hardly any resumes a session.
+        server.send_tls13_tickets = 0;
+        Ok(Credentials { server: Arc::new(server), client, ends_s })
+    }
+
+    pub fn accept(&self) -> io::Result<Session> {
+        ServerConnection::new(self.server.clone()).map(Session::of).map_err(io::Error::other)
+    }
+
+    /// To another node.
+    pub fn dial(&self, host: &str) -> io::Result<Session> {
+        Session::client(self.client.as_ref().ok_or_else(|| io::Error::other("TLS: this node has no tls-ca"))?, host)
+    }
+}
+
+/// Takes any server's certificate of the cluster's authorities. Nodes change their addresses, and prove with the cluster key who they are.
+#[derive(Debug)]
+struct AnyNode {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl AnyNode {
+    fn verify(&self, own: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+        verify_server_cert_signed_by_trust_anchor(&ParsedCertificate::try_from(own)?, &self.roots, others, now, self.algorithms.all)
+    }
+}
+
+impl ServerCertVerifier for AnyNode {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.verify(own, others, now).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        text: &[u8],
+        by: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(text, by, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        text: &[u8],
+        by: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(text, by, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
