@@ -1,0 +1,77 @@
+"""Collections that take four times a server's memory, beside Kvrocks, which keeps each element in a row of RocksDB.
+
+Both get the same queues, boards, sets, streams and hashes, with elements of 100 bytes. Requests go to a tenth of each type. Neither syncs
+before it answers. Kvrocks also has the kernel's page cache, which holds all its files; a node reads past that cache.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+
+from bench_redis import KEYS, REQUESTS, SECONDS_MAX, Server, answered, bench, race
+from measure import bounded, say
+
+# Of each type; the first one is used.
+COLLECTIONS = 10
+TYPES = 5
+ELEMENT_BYTES = 100
+MEMORY_MIB = max(32, TYPES * COLLECTIONS * KEYS * ELEMENT_BYTES // 4 >> 20)
+# With the 12 digits that redis-benchmark draws, a member has 100 bytes.
+PADDING = "m" * (ELEMENT_BYTES - 12)
+MEMBER = "__rand_int__" + PADDING
+AT_ONCE = 100
+# What is measured, and the range of its random numbers.
+ROWS = {
+    "LPUSH": ("lpush queue:0 __data__", KEYS),
+    "RPOP": ("rpop queue:0", KEYS),
+    "ZADD": (f"zadd board:0 __rand_int__ {MEMBER}", KEYS),
+    "ZINCRBY": (f"zincrby board:0 3 {MEMBER}", KEYS),
+    "ZREVRANGE of 10": ("zrevrange board:0 0 9 withscores", KEYS),
+    "SADD": (f"sadd set:0 {MEMBER}", KEYS),
+    "SISMEMBER": (f"sismember set:0 {MEMBER}", KEYS),
+    "XADD": ("xadd stream:0 * field __data__", KEYS),
+    "HSET": ("hset hash:__rand_int__ field3 __data__", KEYS // COLLECTIONS),
+    "HGETALL": ("hgetall hash:__rand_int__", KEYS // COLLECTIONS),
+}
+
+
+def pipelines() -> Iterator[list[list[str]]]:
+    """The commands that make the data, a few hundred elements at a time."""
+    for number in range(COLLECTIONS):
+        for first in range(0, KEYS, AT_ONCE):
+            members = [f"{at:012d}{PADDING}" for at in range(first, first + AT_ONCE)]
+            scored = [word for at, member in enumerate(members, first) for word in (str(at * 7919 % KEYS), member)]
+            fields = [word for at in range(COLLECTIONS) for word in (f"field{at}", members[at])]
+            hashes = range((number * KEYS + first) // COLLECTIONS, (number * KEYS + first + AT_ONCE) // COLLECTIONS)
+            yield [
+                ["rpush", f"queue:{number}", *members],
+                ["sadd", f"set:{number}", *members],
+                ["zadd", f"board:{number}", *scored],
+                *(["xadd", f"stream:{number}", "*", "field", member] for member in members),
+                *(["hset", f"hash:{at:012d}", *fields] for at in hashes),
+                ["echo", "end"],
+            ]
+
+
+def fill(server: Server) -> None:
+    with socket.create_connection(("127.0.0.1", server.port), SECONDS_MAX) as link:
+        for commands in pipelines():
+            requests = (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words) for words in commands)
+            link.sendall("".join(requests).encode())
+            answered(link, b"end\r\n")
+
+
+def compare(ours: Server, theirs: Server) -> None:
+    """Both servers are empty, and have `MEMORY_MIB` each."""
+    for server in (ours, theirs):
+        fill(server)
+    for name, (command, keys) in ROWS.items():
+        # Kvrocks steps over the tombstones of old scores, so a range can take it milliseconds.
+        requests = REQUESTS // (30 if name.startswith("ZREVRANGE") else 3)
+        for server in (ours, theirs):
+            bench(server, command, 16, requests, keys)
+        got = race([ours, theirs], command, 16, requests, keys)
+        here, there = got[ours.name].rate, got[theirs.name].rate
+        say(f"             a second: ringkv {here:.0f}, Kvrocks {there:.0f}")
+        bounded("larger", f"{name}, data of 4 × memory, P=16: rate over Kvrocks", here / there, low=2, unit=" ×", ours=here, theirs=there)

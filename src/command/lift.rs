@@ -1,0 +1,81 @@
+//! What the background does for large sorted sets: their order goes into memory, and back. See `boards`.
+
+use super::boards::MEMBERS_MIN;
+use super::db::{Db, Done};
+use super::scored::SortedSet;
+use super::tree::PLACES;
+use crate::wire::resp::{Answer, Args};
+
+/// Members that an order gets at a time: a fraction of a millisecond.
+const PAGE: u64 = 256;
+
+/// Takes the next step for the set of a key: it gets a number for its order, and once that is whole in memory, it goes from the disk.
+/// Answers 1 while members are to be added to it.
+///
+/// # Errors
+/// `Missing`.
+pub fn lift(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let key = &args[1];
+    let found = SortedSet::open(db, key)?.filter(|(set, _)| set.len() >= MEMBERS_MIN);
+    let Some((mut set, deadline_ms)) = found else {
+        out.int(0);
+        return Ok(());
+    };
+    let (now_ms, members) = (db.now_ms, set.len());
+    let covered = db.keys.boards().and_then(|(mut boards, _)| match set.board() {
+        Some(board) => Some(boards.covered(board).unwrap_or(0)),
+        None => boards.admits(members, now_ms).then_some(0),
+    });
+    let is_whole = covered.is_none_or(|covered| covered == PLACES);
+    match set.board() {
+        None if !is_whole => set.set_board(db.keys.new_id()),
+        Some(_) if is_whole && set.stores_order() => set.drop_order(db),
+        _ => {
+            out.int(i64::from(!is_whole));
+            return Ok(());
+        }
+    }
+    set.save(db, key, deadline_ms)?;
+    out.int(i64::from(!is_whole));
+    Ok(())
+}
+
+/// Adds the next members to the order of a key's set in memory. It writes nothing. Answers 1 while there are more.
+///
+/// # Errors
+/// `Missing`.
+pub fn fill(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let key = &args[1];
+    let found = SortedSet::open(db, key)?.and_then(|(set, _)| Some((set.board()?, set)));
+    let Some((board, set)) = found else {
+        out.int(0);
+        return Ok(());
+    };
+    let covered = db.keys.boards().and_then(|(boards, _)| boards.covered(board)).unwrap_or(0);
+    if covered == PLACES {
+        out.int(0);
+        return Ok(());
+    }
+    let mut page = Vec::with_capacity(2 * PAGE as usize);
+    let next = set.members_from(db, covered, PAGE, &mut page)?;
+    let now_ms = db.now_ms;
+    if let Some((mut boards, volume)) = db.keys.boards() {
+        boards.begin(board, (volume, key), now_ms);
+        boards.add(board, page, next);
+    }
+    out.int(i64::from(next < PLACES));
+    Ok(())
+}
+
+/// The set of a key stores its order again.
+///
+/// # Errors
+/// `Missing`.
+pub fn settle(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    if let Some((mut set, deadline_ms)) = SortedSet::open(db, &args[1])?.filter(|(set, _)| set.board().is_some()) {
+        set.settle(db)?;
+        set.save(db, &args[1], deadline_ms)?;
+    }
+    out.int(0);
+    Ok(())
+}

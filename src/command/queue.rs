@@ -1,0 +1,127 @@
+//! Pushing onto a long list and taking from it where it lies in memory. A queue does nothing else, so it is not taken apart for that:
+//! only the bytes change that say how long an end is, and those of the value.
+
+use super::collection::{LIST, LONG_END_BYTES_MAX, body};
+use super::db::{Content, Db, Stop, Stored, damaged, live};
+use super::tree::{Items, put_item};
+use crate::base::codec::{Malformed, Reader, put_varint};
+use crate::base::record::CollectionType;
+use crate::base::time::WallMs;
+use std::ops::Range;
+
+/// An end of a list in what its key holds.
+#[derive(Clone, Debug)]
+struct End {
+    len: u64,
+    /// Where its length and its size stand, and where its values lie.
+    head: Range<usize>,
+    values: Range<usize>,
+}
+
+impl End {
+    fn read(bytes: &[u8], reader: &mut Reader<'_>) -> Result<End, Malformed> {
+        let at = |reader: &Reader<'_>| bytes.len() - reader.rest().len();
+        let start = at(reader);
+        let len = reader.varint()?;
+        let values = reader.bytes()?.len();
+        let end = at(reader);
+        Ok(End { len, head: start..end - values, values: end - values..end })
+    }
+
+    /// What stands before its values when they are others.
+    fn head_of(len: u64, bytes: usize) -> Vec<u8> {
+        let mut head = Vec::with_capacity(128);
+        put_varint(&mut head, len);
+        put_varint(&mut head, bytes as u64);
+        head
+    }
+}
+
+/// Both ends, the front first, and how many values the list has. None: it has no nodes, and is written whole.
+fn read(bytes: &[u8]) -> Result<Option<([End; 2], u64)>, Stop> {
+    let mut reader = body(bytes)?;
+    let mut ends = || {
+        let ends = [End::read(bytes, &mut reader)?, End::read(bytes, &mut reader)?];
+        Ok((ends, reader.u8()?, reader.varint()?))
+    };
+    let (ends, height, middle) = ends().map_err(|_: Malformed| damaged())?;
+    let len = middle + ends[0].len + ends[1].len;
+    Ok((height > 0).then_some((ends, len)))
+}
+
+/// Pushes a value; how many the list has then. None: it is not a long one in memory, or its end is full.
+pub fn push(db: &mut Db<'_>, key: &[u8], is_front: bool, value: &[u8]) -> Result<Option<u64>, Stop> {
+    let Some((([front, back], len), deadline_ms)) = db.see_head(key, CollectionType::List, read)? else { return Ok(None) };
+    let end = if is_front { front } else { back };
+    let mut item = Vec::with_capacity(value.len() + 4);
+    put_item(&mut item, LIST, value, b"");
+    let bytes = end.values.len() + item.len();
+    if bytes > LONG_END_BYTES_MAX {
+        return Ok(None);
+    }
+    let mut head = End::head_of(end.len + 1, bytes);
+    let is_done = if is_front {
+        head.extend_from_slice(&item);
+        db.edit_head(key, &[(end.head, &head)], deadline_ms)
+    } else {
+        db.edit_head(key, &[(end.values.end..end.values.end, &item), (end.head, &head)], deadline_ms)
+    };
+    Ok(is_done.then_some(len + 1))
+}
+
+/// Takes a value. None: the list is not a long one in memory, or that end is empty.
+pub fn pop(db: &mut Db<'_>, key: &[u8], is_front: bool) -> Result<Option<Vec<u8>>, Stop> {
+    let see = |bytes: &[u8]| {
+        let Some(([front, back], _)) = read(bytes)? else { return Ok(None) };
+        let end = if is_front { front } else { back };
+        let mut values = Items::new(&bytes[end.values.clone()], LIST);
+        let mut taken = values.next_item()?;
+        while let (false, Some(next)) = (is_front, values.next_item()?) {
+            taken = Some(next);
+        }
+        Ok(taken.map(|taken| (end, (taken.first.to_vec(), taken.range()))))
+    };
+    let Some(((end, (value, place)), deadline_ms)) = db.see_head(key, CollectionType::List, see)? else { return Ok(None) };
+    let head = End::head_of(end.len - 1, end.values.len() - place.len());
+    let place = end.values.start + place.start..end.values.start + place.end;
+    let is_done = if is_front {
+        db.edit_head(key, &[(end.head.start..place.end, &head)], deadline_ms)
+    } else {
+        db.edit_head(key, &[(place, &[]), (end.head, &head)], deadline_ms)
+    };
+    Ok(is_done.then_some(value))
+}
+
+impl Db<'_> {
+    /// Shows what a key holds, if that is kept in memory apart. What `show` makes of it comes with when the key expires.
+    fn see_head<R>(
+        &mut self,
+        key: &[u8],
+        wanted: CollectionType,
+        show: impl Fn(&[u8]) -> Result<Option<R>, Stop>,
+    ) -> Result<Option<(R, WallMs)>, Stop> {
+        if !self.writes.leaves_value(key) {
+            return Ok(None);
+        }
+        self.work(1)?;
+        let (mut found, now_ms) = (Ok(None), self.now_ms);
+        self.keys.look_at_head(key, &mut |stored| {
+            if let Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) = live(Some(stored), now_ms)
+                && of == wanted
+            {
+                found = show(bytes).map(|shown| Some((shown?, deadline_ms)));
+            }
+        })?;
+        found
+    }
+
+    /// Changes it: see `Keyspace::edit_head_at`.
+    fn edit_head(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])], deadline_ms: WallMs) -> bool {
+        let is_done = self.keys.edit_head_at(key, changes);
+        if is_done {
+            self.writes.edits += 1;
+            self.save_parts(key, deadline_ms);
+        }
+        is_done
+    }
+}

@@ -1,0 +1,389 @@
+//! Sorted sets: members by score, and by bytes among equal ones. A small one is a sorted tree in its key's cell. A large one has a hashed
+//! tree from members to scores, too.
+//!
+//! A large one that is used much has only the second tree, and a number under which its order is in memory (`boards`). While that is being
+//! made, it has all three.
+
+use super::boards::{MEMBERS_LEAST, score_at};
+use super::collection::{HASH, RANKED_LAYOUT, SCORE_BYTES, SCORES, body, score_bytes, score_of, scored, start_body};
+use super::db::{Db, Done, Stop, damaged};
+use super::order::{ORDERED_LEN_MAX, is_short};
+use super::slices::{each, mapped};
+use super::tree::{PLACES, Tree, place_of};
+use crate::base::codec::{Reader, put_bytes};
+use crate::base::record::CollectionType;
+use crate::base::time::WallMs;
+
+/// Members of an order in memory that are shown without a pause, and what they cost in lookups.
+const SHOWN_AT_ONCE: usize = 64;
+const SHOWN_COST: u32 = 8;
+
+/// Is shown a member and its score, and says whether it wants more.
+type Show<'s> = dyn FnMut(&[u8], f64) -> Result<bool, Stop> + 's;
+
+/// See the head of this file.
+#[derive(Debug)]
+pub struct SortedSet {
+    /// Empty where only memory has the order.
+    by_score: Tree,
+    /// Only where the set is large: a small one is looked through.
+    by_member: Option<Tree>,
+    /// The number of its order in memory.
+    board: Option<u64>,
+    /// Of a large one; none: it belongs to no key.
+    key: Vec<u8>,
+    /// What its key holds.
+    stored: Vec<u8>,
+    /// The outline that it had then.
+    was: Outline,
+}
+
+/// Members, the number of its order in memory, and the highest nodes of a large set: all that its key holds.
+type Outline = (u64, Option<u64>, [Option<(u64, u8)>; 2]);
+
+impl SortedSet {
+    /// One that no key has yet.
+    pub fn empty() -> SortedSet {
+        SortedSet {
+            by_score: Tree::new(SCORES),
+            by_member: None,
+            board: None,
+            key: Vec::new(),
+            stored: Vec::new(),
+            was: Outline::default(),
+        }
+    }
+
+    /// One that no key has yet, of different members.
+    pub fn build(db: &mut Db<'_>, members: Vec<(Vec<u8>, f64)>) -> Result<SortedSet, Stop> {
+        let by_score = build_order(db, &members)?;
+        if by_score.root().is_none() {
+            return Ok(SortedSet { by_score, ..SortedSet::empty() });
+        }
+        let named = mapped(db, members, |(member, score)| (member, score_bytes(score).to_vec()))?;
+        Ok(SortedSet { by_score, by_member: Some(Tree::build(db, HASH, named)?), ..SortedSet::empty() })
+    }
+
+    /// The highest nodes of its trees, and their heights.
+    pub fn roots(&self) -> Vec<(u64, u8)> {
+        [Some(&self.by_score), self.by_member.as_ref()].into_iter().flatten().filter_map(Tree::root).collect()
+    }
+
+    /// The same with nodes of its own.
+    pub fn copied(mut self, db: &mut Db<'_>) -> Result<SortedSet, Stop> {
+        let by_score = if self.stores_order() { self.by_score.copied(db)? } else { self.ordered(db)? };
+        let by_member = self.by_member.take().map(|tree| tree.copied(db)).transpose()?;
+        Ok(SortedSet { by_score, by_member, ..SortedSet::empty() })
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<SortedSet, Stop> {
+        let ranked = bytes.strip_prefix(&[RANKED_LAYOUT]).and_then(|rest| rest.split_first_chunk());
+        let (board, mut reader) = match ranked {
+            Some((board, rest)) => (Some(u64::from_be_bytes(*board)), Reader::new(rest)),
+            None => (None, body(bytes)?),
+        };
+        let by_score = Tree::decode(SCORES, reader.bytes().map_err(|_| damaged())?)?;
+        let by_member = if reader.is_empty() { None } else { Some(Tree::decode(HASH, reader.rest())?) };
+        Ok(SortedSet { by_score, by_member, board, ..SortedSet::empty() })
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = match self.board {
+            Some(board) => [&[RANKED_LAYOUT][..], &board.to_be_bytes()].concat(),
+            None => start_body(std::iter::once(&self.by_score)),
+        };
+        let mut tree = Vec::new();
+        self.by_score.encode(&mut tree);
+        put_bytes(&mut out, &tree);
+        if let Some(tree) = &self.by_member {
+            tree.encode(&mut out);
+        }
+        out
+    }
+
+    /// With when it expires; none: there is no such key.
+    ///
+    /// # Errors
+    /// `Missing`; the key holds something else.
+    pub fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(SortedSet, WallMs)>, Stop> {
+        let found = db.collection(key, CollectionType::SortedSet)?;
+        let Some((bytes, deadline_ms)) = found else { return Ok(None) };
+        let set = SortedSet::decode(&bytes)?;
+        let key = if set.by_member.is_some() { key.to_vec() } else { Vec::new() };
+        Ok(Some((SortedSet { stored: bytes, key, was: set.outline(), ..set }, deadline_ms)))
+    }
+
+    pub fn len(&self) -> u64 {
+        self.by_member.as_ref().map_or(self.by_score.len(), Tree::len)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    fn outline(&self) -> Outline {
+        (self.len(), self.board, [self.by_score.root(), self.by_member.as_ref().and_then(Tree::root)])
+    }
+
+    /// Only nodes have changed.
+    fn is_as_stored(&self) -> bool {
+        let outline = self.outline();
+        outline.2[1].is_some() && outline == self.was
+    }
+
+    // Its order in memory.
+
+    /// The number of its order in memory, which may not be there yet.
+    pub fn board(&self) -> Option<u64> {
+        self.board
+    }
+
+    /// The order is stored, too. It always is where there is no number.
+    pub fn stores_order(&self) -> bool {
+        self.board.is_none() || !self.by_score.is_empty()
+    }
+
+    /// Gives a large set a number for its order in memory.
+    pub fn set_board(&mut self, board: u64) {
+        self.board = self.by_member.is_some().then_some(board);
+    }
+
+    /// The order is whole in memory, and need not be stored any more.
+    pub fn drop_order(&mut self, db: &mut Db<'_>) {
+        if let Some((id, height)) = self.by_score.root().filter(|_| self.board.is_some()) {
+            db.drop_tree(id, height);
+            self.by_score = Tree::new(SCORES);
+        }
+    }
+
+    /// Stores the order, and needs none in memory.
+    pub fn settle(&mut self, db: &mut Db<'_>) -> Done {
+        if !self.stores_order() {
+            self.by_score = self.ordered(db)?;
+        }
+        self.board = None;
+        self.tidy(db);
+        Ok(())
+    }
+
+    /// A long command writes trees: others may not see yet what it changes.
+    fn begin_change(&mut self, db: &mut Db<'_>) -> Done {
+        if self.board.is_some() && db.keys.is_long() { self.settle(db) } else { Ok(()) }
+    }
+
+    /// Shows the members of a large set from a place on, a page of them; the place where the next ones begin.
+    pub fn members_from(&self, db: &mut Db<'_>, from: u64, count: u64, page: &mut Vec<(Vec<u8>, f64)>) -> Result<u64, Stop> {
+        let Some(tree) = &self.by_member else { return Ok(PLACES) };
+        let next = tree.scan(db, from, count, &mut |item| {
+            if place_of(item.first) >= from {
+                page.push((item.first.to_vec(), score_of(item.second)));
+            }
+            Ok(())
+        })?;
+        Ok(if next == 0 { PLACES } else { next })
+    }
+
+    /// A tree of all members of a large set in their order.
+    fn ordered(&self, db: &mut Db<'_>) -> Result<Tree, Stop> {
+        let mut all = Vec::new();
+        if let Some(tree) = &self.by_member {
+            tree.walk(db, 0, false, &mut |item| {
+                all.push((item.first.to_vec(), score_of(item.second)));
+                Ok(true)
+            })?;
+        }
+        build_order(db, &all)
+    }
+
+    // Members.
+
+    pub fn score(&self, db: &mut Db<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
+        if let Some(tree) = &self.by_member {
+            return Ok(tree.get(db, member)?.map(|score| score_of(&score)));
+        }
+        let mut found = None;
+        self.by_score.walk(db, 0, false, &mut |item| {
+            found = item.first.split_at_checked(SCORE_BYTES).filter(|(_, other)| *other == member).map(|(score, _)| score_of(score));
+            Ok(found.is_none())
+        })?;
+        Ok(found)
+    }
+
+    /// Gives a member a score; `had` is the one that it has.
+    pub fn put(&mut self, db: &mut Db<'_>, member: &[u8], score: f64, had: Option<f64>) -> Result<(), Stop> {
+        self.begin_change(db)?;
+        if self.stores_order() {
+            self.note_use(db);
+            if let Some(had) = had {
+                self.by_score.remove(db, &scored(had, member))?;
+            }
+            self.by_score.put(db, &scored(score, member), b"")?;
+        }
+        match &mut self.by_member {
+            Some(tree) => drop(tree.put(db, member, &score_bytes(score))?),
+            None if self.by_score.root().is_some() => {
+                let members = self.range(db, 0, self.len(), false)?;
+                let named = members.into_iter().map(|(member, score)| (member, score_bytes(score).to_vec())).collect();
+                self.by_member = Some(Tree::build(db, HASH, named)?);
+            }
+            None => {}
+        }
+        if let Some(board) = self.board {
+            db.change_board((board, &self.key), member, had, Some(score));
+        }
+        Ok(())
+    }
+
+    pub fn remove(&mut self, db: &mut Db<'_>, member: &[u8], score: f64) -> Result<(), Stop> {
+        self.begin_change(db)?;
+        if self.stores_order() {
+            self.by_score.remove(db, &scored(score, member))?;
+        }
+        if let Some(tree) = &mut self.by_member {
+            tree.remove(db, member)?;
+        }
+        if let Some(board) = self.board {
+            db.change_board((board, &self.key), member, Some(score), None);
+            if self.len() < MEMBERS_LEAST {
+                return self.settle(db);
+            }
+        }
+        self.tidy(db);
+        Ok(())
+    }
+
+    /// What is small again lies in the key's cell, and needs no second tree.
+    fn tidy(&mut self, db: &mut Db<'_>) {
+        if self.stores_order() && self.by_score.root().is_none() {
+            if let Some((id, height)) = self.by_member.as_ref().and_then(Tree::root) {
+                db.drop_tree(id, height);
+            }
+            (self.by_member, self.board) = (None, None);
+        }
+    }
+
+    // Its order.
+
+    /// A large set whose order is used much gets one in memory.
+    fn note_use(&self, db: &mut Db<'_>) {
+        if !self.key.is_empty() {
+            db.use_order(&self.key, self.len());
+        }
+    }
+
+    /// How many members lie before this one, which need not be there.
+    pub fn rank(&self, db: &mut Db<'_>, score: f64, member: &[u8]) -> Result<u64, Stop> {
+        self.rank_of(db, u64::from_be_bytes(score_bytes(score)), member)
+    }
+
+    /// The same of a score as a number, which need not be one.
+    pub fn rank_of(&self, db: &mut Db<'_>, score: u64, member: &[u8]) -> Result<u64, Stop> {
+        let Some(board) = self.board.filter(|_| !self.stores_order()) else {
+            self.note_use(db);
+            return self.by_score.rank(db, &[&score.to_be_bytes()[..], member].concat());
+        };
+        let mut rank = 0;
+        db.see_board(board, &self.key, &mut |ranks| rank = ranks.rank(score, member))?;
+        Ok(rank)
+    }
+
+    /// Shows members from a rank on, backwards if so said, until `show` says false.
+    pub fn walk(&self, db: &mut Db<'_>, from: u64, is_back: bool, show: &mut Show<'_>) -> Done {
+        let Some(board) = self.board.filter(|_| !self.stores_order()) else {
+            self.note_use(db);
+            return self.by_score.walk(db, from, is_back, &mut |item| {
+                let (score, member) = item.first.split_at_checked(SCORE_BYTES).ok_or_else(damaged)?;
+                show(member, score_of(score))
+            });
+        };
+        let (mut from, len) = (from, self.len());
+        while from < len {
+            let (mut shown, mut said) = (0, Ok(true));
+            db.see_board(board, &self.key, &mut |ranks| {
+                ranks.walk(from, is_back, |score, member| {
+                    said = show(member, score_at(score));
+                    shown += 1;
+                    shown < SHOWN_AT_ONCE && said == Ok(true)
+                });
+            })?;
+            if !said? {
+                return Ok(());
+            }
+            let next = if is_back { from.checked_sub(shown as u64) } else { Some(from + shown as u64) };
+            let Some(next) = next.filter(|_| shown > 0) else { return Ok(()) };
+            from = next;
+            db.work(SHOWN_COST)?;
+        }
+        Ok(())
+    }
+
+    /// Up to `count` members with their scores, from a rank on.
+    pub fn range(&self, db: &mut Db<'_>, from: u64, count: u64, is_back: bool) -> Result<Vec<(Vec<u8>, f64)>, Stop> {
+        let mut found = Vec::new();
+        if count == 0 {
+            return Ok(found);
+        }
+        self.walk(db, from, is_back, &mut |member, score| {
+            found.push((member.to_vec(), score));
+            Ok((found.len() as u64) < count)
+        })?;
+        Ok(found)
+    }
+
+    /// As `Tree::scan`. A small one is shown whole, in its order.
+    pub fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], f64)) -> Result<u64, Stop> {
+        if let Some(tree) = &self.by_member {
+            if self.len() <= ORDERED_LEN_MAX {
+                let all = self.range(db, 0, self.len(), false)?;
+                if all.iter().all(|(member, _)| is_short(member, b"")) {
+                    all.iter().for_each(|(member, score)| show(member, *score));
+                    return Ok(0);
+                }
+            }
+            return tree.scan(db, from, count, &mut |item| {
+                show(item.first, score_of(item.second));
+                Ok(())
+            });
+        }
+        self.range(db, 0, self.len(), false)?.iter().for_each(|(member, score)| show(member, *score));
+        Ok(0)
+    }
+
+    // Storing.
+
+    /// After a change: without members there is no key. True if it has gone with that.
+    ///
+    /// # Errors
+    /// `Missing`.
+    pub fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<bool, Stop> {
+        if self.is_empty() {
+            db.forget(key);
+            return Ok(true);
+        }
+        if self.is_as_stored() {
+            db.save_parts(key, deadline_ms);
+            return Ok(false);
+        }
+        let bytes = self.encode();
+        if bytes == self.stored {
+            db.save_parts(key, deadline_ms);
+        } else {
+            db.save(key, CollectionType::SortedSet, bytes, deadline_ms)?;
+        }
+        Ok(false)
+    }
+
+    /// Stores it under a key in place of whatever is there.
+    ///
+    /// # Errors
+    /// `Missing`.
+    pub fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Result<(), Stop> {
+        if self.is_empty() { db.remove(key).map(|_| ()) } else { db.set_collection(key, CollectionType::SortedSet, self.encode(), 0) }
+    }
+}
+
+fn build_order(db: &mut Db<'_>, members: &[(Vec<u8>, f64)]) -> Result<Tree, Stop> {
+    let mut placed = Vec::with_capacity(members.len());
+    each(db, members, |(member, score)| placed.push((scored(*score, member), Vec::new())))?;
+    Tree::build(db, SCORES, placed)
+}

@@ -1,0 +1,36 @@
+//! Long lists that are changed where they lie in memory answer as those that are written anew.
+
+use super::Memory;
+use crate::base::prng::Prng;
+
+fn command(prng: &mut Prng, at: u64) -> String {
+    let value = format!("{}{at}", "v".repeat(prng.below(300) as usize));
+    // It grows, and is nearly empty in the end.
+    let is_pushed = if at < 6_000 { !prng.one_in(3) } else { prng.one_in(3) };
+    match (prng.below(40), is_pushed) {
+        (0, _) => format!("lrange q {} {}", prng.below(30), prng.below(60)),
+        (1, _) => format!("lrange q -{} -1", prng.below(30)),
+        (2, _) => format!("lset q {} x", prng.below(9)),
+        (3, _) => format!("lrem q 1 {value}"),
+        (4, _) => format!("rpush q {value} {value}2"),
+        (5, _) => "rpoplpush q q".to_owned(),
+        (6, _) => format!("lpop q {}", prng.below(5)),
+        (7, _) => "llen q".to_owned(),
+        (_, true) => format!("{} q {value}", if prng.one_in(2) { "lpush" } else { "rpush" }),
+        (_, false) => format!("{} q", if prng.one_in(2) { "lpop" } else { "rpop" }),
+    }
+}
+
+#[test]
+fn a_queue_in_memory_gives_no_other_answer() {
+    let mut kept = Memory { is_warm: true, keeps_heads: true, ..Memory::default() };
+    let (mut written, mut prng) = (Memory { is_warm: true, ..Memory::default() }, Prng::new(3));
+    for at in 0..12_000 {
+        let line = command(&mut prng, at);
+        assert_eq!(kept.ask(&line), written.ask(&line), "{at}: {line}");
+        if at % 1_000 == 0 {
+            kept.check_nodes();
+        }
+    }
+    assert!(kept.collections < written.collections / 2, "{} and {} were written", kept.collections, written.collections);
+}

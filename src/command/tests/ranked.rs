@@ -1,0 +1,147 @@
+//! Sorted sets whose order is in memory answer as those that store it, whatever happens to the order meanwhile.
+
+use super::Memory;
+use crate::base::prng::Prng;
+use crate::command::boards::{Boards, Work};
+use crate::command::db::{Db, Done};
+use crate::command::lift::{fill, lift, settle};
+use crate::command::scored::SortedSet;
+use crate::wire::resp::{Answer, Args, OwnedArgs};
+use std::cell::RefCell;
+
+type Run = fn(&mut Db<'_>, Args<'_>, &mut Answer<'_>) -> Done;
+
+fn with_boards(bytes_max: usize) -> Memory {
+    Memory { is_warm: true, boards: Some(RefCell::new(Boards::new(bytes_max, 1))), ..Memory::default() }
+}
+
+/// Whether there is more to do.
+fn step(memory: &mut Memory, run: Run, key: &str) -> bool {
+    let (mut args, mut said) = (OwnedArgs::default(), Vec::new());
+    [b"ranks", key.as_bytes()].into_iter().for_each(|word| args.push(word));
+    memory
+        .run(1, |db| {
+            said.clear();
+            run(db, args.args(), &mut Answer { out: &mut said, is_resp3: false })
+        })
+        .unwrap();
+    said == b":1\r\n"
+}
+
+/// Loads an order that a command has missed.
+pub fn load(memory: &mut Memory, key: &[u8]) {
+    while step(memory, fill, std::str::from_utf8(key).unwrap()) {}
+}
+
+fn is_ranked(memory: &mut Memory, key: &str) -> bool {
+    memory.run(1, |db| Ok(SortedSet::open(db, key.as_bytes())?.is_some_and(|(set, _)| !set.stores_order()))).unwrap_or(false)
+}
+
+fn command(prng: &mut Prng, step: u64) -> String {
+    let key = ["a", "b"][prng.below(2) as usize];
+    let (member, score) = (format!("m{}", prng.below(900)), prng.below(60));
+    let (low, high) = (prng.below(70), prng.below(70));
+    // They grow, and are nearly empty in the end.
+    let removes = if step < 11_000 { 30 } else { 2 };
+    if prng.one_in(removes) {
+        return match prng.below(8) {
+            0 => format!("zremrangebyrank {key} {low} {}", low + high / 4),
+            1 => format!("zremrangebyscore {key} {score} {score}"),
+            2 => format!("zpopmin {key} {}", low / 8),
+            3 => format!("zpopmax {key}"),
+            _ => format!("zrem {key} {member} m{low}"),
+        };
+    }
+    match prng.below(24) {
+        0 => format!("zrange {key} {low} {}", low + high),
+        1 => format!("zrevrange {key} {low} {} withscores", low + high),
+        2 => format!("zrange {key} ({low} {high} byscore limit 3 40 withscores"),
+        3 => format!("zrange {key} {high} {low} byscore rev"),
+        4 => format!("zrange {key} [m1 (m5 bylex"),
+        5 => format!("zcount {key} {low} ({high}"),
+        6 => format!("zrank {key} {member} withscore"),
+        7 => format!("zrevrank {key} {member}"),
+        8 => format!("zrandmember {key} {low}"),
+        9 => format!("zscan {key} 0 count 40"),
+        10 => format!("zmscore {key} {member} m1 m2"),
+        11 => format!("zincrby {key} {} {member}", low as i64 - 35),
+        12 => format!("zadd {key} gt ch {score} {member} {low} m{high}"),
+        13 => format!("zadd {key} xx incr {score} {member}"),
+        14 if step.is_multiple_of(9) => format!("copy {key} c replace"),
+        15 if step.is_multiple_of(9) => "zunionstore c 2 a b weights 2 1".to_owned(),
+        16 if step.is_multiple_of(40) => format!("rename {key} {}", if key == "a" { "b" } else { "a" }),
+        17 if step.is_multiple_of(40) => format!("del {key}"),
+        18 => "zrange c 0 20 withscores".to_owned(),
+        _ => format!("zadd {key} {score} {member}"),
+    }
+}
+
+#[test]
+fn an_order_in_memory_changes_no_answer() {
+    let (mut ranked, mut stored, mut prng) = (with_boards(1 << 24), Memory { is_warm: true, ..Memory::default() }, Prng::new(7));
+    let mut seen = 0;
+    for at in 0..14_000u64 {
+        let line = command(&mut prng, at);
+        assert_eq!(ranked.ask(&line), stored.ask(&line), "{at}: {line}");
+        let key = ["a", "b", "c"][prng.below(3) as usize];
+        match prng.below(300) {
+            // The order goes into memory in steps, while others write.
+            0..100 if step(&mut ranked, lift, key) => drop(step(&mut ranked, fill, key)),
+            100 => drop(step(&mut ranked, settle, key)),
+            // A restart.
+            101 => ranked.boards = Some(RefCell::new(Boards::new(1 << 24, 1))),
+            _ => {}
+        }
+        seen += u64::from(at.is_multiple_of(50) && is_ranked(&mut ranked, key));
+        if at.is_multiple_of(500) {
+            ranked.check_nodes();
+        }
+    }
+    ranked.check_nodes();
+    assert!(seen > 40, "{seen} of 280 looks found a set whose order is in memory");
+}
+
+#[test]
+fn what_a_command_has_not_finished_is_undone() {
+    let mut memory = with_boards(1 << 24);
+    (0..400).for_each(|at| drop(memory.ask(&format!("zadd a {} m{at}", at % 7))));
+    while step(&mut memory, lift, "a") {
+        while step(&mut memory, fill, "a") {}
+    }
+    assert!(is_ranked(&mut memory, "a"));
+    let all = memory.ask("zrange a 0 -1 withscores");
+    let tried = memory.run(1, |db| {
+        let (mut set, _) = SortedSet::open(db, b"a")?.ok_or("no set")?;
+        for (member, had) in [("m1", 1.0), ("m2", 2.0), ("m1", 50.0)] {
+            set.put(db, member.as_bytes(), had * 50.0, Some(had))?;
+        }
+        set.remove(db, b"m3", 3.0)?;
+        assert_eq!(set.rank(db, 100.0, b"m2")?, 397);
+        db.writes.clear();
+        Err::<(), _>("ERR given up".into())
+    });
+    assert!(tried.is_err());
+    assert_eq!(memory.ask("zrange a 0 -1 withscores"), all);
+}
+
+#[test]
+fn a_set_that_is_used_much_gets_an_order_and_gives_way_to_others() {
+    let mut memory = with_boards(1 << 17);
+    let next = |memory: &mut Memory| memory.boards.as_ref().and_then(|boards| boards.borrow_mut().next_work());
+    let keys: Vec<String> = (0..10).map(|at| format!("set{at}")).collect();
+    for key in &keys {
+        (0..500).for_each(|at| drop(memory.ask(&format!("zadd {key} {at} m{at}"))));
+        let work = next(&mut memory).expect("it was used much");
+        assert_eq!(work, Work::Lift { volume: 0, key: key.clone().into() });
+        while next(&mut memory).is_some() {}
+        while step(&mut memory, lift, key) {
+            while step(&mut memory, fill, key) {}
+        }
+    }
+    let ranked: Vec<bool> = keys.iter().map(|key| is_ranked(&mut memory, key)).collect();
+    assert!(ranked[0] && !ranked[9], "there is room for some: {ranked:?}");
+    assert_eq!(next(&mut memory), None, "all were used just now");
+    memory.passed_ms += 120_000;
+    assert!(!step(&mut memory, lift, &keys[9]));
+    assert!(matches!(next(&mut memory), Some(Work::Settle { key, .. }) if key == b"set0"));
+}

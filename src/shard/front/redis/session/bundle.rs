@@ -1,0 +1,126 @@
+//! Small commands that a client sends one behind the other run together. Writes are one record of the log then, and one step of the
+//! memtable: half of what a small write costs. Each is still a command by itself, with an answer of its own. Where a write fails or lacks
+//! something, none of them has happened, and they run one by one; reads run up to that place.
+
+use super::{Session, Steps};
+use crate::command::table::{How, Row};
+use crate::command::words::row_of;
+use crate::limits::CONNECTION_OUT_BYTES_FREE;
+use crate::shard::flow::pace;
+use crate::shard::front::redis::client::Wants;
+use crate::shard::keyspace::figures::Count;
+use crate::shard::keyspace::program::{Step, Work};
+use crate::shard::keyspace::run::{Attempt, Bundle};
+use crate::wire::resp::{Ahead, RequestReader};
+
+/// Commands that run together at most, and bytes of their requests.
+const COMMANDS_MAX: usize = 16;
+const BYTES_MAX: usize = 16 * 1024;
+/// After writes that could not run together, so many commands run one by one.
+const APART: usize = 16;
+
+/// What carries out a command, and with which others it may run. None: it always runs by itself.
+fn work_of(row: &Row) -> Option<(Work, Bundle)> {
+    match row.how {
+        How::Run(run) => Some((Work::Pure(run), if row.is_write { Bundle::Writes } else { Bundle::Reads })),
+        _ => None,
+    }
+}
+
+impl Session {
+    /// Carries out the small commands that come next, up to `count` of them. How many these were; 0: the next one runs by itself.
+    pub(super) fn run_bundle(&mut self, reader: &mut RequestReader, count: usize) -> usize {
+        // A client whose last command was a small one will mostly send more of them.
+        if count < 2 || self.row.and_then(work_of).is_none() {
+            return 0;
+        }
+        if self.apart > 0 {
+            self.apart -= 1;
+            return 0;
+        }
+        let mut ahead = std::mem::take(&mut self.ahead);
+        ahead.clear();
+        let rows = self.look_ahead(reader, &mut ahead, count.min(COMMANDS_MAX));
+        let kind = rows.first().and_then(|row| work_of(row)).map(|(_, kind)| kind);
+        let ran =
+            kind.filter(|kind| rows.len() > 1 && self.may_bundle(*kind)).map_or(0, |kind| self.run_these(reader, &ahead, &rows, kind));
+        reader.skip(&ahead, ran);
+        self.apart = match kind {
+            _ if ran > 0 => 0,
+            // The next read lacks something. Those behind it may not.
+            Some(Bundle::Reads) if rows.len() > 1 => 1,
+            _ => APART,
+        };
+        self.ahead = ahead;
+        ran
+    }
+
+    /// Whether the client may send such commands now, and nobody would notice that they run together: it has no transaction, and nobody
+    /// watches its commands or waits for what they write.
+    fn may_bundle(&self, kind: Bundle) -> bool {
+        let (client, database, redis) = (&self.client, &self.database, &self.shard.redis);
+        let is_plain = self.queue.is_none() && client.wants.get() == Wants::All && !client.conn.is_listening();
+        let is_served = client.about.borrow().is_known && self.shard.cluster.is_none() && !self.is_swapped() && !self.is_merging();
+        let is_free = !redis.monitors.is_on() && !redis.pause.is_on() && database.turns.admits(kind == Bundle::Writes);
+        let may_write = || redis.waiters.count() == 0 && database.room.is_enough(redis.shared.limit.get());
+        is_plain && is_served && is_free && (kind == Bundle::Reads || may_write())
+    }
+
+    /// The commands of the next requests, as long as they are small ones of the same kind.
+    fn look_ahead(&self, reader: &RequestReader, ahead: &mut Ahead, count: usize) -> Vec<&'static Row> {
+        let mut rows: Vec<&'static Row> = Vec::with_capacity(count);
+        while rows.len() < count && reader.look_ahead(ahead, BYTES_MAX) {
+            let args = reader.args_ahead(ahead, rows.len());
+            let last = rows.last().copied().or(self.row);
+            let is_like = |row: &Row| rows.first().is_none_or(|first| first.is_write == row.is_write);
+            match last.filter(|row| row.is_named(args)).or_else(|| row_of(args)) {
+                Some(row)
+                    if work_of(row).is_some()
+                        && is_like(row)
+                        && row.takes(args.len())
+                        && self.shard.is_quick(row, args)
+                        && self.has_rights(row, args) =>
+                {
+                    rows.push(row);
+                }
+                _ => break,
+            }
+        }
+        rows
+    }
+
+    /// Gives how many have run.
+    fn run_these(&mut self, reader: &RequestReader, ahead: &Ahead, rows: &[&'static Row], kind: Bundle) -> usize {
+        let step = |(at, row): (usize, &&'static Row)| Some(Step { run: work_of(row)?.0, args: reader.args_ahead(ahead, at) });
+        let steps: Vec<Step<'_>> = rows.iter().enumerate().filter_map(step).collect();
+        let (shard, database, at) = (self.shard.clone(), self.database.clone(), self.out.len());
+        let cost = || pace::cost(steps.iter().map(|step| step.args.bytes()).sum(), steps.len());
+        if kind == Bundle::Writes && !shard.may_write(cost()) {
+            return 0;
+        }
+        let attempt = Attempt::of_bundle(&database, kind);
+        self.may_be_older = kind == Bundle::Reads;
+        let done = self.try_steps(&database, Steps::Few(&steps), &attempt, 0);
+        self.may_be_older = false;
+        let Ok(receipt) = done else { return 0 };
+        let beyond = (self.out.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
+        if beyond > 0 {
+            let lease = shard.admit.answers.try_take(beyond);
+            if lease.is_none() && kind == Bundle::Reads {
+                // One by one they wait for memory.
+                self.out.truncate(at);
+                return 0;
+            }
+            self.leases.extend(lease);
+        }
+        self.needed = self.needed.and(receipt);
+        let rows = &rows[..attempt.ran.get()];
+        self.note_requests(rows.len(), kind == Bundle::Writes);
+        shard.redis.figures.add(Count::Commands, rows.len() as u64);
+        shard.measured_together(&self.client, rows);
+        self.client.last.set(shard.io.now());
+        self.row = rows.last().copied();
+        self.row.iter().for_each(|row| self.client.last_command.set(row.name));
+        rows.len()
+    }
+}

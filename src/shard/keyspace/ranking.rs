@@ -1,0 +1,98 @@
+//! Orders of sorted sets in memory: loading one that somebody needs, and what the background does for them. See `command/boards.rs`.
+
+use super::databases::Databases;
+use super::partition::Partition;
+use super::program::{Step, Work as Run};
+use super::run::{Attempt, Hindrance};
+use crate::command::boards::Work;
+use crate::command::lift::{fill, lift, settle};
+use crate::engine::EngineError;
+use crate::io::signal::race;
+use crate::wire::resp::{Answer, OwnedArgs};
+use std::rc::Rc;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// What `lift` and `fill` answer while there is something left to do.
+const MORE: &[u8] = b":1\r\n";
+
+impl Partition {
+    /// Makes the order of a set in memory. This writes nothing, so it does not matter who has the partition alone.
+    ///
+    /// # Errors
+    /// Of the disk.
+    pub(super) async fn fill_ranks(self: &Rc<Partition>, key: &[u8]) -> Result<(), EngineError> {
+        let (mut attempt, mut said, words) = (Attempt::new(self), Vec::new(), words_of(key));
+        loop {
+            said.clear();
+            let steps = [Step { run: Run::Pure(fill), args: words.args() }];
+            match self.run(steps.into_iter(), &attempt, &mut Answer { out: &mut said, is_resp3: false }) {
+                Ok(_) if said == MORE => attempt = attempt.lightened(self),
+                Ok(_) => {
+                    self.lend(self.shared.kept.borrow().bytes());
+                    return Ok(());
+                }
+                Err(Hindrance::Missing(missing)) => Box::pin(attempt.load(self, missing)).await?,
+                Err(Hindrance::Failed(error)) => return Err(error),
+                Err(Hindrance::Long | Hindrance::Behind) => return Err(EngineError::Overloaded),
+            }
+            if self.io().slice_is_over() {
+                self.io().yield_now().await;
+            }
+        }
+    }
+
+    /// A set gets an order in memory, and what is stored of its order goes.
+    async fn lift(self: &Rc<Partition>, key: &[u8]) -> Result<(), EngineError> {
+        while self.run_for_node(lift, &words_of(key)).await? == MORE {
+            self.fill_ranks(key).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the memory of an order back.
+    async fn drop_ranks(&self, board: u64) {
+        let mut ranks = self.shared.boards.borrow_mut().take(board);
+        while ranks.dismantle() {
+            self.io().yield_now().await;
+        }
+        self.lend(self.shared.kept.borrow().bytes());
+    }
+
+    /// The same for all of this database.
+    pub(super) async fn drop_all_ranks(&self) {
+        let all = self.shared.boards.borrow().of(self.volume);
+        for board in all {
+            self.drop_ranks(board).await;
+        }
+    }
+}
+
+fn words_of(key: &[u8]) -> OwnedArgs {
+    let mut words = OwnedArgs::default();
+    [b"ranks", key].into_iter().for_each(|word| words.push(word));
+    words
+}
+
+/// Does what is to be done for the sets of a core, as long as it lives.
+pub async fn keep_ranking(databases: Rc<Databases>) {
+    let (shared, common) = (&databases.shared, &databases.shared.common);
+    while !common.is_ending() {
+        let work = shared.boards.borrow_mut().next_work();
+        // A disk that fails is told by those who ask for data.
+        match work {
+            Some(Work::Lift { volume, key }) => {
+                if let Some(partition) = databases.volume(volume) {
+                    let _ = partition.lift(&key).await;
+                }
+            }
+            Some(Work::Settle { volume, key, board }) => {
+                if let Some(partition) = databases.volume(volume) {
+                    let _ = partition.run_for_node(settle, &words_of(&key)).await;
+                    partition.drop_ranks(board).await;
+                }
+            }
+            None => race(common.io.sleep(LOOK_EVERY), shared.has_ranking.wait()).await,
+        }
+    }
+}

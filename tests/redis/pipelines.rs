@@ -1,0 +1,124 @@
+//! Requests that come together are answered as if they came one by one.
+
+use super::Typed;
+use super::common::{Folder, Node};
+use ringkv::base::prng::Prng;
+use std::io::Write;
+
+impl Typed {
+    /// Sends requests at once, as libraries write them.
+    fn send_all(&mut self, lines: &[String]) {
+        let mut bytes = Vec::new();
+        for line in lines {
+            let words: Vec<&str> = line.split(' ').collect();
+            bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
+            words.iter().for_each(|word| bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes()));
+        }
+        self.reader.get_mut().write_all(&bytes).expect("the node takes it");
+    }
+
+    fn ask_all(&mut self, lines: &[String]) -> Vec<String> {
+        self.send_all(lines);
+        lines.iter().map(|_| self.answer()).collect()
+    }
+}
+
+fn read(prng: &mut Prng) -> String {
+    let (key, other, member) = (prng.below(4), prng.below(12), prng.below(300));
+    match prng.below(9) {
+        0 => format!("get list:{key}"),
+        1 => format!("get string:{key}"),
+        2 => format!("hget hash:{key} field:{other}"),
+        3 => format!("zrank board:{key} member:{member}"),
+        4 => format!("zscore board:{key} member:{member}"),
+        5 => format!("sismember set:{key} member:{member}"),
+        6 => format!("llen list:{key}"),
+        7 => format!("lindex list:{key} {other}"),
+        _ => format!("get number:{other}"),
+    }
+}
+
+/// Mostly writes. Some fail: they meet another type, or have no meaning.
+fn command(prng: &mut Prng) -> String {
+    let (key, other, value) = (prng.below(4), prng.below(12), "v".repeat(prng.below(200) as usize + 1));
+    match prng.below(40) {
+        0 => format!("lpush string:{key} {value}"),
+        1 => format!("incr list:{key}"),
+        2 => format!("hincrby hash:{key} text 1"),
+        3 => format!("get string:{key}"),
+        4 => format!("lrange list:{key} 0 -1"),
+        5 => "multi".to_owned(),
+        6 => "exec".to_owned(),
+        7 => format!("del list:{key}"),
+        8 => format!("setrange string:{key} -1 x"),
+        9..=13 => format!("lpush list:{key} {value}"),
+        14..=17 => format!("rpop list:{key}"),
+        18..=21 => format!("hset hash:{key} field:{other} {value}"),
+        22 => format!("hset hash:{key} text {value}"),
+        23..=26 => format!("zadd board:{key} {other} member:{}", prng.below(300)),
+        27 => format!("zrem board:{key} member:{}", prng.below(300)),
+        28..=31 => format!("incr number:{other}"),
+        32..=35 => format!("set string:{key} {value}"),
+        _ => format!("sadd set:{key} member:{}", prng.below(300)),
+    }
+}
+
+#[test]
+fn requests_that_come_together_are_answered_as_those_that_come_alone() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &[]);
+    let (mut together, mut alone, mut prng) = (Typed::connect(node.redis), Typed::connect(node.redis), Prng::new(5));
+    assert_eq!(alone.ask("select 1"), "+OK");
+    let look = |at: u64| [format!("lrange list:{at} 0 -1"), format!("zrange board:{at} 0 -1 withscores")];
+    for _ in 0..100 {
+        let (mut lines, count) = (Vec::new(), prng.between(1, 50) as usize);
+        while lines.len() < count {
+            let one = if prng.one_in(2) { read } else { command };
+            lines.extend((0..prng.between(1, 20)).map(|_| one(&mut prng)));
+        }
+        let answers: Vec<String> = lines.iter().map(|line| alone.ask(line)).collect();
+        assert_eq!(together.ask_all(&lines), answers, "{lines:?}");
+    }
+    // What a transaction that is still open has of these does not count.
+    assert_eq!(together.ask("discard"), alone.ask("discard"));
+    for lines in (0..4).map(look) {
+        assert_eq!(together.ask_all(&lines), alone.ask_all(&lines));
+    }
+    assert_eq!(alone.ask("config resetstat"), "+OK");
+    let counted: Vec<String> = (1..=100).map(|at| format!(":{at}")).collect();
+    assert_eq!(together.ask_all(&vec!["incr counter".to_owned(); 100]), counted);
+    assert!(alone.ask("info commandstats").contains("cmdstat_incr:calls=100,"), "each is counted");
+    node.kill();
+    let node = Node::start(&folder.data(), &[]);
+    let (mut client, mut other) = (Typed::connect(node.redis), Typed::connect(node.redis));
+    assert_eq!(other.ask("select 1"), "+OK");
+    for lines in (0..4).map(look) {
+        assert_eq!(client.ask_all(&lines), other.ask_all(&lines), "after kill -9");
+    }
+}
+
+#[test]
+fn a_waiting_client_gets_what_its_pipeline_would_take_next() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &[]);
+    let (mut client, mut worker) = (Typed::connect(node.redis), Typed::connect(node.redis));
+    worker.send("blpop queue 0");
+    while !client.ask("info clients").contains("blocked_clients:1\r\n") {}
+    let lines = ["set a 1", "set b 2", "lpush queue job", "rpop queue", "set c 3"].map(str::to_owned);
+    assert_eq!(client.ask_all(&lines), ["+OK", "+OK", ":1", "$-1", "+OK"]);
+    assert_eq!(worker.answer(), "[queue job]");
+}
+
+#[test]
+fn a_client_without_the_password_writes_nothing_however_it_sends_it() {
+    let folder = Folder::new();
+    let password = folder.file("password", "sesame");
+    let node = Node::start(&folder.data(), &["--redis-password-file", password.to_str().expect("plain names")]);
+    let mut client = Typed::connect(node.redis);
+    for _ in 0..3 {
+        let answers = client.ask_all(&vec!["set a 1".to_owned(); 40]);
+        assert!(answers.iter().all(|answer| answer.starts_with("-NOAUTH")), "{answers:?}");
+    }
+    assert_eq!(client.ask("auth sesame"), "+OK");
+    assert_eq!(client.ask("dbsize"), ":0");
+}
