@@ -14,6 +14,12 @@ groups:
         annotations:
           summary: "{{ $value }} nodes of the cluster are dead"
           remedy: "Start them again, or replace them: ringkv cluster replace DEAD NEW."
+      - alert: RingkvDatabasesLeaderless
+        expr: max by (instance) (ringkv_databases_leaderless) == 1
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} hears no leader of the databases of Redis clients"
+          remedy: "ringkv cluster databases names the nodes that are missing. Start them again."
       # What a node refuses. A single refusal raises a rate for three minutes, so only what lasts for longer fires.
       - alert: RingkvStopped
         expr: sum by (instance) (rate(ringkv_refused_total{reason="stopped"}[3m])) > 0
@@ -80,12 +86,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is too slow: deadlines pass before requests are carried out"
           remedy: "Look for a slow disk, a slow network or too much load."
-      - alert: RingkvRedisInCluster
-        expr: sum by (instance) (rate(ringkv_refused_total{reason="in_cluster"}[3m])) > 0
-        for: 3m
-        annotations:
-          summary: "{{ $labels.instance }} refuses Redis clients: it is one of a cluster"
-          remedy: "Connect them to a node that runs alone, and start this one with --redis-port off."
       - alert: RingkvDiskLow
         expr: ringkv_disk_free_bytes / ringkv_disk_size_bytes < 0.1
         for: 10m
@@ -110,3 +110,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has kept writes for another node for an hour"
           remedy: "Look which node is away or cannot be reached."
+
+      - alert: RingkvCertificateEnds
+        expr: (ringkv_tls_certificate_end_seconds > 0) - time() < 14 * 86400
+        for: 10m
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends within two weeks"
+          remedy: "Replace its files. The node takes them without a restart."

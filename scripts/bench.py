@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 
+import bench_larger
 import bench_redis
 import measure
 from measure import (
@@ -589,7 +590,7 @@ class Several:
             server.stop()
 
 
-def three_nodes():
+def three_nodes(*more: str):
     ports = [free_port() for _ in range(3)]
     founders = ",".join("%d=127.0.0.1:%d" % (node, port) for node, port in enumerate(ports, 1))
     # Gossip is as far from the native port at every node.
@@ -597,7 +598,7 @@ def three_nodes():
     nodes = []
     for node, port in enumerate(ports, 1):
         gossip[1] = str(port + 1)
-        flags = ["--node-id", str(node), "--founders", founders, *gossip, "--memory", "1GiB", "--spin-us", "0"]
+        flags = ["--node-id", str(node), "--founders", founders, *gossip, "--memory", "1GiB", "--spin-us", "0", *more]
         nodes.append(Node("bench-cluster-%d" % node, *flags, fresh=True, port=port))
     return Several(nodes)
 
@@ -622,6 +623,13 @@ def three_redis():
     raise RuntimeError("the replicas of Redis do not come online")
 
 
+def put_pass(server: Several, *flags: str) -> tuple[float, float, float]:
+    """One pass of puts: µs of all servers' CPU a put, puts a second, and their p99 in µs."""
+    before = server.cpu_seconds()
+    report = load(server, *flags)
+    return 1e6 * (server.cpu_seconds() - before) / requests(report), report["rate_reached"], report["ops"]["put"]["p99_us"]
+
+
 def cluster():
     goals = {1: 0.6, 16: 0.45}
     keys = ["--keys", "100000", *CPU_KEYS, "--warmup", "0.5", "--seconds", str(SECONDS), "--closed", "--conns", "50"]
@@ -635,15 +643,9 @@ def cluster():
     for pipeline, goal in goals.items():
         ours, theirs = [], []
         for _ in range(PASSES):
-            before = nodes.cpu_seconds()
-            report = load(nodes, *keys, "--pipeline", str(pipeline), "--mix", "put=100")
-            cost = 1e6 * (nodes.cpu_seconds() - before) / requests(report)
-            ours.append((cost, report["rate_reached"], report["ops"]["put"]["p99_us"]))
+            ours.append(put_pass(nodes, *keys, "--pipeline", str(pipeline), "--mix", "put=100"))
             if peers:
-                before = peers.cpu_seconds()
-                report = load(peers, *keys, "--pipeline", str(pipeline), "--mix", "put=100")
-                cost = 1e6 * (peers.cpu_seconds() - before) / requests(report)
-                theirs.append((cost, report["rate_reached"], report["ops"]["put"]["p99_us"]))
+                theirs.append(put_pass(peers, *keys, "--pipeline", str(pipeline), "--mix", "put=100"))
         what = "durable put at QUORUM, three nodes, 50 connections, P=%d: " % pipeline
         for name, rows in (("ringkv", ours), ("Redis, two replicas, SET and WAIT 1", theirs)):
             if rows:
@@ -676,13 +678,108 @@ def redis_port():
         return bench_redis.Server("redis", peer.port, peer.cpu_seconds)
 
     bench_redis.redis_port(start, end_peers)
+    larger()
 
 
-ROWS = {row.__name__: row for row in (cluster, machine, cpu, hop, million, durable, memory, disk, overwrite, share, knobs)}
-ROWS["redis"] = redis_port
-BY_NAME = ("overwrite", "share", "knobs", "cluster", "redis")
+def larger() -> None:
+    """Collections of four times the memory, beside Kvrocks: see bench_larger.py."""
+    port, version, memory = free_port(), version_of("kvrocks", "--version"), bench_larger.MEMORY_MIB
+    # Each column family has memtables of its own.
+    settings = {"port": port, "bind": "127.0.0.1", "dir": ".", "workers": 1, "rocksdb.compression": "no", "rocksdb.block_size": 4096,
+                "rocksdb.block_cache_size": memory * 5 // 8, "rocksdb.write_buffer_size": memory // 8}
+    words = [word for name, value in settings.items() for word in ("--" + name, str(value))]
+    peer = Peer("kvrocks", "redis", ["kvrocks", *words], port, "Kvrocks " + version)
+    node = Node("bench-redis", "--memory", "%dMiB" % memory, "--redis-port", "0", "--redis-durability", "interval", fresh=True)
+    bench_larger.compare(bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("kvrocks", port, peer.cpu_seconds))
+    node.stop()
+    peer.stop()
+
+
+def strict() -> None:
+    """The databases of three nodes, against Redis with two replicas that it waits for, and against a node by itself."""
+    peers, nodes = three_redis(), three_nodes("--redis-port", "0", "--redis-memory", "75%")
+    words = [os.path.join(measure.RELEASE, "ringkv"), "cluster", "databases", "--port", str(nodes.servers[0].port)]
+    time.sleep(5)
+    first = int(re.findall(r"node (\d) leads", subprocess.run(words, capture_output=True, check=True, text=True).stdout)[0]) - 1
+    ports = {"leader": nodes.servers[first].redis_port, "another node": nodes.servers[first - 1].redis_port}
+    flags = ["--keys", "100000", *CPU_KEYS, "--warmup", "0", "--seconds", str(SECONDS), "--closed", "--conns", "50", "--mix", "put=100"]
+    for pipeline, goals in {1: (0.7, None, None), 16: (0.4, 2.5, 0.5)}.items():
+        passes: dict[str, list[tuple[float, float, float]]] = {name: [] for name in (*ports, "Redis")}
+        for name in PASSES * list(passes):
+            nodes.target = "redis://127.0.0.1:%d" % ports.get(name, 0)
+            passes[name].append(put_pass(nodes if name in ports else peers, *flags, "--pipeline", str(pipeline)))
+        middle = {name: tuple(statistics.median(column) for column in zip(*rows)) for name, rows in passes.items()}
+        for name, figures in middle.items():
+            result("strict", "SET, P=%d, at %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % figures, None)
+        cost, rate, p99 = (ours / theirs for ours, theirs in zip(middle["leader"], middle["Redis"]))
+        bounded("strict", "SET at the leader, P=%d: CPU over Redis's" % pipeline, cost, high=goals[0], unit=" ×")
+        bounded("strict", "rate over Redis's", rate, low=goals[1], unit=" ×")
+        bounded("strict", "p99 over Redis's", p99, high=goals[2], unit=" ×")
+    peers.stop()
+    alone = Node("bench-cluster-0", "--memory", "1GiB", "--spin-us", "0", "--redis-port", "0", fresh=True)
+    leader = bench_redis.Server("leader", ports["leader"], nodes.servers[first].cpu_seconds)
+    both, requests = [leader, bench_redis.Server("alone", alone.redis_port, alone.cpu_seconds)], bench_redis.REQUESTS
+    sets, gets = (bench_redis.race(both, command, 16, 2 * requests) for command in (bench_redis.WRITES["SET"], "get key:__rand_int__"))
+    bounded("strict", "GET at the leader, P=16: CPU over a lone node's", gets["leader"].cpu_us / gets["alone"].cpu_us, high=1.15, unit=" ×")
+    busy = bench_redis.race([leader], "incr busy", 16, requests)["leader"]
+    bounded("strict", "INCR of one key over SET of many, P=16: rate", busy.rate / sets["leader"].rate, low=0.5, unit=" ×")
+    nodes.stop()
+    alone.stop()
+
+
+def tls() -> None:
+    """TLS beside that of Redis, with the same certificate; and a user's rules."""
+    certs, port = os.path.join(WORK, "bench-certs"), free_port()
+    subprocess.run([os.path.join(measure.RELEASE, "ringkv"), "certs", "--dir", certs], capture_output=True, timeout=60, check=True)
+    own = os.path.join(certs, "localhost")
+    node = Node("bench-redis", "--memory", "2GiB", "--redis-port", "0", "--tls-dir", own, fresh=True)
+    words = ["redis-server", "--port", "0", "--tls-port", str(port), "--bind", "127.0.0.1", "--save", "", "--tls-auth-clients", "no"]
+    words += ["--tls-cert-file", own + "/tls.crt", "--tls-key-file", own + "/tls.key"]
+    peer = Peer("redis tls", "redis", words, port, "Redis " + version_of("redis-server", "--version"))
+    ours, theirs = bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("redis", port, peer.cpu_seconds)
+    bench_redis.secured(ours, theirs, own + "/ca.crt")
+    node.stop()
+    peer.stop()
+
+
+def conflicts() -> None:
+    """CRDT counters against plain puts, the clock of a key with many writers, and how fast two halves heal."""
+    os.environ["RINGKV_LOCAL"] = "1"
+    nodes = three_nodes("--redis-port", "off")
+    clients = [node.client() for node in nodes.servers]
+    time.sleep(3)
+    counters, carts, halves = (clients[0].create_merging(name, policy) for name, policy in [("a", "crdt"), ("b", "siblings"), ("c", "crdt")])
+    flags = ["--keys", "100000", *CPU_KEYS, "--conns", "50", "--mix", "put=100", "--level", "quorum"]
+    kinds = [[], ["--incr", "--namespace", str(counters)]]
+    for pipeline, count in (("16", "300k"), ("1", "100k")):
+        passes = [[put_pass(nodes, *flags, *kind, "--pipeline", pipeline, "--requests", count)[0] for kind in kinds] for _ in range(PASSES)]
+        put_us, incr_us = (statistics.median(column) for column in zip(*passes))
+        bounded("conflicts", "INCRBY over a put (%.1f µs), P=%s: CPU" % (put_us, pipeline), incr_us / put_us, high=1.3, unit=" ×")
+    for writer in range(1000):
+        client = nodes.servers[writer % 3].client()
+        client.namespace = carts
+        client.resolve(b"key", client.siblings(b"key")[0], b"%d" % writer)
+    bounded("conflicts", "entries in the clock of a key with 1,000 writers", client.types("clock", "key")[b"replicas"], high=3, digits=0)
+    clients[2].in_words("catalog", ["cut"], zero=0)
+    for node in nodes.servers[::2]:
+        load(node, "--fill", "--keys", "50000", "--incr", "--namespace", str(halves))
+    clients[2].in_words("catalog", ["heal"], zero=0)
+    begun = time.monotonic()
+    while any(node.metrics().sum("hints") for node in nodes.servers) and time.monotonic() < begun + 60:
+        time.sleep(0.1)
+    for client in clients:
+        client.namespace = halves
+        while [value for _, value in client.scan(with_values=True)] != 50000 * [b"2"] and time.monotonic() < begun + 120:
+            pass
+    bounded("conflicts", "halves with 100,000 writes are equal and read back after", time.monotonic() - begun, high=10, unit=" s")
+    nodes.stop()
+
+
+ROWS = {row.__name__: row for row in (cluster, machine, cpu, hop, million, durable, memory, disk, overwrite, share, knobs, larger, strict)}
+ROWS.update(redis=redis_port, conflicts=conflicts, tls=tls)
+BY_NAME = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "conflicts", "tls")
 FOLDERS = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
-           "bench-memory", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
+           "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 
 
 def main():

@@ -3,10 +3,12 @@
 #
 #   scripts/bench.sh [ROW...]      rows: machine cpu hop million durable memory disk, and by name only cluster (three nodes against one, and
 #                                  against Redis with two replicas), overwrite (some 20 minutes), share (40M keys, 60 GB of
-#                                  disk, some 25 minutes), knobs (what the flags of tuning.md give) and redis
-#                                  (what Redis programs get, some 10 minutes)
+#                                  disk, some 25 minutes), knobs (what the flags of tuning.md give), redis (what Redis programs
+#                                  get, some 15 minutes), larger (its last part: collections of four times the memory, beside
+#                                  Kvrocks), strict (the databases of three nodes), tls and conflicts (CRDTs and siblings)
 #
-# Peers are Debian's packages redis-server, memcached, rocksdb-tools and fio; a row whose peer is missing says so. Writes
+# Peers are Debian's packages redis-server, memcached, rocksdb-tools and fio, and kvrocks (from conda-forge, say). A row whose peer is
+# missing says so. Writes
 # target/figures/bench.json, and for `million` the report target/figures/million.html. Exit code 0 only if every goal was reached.
 #
 #   RINGKV_SCALE     shrinks keys and times for a quick look: 0.02 is enough to see every row run (1)

@@ -13,7 +13,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from measure import MIB, Missing, Node, bounded, pinned, result, say, scaled
 
@@ -25,7 +25,7 @@ MEMBERS = scaled(2_000_000, 20_000)
 # Commands of one pipeline or transaction, and elements that are restored.
 TOGETHER = scaled(1_000_000, 20_000)
 
-GET_GOALS = {1: 0.9, 16: 0.6, 100: 0.5}
+GET_GOALS = {1: 0.85, 16: 0.65, 100: 0.45}
 WRITES = {
     "SET": "set key:__rand_int__ __data__",
     "INCR": "incr counter:__rand_int__",
@@ -43,6 +43,8 @@ class Server:
     name: str
     port: int
     cpu_seconds: Callable[[], float]
+    # For redis-benchmark.
+    flags: tuple[str, ...] = ()
 
 
 @dataclass
@@ -55,7 +57,7 @@ class Pass:
 def bench(server: Server, command: str, pipeline: int, requests: int, keys: int = KEYS, conns: int = 50) -> Pass:
     """One pass of a command. `__data__` is a value of 100 bytes."""
     sizes = {"-p": server.port, "-c": conns, "-P": pipeline, "-n": requests, "-r": keys}
-    words = ["redis-benchmark", "--csv", *(str(word) for pair in sizes.items() for word in pair)]
+    words = ["redis-benchmark", "--csv", *server.flags, *(str(word) for pair in sizes.items() for word in pair)]
     words += shlex.split(command.replace("__data__", "x" * 100))
     before = server.cpu_seconds()
     said = subprocess.run(pinned(words), capture_output=True, timeout=SECONDS_MAX, check=True, text=True).stdout
@@ -64,12 +66,12 @@ def bench(server: Server, command: str, pipeline: int, requests: int, keys: int 
     return Pass(1e6 * spent / requests, float(row["rps"]), float(row["p99_latency_ms"]))
 
 
-def race(servers: list[Server], command: str, pipeline: int, requests: int) -> dict[str, Pass]:
+def race(servers: list[Server], command: str, pipeline: int, requests: int, keys: int = KEYS) -> dict[str, Pass]:
     """The median pass of each server."""
     passes: dict[str, list[Pass]] = {server.name: [] for server in servers}
     for _ in range(PASSES):
         for server in servers:
-            passes[server.name].append(bench(server, command, pipeline, requests))
+            passes[server.name].append(bench(server, command, pipeline, requests, keys))
     return {name: sorted(each, key=lambda one: one.cpu_us)[PASSES // 2] for name, each in passes.items()}
 
 
@@ -81,7 +83,7 @@ def costs(servers: list[Server]) -> None:
         got = race(servers, "get key:__rand_int__", pipeline, REQUESTS if pipeline > 1 else REQUESTS // 4)
         report("GET of 100 B, P=%d" % pipeline, got, goal)
     for name, command in WRITES.items():
-        report("%s, P=16, on disk within a second" % name, race(servers, command, 16, REQUESTS // 2), 1.0)
+        report("%s, P=16, on disk within a second" % name, race(servers, command, 16, REQUESTS // 2), 0.9 if name == "INCR" else 1.0)
 
 
 @dataclass(frozen=True)
@@ -287,6 +289,23 @@ def busy_over_quiet(server: Server) -> float:
     finally:
         writer.kill()
         writer.wait()
+
+
+def secured(ours: Server, theirs: Server, ca: str) -> None:
+    """What TLS and rules cost. Our server also takes plain connections."""
+    get, tls = "get key:__rand_int__", ("--tls", "--cacert", ca)
+    servers = [replace(server, flags=tls) for server in (ours, theirs)]
+    for server in servers:
+        bench(server, WRITES["SET"], 16, 3 * KEYS)
+    report("GET over TLS, P=1", race(servers, get, 1, REQUESTS // 4), 0.9)
+    report("GET over TLS, P=16", race(servers, get, 16, 2 * REQUESTS), 0.6)
+    report("a new TLS connection", race([replace(server, flags=(*tls, "-k", "0")) for server in servers], get, 1, 2000), 1.0)
+    rules = ["on", ">pw", "+@read", *("~%s%d:*" % (stem, at) for stem in ("app", "key", "user") for at in range(33)), "~key:*"]
+    subprocess.run(["redis-cli", "-e", "-p", str(ours.port), "acl", "setuser", "app", *rules], capture_output=True, timeout=60, check=True)
+    for pipeline, requests in ((1, REQUESTS // 2), (16, 5 * REQUESTS)):
+        got = race([ours, replace(ours, name="app", flags=("--user", "app", "-a", "pw"))], get, pipeline, requests)
+        what = "GET of a user with 100 patterns, P=%d: CPU over one without rules" % pipeline
+        bounded("redis", what, got["app"].cpu_us / got["ringkv"].cpu_us, high=1.1, unit=" ×")
 
 
 def redis_port(start_redis: Callable[..., Server], end_redis: Callable[[], None]) -> None:

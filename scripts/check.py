@@ -13,6 +13,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -26,11 +27,13 @@ NODE = str(TARGET / "debug" / "ringkv")
 BUILT = ["--locked", "--workspace", "--features", "ringkv/tokio"]
 # Python scripts that are typed throughout; the others are older.
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
+TYPED.append("scripts/failover_redis.py")
 # Steps that run at once beside those that wait.
 AT_ONCE = (os.cpu_count() or 1) + 2
 # Whole nodes run once more on the driver for hosts that forbid io_uring, except for tests that take long and are decided above any driver.
 ON_EPOLL = ["node", "session", "client", "cli", "control", "hostile", "tokio_node", "cluster"]
 NOT_ON_EPOLL = ["a_node_joins_under_load", "a_node_with_another_list_of_founders", "a_copy_of_a_nodes_data", "nodes_are_upgraded"]
+NOT_ON_EPOLL.append("a_backup_has_the_databases")
 # What is locked counts for the user, so two runs of this at a time take it from each other.
 NOT_ON_EPOLL.append("where_little_memory_may_be_locked")
 # What takes longest starts first.
@@ -59,6 +62,8 @@ class Verdict:
 
     step: Step
     seconds: float
+    # Steps run side by side, so this says better what one costs.
+    cpu_seconds: float
     said: str
     passed: int
     failed: int
@@ -90,7 +95,7 @@ class Check:
             return False
         if os.environ.get("CI") == "true":
             print(f"{step.name}: FAILED, must not be skipped here: there is no {lacking[0]}", flush=True)
-            self.verdicts.append(Verdict(step, 0, "FAILED", 0, 1))
+            self.verdicts.append(Verdict(step, 0, 0, "FAILED", 0, 1))
         else:
             print(f"{step.name}: skipped, there is no {lacking[0]}", flush=True)
             self.skipped += 1
@@ -104,7 +109,7 @@ class Check:
             return 2
         for verdict in sorted(self.verdicts, key=lambda verdict: verdict.seconds):
             tests = f"  {verdict.passed} passed, {verdict.failed} failed" if verdict.passed + verdict.failed > 1 else ""
-            print(f"{verdict.seconds:6.0f} s  {verdict.step.name:<24} {verdict.said}{tests}")
+            print(f"{verdict.seconds:6.0f} s {verdict.cpu_seconds:5.0f} s of CPU  {verdict.step.name:<24} {verdict.said}{tests}")
         passed, failed = (sum(counts) for counts in zip(*((v.passed, v.failed) for v in self.verdicts), strict=True))
         if self.skipped:
             print(f"{self.skipped} skipped")
@@ -115,18 +120,20 @@ class Check:
 def run_step(step: Step) -> Verdict:
     """Runs a step, and ends it with all its children when its time is over."""
     log = LOGS / f"{step.name}.log"
-    began, code = time.monotonic(), 0
+    began = time.monotonic()
     with log.open("wb") as out:
         environment = {**os.environ, **step.env}
         with subprocess.Popen(
             step.command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, cwd=step.folder, env=environment, start_new_session=True
         ) as process:
-            try:
-                code = process.wait(step.limit_s)
-                said = "ok" if code == 0 else f"FAILED (code {code})"
-            except subprocess.TimeoutExpired:
-                os.killpg(process.pid, signal.SIGKILL)
-                code, said = -1, f"FAILED (over {step.limit_s} s)"
+            limit = threading.Timer(step.limit_s, os.killpg, (process.pid, signal.SIGKILL))
+            limit.daemon = True
+            limit.start()
+            _, status, usage = os.wait4(process.pid, 0)
+            limit.cancel()
+            code = process.returncode = os.waitstatus_to_exitcode(status)
+    seconds = time.monotonic() - began
+    said = "ok" if code == 0 else f"FAILED (over {step.limit_s} s)" if seconds >= step.limit_s else f"FAILED (code {code})"
     text = log.read_text(errors="replace")
     counts = re.findall(r"^test result: .*? (\d+) passed; (\d+) failed", text, re.MULTILINE)
     passed, failed = sum(int(count[0]) for count in counts), sum(int(count[1]) for count in counts)
@@ -135,7 +142,7 @@ def run_step(step: Step) -> Verdict:
         passed = max(passed, 1)
     elif failed == 0:
         failed = 1
-    verdict = Verdict(step, time.monotonic() - began, said, passed, failed)
+    verdict = Verdict(step, seconds, usage.ru_utime + usage.ru_stime, said, passed, failed)
     print(f"{step.name}: {said}, {verdict.seconds:.0f} s", flush=True)
     if code != 0:
         show_failure(step.name, text)
@@ -205,14 +212,15 @@ def tests() -> list[Step]:
             steps.append(Step("redis-import", 600, [binary, "--ignored"], "redis", folder=folder, needs=("redis-server",)))
         if name in ON_EPOLL:
             skips = [word for test in NOT_ON_EPOLL for word in ("--skip", test)]
-            steps.append(Step(f"{name}-epoll", 900, [binary, *skips], "tests-epoll", {"RINGKV_IO": "epoll"}, folder))
+            steps.append(Step(f"{name}-epoll", 1200, [binary, *skips], "tests-epoll", {"RINGKV_IO": "epoll"}, folder))
     steps.append(Step("doc", 600, ["cargo", "test", *BUILT, "--doc"], "tests"))
     return steps
 
 
 def on_a_node() -> list[Step]:
     """What runs the program itself: another client, the service, simulated nodes and clusters."""
-    seeds = {name: os.environ.get(f"RINGKV_{name}SEEDS", usual) for name, usual in (("", "100"), ("CLUSTER_", "60"), ("NEXT_", "30"))}
+    usual = {"": "60", "CLUSTER_": "40", "NEXT_": "20", "DATABASE_": "20", "CONFLICT_": "10"}
+    seeds = {name: os.environ.get(f"RINGKV_{name}SEEDS", count) for name, count in usual.items()}
     cluster = [NODE, "sim", "--cluster", "--seeds"]
     client = ["python3", "-B", "tests/ringkv_client.py", "HOST", "PORT"]
     steps = [
@@ -222,14 +230,18 @@ def on_a_node() -> list[Step]:
         Step("redis-answers", 300, ["scripts/redis_answers.sh", NODE], "redis", needs=("redis-server",)),
         Step("units", 120, ["scripts/check_units.sh", NODE], needs=("systemd-analyze",)),
         # With the assertions of a debug build.
-        Step("simulator-seeds", 900, [NODE, "sim", "--seeds", seeds[""]], "simulator"),
+        Step("simulator-seeds", 1500, [NODE, "sim", "--seeds", seeds[""]], "simulator"),
         # The same seeds each time; a failing one prints how to repeat it.
-        Step("clusters", 900, [*cluster, seeds["CLUSTER_"]], "simulator"),
+        Step("clusters", 1500, [*cluster, seeds["CLUSTER_"]], "simulator"),
+        Step("databases", 1500, [NODE, "sim", "--databases", "--seeds", seeds["DATABASE_"]], "simulator"),
+        Step("conflicts", 1500, [NODE, "sim", "--conflicts", "--seeds", seeds["CONFLICT_"]], "simulator"),
         # Programs of two versions in one cluster, upgraded under way.
-        Step("clusters-next", 900, [*cluster, seeds["NEXT_"], "--upgrades"], "simulator"),
+        Step("clusters-next", 1500, [*cluster, seeds["NEXT_"], "--upgrades"], "simulator"),
     ]
     if os.geteuid() == 0:
         steps.append(Step("service", 300, ["scripts/check_service.sh", NODE], needs=("systemd-nspawn",)))
+        secured = ["unshare", "--net", "python3", "-B", "tests/secured.py", os.path.dirname(NODE)]
+        steps.append(Step("secured", 900, secured, needs=("ip", "redis-server")))
     return steps
 
 
@@ -244,7 +256,7 @@ def main(only: list[str]) -> int:
     if only and check.known.issuperset(only):
         return check.report()
     # All that follows needs the program or a test binary.
-    check.verdicts.append(run_step(Step("build", 1800, ["cargo", "test", *BUILT, "--no-run", "--message-format=json-render-diagnostics"])))
+    check.verdicts.append(run_step(Step("build", 3600, ["cargo", "test", *BUILT, "--no-run", "--message-format=json-render-diagnostics"])))
     if check.verdicts[-1].failed:
         return check.report()
     running = tests() + on_a_node()

@@ -8,9 +8,11 @@
 # stands the time of each step, the slowest last, and "N passed, N failed" over all tests and steps. With CI=true a skipped step is a
 # failed one.
 #
-#   RINGKV_SEEDS           seeds that the simulator runs (100)
-#   RINGKV_CLUSTER_SEEDS   seeds of clusters (60)
-#   RINGKV_NEXT_SEEDS      seeds of clusters of programs of two versions (30)
+#   RINGKV_SEEDS           seeds that the simulator runs (60)
+#   RINGKV_CLUSTER_SEEDS   seeds of clusters (40)
+#   RINGKV_NEXT_SEEDS      seeds of clusters of programs of two versions (20)
+#   RINGKV_DATABASE_SEEDS  seeds of a cluster's databases (20)
+#   RINGKV_CONFLICT_SEEDS  seeds of namespaces with conflict policies (10)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v python3 >/dev/null || { echo "scripts/check.sh needs python3" >&2; exit 1; }

@@ -3,6 +3,7 @@
 #
 #   scripts/cluster.sh up N DIR       founds N nodes with their data in DIR; prints their addresses, "ready native://H:P,H:P,…" last
 #   scripts/cluster.sh kill I         kill -9 of node I (1 to N)
+#   scripts/cluster.sh end I          SIGTERM: it ends as an operator ends it
 #   scripts/cluster.sh stop I         SIGSTOP: it stands still with its sockets open; `cont I` lets it go on
 #   scripts/cluster.sh restart I      ends node I if it runs, and starts it again on its data
 #   scripts/cluster.sh partition I    cuts node I off from the others and from clients, silently; `heal I` joins it again
@@ -330,7 +331,7 @@ word=${1:-}
 case $word:$# in
     up:3) up "$2" "$3"; exit ;;
     status:1 | down:1) load_state; "$word"; exit ;;
-    kill:2 | stop:2 | cont:2 | restart:2 | partition:2 | heal:2 | wipe:2 | partition:3 | heal:3) ;;
+    kill:2 | end:2 | stop:2 | cont:2 | restart:2 | partition:2 | heal:2 | wipe:2 | partition:3 | heal:3) ;;
     *) usage ;;
 esac
 load_state
@@ -345,6 +346,11 @@ case $word:$# in
 esac
 case $word in
     kill) end_node "$i" ;;
+    end)
+        process_of "$i" || fail "node $i does not run"
+        kill -TERM "$pid"
+        within 20 is_gone "$i" || fail "node $i does not end"
+        ;;
     stop)
         process_of "$i" || fail "node $i does not run"
         kill -STOP "$pid"

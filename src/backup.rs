@@ -8,10 +8,13 @@
 
 mod databases;
 pub mod file;
+mod merging;
 
+use crate::client::PolicyInfo;
 use crate::client::{Answer, Client, ClientConfig, ClientError, NamespaceInfo, NamespaceOptions};
 use crate::limits::SCAN_ENTRIES_MAX;
 use crate::wire::command::{Command, Condition, ErrorCode, Put, Scan, TTL_NEVER, WriteOptions};
+use crate::wire::command::{Level, LevelsAsked};
 use file::{Opened, Record, Row, Writer};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -54,10 +57,13 @@ pub fn save(
 ) -> Result<Tally, String> {
     let mut client = connect(config, "default")?;
     let swaps = databases::swaps(&mut client)?;
+    let (namespaces, policies) = (client.namespaces().map_err(say)?, client.policies().map_err(say)?);
     let databases = databases::in_use(&mut client, leave_out)?;
-    let mut writer = Writer::begin(out, !databases.is_empty()).map_err(cannot_write)?;
-    let namespaces = client.namespaces().map_err(say)?;
+    let writer = if policies.is_empty() { Writer::begin(out, !databases.is_empty()) } else { Writer::begin_with_policies(out) };
+    let (mut writer, mut later_pieces) = (writer.map_err(cannot_write)?, 0);
     for row in &namespaces {
+        let policy = policies.iter().find(|policy| policy.namespace == row.name);
+        policy.map_or(Ok(()), |policy| merging::save_policy(&mut client, policy, &mut writer))?;
         writer.namespace(row).map_err(cannot_write)?;
         let mut namespace = Namespace::open(config, row)?;
         let (mut vnodes, mut pace, mut next) = (Pace::default(), Pace::default(), 0);
@@ -66,6 +72,10 @@ pub fn save(
             next = some.end;
             let keys = namespace.keys(some.clone())?;
             vnodes.saw(some.len(), keys.iter().map(Vec::len).sum());
+            if policy.is_some() {
+                later_pieces += merging::save(&mut namespace.client, &keys, &mut writer)?;
+                continue;
+            }
             let mut left = &keys[..];
             while !left.is_empty() {
                 let (some, others) = left.split_at(pace.count.min(left.len()));
@@ -89,7 +99,7 @@ pub fn save(
         return Err("SWAPDB has swapped databases meanwhile, so one may be missing and another there twice: begin again".to_owned());
     }
     let (keys, bytes) = writer.end().map_err(cannot_write)?;
-    Ok(Tally { namespaces: namespaces.len() as u64, databases: databases.len() as u64, keys, bytes, expired: 0 })
+    Ok(Tally { namespaces: namespaces.len() as u64, databases: databases.len() as u64, keys: keys - later_pieces, bytes, expired: 0 })
 }
 
 /// Puts all keys of a backup. Namespaces that are not there are made as they were. Keys that the backup does not have stay.
@@ -97,10 +107,13 @@ pub fn save(
 /// Errors: a sentence. What was put until then stays, and the whole can be done again.
 pub fn restore(config: &ClientConfig, now_ms: &dyn Fn() -> u64, from: &mut dyn Read) -> Result<Tally, String> {
     let (mut file, mut tally, mut client, mut database) = (Opened::new(from)?, Tally::default(), None, None);
+    let (mut policy, mut rows_read) = (None::<(PolicyInfo, Vec<u8>)>, 0);
     loop {
         match file.read()? {
+            Record::Policy { policy: next, lua } => policy = Some((next, lua)),
             Record::Namespace { name, options } => {
-                make_namespace(config, &name, options)?;
+                policy.take_if(|(policy, _)| policy.namespace != name);
+                make_namespace(config, &name, options, policy.as_ref())?;
                 tally.namespaces += 1;
                 (client, database) = (Some(connect(config, &name)?), None);
             }
@@ -111,6 +124,12 @@ pub fn restore(config: &ClientConfig, now_ms: &dyn Fn() -> u64, from: &mut dyn R
             Record::Keys(keys) => {
                 let client = client.as_mut().ok_or("the backup is damaged: keys of no namespace")?;
                 let rows = keys.rows().map_err(|why| format!("the backup is damaged: {}", why.0))?;
+                rows_read += rows.len() as u64;
+                if policy.is_some() && database.is_none() {
+                    let (keys, expired) = merging::restore(client, &rows)?;
+                    (tally.keys, tally.expired) = (tally.keys + keys, tally.expired + expired);
+                    continue;
+                }
                 let now = now_ms();
                 let (live, dead): (Vec<Row>, Vec<Row>) = rows.iter().partition(|row| row.deadline_ms == 0 || row.deadline_ms > now);
                 tally.keys += live.len() as u64;
@@ -120,14 +139,15 @@ pub fn restore(config: &ClientConfig, now_ms: &dyn Fn() -> u64, from: &mut dyn R
                     None => live.chunks(TOGETHER_MAX).try_for_each(|some| put(client, some, now))?,
                 }
             }
-            Record::End { keys } if keys == tally.keys + tally.expired => return Ok(tally),
+            Record::End { keys } if keys == rows_read => return Ok(tally),
             Record::End { .. } => return Err("the backup is damaged: keys are missing".to_owned()),
         }
     }
 }
 
 fn connect(config: &ClientConfig, namespace: &str) -> Result<Client, String> {
-    Client::connect(ClientConfig { namespace: namespace.to_owned(), ..config.clone() }).map_err(say)
+    let levels = config.levels.or(LevelsAsked::both(Level::Quorum));
+    Client::connect(ClientConfig { namespace: namespace.to_owned(), levels, ..config.clone() }).map_err(say)
 }
 
 fn say(error: ClientError) -> String {
@@ -154,13 +174,25 @@ fn put(client: &mut Client, rows: &[Row<'_>], now_ms: u64) -> Result<(), String>
 }
 
 /// Only the first node of a cluster makes namespaces, so all are asked.
-fn make_namespace(config: &ClientConfig, name: &str, options: NamespaceOptions) -> Result<(), String> {
+fn make_namespace(
+    config: &ClientConfig,
+    name: &str,
+    options: NamespaceOptions,
+    policy: Option<&(PolicyInfo, Vec<u8>)>,
+) -> Result<(), String> {
     let mut client = connect(config, "default")?;
     if client.namespaces().map_err(say)?.iter().any(|row| row.name == name) {
-        return Ok(());
+        let policies = client.policies().map_err(say)?;
+        let has = policies.iter().find(|found| found.namespace == name).map_or("newest", |found| &found.policy);
+        let needs = policy.map_or(has, |(policy, _)| &policy.policy);
+        return if has == needs { Ok(()) } else { Err(format!("the namespace {name} has the policy {has}, and its backup {needs}")) };
     }
-    let Err(refused) = client.namespace_create_with(name, options) else { return Ok(()) };
-    let made = nodes(config, &client, "default").any(|mut node| node.namespace_create_with(name, options).is_ok());
+    let make = |node: &mut Client| match policy {
+        Some(policy) => merging::make(node, policy, options),
+        None => node.namespace_create_with(name, options).map(drop),
+    };
+    let Err(refused) = make(&mut client) else { return Ok(()) };
+    let made = nodes(config, &client, "default").any(|mut node| make(&mut node).is_ok());
     if made { Ok(()) } else { Err(format!("the namespace {name} cannot be made: {refused}")) }
 }
 
@@ -168,7 +200,7 @@ fn make_namespace(config: &ClientConfig, name: &str, options: NamespaceOptions) 
 fn nodes<'a>(config: &'a ClientConfig, client: &Client, namespace: &'a str) -> impl Iterator<Item = Client> + use<'a> {
     let addresses: Vec<String> = client.server().nodes.iter().map(|node| format!("{}:{}", node.host, node.port)).collect();
     addresses.into_iter().filter_map(move |address| {
-        let alone = ClientConfig { addresses: vec![address], single_connection: true, follow_ring: false, retries: 0, ..config.clone() };
+        let alone = ClientConfig { single_connection: true, follow_ring: false, retries: 0, ..config.clone().with_address(&address) };
         connect(&alone, namespace).ok()
     })
 }

@@ -8,18 +8,22 @@
 
 pub mod cluster;
 pub mod command;
+mod conflicts;
 mod cores;
 mod file;
 mod guess;
 pub mod parse;
 mod redis;
-pub mod target;
+pub mod security;
+mod target;
 
 pub use crate::io::driver::Backend;
 pub use crate::wire::command::{Condition, Durability};
 pub use cluster::{ClusterConfig, Founder, HostPort};
 pub use command::{Client, Command, ImportRun, Input, Inspect, KeyForm, LocalRun, Namespaces, RingRun, SimRun, Target, Whole, Word};
+pub use conflicts::{Conflicts, MergeTest};
 pub use cores::spell;
+pub use security::{Access, AdminLogin, CertsRun, Security};
 
 use crate::io::trouble::explain_at;
 use crate::io::{IpAddr, SocketAddr};
@@ -104,6 +108,8 @@ pub struct Config {
     pub cores_said: String,
     /// The memory budget of the whole node.
     pub memory_bytes: u64,
+    /// The part of it that is set aside for a cluster's databases.
+    pub redis_memory_bytes: Option<u64>,
     /// Where Redis clients connect; `None`: nowhere.
     pub redis: Option<SocketAddr>,
     /// Nobody has named that port: where it is taken, the node serves without it.
@@ -117,6 +123,7 @@ pub struct Config {
     /// Holds the credential that every hello must carry.
     pub secret_file: Option<PathBuf>,
     pub insecure: bool,
+    pub security: Security,
     /// Refuse to start where something would only run slower than it could.
     pub strict_start: bool,
     /// Say only what is wrong, no hints.
@@ -163,6 +170,9 @@ pub struct Settings {
     /// When a write of the Redis port is acknowledged: sync (on disk) or interval (in memory, on disk within 100 ms)
     #[arg(long, value_name = "WHEN")]
     pub redis_durability: Option<String>,
+    /// In a cluster: the part of memory that is for the databases, as in 6GiB or 75%; they borrow up to a quarter unless said
+    #[arg(long, value_name = "SIZE")]
+    pub redis_memory: Option<String>,
     /// What each database of Redis clients may take, as in 10GiB; no limit unless said
     #[arg(long, value_name = "SIZE")]
     pub redis_maxmemory: Option<String>,
@@ -187,6 +197,27 @@ pub struct Settings {
     /// Listen beyond loopback without a credential
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub insecure: Option<bool>,
+    /// Folder with tls.crt, tls.key and ca.crt, as `ringkv certs` makes it; switches TLS on for all ports
+    #[arg(long, value_name = "D")]
+    pub tls_dir: Option<PathBuf>,
+    /// This node's certificate, and those between it and its CA; read again when it changes
+    #[arg(long, value_name = "FILE")]
+    pub tls_cert: Option<PathBuf>,
+    /// The key of that certificate
+    #[arg(long, value_name = "FILE")]
+    pub tls_key: Option<PathBuf>,
+    /// The CA of the cluster's certificates
+    #[arg(long, value_name = "FILE")]
+    pub tls_ca: Option<PathBuf>,
+    /// Users as Redis keeps them; loaded at a start if it has changed, and by ACL LOAD
+    #[arg(long, value_name = "FILE")]
+    pub aclfile: Option<PathBuf>,
+    /// With TLS: where connections without it are allowed [default: local]
+    #[arg(long, value_name = "WHERE")]
+    pub tls_plain: Option<crate::io::tls::Plain>,
+    /// When the admin port asks for a login. auto: other machines, once the node has TLS or users [default: auto]
+    #[arg(long, value_name = "WHEN")]
+    pub admin_login: Option<AdminLogin>,
     /// Refuse to start where the host would make the node slower than it could be
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub strict_start: Option<bool>,
@@ -260,6 +291,7 @@ impl Settings {
             redis_port: self.redis_port.or(under.redis_port),
             redis_password_file: self.redis_password_file.or(under.redis_password_file),
             redis_durability: self.redis_durability.or(under.redis_durability),
+            redis_memory: self.redis_memory.or(under.redis_memory),
             redis_maxmemory: self.redis_maxmemory.or(under.redis_maxmemory),
             redis_maxmemory_policy: self.redis_maxmemory_policy.or(under.redis_maxmemory_policy),
             redis_notify_keyspace_events: self.redis_notify_keyspace_events.or(under.redis_notify_keyspace_events),
@@ -268,6 +300,13 @@ impl Settings {
             durability: self.durability.or(under.durability),
             secret_file: self.secret_file.or(under.secret_file),
             insecure: self.insecure.or(under.insecure),
+            tls_dir: self.tls_dir.or(under.tls_dir),
+            tls_cert: self.tls_cert.or(under.tls_cert),
+            tls_key: self.tls_key.or(under.tls_key),
+            tls_ca: self.tls_ca.or(under.tls_ca),
+            aclfile: self.aclfile.or(under.aclfile),
+            tls_plain: self.tls_plain.or(under.tls_plain),
+            admin_login: self.admin_login.or(under.admin_login),
             strict_start: self.strict_start.or(under.strict_start),
             quiet: self.quiet.or(under.quiet),
             spin_us: self.spin_us.or(under.spin_us),
@@ -291,6 +330,11 @@ impl Settings {
         for (key, path) in [
             ("data", &mut self.data),
             ("secret-file", &mut self.secret_file),
+            ("tls-dir", &mut self.tls_dir),
+            ("tls-cert", &mut self.tls_cert),
+            ("tls-key", &mut self.tls_key),
+            ("tls-ca", &mut self.tls_ca),
+            ("aclfile", &mut self.aclfile),
             ("redis-password-file", &mut self.redis_password_file),
             ("cluster-key", &mut self.cluster_key),
         ] {
@@ -307,7 +351,7 @@ impl Settings {
             return Err(Refusal::config(format!("port and admin-port are both {}; give them different ones", native.port())));
         }
         let redis = self.redis(native, admin)?;
-        let insecure = self.insecure.unwrap_or(false);
+        let (insecure, security) = (self.insecure.unwrap_or(false), Security::of(&self)?);
         if insecure && self.secret_file.is_some() {
             return Err(Refusal::config("insecure and secret-file contradict each other; leave one out"));
         }
@@ -320,6 +364,7 @@ impl Settings {
         let cluster = cluster::resolve(&self, native, admin, (cores.len(), host.lookup))?;
         let redis_settings = redis::settings(&self)?;
         let memory_bytes = check_memory(self.memory.as_deref(), host.memory_bytes, cores.len() as u64)?;
+        let redis_memory_bytes = redis::memory(&self, memory_bytes, cores.len() as u64)?.filter(|_| cluster.is_some());
         Ok(Config {
             data: self.data.unwrap_or_else(|| PathBuf::from(DATA_DEFAULT)),
             native,
@@ -328,6 +373,7 @@ impl Settings {
             is_pinned,
             cores_said,
             memory_bytes,
+            redis_memory_bytes,
             durability: match &self.durability {
                 Some(word) => parse::durability(word).map_err(|why| Refusal::config(format!("durability: {why}")))?,
                 None => Durability::Sync,
@@ -338,6 +384,7 @@ impl Settings {
             redis_settings,
             secret_file: self.secret_file,
             insecure,
+            security,
             strict_start: self.strict_start.unwrap_or(false),
             quiet: self.quiet.unwrap_or(false),
             spin: check_spin(self.spin_us)?,

@@ -17,6 +17,7 @@ mod rights;
 mod streams;
 mod tally;
 
+use crate::client::secure::TlsFiles;
 use crate::config::{ImportRun, exit};
 use crate::io::dial::IsOver;
 use crate::io::host;
@@ -60,6 +61,11 @@ pub fn run(run: &ImportRun, passwords: Passwords, screen: Screen, is_terminal: b
     let given = |password: Vec<u8>| Some(password).filter(|password| !password.is_empty());
     let source = address::parse(&run.source).and_then(|mut source| {
         source.server.password = given(passwords.source).or(source.server.password);
+        let files = TlsFiles { ca: run.source_tls_ca.clone(), own: run.source_tls_cert.clone().zip(run.source_tls_key.clone()) };
+        if source.server.tls.is_none() && files != TlsFiles::default() {
+            return Err("a source with TLS begins with rediss://".to_owned());
+        }
+        source.server.tls = source.server.tls.and(Some(files));
         match source.server {
             Server { user: Some(_), password: None, .. } => {
                 Err("a user name needs a password, as in redis://USER:PASSWORD@HOST, or in --source-secret-file".to_owned())
@@ -75,7 +81,8 @@ pub fn run(run: &ImportRun, passwords: Passwords, screen: Screen, is_terminal: b
         }
     };
     let host = run.host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    let node = Server { host, port: run.port, user: None, password: given(passwords.node) };
+    let tls = run.access.tls.then(|| TlsFiles { ca: run.access.tls_ca.clone(), own: None });
+    let node = Server { host, port: run.port, tls, user: run.access.user.clone().map(String::into_bytes), password: given(passwords.node) };
     let mut tally = Tally::new(screen, is_terminal);
     let outcome = copy(&source, &node, run.delete, &mut tally);
     tally.finish(outcome.is_ok());
@@ -261,7 +268,7 @@ impl Import<'_> {
         let address = node.address();
         let is_known = match self.node.one(&[b"EXISTS", &self.temporary])? {
             Reply::Error(why) if find(&why, b"one of a cluster") => {
-                return Err(format!("{address} is a node of a cluster, whose nodes serve no Redis programs; import into a node by itself"));
+                return Err(format!("{address} is a node of a cluster that serves no Redis programs; upgrade its nodes"));
             }
             Reply::Error(why) => return Err(self.node.refused(&why)),
             _ => matches!(self.node.one(&[b"INFO", b"server"])?, Reply::Bulk(text) if find(&text, b"ringkv_version:")),

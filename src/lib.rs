@@ -8,18 +8,22 @@
 //! | [`base`] | time, random numbers, the record model (places, versions, cells, their join), checksums, codecs | nothing of ours |
 //! | [`limits`] | every bound, with its reason | base |
 //! | [`wire`] | the vocabulary of clients (`command`), frames, the native encoding, messages between nodes | base, limits |
+//! | [`tls`] | sessions and certificates, without sockets; rooms that have sockets import it | base |
 //! | [`client`] | the native client: its protocol without I/O, and a blocking and a tokio client over it | base, limits, wire |
 //! | [`cluster`] | decisions about ring, members, topology, replicas, repair and moves, without I/O | base, limits, wire |
 //! | [`io`] | everything outside the process: operations, an executor, and drivers for io_uring, epoll and simulation | base, limits |
 //! | [`engine`] | storage of one core: WAL, memtable, tables, compaction, recovery; `format`: every byte on disk | base, limits, io |
 //! | [`command`] | what each Redis command means: pure functions of what they see; how collections are stored | base, limits, wire |
 //! | [`script`] | Lua scripts, as EVAL runs them | base, limits, wire, command |
+//! | [`acl`] | users and their rules, without I/O | base, limits, wire, command |
+//! | [`conflict`] | siblings, merge functions and CRDTs: what concurrent writes leave, without I/O | base, limits, wire, command, script |
 //! | [`shard`] | one core of a node: sessions, commands, mail to other cores and nodes; does what `cluster` says | all above but client |
+//! | [`strict`] | the databases of a cluster: their replicas, and which of them serves | all above but client |
 //! | [`control`] | the control core, on glommio: the admin port and gossip's sockets | base, limits, wire, cluster, io |
 //! | [`node`], [`config`], [`shell`] | the process: threads, flags, the shell client | what they start |
-//! | [`local`] | `ringkv local`: a cluster of processes on one machine | base, io, config, client |
+//! | [`local`] | `ringkv local`: a cluster of processes on one machine | base, wire, io, config, client |
 //! | [`backup`] | `ringkv backup` and `restore`: all keys into a file and back, through the client | base, limits, wire, client, command |
-//! | [`import`] | `ringkv import`: the databases of a Redis server into a node | base, limits, wire, io, command, config, local |
+//! | [`import`] | `ringkv import`: the databases of a Redis server into a node | base, limits, wire, io, command, config, local, client |
 //! | [`verify`], [`probe`] | `ringkv verify` and `inspect`, `ringkv probe` | what they start |
 //! | [`sim`] | whole nodes and clusters in one thread from a seed, under a checker | everything |
 //!
@@ -58,6 +62,8 @@ pub mod limits;
 pub mod wire;
 
 #[cfg(feature = "server")]
+pub mod acl;
+#[cfg(feature = "server")]
 pub mod backup;
 #[cfg(feature = "client")]
 pub mod client;
@@ -67,6 +73,8 @@ pub mod cluster;
 pub mod command;
 #[cfg(feature = "server")]
 pub mod config;
+#[cfg(feature = "server")]
+pub mod conflict;
 #[cfg(feature = "server")]
 pub mod control;
 #[cfg(feature = "server")]
@@ -89,5 +97,9 @@ pub mod shard;
 pub mod shell;
 #[cfg(feature = "server")]
 pub mod sim;
+#[cfg(feature = "server")]
+pub mod strict;
+#[cfg(feature = "client")]
+pub mod tls;
 #[cfg(feature = "server")]
 pub mod verify;

@@ -50,6 +50,14 @@ const _: () = assert!(NAMESPACES_MAX < DATABASE_NAMESPACE_FIRST as usize);
 pub const REDIS_REQUEST_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
 /// The largest answer to a command that may ask for one value several times, such as MGET.
 pub const REDIS_ANSWER_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
+/// Bytes of a Redis client that a node relays to the leader at a time, and keeps of an unfinished request for the next leader.
+pub const ROUND_BYTES_MAX: usize = 256 * 1024;
+/// Answers of such a round that are logged with its writes. With more, the connection does not outlive the leader.
+pub const ROUND_ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// How long these answers are kept.
+pub const ROUND_NOTE_MS: u64 = 300_000;
+/// In a cluster, an expired key of a database is reclaimed this much later: a next leader whose clock is behind may still change it.
+pub const RECLAIM_AFTER_MS: u64 = 2 * CLOCK_SKEW_MS_MAX;
 /// Strings above this lie in chunk elements of this size.
 pub const CHUNK_BYTES: usize = 64 * 1024;
 /// The largest frame of the native protocol: one value, its key and room for the fields around them.
@@ -222,3 +230,26 @@ pub const FORGET_PAUSE_MS: u64 = 500;
 pub const BEGUN_IS_OVER_MS: u64 = DEADLINE_MS_MAX as u64 + 3 * GOSSIP_CLOCK_MS_MAX;
 /// Of a core's memory so much, 1 in this, may be hash trees; and as much copies of other nodes that are being stored.
 pub const REPAIR_SHARE: usize = 32;
+
+/// Concurrent values of one key that a replica takes writes up to. Replicas that were apart may have so many each.
+pub const SIBLINGS_MAX: usize = 100;
+/// Replicas in one context.
+pub const CONTEXT_REPLICAS_MAX: usize = 64;
+/// Of a member or field of a key that merges: it stands in the place of its cell.
+pub const MERGING_MEMBER_BYTES_MAX: usize = 16 * 1024;
+/// Memory that one key of a namespace with a conflict policy may take, some 170,000 short members. Replicas read such a key whole.
+pub const MERGING_KEY_BYTES_MAX: usize = 32 << 20;
+/// What one command stores of such a key at once.
+pub const MERGING_WRITE_BYTES_MAX: usize = 4 << 20;
+/// Stored merge functions, and the text of each. Nodes compare them with their namespaces every few seconds.
+pub const MERGE_FUNCTIONS_MAX: usize = 32;
+pub const MERGE_FUNCTION_BYTES_MAX: usize = 16 * 1024;
+
+/// How long a TLS handshake may take, and how many may be open.
+pub const HANDSHAKE_MS_MAX: u64 = 10_000;
+pub const HANDSHAKES_MAX: usize = 1024;
+/// Users, and deleted ones that are remembered for nodes that were away.
+pub const USERS_MAX: usize = 4096;
+/// The rules of one user as text, and those of all. Nodes send them whole.
+pub const USER_BYTES_MAX: usize = 64 * 1024;
+pub const USERS_BYTES_MAX: usize = 1 << 20;

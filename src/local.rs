@@ -4,8 +4,10 @@
 mod torture;
 
 use crate::base::prng::Prng;
+use crate::client::{Client, ClientConfig};
 use crate::config::{Host, LocalRun, exit};
 use crate::io::host::{self, Nudge};
+use crate::wire::command::{Level, LevelsAsked};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
@@ -81,11 +83,14 @@ impl Plan<'_> {
         command.arg("--data").arg(self.data(node)).args(["--port", &port.to_string(), "--admin-port", &(port + ADMIN_ABOVE).to_string()]);
         command.args(["--redis-port", &self.redis_port(port).map_or("off".to_owned(), |port| port.to_string())]);
         command.args(["--cores", &cpu.to_string(), "--spin-us", "0", "--quiet", "--memory", &format!("{memory_mib}MiB")]);
+        if let Some(dir) = &self.run.tls_dir {
+            command.arg("--tls-dir").arg(dir);
+        }
         if self.run.nodes > 1 {
             command.args(["--node-id", &node.to_string(), "--founders", &self.founders]);
             command.args(["--gossip-port", &(port + GOSSIP_ABOVE).to_string()]);
         }
-        command.stdin(Stdio::null()).stdout(Stdio::piped());
+        command.env(crate::base::drill::VARIABLE, "1").stdin(Stdio::null()).stdout(Stdio::piped());
         command
     }
 
@@ -121,6 +126,9 @@ fn try_run(run: &LocalRun, host: &Host, screen: Screen) -> Result<(), String> {
     if u32::from(run.port) + u32::from(PORT_STEP) * u32::from(run.nodes) > u32::from(u16::MAX) {
         return Err(format!("port {} leaves no room for {} nodes", run.port, run.nodes));
     }
+    if let Some(node) = run.cut.or(run.heal) {
+        return cut(run, node, screen);
+    }
     let program = std::env::current_exe().map_err(|error| format!("this program cannot be found: {error}"))?;
     host::block_signals().map_err(|error| format!("signals: {error}"))?;
     host::create_dirs(&run.dir).map_err(|error| format!("{}: {error}", run.dir.display()))?;
@@ -134,6 +142,31 @@ fn try_run(run: &LocalRun, host: &Host, screen: Screen) -> Result<(), String> {
     });
     end_all(&mut nodes);
     outcome
+}
+
+/// Cuts a node of the running cluster off, or ends that.
+fn cut(run: &LocalRun, node: u16, screen: Screen) -> Result<(), String> {
+    let address = format!("127.0.0.1:{}", run.port.saturating_add(PORT_STEP * (node - 1)));
+    let config = ClientConfig {
+        addresses: vec![address.clone()],
+        single_connection: true,
+        follow_ring: false,
+        levels: LevelsAsked::both(Level::All),
+        ..ClientConfig::default()
+    };
+    let mut client = Client::connect(config.clone()).map_err(|why| format!("no node of `ringkv local` answers at {address}: {why}"))?;
+    let (word, done) = if run.cut.is_some() { ("cut", "is cut off from the others") } else { ("heal", "reaches the others again") };
+    client.command(crate::wire::command::Command::Catalog { words: vec![word.as_bytes()].into() }).map_err(|why| why.to_string())?;
+    // Nodes take a moment to notice. A read at ALL works through each of them when they have.
+    let until = host::mono().plus(END_MAX);
+    for other in client.server().nodes.iter().filter(|_| run.heal.is_some()) {
+        let config = ClientConfig { addresses: vec![format!("{}:{}", other.host, other.port)], ..config.clone() };
+        while host::mono() < until && Client::connect(config.clone()).is_ok_and(|mut client| client.get(b"").is_err()) {
+            host::sleep(Duration::from_millis(50));
+        }
+    }
+    (screen.say)(&format!("node {node} {done}"));
+    Ok(())
 }
 
 fn start_all(
@@ -157,8 +190,6 @@ fn start_all(
     }
     for (node, line) in nodes.iter().zip(lines.into_iter().flatten()) {
         let addresses = line.strip_prefix("ready ").unwrap_or(&line);
-        // In a cluster that port refuses all commands.
-        let addresses = if plan.run.nodes > 1 { addresses.split(" redis=").next().unwrap_or(addresses) } else { addresses };
         say(&format!("node {} pid={} {addresses} data={}", node.id, node.child.id(), plan.data(node.id).display()));
     }
     say("ready");

@@ -2,10 +2,12 @@
 
 use ringkv::backup;
 use ringkv::base::credential;
+use ringkv::base::drill;
 use ringkv::client::ClientConfig;
 use ringkv::cluster::ring_table::{RingTable, Sketch};
 use ringkv::config::{self, Command, exit};
 use ringkv::import::Passwords;
+use ringkv::io::allocator::BySize;
 use ringkv::io::draft::{Draft, read_through};
 use ringkv::io::host;
 use ringkv::io::trouble::explain_at;
@@ -13,6 +15,9 @@ use ringkv::local::Screen;
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::Duration;
+
+#[global_allocator]
+static ALLOCATOR: BySize = BySize;
 
 fn main() {
     std::process::exit(run());
@@ -43,6 +48,8 @@ fn run() -> i32 {
         Ok(Command::Inspect(what)) => ringkv::verify::inspect(&what, &mut std::io::stdout().lock(), &complain),
         Ok(Command::Ring(run)) => ring(run),
         Ok(Command::Local(run)) => local(&run),
+        Ok(Command::Certs(run)) => ringkv::shell::make_certs(&run, &print).map_or_else(|why| tell(Err(why)), |()| exit::CLEAN),
+        Ok(Command::MergeTest(test)) => ringkv::shell::test_merge(&test, &print).map_or_else(|why| tell(Err(why)), |()| exit::CLEAN),
         Ok(Command::Sim(run)) => ringkv::sim::run(&run, &mut print),
     }
 }
@@ -86,6 +93,9 @@ fn show(line: &str) {
 
 fn serve(config: &config::Config) -> i32 {
     host::join_free_memory_early();
+    if std::env::var_os(drill::VARIABLE).is_some() {
+        drill::allow();
+    }
     ringkv::node::serve(config, &say, &|line| _ = writeln!(std::io::stderr(), "{line}"))
 }
 
@@ -131,7 +141,9 @@ fn whole(target: &config::Whole) -> Result<ClientConfig, i32> {
     let addresses = vec![format!("{host}:{}", target.port)];
     let credential = secret_of(target.secret_file.as_deref())?;
     let request_timeout = Duration::from_secs(30);
-    Ok(ClientConfig { addresses, credential, request_timeout, client_name: "ringkv-backup".to_owned(), ..ClientConfig::default() })
+    let config =
+        ClientConfig { addresses, credential, request_timeout, client_name: "ringkv-backup".to_owned(), ..ClientConfig::default() };
+    Ok(ringkv::shell::with_access(config, &target.access))
 }
 
 fn backup(file: &Path, target: &config::Whole) -> i32 {

@@ -1,10 +1,12 @@
 //! A node of threads: one pinned thread a data core, the control core beside them, and the process's beginning and end.
 
 mod cluster;
+mod databases;
 mod figures;
 mod folder;
 #[cfg(test)]
 mod refusals_tests;
+mod security;
 mod service;
 
 use crate::base::credential;
@@ -18,6 +20,7 @@ use crate::io::host::{self, PortsWait};
 use crate::io::trouble::explain_at;
 use crate::io::wakers::Wakers;
 use crate::limits::BEGUN_IS_OVER_MS;
+use crate::shard::common::annex::DATABASES_FOLDER;
 use crate::shard::common::mailbox;
 use crate::shard::common::mailbox::MailboxEnds;
 use crate::shard::common::plan::RedisPlan;
@@ -25,6 +28,7 @@ use crate::shard::common::plan::{Plan, StartFailure};
 use crate::shard::common::stats::Board;
 use crate::shard::start;
 use cluster::Membership;
+use databases::DatabasesThread;
 use figures::Figures;
 use service::Service;
 use std::cell::OnceCell;
@@ -105,6 +109,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     if let Err(error) = host::raise_nofile() {
         warn(&format!("the limit of open files stays as it is ({error}); ulimit -n raises it"));
     }
+    let guard = security::Guard::new(config).map_err(|why| Failure::new(exit::CONFIG, why))?;
     let (held, is_new) = folder::take(config)?;
     let gossip = config.cluster.as_ref().map(|cluster| cluster.gossip);
     match host::await_ports(&[Some(config.native), Some(config.admin), gossip], gossip) {
@@ -119,7 +124,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let (tell, news) = mpsc::channel();
     let wakers = Wakers::new(config.cores.len());
     let membership = Membership::prepare(config, backend, &wakers, warn)?;
-    let plan = Arc::new(plan(config, (secret, password), membership.as_ref(), tell.clone()));
+    let plan = Arc::new(plan(config, (secret, password, guard.users.clone()), membership.as_ref(), tell.clone()));
     membership.iter().for_each(|membership| membership.go_on_asking(&tell));
     folder::look_after(held, plan.clone(), tell.clone()).map_err(|error| os("a thread", error))?;
     let mut threads = Vec::new();
@@ -133,8 +138,13 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
         };
         threads.push(host::spawn_thread(&format!("ringkv-{core}"), body).map_err(|error| os("a core's thread", error))?);
     }
+    if let Some(databases) = DatabasesThread::new(config, &plan, backend) {
+        threads.push(host::spawn_thread("ringkv-databases", || databases.run()).map_err(|error| os("the databases' thread", error))?);
+    } else if host::names(&config.data.join(DATABASES_FOLDER)).is_ok() {
+        warn("the data folder has a cluster's databases, which a node by itself does not show: start it with the cluster's flags");
+    }
     let watched = Watched { config, is_new, plan: &plan, wakers: &wakers, backend, membership, tell, figures: OnceCell::new() };
-    let outcome = watch(&watched, &news, say, warn);
+    let outcome = watch(&watched, guard, &news, say, warn);
     for thread in threads {
         let _ = thread.join();
     }
@@ -197,14 +207,14 @@ fn choose_backend(config: &Config, warn: &dyn Fn(&str)) -> Result<Backend, Failu
     }
 }
 
-/// The credentials of the native port and of the Redis port.
-type Secrets = (Option<Vec<u8>>, Option<Vec<u8>>);
+/// The credentials of the native port and of the Redis port, and the users.
+type Secrets = (Option<Vec<u8>>, Option<Vec<u8>>, Arc<crate::shard::common::users::Users>);
 
-fn plan(config: &Config, (secret, password): Secrets, membership: Option<&Membership>, tell: mpsc::Sender<News>) -> Plan {
+fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<&Membership>, tell: mpsc::Sender<News>) -> Plan {
     let say = tell.clone();
     let cluster = membership.map(|membership| membership.plan(Box::new(move |line| drop(say.send(News::Said(line.to_owned()))))));
     let cores = config.cores.len();
-    let memory_bytes = config.memory_bytes as usize / cores;
+    let memory_bytes = (config.memory_bytes - config.redis_memory_bytes.unwrap_or(0)) as usize / cores;
     let engine = EngineConfig {
         // In a cluster others may still bring what is older: there the dead are forgotten by floors alone (rules G1 to G6).
         forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| cluster.is_none()),
@@ -225,6 +235,8 @@ fn plan(config: &Config, (secret, password): Secrets, membership: Option<&Member
         board: Arc::new(Board::default()),
         cluster,
         redis: RedisPlan {
+            merging: Arc::default(),
+            users,
             listen: config.redis,
             is_protected: password.is_none() && !config.insecure,
             password,
@@ -301,7 +313,13 @@ struct Watched<'a> {
 }
 
 /// The main thread's work: the ready line, the control core, signals, the end.
-fn watch(node: &Watched<'_>, news: &mpsc::Receiver<News>, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result<i32, Failure> {
+fn watch(
+    node: &Watched<'_>,
+    mut guard: security::Guard<'_>,
+    news: &mpsc::Receiver<News>,
+    say: &dyn Fn(&str),
+    warn: &dyn Fn(&str),
+) -> Result<i32, Failure> {
     let (plan, cores) = (node.plan, node.config.cores.len());
     let mut control: Option<ControlHandle> = None;
     let mut failure: Option<Failure> = None;
@@ -317,11 +335,13 @@ fn watch(node: &Watched<'_>, news: &mpsc::Receiver<News>, say: &dyn Fn(&str), wa
         }
         if !std::mem::replace(&mut stopping, true) {
             plan.stop.store(true, Ordering::Release);
+            plan.cluster.iter().filter_map(|cluster| cluster.annex.as_ref()).for_each(|annex| annex.stop());
             (0..cores).for_each(|core| node.wakers.wake_from_outside(core));
         }
     };
     let mut is_full = false;
     while ended < cores {
+        guard.turn(host::mono(), warn);
         service.turn(host::mono(), || plan.board.beats(cores));
         node.figures.get().iter().for_each(|figures| figures.turn(host::mono()));
         if std::mem::replace(&mut is_full, plan.board.is_full()) != is_full {
@@ -337,17 +357,7 @@ fn watch(node: &Watched<'_>, news: &mpsc::Receiver<News>, say: &dyn Fn(&str), wa
             Ok(News::Failed(why)) => stop(Some(why), &mut failure, &mut service),
             Ok(News::Serving(address)) => match start_control(node, address, warn) {
                 Ok(handle) => {
-                    let admin = handle.address().to_string();
-                    let redis = redis_address(node, warn);
-                    say(&format!(
-                        "ready native={address} admin={admin}{}",
-                        redis.as_ref().map_or(String::new(), |redis| format!(" redis={redis}"))
-                    ));
-                    service.ready(host::mono(), &format!("serving, native={address} admin={admin} cores={cores}"));
-                    if !node.config.quiet {
-                        warn(&node.config.cores_said);
-                        hints(node, address, &admin, redis, warn);
-                    }
+                    announce(node, address, &handle.address().to_string(), &mut service, say, warn);
                     control = Some(handle);
                 }
                 Err(why) => stop(Some(why), &mut failure, &mut service),
@@ -433,13 +443,32 @@ fn hints(node: &Watched<'_>, native: SocketAddr, admin: &str, redis: Option<Sock
         .secret_file
         .as_ref()
         .map_or(String::new(), |file| format!(" --secret-file {}", config::in_shell(&file.to_string_lossy())));
-    warn(&format!("try: ringkv put greeting hello{port}{secret}"));
-    warn(&format!("     ringkv get greeting{port}{secret}"));
+    let security = &node.config.security;
+    let ca = security.files[2].clone().or_else(|| Some(security.dir.as_ref()?.join("ca.crt"))).filter(|file| file.exists());
+    let ca = |flag| ca.as_ref().map_or(String::new(), |file| format!(" {flag} {}", config::in_shell(&file.to_string_lossy())));
+    let (tls, scheme) = if security.has_tls() { (" --tls", "https") } else { ("", "http") };
+    let is_on_localhost = native.ip().is_loopback() || native.ip().is_unspecified();
+    let host = |flag| if is_on_localhost { String::new() } else { format!(" {flag} {}", native.ip()) };
+    let flags = format!("{}{port}{secret}{tls}{}", host("--host"), ca("--tls-ca"));
+    warn(&format!("try: ringkv put greeting hello{flags}"));
+    warn(&format!("     ringkv get greeting{flags}"));
     if let Some(redis) = redis {
         let password = node.config.redis_password_file.as_ref();
         let password =
             password.map_or(String::new(), |file| format!("REDISCLI_AUTH=$(cat {}) ", config::in_shell(&file.to_string_lossy())));
-        warn(&format!("     {password}redis-cli -p {} set user:1 Ada", redis.port()));
+        warn(&format!("     {password}redis-cli{} -p {}{tls}{} set user:1 Ada", host("-h"), redis.port(), ca("--cacert")));
     }
-    warn(&format!("     curl http://{admin}/metrics"));
+    warn(&format!("     curl{} {scheme}://{admin}/metrics", ca("--cacert")));
+}
+
+/// Tells the operator and the service manager that the node is ready.
+fn announce(node: &Watched<'_>, address: SocketAddr, admin: &str, service: &mut Service, say: &dyn Fn(&str), warn: &dyn Fn(&str)) {
+    let redis = redis_address(node, warn);
+    let of_redis = redis.as_ref().map_or(String::new(), |redis| format!(" redis={redis}"));
+    say(&format!("ready native={address} admin={admin}{of_redis}"));
+    service.ready(host::mono(), &format!("serving, native={address} admin={admin} cores={}", node.config.cores.len()));
+    if !node.config.quiet {
+        warn(&node.config.cores_said);
+        hints(node, address, admin, redis, warn);
+    }
 }

@@ -3,7 +3,12 @@
 //! What a script reads goes to `out`: a value byte by byte; else one thing a line: a key, a version as 32 hexadecimal digits (which
 //! `--if-version` takes back), a time to live as `duration` is written. What went wrong comes back as one sentence.
 
+mod certs;
+mod conflicts;
 mod database;
+
+pub use certs::make_certs;
+pub use conflicts::test_merge;
 
 use crate::base::json::quote;
 use crate::base::record::Version;
@@ -57,7 +62,8 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
             TimeToLive::Never => "never".to_owned(),
             TimeToLive::Remaining(left) => duration(left),
         },
-        Word::Call { .. } => return Err("call needs a database".to_owned()),
+        Word::Call { words } => return database::call(&mut client.types(), words, out),
+        Word::Conflicts(word) => conflicts::run(&mut client, word)?,
         Word::Expire { key, after } => version(client.expire(key, *after).map_err(say)?.ok_or_else(absent)?),
         Word::Persist { key } => version(client.persist(key).map_err(say)?.ok_or_else(absent)?),
         Word::Info => client.info().map_err(say)?,
@@ -97,6 +103,13 @@ fn value_of(input: &Input) -> Result<Vec<u8>, Failure> {
     Ok(value)
 }
 
+/// A client's settings with what the command line says about TLS and the user.
+pub fn with_access(config: ClientConfig, access: &config::Access) -> ClientConfig {
+    let config = if access.tls { config.with_tls(access.tls_ca.as_deref()) } else { config };
+    let password = config.credential.clone();
+    access.user.iter().fold(config, |config, user| config.with_user(user, &password))
+}
+
 fn connect(target: &Target, credential: &[u8]) -> Result<Client, Failure> {
     let host = if target.host.contains(':') && !target.host.starts_with('[') { format!("[{}]", target.host) } else { target.host.clone() };
     let address = format!("{host}:{}", target.port);
@@ -110,7 +123,12 @@ fn connect(target: &Target, credential: &[u8]) -> Result<Client, Failure> {
         single_connection: true,
         ..ClientConfig::default()
     };
-    Client::connect(config).map_err(|error| match error {
+    Client::connect(with_access(config, &target.access)).map_err(|error| match error {
+        ClientError::Disconnected(why) if why.contains("TLS") => format!("{address}: {why}"),
+        ClientError::Failed { message, .. } if message.contains("TLS") => format!("{address}: {message}; --tls-ca names its CA"),
+        ClientError::Failed { code: ErrorCode::Unauthorized, .. } if target.access.user.is_some() => {
+            format!("the node at {address} refuses this user or its password, which --secret-file or $RINGKV_SECRET gives")
+        }
         ClientError::Disconnected(why) => format!("no node answers at {address} ({why}); --host and --port name another"),
         ClientError::Failed { code: ErrorCode::Unauthorized, .. } if credential.is_empty() => {
             format!("the node at {address} wants a secret: --secret-file names the file that holds it")
@@ -237,7 +255,6 @@ fn scan(nodes: &mut Visits<'_>, vnode: Option<u32>, listing: &mut Listing<'_>, o
 }
 
 fn namespaces(client: &mut Client, word: &Namespaces) -> Result<String, Failure> {
-    let nodes = client.server().nodes.len().max(1);
     let rows = match word {
         Namespaces::List => client.namespaces(),
         &Namespaces::Create { ref name, ttl, durability, compression, levels, replicas } => {
@@ -259,7 +276,19 @@ fn namespaces(client: &mut Client, word: &Namespaces) -> Result<String, Failure>
             changed.and_then(|row| Ok(vec![whole(row, &client.namespaces()?, compression, levels)]))
         }
     };
-    Ok(rows.map_err(say)?.iter().map(|row| namespace(row, nodes)).collect::<Vec<_>>().join("\n"))
+    namespace_lines(client, &rows.map_err(say)?)
+}
+
+/// A line for each namespace, with its conflict policy.
+fn namespace_lines(client: &mut Client, rows: &[NamespaceInfo]) -> Result<String, Failure> {
+    let (nodes, policies) = (client.server().nodes.len().max(1), client.policies().map_err(say)?);
+    let line = |row: &NamespaceInfo| {
+        let found = policies.iter().find(|found| found.namespace == row.name);
+        let policy = found.map(|found| format!(" on-conflict={}", found.policy));
+        let database = found.and_then(|found| found.redis_database).map(|number| format!(" redis-database={number}"));
+        namespace(row, nodes) + &policy.unwrap_or_default() + &database.unwrap_or_default()
+    };
+    Ok(rows.iter().map(line).collect::<Vec<_>>().join("\n"))
 }
 
 /// The answer to a change tells what was changed, and little else. What was not changed is as the list of all namespaces says.
@@ -384,7 +413,14 @@ mod tests {
     #[test]
     fn a_node_that_is_not_there_is_told_with_its_address() {
         // Port 1 on loopback: nothing listens there.
-        let target = Target { host: "127.0.0.1".into(), port: 1, secret_file: None, namespace: "default".into(), level: None };
+        let target = Target {
+            host: "127.0.0.1".into(),
+            access: Default::default(),
+            port: 1,
+            secret_file: None,
+            namespace: "default".into(),
+            level: None,
+        };
         let request = config::Client { target, word: Word::Info, database: None };
         let mut screen = Screen { out: &mut Vec::new(), is_terminal: false, warn: &|_| () };
         let said = run(&request, Vec::new(), &mut screen).expect_err("nobody is there");

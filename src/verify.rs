@@ -4,12 +4,13 @@
 use crate::config::{Inspect, exit};
 use crate::engine::verify_folder::{FolderReport, verify_folder};
 use crate::engine::{self, EngineError};
-use crate::io::Io;
 use crate::io::driver::{Backend, Driver};
 use crate::io::executor::Executor;
 use crate::io::folder::{HeldFolder, Purpose, hold};
 use crate::io::trouble::explain;
 use crate::io::wakers::Wakers;
+use crate::io::{Io, host};
+use crate::strict;
 use std::io::Write;
 use std::path::Path;
 
@@ -67,7 +68,11 @@ pub fn run(dir: &Path, say: Say<'_>, warn: Say<'_>) -> i32 {
 fn try_run(dir: &Path, say: Say<'_>, warn: Say<'_>) -> Result<i32, i32> {
     let _held = locked(dir, warn)?;
     let path = dir.to_owned();
-    let report = tried(dir, warn, |io| async move { verify_folder(&io, &path).await })?;
+    let report = tried(dir, warn, |io| async move {
+        let mut report = verify_folder(&io, &path).await?;
+        strict::verify(&io, &path, &mut report).await?;
+        Ok(report)
+    })?;
     Ok(tell(dir, &report, say, warn))
 }
 
@@ -100,6 +105,9 @@ fn try_salvage(from: &Path, to: &Path, say: Say<'_>, warn: Say<'_>) -> Result<i3
         Ok((report, verified))
     })?;
     report.lines.iter().for_each(|line| say(line));
+    if host::names(&from.join(strict::DATABASES_FOLDER)).is_ok() {
+        warn("the databases of a cluster are left out: its other nodes have them");
+    }
     report.lost.iter().for_each(|lost| say(&format!("lost: {lost}")));
     if !verified.damage.is_empty() || !verified.unread.is_empty() {
         tell(to, &verified, say, warn);

@@ -418,14 +418,22 @@ fn who_waits_holds_up_nobody_and_is_forgotten_with_its_connection() {
 }
 
 #[test]
-fn a_node_of_a_cluster_refuses_calls_as_its_redis_port_does() {
+fn calls_in_a_cluster_reach_the_databases_of_its_redis_port() {
     let folder = Folder::new();
-    let port = free_ports(1, &[0, 80, 90])[0];
-    let founders = format!("1=127.0.0.1:{port}");
-    let node = Node::start(&folder.data(), &["--port", &port.to_string(), "--node-id", "1", "--founders", &founders]);
+    let port = free_ports(1, &[0, 1])[0];
+    let line = format!("--port {port} --gossip-port {} --node-id 1 --founders 1=127.0.0.1:{port}", port + 1);
+    let node = Node::start(&folder.data(), &line.split(' ').collect::<Vec<_>>());
+    let mut client = node.client();
+    assert!(common::becomes(common::PATIENCE, || client.database(0).get(b"a").is_ok()), "{}", node.said());
+    let mut pipeline = client.pipeline();
+    (0..600).for_each(|_| _ = pipeline.add(Command::Call(Call { database: 0, words: vec![&b"incr"[..], b"a"].into() })));
+    for (count, outcome) in (1..).zip(pipeline.run()) {
+        assert!(matches!(outcome, Ok(ringkv::client::Answer::Called(called)) if called.clone().data().ok() == Some(Data::Number(count))));
+    }
+    assert_eq!(call(&mut client.database(1), &["get", "a"]), Data::Null);
+    assert_eq!(call(&mut client.database(0), &["blpop", "jobs", "0.01"]), Data::Null);
     let mut redis = Redis(BufReader::new(TcpStream::connect(node.redis).expect("the port is open")));
-    let Data::Error(why) = redis.ask(&["get", "a"]) else { panic!("a cluster has no databases") };
-    assert_eq!(call(&mut node.client().database(0), &["get", "a"]), Data::Error(why));
+    assert_eq!(redis.ask(&["incr", "a"]), Data::Number(601));
 }
 
 #[test]

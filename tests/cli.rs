@@ -106,7 +106,7 @@ impl Node {
 
     fn page(&self, path: &str) -> String {
         let mut stream = TcpStream::connect(&self.admin).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).unwrap();
@@ -413,7 +413,7 @@ fn other_protocols_on_the_native_port_get_one_human_sentence() {
     let node = Node::start(&folder.path("data"), &[]);
     for first in ["GET / HTTP/1.1\r\nHost: x\r\n\r\n", "*1\r\n$4\r\nPING\r\n"] {
         let mut stream = TcpStream::connect(&node.native).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         stream.write_all(first.as_bytes()).unwrap();
         let mut bytes = Vec::new();
         // The port may reset the connection behind its sentence.

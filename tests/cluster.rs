@@ -2,6 +2,8 @@
 //! what the others answer meanwhile is judged. Bounds in time are far wider than what is expected, since the machine may be busy.
 
 mod common;
+#[path = "cluster/databases.rs"]
+mod databases;
 #[path = "cluster/folders.rs"]
 mod folders;
 
@@ -22,7 +24,7 @@ use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
 /// For what takes a moment on a free machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(90);
 /// A node that is gone or stands still is known to be so within this.
 const NOTICED: Duration = Duration::from_secs(2);
 
@@ -490,20 +492,6 @@ fn a_founder_without_its_disk_is_refused_though_nobody_could_tell_it_when_it_sta
     }
 }
 
-/// Puts and gets by turns for so long: how many pairs were answered within 100 ms, and how many took longer or failed.
-fn answered(clients: &mut [Client], seconds: u64) -> (u32, u32) {
-    let (began, mut quick, mut slow) = (Instant::now(), 0u32, 0u32);
-    while began.elapsed() < Duration::from_secs(seconds) {
-        let (since, number) = (Instant::now(), quick + slow);
-        let client = &mut clients[number as usize % 2];
-        let key = [b'p', (number % 64) as u8];
-        let is_done = client.put(&key, &number.to_le_bytes()).is_ok() && client.get(&key).is_ok();
-        *(if is_done && since.elapsed() < Duration::from_millis(100) { &mut quick } else { &mut slow }) += 1;
-        thread::sleep(Duration::from_millis(2));
-    }
-    (quick, slow)
-}
-
 #[test]
 fn a_node_that_stands_still_is_left_out_and_taken_in_again() {
     let cluster = Cluster::start();
@@ -512,14 +500,14 @@ fn a_node_that_stands_still_is_left_out_and_taken_in_again() {
         let mut clients: Vec<Client> = others.iter().map(|at| cluster.client(*at, Level::Quorum)).collect();
         let mut all = cluster.client(others[0], Level::All);
         nudge(cluster.node(stopped).pid(), Nudge::Pause).expect("it is ours");
-        let (quick, slow) = answered(&mut clients, 3);
-        eprintln!("node {} stood still for 3 s: {quick} pairs of answers within 100 ms, {slow} later or errors", stopped + 1);
-        // A disk under other work may stop for a moment at any time; if the node were still waited for, each answer would be late.
-        let (quick, slow) = answered(&mut clients, 2);
-        let told = all.put(b"key", b"value");
+        // The node never answers, so an answer shows that nobody waits for it. `scripts/failover.sh` measures how soon.
+        let is_noticed = becomes(PATIENCE, || matches!(all.put(b"key", b"value"), Err(ClientError::Unavailable { need: 3, alive: 2 })));
+        let is_answered = (0..64u8).all(|key| {
+            let client = &mut clients[usize::from(key) % 2];
+            becomes(PATIENCE, || client.put(&[b'p', key], b"value").is_ok() && client.get(&[b'p', key]).is_ok_and(|found| found.is_some()))
+        });
         nudge(cluster.node(stopped).pid(), Nudge::Resume).expect("it is ours");
-        assert!(quick > 10 * slow, "it is still waited for: {quick} pairs within 100 ms, {slow} later or errors");
-        assert!(matches!(told, Err(ClientError::Unavailable { need: 3, alive: 2 })), "nobody noticed: {told:?}");
+        assert_eq!((is_noticed, is_answered), (true, true));
         cluster.is_whole_again();
     }
 }
@@ -713,10 +701,9 @@ fn third_is_told_to_leave(client: &mut Client) {
 fn a_node_joins_under_load_another_leaves_and_a_dead_one_is_replaced() {
     let mut cluster = Cluster::start();
     let mut clients = cluster.clients(Level::Quorum);
-    for number in 0..2_000u32 {
-        clients[0].put(&moved(number), &number.to_le_bytes()).expect("a put");
-    }
+    (0..2_000u32).for_each(|number| _ = clients[0].put(&moved(number), &number.to_le_bytes()).expect("a put"));
     make_of_one_and_of_five(&cluster, &mut clients[0]);
+    databases::fill(cluster.node(0));
     // Writes go on over all of it; none of them may fail while nobody falls.
     // The writer follows the ring: it hears of whoever comes and goes.
     let (stop, written, known) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
@@ -770,6 +757,7 @@ fn a_node_joins_under_load_another_leaves_and_a_dead_one_is_replaced() {
     assert_eq!(those_there("single", fifth.config()), left, "what the dead node alone had is gone, and nothing else");
     // The last founder goes: what the two who came have taken over has to be all.
     cluster.kill(0);
+    databases::is_filled(&fifth);
     let mut client = Client::connect(ClientConfig { levels: LevelsAsked::both(Level::Quorum), ..fifth.config() }).expect("a client");
     assert!(becomes(PATIENCE, || client.get(&moved(1_999)).is_ok_and(|found| found.is_some())));
     all_is_there(&mut client);
@@ -794,6 +782,7 @@ fn alone_with_data(folder: &Folder, port: u16) {
     client.put(b"large", &[7; 200_000]).expect("a put");
     client.put(b"deleted", b"value").expect("a put");
     client.delete(b"deleted").expect("a delete");
+    databases::fill(&alone);
     assert_eq!(alone.stop().code, exit::CLEAN);
 }
 
@@ -823,6 +812,7 @@ fn a_node_alone_grows_into_a_cluster_and_the_last_of_it_goes_on_alone() {
     assert_eq!(third.get(b"large").expect("a get").map(|found| found.value.len()), Some(200_000));
     assert!(third.get(b"deleted").expect("a get").is_none());
     assert_eq!(those_there("single", others[0].config()), 300);
+    databases::is_filled(&others[1]);
     // Two of three are lost for good.
     assert!(client.cluster("lost 2 3").is_err_and(|why| why.to_string().contains("node 2 is there")));
     drop(third);
@@ -837,6 +827,7 @@ fn a_node_alone_grows_into_a_cluster_and_the_last_of_it_goes_on_alone() {
     assert!(becomes(PATIENCE, || client.put(b"key", b"alone").is_ok()) && is_there(&mut client), "{}", status(&mut client));
     let fourth = launch_joining(&cluster, 4, &[]);
     assert!(becomes(PATIENCE, || is_settled(&mut client, 2)), "{}\n{}", status(&mut client), fourth.said());
+    databases::is_filled(&fourth);
 }
 
 #[test]

@@ -327,9 +327,11 @@ fn what_cannot_be_imported_is_told() {
     let node = Node::start(&folder.data(), &["--redis-password-file", password.to_str().expect("plain names")]);
     let (port, file) = (node.redis.port().to_string(), password.to_str().expect("plain names"));
     let nowhere = free_ports(1, &[0])[0];
-    let tls = run(&["import", "rediss://:secret@127.0.0.1:1"]);
-    assert!(tls.code == 2 && tls.err.contains("TLS") && !tls.err.contains("secret"), "{tls:?}");
-    let user = run(&["import", "redis://ada@127.0.0.1:1"]);
+    let tls = run(&["import", &format!("rediss://:secret@127.0.0.1:{nowhere}"), "--port", &port]);
+    assert!(tls.code == 1 && tls.err.contains("no server answers") && !tls.err.contains("secret"), "{tls:?}");
+    let plain = run(&["import", &format!("redis://127.0.0.1:{nowhere}"), "--port", &port, "--source-tls-ca", file]);
+    assert!(plain.code == 2 && plain.err.contains("begins with rediss://"), "{plain:?}");
+    let user = run(&["import", &format!("redis://ada@127.0.0.1:{nowhere}")]);
     assert!(user.code == 2 && user.err.contains("a user name needs a password"), "{user:?}");
     let none = run(&["import", &format!("redis://127.0.0.1:{nowhere}"), "--port", &port]);
     assert!(none.code == 1 && none.err.contains(&format!("no server answers at 127.0.0.1:{nowhere}")), "{none:?}");
@@ -344,6 +346,6 @@ fn what_cannot_be_imported_is_told() {
     let (founders, gossip) = (format!("1=127.0.0.1:{port}"), gossip.to_string());
     let flags = ["--port", &port.to_string(), "--node-id", "1", "--founders", &founders, "--gossip-port", &gossip];
     let member = Node::start(&folder.path().join("member"), &flags);
-    let refused = run(&["import", &url, "--port", &member.redis.port().to_string()]);
-    assert!(refused.code == 1 && refused.err.contains("is a node of a cluster"), "{refused:?}");
+    let copied = run(&["import", &url, "--port", &member.redis.port().to_string()]);
+    assert!(copied.code == 0 && copied.out.contains("copied"), "a cluster is a target like any other: {copied:?}");
 }

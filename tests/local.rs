@@ -39,7 +39,8 @@ impl Local {
             let rest = line.strip_prefix(&format!("node {node} pid=")).unwrap_or_else(|| panic!("{line}"));
             let (pid, rest) = rest.split_once(' ').unwrap();
             let data = dir.join(format!("node{node}"));
-            let said = format!("native=127.0.0.1:{port} admin=127.0.0.1:{} data={}", port + 80, data.display());
+            let said =
+                format!("native=127.0.0.1:{port} admin=127.0.0.1:{} redis=127.0.0.1:{} data={}", port + 80, port + 79, data.display());
             assert_eq!(rest, said);
             local.pids.push(pid.to_owned());
         }

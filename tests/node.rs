@@ -784,7 +784,10 @@ fn where_little_memory_may_be_locked_a_node_serves_on_all_cores_and_says_so_in_o
         assert_eq!(node.ask("/health"), (200, "ok\n".to_owned()));
         let said = node.said();
         let lines: Vec<&str> = said.lines().filter(|line| line.contains("ulimit -l")).collect();
-        assert!(lines.len() == 1 && lines[0].contains(word), "{kib} KiB: {said}");
+        // Newer kernels do not count queues as locked memory. Then buffers lack it, and below 512 KiB the control core's library refuses.
+        let is_counted = !said.contains("disk buffers are pinned");
+        let is_said = if is_counted { lines.len() == 1 && lines[0].contains(word) } else { lines.len() == 1 + usize::from(kib < 512) };
+        assert!(is_said, "{kib} KiB: {said}");
         assert_eq!(node.stop().code, 0);
     }
 }

@@ -87,6 +87,8 @@ fn requests() -> Vec<(&'static str, u64, Request<'static>)> {
         ),
         ("snapshot", 23, plain(Command::Snapshot { name: "monday" })),
         ("cluster", 27, plain(Command::Cluster { words: "leave 3" })),
+        ("namespace_call", 34, Request { namespace: 2, ..plain(Command::NamespaceCall { words: vec![&b"SIBLINGS"[..], b"cart"].into() }) }),
+        ("catalog", 35, plain(Command::Catalog { words: vec![&b"policies"[..]].into() })),
         ("call", 32, plain(Command::Call(Call { database: 15, words: vec![&b"HSET"[..], b"user:1", b"name", b""].into() }))),
     ]
 }

@@ -29,8 +29,8 @@ const REDIS_PORT: &str = "7379";
 const REDIS_ABOVE: u16 = 85;
 
 /// Language and text of each block of code, in order.
-fn blocks() -> impl Iterator<Item = (&'static str, &'static str)> {
-    README.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a block has lines"))
+fn blocks(page: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    page.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a block has lines"))
 }
 
 /// Whether a program printed what the README says.
@@ -119,7 +119,7 @@ impl Reader {
     fn run(&self, line: &str) {
         let (command, said) = line.split_once('#').unwrap_or((line, ""));
         let mut script = format!("{}{}", self.exports, self.with_ports(command.trim()));
-        if command.starts_with("ringkv") && !command.contains("--port") {
+        if command.starts_with("ringkv") && !command.contains("--port") && !command.contains("merge test") {
             script += &format!(" --port {}", self.port);
         }
         // On a busy machine nodes may lose sight of each other for a moment, and refuse; a reader would try again, too.
@@ -138,7 +138,7 @@ impl Reader {
         let first = line.split(' ').next().unwrap_or("");
         match line.strip_prefix("cargo run --release") {
             Some(words) => self.start(words.trim_start_matches(" --").trim()),
-            None if first == "export" => self.exports += &format!("{line}\n"),
+            None if first == "export" => self.exports += &self.with_ports(&format!("{line}\n")),
             None if first == "ringkv" || first == "redis-cli" => self.run(line),
             None if first == "apt-get" => are_known_packages(line),
             None => assert!(Path::new(ROOT).join(line).is_file(), "no test knows what this does: {line}"),
@@ -157,7 +157,7 @@ fn are_known_packages(line: &str) {
 #[test]
 fn every_command_of_the_readme_prints_what_it_says() {
     let mut reader = Reader::new();
-    for (language, text) in blocks() {
+    for (language, text) in blocks(README) {
         match language {
             "sh" => text.lines().for_each(|line| reader.follow(line)),
             "text" => reader.expect_lines(text),
@@ -165,6 +165,27 @@ fn every_command_of_the_readme_prints_what_it_says() {
         }
     }
     assert!(reader.running.is_some() && !reader.exports.is_empty(), "the README starts nodes and asks them");
+}
+
+#[test]
+fn the_examples_of_conflicts_run_as_typed() {
+    let mut reader = Reader::new();
+    for line in blocks(include_str!("../docs/conflicts.md")).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
+        reader.follow(line);
+        let running = reader.running.as_ref().expect("the page begins with its nodes");
+        while line.starts_with("cargo") && running.lines.recv_timeout(PATIENCE).expect("they get ready") != "ready" {}
+    }
+    // A connection goes to the leader of the other databases and comes back, within one pipeline.
+    for node in 0..3 {
+        let mut answers = Vec::new();
+        let is_answered = common::becomes(PATIENCE, || {
+            let mut client = common::typed::Typed::connect(([127, 0, 0, 1], reader.port + 100 * node + 79).into());
+            let lines = "client setname me\r\nset k v\r\nselect 9\r\nscard ada\r\nselect 0\r\nget k\r\nselect 9\r\nclient getname";
+            answers = [lines, "", "", "", "", "", "", ""].map(|line| client.try_ask(line)).to_vec();
+            answers == ["+OK", "+OK", "+OK", ":3", "+OK", "v", "+OK", "me"]
+        });
+        assert!(is_answered, "{answers:?}");
+    }
 }
 
 #[test]

@@ -4,8 +4,12 @@
 #[path = "redis/busy.rs"]
 mod busy;
 mod common;
+#[path = "redis/conflicts.rs"]
+mod conflicts;
 #[path = "redis/connections.rs"]
 mod connections;
+#[path = "redis/earlier.rs"]
+mod earlier;
 #[path = "redis/facts.rs"]
 mod facts;
 #[path = "redis/fields.rs"]
@@ -18,66 +22,23 @@ mod messages;
 mod migrate;
 #[path = "redis/operate.rs"]
 mod operate;
+#[path = "redis/pipelines.rs"]
+mod pipelines;
 #[path = "redis/swap.rs"]
 mod swap;
 #[path = "redis/tracking.rs"]
 mod tracking;
 #[path = "redis/unread.rs"]
 mod unread;
+#[path = "redis/users.rs"]
+mod users;
 #[path = "redis/waiting.rs"]
 mod waiting;
 
+use common::typed::Typed;
 use common::{Folder, Node, one_core, run, two_cores};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
-
-/// A client that types its requests, and shows answers in one line.
-struct Typed {
-    reader: BufReader<TcpStream>,
-}
-
-impl Typed {
-    fn connect(address: SocketAddr) -> Typed {
-        let stream = TcpStream::connect(address).expect("the port is open");
-        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a time limit");
-        Typed { reader: BufReader::new(stream) }
-    }
-
-    /// The same in the newer protocol, in which messages come at any time.
-    fn connect_resp3(address: SocketAddr) -> Typed {
-        let mut client = Typed::connect(address);
-        client.send("hello 3");
-        while client.answer() != "modules" {}
-        assert_eq!(client.answer(), "[]");
-        client
-    }
-
-    fn send(&mut self, line: &str) {
-        self.reader.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("the node takes it");
-    }
-
-    fn answer(&mut self) -> String {
-        let mut line = String::new();
-        self.reader.read_line(&mut line).expect("an answer in time");
-        let line = line.trim_end().to_owned();
-        let count: i64 = line.get(1..).and_then(|text| text.parse().ok()).unwrap_or(0);
-        match line.as_bytes().first() {
-            Some(b'$' | b'=') if count >= 0 => {
-                let mut text = vec![0; count as usize + 2];
-                self.reader.read_exact(&mut text).expect("the rest");
-                String::from_utf8_lossy(&text[..count as usize]).into_owned()
-            }
-            Some(b'*' | b'>' | b'~') if count >= 0 => format!("[{}]", (0..count).map(|_| self.answer()).collect::<Vec<_>>().join(" ")),
-            _ => line,
-        }
-    }
-
-    fn ask(&mut self, line: &str) -> String {
-        self.send(line);
-        self.answer()
-    }
-}
+use std::io::{Read, Write};
+use std::net::TcpStream;
 
 #[test]
 fn what_was_acknowledged_is_there_after_kill_9_in_all_types_and_databases() {
@@ -216,15 +177,17 @@ fn a_password_is_asked_for_and_bad_requests_end_no_node() {
 }
 
 #[test]
-fn a_folder_with_databases_stays_with_a_node_by_itself() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
-    assert_eq!(Typed::connect(node.redis).ask("set a b"), "+OK");
-    assert_eq!(node.stop().code, 0);
-    let data = folder.data();
-    let ended =
-        run(&["--data", data.to_str().unwrap(), "--port", "0", "--admin-port", "0", "--node-id", "1", "--founders", "1=127.0.0.1:1"]);
-    assert!(ended.code == 2 && ended.err.contains("databases of the Redis port"), "{ended:?}");
+fn databases_that_a_node_of_a_cluster_got_by_itself_are_not_dropped() {
+    let (folder, port) = (Folder::new(), common::free_ports(1, &[0, 1])[0]);
+    let line = format!("--port {port} --gossip-port {} --node-id 1 --founders 1=127.0.0.1:{port}", port + 1);
+    let flags: Vec<&str> = line.split(' ').collect();
+    for (flags, value) in [(&flags[..], "together"), (&[], "alone")] {
+        let node = Node::start(&folder.data(), flags);
+        assert!(common::becomes(common::PATIENCE, || Typed::connect(node.redis).try_ask(&format!("set a {value}")) == "+OK"));
+        assert_eq!(node.stop().err.contains("a cluster's databases"), flags.is_empty());
+    }
+    let ended = Node::try_start(&folder.data(), &flags).err().expect("there are two sets of databases");
+    assert!(ended.code == 2 && ended.err.contains("databases of a node by itself"), "{ended:?}");
 }
 
 /// The size of a database is estimated, and keys are drawn: what is asserted lies far from both.

@@ -5,8 +5,11 @@ ringkv_client.py HOST PORT [CREDENTIAL]   checks itself against a live server
 ringkv_client.py --vectors FILE           checks the test vectors, without a server
 """
 import socket
+import ssl
 import struct
 import sys
+from collections.abc import Iterable
+from typing import Any, Optional
 
 INTS = {"u8": "<B", "u16": "<H", "u32": "<I", "u64": "<Q", "i64": "<q"}
 NEVER = 2**64 - 1
@@ -41,6 +44,7 @@ KINDS = {
     "scan": (24, KEYED + "vnode:u32 limit:u32 flags:u8 cursor:bytes"),
     "namespace_create": (33, SPEC), "namespace_alter": (34, SPEC), "snapshot": (40, "deadline_ms:u32 name:bytes"),
     "cluster": (41, "deadline_ms:u32 words:bytes"), "call": (42, "deadline_ms:u32 database:u32 words:list-bytes"),
+    "namespace_call": (43, "deadline_ms:u32 namespace:u32 words:list-bytes"), "catalog": (44, "deadline_ms:u32 zero:u32 words:list-bytes"),
     "namespace_details": (35, "deadline_ms:u32"), "namespace_terms": (38, "deadline_ms:u32"), "namespace_make": (36, FORM), "namespace_change": (37, FORM),
     "hello_ok": (0x8001, "protocol_version:u16 core:u16 cores:u16 vnodes:u32 node_id:u64 cluster_id:v epoch:u64 features:u64 "
                  + " ".join(name + ":u32" for name in LIMITS.split()) + " nodes:list-node owners:list-u16"),
@@ -153,9 +157,14 @@ def tree(items):
 
 
 class Client:
-    def __init__(self, host, port, credential=b"", deadline_ms=5000, namespace=1):
+    def __init__(self, host, port, credential=b"", deadline_ms=5000, namespace=1, user: str = "", tls: Optional[ssl.SSLContext] = None):
+        """With a user, the credential is its password. For `tls`, take ssl.create_default_context(cafile=...)."""
         self.socket = socket.create_connection((host, port), timeout=30)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
+        if user:
+            credential = b"\0" + user.encode() + b"\0" + credential
         self.id, self.deadline_ms, self.namespace, self.announced = 0, deadline_ms, namespace, None
         self.server = self.hello(credential)
 
@@ -229,8 +238,29 @@ class Client:
 
     def redis(self, *words, database=0):
         """What a command of the Redis port answers: None, a number, bytes, a list or a dict. Its error is raised."""
-        words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-        return tree(iter(self.call("call", database=database, words=words)[1]["items"]))
+        return self.in_words("call", words, database=database)
+
+    def in_words(self, kind: str, words: Iterable[object], **values: int) -> Any:
+        encoded = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+        return tree(iter(self.call(kind, words=encoded, **values)[1]["items"]))
+
+    def types(self, *words: object) -> Any:
+        """As `redis`, in the client's namespace, which has a conflict policy."""
+        return self.in_words("namespace_call", words)
+
+    def siblings(self, key: bytes) -> tuple[bytes, list[bytes]]:
+        """The context of a key, and its concurrent values, the oldest first."""
+        context, *values = self.types("siblings", key)
+        return context, values
+
+    def resolve(self, key: bytes, context: bytes, value: Optional[bytes] = None, ttl_ms: int = 0) -> None:
+        """Replaces the values that were read with this context. Without a value it deletes them."""
+        self.types("resolve", key, context, *([] if value is None else [value, "px", ttl_ms] if ttl_ms else [value]))
+
+    def create_merging(self, name: str, policy: str, levels: str = "") -> int:
+        """Makes a namespace with a conflict policy; its number."""
+        self.in_words("catalog", ["create", name, policy, "", 0, "sync", "none", levels, 3], zero=0)
+        return int(self.namespaces()[name]["id"])
 
     def scan(self, with_values=False, limit=0):
         """Every live key of the namespace: (key, value)."""

@@ -67,6 +67,16 @@ def live(host, port, credential=b""):
     except Error as error:
         check("WRONGTYPE" in str(error), "as Redis says it")
     check(client.redis("del", key, key + b"l") == 2, "all gone")
+    if client.server["features"] & 128:
+        known = client.namespaces().get("python-siblings")
+        client.namespace = known["id"] if known else client.create_merging("python-siblings", "siblings")
+        client.put(key, b"read")
+        context, _ = client.siblings(key)
+        client.put(key, b"unread")
+        client.resolve(key, context, b"new")
+        check(client.siblings(key)[1] == [b"unread", b"new"], "a context replaces what it has read")
+        client.resolve(key, client.siblings(key)[0])
+        check(client.types("exists", key) == 0, "and deletes it")
     return done
 
 

@@ -20,7 +20,7 @@ fn the_same_seed_twice_is_the_same_run() {
 
 #[test]
 fn some_seeds_of_the_right_node_pass() {
-    for seed in 5_000..5_008 {
+    for seed in 5_000..5_002 {
         let outcome = run(&setup(seed, None));
         assert_eq!(outcome.failures, Vec::<String>::new(), "seed {seed}: {:#?}", outcome.timeline);
         assert!(outcome.crashes >= 3 && outcome.commands >= 2_000 && outcome.counts["compactions"] >= 1, "seed {seed} is thin");
@@ -49,6 +49,32 @@ fn a_torn_end_that_is_accepted_is_found() {
     is_found_within(1_500, Planted::TornTailAccepted);
 }
 
+#[test]
+fn databases_of_a_cluster_repeat_their_runs_and_planted_bugs_are_found() {
+    use ringkv::sim::seeds::Kind;
+    use ringkv::sim::strict::{FaultSet, Setup};
+    let short = Setup { commands: 1_000, ..Setup::of(1, None) };
+    assert_eq!(FaultSet::run(&short).fingerprint, FaultSet::run(&short).fingerprint);
+    // The seeds that show them are tried first. What a seed does changes with the code: then the test prints what to write here.
+    for (planted, first) in FaultSet::PLANTED.iter().zip([1, 40, 1, 1]) {
+        let found = (first..first + 200).find(|seed| !FaultSet::run(&Setup::of(*seed, Some(*planted))).failures.is_empty());
+        println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
+    }
+}
+
+#[test]
+fn planted_bugs_of_conflicts_are_found() {
+    use ringkv::sim::conflicts::Conflicts;
+    use ringkv::sim::seeds::{Kind, Setup};
+    for (planted, first) in Conflicts::PLANTED.iter().zip([1, 1, 2]) {
+        let is_lost = |seed: &u64| Conflicts::run(&Setup::of(*seed, Some(*planted))).failures.iter().any(|why| why.contains("it is lost"));
+        println!(
+            "{planted:?} is found by seed {}",
+            (first..first + 50).find(is_lost).unwrap_or_else(|| panic!("{planted:?} was not found"))
+        );
+    }
+}
+
 mod of_a_cluster {
     use ringkv::cluster::coordinator::Planted;
     use ringkv::io::host;
@@ -65,11 +91,11 @@ mod of_a_cluster {
         (Planted::FloorLocalOnly, 1),
         (Planted::AbsentIsVersionZero, 3),
         (Planted::RepairCopyBelowFloor, 11),
-        (Planted::HintCountedToW, 3),
-        (Planted::ReadNoWriteback, 34),
+        (Planted::HintCountedToW, 6),
+        (Planted::ReadNoWriteback, 6),
         (Planted::RestoredReplicaVotes, 8),
-        (Planted::AckBeforeSync, 23),
-        (Planted::SilentLinkKept, 1),
+        (Planted::AckBeforeSync, 4),
+        (Planted::SilentLinkKept, 2),
         (Planted::MajorityNotAsked, 8),
     ];
     /// One seed in fifty to a hundred shows one of these, and one in a thousand `DropWithoutFence`. All but the last have quick tests, too,

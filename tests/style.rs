@@ -14,24 +14,28 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("limits", &["base"]),
     ("wire", &["base", "limits"]),
-    ("client", &["base", "limits", "wire"]),
-    ("io", &["base", "limits"]),
+    ("client", &["base", "tls", "limits", "wire"]),
+    ("io", &["base", "tls", "limits"]),
     ("cluster", &["base", "limits", "wire"]),
     ("engine", &["base", "limits", "io"]),
     ("command", &["base", "limits", "wire"]),
     ("script", &["base", "limits", "wire", "command"]),
-    ("shard", &["base", "limits", "wire", "io", "cluster", "engine", "command", "script"]),
+    ("tls", &["base"]),
+    ("acl", &["base", "limits", "wire", "command"]),
+    ("conflict", &["base", "limits", "wire", "command", "script"]),
+    ("shard", &["base", "tls", "limits", "wire", "io", "cluster", "engine", "command", "script", "conflict", "acl"]),
     // Of io: its thread, its listening socket and its addresses.
-    ("control", &["base", "limits", "wire", "cluster", "io"]),
-    ("config", &["base", "limits", "wire", "io"]),
-    ("shell", &["base", "limits", "wire", "io", "client", "config"]),
-    ("backup", &["base", "limits", "wire", "client", "command"]),
-    ("import", &["base", "limits", "wire", "io", "command", "config", "local"]),
-    ("verify", &["base", "io", "engine", "config"]),
+    ("control", &["base", "tls", "limits", "wire", "cluster", "io"]),
+    ("config", &["base", "tls", "limits", "wire", "io"]),
+    ("shell", &["base", "tls", "limits", "wire", "io", "client", "config", "conflict"]),
+    ("backup", &["base", "limits", "wire", "client", "command", "conflict"]),
+    ("import", &["base", "client", "tls", "limits", "wire", "io", "command", "config", "local"]),
+    ("verify", &["strict", "base", "io", "engine", "config"]),
     ("probe", &["io", "config"]),
-    ("local", &["base", "io", "config", "client"]),
-    ("node", &["base", "limits", "wire", "io", "cluster", "engine", "shard", "control", "config"]),
-    ("sim", &["base", "limits", "wire", "io", "cluster", "engine", "shard", "control", "config", "node", "client"]),
+    ("local", &["base", "wire", "io", "config", "client"]),
+    ("strict", &["base", "limits", "wire", "io", "cluster", "engine", "shard"]),
+    ("node", &["base", "acl", "tls", "limits", "wire", "io", "cluster", "engine", "shard", "strict", "control", "config"]),
+    ("sim", &["base", "limits", "wire", "io", "cluster", "engine", "shard", "strict", "control", "config", "node", "client"]),
 ];
 
 /// The same within `src/shard/`.
@@ -40,8 +44,10 @@ const SHARD_ARROWS: &[(&str, &[&str])] = &[
     ("common", &["flow"]),
     ("replica", &["flow", "common"]),
     ("keyspace", &["flow", "common"]),
-    ("front", &["flow", "common", "replica", "keyspace"]),
-    ("start", &["flow", "common", "replica", "keyspace", "front"]),
+    ("merging", &["flow", "common", "replica"]),
+    ("front", &["flow", "common", "replica", "keyspace", "merging"]),
+    ("adopt", &["common", "replica", "keyspace"]),
+    ("start", &["flow", "common", "replica", "keyspace", "merging", "front", "adopt"]),
 ];
 
 /// Rooms that lie in one folder.
@@ -63,6 +69,8 @@ const UNSAFE_HOMES: &[&str] = &["src/io/", "src/base/prefetch.rs", "loadgen/src/
 
 /// The faces of the client, which link no seam: they name net, thread and the clock themselves.
 const CLIENT_FACES: &[&str] = &["src/client/blocking.rs", "src/client/blocking/", "src/client/tokio/"];
+/// The client is built without `io`.
+const READS_CERTIFICATES: &str = "src/client/secure.rs";
 
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
@@ -348,7 +356,7 @@ fn names(source: &Source, found: &mut Vec<(usize, String)>) {
         }
         if word == "std" && source.path_sign(at + 1) {
             for (line, head) in source.heads(at + 3) {
-                if head == "fs" || (matches!(head, "net" | "thread") && !face) {
+                if (head == "fs" && source.path != READS_CERTIFICATES) || (matches!(head, "net" | "thread") && !face) {
                     found.push((line, format!("only src/io names std::{head}")));
                 }
             }

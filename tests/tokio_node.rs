@@ -101,3 +101,29 @@ fn writes_that_were_acknowledged_are_there_when_a_killed_node_is_back_on_other_c
         drop(again);
     });
 }
+
+#[test]
+fn both_clients_carry_large_values_over_tls_to_every_core_and_trust_only_their_ca() {
+    let (folder, foreign) = (Folder::new(), Folder::new());
+    let [ca, other_ca] = [&folder, &foreign].map(|folder| {
+        assert_eq!(common::run(&["certs", "--dir", folder.path().to_str().unwrap()]).code, 0);
+        folder.path().join("ca.crt")
+    });
+    let (dir, cores) = (folder.path().join("localhost"), two_cores("tls").unwrap_or_else(common::one_core));
+    let node = Node::start(&folder.data(), &["--tls-dir", dir.to_str().unwrap(), "--tls-plain", "never", "--cores", &cores]);
+    let config = ClientConfig { follow_ring: true, ..node.config() }.with_tls(Some(&ca));
+    run(async {
+        for (wrong, cause) in [(node.config(), "only connections with TLS"), (node.config().with_tls(Some(&other_ca)), "CA")] {
+            for error in [ringkv::client::Client::connect(wrong.clone()).err(), Client::connect(wrong).await.err()] {
+                assert!(error.as_ref().is_some_and(|error| error.to_string().contains(cause)), "{error:?}");
+            }
+        }
+        let (mut blocking, client) = (ringkv::client::Client::connect(config.clone()).unwrap(), Client::connect(config).await.unwrap());
+        for key in 0..20u8 {
+            let value: Vec<u8> = (0..1u32 << key).map(|at| (at % 251) as u8).collect();
+            client.put(&[key], &value).await.unwrap();
+            blocking.put(&[key, 0], &value).unwrap();
+            assert!(blocking.get(&[key]).unwrap().unwrap().value == value && client.get(&[key, 0]).await.unwrap().unwrap().value == value);
+        }
+    });
+}

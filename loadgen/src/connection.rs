@@ -2,10 +2,10 @@
 
 use crate::ledger::{ReadTicket, WriteTicket};
 use crate::plan::OpKind;
+use crate::protocol::Stream;
 use crate::protocol::{Greeted, Reader};
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::net::TcpStream;
 
 /// Bytes waiting for the kernel above which no further request is encoded.
 pub const OUT_BYTES_MAX: usize = 1 << 20;
@@ -110,7 +110,7 @@ impl Slots {
 pub struct Connection {
     /// Number among all connections of the run: the writer in values.
     pub number: u32,
-    pub stream: Option<TcpStream>,
+    pub stream: Option<Stream>,
     pub reader: Reader,
     /// The server's core behind it.
     pub core: u16,
@@ -193,7 +193,7 @@ impl Connection {
         }
         self.out.clear();
         self.out_at = 0;
-        Ok(true)
+        stream.flush().map(|()| true).or_else(|error| if error.kind() == io::ErrorKind::WouldBlock { Ok(false) } else { Err(error) })
     }
 }
 

@@ -91,6 +91,10 @@ pub struct Options {
     /// Load that is counted
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = parse_seconds)]
     pub seconds: f64,
+    /// End the load when so many requests are answered, however long that takes; all are counted (suffixes k, M, G)
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    #[arg(conflicts_with_all = ["seconds", "warmup", "fill", "find_p99_us", "verify_journal"])]
+    pub requests: Option<u64>,
     /// Judge every answer
     #[arg(long)]
     pub check: bool,
@@ -103,12 +107,24 @@ pub struct Options {
     /// Credential of the hello, or of AUTH: the file's content without its last newline
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
+    /// Log in as this user; --secret-file has its password
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// Connect with TLS, and trust the CAs of this system
+    #[arg(long)]
+    pub tls: bool,
+    /// Connect with TLS, and trust this CA
+    #[arg(long, value_name = "FILE")]
+    pub tls_ca: Option<PathBuf>,
     /// Write every key once, in random order, before the load
     #[arg(long)]
     pub preload: bool,
     /// Only write every key once, in random order, and report
     #[arg(long, conflicts_with_all = ["preload", "rate"])]
     pub fill: bool,
+    /// Each put is an INCRBY, in a namespace with the policy crdt
+    #[arg(long, requires = "namespace", conflicts_with_all = ["check", "ttl"])]
+    pub incr: bool,
     /// Time to live of every put: 500ms, 10s, 5m, 1h
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
     pub ttl: Option<u64>,
@@ -190,6 +206,9 @@ impl Options {
         if self.keys == 0 {
             return Err("--keys must be at least 1".into());
         }
+        if self.requests == Some(0) {
+            return Err("--requests must be at least 1".into());
+        }
         if self.value.bytes_max > ringkv::limits::VALUE_BYTES_MAX {
             return Err(format!("--value {} is over the largest value, {}", self.value.bytes_max, ringkv::limits::VALUE_BYTES_MAX));
         }
@@ -241,7 +260,7 @@ fn parse_target(text: &str) -> Result<Target, String> {
     let is_address = |address: &String| {
         address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok())
     };
-    if addresses.iter().all(is_address) { Ok(Target { protocol, addresses }) } else { Err(bad.into()) }
+    if addresses.iter().all(is_address) { Ok(Target { tls: None, protocol, addresses }) } else { Err(bad.into()) }
 }
 
 /// A number with an optional suffix out of `units`.
@@ -359,7 +378,7 @@ mod tests {
     fn every_target_and_shape_is_understood() {
         for protocol in Protocol::ALL {
             let options = parse(&format!("--target {}://[::1]:9/ --ttl 2s", protocol.scheme())).unwrap();
-            assert_eq!(options.target, Target { protocol, addresses: vec!["[::1]:9".into()] });
+            assert_eq!(options.target, Target { tls: None, protocol, addresses: vec!["[::1]:9".into()] });
         }
         for (text, shape) in [
             ("uniform", Shape::Uniform),

@@ -20,6 +20,7 @@ use crate::source::{Source, Work};
 use crate::value::Values;
 use crate::worker::{Outcome, Shared, Worker};
 use ringkv::base::prng::Prng;
+use ringkv::client::secure::TlsFiles;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -172,6 +173,8 @@ fn prepare(mut options: Options) -> Result<Setup, Failure> {
             ringkv::base::credential::of_file(&content)
         }
     };
+    let credential = options.user.iter().fold(credential, |password, user| ringkv::base::credential::of_user(user.as_bytes(), &password));
+    options.target.tls = (options.tls || options.tls_ca.is_some()).then(|| TlsFiles { ca: options.tls_ca.clone(), own: None });
     let mut shape = journal::Shape {
         keys: options.keys,
         key_sizes: options.key_size.clone(),
@@ -237,6 +240,7 @@ fn phase(setup: &Setup, phase: Phase) -> Result<Report, Failure> {
     let shared = Shared {
         start: Instant::now(),
         common: Common {
+            increments: options.incr,
             protocol: options.target.protocol,
             deadline_ms: options.deadline as u32,
             namespace: options.namespace,
@@ -259,11 +263,11 @@ fn phase(setup: &Setup, phase: Phase) -> Result<Report, Failure> {
 
 fn window_of(options: &Options, phase: Phase) -> Window {
     match phase {
-        Phase::Load(_) => {
+        Phase::Load(_) if options.requests.is_none() => {
             let from_ns = (options.warmup * 1e9) as u64;
             Window { from_ns, until_ns: from_ns + (options.seconds * 1e9) as u64 }
         }
-        Phase::Fill | Phase::Verify => Window { from_ns: 0, until_ns: u64::MAX },
+        Phase::Load(_) | Phase::Fill | Phase::Verify => Window { from_ns: 0, until_ns: u64::MAX },
     }
 }
 
@@ -284,16 +288,20 @@ fn source_of(setup: &Setup, phase: Phase, thread: usize, conns: usize, threads: 
             None => Work::Closed,
         },
     };
-    Source::new(work, options.mix, KeyDraw::new(options.dist, options.keys, options.seed, &setup.head), random, options.keys)
+    let source = Source::new(work, options.mix, KeyDraw::new(options.dist, options.keys, options.seed, &setup.head), random, options.keys);
+    match (phase, options.requests) {
+        (Phase::Load(_), Some(requests)) => source.limited_to(requests.saturating_add(thread as u64) / threads as u64),
+        _ => source,
+    }
 }
 
 fn run_threads(setup: &Setup, phase: Phase, shared: &Shared, topology: Topology, conns: Vec<Vec<Connection>>) -> Result<Report, Failure> {
     let options = &setup.options;
     let (threads, window) = (conns.len(), window_of(options, phase));
     let intervals: Vec<Intervals> = (0..threads).map(|_| Intervals::default()).collect();
-    let is_load = matches!(phase, Phase::Load(_));
-    let warmup_s = if is_load { options.warmup } else { 0.0 };
-    let seconds_max = if is_load { warmup_s + options.seconds } else { f64::INFINITY };
+    let is_timed = window.until_ns != u64::MAX;
+    let warmup_s = if is_timed { options.warmup } else { 0.0 };
+    let seconds_max = if is_timed { warmup_s + options.seconds } else { f64::INFINITY };
     let mut progress = Progress::new(phase.name(), seconds_max, options.quiet, options.check);
     let (sender, receiver) = mpsc::channel();
     let outcomes = std::thread::scope(|scope| {
@@ -333,7 +341,7 @@ fn run_threads(setup: &Setup, phase: Phase, shared: &Shared, topology: Topology,
     }
     // A run that ended early is measured over what it had.
     report.seconds = (window.until_ns.min(last_ns.max(1)) as f64 - window.from_ns as f64).max(0.0) / 1e9;
-    if is_load && report.died.is_none() {
+    if is_timed && report.died.is_none() {
         report.seconds = options.seconds;
     }
     Ok(report)

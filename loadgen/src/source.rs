@@ -52,12 +52,24 @@ pub struct Source {
     /// Requests to be tried again, each from an instant on.
     retries: VecDeque<Planned>,
     retries_left: u64,
+    /// Requests that a counted load may still hand out. Other work begins with more than it can use.
+    requests_left: u64,
 }
 
 impl Source {
     pub fn new(work: Work, mix: Mix, draw: KeyDraw, random: Prng, keys: u64) -> Source {
         let retries_left = keys.saturating_mul(10).saturating_add(1000);
-        Source { work, mix, draw, random, keys, waiting: Vec::new(), retries: VecDeque::new(), retries_left }
+        Source { work, mix, draw, random, keys, waiting: Vec::new(), retries: VecDeque::new(), retries_left, requests_left: u64::MAX }
+    }
+
+    /// The same source, which hands out so many requests and no more.
+    pub fn limited_to(self, requests: u64) -> Source {
+        Source { requests_left: requests, ..self }
+    }
+
+    /// A counted load has handed out its last request.
+    pub fn is_used_up(&self) -> bool {
+        self.requests_left == 0
     }
 
     /// Every request must be answered before the phase ends, and refused ones are tried again.
@@ -68,7 +80,7 @@ impl Source {
     /// When the next arrival is due; None where requests follow answers.
     pub fn next_arrival_ns(&self) -> Option<u64> {
         match &self.work {
-            Work::Open(arrivals) => Some(arrivals.next_ns()),
+            Work::Open(arrivals) => (!self.is_used_up()).then(|| arrivals.next_ns()),
             _ => self.retries.front().map(|retry| retry.at_ns),
         }
     }
@@ -81,6 +93,7 @@ impl Source {
         if at_ns > now_ns {
             return None;
         }
+        self.requests_left = self.requests_left.checked_sub(1)?;
         arrivals.advance();
         let kind = self.mix.draw(&mut self.random);
         Some(Planned { at_ns, key: self.draw.draw(kind, &mut self.random), kind })
@@ -110,6 +123,7 @@ impl Source {
         if self.retries.front().is_some_and(|retry| retry.at_ns <= now_ns) {
             return self.retries.pop_front().map(|retry| Planned { at_ns: now_ns, ..retry });
         }
+        self.requests_left = self.requests_left.checked_sub(1)?;
         let (key, kind) = match core {
             None => self.waiting.iter_mut().find_map(VecDeque::pop_front).or_else(|| self.draw_next(router.ledger))?,
             Some(core) => self.draw_for(core, router)?,

@@ -319,7 +319,7 @@ impl<'a> Worker<'a> {
         match conn.flush() {
             Ok(done) if done == conn.is_blocked => {
                 conn.is_blocked = !done;
-                let fd = conn.stream.as_ref().map(AsRawFd::as_raw_fd);
+                let fd = conn.stream.as_ref().map(|stream| stream.as_raw_fd());
                 if let Some(Err(error)) = fd.map(|fd| self.poll.watch_writes(fd, at, !done)) {
                     self.lose(at, &error.to_string());
                 }
@@ -528,6 +528,9 @@ impl<'a> Worker<'a> {
     fn is_over(&self, now_ns: u64) -> bool {
         if self.source.is_exhaustive() {
             return self.source.is_empty() && self.inflight() == 0;
+        }
+        if self.source.is_used_up() {
+            return self.inflight() == 0 && self.backlog == 0;
         }
         let until_ns = self.books.window.until_ns;
         now_ns >= until_ns && ((self.inflight() == 0 && self.backlog == 0) || now_ns >= until_ns + self.shared.grace.as_nanos() as u64)

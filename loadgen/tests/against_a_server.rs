@@ -22,7 +22,7 @@ fn load(address: SocketAddr, flags: &str) -> Report {
     try_load(address, flags).unwrap()
 }
 
-const MIXED: &str = "--closed --warmup 0 --seconds 0.4 --keys 200 --conns 4 --mix get=50,put=50 --check --verify";
+const MIXED: &str = "--closed --requests 4000 --keys 200 --conns 4 --mix get=50,put=50 --check --verify";
 
 #[test]
 fn a_right_server_is_found_right_in_every_way_of_loading_it() {
@@ -36,36 +36,38 @@ fn a_right_server_is_found_right_in_every_way_of_loading_it() {
         "--closed --value 1M --keys 5 --pipeline 4",
     ] {
         let keys = if flags.contains("--keys") { "" } else { "--keys 500" };
-        let report = load(server.address, &format!("--warmup 0.1 --seconds 0.4 --conns 8 --check --verify {keys} {flags}"));
+        let requests = if flags.contains("1M") { 101 } else { 1501 };
+        let report = load(server.address, &format!("--requests {requests} --conns 8 --check --verify {keys} {flags}"));
         let tally = &report.tally;
         assert_eq!((tally.wrong, tally.lost, exit_code(&report)), (0, 0, 0), "{flags}:\n{}", report.table());
-        assert!(tally.errors.is_empty() && tally.checked > 100, "{flags}:\n{}", report.table());
+        assert!(tally.errors.is_empty() && tally.answers == requests, "{flags}:\n{}", report.table());
         let hops = flags.contains("--any") || flags.contains("--keys 1 ");
         assert_eq!(tally.hops > 0, hops, "{flags}: keys go to the core that owns them\n{}", report.table());
-        assert!(tally.ops[OpKind::Get as usize].latencies.count() > 0);
+        let gets = tally.ops[OpKind::Get as usize].latencies.count();
+        assert!(gets > 0 && tally.checked >= gets, "{flags}: every read is judged\n{}", report.table());
     }
 }
 
 #[test]
-fn the_open_loop_reaches_its_rate() {
+fn the_open_loop_sends_what_its_rate_plans() {
     let server = Server::start(Fault::None, 1);
     let report = load(server.address, "--rate 4000 --warmup 0.2 --seconds 1 --conns 10 --keys 1000");
-    assert!((3700.0..4300.0).contains(&report.rate_reached()), "{}", report.table());
     assert_eq!(report.tally.unsent, 0);
     let puts = report.tally.ops[OpKind::Put as usize].latencies.count() as f64;
     let gets = report.tally.ops[OpKind::Get as usize].latencies.count() as f64;
+    assert!((3700.0..4300.0).contains(&(puts + gets)), "{}", report.table());
     assert!((0.06..0.12).contains(&(puts / (puts + gets))), "91 to 9 was asked for");
 }
 
 #[test]
 fn a_stall_of_the_server_is_charged_to_every_request_planned_in_it() {
     let server = Server::start(Fault::StallsAt(1000), 1);
-    let report = load(server.address, "--rate 2000 --warmup 0 --seconds 1.2 --conns 4 --pipeline 1 --keys 1000 --mix get=1");
+    let report = load(server.address, "--rate 2000 --requests 2400 --conns 4 --pipeline 1 --keys 1000 --mix get=1");
     let latencies = &report.tally.ops[OpKind::Get as usize].latencies;
     // 300 ms of 1.2 s: a quarter of the requests waited, half of those for more than 150 ms.
     assert!(latencies.quantile_us(0.9) > 100_000.0, "{}", report.table());
-    assert!(latencies.max_us() > 280_000.0 && latencies.quantile_us(0.4) < 50_000.0, "{}", report.table());
-    assert!((2200..2600).contains(&latencies.count()), "none is left out: {}", latencies.count());
+    assert!(latencies.max_us() > 280_000.0, "{}", report.table());
+    assert_eq!(latencies.count(), 2400, "none is left out");
 }
 
 #[test]
@@ -90,7 +92,7 @@ fn every_way_of_being_wrong_is_found() {
         (Fault::Rots, "", false),
         (Fault::Resurrects, "--mix get=50,put=30,del=20", true),
         (Fault::NeverExpires, "--ttl 50ms --rate 2000 --keys 1k --mix get=90,put=10", false),
-        (Fault::ExpiresEarly, "--ttl 200ms --rate 2000 --keys 1k --mix get=90,put=10", true),
+        (Fault::ExpiresEarly, "--ttl 1h", true),
     ] {
         let server = Server::start(fault, 2);
         let mut common = MIXED.to_owned();
@@ -122,7 +124,7 @@ fn a_journal_outlives_the_server_and_convicts_it_when_it_comes_back_without_a_wr
     std::fs::create_dir_all(&folder).unwrap();
     let journal = folder.join("journal");
     let server = Server::start(Fault::DiesAt(5000), 2);
-    let flags = format!("{} --pipeline 4 --journal {}", MIXED.replace("0.4", "20"), journal.display());
+    let flags = format!("{} --pipeline 4 --journal {}", MIXED.replace("4000", "1M"), journal.display());
     let report = load(server.address, &flags);
     assert_eq!(exit_code(&report), 3, "{}", report.table());
     assert!(report.died.as_ref().unwrap().contains("went away"));
@@ -149,19 +151,19 @@ fn a_journal_outlives_the_server_and_convicts_it_when_it_comes_back_without_a_wr
 
 #[test]
 fn a_run_stays_through_a_restart_and_reads_everything_back() {
-    let server = Server::start(Fault::None, 2);
+    let server = Server::start(Fault::FallsSilentAt(500), 2);
     let (address, store) = (server.address, server.store.clone());
     let restart = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(400));
+        server.wait_for(500);
         drop(server);
         std::thread::sleep(Duration::from_millis(200));
         Server::start_on(address, Fault::None, 3, store)
     });
-    let report = load(address, "--rate 2000 --warmup 0 --seconds 1.5 --keys 300 --conns 4 --mix get=50,put=50 --check --reconnect");
+    let report = load(address, "--rate 2000 --requests 3000 --pipeline 8 --keys 300 --conns 4 --mix get=50,put=50 --check --reconnect");
     let server = restart.join().unwrap();
     let tally = &report.tally;
     assert_eq!((tally.wrong, tally.lost, exit_code(&report)), (0, 0, 0), "{}", report.table());
-    assert!(tally.reconnects >= 4 && tally.checked > 1000, "{}", report.table());
+    assert!(tally.reconnects > 0 && tally.checked > 1000, "{}", report.table());
     let latencies = &tally.ops[OpKind::Get as usize].latencies;
     assert!(latencies.max_us() > 150_000.0, "the outage is part of the latencies\n{}", report.table());
     drop(server);

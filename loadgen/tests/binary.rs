@@ -6,7 +6,6 @@ mod server;
 use server::{Fault, Server};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
 
 fn start(server: &Server, flags: &str) -> Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
@@ -27,7 +26,7 @@ fn file(name: &str) -> PathBuf {
 fn a_run_prints_progress_a_table_and_json() {
     let server = Server::start(Fault::None, 2);
     let json = file("json");
-    let flags = format!("--rate 500 --warmup 0 --seconds 1.3 --keys 100 --conns 4 --preload --check --json {}", json.display());
+    let flags = format!("--rate 500 --requests 1500 --keys 100 --conns 4 --preload --check --json {}", json.display());
     let (code, out, err) = finish(start(&server, &flags));
     assert_eq!(code, Some(0), "{out}{err}");
     assert!(out.contains("\nget ") && out.contains("wanted 500/s") && out.contains("0 wrong, 0 lost"), "{out}");
@@ -40,7 +39,7 @@ fn a_run_prints_progress_a_table_and_json() {
 #[test]
 fn exit_codes_tell_how_a_run_ended() {
     let server = Server::start(Fault::LosesWrites, 1);
-    let load = "--closed --quiet --warmup 0 --seconds 0.4 --keys 100 --conns 2 --mix get=1,put=1 --check";
+    let load = "--closed --quiet --requests 4000 --keys 100 --conns 2 --mix get=1,put=1 --check";
     assert_eq!(finish(start(&server, load)).0, Some(1));
     assert_eq!(finish(start(&server, "--mix nothing")).0, Some(2));
     let server = Server::start(Fault::DiesAt(100), 1);
@@ -53,9 +52,9 @@ fn exit_codes_tell_how_a_run_ended() {
 fn a_signal_ends_a_run_with_its_report_and_its_journal() {
     let server = Server::start(Fault::None, 1);
     let journal = file("journal");
-    let flags = format!("--closed --quiet --warmup 0 --seconds 60 --keys 100 --mix get=1,put=1 --check --journal {}", journal.display());
+    let flags = format!("--closed --quiet --requests 1G --keys 100 --mix get=1,put=1 --check --journal {}", journal.display());
     let child = start(&server, &flags);
-    std::thread::sleep(Duration::from_millis(700));
+    server.wait_for(5000);
     assert!(Command::new("kill").args(["-TERM", &child.id().to_string()]).status().unwrap().success());
     let (code, out, _) = finish(child);
     assert_eq!(code, Some(3));

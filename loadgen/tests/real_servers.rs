@@ -95,7 +95,7 @@ fn hold(protocol: Protocol, dialogue: &Dialogue) {
         encode(
             &mut requests,
             0,
-            &Common { protocol, deadline_ms: 0, namespace: 1, levels: LevelsAsked::default(), ttl_ms },
+            &Common { protocol, deadline_ms: 0, namespace: 1, levels: LevelsAsked::default(), ttl_ms, increments: false },
             kind,
             key,
             value,
@@ -162,13 +162,13 @@ fn memcached_answers_as_the_meta_codec_expects() {
 fn checked_runs(protocol: Protocol) {
     let peer = Peer::of(protocol);
     for flags in [
-        "--seconds 1 --closed --pipeline 16 --preload --mix get=5,put=4,del=1 --value 32..3000 --keys 2k",
-        "--seconds 1 --closed --pipeline 3 --key-size 8..40 --dist latest --mix get=1,put=1 --value lognormal:300,1,32..20000 --keys 1k",
-        "--seconds 1 --rate 3000 --dist hotspot:0.1,0.9 --cores 0 --mix get=1,put=1 --keys 1k",
-        "--seconds 2 --closed --value 200K --keys 20 --pipeline 4 --mix get=3,put=1",
-        "--rate 2000 --ttl 2s --seconds 6 --keys 300 --mix get=97,put=3 --preload",
+        "--requests 2000 --closed --pipeline 16 --preload --mix get=5,put=4,del=1 --value 32..3000 --keys 2k",
+        "--requests 2000 --closed --pipeline 3 --key-size 8..40 --dist latest --mix get=1,put=1 --value lognormal:300,1,32..20000 --keys 1k",
+        "--requests 2000 --rate 3000 --dist hotspot:0.1,0.9 --cores 0 --mix get=1,put=1 --keys 1k",
+        "--requests 200 --closed --value 200K --keys 20 --pipeline 4 --mix get=3,put=1",
+        "--rate 2000 --ttl 2s --requests 8000 --keys 300 --mix get=97,put=3 --preload",
     ] {
-        let report = peer.load(protocol, &format!("--warmup 0.1 --conns 8 --check --verify {flags}"));
+        let report = peer.load(protocol, &format!("--conns 8 --check --verify {flags}"));
         let tally = &report.tally;
         assert_eq!((tally.wrong, tally.lost, exit_code(&report)), (0, 0, 0), "{flags}:\n{}", report.table());
         assert!(tally.errors.is_empty() && tally.checked >= 20, "{flags}:\n{}", report.table());
@@ -198,7 +198,7 @@ fn what_a_server_drops_is_found_lost() {
         let peer = Peer::of(protocol);
         let drop_all = if protocol == Protocol::Resp { "*1\r\n$8\r\nFLUSHALL\r\n" } else { "flush_all\r\n" };
         let report = std::thread::scope(|scope| {
-            let load = scope.spawn(|| peer.load(protocol, "--rate 2000 --warmup 0 --seconds 4 --keys 100 --check --preload"));
+            let load = scope.spawn(|| peer.load(protocol, "--rate 2000 --requests 4000 --keys 100 --check --preload"));
             while !load.is_finished() {
                 std::thread::sleep(Duration::from_millis(300));
                 peer.talk(drop_all.as_bytes(), "OK\r\n");
@@ -214,7 +214,7 @@ fn what_a_server_drops_is_found_lost() {
 fn errors_of_a_server_are_counted_by_kind() {
     let peer = Peer::redis();
     peer.talk(b"CONFIG SET maxmemory 1\r\n", "+OK\r\n");
-    let report = peer.load(Protocol::Resp, "--closed --warmup 0 --seconds 1 --keys 100 --check");
+    let report = peer.load(Protocol::Resp, "--closed --requests 1000 --keys 100 --check");
     assert!(report.tally.errors["OOM"] > 0 && report.tally.errors.len() == 1, "{}", report.table());
     assert_eq!((report.tally.wrong, report.tally.lost), (0, 0), "{}", report.table());
 }
@@ -226,9 +226,8 @@ fn a_password_is_sent_and_missed() {
     peer.talk(b"CONFIG SET requirepass sesame\r\n", "+OK\r\n");
     let secret = std::env::temp_dir().join(format!("loadgen-secret-{}", std::process::id()));
     std::fs::write(&secret, "sesame\n").unwrap();
-    let with =
-        format!("loadgen --quiet --warmup 0 --seconds 0.2 --target redis://127.0.0.1:{} --secret-file {}", peer.port, secret.display());
-    let without: Vec<&str> = with.split_whitespace().take(8).collect();
+    let with = format!("loadgen --quiet --requests 100 --target redis://127.0.0.1:{} --secret-file {}", peer.port, secret.display());
+    let without: Vec<&str> = with.split_whitespace().take(6).collect();
     assert!(run(Options::try_parse_from(&without).unwrap(), &mut |_| {}).is_err());
     let report = run(Options::try_parse_from(with.split_whitespace()).unwrap(), &mut |_| {}).unwrap();
     assert!(report.tally.answered > 0 && report.tally.errors.is_empty(), "{}", report.table());

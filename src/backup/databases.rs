@@ -1,4 +1,4 @@
-//! The databases of Redis clients in a backup: each key as `DUMP` writes it, with its deadline. Only a node by itself has some.
+//! The databases of Redis clients in a backup: each key as `DUMP` writes it, with its deadline.
 //!
 //! A node would take long over a large collection at once, and refuse some that it has given out. So those are put back in pieces, under a
 //! temporary name until they are complete.
@@ -30,7 +30,8 @@ fn call<'a>(number: u8, words: &[&'a [u8]]) -> Command<'a> {
 
 /// How often SWAPDB has swapped databases. None: the node cannot swap any, or lets nobody look into them.
 pub(super) fn swaps(client: &mut Client) -> Result<Option<u64>, String> {
-    match client.database(0).call("info", &[&"persistence"]) {
+    let Some(&number) = strict(client)?.first() else { return Ok(None) };
+    match client.database(number).call("info", &[&"persistence"]) {
         Ok(Data::Bytes(text)) => {
             let text = String::from_utf8_lossy(&text);
             let count = text.lines().find_map(|line| line.strip_prefix("ringkv_databases_swapped:"));
@@ -44,11 +45,11 @@ pub(super) fn swaps(client: &mut Client) -> Result<Option<u64>, String> {
 /// The databases that hold something. `leave_out` is told if nobody may look into them.
 pub(super) fn in_use(client: &mut Client, leave_out: &mut dyn FnMut(String)) -> Result<Vec<u8>, String> {
     let mut found = Vec::new();
-    for number in 0..DATABASES {
+    for number in strict(client)? {
         match client.database(number).call("randomkey", &[]) {
             Ok(Data::Null) => {}
             Ok(_) => found.push(number),
-            // An earlier program, or a node of a cluster.
+            // Earlier programs have no databases, or none in a cluster.
             Err(ClientError::Failed { code: ErrorCode::UnknownKind, .. }) => return Ok(found),
             Err(ClientError::Failed { message, .. }) if message.contains("one of a cluster") => return Ok(found),
             Err(ClientError::Failed { code: ErrorCode::Unauthorized, message }) => {
@@ -203,4 +204,10 @@ fn restore_in_pieces(client: &mut Client, number: u8, row: &Row<'_>, value: Plai
         deadline_ms => database.call("pexpireat", &[&TEMPORARY, &deadline_ms])?,
     };
     database.call("rename", &[&TEMPORARY, &row.key]).map(drop)
+}
+
+/// The databases behind which no namespace stands.
+fn strict(client: &mut Client) -> Result<Vec<u8>, String> {
+    let policies = client.policies().map_err(super::say)?;
+    Ok((0..DATABASES).filter(|number| policies.iter().all(|policy| policy.redis_database != Some(*number))).collect())
 }

@@ -5,7 +5,7 @@
 
 use crate::base::checksum::hash64_seeded;
 use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::client::{NamespaceInfo, NamespaceOptions};
+use crate::client::{NamespaceInfo, NamespaceOptions, PolicyInfo};
 use crate::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::wire::command::{Compression, Durability, LevelsAsked};
 use std::io::{self, Read, Write};
@@ -15,6 +15,8 @@ const MAGIC: [u8; 8] = *b"RINGKVBU";
 /// Of a file without databases, which earlier programs read too, and of one with some.
 const VERSION: u32 = 1;
 const VERSION_DATABASES: u32 = 2;
+/// Of a file with conflict policies. One changed bit must not turn a version into another.
+const VERSION_POLICIES: u32 = 4;
 /// A record of keys is written once it holds so much.
 pub const RECORD_BYTES: usize = 4 * 1024 * 1024;
 /// The longest record: what one held before its last key, and the largest key and value. What `DUMP` writes may be longer than the value.
@@ -24,6 +26,7 @@ const NAMESPACE: u8 = 1;
 const KEYS: u8 = 2;
 const END: u8 = 3;
 const DATABASE: u8 = 4;
+const POLICY: u8 = 5;
 
 /// A key with its value, as a record holds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +48,11 @@ pub enum Record {
     /// The keys that follow are of this database, their values as `DUMP` writes them.
     Database {
         number: u8,
+    },
+    /// The next namespace has this policy, perhaps with the text of its function. Its values are pieces as `EXPORT` writes them.
+    Policy {
+        policy: PolicyInfo,
+        lua: Vec<u8>,
     },
     Keys(Keys),
     /// How many keys the file holds.
@@ -80,8 +88,15 @@ pub struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub fn begin(out: &'a mut dyn Write, has_databases: bool) -> io::Result<Writer<'a>> {
+        Writer::of_version(out, if has_databases { VERSION_DATABASES } else { VERSION })
+    }
+
+    pub fn begin_with_policies(out: &'a mut dyn Write) -> io::Result<Writer<'a>> {
+        Writer::of_version(out, VERSION_POLICIES)
+    }
+
+    fn of_version(out: &'a mut dyn Write, version: u32) -> io::Result<Writer<'a>> {
         let mut writer = Writer { out, body: Vec::new(), records: 0, keys: 0, bytes: 0 };
-        let version = if has_databases { VERSION_DATABASES } else { VERSION };
         writer.put(&[&MAGIC[..], &version.to_le_bytes(), &[0; 4]].concat())?;
         Ok(writer)
     }
@@ -94,6 +109,13 @@ impl<'a> Writer<'a> {
         body.extend([row.durability as u8, row.compression as u8, row.replicas]);
         let levels = if row.levels == LevelsAsked::default() { String::new() } else { row.levels.to_string() };
         put_bytes(&mut body, levels.as_bytes());
+        self.record(&body)
+    }
+
+    pub fn policy(&mut self, policy: &PolicyInfo, lua: &[u8]) -> io::Result<()> {
+        self.flush()?;
+        let mut body = vec![POLICY, policy.redis_database.unwrap_or(u8::MAX)];
+        [policy.namespace.as_bytes(), policy.policy.as_bytes(), lua].iter().for_each(|bytes| put_bytes(&mut body, bytes));
         self.record(&body)
     }
 
@@ -161,8 +183,8 @@ impl<'a> Opened<'a> {
         if head[..8] != MAGIC {
             return Err("this is no backup that ringkv wrote".to_owned());
         }
-        if !(VERSION..=VERSION_DATABASES).contains(&version) {
-            return Err(format!("a later program wrote this backup (version {version}, this one knows {VERSION_DATABASES})"));
+        if ![VERSION, VERSION_DATABASES, VERSION_POLICIES].contains(&version) {
+            return Err(format!("a later program wrote this backup (version {version}, this one knows {VERSION_POLICIES})"));
         }
         Ok(Opened { from, records: 0 })
     }
@@ -207,6 +229,11 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
     let record = match reader.u8()? {
         NAMESPACE => namespace(&mut reader)?,
         KEYS => return Ok(Record::Keys(Keys(body))),
+        POLICY => {
+            let redis_database = Some(reader.u8()?).filter(|number| *number < DATABASES);
+            let [namespace, policy] = [reader.bytes()?, reader.bytes()?].map(|text| String::from_utf8_lossy(text).into_owned());
+            Record::Policy { policy: PolicyInfo { namespace, policy, redis_database }, lua: reader.bytes()?.to_vec() }
+        }
         END => Record::End { keys: reader.varint()? },
         DATABASE => match reader.u8()? {
             number if number < DATABASES => Record::Database { number },

@@ -47,6 +47,17 @@ pub fn spellings(credential: &[u8]) -> Vec<Vec<u8>> {
     all.filter(|spelled| spelled != credential).collect()
 }
 
+/// The credential of a user, as in SASL PLAIN (RFC 4616): a zero, the name, a zero, the password.
+pub fn of_user(name: &[u8], password: &[u8]) -> Vec<u8> {
+    [b"\0", name, b"\0", password].concat()
+}
+
+/// Takes such a credential apart.
+pub fn user_and_password(credential: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut parts = credential.strip_prefix(b"\0")?.splitn(2, |byte| *byte == 0);
+    parts.next().zip(parts.next())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -186,6 +186,11 @@ impl Report {
         self.samples.len()
     }
 
+    /// Keeps only the figures with these names.
+    pub fn retain(&mut self, is_wanted: impl Fn(&str) -> bool) {
+        self.samples.retain(|sample| is_wanted(sample.meaning.name));
+    }
+
     pub fn is_empty(&self) -> bool {
         self.samples.is_empty()
     }

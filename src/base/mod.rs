@@ -1,9 +1,11 @@
 //! What every room stands on: time, random numbers, the record model, checksums, maps, byte codecs, credentials. Imports nothing of ours.
 
 pub mod bar;
+pub mod bytes;
 pub mod checksum;
 pub mod codec;
 pub mod credential;
+pub mod drill;
 pub mod events;
 pub mod eviction;
 pub mod json;

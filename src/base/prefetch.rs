@@ -11,3 +11,9 @@ pub fn prefetch<T>(slice: &[T]) {
     #[cfg(any(not(target_arch = "x86_64"), miri))]
     let _ = slice;
 }
+
+/// The same for the first KiB, which is about to be searched. Its lines then arrive together, and not one after the other.
+#[inline]
+pub fn prefetch_lines<T>(slice: &[T]) {
+    slice.chunks((64 / size_of::<T>()).max(1)).take(16).for_each(prefetch);
+}

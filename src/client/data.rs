@@ -66,9 +66,13 @@ pub(super) fn words<'a>(command: &'a str, arguments: &'a [&dyn Argument]) -> Vec
     std::iter::once(Cow::Borrowed(command.as_bytes())).chain(arguments.iter().map(|argument| argument.to_bytes())).collect()
 }
 
-/// A call of these words.
-pub(super) fn call<'a>(database: u8, words: &'a [impl AsRef<[u8]>]) -> Command<'a> {
-    Command::Call(Call { database: database.into(), words: words.iter().map(AsRef::as_ref).collect::<Vec<_>>().into() })
+/// A call of these words on a database, or without one in the client's namespace.
+pub(super) fn call<'a>(database: Option<u8>, words: &'a [impl AsRef<[u8]>]) -> Command<'a> {
+    let words = words.iter().map(AsRef::as_ref).collect::<Vec<_>>().into();
+    match database {
+        Some(number) => Command::Call(Call { database: number.into(), words }),
+        None => Command::NamespaceCall { words },
+    }
 }
 
 /// A command's name and key, and what follows them.

@@ -6,7 +6,7 @@ use super::data::{self, Argument, Data, Field, Read, keyed, words};
 use super::request::ms;
 use std::time::Duration;
 
-/// One of the databases of a node that works by itself: what its Redis port shows, too.
+/// A database, as the Redis port shows it; or a namespace with a conflict policy.
 ///
 /// ```no_run
 /// use ringkv::client::{Client, ClientConfig, Data};
@@ -23,13 +23,19 @@ use std::time::Duration;
 /// ```
 pub struct Database<'c> {
     client: &'c mut Client,
-    number: u8,
+    /// None: the client's namespace.
+    number: Option<u8>,
 }
 
 impl Client {
     /// A database, 0 to 15. It has nothing to do with the client's namespace.
     pub fn database(&mut self, number: u8) -> Database<'_> {
-        Database { client: self, number }
+        Database { client: self, number: Some(number) }
+    }
+
+    /// The client's namespace in the words of Redis, if it has a conflict policy: counters, sets and hashes under `crdt`.
+    pub fn types(&mut self) -> Database<'_> {
+        Database { client: self, number: None }
     }
 }
 

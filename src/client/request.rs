@@ -19,7 +19,8 @@ pub(super) type Outcome = Result<Answer, ClientError>;
 /// How to reach a server and how patient to be.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// `host:port`, tried in turn. One of them leads to all of a cluster.
+    /// `host:port`, tried in turn. One of them leads to all of a cluster. If one is `tls://host:port` or `tls://host:port?ca=FILE`,
+    /// all connections have TLS; `with_tls` writes that.
     pub addresses: Vec<String>,
     pub credential: Vec<u8>,
     pub client_name: String,

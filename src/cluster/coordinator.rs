@@ -74,6 +74,10 @@ pub enum Planted {
     OlderFolderServes,
     /// A change may take away a live majority.
     MajorityNotAsked,
+    /// These three are of namespaces with a conflict policy; see `conflict::edit::Planted`.
+    PlainVersionVectors,
+    DotUsedTwice,
+    RemoveTakesUnseen,
 }
 
 /// The levels of a request.
@@ -291,6 +295,21 @@ impl Roster {
 
     pub fn nodes(&self) -> &[u64] {
         &self.nodes[..self.len]
+    }
+
+    /// Those that have all of the vnode.
+    pub fn owners(&self) -> &[u64] {
+        &self.nodes[..self.owners.len()]
+    }
+
+    /// How many owners a read needs.
+    pub fn readers(&self, level: Level) -> usize {
+        self.need(level, Access::Read, None).owners
+    }
+
+    /// If too few are alive for a write: how many it needs, and how many there are.
+    pub fn lacks_writers(&self, level: Level, is_alive: impl Fn(u64) -> bool) -> Option<(u16, u16)> {
+        self.lacks(self.need(level, Access::Write, None), self.everybody().filter(|at| is_alive(self.nodes[at])))
     }
 
     /// Takes a newer topology in. Whether the vnode's replicas are others now.

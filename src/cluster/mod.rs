@@ -7,6 +7,7 @@ pub mod coordinator;
 mod coordinator_sim;
 #[cfg(test)]
 mod coordinator_tests;
+pub mod databases;
 pub mod decide;
 #[cfg(test)]
 mod decide_tests;
@@ -20,8 +21,10 @@ pub mod founding;
 pub mod fuzz;
 pub mod gossip;
 pub mod hints;
+pub mod lease;
 #[cfg(test)]
-mod linearize;
+mod lease_sim;
+pub mod linearize;
 pub mod lost;
 pub mod majorities;
 pub mod merkle;
@@ -29,8 +32,10 @@ pub mod placement;
 #[cfg(test)]
 mod placement_tests;
 pub mod plan;
+mod plant;
 pub mod pulse;
 pub mod quorum;
+pub mod raft;
 pub mod repair;
 pub mod repair_plan;
 #[cfg(test)]

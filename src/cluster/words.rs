@@ -10,6 +10,8 @@ use std::fmt::Write;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Words {
     Status,
+    /// Which nodes have the databases, and which of them leads.
+    Databases,
     /// The topology itself, encoded, in hexadecimal digits: for tools.
     Topology,
     /// What a change would move.
@@ -54,13 +56,14 @@ pub fn parse(words: &str) -> Result<Words, String> {
     let rest: Vec<&str> = words.collect();
     match (verb, &rest[..]) {
         ("status", []) => Ok(Words::Status),
+        ("databases", []) => Ok(Words::Databases),
         ("topology", []) => Ok(Words::Topology),
         ("repair", []) => Ok(Words::Repair),
         ("lost", nodes) => lost(nodes, false),
         ("plan", ["lost", nodes @ ..]) => lost(nodes, true),
         ("plan", [verb, rest @ ..]) => change(verb, rest).map(Words::Plan),
         ("plan", []) => Err("plan of what? As in: plan leave 3".to_owned()),
-        ("status" | "topology" | "repair", _) => Err(format!("{verb} stands alone")),
+        ("status" | "databases" | "topology" | "repair", _) => Err(format!("{verb} stands alone")),
         (verb, rest) => change(verb, rest).map(Words::Change),
     }
 }
@@ -91,7 +94,8 @@ fn change(verb: &str, rest: &[&str]) -> Result<Asked, String> {
         ("replace", _) => Err("replace is followed by the dead node's id and the new one's".to_owned()),
         ("weight", _) => Err("weight is followed by a node's id and its new weight".to_owned()),
         _ => {
-            Err(format!("`{verb}` is nothing that a cluster does: status, plan, join, leave, replace, weight, rack, cancel, lost, repair"))
+            let known = "status, plan, join, leave, replace, weight, rack, cancel, lost, repair, databases";
+            Err(format!("`{verb}` is nothing that a cluster does: {known}"))
         }
     }
 }

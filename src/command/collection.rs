@@ -5,15 +5,17 @@
 //! | hash, set | a hashed tree, and behind its highest node the order of a small one (`order`) |
 //! | hash with fields that expire | another layout: when they do (`field_times`), then the same |
 //! | sorted set | a sorted tree of scores with members; where that has nodes, a hashed tree from members to scores, too |
+//! | sorted set in much use | another layout: a number for its order in memory (`boards`), then the same; the sorted tree may be empty |
 //! | stream | see `stream` |
 //! | list | its first items and its last ones, each with count and length, and between them a listed tree |
 
 use super::db::{Db, Stop, damaged};
 pub use super::members::Members;
-use super::order::{ORDERED_LEN_MAX, is_short};
-use super::slices::{each, mapped};
+pub use super::scored::SortedSet;
+use super::slices::mapped;
 use super::stream::Stream;
 use super::tree::{Items, Order, Shape, Tree, put_item};
+use crate::base::bytes::replace;
 use crate::base::codec::{Reader, put_bytes, put_varint};
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
@@ -23,15 +25,18 @@ pub const LAYOUT: u8 = 1;
 pub const TIMED_LAYOUT: u8 = 2;
 /// As `LAYOUT`, and the last child of a branch may have any count. Programs that do not know this refuse the key.
 const COUNTED_LAYOUT: u8 = 3;
+/// Of a sorted set with an order in memory: the number of that (8 bytes) is next.
+pub const RANKED_LAYOUT: u8 = 4;
 /// What the head of a list takes beside its items, at most.
 const HEAD_BYTES: usize = 48;
-/// The ends of a long list hold so much before they become nodes.
+/// The ends of a list hold so much before they become nodes. Of one that has nodes only changes are written, so there it is more.
 const END_BYTES_MAX: usize = 512;
+pub const LONG_END_BYTES_MAX: usize = 2048;
 
 pub const HASH: Shape = Shape { order: Order::Hashed, has_second: true };
 pub const SET: Shape = Shape { order: Order::Hashed, has_second: false };
-const SCORES: Shape = Shape { order: Order::Sorted, has_second: false };
-const LIST: Shape = Shape { order: Order::Listed, has_second: false };
+pub const SCORES: Shape = Shape { order: Order::Sorted, has_second: false };
+pub const LIST: Shape = Shape { order: Order::Listed, has_second: false };
 /// A score's bytes, which are in the order of the numbers.
 pub const SCORE_BYTES: usize = 8;
 
@@ -95,186 +100,6 @@ pub fn score_of(bytes: &[u8]) -> f64 {
 /// The place of a member among those of its score.
 pub fn scored(score: f64, member: &[u8]) -> Vec<u8> {
     [&score_bytes(score)[..], member].concat()
-}
-
-/// Members in the order of scores, and of bytes among equal ones.
-#[derive(Debug)]
-pub struct SortedSet {
-    pub by_score: Tree,
-    /// Only where `by_score` has nodes: a small one is looked through.
-    by_member: Option<Tree>,
-    /// What its key holds.
-    stored: Vec<u8>,
-}
-
-impl SortedSet {
-    /// One that no key has yet.
-    pub fn empty() -> SortedSet {
-        SortedSet { by_score: Tree::new(SCORES), by_member: None, stored: Vec::new() }
-    }
-
-    /// One that no key has yet, of different members.
-    pub fn build(db: &mut Db<'_>, members: Vec<(Vec<u8>, f64)>) -> Result<SortedSet, Stop> {
-        let mut placed = Vec::with_capacity(members.len());
-        each(db, &members, |(member, score)| placed.push((scored(*score, member), Vec::new())))?;
-        let by_score = Tree::build(db, SCORES, placed)?;
-        if by_score.root().is_none() {
-            return Ok(SortedSet { by_score, ..SortedSet::empty() });
-        }
-        let named = mapped(db, members, |(member, score)| (member, score_bytes(score).to_vec()))?;
-        Ok(SortedSet { by_score, by_member: Some(Tree::build(db, HASH, named)?), stored: Vec::new() })
-    }
-
-    /// The highest nodes of its trees, and their heights.
-    pub fn roots(&self) -> Vec<(u64, u8)> {
-        [Some(&self.by_score), self.by_member.as_ref()].into_iter().flatten().filter_map(Tree::root).collect()
-    }
-
-    /// The same with nodes of its own.
-    pub fn copied(self, db: &mut Db<'_>) -> Result<SortedSet, Stop> {
-        let by_member = self.by_member.map(|tree| tree.copied(db)).transpose()?;
-        Ok(SortedSet { by_score: self.by_score.copied(db)?, by_member, stored: Vec::new() })
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<SortedSet, Stop> {
-        let mut reader = body(bytes)?;
-        let by_score = Tree::decode(SCORES, reader.bytes().map_err(|_| damaged())?)?;
-        let by_member = if reader.is_empty() { None } else { Some(Tree::decode(HASH, reader.rest())?) };
-        Ok(SortedSet { by_score, by_member, stored: Vec::new() })
-    }
-
-    pub fn encode(&self) -> Vec<u8> {
-        let (mut out, mut tree) = (start_body(std::iter::once(&self.by_score)), Vec::new());
-        self.by_score.encode(&mut tree);
-        put_bytes(&mut out, &tree);
-        if let Some(tree) = &self.by_member {
-            tree.encode(&mut out);
-        }
-        out
-    }
-
-    /// With when it expires; none: there is no such key.
-    ///
-    /// # Errors
-    /// `Missing`; the key holds something else.
-    pub fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(SortedSet, WallMs)>, Stop> {
-        let found = db.collection(key, CollectionType::SortedSet)?;
-        let Some((bytes, deadline_ms)) = found else { return Ok(None) };
-        let set = SortedSet::decode(&bytes)?;
-        Ok(Some((SortedSet { stored: bytes, ..set }, deadline_ms)))
-    }
-
-    pub fn len(&self) -> u64 {
-        self.by_score.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.by_score.is_empty()
-    }
-
-    pub fn score(&self, db: &mut Db<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
-        if let Some(tree) = &self.by_member {
-            return Ok(tree.get(db, member)?.map(|score| score_of(&score)));
-        }
-        let mut found = None;
-        self.by_score.walk(db, 0, false, &mut |item| {
-            found = item.first.split_at_checked(SCORE_BYTES).filter(|(_, other)| *other == member).map(|(score, _)| score_of(score));
-            Ok(found.is_none())
-        })?;
-        Ok(found)
-    }
-
-    /// Gives a member a score; `had` is the one that it has.
-    pub fn put(&mut self, db: &mut Db<'_>, member: &[u8], score: f64, had: Option<f64>) -> Result<(), Stop> {
-        if let Some(had) = had {
-            self.by_score.remove(db, &scored(had, member))?;
-        }
-        self.by_score.put(db, &scored(score, member), b"")?;
-        match &mut self.by_member {
-            Some(tree) => drop(tree.put(db, member, &score_bytes(score))?),
-            None if self.by_score.root().is_some() => {
-                let members = self.range(db, 0, self.len(), false)?;
-                let named = members.into_iter().map(|(member, score)| (member, score_bytes(score).to_vec())).collect();
-                self.by_member = Some(Tree::build(db, HASH, named)?);
-            }
-            None => {}
-        }
-        Ok(())
-    }
-
-    pub fn remove(&mut self, db: &mut Db<'_>, member: &[u8], score: f64) -> Result<(), Stop> {
-        self.by_score.remove(db, &scored(score, member))?;
-        if let Some(tree) = &mut self.by_member {
-            tree.remove(db, member)?;
-            // Small again: what it has is in the key's cell.
-            if self.by_score.root().is_none() {
-                if let Some((id, height)) = tree.root() {
-                    db.drop_tree(id, height);
-                }
-                self.by_member = None;
-            }
-        }
-        Ok(())
-    }
-
-    /// Up to `count` members with their scores, from a rank on.
-    pub fn range(&self, db: &mut Db<'_>, from: u64, count: u64, is_back: bool) -> Result<Vec<(Vec<u8>, f64)>, Stop> {
-        let mut found = Vec::new();
-        if count == 0 {
-            return Ok(found);
-        }
-        self.by_score.walk(db, from, is_back, &mut |item| {
-            let (score, member) = item.first.split_at_checked(SCORE_BYTES).ok_or_else(damaged)?;
-            found.push((member.to_vec(), score_of(score)));
-            Ok((found.len() as u64) < count)
-        })?;
-        Ok(found)
-    }
-
-    /// As `Tree::scan`. A small one is shown whole, in its order.
-    pub fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], f64)) -> Result<u64, Stop> {
-        if let Some(tree) = &self.by_member {
-            if self.len() <= ORDERED_LEN_MAX {
-                let all = self.range(db, 0, self.len(), false)?;
-                if all.iter().all(|(member, _)| is_short(member, b"")) {
-                    all.iter().for_each(|(member, score)| show(member, *score));
-                    return Ok(0);
-                }
-            }
-            return tree.scan(db, from, count, &mut |item| {
-                show(item.first, score_of(item.second));
-                Ok(())
-            });
-        }
-        self.range(db, 0, self.len(), false)?.iter().for_each(|(member, score)| show(member, *score));
-        Ok(0)
-    }
-
-    /// After a change: without members there is no key. True if it has gone with that.
-    ///
-    /// # Errors
-    /// `Missing`.
-    pub fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<bool, Stop> {
-        if self.is_empty() {
-            db.forget(key);
-            return Ok(true);
-        }
-        let bytes = self.encode();
-        if bytes == self.stored {
-            db.save_parts(key, deadline_ms);
-        } else {
-            db.save(key, CollectionType::SortedSet, bytes, deadline_ms)?;
-        }
-        Ok(false)
-    }
-
-    /// Stores it under a key in place of whatever is there.
-    ///
-    /// # Errors
-    /// `Missing`.
-    pub fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Result<(), Stop> {
-        if self.is_empty() { db.remove(key).map(|_| ()) } else { db.set_collection(key, CollectionType::SortedSet, self.encode(), 0) }
-    }
 }
 
 /// Some items of a list in its key's cell.
@@ -343,19 +168,26 @@ impl List {
         self.len() == 0
     }
 
+    /// Bytes that an end holds before they go into a node: more where it is changed in place than where it is written whole.
+    fn end_bytes_max(&self) -> usize {
+        if self.middle.root().is_some() { LONG_END_BYTES_MAX } else { END_BYTES_MAX }
+    }
+
     pub fn push(&mut self, db: &mut Db<'_>, is_front: bool, value: &[u8]) -> Result<(), Stop> {
+        let bytes_max = self.end_bytes_max();
         let end = if is_front { &mut self.front } else { &mut self.back };
         let mut item = Vec::with_capacity(value.len() + 4);
         put_item(&mut item, LIST, value, b"");
-        if end.len > 0 && end.leaf.len() + item.len() > END_BYTES_MAX {
+        if end.len > 0 && end.leaf.len() + item.len() > bytes_max {
             let full = std::mem::take(end);
             self.middle.push_leaf(db, is_front, full.leaf, full.len)?;
         }
         let end = if is_front { &mut self.front } else { &mut self.back };
-        end.leaf.splice(if is_front { 0..0 } else { end.leaf.len()..end.leaf.len() }, item);
+        let at = if is_front { 0 } else { end.leaf.len() };
+        replace(&mut end.leaf, at..at, &item);
         end.len += 1;
         // A large value does not fit into the key's cell.
-        if end.leaf.len() > END_BYTES_MAX {
+        if end.leaf.len() > bytes_max {
             let full = std::mem::take(end);
             self.middle.push_leaf(db, is_front, full.leaf, full.len)?;
         }
@@ -367,6 +199,7 @@ impl List {
         if near.len == 0 && !self.middle.is_empty() {
             (near.leaf, near.len) = self.middle.pop_leaf(db, is_front)?;
         }
+        let bytes_max = if self.middle.root().is_some() { LONG_END_BYTES_MAX } else { 2 * END_BYTES_MAX };
         let end = if near.len == 0 { far } else { near };
         if end.len == 0 {
             return Ok(None);
@@ -380,7 +213,7 @@ impl List {
         end.leaf.drain(place);
         end.len -= 1;
         // What came out of a node as it was may be too large for the key's cell.
-        if end.leaf.len() > 2 * END_BYTES_MAX {
+        if end.leaf.len() > bytes_max {
             let rest = std::mem::take(end);
             self.middle.push_leaf(db, is_front, rest.leaf, rest.len)?;
         }

@@ -5,6 +5,7 @@
 //! the whole transaction, is through. Later commands of a transaction see what earlier ones wrote. A command that fails does so before its
 //! first write.
 
+use super::boards::Boards;
 use super::collection::roots_of;
 use super::members::due_of;
 use super::nodes::{NodeWrite, NodeWrites};
@@ -17,6 +18,7 @@ use crate::limits::{KEY_BYTES_MAX, REDIS_ANSWER_BYTES_MAX};
 use crate::wire::resp::{Answer, Args, OwnedArgs};
 use hashbrown::HashTable;
 use std::borrow::Cow;
+use std::cell::RefMut;
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -61,7 +63,7 @@ const SHOWN_ONCE: &str = "a value is shown once";
 const DAMAGED: &str = "ERR what is stored under that key cannot be read";
 
 /// The sort of thing that a key names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Space {
     /// Keys of clients.
     Keys,
@@ -79,6 +81,8 @@ pub enum Space {
     Functions,
     /// Not stored: keys in the order of their places, each page under its first place and its length.
     Pages,
+    /// Not stored: orders of sorted sets in memory, each under the set's key.
+    Ranks,
 }
 
 /// A key among all of a database.
@@ -150,6 +154,11 @@ pub trait Keyspace {
         false
     }
 
+    /// The same for some bytes of it: each of these places gets others. The last place comes first.
+    fn edit_head_at(&mut self, _key: &[u8], _changes: &[(Range<usize>, &[u8])]) -> bool {
+        false
+    }
+
     /// A number that no node had before.
     fn new_id(&mut self) -> u64;
 
@@ -181,7 +190,7 @@ pub trait Keyspace {
     }
 
     /// Where the keys are noted that a script reads: whoever keeps copies of them is told of changes.
-    fn reads(&self) -> Option<std::cell::RefMut<'_, Vec<Vec<u8>>>> {
+    fn reads(&self) -> Option<RefMut<'_, Vec<Vec<u8>>>> {
         None
     }
 
@@ -211,8 +220,26 @@ pub trait Keyspace {
         false
     }
 
-    /// Notes that the libraries of functions have to be fetched.
-    fn want_libraries(&mut self) {}
+    /// Notes what has to be loaded.
+    fn want(&mut self, _space: Space, _key: Vec<u8>) {}
+
+    /// It goes on over several turns, and others see meanwhile what was there before.
+    fn is_long(&self) -> bool {
+        false
+    }
+
+    /// The orders of sorted sets in memory, and by which number they know this database.
+    fn boards(&self) -> Option<(RefMut<'_, Boards>, u8)> {
+        None
+    }
+
+    /// What this record of the log has changed was seen.
+    ///
+    /// # Errors
+    /// `Missing`.
+    fn saw_change(&mut self, _seq: u64) -> Done {
+        Ok(())
+    }
 
     /// A script has something to say to whoever runs the node.
     fn log(&mut self, _line: &str) {}
@@ -439,7 +466,9 @@ impl Writes {
 
     fn place(&self, space: Space, key: &[u8]) -> Option<usize> {
         if self.rows.len() <= LISTED_MAX {
-            return self.rows.iter().position(|row| row.space == space && row.key == key);
+            // Names of one kind have equal lengths, and differ at their ends.
+            let is_near = |row: &Write| row.key.len() == key.len() && row.key.last() == key.last();
+            return self.rows.iter().position(|row| is_near(row) && row.space == space && row.key == key);
         }
         let is_it = |at: &u32| self.rows[*at as usize].space == space && self.rows[*at as usize].key == key;
         self.index.find(self.hash(space, key), is_it).map(|at| *at as usize)
@@ -500,6 +529,8 @@ impl Writes {
 
 /// See the head of this file.
 pub struct Db<'a> {
+    /// Of the script that runs. None: it may do everything.
+    pub gate: Option<super::table::Gate>,
     pub(super) keys: &'a mut dyn Keyspace,
     pub(super) writes: &'a mut Writes,
     pub random: &'a mut Prng,
@@ -507,13 +538,13 @@ pub struct Db<'a> {
     pub now_ms: WallMs,
 }
 
-fn live(stored: Option<Stored<'_>>, now_ms: WallMs) -> Option<Stored<'_>> {
+pub(super) fn live(stored: Option<Stored<'_>>, now_ms: WallMs) -> Option<Stored<'_>> {
     stored.filter(|stored| stored.deadline_ms == 0 || stored.deadline_ms > now_ms)
 }
 
 impl<'a> Db<'a> {
     pub fn new(keys: &'a mut dyn Keyspace, writes: &'a mut Writes, random: &'a mut Prng, now_ms: WallMs) -> Db<'a> {
-        Db { keys, writes, random, now_ms }
+        Db { gate: None, keys, writes, random, now_ms }
     }
 
     /// Shows what a key holds now.
@@ -856,7 +887,7 @@ impl<'a> Db<'a> {
     }
 
     pub fn want_libraries(&mut self) {
-        self.keys.want_libraries();
+        self.keys.want(Space::Functions, Vec::new());
     }
 
     pub fn log(&mut self, line: &str) {

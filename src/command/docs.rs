@@ -290,14 +290,10 @@ mod tests {
         }
     }
 
-    /// Commands of Redis 7.4 that are not here, or not with all of their words.
-    const MISSING: &str = "acl";
-
     #[test]
-    fn every_other_command_of_redis_is_there() {
+    fn every_command_of_redis_is_there() {
         let is_there = |name: &&str| crate::command::words::named(name.as_bytes()).is_some();
-        let is_known = |name: &&str| MISSING.split(' ').any(|missing| name.split('|').next() == Some(missing));
-        let lacking: Vec<&str> = names().filter(|name| !is_there(name) && !is_known(name)).collect();
+        let lacking: Vec<&str> = names().filter(|name| !is_there(name)).collect();
         assert!(lacking.is_empty(), "{lacking:?}");
     }
 

@@ -1,6 +1,6 @@
 //! A whole value on its way: DUMP and RESTORE, and MOVE and COPY to another database.
 
-use super::collection::{List, Members, SCORE_BYTES, SortedSet, score_of};
+use super::collection::{List, Members, SCORE_BYTES, SortedSet};
 use super::db::{Class, Content, Db, Done, NOT_INTEGER, SYNTAX, Stop, Stored, damaged};
 use super::hashes::check_element;
 use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices, encode_in_slices};
@@ -69,10 +69,9 @@ fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Stop> 
         }
         Ok(CollectionType::SortedSet) => {
             let (mut all, set) = (Vec::new(), SortedSet::open(db, key)?.map_or_else(SortedSet::empty, |(set, _)| set));
-            set.by_score.walk(db, 0, false, &mut |item| {
-                room.take(item.first.len())?;
-                let (score, member) = item.first.split_at_checked(SCORE_BYTES).ok_or_else(damaged)?;
-                all.push((member.to_vec(), score_of(score)));
+            set.walk(db, 0, false, &mut |member, score| {
+                room.take(SCORE_BYTES + member.len())?;
+                all.push((member.to_vec(), score));
                 Ok(true)
             })?;
             Plain::SortedSet(all)

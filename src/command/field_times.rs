@@ -4,7 +4,7 @@
 //! An expired field is hidden at its millisecond by whoever reads the hash, and removed later. The background finds such hashes in an index
 //! of its own (`Space::Times`): one row for each hash, under its earliest deadline.
 
-use super::collection::{SortedSet, scored};
+use super::collection::SortedSet;
 use super::db::{Db, Stop, damaged};
 use crate::base::codec::{Reader, put_bytes, put_varint};
 use crate::base::time::WallMs;
@@ -48,7 +48,7 @@ impl FieldTimes {
     /// Counts what has expired.
     pub fn look(&mut self, db: &mut Db<'_>) -> Result<(), Stop> {
         if self.first_ms != 0 && self.first_ms <= db.now_ms {
-            self.due = self.by_time.by_score.rank(db, &scored((db.now_ms + 1) as f64, b""))?;
+            self.due = self.by_time.rank(db, (db.now_ms + 1) as f64, b"")?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Places: members of a sorted set whose scores say where they are.
 
-use super::collection::{SCORE_BYTES, SortedSet, score_bytes, score_of as read_score};
-use super::db::{Db, Done, SYNTAX, Stop, damaged};
+use super::collection::SortedSet;
+use super::db::{Db, Done, SYNTAX, Stop};
 use super::geohash::{Area, LATITUDE_MAX, LONGITUDE_MAX, Place, Shape, distance_m, place_of, score_of, text_of};
 use super::sorted_sets::{Rules, Scored, add_scored, float, store};
 use super::strings::integer;
@@ -279,10 +279,8 @@ fn search(db: &mut Db<'_>, set: &SortedSet, area: &Area, most: u64) -> Result<Ve
         if found.len() as u64 >= most {
             break;
         }
-        let rank = set.by_score.rank(db, &score_bytes(from))?;
-        set.by_score.walk(db, rank, false, &mut |item| {
-            let (score, member) = item.first.split_at_checked(SCORE_BYTES).ok_or_else(damaged)?;
-            let score = read_score(score);
+        let rank = set.rank(db, from, b"")?;
+        set.walk(db, rank, false, &mut |member, score| {
             if score >= to {
                 return Ok(false);
             }

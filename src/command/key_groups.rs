@@ -65,8 +65,9 @@ impl KeyGroup {
         let find = |word: &str, mut places: Box<dyn Iterator<Item = usize>>| places.find(|at| args.is(*at, word)).map(|at| at + 1);
         let first = match self.begin {
             Begin::At(at) => Some(at as usize),
+            Begin::Behind(word, _) if args.is(0, "xreadgroup") => find(word, Box::new(options(args, 1).into_iter())),
             Begin::Behind(word, from @ 0..) => find(word, Box::new(from as usize..args.len())),
-            Begin::Behind(word, from) => find(word, Box::new((1..(args.len() + 1).saturating_sub(from.unsigned_abs() as usize)).rev())),
+            Begin::Behind(word, _) => find(word, Box::new(options(args, 6).into_iter())),
             Begin::Unknown(Some(word)) => find(word, Box::new((2..args.len().saturating_sub(1)).rev())),
             Begin::Unknown(None) => None,
         };
@@ -149,7 +150,8 @@ impl Row {
 
     /// The same, with what the command does with each.
     pub fn keys_with_flags(&self, args: Args<'_>) -> Vec<(usize, &'static str)> {
-        let has = |words: &[&str]| (2..args.len()).any(|at| words.iter().any(|word| args.is(at, word)));
+        let has =
+            |words: &[&str]| (if self.name == "set" { 3 } else { 2 }..args.len()).any(|at| words.iter().any(|word| args.is(at, word)));
         let mut found = Vec::new();
         for group in self.groups() {
             let flags = match self.name {
@@ -175,6 +177,12 @@ impl Row {
         answer.set(self.groups().count());
         self.groups().for_each(|group| group.put(answer));
     }
+}
+
+/// Where the options of XREADGROUP or MIGRATE stand. A name or a password may be spelled like one.
+fn options(args: Args<'_>, first: usize) -> Vec<usize> {
+    let values = |at| if args.is(at, "group") || args.is(at, "auth2") { 2 } else { usize::from(args.is(at, "auth")) };
+    std::iter::successors(Some(first), |at| Some(at + 1 + values(*at))).take_while(|at| *at < args.len()).collect()
 }
 
 #[cfg(test)]

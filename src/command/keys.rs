@@ -1,6 +1,6 @@
 //! Commands for keys of any type.
 
-use super::collection::{List, Members, SortedSet, copied, roots_of};
+use super::collection::{List, Members, SCORE_BYTES, SortedSet, copied, roots_of};
 use super::db::{Class, Content, Db, Done, NO_SUCH_KEY, SYNTAX, Stop, Stored, Use};
 use super::members::due_of;
 use super::stream::{Id, Stream, number};
@@ -258,7 +258,7 @@ fn usage(db: &mut Db<'_>, key: &[u8], samples: u64) -> Result<Option<u64>, Stop>
         // A large one has its members twice.
         CollectionType::SortedSet => {
             let set = SortedSet::open(db, key)?.map_or_else(SortedSet::empty, |(set, _)| set);
-            set.by_score.walk(db, 0, false, &mut |item| look(2 * item.first.len()))?;
+            set.walk(db, 0, false, &mut |member, _| look(2 * (SCORE_BYTES + member.len())))?;
             set.len()
         }
         CollectionType::List => {

@@ -3,12 +3,21 @@
 use super::collection::List;
 use super::db::{Class, Db, Done, NO_SUCH_KEY, SYNTAX, Stop};
 use super::hashes::check_element;
+use super::queue;
 use super::sets::numkeys;
 use super::strings::{integer, part};
 use crate::wire::resp::{Answer, Args};
 
 fn push(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_front: bool, must_exist: bool) -> Done {
     args.from(2).iter().try_for_each(check_element)?;
+    let (class, name) = (Class::List, if is_front { "lpush" } else { "rpush" });
+    if args.len() == 3
+        && let Some(len) = queue::push(db, &args[1], is_front, &args[2])?
+    {
+        out.int(len as i64);
+        db.event(class, name, &args[1]);
+        return Ok(());
+    }
     let found = List::open(db, &args[1])?;
     if must_exist && found.is_none() {
         out.int(0);
@@ -20,7 +29,7 @@ fn push(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_front: bool, m
     }
     out.int(list.len() as i64);
     list.save(db, &args[1], deadline_ms)?;
-    db.event(Class::List, if is_front { "lpush" } else { "rpush" }, &args[1]);
+    db.event(class, name, &args[1]);
     Ok(())
 }
 
@@ -42,6 +51,12 @@ pub fn rpushx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 
 /// Takes up to `count` values from an end of a key's list; none: there is no list.
 fn take(db: &mut Db<'_>, key: &[u8], is_front: bool, count: u64) -> Result<Option<Vec<Vec<u8>>>, Stop> {
+    if count == 1
+        && let Some(value) = queue::pop(db, key, is_front)?
+    {
+        db.event(Class::List, if is_front { "lpop" } else { "rpop" }, key);
+        return Ok(Some(vec![value]));
+    }
     let Some((mut list, deadline_ms)) = List::open(db, key)? else { return Ok(None) };
     let mut taken = Vec::new();
     while (taken.len() as u64) < count {

@@ -56,7 +56,8 @@ impl Members {
     }
 
     fn encode(&self, db: &mut Db<'_>) -> Result<Vec<u8>, Stop> {
-        let mut out = vec![if self.times.is_empty() { LAYOUT } else { TIMED_LAYOUT }];
+        let mut out = Vec::with_capacity(self.tree.leaf_bytes().map_or(self.stored.len(), <[u8]>::len) + 16);
+        out.push(if self.times.is_empty() { LAYOUT } else { TIMED_LAYOUT });
         if !self.times.is_empty() {
             self.times.encode(db, self.tree.len(), &mut out)?;
         }

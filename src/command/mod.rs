@@ -4,6 +4,7 @@
 //! and lists are stored, from a few bytes in their key's own cell to millions of members. The rest is a file for each group of commands.
 
 pub mod bits;
+pub mod boards;
 pub mod collection;
 pub mod db;
 pub mod describe;
@@ -23,6 +24,7 @@ pub mod hashes;
 pub mod hyperloglog;
 pub mod key_groups;
 pub mod keys;
+pub mod lift;
 pub mod lists;
 pub mod members;
 pub mod migrate;
@@ -30,9 +32,12 @@ pub mod nodes;
 pub mod order;
 pub mod packed;
 pub mod pf;
+pub mod queue;
+pub mod ranks;
 pub mod rdb;
 pub mod scan;
 pub mod score_range;
+pub mod scored;
 pub mod server;
 pub mod set_algebra;
 pub mod sets;

@@ -1,6 +1,7 @@
 //! Nodes of large collections, as commands read and write them: each under a number of its own.
 
 use super::db::{Db, Done, Stop, damaged};
+use crate::base::bytes::replace;
 use crate::base::shorten::shorten;
 use hashbrown::HashTable;
 use std::ops::Range;
@@ -134,7 +135,7 @@ impl Db<'_> {
         if let Some(at) = self.writes.nodes.place(id) {
             let bytes = self.writes.nodes.rows[at].bytes.as_mut().filter(|bytes| place.end <= bytes.len()).ok_or_else(damaged)?;
             let had = bytes.len();
-            bytes.splice(place, new.iter().copied());
+            replace(bytes, place, new);
             let has = bytes.len();
             self.writes.wrote_node(has, Some(had));
             return Ok(());
@@ -148,7 +149,7 @@ impl Db<'_> {
         if place.end > bytes.len() {
             return Err(damaged());
         }
-        bytes.splice(place, new.iter().copied());
+        replace(&mut bytes, place, new);
         self.put_node(id, bytes);
         Ok(())
     }

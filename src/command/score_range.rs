@@ -1,11 +1,11 @@
 //! Which members of a sorted set a command means: by rank, by score, or by bytes among equal scores. Each range becomes one of ranks.
 
-use super::collection::{SCORE_BYTES, SortedSet, score_bytes};
-use super::db::{Db, SYNTAX, Stop};
-use super::sorted_sets::Scored;
+use super::collection::{SortedSet, score_bytes};
+use super::db::{Db, Done, SYNTAX, Stop, damaged};
+use super::sorted_sets::{Scored, begin_members, put_member};
 use super::strings::{integer, part};
 use crate::wire::number::parse_f64;
-use crate::wire::resp::Args;
+use crate::wire::resp::{Answer, Args};
 use std::ops::Range;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,20 +58,18 @@ impl Border {
             Border::End => Ok(set.len()),
             Border::Score { score, behind } => {
                 let at = u64::from_be_bytes(score_bytes(*score)) + u64::from(*behind);
-                set.by_score.rank(db, &at.to_be_bytes())
+                set.rank_of(db, at, b"")
             }
             Border::Member { member, behind } => {
                 let low = score_at(db, set, 0)?;
                 if low != score_at(db, set, set.len().saturating_sub(1))? {
                     return rank_by_bytes(db, set, member, *behind);
                 }
-                let mut key = Vec::with_capacity(SCORE_BYTES + member.len() + 1);
-                key.extend_from_slice(&score_bytes(low));
-                key.extend_from_slice(member);
+                let mut name = member.clone();
                 if *behind {
-                    key.push(0);
+                    name.push(0);
                 }
-                set.by_score.rank(db, &key)
+                set.rank(db, low, &name)
             }
         }
     }
@@ -174,7 +172,31 @@ impl Asked {
     /// In the order that was asked for.
     pub fn members(&self, db: &mut Db<'_>, key: &[u8]) -> Result<Vec<Scored>, Stop> {
         let Some((set, _)) = SortedSet::open(db, key)? else { return Ok(Vec::new()) };
-        let mut found = self.ranks.of(db, &set)?;
+        let (from, count) = self.span(db, &set)?;
+        set.range(db, from, count, self.is_back)
+    }
+
+    /// Answers with the same members, without copying them first.
+    pub fn answer(&self, db: &mut Db<'_>, key: &[u8], out: &mut Answer<'_>) -> Done {
+        let Some((set, _)) = SortedSet::open(db, key)? else {
+            out.array(0);
+            return Ok(());
+        };
+        let (from, mut left) = self.span(db, &set)?;
+        begin_members(out, left as usize, self.with_scores);
+        if left > 0 {
+            set.walk(db, from, self.is_back, &mut |member, score| {
+                put_member(out, member, self.with_scores.then_some(score));
+                left -= 1;
+                Ok(left > 0)
+            })?;
+        }
+        if left == 0 { Ok(()) } else { Err(damaged()) }
+    }
+
+    /// The rank of the first member, and how many there are.
+    fn span(&self, db: &mut Db<'_>, set: &SortedSet) -> Result<(u64, u64), Stop> {
+        let mut found = self.ranks.of(db, set)?;
         if self.is_back && matches!(self.ranks, Ranks::ByRank(..)) {
             // Ranks count from the other end.
             found = set.len() - found.end..set.len() - found.start;
@@ -187,6 +209,6 @@ impl Asked {
             found.start += skip;
         }
         let count = (found.end - found.start).min(u64::try_from(most).unwrap_or(u64::MAX));
-        set.range(db, if self.is_back { found.end.saturating_sub(1) } else { found.start }, count, self.is_back)
+        Ok((if self.is_back { found.end.saturating_sub(1) } else { found.start }, count))
     }
 }

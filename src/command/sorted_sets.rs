@@ -189,7 +189,7 @@ fn rank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool) ->
     if let Some((set, _)) = SortedSet::open(db, &args[1])?
         && let Some(score) = set.score(db, &args[2])?
     {
-        let rank = set.by_score.rank(db, &super::collection::scored(score, &args[2]))?;
+        let rank = set.rank(db, score, &args[2])?;
         if with_score {
             out.array(2);
         }
@@ -232,24 +232,26 @@ pub fn zlexcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done 
 
 /// Members with or without scores. RESP3 has a pair for each.
 pub fn put_members(out: &mut Answer<'_>, members: &[Scored], with_scores: bool) {
-    let is_nested = with_scores && out.is_resp3;
-    out.array(if with_scores && !is_nested { 2 * members.len() } else { members.len() });
-    for (member, score) in members {
-        if is_nested {
-            out.array(2);
-        }
-        out.bulk(member);
-        if with_scores {
-            out.double(*score);
-        }
+    begin_members(out, members.len(), with_scores);
+    members.iter().for_each(|(member, score)| put_member(out, member, with_scores.then_some(*score)));
+}
+
+/// Begins an answer of so many members.
+pub fn begin_members(out: &mut Answer<'_>, count: usize, with_scores: bool) {
+    out.array(if with_scores && !out.is_resp3 { count.saturating_mul(2) } else { count });
+}
+
+/// One of them. RESP3 has a member and its score as a pair.
+pub fn put_member(out: &mut Answer<'_>, member: &[u8], score: Option<f64>) {
+    if score.is_some() && out.is_resp3 {
+        out.array(2);
     }
+    out.bulk(member);
+    score.into_iter().for_each(|score| out.double(score));
 }
 
 fn range(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, fixed: (Option<Order>, Option<bool>)) -> Done {
-    let asked = Asked::parse(args, 2, fixed, false)?;
-    let members = asked.members(db, &args[1])?;
-    put_members(out, &members, asked.with_scores);
-    Ok(())
+    Asked::parse(args, 2, fixed, false)?.answer(db, &args[1], out)
 }
 
 pub fn zrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {

@@ -132,6 +132,11 @@ impl Row {
         implied.into_iter().filter(|(_, is_so)| *is_so).map(|(name, _)| name).chain(own)
     }
 
+    /// Whether a request names this command, which has no others of its name.
+    pub fn is_named(&self, args: Args<'_>) -> bool {
+        !self.has_words && args.get(0).is_some_and(|name| self.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+
     pub fn takes(&self, words: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
         if self.arity < 0 { words >= arity } else { words == arity }
@@ -197,7 +202,7 @@ const fn has_word(text: &str, word: &str) -> bool {
 
 /// In the order of their names.
 #[rustfmt::skip]
-pub const TABLE: &[Row] = &[
+pub static TABLE: &[Row] = &[
     row("acl", -2, "", (0, 0, 0), "", "", ("server", "6.0.0"), Own(Server::Acl)),
     row("append", 3, "write denyoom fast", (1, 1, 1), "string", "RW insert 1 0 1", ("string", "2.0.0"), Run(strings::append)),
     row("asking", 1, "fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster)),
@@ -548,6 +553,9 @@ const fn index() -> [u16; SLOTS] {
     }
     index
 }
+
+/// Says why a script's user may not give a command. The flag: a refusal goes into the log.
+pub type Gate = std::rc::Rc<dyn Fn(&Row, Args<'_>, bool) -> Result<(), String>>;
 
 #[cfg(test)]
 mod tests {

@@ -1,5 +1,6 @@
 //! Commands on a keyspace in memory, of which a part is "on disk" at first: so every command is begun anew again and again.
 
+use super::boards::Boards;
 use super::collection::{List, Members, SortedSet, roots_of};
 use super::db::{Content, Db, Done, Keyspace, New, Space, Stop, Stored, Writes};
 use super::table::{How, find};
@@ -7,29 +8,40 @@ use super::tree::child_ids;
 use crate::base::prng::Prng;
 use crate::base::record::CollectionType;
 use crate::wire::resp::{Answer, OwnedArgs};
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 
 mod ends;
 mod extremes;
 mod fields;
+mod queues;
+mod ranked;
+
+/// A space and a key in it.
+type Place = (u8, Vec<u8>);
 
 #[derive(Default)]
 struct Memory {
-    rows: BTreeMap<(u8, Vec<u8>), (New, u64)>,
-    loaded: HashSet<(u8, Vec<u8>)>,
-    wanted: Vec<(u8, Vec<u8>)>,
+    rows: BTreeMap<Place, (New, u64)>,
+    loaded: HashSet<Place>,
+    wanted: Vec<Place>,
     ids: u64,
     /// Nothing is ever missing.
     is_warm: bool,
     /// How often a command looked at a key or a node.
     looks: usize,
-    /// Rows that commands have written.
+    /// Rows that commands have written, and collections among them.
     written: usize,
+    collections: usize,
     /// Since the first second of all times.
     passed_ms: u64,
-    /// Nodes as they were before a command changed them in place.
-    edited: Vec<(Vec<u8>, New)>,
+    /// Values as they were before a command changed them in place.
+    edited: Vec<(Place, (New, u64))>,
+    /// What keys hold can be changed in place, too.
+    keeps_heads: bool,
+    /// Orders of sorted sets in memory, where there are some.
+    boards: Option<RefCell<Boards>>,
 }
 
 impl Keyspace for Memory {
@@ -55,13 +67,34 @@ impl Keyspace for Memory {
 
     /// Every other node can be changed in place.
     fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
-        let key = id.to_be_bytes().to_vec();
-        let Some((New::String(bytes), _)) = self.rows.get_mut(&(Space::Nodes as u8, key.clone())).filter(|_| id.is_multiple_of(2)) else {
-            return false;
-        };
-        self.edited.push((key, New::String(bytes.clone())));
+        let key = (Space::Nodes as u8, id.to_be_bytes().to_vec());
+        let Some((New::String(bytes), _)) = self.rows.get_mut(&key).filter(|_| id.is_multiple_of(2)) else { return false };
+        self.edited.push((key, (New::String(bytes.clone()), 0)));
         bytes.splice(place, new.iter().copied());
         true
+    }
+
+    fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Stored<'_>)) -> Result<bool, Stop> {
+        let found = self.rows.get(&(Space::Keys as u8, key.to_vec())).filter(|_| self.keeps_heads);
+        let Some((New::Collection(of, bytes), deadline_ms)) = found else { return Ok(false) };
+        show(Stored { content: Content::Collection { of: *of, bytes }, deadline_ms: *deadline_ms });
+        Ok(true)
+    }
+
+    fn edit_head_at(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
+        let key = (Space::Keys as u8, key.to_vec());
+        let Some((New::Collection(of, bytes), deadline_ms)) = self.rows.get_mut(&key) else { return false };
+        self.edited.push((key, (New::Collection(*of, bytes.clone()), *deadline_ms)));
+        changes.iter().for_each(|(place, new)| drop(bytes.splice(place.clone(), new.iter().copied())));
+        true
+    }
+
+    fn boards(&self) -> Option<(RefMut<'_, Boards>, u8)> {
+        self.boards.as_ref().map(|boards| (boards.borrow_mut(), 0))
+    }
+
+    fn want(&mut self, space: Space, key: Vec<u8>) {
+        self.wanted.push((space as u8, key));
     }
 
     fn has_times(&self) -> bool {
@@ -85,6 +118,7 @@ impl Memory {
         }
         for write in writes.rows() {
             let place = (write.space as u8, write.key.clone());
+            self.collections += usize::from(matches!(write.new, New::Collection(..)));
             match &write.new {
                 New::Absent => drop(self.rows.remove(&place)),
                 New::Parts => {}
@@ -96,9 +130,10 @@ impl Memory {
 
     /// What was changed in place is as it was before.
     fn undo(&mut self) {
-        for (key, bytes) in std::mem::take(&mut self.edited).into_iter().rev() {
-            self.rows.insert((Space::Nodes as u8, key), (bytes, 0));
+        for (key, had) in std::mem::take(&mut self.edited).into_iter().rev() {
+            self.rows.insert(key, had);
         }
+        self.boards.iter().for_each(|boards| boards.borrow_mut().undo());
     }
 
     /// Runs something to its end, loading what it misses.
@@ -114,7 +149,9 @@ impl Memory {
             match done {
                 Err(Stop::Missing) => {
                     assert!(!self.wanted.is_empty());
-                    self.loaded.extend(self.wanted.drain(..));
+                    let wanted = std::mem::take(&mut self.wanted);
+                    wanted.iter().filter(|(space, _)| *space == Space::Ranks as u8).for_each(|(_, key)| ranked::load(self, key));
+                    self.loaded.extend(wanted);
                 }
                 Err(error) => {
                     assert!(writes.is_empty(), "a command that fails has written nothing");
@@ -122,6 +159,7 @@ impl Memory {
                 }
                 Ok(given) => {
                     self.store(&writes);
+                    self.boards.iter().for_each(|boards| _ = boards.borrow_mut().store(1));
                     return Ok(given);
                 }
             }
@@ -335,7 +373,7 @@ fn sorted_sets_know_scores_and_ranks_at_any_size() {
             .run(0, |db| {
                 let set = SortedSet::open(db, b"z")?.map_or_else(SortedSet::empty, |(set, _)| set);
                 let all = set.range(db, 0, set.len(), false)?;
-                let rank = |(member, score): &(Vec<u8>, f64)| set.by_score.rank(db, &super::collection::scored(*score, member));
+                let rank = |(member, score): &(Vec<u8>, f64)| set.rank(db, *score, member);
                 let ranks: Result<Vec<u64>, Stop> = all.clone().iter().map(rank).collect();
                 Ok((all, ranks?))
             })

@@ -14,8 +14,10 @@
 
 use super::db::{Db, Stop, damaged};
 use super::order::ORDERED_LEN_MAX;
+use crate::base::bytes::replace;
 use crate::base::checksum::hash64;
 use crate::base::codec::{Reader, put_bytes, put_varint};
+use crate::base::prefetch::prefetch_lines;
 use std::cell::Cell;
 use std::ops::Range;
 use way::{Change, Way, head_of, is_above};
@@ -27,16 +29,18 @@ mod way;
 const ROOT_BYTES_MAX: usize = 896;
 /// A leaf that grows beyond this is divided. It is searched from its beginning.
 const LEAF_BYTES_MAX: usize = 512;
-/// The same of streams, whose leaves grow at their ends.
+/// The same of lists and streams, whose leaves are full when they come, or grow at their ends.
 const ROW_LEAF_BYTES_MAX: usize = 2048;
 /// The same for a branch, which is written only when a leaf was divided; and where it counts items, with each that comes or goes.
-const BRANCH_BYTES_MAX: usize = 896;
+const BRANCH_BYTES_MAX: usize = 3584;
 const COUNTING_BRANCH_BYTES_MAX: usize = 640;
 /// A leaf that is filled to less than this part is joined with its neighbour, if both are small.
 const SPARSE_PART: usize = 4;
 /// Leaves that are asked for together when one is missing.
 const AHEAD: usize = 64;
 const PLACE_BITS: u32 = 52;
+/// How many places items of a hashed tree may have.
+pub const PLACES: u64 = 1 << PLACE_BITS;
 /// How often an item is drawn anew where leaves are not equally full.
 const DRAWS_MAX: usize = 32;
 
@@ -148,7 +152,7 @@ pub fn put_item(out: &mut Vec<u8>, shape: Shape, first: &[u8], second: &[u8]) {
 }
 
 /// Where an item of a hashed tree lies. SCAN tells it to clients, of which some keep no more than 53 bits.
-fn place_of(first: &[u8]) -> u64 {
+pub fn place_of(first: &[u8]) -> u64 {
     hash64(first) >> (64 - PLACE_BITS)
 }
 
@@ -190,6 +194,22 @@ fn put_child(out: &mut Vec<u8>, child: &Child) {
     put_bytes(out, &child.from);
 }
 
+/// The first child of these bytes, which begin at `start` of their branch, and what lies behind it. None: it has longer numbers than most.
+#[inline(always)]
+fn short_child(bytes: &[u8], start: usize) -> Option<(Seen<'_>, &[u8])> {
+    let (id, rest) = bytes.split_first_chunk()?;
+    let (len, used) = match *rest {
+        [one @ 0..0x80, ..] => (u64::from(one), 1),
+        [one, two @ 0..0x80, ..] => (u64::from(one & 0x7f) | u64::from(two) << 7, 2),
+        _ => return None,
+    };
+    let from_len = rest.get(used).copied().filter(|len| *len < 0x80)?;
+    let (from, behind) = rest[used + 1..].split_at_checked(usize::from(from_len))?;
+    let count_end = start + size_of::<u64>() + used;
+    let end = count_end + 1 + from.len();
+    Some((Seen { id: u64::from_be_bytes(*id), len, from, start, count_end, end }, behind))
+}
+
 /// The children of a branch, one after another.
 struct Children<'a> {
     reader: Reader<'a>,
@@ -207,6 +227,10 @@ impl<'a> Children<'a> {
             return Ok(None);
         }
         let start = self.len - self.reader.rest().len();
+        if let Some((seen, rest)) = short_child(self.reader.rest(), start) {
+            self.reader = Reader::new(rest);
+            return Ok(Some(seen));
+        }
         let mut count_left = 0;
         let mut read = || {
             let (id, len) = (u64::from_be_bytes(self.reader.array()?), self.reader.varint()?);
@@ -314,7 +338,8 @@ impl Tree {
     }
 
     fn leaf_bytes_max(&self) -> usize {
-        if self.shape == (Shape { order: Order::Sorted, has_second: true }) { ROW_LEAF_BYTES_MAX } else { LEAF_BYTES_MAX }
+        let is_row = self.shape.order == Order::Listed || self.shape == (Shape { order: Order::Sorted, has_second: true });
+        if is_row { ROW_LEAF_BYTES_MAX } else { LEAF_BYTES_MAX }
     }
 
     fn branch_bytes_max(&self) -> usize {
@@ -526,7 +551,7 @@ impl Tree {
         let mut item = Vec::with_capacity(first.len() + second.len() + 4);
         put_item(&mut item, self.shape, first, second);
         let mut leaf = self.leaf_bytes().ok_or_else(damaged)?.to_vec();
-        leaf.splice(at..at, item);
+        replace(&mut leaf, at..at, &item);
         self.len += 1;
         self.store_root_leaf(db, leaf)
     }
@@ -552,7 +577,10 @@ impl Tree {
     /// Shows the leaf at the end of a way.
     fn see_leaf<R>(&self, db: &mut Db<'_>, way: &Way, show: impl FnOnce(&[u8]) -> Result<R, Stop>) -> Result<R, Stop> {
         match (way.id, &self.root) {
-            (Some(id), _) => db.see_node(id, show),
+            (Some(id), _) => db.see_node(id, |leaf| {
+                prefetch_lines(leaf);
+                show(leaf)
+            }),
             (None, Root::Leaf(leaf)) => show(leaf),
             (None, Root::Node(_)) => Err(damaged()),
         }
@@ -580,7 +608,7 @@ impl Tree {
             Some((place, _)) if way.is_short => self.way(db, Target::Place(place))?,
             _ => way,
         };
-        leaf.splice(place, new.iter().copied());
+        replace(&mut leaf, place, new);
         self.store(db, way, leaf, more)
     }
 
@@ -746,7 +774,7 @@ impl Tree {
                     shown += 1;
                 }
             }
-            if end == 1 << PLACE_BITS {
+            if end == PLACES {
                 return Ok(0);
             }
             from = end;
@@ -758,7 +786,7 @@ impl Tree {
 
     /// The leaf of a hashed tree that has a place, and the places that are its own.
     fn leaf_at(&self, db: &mut Db<'_>, root: u64, place: u64) -> Result<Spread, Stop> {
-        let (mut id, mut start, mut end) = (root, 0, 1 << PLACE_BITS);
+        let (mut id, mut start, mut end) = (root, 0, PLACES);
         for _ in 1..self.height {
             let branch = db.node(id)?;
             let children = Children::new(&branch).all()?;
@@ -782,7 +810,7 @@ impl Tree {
                 Root::Node(root) => {
                     let place = db.random.next_u64() >> (64 - PLACE_BITS);
                     let Spread { leaf, start, end } = self.leaf_at(db, *root, place)?;
-                    (leaf, (end - start) as f64 / (1u64 << PLACE_BITS) as f64)
+                    (leaf, (end - start) as f64 / PLACES as f64)
                 }
             };
             let items = Items::new(&leaf, self.shape).all()?;

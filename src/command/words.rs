@@ -5,8 +5,18 @@ use crate::wire::resp::Args;
 
 /// In the order of their names.
 #[rustfmt::skip]
-pub const WORDS: &[Row] = &[
+pub static WORDS: &[Row] = &[
+    word("acl|cat", -2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|deluser", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|dryrun", -4, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "7.0.0")),
+    word("acl|genpass", -2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|getuser", 3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|help", 2, "loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
     word("acl|list", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|load", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|log", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|save", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|setuser", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
     word("acl|users", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
     word("acl|whoami", 2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
     word("client|caching", 3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.0.0")),

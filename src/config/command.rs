@@ -1,6 +1,8 @@
 //! The command line: without a word it serves; with one it is the shell client, the verifier or the simulator.
 
+use super::conflicts::{Conflicts, MergeTest, MergeVerb};
 use super::target::{NodeFlags, TargetFlags, behind_word};
+use super::{Access, CertsRun};
 use super::{Durability, HOST_DEFAULT, PORT_DEFAULT, REDIS_PORT_DEFAULT, Refusal, Settings, guess, parse};
 use crate::base::record::Version;
 use crate::limits::{CORES_MAX, DATABASES, NODES_MAX, RF_MAX, VNODES_DEFAULT};
@@ -45,6 +47,9 @@ pub enum Command {
     Sim(SimRun),
     /// Run a cluster of processes on this machine.
     Local(LocalRun),
+    /// Try a merge function on examples.
+    MergeTest(MergeTest),
+    Certs(CertsRun),
 }
 
 /// A cluster on loopback.
@@ -64,6 +69,15 @@ pub struct LocalRun {
     /// End by itself after so long
     #[arg(long, value_name = "N", requires = "torture")]
     pub seconds: Option<u64>,
+    /// Give all nodes the certificate in this folder, as in ringkv-certs/localhost
+    #[arg(long, value_name = "D", value_parser = path())]
+    pub tls_dir: Option<PathBuf>,
+    /// Cut this node of the running cluster off from the others; clients still reach it
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["torture", "heal"], value_parser = clap::value_parser!(u16).range(1..=16))]
+    pub cut: Option<u16>,
+    /// Let this node of the running cluster reach the others again
+    #[arg(long, value_name = "NODE", conflicts_with = "torture", value_parser = clap::value_parser!(u16).range(1..=16))]
+    pub heal: Option<u16>,
 }
 
 pub use super::target::{Target, Whole};
@@ -86,6 +100,17 @@ pub struct ImportRun {
     /// File with the server's password, which others on this machine could see in the URL
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub source_secret_file: Option<PathBuf>,
+    /// For rediss://: trust this CA, and not those of this system
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    pub source_tls_ca: Option<PathBuf>,
+    /// For rediss://: a certificate to show, if the server asks for one
+    #[arg(long, value_name = "FILE", value_parser = path(), requires = "source_tls_key")]
+    pub source_tls_cert: Option<PathBuf>,
+    /// Its key
+    #[arg(long, value_name = "FILE", value_parser = path(), requires = "source_tls_cert")]
+    pub source_tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub access: Access,
     /// Also delete keys of the node that the server does not have, in the copied databases
     #[arg(long)]
     pub delete: bool,
@@ -139,6 +164,7 @@ pub enum Word {
     },
     Info,
     Namespaces(Namespaces),
+    Conflicts(Conflicts),
     Snapshot {
         name: String,
     },
@@ -246,6 +272,12 @@ pub struct SimRun {
     /// A cluster of nodes instead of one node
     #[arg(long)]
     pub cluster: bool,
+    /// The databases of a cluster, with Redis clients
+    #[arg(long, conflicts_with_all = ["cluster", "cores"])]
+    pub databases: bool,
+    /// A cluster whose clients write siblings, sets and counters on both sides of partitions
+    #[arg(long, conflicts_with_all = ["cluster", "databases"])]
+    pub conflicts: bool,
     /// Programs of two versions in the cluster, upgraded under way
     #[arg(long, requires = "cluster")]
     pub upgrades: bool,
@@ -267,6 +299,7 @@ pub struct SimRun {
 }
 
 /// The first look: either all is said, or a node's settings await the file.
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub(super) enum Parsed {
     Done(Command),
     Serve { file: Option<PathBuf>, settings: Box<Settings> },
@@ -310,6 +343,9 @@ enum Verb {
         /// Only over this version
         #[arg(long, value_name = "VERSION", value_parser = parse::version)]
         if_version: Option<Version>,
+        /// Replace the values that `siblings` printed with this context
+        #[arg(long, value_name = "CONTEXT", conflicts_with_all = ["if_absent", "if_present", "if_version", "database"])]
+        context: Option<String>,
         #[command(flatten)]
         database: DatabaseFlag,
         #[command(flatten)]
@@ -327,7 +363,25 @@ enum Verb {
     /// Print a value
     Get(OneKey),
     /// Delete a key
-    Del(OneKey),
+    Del {
+        #[command(flatten)]
+        one: OneKey,
+        /// Delete only the values that `siblings` printed with this context
+        #[arg(long, value_name = "CONTEXT", conflicts_with = "database")]
+        context: Option<String>,
+    },
+    /// Print the context of a key, then its concurrent values, a line each
+    Siblings {
+        #[command(flatten)]
+        key: Key,
+        #[command(flatten)]
+        target: TargetFlags,
+    },
+    /// Try, store or list functions that merge concurrent values
+    Merge {
+        #[command(subcommand)]
+        verb: MergeVerb,
+    },
     /// Print how long a key has to live
     Ttl(OneKey),
     /// Forget a key after a while
@@ -368,6 +422,7 @@ enum Verb {
     /// Print the node's figures
     Info(TargetFlags),
     /// List, create or alter namespaces
+    #[command(visible_alias = "namespace")]
     Ns {
         #[command(subcommand)]
         verb: NsVerb,
@@ -406,6 +461,7 @@ enum Verb {
     /// rack ID NAME        Change a node's rack
     /// plan CHANGE         Print what one of these changes would move
     /// cancel              Stop a change; what has not moved stays
+    /// databases           Which nodes have the databases of Redis clients, and which leads
     /// repair              Compare this node's replicas with the others'
     /// lost ID...          Go on without nodes that never come back
     #[command(verbatim_doc_comment)]
@@ -433,6 +489,8 @@ enum Verb {
     },
     /// Print how evenly a cluster would hold its data, and what a join and a leave would move; exit code 1 if a goal is missed
     Ring(RingRun),
+    /// Make a CA and certificates for the nodes of a cluster
+    Certs(CertsRun),
     /// Run the simulator
     Sim(SimRun),
     /// Run a cluster of processes on this machine until Ctrl-C
@@ -511,6 +569,12 @@ enum NsVerb {
         /// In a cluster: how many replicas each of its keys has, 1, 3 or 5 (3); it stays so for the namespace's life
         #[arg(long, value_name = "N", value_parser = parse::replicas)]
         replicas: Option<u8>,
+        /// What becomes of concurrent writes: newest, siblings, crdt or merge:NAME. With the last three the default level is `one`
+        #[arg(long, value_name = "POLICY")]
+        on_conflict: Option<String>,
+        /// Show it to Redis clients as this database
+        #[arg(long, value_name = "N", value_parser = database_number(), requires = "on_conflict")]
+        redis_database: Option<u8>,
         #[command(flatten)]
         target: TargetFlags,
     },
@@ -520,6 +584,9 @@ enum NsVerb {
         /// How long keys live that are put without a TTL; `none` takes it away
         #[arg(long, value_parser = ttl_or_none)]
         ttl: Option<TtlChange>,
+        /// Show a namespace with a conflict policy to Redis clients as this database; `none` ends that
+        #[arg(long, value_name = "N", conflicts_with_all = ["ttl", "durability", "compression", "levels"])]
+        redis_database: Option<String>,
         #[arg(long, value_name = "WHEN", value_parser = parse::durability)]
         durability: Option<Durability>,
         /// How tables keep its values, `none` or `lz4`; what is on disk follows as it is merged
@@ -569,11 +636,38 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
         Verb::Restore { file, target } => return Ok(Parsed::Done(Command::Restore { file, target: whole(target)? })),
         Verb::Completion { shell } => return Err(completion(shell)),
         Verb::Man { command } => return Err(manual(command.as_deref())),
-        Verb::Import(run) => return Ok(Parsed::Done(Command::Import(run))),
+        Verb::Import(run) => {
+            return Ok(Parsed::Done(Command::Import(ImportRun { access: run.access.or(|name| std::env::var_os(name)), ..run })));
+        }
+        Verb::Certs(run) => return Ok(Parsed::Done(Command::Certs(run))),
         Verb::Sim(run) => return Ok(Parsed::Done(Command::Sim(run))),
         Verb::Local(run) => return Ok(Parsed::Done(Command::Local(run))),
-        Verb::Put { key, value, literal, ttl, if_absent, if_present, if_version, database: flag, target } => {
-            database = flag.database;
+        Verb::Merge { verb: MergeVerb::Test(test) } => return Ok(Parsed::Done(Command::MergeTest(test))),
+        Verb::Merge { verb: MergeVerb::List(target) } => (target, Word::Conflicts(Conflicts::Functions)),
+        Verb::Merge { verb: MergeVerb::Store { name, file, target } } => {
+            (target, Word::Conflicts(Conflicts::Function { name, file: Some(file) }))
+        }
+        Verb::Merge { verb: MergeVerb::Delete { name, target } } => (target, Word::Conflicts(Conflicts::Function { name, file: None })),
+        Verb::Info(target) => (target, Word::Info),
+        Verb::Ns { verb } => namespaces(verb)?,
+        Verb::Snapshot { name, target } => (target, Word::Snapshot { name }),
+        Verb::Cluster { words, target } => (target, Word::Cluster { words: words.join(" ") }),
+        about_keys => word_about_keys(about_keys, &mut database)?,
+    };
+    Ok(Parsed::Done(Command::Client(Client { target: target.resolve()?, word, database })))
+}
+
+fn word_about_keys(verb: Verb, database: &mut Option<u8>) -> Result<(TargetFlags, Word), Refusal> {
+    Ok(match verb {
+        Verb::Siblings { key, target } => (target, Word::Conflicts(Conflicts::Siblings { key: key.bytes()? })),
+        Verb::Put { key, value, literal, ttl, context: Some(context), target, .. } => {
+            (target, Word::Conflicts(Conflicts::Resolve { key: key.bytes()?, context, value: Some(input(value, literal)?), ttl }))
+        }
+        Verb::Del { one, context: Some(context) } => {
+            (one.target, Word::Conflicts(Conflicts::Resolve { key: one.key.bytes()?, context, value: None, ttl: None }))
+        }
+        Verb::Put { key, value, literal, ttl, if_absent, if_present, if_version, database: flag, target, context: None } => {
+            *database = flag.database;
             let condition = match (if_absent, if_present, if_version) {
                 (true, ..) => Condition::IfAbsent,
                 (_, true, _) => Condition::IfPresent,
@@ -583,19 +677,19 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
             (target, Word::Put { key: key.bytes()?, value: input(value, literal)?, ttl, condition })
         }
         Verb::Call { database: flag, target, words } => {
-            database = Some(flag.database.unwrap_or_default());
+            *database = flag.database.or(target.is_default_namespace().then_some(0));
             (target, Word::Call { words: words.into_iter().map(OsString::into_vec).collect() })
         }
-        Verb::Get(one) => one.word(&mut database, |key| Word::Get { key })?,
-        Verb::Del(one) => one.word(&mut database, |key| Word::Del { key })?,
-        Verb::Ttl(one) => one.word(&mut database, |key| Word::Ttl { key })?,
-        Verb::Persist(one) => one.word(&mut database, |key| Word::Persist { key })?,
+        Verb::Get(one) => one.word(database, |key| Word::Get { key })?,
+        Verb::Del { one, context: None } => one.word(database, |key| Word::Del { key })?,
+        Verb::Ttl(one) => one.word(database, |key| Word::Ttl { key })?,
+        Verb::Persist(one) => one.word(database, |key| Word::Persist { key })?,
         Verb::Expire { key, duration, database: flag, target } => {
-            database = flag.database;
+            *database = flag.database;
             (target, Word::Expire { key: key.bytes()?, after: duration })
         }
         Verb::Scan { vnode, limit, prefix, hex, json, database: flag, target } => {
-            database = flag.database;
+            *database = flag.database;
             let form = match (hex, json) {
                 (true, _) => KeyForm::Hexadecimal,
                 (_, true) => KeyForm::Json,
@@ -603,12 +697,8 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
             };
             (target, Word::Scan { vnode, limit, prefix: prefix.into_vec(), form })
         }
-        Verb::Info(target) => (target, Word::Info),
-        Verb::Ns { verb } => namespaces(verb)?,
-        Verb::Snapshot { name, target } => (target, Word::Snapshot { name }),
-        Verb::Cluster { words, target } => (target, Word::Cluster { words: words.join(" ") }),
-    };
-    Ok(Parsed::Done(Command::Client(Client { target: target.resolve()?, word, database })))
+        _ => unreachable!("`parse` has the other verbs"),
+    })
 }
 
 fn whole(flags: NodeFlags) -> Result<Whole, Refusal> {
@@ -658,13 +748,20 @@ fn manual(command: Option<&str>) -> Refusal {
 fn namespaces(verb: NsVerb) -> Result<(TargetFlags, Word), Refusal> {
     let (target, word) = match verb {
         NsVerb::List(target) => (target, Namespaces::List),
-        NsVerb::Create { name, ttl, durability, compression, levels, replicas, target } => {
-            (target, Namespaces::Create { name, ttl, durability, compression, levels: levels.unwrap_or_default(), replicas })
+        NsVerb::Create { name, ttl, durability, compression, levels, replicas, on_conflict, redis_database, target } => {
+            let namespace = Namespaces::Create { name, ttl, durability, compression, levels: levels.unwrap_or_default(), replicas };
+            let Some(policy) = on_conflict else { return Ok((target, Word::Namespaces(namespace))) };
+            return Ok((target, Word::Conflicts(Conflicts::Create { namespace, policy, redis_database })));
+        }
+        NsVerb::Alter { name, redis_database: Some(text), target, .. } => {
+            let number = (text != "none").then(|| text.parse()).transpose();
+            let number = number.map_err(|_| Refusal::config("redis-database is a number from 0 to 15, or none"))?;
+            return Ok((target, Word::Conflicts(Conflicts::Database { name, number })));
         }
         NsVerb::Alter { ttl: None, durability: None, compression: None, levels: None, .. } => {
             return Err(Refusal::config("ns alter changes nothing without --ttl, --durability, --compression or --default-level"));
         }
-        NsVerb::Alter { name, ttl, durability, compression, levels, target } => {
+        NsVerb::Alter { name, ttl, durability, compression, levels, target, .. } => {
             let (ttl, levels) = (ttl.map(|change| change.0), levels.unwrap_or_default());
             (target, Namespaces::Alter { name, ttl, durability, compression, levels })
         }

@@ -11,7 +11,7 @@ const ELSEWHERE: &[(&[&str], &str)] = &[
     (&["start", "run", "serve", "server", "up"], "`ringkv` without a command starts a node"),
     (&["dump", "export", "save"], "`ringkv backup FILE` writes all keys to a file"),
     (&["load"], "`ringkv restore FILE` puts the keys of a backup"),
-    (&["namespace", "namespaces"], "`ringkv ns` lists, makes and changes namespaces"),
+    (&["namespaces"], "`ringkv ns` lists, makes and changes namespaces"),
 ];
 
 /// Settings of other tools, and the one that is most like them here.

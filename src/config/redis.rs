@@ -1,7 +1,7 @@
 //! What flags and the configuration file say of the Redis port's settings, in the words of CONFIG SET.
 
 use super::parse::{self, Size, size};
-use super::{Durability, Refusal, Settings};
+use super::{Durability, MEMORY_BYTES_MIN_PER_CORE, Refusal, Settings};
 use crate::base::events;
 use crate::base::eviction::Policy;
 
@@ -31,4 +31,19 @@ pub(super) fn settings(said: &Settings) -> Result<Vec<(String, String)>, Refusal
         add("notify-keyspace-events", events::letters_of(text).ok_or_else(refused)?);
     }
     Ok(found)
+}
+
+/// What `redis-memory` sets aside of a node's memory.
+pub(super) fn memory(said: &Settings, node_bytes: u64, cores: u64) -> Result<Option<u64>, Refusal> {
+    let Some(text) = &said.redis_memory else { return Ok(None) };
+    let bytes = match size(text).map_err(|why| Refusal::config(format!("redis-memory: {why}")))? {
+        Size::Bytes(bytes) => bytes,
+        Size::Percent(percent) => node_bytes * percent / 100,
+    };
+    let least = MEMORY_BYTES_MIN_PER_CORE;
+    if !(least..=node_bytes - least * cores).contains(&bytes) {
+        let (least, all) = (least >> 20, node_bytes >> 20);
+        return Err(Refusal::config(format!("redis-memory {text}: the databases and each core need {least} MiB, and memory is {all} MiB")));
+    }
+    Ok(Some(bytes))
 }

@@ -1,5 +1,6 @@
 //! Which node the shell client asks: flags over the environment over defaults.
 
+use super::Access;
 use super::command::path;
 use super::{HOST_DEFAULT, PORT_DEFAULT, Refusal, parse};
 use crate::wire::command::LevelsAsked;
@@ -17,6 +18,7 @@ pub struct Target {
     pub host: String,
     pub port: u16,
     pub secret_file: Option<PathBuf>,
+    pub access: Access,
     pub namespace: String,
     pub level: Option<LevelsAsked>,
 }
@@ -27,6 +29,7 @@ pub struct Whole {
     pub host: String,
     pub port: u16,
     pub secret_file: Option<PathBuf>,
+    pub access: Access,
 }
 
 #[derive(Args)]
@@ -40,6 +43,8 @@ pub(super) struct NodeFlags {
     /// File with the node's secret [default: $RINGKV_SECRET_FILE]. Or $RINGKV_SECRET holds the secret itself
     #[arg(long, value_name = "FILE", value_parser = path())]
     secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    access: Access,
 }
 
 #[derive(Args)]
@@ -55,7 +60,7 @@ pub(super) struct TargetFlags {
 }
 
 /// What stands before the word of the shell client may be any of these.
-const FLAGS: [&str; 6] = ["--host", "--port", "--secret-file", "--namespace", "--level", "--database"];
+const FLAGS: [&str; 8] = ["--user", "--tls-ca", "--host", "--port", "--secret-file", "--namespace", "--level", "--database"];
 
 impl NodeFlags {
     /// `variable` looks into the environment.
@@ -78,14 +83,18 @@ impl NodeFlags {
             (None, Some(file)) => Some(parse::path(file).map_err(|why| Refusal::config(format!("{SECRET_FILE_VARIABLE}: {why}")))?),
             (file, _) => file,
         };
-        Ok(Whole { host, port: self.port.or(port).unwrap_or(PORT_DEFAULT), secret_file })
+        Ok(Whole { host, port: self.port.or(port).unwrap_or(PORT_DEFAULT), secret_file, access: self.access.or(&variable) })
     }
 }
 
 impl TargetFlags {
+    pub fn is_default_namespace(&self) -> bool {
+        self.namespace == "default"
+    }
+
     pub fn resolve(self) -> Result<Target, Refusal> {
-        let Whole { host, port, secret_file } = self.node.resolve(|name| std::env::var_os(name))?;
-        Ok(Target { host, port, secret_file, namespace: self.namespace, level: self.level })
+        let Whole { host, port, secret_file, access } = self.node.resolve(|name| std::env::var_os(name))?;
+        Ok(Target { host, port, secret_file, access, namespace: self.namespace, level: self.level })
     }
 }
 
@@ -112,6 +121,7 @@ pub(super) fn behind_word(mut args: Vec<OsString>) -> Vec<OsString> {
     while let Some(arg) = flag_at(at) {
         at += match arg.split_once('=') {
             _ if FLAGS.contains(&arg) => 2,
+            _ if arg == "--tls" => 1,
             Some((flag, _)) if FLAGS.contains(&flag) => 1,
             _ => break,
         };
@@ -130,7 +140,7 @@ mod tests {
     use super::*;
 
     fn resolved(host: Option<&str>, port: Option<u16>, address: &str) -> Result<(String, u16), String> {
-        let flags = NodeFlags { host: host.map(str::to_owned), port, secret_file: None };
+        let flags = NodeFlags { access: Default::default(), host: host.map(str::to_owned), port, secret_file: None };
         let whole = flags.resolve(|name| (name == ADDRESS_VARIABLE).then(|| address.into())).map_err(|refusal| refusal.text)?;
         Ok((whole.host, whole.port))
     }
@@ -153,7 +163,12 @@ mod tests {
 
     #[test]
     fn a_secret_file_is_named_by_the_environment_too() {
-        let flags = |secret_file: Option<&str>| NodeFlags { host: None, port: None, secret_file: secret_file.map(PathBuf::from) };
+        let flags = |secret_file: Option<&str>| NodeFlags {
+            access: Default::default(),
+            host: None,
+            port: None,
+            secret_file: secret_file.map(PathBuf::from),
+        };
         let named = |name: &str| (name == SECRET_FILE_VARIABLE).then(|| OsString::from("/etc/secret"));
         assert_eq!(flags(None).resolve(named).unwrap().secret_file, Some("/etc/secret".into()));
         assert_eq!(flags(Some("mine")).resolve(named).unwrap().secret_file, Some("mine".into()));

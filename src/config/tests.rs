@@ -80,6 +80,16 @@ fn settings_of_the_redis_port_come_from_flags_and_the_file() {
 }
 
 #[test]
+fn databases_of_a_cluster_get_a_part_of_memory_that_leaves_the_cores_enough() {
+    let founder = "--cores 0 --memory 1GiB --node-id 1 --founders 1=127.0.0.1:7400";
+    assert_eq!(config(founder, &[]).redis_memory_bytes, None);
+    assert_eq!(config(&format!("{founder} --redis-memory 75%"), &[]).redis_memory_bytes, Some(768 << 20));
+    for size in ["1GiB", "1KiB", "much"] {
+        assert!(refused(&format!("{founder} --redis-memory {size}"), "").starts_with("redis-memory"), "{size}");
+    }
+}
+
+#[test]
 fn io_is_forced_by_name_and_free_with_auto() {
     let io = |words: &str| config(words, &[("f", "io = \"epoll\"")]).io;
     assert_eq!([io("--io uring"), io("--config f"), io("--config f --io auto")], [Some(Backend::Uring), Some(Backend::Epoll), None]);
@@ -251,7 +261,10 @@ fn the_shell_clients_words_are_understood() {
     ] {
         assert_eq!(word(words).word, put_of(value, None), "{words}");
     }
-    assert_eq!(put.target, Target { host: "h".into(), port: 9, secret_file: None, namespace: "n".into(), level: None });
+    assert_eq!(
+        put.target,
+        Target { host: "h".into(), access: Default::default(), port: 9, secret_file: None, namespace: "n".into(), level: None }
+    );
     assert_eq!(word("get k").target.port, PORT_DEFAULT);
     let scan = |prefix: &str, form| Word::Scan { vnode: None, limit: 1000, prefix: prefix.into(), form };
     assert_eq!(word("scan").word, scan("", KeyForm::Text));

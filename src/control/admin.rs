@@ -3,10 +3,16 @@
 //! Bounds: `CONNECTIONS_MAX` connections (one more is closed at once), `HEAD_BYTES_MAX` bytes of a request's head, and
 //! `IDLE_MAX` without a finished head, which ends idle connections, clients that drip bytes and clients that never read alike.
 
+use super::secured::Secured;
 use super::{Source, overview, page};
+use crate::io::SocketAddr;
+use crate::io::tls::{NodeTls, PLAIN_REFUSED};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{
+    ACCEPT, ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+};
 use hyper::{Method, Request, Response, StatusCode, server::conn::http1, service::service_fn};
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -33,15 +39,22 @@ pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) type Shown = Arc<dyn Source + Send + Sync>;
 
 /// One connection from its first byte to its end, on any executor: its stream and its sleep.
-pub(super) async fn talk<S>(stream: S, source: Shown, idle_max: Duration, sleep: impl AsyncFn(Duration))
+pub(super) async fn talk<S>(stream: S, from: SocketAddr, source: Shown, idle_max: Duration, sleep: impl AsyncFn(Duration))
 where
     S: hyper::rt::Read + hyper::rt::Write + Unpin,
 {
+    let tls = NodeTls::current();
+    let First::A(Ok(stream)) = first(pin!(Secured::accept(stream, tls.as_deref())), pin!(sleep(idle_max))).await else { return };
+    let is_refused = !stream.has_tls && tls.is_some_and(|tls| !tls.allows_plain(from.ip()));
     let requests = Rc::new(Cell::new(0u64));
     let counted = requests.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         counted.set(counted.get() + 1);
-        let response = answer(&request, source.as_ref());
+        let response = match () {
+            () if is_refused => text(StatusCode::FORBIDDEN, page::PLAIN, format!("{PLAIN_REFUSED}\n")),
+            () if request.uri().path() == "/health" || is_admitted(&request, from, source.as_ref()) => answer(&request, source.as_ref()),
+            () => ask_for_login(),
+        };
         async move { Ok::<_, Infallible>(response) }
     });
     let mut builder = http1::Builder::new();
@@ -82,6 +95,21 @@ fn answer(request: &Request<Incoming>, source: &dyn Source) -> Response<Full<Byt
         "/info" => text(StatusCode::OK, page::PLAIN, source.info()),
         _ => text(StatusCode::NOT_FOUND, page::PLAIN, "there is / and /metrics, /health, /info\n".to_owned()),
     }
+}
+
+/// By HTTP's basic authentication, RFC 7617.
+fn is_admitted(request: &Request<Incoming>, from: SocketAddr, source: &dyn Source) -> bool {
+    let said = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+    let login =
+        said.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic")).and_then(|(_, text)| BASE64_STANDARD.decode(text.trim()).ok());
+    let mut parts = login.iter().flat_map(|login| login.splitn(2, |byte| *byte == b':'));
+    source.admits(from, parts.next().zip(parts.next()))
+}
+
+fn ask_for_login() -> Response<Full<Bytes>> {
+    let mut response = text(StatusCode::UNAUTHORIZED, page::PLAIN, "log in as a user with role:monitor, or who may run INFO\n".to_owned());
+    response.headers_mut().insert(WWW_AUTHENTICATE, hyper::header::HeaderValue::from_static("Basic realm=\"ringkv\", charset=\"UTF-8\""));
+    response
 }
 
 fn wants_json(request: &Request<Incoming>) -> bool {

@@ -7,6 +7,7 @@
 pub(super) mod on_glommio;
 pub(super) mod on_thread;
 
+use crate::base::drill;
 use crate::base::metrics::{Meaning, Report, counter, gauge};
 use crate::base::time::Mono;
 use crate::cluster::board::{Member, MemberBoard, Members, NewerTopology};
@@ -194,14 +195,16 @@ impl Shell {
 
     pub fn take_datagram(&mut self, now: Now, from: SocketAddr, bytes: &[u8]) -> Todo {
         let mut effects = std::mem::take(&mut self.effects);
-        self.gossip.on_datagram(now, to_address(from), bytes, &mut effects);
+        if !drill::is_cut_off() {
+            self.gossip.on_datagram(now, to_address(from), bytes, &mut effects);
+        }
         self.carry_out(now, effects)
     }
 
     /// What goes back over the stream, if anything does.
     pub fn take_stream(&mut self, now: Now, from: SocketAddr, bytes: &[u8]) -> (Option<Vec<u8>>, Todo) {
         let mut effects = std::mem::take(&mut self.effects);
-        let answer = self.gossip.on_stream(now, to_address(from), bytes, &mut effects);
+        let answer = if drill::is_cut_off() { None } else { self.gossip.on_stream(now, to_address(from), bytes, &mut effects) };
         (answer, self.carry_out(now, effects))
     }
 
@@ -222,6 +225,7 @@ impl Shell {
         let (mut todo, mut changed) = (Todo::default(), false);
         for effect in effects.drain(..) {
             match effect {
+                Effect::Send { .. } | Effect::Sync { .. } if drill::is_cut_off() => {}
                 Effect::Send { to, datagram } => todo.sends.push((self.to_socket(to), datagram)),
                 Effect::Sync { with } => todo.syncs.push(self.to_socket(with)),
                 Effect::Changed { .. } => changed = true,

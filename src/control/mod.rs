@@ -14,6 +14,7 @@ mod on_glommio;
 mod on_seam;
 pub mod overview;
 mod page;
+mod secured;
 mod signal;
 
 pub use admin::{CONNECTIONS_MAX, HEAD_BYTES_MAX, IDLE_MAX};
@@ -52,6 +53,10 @@ pub trait Source {
     /// What `metrics` had under other names before.
     fn former_metrics(&self) -> String {
         String::new()
+    }
+    /// Whether somebody may look, who has given this name and password or none. Anybody may ask for `health`.
+    fn admits(&self, _from: SocketAddr, _login: Option<(&[u8], &[u8])>) -> bool {
+        true
     }
     /// The page for people.
     fn overview(&self) -> Overview {

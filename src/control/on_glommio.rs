@@ -48,7 +48,9 @@ impl Slot {
         self.busy.set(true);
         let busy = self.busy.clone();
         self.task = Some(glommio::spawn_local(async move {
-            talk(Adapter(stream), source, idle_max, sleep).await;
+            if let Ok(from) = stream.peer_addr() {
+                talk(Adapter(stream), from, source, idle_max, sleep).await;
+            }
             busy.set(false);
         }));
     }

@@ -21,7 +21,7 @@ pub(super) async fn serve(io: Io, listener: Listener, source: Shown, idle_max: D
             First::A(()) => break,
             First::B(accepted) => accepted,
         };
-        let Ok((socket, _)) = accepted else {
+        let Ok((socket, from)) = accepted else {
             io.sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -33,7 +33,7 @@ pub(super) async fn serve(io: Io, listener: Listener, source: Shown, idle_max: D
         let (sleeper, busy, source) = (io.clone(), busy.clone(), source.clone());
         let stream = Stream { io: io.clone(), socket, unread: Vec::new(), taken: 0, receiving: None, sending: None };
         drop(io.spawn(Class::Foreground, async move {
-            talk(stream, source, idle_max, async |pause| sleeper.sleep(pause).await).await;
+            talk(stream, from, source, idle_max, async |pause| sleeper.sleep(pause).await).await;
             busy.set(busy.get() - 1);
         }));
     }

@@ -36,6 +36,8 @@ pub struct Batch {
     cells: usize,
     urgent: bool,
     payload: bool,
+    /// Some cell is of `Kind::Field`.
+    pub(super) has_fields: bool,
     newest: Version,
 }
 
@@ -45,13 +47,14 @@ impl Batch {
         let (last, place, scratch) = (Vec::new(), Vec::new(), Vec::new());
         let mut record = Vec::new();
         start_batch(&mut record);
-        Batch { record, last, place, scratch, cells: 0, urgent, payload: false, newest: Version::ZERO }
+        Batch { record, last, place, scratch, cells: 0, urgent, payload: false, has_fields: false, newest: Version::ZERO }
     }
 
     /// Adds a cell.
     pub fn push(&mut self, key: KeyRef<'_>, kind: Kind, element: &[u8], cell: &Cell<'_>) {
         self.place.clear();
         put_place(&mut self.place, key.namespace, key.token, key.key, kind, element);
+        self.has_fields |= kind == Kind::Field;
         self.push_cell(cell);
     }
 
@@ -64,7 +67,9 @@ impl Batch {
 
     /// The same, where a large string comes in one piece.
     pub(super) fn push_copy(&mut self, place: &[u8], cell: &Cell<'_>) {
-        match (cell.body, parse_place(place)) {
+        let parsed = parse_place(place);
+        self.has_fields |= parsed.as_ref().is_ok_and(|parsed| parsed.kind == Kind::Field);
+        match (cell.body, parsed) {
             (Body::Bytes(value), Ok(parsed)) if value.len() > CHUNK_BYTES => {
                 let key = unescape(parsed.escaped_key);
                 let key = KeyRef { namespace: parsed.namespace, token: parsed.token, key: &key };
@@ -139,7 +144,7 @@ impl Batch {
     pub fn clear(&mut self) {
         self.record.truncate(1);
         self.last.clear();
-        (self.cells, self.payload, self.newest) = (0, false, Version::ZERO);
+        (self.cells, self.payload, self.has_fields, self.newest) = (0, false, false, Version::ZERO);
     }
 
     pub(super) fn record(&self) -> &[u8] {

@@ -5,6 +5,7 @@
 
 use super::batch::Batch;
 use super::format::manifest::Edit;
+use super::format::wal::put_ceiling;
 use super::memtable::Memtable;
 use super::store::{Core, Engine};
 use super::table::breathe;
@@ -37,10 +38,20 @@ pub struct Ready {
 }
 
 impl Engine {
-    /// Begins a large write.
-    pub fn bulk(&self) -> Bulk {
-        let core = self.core.clone();
-        Bulk { cells: Memtable::new(core.memtable_config()), seq: core.wal.last(), core }
+    /// Begins a large write. It takes a sequence of its own from the log: with that of the last record, it would count as older than a drop
+    /// sequence that was set since (`store_void`).
+    ///
+    /// # Errors
+    /// As `write`.
+    pub fn bulk(&self) -> Result<Bulk, EngineError> {
+        let (core, mut record) = (self.core.clone(), Vec::new());
+        put_ceiling(&mut record, 0);
+        let seq = core.noted(core.wal.append(&record, true))?;
+        core.mems.borrow_mut().active.cover(seq);
+        if core.is_due() {
+            core.seal();
+        }
+        Ok(Bulk { cells: Memtable::new(core.memtable_config()), seq, core })
     }
 }
 
@@ -65,7 +76,10 @@ impl Bulk {
     /// # Errors
     /// `DiskFull`, `Overloaded`, `Stopped`; of the disk. Nothing has changed.
     pub async fn write(self) -> Result<Written, EngineError> {
-        Engine { core: self.core.clone() }.may_grow()?;
+        let engine = Engine { core: self.core.clone() };
+        engine.may_grow()?;
+        // After a crash, the log must not give out sequences that a table has.
+        engine.wait_durable(self.seq).await?;
         let tables = self.core.noted(self.core.tables.write_out(&self.cells, |_| ()).await)?;
         Ok(Written { bulk: self, tables })
     }

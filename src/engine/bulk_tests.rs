@@ -59,7 +59,7 @@ fn a_large_write_happens_whole_or_not_at_all() {
                 let engine = open(&io).await;
                 assert_eq!(values(&engine, &io).await, [b"old"]);
                 world.crash_at_op(machine, world.disk_ops(machine).max(opened) + crash_op, site);
-                let mut bulk = engine.bulk();
+                let mut bulk = engine.bulk().unwrap();
                 for part in 0..3 {
                     bulk.add(&batch(&engine, &io, part * KEYS / 3..(part + 1) * KEYS / 3, b"new")).unwrap();
                 }

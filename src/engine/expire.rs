@@ -98,7 +98,7 @@ struct Count {
 pub struct DiskExpiry {
     counts: RefCell<BTreeMap<TableId, Count>>,
     /// Tables that are not known otherwise are counted from here on.
-    opened_ms: WallMs,
+    pub(super) opened_ms: Cell<WallMs>,
     /// No deadline on disk that is still to be counted lies below.
     due_ms: Cell<WallMs>,
     lags: RefCell<Lags>,
@@ -113,7 +113,7 @@ impl DiskExpiry {
         let turns = super::manifest::Turns::default();
         DiskExpiry {
             counts: RefCell::default(),
-            opened_ms,
+            opened_ms: Cell::new(opened_ms),
             due_ms: Cell::new(0),
             lags: RefCell::default(),
             superseded: Cell::new(0),
@@ -151,7 +151,7 @@ impl DiskExpiry {
     /// Up to where the deadlines of all these tables are counted.
     pub(super) fn counted_ms_of<'a>(&self, ids: impl Iterator<Item = &'a TableId>) -> WallMs {
         let counts = self.counts.borrow();
-        ids.map(|id| counts.get(id).map_or(self.opened_ms, |count| count.counted_ms)).min().unwrap_or(self.opened_ms)
+        ids.map(|id| counts.get(id).map_or(self.opened_ms.get(), |count| count.counted_ms)).min().unwrap_or(self.opened_ms.get())
     }
 }
 
@@ -167,22 +167,27 @@ impl Tables {
     /// # Errors
     /// Of reading tables.
     pub async fn expire(&self, memory: &impl Memory) -> Result<(), EngineError> {
-        if self.io.wall_ms() < self.expiry.due_ms.get() {
+        if self.reclaim_ms() < self.expiry.due_ms.get() {
             return Ok(());
         }
         let _turn = self.expiry.turn().await;
         self.count_expired(memory).await.map(|_| ())
     }
 
+    /// What has expired by then is reclaimed.
+    pub(super) fn reclaim_ms(&self) -> WallMs {
+        self.io.wall_ms().saturating_sub(self.config().reclaim_after_ms)
+    }
+
     /// The same for one who has the turn. Gives the instant up to which all tables are counted.
     pub(super) async fn count_expired(&self, memory: &impl Memory) -> Result<WallMs, EngineError> {
         let tree = self.tree();
-        let now_ms = self.io.wall_ms();
+        let now_ms = self.reclaim_ms();
         self.expiry.counts.borrow_mut().retain(|id, _| self.manifest.state().tables.contains_key(id));
         let mut due_ms = WallMs::MAX;
         for table in tree.tables() {
             let taken = self.expiry.counts.borrow_mut().remove(&table.record.id);
-            let mut count = taken.unwrap_or(Count { counted_ms: self.expiry.opened_ms, cursor: None });
+            let mut count = taken.unwrap_or(Count { counted_ms: self.expiry.opened_ms.get(), cursor: None });
             let result = self.count_table(&tree, table, &mut count, now_ms, memory).await;
             self.expiry.is_late.set(false);
             due_ms = due_ms.min(count.cursor.as_ref().and_then(Expiring::next_deadline_ms).unwrap_or(WallMs::MAX));

@@ -274,7 +274,7 @@ impl Memtable {
     /// Panics when addresses run out, some 64 GiB after the owner should have rotated it.
     pub fn insert(&mut self, place: &[u8], cell: &Cell<'_>, seq: Seq) -> bool {
         let tag = self.tag(place);
-        self.seqs = Some(self.seqs.map_or((seq, seq), |(first, last)| (first.min(seq), last.max(seq))));
+        self.cover(seq);
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();
         let changed = match self.find(tag, place) {
@@ -389,7 +389,12 @@ impl Memtable {
         self.replaced
     }
 
-    /// The first and last log record that put something here.
+    /// Counts a log record among its own, even one without cells: a flush releases the log up to there.
+    pub fn cover(&mut self, seq: Seq) {
+        self.seqs = Some(self.seqs.map_or((seq, seq), |(first, last)| (first.min(seq), last.max(seq))));
+    }
+
+    /// The first and last log record that it covers.
     pub fn seqs(&self) -> Option<(Seq, Seq)> {
         self.seqs
     }

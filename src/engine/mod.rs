@@ -27,6 +27,7 @@ pub mod inspect;
 mod inspect_tests;
 pub mod levels;
 pub mod live_files;
+pub mod log;
 pub mod manifest;
 #[cfg(test)]
 mod manifest_tests;
@@ -48,6 +49,8 @@ pub mod salvage;
 mod salvage_tests;
 pub mod snapshot;
 pub mod store;
+pub mod store_fields;
+mod store_journal;
 pub mod store_marks;
 mod store_open;
 mod store_read;
@@ -77,8 +80,8 @@ mod verify_folder_tests;
 pub mod vnode_set;
 pub mod wal;
 mod wal_plan;
-mod wal_replay;
-mod wal_segments;
+pub(crate) mod wal_replay;
+pub(crate) mod wal_segments;
 #[cfg(test)]
 mod wal_tests;
 

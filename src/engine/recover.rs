@@ -21,7 +21,7 @@ use super::moving::Moving;
 use super::vnode_set::VnodeSet;
 use crate::base::codec::Malformed;
 use crate::io::Io;
-use crate::io::op::OpenHow;
+use crate::io::op::{Entry, OpenHow};
 use crate::limits::{CLUSTER_VERSION_MIN, cluster_version};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,11 +30,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 
-pub(super) const LAYOUT: &str = "LAYOUT";
+pub const LAYOUT: &str = "LAYOUT";
 /// What a folder that this program does not know needs.
 pub(super) const LATER_LAYOUT: &str = "a later version of the data folder";
 const LAYOUT_NEW: &str = "LAYOUT.new";
-pub(super) const TABLES: &str = "tables";
+pub const TABLES: &str = "tables";
 
 /// Which core owns a vnode: (vnode, cores) → core. The cluster's rule, handed in.
 pub type CoreOf = fn(u32, u16) -> u16;
@@ -73,6 +73,38 @@ pub fn lasting_parts(data: &Path, folders: &[String]) -> (Vec<PathBuf>, Vec<Path
     let shards: Vec<PathBuf> = folders.iter().filter(|name| generation_of(name).is_some()).map(|name| data.join(name)).collect();
     let files = shards.iter().map(|shard| shard.join(manifest::CURRENT)).chain([data.join(LAYOUT)]).collect();
     ([&[data.join(TABLES)], &shards[..]].concat(), files)
+}
+
+/// The entry of a file or folder in its parent; none if either is missing.
+async fn entry_of(io: &Io, path: &Path) -> Result<Option<Entry>, EngineError> {
+    match io.list(path.parent().unwrap_or(path)).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        listed => Ok(listed?.into_iter().find(|entry| path.ends_with(&entry.name))),
+    }
+}
+
+/// Whether there is such a file or folder.
+///
+/// # Errors
+/// Of the disk.
+pub async fn exists(io: &Io, path: &Path) -> Result<bool, EngineError> {
+    Ok(entry_of(io, path).await?.is_some())
+}
+
+/// Removes a file, or a folder with all that is in it, if it is there.
+///
+/// # Errors
+/// Of the disk.
+pub async fn remove_all(io: &Io, path: &Path) -> Result<(), EngineError> {
+    let Some(found) = entry_of(io, path).await? else { return Ok(()) };
+    if !found.is_dir {
+        return Ok(io.remove(path).await?);
+    }
+    for entry in io.list(path).await? {
+        let inner = path.join(&entry.name);
+        if entry.is_dir { Box::pin(remove_all(io, &inner)).await? } else { io.remove(&inner).await? }
+    }
+    Ok(io.remove_dir(path).await?)
 }
 
 /// The generation of a shard's folder.
@@ -114,9 +146,7 @@ impl NodeStore {
     /// Damage, with file and offset; a later format; a folder whose vnodes are not a power of two.
     pub async fn open(io: &Io, data: &Path, config: NodeConfig) -> Result<Arc<NodeStore>, EngineError> {
         assert!(config.cores > 0 && config.vnodes.is_power_of_two());
-        io.make_dir(data).await?;
-        let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty());
-        io.sync_dir(parent.unwrap_or(Path::new("."))).await?;
+        io.make_durable_dir(data).await?;
         let names: Vec<String> = io.list(data).await?.into_iter().map(|entry| entry.name).collect();
         let found = if names.iter().any(|name| name == LAYOUT) { Some(read_layout(io, data).await?) } else { None };
         // Whoever opens it for a cluster has asked the operator (`node::cluster`), and it is a copy no more.
@@ -252,6 +282,14 @@ impl NodeStore {
     /// Of the disk.
     pub async fn snapshot_layout(&self, io: &Io, to: &Path) -> Result<(), EngineError> {
         write_layout(io, to, &Layout { is_copy: true, ..self.layout() }).await
+    }
+
+    /// The same for a copy of a cluster's databases. It is not marked as a copy, since its replica knows how far it goes.
+    ///
+    /// # Errors
+    /// Of the disk.
+    pub async fn replica_layout(&self, io: &Io, to: &Path) -> Result<(), EngineError> {
+        write_layout(io, to, &self.layout()).await
     }
 
     fn layout(&self) -> Layout {

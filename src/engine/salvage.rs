@@ -226,6 +226,7 @@ impl Salvage<'_> {
     async fn open_tables(&self, core: u16, manifest: Manifest) -> Result<Tables, EngineError> {
         let dir = self.to.join(TABLES);
         let config = TablesConfig {
+            reclaim_after_ms: 0,
             dir: dir.clone(),
             shard: core,
             vnodes: self.layout.vnodes,

@@ -9,16 +9,18 @@ use super::batch::{Batch, KeyRef};
 use super::busy::Busy;
 use super::cell_cache::CellCache;
 use super::expire::Lags;
-use super::memtable::{self, Memtable, MemtableConfig, oldest_part};
+use super::format::wal::VoidRecord;
+use super::log::Log;
+use super::memtable::{self, Memtable, MemtableConfig, Tag, oldest_part};
 use super::pace::rate;
 use super::pick::Policy;
 use super::recover::NodeStore;
 use super::room::{Room, RoomHook};
 use super::store_marks::RemnantFloors;
 use super::tables::Tables;
-use super::wal::{CEILING_AHEAD, DurableHook, Wal, WalStats};
+use super::wal::{CEILING_AHEAD, DurableHook, WalStats};
 use super::{EngineError, Planted, Seq};
-use crate::base::record::{NamespaceId, Version, vnode_of};
+use crate::base::record::{Cell as Stored, NamespaceId, Version, vnode_of};
 use crate::base::time::{HybridClock, Mono, WallMs, hlc_ms};
 use crate::io::Io;
 use crate::io::signal::Signal;
@@ -61,6 +63,8 @@ pub struct EngineConfig {
     /// In a cluster: what was begun while a value was alive is over, by every node's clock, so long after all know that it has expired.
     /// `None`: this node alone holds the data.
     pub begun_is_over_ms: Option<u64>,
+    /// What has expired is reclaimed so much later: until then a node whose clock is behind may give it another deadline.
+    pub reclaim_after_ms: u64,
     /// Seeds the hash tables; drawn at start.
     pub hash_seed: u64,
     /// When tables are merged.
@@ -85,6 +89,7 @@ impl EngineConfig {
             block_bytes: BLOCK_BYTES,
             forget_after_ms: None,
             begun_is_over_ms: None,
+            reclaim_after_ms: 0,
             hash_seed,
             policy: Policy::new(memtable_bytes as u64),
             planted: None,
@@ -110,6 +115,8 @@ pub(super) struct Sealed {
     pub(super) table: Rc<Memtable>,
     /// The last log record that may have put something into it.
     pub(super) last: Seq,
+    /// That record makes these namespaces of a vnode void, once the memtable is flushed.
+    pub(super) void: Option<VoidRecord>,
 }
 
 pub(super) struct Mems {
@@ -134,10 +141,11 @@ impl Mems {
 }
 
 pub(super) struct Core {
+    pub(super) on_field: std::cell::OnceCell<super::store_fields::FieldHook>,
     pub(super) io: Io,
     pub(super) store: Arc<NodeStore>,
     pub(super) config: EngineConfig,
-    pub(super) wal: Wal,
+    pub(super) wal: Log,
     pub(super) tables: Tables,
     pub(super) mems: RefCell<Mems>,
     pub(super) busy: Busy,
@@ -166,6 +174,8 @@ pub(super) struct Core {
     /// For encoding places.
     pub(super) scratch: RefCell<Vec<u8>>,
     pub(super) spare_batch: Cell<Option<Batch>>,
+    /// See `Engine::prefetch_writes`.
+    pub(super) next_write: Cell<Option<Tag>>,
 }
 
 #[derive(Default)]
@@ -203,20 +213,50 @@ impl Core {
 
     /// Seals the memtable that is being written, unless it is empty. False where too many wait already.
     pub(super) fn seal(&self) -> bool {
-        let mut mems = self.mems.borrow_mut();
+        let mems = self.mems.borrow();
         if mems.active.is_empty() && mems.active.seqs().is_none() {
             return true;
         }
         if mems.sealed.len() >= SEALED_MAX {
             return false;
         }
-        let next = Memtable::new(self.memtable_config());
-        let table = Rc::new(std::mem::replace(&mut mems.active, next));
-        mems.sealed.push_back(Sealed { table, last: self.wal.last() });
+        drop(mems);
+        self.seal_with(None);
+        true
+    }
+
+    /// The same, whatever it holds and however many wait.
+    pub(super) fn seal_with(&self, void: Option<VoidRecord>) {
+        let mut mems = self.mems.borrow_mut();
+        let table = Rc::new(std::mem::replace(&mut mems.active, Memtable::new(self.memtable_config())));
+        mems.sealed.push_back(Sealed { table, last: self.wal.last(), void });
         self.busy.clear();
         drop(mems);
         self.flush_work.raise();
-        true
+    }
+
+    /// Joins a cell into the memtable. `group`: as `Log::last_group`, or 0 where no place is busy.
+    fn put_into(&self, mems: &mut Mems, place: &[u8], cell: &Stored<'_>, (seq, group): (Seq, Seq)) {
+        let entries = mems.active.len();
+        mems.active.insert(place, cell, seq);
+        // Where the memtable had something, the cache has nothing.
+        if mems.active.len() > entries {
+            self.cells.remove(place);
+        }
+        if group > 0
+            && let Some((joined, seq)) = mems.active.get(place)
+        {
+            self.busy.wrote(place, &joined, (seq, group), self.wal.durable());
+        }
+        let namespace = super::format::place_namespace_token(place).0;
+        if !self.namespaces.borrow().contains(&namespace) {
+            self.namespaces.borrow_mut().insert(namespace);
+        }
+    }
+
+    /// The same for a record that others have written.
+    pub(super) fn put_into_memory(&self, place: &[u8], cell: &Stored<'_>, seq: Seq) {
+        self.put_into(&mut self.mems.borrow_mut(), place, cell, (seq, 0));
     }
 
     /// The memtable is to be flushed, for its own size or for the log's.
@@ -364,23 +404,12 @@ impl Engine {
             let group = if core.busy.is_empty() { 0 } else { core.wal.last_group() };
             let (mut cells, replaced) = (batch.cells(), mems.active.replaced());
             while let Some(cell) = cells.next_cell().expect("a batch that was encoded here") {
-                let entries = mems.active.len();
-                mems.active.insert(cell.place, &cell.cell, seq);
-                // Where the memtable had something, the cache has nothing.
-                if mems.active.len() > entries {
-                    core.cells.remove(cell.place);
-                }
-                if group > 0
-                    && let Some((joined, seq)) = mems.active.get(cell.place)
-                {
-                    core.busy.wrote(cell.place, &joined, (seq, group), core.wal.durable());
-                }
-                let namespace = super::format::place_namespace_token(cell.place).0;
-                if !core.namespaces.borrow().contains(&namespace) {
-                    core.namespaces.borrow_mut().insert(namespace);
-                }
+                core.put_into(&mut mems, cell.place, &cell.cell, (seq, group));
             }
             core.has_only_replaced.set(mems.active.replaced() - replaced == batch.len() as u64);
+        }
+        if batch.has_fields {
+            core.tell_fields(batch, seq);
         }
         if core.is_due() {
             core.seal();
@@ -479,8 +508,23 @@ impl Engine {
         let is_refused = core.room.is_stuck() || self.stopped().is_some();
         let (memtable_bytes, reserve) = (core.config.memtable_bytes, core.config.memtable_bytes / RESERVE_PART);
         let mems = core.mems.borrow();
-        let is_log_full = !mems.sealed.is_empty() && core.wal.fullness() >= 1.0;
+        let is_log_full = match core.wal.journal() {
+            Some(journal) => matches!(journal.admits(0), Err(EngineError::Overloaded)),
+            None => !mems.sealed.is_empty() && core.wal.fullness() >= 1.0,
+        };
         !is_refused && (is_log_full || mems.is_full(memtable_bytes, reserve) || core.tables.is_stalled())
+    }
+
+    /// Flushes and merges leave room for another record, whatever the log has.
+    pub fn has_memory(&self) -> bool {
+        let memtable_bytes = self.core.config.memtable_bytes;
+        let mems = self.core.mems.borrow();
+        mems.sealed.len() <= SEALED_MAX && !mems.is_full(memtable_bytes, memtable_bytes / RESERVE_PART) && !self.core.tables.is_stalled()
+    }
+
+    /// All namespaces for which `has_namespace` holds.
+    pub fn namespaces(&self) -> Vec<NamespaceId> {
+        self.core.namespaces.borrow().iter().copied().collect()
     }
 
     /// Something was written here to a namespace, ever.

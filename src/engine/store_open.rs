@@ -6,6 +6,7 @@ use super::cache::Cache;
 use super::cell_cache::CellCache;
 use super::format::manifest::Edit;
 use super::format::wal::{Record, VnodesRecord, parse_record};
+use super::log::Log;
 use super::manifest::{self, Manifest, State};
 use super::memtable::Memtable;
 use super::moving::vnode_edits;
@@ -65,7 +66,10 @@ impl Replayed {
                 }
             }
             Record::Vnodes(record) => self.vnodes.push(record),
-            Record::Ceiling(hlc) => self.newest = self.newest.max(Version::put(hlc, 0)),
+            Record::Ceiling(hlc) => {
+                self.newest = self.newest.max(Version::put(hlc, 0));
+                self.active.cover(seq);
+            }
         }
         self.last = self.last.max(seq);
         Ok(())
@@ -136,7 +140,7 @@ impl Engine {
         };
         let (wal, wal_report) = Wal::start(io, &dir, wal_config, reader).await?;
         report.wal = wal_report;
-        let engine = Engine { core: Rc::new(assemble(io, store, config, wal, tables, replayed, ceiling)) };
+        let engine = Engine { core: Rc::new(assemble(io, store, config, Log::Own(wal), tables, replayed, ceiling)) };
         engine.count_flushes(report.flushes);
         engine.start();
         Ok((engine, report))
@@ -179,7 +183,7 @@ impl Engine {
     }
 
     /// Starts the background work.
-    fn start(&self) {
+    pub(super) fn start(&self) {
         let io = &self.core.io;
         let core = Rc::downgrade(&self.core);
         self.core.wal.on_full(Box::new(move || core.upgrade().iter().for_each(|core| core.room.lack())));
@@ -203,7 +207,7 @@ impl Engine {
 }
 
 /// The highest clock that may have been given out.
-fn ceiling(tables: &Tables, replayed: &Replayed, log: u64) -> u64 {
+pub(super) fn ceiling(tables: &Tables, replayed: &Replayed, log: u64) -> u64 {
     let tree = tables.tree();
     let in_tables = tree.tables().map(|table| table.table.info().versions.1.hlc()).max().unwrap_or(0);
     let state = tables.manifest().state();
@@ -212,7 +216,15 @@ fn ceiling(tables: &Tables, replayed: &Replayed, log: u64) -> u64 {
     log.max(in_tables).max(replayed.newest.hlc()).max(state.clock_ceiling).max(floors)
 }
 
-fn assemble(io: &Io, store: &Arc<NodeStore>, config: EngineConfig, wal: Wal, tables: Tables, replayed: Replayed, ceiling: u64) -> Core {
+pub(super) fn assemble(
+    io: &Io,
+    store: &Arc<NodeStore>,
+    config: EngineConfig,
+    wal: Log,
+    tables: Tables,
+    replayed: Replayed,
+    ceiling: u64,
+) -> Core {
     let above = if config.planted == Some(Planted::ClockRestartedLow) { 0 } else { ceiling };
     wal.raise_clock(above);
     let state = tables.manifest().state().clone();
@@ -230,6 +242,7 @@ fn assemble(io: &Io, store: &Arc<NodeStore>, config: EngineConfig, wal: Wal, tab
         wal,
         tables,
         busy: Busy::new(config.hash_seed),
+        on_field: Default::default(),
         mems: RefCell::new(Mems { active: replayed.active, sealed: VecDeque::<Sealed>::new() }),
         cells: CellCache::new(config.cache_bytes / 2, config.hash_seed),
         namespaces: RefCell::new(namespaces),
@@ -246,6 +259,7 @@ fn assemble(io: &Io, store: &Arc<NodeStore>, config: EngineConfig, wal: Wal, tab
         has_only_replaced: Default::default(),
         scratch: RefCell::default(),
         spare_batch: Cell::default(),
+        next_write: Cell::default(),
         config,
     }
 }
@@ -257,6 +271,7 @@ pub(super) fn tables_config(store: &NodeStore, config: &EngineConfig) -> TablesC
         shard: config.core,
         vnodes: store.vnodes(),
         table_bytes: config.table_bytes_max,
+        reclaim_after_ms: config.reclaim_after_ms,
         policy: config.policy,
         block_bytes: config.block_bytes,
         planted: config.planted,
@@ -264,7 +279,7 @@ pub(super) fn tables_config(store: &NodeStore, config: &EngineConfig) -> TablesC
     }
 }
 
-async fn open_tables(io: &Io, store: &Arc<NodeStore>, config: &EngineConfig, manifest: Manifest) -> Result<Tables, EngineError> {
+pub(super) async fn open_tables(io: &Io, store: &Arc<NodeStore>, config: &EngineConfig, manifest: Manifest) -> Result<Tables, EngineError> {
     let cache = Rc::new(Cache::new(config.cache_bytes / 2, config.hash_seed));
     Tables::open(io, tables_config(store, config), manifest, cache, Rc::default(), |id| store.file(id)).await
 }

@@ -262,6 +262,20 @@ impl<'a> Lookup<'a> {
 }
 
 impl Engine {
+    /// Begins to load what the write after the next one looks at: its index line now, its entry when this is called again.
+    pub fn prefetch_writes(&self, key: KeyRef<'_>) {
+        let (mems, mut place) = (self.core.mems.borrow(), self.core.scratch.take());
+        place.clear();
+        super::format::put_place(&mut place, key.namespace, key.token, key.key, Kind::Head, b"");
+        let tag = mems.active.tag(&place);
+        mems.active.prefetch_index(tag);
+        // All memtables of a core have one seed.
+        if let Some(next) = self.core.next_write.replace(Some(tag)) {
+            mems.active.prefetch_entry(next);
+        }
+        self.core.scratch.replace(place);
+    }
+
     /// Begins to load what `peek` looks at, for keys that are looked up next: all their index lines, then their entries, so that their
     /// misses overlap; of those that the cache of cells has not, what memtables have. What is beyond `PREFETCH_MAX` is left alone.
     #[inline]

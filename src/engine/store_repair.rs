@@ -225,7 +225,7 @@ impl Engine {
         let (from, to) = range.places(after);
         let max = ListMax { bytes: max.bytes.max(1), ..max };
         let mut memory = core.list_memory(range.namespace, vnode, (&from, &to), max);
-        core.scan_tables(range.namespace, vnode, (&from, &to), identity, &mut memory.sources).await?;
+        core.scan_tables(range.namespace, vnode, (&from, &to), (None, identity), &mut memory.sources).await?;
         let (mut walk, bound, mut seq) = (Walk::new(memory.sources), memory.bound, memory.seq);
         let (mut list, mut key, mut looked_at, mut bytes) = (CellList::default(), Key::default(), 0, 0);
         let (mut found_bytes, mut finds) = (0, max.found > 0);

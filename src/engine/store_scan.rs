@@ -109,13 +109,13 @@ impl Core {
     }
 
     /// What lies in tables between two places of a vnode, read as `reading` says. The tree is looked at before anything is waited for,
-    /// so in one instant with what the caller has just taken from memory.
+    /// so in one instant with what the caller has just taken from memory. `one_key`: the filters' hash of the only key between them.
     pub(super) async fn scan_tables(
         &self,
         namespace: NamespaceId,
         vnode: u32,
         (from, to): (&[u8], &[u8]),
-        reading: fn(TableIter) -> TableIter,
+        (one_key, reading): (Option<u64>, fn(TableIter) -> TableIter),
         sources: &mut Vec<Source>,
     ) -> Result<(), EngineError> {
         let tree = self.tables.tree();
@@ -123,6 +123,9 @@ impl Core {
         let mut begun = Vec::new();
         for run in &tree.runs {
             for table in run.overlapping(from, Some(to)).iter().filter(|table| !table.is_void(drop_seq)) {
+                if one_key.is_some_and(|hash| !table.table.may_hold(hash)) {
+                    continue;
+                }
                 let Some(start) = table.record.start_of(vnode).map(|start| start.max(from)) else { continue };
                 let mut source = Source::Table { iter: Box::new(reading(table.table.iter(start, Some(to)))), is_over: false };
                 begun.push(async move { source.advance().await.map(|()| source) });
@@ -222,7 +225,7 @@ impl Engine {
             from = behind_key(&from).expect("a key's prefix is one");
         }
         let (mut sources, bound, seq) = core.scan_memory(namespace, vnode, &from, keys_max);
-        core.scan_tables(namespace, vnode, (&from, &to), TableIter::without_chunks, &mut sources).await?;
+        core.scan_tables(namespace, vnode, (&from, &to), (None, TableIter::without_chunks), &mut sources).await?;
         let mut walk = Walk::new(sources);
         let mut page = Page { settled: if seq > core.wal.durable() { seq } else { 0 }, ..Page::default() };
         let (mut keys, mut bytes) = (0, 0);
@@ -267,7 +270,7 @@ impl Engine {
         let (start, to) = range_of(namespace, vnode, core.store.vnodes());
         let from = start.max([&namespace.to_be_bytes()[..], &from.to_be_bytes()[..]].concat());
         let (mut sources, bound, _) = core.scan_memory(namespace, vnode, &from, limit.max(MEMORY_KEYS_MIN));
-        core.scan_tables(namespace, vnode, (&from, &to), TableIter::without_chunks, &mut sources).await?;
+        core.scan_tables(namespace, vnode, (&from, &to), (None, TableIter::without_chunks), &mut sources).await?;
         // Of the token at which memory was seen last, more may follow.
         let bound = bound.map(|place| place_namespace_token(&place).1);
         let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::<Head>::new(), 0, None);

@@ -677,7 +677,7 @@ fn what_is_not_durable_yet_says_so() {
         assert_eq!(engine.peek(key_ref(b"absent"), |cell, settled| (cell.is_none(), settled)), Ok((true, 0)));
         let told = engine.stamp(io.wall_ms());
         engine.make_ceiling_durable(told).await?;
-        assert!(engine.core.wal.ceiling_durable() >= told.hlc());
+        assert!(matches!(&engine.core.wal, super::log::Log::Own(wal) if wal.ceiling_durable() >= told.hlc()));
         engine.set_floor(1, engine.vnode_of(key_ref(b"k")), told).await?;
         batch.clear();
         batch.put_value(key_ref(b"k"), b"late", version, 0);

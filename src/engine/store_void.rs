@@ -2,10 +2,10 @@
 //! anew; docs/replication.md M2). Nothing is written over: memory is flushed, and a drop sequence above all tables that there are then says
 //! that what they hold of the vnode is void; merges leave it out, and tables of which nothing else counts go.
 
-use super::EngineError;
 use super::format::manifest::{Edit, VnodeRecord};
 use super::manifest::State;
 use super::store::Engine;
+use super::{EngineError, Seq};
 use crate::base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
 use std::collections::BTreeSet;
 
@@ -49,8 +49,19 @@ impl Engine {
         is_told: impl Fn(NamespaceId, u32) -> bool,
         incarnation: u64,
     ) -> Result<(), EngineError> {
-        let core = &self.core;
         self.flush().await?;
+        self.void_flushed(vnodes, is_told, incarnation, None).await
+    }
+
+    /// The same for what tables hold. The log is `released` so far in the same step.
+    pub(super) async fn void_flushed(
+        &self,
+        vnodes: &[u32],
+        is_told: impl Fn(NamespaceId, u32) -> bool,
+        incarnation: u64,
+        released: Option<Seq>,
+    ) -> Result<(), EngineError> {
+        let core = &self.core;
         let had_data = self.vnodes_with_data();
         let ours =
             |namespace: NamespaceId, vnode: u32| namespace != NAMESPACE_SYSTEM && vnodes.contains(&vnode) && is_told(namespace, vnode);
@@ -68,6 +79,7 @@ impl Engine {
             edits.extend(
                 places.iter().map(|&(namespace, vnode)| edit(namespace, vnode, VnodeRecord { drop_seq, ..VnodeRecord::default() })),
             );
+            edits.extend(released.map(Edit::Released));
             edits
         };
         core.checked(core.tables.manifest().update(edits).await)?;
@@ -165,6 +177,31 @@ mod tests {
                 assert_eq!(found.is_some(), is_there, "namespace {namespace}");
             }
             assert_eq!(engine.vnodes_with_data(), BTreeSet::from([(1, vnode)]));
+            engine.close().await.unwrap();
+        });
+    }
+
+    #[test]
+    fn large_write_right_after_a_void_counts_and_so_does_a_small_one_after_the_next() {
+        run(3, |io| async move {
+            let engine = open(&io).await;
+            let (name, vnode) = key(0);
+            put(&engine, 0, b"old").await;
+            engine.void_vnodes(&[vnode], |_, _| true, 0).await.unwrap();
+            let (mut bulk, mut batch) = (engine.bulk().unwrap(), Batch::new(true));
+            batch.put_value(KeyRef { namespace: 1, token: token_of(&name), key: &name }, b"large", engine.stamp(1), 0);
+            bulk.add(&batch).unwrap();
+            bulk.write().await.unwrap().prepare().await.show(|| ()).await.unwrap();
+            assert_eq!(get(&engine, 0).await.as_deref(), Some(&b"large"[..]));
+            engine.void_vnodes(&[vnode], |_, _| true, 0).await.unwrap();
+            assert_eq!(get(&engine, 0).await, None);
+            engine.close().await.unwrap();
+            let engine = open(&io).await;
+            put(&engine, 0, b"small").await;
+            engine.close().await.unwrap();
+            let engine = open(&io).await;
+            engine.compact_all().await.unwrap();
+            assert_eq!(get(&engine, 0).await.as_deref(), Some(&b"small"[..]));
             engine.close().await.unwrap();
         });
     }

@@ -87,11 +87,16 @@ pub(super) async fn flush_loop(core: Rc<Core>) {
 }
 
 /// Flushes one memtable. False where there is none.
-async fn flush_oldest(core: &Core) -> Result<bool, EngineError> {
-    let Some((table, last)) = core.mems.borrow().sealed.front().map(|sealed| (sealed.table.clone(), sealed.last)) else {
-        return Ok(false);
-    };
-    core.tables.flush(&table, last).await?;
+async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
+    let oldest = core.mems.borrow().sealed.front().map(|sealed| (sealed.table.clone(), sealed.last, sealed.void.clone()));
+    let Some((table, last, void)) = oldest else { return Ok(false) };
+    core.wal.settled(last).await?;
+    // A record that makes something void is released in the same edit that does so.
+    core.tables.flush(&table, last - Seq::from(void.is_some())).await?;
+    if let Some(void) = void {
+        let is_told = |namespace, _| void.namespaces.contains(&namespace);
+        Engine { core: core.clone() }.void_flushed(&[void.vnode], is_told, 0, Some(last)).await?;
+    }
     core.mems.borrow_mut().sealed.pop_front();
     add(&core.counters.flushes, 1);
     add(&core.counters.flushed_bytes, table.live_bytes() as u64);
@@ -204,7 +209,7 @@ pub(super) async fn expiry_loop(core: Rc<Core>) {
 
 /// One batch; true if more are due.
 fn expire_in_memory(core: &Core) -> bool {
-    let now_ms = core.io.wall_ms();
+    let now_ms = core.io.wall_ms().saturating_sub(core.config.reclaim_after_ms);
     let mut mems = core.mems.borrow_mut();
     let Mems { active, sealed } = &mut *mems;
     let newest = |place: &[u8], version: Version| {

@@ -40,6 +40,8 @@ pub struct TablesConfig {
     pub vnodes: u32,
     /// Bytes of one table that a merge writes: the extra space that it takes, and how far a crash sets it back.
     pub table_bytes: u64,
+    /// As in `EngineConfig`.
+    pub reclaim_after_ms: u64,
     pub policy: Policy,
     /// A block of a table is closed when it reaches this.
     pub block_bytes: usize,
@@ -397,7 +399,7 @@ impl Tables {
 
     /// The tree as the picker sees it.
     pub fn shape(&self) -> TreeShape {
-        let now_ms = self.io.wall_ms();
+        let now_ms = self.reclaim_ms();
         let state = self.manifest.state();
         let left = state.merges.first().map_or(0, |merge| self.bytes_of(merge).left());
         self.tree().shape(&state, (self.overwritten_share.get(), left), |table| sizes(table, now_ms))

@@ -214,6 +214,14 @@ impl Wal {
         Ok(seq)
     }
 
+    /// Whether `append` would take a record of this size now.
+    ///
+    /// # Errors
+    /// As `append`.
+    pub fn may_append(&self, bytes: usize) -> Result<(), EngineError> {
+        self.inner.state.borrow().may_append(bytes, &self.inner.config)
+    }
+
     /// Everything up to here is on the disk.
     pub fn durable(&self) -> Seq {
         self.inner.state.borrow().durable

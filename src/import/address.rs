@@ -15,15 +15,14 @@ pub struct Source {
     pub database: Option<u8>,
 }
 
-/// Reads `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`. User and password may be percent-encoded.
+/// Reads `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS. User and password may be percent-encoded.
 ///
 /// # Errors
 /// A clause that says what is wrong. It never shows the password.
 pub fn parse(url: &str) -> Result<Source, String> {
     let Some((scheme, rest)) = url.split_once("://") else { return Err(format!("the source is a URL, {FORM}")) };
     match &scheme.to_ascii_lowercase()[..] {
-        "redis" => {}
-        "rediss" => return Err("rediss:// (TLS) is not supported; use redis:// through a tunnel, such as stunnel".to_owned()),
+        "redis" | "rediss" => {}
         _ => return Err(format!("the source is a URL with redis://, {FORM}")),
     }
     if rest.contains(['?', '#']) {
@@ -62,7 +61,10 @@ pub fn parse(url: &str) -> Result<Source, String> {
             (Some(decode(user)?).filter(|user| !user.is_empty()), Some(decode(password)?).filter(|password| !password.is_empty()))
         }
     };
-    Ok(Source { server: Server { host: host.to_owned(), port, user, password }, database })
+    Ok(Source {
+        server: Server { host: host.to_owned(), port, user, password, tls: scheme.eq_ignore_ascii_case("rediss").then(Default::default) },
+        database,
+    })
 }
 
 fn decode(text: &str) -> Result<Vec<u8>, String> {
@@ -109,7 +111,6 @@ mod tests {
         let cases = [
             ("localhost:6379", "is a URL"),
             ("http://old", "redis://"),
-            ("rediss://:secret@old:6379", "TLS"),
             ("redis://", "names no host"),
             ("redis://:secret@/1", "names no host"),
             ("redis://:secret@old:0", "port"),

@@ -1,11 +1,13 @@
 //! A connection to a server that speaks the protocol of Redis: batches of requests, and what it answers.
 
 use super::show;
+use crate::client::secure::TlsFiles;
 use crate::io::dial::{Dialled, IsOver, dial};
 use crate::io::host;
 use crate::limits::ELEMENT_BYTES_MAX;
+use crate::tls::pipe::{Pipe, Secured};
 use crate::wire::reply::{self, Batch, Reply};
-use std::io::{BufReader, ErrorKind, Write};
+use std::io::{BufReader, ErrorKind};
 use std::time::Duration;
 
 /// A server that says nothing for so long counts as gone.
@@ -21,6 +23,7 @@ pub struct Server {
     pub port: u16,
     pub user: Option<Vec<u8>>,
     pub password: Option<Vec<u8>>,
+    pub tls: Option<TlsFiles>,
 }
 
 impl Server {
@@ -31,7 +34,7 @@ impl Server {
 
 /// A connection that has logged in.
 pub struct Link {
-    reader: BufReader<Dialled>,
+    reader: BufReader<Secured<Dialled>>,
     address: String,
     /// Strings above this are not taken in.
     pub bytes_max: usize,
@@ -44,6 +47,8 @@ impl Link {
         let address = server.address();
         let dialled =
             dial(&server.host, server.port, PATIENCE, is_over).map_err(|error| format!("no server answers at {address}: {error}"))?;
+        let pipe = server.tls.as_ref().map_or(Ok(Pipe::default()), |tls| tls.pipe(&address));
+        let dialled = pipe.and_then(|pipe| Secured::new(dialled, pipe)).map_err(|why| format!("{address}: {why}"))?;
         let mut link = Link { reader: BufReader::with_capacity(AT_ONCE_BYTES, dialled), address, bytes_max: ELEMENT_BYTES_MAX };
         let Some(password) = &server.password else {
             // Whatever else a server refuses, the first real request tells.
@@ -81,12 +86,12 @@ impl Link {
     fn exchange(&mut self, batch: &Batch) -> std::io::Result<Vec<Reply>> {
         let (reader, bytes_max) = (&mut self.reader, self.bytes_max);
         if batch.bytes.len() <= AT_ONCE_BYTES {
-            reader.get_mut().write_all(&batch.bytes)?;
+            reader.get_mut().send(&batch.bytes)?;
             return (0..batch.count).map(|_| reply::read(reader, bytes_max)).collect();
         }
-        let sender = reader.get_ref().sender()?;
+        let (sender, sealed) = (reader.get_ref().sender()?, reader.get_mut().pipe.sealed(&batch.bytes)?);
         host::scope(|scope| {
-            let sending = scope.spawn(move || sender.send(&batch.bytes));
+            let sending = scope.spawn(move || sender.send(&sealed));
             let replies: std::io::Result<Vec<Reply>> = (0..batch.count).map(|_| reply::read(reader, bytes_max)).collect();
             if replies.is_err() {
                 reader.get_ref().close();

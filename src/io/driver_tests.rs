@@ -492,7 +492,7 @@ fn a_connection_goes_to_another_core_with_what_it_had_received() {
 
 fn to_another_core(backend: Backend) {
     let wakers = Wakers::new(2);
-    let (parcels, arriving) = super::spsc::channel::<(super::op::Parcel, Vec<u8>)>(4);
+    let (parcels, arriving) = super::spsc::channel::<(super::Parcel, Vec<u8>)>(4);
     let other_wakers = wakers.clone();
     let other = super::host::spawn_thread("other", move || {
         let mut executor = executor(backend, 1, &other_wakers);

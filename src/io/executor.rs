@@ -118,6 +118,8 @@ pub(super) struct Inner {
     pub(super) now: Cell<Mono>,
     /// Wall time, where somebody asked for it since `now` was read.
     wall_ms: Cell<Option<WallMs>>,
+    /// See `Io::bound_wall`.
+    pub(super) wall_bounds: Cell<(WallMs, WallMs)>,
     slice_start: Cell<Mono>,
     pub(super) tasks: Tasks,
     operations: RefCell<Operations>,
@@ -403,6 +405,7 @@ impl Executor {
             wakers,
             now: Cell::new(now),
             wall_ms: Cell::new(None),
+            wall_bounds: Cell::new((0, WallMs::MAX)),
             slice_start: Cell::new(now),
             tasks: Tasks::default(),
             operations: RefCell::default(),

@@ -3,6 +3,7 @@
 
 use super::cgroup::GroupLimits;
 use super::sys::{checked, random_seed};
+use crate::tls::pem::PemFile;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -239,6 +240,8 @@ pub fn join_free_memory_early() {
 
 /// Asks the allocator to give unused memory back to the system. This may take some milliseconds.
 pub fn give_memory_back() {
+    // SAFETY: the call takes a flag and touches only what the allocator has free.
+    unsafe { mimalloc::sys::mi_collect(true) };
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes a number and touches only what the allocator has free.
     unsafe {
@@ -352,6 +355,55 @@ pub fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib * 1024)
+}
+
+/// A text file as people save it: UTF-8 or UTF-16, with or without a byte order mark. Lines end in `\n` here.
+///
+/// # Errors
+/// A sentence that names the file and the cause.
+pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, String> {
+    use std::io::Read;
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(2 * bytes_max as u64 + 4).read_to_end(&mut bytes));
+    read.map_err(|error| super::trouble::explain_at(path, error))?;
+    let wide = |unit: fn([u8; 2]) -> u16| String::from_utf16_lossy(&bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect::<Vec<_>>());
+    let text = match bytes[..] {
+        [0xFF, 0xFE, ..] => wide(u16::from_le_bytes),
+        [0xFE, 0xFF, ..] => wide(u16::from_be_bytes),
+        _ if bytes.len() > bytes_max => String::from_utf8_lossy(&bytes).into_owned(),
+        _ => String::from_utf8(bytes).map_err(|_| format!("{} is no text in UTF-8", path.display()))?,
+    };
+    if text.len() > bytes_max {
+        return Err(format!("{} has more than {} KiB", path.display(), bytes_max >> 10));
+    }
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// A file of certificates or a key; `setting` names it.
+///
+/// # Errors
+/// A sentence that names the file and the cause.
+pub fn read_pem(setting: &str, path: &Path) -> Result<PemFile, String> {
+    let read = std::fs::File::open(path).and_then(|file| PemFile::read(format!("{setting} {}", path.display()), file));
+    read.map_err(|error| format!("{setting} cannot be read: {}", super::trouble::explain_at(path, error)))
+}
+
+/// Replaces a file durably, whole or not at all. Only its owner can read a secret one.
+///
+/// # Errors
+/// A sentence that names the file and the cause.
+pub fn replace_file(path: &Path, text: &str, is_secret: bool) -> Result<(), String> {
+    use std::io::Write;
+    use std::os::unix::fs::OpenOptionsExt;
+    let (draft, whole) = (path.with_added_extension(format!("{:x}", random_u64())), absolute(path));
+    let write = || {
+        let mut file = std::fs::File::options().write(true).create_new(true).mode(if is_secret { 0o600 } else { 0o644 }).open(&draft)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        std::fs::rename(&draft, path)?;
+        std::fs::File::open(whole.parent().unwrap_or(&whole))?.sync_all()
+    };
+    write().inspect_err(|_| drop(std::fs::remove_file(&draft))).map_err(|error| super::trouble::explain_at(path, error))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! libc, or `std::{fs, net, thread, time}`.
 
 pub mod admin;
+pub mod allocator;
 pub mod buffer;
 mod buffer_ring;
 mod cgroup;
@@ -33,6 +34,7 @@ pub mod spsc;
 mod stream;
 mod sys;
 mod tasks;
+pub mod tls;
 pub mod trouble;
 pub mod uring;
 mod uring_ops;
@@ -41,9 +43,11 @@ pub mod wakers;
 mod within;
 
 use crate::base::time::{Mono, WallMs};
+use crate::tls::session::Session;
 use buffer::Buf;
 use executor::{Inbox, Inner, OpFuture, Sleep, Syncing};
 use op::{Done, Entry, Fd, Op, OpenHow};
+use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::path::Path;
@@ -54,7 +58,6 @@ use std::time::Duration;
 use stream::{Arrivals, Found};
 
 pub use buffer::Chunk;
-pub use op::Parcel;
 pub use std::net::{IpAddr, SocketAddr};
 pub use tasks::Task;
 pub use within::within;
@@ -103,7 +106,12 @@ struct FileHandle {
 struct SocketHandle {
     io: Io,
     arrivals: Rc<Arrivals<Chunk>>,
+    tls: RefCell<Option<Box<Session>>>,
 }
+
+/// A connection on its way to another core.
+#[derive(Debug)]
+pub struct Parcel(op::Parcel, Option<Box<Session>>);
 
 impl std::fmt::Debug for FileHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -143,6 +151,13 @@ impl Drop for SocketHandle {
 impl SocketHandle {
     fn close(&self) {
         if self.arrivals.close().is_some() {
+            if let Some(mut session) = self.tls.take() {
+                let mut bytes = Vec::new();
+                session.end();
+                if session.seal(b"", &mut bytes).is_ok() {
+                    self.io.inner.forget(Op::Send { socket: self.arrivals.fd, bytes });
+                }
+            }
             self.io.inner.forget(Op::Close { fd: self.arrivals.fd });
         }
     }
@@ -167,6 +182,17 @@ impl Io {
     }
     /// Wall time in ms since 1970, read at most once for each reading of `now`: never before what this turn received was sent.
     pub fn wall_ms(&self) -> WallMs {
+        let (least, most) = self.inner.wall_bounds.get();
+        self.inner.wall_ms().min(most).max(least)
+    }
+
+    /// Keeps `wall_ms` within these bounds from now on: for replicas that judge deadlines by their group's clock.
+    pub fn bound_wall(&self, least: WallMs, most: WallMs) {
+        self.inner.wall_bounds.set((least, most));
+    }
+
+    /// As `wall_ms`, without those bounds.
+    pub fn host_wall_ms(&self) -> WallMs {
         self.inner.wall_ms()
     }
     /// Random bits; from the seed in a simulated world.
@@ -265,7 +291,13 @@ impl Io {
         self.perform_at(path, op).await.map(|_| ())
     }
     fn socket(&self, fd: Fd) -> Socket {
-        Socket { handle: Rc::new(SocketHandle { io: self.clone(), arrivals: Rc::new(Arrivals::new(fd, &self.inner.unread)) }) }
+        Socket {
+            handle: Rc::new(SocketHandle {
+                io: self.clone(),
+                tls: RefCell::default(),
+                arrivals: Rc::new(Arrivals::new(fd, &self.inner.unread)),
+            }),
+        }
     }
 
     /// Opens a file, O_DIRECT where the file system allows it.
@@ -352,6 +384,12 @@ impl Io {
     pub async fn make_dir(&self, path: &Path) -> io::Result<()> {
         self.unit_at(path, Op::MakeDir { path: path.into() }).await
     }
+    /// As `make_dir`, and the folder's name is durable.
+    pub async fn make_durable_dir(&self, path: &Path) -> io::Result<()> {
+        self.make_dir(path).await?;
+        self.sync_dir(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))).await
+    }
+
     /// Removes an empty folder.
     pub async fn remove_dir(&self, path: &Path) -> io::Result<()> {
         self.unit_at(path, Op::RemoveDir { path: path.into() }).await
@@ -405,6 +443,9 @@ impl Io {
     /// The next bytes of the stream: at least one chunk, all that have come. An empty list is the end. Backpressure: when the
     /// reader does not come back, receiving is cancelled at a bound and re-armed when it does. One reader at a time.
     pub async fn receive(&self, socket: &Socket) -> io::Result<Vec<Chunk>> {
+        if socket.handle.tls.borrow().is_some() {
+            return Ok(self.receive_chunk(socket).await?.into_iter().collect());
+        }
         let arrivals = &socket.handle.arrivals;
         poll_fn(|context| {
             let found = arrivals.take_all(context.waker());
@@ -423,16 +464,22 @@ impl Io {
     pub async fn receive_chunk(&self, socket: &Socket) -> io::Result<Option<Chunk>> {
         let arrivals = &socket.handle.arrivals;
         poll_fn(|context| {
-            let found = arrivals.take_one(context.waker());
-            if arrivals.is_empty() {
-                self.inner.arm_receive(arrivals);
-            }
-            match found {
-                Found::Taken(chunk) => Poll::Ready(Ok(Some(chunk))),
-                Found::End => Poll::Ready(Ok(None)),
-                Found::Failed(error) => Poll::Ready(Err(error)),
-                Found::Nothing if self.inner.is_stopping() => Poll::Ready(Err(executor::shut_down())),
-                Found::Nothing => Poll::Pending,
+            loop {
+                let found = arrivals.take_one(context.waker());
+                if arrivals.is_empty() {
+                    self.inner.arm_receive(arrivals);
+                }
+                return match found {
+                    Found::Taken(chunk) if socket.handle.tls.borrow().is_none() => Poll::Ready(Ok(Some(chunk))),
+                    Found::Taken(chunk) => match socket.open(chunk) {
+                        Ok(Some(plain)) if plain.is_empty() => continue,
+                        opened => Poll::Ready(opened),
+                    },
+                    Found::End => Poll::Ready(Ok(None)),
+                    Found::Failed(error) => Poll::Ready(Err(error)),
+                    Found::Nothing if self.inner.is_stopping() => Poll::Ready(Err(executor::shut_down())),
+                    Found::Nothing => Poll::Pending,
+                };
             }
         })
         .await
@@ -452,14 +499,17 @@ impl Io {
         if socket.handle.arrivals.is_closed() {
             return Err(closed_here());
         }
-        self.perform(Op::Send { socket: socket.handle.arrivals.fd, bytes }).await.map(sent_bytes)
+        self.perform(Op::Send { socket: socket.handle.arrivals.fd, bytes: socket.seal(bytes)? }).await.map(sent_bytes)
     }
     /// The same without a task that waits: `sink` is told in the turn in which it ends, or at once where it cannot begin.
     pub fn send_to(&self, socket: &Socket, bytes: Vec<u8>, sink: Rc<dyn OnSent>) {
         if socket.handle.arrivals.is_closed() {
             return sink.sent(Err(closed_here()));
         }
-        self.inner.send_to(socket.handle.arrivals.fd, bytes, sink);
+        match socket.seal(bytes) {
+            Ok(bytes) => self.inner.send_to(socket.handle.arrivals.fd, bytes, sink),
+            failed => sink.sent(failed),
+        }
     }
     /// Takes a connection out of this core, for `attach` on another: with what was received and not taken. Nothing may be in flight on
     /// it but a receive.
@@ -470,16 +520,23 @@ impl Io {
         }
         poll_fn(|context| arrivals.poll_idle(context.waker())).await;
         let done = self.perform(Op::Detach { socket: arrivals.fd }).await?;
-        let unread = arrivals.close().into_iter().flatten();
+        let mut unread = Vec::new();
+        for chunk in arrivals.close().into_iter().flatten() {
+            unread.extend_from_slice(socket.open(chunk)?.as_deref().unwrap_or_default());
+        }
         match done {
-            Done::Detached(parcel) => Ok((parcel, unread.flat_map(|chunk| chunk.to_vec()).collect())),
+            Done::Detached(parcel) => Ok((Parcel(parcel, socket.handle.tls.take()), unread)),
             other => unexpected(&other),
         }
     }
     /// Takes in a connection that another core of this node has detached.
-    pub async fn attach(&self, parcel: Parcel) -> io::Result<Socket> {
+    pub async fn attach(&self, Parcel(parcel, tls): Parcel) -> io::Result<Socket> {
         match self.perform(Op::Attach { parcel }).await? {
-            Done::Opened(fd) => Ok(self.socket(fd)),
+            Done::Opened(fd) => {
+                let socket = self.socket(fd);
+                socket.handle.tls.replace(tls);
+                Ok(socket)
+            }
             other => unexpected(&other),
         }
     }

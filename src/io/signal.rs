@@ -90,6 +90,22 @@ pub async fn all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     waiting.into_iter().filter_map(|(_, given)| given).collect()
 }
 
+/// The result of one of two futures.
+pub enum Either<A, B> {
+    One(A),
+    Other(B),
+}
+
+/// The result of the future that completes first; the other is dropped. `one` is polled first.
+pub async fn either<A, B>(one: impl Future<Output = A>, other: impl Future<Output = B>) -> Either<A, B> {
+    let (mut one, mut other) = (std::pin::pin!(one), std::pin::pin!(other));
+    std::future::poll_fn(|context| match one.as_mut().poll(context) {
+        Poll::Ready(result) => Poll::Ready(Either::One(result)),
+        Poll::Pending => other.as_mut().poll(context).map(Either::Other),
+    })
+    .await
+}
+
 /// Completes when either does; the other is dropped.
 pub async fn race(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
     let (mut one, mut other) = (std::pin::pin!(one), std::pin::pin!(other));

@@ -4,17 +4,26 @@
 //! Each client writes keys that nobody else writes, and no earlier run has written, so what a get may show is known exactly: at or above
 //! the last value that was acknowledged, and no value that was never sent. A value that is older, or gone, is *lost*; anything else that
 //! was not written is *wrong*.
+//! Two more clients count up a counter of a database each, and push its numbers onto a list. No increment may be lost or count twice.
 //! The *gap* is the longest time in which no client at all was answered.
 
 use crate::base::prng::Prng;
 use crate::base::record::Version;
-use crate::client::{Client, ClientConfig, ClientError, PutOptions};
+use crate::client::{Client, ClientConfig, ClientError, Data, PutOptions};
 use crate::io::host;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 const CLIENTS: u64 = 6;
+const COUNTERS: u64 = 2;
+/// A call waits so long, which is enough for an election.
+const CALL_MAX: Duration = Duration::from_secs(3);
+/// Counts, and moves the number through a list of up to 1,000. Gives the number, or -1 if the list does not fit the counter.
+const COUNT: &str = "local n = redis.call('incr', KEYS[1]) \
+                     local fits = redis.call('rpush', KEYS[2], n) == math.min(n, 1000) \
+                     if n >= 1000 then fits = fits and tonumber(redis.call('lpop', KEYS[2])) == n - 999 end \
+                     return fits and n or -1";
 /// Of each client.
 const KEYS: u64 = 200;
 /// A client that cannot get on pauses for about this long.
@@ -91,7 +100,7 @@ impl Torture {
     pub fn start(addresses: &[String]) -> std::io::Result<Torture> {
         let (seen, run) = (Arc::new(Seen::default()), host::random_u64());
         let mut threads = Vec::new();
-        for number in 0..CLIENTS {
+        for number in 0..CLIENTS + COUNTERS {
             let mut own = addresses.to_vec();
             own.rotate_left(number as usize % addresses.len());
             let seen = seen.clone();
@@ -138,7 +147,34 @@ impl Worker {
         Worker { run, number, addresses, seen, prng, client: None, known: vec![Known::default(); KEYS as usize] }
     }
 
+    fn count(mut self) {
+        let (counter, list) = (self.key(0), self.key(1));
+        // Calls without an answer may take effect at any later time.
+        let (mut last, mut unknown) = (0, 0);
+        while !self.seen.is_over() {
+            let Some(client) = self.client() else { continue };
+            let Ok(Data::Number(number)) = client.database(0).call("eval", &[&COUNT, &"2", &counter, &list]) else {
+                unknown += 1;
+                self.give_up();
+                continue;
+            };
+            let verdict = match number - last - 1 {
+                more if number < 0 || more > unknown => &self.seen.wrong,
+                ..0 => &self.seen.lost,
+                more => {
+                    unknown -= more;
+                    &self.seen.acknowledged
+                }
+            };
+            verdict.fetch_add(1, Ordering::Relaxed);
+            last = number;
+        }
+    }
+
     fn run(mut self) {
+        if self.number >= CLIENTS {
+            return self.count();
+        }
         while !self.seen.is_over() {
             let key = self.prng.below(KEYS);
             if self.known[key as usize].is_uncertain {
@@ -169,7 +205,7 @@ impl Worker {
                 addresses: self.addresses.clone(),
                 client_name: "ringkv-torture".to_owned(),
                 connect_timeout: Duration::from_millis(200),
-                request_timeout: Duration::from_millis(400),
+                request_timeout: if self.number < CLIENTS { Duration::from_millis(400) } else { CALL_MAX },
                 retries: 0,
                 announce: true,
                 single_connection: true,

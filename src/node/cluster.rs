@@ -101,7 +101,21 @@ impl Membership {
         let alone = self.settled.alone.clone();
         let (key, boot, board) = (self.key.clone(), host::random_u64(), Some(self.board.clone()));
         let (taken, forget) = (Arc::default(), ForgetTimes::default());
-        ClusterPlan { node, founding, alone, asks_in, key, boot, board, warn: say, planted: None, taken, forget, late: None }
+        ClusterPlan {
+            node,
+            founding,
+            alone,
+            asks_in,
+            key,
+            boot,
+            board,
+            warn: say,
+            planted: None,
+            taken,
+            forget,
+            late: None,
+            annex: Some(Arc::default()),
+        }
     }
 
     /// Who could not say yet whether the data folder is the newest is asked on; `tell` hears if it is not.

@@ -3,18 +3,24 @@
 use crate::base::metrics::{Buckets, Kind, Meaning, Report, gauge};
 use crate::base::time::Mono;
 use crate::cluster::gossip::member::State;
+use crate::config::AdminLogin;
 use crate::config::Config;
 use crate::control::Source;
 use crate::control::gossip::GossipFigures;
 use crate::control::overview::{Card, NodeRow, Overview, Trouble};
 use crate::io::SocketAddr;
 use crate::io::host;
+use crate::io::tls::NodeTls;
 use crate::shard::common::plan::Plan;
 use crate::shard::common::refusals::{REASONS, Reason, Row};
+use crate::tls::node::date;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+/// The page warns so long before the certificate ends.
+const CERTIFICATE_WARNING_S: i64 = 14 * 24 * 3600;
 
 /// Samples of the last 15 minutes.
 const EVERY: Duration = Duration::from_secs(5);
@@ -124,6 +130,7 @@ pub struct Figures {
     pub data: PathBuf,
     pub memory_bytes: u64,
     pub since: Mono,
+    pub admin_login: AdminLogin,
 }
 
 impl Figures {
@@ -136,6 +143,7 @@ impl Figures {
             data: config.data.clone(),
             memory_bytes: config.memory_bytes,
             since: host::mono(),
+            admin_login: config.security.admin_login,
         }
     }
 
@@ -215,6 +223,9 @@ impl Figures {
         let mut all = self.refusals(now, report);
         let mut tell = |what: String, remedy: String| all.push(Trouble { what, remedy });
         let (data, board) = (self.data.display(), &self.plan.board);
+        if report.total("databases_leaderless") > 0.0 {
+            tell("The databases of Redis clients have no leader.".into(), "Start the nodes that ringkv cluster databases names.".into());
+        }
         let (free, size) = (report.total("disk_free_bytes"), report.total("disk_size_bytes"));
         if !board.is_full() && size > 0.0 && free / size < FREE_SHARE_MIN {
             tell(format!("The disk has only {} left.", bytes(free)), format!("Make room beside {data}, or add a node."));
@@ -256,7 +267,19 @@ impl Source for Figures {
     }
 
     fn overview(&self) -> Overview {
-        self.overview_at(host::mono())
+        let mut overview = self.overview_at(host::mono());
+        if let Some(ends_s) = NodeTls::current().map(|tls| tls.credentials.ends_s) {
+            overview.about += &format!(", certificate until {}", date(ends_s));
+            if ends_s < (host::wall_ms() / 1000) as i64 + CERTIFICATE_WARNING_S {
+                let remedy = "Replace its files; the node takes them without a restart.".to_owned();
+                overview.troubles.push(Trouble { what: format!("The certificate is valid only until {}.", date(ends_s)), remedy });
+            }
+        }
+        overview
+    }
+
+    fn admits(&self, from: SocketAddr, login: Option<(&[u8], &[u8])>) -> bool {
+        super::security::admits(&self.plan, self.admin_login, from, login)
     }
 }
 
@@ -293,7 +316,7 @@ fn holdings(report: &Report) -> Vec<(String, String)> {
     let mut rows: Vec<(String, String)> =
         namespaces.map(|(name, seconds)| (format!("namespace {name}"), keys_of(name) + &ttl(seconds))).collect();
     rows.extend(databases.map(|(number, count)| (format!("database {number} of the Redis port"), amount(count, "key"))));
-    rows.push(("tables on disk".into(), bytes(report.total("table_bytes"))));
+    rows.push(("tables on disk".into(), bytes(report.total("table_bytes") + report.total("databases_table_bytes"))));
     rows
 }
 

@@ -3,8 +3,6 @@
 
 use super::figures::{Figures, History};
 use crate::base::time::Mono;
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::topology::{NodeSpec, Topology};
 use crate::control::Source;
 use crate::control::overview::Trouble;
 use crate::engine::EngineConfig;
@@ -13,8 +11,6 @@ use crate::io::wakers::Wakers;
 use crate::io::{Class, Io, Socket, SocketAddr};
 use crate::limits::{CORE_CONNECTIONS_MAX, FRAME_BYTES_MAX};
 use crate::shard::common::mailbox;
-use crate::shard::common::plan::ClusterPlan;
-use crate::shard::common::plan::ForgetTimes;
 use crate::shard::common::plan::Plan;
 use crate::shard::common::plan::RedisPlan;
 use crate::shard::common::refusals::{REASONS, Reason, Row};
@@ -62,6 +58,7 @@ impl Stage {
         let client = world.spawn_core(other, 0, &Wakers::new(1));
         let figures = Figures {
             native: plan.listen,
+            admin_login: Default::default(),
             // Not on the machine that runs this test.
             data: PathBuf::from("/no/such/folder"),
             memory_bytes: 1 << 20,
@@ -194,25 +191,6 @@ fn frame(levels: LevelsAsked, deadline_ms: u32, command: Command<'_>) -> Vec<u8>
     out
 }
 
-fn in_cluster() -> ClusterPlan {
-    let (native, gossip) = ("10.0.0.1:7400".to_owned(), "10.0.0.1:7490".to_owned());
-    let me = NodeSpec { id: 1, native, gossip, cores: 1, weight: 1, rack: String::new() };
-    ClusterPlan {
-        node: 1,
-        founding: Topology::found(1, VNODES, vec![me]).expect("a sound cluster"),
-        alone: None,
-        asks_in: false,
-        key: Key::new(b"a key"),
-        boot: 1,
-        board: None,
-        warn: Box::new(|_| {}),
-        planted: None,
-        taken: Arc::default(),
-        forget: ForgetTimes::default(),
-        late: None,
-    }
-}
-
 /// A node that refuses writes of Redis clients, what it says, and a part of what it is to say.
 fn write_to(change: impl FnOnce(&mut Plan), part: &'static str) -> (Stage, String, &'static str) {
     let stage = Stage::new(change);
@@ -280,7 +258,6 @@ fn provoke(reason: Reason) -> Stage {
             let answer = stage.ask(hello(), none, 1);
             (stage, answer, "too slow")
         }
-        Reason::InCluster => write_to(|plan| plan.cluster = Some(in_cluster()), "-ERR this node is one of a cluster"),
     };
     assert!(answer.contains(part), "{reason:?}: {answer}");
     stage

@@ -3,7 +3,10 @@
 use super::given::CommandError;
 use super::machine::State;
 use super::values::{number_of, number_text};
-use crate::command::table::find;
+use crate::command::table::Gate;
+
+use crate::command::words::row_of;
+use crate::wire::resp::OwnedArgs;
 use mlua::{Lua, MultiValue, Table, Value};
 use std::rc::Rc;
 
@@ -74,12 +77,16 @@ pub fn library(lua: &Lua, state: &Rc<State>) -> mlua::Result<Table> {
         Ok(())
     };
     table.set("log", lua.create_function(log)?)?;
-    let check = |_: &Lua, values: MultiValue| {
-        let words: Option<Vec<Vec<u8>>> = values.iter().map(text).collect();
-        let words = words.ok_or_else(|| failed("Lua redis lib command arguments must be strings or integers"))?;
-        let name = words.first().ok_or_else(|| failed("Please specify at least one argument for this redis lib call"))?;
-        // There is one user, who may do all.
-        find(name).map(|_| true).ok_or_else(|| failed("Invalid command passed to redis.acl_check_cmd()"))
+    let check = |lua: &Lua, values: MultiValue| {
+        let mut asked = OwnedArgs::default();
+        for value in &values {
+            asked.push(&text(value).ok_or_else(|| failed("Lua redis lib command arguments must be strings or integers"))?);
+        }
+        if asked.is_empty() {
+            return Err(failed("Please specify at least one argument for this redis lib call"));
+        }
+        let row = row_of(asked.args()).ok_or_else(|| failed("Invalid command passed to redis.acl_check_cmd()"))?;
+        Ok(lua.app_data_ref::<Option<Gate>>().is_none_or(|gate| gate.iter().all(|gate| gate(row, asked.args(), false).is_ok())))
     };
     table.set("acl_check_cmd", lua.create_function(check)?)?;
     Ok(table)

@@ -79,6 +79,7 @@ pub fn command(db: &mut Db<'_>, words: &[Value], asked: &mut OwnedArgs, out: &mu
         return Err("ERR Wrong number of args calling Redis command from script".into());
     }
     rights.check(row)?;
+    db.gate.iter().try_for_each(|gate| gate(row, args, true)).map_err(|why| format!("ERR ACL failure in script: {why}"))?;
     db.work(1)?;
     db.set_silent(false);
     db.show(args);

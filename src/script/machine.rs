@@ -43,6 +43,8 @@ pub struct State {
     is_pausing: Cell<bool>,
     json: Rc<Cell<json::Settings>>,
     pub is_resp3: Cell<bool>,
+    /// Lua's own data has the gate of the last script, for `acl_check_cmd`.
+    has_gate: Cell<bool>,
     logged: RefCell<Vec<String>>,
 }
 
@@ -223,6 +225,9 @@ impl Machine {
         let (state, seed) = (&self.state, db.random.next_u64() as u32);
         state.begin();
         self.collect()?;
+        if state.has_gate.replace(db.gate.is_some()) || db.gate.is_some() {
+            self.lua.set_app_data(db.gate.clone());
+        }
         let list = |words: Args<'_>| -> mlua::Result<Table> {
             let table = self.lua.create_table_with_capacity(words.len(), 0)?;
             words.iter().enumerate().try_for_each(|(at, word)| table.raw_set(at + 1, self.lua.create_string(word)?))?;

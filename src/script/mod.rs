@@ -14,6 +14,7 @@ mod given;
 mod json;
 pub mod library;
 mod machine;
+pub mod merge;
 mod msgpack;
 mod packed;
 #[cfg(test)]
@@ -29,7 +30,7 @@ use library::{Change, Libraries};
 use machine::{Call, Machine};
 use mlua::Function;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -66,16 +67,24 @@ struct Known {
     /// By a quicker hash, for EVAL.
     by_text: BTreeMap<u64, Rc<Script>>,
     bytes: usize,
+    /// Scripts that have come, gone or were loaded since `take_changes`. None: nobody asks.
+    changed: Option<BTreeSet<Hash>>,
 }
 
 impl Known {
+    fn note(&mut self, hash: Hash) {
+        self.changed.iter_mut().for_each(|changed| _ = changed.insert(hash));
+    }
+
     fn add(&mut self, script: &Rc<Script>) {
+        self.note(script.hash);
         self.bytes += script.text.len();
         self.by_hash.insert(script.hash, script.clone());
         self.by_text.insert(hash64(&script.text), script.clone());
     }
 
     fn remove(&mut self, script: &Script) {
+        self.note(script.hash);
         self.bytes -= script.text.len();
         self.by_hash.remove(&script.hash);
         self.by_text.remove(&hash64(&script.text));
@@ -133,7 +142,9 @@ impl Scripts {
     /// As `load`.
     pub fn learn(&self, text: &[u8], is_loaded: bool) -> Result<String, Stop> {
         let script = self.script(text)?.0;
-        script.is_loaded.set(is_loaded || script.is_loaded.get());
+        if is_loaded && !script.is_loaded.replace(true) {
+            self.known.borrow_mut().note(script.hash);
+        }
         Ok(script.name.clone())
     }
 
@@ -183,7 +194,21 @@ impl Scripts {
     }
 
     pub fn forget(&self) {
-        *self.known.borrow_mut() = Known::default();
+        let mut known = self.known.borrow_mut();
+        std::mem::take(&mut known.by_hash).values().for_each(|script| known.remove(script));
+    }
+
+    /// From now on `take_changes` tells of changes.
+    pub fn note_changes(&self) {
+        self.known.borrow_mut().changed.get_or_insert_default();
+    }
+
+    /// Shows each script that has changed, until `take` says no: its hash, and if it is known, its text and whether it was loaded.
+    pub fn take_changes(&self, mut take: impl FnMut(&[u8], Option<(&[u8], bool)>) -> bool) {
+        let Known { by_hash, changed: Some(changed), .. } = &mut *self.known.borrow_mut() else { return };
+        while changed.first().is_some_and(|hash| take(hash, by_hash.get(hash).map(|script| (&*script.text, script.is_loaded.get())))) {
+            changed.pop_first();
+        }
     }
 
     /// Scripts that are known, and those that had to go.

@@ -3,9 +3,10 @@
 //! Core 0 opens the data folder's layout and tells the others; each opens its own part; when all are open the layout is settled, the
 //! namespaces are read and told, and core 0 listens. At the end each core answers what is under way, and closes when all have.
 
+use super::adopt::adopt_databases;
 use super::common::Common;
 use super::flow::admit::Admit;
-use super::keyspace::databases::{Databases, has_data};
+use super::keyspace::databases::Databases;
 use super::keyspace::shared::Shared;
 use super::keyspace::upkeep;
 use crate::base::record::core_of;
@@ -18,23 +19,25 @@ use crate::engine::{Engine, EngineConfig, EngineError, Planted};
 use crate::io::{Class, Io};
 use crate::limits::{CORE_ANSWER_BYTES_MIN, VNODES_DEFAULT, cluster_version};
 use crate::shard::common::conn::Conn;
-use crate::shard::common::mailbox::{Letter, Mail, Mailbox, MailboxEnds};
+use crate::shard::common::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
 use crate::shard::common::namespaces::{Durability, NamespaceTable};
 use crate::shard::common::node::NodeInfo;
 use crate::shard::common::plan::{Plan, StartFailure};
 use crate::shard::common::table_key;
 use crate::shard::front::census::Census;
 use crate::shard::front::redis::Redis;
-use crate::shard::front::redis::session::Moved;
+use crate::shard::front::redis::session::accept::{self, Moved};
 use crate::shard::front::redis::words::Word;
 use crate::shard::front::report::report;
 use crate::shard::front::route::carry_out_forwarded;
 use crate::shard::front::shard::Shard;
-use crate::shard::front::{redis, session, welcome};
+use crate::shard::front::{session, welcome};
+use crate::shard::merging::Merging;
 use crate::shard::replica;
 use crate::shard::replica::cluster::Cluster;
 use crate::shard::replica::hints::Handoff;
 use crate::shard::replica::{decisions, past, replicate};
+use crate::wire::errand::Errand;
 use std::any::Any;
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
@@ -75,10 +78,13 @@ pub async fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Result<(), Start
         Err(failure) => {
             let failure = failure.about(&plan.data);
             mailbox.tell_failure(&failure);
+            // Other cores may serve already, and wait for this one when they end.
+            plan.drained.fetch_add(1, Ordering::AcqRel);
             return Err(failure);
         }
     };
     spawn_services(&shard, &plan);
+    spawn_errands(&shard);
     if io.core() == 0
         && let Err(failure) = listen(&shard, &plan).await
     {
@@ -104,29 +110,11 @@ async fn open_store(io: &Io, plan: &Plan) -> Result<Arc<NodeStore>, EngineError>
 /// Opens this core's part, in step with the others.
 async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Shard>, StartFailure> {
     let others = 1..usize::from(plan.cores);
-    let layout = if io.core() == 0 {
-        let layout = open_store(io, plan).await?;
-        if let Some(asked) = plan.vnodes.filter(|&asked| asked != layout.vnodes()) {
-            let has = layout.vnodes();
-            return Err(StartFailure::Contradiction(format!("vnodes {asked}: the data folder has {has}; that cannot be changed")));
-        }
-        others.clone().for_each(|core| mailbox.send(core, Mail::Open(layout.clone())));
-        mailbox.flush();
-        layout
-    } else {
-        loop {
-            match next_mail(io, mailbox, plan).await? {
-                (_, Mail::Open(layout)) => break layout,
-                (_, Mail::Opened(Err(why))) => return Err(StartFailure::Other(why)),
-                _ => {}
-            }
-        }
-    };
+    let layout = agree_on_layout(io, mailbox, plan).await?;
     let config = EngineConfig { core: io.core() as u16, planted: plan.planted, ..plan.engine.clone() };
     let engine = open_engine(io, mailbox, plan, &layout, config).await?;
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
-    check_databases(&engine, plan)?;
     let shard = assemble(io, mailbox, plan, engine, &layout).await?;
     if io.core() == 0 {
         let mut clock = shard.engine.clock();
@@ -138,6 +126,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         layout.commit(io).await.map_err(|error| no_room(error, layout.previous_cores(), layout.cores()))?;
         let table = load_namespaces(&shard, plan.durability).await?;
         shard.publish_namespaces(Arc::new(table));
+        replica::users::load(&shard.common).await?;
         if let Some(cluster) = &plan.cluster {
             let (namespaces, version) = (&shard.namespaces(), shard.namespaces_version.get());
             let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
@@ -169,8 +158,34 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         }
     }
     mailbox.flush();
-    make_changes(&shard, plan).await?;
+    match shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.annex.as_ref()?))) {
+        Some((cluster, annex)) => adopt_databases(cluster, annex, plan).await?,
+        None => make_changes(&shard, plan).await?,
+    }
     Ok(shard)
+}
+
+/// Core 0 opens the data folder, and tells the others of it.
+async fn agree_on_layout(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Arc<NodeStore>, StartFailure> {
+    let layout = if io.core() == 0 {
+        let layout = open_store(io, plan).await?;
+        if let Some(asked) = plan.vnodes.filter(|&asked| asked != layout.vnodes()) {
+            let has = layout.vnodes();
+            return Err(StartFailure::Contradiction(format!("vnodes {asked}: the data folder has {has}; that cannot be changed")));
+        }
+        (1..usize::from(plan.cores)).for_each(|core| mailbox.send(core, Mail::Open(layout.clone())));
+        mailbox.flush();
+        layout
+    } else {
+        loop {
+            match next_mail(io, mailbox, plan).await? {
+                (_, Mail::Open(layout)) => break layout,
+                (_, Mail::Opened(Err(why))) => return Err(StartFailure::Other(why)),
+                _ => {}
+            }
+        }
+    };
+    Ok(layout)
 }
 
 /// Collections get the last changes that are stored apart.
@@ -181,15 +196,6 @@ async fn make_changes(shard: &Shard, plan: &Plan) -> Result<(), EngineError> {
         }
     }
     Ok(())
-}
-
-/// Leaders of databases do not exist yet, so a cluster would have nobody to write to them.
-fn check_databases(engine: &Engine, plan: &Plan) -> Result<(), StartFailure> {
-    if plan.cluster.is_none() || !has_data(engine) {
-        return Ok(());
-    }
-    let why = "the data folder holds databases of the Redis port, which work on a node by itself: start it without the cluster's flags";
-    Err(StartFailure::Contradiction(why.to_owned()))
 }
 
 /// This core's engine. Where the data comes from another list of cores, all shards read their shares of the old logs before any opens.
@@ -281,10 +287,44 @@ async fn assemble(
     let shared = Rc::new(Shared::new(common.clone(), seed, plan.memory_bytes));
     let databases = Rc::new(Databases::new(&shared, (core, node.cores), node.vnodes, seed, plan.memory_bytes));
     let redis = Redis::new(databases, common.io.wall_ms(), &plan.redis.settings);
-    let shard = Rc::new(Shard { census: Rc::new(Census::new(&common, cluster.as_ref())), common, cluster, redis });
+    let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
+    let shard = Rc::new(Shard {
+        census: Rc::new(Census::new(&common, cluster.as_ref())),
+        common,
+        cluster,
+        redis,
+        merging,
+        door: Default::default(),
+    });
     let audience: Weak<Shard> = Rc::downgrade(&shard);
     shared.set_audience(audience);
     Ok(shard)
+}
+
+/// The shard that serves the databases of a cluster at their leader (`strict`). Its engine is open, and it listens on no port.
+///
+/// # Errors
+/// Of the disk; the engine takes no writes any more.
+pub async fn serve_alone(io: &Io, plan: &Arc<Plan>, engine: Engine, layout: &Arc<NodeStore>) -> Result<Rc<Shard>, StartFailure> {
+    let ends = mailbox::mesh(1).pop().expect("one core");
+    let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
+    let shard = assemble(io, &mailbox, plan, engine, layout).await?;
+    shard.load_settings().await?;
+    shard.load_scripts().await?;
+    shard.load_volumes().await?;
+    make_changes(&shard, plan).await?;
+    spawn_services(&shard, plan);
+    Ok(shard)
+}
+
+/// Ends all connections of such a shard at once.
+pub fn disconnect(shard: &Shard) {
+    for (conn, socket) in shard.connections.all() {
+        conn.abandon();
+        conn.close();
+        shard.io.close(&socket);
+    }
+    shard.redis.clients.on_fulfilled(Some("another node leads"));
 }
 
 async fn next_mail(io: &Io, mailbox: &Mailbox, plan: &Plan) -> Result<(usize, Mail), StartFailure> {
@@ -366,9 +406,13 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     }
     let watched = shard.clone();
     drop(io.spawn(Class::Foreground, async move {
+        let mut generation = 0;
         while !watched.is_closing() {
             watched.io.sleep(OVERDUE_EVERY).await;
             watched.expire_pending();
+            if std::mem::replace(&mut generation, watched.users.generation()) != generation {
+                watched.end_forbidden();
+            }
             watched.redis.figures.sample(watched.io.now());
             watched.engine.look_at_clock(watched.io.wall_ms());
         }
@@ -391,6 +435,25 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
             published.io.sleep(every).await;
         }
     }));
+}
+
+/// The upkeep of users and of namespaces with a conflict policy, and what other nodes ask about them.
+fn spawn_errands(shard: &Rc<Shard>) {
+    if shard.core() == 0 {
+        drop(shard.io.spawn(Class::Foreground, replica::users::keep(shard.common.clone(), shard.cluster.clone())));
+    }
+    drop(shard.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
+    if let Some(cluster) = &shard.cluster {
+        let weak = Rc::downgrade(shard);
+        let _ = cluster.on_errand.set(Box::new(move |ticket, head, bytes| {
+            if let Some(shard) = weak.upgrade() {
+                match Errand::decode(bytes) {
+                    Ok(Errand::Users { table }) => replica::users::take(&shard.common, ticket, table),
+                    _ => shard.merging.on_errand(ticket, head, bytes),
+                }
+            }
+        }));
+    }
 }
 
 /// Ends connections that hold up others, and those that have been idle for too long.
@@ -425,7 +488,7 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
         match shard.io.listen(address).await {
             Ok(listener) => {
                 plan.redis_port.store(listener.address().port(), Ordering::Relaxed);
-                drop(shard.io.spawn(Class::Foreground, redis::session::listen(shard.clone(), listener)));
+                drop(shard.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener)));
             }
             // Told in the line about the ports.
             Err(error) if plan.redis.is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {}
@@ -517,7 +580,7 @@ fn open_letter(shard: &Rc<Shard>, core: usize, letter: Box<dyn Letter>) {
         Ok(word) => shard.hear(core, *word),
         Err(letter) => {
             let moved = letter.downcast::<Moved>().expect("there are two sorts of letters");
-            drop(shard.io.spawn(Class::Foreground, redis::session::adopt(shard.clone(), *moved)));
+            drop(shard.io.spawn(Class::Foreground, accept::adopt(shard.clone(), *moved)));
         }
     }
 }
@@ -532,6 +595,11 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
     let any_wait = shard.pace.end_turn(shard.io.now(), &shard.engine, |later| shard.write_now(later));
     if let Some(cluster) = &shard.cluster {
         cluster.settle();
+    }
+    if let Some(journal) = shard.engine.journal() {
+        shard.store_scripts();
+        shard.redis.clients.notes.store(&shard.engine, shard.io.wall_ms(), journal.room_bytes());
+        journal.end_turn();
     }
     let any_left = shard.answers.flush(shard.io.now(), has_worked);
     shard.mailbox.flush();

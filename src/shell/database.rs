@@ -50,13 +50,7 @@ pub(super) fn run(client: &mut Client, number: u8, word: &Word, input: &[u8], ou
         Word::Scan { limit, prefix, form, .. } => {
             return scan(&mut database, &mut Listing { left: *limit, prefix, form: *form, is_odd: false }, out);
         }
-        Word::Call { words } => {
-            let (name, rest) = words.split_first().ok_or("call needs a command of Redis behind it, as in `ringkv call hgetall user:1`")?;
-            let arguments: Vec<&dyn crate::client::Argument> = rest.iter().map(|word| word as _).collect();
-            let mut lines = Vec::new();
-            show(&database.call(&String::from_utf8_lossy(name), &arguments).map_err(say)?, out.is_terminal, &mut lines);
-            return write(out.out, &lines);
-        }
+        Word::Call { words } => return call(&mut database, words, out),
         _ => return Err("this command is about namespaces; leave out --database".to_owned()),
     };
     write(out.out, format!("{text}\n").as_bytes())
@@ -154,6 +148,15 @@ pub(super) fn absent_in_namespace(client: &mut Client, key: &[u8]) -> Failure {
         Ok(Data::Number(1)) => format!("{}; database 0 of the Redis port has it: --database 0", absent()),
         _ => absent(),
     }
+}
+
+/// Any command.
+pub(super) fn call(database: &mut Database<'_>, words: &[Vec<u8>], out: &mut Screen<'_>) -> Result<(), Failure> {
+    let (name, rest) = words.split_first().ok_or("call needs a command of Redis behind it, as in `ringkv call hgetall user:1`")?;
+    let arguments: Vec<&dyn crate::client::Argument> = rest.iter().map(|word| word as _).collect();
+    let mut lines = Vec::new();
+    show(&database.call(&String::from_utf8_lossy(name), &arguments).map_err(say)?, out.is_terminal, &mut lines);
+    write(out.out, &lines)
 }
 
 #[cfg(test)]

@@ -294,8 +294,8 @@ pub(super) struct Run {
     pub(super) air: Option<Air>,
     /// What gossip told the operator of any node.
     pub(super) said: Arc<Mutex<Vec<String>>>,
-    shared: Rc<Shared>,
-    outcome: Outcome,
+    pub(super) shared: Rc<Shared>,
+    pub(super) outcome: Outcome,
     drawn: Faults,
     pub(super) cuts: Vec<Cut>,
     pub(super) estranged: Option<Estranged>,
@@ -313,7 +313,7 @@ pub(super) struct Run {
 /// Runs one seed to its end.
 pub fn run(setup: &Setup) -> Outcome {
     let mut run = Run::new(setup);
-    run.go();
+    run.go(Run::start_plain_clients, Run::judge_plain_values);
     run.finish()
 }
 
@@ -368,7 +368,7 @@ fn shared_of(setup: &Setup, world: &World, nodes: &[Node], pace: Pace, wrong: &W
 }
 
 impl Run {
-    fn new(setup: &Setup) -> Run {
+    pub(super) fn new(setup: &Setup) -> Run {
         let mut prng = Prng::new(setup.seed ^ 0x00C1_0573);
         // Where vnodes move much else happens more rarely.
         let mut setup = setup.clone();
@@ -458,7 +458,8 @@ impl Run {
         !self.outcome.failures.is_empty() || self.shared.checkers.iter().any(|checker| !checker.borrow().failures.is_empty())
     }
 
-    fn go(&mut self) {
+    /// `begin` starts the clients, and `judge` looks at the cluster when the faults are over.
+    pub(super) fn go(&mut self, begin: impl FnOnce(&mut Run) -> Result<(), String>, judge: impl FnOnce(&mut Run) -> Result<(), String>) {
         if let Some(air) = self.air.clone() {
             let machine = self.world.add_machine(Faults::default());
             let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
@@ -480,10 +481,9 @@ impl Run {
         for node in &self.nodes {
             self.world.faults(node.machine, |faults| *faults = drawn.clone());
         }
-        if let Err(why) = self.make_namespace() {
+        if let Err(why) = begin(self) {
             return self.fail(why);
         }
-        self.start_clients();
         self.draw_off_clock();
         self.draw_mishaps();
         let mut seen = 0;
@@ -511,13 +511,7 @@ impl Run {
         if shared.at_work.get() > 0 {
             return self.fail("clients are still waiting long after the faults ended");
         }
-        if let Err(why) = self.await_moves().and_then(|()| self.await_version()).and_then(|()| self.await_agreement()) {
-            return self.fail(why);
-        }
-        if let Err(why) = self.read_everywhere() {
-            return self.fail(why);
-        }
-        if let Err(why) = self.forget_all().and_then(|()| self.fail_one_by_one()) {
+        if let Err(why) = self.await_moves().and_then(|()| self.await_version()).and_then(|()| judge(self)) {
             return self.fail(why);
         }
         let said = std::mem::take(&mut *self.said.lock().unwrap_or_else(PoisonError::into_inner));
@@ -555,6 +549,7 @@ impl Run {
             taken: Arc::default(),
             forget: ForgetTimes { lag_ms: self.pace.lag_ms, pause: FORGET_PAUSE, dwell: self.pace.dwell },
             late: Some(self.late.clone()),
+            annex: None,
         };
         Plan {
             data: PathBuf::from(self.nodes[node].data()),
@@ -687,7 +682,7 @@ impl Run {
         }
     }
 
-    fn figure(&self, node: usize, name: &str) -> u64 {
+    pub(super) fn figure(&self, node: usize, name: &str) -> u64 {
         self.nodes[node].life.as_ref().map_or(0, |life| life.plan.board.report().total(name) as u64)
     }
 
@@ -746,7 +741,15 @@ impl Run {
 
     // Clients.
 
-    fn start_clients(&mut self) {
+    fn judge_plain_values(&mut self) -> Result<(), String> {
+        self.await_agreement()?;
+        self.read_everywhere()?;
+        self.forget_all()?;
+        self.fail_one_by_one()
+    }
+
+    fn start_plain_clients(&mut self) -> Result<(), String> {
+        self.make_namespace()?;
         let quiet = Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() };
         let machine = self.world.add_machine(quiet);
         let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
@@ -756,6 +759,7 @@ impl Run {
             let client = SimClient::new(io.clone(), servers.clone(), self.shared.clone(), self.prng.fork(), pipeline);
             drop(io.spawn(Class::Foreground, client.run()));
         }
+        Ok(())
     }
 
     /// Every key through every node that is up, once links that were broken are up again.
@@ -813,7 +817,7 @@ impl Run {
     }
 
     /// The members as things stand, by their places among `nodes`.
-    fn members(&mut self) -> (Topology, Vec<usize>) {
+    pub(super) fn members(&mut self) -> (Topology, Vec<usize>) {
         let topology = self.stop_operator();
         let members = topology.nodes().iter().map(|node| node.spec.id as usize - 1).collect();
         (topology, members)
@@ -899,7 +903,7 @@ impl Run {
         done.take().unwrap_or_else(|| Err(format!("{what} does not end")))
     }
 
-    fn finish(mut self) -> Outcome {
+    pub(super) fn finish(mut self) -> Outcome {
         for checker in &self.shared.checkers {
             let checker = checker.borrow();
             self.outcome.failures.extend(checker.failures.iter().cloned());
@@ -950,7 +954,7 @@ async fn try_to_make_namespace(io: &Io, first: SocketAddr, replicas: u8) -> Resu
 }
 
 /// All nodes that run have heard of the namespaces by then.
-const COMPARED: Duration = Duration::from_millis(2_200);
+pub(super) const COMPARED: Duration = Duration::from_millis(2_200);
 
 /// Links that were broken are up again by now.
 const HEALED: Duration = Duration::from_secs(3);

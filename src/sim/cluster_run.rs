@@ -53,6 +53,9 @@ impl Planted {
             Planted::SilentLinkKept => "silent_link_kept",
             Planted::OlderFolderServes => "older_folder_serves",
             Planted::MajorityNotAsked => "majority_not_asked",
+            Planted::PlainVersionVectors => "plain_version_vectors",
+            Planted::DotUsedTwice => "dot_used_twice",
+            Planted::RemoveTakesUnseen => "remove_takes_unseen",
         }
     }
 }

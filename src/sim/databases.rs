@@ -30,7 +30,7 @@ pub const ANSWERED: &str = "redis commands";
 
 /// A value as the model has it: pairs in the order in which the node shows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Value {
+pub(super) enum Value {
     String(String),
     List(Vec<String>),
     Set(BTreeMap<String, ()>),
@@ -42,7 +42,7 @@ enum Value {
 
 /// Ids are numbers here; a node shows them with `-1` behind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Stream {
+pub(super) struct Stream {
     entries: BTreeMap<u64, String>,
     group: Option<Group>,
 }
@@ -74,13 +74,13 @@ impl Stream {
     }
 }
 
-type Model = BTreeMap<String, Value>;
+pub(super) type Model = BTreeMap<String, Value>;
 
 /// Commands that are carried out together.
 type Step = Vec<Vec<String>>;
 
 /// Draws a command. Each key has a type of its own, by its number. `serial` grows from one to the next.
-fn draw(prng: &mut Prng, serial: u64) -> Vec<String> {
+pub(super) fn draw(prng: &mut Prng, serial: u64) -> Vec<String> {
     let (number, member) = (prng.below(KEYS), prng.below(120));
     let key = format!("k{number}");
     // Long values make trees of several heights out of few members.
@@ -94,8 +94,9 @@ fn draw(prng: &mut Prng, serial: u64) -> Vec<String> {
         (2, _) => vec!["srem".into(), key, value],
         (3, 0..7) => vec!["hset".into(), key, format!("f{member}"), value],
         (3, _) => vec!["hdel".into(), key, format!("f{member}")],
-        (4, 0..7) => vec!["zadd".into(), key, prng.below(50).to_string(), format!("m{member}")],
-        (4, _) => vec!["zrem".into(), key, format!("m{member}")],
+        // So many that their order goes into memory.
+        (4, 0..8) => vec!["zadd".into(), key, prng.below(50).to_string(), format!("m{}", member + 120 * prng.below(3))],
+        (4, _) => vec!["zrem".into(), key, format!("m{}", member + 120 * prng.below(3))],
         (_, 0..5) => vec!["xadd".into(), key, format!("{serial}-1"), "f".into(), value],
         (_, 5) => vec!["xtrim".into(), key, "maxlen".into(), TRIMMED.to_string()],
         (_, 6) => ["xgroup", "create", &key, "g", "0", "mkstream"].map(str::to_owned).into(),
@@ -105,7 +106,7 @@ fn draw(prng: &mut Prng, serial: u64) -> Vec<String> {
     words
 }
 
-fn apply(model: &mut Model, words: &[String]) {
+pub(super) fn apply(model: &mut Model, words: &[String]) {
     if words[0].starts_with('x') {
         let key = words.iter().find(|word| word.starts_with('k')).expect("each command has a key");
         if matches!(words[0].as_str(), "xadd" | "xgroup") {
@@ -166,7 +167,7 @@ fn apply(model: &mut Model, words: &[String]) {
 }
 
 /// All strings of an answer that has come whole.
-fn strings(bytes: &[u8], at: &mut usize, found: &mut Vec<String>) -> Option<()> {
+pub(super) fn strings(bytes: &[u8], at: &mut usize, found: &mut Vec<String>) -> Option<()> {
     let end = *at + bytes.get(*at..)?.windows(2).position(|pair| pair == b"\r\n")?;
     let (sign, text) = (bytes[*at], std::str::from_utf8(&bytes[*at + 1..end]).ok()?);
     *at = end + 2;
@@ -184,6 +185,17 @@ fn strings(bytes: &[u8], at: &mut usize, found: &mut Vec<String>) -> Option<()> 
     Some(())
 }
 
+/// Commands as a client sends them.
+pub(super) fn encoded(commands: &[Vec<String>]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for words in commands {
+        let mut answer = Answer { out: &mut out, is_resp3: false };
+        answer.array(words.len());
+        words.iter().for_each(|word| answer.bulk(word.as_bytes()));
+    }
+    out
+}
+
 struct Talk {
     io: Io,
     socket: Socket,
@@ -196,13 +208,7 @@ impl Talk {
 
     /// Sends commands at once: the strings of each answer, or none if the connection ended before all had come.
     async fn ask(&self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
-        let mut out = Vec::new();
-        for words in commands {
-            let mut answer = Answer { out: &mut out, is_resp3: false };
-            answer.array(words.len());
-            words.iter().for_each(|word| answer.bulk(word.as_bytes()));
-        }
-        self.io.send(&self.socket, out).await.ok()?;
+        self.io.send(&self.socket, encoded(commands)).await.ok()?;
         let (mut bytes, mut answers, mut at) = (Vec::new(), Vec::new(), 0);
         while answers.len() < commands.len() {
             let (mut found, mut next) = (Vec::new(), at);
@@ -290,7 +296,7 @@ async fn transact(io: Io, address: SocketAddr, shared: Rc<Shared>, mut prng: Prn
     }
 }
 
-fn lines(lines: &[&str]) -> Vec<Vec<String>> {
+pub(super) fn lines(lines: &[&str]) -> Vec<Vec<String>> {
     lines.iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect()
 }
 
@@ -335,6 +341,11 @@ async fn read_all(io: Io, address: SocketAddr) -> Result<(Model, u64), String> {
         let answers = talk.ask(&[line.split(' ').map(str::to_owned).collect()]).await;
         answers.and_then(|mut answers| answers.pop()).ok_or_else(|| format!("no answer to {line}"))
     };
+    Ok((read_model(ask).await?, ask("get sum").await?.join("").parse().unwrap_or(0)))
+}
+
+/// The keys of the model, as commands show them.
+pub(super) async fn read_model(mut ask: impl AsyncFnMut(&str) -> Result<Vec<String>, String>) -> Result<Model, String> {
     let mut model = Model::new();
     for number in 0..KEYS {
         let key = format!("k{number}");
@@ -370,8 +381,7 @@ async fn read_all(io: Io, address: SocketAddr) -> Result<(Model, u64), String> {
         };
         model.insert(key, value);
     }
-    let sum = ask("get sum").await?.join("");
-    Ok((model, sum.parse().unwrap_or(0)))
+    Ok(model)
 }
 
 /// A large collection that expires gives its room back.

@@ -3,8 +3,8 @@
 //! `scenario` is one run; `workload` its clients; `checker` knows what answers may be; `final_look` reads everything at the end; `rot`
 //! flips bits. `cluster` is a run of several nodes, `fates` what befalls them, `air` carries their gossip, `programs` gives them versions;
 //! `operator` orders moves, `folders` sets data back, `agree`, `buried` and `revenants` look at its end. `seeds` runs many seeds of either
-//! and makes a failing one smaller. `gossip` is membership alone, for clusters of any size. A seed is a bug report: the same seed gives
-//! the same bytes.
+//! and makes a failing one smaller. `strict` is the databases of a cluster. `gossip` is membership alone, for clusters of any size. A seed
+//! is a bug report: the same seed gives the same bytes.
 
 mod agree;
 mod air;
@@ -12,6 +12,7 @@ mod buried;
 pub mod checker;
 pub mod cluster;
 mod cluster_run;
+pub mod conflicts;
 mod databases;
 mod estranged;
 mod fates;
@@ -29,7 +30,9 @@ mod rot;
 pub mod scenario;
 mod scenario_run;
 pub mod seeds;
+pub mod strict;
 pub mod workload;
+mod writers;
 
 use crate::config::SimRun;
 use crate::limits::know_next_version;
@@ -38,6 +41,12 @@ use crate::limits::know_next_version;
 pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     if asked.upgrades {
         know_next_version();
+    }
+    if asked.conflicts {
+        return seeds::run::<conflicts::Conflicts>(asked, say);
+    }
+    if asked.databases {
+        return seeds::run::<strict::FaultSet>(asked, say);
     }
     if asked.cluster { seeds::run::<cluster::FaultSet>(asked, say) } else { seeds::run::<scenario::FaultSet>(asked, say) }
 }

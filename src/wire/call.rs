@@ -3,7 +3,7 @@
 //! An answer is a tree. It travels as a flat list of items: an array or a map says how many elements it has, and they follow it. So a long
 //! answer can be cut into frames between any two items, and an answer of the Redis port becomes one in a single pass (`items`).
 
-use super::command::{Call, Command, ErrorCode, List, Reply};
+use super::command::{Call, ErrorCode, List, Reply};
 use super::native::{WireError, Writer, access, bad, encode_reply, encode_reply_part, frozen, too_large};
 use super::number::parse_i64;
 use crate::limits::{CALL_WORDS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -12,7 +12,7 @@ use crate::limits::{CALL_WORDS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_
 pub mod body {
     use super::frozen;
     frozen! {
-        /// 42
+        /// 42; 43, with a namespace as its database; 44
         Call / ArchivedCall [16] { deadline_ms: u32, database: u32, words: Vec<Vec<u8>> }
         /// In 0x8018
         Item / ArchivedItem [17] { of: u8, number: i64, bytes: Vec<u8> }
@@ -133,6 +133,12 @@ impl Call<'_> {
     }
 }
 
+/// The words of a `NamespaceCall` or a `Catalog` may be tried again.
+pub(super) fn reads_in_namespace(words: &[&[u8]]) -> bool {
+    let mut reads = READS.iter().chain(&["siblings", "clock", "export", "policies", "functions"]);
+    words.first().is_some_and(|name| reads.any(|read| name.eq_ignore_ascii_case(read.as_bytes())))
+}
+
 pub(super) fn encode_call(w: &mut Writer<'_>, deadline_ms: u32, call: &Call<'_>) {
     let spans: Vec<_> = call.words.iter().map(|word| w.bytes(word)).collect();
     let array = w.array(spans.len());
@@ -141,7 +147,7 @@ pub(super) fn encode_call(w: &mut Writer<'_>, deadline_ms: u32, call: &Call<'_>)
 }
 
 /// With the deadline.
-pub(super) fn decode_call(body: &[u8]) -> Result<(u32, Command<'_>), WireError> {
+pub(super) fn decode_call(body: &[u8]) -> Result<(u32, Call<'_>), WireError> {
     let b = access::<body::ArchivedCall>(body)?;
     match b.words.len() {
         0 => return Err(bad("a call names a command")),
@@ -152,7 +158,7 @@ pub(super) fn decode_call(body: &[u8]) -> Result<(u32, Command<'_>), WireError> 
         return Err(too_large("an argument is over 16 MiB"));
     }
     let words = b.words.iter().map(|word| &**word).collect::<Vec<_>>().into();
-    Ok((b.deadline_ms.to_native(), Command::Call(Call { database: b.database.to_native(), words })))
+    Ok((b.deadline_ms.to_native(), Call { database: b.database.to_native(), words }))
 }
 
 pub(super) fn encode_items(w: &mut Writer<'_>, items: &[Item<'_>]) {
@@ -185,6 +191,37 @@ pub fn encode_called(out: &mut Vec<u8>, id: u64, mut items: &[Item<'_>]) {
         }
         encode_reply_part(out, id, &reply);
         items = rest;
+    }
+}
+
+/// Finds where answers of the Redis port end, while they come in pieces.
+#[derive(Debug, Default)]
+pub struct AnswerEnds {
+    /// The answer was read up to here, and so many items follow the next one.
+    at: usize,
+    left: u64,
+}
+
+impl AnswerEnds {
+    /// The length of the answer that `bytes` begin with. None: call again when more of it has come.
+    pub fn next(&mut self, bytes: &[u8]) -> Option<usize> {
+        loop {
+            let (sign, rest) = bytes.get(self.at..)?.split_first()?;
+            let line = &rest[..rest.iter().position(|byte| *byte == b'\r')?];
+            let (body, items) = match (sign, parse_i64(line).and_then(|count| u32::try_from(count).ok())) {
+                (b'$' | b'=', Some(len)) => (len as usize + 2, 0),
+                (b'*' | b'~' | b'>', Some(count)) => (0, u64::from(count)),
+                (b'%', Some(pairs)) => (0, 2 * u64::from(pairs)),
+                // Attributes stand before the item that they are about.
+                (b'|', Some(pairs)) => (0, 2 * u64::from(pairs) + 1),
+                _ => (0, 0),
+            };
+            self.at = Some(self.at + line.len() + 3 + body).filter(|end| *end <= bytes.len())?;
+            match (self.left + items).checked_sub(1) {
+                Some(left) => self.left = left,
+                None => return Some(std::mem::take(&mut self.at)),
+            }
+        }
     }
 }
 
@@ -238,6 +275,15 @@ mod tests {
     use crate::wire::frame::FrameReader;
     use crate::wire::native::decode_reply;
     use crate::wire::resp::Answer;
+
+    #[test]
+    fn the_end_of_an_answer_is_found_when_its_last_byte_comes() {
+        let mut ends = AnswerEnds::default();
+        for answer in [&b"+OK\r\n"[..], b"*0\r\n", b"$-1\r\n", b"*2\r\n%1\r\n$2\r\n\r\n\r\n_\r\n:7\r\n"] {
+            assert!((0..answer.len()).all(|len| ends.next(&answer[..len]).is_none()));
+            assert_eq!(ends.next(&[answer, b":1\r\n"].concat()), Some(answer.len()));
+        }
+    }
 
     #[test]
     fn every_answer_of_the_redis_port_has_a_form() {

@@ -202,6 +202,14 @@ pub enum Command<'a> {
         words: &'a str,
     },
     Call(Call<'a>),
+    /// A command in the words of Redis, in a namespace with a conflict policy.
+    NamespaceCall {
+        words: List<'a, &'a [u8]>,
+    },
+    /// Conflict policies and merge functions, in words; docs/protocol.md lists them.
+    Catalog {
+        words: List<'a, &'a [u8]>,
+    },
 }
 
 /// A command of the Redis port, on one of its databases.
@@ -366,6 +374,8 @@ pub const FEATURE_HELLO_WANTS: u64 = 32;
 pub const FEATURE_NAMESPACE_REPLICAS: u64 = 16;
 /// A bit of `HelloOk::features`: the server knows `Call`.
 pub const FEATURE_CALL: u64 = 64;
+/// A bit of `HelloOk::features`: the server knows `NamespaceCall` and `Catalog`.
+pub const FEATURE_POLICIES: u64 = 128;
 
 /// What is answered. `Announced` comes before another answer to the same request; `Values` may come in several parts.
 #[derive(Clone, Debug, PartialEq)]
@@ -643,6 +653,8 @@ pub const COMMANDS: &[CommandRow] = &[
     row("snapshot", 40, Access::Admin, false, "a snapshot of this node's data under a name"),
     row("cluster", 41, Access::Admin, false, "the state of the cluster, or a change of its nodes, in words"),
     row("call", 42, Access::Write, false, "a command of the Redis port, on one of its databases"),
+    row("namespace_call", 43, Access::Write, true, "a command in the words of Redis, in a namespace with a conflict policy"),
+    row("catalog", 44, Access::Admin, false, "shows or changes conflict policies and merge functions"),
 ];
 
 /// The row of a kind, where it is a request's.
@@ -688,6 +700,8 @@ impl Command<'_> {
             Command::Snapshot { .. } => 40,
             Command::Cluster { .. } => 41,
             Command::Call(_) => super::call::KIND,
+            Command::NamespaceCall { .. } => 43,
+            Command::Catalog { .. } => 44,
         }
     }
 
@@ -695,6 +709,7 @@ impl Command<'_> {
     pub fn may_write(&self) -> bool {
         match self {
             Command::Call(call) => !call.only_reads(),
+            Command::NamespaceCall { words } | Command::Catalog { words } => !super::call::reads_in_namespace(words),
             other => matches!(other.row().access, Access::Write | Access::Admin),
         }
     }
@@ -725,6 +740,7 @@ impl Command<'_> {
             Command::Get { key } | Command::Ttl { key } | Command::Expire { key, .. } | Command::Persist { key, .. } => Some(key),
             Command::Put(put) => Some(put.key),
             Command::Delete(delete) => Some(delete.key),
+            Command::NamespaceCall { words } => words.get(1).copied(),
             _ => None,
         }
     }

@@ -295,6 +295,9 @@ pub fn encode_request(out: &mut Vec<u8>, id: u64, request: &Request<'_>) {
             w.u32(request.deadline_ms).span(name);
         }
         Command::Call(call) => call::encode_call(&mut w, request.deadline_ms, call),
+        Command::NamespaceCall { words } | Command::Catalog { words } => {
+            call::encode_call(&mut w, request.deadline_ms, &Call { database: request.namespace, words: List::Borrowed(words) });
+        }
         _ => encode_keyed(&mut w, request),
     }
     let Form { kind, flags } = Form::from(request);
@@ -783,10 +786,7 @@ fn decode_command(kind: u16, body: &[u8]) -> Result<Request<'_>, WireError> {
             }
             (b.deadline_ms, Command::Cluster { words: text(&b.name)? })
         }
-        42 => {
-            let (deadline_ms, command) = call::decode_call(body)?;
-            (deadline_ms.into(), command)
-        }
+        42..=44 => return decode_words(kind, body),
         _ => return decode_keyed(kind, body),
     };
     Ok(Request { deadline_ms: deadline_ms.to_native(), namespace: 0, levels: LevelsAsked::default(), command })
@@ -967,4 +967,15 @@ fn decode_list_reply(kind: u16, body: &[u8]) -> Result<Reply<'_>, WireError> {
         }
         _ => return Err(WireError { code: ErrorCode::UnknownKind, what: "no such kind of answer" }),
     })
+}
+
+/// The commands that are made of words.
+fn decode_words(kind: u16, body: &[u8]) -> Result<Request<'_>, WireError> {
+    let (deadline_ms, call) = call::decode_call(body)?;
+    let (namespace, command) = match kind {
+        call::KIND => (0, Command::Call(call)),
+        43 => (call.database, Command::NamespaceCall { words: call.words }),
+        _ => (0, Command::Catalog { words: call.words }),
+    };
+    Ok(Request { deadline_ms, namespace, levels: LevelsAsked::default(), command })
 }

@@ -49,19 +49,18 @@ fn parse_hex(text: &str) -> Option<f64> {
 }
 
 pub fn put_i64(out: &mut Vec<u8>, value: i64) {
-    let (mut digits, mut at, mut rest) = ([0u8; 20], 20, value.unsigned_abs());
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
+    let mut rest = value.unsigned_abs();
     if value < 0 {
         out.push(b'-');
     }
-    out.extend_from_slice(&digits[at..]);
+    // A copy of a fixed size needs no call.
+    let (start, digits) = (out.len(), rest.checked_ilog10().unwrap_or(0) as usize + 1);
+    out.extend_from_slice(&[0; 19]);
+    out.truncate(start + digits);
+    for digit in out[start..].iter_mut().rev() {
+        *digit = b'0' + (rest % 10) as u8;
+        rest /= 10;
+    }
 }
 
 /// The shortest text that reads as the same number, in the form that Redis 7.2 gives it.

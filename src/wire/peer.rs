@@ -62,6 +62,7 @@ pub mod kind {
     pub const FETCH_TOPOLOGY: u16 = 0x0105;
     pub const NAMESPACES: u16 = 0x0106;
     pub const NAMESPACES_NEXT: u16 = 0x0107;
+    pub const ERRAND: u16 = 0x0108;
     pub const TOPOLOGY: u16 = 0x8105;
     pub const CLOCK: u16 = 0x8101;
     pub const STORED: u16 = 0x8102;
@@ -196,6 +197,10 @@ pub enum Message<'a> {
     Namespaces {
         bytes: &'a [u8],
     },
+    /// A question of `wire::errand`, or its answer.
+    Errand {
+        bytes: &'a [u8],
+    },
     /// The same as the next version says it; a program of this one takes it for no message.
     NamespacesNext {
         bytes: &'a [u8],
@@ -318,10 +323,10 @@ pub fn encode(out: &mut Vec<u8>, id: u64, head: Head, message: &Message<'_>) {
             w.u64(head.epoch).u32(head.deadline_ms).span(bytes);
             if matches!(message, Message::Topology { .. }) { kind::TOPOLOGY } else { kind::NAMESPACES }
         }
-        Message::NamespacesNext { bytes } => {
+        Message::NamespacesNext { bytes } | Message::Errand { bytes } => {
             let bytes = w.bytes(bytes);
             w.u64(head.epoch).u32(head.deadline_ms).span(bytes);
-            kind::NAMESPACES_NEXT
+            if matches!(message, Message::Errand { .. }) { kind::ERRAND } else { kind::NAMESPACES_NEXT }
         }
         Message::Clock { hlc } => {
             w.u64(head.epoch).u32(head.deadline_ms).u64(*hlc);
@@ -481,13 +486,13 @@ pub(super) fn decode_body(kind: u16, bytes: &[u8]) -> Result<(Head, Message<'_>)
         kind::ASK_CLOCK => (open!(ArchivedPeerPlain).0, Message::AskClock),
         kind::CORRECT => (open!(ArchivedPeerPlain).0, Message::Correct),
         kind::FETCH_TOPOLOGY => (open!(ArchivedPeerPlain).0, Message::FetchTopology),
-        kind::TOPOLOGY => {
+        kind::TOPOLOGY | kind::NAMESPACES | kind::ERRAND => {
             let (head, b) = open!(ArchivedPeerBytes);
-            (head, Message::Topology { bytes: &b.bytes })
-        }
-        kind::NAMESPACES => {
-            let (head, b) = open!(ArchivedPeerBytes);
-            (head, Message::Namespaces { bytes: &b.bytes })
+            match kind {
+                kind::TOPOLOGY => (head, Message::Topology { bytes: &b.bytes }),
+                kind::NAMESPACES => (head, Message::Namespaces { bytes: &b.bytes }),
+                _ => (head, Message::Errand { bytes: &b.bytes }),
+            }
         }
         kind::NAMESPACES_NEXT if cluster_version() > CLUSTER_VERSION => {
             let (head, b) = open!(ArchivedPeerBytes);

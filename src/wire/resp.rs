@@ -171,6 +171,27 @@ pub struct RequestReader {
     pub is_stranger: bool,
 }
 
+/// Requests that have come and are not carried out yet: see `RequestReader::look_ahead`.
+#[derive(Debug, Default)]
+pub struct Ahead {
+    spans: Vec<Span>,
+    ends: Vec<Ending>,
+}
+
+/// Where a request ends, in bytes and in spans.
+#[derive(Clone, Copy, Debug)]
+struct Ending {
+    bytes: usize,
+    spans: usize,
+}
+
+impl Ahead {
+    pub fn clear(&mut self) {
+        self.spans.clear();
+        self.ends.clear();
+    }
+}
+
 enum Form {
     Array,
     Inline,
@@ -213,17 +234,58 @@ impl RequestReader {
         &self.bytes[self.start..]
     }
 
-    /// The second words of the requests that come next, for most commands the key. It ends where it is not clear at once what comes.
+    /// Looks at one more of the requests that come next, if it is whole, written as most are, and ends within so many bytes from here.
+    pub fn look_ahead(&self, ahead: &mut Ahead, bytes_max: usize) -> bool {
+        let bytes = if self.left.is_none() { &self.bytes[self.at..] } else { &[] };
+        let (begun, words) = (ahead.ends.last().map_or(0, |end| end.bytes), ahead.spans.len());
+        let mut rest = &bytes[begun..bytes.len().min(bytes_max).max(begun)];
+        let from = begun + rest.len();
+        let mut read = || {
+            for _ in 0..number_after(b'*', &mut rest)? {
+                let len = number_after(b'$', &mut rest)?;
+                let start = from - rest.len();
+                rest = rest.get(len..)?.strip_prefix(b"\r\n")?;
+                ahead.spans.push(Span { start: start as u32, end: (start + len) as u32 });
+            }
+            Some(())
+        };
+        let is_whole = read().is_some();
+        if is_whole {
+            ahead.ends.push(Ending { bytes: from - rest.len(), spans: ahead.spans.len() });
+        } else {
+            ahead.spans.truncate(words);
+        }
+        is_whole
+    }
+
+    /// The words of a request that was looked at.
+    pub fn args_ahead<'a>(&'a self, ahead: &'a Ahead, at: usize) -> Args<'a> {
+        let first = if at == 0 { 0 } else { ahead.ends[at - 1].spans };
+        Args { bytes: &self.bytes[self.at..], spans: &ahead.spans[first..ahead.ends[at].spans] }
+    }
+
+    /// The first requests that were looked at are carried out.
+    pub fn skip(&mut self, ahead: &Ahead, count: usize) {
+        if let Some(last) = ahead.ends[..count].last() {
+            self.at += last.bytes;
+            self.start = self.at;
+        }
+    }
+
+    /// The likely keys of the requests that come next: the second word, or a script's first key. It ends where it is not clear at once what
+    /// comes.
     pub fn keys_ahead(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = if self.left.is_none() { &self.bytes[self.at..] } else { &[] };
         std::iter::from_fn(move || {
-            let (words, mut key) = (number_after(b'*', &mut rest)?, &[][..]);
+            let (words, mut key, mut key_at) = (number_after(b'*', &mut rest)?, &[][..], 1);
             for at in 0..words {
                 let len = number_after(b'$', &mut rest)?;
                 let word = rest.get(..len)?;
                 rest = rest.get(len + 2..)?;
-                if at == 1 {
+                if at == key_at {
                     key = word;
+                } else if at == 0 && matches!(word.first_chunk(), Some(b"eval" | b"EVAL" | b"fcal" | b"FCAL")) {
+                    key_at = 3;
                 }
             }
             Some(key)
@@ -452,9 +514,16 @@ pub struct Answer<'a> {
 
 impl Answer<'_> {
     fn head(&mut self, sign: u8, number: i64) {
-        self.out.push(sign);
-        put_i64(self.out, number);
-        self.out.extend_from_slice(b"\r\n");
+        match number {
+            // Most lengths and counts: one store.
+            0..10 => self.out.extend_from_slice(&[sign, b'0' + number as u8, b'\r', b'\n']),
+            10..100 => self.out.extend_from_slice(&[sign, b'0' + number as u8 / 10, b'0' + number as u8 % 10, b'\r', b'\n']),
+            _ => {
+                self.out.push(sign);
+                put_i64(self.out, number);
+                self.out.extend_from_slice(b"\r\n");
+            }
+        }
     }
 
     fn line(&mut self, sign: u8, text: &[u8]) {
@@ -527,6 +596,16 @@ impl Answer<'_> {
     }
 
     pub fn double(&mut self, number: f64) {
+        // Most scores are whole numbers, whose length is known before they are written.
+        let whole = number as i64;
+        if (1..1 << 50).contains(&whole) && whole as f64 == number {
+            if self.is_resp3 {
+                return self.head(b',', whole);
+            }
+            self.head(b'$', i64::from(whole.ilog10()) + 1);
+            put_i64(self.out, whole);
+            return self.out.extend_from_slice(b"\r\n");
+        }
         let mut text = Vec::new();
         put_double(&mut text, number);
         if self.is_resp3 { self.line(b',', &text) } else { self.bulk(&text) }
@@ -572,6 +651,14 @@ impl Answer<'_> {
     }
 }
 
+impl<'a> FromIterator<&'a [u8]> for OwnedArgs {
+    fn from_iter<I: IntoIterator<Item = &'a [u8]>>(words: I) -> OwnedArgs {
+        let mut args = OwnedArgs::default();
+        words.into_iter().for_each(|word| args.push(word));
+        args
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -611,6 +698,30 @@ mod tests {
     }
 
     #[test]
+    fn what_is_looked_at_ahead_is_what_comes() {
+        let mut prng = Prng::new(3);
+        for _ in 0..300 {
+            let mut text = Vec::new();
+            for _ in 0..prng.below(6) {
+                let words: Vec<Vec<u8>> = (0..prng.between(1, 4)).map(|_| vec![prng.below(256) as u8; prng.below(12) as usize]).collect();
+                text.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
+                words.iter().for_each(|word| text.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat()));
+            }
+            text.truncate(text.len() - prng.below(4).min(text.len() as u64) as usize);
+            let (mut reader, mut ahead, mut looked) = (RequestReader::new(1 << 20), Ahead::default(), Vec::new());
+            reader.feed(&text);
+            while reader.look_ahead(&mut ahead, 100) {
+                looked.push(reader.args_ahead(&ahead, looked.len()).iter().map(<[u8]>::to_vec).collect::<Vec<_>>());
+            }
+            let (taken, all) = (prng.below(looked.len() as u64 + 1) as usize, read(&text).unwrap());
+            assert_eq!(looked, all[..looked.len()]);
+            assert!(looked.len() == all.len() || all[looked.len()].contains(&Vec::new()) || text.len() > 100);
+            reader.skip(&ahead, taken);
+            assert_eq!(words(&mut reader).unwrap(), all[taken..]);
+        }
+    }
+
+    #[test]
     fn keys_are_known_before_their_requests_are_read() {
         let mut reader = RequestReader::new(1 << 20);
         reader.feed(b"*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n");
@@ -619,6 +730,9 @@ mod tests {
         assert_eq!(keys(&reader), [&b""[..], b"a", b"bc"]);
         assert!(reader.next_request().is_ok_and(|request| request.is_some()));
         assert_eq!(keys(&reader), [&b"a"[..], b"bc"]);
+        let mut script = RequestReader::new(1 << 20);
+        script.feed(b"*4\r\n$7\r\nEVALSHA\r\n$1\r\nh\r\n$1\r\n1\r\n$1\r\nk\r\n");
+        assert_eq!(keys(&script), [b"k"]);
         assert_eq!(words(&mut reader).map(|words| words.len()), Ok(2));
         assert!(keys(&reader).is_empty(), "the last one is cut off");
     }
@@ -667,5 +781,18 @@ mod tests {
         };
         assert_eq!(write(false), "$-1\r\n*-1\r\n*2\r\n*2\r\n$3\r\n1.5\r\n-ERR a  b\r\n*1\r\n:-1\r\n");
         assert_eq!(write(true), "_\r\n_\r\n%1\r\n~2\r\n,1.5\r\n-ERR a  b\r\n*1\r\n:-1\r\n");
+    }
+
+    #[test]
+    fn numbers_are_answered_alike_on_both_sides_of_each_power_of_ten() {
+        let near = (0..16).flat_map(|power| [-1, 0, 1].map(|by| 10_i64.pow(power) + by));
+        for number in near.flat_map(|number| [number, -number]) {
+            let mut out = Vec::new();
+            Answer { out: &mut out, is_resp3: false }.int(number);
+            Answer { out: &mut out, is_resp3: false }.double(number as f64);
+            Answer { out: &mut out, is_resp3: true }.double(number as f64);
+            let digits = number.to_string().len();
+            assert_eq!(String::from_utf8(out).unwrap(), format!(":{number}\r\n${digits}\r\n{number}\r\n,{number}\r\n"));
+        }
     }
 }

@@ -53,6 +53,8 @@ fn each_request(prng: &mut Prng, mut f: impl FnMut(&Request<'_>)) {
     f(&plain(Command::Cluster { words: "plan leave 3" }));
     let words: Vec<&[u8]> = vec![b"hset", &a, b"", &b];
     f(&plain(Command::Call(Call { database: 15, words: words[..1 + prng.below(4) as usize].into() })));
+    f(&Request { namespace: 7, ..plain(Command::NamespaceCall { words: words[..].into() }) });
+    f(&plain(Command::Catalog { words: words[..].into() }));
     f(&key(1, Command::Get { key: &a }));
     f(&key(0, Command::Ttl { key: &a }));
     f(&key(7, Command::Put(Put { key: &a, value: &b, ttl_ms: [0, 1, 2, TTL_NEVER][prng.below(4) as usize], condition, write })));
@@ -153,6 +155,9 @@ fn request_by_rkyv(request: &Request<'_>) -> Vec<u8> {
         compression,
         name: name.into(),
     };
+    let in_words = |database, words: &[&[u8]]| {
+        rkyv_bytes(&call::body::Call { deadline_ms, database, words: words.iter().map(|word| word.to_vec()).collect() })
+    };
     match &request.command {
         Command::Hello(h) => rkyv_bytes(&body::Hello {
             deadline_ms,
@@ -174,10 +179,8 @@ fn request_by_rkyv(request: &Request<'_>) -> Vec<u8> {
         Command::NamespaceAlter { name, default_ttl_ms, durability } => {
             rkyv_bytes(&spec(default_ttl_ms.unwrap_or(u64::MAX), durability.map_or(255, |d| d as u8), name))
         }
-        Command::Call(c) => {
-            let words = c.words.iter().map(|word| word.to_vec()).collect();
-            rkyv_bytes(&call::body::Call { deadline_ms, database: c.database, words })
-        }
+        Command::NamespaceCall { words } | Command::Catalog { words } => in_words(namespace, words),
+        Command::Call(c) => in_words(c.database, &c.words),
         Command::Snapshot { name } | Command::Cluster { words: name } => rkyv_bytes(&body::Named { deadline_ms, name: (*name).into() }),
         Command::Get { key } | Command::Ttl { key } => rkyv_bytes(&body::Key { deadline_ms, namespace, key: key.to_vec() }),
         Command::Put(put) => {

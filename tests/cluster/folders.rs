@@ -1,7 +1,7 @@
 //! Data folders that are not the newest of their nodes.
 
 use super::common::{BINARY, Node};
-use super::{Cluster, NODES, flags, launch, try_launch};
+use super::{Cluster, NODES, databases, flags, launch, try_launch};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::path::Path;
@@ -13,6 +13,7 @@ fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
     let mut cluster = Cluster::start();
     let mut clients = cluster.clients(Level::Quorum);
     (0..50u32).for_each(|key| _ = clients[0].put(&key.to_le_bytes(), b"kept").expect("a put"));
+    databases::fill(cluster.node(0));
     clients.iter_mut().for_each(|client| _ = client.snapshot("monday").expect("a snapshot"));
     (0..50u32).for_each(|key| _ = clients[0].put(&key.to_le_bytes(), b"later").expect("a put"));
     for at in 0..NODES {
@@ -34,6 +35,7 @@ fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
     cluster.is_whole_again();
     let mut client = cluster.client(2, Level::Quorum);
     assert!((0..50u32).all(|key| client.get(&key.to_le_bytes()).expect("a get").is_some_and(|found| found.value == b"kept")));
+    databases::is_filled(cluster.node(2));
     // It is the node's own from now on.
     cluster.kill(1);
     cluster.restart(1);

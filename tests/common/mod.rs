@@ -4,6 +4,7 @@
 #![allow(dead_code, reason = "each test file uses its part of this")]
 
 pub mod seccomp;
+pub mod typed;
 
 use ringkv::base::prng::Prng;
 use ringkv::client::{Client, ClientConfig};
@@ -212,8 +213,8 @@ impl Node {
     /// A bare connection that waits at most ten seconds for anything.
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(("127.0.0.1", self.native.port())).expect("the port is open");
-        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a stream takes a timeout");
-        stream.set_write_timeout(Some(Duration::from_secs(10))).expect("a stream takes a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a stream takes a timeout");
+        stream.set_write_timeout(Some(PATIENCE)).expect("a stream takes a timeout");
         stream
     }
 
@@ -262,7 +263,7 @@ impl Node {
     /// A GET on the admin port: status and body.
     pub fn ask(&self, path: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(("127.0.0.1", self.admin.port())).expect("the admin port is open");
-        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a stream takes a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a stream takes a timeout");
         write!(stream, "GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").expect("the admin port reads");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("the admin port answers in time");

@@ -1,5 +1,6 @@
 //! Connecting: blocking, within a time limit, until the server has said what it is.
 
+use super::Stream;
 use super::in_order::{InOrder, Line, length, line, name};
 use super::{Greeted, Protocol, Reader, Target, Topology, resp};
 use ringkv::limits::FRAME_BYTES_MAX;
@@ -47,9 +48,10 @@ pub fn connect_to(target: &Target, at: usize, core: Option<u16>, credential: &[u
             break;
         }
     }
-    let mut stream = result?;
+    let stream = result?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(timeout))?;
+    let mut stream = Stream::new(stream, target.tls.as_ref().map(|tls| tls.pipe(&target.addresses[at])).transpose()?.unwrap_or_default())?;
     let one_core = Topology { cores: 1, vnodes: 1 };
     let (reader, core, topology, server) = match target.protocol {
         Protocol::Native => greet_native(&mut stream, core, credential)?,
@@ -68,7 +70,7 @@ fn invalid(text: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-fn read_some(stream: &mut TcpStream, chunk: &mut [u8]) -> io::Result<usize> {
+fn read_some(stream: &mut Stream, chunk: &mut [u8]) -> io::Result<usize> {
     match stream.read(chunk)? {
         0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection in the hello")),
         len => Ok(len),
@@ -77,7 +79,7 @@ fn read_some(stream: &mut TcpStream, chunk: &mut [u8]) -> io::Result<usize> {
 
 type GreetedNative = (Reader, u16, Topology, String);
 
-fn greet_native(stream: &mut TcpStream, core: Option<u16>, credential: &[u8]) -> io::Result<GreetedNative> {
+fn greet_native(stream: &mut Stream, core: Option<u16>, credential: &[u8]) -> io::Result<GreetedNative> {
     let core = core.unwrap_or(CORE_ANY);
     let hello = Hello {
         version_min: PROTOCOL_VERSION_MIN,
@@ -89,7 +91,7 @@ fn greet_native(stream: &mut TcpStream, core: Option<u16>, credential: &[u8]) ->
     };
     let mut out = Vec::new();
     encode_request(&mut out, 0, &Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command: Command::Hello(hello) });
-    stream.write_all(&out)?;
+    stream.send(&out)?;
     let mut reader = FrameReader::new(FRAME_BYTES_MAX);
     let mut chunk = [0; 16 * 1024];
     loop {
@@ -114,11 +116,13 @@ fn read_hello(frame: &Frame<'_>) -> io::Result<(u16, Topology)> {
 }
 
 /// AUTH where there is a credential, then INFO for the version.
-fn greet_resp(stream: &mut TcpStream, credential: &[u8]) -> io::Result<String> {
+fn greet_resp(stream: &mut Stream, credential: &[u8]) -> io::Result<String> {
     let mut out = Vec::new();
     if !credential.is_empty() {
-        out.extend_from_slice(b"*2\r\n$4\r\nAUTH\r\n");
-        resp::put_bulk(&mut out, credential);
+        let words =
+            ringkv::base::credential::user_and_password(credential).map_or(vec![credential], |(user, password)| vec![user, password]);
+        write!(out, "*{}\r\n$4\r\nAUTH\r\n", 1 + words.len())?;
+        words.iter().for_each(|word| resp::put_bulk(&mut out, word));
         let answer = ask(stream, &out, resp_len)?;
         if answer != b"+OK\r\n" {
             return Err(invalid(format!("the server refused the credential: {}", name(&answer).trim_end())));
@@ -147,7 +151,7 @@ fn resp_len(input: &[u8]) -> Result<Option<usize>, &'static str> {
     }
 }
 
-fn greet_memcached(stream: &mut TcpStream) -> io::Result<String> {
+fn greet_memcached(stream: &mut Stream) -> io::Result<String> {
     let answer = ask(stream, b"version\r\n", |input| match line(input) {
         Line::More => Ok(None),
         Line::TooLong => Err("a line without an end"),
@@ -158,8 +162,8 @@ fn greet_memcached(stream: &mut TcpStream) -> io::Result<String> {
 }
 
 /// Sends a request and reads its one answer, whose length `len_of` finds.
-fn ask(stream: &mut TcpStream, request: &[u8], len_of: impl Fn(&[u8]) -> Result<Option<usize>, &'static str>) -> io::Result<Vec<u8>> {
-    stream.write_all(request)?;
+fn ask(stream: &mut Stream, request: &[u8], len_of: impl Fn(&[u8]) -> Result<Option<usize>, &'static str>) -> io::Result<Vec<u8>> {
+    stream.send(request)?;
     let (mut answer, mut chunk) = (Vec::new(), [0; 4096]);
     loop {
         let len = read_some(stream, &mut chunk)?;
@@ -183,7 +187,7 @@ mod tests {
     fn greet(protocol: Protocol, credential: &[u8], answers: &[&str]) -> io::Result<String> {
         let answers: Vec<String> = answers.iter().map(|&answer| answer.to_owned()).collect();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let target = Target { protocol, addresses: vec![listener.local_addr().unwrap().to_string()] };
+        let target = Target { tls: None, protocol, addresses: vec![listener.local_addr().unwrap().to_string()] };
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             for answer in answers {

@@ -14,6 +14,7 @@ use crate::ledger::WriteEnd;
 use crate::plan::OpKind;
 use in_order::InOrder;
 use ringkv::base::record::{core_of, token_of, vnode_of};
+use ringkv::client::secure::TlsFiles;
 use ringkv::wire::command::LevelsAsked;
 use ringkv::wire::frame::FrameReader;
 use std::fmt;
@@ -68,6 +69,7 @@ pub struct Target {
     pub protocol: Protocol,
     /// `HOST:PORT` each; several are the nodes of one cluster.
     pub addresses: Vec<String>,
+    pub tls: Option<TlsFiles>,
 }
 
 impl Target {
@@ -99,7 +101,7 @@ impl Topology {
 
 /// A connection that has been greeted.
 pub struct Greeted {
-    pub stream: TcpStream,
+    pub stream: Stream,
     pub reader: Reader,
     pub core: u16,
     /// Which of the target's addresses answered.
@@ -125,6 +127,8 @@ pub struct Common {
     pub levels: LevelsAsked,
     /// 0: for ever.
     pub ttl_ms: u64,
+    /// Puts are increments; native only.
+    pub increments: bool,
 }
 
 /// Appends a request. `id` finds its way back where the protocol numbers requests.
@@ -159,15 +163,18 @@ pub struct Refusal<'a> {
     pub is_worth_retrying: bool,
 }
 
+/// A connection, with TLS or without.
+pub type Stream = ringkv::tls::pipe::Secured<TcpStream>;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn targets_are_shown_as_they_are_given() {
-        let names = Protocol::ALL.map(|protocol| Target { protocol, addresses: vec!["h:1".into()] }.to_string());
+        let names = Protocol::ALL.map(|protocol| Target { tls: None, protocol, addresses: vec!["h:1".into()] }.to_string());
         assert_eq!(names, ["native://h:1", "redis://h:1", "redis-wait://h:1", "memcached://h:1", "memcached-meta://h:1"]);
-        let cluster = Target { protocol: Protocol::Native, addresses: vec!["h:1".into(), "i:2".into()] };
+        let cluster = Target { tls: None, protocol: Protocol::Native, addresses: vec!["h:1".into(), "i:2".into()] };
         assert_eq!(cluster.to_string(), "native://h:1,i:2");
     }
 }

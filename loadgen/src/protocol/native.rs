@@ -10,7 +10,9 @@ use ringkv::wire::native::{decode_reply, encode_request};
 /// Appends a request.
 pub fn encode(out: &mut Vec<u8>, id: u64, common: &Common, kind: OpKind, key: &[u8], value: &[u8]) {
     let (condition, write) = (Condition::Always, WriteOptions::default());
+    let words = [b"incrby", key, b"1"];
     let command = match kind {
+        OpKind::Put if common.increments => Command::NamespaceCall { words: words[..].into() },
         OpKind::Get => Command::Get { key },
         OpKind::Put => Command::Put(Put { key, value, ttl_ms: common.ttl_ms, condition, write }),
         OpKind::Del => Command::Delete(Delete { key, condition, write }),
@@ -26,7 +28,7 @@ pub fn decode<'a>(frame: &Frame<'a>, kind: OpKind) -> Result<Answer<'a>, &'stati
     match (decode_reply(frame.kind, frame.body).map_err(|_| "an answer whose body is malformed")?, kind) {
         (Reply::Value(value), OpKind::Get) => Ok(Answer::Value(value.value)),
         (Reply::Absent, OpKind::Get) => Ok(Answer::Absent),
-        (Reply::Done { .. }, OpKind::Put | OpKind::Del) => Ok(Answer::Done),
+        (Reply::Done { .. }, OpKind::Put | OpKind::Del) | (Reply::Called(_), OpKind::Put) => Ok(Answer::Done),
         (Reply::Error(error), _) => Ok(Answer::Refused(refusal(error.code))),
         _ => Err("an answer of another kind than its request"),
     }
@@ -79,7 +81,7 @@ mod tests {
     fn requests_name_the_levels_that_were_asked_for() {
         for text in ["one", "quorum", "all", "one,all", "2"] {
             let levels = text.parse().unwrap();
-            let common = Common { protocol: Protocol::Native, deadline_ms: 1, namespace: 1, levels, ttl_ms: 0 };
+            let common = Common { protocol: Protocol::Native, deadline_ms: 1, namespace: 1, levels, ttl_ms: 0, increments: false };
             for kind in OpKind::ALL {
                 let mut bytes = Vec::new();
                 encode(&mut bytes, 7, &common, kind, b"key", b"value");

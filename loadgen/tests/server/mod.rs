@@ -54,6 +54,7 @@ pub struct Server {
     pub address: SocketAddr,
     pub store: Store,
     state: Arc<State>,
+    listening: std::thread::JoinHandle<()>,
 }
 
 struct State {
@@ -77,7 +78,7 @@ impl Server {
         let (requests, stopped, streams) = (AtomicU64::new(0), AtomicBool::new(false), Mutex::default());
         let state = Arc::new(State { store: store.clone(), fault, cores, requests, stopped, streams });
         let shared = state.clone();
-        std::thread::spawn(move || {
+        let listening = std::thread::spawn(move || {
             while let Ok((stream, _)) = listener.accept() {
                 if shared.stopped.load(Ordering::SeqCst) {
                     return;
@@ -88,7 +89,7 @@ impl Server {
                 std::thread::spawn(move || state.serve(stream));
             }
         });
-        Server { address, store, state }
+        Server { address, store, state, listening }
     }
 
     /// How many requests came, hellos not among them.
@@ -96,11 +97,20 @@ impl Server {
         self.state.requests.load(Ordering::SeqCst)
     }
 
+    /// Waits until so many requests came.
+    pub fn wait_for(&self, requests: u64) {
+        while self.requests() < requests {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     pub fn stop(&self) {
         self.state.stop();
         // Wakes the listener, so that it lets go of the port.
-        let _ = TcpStream::connect(self.address);
-        std::thread::sleep(Duration::from_millis(50));
+        while !self.listening.is_finished() {
+            let _ = TcpStream::connect(self.address);
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 }
 
@@ -176,7 +186,7 @@ impl State {
                 entry.puts += 1;
                 if !(strikes && self.fault == Fault::LosesWrites) {
                     entry.before = entry.value.replace(put.value.to_vec());
-                    let ttl = Duration::from_millis(if self.fault == Fault::ExpiresEarly { put.ttl_ms / 4 } else { put.ttl_ms });
+                    let ttl = Duration::from_millis(if self.fault == Fault::ExpiresEarly { 0 } else { put.ttl_ms });
                     entry.deadline = (put.ttl_ms > 0 && self.fault != Fault::NeverExpires).then(|| Instant::now() + ttl);
                 }
             }

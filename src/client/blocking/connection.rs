@@ -9,6 +9,8 @@ use crate::base::time::Mono;
 use crate::client::answer::{Answer, ClientError, ServerInfo};
 use crate::client::core::{Core, Event, NEWS};
 use crate::client::request::{self, ClientConfig, IN_FLIGHT_MAX, Outcome, READ_BYTES, UNEXPECTED, gone};
+use crate::client::secure::bare;
+use crate::tls::pipe::Secured;
 use crate::wire::command::CORE_ANY;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -32,7 +34,7 @@ pub(super) struct Said {
 
 /// One open connection.
 pub(super) struct Connection {
-    stream: TcpStream,
+    stream: Secured<TcpStream>,
     pub(super) core: Core,
     pub(super) said: Said,
     /// The node and its core at the other end.
@@ -66,17 +68,25 @@ impl Connection {
 
     fn open_to(address: &str, core: u16, config: &ClientConfig, start: Instant) -> Result<(Connection, ServerInfo), ClientError> {
         let mut error = gone("the address names no host");
-        for target in address.to_socket_addrs().map_err(gone)? {
+        for target in bare(address).to_socket_addrs().map_err(gone)? {
             match TcpStream::connect_timeout(&target, config.connect_timeout) {
-                Ok(stream) => return Connection::hello(stream, core, config, start),
+                Ok(stream) => return Connection::hello(stream, address, core, config, start),
                 Err(why) => error = gone(format!("{target}: {why}")),
             }
         }
         Err(error)
     }
 
-    fn hello(stream: TcpStream, core: u16, config: &ClientConfig, start: Instant) -> Result<(Connection, ServerInfo), ClientError> {
+    fn hello(
+        stream: TcpStream,
+        address: &str,
+        core: u16,
+        config: &ClientConfig,
+        start: Instant,
+    ) -> Result<(Connection, ServerInfo), ClientError> {
         stream.set_nodelay(true).map_err(gone)?;
+        stream.set_read_timeout(Some(config.connect_timeout)).map_err(gone)?;
+        let stream = config.pipe(address).and_then(|pipe| Secured::new(stream, pipe)).map_err(gone)?;
         stream.set_write_timeout(Some(STUCK)).map_err(gone)?;
         stream.set_read_timeout(Some(config.request_timeout)).map_err(gone)?;
         let mut protocol = Core::new(IN_FLIGHT_MAX);
@@ -165,8 +175,13 @@ impl Connection {
 
     /// Sends output until the socket takes no more; whether all has left.
     fn send(&mut self) -> Result<bool, ClientError> {
-        while !self.core.output().is_empty() {
-            match self.stream.write(self.core.output()) {
+        loop {
+            let is_all_taken = self.core.output().is_empty();
+            match if is_all_taken { self.stream.flush().map(|()| 0) } else { self.stream.write(self.core.output()) } {
+                Ok(_) if is_all_taken => {
+                    self.stuck_since = None;
+                    return Ok(true);
+                }
                 Ok(0) => return Err(gone("the server closed the connection")),
                 Ok(bytes) => {
                     self.core.mark_sent(bytes);
@@ -182,7 +197,6 @@ impl Connection {
                 Err(error) => return Err(gone(error)),
             }
         }
-        Ok(true)
     }
 
     /// Waits for bytes, at most about `patience`; how many came.

@@ -6,7 +6,7 @@ use crate::client::data::{self, Argument, Data, Field, Read, keyed, words};
 use crate::client::request::ms;
 use std::time::Duration;
 
-/// One of the databases of a node that works by itself: what its Redis port shows, too. As cheap to clone as the client.
+/// A database, as the Redis port shows it; or a namespace with a conflict policy. As cheap to clone as the client.
 ///
 /// ```no_run
 /// use ringkv::client::{ClientConfig, Data, tokio::Client};
@@ -23,13 +23,19 @@ use std::time::Duration;
 #[derive(Clone)]
 pub struct Database {
     client: Client,
-    number: u8,
+    /// None: the client's namespace.
+    number: Option<u8>,
 }
 
 impl Client {
     /// A database, 0 to 15. It has nothing to do with the client's namespace.
     pub fn database(&self, number: u8) -> Database {
-        Database { client: self.clone(), number }
+        Database { client: self.clone(), number: Some(number) }
+    }
+
+    /// The client's namespace in the words of Redis, if it has a conflict policy: counters, sets and hashes under `crdt`.
+    pub fn types(&self) -> Database {
+        Database { client: self.clone(), number: None }
     }
 }
 

@@ -5,6 +5,7 @@
 //! caller stops waiting. No lock is held across an await.
 
 use super::Clock;
+use super::stream::Stream;
 use crate::base::map::{Map, Seeded};
 use crate::base::record::NamespaceId;
 use crate::base::time::Mono;
@@ -13,7 +14,6 @@ use crate::client::core::{Core, Event, NEWS};
 use crate::client::request::{IN_FLIGHT_MAX, Outcome, READ_BYTES, UNEXPECTED};
 use crate::limits::CONNECTION_BYTES_MAX;
 use crate::wire::command::Command;
-use ::tokio::net::TcpStream;
 use ::tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use ::tokio::task::{AbortHandle, coop::consume_budget};
 use ::tokio::time::timeout_at;
@@ -211,7 +211,7 @@ impl Lane {
 
     /// From now on this connection carries the lane; `core` has said hello over it. `patience`: how long a server may be silent that
     /// owes answers.
-    pub(super) fn carry(self: &Arc<Lane>, stream: TcpStream, core: Core, clock: Clock, patience: Duration) {
+    pub(super) fn carry(self: &Arc<Lane>, stream: Stream, core: Core, clock: Clock, patience: Duration) {
         let mut state = self.state();
         state.generation += 1;
         state.core = Some(core);
@@ -330,11 +330,12 @@ impl Carrier {
     }
 
     /// Sends what the socket takes at once.
-    fn send(&self, stream: &TcpStream) -> Next {
+    fn send(&self, stream: &Stream) -> Next {
         let Some(mut state) = self.state() else { return Next::Over };
         let core = state.core.as_mut().expect("looked at");
         let output = core.output();
-        if output.is_empty() {
+        let flushed = stream.now(|pipe, raw| pipe.flush(raw));
+        if output.is_empty() && flushed.is_ok() {
             let (deadline, idle) = (core.next_deadline(), core.in_flight() == 0);
             if state.retired && idle {
                 state.lose("the server has other cores now");
@@ -342,7 +343,7 @@ impl Carrier {
             }
             return Next::Output(deadline);
         }
-        let why = match stream.try_write(&output[..output.len().min(WRITE_BYTES)]) {
+        let why = match flushed.and_then(|()| stream.now(|pipe, raw| pipe.write(raw, &output[..output.len().min(WRITE_BYTES)]))) {
             Ok(0) => "the server closed the connection".to_owned(),
             Ok(bytes) => {
                 core.mark_sent(bytes);
@@ -370,7 +371,7 @@ impl Carrier {
     }
 }
 
-async fn write(carrier: Carrier, stream: Arc<TcpStream>, reading: AbortHandle, clock: Clock, patience: Duration) {
+async fn write(carrier: Carrier, stream: Arc<Stream>, reading: AbortHandle, clock: Clock, patience: Duration) {
     loop {
         let until = |deadline: Option<Mono>| clock.instant(deadline.unwrap_or_else(|| clock.now().plus(patience)));
         match carrier.send(&stream) {
@@ -378,7 +379,9 @@ async fn write(carrier: Carrier, stream: Arc<TcpStream>, reading: AbortHandle, c
             // A deadline over is looked at below, and so is an error of the socket when it is written to.
             Next::Output(deadline) => drop(timeout_at(until(deadline), carrier.lane.wake.notified()).await),
             // New output cannot be sent yet, but its deadline may be the next one.
-            Next::Socket(deadline) => drop(timeout_at(until(deadline), first(stream.writable(), carrier.lane.wake.notified())).await),
+            Next::Socket(deadline) => {
+                drop(timeout_at(until(deadline), first(stream.socket.writable(), carrier.lane.wake.notified())).await)
+            }
             Next::Over => break,
         }
         carrier.expire(clock.now(), patience);
@@ -399,17 +402,13 @@ async fn first(one: impl Future, other: impl Future) {
     .await;
 }
 
-async fn read(carrier: Carrier, stream: Arc<TcpStream>, clock: Clock) {
+async fn read(carrier: Carrier, stream: Arc<Stream>, clock: Clock) {
     let mut buffer = vec![0; READ_BYTES];
     let why = loop {
-        if let Err(error) = stream.readable().await {
-            break error.to_string();
-        }
-        match stream.try_read(&mut buffer) {
+        match stream.wait(|pipe, raw| pipe.read(raw, &mut buffer)).await {
             Ok(0) => break "the server closed the connection".to_owned(),
             Ok(bytes) if carrier.receive(&buffer[..bytes], clock.now()) => {}
             Ok(_) => return,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => break error.to_string(),
         }
         consume_budget().await;

@@ -23,6 +23,7 @@
 mod database;
 mod lane;
 mod pipeline;
+mod stream;
 
 use super::answer::{Answer, ClientError, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
 use super::core::{Core, Event, backoff};
@@ -34,7 +35,6 @@ use crate::base::prng::Prng;
 use crate::base::record::{NamespaceId, Version};
 use crate::base::time::Mono;
 use crate::wire::command::*;
-use ::tokio::io::{AsyncReadExt, AsyncWriteExt};
 use ::tokio::net::TcpStream;
 use ::tokio::sync::oneshot;
 use ::tokio::time::{Instant, sleep, timeout_at};
@@ -97,7 +97,7 @@ impl Clock {
 }
 
 /// A connection that has said hello.
-type Greeted = (TcpStream, Core, ServerInfo);
+type Greeted = (stream::Stream, Core, ServerInfo);
 
 /// Connects to `address` and says hello to `core`, or where it is gone, to any. May be dropped at any point: nothing is left behind.
 async fn open(address: &str, core: u16, config: &ClientConfig, clock: Clock) -> Result<Greeted, ClientError> {
@@ -110,17 +110,21 @@ async fn open(address: &str, core: u16, config: &ClientConfig, clock: Clock) -> 
 async fn open_to(address: &str, core: u16, config: &ClientConfig, clock: Clock) -> Result<Greeted, ClientError> {
     let deadline = clock.now().plus(config.connect_timeout);
     let greet = async {
-        let mut stream = TcpStream::connect(address).await.map_err(|error| gone(format!("{address}: {error}")))?;
+        let stream = TcpStream::connect(super::secure::bare(address)).await.map_err(|error| gone(format!("{address}: {error}")))?;
         stream.set_nodelay(true).map_err(gone)?;
+        let stream = stream::Stream::new(stream, config.pipe(address).map_err(gone)?).await.map_err(gone)?;
         let mut protocol = Core::new(IN_FLIGHT_MAX);
         protocol.set_levels(config.levels);
         protocol.submit(clock.now(), deadline, 0, config.hello(core))?;
-        stream.write_all(protocol.output()).await.map_err(gone)?;
-        protocol.mark_sent(protocol.output().len());
+        while !protocol.output().is_empty() {
+            let bytes = stream.wait(|pipe, raw| pipe.write(raw, protocol.output())).await.map_err(gone)?;
+            protocol.mark_sent(bytes);
+        }
+        stream.wait(|pipe, raw| pipe.flush(raw)).await.map_err(gone)?;
         let (mut buffer, mut is_over) = (vec![0; HELLO_READ_BYTES], false);
         let mut outcome: Outcome = Err(request::UNEXPECTED);
         while !is_over {
-            let bytes = stream.read(&mut buffer).await.map_err(gone)?;
+            let bytes = stream.wait(|pipe, raw| pipe.read(raw, &mut buffer)).await.map_err(gone)?;
             if bytes == 0 {
                 return Err(gone("the server closed the connection"));
             }
@@ -275,6 +279,7 @@ fn payload_bytes(command: &Command<'_>) -> usize {
         Command::MultiPut(multi) => multi.items.iter().map(|item| item.key.len() + item.value.len()).sum(),
         Command::MultiGet { keys } => keys.iter().map(|key| key.len()).sum(),
         Command::Call(call) => call.words.iter().map(|word| word.len()).sum(),
+        Command::NamespaceCall { words } | Command::Catalog { words } => words.iter().map(|word| word.len()).sum(),
         other => other.key().map_or(0, <[u8]>::len),
     }
 }

@@ -2,7 +2,9 @@
 
 use super::super::db::{Db, Stop, damaged};
 use super::{Child, Children, Order, Root, Seen, Target, Tree, divide_branch, place_of, put_child};
+use crate::base::bytes::replace;
 use crate::base::codec::put_varint;
+use crate::base::prefetch::prefetch_lines;
 use std::ops::Range;
 
 /// The child of a branch that leads on.
@@ -162,7 +164,10 @@ impl Tree {
             (id, before, total) = (taken.id, before + taken.before, taken.len);
         }
         self.looked.set(place.map(|place| (u64::from_be_bytes(place), id)));
-        db.see_node(id, |leaf| show(leaf, before))
+        db.see_node(id, |leaf| {
+            prefetch_lines(leaf);
+            show(leaf, before)
+        })
     }
 
     /// What stands for a key in the branches of a hashed tree.
@@ -239,7 +244,7 @@ impl Tree {
                 continue;
             }
             let id = step.id;
-            step.bytes(db)?.splice(place, row);
+            replace(step.bytes(db)?, place, &row);
             let bytes = step.copy.unwrap_or_default();
             let is_alone = Children::new(&bytes).next_child()?.is_none_or(|first| first.end == bytes.len());
             if bytes.len() <= self.branch_bytes_max() && !is_alone {

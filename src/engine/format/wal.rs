@@ -6,7 +6,7 @@
 //! be noticed. The group's payload runs through the blocks behind their headers: a clock ceiling, then records.
 
 use super::manifest::VnodeRecord;
-use super::{Identity, key_prefix_len, parse_cell, parse_place, put_cell};
+use super::{Identity, parse_cell, parse_place, put_cell};
 use crate::base::checksum::hash64_seeded;
 use crate::base::codec::{Malformed, Reader, is_zero, put_bytes, put_varint};
 use crate::base::record::{Cell, NamespaceId, Version};
@@ -318,6 +318,28 @@ pub fn put_ceiling(out: &mut Vec<u8>, hlc: u64) {
     out.extend_from_slice(&hlc.to_le_bytes());
 }
 
+/// A record that only the log of a cluster's databases has: all that these namespaces hold of a vnode is void.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VoidRecord {
+    pub vnode: u32,
+    pub namespaces: Vec<u32>,
+}
+
+impl VoidRecord {
+    const KIND: u8 = 0x80;
+
+    pub fn encode(&self) -> Vec<u8> {
+        let words = [&self.vnode].into_iter().chain(&self.namespaces).flat_map(|word| word.to_le_bytes());
+        [Self::KIND].into_iter().chain(words).collect()
+    }
+
+    /// None: it is another record.
+    pub fn decode(record: &[u8]) -> Option<VoidRecord> {
+        let ([vnode, namespaces @ ..], []) = record.strip_prefix(&[Self::KIND])?.as_chunks() else { return None };
+        Some(VoidRecord { vnode: u32::from_le_bytes(*vnode), namespaces: namespaces.iter().copied().map(u32::from_le_bytes).collect() })
+    }
+}
+
 /// Takes a record apart.
 pub fn parse_record(record: &[u8]) -> Result<Record<'_>, Malformed> {
     let mut reader = Reader::new(record);
@@ -382,15 +404,15 @@ impl BatchReader<'_> {
             place.extend_from_slice(rest);
         }
         let place = &*self.place;
-        parse_place(place)?;
-        let cell = parse_cell(bytes)?;
-        Ok(Some(BatchCell { place, prefix_len: key_prefix_len(place)?, bytes, cell }))
+        let parsed = parse_place(place)?;
+        let prefix_len = place.len() - parsed.element.len() - 1;
+        Ok(Some(BatchCell { place, prefix_len, bytes, cell: parse_cell(bytes)? }))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::put_place;
+    use super::super::{key_prefix_len, put_place};
     use super::*;
     use crate::base::record::Kind;
 

@@ -163,14 +163,7 @@ impl Common {
 
     /// Answers with what went wrong below.
     pub fn fail_by_engine(&self, ticket: &Ticket, error: &EngineError) {
-        let code = match error {
-            EngineError::DiskFull => ErrorCode::DiskFull,
-            EngineError::Overloaded => ErrorCode::Overloaded,
-            EngineError::Stopped(_) => ErrorCode::Stopped,
-            EngineError::TooLarge => ErrorCode::TooLarge,
-            EngineError::Superseded => ErrorCode::BadRequest,
-            EngineError::Io(_) | EngineError::Corrupt { .. } | EngineError::Unsupported { .. } => ErrorCode::Failed,
-        };
+        let code = code_of(error);
         if code == ErrorCode::Failed {
             self.stats.refusals.add(Reason::Damaged);
         }
@@ -273,5 +266,17 @@ impl Common {
             _ => Refusal::Overloaded,
         };
         self.refuse_peer(ticket, why);
+    }
+}
+
+/// What clients are told of an error of the engine.
+pub fn code_of(error: &EngineError) -> ErrorCode {
+    match error {
+        EngineError::DiskFull => ErrorCode::DiskFull,
+        EngineError::Overloaded => ErrorCode::Overloaded,
+        EngineError::Stopped(_) => ErrorCode::Stopped,
+        EngineError::TooLarge => ErrorCode::TooLarge,
+        EngineError::Superseded => ErrorCode::BadRequest,
+        EngineError::Io(_) | EngineError::Corrupt { .. } | EngineError::Unsupported { .. } => ErrorCode::Failed,
     }
 }

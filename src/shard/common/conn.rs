@@ -6,7 +6,9 @@
 //! says.
 
 use super::stats::Timed;
+use crate::acl::UserId;
 use crate::base::time::Mono;
+use crate::io::SocketAddr;
 use crate::io::signal::Signal;
 use crate::io::{Io, OnSent, Socket};
 use crate::limits::{
@@ -56,6 +58,8 @@ pub struct Conn {
     pub incoming: Cell<Option<Upload>>,
     /// A client's, not a link of another node.
     pub is_client: Cell<bool>,
+    /// The user and address of a native client.
+    pub login: Cell<Option<(UserId, SocketAddr)>>,
     /// Bytes came in since `is_idle` was asked last. Reading a clock for each chunk would cost more.
     pub has_heard: Cell<bool>,
     /// Since when nothing came in, and nothing was worked on.
@@ -116,6 +120,7 @@ impl Conn {
             counted_beyond: Cell::new(0),
             incoming: Cell::default(),
             is_client: Cell::default(),
+            login: Cell::default(),
             has_heard: Cell::default(),
             idle_since: Cell::default(),
             pending: Cell::new(0),

@@ -9,8 +9,10 @@ use super::conn::{Kept, Promise};
 use super::namespaces::NamespaceTable;
 use super::plan::StartFailure;
 use super::ticket::{Origin, Ticket};
+use crate::acl::UserId;
 use crate::cluster::topology::Topology;
 use crate::engine::recover::NodeStore;
+use crate::io::SocketAddr;
 use crate::io::spsc::{Consumer, Producer};
 use crate::io::{Class, Io, Parcel, spsc};
 use crate::limits::{FORWARDS_MAX, MAILBOX_MAX};
@@ -102,6 +104,8 @@ pub enum Mail {
 pub struct Greeting {
     pub id: u64,
     pub wants: HelloWants,
+    /// Who the client is, and from where it comes.
+    pub login: (UserId, SocketAddr),
 }
 
 /// A link that was taken, on its way to the core that it is for.

@@ -1,8 +1,12 @@
 //! What all rooms of a core have in common: its driver, its engine, its budgets, mail to other cores, and the way back to whoever asked.
 
+pub mod annex;
 pub mod answers;
 pub mod conn;
 pub mod connections;
+pub mod dial;
+pub mod gateway;
+pub mod line;
 pub mod mailbox;
 pub mod namespaces;
 pub mod node;
@@ -11,14 +15,17 @@ pub mod refusals;
 pub mod replies;
 pub mod stats;
 pub mod ticket;
+pub mod upstream;
+pub mod users;
 
 use super::flow::admit::Admit;
 use super::flow::locks::KeyLocks;
 use super::flow::pace::Pace;
 use super::flow::receipt::Receipt;
-use crate::base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
+use crate::base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
 use crate::base::time::Mono;
 use crate::cluster::coordinator::Levels;
+use crate::conflict::policy::Policy;
 use crate::engine::{Batch, Engine, EngineError, KeyRef, Seq};
 use crate::io::Io;
 use crate::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, INTERVAL_MS_MAX};
@@ -51,6 +58,7 @@ pub struct Common {
     pub node: Rc<NodeInfo>,
     pub answers: Answers,
     pub connections: Connections,
+    pub users: users::CoreUsers,
     core: u16,
     namespaces: RefCell<Arc<NamespaceTable>>,
     /// Of the table as it is stored; core 0 alone keeps it.
@@ -77,6 +85,7 @@ impl Common {
             stats: Stats::default(),
             answers: Answers::default(),
             connections: Connections::default(),
+            users: users::CoreUsers::new(&node.redis().users),
             core: io.core() as u16,
             namespaces: RefCell::new(Arc::new(NamespaceTable::fresh(node.durability()))),
             node: Rc::new(node),
@@ -130,6 +139,11 @@ impl Common {
         core_of(vnode_of(token, self.node.vnodes), self.node.cores)
     }
 
+    /// The lowest token of a vnode.
+    pub fn first_token(&self, vnode: u32) -> Token {
+        Token::from(vnode) << (Token::BITS - self.node.vnodes.trailing_zeros())
+    }
+
     /// A key with its token.
     #[inline]
     pub fn key<'a>(&self, namespace: u32, key: &'a [u8]) -> KeyRef<'a> {
@@ -178,6 +192,12 @@ impl Common {
         self.namespaces.borrow().get(id).is_some()
     }
 
+    /// Whether a namespace has a conflict policy. The default one never has.
+    #[inline]
+    pub fn is_merging(&self, id: u32) -> bool {
+        id > NAMESPACE_DEFAULT && self.namespaces.borrow().get(id).is_some_and(|row| row.policy != Policy::Newest)
+    }
+
     /// When a write of the namespace is acknowledged; the system's own are always on disk first.
     #[inline]
     pub fn namespace_durability(&self, id: u32) -> Option<Durability> {
@@ -205,6 +225,7 @@ impl Common {
 
     /// Tells the other cores the namespaces as they are now.
     pub fn tell_namespaces(&self, table: &Arc<NamespaceTable>) {
+        self.node.redis().set_merging(table.rows().iter().filter_map(|row| row.database));
         self.other_cores().for_each(|core| self.mailbox.send(core, Mail::Namespaces(table.clone())));
     }
 

@@ -2,9 +2,12 @@
 
 use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
 use crate::base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, NamespaceId};
-use crate::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, RF_DEFAULT, RFS};
+use crate::conflict::merge::BUILT_IN;
+use crate::conflict::policy::Policy;
+use crate::limits::{DATABASES, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, RF_DEFAULT, RFS};
 use crate::wire::command::{LevelsAsked, NamespaceChange, NamespaceSpec};
 use crate::wire::native::{level_flags, levels_of};
+use std::collections::BTreeMap;
 
 /// How its tables are kept.
 pub use crate::wire::command::Compression;
@@ -24,12 +27,17 @@ pub struct Namespace {
     pub levels: LevelsAsked,
     /// How many replicas each of its keys has, where there are so many nodes; never changes.
     pub replicas: u8,
+    pub policy: Policy,
+    /// The number under which the Redis port shows it; only with a conflict policy.
+    pub database: Option<u8>,
 }
 
 /// All namespaces of a node, in order of ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamespaceTable {
     rows: Vec<Namespace>,
+    /// The Lua texts of merge functions, by name.
+    functions: BTreeMap<String, Vec<u8>>,
 }
 
 /// Why a namespace was not made or changed.
@@ -40,6 +48,8 @@ pub enum NamespaceError {
     BadName,
     TooMany,
     BadReplicas,
+    /// About policies and merge functions.
+    Refused(&'static str),
 }
 
 impl NamespaceError {
@@ -50,6 +60,7 @@ impl NamespaceError {
             NamespaceError::BadName => "a namespace's name has 1 to 64 letters, digits, '-', '_' or '.'",
             NamespaceError::TooMany => "no more namespaces fit",
             NamespaceError::BadReplicas => "a namespace has 1, 3 or 5 replicas",
+            NamespaceError::Refused(why) => why,
         }
     }
 }
@@ -61,6 +72,11 @@ const ROW_FORMAT_COMPRESSED: u64 = 2;
 const ROW_FORMAT_LEVELS: u64 = 3;
 /// Rows end with their compression, their levels, two bytes, and their number of replicas. Written only where one has another than usual.
 const ROW_FORMAT_REPLICAS: u64 = 4;
+/// Rows also end with their policy and database, and merge functions follow them. Written only where there is one of these.
+const ROW_FORMAT_POLICIES: u64 = 5;
+const NO_DATABASE: u8 = u8::MAX;
+/// A replica that lost its last writes would overwrite them at the others (C1).
+const ALWAYS_SYNC: NamespaceError = NamespaceError::Refused("a namespace with a conflict policy has durability sync");
 /// The key in the system's namespace under which the table lies.
 pub const TABLE_KEY: &[u8] = b"namespaces";
 
@@ -68,9 +84,9 @@ impl NamespaceTable {
     /// What a fresh node has: the default namespace.
     pub fn fresh(durability: Durability) -> NamespaceTable {
         let (id, name, compression, levels) = (NAMESPACE_DEFAULT, "default".to_owned(), Compression::None, LevelsAsked::default());
-        NamespaceTable {
-            rows: vec![Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas: RF_DEFAULT as u8 }],
-        }
+        let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
+        let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None };
+        NamespaceTable { rows: vec![row], functions: BTreeMap::new() }
     }
 
     pub fn rows(&self) -> &[Namespace] {
@@ -89,8 +105,7 @@ impl NamespaceTable {
     /// The table with one more namespace.
     pub fn with(&self, spec: &NamespaceSpec<'_>) -> Result<NamespaceTable, NamespaceError> {
         let NamespaceSpec { name, default_ttl_ms, durability, compression, levels, replicas } = *spec;
-        let good = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
-        if name.is_empty() || name.len() > NAMESPACE_NAME_BYTES_MAX || !name.bytes().all(good) {
+        if !is_name(name) {
             return Err(NamespaceError::BadName);
         }
         if self.by_name(name).is_some() {
@@ -104,7 +119,8 @@ impl NamespaceTable {
         }
         let id = self.rows.iter().map(|row| row.id).max().unwrap_or(NAMESPACE_SYSTEM) + 1;
         let mut table = self.clone();
-        table.rows.push(Namespace { id, name: name.to_owned(), default_ttl_ms, durability, compression, levels, replicas });
+        let (name, policy) = (name.to_owned(), Policy::Newest);
+        table.rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database: None });
         Ok(table)
     }
 
@@ -116,7 +132,64 @@ impl NamespaceTable {
         row.durability = change.durability.unwrap_or(row.durability);
         row.compression = change.compression.unwrap_or(row.compression);
         row.levels = change.levels.or(row.levels);
+        if row.policy != Policy::Newest && row.durability != Durability::Sync { Err(ALWAYS_SYNC) } else { Ok(table) }
+    }
+
+    /// The table with one more namespace, which has a conflict policy.
+    pub fn with_policy(&self, spec: &NamespaceSpec<'_>, policy: Policy) -> Result<NamespaceTable, NamespaceError> {
+        if matches!(&policy, Policy::Merge(name) if !BUILT_IN.contains(&name.as_str()) && !self.functions.contains_key(name)) {
+            let why = "no such merge function: there are max, min, longest, union, json, and those of `ringkv merge store`";
+            return Err(NamespaceError::Refused(why));
+        }
+        if policy != Policy::Newest && spec.durability != Durability::Sync {
+            return Err(ALWAYS_SYNC);
+        }
+        let mut table = self.with(spec)?;
+        table.rows.last_mut().expect("just added").policy = policy;
         Ok(table)
+    }
+
+    /// The table in which a namespace stands behind a number of the Redis port, or behind none.
+    pub fn with_database(&self, name: &str, database: Option<u8>) -> Result<NamespaceTable, NamespaceError> {
+        let mut table = self.clone();
+        let row = table.rows.iter_mut().find(|row| row.name == name).ok_or(NamespaceError::Missing)?;
+        row.database = database;
+        Err(NamespaceError::Refused(match database {
+            Some(DATABASES..) => "a database has a number from 0 to 15",
+            Some(_) if row.policy == Policy::Newest => "only a namespace with a conflict policy can stand behind a database",
+            Some(number) if self.behind(number).is_some_and(|other| other.name != name) => "another namespace stands behind that database",
+            _ => return Ok(table),
+        }))
+    }
+
+    /// The table with a merge function stored, replaced, or without a text removed.
+    pub fn with_function(&self, name: &str, text: Option<&[u8]>) -> Result<NamespaceTable, NamespaceError> {
+        let mut table = self.clone();
+        let was_there = table.functions.remove(name).is_some();
+        table.functions.extend(text.map(|text| (name.to_owned(), text.to_vec())));
+        Err(NamespaceError::Refused(match text {
+            _ if !is_name(name) => "a function's name has 1 to 64 letters, digits, '-', '_' or '.'",
+            _ if BUILT_IN.contains(&name) => "a function of that name is built in",
+            _ if table.functions.len() > MERGE_FUNCTIONS_MAX => "at most 32 merge functions can be stored",
+            Some(text) if text.len() > MERGE_FUNCTION_BYTES_MAX => "a merge function has at most 16 KiB",
+            None if !was_there => "no function of that name",
+            None if self.rows.iter().any(|row| row.policy == Policy::Merge(name.to_owned())) => "a namespace uses that function",
+            _ => return Ok(table),
+        }))
+    }
+
+    pub fn functions(&self) -> &BTreeMap<String, Vec<u8>> {
+        &self.functions
+    }
+
+    /// The namespace that stands behind a number of the Redis port.
+    pub fn behind(&self, database: u8) -> Option<&Namespace> {
+        self.rows.iter().find(|row| row.database == Some(database))
+    }
+
+    /// Programs that know no conflict policies cannot read it.
+    pub fn has_policies(&self) -> bool {
+        !self.functions.is_empty() || self.rows.iter().any(|row| row.policy != Policy::Newest)
     }
 
     /// The namespaces whose tables are packed.
@@ -128,6 +201,7 @@ impl NamespaceTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
+            _ if self.has_policies() => ROW_FORMAT_POLICIES,
             _ if self.rows.iter().any(|row| usize::from(row.replicas) != RF_DEFAULT) => ROW_FORMAT_REPLICAS,
             _ if self.rows.iter().any(|row| row.levels != LevelsAsked::default()) => ROW_FORMAT_LEVELS,
             _ if !self.packed().is_empty() => ROW_FORMAT_COMPRESSED,
@@ -149,6 +223,14 @@ impl NamespaceTable {
             if format >= ROW_FORMAT_REPLICAS {
                 out.push(row.replicas);
             }
+            if format >= ROW_FORMAT_POLICIES {
+                put_bytes(&mut out, row.policy.to_string().as_bytes());
+                out.push(row.database.unwrap_or(NO_DATABASE));
+            }
+        }
+        for (name, text) in &self.functions {
+            put_bytes(&mut out, name.as_bytes());
+            put_bytes(&mut out, text);
         }
         out
     }
@@ -156,7 +238,7 @@ impl NamespaceTable {
     pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
-        if !(ROW_FORMAT..=ROW_FORMAT_REPLICAS).contains(&format) {
+        if !(ROW_FORMAT..=ROW_FORMAT_POLICIES).contains(&format) {
             return Err(Malformed("unknown format of the namespace table"));
         }
         let count = reader.varint()?;
@@ -188,11 +270,24 @@ impl NamespaceTable {
             if !RFS.contains(&usize::from(replicas)) {
                 return Err(Malformed("no number of replicas"));
             }
-            rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas });
+            let (mut policy, mut database) = (Policy::Newest, None);
+            if format >= ROW_FORMAT_POLICIES {
+                policy = String::from_utf8_lossy(reader.bytes()?).parse().map_err(|_| Malformed("unknown conflict policy"))?;
+                database = Some(reader.u8()?).filter(|number| *number < DATABASES);
+            }
+            rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database });
+        }
+        let mut functions = BTreeMap::new();
+        while format >= ROW_FORMAT_POLICIES && !reader.is_empty() && functions.len() < MERGE_FUNCTIONS_MAX {
+            functions.insert(String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
         }
         reader.end()?;
-        Ok(NamespaceTable { rows })
+        Ok(NamespaceTable { rows, functions })
     }
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=NAMESPACE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! What a node is to be, as its shards are told, and why one did not start.
 
+use super::annex::Annex;
 use super::namespaces::Durability;
 use super::stats::Board;
+use super::users::Users;
 use crate::cluster::board::MemberBoard;
 use crate::cluster::coordinator;
 use crate::cluster::forget::FORGET_LAG_MS;
@@ -14,7 +16,7 @@ use crate::io::trouble::at;
 use crate::limits::FORGET_PAUSE_MS;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// What a node is to be: shared by its shards.
@@ -76,6 +78,8 @@ pub struct ClusterPlan {
     pub taken: Arc<TakenOver>,
     /// When the dead are forgotten.
     pub forget: ForgetTimes,
+    /// The thread beside the cores that has the databases.
+    pub annex: Option<Arc<Annex>>,
     /// For the simulator: messages that come late.
     pub late: Option<Late>,
 }
@@ -112,7 +116,7 @@ pub struct Late {
 }
 
 /// How the port is to be.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct RedisPlan {
     /// None: there is no port.
     pub listen: Option<SocketAddr>,
@@ -123,12 +127,71 @@ pub struct RedisPlan {
     pub is_optional: bool,
     /// Without a password, clients of other machines are refused.
     pub is_protected: bool,
+    /// A bit for each database behind which a namespace stands. All threads of the node share it.
+    pub merging: Arc<AtomicU16>,
+    /// Of all ports and threads of the node.
+    pub users: Arc<Users>,
+}
+
+impl Plan {
+    /// Of the one shard that serves a cluster's databases. It listens on no port; `listen` is its node's address.
+    pub fn of_replica(data: PathBuf, listen: SocketAddr, memory_bytes: usize, engine: EngineConfig) -> Plan {
+        Plan {
+            data,
+            listen,
+            host: listen.ip().to_string(),
+            cores: 1,
+            vnodes: None,
+            durability: Durability::Sync,
+            secret: None,
+            memory_bytes,
+            engine,
+            board: Arc::default(),
+            cluster: None,
+            redis: RedisPlan::off(),
+            redis_port: 0.into(),
+            publish_every: Duration::from_millis(500),
+            port: 0.into(),
+            stop: false.into(),
+            drained: 0.into(),
+            ready: Box::new(|_| ()),
+            has_census: false,
+            planted: None,
+        }
+    }
 }
 
 impl RedisPlan {
+    /// Whether a namespace stands behind a database.
+    #[inline]
+    pub fn is_merging(&self, database: u8) -> bool {
+        self.merging.load(Ordering::Relaxed).checked_shr(database.into()).is_some_and(|bits| bits & 1 == 1)
+    }
+
+    #[inline]
+    pub fn has_merging(&self) -> bool {
+        self.merging.load(Ordering::Relaxed) != 0
+    }
+
+    pub fn set_merging(&self, databases: impl Iterator<Item = u8>) {
+        self.merging.store(databases.fold(0, |bits, number| bits | 1 << number), Ordering::Relaxed);
+    }
+
+    pub fn password_hash(&self) -> Option<[u8; 32]> {
+        self.password.as_deref().map(|password| blake3::hash(password).into())
+    }
+
     /// There is no port.
     pub fn off() -> RedisPlan {
-        RedisPlan { listen: None, password: None, settings: Vec::new(), is_optional: false, is_protected: false }
+        RedisPlan {
+            listen: None,
+            password: None,
+            settings: Vec::new(),
+            is_optional: false,
+            is_protected: false,
+            merging: Arc::default(),
+            users: Arc::default(),
+        }
     }
 }
 

@@ -22,7 +22,6 @@ pub enum Reason {
     Protocol,
     Replicas,
     Late,
-    InCluster,
 }
 
 /// What there is to say about a reason.
@@ -41,7 +40,7 @@ const fn row(reason: Reason, name: &'static str, what: &'static str, remedy: &'s
 }
 
 /// In the order in which the page shows them.
-pub static REASONS: [Row; 12] = [
+pub static REASONS: [Row; 11] = [
     row(
         Reason::Stopped,
         "stopped",
@@ -108,12 +107,6 @@ pub static REASONS: [Row; 12] = [
         "Requests fail: their deadlines pass before they are carried out.",
         "Look for a slow disk, a slow network or too much load.",
     ),
-    row(
-        Reason::InCluster,
-        "in_cluster",
-        "Redis clients are refused: this node is one of a cluster.",
-        "Connect them to a node that runs alone, and start this one with --redis-port off.",
-    ),
 ];
 
 const _: () = {
@@ -151,7 +144,6 @@ impl Reason {
             () if begins("MISCONF overloaded") => Some(Reason::Overloaded),
             () if begins("MISCONF ") => Some(Reason::Damaged),
             () if begins("NOAUTH ") || begins("WRONGPASS ") => Some(Reason::Credentials),
-            () if begins("ERR this node is one of a cluster") => Some(Reason::InCluster),
             () => None,
         }
     }

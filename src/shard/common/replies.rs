@@ -36,6 +36,6 @@ pub fn ttl_reply(cell: Option<&Cell<'_>>, now_ms: WallMs) -> Reply<'static> {
 
 /// As the wire says it.
 pub fn wire_namespace(row: &Namespace) -> WireNamespace<'_> {
-    let &Namespace { id, ref name, default_ttl_ms, durability, compression, levels, replicas } = row;
+    let &Namespace { id, ref name, default_ttl_ms, durability, compression, levels, replicas, .. } = row;
     WireNamespace { id, name, default_ttl_ms, durability, compression, levels, replicas }
 }

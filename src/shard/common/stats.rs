@@ -1,5 +1,6 @@
 //! What a shard counts, and the board on which all shards of a node publish it.
 
+use super::annex::DATABASES_CORE;
 use super::refusals::{Reason, Refusals};
 use crate::base::metrics::{Buckets, Kind, Meaning, Report, counter, gauge};
 use crate::base::time::Mono;
@@ -220,6 +221,8 @@ pub struct Board {
 #[derive(Default)]
 struct Rows {
     reports: Vec<(u16, Report)>,
+    /// Of the node's replica of a cluster's databases.
+    databases: Report,
     stopped: Vec<(u16, String)>,
     /// Cores that find no room on the disk.
     full: Vec<u16>,
@@ -253,6 +256,10 @@ impl Board {
             rows.beats.resize(at + 1, 0);
         }
         rows.beats[at] += 1;
+    }
+
+    pub fn publish_databases(&self, report: Report) {
+        self.rows().databases = report;
     }
 
     /// The longest time of a request since a core said so last.
@@ -341,6 +348,7 @@ impl Board {
         for (core, report) in &self.rows().reports {
             whole.absorb(report.clone(), ("core", &core.to_string()));
         }
+        whole.absorb(self.rows().databases.clone(), ("core", "databases"));
         whole
     }
 
@@ -350,7 +358,10 @@ impl Board {
         if let Some(why) = &rows.lost {
             return Some(format!("writes are refused: {why}"));
         }
-        let say = |(core, why): &(u16, String)| format!("core {core} stopped acknowledging: {why}");
+        let say = |(core, why): &(u16, String)| match *core {
+            DATABASES_CORE => format!("the replica of the databases has stopped: {why}"),
+            core => format!("core {core} stopped acknowledging: {why}"),
+        };
         (!rows.stopped.is_empty()).then(|| rows.stopped.iter().map(say).collect::<Vec<_>>().join("; "))
     }
 }

@@ -1,8 +1,8 @@
 //! A receipt stands for a commit. What was committed is safe once its receipt is fulfilled: then its answer may be sent, and with it
 //! messages, events of keys, and what waiting clients were given.
 //!
-//! On a node by itself, a receipt is fulfilled when the log has the commit on disk. Sequences of the log are compared here and in `commits`
-//! only.
+//! On a node by itself, a receipt is fulfilled when the log has the commit on disk. In a cluster a majority must have it, and this node
+//! must hold the leader's lease. Sequences of the log are compared here and in `commits` only.
 
 use crate::engine::{Engine, EngineError, Seq};
 
@@ -34,7 +34,12 @@ impl Receipt {
 
     #[inline]
     pub fn is_fulfilled(self, engine: &Engine) -> bool {
-        self.0 <= engine.durable()
+        self.0 <= engine.durable() && engine.is_newest()
+    }
+
+    /// How many other nodes have the commit on disk, and how many keep copies.
+    pub fn copies(self, engine: &Engine) -> (usize, usize) {
+        engine.journal().map_or((0, 0), |journal| journal.copies(self.0))
     }
 
     /// Waits until it is fulfilled.

@@ -106,7 +106,12 @@ impl Census {
     }
 
     async fn count_vnode(&self, namespace: NamespaceId, vnode: u32, seen: &mut Seen) -> Result<(), EngineError> {
-        let mut from = Some(0);
+        let mut from = Some(self.common.first_token(vnode));
+        // These count until they are tidied up.
+        while let Some(token) = from.filter(|_| self.common.is_merging(namespace)) {
+            let (keys, next) = self.common.engine.keys_with_fields(namespace, token).await?;
+            (seen.keys, from) = (seen.keys + keys.len() as u64, next);
+        }
         while let Some(token) = from {
             let (heads, next) = self.common.engine.scan_heads(namespace, vnode, token, PAGE_KEYS, self.common.io.wall_ms()).await?;
             seen.keys += heads.len() as u64;

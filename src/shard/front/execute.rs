@@ -76,8 +76,11 @@ pub fn execute(shard: &Shard, ticket: &Ticket, request: &Request<'_>, token: Tok
         | Command::NamespaceMake(_)
         | Command::NamespaceChange(_)
         | Command::Snapshot { .. }
+        | Command::Catalog { .. }
         | Command::Cluster { .. } => Progress::Wait,
-        Command::Hello(_) | Command::Call(_) => unreachable!("route refuses a second hello, and has calls carried out by themselves"),
+        Command::Hello(_) | Command::Call(_) | Command::NamespaceCall { .. } => {
+            unreachable!("route refuses a second hello, and has calls carried out by themselves")
+        }
     }
 }
 
@@ -163,7 +166,7 @@ fn multi_put(shard: &Shard, ticket: &Ticket, request: &Request<'_>, put: &MultiP
 /// What the node tells about itself, and its namespaces.
 fn info(shard: &Shard) -> String {
     let mut text = (shard.node.info)();
-    for Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas: _ } in shard.namespaces().rows() {
+    for Namespace { id, name, default_ttl_ms, durability, compression, levels, .. } in shard.namespaces().rows() {
         let compression = match compression {
             Compression::None => "",
             Compression::Lz4 => " compression=lz4",

@@ -11,7 +11,7 @@ use crate::io::{Class, within};
 use crate::limits::{CHUNK_BYTES, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX};
 use crate::shard::common::answers::{ANSWER_BYTES_GUESS, NO_ROOM, TOO_LATE, TOO_MANY_WAIT, shown_after};
 use crate::shard::common::conn::Promise;
-use crate::shard::common::mailbox::{Mail, ROOM_EVERY};
+use crate::shard::common::mailbox::Mail;
 use crate::shard::common::namespaces::{NamespaceError, NamespaceTable};
 use crate::shard::common::replies::{remaining, ttl_reply, value_bytes, value_reply, wire_namespace};
 use crate::shard::common::ticket::{Origin, Ticket};
@@ -27,7 +27,6 @@ use crate::wire::command::{
 use crate::wire::native::{Form, decode_request, encode_values};
 use crate::wire::peer::OwnedCell;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::Poll;
 
 /// Keys of one multi-get that are read from disk at a time.
@@ -136,6 +135,7 @@ impl Task<'_> {
             }
             Command::NamespaceChange(change) => self.change_namespace(change).await,
             Command::Snapshot { name } => self.snapshot(name).await,
+            Command::Catalog { words } => return self.shard.answer_catalog(self.ticket, words, self.deadline).await,
             Command::Cluster { words } => {
                 match &self.shard.cluster {
                     Some(cluster) => cluster.answer_words(self.ticket, words, self.deadline).await,
@@ -145,6 +145,7 @@ impl Task<'_> {
             }
             Command::Hello(_)
             | Command::Call(_)
+            | Command::NamespaceCall { .. }
             | Command::Ping
             | Command::Info
             | Command::NamespaceList
@@ -508,15 +509,6 @@ impl Task<'_> {
     }
 
     async fn make_namespace(&self, spec: &NamespaceSpec<'_>) -> Result<(), Trouble> {
-        // Whoever moves vnodes has to know before there is a key of it how many replicas that may have.
-        let is_sound = self.shard.cluster.as_ref().is_none_or(|cluster| cluster.changes_namespaces().is_ok())
-            && self.shard.namespaces().with(spec).is_ok();
-        if let Some(cluster) = self.shard.cluster.as_ref().filter(|_| is_sound)
-            && let Err(why) = cluster.decide_factor(spec.replicas.into(), self.deadline).await
-        {
-            self.shard.fail(self.ticket, ErrorCode::Failed, &why);
-            return Ok(());
-        }
         self.change_namespaces(spec.name, |table| table.with(spec)).await
     }
 
@@ -524,35 +516,16 @@ impl Task<'_> {
         self.change_namespaces(change.name, |table| table.altered(change)).await
     }
 
-    /// Core 0 alone changes the table: stored first, then known to all.
+    /// Changes the table, and answers with one of its namespaces.
     async fn change_namespaces(
         &self,
         name: &str,
-        change: impl FnOnce(&NamespaceTable) -> Result<NamespaceTable, NamespaceError>,
+        change: impl Fn(&NamespaceTable) -> Result<NamespaceTable, NamespaceError>,
     ) -> Result<(), Trouble> {
         let shard = self.shard;
-        if let Some(Err(why)) = shard.cluster.as_ref().map(|cluster| cluster.changes_namespaces()) {
-            shard.fail(self.ticket, ErrorCode::Failed, &why);
+        if let Err(failure) = shard.change_catalog(self.deadline, &change).await {
+            failure.tell(shard, self.ticket);
             return Ok(());
-        }
-        let guard = shard.locks.lock(0).await;
-        let table = match change(&shard.namespaces()) {
-            Ok(table) => table,
-            Err(error) => {
-                shard.fail(self.ticket, ErrorCode::Failed, error.sentence());
-                return Ok(());
-            }
-        };
-        shard.store_namespaces(&table, shard.engine.stamp(shard.now_ms())).await?;
-        shard.publish_namespaces(Arc::new(table));
-        // Mail is read in order: who answers a ping knows the table.
-        let ping = Request { command: Command::Ping, ..self.request.clone() };
-        while let Err((ErrorCode::Overloaded, _)) = shard.ask_all(self.ticket, &ping).wait().await {
-            shard.io.sleep(ROOM_EVERY).await;
-        }
-        drop(guard);
-        if let Some(cluster) = &shard.cluster {
-            cluster.spread_namespaces().await;
         }
         let table = shard.namespaces();
         let row = table.by_name(name).expect("just stored");
@@ -582,6 +555,9 @@ impl Task<'_> {
         match shard.ask_all(self.ticket, self.request).wait().await {
             Err((code, why)) => shard.fail(self.ticket, code, &why),
             Ok(()) => {
+                if let Some(annex) = shard.cluster.as_ref().and_then(|cluster| cluster.annex.as_ref()) {
+                    annex.snapshot(&shard.io, to.clone()).await?;
+                }
                 // Until the layout is there the folder is no data folder.
                 shard.node.store.snapshot_layout(&shard.io, &to).await?;
                 let text = format!("snapshot:{name}\nfolder:{}\ncores:{}\n", crate::io::host::absolute(&to).display(), shard.node.cores);

@@ -1,11 +1,16 @@
 //! The figures that a core publishes, for metrics and the operator's page.
 
 use super::shard::Shard;
+use crate::base::metrics::peak;
 use crate::base::metrics::{Meaning, Report, counter};
 use crate::command::db::Space;
+use crate::io::tls::NodeTls;
 use crate::shard::common::{refusals, stats};
 use crate::shard::keyspace::figures::Count;
 
+static CERTIFICATE_END: Meaning =
+    peak("tls_certificate_end_seconds", "When this node's certificate or its CA ends, in seconds since 1970.");
+static DENIED: Meaning = peak("acl_denied", "Logins and requests that were refused since the start, by the reasons of ACL LOG.");
 static REDIS_COMMANDS: Meaning = counter("redis_commands_total", "Commands that came to the Redis port.");
 static REDIS_ERRORS: Meaning = counter("redis_errors_total", "Commands of Redis clients that were answered with an error.");
 static REDIS_EVICTED: Meaning = counter("redis_evicted_total", "Keys of Redis clients that made room for others.");
@@ -23,6 +28,7 @@ static REDIS_COUNTS: [(&Meaning, Count); 4] = [
 pub fn report(shard: &Shard) -> Report {
     let mut report = Report::new();
     shard.stats.report(&mut report);
+    shard.merging.figures.report(shard.io.now(), &mut report);
     refusals::report(&[&shard.stats.refusals, &shard.redis.figures.refusals], &mut report);
     report.count(&stats::CONNECTIONS, &[], shard.connections.count() as u64);
     report.count(&stats::WAITING, &[], shard.admit.waiting() as u64);
@@ -43,6 +49,8 @@ pub fn report(shard: &Shard) -> Report {
         keys.iter().for_each(|keys| report.count(&stats::KEYS, &[("namespace", &row.name)], *keys));
     }
     if shard.core() == 0 {
+        NodeTls::current().iter().for_each(|tls| report.count(&CERTIFICATE_END, &[], tls.credentials.ends_s as u64));
+        shard.users.known().log.counts.iter().for_each(|(reason, count)| report.count(&DENIED, &[("reason", reason)], *count));
         for row in shard.namespaces().rows() {
             report.number(&stats::NAMESPACES, &[("namespace", &row.name)], row.default_ttl_ms as f64 / 1000.0);
         }

@@ -3,6 +3,7 @@
 use super::execute::Progress;
 use super::gather::{Gather, MultiGet, Values, Whole};
 use super::perform::multi_get_guess;
+use super::several;
 use super::shard::Shard;
 use super::{execute, perform};
 use crate::base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of};
@@ -18,7 +19,7 @@ use crate::shard::common::ticket::{Origin, PacedWrite, Ticket};
 use crate::shard::flow::bundle::Bundle;
 use crate::wire::call;
 use crate::wire::command::{
-    Access, Command, ErrorCode, ErrorReply, Level, LevelsAsked, MultiPut, Put, PutItem, Reply, Request, WriteOptions,
+    Access, Call, Command, ErrorCode, ErrorReply, Level, LevelsAsked, MultiPut, Put, PutItem, Reply, Request, WriteOptions,
 };
 use crate::wire::native::{Form, WireError, decode_request, encode_request};
 use std::cell::Cell;
@@ -28,7 +29,7 @@ use std::rc::Rc;
 pub struct RequestFrame<'a> {
     pub form: Form,
     body: &'a [u8],
-    request: Result<Request<'a>, WireError>,
+    pub(super) request: Result<Request<'a>, WireError>,
     /// Of its key; 0 where it has none or several.
     token: Token,
 }
@@ -88,16 +89,41 @@ impl Shard {
             return self.fail(&ticket, code, message);
         }
         let owner = match &request.command {
+            command if self.is_merging(request.namespace) && several::has_several_keys(command) => {
+                return several::serve(self, ticket, form, body);
+            }
+            Command::Call(call) if self.is_for_namespace(&ticket, call) => return self.call_namespace(ticket, request.deadline_ms, call),
             Command::MultiGet { .. } | Command::MultiPut(_) => return self.take_apart(ticket, request, form, body),
             Command::Scan(scan) => core_of(scan.vnode, self.node.cores),
             Command::Call(call) => return self.call(ticket, request.deadline_ms, call),
             Command::Snapshot { .. } if self.is_part(&ticket) => self.core(),
             // What the whole node has one of.
-            Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } => 0,
+            Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,
             Command::NamespaceMake(_) | Command::NamespaceChange(_) | Command::Snapshot { .. } | Command::Cluster { .. } => 0,
             command => command.key().map_or(self.core(), |_| self.owner(token)),
         };
         if owner == self.core() { self.run_here(ticket, request, token, form, body) } else { self.pass_on(owner, ticket, form, body) }
+    }
+
+    /// A client calls a database behind which a namespace stands.
+    fn is_for_namespace(&self, ticket: &Ticket, call: &Call<'_>) -> bool {
+        // Without the password, it goes the way of the other databases and is refused there.
+        let is_refused =
+            || matches!(&ticket.origin, Origin::Connection(conn) if conn.login.get().is_some_and(|(user, _)| self.lacks_password(user)));
+        !ticket.is_from_within() && u8::try_from(call.database).is_ok_and(|number| self.node.redis().is_merging(number)) && !is_refused()
+    }
+
+    fn call_namespace(self: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
+        let namespace = self.namespaces().behind(call.database as u8).map_or(NAMESPACE_SYSTEM, |row| row.id);
+        let command = Command::NamespaceCall { words: call.words.clone() };
+        self.handle_own(ticket, &Request { deadline_ms, namespace, levels: LevelsAsked::default(), command });
+    }
+
+    /// A request that the node has made itself.
+    pub fn handle_own(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>) {
+        let mut frame = Vec::new();
+        encode_request(&mut frame, 0, request);
+        self.handle_asked(ticket, &RequestFrame::new(Form::from(request), &frame[crate::wire::frame::HEADER_BYTES..]));
     }
 
     /// What is wrong with any request of this kind, whoever carries it out.
@@ -107,6 +133,12 @@ impl Shard {
         }
         if request.command.row().has_keys && (request.namespace == NAMESPACE_SYSTEM || !self.has_namespace(request.namespace)) {
             return Err((ErrorCode::NoSuchNamespace, "no namespace of that number"));
+        }
+        if matches!(request.command, Command::NamespaceCall { .. }) && !self.is_merging(request.namespace) {
+            return Err((
+                ErrorCode::Failed,
+                "this namespace has no conflict policy; `ringkv namespace create NAME --on-conflict` makes one",
+            ));
         }
         let key_fits = |key: &[u8]| key.len() <= KEY_BYTES_MAX;
         let value_fits = |value: &[u8]| value.len() <= VALUE_BYTES_MAX;
@@ -130,6 +162,9 @@ impl Shard {
     }
 
     fn run_here(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>, token: Token, form: Form, body: &[u8]) {
+        if self.is_merging(request.namespace) {
+            return self.merging.serve(ticket, form, body);
+        }
         if let Some(cluster) = &self.cluster
             && request.command.row().has_keys
         {

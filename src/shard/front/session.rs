@@ -1,16 +1,20 @@
 //! Connections: accepted on core 0, which reads the hello and hands the connection to the core it wants; then a task each, which reads, on
 //! that core.
 
+use super::door::Entered;
 use super::route::RequestFrame;
 use super::shard::Shard;
 use super::welcome::welcome;
-use crate::base::credential::plain;
+use crate::acl::UserId;
 use crate::engine::{KeyRef, PREFETCH_MAX};
+use crate::io::SocketAddr;
+use crate::io::tls::PLAIN_REFUSED;
 use crate::io::{Class, Listener, Parcel, Socket, within};
 use crate::limits::{
     CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, CORE_UNFINISHED_WAIT_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, STALLED_MS_MAX,
     UNFINISHED_BYTES_FREE,
 };
+use crate::shard::common::annex::DATABASES_CORE;
 use crate::shard::common::conn::{Conn, Upload};
 use crate::shard::common::connections::Counted;
 use crate::shard::common::mailbox::{Greeting, Mail, PeerConnection};
@@ -18,6 +22,7 @@ use crate::shard::common::refusals::Reason;
 use crate::shard::common::stats::Timed;
 use crate::shard::common::ticket::{Origin, Ticket};
 use crate::shard::flow::budget::Lease;
+use crate::shard::replica::annex;
 use crate::shard::replica::replicate;
 use crate::shard::replica::replicate::FirstFrame;
 use crate::wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
@@ -35,11 +40,11 @@ pub async fn listen(shard: Rc<Shard>, listener: Listener) {
     let mut next_core = 0u16;
     while !shard.is_closing() {
         match io.accept(&listener).await {
-            Ok((socket, _)) if shard.connections.count() < CORE_CONNECTIONS_MAX + CORE_REFUSALS_MAX => {
+            Ok((socket, from)) if shard.connections.count() < CORE_CONNECTIONS_MAX + CORE_REFUSALS_MAX => {
                 let turn = next_core;
                 next_core = (next_core + 1) % shard.node.cores;
                 let shard = shard.clone();
-                drop(io.spawn(Class::Foreground, async move { greet(shard, socket, turn).await }));
+                drop(io.spawn(Class::Foreground, async move { greet(shard, socket, from, turn).await }));
             }
             Ok((socket, _)) => {
                 shard.stats.refusals.add(Reason::Connections);
@@ -56,19 +61,21 @@ pub async fn listen(shard: Rc<Shard>, listener: Listener) {
 }
 
 /// The first frame of a connection: who it is and which core it wants. Whoever says no hello in time is cut.
-async fn greet(shard: Rc<Shard>, socket: Socket, turn: u16) {
+async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
     let io = shard.io.clone();
     let is_full = shard.connections.count() >= CORE_CONNECTIONS_MAX;
     let _counted = Counted::new(&shard.common);
-    let mut said = Vec::new();
     let until = io.now().plus(Duration::from_millis(HELLO_MS_MAX));
+    let Some(Some(Entered { mut said, is_refused })) = within(&io, until, Box::pin(shard.enter(&socket, from))).await else {
+        return io.close(&socket);
+    };
     let verdict = loop {
+        if let Some(verdict) = judge(&shard, &said, Caller { from, turn, is_refused, is_anonymous: socket.is_anonymous() }) {
+            break if is_full { verdict.refuse_for_number(&shard) } else { verdict };
+        }
         match within(&io, until, io.receive(&socket)).await {
             Some(Ok(chunks)) if !chunks.is_empty() => chunks.iter().for_each(|chunk| said.extend_from_slice(chunk)),
             _ => return io.close(&socket),
-        }
-        if let Some(verdict) = judge(&shard, &said, turn) {
-            break if is_full { verdict.refuse_for_number(&shard) } else { verdict };
         }
     };
     match verdict {
@@ -81,7 +88,11 @@ async fn greet(shard: Rc<Shard>, socket: Socket, turn: u16) {
             if !matches!(within(&io, until, io.send(&socket, welcome)).await, Some(Ok(_))) {
                 return io.close(&socket);
             }
-            if hello.core == shard.core()
+            if hello.core == DATABASES_CORE
+                && let Some(cluster) = &shard.cluster
+            {
+                annex::pass_link(cluster, socket, &hello, &nonce, rest).await;
+            } else if hello.core == shard.core()
                 && let Some(cluster) = &shard.cluster
             {
                 replicate::serve(cluster, socket, &hello, &nonce, rest).await;
@@ -108,6 +119,16 @@ async fn greet(shard: Rc<Shard>, socket: Socket, turn: u16) {
             }
         }
     }
+}
+
+/// What is known of a connection before its hello.
+struct Caller {
+    from: SocketAddr,
+    /// The core that it gets if it names none.
+    turn: u16,
+    /// It lacks TLS; it has TLS without a certificate.
+    is_refused: bool,
+    is_anonymous: bool,
 }
 
 enum Welcomed {
@@ -146,7 +167,7 @@ fn too_many(shard: &Shard, greeting: Greeting) -> Vec<u8> {
 }
 
 /// None: the hello has not all arrived.
-fn judge(shard: &Shard, said: &[u8], turn: u16) -> Option<Welcomed> {
+fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymous }: Caller) -> Option<Welcomed> {
     let mut reader = FrameReader::new(HELLO_BYTES_MAX);
     let frame = match reader.feed(said).next()? {
         Ok(frame) => frame,
@@ -162,7 +183,13 @@ fn judge(shard: &Shard, said: &[u8], turn: u16) -> Option<Welcomed> {
         encode_reply(&mut bytes, frame.id, &Reply::Error(ErrorReply::new(code, message)));
         Some(Welcomed::Refuse(bytes))
     };
+    if is_refused {
+        return refuse(ErrorCode::Unauthorized, PLAIN_REFUSED);
+    }
     if frame.kind == peer_hello::kind::HELLO {
+        if is_anonymous {
+            return refuse(ErrorCode::Unauthorized, "a node must show a certificate of the cluster's CA");
+        }
         let used = crate::wire::frame::HEADER_BYTES + frame.body.len();
         let Some(cluster) = &shard.cluster else { return refuse(ErrorCode::Unauthorized, "this node is in no cluster") };
         return Some(match cluster.greet_peer(&frame) {
@@ -177,33 +204,26 @@ fn judge(shard: &Shard, said: &[u8], turn: u16) -> Option<Welcomed> {
     let Command::Hello(hello) = hello.command else {
         return refuse(ErrorCode::Unauthorized, "the first frame of a connection is a hello");
     };
-    match check_hello(shard, &hello) {
+    match check_hello(shard, &hello, from) {
         Err((code, message)) => refuse(code, message),
-        Ok(()) => {
+        Ok(user) => {
             let core = if hello.core == CORE_ANY { turn } else { hello.core };
-            let greeting = Greeting { id: frame.id, wants: hello.wants };
+            let greeting = Greeting { id: frame.id, wants: hello.wants, login: (user, from) };
             Some(Welcomed::Welcome { core, greeting, used: crate::wire::frame::HEADER_BYTES + frame.body.len() })
         }
     }
 }
 
-fn check_hello(shard: &Shard, hello: &Hello<'_>) -> Result<(), (ErrorCode, &'static str)> {
+fn check_hello(shard: &Shard, hello: &Hello<'_>, from: SocketAddr) -> Result<UserId, (ErrorCode, &'static str)> {
     if hello.version_min > PROTOCOL_VERSION || hello.version_max < PROTOCOL_VERSION_MIN {
         return Err((ErrorCode::UnsupportedVersion, "no protocol version in common"));
     }
-    if !shard.node.secret.as_deref().is_none_or(|secret| same_secret(secret, hello.credential)) {
-        return Err((ErrorCode::Unauthorized, "the credential is wrong"));
-    }
+    let user = shard.users.log_in_native(shard.node.secret.as_deref(), hello.credential, from, shard.io.wall_ms());
+    let user = user.ok_or((ErrorCode::Unauthorized, "the credential is wrong"))?;
     if hello.core != CORE_ANY && hello.core >= shard.node.cores {
         return Err((ErrorCode::BadRequest, "no core of that number"));
     }
-    Ok(())
-}
-
-/// Compares in a time that does not tell how much of it was right.
-pub fn same_secret(ours: &[u8], theirs: &[u8]) -> bool {
-    let (ours, theirs) = (plain(ours), plain(theirs));
-    ours.len() == theirs.len() && ours.iter().zip(theirs).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
+    Ok(user)
 }
 
 /// A connection from core 0.
@@ -224,6 +244,7 @@ pub async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, rest: V
 async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<u8>) {
     let conn = Rc::new(Conn::new(&shard.admit, Some((shard.io.clone(), socket.clone()))));
     conn.is_client.set(true);
+    conn.login.set(Some(greeting.login));
     welcome(shard, &conn, greeting.id, greeting.wants);
     shard.mark_dirty(&conn);
     shard.connections.add(&conn, &socket);
@@ -337,7 +358,11 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, lease: &mut Option<Lease>, fram
                 conn.timed.set(Some(Timed { id: *id, kind: asked.form.kind, since: shard.io.now() }));
             }
             shard.stats.request(asked.form.kind);
-            shard.handle_asked(Ticket { origin: Origin::Connection(conn.clone()), id: *id }, asked);
+            let ticket = Ticket { origin: Origin::Connection(conn.clone()), id: *id };
+            match shard.check_rights(conn, &asked.request) {
+                Ok(()) => shard.handle_asked(ticket, asked),
+                Err(why) => shard.fail(&ticket, ErrorCode::Unauthorized, &why),
+            }
         }
         match error {
             Some(error) => return ChunkEnd::Lost(error),

@@ -1,10 +1,12 @@
 //! What one core owns, as the requests of its clients find it. Parts, not facts: each is a type of its own file.
 
 use super::census::Census;
+use super::door::Door;
 use super::redis::Redis;
 use crate::base::time::WallMs;
 use crate::shard::common::Common;
 use crate::shard::common::namespaces::NamespaceTable;
+use crate::shard::merging::Merging;
 use crate::shard::replica::cluster::Cluster;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -17,6 +19,8 @@ pub struct Shard {
     pub cluster: Option<Rc<Cluster>>,
     pub redis: Redis,
     pub census: Rc<Census>,
+    pub merging: Rc<Merging>,
+    pub door: Door,
 }
 
 impl Deref for Shard {
@@ -28,6 +32,11 @@ impl Deref for Shard {
 }
 
 impl Shard {
+    /// The node is in a cluster, whose databases have a thread of their own at their leader.
+    pub fn has_databases_elsewhere(&self) -> bool {
+        self.cluster.is_some()
+    }
+
     /// Milliseconds since 1970, as most nodes of the cluster have it.
     pub fn now_ms(&self) -> WallMs {
         self.cluster.as_ref().map_or_else(|| self.io.wall_ms(), |cluster| cluster.now_ms())

@@ -9,7 +9,7 @@ use crate::shard::common::conn::Conn;
 use crate::shard::common::replies::wire_namespace;
 use crate::wire::command::{
     FEATURE_CALL, FEATURE_HELLO_WANTS, FEATURE_LEVELS, FEATURE_NAMESPACE_DETAILS, FEATURE_NAMESPACE_LEVELS, FEATURE_NAMESPACE_REPLICAS,
-    FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node, PROTOCOL_VERSION, Reply,
+    FEATURE_POLICIES, FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node, PROTOCOL_VERSION, Reply,
 };
 use crate::wire::native::{encode_reply, encode_reply_part};
 use std::rc::Rc;
@@ -22,7 +22,8 @@ const FEATURES: u64 = FEATURE_TTL_NEVER
     | FEATURE_NAMESPACE_LEVELS
     | FEATURE_NAMESPACE_REPLICAS
     | FEATURE_HELLO_WANTS
-    | FEATURE_CALL;
+    | FEATURE_CALL
+    | FEATURE_POLICIES;
 
 /// How often a core looks whether there is a newer topology than its clients were told.
 const NEWS_EVERY: Duration = Duration::from_secs(1);

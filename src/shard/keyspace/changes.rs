@@ -1,8 +1,8 @@
 //! Changes of collections' parts, which are stored instead of the parts.
 //!
 //! A score that changes on a board of 100,000 players changes some ten nodes by a few bytes each. To store all of them whole would take a
-//! hundred times what has changed. So a commit stores its changes of parts that are kept in memory (`kept`) as one row, and each part whole
-//! only now and then, for many changes.
+//! hundred times what has changed. So a commit stores its changes of parts that are kept in memory (`kept`) as rows, mostly one, and each
+//! part whole only now and then, for many changes.
 //!
 //! There are so many rows, which are written over in turn. Before a row is, the parts are stored whole that still need it. After a restart
 //! the rows are read in the order of their versions: a change is made if it is newer than the part that it belongs to.
@@ -16,11 +16,13 @@ use crate::base::time::WallMs;
 use crate::command::db::{New, Space, Write, Writes};
 use crate::engine::{Batch, EngineError, Seq};
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
 use std::time::Duration;
 
+/// Bytes of the key of a row.
+const ROW_KEY_BYTES: usize = 3;
 /// While flushes and merges do not keep up.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Parts that are stored at once after a restart, and rows that are read at once.
@@ -52,14 +54,27 @@ impl Partition {
         self.shared.kept.borrow_mut().edit_head(self.volume, head, self.turn())
     }
 
-    /// Adds to a commit's batch what it has changed in place, as a row, and its other nodes whole.
-    pub(super) fn put_parts(&self, batch: &mut Batch, writes: &Writes, version: Version, now_ms: WallMs) {
+    /// The same for some bytes of it.
+    pub(super) fn edit_head_at(&self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
+        self.shared.kept.borrow_mut().edit_head_at((self.volume, key), changes, self.turn())
+    }
+
+    /// Adds to a commit's batch what it has changed in place, as rows. Whatever it stores whole has a newer version than these.
+    pub(super) fn put_changes(&self, batch: &mut Batch, now_ms: WallMs) {
         let (kept, turn) = (self.shared.kept.borrow(), self.turn());
+        for (row, at) in kept.rows().zip(turn.next..) {
+            batch.put_value(self.key(Space::Changes, &key_of(at % turn.rows)), row, self.engine().stamp(now_ms), 0);
+        }
+    }
+
+    /// Adds its other nodes, and parts whose first changes are in rows that give way to these.
+    pub(super) fn put_parts(&self, batch: &mut Batch, writes: &Writes, version: Version, now_ms: WallMs) {
+        let kept = self.shared.kept.borrow();
         writes.nodes().iter().for_each(|node| self.put_node(batch, node.id, node.bytes.as_deref(), version));
-        if kept.row().is_empty() {
+        if kept.rows_len() == 0 {
             return;
         }
-        for part in kept.leaving(&self.changes.open.borrow(), turn) {
+        for part in kept.leaving(&self.changes.open.borrow(), self.turn().of_last(kept.rows_len())) {
             match part {
                 Whole::Node(id, bytes) if writes.nodes().iter().all(|node| node.id != id) => self.put_node(batch, id, Some(bytes), version),
                 Whole::Head(head) if writes.leaves_value(head.key) && (head.deadline_ms == 0 || head.deadline_ms > now_ms) => {
@@ -68,7 +83,6 @@ impl Partition {
                 _ => {}
             }
         }
-        batch.put_value(self.key(Space::Changes, &(turn.next % turn.rows).to_be_bytes()), kept.row(), version, 0);
     }
 
     pub(super) fn put_node(&self, batch: &mut Batch, id: u64, bytes: Option<&[u8]>, version: Version) {
@@ -96,12 +110,14 @@ impl Partition {
     /// That batch is stored.
     pub(super) fn stored_parts(&self, writes: &Writes, seq: Seq) {
         let (mut kept, turn) = (self.shared.kept.borrow_mut(), self.turn());
-        if !kept.row().is_empty() {
+        let rows = kept.rows_len();
+        if rows > 0 {
             let mut open = self.changes.open.borrow_mut();
             self.watchers.touch_nodes(kept.edited());
-            kept.left(&mut open, turn);
+            kept.left(&mut open, turn.of_last(rows));
             kept.store(seq, turn, &mut open);
-            self.changes.next.set(turn.next + 1);
+            self.changes.next.set(turn.next + rows);
+            self.engine().prefetch_writes(self.key(Space::Changes, &key_of((turn.next + rows + 1) % turn.rows)));
         }
         if !writes.nodes().is_empty() && !self.engine().has_changes() {
             self.shared.has_nodes.raise();
@@ -127,9 +143,9 @@ impl Partition {
         self.lend(kept.bytes());
     }
 
-    /// What parts take is not there for the engine's cache.
-    fn lend(&self, bytes: usize) {
-        let lent = bytes.next_multiple_of(LENT_STEP);
+    /// Parts take so many bytes. These, and what orders of sorted sets take, are not there for the engine's cache.
+    pub(super) fn lend(&self, bytes: usize) {
+        let lent = (bytes + self.shared.boards.borrow().bytes()).next_multiple_of(LENT_STEP);
         if self.shared.lent.replace(lent) != lent {
             self.engine().lend(lent);
         }
@@ -180,8 +196,9 @@ impl Partition {
         if !self.has(Space::Changes) {
             return Ok(());
         }
-        let mut parts: HashMap<(Space, Vec<u8>), Option<Restored>> = HashMap::new();
-        for (version, row) in self.rows_of_changes().await? {
+        let mut parts: BTreeMap<(Space, Vec<u8>), Option<Restored>> = BTreeMap::new();
+        let (rows, old) = self.rows_of_changes().await?;
+        for (version, row) in rows {
             let mut reader = Reader::new(&row);
             while !reader.is_empty() {
                 let change = Change::read(&mut reader).map_err(damaged)?;
@@ -202,28 +219,41 @@ impl Partition {
         }
         let changed: Vec<_> = parts.into_iter().filter_map(|((_, key), part)| Some((key, part.filter(|part| part.has_changed)?))).collect();
         for some in changed.chunks(AT_ONCE) {
-            while self.engine().is_behind() {
-                self.io().sleep(PAUSE).await;
-            }
+            self.wait_for_room().await;
             self.commit_rows(false, |batch, version| some.iter().for_each(|(key, part)| self.put_restored(batch, key, part, version)))?;
+            self.io().yield_now().await;
+        }
+        for some in old.chunks(AT_ONCE) {
+            self.wait_for_room().await;
+            self.commit_rows(false, |batch, version| {
+                let gone = Stored::tombstone(version);
+                some.iter().for_each(|key| batch.push(self.key(Space::Changes, key), Kind::Head, b"", &gone));
+            })?;
             self.io().yield_now().await;
         }
         Ok(())
     }
 
-    /// All rows, the oldest first.
-    async fn rows_of_changes(&self) -> Result<Vec<(Version, Vec<u8>)>, EngineError> {
-        let (mut rows, mut from) = (Vec::new(), Some(self.token_at(0)));
+    async fn wait_for_room(&self) {
+        while self.engine().is_behind() {
+            self.io().sleep(PAUSE).await;
+        }
+    }
+
+    /// All rows, the oldest first; and the keys of those that are never written over, as earlier programs named them.
+    async fn rows_of_changes(&self) -> Result<(Rows, Vec<Vec<u8>>), EngineError> {
+        let (mut rows, mut old, mut from) = (Vec::new(), Vec::new(), Some(self.token_at(0)));
         while let Some(token) = from {
             let (heads, next) = self.page(Space::Changes, token, AT_ONCE).await?;
             for head in heads {
                 let row = self.engine().read_value(self.key(Space::Changes, &head.key), 0).await?;
                 rows.extend(row.map(|row| (row.version, row.bytes)));
+                old.extend((head.key.len() != ROW_KEY_BYTES).then_some(head.key));
             }
             from = next;
         }
         rows.sort_unstable_by_key(|(version, _)| *version);
-        Ok(rows)
+        Ok((rows, old))
     }
 
     /// None: it has gone, or nobody can read it, and whoever asks for it is told.
@@ -253,6 +283,14 @@ impl Partition {
         }
     }
 }
+
+/// The key of a row. No byte of it is 0: such bytes would be escaped in its place.
+fn key_of(row: u64) -> [u8; ROW_KEY_BYTES] {
+    std::array::from_fn(|at| 0x80 | (row >> (7 * (ROW_KEY_BYTES - 1 - at))) as u8)
+}
+
+/// Rows with their versions.
+type Rows = Vec<(Version, Vec<u8>)>;
 
 /// A part as it was stored, and what rows make of it.
 struct Restored {

@@ -40,8 +40,12 @@ impl Partition {
 
     /// None: all is as it was.
     fn store(&self, writes: &Writes, now_ms: WallMs, durability: Durability) -> Result<Option<Seq>, EngineError> {
-        let (engine, version) = (self.engine(), self.engine().stamp(now_ms));
+        let engine = self.engine();
         let mut batch = engine.batch(durability == Durability::Sync);
+        if writes.has_nodes() {
+            self.put_changes(&mut batch, now_ms);
+        }
+        let version = engine.stamp(now_ms);
         writes.rows().iter().for_each(|write| self.put(&mut batch, write, version));
         if writes.has_nodes() {
             self.put_parts(&mut batch, writes, version, now_ms);
@@ -51,6 +55,9 @@ impl Partition {
         let stored = stored?;
         if writes.has_nodes() || self.shared.kept.borrow().has_heads() {
             self.stored_parts(writes, stored.unwrap_or(0));
+        }
+        if self.shared.boards.borrow_mut().store(stored.unwrap_or(0)) {
+            self.shared.has_ranking.raise();
         }
         self.note(writes.rows(), version, stored.is_some() && !engine.has_only_replaced());
         self.note_due(writes);
@@ -64,7 +71,7 @@ impl Partition {
     /// Nothing was stored.
     pub(super) async fn commit_large(self: &Rc<Partition>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let (io, writes, version) = (self.io(), &computed.writes, self.engine().stamp(now_ms));
-        let (mut bulk, mut batch) = (self.engine().bulk(), Batch::new(true));
+        let (mut bulk, mut batch) = (self.engine().bulk()?, Batch::new(true));
         for rows in writes.rows().chunks(ROWS_AT_ONCE) {
             batch.clear();
             rows.iter().for_each(|write| self.put(&mut batch, write, version));

@@ -1,10 +1,9 @@
 //! What commands came to, before any of it is stored.
 
 use super::figures::RunCounts;
-use super::kept::Kept;
+use super::shared::Shared;
 use crate::command::db::Writes;
 use crate::shard::flow::receipt::Receipt;
-use std::cell::RefCell;
 use std::rc::Rc;
 
 /// See the module.
@@ -16,19 +15,24 @@ pub struct Computed {
     pub edits: Edits,
 }
 
-/// What commands have changed in place, in the nodes that their core keeps. It is undone with the end of this, unless it was stored.
-pub struct Edits(pub Rc<RefCell<Kept>>);
+/// What commands have changed in place, in what their core keeps in memory. It is undone with the end of this, unless it was stored.
+pub struct Edits(pub Rc<Shared>);
 
 impl Edits {
     /// Commands have not come to their end.
     pub fn forget(&self, writes: &mut Writes) {
         writes.clear();
-        self.0.borrow_mut().undo();
+        self.undo();
+    }
+
+    fn undo(&self) {
+        self.0.kept.borrow_mut().undo();
+        self.0.boards.borrow_mut().undo();
     }
 }
 
 impl Drop for Edits {
     fn drop(&mut self) {
-        self.0.borrow_mut().undo();
+        self.undo();
     }
 }

@@ -1,13 +1,11 @@
 //! The databases of a core, and which core has the others.
 
 use super::partition::Partition;
-use super::places::{namespace_of, vnode_of_volume};
+use super::places::vnode_of_volume;
 use super::shared::Shared;
 use super::volumes::Volumes;
 use crate::base::eviction::Limit;
 use crate::base::record::core_of;
-use crate::command::db::Space;
-use crate::engine::Engine;
 use crate::limits::DATABASES;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -77,9 +75,4 @@ impl Databases {
         self.shared.limit.set(limit);
         self.all().for_each(|partition| partition.room.limit_to(limit));
     }
-}
-
-/// There is something in a database of the engine's core.
-pub fn has_data(engine: &Engine) -> bool {
-    (0..DATABASES).any(|volume| engine.has_namespace(namespace_of(volume, Space::Keys)))
 }

@@ -2,8 +2,9 @@
 
 use crate::base::time::{Mono, WallMs};
 use crate::command::db::Writes;
-use crate::command::table::{Row, find};
+use crate::command::table::{How, Row, find};
 use crate::shard::common::refusals::{Reason, Refusals};
+use crate::wire::number::parse_i64;
 use crate::wire::resp::Args;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -68,6 +69,7 @@ impl RunCounts {
         let reads = |row: &&Row| !row.is_write || matches!(row.name, "getdel" | "getex" | "getset");
         let Some(row) = find(&args[0]).filter(reads).filter(|_| looks.all > 0) else { return };
         let keys = match row.keys {
+            _ if matches!(row.how, How::Eval) => args.get(2).and_then(parse_i64).map_or(0, i64::unsigned_abs),
             (0, ..) => row.key_places(args).len() as u64,
             (first, last, step) => {
                 let last = if last < 0 { args.len() as i64 + i64::from(last) } else { i64::from(last) };

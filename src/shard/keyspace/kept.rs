@@ -4,9 +4,11 @@
 //!
 //! Changes of a command that does not come to its end are undone. Nobody has seen them: a command runs within one turn of its core.
 
-use super::edit::{HEAD, NODE, ROW_BYTES_MAX, differ, put_change, replace};
+use super::edit::{HEAD, NODE, ROW_BYTES_MAX, put_change};
+use crate::base::bytes::{differ, replace};
 use crate::base::checksum::hash64_seeded;
 use crate::base::codec::put_bytes;
+use crate::base::prefetch::prefetch_lines;
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
 use crate::engine::Seq;
@@ -30,6 +32,10 @@ const PART_BYTES: usize = 2 * size_of::<Part>() + 16;
 const LONG_BYTES: usize = 16 * 1024;
 /// Up to this share of the memory, parts may have open changes.
 const OPEN_SHARE: usize = 2;
+/// Rows of a commit. When they are full, parts are written whole.
+const ROWS_MAX: usize = 16;
+/// What a change takes in a row beside the name of its part and its new bytes.
+const CHANGE_BYTES: usize = 32;
 /// Before the key of a head: its type and its deadline.
 const HEAD_BYTES: usize = 1 + size_of::<WallMs>();
 
@@ -127,6 +133,11 @@ impl Turn {
     fn is_leaving(self, row: u64) -> bool {
         row.saturating_add(self.rows) <= self.next
     }
+
+    /// The turn of the last of so many rows that are stored at once.
+    pub fn of_last(self, rows: u64) -> Turn {
+        Turn { next: self.next + rows.saturating_sub(1), ..self }
+    }
 }
 
 /// Parts with open changes, each under the row with the first one, which come in this order.
@@ -144,8 +155,9 @@ pub struct Kept {
     open_bytes: usize,
     bytes_max: usize,
     seed: u64,
-    /// Of the command that runs now: its row, and how its changes are undone.
+    /// Of the command that runs now: its rows, where each of them begins, and how its changes are undone.
     row: Vec<u8>,
+    begins: Vec<usize>,
     undo: Vec<Undo>,
     had: Vec<u8>,
 }
@@ -168,6 +180,7 @@ impl Kept {
             bytes_max,
             seed,
             row: Vec::new(),
+            begins: Vec::new(),
             undo: Vec::new(),
             had: Vec::new(),
         }
@@ -213,6 +226,13 @@ impl Kept {
         let part = self.find(self.name_of_head(volume, key))?;
         part.is_used.set(true);
         Some((part.head().filter(|head| head.key == key)?, &part.seq))
+    }
+
+    /// Begins to load the heads of keys that are asked for next. Lookups in a row wait for memory together.
+    pub fn prefetch_heads<'k>(&self, volume: u8, keys: impl Iterator<Item = &'k [u8]>) {
+        if self.heads > 0 {
+            keys.filter_map(|key| self.find(self.name_of_head(volume, key))).for_each(|part| prefetch_lines(&part.bytes));
+        }
     }
 
     /// A head whose last changes the engine lacks.
@@ -317,28 +337,55 @@ impl Kept {
         let place = differ(had.bytes, new.bytes);
         let changed = &new.bytes[place.start..new.bytes.len() - (had.bytes.len() - place.end)];
         let skip = HEAD_BYTES + new.key.len();
-        self.edit(name, skip + place.start..skip + place.end, changed, turn, |row, part| {
-            row.push(HEAD);
-            put_bytes(row, &part.bytes[HEAD_BYTES..usize::from(part.skip)]);
-        })
+        self.edit(name, skip + place.start..skip + place.end, changed, turn, put_head_name)
     }
 
-    fn edit(&mut self, name: Name, place: Range<usize>, new: &[u8], turn: Turn, put_name: impl FnOnce(&mut Vec<u8>, &Part)) -> bool {
+    /// Changes a head in place: see `command::db::Keyspace::edit_head_at`.
+    pub fn edit_head_at(&mut self, (volume, key): (u8, &[u8]), changes: &[(Range<usize>, &[u8])], turn: Turn) -> bool {
+        let name = self.name_of_head(volume, key);
+        let bytes = changes.iter().map(|(_, new)| key.len() + new.len()).sum();
+        if self.heads == 0
+            || !self.may_edit(name, 0, bytes, turn)
+            || self.find(name).and_then(Part::head).is_none_or(|head| head.key != key)
+        {
+            return false;
+        }
+        let skip = HEAD_BYTES + key.len();
+        changes.iter().for_each(|(place, new)| self.change(name, skip + place.start..skip + place.end, new, put_head_name));
+        true
+    }
+
+    fn edit(&mut self, name: Name, place: Range<usize>, new: &[u8], turn: Turn, put_name: impl Fn(&mut Vec<u8>, &Part)) -> bool {
+        let may_edit = self.may_edit(name, place.end, new.len(), turn);
+        if may_edit {
+            self.change(name, place, new, put_name);
+        }
+        may_edit
+    }
+
+    /// Whether a part is here that may be changed in place up to `end`, by so many new bytes.
+    fn may_edit(&self, name: Name, end: usize, bytes: usize, turn: Turn) -> bool {
+        let Some(part) = self.find(name) else { return false };
         let is_full = self.bytes > self.bytes_max || self.open_bytes > self.bytes_max / OPEN_SHARE;
-        let Some(part) = find_mut(&mut self.tables, name) else { return false };
         // With the key of a head.
-        let has_room = !is_full && self.row.len() + usize::from(part.skip) + new.len() < ROW_BYTES_MAX;
+        let has_room = !is_full && self.begins.len() < ROWS_MAX && usize::from(part.skip) + bytes + CHANGE_BYTES <= ROW_BYTES_MAX;
         let may_be_open = match part.open_since {
             // One that seldom changes would be stored whole for each change all the same.
             CLOSED => turn.next - part.changed < turn.rows / 2,
             PENDING => true,
             since => !turn.is_leaving(since),
         };
-        if !has_room || !may_be_open || place.end > part.bytes.len() || part.bytes.len() + new.len() > LONG_BYTES {
-            return false;
+        has_room && may_be_open && end <= part.bytes.len() && part.bytes.len() + bytes <= LONG_BYTES
+    }
+
+    fn change(&mut self, name: Name, place: Range<usize>, new: &[u8], put_name: impl Fn(&mut Vec<u8>, &Part)) {
+        let Some(part) = find_mut(&mut self.tables, name) else { return };
+        let skip = usize::from(part.skip);
+        let end = self.row.len() + skip + new.len() + CHANGE_BYTES;
+        if self.begins.last().is_none_or(|begin| end - begin > ROW_BYTES_MAX) {
+            self.begins.push(self.row.len());
         }
         put_name(&mut self.row, part);
-        let skip = usize::from(part.skip);
         put_change(&mut self.row, part.bytes.len() - skip, &(place.start - skip..place.end - skip), new);
         let (had, had_capacity) = (self.had.len(), part.bytes.capacity());
         self.had.extend_from_slice(&part.bytes[place.clone()]);
@@ -352,12 +399,17 @@ impl Kept {
         } else {
             self.open_bytes = self.open_bytes + has_capacity - had_capacity;
         }
-        true
     }
 
-    /// The changes of the command that runs now; none: empty.
-    pub fn row(&self) -> &[u8] {
-        &self.row
+    /// The changes of the commands that run now, as rows.
+    pub fn rows(&self) -> impl Iterator<Item = &[u8]> {
+        let ends = self.begins.iter().skip(1).copied().chain([self.row.len()]);
+        self.begins.iter().zip(ends).map(|(begin, end)| &self.row[*begin..end])
+    }
+
+    /// How many these are.
+    pub fn rows_len(&self) -> u64 {
+        self.begins.len() as u64
     }
 
     /// The nodes that it has changed.
@@ -382,6 +434,7 @@ impl Kept {
             self.had.truncate(had);
         }
         self.row.clear();
+        self.begins.clear();
     }
 
     /// Its changes are stored, by this log record.
@@ -396,6 +449,7 @@ impl Kept {
             }
         }
         self.row.clear();
+        self.begins.clear();
         self.had.clear();
     }
 
@@ -449,6 +503,11 @@ impl Kept {
         let is_used = Cell::new(true);
         self.add(Part { name, is_used, skip, bytes, seq: Cell::new(seq), open_since: CLOSED, changed: next });
     }
+}
+
+fn put_head_name(row: &mut Vec<u8>, part: &Part) {
+    row.push(HEAD);
+    put_bytes(row, &part.bytes[HEAD_BYTES..usize::from(part.skip)]);
 }
 
 /// A function of its own, so that the rest of `Kept` can be used meanwhile.

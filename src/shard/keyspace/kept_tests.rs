@@ -1,7 +1,8 @@
 //! Nodes that change at random, of which memory has room for some. What is stored always makes them what they are, whatever happens next.
 
-use super::edit::{Change, replace};
+use super::edit::Change;
 use super::kept::{Head, Kept, Name, Open, Turn, Whole};
+use crate::base::bytes::replace;
 use crate::base::codec::Reader;
 use crate::base::prng::Prng;
 use crate::base::record::CollectionType;
@@ -15,7 +16,7 @@ const BYTES_MAX: usize = 8_000;
 
 #[derive(Default)]
 struct Disk {
-    /// With the commit that stored each whole.
+    /// With the version of each.
     nodes: BTreeMap<u64, (u64, Vec<u8>)>,
     rows: BTreeMap<u64, (u64, Vec<u8>)>,
 }
@@ -25,12 +26,12 @@ impl Disk {
     fn restored(&self) -> BTreeMap<u64, Vec<u8>> {
         let (mut nodes, mut rows) = (self.nodes.clone(), self.rows.values().collect::<Vec<_>>());
         rows.sort_unstable();
-        for (commit, row) in rows {
+        for (version, row) in rows {
             let mut reader = Reader::new(row);
             while !reader.is_empty() {
                 let change = Change::read(&mut reader).unwrap();
                 let id = u64::from_be_bytes(change.of.1.try_into().unwrap());
-                if let Some((_, bytes)) = nodes.get_mut(&id).filter(|(stored, _)| commit > stored) {
+                if let Some((_, bytes)) = nodes.get_mut(&id).filter(|(stored, _)| version > stored) {
                     change.make(bytes).unwrap();
                 }
             }
@@ -47,8 +48,10 @@ fn draw(prng: &mut Prng, truth: &BTreeMap<u64, Vec<u8>>) -> Vec<(u64, Range<usiz
         let id = if prng.one_in(4) { prng.below(NODES) } else { prng.below(6) };
         let len = truth.get(&id).map_or(0, Vec::len) as u64;
         let start = prng.below(len + 1);
-        let end = (start + prng.below(9)).min(len);
-        let new = (0..prng.below(9)).map(|_| prng.below(256) as u8).collect();
+        // Now and then changes are so long that a commit has several rows.
+        let end = if len > 500 { len } else { (start + prng.below(9)).min(len) };
+        let new_len = if prng.one_in(8) { prng.between(400, 900) } else { prng.below(9) };
+        let new = (0..new_len).map(|_| prng.below(256) as u8).collect();
         drawn.insert(id, (start as usize..end as usize, new));
     }
     drawn.into_iter().map(|(id, (place, new))| (id, place, new)).collect()
@@ -56,6 +59,7 @@ fn draw(prng: &mut Prng, truth: &BTreeMap<u64, Vec<u8>>) -> Vec<(u64, Range<usiz
 
 #[test]
 fn what_is_stored_makes_what_was_committed() {
+    let mut several = 0;
     for seed in 0..20 {
         let (mut prng, mut kept, mut open, mut disk) = (Prng::new(seed), Kept::new(BYTES_MAX, seed), Open::new(), Disk::default());
         let (mut truth, mut next, mut edits) = (BTreeMap::<u64, Vec<u8>>::new(), 0, 0);
@@ -74,18 +78,23 @@ fn what_is_stored_makes_what_was_committed() {
             if prng.one_in(5) {
                 kept.undo();
             } else {
-                if !kept.row().is_empty() {
-                    for part in kept.leaving(&open, turn) {
+                let (rows, version) = (kept.rows_len(), |at| commit * 64 + at);
+                several += usize::from(rows > 1);
+                if rows > 0 {
+                    for part in kept.leaving(&open, turn.of_last(rows)) {
                         let Whole::Node(id, bytes) = part else { panic!("there are no heads") };
-                        disk.nodes.insert(id, (commit, bytes.to_vec()));
+                        disk.nodes.insert(id, (version(rows), bytes.to_vec()));
                     }
-                    disk.rows.insert(next % ROWS, (commit, kept.row().to_vec()));
-                    kept.left(&mut open, turn);
+                    for (row, at) in kept.rows().zip(next..) {
+                        // Later rows are newer, and older than what is stored whole.
+                        disk.rows.insert(at % ROWS, (version(at - next), row.to_vec()));
+                    }
+                    kept.left(&mut open, turn.of_last(rows));
                     kept.store(commit, turn, &mut open);
-                    next += 1;
+                    next += rows;
                 }
                 for id in whole {
-                    disk.nodes.insert(id, (commit, after[&id].clone()));
+                    disk.nodes.insert(id, (version(rows), after[&id].clone()));
                     kept.replace_node(name(id), &after[&id], commit, next);
                 }
                 truth = after;
@@ -96,8 +105,9 @@ fn what_is_stored_makes_what_was_committed() {
                 assert_eq!(disk.restored(), truth, "seed {seed}, commit {commit}");
             }
         }
-        assert!(edits > 2_000, "{edits} changes in place");
+        assert!(edits > 1_000, "{edits} changes in place");
     }
+    assert!(several > 100, "{several} commits had several rows");
 }
 
 #[test]
@@ -113,7 +123,7 @@ fn heads_are_told_apart_and_go_with_their_volume() {
     kept.undo();
     assert_eq!((kept.head(1, b"one").unwrap().0, kept.open_head(1, b"one")), (head(b"one", b"abcdef"), None));
     assert!(kept.edit_head(1, &head(b"one", b"abcdefg"), turn));
-    let mut row = Reader::new(kept.row());
+    let mut row = Reader::new(kept.rows().next().unwrap());
     let mut bytes = b"abcdef".to_vec();
     Change::read(&mut row).unwrap().make(&mut bytes).unwrap();
     assert_eq!((&bytes[..], row.is_empty()), (&b"abcdefg"[..], true));

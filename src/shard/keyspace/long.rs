@@ -84,7 +84,7 @@ impl Partition {
         }
         let (io, attempt) = (self.io(), Rc::new(Attempt::new(self)));
         let now_ms = attempt.now_ms;
-        let (script, is_only) = (program.steps().find(|step| matches!(step.run, Work::Script)), program.range.len() == 1);
+        let (script, is_only) = (program.steps().find(|step| matches!(step.run, Work::Script(_))), program.range.len() == 1);
         let words = script.map(|step| step.args.to_owned());
         let mut course = Course::begin(self, program, attempt.clone(), is_resp3)?;
         let _running = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &course.ended));
@@ -108,7 +108,7 @@ impl Partition {
         Ok(Some((committed?, answers)))
     }
 
-    async fn fetch_some(&self, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
+    async fn fetch_some(self: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
         let mut missing = missing.into_iter();
         loop {
             let some: Vec<_> = missing.by_ref().take(self.shared.common.admit.elements_at_once()).collect();
@@ -121,7 +121,8 @@ impl Partition {
 
     async fn commit_when_possible(self: &Rc<Partition>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let writes = &computed.writes;
-        let is_large = writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX;
+        // In a cluster, everything goes through the log.
+        let is_large = !self.engine().has_journal() && (writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);
         loop {
             let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit(computed, now_ms) };
             match committed {

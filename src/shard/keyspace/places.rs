@@ -21,13 +21,17 @@ const ENDS: NamespaceId = FUNCTIONS + 1;
 /// The first of those that have the changes of nodes.
 const CHANGES: NamespaceId = ENDS + DATABASES as u32;
 
+/// In a cluster: what relayed clients were answered last, and scripts.
+pub const NOTES: NamespaceId = CHANGES + DATABASES as u32;
+pub const SCRIPTS: NamespaceId = NOTES + 1;
+
 /// How many places there are.
 pub const PLACES: u64 = 1 << (64 - SLOT_BITS);
 
 /// The namespace of a part of a volume.
 pub fn namespace_of(volume: u8, space: Space) -> NamespaceId {
     match space {
-        Space::Functions | Space::Pages => FUNCTIONS,
+        Space::Functions | Space::Pages | Space::Ranks => FUNCTIONS,
         Space::Ends => ENDS + u32::from(volume),
         Space::Changes => CHANGES + u32::from(volume),
         space => NAMESPACE_FIRST + u32::from(volume) * SPACES + space as u32,

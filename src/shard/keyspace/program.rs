@@ -17,7 +17,7 @@ pub enum Work {
     Waiting(Command),
     /// Only shows what the answer would be.
     Trial(Command),
-    Script,
+    Script(crate::acl::UserId),
     /// The session, by itself: a command about the connection, the server or a whole database.
     Own(&'static Row),
 }
@@ -27,7 +27,7 @@ impl Work {
     fn is(self, other: Work) -> bool {
         match (self, other) {
             (Work::Pure(one), Work::Pure(other)) => std::ptr::fn_addr_eq(one, other),
-            (Work::Script, Work::Script) => true,
+            (Work::Script(one), Work::Script(other)) => one == other,
             (Work::Own(one), Work::Own(other)) => std::ptr::eq(one, other),
             _ => false,
         }

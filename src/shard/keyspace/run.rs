@@ -6,6 +6,7 @@ use super::figures::{Looks, RunCounts};
 use super::partition::Partition;
 use super::pins::Pins;
 use super::program::{Step, Work};
+use super::scripting::gate_of;
 use super::stage::Stage;
 use super::view::{Sight, View};
 use crate::base::prng::Prng;
@@ -13,7 +14,7 @@ use crate::base::time::WallMs;
 use crate::command::db::{Class, Db, Done, FIRST_SLICE, Space, Stop, TOO_MUCH, Writes};
 use crate::command::words::row_of;
 use crate::engine::EngineError;
-use crate::limits::ELEMENT_BYTES_MAX;
+use crate::limits::{ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::shard::flow::budget::Lease;
 use crate::shard::flow::receipt::Receipt;
 use crate::wire::resp::{Answer, Args};
@@ -22,8 +23,19 @@ use std::rc::Rc;
 
 /// So much may every command hold of what it loads.
 const LOADED_BYTES_FREE: usize = 64 * 1024;
+/// A bundle ends where its client has so many bytes of answers to take.
+const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
 /// More keys than these are not written within one turn.
 const WRITTEN_AT_ONCE: usize = 8192;
+
+/// Commands that run together, and are each one by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bundle {
+    /// Those before one that fails or lacks something have run.
+    Reads,
+    /// If one fails or lacks something, none has run: `Hindrance::Long`.
+    Writes,
+}
 
 /// What stays the same however often a command begins anew.
 pub struct Attempt {
@@ -34,20 +46,48 @@ pub struct Attempt {
     lease: Option<(usize, Lease)>,
     /// It reads for a client that may see the last durable value of a key to which others write now. Said before each run.
     pub may_be_older: Cell<bool>,
+    bundle: Option<Bundle>,
+    /// Commands of the bundle that have run.
+    pub ran: Cell<usize>,
 }
 
 impl Attempt {
     pub fn new(partition: &Partition) -> Attempt {
         let io = partition.io();
         let (now_ms, random) = (io.wall_ms(), io.random_u64());
-        Attempt { now_ms, random, pins: RefCell::default(), lease: None, may_be_older: Cell::new(false) }
+        Attempt { now_ms, random, pins: RefCell::default(), lease: None, may_be_older: Cell::new(false), bundle: None, ran: Cell::new(0) }
+    }
+
+    pub fn of_bundle(partition: &Partition, bundle: Bundle) -> Attempt {
+        Attempt { bundle: Some(bundle), ..Attempt::new(partition) }
+    }
+
+    /// What its commands see.
+    fn view<'a>(&'a self, partition: &'a Partition, stage: Option<&'a Stage<'a>>) -> View<'a> {
+        View {
+            engine: &partition.shared.common.engine,
+            partition,
+            pins: &self.pins,
+            stage,
+            is_long: false,
+            missing: Vec::new(),
+            seen: Receipt::FULFILLED,
+            now_ms: self.now_ms,
+            looks: Looks::default(),
+            sight: if self.may_be_older.get() { Sight::MayBeOlder } else { Sight::Newest },
+        }
+    }
+
+    /// The same for another command, without what was loaded, if that is much.
+    pub fn lightened(self, partition: &Partition) -> Attempt {
+        if self.pins.borrow().bytes() > LOADED_BYTES_FREE { Attempt::new(partition) } else { self }
     }
 
     /// Loads what a command missed. Where all commands hold too much, this one lets go of what it has, and begins anew when there is room.
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn load(&mut self, partition: &Partition, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
+    pub async fn load(&mut self, partition: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
         let (admit, mut missing) = (&partition.shared.common.admit, missing.into_iter());
         loop {
             let some: Vec<_> = missing.by_ref().take(admit.elements_at_once()).collect();
@@ -96,7 +136,7 @@ impl From<EngineError> for Hindrance {
 pub fn storage_error(error: &EngineError) -> String {
     match error {
         EngineError::DiskFull => "OOM command not allowed: the disk is full. Reads and deletes go on".to_owned(),
-        EngineError::TooLarge => TOO_MUCH.to_owned(),
+        EngineError::TooLarge => format!("{TOO_MUCH} (in a cluster, {} MiB)", VALUE_BYTES_MAX >> 20),
         other => format!("MISCONF {other}"),
     }
 }
@@ -155,19 +195,8 @@ impl Partition {
         let (mut writes, wants_misses) = self.empty_writes(steps.len(), attempt.random);
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         // Within one turn, nobody else sees what this changes in place.
-        let edits = Edits(shared.kept.clone());
-        let mut view = View {
-            engine: &shared.common.engine,
-            partition: self,
-            pins: &attempt.pins,
-            stage,
-            is_long: false,
-            missing: Vec::new(),
-            seen: Receipt::FULFILLED,
-            now_ms: attempt.now_ms,
-            looks: Looks::default(),
-            sight: if attempt.may_be_older.get() { Sight::MayBeOlder } else { Sight::Newest },
-        };
+        let edits = Edits(shared.clone());
+        let mut view = attempt.view(self, stage);
         for Step { run, args } in steps {
             let at = answer.out.len();
             view.looks = Looks::default();
@@ -180,9 +209,14 @@ impl Partition {
                 Ok(()) if matches!(run, Work::Trial(_)) => edits.forget(&mut writes),
                 Ok(()) if matches!(run, Work::Waiting(_)) && is_nothing(&answer.out[at..]) => edits.forget(&mut writes),
                 Ok(()) => ran.looked(args, view.looks),
+                Err(_) if attempt.bundle == Some(Bundle::Reads) && attempt.ran.get() > 0 => {
+                    answer.out.truncate(at);
+                    break;
+                }
+                Err(Stop::Error(_)) if attempt.bundle.is_some() => return Err(Hindrance::Long),
                 Err(Stop::Error(text)) => {
                     // Alone, it has changed nothing, whatever it had begun. What a script did before its error stays, as in Redis.
-                    if is_only && (!matches!(run, Work::Script) || stage.is_some_and(Stage::is_ended)) {
+                    if is_only && (!matches!(run, Work::Script(_)) || stage.is_some_and(Stage::is_ended)) {
                         edits.forget(&mut writes);
                     }
                     answer.out.truncate(at);
@@ -195,6 +229,10 @@ impl Partition {
             }
             if writes.memory() > writes.memory_max {
                 return Err(Hindrance::Failed(EngineError::TooLarge));
+            }
+            attempt.ran.set(attempt.ran.get() + 1);
+            if attempt.bundle.is_some() && answer.out.len() >= BUNDLE_ANSWERS_BYTES {
+                break;
             }
             if stage.is_some() {
                 // The next command has its own.
@@ -223,7 +261,8 @@ impl Partition {
         db.work(1)?;
         match run {
             Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => run(db, args, answer),
-            Work::Script => {
+            Work::Script(user) => {
+                db.gate = (!self.shared.common.users.is_unbounded(user)).then(|| gate_of(self.shared.common.clone(), user, args));
                 if let Some(script) = self.shared.scripting.run(db, args, answer)? {
                     self.shared.audience().iter().for_each(|audience| audience.learned(script.clone()));
                 }
@@ -234,15 +273,21 @@ impl Partition {
     }
 
     /// Loads keys into `pins`.
-    pub(super) async fn fetch(&self, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
-        let (wide, missing): (Vec<_>, Vec<_>) =
-            missing.into_iter().partition(|(space, _)| matches!(space, Space::Functions | Space::Pages));
+    pub(super) async fn fetch(self: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
+        let is_wide = |space: &Space| matches!(space, Space::Functions | Space::Pages | Space::Ranks);
+        let (wide, missing): (Vec<_>, Vec<_>) = missing.into_iter().partition(|(space, _)| is_wide(space));
         for (space, name) in wide {
-            if space == Space::Pages {
-                let page = self.page_of(&name).await?;
-                pins.borrow_mut().add_page(name, page);
-            } else if let Some(audience) = self.shared.audience() {
-                audience.fetch_functions().await?;
+            match space {
+                Space::Ranks => self.fill_ranks(&name).await?,
+                Space::Pages => {
+                    let page = self.page_of(&name).await?;
+                    pins.borrow_mut().add_page(name, page);
+                }
+                _ => {
+                    if let Some(audience) = self.shared.audience() {
+                        audience.fetch_functions().await?;
+                    }
+                }
             }
         }
         if missing.is_empty() {

@@ -1,9 +1,13 @@
 //! The scripts of a core: the machine that runs them, one at a time, and those that take long.
 
+use crate::acl::UserId;
+use crate::acl::selector::Deed;
 use crate::base::time::Mono;
 use crate::command::REDIS_VERSION;
 use crate::command::db::{Db, Stop};
+use crate::command::table::Gate;
 use crate::script::{News, Scripts};
+use crate::shard::common::Common;
 use crate::wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -59,6 +63,11 @@ impl Scripting {
             let _ = self.machine.set(Scripts::new(REDIS_VERSION)?);
         }
         self.machine.get().ok_or_else(|| "ERR scripts are not available".into())
+    }
+
+    /// The machine, if it was made.
+    pub fn started(&self) -> Option<&Scripts> {
+        self.machine.get()
     }
 
     /// EVAL, FCALL and the like. Gives a script that is new to this core.
@@ -119,4 +128,15 @@ impl Drop for Noted<'_> {
     fn drop(&mut self) {
         self.scripting.long.borrow_mut().retain(|running| !Rc::ptr_eq(running, &self.running));
     }
+}
+
+/// What checks the commands of a user's script.
+pub(super) fn gate_of(common: Rc<Common>, user: UserId, script: Args<'_>) -> Gate {
+    let client = format!("cmd={}", script[0].to_ascii_lowercase().escape_ascii());
+    Rc::new(move |row, args, is_logged| {
+        let deed = Deed { row, args, namespace: None };
+        let say =
+            |denial| if is_logged { common.users.deny(user, deed, denial, ("lua", &client), common.io.wall_ms()) } else { String::new() };
+        common.users.check(user, deed).map_err(say)
+    })
 }

@@ -7,6 +7,7 @@ use super::kept::Kept;
 use super::scripting::Scripting;
 use super::values::SettingValues;
 use crate::base::eviction::Limit;
+use crate::command::boards::Boards;
 use crate::io::signal::Signal;
 use crate::shard::common::Common;
 use crate::wire::command::Durability;
@@ -15,6 +16,8 @@ use std::rc::{Rc, Weak};
 
 /// The part of a core's memory that parts of collections may take. It counts against the engine's cache.
 const KEPT_PART: usize = 6;
+/// The same for orders of sorted sets.
+const BOARDS_PART: usize = 8;
 /// A row of changes for so many bytes of memory.
 const CHANGE_ROW_PART: usize = 32 * 1024;
 const CHANGE_ROWS_MIN: usize = 64;
@@ -35,6 +38,9 @@ pub struct Shared {
     /// Parts of collections in memory, and what the engine's cache gives for them.
     pub kept: Rc<RefCell<Kept>>,
     pub lent: Cell<usize>,
+    /// Orders of sorted sets in memory, and a signal that something is to be done for them.
+    pub boards: Rc<RefCell<Boards>>,
+    pub has_ranking: Signal,
     /// Raised when there is a large collection, until rows of changes are allowed.
     pub has_nodes: Signal,
     /// So many rows of changes does each database have.
@@ -56,6 +62,8 @@ impl Shared {
             counts: Counts::new(seed, core_bytes),
             kept: Rc::new(RefCell::new(Kept::new(core_bytes / KEPT_PART, seed))),
             lent: Cell::default(),
+            boards: Rc::new(RefCell::new(Boards::new(core_bytes / BOARDS_PART, seed))),
+            has_ranking: Signal::new(),
             has_nodes: Signal::new(),
             change_rows: (core_bytes / CHANGE_ROW_PART).clamp(CHANGE_ROWS_MIN, CHANGE_ROWS_MAX) as u64,
             scripting: Scripting::default(),
@@ -75,6 +83,7 @@ impl Shared {
 
     /// When a write is acknowledged.
     pub fn durability(&self) -> Durability {
-        if self.values.appendfsync.get() == 1 { Durability::Sync } else { Durability::Interval }
+        // In a cluster, answers always wait for a majority.
+        if self.values.appendfsync.get() == 1 || self.common.engine.has_journal() { Durability::Sync } else { Durability::Interval }
     }
 }

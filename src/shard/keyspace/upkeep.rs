@@ -4,6 +4,7 @@ use super::databases::Databases;
 use super::expiry::{keep_expiring, keep_listing};
 use super::partition::Partition;
 use super::places::PLACES;
+use super::ranking::keep_ranking;
 use super::sweep::sweep;
 use crate::base::checksum::hash64;
 use crate::command::db::Space;
@@ -25,6 +26,7 @@ pub fn begin(databases: &Rc<Databases>) {
     drop(io.spawn(Class::Background, keep_sweeping(databases.clone())));
     drop(io.spawn(Class::Background, allow_changes(databases.clone())));
     drop(io.spawn(Class::Background, keep_counting(databases.clone())));
+    drop(io.spawn(Class::Background, keep_ranking(databases.clone())));
     for partition in databases.all() {
         keep_expiring(partition).for_each(|work| drop(io.spawn(Class::Background, work)));
         drop(io.spawn(Class::Background, keep_listing(partition.clone())));

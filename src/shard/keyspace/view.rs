@@ -8,6 +8,7 @@ use super::places::place_of;
 use super::stage::Stage;
 use crate::base::record::Body;
 use crate::base::time::WallMs;
+use crate::command::boards::Boards;
 use crate::command::db::{Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stop, Stored as Seen, Use};
 use crate::command::table::Server;
 use crate::engine::{Engine, Seq};
@@ -189,6 +190,10 @@ impl Keyspace for View<'_> {
         self.stage.is_none() && self.partition.edit_head(&head)
     }
 
+    fn edit_head_at(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
+        self.stage.is_none() && self.partition.edit_head_at(key, changes)
+    }
+
     fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
         // Others would see what a long command has not stored yet.
         self.stage.is_none() && self.partition.edit_node(id, place, new)
@@ -254,8 +259,20 @@ impl Keyspace for View<'_> {
         self.partition.room.is_full(self.partition.shared.limit.get())
     }
 
-    fn want_libraries(&mut self) {
-        self.missing.push((Space::Functions, Vec::new()));
+    fn want(&mut self, space: Space, key: Vec<u8>) {
+        self.missing.push((space, key));
+    }
+
+    fn is_long(&self) -> bool {
+        self.stage.is_some()
+    }
+
+    fn boards(&self) -> Option<(RefMut<'_, Boards>, u8)> {
+        Some((self.partition.shared.boards.borrow_mut(), self.partition.volume))
+    }
+
+    fn saw_change(&mut self, seq: Seq) -> Done {
+        self.saw(self.receipt_of(&Cell::new(seq)), false)
     }
 
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize {

@@ -12,6 +12,7 @@ use crate::command::glob::fits;
 use crate::command::scan::{ScanOptions, answer as put_scan};
 use crate::command::whole::type_word;
 use crate::engine::EngineError;
+use crate::engine::format::wal::VoidRecord;
 use crate::engine::store_scan::Head;
 use crate::io::signal::race;
 use crate::shard::flow::receipt::Receipt;
@@ -20,6 +21,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const PAGE_KEYS: usize = 512;
+/// While flushes and merges do not keep up.
+const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 /// A database of at most so many keys is emptied key by key. A larger one is made void, for which memory is flushed first.
 const EMPTIED_KEYS_MAX: usize = 4096;
 /// The same for the bytes that they take, which are free at once where it is made void.
@@ -119,6 +122,7 @@ impl Partition {
         match emptied {
             Ok(_) => {
                 self.forget_parts(|_| true).await;
+                self.drop_all_ranks().await;
                 self.shared.counts.emptied(self.volume);
             }
             Err(_) => self.shared.counts.forget(self.volume),
@@ -134,11 +138,18 @@ impl Partition {
             from = next;
         }
         let has_parts = [Space::Nodes, Space::Times, Space::Ends].into_iter().any(|space| self.has(space));
+        while self.engine().is_behind() {
+            self.io().sleep(BEHIND_PAUSE).await;
+        }
         if from.is_some() || has_parts || heads.iter().map(|head| head.bytes).sum::<usize>() > EMPTIED_BYTES_MAX {
             let ours =
                 [Space::Keys, Space::Nodes, Space::Remains, Space::Times, Space::Ends, Space::Changes].map(|space| self.namespace(space));
-            let incarnation = self.engine().incarnation(self.vnode);
-            self.engine().void_vnodes(&[self.vnode], |namespace, _| ours.contains(&namespace), incarnation).await?;
+            let engine = self.engine();
+            if engine.has_journal() {
+                engine.void_everywhere(VoidRecord { vnode: self.vnode, namespaces: ours.into() }).await?;
+            } else {
+                engine.void_vnodes(&[self.vnode], |namespace, _| ours.contains(&namespace), engine.incarnation(self.vnode)).await?;
+            }
             return Ok(Receipt::FULFILLED);
         }
         self.commit_rows(true, |batch, version| {

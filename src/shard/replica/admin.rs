@@ -10,10 +10,12 @@ use crate::cluster::takeover::Move;
 use crate::cluster::topology::{Change, NodeSpec, Proposal, Refused, Topology};
 use crate::cluster::words::{Asked, Candidate, Words};
 use crate::cluster::{majorities, takeover, topology_codec, words};
-use crate::io::{Class, SocketAddr};
+use crate::io::tls::NodeTls;
+use crate::io::{Class, SocketAddr, within};
 use crate::limits::{LINK_CONNECT_MS_MAX, RF_DEFAULT, WORDS_BYTES_MAX};
 use crate::shard::common::mailbox::{Mail, ROOM_EVERY};
 use crate::shard::common::ticket::Ticket;
+use crate::tls::node::date;
 use crate::wire::command::{ErrorCode, Reply};
 use crate::wire::peer::Refusal;
 use crate::wire::peer_moves::MoveMessage;
@@ -63,8 +65,16 @@ impl Cluster {
         match words::parse(text)? {
             Words::Status => {
                 let status = words::status(&topology, RF_DEFAULT, self.me, |node| self.is_alive(node));
-                let clocks = self.clock_troubles(self.io.now(), self.io.wall_ms());
-                Ok(clocks.iter().fold(status, |status, trouble| status + trouble + "\n"))
+                let mut notes = self.clock_troubles(self.io.now(), self.io.wall_ms());
+                notes.extend(
+                    NodeTls::current().map(|tls| format!("the certificate of node {} ends on {}", self.me, date(tls.credentials.ends_s))),
+                );
+                Ok(notes.iter().fold(status, |status, trouble| status + trouble + "\n"))
+            }
+            Words::Databases => {
+                let gateway = self.gateway.as_ref().ok_or("this node has no databases")?;
+                within(&self.io, deadline, gateway.hear_all()).await;
+                gateway.describe()
             }
             Words::Topology => {
                 let mut bytes = Vec::new();

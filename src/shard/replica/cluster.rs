@@ -24,14 +24,20 @@ use crate::cluster::{topology_codec, words};
 use crate::io::SocketAddr;
 use crate::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, GATHERED_SHARE, REPAIR_SHARE, RF_DEFAULT, cluster_version};
 use crate::shard::common::Common;
+use crate::shard::common::annex::Annex;
+use crate::shard::common::dial::Published;
+use crate::shard::common::gateway::Gateway;
 use crate::shard::common::namespaces::NamespaceTable;
 use crate::shard::common::plan::{ClusterPlan, Late};
+use crate::shard::common::ticket::Ticket;
 use crate::wire::peer::Head;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+
+pub type ErrandHook = Box<dyn Fn(Ticket, Head, &[u8])>;
 
 /// See the module.
 pub struct Cluster {
@@ -51,6 +57,11 @@ pub struct Cluster {
     pub moves: Moves,
     pub forget: Forgetting,
     pub late: Option<Late>,
+    /// The thread of the databases, and the way to their leader. Simulated nodes for plain values have neither.
+    pub annex: Option<Arc<Annex>>,
+    pub gateway: Option<Rc<Gateway>>,
+    /// Answers what other nodes ask in `Message::Errand`.
+    pub on_errand: OnceCell<ErrandHook>,
     pub detector: RefCell<Detector>,
     /// A peer knows of an epoch that this core has not: it is to be got.
     pub wants_topology: Cell<u64>,
@@ -98,7 +109,9 @@ impl Cluster {
     pub fn new(common: Rc<Common>, plan: &ClusterPlan, topology: Arc<Topology>, memory_bytes: usize, handoff: Handoff) -> Cluster {
         let seed = common.io.random_u64();
         common.epoch.set(topology.epoch());
+        let nodes = |annex| Rc::new(Published { io: common.io.clone(), me: plan.node, annex });
         Cluster {
+            gateway: plan.annex.clone().map(|annex| Gateway::new(&common.io, nodes(annex))),
             common,
             me: plan.node,
             key: plan.key.clone(),
@@ -113,6 +126,8 @@ impl Cluster {
             moves: Moves::default(),
             forget: Forgetting::new(plan.forget, plan.planted),
             late: plan.late.clone(),
+            annex: plan.annex.clone(),
+            on_errand: OnceCell::new(),
             detector: RefCell::new(Detector::new(seed)),
             wants_topology: Cell::new(0),
             asked_topology: Cell::default(),

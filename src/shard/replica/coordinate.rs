@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::links::{At, Link};
 use super::replicate::{AsAsked, Incoming};
 use super::requests::{
-    ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Begin, BeginPut, CLOCK_BIT, Detail, Gathered, HINT_BIT, Machine, NOBODY,
+    ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, Gathered, HINT_BIT, Machine, NOBODY,
     RUNNING_MAX, Requests, Running, Stored, Then, What,
 };
 use crate::base::record::{Body, Cell as Record, Kind};
@@ -34,7 +34,7 @@ use std::time::Duration;
 /// How often requests in flight are looked through for what is due.
 const TICK: Duration = Duration::from_millis(1);
 /// Tasks of one core that wait for answers.
-const ASKS_MAX: usize = 1024;
+const ASKS_MAX: usize = RUNNING_MAX;
 
 impl Requests {
     pub fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then) {
@@ -64,11 +64,11 @@ impl Requests {
         let (value, stored): (&[u8], _) = match put.stored {
             Stored::Value { bytes, ttl_ms } => (bytes, What::Value { ttl_ms }),
             Stored::Tombstone => (b"", What::Tombstone),
+            Stored::Share { element, bytes } => (bytes, What::Share { element_len: element.len() }),
             Stored::Deadline { ttl_ms, of, bytes } => (bytes, What::Deadline { ttl_ms, of }),
         };
-        let mut bytes = Vec::with_capacity(what.key.len() + value.len());
-        bytes.extend_from_slice(what.key);
-        bytes.extend_from_slice(value);
+        let element = if let Stored::Share { element, .. } = put.stored { element } else { b"" };
+        let bytes = [what.key, element, value].concat();
         let mut out = self.spare.take();
         let machine = Machine::Put(cluster.turn(&mut out, |turn| Put::start(turn, start)));
         self.begin(cluster, what, (machine, stored, bytes), then, out);
@@ -366,9 +366,10 @@ impl Requests {
             }
             asks.next += 1;
             let id = ASK_BIT | asks.next;
-            asks.waiting.push((id, link.index, asked.clone()));
+            asks.waiting.insert(id, (link.index, asked.clone()));
             id
         };
+        let _asking = Asking(&self.asks, id);
         say(&link, id, cluster.head(cluster.io.now(), Some(deadline)));
         let answer = within(
             &cluster.io,
@@ -380,9 +381,7 @@ impl Requests {
                 is_there
             }),
         );
-        let answer = answer.await.and_then(|()| asked.answer.take().flatten());
-        self.asks.borrow_mut().waiting.retain(|(waiting, ..)| *waiting != id);
-        answer
+        answer.await.and_then(|()| asked.answer.take().flatten())
     }
 
     /// A message came over a link.
@@ -431,8 +430,7 @@ impl Requests {
     /// What a task asked for is there, if it still waits.
     fn on_asked(&self, frame: u64, answer: Answered) {
         let mut asks = self.asks.borrow_mut();
-        if let Some(at) = asks.waiting.iter().position(|(id, ..)| *id == frame) {
-            let (_, _, asked) = asks.waiting.swap_remove(at);
+        if let Some((_, asked)) = asks.waiting.remove(&frame) {
             asked.answer.set(Some(Some(answer)));
             asked.done.raise();
         }
@@ -469,7 +467,7 @@ impl Requests {
     pub fn on_broken_link(&self, cluster: &Rc<Cluster>, link: &Link) {
         cluster.handoff.lost(cluster.io.now(), link.at.node);
         self.clocks.borrow_mut().gone(u64::from(link.index));
-        for (_, _, asked) in self.asks.borrow_mut().waiting.extract_if(.., |(_, index, _)| *index == link.index) {
+        for (_, (_, asked)) in self.asks.borrow_mut().waiting.extract_if(.., |_, (index, _)| *index == link.index) {
             asked.answer.set(Some(None));
             asked.done.raise();
         }

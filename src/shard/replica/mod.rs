@@ -2,6 +2,7 @@
 //! moves. `crate::cluster` decides; here are the hands.
 
 pub mod admin;
+pub mod annex;
 pub mod antientropy;
 #[cfg(test)]
 mod antientropy_tests;
@@ -23,7 +24,9 @@ pub mod reach;
 pub mod repair;
 pub mod replicate;
 pub mod requests;
+pub mod shares;
 pub mod takeovers;
 pub mod trees;
 pub mod upkeep;
+pub mod users;
 pub mod visit;

@@ -17,7 +17,7 @@ use crate::cluster::forget::Marks;
 use crate::cluster::repair_plan::Pair;
 use crate::cluster::takeover::{MarksIn, MarksOf, Move, Part, Stage, TakeOver, all_takers, is_given_up, ready, steward};
 use crate::cluster::topology::{Change, Proposal, Topology};
-use crate::cluster::{decide, takeover, topology_codec, words};
+use crate::cluster::{databases, decide, takeover, topology_codec, words};
 use crate::engine::store_marks::VnodeMarks;
 use crate::io::Class;
 use crate::io::signal::{Signal, race};
@@ -273,6 +273,16 @@ async fn inherit_marks(cluster: &Rc<Cluster>) {
     over.into_iter().for_each(|part| _ = cluster.moves.with(part, TakeOver::inherited));
 }
 
+/// The databases move before their vnode does: see `cluster::databases`.
+fn have_databases_moved(cluster: &Cluster, topology: &Topology) -> bool {
+    let (Some(gateway), Some(placement)) = (&cluster.gateway, databases::Placement::of(topology)) else { return true };
+    let has_moved = gateway.has_moved(&placement);
+    if !has_moved && gateway.is_down() {
+        cluster.notice(0, "databases", || format!("the databases cannot move: {}", gateway.trouble()));
+    }
+    has_moved
+}
+
 /// The steward's work.
 async fn keep_flipping(cluster: &Rc<Cluster>) {
     let mut flipped = cluster.io.now();
@@ -283,7 +293,8 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
             continue;
         }
         let taken = ask_taken(cluster, &topology).await;
-        let moves = ready(&topology, &taken);
+        let mut moves = ready(&topology, &taken);
+        moves.retain(|of| of.vnode != databases::VNODE || have_databases_moved(cluster, &topology));
         let waits = moves.len() < topology.moving().len() && cluster.io.now().since(flipped) < FLIP_WAIT;
         if moves.is_empty() || waits {
             continue;

@@ -13,15 +13,11 @@ use crate::cluster::coordinator::Planted;
 use crate::cluster::pulse::{Beat, CONNECTED_WITHIN, LOOK_EVERY, Pulse};
 use crate::io::signal::{Signal, race};
 use crate::io::{Class, Socket, within};
-use crate::limits::{
-    HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_BYTES_MAX, LINK_CONNECT_MS_MAX, LINK_RETRY_MS, LINK_RETRY_MS_MAX, PEER_FRAME_BYTES_MAX,
-};
-use crate::wire::command::Reply;
-use crate::wire::frame::{FrameReader, HEADER_BYTES};
-use crate::wire::native::decode_reply;
+use crate::limits::{LINK_ATTEMPT_MS, LINK_BYTES_MAX, LINK_CONNECT_MS_MAX, LINK_RETRY_MS, LINK_RETRY_MS_MAX};
+use crate::shard::common::annex::Caller;
+use crate::shard::common::dial::{Attempt, call};
+use crate::wire::frame::FrameReader;
 use crate::wire::peer::{AnyMessage, Head, Message, decode_any, encode, encode_move, encode_repair};
-use crate::wire::peer_hello;
-use crate::wire::peer_hello::{PEER_VERSION_MIN, PeerHello, peer_version, transcript};
 use crate::wire::peer_moves::MoveMessage;
 use crate::wire::peer_repair::RepairMessage;
 use std::cell::Cell;
@@ -151,10 +147,6 @@ async fn dial(cluster: &Rc<Cluster>, link: &Rc<Link>) -> bool {
     was_up
 }
 
-type Opened = (Socket, FrameReader, Vec<u8>);
-/// The error is a sentence where the other side refuses.
-type Attempt = Result<Opened, Option<String>>;
-
 /// Attempts to open one link, beside each other; the first that ends counts.
 #[derive(Default)]
 struct Attempts {
@@ -185,61 +177,17 @@ async fn greet_soon(cluster: &Rc<Cluster>, at: At) -> Option<Attempt> {
     attempts.first.take()
 }
 
-/// Connects and says hello. The error is a sentence where the other refuses, or is not whom it should be.
+impl Cluster {
+    pub fn caller(&self) -> Caller {
+        let topology = self.topology();
+        let (cluster, vnodes, epoch) = (topology.cluster(), topology.vnodes(), topology.epoch());
+        Caller { me: self.me, boot: self.boot, key: self.key.clone(), cluster, vnodes, epoch }
+    }
+}
+
 async fn greet(cluster: &Rc<Cluster>, at: At) -> Attempt {
-    let io = &cluster.io;
     let address = cluster.address_of(at.node).ok_or_else(|| Some("its address is no IP address and port".to_owned()))?;
-    let socket = io.connect(address).await.map_err(|_| None)?;
-    let topology = cluster.topology();
-    let (one, two) = (io.random_u64().to_le_bytes(), io.random_u64().to_le_bytes());
-    let mut nonce = [0; 16];
-    nonce[..8].copy_from_slice(&one);
-    nonce[8..].copy_from_slice(&two);
-    let hello = PeerHello {
-        version_min: PEER_VERSION_MIN,
-        version_max: peer_version(),
-        cluster: topology.cluster(),
-        vnodes: topology.vnodes(),
-        from: cluster.me,
-        to: at.node,
-        boot: cluster.boot,
-        core: at.core,
-        epoch: topology.epoch(),
-        wall_ms: io.wall_ms(),
-        nonce,
-    };
-    let mut bytes = Vec::new();
-    peer_hello::encode_hello(&mut bytes, &hello);
-    io.send(&socket, bytes).await.map_err(|_| None)?;
-    let mut said = Vec::new();
-    let welcome = loop {
-        let chunk = io.receive_chunk(&socket).await.map_err(|_| None)?.ok_or(None)?;
-        said.extend_from_slice(&chunk);
-        let mut reader = FrameReader::new(HELLO_BYTES_MAX);
-        let Some(frame) = reader.feed(&said).next() else { continue };
-        let frame = frame.map_err(|_| Some("what answers there is no node of ringkv".to_owned()))?;
-        if frame.kind == crate::wire::native::kind::ERROR {
-            let why = match decode_reply(frame.kind, frame.body) {
-                Ok(Reply::Error(error)) => error.message.to_owned(),
-                _ => "it refuses".to_owned(),
-            };
-            return Err(Some(why));
-        }
-        let welcome = peer_hello::decode_welcome(&frame).map_err(|error| Some(error.what.to_owned()))?;
-        let used = HEADER_BYTES + frame.body.len();
-        said.drain(..used);
-        break welcome;
-    };
-    if welcome.from != at.node {
-        return Err(Some(format!("at {address} is node {}", welcome.from)));
-    }
-    if !cluster.key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof) {
-        return Err(Some("it has another cluster key".to_owned()));
-    }
-    let mut proof = Vec::new();
-    peer_hello::encode_proof(&mut proof, &cluster.key.prove(&transcript(true, &hello, &welcome.nonce)));
-    io.send(&socket, proof).await.map_err(|_| None)?;
-    Ok((socket, FrameReader::new(PEER_FRAME_BYTES_MAX), said))
+    call(&cluster.io, &cluster.caller(), address, (at.node, at.core)).await
 }
 
 /// Takes answers in until the link ends.

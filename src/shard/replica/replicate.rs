@@ -7,6 +7,7 @@ use super::cluster::Cluster;
 use super::forgetting::Verdict;
 use super::late;
 use super::visit::ANY_NODE;
+use crate::base::drill;
 use crate::base::record::{Body, Cell, Kind, NAMESPACE_SYSTEM, NamespaceId, Version, token_of};
 use crate::base::time::{Mono, WallMs};
 use crate::cluster::coordinator::Outcome;
@@ -19,6 +20,7 @@ use crate::limits::{
     CHUNK_BYTES, CORE_CONNECTIONS_MAX, DEADLINE_MS_MAX, GOSSIP_CLOCK_MS_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX,
     PEER_FRAME_BYTES_MAX,
 };
+use crate::shard::common::annex::DATABASES_CORE;
 use crate::shard::common::conn::Conn;
 use crate::shard::common::connections::Counted;
 use crate::shard::common::mailbox::PeerConnection;
@@ -116,6 +118,7 @@ impl Cluster {
         let (topology, me) = (self.topology(), self.me);
         let off_ms = hello.wall_ms.abs_diff(self.io.wall_ms());
         match () {
+            () if drill::is_cut_off() => Err("`ringkv local --cut` has cut it off".into()),
             () if negotiate(hello.version_min, hello.version_max).is_none() => {
                 Err("no version of the messages between nodes in common".into())
             }
@@ -134,6 +137,7 @@ impl Cluster {
             }
             () if hello.to != me => Err(format!("this is node {me}, not {}: the address in the topology is another node's", hello.to)),
             () if hello.from == me && hello.boot != self.boot => Err(format!("node id {me} is taken: this node has it")),
+            () if hello.core == DATABASES_CORE && self.annex.is_some() => Ok(()),
             () if hello.core >= self.node.cores => {
                 Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core))
             }
@@ -471,7 +475,7 @@ pub async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, non
 }
 
 /// Whether a dialler has the cluster's key.
-enum Proven {
+pub(super) enum Proven {
     /// With the bytes behind its proof.
     Yes(Vec<u8>),
     No,
@@ -479,7 +483,7 @@ enum Proven {
     Gone,
 }
 
-async fn prove(cluster: &Cluster, socket: &Socket, hello: &PeerHello, nonce: &[u8; 16], mut said: Vec<u8>) -> Proven {
+pub(super) async fn prove(cluster: &Cluster, socket: &Socket, hello: &PeerHello, nonce: &[u8; 16], mut said: Vec<u8>) -> Proven {
     const FRAME_BYTES: usize = HEADER_BYTES + peer_hello::PROOF_BYTES;
     while said.len() < FRAME_BYTES {
         match cluster.io.receive_chunk(socket).await {
@@ -524,6 +528,9 @@ async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64
 
 /// False: what came is no message.
 fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, from: u64, chunk: &[u8]) -> bool {
+    if drill::is_cut_off() {
+        return false;
+    }
     let mut frames = reader.feed(chunk);
     loop {
         // As with requests of clients, lookups are prefetched for some questions at a time.
@@ -583,7 +590,7 @@ fn is_question(message: &AnyMessage<'_>) -> bool {
         }
         Message::Read { place, .. } => place.kind != Kind::Chunk,
         Message::AskClock | Message::Correct | Message::FetchTopology | Message::Topology { .. } | Message::Namespaces { .. } => true,
-        Message::NamespacesNext { .. } => true,
+        Message::NamespacesNext { .. } | Message::Errand { .. } => true,
         _ => false,
     }
 }
@@ -645,8 +652,11 @@ impl Cluster {
                 self.on_topology_bytes(bytes);
                 self.end_question(&ticket);
             }
-            Message::Namespaces { bytes } => self.take_namespaces(ticket, bytes, deadline),
-            Message::NamespacesNext { bytes } => self.take_namespaces(ticket, bytes, deadline),
+            Message::Namespaces { bytes } | Message::NamespacesNext { bytes } => self.take_namespaces(ticket, bytes, deadline),
+            Message::Errand { bytes } => match self.on_errand.get() {
+                Some(hook) => hook(ticket, head, bytes),
+                None => self.refuse_peer(&ticket, Refusal::NotVoting),
+            },
             _ => unreachable!("only questions come this far"),
         }
         if self.wants_topology.take().max(head.epoch) > self.epoch() {

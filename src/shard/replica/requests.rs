@@ -15,7 +15,7 @@ use crate::wire::peer::{Head, OwnedCell, Place};
 use crate::wire::peer_moves::MoveMessage;
 use crate::wire::peer_repair::RepairMessage;
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 /// The frame asks for a clock; below, the question's number.
@@ -59,6 +59,11 @@ pub enum Stored<'a> {
         ttl_ms: u64,
     },
     Tombstone,
+    /// A replica's share of an item; without bytes a tombstone.
+    Share {
+        element: &'a [u8],
+        bytes: &'a [u8],
+    },
     /// Another deadline for the value of this version, so long from when the new version was given; 0 takes it away. The value goes along:
     /// a replica that missed it, or has reclaimed it since, would else have a deadline and no value.
     Deadline {
@@ -71,9 +76,18 @@ pub enum Stored<'a> {
 /// The same without the bytes, which lie behind the key.
 #[derive(Clone, Copy)]
 pub(super) enum What {
-    Value { ttl_ms: u64 },
+    Value {
+        ttl_ms: u64,
+    },
     Tombstone,
-    Deadline { ttl_ms: u64, of: Version },
+    Deadline {
+        ttl_ms: u64,
+        of: Version,
+    },
+    /// Its element lies between the key and its bytes.
+    Share {
+        element_len: usize,
+    },
 }
 
 /// What the client asked to be told.
@@ -206,7 +220,11 @@ impl Running {
     }
 
     pub(super) fn place(&self) -> Place<'_> {
-        Place { namespace: self.namespace, key: &self.bytes[..self.key_len], kind: Kind::Head, element: b"" }
+        let (key, rest) = self.bytes.split_at(self.key_len);
+        match self.stored {
+            What::Share { element_len } => Place { namespace: self.namespace, key, kind: Kind::Field, element: &rest[..element_len] },
+            _ => Place { namespace: self.namespace, key, kind: Kind::Head, element: b"" },
+        }
     }
 
     /// What `Store` and `Repair` send.
@@ -219,6 +237,10 @@ impl Running {
                 Some(match self.stored {
                     What::Value { ttl_ms } => Record::value(version, &self.bytes[self.key_len..]).with_deadline(deadline(ttl_ms)),
                     What::Tombstone => Record::tombstone(version),
+                    What::Share { element_len } => match &self.bytes[self.key_len + element_len..] {
+                        [] => Record::tombstone(version),
+                        bytes => Record::value(version, bytes),
+                    },
                     What::Deadline { ttl_ms, of } => {
                         let expiry = Expiry { version, deadline_ms: deadline(ttl_ms) };
                         Record { expiry, ..Record::value(of, &self.bytes[self.key_len..]) }
@@ -246,7 +268,17 @@ pub(super) struct Asker {
 #[derive(Default)]
 pub(super) struct Asks {
     pub(super) next: u64,
-    pub(super) waiting: Vec<(u64, u32, Rc<Asked>)>,
+    /// By the id of the frame, each with the index of its link.
+    pub(super) waiting: BTreeMap<u64, (u32, Rc<Asked>)>,
+}
+
+/// Takes a question off the list when its task waits no more.
+pub(super) struct Asking<'a>(pub &'a RefCell<Asks>, pub u64);
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        self.0.borrow_mut().waiting.remove(&self.1);
+    }
 }
 
 /// An answer to a task.

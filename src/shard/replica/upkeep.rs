@@ -1,7 +1,7 @@
 //! What a core of a cluster does beside answering, for as long as it lives.
 
 use super::cluster::Cluster;
-use super::{forget, moves, past, peers, repair};
+use super::{annex, forget, moves, past, peers, repair};
 use crate::io::Class;
 use std::rc::Rc;
 
@@ -20,6 +20,9 @@ pub fn begin(cluster: &Rc<Cluster>) {
     repair::start(cluster);
     moves::start(cluster);
     forget::start(cluster);
+    if let Some(annex) = &cluster.annex {
+        drop(io.spawn(Class::Foreground, annex::keep_serving(cluster.clone(), annex.clone())));
+    }
     if cluster.core() == 0 {
         cluster.board.iter().for_each(|board| past::start(cluster, board));
         let ours = cluster.clone();

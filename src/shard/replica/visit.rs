@@ -28,7 +28,7 @@ pub const VISIT_MAX: Duration = Duration::from_secs(3);
 /// A sentence: why it is not to be had.
 pub async fn fetch_topology(io: &Io, address: SocketAddr, key: &Key, wall_ms: WallMs) -> Result<Topology, String> {
     let gone = |error: std::io::Error| format!("{address}: {error}");
-    let socket = io.connect(address).await.map_err(gone)?;
+    let socket = io.connect_node(address).await.map_err(gone)?;
     let mut nonce = [0; 16];
     nonce[..8].copy_from_slice(&io.random_u64().to_le_bytes());
     nonce[8..].copy_from_slice(&io.random_u64().to_le_bytes());

@@ -7,6 +7,7 @@ use crate::command::words::row_of;
 use crate::io::signal::Signal;
 use crate::shard::common::conn::{Conn, Kept};
 use crate::shard::common::ticket::Ticket;
+use crate::shard::common::upstream::Upstream;
 use crate::shard::flow::budget::Lease;
 use crate::shard::flow::receipt::Receipt;
 use crate::wire::call::{encode_called, items};
@@ -45,11 +46,14 @@ pub struct Calls {
     pub fetched: Signal,
     pub last_kept: Cell<u64>,
     pub connections: Cell<u32>,
+    /// In a cluster: idle connections to the leader, each with its database.
+    pub upstreams: RefCell<Vec<(u8, Upstream)>>,
 }
 
 /// A call on its way.
 pub struct Job {
     pub ticket: Ticket,
+    pub user: crate::acl::UserId,
     pub database: u8,
     pub args: OwnedArgs,
     pub deadline: Mono,
@@ -110,6 +114,11 @@ impl Calls {
             }
         }
         job
+    }
+
+    /// The next call of a lane, if it is wanted. The lane stays.
+    pub fn next_if(&self, lane: Lane, is_wanted: impl Fn(&Job) -> bool) -> Option<Job> {
+        self.lanes.borrow_mut().get_mut(&lane).filter(|jobs| jobs.front().is_some_and(is_wanted))?.pop_front()
     }
 
     /// Nobody would take what a call of this lane waits for.

@@ -3,8 +3,10 @@
 //! Answers leave in the order of the requests, and none before the log has what it depends on: so what a read shows is never newer on the
 //! wire than on the disk, and a worker never sees a job before the job's data.
 
+use super::relayed::{Notes, Relayed};
 use super::times::Meter;
 use super::unread;
+use crate::acl::{DEFAULT, UserId};
 use crate::base::time::Mono;
 use crate::io::SocketAddr;
 use crate::io::signal::{Signal, race};
@@ -16,6 +18,7 @@ use crate::shard::flow::receipt::Receipt;
 use crate::shard::keyspace::figures::Count;
 use crate::shard::keyspace::shared::Shared;
 use crate::shard::keyspace::watchers::Touched;
+use crate::wire::relay::{Reply, SessionState, put_frame};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
@@ -26,6 +29,9 @@ const FULL_PAUSE: Duration = Duration::from_millis(5);
 
 /// Commands that a client has carried out before others have their turn: less than a millisecond of small ones.
 const COMMANDS_IN_A_ROW: usize = 128;
+
+/// Longer names do not travel to another leader.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// Which answers a client wants (CLIENT REPLY).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +109,7 @@ pub struct About {
     pub is_resp3: bool,
     /// It has said the password, or there is none.
     pub is_known: bool,
+    pub user: UserId,
     pub database: u8,
     pub channels: BTreeSet<Vec<u8>>,
     pub patterns: BTreeSet<Vec<u8>>,
@@ -129,6 +136,7 @@ impl About {
             library_version: Vec::new(),
             is_resp3: false,
             is_known: false,
+            user: DEFAULT,
             database: 0,
             channels: BTreeSet::new(),
             patterns: BTreeSet::new(),
@@ -138,6 +146,12 @@ impl About {
             is_monitor: false,
             has_lost_watch: false,
         }
+    }
+
+    /// The same client in the state that it had at another leader.
+    pub fn with_state(self, state: &SessionState) -> About {
+        let SessionState { database, is_resp3, is_known, user, watches, names: [name, library, library_version], .. } = state.clone();
+        About { database, is_resp3, is_known, user, has_lost_watch: watches, name, library, library_version, ..self }
     }
 
     /// What it listens to, by kind.
@@ -193,6 +207,10 @@ pub struct Client {
     past_limit_since: Cell<Option<Mono>>,
     pub meter: Meter,
     pub tally: Tally,
+    /// Set if another node has the client's connection.
+    pub relayed: Option<Rc<Relayed>>,
+    /// Its command that waits for others has been given an answer.
+    pub is_served: Cell<bool>,
 }
 
 /// What only CLIENT LIST shows of a client, and settings of its connection.
@@ -210,6 +228,8 @@ pub struct Tally {
     pub is_no_evict: Cell<bool>,
     /// Its commands do not count as a use of their keys.
     pub is_no_touch: Cell<bool>,
+    /// It gets its answer, even if it deletes its own user.
+    pub changes_users: Cell<bool>,
 }
 
 impl Client {
@@ -237,11 +257,20 @@ impl Client {
             past_limit_since: Cell::new(None),
             meter: Meter::default(),
             tally: Tally::default(),
+            relayed: None,
+            is_served: Cell::new(false),
         }
     }
 
     /// Sends answers once the receipt is fulfilled, behind all that were given before. A client past its limit is disconnected instead.
     pub fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
+        match &self.relayed {
+            Some(relayed) => self.send(receipt, &mut relayed.frames_of(answers)),
+            None => self.send(receipt, answers),
+        }
+    }
+
+    fn send(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
         if self.conn.closed.get() {
             answers.clear();
         }
@@ -400,9 +429,9 @@ impl Client {
             || !about.shard_channels.is_empty()
     }
 
-    /// Lets others have their turn after every so many commands: a pipeline of a million takes a second.
-    pub async fn take_turns(&self) {
-        self.in_a_row.set(self.in_a_row.get() + 1);
+    /// Has carried out some commands. Lets others have their turn after every so many: a pipeline of a million takes a second.
+    pub async fn take_turns(&self, commands: usize) {
+        self.in_a_row.set(self.in_a_row.get() + commands);
         if self.in_a_row.get() >= COMMANDS_IN_A_ROW {
             self.in_a_row.set(0);
             self.clients.common.io.yield_now().await;
@@ -410,7 +439,47 @@ impl Client {
     }
 }
 
+/// For a client that another node relays; for others these do nothing.
 impl Client {
+    /// Tells the client's node something, behind all answers that were given.
+    pub fn tell_node(self: &Rc<Client>, reply: &Reply<'_>) {
+        if self.relayed.is_some() {
+            let mut frame = Vec::new();
+            put_frame(&mut frame, |out| reply.put(out));
+            self.send(Receipt::FULFILLED, &mut frame);
+        }
+    }
+
+    /// See `Notes::wrote`.
+    pub fn note_answers(&self, requests: usize, pending: &[u8]) {
+        self.relayed.iter().for_each(|relayed| self.clients.notes.wrote(relayed, requests, pending, self.state()));
+    }
+
+    /// See `Notes::doubt`.
+    pub fn note_doubt(&self) {
+        self.relayed.iter().for_each(|relayed| self.clients.notes.doubt(relayed));
+    }
+}
+
+impl Client {
+    /// What another leader needs to go on with this client.
+    pub fn state(&self) -> SessionState {
+        let about = self.about.borrow();
+        let names = [&about.name, &about.library, &about.library_version];
+        let has_long_names = names.iter().any(|name| name.len() > NAME_BYTES_MAX);
+        SessionState {
+            database: about.database,
+            is_resp3: about.is_resp3,
+            is_known: about.is_known,
+            user: about.user,
+            is_in_multi: self.queued.get().is_some(),
+            watches: about.has_lost_watch || !self.tally.watched.borrow().is_empty(),
+            is_bound: self.hears() || self.wants.get() != Wants::All || self.tally.is_no_touch.get() || has_long_names,
+            goes_home: false,
+            names: if has_long_names { Default::default() } else { names.map(Vec::clone) },
+        }
+    }
+
     /// The client keeps copies of what its next command reads.
     pub fn keeps_reads(&self) -> bool {
         // All who track hear of changes, so this costs others nothing.
@@ -441,12 +510,13 @@ pub struct Clients {
     last: Cell<u64>,
     /// Those whose answers wait for their receipts.
     waiting: RefCell<Vec<Rc<Client>>>,
+    pub notes: Notes,
 }
 
 impl Clients {
     pub fn new(shared: &Rc<Shared>) -> Clients {
         let (all, last, waiting) = (RefCell::default(), Cell::new(0), RefCell::default());
-        Clients { common: shared.common.clone(), shared: shared.clone(), all, last, waiting }
+        Clients { common: shared.common.clone(), shared: shared.clone(), all, last, waiting, notes: Notes::default() }
     }
 
     /// A number that no client of this node had.

@@ -58,7 +58,8 @@ impl Shard {
             Server::Command => crate::command::words::row_of(args).map_or(Ok(()), |row| server::command(row, args, answer)),
             // Nobody waits inside a script.
             Server::Wait | Server::Waitaof => {
-                Copies::parse(args)?.put(Receipt::of_all(&self.engine).is_fulfilled(&self.engine), answer);
+                let receipt = Receipt::of_all(&self.engine);
+                Copies::parse(args)?.put(receipt.is_fulfilled(&self.engine), receipt.copies(&self.engine).0, answer);
                 Ok(())
             }
             Server::Lastsave | Server::Cluster => {

@@ -10,6 +10,7 @@ use super::slowlog::Entry;
 use super::words::OperatorWord;
 use crate::command::table::Row;
 use crate::shard::front::shard::Shard;
+use crate::wire::number::parse_i64;
 use crate::wire::resp::Args;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -20,8 +21,18 @@ const SHARED_MAX: usize = 16;
 /// A request of more arguments or bytes is not quick, whatever its command.
 const QUICK_ARGUMENTS_MAX: usize = 32;
 const QUICK_BYTES_MAX: usize = 16 * 1024;
+/// A range of so many elements is quick.
+const QUICK_ELEMENTS_MAX: u64 = 32;
 /// From this limit on, sharing a reading cannot hide a slow command.
 const SHARED_LIMIT_US: i64 = 1000;
+
+/// A page of a leaderboard or a list, by positions from its start.
+fn is_short_range(row: &Row, args: Args<'_>) -> bool {
+    let position = |at| u64::try_from(parse_i64(args.get(at)?)?).ok();
+    matches!(row.name, "lrange" | "zrange" | "zrevrange")
+        && args.len() == 4 + usize::from(args.is(4, "withscores"))
+        && position(2).zip(position(3)).is_some_and(|(first, last)| last < first + QUICK_ELEMENTS_MAX)
+}
 
 impl Shard {
     /// Runs a command of this client, and notes how long it kept the core busy.
@@ -33,8 +44,7 @@ impl Shard {
         mut run: Pin<&mut impl Future<Output = ()>>,
     ) {
         let meter = &client.meter;
-        let is_quick = row.is_quick && args.len() <= QUICK_ARGUMENTS_MAX && args.span_bytes() <= QUICK_BYTES_MAX;
-        let is_shared = is_quick && !self.wants_each_time();
+        let is_shared = self.is_quick(row, args);
         if !is_shared {
             meter.settle(&self.io, &self.redis.times);
         }
@@ -71,6 +81,22 @@ impl Shard {
         self.note_slow(client, row, args, ns / 1000);
     }
 
+    /// Whether a command may share a reading of the clock with others.
+    pub(super) fn is_quick(&self, row: &Row, args: Args<'_>) -> bool {
+        (row.is_quick || is_short_range(row, args))
+            && args.len() <= QUICK_ARGUMENTS_MAX
+            && args.span_bytes() <= QUICK_BYTES_MAX
+            && !self.wants_each_time()
+    }
+
+    /// Quick commands of a client have run together.
+    pub(super) fn measured_together(&self, client: &Client, rows: &[&'static Row]) {
+        client.meter.shared.borrow_mut().extend_from_slice(rows);
+        if client.meter.shared.borrow().len() >= SHARED_MAX {
+            client.meter.settle(&self.io, &self.redis.times);
+        }
+    }
+
     /// Somebody asks for times that quick commands may reach, too.
     fn wants_each_time(&self) -> bool {
         (0..SHARED_LIMIT_US).contains(&self.redis.settings.values.slowlog_slower_us.get()) || self.latency_threshold_ms() > 0
@@ -82,7 +108,9 @@ impl Shard {
         if is_slow && settings.slowlog_len_max.get() > 0 {
             self.tell_keeper(OperatorWord::Slow(Box::new(Entry::new(client, row, args, self.io.wall_ms(), us))));
         }
-        self.note_span(if row.has_flag("fast") { "fast-command" } else { "command" }, us / 1000);
+        if us >= 1000 {
+            self.note_span(if row.has_flag("fast") { "fast-command" } else { "command" }, us / 1000);
+        }
     }
 
     /// From here on LATENCY shows what was slow; 0: nothing is shown.

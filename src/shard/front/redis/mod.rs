@@ -8,6 +8,7 @@
 //! | `channels`, `tracking`, `unread` | messages; clients that keep copies of keys; what clients leave unread |
 //! | `swap`, `target` | SWAPDB; another server, to which MIGRATE sends keys |
 //! | `functions` | scripts and functions of a node |
+//! | `relay`, `relayed`, `stored_scripts` | in a cluster: clients of other nodes than the leader, and what the next leader needs for them |
 //! | `ask` | what cores ask each other |
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
 //! | `operate` | what operators ask of all cores: `pause`, `monitor`, `slowlog`, `latency`, and `times` of commands |
@@ -26,12 +27,15 @@ pub mod monitor;
 pub mod operate;
 pub mod pause;
 pub mod put_back;
+pub mod relay;
+pub mod relayed;
 pub mod secrets;
 pub mod serve;
 pub mod server;
 pub mod session;
 pub mod settings;
 pub mod slowlog;
+mod stored_scripts;
 pub mod swap;
 pub mod target;
 pub mod tell;

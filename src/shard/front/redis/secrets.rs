@@ -19,6 +19,7 @@ fn secrets(row: &Row, args: Args<'_>) -> Vec<usize> {
     };
     match row.name {
         "auth" => (1..args.len()).collect(),
+        "acl|setuser" | "acl|getuser" | "acl|deluser" => (2..args.len()).collect(),
         "hello" => behind("auth", 2).collect(),
         "migrate" => behind("auth", 1).chain(behind("auth2", 2)).collect(),
         "config|set" => (3..args.len()).step_by(2).filter(|at| is_secret(&args[at - 1])).collect(),

@@ -161,6 +161,7 @@ impl Shard {
     async fn serve_long(self: &Rc<Shard>, database: &Rc<Partition>, waiter: &Waiter) -> Result<bool, EngineError> {
         let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
         let is_resp3 = waiter.client.about.borrow().is_resp3;
+        waiter.client.note_doubt();
         let done = database.run_long(program, (false, is_resp3), &|| !waiter.is_in_line.get()).await?;
         match done.filter(|(_, answer)| !is_nothing(answer)) {
             Some((receipt, answer)) if waiter.is_in_line.get() => self.redis.waiters.give(database.volume, waiter, receipt, answer),

@@ -2,7 +2,7 @@
 //! before they begin, so the names are those of Redis.
 
 pub mod alone;
-mod clients;
+pub(super) mod clients;
 mod commands;
 mod config;
 pub mod debug;
@@ -46,15 +46,6 @@ pub fn small_talk(name: &str, args: Args<'_>, now_ms: u64, answer: &mut Answer<'
         "asking" | "readonly" | "readwrite" => return alone::cluster(),
         _ if args.is(0, "cluster") => return alone::cluster(),
         _ if args.is(0, "module") => return alone::module(args, answer),
-        "acl|whoami" => answer.bulk(b"default"),
-        "acl|list" => {
-            answer.array(1);
-            answer.bulk(b"user default on nopass ~* &* +@all");
-        }
-        "acl|users" => {
-            answer.array(1);
-            answer.bulk(b"default");
-        }
         _ => return Err(SYNTAX.into()),
     }
     Ok(())

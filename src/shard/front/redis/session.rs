@@ -2,20 +2,27 @@
 //!
 //! A connection lies on the core that has its database, and moves there when it selects another one.
 
+pub mod accept;
 mod blocking;
+mod bundle;
 mod caching;
 pub mod call;
+mod call_relay;
 mod far;
 mod login;
+mod merging;
 mod messages;
 mod migrate;
 mod moving;
 mod operate;
+mod rounds;
 mod scripting;
 mod transaction;
+mod users;
 
-use super::client::{About, Client, Topic, Wants};
+use super::client::{Client, Topic, Wants};
 use super::monitor::Giver;
+use super::relayed::{Progress, Relayed};
 use super::server;
 use super::words::Question;
 use crate::base::time::{Mono, WallMs};
@@ -26,13 +33,9 @@ use crate::command::streams;
 use crate::command::table::{How, Row, Server};
 use crate::command::words::row_of;
 use crate::engine::PREFETCH_MAX;
-use crate::io::{Class, Listener, Parcel, Socket, within};
-use crate::limits::{CONNECTION_OUT_BYTES_FREE, CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
-use crate::shard::common::conn::Conn;
-use crate::shard::common::connections::Counted;
-use crate::shard::common::mailbox::{Letter, Mail};
-use crate::shard::common::plan::RedisPlan;
-use crate::shard::common::refusals::Reason;
+use crate::io::Socket;
+use crate::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
+use crate::shard::common::line::Line;
 use crate::shard::flow::budget::Lease;
 use crate::shard::flow::pace;
 use crate::shard::flow::receipt::Receipt;
@@ -47,9 +50,9 @@ use crate::shard::keyspace::watchers::Touched;
 use crate::wire::command::{Durability, ErrorCode, ErrorReply, Reply};
 use crate::wire::frame::hello_id;
 use crate::wire::native::encode_reply;
-use crate::wire::resp::{Answer, Args, OwnedArgs, RequestReader};
+use crate::wire::resp::{Ahead, Answer, Args, OwnedArgs, RequestReader};
 use blocking::{Behind, wait_seconds};
-use moving::{Halt, Luggage, Restart};
+use moving::{Halt, Restart};
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
@@ -65,122 +68,9 @@ const LOADS_MAX: usize = 4;
 /// A write that cannot go on because merges are behind is tried again after this long.
 const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 
-/// While a core takes no more connections, one that is to move there looks again after this long.
-const MOVE_PAUSE: Duration = Duration::from_millis(1);
-
-const NO_PASSWORD: &str = "-DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \
-                           --redis-password-file\r\n";
-const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
 /// So long is a client heard whose requests make no sense, and so long after its last bytes.
 const LISTEN_ON_MAX: Duration = Duration::from_secs(10);
 const LISTEN_ON_PAUSE: Duration = Duration::from_millis(100);
-
-/// A connection on its way to another core, with what it has sent and nobody has read.
-pub struct Moved {
-    pub parcel: Parcel,
-    pub about: About,
-    luggage: Luggage,
-    pub rest: Vec<u8>,
-}
-
-impl Letter for Moved {}
-
-/// Takes connections in until the shard closes.
-pub async fn listen(shard: Rc<Shard>, listener: Listener) {
-    let io = shard.io.clone();
-    while !shard.is_closing() {
-        match io.accept(&listener).await {
-            Ok((socket, address)) if shard.node.redis().is_protected && !address.ip().is_loopback() => {
-                drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::NoPassword)));
-            }
-            Ok((socket, address)) if shard.connections.count() < CORE_CONNECTIONS_MAX => {
-                let id = shard.redis.clients.next_id();
-                let about = About { is_known: shard.node.redis().password.is_none(), ..About::new(id, address, io.now()) };
-                let begins = (about, Luggage::none(), Vec::new());
-                drop(io.spawn(Class::Foreground, serve(shard.clone(), Counted::new(&shard.common), socket, begins)));
-            }
-            Ok((socket, _)) => drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::Connections))),
-            Err(_) if !shard.is_closing() => {
-                shard.stats.refusals.add(Reason::Connections);
-                io.sleep(Duration::from_millis(10)).await;
-            }
-            Err(_) => return,
-        }
-    }
-}
-
-/// Says why a client is not served.
-async fn deny(shard: Rc<Shard>, socket: Socket, reason: Reason) {
-    shard.redis.figures.add(Count::Rejected, 1);
-    shard.stats.refusals.add(reason);
-    let why = if reason == Reason::NoPassword { NO_PASSWORD } else { TOO_MANY_CLIENTS };
-    let _ = within(&shard.io, shard.io.now().plus(Duration::from_secs(1)), shard.io.send(&socket, why.into())).await;
-    shard.io.close(&socket);
-}
-
-/// A connection from another core.
-pub async fn adopt(shard: Rc<Shard>, moved: Moved) {
-    let counted = Counted::new(&shard.common);
-    match shard.io.attach(moved.parcel).await {
-        Ok(socket) if shard.connections.count() <= CORE_CONNECTIONS_MAX => {
-            serve(shard, counted, socket, (moved.about, moved.luggage, moved.rest)).await;
-        }
-        Ok(socket) => deny(shard, socket, Reason::Connections).await,
-        Err(_) => {}
-    }
-}
-
-async fn serve(shard: Rc<Shard>, _counted: Counted, socket: Socket, (about, luggage, rest): (About, Luggage, Vec<u8>)) {
-    let conn = Rc::new(Conn::new(&shard.admit, Some((shard.io.clone(), socket.clone()))));
-    conn.is_client.set(true);
-    shard.connections.add(&conn, &socket);
-    let client = Rc::new(Client::new(about, conn.clone(), &shard.redis.clients));
-    shard.redis.clients.add(&client);
-    let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
-    reader.feed(&rest);
-    drop(rest);
-    let number = client.about.borrow().database;
-    let (end, luggage) = match shard.find_database(number).await {
-        Ok(database) => {
-            let mut session = Session::new(shard.clone(), client.clone(), database);
-            session.unpack(luggage);
-            let end = session.read(&socket, &mut reader).await;
-            session.stop_listening();
-            (end, session.pack(&client))
-        }
-        // SWAPDB has moved it since the connection came or left for here.
-        Err(core) => (End::Moves(usize::from(core)), luggage),
-    };
-    let (id, is_target) = (client.about.borrow().id, client.about.borrow().is_target);
-    if is_target && !matches!(end, End::Moves(_)) {
-        shard.redis.tracking.target_gone(id);
-    }
-    if end != End::Broken {
-        conn.drained.until(|| conn.closed.get() || client.is_quiet()).await;
-    }
-    if let End::Moves(core) = end
-        && has_room_at(&shard, &conn, core).await
-    {
-        let about = client.about.borrow().clone();
-        if let Ok((parcel, unread)) = shard.io.detach(socket).await {
-            let rest = [reader.rest(), &unread].concat();
-            shard.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, luggage, rest })));
-        }
-        return conn.close();
-    }
-    conn.close();
-    let until = shard.io.now().plus(Duration::from_secs(1));
-    let _ = within(&shard.io, until, conn.drained.until(|| !conn.is_sending())).await;
-    shard.io.close(&socket);
-}
-
-/// Waits until a core takes another connection: after SWAPDB, all clients of a database may come at once. False: the client has gone.
-async fn has_room_at(shard: &Shard, conn: &Conn, core: usize) -> bool {
-    while !conn.closed.get() && !shard.is_closing() && !shard.mailbox.has_room_for_connections(core) {
-        shard.io.sleep(MOVE_PAUSE).await;
-    }
-    !conn.closed.get() && !shard.is_closing()
-}
 
 /// Takes in what a client goes on sending after a request that makes no sense: a connection that is closed with unread bytes is reset, and
 /// the client would not see why.
@@ -198,10 +88,18 @@ enum End {
     Done,
     Broken,
     Moves(usize),
+    /// It goes on at the leader of the cluster's databases.
+    Relayed,
 }
 
 /// The state of a command that is carried out is moved with each command. What may wait for long, and seldom does, is boxed.
 const HANDLED_BYTES_MAX: usize = 1280;
+
+#[inline(always)]
+fn small<F>(handled: F) -> F {
+    debug_assert!(size_of::<F>() <= HANDLED_BYTES_MAX, "{} bytes", size_of::<F>());
+    handled
+}
 
 /// What runs as one.
 #[derive(Clone, Copy)]
@@ -249,6 +147,9 @@ struct Session {
     behind: Behind,
     /// Of the last command.
     row: Option<&'static Row>,
+    /// Requests that were looked at, to run together, and how many run one by one before others are looked at.
+    ahead: Ahead,
+    apart: usize,
     /// What it carries out next.
     again: Option<Restart>,
     /// The command that runs has begun anew, and waits for others no longer than until then.
@@ -256,6 +157,16 @@ struct Session {
 }
 
 type Carried = Result<(), Halt>;
+
+/// Where the requests of a relayed client come from.
+struct Rounds {
+    line: Line,
+    relayed: Rc<Relayed>,
+    /// What earlier leaders have done of the first round, until that has come.
+    first: Option<Progress>,
+    /// A native call waits for others no longer than this.
+    patience: Option<Duration>,
+}
 
 impl Session {
     fn new(shard: Rc<Shard>, client: Rc<Client>, database: Rc<Partition>) -> Session {
@@ -285,43 +196,54 @@ impl Session {
             waits_until,
             behind,
             row: None,
+            ahead: Ahead::default(),
+            apart: 0,
             again,
             resumed,
         }
     }
 
-    async fn read(&mut self, socket: &Socket, reader: &mut RequestReader) -> End {
+    async fn read(&mut self, socket: &Socket, mut rounds: Option<&mut Rounds>, reader: &mut RequestReader) -> End {
         let (shard, conn) = (self.shard.clone(), self.client.conn.clone());
-        let mut lease: Option<Lease> = None;
-        let mut prefetched = 0;
+        let (mut lease, mut prefetched) = (None::<Lease>, 0);
         loop {
             loop {
+                if self.is_merging()
+                    && let Some(end) = Box::pin(self.merge_ahead(reader)).await
+                {
+                    return end;
+                }
                 let again = self.again.take();
                 self.resumed = again.as_ref().map(|again| again.until);
                 if again.is_none() {
                     prefetched = if prefetched > 0 { prefetched - 1 } else { self.prefetch(reader) };
+                }
+                let bundled = if again.is_none() { self.run_bundle(reader, prefetched + 1) } else { 0 };
+                if bundled > 0 {
+                    prefetched = prefetched + 1 - bundled;
+                    self.client.take_turns(bundled).await;
+                    if let Some(end) = self.end_or_give().await {
+                        return end;
+                    }
+                    continue;
                 }
                 reader.is_stranger = !self.client.about.borrow().is_known;
                 self.client.tally.input_bytes.set(reader.rest().len());
                 match again.as_ref().map_or_else(|| reader.next_request(), |again| Ok(Some(again.words.args()))) {
                     Ok(Some(args)) => {
                         lease = None;
-                        let handled = self.handle(args);
-                        debug_assert!(size_of_val(&handled) <= HANDLED_BYTES_MAX, "{} bytes", size_of_val(&handled));
-                        handled.await;
+                        if rounds.is_some() {
+                            self.handle_relayed(args).await
+                        } else {
+                            small(self.handle(args)).await
+                        }
                         let Behind { bytes, .. } = std::mem::take(&mut self.behind);
                         if !bytes.is_empty() {
                             reader.feed(&bytes);
                         }
-                        self.client.take_turns().await;
+                        self.client.take_turns(1).await;
                     }
-                    Ok(None) => match hello_id(reader.rest()) {
-                        Some(id) => {
-                            self.refuse_native(id);
-                            return End::Done;
-                        }
-                        None => break,
-                    },
+                    Ok(None) => break,
                     Err(error) => {
                         self.answer().error(&format!("ERR Protocol error: {}", error.0));
                         self.give();
@@ -329,17 +251,12 @@ impl Session {
                         return End::Done;
                     }
                 }
-                if let Some(end) = self.end {
-                    self.give();
+                if let Some(end) = self.end_or_give().await {
                     return end;
                 }
-                if self.out.len() >= GATHERED_BYTES_MAX {
-                    self.give();
-                    self.client.room().await;
-                }
-                if conn.closed.get() {
-                    return End::Broken;
-                }
+            }
+            if self.refuses_native(reader.rest()) {
+                return End::Done;
             }
             self.client.meter.settle(&shard.io, &shard.redis.times);
             self.give();
@@ -351,28 +268,49 @@ impl Session {
             if conn.closed.get() {
                 return End::Broken;
             }
-            if let Err(end) = self.receive(socket, reader).await {
+            if let Err(end) = self.receive(socket, rounds.as_deref_mut(), reader).await {
                 return end;
             }
         }
     }
 
-    async fn receive(&self, socket: &Socket, reader: &mut RequestReader) -> Result<(), End> {
+    /// After a command: gives out answers where there are many.
+    async fn end_or_give(&mut self) -> Option<End> {
+        if self.end.is_some() {
+            self.give();
+            return self.end;
+        }
+        if self.out.len() >= GATHERED_BYTES_MAX {
+            self.give();
+            self.client.room().await;
+        }
+        self.client.conn.closed.get().then_some(End::Broken)
+    }
+
+    async fn receive(&mut self, socket: &Socket, rounds: Option<&mut Rounds>, reader: &mut RequestReader) -> Result<(), End> {
+        let bytes = match rounds {
+            Some(rounds) => self.next_round(rounds, reader).await?,
+            None => {
+                let chunk = self.shard.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
+                reader.feed(&chunk);
+                chunk.len()
+            }
+        };
         let (shard, client) = (&self.shard, &self.client);
-        let chunk = shard.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
         client.conn.has_heard.set(true);
         client.asked.set(shard.io.now());
-        shard.redis.figures.add(Count::BytesIn, chunk.len() as u64);
+        shard.redis.figures.add(Count::BytesIn, bytes as u64);
         client.meter.begin(shard.io.now());
-        reader.feed(&chunk);
         Ok(())
     }
 
     /// Tells a native client where it is, in its own protocol.
-    fn refuse_native(&mut self, id: u64) {
+    fn refuses_native(&mut self, said: &[u8]) -> bool {
+        let Some(id) = hello_id(said) else { return false };
         let why = format!("this port is for Redis clients; connect to port {}", self.shard.node.port());
         encode_reply(&mut self.out, id, &Reply::Error(ErrorReply::new(ErrorCode::BadRequest, &why)));
         self.give();
+        true
     }
 
     /// Begins to load what the next requests look up: a miss costs as much as all else that a small request does. Gives how many come
@@ -380,8 +318,11 @@ impl Session {
     fn prefetch(&self, reader: &RequestReader) -> usize {
         let mut keys = [&[][..]; PREFETCH_MAX];
         let count = keys.iter_mut().zip(reader.keys_ahead()).map(|(slot, key)| *slot = key).count();
-        if count > 1 {
-            self.shard.engine.prefetch(keys[..count].iter().map(|key| self.database.key(Space::Keys, key)));
+        // Of a queue or a board, memory has what the request before has used.
+        let other = |at: &usize| keys[*at] != keys[at.wrapping_sub(1) % PREFETCH_MAX];
+        if (1..count).any(|at| other(&at)) {
+            self.shard.engine.prefetch((0..count).filter(other).map(|at| self.database.key(Space::Keys, keys[at])));
+            self.shard.redis.shared.kept.borrow().prefetch_heads(self.database.volume, (0..count).filter(other).map(|at| keys[at]));
         }
         count.saturating_sub(1)
     }
@@ -420,8 +361,7 @@ impl Session {
         self.client.begin_answer();
         let (shard, client) = (self.shard.clone(), self.client.clone());
         // Many clients say the same again and again.
-        let is_same = |row: &&'static Row| !row.has_words && args.get(0).is_some_and(|name| row.name.as_bytes().eq_ignore_ascii_case(name));
-        self.row = self.row.filter(is_same).or_else(|| row_of(args));
+        self.row = self.row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
         match self.row {
             Some(row) => {
                 shard.measured(&client, row, args, pin!(self.carry_out(row, args))).await;
@@ -429,6 +369,7 @@ impl Session {
                     shard.redis.times.failed(row);
                 }
             }
+            None if self.is_merging() && merging::is_own(args) => Box::pin(self.merge_own(args)).await,
             None => self.refuse_unknown(args),
         }
         if self.again.is_some() {
@@ -471,10 +412,6 @@ impl Session {
             self.refuse(&format!("ERR unknown subcommand '{}'. Try {command} HELP.", cut(&args[1])));
             return false;
         }
-        if self.shard.cluster.is_some() && !row.is_open && !row.has_flag("loading") {
-            self.refuse("ERR this node is one of a cluster; the Redis port works on a node by itself");
-            return false;
-        }
         self.client.last_command.set(row.name);
         if !self.client.about.borrow().is_known && !row.is_open {
             self.refuse("NOAUTH Authentication required.");
@@ -488,6 +425,10 @@ impl Session {
                 return false;
             }
             self.refuse(&format!("ERR {why}"));
+            return false;
+        }
+        if !self.has_rights(row, args) {
+            self.refuse_for_rights(row, args);
             return false;
         }
         let is_free = matches!(row.how, How::Own(Server::Subscribe | Server::Psubscribe | Server::Ssubscribe))
@@ -510,7 +451,7 @@ impl Session {
 
     async fn carry_out(&mut self, row: &'static Row, args: Args<'_>) {
         self.client.tally.argument_bytes.set(args.span_bytes());
-        if !self.is_allowed(row, args) {
+        if !self.is_allowed(row, args) || self.may_be_elsewhere() && Box::pin(self.went_elsewhere(row, args)).await {
             return;
         }
         if self.shard.redis.pause.is_on() {
@@ -554,7 +495,7 @@ impl Session {
                 self.may_be_older = false;
                 done.map(drop)
             }
-            How::Eval => self.run(&[Step { run: Work::Script, args }], Some(args.bytes())).await.map(drop),
+            How::Eval => self.run(&[Step { run: Work::Script(self.user()), args }], Some(args.bytes())).await.map(drop),
             How::Wait(run, place) => {
                 let seconds = wait_seconds(&args[if place == 0 { args.len() - 1 } else { place }]);
                 // The form that does not wait, whose time limit does not stand in front.
@@ -748,6 +689,7 @@ impl Session {
                 self.answer().ok();
             }
             Server::Exec => return self.exec().await,
+            Server::Acl => self.acl(row, args).await,
             Server::Watch if self.queue.is_some() => self.answer().error("ERR WATCH inside MULTI is not allowed"),
             Server::Watch => return self.watch(args).await,
             Server::Unwatch => {
@@ -796,6 +738,13 @@ impl Session {
         Ok(())
     }
 
+    /// In a cluster: the answer waits until all that the command can have seen or written is decided.
+    fn wait_for_all(&mut self) {
+        if self.shard.engine.has_journal() {
+            self.needed = Receipt::of_all(&self.shard.engine);
+        }
+    }
+
     /// What needs neither keys nor others.
     fn at_once(&mut self, what: Server, row: &Row, args: Args<'_>) -> Done {
         let (shard, client) = (self.shard.clone(), self.client.clone());
@@ -821,7 +770,12 @@ impl Session {
                 server::time(shard.redis.time_us(), &mut self.answer());
                 Ok(())
             }
-            Server::Script => shard.script_word(args, &mut self.answer()),
+            Server::Script => {
+                shard.script_word(args, &mut self.answer())?;
+                shard.store_scripts();
+                self.wait_for_all();
+                Ok(())
+            }
             _ => server::small_talk(row.name, args, shard.io.wall_ms(), &mut self.answer()),
         }
     }
@@ -867,6 +821,7 @@ impl Session {
                 self.answer().ok();
             }
         }
+        self.wait_for_all();
         if matches!(what, Server::Keys | Server::Scan | Server::Dbsize | Server::Randomkey) && self.is_swapped() {
             // It may have read what others have written since then.
             self.out.clear();

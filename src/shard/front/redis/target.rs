@@ -43,7 +43,7 @@ impl Target {
         let port = std::str::from_utf8(port).ok().and_then(|port| port.parse::<u16>().ok()).filter(|port| *port > 0);
         let port = port.ok_or(Lost::Connecting)?;
         let address = address_of(io, host, patience).await.ok_or(Lost::Connecting)?;
-        match io.within(patience, io.connect(SocketAddr::new(address, port))).await {
+        match io.within(patience, io.connect_server(SocketAddr::new(address, port))).await {
             Some(Ok(socket)) => Ok(Target { io: io.clone(), socket, patience, lines: Replies::default() }),
             _ => Err(Lost::Connecting),
         }

@@ -47,7 +47,7 @@ pub struct Waiter {
     /// Who has a lower one came before.
     turn: Cell<u64>,
     pub is_in_line: Cell<bool>,
-    /// SWAPDB has given its client another database, where the command begins anew.
+    /// The command begins anew: SWAPDB has given its client another database, or its user has lost a right.
     pub is_sent_away: Cell<bool>,
     /// Its answer, with the receipt that holds it.
     given: RefCell<Option<(Receipt, Vec<u8>)>>,
@@ -67,6 +67,8 @@ impl Waiter {
     }
 
     pub fn give(&self, receipt: Receipt, answer: Vec<u8>) {
+        self.client.is_served.set(true);
+        self.client.note_answers(1, &answer);
         *self.given.borrow_mut() = Some((receipt, answer));
         self.woken.raise();
     }
@@ -189,11 +191,16 @@ impl Waiters {
 
     /// Sends all who wait for a database to another one, in the order in which they came.
     pub fn send_away(&self, volume: u8) {
+        self.send_away_if(volume, |_| true);
+    }
+
+    /// The commands of these clients begin anew.
+    pub fn send_away_if(&self, volume: u8, is_meant: impl Fn(&Waiter) -> bool) {
         let mut all = BTreeMap::new();
         for at_key in self.of(volume).keys.borrow().values() {
             all.extend(at_key.lines.values().flatten().map(|(turn, waiter)| (*turn, waiter.clone())));
         }
-        for waiter in all.values() {
+        for waiter in all.values().filter(|waiter| is_meant(waiter)) {
             self.remove(volume, waiter);
             waiter.is_sent_away.set(true);
             waiter.woken.raise();

@@ -20,6 +20,7 @@ pub fn timeout_of(text: &[u8]) -> Result<u64, Stop> {
 pub struct Copies {
     /// The node's own disk counts. None: only replicas do, as for WAIT.
     pub local: Option<bool>,
+    pub replicas: usize,
     pub timeout_ms: u64,
 }
 
@@ -31,21 +32,21 @@ impl Copies {
             Some(Some(_)) => return Err("ERR value is out of range, value must between 0 and 1".into()),
             Some(None) => return Err(NOT_INTEGER.into()),
         };
-        match parse_i64(&args[args.len() - 2]) {
+        let replicas = match parse_i64(&args[args.len() - 2]) {
             None => return Err(NOT_INTEGER.into()),
             Some(..0) if local.is_some() => return Err("ERR value is out of range, must be positive".into()),
-            Some(_) => {}
-        }
-        Ok(Copies { local, timeout_ms: timeout_of(&args[args.len() - 1])? })
+            Some(count) => usize::try_from(count).unwrap_or(0),
+        };
+        Ok(Copies { local, replicas, timeout_ms: timeout_of(&args[args.len() - 1])? })
     }
 
-    /// There are no replicas, so none has a copy.
-    pub fn put(&self, is_durable: bool, answer: &mut Answer<'_>) {
+    /// `others`: how many other nodes have the writes.
+    pub fn put(&self, is_durable: bool, others: usize, answer: &mut Answer<'_>) {
         if self.local.is_some() {
             answer.array(2);
             answer.int(i64::from(is_durable));
         }
-        answer.int(0);
+        answer.int(others as i64);
     }
 }
 

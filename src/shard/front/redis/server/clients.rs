@@ -63,7 +63,7 @@ impl Shard {
 
     /// Ends those of this core whom CLIENT KILL means, but not `but`: how many.
     pub(in crate::shard::front::redis) fn kill_clients(&self, args: Args<'_>, but: u64) -> usize {
-        let Ok(who) = KillWho::parse(args) else { return 0 };
+        let Ok(who) = KillWho::parse(args, self) else { return 0 };
         let is_meant = |other: &Rc<Client>| other.about.borrow().id != but && who.means(other, self);
         let meant: Vec<Rc<Client>> = self.redis.clients.all().into_iter().filter(is_meant).collect();
         meant.iter().for_each(|other| other.end());
@@ -146,6 +146,7 @@ impl ListWho {
 pub struct KillWho {
     address: Option<Vec<u8>>,
     own_address: Option<Vec<u8>>,
+    user: Option<crate::acl::UserId>,
     id: Option<u64>,
     kind: Option<ClientType>,
     /// Only those that have been there for so many seconds.
@@ -154,7 +155,7 @@ pub struct KillWho {
 }
 
 impl KillWho {
-    pub fn parse(args: Args<'_>) -> Result<KillWho, String> {
+    pub fn parse(args: Args<'_>, shard: &Shard) -> Result<KillWho, String> {
         let mut who = KillWho { spares_me: true, ..KillWho::default() };
         if args.len() == 3 {
             return Ok(KillWho { address: Some(args[2].to_vec()), spares_me: false, ..who });
@@ -173,8 +174,10 @@ impl KillWho {
                 }
                 () if args.is(at, "type") => who.kind = Some(ClientType::parse(value)?),
                 () if args.is(at, "skipme") && (args.is(at + 1, "yes") || args.is(at + 1, "no")) => who.spares_me = args.is(at + 1, "yes"),
-                () if args.is(at, "user") && value == b"default" => {}
-                () if args.is(at, "user") => return Err(format!("ERR No such user '{}'", value.escape_ascii())),
+                () if args.is(at, "user") => {
+                    who.user =
+                        Some(shard.users.table().named(value).ok_or_else(|| format!("ERR No such user '{}'", value.escape_ascii()))?.0)
+                }
                 () => return Err(SYNTAX.to_owned()),
             }
         }
@@ -186,6 +189,7 @@ impl KillWho {
         self.address.as_ref().is_none_or(|address| about.address.to_string().as_bytes() == &address[..])
             && self.own_address.as_ref().is_none_or(|address| shard.own_address().as_bytes() == &address[..])
             && self.id.is_none_or(|id| about.id == id)
+            && self.user.is_none_or(|user| about.user == user)
             && self.kind.is_none_or(|kind| kind == ClientType::of(client))
             && self.age_s.is_none_or(|age_s| now.since(about.since).as_secs() >= age_s)
     }
@@ -214,14 +218,15 @@ fn flags_of(client: &Rc<Client>, shard: &Shard) -> String {
 }
 
 /// A client as CLIENT LIST has it.
-fn line_of(client: &Rc<Client>, shard: &Shard) -> String {
+pub fn line_of(client: &Rc<Client>, shard: &Shard) -> String {
+    let user = shard.users.name(client.about.borrow().user).escape_ascii().to_string();
     let (about, tally, now) = (client.about.borrow(), &client.tally, shard.io.now());
     let (out, waiting) = (client.conn.out.borrow(), client.held());
     let kept = client.conn.out_bytes() - out.len();
     let own = size_of::<Client>() + tally.input_bytes.get() + tally.argument_bytes.get() + tally.queue_bytes.get();
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} watch={} qbuf={} qbuf-free=0 \
-         argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={kept} tot-mem={} events={} cmd={} user=default redir={} resp={} \
+         argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={kept} tot-mem={} events={} cmd={} user={user} redir={} resp={} \
          lib-name={} lib-ver={}",
         about.id,
         about.address,

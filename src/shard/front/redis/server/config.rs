@@ -54,7 +54,12 @@ impl Shard {
             () if args.is(1, "set") && args.len().is_multiple_of(2) => {
                 let word = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
                 let pairs = (2..args.len()).step_by(2).map(|at| (word(at), word(at + 1))).collect();
-                self.ask_core(0, Question::Configure(Arc::new(pairs))).await?.text
+                let refused = self.ask_core(0, Question::Configure(Arc::new(pairs))).await?.text;
+                // The next leader is to have them, too.
+                if refused.is_empty() && self.engine.has_journal() {
+                    self.keep_settings().await?;
+                }
+                refused
             }
             () if args.is(1, "resetstat") => {
                 self.ask_cores(Question::ResetStats).await?;

@@ -4,6 +4,7 @@
 use crate::command::REDIS_VERSION;
 use crate::io::usage::{machine_bytes, usage};
 use crate::limits::CORE_CONNECTIONS_MAX;
+use crate::shard::flow::receipt::Receipt;
 use crate::shard::front::redis::client::Topic;
 use crate::shard::front::redis::facts::Facts;
 use crate::shard::front::redis::times::Figure;
@@ -235,6 +236,10 @@ fn stats(shard: &Shard, facts: &Facts, text: &mut String) {
         "tracking_total_keys": facts.tracked_keys,
         "tracking_total_items": facts.tracked_items,
         "tracking_total_prefixes": channels.active_as(Topic::Prefix, None).len(),
+        "acl_access_denied_auth": shard.users.known().log.counts.get("auth").copied().unwrap_or(0),
+        "acl_access_denied_cmd": shard.users.known().log.counts.get("command").copied().unwrap_or(0),
+        "acl_access_denied_key": shard.users.known().log.counts.get("key").copied().unwrap_or(0),
+        "acl_access_denied_channel": shard.users.known().log.counts.get("channel").copied().unwrap_or(0),
         "total_error_replies": count(Count::Errors),
         "ringkv_refused_writes": count(Count::Refused),
     );
@@ -243,7 +248,7 @@ fn stats(shard: &Shard, facts: &Facts, text: &mut String) {
 fn replication(shard: &Shard, _: &Facts, text: &mut String) {
     lines!(text,
         "role": "master",
-        "connected_slaves": 0,
+        "connected_slaves": Receipt::FULFILLED.copies(&shard.engine).0,
         "master_failover_state": "no-failover",
         "master_replid": format_args!("{:040x}", shard.node.node_id),
         "master_replid2": "0000000000000000000000000000000000000000",

@@ -14,6 +14,7 @@ use crate::shard::front::redis::wait::{Waiter, wishes_of};
 use crate::shard::front::shard::Shard;
 use crate::shard::keyspace::run::{is_nothing, storage_error};
 use crate::wire::number::parse_f64;
+use crate::wire::relay::Reply;
 use crate::wire::resp::{Args, OwnedArgs, RequestReader};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -99,7 +100,10 @@ impl Session {
         client.conn.begin_request();
         match popped {
             Some((receipt, answer)) => waiter.give(receipt, answer),
-            None => shard.redis.waiters.add(database.volume, &waiter),
+            None => {
+                client.tell_node(&Reply::Waits);
+                shard.redis.waiters.add(database.volume, &waiter);
+            }
         }
         if ran.is_none() {
             lines.these_changed(&waiter);
@@ -132,6 +136,7 @@ impl Session {
                 // What it asked for before is still sent; what it asked for behind this is not carried out.
                 self.end = Some(End::Done);
                 if let Some((_, taken)) = waiter.take() {
+                    self.client.note_doubt();
                     put_back(&self.database, waiter, &taken).await?;
                 }
             }

@@ -7,7 +7,8 @@
 //! An answer that is too large to be made unasked waits until its client's connection has room, and so does its lane. Where the connection
 //! lies on another core, that core fetches the answer when there is room.
 
-use super::{About, Client, Session};
+use super::{Client, Session};
+use crate::acl::{DEFAULT, NODE, UserId};
 use crate::base::record::Version;
 use crate::base::time::Mono;
 use crate::command::table::{How, Row, Server};
@@ -21,6 +22,7 @@ use crate::shard::flow::commits::Pending;
 use crate::shard::flow::pace;
 use crate::shard::flow::receipt::Receipt;
 use crate::shard::front::redis::calls::{Job, Lane, Ran};
+use crate::shard::front::redis::client::About;
 use crate::shard::front::redis::words::Word;
 use crate::shard::front::shard::Shard;
 use crate::shard::keyspace::figures::Count;
@@ -35,6 +37,13 @@ use std::rc::Rc;
 use std::task::Poll;
 
 const NO_DATABASE: &str = "there are databases 0 to 15";
+/// A call that goes to another core for a user other than `default` begins with a word of this and the user's id.
+const AS_USER: &[u8] = b"\0user";
+
+fn named_user(word: &[u8]) -> Option<UserId> {
+    word.strip_prefix(AS_USER)?.try_into().ok().map(UserId::from_le_bytes)
+}
+
 const NO_PASSWORD: &str = "the databases have a password (--redis-password-file), which this port cannot ask for: give the node a \
                            --secret-file, too";
 const GONE: &str = "its connection has ended";
@@ -56,29 +65,42 @@ impl Shard {
     /// A call from a client of this core, or from another core.
     pub fn call(self: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
         let database = call.database as u8;
+        let (user, words) = match (&ticket.origin, named_user(call.words[0])) {
+            (Origin::Core { .. }, Some(user)) if database != FETCH => (user, &call.words[1..]),
+            (Origin::Core { .. }, _) => (DEFAULT, &call.words[..]),
+            (_, Some(_)) => return self.fail(&ticket, ErrorCode::BadRequest, "no command has such a name"),
+            (Origin::Connection(conn), None) => (conn.login.get().map_or(DEFAULT, |(user, _)| user), &call.words[..]),
+            (_, None) => (NODE, &call.words[..]),
+        };
         let lane = match &ticket.origin {
             Origin::Core { .. } if database == FETCH => return self.give_kept(&ticket, call),
             Origin::Core { core, .. } => Lane { core: *core, connection: call.database >> 8, database },
             _ if call.database >= u32::from(DATABASES) => return self.fail(&ticket, ErrorCode::BadRequest, NO_DATABASE),
-            _ if self.node.redis().password.is_some() && self.node.secret.is_none() => {
+            _ if self.lacks_password(user) => {
                 return self.fail(&ticket, ErrorCode::Unauthorized, NO_PASSWORD);
             }
             origin => {
                 let connection = if let Origin::Connection(conn) = origin { self.redis.calls.number_of(conn) } else { 0 };
                 let owner = self.redis.databases.core_of(database);
                 if owner != self.core() {
-                    let call = Call { database: connection << 8 | call.database, words: List::Borrowed(&call.words) };
+                    let mark = (user != DEFAULT).then(|| [AS_USER, &user.to_le_bytes()].concat());
+                    let words = mark.as_deref().map_or(List::Borrowed(words), |mark| [&[mark], words].concat().into());
+                    let call = Call { database: connection << 8 | call.database, words };
                     return self.pass_call_on(owner, ticket, encoded(deadline_ms, call));
                 }
                 Lane { core: owner, connection, database }
             }
         };
-        let mut args = OwnedArgs::default();
-        call.words.iter().for_each(|word| args.push(word));
+        let args = words.iter().copied().collect();
         self.begin_call(
             lane,
-            Job { ticket, database, args, deadline: self.deadline(deadline_ms), ran: None, lease: None, wanted: 0, _bytes: None },
+            Job { ticket, user, database, args, deadline: self.deadline(deadline_ms), ran: None, lease: None, wanted: 0, _bytes: None },
         );
+    }
+
+    /// The Redis port asks `default` for a password, and the native port has not.
+    pub fn lacks_password(&self, user: UserId) -> bool {
+        user == DEFAULT && self.node.redis().password.is_some() && self.node.secret.is_none() && self.users.table().is_open()
     }
 
     /// No room is held for its answer: that would be missing for the answers before it in its lane, and they for it.
@@ -135,7 +157,7 @@ impl Shard {
         };
         let run = match row.how {
             How::Run(run) => Work::Pure(run),
-            How::Eval => Work::Script,
+            How::Eval => Work::Script(job.user),
             _ => return,
         };
         // A session makes room in a database that has reached its limit, or says that there is none.
@@ -188,9 +210,16 @@ impl Shard {
         if self.redis.calls.has_ended(lane) && job.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_))) {
             return self.fail(&job.ticket, ErrorCode::Stopped, GONE);
         }
-        let client = self.client_of_call(job.database);
+        let client = self.client_of_call(job.database, job.user);
         let (shard, asked_by) = (self.clone(), client.clone());
         let mut running = Box::pin(async move {
+            // SHUTDOWN means this node. Until the cluster has databases, the node answers what needs none.
+            if let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref())
+                && job.row().is_none_or(|row| !matches!(row.how, How::Own(Server::Shutdown)))
+                && (within(&shard.io, job.deadline, gateway.find()).await.flatten().is_some() || !gateway.is_unfounded())
+            {
+                return shard.relay_calls(gateway, lane, job, &asked_by).await;
+            }
             let Some((receipt, answer)) = Session::run_call(&shard, asked_by, job.deadline, &job.args).await else {
                 return shard.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
             };
@@ -214,8 +243,9 @@ impl Shard {
     }
 
     /// Stands for the client in a session of one command. Nothing is sent on its connection: the answer is taken out.
-    fn client_of_call(&self, database: u8) -> Rc<Client> {
-        let about = About { is_resp3: true, is_known: true, database, ..About::new(0, SocketAddr::from(([0, 0, 0, 0], 0)), self.io.now()) };
+    fn client_of_call(&self, database: u8, user: UserId) -> Rc<Client> {
+        let about =
+            About { is_resp3: true, is_known: true, user, database, ..About::new(0, SocketAddr::from(([0, 0, 0, 0], 0)), self.io.now()) };
         Rc::new(Client::new(about, Rc::new(Conn::new(&self.admit, None)), &self.redis.clients))
     }
 
@@ -243,7 +273,7 @@ impl Shard {
     }
 
     /// Answers a call that has run, when the log has what the answer depends on and the client's connection has room.
-    async fn show(self: &Rc<Shard>, mut job: Job) {
+    pub(super) async fn show(self: &Rc<Shard>, mut job: Job) {
         if self.show_at_once(&job) {
             return;
         }
@@ -252,7 +282,7 @@ impl Shard {
             if !self.room_for_answer(&mut job).await {
                 return;
             }
-            let client = self.client_of_call(job.database);
+            let client = self.client_of_call(job.database, job.user);
             let Some((receipt, answer)) = Session::run_call(self, client, job.deadline, &job.args).await else {
                 return self.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
             };

@@ -108,7 +108,7 @@ impl Session {
             }
             return Ok(());
         }
-        let who = match KillWho::parse(args) {
+        let who = match KillWho::parse(args, &self.shard) {
             Ok(who) => who,
             Err(text) => {
                 self.refuse(&text);

@@ -1,6 +1,7 @@
 //! What a client says about itself before it works: AUTH, HELLO, RESET.
 
-use super::{RedisPlan, Session, Wants};
+use super::{Session, Wants};
+use crate::acl::{DEFAULT, UserId};
 use crate::command::REDIS_VERSION;
 use crate::command::db::{Done, SYNTAX};
 use crate::command::strings::integer;
@@ -27,17 +28,32 @@ impl Session {
         Ok(())
     }
 
-    /// Whether a name and a password are right. There is one user.
-    pub(super) fn is_right(&self, name: &[u8], password: &[u8]) -> bool {
-        let RedisPlan { password: wanted, .. } = self.shard.node.redis();
-        name == b"default" && wanted.as_deref().is_none_or(|wanted| crate::shard::front::session::same_secret(wanted, password))
+    /// The user of this name and password.
+    fn log_in(&self, name: &[u8], password: &[u8]) -> Result<UserId, &'static str> {
+        // Hashes are compared in constant time.
+        let by_file = self.password().map(|wanted| blake3::hash(password) == wanted);
+        self.shard.users.table().log_in(name, password, by_file).ok_or_else(|| {
+            let from = self.client.about.borrow().address;
+            self.shard.users.note_refused_login(name, from, ("toplevel", &self.line_for_log()), self.shard.io.wall_ms());
+            "WRONGPASS invalid username-password pair or user is disabled."
+        })
+    }
+
+    /// A new client is the user `default` without a password.
+    fn is_open(&self) -> bool {
+        self.password().is_none() && self.shard.users.table().is_open()
+    }
+
+    /// The hash of the password that the client's own node asks for.
+    fn password(&self) -> Option<[u8; 32]> {
+        self.client.relayed.as_ref().map_or_else(|| self.shard.node.redis().password_hash(), |relayed| relayed.password)
     }
 
     pub(super) fn auth(&mut self, args: Args<'_>) -> Done {
         if args.len() > 3 {
             return Err(SYNTAX.into());
         }
-        if args.len() == 2 && self.shard.node.redis().password.is_none() {
+        if args.len() == 2 && self.is_open() {
             return Err(
                 "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration \
                         is correct?"
@@ -45,9 +61,8 @@ impl Session {
             );
         }
         let name = if args.len() == 3 { &args[1] } else { b"default" };
-        if !self.is_right(name, &args[args.len() - 1]) {
-            return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
-        }
+        let user = self.log_in(name, &args[args.len() - 1])?;
+        self.client.about.borrow_mut().user = user;
         self.client.about.borrow_mut().is_known = true;
         self.answer().ok();
         Ok(())
@@ -58,22 +73,23 @@ impl Session {
         if version.is_some_and(|version| !(2..=3).contains(&version)) {
             return Err("NOPROTO unsupported protocol version".into());
         }
-        let (mut at, mut name, mut is_known) = (2, None, self.client.about.borrow().is_known);
+        let (mut at, mut name, mut login) = (2, None, None);
         while at < args.len() {
             if args.is(at, "auth") && at + 2 < args.len() {
-                if !self.is_right(&args[at + 1], &args[at + 2]) {
-                    return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
-                }
-                is_known = true;
+                login = Some(at);
                 at += 3;
             } else if args.is(at, "setname") && at + 1 < args.len() {
+                if !args[at + 1].iter().all(u8::is_ascii_graphic) {
+                    return Err("ERR Client names cannot contain spaces, newlines or special characters.".into());
+                }
                 name = Some(args[at + 1].to_vec());
                 at += 2;
             } else {
                 return Err(format!("ERR Syntax error in HELLO option '{}'", args[at].escape_ascii()).into());
             }
         }
-        if !is_known {
+        let user = login.map(|at| self.log_in(&args[at + 1], &args[at + 2])).transpose()?;
+        if user.is_none() && !self.client.about.borrow().is_known {
             return Err(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> \
                         option can be used to authenticate the client and select the RESP protocol version at the same time"
@@ -82,7 +98,7 @@ impl Session {
         }
         let id = {
             let mut about = self.client.about.borrow_mut();
-            about.is_known = true;
+            (about.is_known, about.user) = (true, user.unwrap_or(about.user));
             about.is_resp3 = version.map_or(about.is_resp3, |version| version == 3);
             about.name = name.unwrap_or_else(|| about.name.clone());
             about.id
@@ -118,7 +134,7 @@ impl Session {
             about.tracking = None;
             about.is_monitor = false;
             about.name.clear();
-            (about.is_resp3, about.is_known) = (false, self.shard.node.redis().password.is_none());
+            (about.is_resp3, about.is_known, about.user) = (false, self.is_open(), DEFAULT);
         }
         self.client.conn.set_listening(false);
         self.client.wants.set(Wants::All);

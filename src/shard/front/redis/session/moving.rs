@@ -46,6 +46,17 @@ pub(super) struct Luggage {
 }
 
 impl Luggage {
+    /// The command that comes next, as a client sends it.
+    pub fn request(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        if let Some(Restart { words, .. }) = &self.again {
+            let mut out = crate::wire::resp::Answer { out: &mut bytes, is_resp3: false };
+            out.array(words.len());
+            words.args().iter().for_each(|word| out.bulk(word));
+        }
+        bytes
+    }
+
     /// Of a client that has said nothing yet.
     pub fn none() -> Luggage {
         Luggage { again: None, queue: None, wants: Wants::All, is_no_evict: false, is_no_touch: false }

@@ -15,6 +15,7 @@ use crate::shard::front::redis::server::{debug, lolwut};
 use crate::shard::front::redis::times::add_times;
 use crate::shard::front::redis::words::{OperatorQuestion, OperatorWord, Question};
 use crate::wire::number::parse_f64;
+use crate::wire::relay::Reply;
 use crate::wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ use std::time::Duration;
 
 /// Seconds that DEBUG SLEEP may take.
 const SLEEP_S_MAX: f64 = 60.0;
+/// How often WAIT looks for replicas beyond the majority.
+const COPIES_EVERY: Duration = Duration::from_millis(1);
 
 impl Session {
     /// Carries out commands of this file. False: it is another one.
@@ -151,7 +154,7 @@ impl Session {
         client.tally.is_paused.set(false);
     }
 
-    /// WAIT and WAITAOF. A node by itself has no replicas and gets none, so there is nothing to wait for but its own disk.
+    /// WAIT and WAITAOF. They do not wait for more replicas than there are, so a node by itself waits only for its own disk.
     async fn wait_for_copies(&mut self, args: Args<'_>) -> Result<Done, Halt> {
         let copies = match Copies::parse(args) {
             Ok(copies) => copies,
@@ -159,19 +162,25 @@ impl Session {
         };
         let shard = self.shard.clone();
         let receipt = Receipt::of_all(&shard.engine);
+        let (engine, conn) = (&shard.engine, self.client.conn.clone());
         if copies.local.is_some() {
             self.give();
         }
-        if copies.local == Some(true) && !receipt.is_fulfilled(&shard.engine) {
-            let limit = match copies.timeout_ms {
-                0 => Duration::from_secs(u64::from(u32::MAX)),
-                timeout_ms => Duration::from_millis(timeout_ms),
-            };
-            if let Some(outcome) = within(&shard.io, shard.io.now().plus(limit), receipt.fulfilled(&shard.engine)).await {
-                outcome?;
+        let copied = async {
+            if copies.local == Some(true) || engine.has_journal() {
+                receipt.fulfilled(engine).await?;
             }
-        }
-        copies.put(receipt.is_fulfilled(&shard.engine), &mut self.answer());
+            while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
+                shard.io.sleep(COPIES_EVERY).await;
+            }
+            Ok::<(), Halt>(())
+        };
+        let limit = match copies.timeout_ms {
+            0 => Duration::from_secs(u64::from(u32::MAX)),
+            timeout_ms => Duration::from_millis(timeout_ms),
+        };
+        within(&shard.io, shard.io.now().plus(limit), copied).await.transpose()?;
+        copies.put(receipt.is_fulfilled(engine), receipt.copies(engine).0, &mut self.answer());
         Ok(Ok(()))
     }
 
@@ -203,7 +212,9 @@ impl Session {
         }
         self.give();
         self.shard.clone().ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
-        match nudge(std::process::id(), Nudge::Terminate) {
+        self.client.tell_node(&Reply::ShutDown);
+        let ended = if self.client.relayed.is_some() { Ok(()) } else { nudge(std::process::id(), Nudge::Terminate) };
+        match ended {
             Ok(()) => self.end = Some(End::Done),
             Err(error) => return Ok(Err(format!("ERR the node cannot end itself: {error}").into())),
         }

@@ -39,7 +39,8 @@ impl Session {
             return self
                 .refuse("ERR the transaction is too large: others have queued commands, too, or it takes half of the node's memory");
         }
-        queue.queued.add(row, args);
+        queue.queued.checked.get_or_insert(self.shard.users.generation());
+        queue.queued.add(row, args, self.client.about.borrow().user);
         self.client.queued.set(Some(queue.len()));
         self.client.tally.queue_bytes.set(queue.bytes());
         self.answer().status("QUEUED");
@@ -94,6 +95,13 @@ impl Session {
     /// client was told, and nothing will run.
     pub(super) async fn can_exec(&mut self) -> bool {
         let Some(queue) = self.queue.as_ref().map(|queue| &queue.queued).filter(|queue| !queue.is_void) else { return true };
+        let unchecked = if queue.checked == Some(self.shard.users.generation()) { 0 } else { queue.program.len() };
+        let lost = queue.program.steps(0..unchecked).find_map(|step| self.lost_right(step.args));
+        if let Some(why) = lost {
+            self.forget_transaction();
+            self.answer().error(&why);
+            return false;
+        }
         let (may_add, needs_all) = (queue.may_add, queue.is_write || !queue.own.is_empty());
         let shard = self.shard.clone();
         let selected = queue.databases.iter().filter_map(|number| shard.redis.databases.get(*number));
@@ -257,6 +265,8 @@ pub(super) struct Queued {
     own: Vec<usize>,
     /// Those that it selects.
     databases: Vec<u8>,
+    /// The generation of the users by which its first command was allowed.
+    checked: Option<u64>,
 }
 
 /// The same with its share of the core's budget for transactions.
@@ -300,12 +310,12 @@ impl Queue {
 }
 
 impl Queued {
-    fn add(&mut self, row: &'static Row, args: Args<'_>) {
+    fn add(&mut self, row: &'static Row, args: Args<'_>, user: crate::acl::UserId) {
         self.is_write |= row.is_write || matches!(row.how, How::Eval);
         self.may_add |= row.may_add && !matches!(row.how, How::Eval);
         self.may_write |= row.is_write || may_write(row);
         let work = match row.how {
-            How::Eval => Work::Script,
+            How::Eval => Work::Script(user),
             // The form that does not wait, whose time limit does not stand in front.
             How::Wait(run, place) if place > 0 => {
                 return self.program.push(Work::Pure(run), args.iter().enumerate().filter(|(at, _)| *at != place).map(|(_, word)| word));

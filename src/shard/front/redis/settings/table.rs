@@ -29,7 +29,7 @@ pub const ALIASES: &[(&str, &str)] = &[
 
 pub static SETTINGS: &[Setting] = &[
     setting("acl-pubsub-default", OneOf(&["allchannels", "resetchannels"]), "resetchannels", Nowhere),
-    setting("aclfile", Text, "", Fixed),
+    setting("aclfile", Text, "", Fact(|node| node.redis().users.file.iter().map(|(path, _)| path.display().to_string()).collect())),
     setting("acllog-max-len", Number(0, MAX), "128", Nowhere),
     setting("activedefrag", YesNo, "no", Nowhere),
     setting("active-defrag-cycle-max", Number(1, 99), "25", Nowhere),
@@ -163,7 +163,7 @@ pub static SETTINGS: &[Setting] = &[
     setting("tcp-backlog", Text, "511", Fixed),
     setting("tcp-keepalive", Number(0, INT), "300", Nowhere),
     setting("timeout", Number(0, INT), "0", Cell(|values| &values.idle_seconds)),
-    setting("tls-port", Text, "0", Fixed),
+    setting("tls-port", Text, "0", Fact(|node| crate::io::tls::NodeTls::current().map_or(0, |_| node.redis_port()).to_string())),
     setting("tracking-table-max-keys", Number(0, MAX), "1000000", Cell(|values| &values.tracking_keys_max)),
     setting("unixsocket", Text, "", Fixed),
     setting("zset-max-listpack-entries", Number(0, MAX), "128", Cell(|values| &values.zset_entries_max)),

@@ -1,0 +1,68 @@
+//! A client of the Redis port.
+
+use super::PATIENCE;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+/// A client that types its requests, and shows answers in one line.
+pub struct Typed {
+    pub reader: BufReader<TcpStream>,
+}
+
+impl Typed {
+    pub fn connect(address: SocketAddr) -> Typed {
+        let stream = TcpStream::connect(address).expect("the port is open");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a time limit");
+        Typed { reader: BufReader::new(stream) }
+    }
+
+    /// The same in the newer protocol, in which messages come at any time.
+    pub fn connect_resp3(address: SocketAddr) -> Typed {
+        let mut client = Typed::connect(address);
+        client.send("hello 3");
+        while client.answer() != "modules" {}
+        assert_eq!(client.answer(), "[]");
+        client
+    }
+
+    pub fn send(&mut self, line: &str) {
+        self.reader.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("the node takes it");
+    }
+
+    pub fn answer(&mut self) -> String {
+        let mut line = String::new();
+        self.reader.read_line(&mut line).expect("an answer in time");
+        let line = line.trim_end().to_owned();
+        let count: i64 = line.get(1..).and_then(|text| text.parse().ok()).unwrap_or(0);
+        match line.as_bytes().first() {
+            Some(b'$' | b'=') if count >= 0 => {
+                let mut text = vec![0; count as usize + 2];
+                self.reader.read_exact(&mut text).expect("the rest");
+                String::from_utf8_lossy(&text[..count as usize]).into_owned()
+            }
+            Some(b'*' | b'>' | b'~') if count >= 0 => format!("[{}]", (0..count).map(|_| self.answer()).collect::<Vec<_>>().join(" ")),
+            _ => line,
+        }
+    }
+
+    /// As `ask`, but the answer is empty if the connection has ended.
+    pub fn try_ask(&mut self, line: &str) -> String {
+        let is_open = self.reader.get_mut().write_all(format!("{line}\r\n").as_bytes()).is_ok() && self.reader.fill_buf().is_ok();
+        if is_open { self.answer() } else { String::new() }
+    }
+
+    /// Sends all commands of `asked -> answer; asked -> answer` at once. Of an error, a part is enough.
+    pub fn dialogue(&mut self, lines: &str) {
+        let pairs: Vec<_> = lines.split("; ").map(|line| line.split_once(" -> ").expect("an arrow")).collect();
+        self.send(&pairs.iter().map(|(asked, _)| *asked).collect::<Vec<_>>().join("\r\n"));
+        for (asked, wanted) in pairs {
+            let answer = self.answer();
+            assert!(answer == wanted || answer.starts_with('-') && answer.contains(wanted), "{asked}: {answer}");
+        }
+    }
+
+    pub fn ask(&mut self, line: &str) -> String {
+        self.send(line);
+        self.answer()
+    }
+}
