@@ -278,9 +278,11 @@ impl Checker {
         for (id, write) in self.writes(key).filter(|(_, write)| possible(write)) {
             let gone = match write.effect {
                 Effect::Delete => true,
-                Effect::Put { .. } => {
-                    self.ends(key, id, span).iter().any(|ends| ends.first != 0 && ends.first <= highest_ms)
-                        || write.outcome == Outcome::Open && write.version > Some(bound) && self.ended_before_expire(key, write)
+                Effect::Put { ttl_ms } => {
+                    // Nobody has seen this put. It may take effect after every expire, and then it has its own deadline.
+                    let is_unseen = write.outcome == Outcome::Open && write.version > Some(bound);
+                    let own = is_unseen.then(|| Ends::of(write.version, write.begun_ms, ttl_ms, span));
+                    self.ends(key, id, span).iter().chain(&own).any(|ends| ends.first != 0 && ends.first <= highest_ms)
                 }
                 Effect::Expire { .. } => false,
             };
@@ -310,14 +312,6 @@ impl Checker {
             }
         }
         ends
-    }
-
-    /// By the clocks of their versions a put's value had ended when the next expire that was acknowledged came. That expire found an older
-    /// value live, if nobody had heard of the put: one whose outcome is unknown may take effect later, and be over at once.
-    fn ended_before_expire(&self, key: u32, write: &Write) -> bool {
-        let (Effect::Put { ttl_ms: ttl_ms @ 1.. }, Some(version)) = (write.effect, write.version) else { return false };
-        let next = self.keys[&key].expiry_marks.iter().map(|mark| mark.version).filter(|next| *next > version).min();
-        next.is_some_and(|next| version.begun_ms() + ttl_ms <= next.begun_ms())
     }
 
     /// Everything that was written to a key and what binds its reads, for a person to look at.
@@ -472,23 +466,37 @@ mod tests {
         assert_eq!(checker.failures.len(), 1);
     }
 
-    /// A put with a TTL reached one replica and was over there before its key was persisted elsewhere; then they meet. Had the put been
-    /// acknowledged, the expire would have found it: what it keeps must stay.
+    /// A put with a TTL reached one replica, and its key was persisted at the others; then they meet. Had the put been acknowledged or
+    /// shown, the expire would have found it: what it keeps must stay.
     #[test]
-    fn only_an_unknown_put_that_was_over_before_an_expire_excuses_absence() {
-        for (persisted_ms, is_acknowledged, failures) in [(130, false, 0), (110, false, 1), (130, true, 1)] {
+    fn only_an_unseen_put_past_its_own_deadline_excuses_absence_after_an_expire() {
+        #[derive(Clone, Copy, Debug)]
+        enum Put {
+            Unseen,
+            Shown,
+            Acknowledged,
+        }
+        let cases = [
+            (130, Put::Unseen, 150, 0),
+            (110, Put::Unseen, 150, 0),
+            (110, Put::Unseen, 115, 1),
+            (110, Put::Shown, 150, 1),
+            (110, Put::Acknowledged, 150, 1),
+        ];
+        for case @ (persisted_ms, fate, read_ms, failures) in cases {
             let mut checker = Checker::new(false);
             let old = checker.begin(1, Effect::Put { ttl_ms: 0 }, 100, None);
             checker.acknowledged(1, old, at(100), Mono(1), Mono(10));
             let put = checker.begin(1, Effect::Put { ttl_ms: 20 }, 101, None);
-            match is_acknowledged {
-                true => checker.acknowledged(1, put, at(101), Mono(11), Mono(12)),
-                false => checker.stamped(1, put, at(101)),
+            match fate {
+                Put::Unseen => checker.stamped(1, put, at(101)),
+                Put::Shown => checker.read_timeless(1, put, at(101), span(11, 102), Mono(12)),
+                Put::Acknowledged => checker.acknowledged(1, put, at(101), Mono(11), Mono(12)),
             }
             let persist = checker.begin(1, Effect::Expire { ttl_ms: 0 }, persisted_ms, None);
             checker.acknowledged(1, persist, at(persisted_ms), Mono(30), Mono(31));
-            checker.read(1, Shown::Absent, span(34, 150), Mono(35));
-            assert_eq!(checker.failures.len(), failures, "{persisted_ms}, {is_acknowledged}: {:?}", checker.failures);
+            checker.read(1, Shown::Absent, span(34, read_ms), Mono(35));
+            assert_eq!(checker.failures.len(), failures, "{case:?}: {:?}", checker.failures);
         }
     }
 
