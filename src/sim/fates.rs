@@ -172,21 +172,24 @@ impl Run {
                 self.cut(other, one);
                 self.happened("link cut both ways");
             }
-            Fate::CutOff => {
-                self.note(format!("node {} is cut off", one + 1));
-                self.count_meanwhile(one, operator::CUT_MEANWHILE);
-                for other in (0..self.nodes.len()).filter(|other| *other != one) {
-                    self.cut(one, other);
-                    self.cut(other, one);
-                }
-                self.happened("node cut off");
-            }
+            Fate::CutOff => self.cut_off(one),
             Fate::Reset => self.world.reset_connections(self.nodes[one].machine, self.nodes[other].machine),
             Fate::Ordered => self.order_something(),
             Fate::Estranged => self.estranged = self.estranged.or(Some(Estranged::Wanted)),
             Fate::DiskFull => self.sicken(one, Self::fill_disk),
             Fate::DiskFails => self.sicken(one, Self::break_disk),
         }
+    }
+
+    /// The node reaches no other one for a while, and none reaches it.
+    pub(super) fn cut_off(&mut self, node: usize) {
+        self.note(format!("node {} is cut off", node + 1));
+        self.count_meanwhile(node, operator::CUT_MEANWHILE);
+        for other in (0..self.nodes.len()).filter(|other| *other != node) {
+            self.cut(node, other);
+            self.cut(other, node);
+        }
+        self.happened("node cut off");
     }
 
     pub(super) fn fall(&mut self, node: usize, by_power: bool) {

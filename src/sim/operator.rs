@@ -427,6 +427,10 @@ impl Run {
         let owners: Vec<u64> = owners.iter().map(|index| known.nodes()[usize::from(*index)].spec.id).collect();
         let takers: Vec<u64> = all_takers(&known, vnode).into_iter().collect();
         let one = self.prng.below(self.nodes.len() as u64) as usize;
+        // Moves are short, so other fates seldom meet one.
+        if takers.contains(&(one as u64 + 1)) && self.prng.one_in(2) {
+            return self.cut_off(one);
+        }
         for ids in [takers, owners] {
             let drawn = self.prng.pick(&ids).map(|id| *id as usize - 1);
             let Some(other) = drawn.filter(|other| *other != one && !self.prng.one_in(3)) else { continue };
