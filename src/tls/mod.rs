@@ -10,3 +10,5 @@ pub mod pipe;
 pub mod session;
 #[cfg(all(test, feature = "server"))]
 mod tests;
+#[cfg(feature = "server")]
+mod x509;

@@ -2,11 +2,13 @@
 
 use super::pem::PemFile;
 use super::session::{Session, Trust, provider};
+use super::x509::Certificate;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, ServerConnection, SignatureScheme};
 use std::io;
 use std::sync::Arc;
@@ -36,27 +38,34 @@ pub fn date(seconds: i64) -> String {
     format!("{} {:02}:{:02} UTC", at.date(), at.hour(), at.minute())
 }
 
-/// From when until when a certificate is valid (RFC 5280, 4.1).
-fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
-    let parts = |der: &[u8]| yasna::parse_der(der, |reader| reader.collect_sequence_of(|part| part.read_der())).ok();
-    let time = |der: &[u8]| {
-        let short = yasna::parse_der(der, |reader| reader.read_utctime()).map(|time| time.datetime().unix_timestamp());
-        short.or_else(|_| yasna::parse_der(der, |reader| reader.read_generalized_time()).map(|time| time.datetime().unix_timestamp())).ok()
-    };
-    let fields = parts(parts(certificate)?.first()?)?;
-    let has_version = fields.first()?.starts_with(&[0xA0]);
-    let times = parts(fields.get(3 + usize::from(has_version))?)?;
-    Some((time(times.first()?)?, time(times.get(1)?)?))
-}
-
 /// When a certificate ends that is valid now.
 fn end_of(certificate: &[u8], file: &PemFile, now_s: i64) -> Result<i64, String> {
     let (name, now) = (&file.name, date(now_s));
-    match validity(certificate) {
-        None => Err(format!("{name} has no certificate that can be read")),
-        Some((from_s, _)) if now_s < from_s => Err(format!("{name} is not valid before {}, and it is {now} here", date(from_s))),
-        Some((_, until_s)) if now_s > until_s => Err(format!("{name} ended on {}, and it is {now} here", date(until_s))),
-        Some((_, until_s)) => Ok(until_s),
+    let Certificate { from_s, until_s, .. } = Certificate::read(certificate).ok_or_else(|| file.unreadable())?;
+    match () {
+        () if now_s < from_s => Err(format!("{name} is not valid before {}, and it is {now} here", date(from_s))),
+        () if now_s > until_s => Err(format!("{name} ended on {}, and it is {now} here", date(until_s))),
+        () => Ok(until_s),
+    }
+}
+
+/// The key with its chain. The key's own certificate comes first, wherever the file has it.
+fn certified_key(cert: &PemFile, key: &PemFile) -> Result<(Arc<CertifiedKey>, Certificate), String> {
+    let mut chain = cert.certificates()?;
+    let read = chain.iter().map(|one| Certificate::read(one).ok_or_else(|| cert.unreadable())).collect::<Result<Vec<_>, _>>()?;
+    let signer = provider().key_provider.load_private_key(key.key()?).map_err(|why| key.unusable(cert, &why))?;
+    let is_own = |(_, one): &(usize, Certificate)| signer.public_key().is_none_or(|public| *public == one.public_key);
+    let (at, own) = read.into_iter().enumerate().find(is_own).ok_or_else(|| key.is_not_key_of(cert))?;
+    chain[..=at].rotate_right(1);
+    Ok((Arc::new(CertifiedKey::new(chain, signer)), own))
+}
+
+/// What rustls cannot verify, although clients with OpenSSL do. Recipes for Redis make both kinds.
+fn oddity(own: &Certificate) -> Option<&'static str> {
+    match () {
+        () if own.is_version_1 => Some("is of X.509 version 1"),
+        () if own.issuer == own.subject => Some("is self-signed"),
+        () => None,
     }
 }
 
@@ -64,23 +73,32 @@ impl Credentials {
     /// # Errors
     /// A sentence that names the file and the cause.
     pub fn new(Files { cert, key, ca }: &Files, is_in_cluster: bool, now_s: i64) -> Result<Credentials, String> {
-        let (chain, said) = (cert.certificates()?, |why: Error| why.to_string());
+        let ((certified, own), said) = (certified_key(cert, key)?, |why: Error| why.to_string());
+        let (chain, shown) = (&certified.cert, Arc::new(SingleCertAndKey::from(certified.clone())));
         let mut ends_s = end_of(&chain[0], cert, now_s)?;
         // A bundle may keep an ended certificate for old clients.
         ends_s = chain.iter().filter_map(|one| end_of(one, cert, now_s).ok()).fold(ends_s, i64::min);
         let (mut clients, mut client) = (WebPkiClientVerifier::no_client_auth(), None);
         if let Some(ca) = ca {
-            let ends: Vec<_> = ca.certificates()?.iter().map(|one| end_of(one, ca, now_s)).collect();
+            let authorities = ca.certificates()?;
+            let ends: Vec<_> = authorities.iter().map(|one| end_of(one, ca, now_s)).collect();
             ends_s = ends_s.min(ends.iter().flatten().copied().max().map_or_else(|| ends[0].clone(), Ok)?);
             let (roots, now) = (Arc::new(ca.roots()?), UnixTime::since_unix_epoch(Duration::from_secs(now_s as u64)));
             let nodes = Arc::new(AnyNode { roots: roots.clone(), algorithms: provider().signature_verification_algorithms });
+            let is_issuer = |one: &CertificateDer<'_>| Certificate::read(one).is_some_and(|one| one.subject == own.issuer);
+            match (nodes.verify(&chain[0], &chain[1..], now), oddity(&own).filter(|_| authorities.iter().chain(&chain[1..]).any(is_issuer)))
+            {
+                (Ok(()), _) => {}
+                // A node by itself only shows its certificate. Its clients verify it.
+                (Err(_), Some(_)) if !is_in_cluster => {}
+                (Err(_), Some(odd)) => {
+                    return Err(format!("{} {odd}, so other nodes cannot verify it; `ringkv certs` makes one", cert.name));
+                }
+                (Err(why), None) => return Err(format!("{} is not a server's certificate from {} ({why})", cert.name, ca.name)),
+            }
             let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(said)?;
-            let config =
-                builder.dangerous().with_custom_certificate_verifier(nodes.clone()).with_client_auth_cert(chain.clone(), key.key()?);
-            client = Some(Trust(Arc::new(config.map_err(|why| key.unusable(cert, &why))?)));
-            nodes
-                .verify(&chain[0], &chain[1..], now)
-                .map_err(|why| format!("{} is not a server's certificate from {} ({why})", cert.name, ca.name))?;
+            let config = builder.dangerous().with_custom_certificate_verifier(nodes).with_client_cert_resolver(shown.clone());
+            client = Some(Trust(Arc::new(config)));
             // Only nodes show certificates. A client that is asked for one, such as a browser, may go on without.
             if is_in_cluster {
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).allow_unauthenticated().build();
@@ -92,8 +110,7 @@ impl Credentials {
             return Err("a node of a cluster needs tls-ca, to check the certificates of the others".to_owned());
         }
         let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(said)?;
-        let mut server =
-            builder.with_client_cert_verifier(clients).with_single_cert(chain, key.key()?).map_err(|why| key.unusable(cert, &why))?;
+        let mut server = builder.with_client_cert_verifier(clients).with_cert_resolver(shown);
         // Clients of databases keep their connections, and hardly any resumes a session.
         server.send_tls13_tickets = 0;
         Ok(Credentials { server: Arc::new(server), client, ends_s })

@@ -54,7 +54,7 @@ impl PemFile {
     pub(super) fn roots(&self) -> Result<RootCertStore, String> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.certificates()?);
-        if roots.is_empty() { Err(format!("{} has no certificate that can be read", self.name)) } else { Ok(roots) }
+        if roots.is_empty() { Err(self.unreadable()) } else { Ok(roots) }
     }
 
     pub(super) fn key(&self) -> Result<PrivateKeyDer<'static>, String> {
@@ -66,11 +66,20 @@ impl PemFile {
         key.ok_or_else(|| format!("{name} has no whole private key in PEM or DER"))
     }
 
+    pub(super) fn unreadable(&self) -> String {
+        let hint = if self.is_der() { "; if it is PKCS #12, `openssl pkcs12 -in OLD -nodes -out NEW` makes PEM of it" } else { "" };
+        format!("{} has no certificate that can be read{hint}", self.name)
+    }
+
+    pub(super) fn is_not_key_of(&self, cert: &PemFile) -> String {
+        format!("{} is not the key of {}", self.name, cert.name)
+    }
+
     /// Why this key cannot be used with a certificate.
     pub(super) fn unusable(&self, cert: &PemFile, error: &rustls::Error) -> String {
         match error {
-            rustls::Error::InconsistentKeys(_) => format!("{} is not the key of {}", self.name, cert.name),
-            rustls::Error::InvalidCertificate(why) => format!("{} cannot be used ({why}); it must be of X.509 version 3", cert.name),
+            rustls::Error::InconsistentKeys(_) => self.is_not_key_of(cert),
+            rustls::Error::InvalidCertificate(_) => format!("{} is no certificate of X.509 version 3", cert.name),
             _ => format!("{} must be a key of RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519", self.name),
         }
     }

@@ -132,6 +132,10 @@ fn in_words(error: &Error, is_first: bool) -> io::Error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             io::Error::new(ErrorKind::InvalidData, "TLS: the other side's certificate is not from a CA that is trusted here")
         }
+        Error::InvalidCertificate(CertificateError::Other(why)) => {
+            let need = "it must be of X.509 version 3, and not a CA's own";
+            io::Error::new(ErrorKind::InvalidData, format!("TLS: the other side's certificate cannot be verified ({why}); {need}"))
+        }
         other => io::Error::new(ErrorKind::InvalidData, format!("TLS: {other}")),
     }
 }

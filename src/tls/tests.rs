@@ -4,6 +4,7 @@ use super::issue;
 use super::node::{Credentials, Files};
 use super::pem::PemFile;
 use super::session::{Session, Trust};
+use super::x509::parts;
 use std::io;
 
 /// From 2001 to 2128.
@@ -60,6 +61,38 @@ fn a_wrong_file_is_named_with_its_cause() {
         let said = Credentials::new(&files, true, now_s).err().unwrap_or_default();
         assert!(said.starts_with(cause), "{cause}: {said}");
     }
+}
+
+fn sequence(parts: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|writer| writer.write_sequence(|writer| parts.iter().for_each(|part| writer.next().write_der(part))))
+}
+
+#[test]
+fn a_node_by_itself_shows_certificates_that_only_openssl_verifies() {
+    let (good, ca) = (files(), issue::authority(&VALID).unwrap());
+    // Version 1 has neither the first field nor the extensions.
+    let mut whole = parts(&good.cert.certificates().unwrap()[0]).unwrap();
+    whole[0] = sequence(&parts(&whole[0]).unwrap()[1..7]);
+    let old = Files { cert: file("C", sequence(&whole)), ..good };
+    let self_signed = Files { cert: file("C", ca.cert.clone()), key: file("K", ca.key), ca: Some(file("A", ca.cert)) };
+    for (odd, cause) in [(old, "C is of X.509 version 1, so other nodes"), (self_signed, "C is self-signed, so other nodes")] {
+        let said = |files: &Files, is_in_cluster| Credentials::new(files, is_in_cluster, NOW_S).err().unwrap_or_default();
+        assert_eq!(said(&odd, false), "");
+        assert!(said(&odd, true).starts_with(cause), "{}", said(&odd, true));
+        assert!(said(&Files { key: files().key, ..odd.clone() }, false).starts_with("K is not the key of C"));
+        assert!(said(&Files { ca: files().ca, ..odd.clone() }, false).starts_with("C is not a server's certificate from A"));
+        let client = Session::client(&Trust::new(odd.ca.as_ref().unwrap(), None).unwrap(), "db1").unwrap();
+        let refused = meet(client, &Credentials::new(&odd, false, NOW_S).unwrap()).unwrap_err().to_string();
+        assert!(refused.contains("must be of X.509 version 3"), "{refused}");
+    }
+}
+
+#[test]
+fn a_chain_may_begin_with_its_ca() {
+    let good = files();
+    let cert = file("C", [&good.ca.as_ref().unwrap().bytes[..], &good.cert.bytes].concat());
+    let node = Credentials::new(&Files { cert, ..good }, true, NOW_S).unwrap();
+    assert!(meet(node.dial("db1").unwrap(), &node).unwrap());
 }
 
 /// Carries bytes from one side to the other in small pieces.
