@@ -96,7 +96,8 @@ fn users_outlive_a_kill_and_an_aclfile_counts_when_it_has_changed() {
     let (file, password) = (folder.file("users.acl", "\u{feff}user one on >1 +ping\r\n\r\n"), folder.file("password", "old\n"));
     let flags = ["--aclfile", file.to_str().unwrap(), "--redis-password-file", password.to_str().unwrap()];
     let node = start(&folder, &flags);
-    talk(&node, "ping -> NOAUTH; auth one 1 -> +OK; ping -> +PONG; auth old -> +OK; acl setuser two on >2 -> +OK");
+    talk(&node, "ping -> NOAUTH; auth one 1 -> +OK; ping -> +PONG; auth old -> +OK; acl setuser two on >2 -> +OK")
+        .dialogue("config set requirepass new -> comes from a file");
     node.kill();
     let node = start(&folder, &flags);
     talk(&node, "auth two 2 -> +OK; auth default old -> +OK; acl save -> +OK");
@@ -107,4 +108,17 @@ fn users_outlive_a_kill_and_an_aclfile_counts_when_it_has_changed() {
     assert!(Node::try_start(&folder.data(), &flags).is_err_and(|ended| ended.err.contains("users.acl, line 2")));
     folder.file("users.acl", "user three on\n");
     talk(&start(&folder, &flags), "ping -> NOAUTH; auth old -> +OK; acl users -> [default three]");
+}
+
+#[test]
+fn requirepass_is_the_one_password_of_the_default_user() {
+    let folder = Folder::new();
+    let node = start(&folder, &[]);
+    talk(&node, "config set requirepass one -> +OK; ping -> +PONG; config set REQUIREPASS two -> +OK")
+        .dialogue("config get requirepass -> [requirepass ********]");
+    assert!(is_denied(Client::connect(node.config())));
+    node.kill();
+    let node = start(&folder, &[]);
+    talk(&node, "ping -> NOAUTH; auth one -> WRONGPASS; auth two -> +OK; config set requirepass \"\" -> +OK");
+    talk(&node, "ping -> +PONG");
 }

@@ -45,7 +45,7 @@ impl Session {
     }
 
     /// The hash of the password that the client's own node asks for.
-    fn password(&self) -> Option<[u8; 32]> {
+    pub(super) fn password(&self) -> Option<[u8; 32]> {
         self.client.relayed.as_ref().map_or_else(|| self.shard.node.redis().password_hash(), |relayed| relayed.password)
     }
 

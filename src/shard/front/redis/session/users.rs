@@ -14,7 +14,7 @@ use crate::io::host;
 use crate::limits::USERS_BYTES_MAX;
 use crate::shard::front::redis::server::clients::line_of;
 use crate::shard::front::rights::as_it_came;
-use crate::wire::resp::{Answer, Args};
+use crate::wire::resp::{Answer, Args, OwnedArgs};
 use ring::rand::SecureRandom;
 use std::time::Duration;
 
@@ -129,6 +129,17 @@ impl Session {
         if let Err(Stop::Error(text)) = done {
             self.answer().error(&text);
         }
+    }
+
+    /// `CONFIG SET requirepass`: the user `default` has this password and no other. An empty one lets everybody in.
+    pub(super) async fn require_password(&mut self, password: &[u8]) {
+        if self.password().is_some() {
+            let why = "the password comes from a file; change that, and restart the node";
+            return self.answer().error(&format!("ERR CONFIG SET failed (possibly related to argument 'requirepass') - {why}"));
+        }
+        let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
+        let words: OwnedArgs = [&b"acl"[..], b"setuser", b"default", b"resetpass", &rule].into_iter().collect();
+        self.acl(row_of(words.args()).expect("there is ACL SETUSER"), words.args()).await;
     }
 
     fn show_users(&mut self, row: &Row, args: Args<'_>) -> Done {

@@ -3,9 +3,11 @@
 use super::Allowed::{Bytes, Checked, Number, OneOf, Text, YesNo};
 use super::Home::{Cell, Fact, Fixed, Nowhere, Told};
 use super::{OutputLimit, OutputLimits, Refusal, Setting, bytes_of, setting};
+use crate::acl::DEFAULT;
 use crate::base::events;
 use crate::base::eviction::{Limit, Policy};
 use crate::limits::{CORE_CONNECTIONS_MAX, DATABASES, VALUE_BYTES_MAX};
+use crate::shard::common::node::NodeInfo;
 
 const MAX: i64 = i64::MAX;
 const INT: i64 = i32::MAX as i64;
@@ -147,7 +149,7 @@ pub static SETTINGS: &[Setting] = &[
     setting("replica-serve-stale-data", YesNo, "yes", Nowhere),
     setting("replicaof", Text, "", Fixed),
     // Whoever may ask knows the password, and whoever looks over the shoulder need not.
-    setting("requirepass", Text, "", Fact(|node| if node.redis().password.is_some() { "********" } else { "" }.to_owned())),
+    setting("requirepass", Text, "", Fact(shown_password)),
     setting("sanitize-dump-payload", OneOf(&["no", "yes", "clients"]), "yes", Nowhere),
     setting("save", Checked(save_points), "", Nowhere),
     setting("set-max-intset-entries", Number(0, MAX), "512", Cell(|values| &values.intset_entries_max)),
@@ -226,4 +228,11 @@ fn limits_of(text: &str) -> Result<OutputLimits, Refusal> {
         *limit = OutputLimit { hard_bytes: hard as u64, soft_bytes: soft as u64, soft_seconds };
     }
     Ok(limits)
+}
+
+/// Only hashes of passwords are kept, so stars stand for one.
+fn shown_password(node: &NodeInfo) -> String {
+    let redis = node.redis();
+    let has_one = redis.password.is_some() || redis.users.known().table.get(DEFAULT).is_some_and(|user| !user.hashes.is_empty());
+    if has_one { "********" } else { "" }.to_owned()
 }
