@@ -6,7 +6,8 @@ mod torture;
 use crate::base::prng::Prng;
 use crate::client::{Client, ClientConfig};
 use crate::config::{Host, LocalRun, exit};
-use crate::io::host::{self, Nudge};
+use crate::io::SocketAddr;
+use crate::io::host::{self, Nudge, PortsWait};
 use crate::wire::command::{Level, LevelsAsked};
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -57,6 +58,8 @@ struct Plan<'a> {
     host: &'a Host,
     program: std::path::PathBuf,
     founders: String,
+    /// Redis ports that other programs have. Nodes run without them, too.
+    taken: Vec<u16>,
 }
 
 impl Plan<'_> {
@@ -64,10 +67,18 @@ impl Plan<'_> {
         self.run.port + PORT_STEP * (node - 1)
     }
 
-    /// The one that belongs to this native port, unless another program has it: nodes run without it too.
-    fn redis_port(&self, native: u16) -> Option<u16> {
-        let port = native + REDIS_ABOVE;
-        host::is_port_free(([127, 0, 0, 1], port).into()).then_some(port)
+    /// Finds the Redis ports that stay in use. Those of nodes that were just killed become free in a moment. False: a signal has come.
+    fn await_redis_ports(&mut self, warn: fn(&str)) -> bool {
+        let all: Vec<_> =
+            (1..=self.run.nodes).map(|node| Some(SocketAddr::from(([127, 0, 0, 1], self.port(node) + REDIS_ABOVE)))).collect();
+        if host::await_ports(&all, None) == PortsWait::Ended {
+            return false;
+        }
+        for (node, address) in (1..).zip(all.into_iter().flatten()).filter(|(_, address)| !host::is_port_free(*address)) {
+            warn(&format!("port {} is in use, so node {node} serves no Redis clients; --port moves all ports", address.port()));
+            self.taken.push(address.port());
+        }
+        true
     }
 
     fn data(&self, node: u16) -> std::path::PathBuf {
@@ -81,7 +92,8 @@ impl Plan<'_> {
         let memory_mib = share_mib.clamp(MEMORY_MIB_MIN, MEMORY_MIB_MAX);
         let mut command = Command::new(&self.program);
         command.arg("--data").arg(self.data(node)).args(["--port", &port.to_string(), "--admin-port", &(port + ADMIN_ABOVE).to_string()]);
-        command.args(["--redis-port", &self.redis_port(port).map_or("off".to_owned(), |port| port.to_string())]);
+        let redis = port + REDIS_ABOVE;
+        command.args(["--redis-port", &if self.taken.contains(&redis) { "off".to_owned() } else { redis.to_string() }]);
         command.args(["--cores", &cpu.to_string(), "--spin-us", "0", "--quiet", "--memory", &format!("{memory_mib}MiB")]);
         if let Some(dir) = &self.run.tls_dir {
             command.arg("--tls-dir").arg(dir);
@@ -133,7 +145,10 @@ fn try_run(run: &LocalRun, host: &Host, screen: Screen) -> Result<(), String> {
     host::block_signals().map_err(|error| format!("signals: {error}"))?;
     host::create_dirs(&run.dir).map_err(|error| format!("{}: {error}", run.dir.display()))?;
     let founders: Vec<String> = (1..=run.nodes).map(|node| format!("{node}=127.0.0.1:{}", run.port + PORT_STEP * (node - 1))).collect();
-    let plan = Plan { run, host, program, founders: founders.join(",") };
+    let mut plan = Plan { run, host, program, founders: founders.join(","), taken: Vec::new() };
+    if !plan.await_redis_ports(screen.warn) {
+        return Ok(());
+    }
     let (tell, news) = mpsc::channel();
     let mut nodes = Vec::new();
     let outcome = start_all(&plan, &tell, &news, &mut nodes, screen.say).and_then(|()| match run.torture {

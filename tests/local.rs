@@ -25,8 +25,7 @@ struct Local {
 }
 
 impl Local {
-    fn start(dir: &Path) -> Local {
-        let first = free_port();
+    fn start(dir: &Path, first: u16) -> Local {
         let (nodes, port) = (NODES.to_string(), first.to_string());
         let mut command = Command::new(BINARY);
         command.args(["local", "--nodes", &nodes, "--port", &port, "--dir"]).arg(dir);
@@ -71,7 +70,7 @@ impl Drop for Local {
 #[test]
 fn what_is_put_on_one_node_is_got_from_another_when_one_is_killed_too() {
     let folder = Folder::new();
-    let mut local = Local::start(folder.path());
+    let mut local = Local::start(folder.path(), free_port());
     let all = ["put", "greeting", "hello", "--level", "all"];
     let began = Instant::now();
     // Until all have heard that the cluster is founded.
@@ -86,6 +85,9 @@ fn what_is_put_on_one_node_is_got_from_another_when_one_is_killed_too() {
     while !local.ask(1, &all).err.contains("3 replicas needed, 2 alive") {
         assert!(began.elapsed() < PATIENCE, "nobody misses the dead");
     }
+    // The kernel holds the ports of killed nodes for a moment. They come back with all of them.
+    assert!(signal("-KILL", &local.child.id().to_string()) && signal("-KILL", &local.pids[0]) && signal("-KILL", &local.pids[2]));
+    let mut local = Local::start(folder.path(), local.first);
     assert!(signal("-INT", &local.child.id().to_string()));
     assert!(local.child.wait().unwrap().success());
     assert!(local.pids.iter().all(|pid| !signal("-0", pid)), "its nodes end with it");
@@ -112,8 +114,10 @@ fn a_node_runs_without_its_redis_port_where_another_program_has_it() {
     let (port, _other) = std::iter::repeat_with(free_port).find_map(taken).expect("one is free");
     let mut command = Command::new(BINARY);
     command.args(["local", "--nodes", "1", "--port", &port.to_string(), "--dir"]).arg(folder.path());
-    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+    let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut local = Local { child, first: port, pids: Vec::new() };
+    let mut warnings = BufReader::new(local.child.stderr.take().unwrap()).lines();
+    assert!(warnings.next().unwrap().unwrap().contains(&format!("port {} is in use, so node 1 serves no Redis clients", port + 79)));
     let mut lines = BufReader::new(local.child.stdout.take().unwrap()).lines();
     let node = lines.next().expect("its line").unwrap();
     assert!(node.contains(&format!("native=127.0.0.1:{port} ")) && !node.contains("redis="), "{node}");

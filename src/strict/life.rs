@@ -105,7 +105,7 @@ impl Life {
         replica.begin_serving();
         let shard = start::serve_alone(&replica.io, &replica.setup.plan, replica.engine().clone(), &replica.store).await?;
         self.shard.get_or_init(|| shard);
-        replica.setup.host.warn(&format!("this node leads the databases, in term {}", replica.status().term));
+        replica.setup.host.warn(&format!("node {} leads the databases, in term {}", replica.setup.nodes.me(), replica.status().term));
         replica.changed.raise();
         Ok(())
     }
