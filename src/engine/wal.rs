@@ -19,7 +19,7 @@ use super::{EngineError, Planted, Seq, is_disk_full};
 use crate::base::time::Mono;
 use crate::io::signal::{Signal, race};
 use crate::io::{Class, Io};
-use crate::limits::{BLOCK_BYTES, INTERVAL_MS_MAX};
+use crate::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -28,8 +28,12 @@ use std::time::Duration;
 
 /// A record that is not urgent goes out after this long at the latest.
 const INTERVAL: Duration = Duration::from_millis(INTERVAL_MS_MAX / 2);
-/// A group takes no further record once its payload is this long: a longer write would make those behind it wait for longer.
-const GROUP_BYTES_MAX: usize = 1024 * 1024;
+/// A group takes no further record once its payload is this long: a longer write would make those behind it wait for longer. With
+/// the headers of its blocks it fills the largest buffer that the pool keeps.
+const GROUP_BYTES_MAX: usize = POOL_BUFFER_BYTES_MAX / BLOCK_BYTES * WAL_BLOCK_PAYLOAD_BYTES;
+/// Payloads of written groups that are kept for the next ones: one is filled while another is written. A new one costs a page fault for
+/// every 4 KiB.
+const SPARE_PAYLOADS_MAX: usize = 2;
 /// The most that a record takes beside itself in a group.
 const FRAME_BYTES: usize = 10;
 /// How long to wait before a segment is tried again that did not fit on the disk.
@@ -125,6 +129,7 @@ struct State {
     urgent: Seq,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
+    spare_payloads: Vec<Vec<u8>>,
     ceiling: u64,
     ceiling_durable: u64,
     preparing: bool,
@@ -384,6 +389,7 @@ impl State {
             urgent: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
+            spare_payloads: Vec::new(),
             ceiling: found.ceiling,
             ceiling_durable: found.ceiling,
             preparing: false,
@@ -452,7 +458,7 @@ impl State {
         self.next += 1;
         let joins = self.pending.back().is_some_and(|last| last.payload.len() + record.len() + FRAME_BYTES <= self.group_bytes_max);
         if !joins {
-            let mut payload = Vec::new();
+            let mut payload = self.spare_payloads.pop().unwrap_or_default();
             start_payload(&mut payload);
             self.pending.push_back(Pending { payload, first: seq, records: 0, since: now });
         }
@@ -464,6 +470,14 @@ impl State {
         self.stats.records += 1;
         self.stats.record_bytes += record.len() as u64;
         seq
+    }
+
+    /// A group was written. The payload of one with a large value is not kept.
+    fn keep_payload(&mut self, mut payload: Vec<u8>) {
+        if self.spare_payloads.len() < SPARE_PAYLOADS_MAX && payload.len() <= GROUP_BYTES_MAX {
+            payload.clear();
+            self.spare_payloads.push(payload);
+        }
     }
 
     /// Too few segments are free, and there may be more.
@@ -512,6 +526,7 @@ impl Inner {
                     break;
                 }
             }
+            self.state.borrow_mut().keep_payload(launch.payload);
             self.prepare_ahead();
         }
         self.state.borrow_mut().ended = true;
