@@ -1,11 +1,67 @@
 //! The program's allocator. A command makes and frees many small pieces, for which glibc takes 12 to 20 % of its CPU time. mimalloc gets
 //! those. Larger ones stay with the system, which gives them back at once: mimalloc keeps freed memory for a while, beyond the budget.
+//!
+//! mimalloc goes through a whole page before it gives a freed piece out again, so each new piece misses the processor's nearest cache. A
+//! thread with an executor therefore keeps the pieces that it has freed last, and takes these first.
 
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+use std::ptr::null_mut;
 
 /// Nodes of collections fit into this.
 const SMALL_BYTES_MAX: usize = 2048;
+/// Pieces that a thread may keep have a multiple of this size, and this alignment.
+const STEP_BYTES: usize = 16;
+const CLASSES: usize = 64;
+/// Of each class: what a bundle of commands holds at once. All classes together then have about a MiB.
+const SPARE_MAX: usize = 32;
+
+const _: () = assert!(CLASSES * STEP_BYTES <= SMALL_BYTES_MAX && STEP_BYTES >= size_of::<*mut u8>());
+
+/// The free pieces of one class. Each begins with the address of the next.
+struct Spare {
+    first: Cell<*mut u8>,
+    /// How many more it takes.
+    room: Cell<usize>,
+}
+
+impl Spare {
+    #[inline(always)]
+    fn take(&self) -> Option<*mut u8> {
+        let piece = Some(self.first.get()).filter(|piece| !piece.is_null())?;
+        // SAFETY: `keep` has written an address there, and nobody else has the piece.
+        self.first.set(unsafe { piece.cast::<*mut u8>().read() });
+        self.room.set(self.room.get() + 1);
+        Some(piece)
+    }
+
+    /// False: it has no room.
+    ///
+    /// # Safety
+    /// The piece is of this class, and nobody uses it any more.
+    #[inline(always)]
+    unsafe fn keep(&self, piece: *mut u8) -> bool {
+        let Some(room) = self.room.get().checked_sub(1) else { return false };
+        // SAFETY: a piece of any class has the size and the alignment of an address.
+        unsafe { piece.cast::<*mut u8>().write(self.first.replace(piece)) };
+        self.room.set(room);
+        true
+    }
+}
+
+thread_local! {
+    // Without a destructor, so it can be used at any time and allocates nothing.
+    static SPARE: [Spare; CLASSES] = const { [const { Spare { first: Cell::new(null_mut()), room: Cell::new(0) } }; CLASSES] };
+    static KEEPS_SPARE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// This thread keeps freed pieces from now on. For threads that live long: what they hold at their end is not given back.
+pub fn keep_spare_pieces() {
+    if !KEEPS_SPARE.replace(true) {
+        SPARE.with(|classes| classes.iter().for_each(|spare| spare.room.set(SPARE_MAX)));
+    }
+}
 
 /// Chooses an allocator by the size of a piece.
 pub struct BySize;
@@ -14,18 +70,34 @@ fn is_small(bytes: usize) -> bool {
     bytes <= SMALL_BYTES_MAX
 }
 
-// SAFETY: a piece is freed and resized with the layout that it was made with, so it goes back to the allocator that made it.
+/// The class of a piece that threads may keep, and the layout that all pieces of that class have.
+#[inline]
+fn class_of(layout: Layout) -> Option<(usize, Layout)> {
+    let class = layout.size().wrapping_sub(1) / STEP_BYTES;
+    if class >= CLASSES || layout.align() > STEP_BYTES {
+        return None;
+    }
+    Some((class, Layout::from_size_align((class + 1) * STEP_BYTES, STEP_BYTES).ok()?))
+}
+
+// SAFETY: a piece is freed and resized with the layout that it was made with, so it goes back to the allocator that made it. All pieces of
+// a class have one layout, which covers each layout of that class.
 unsafe impl GlobalAlloc for BySize {
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: both ask of the layout what our caller promises.
-        unsafe { if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
+        let Some((class, whole)) = class_of(layout) else {
+            // SAFETY: both ask of the layout what our caller promises.
+            return unsafe { if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) } };
+        };
+        // SAFETY: no class is of size 0.
+        SPARE.with(|classes| classes[class].take()).unwrap_or_else(|| unsafe { MiMalloc.alloc(whole) })
     }
 
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        let layout = class_of(layout).map_or(layout, |(_, whole)| whole);
         // SAFETY: as in `alloc`.
         unsafe { if is_small(layout.size()) { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) } }
     }
@@ -33,20 +105,32 @@ unsafe impl GlobalAlloc for BySize {
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
     #[inline]
     unsafe fn dealloc(&self, piece: *mut u8, layout: Layout) {
-        // SAFETY: the size chooses the allocator that made the piece.
-        unsafe { if is_small(layout.size()) { MiMalloc.dealloc(piece, layout) } else { System.dealloc(piece, layout) } }
+        let Some((class, whole)) = class_of(layout) else {
+            // SAFETY: the size chooses the allocator that made the piece.
+            return unsafe { if is_small(layout.size()) { MiMalloc.dealloc(piece, layout) } else { System.dealloc(piece, layout) } };
+        };
+        // SAFETY: the caller has given the piece up. mimalloc has made it with this layout, and takes it back from any thread.
+        unsafe {
+            if !SPARE.with(|classes| classes[class].keep(piece)) {
+                MiMalloc.dealloc(piece, whole);
+            }
+        }
     }
 
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
     #[inline]
     unsafe fn realloc(&self, piece: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        // SAFETY: the caller promises that `bytes` with this alignment is a layout. A small piece is copied into a
-        // new one, which cannot overlap it, up to the smaller size.
+        // SAFETY: the caller promises that `bytes` with this alignment is a layout. A small piece that leaves its class is copied into
+        // a new one, which cannot overlap it, up to the smaller size.
         unsafe {
             if !is_small(layout.size()) && !is_small(bytes) {
                 return System.realloc(piece, layout, bytes);
             }
-            let new = self.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
+            let wanted = Layout::from_size_align_unchecked(bytes, layout.align());
+            if class_of(layout).is_some_and(|class| class_of(wanted) == Some(class)) {
+                return piece;
+            }
+            let new = self.alloc(wanted);
             if !new.is_null() {
                 new.copy_from_nonoverlapping(piece, layout.size().min(bytes));
                 self.dealloc(piece, layout);
@@ -72,6 +156,29 @@ mod tests {
                 assert_eq!((piece.addr() % 64, piece.cast::<[u8; 16]>().read()), (0, [7; 16]));
             }
             BySize.dealloc(piece, layout(had));
+        }
+    }
+
+    #[test]
+    fn a_thread_takes_the_piece_that_it_freed_last_and_keeps_a_bounded_number() {
+        keep_spare_pieces();
+        let layout = |bytes| Layout::from_size_align(bytes, 8).unwrap();
+        // SAFETY: each piece is used within its size, and freed once with its layout.
+        unsafe {
+            let pieces: Vec<*mut u8> = (0..2 * SPARE_MAX).map(|_| BySize.alloc(layout(33))).collect();
+            pieces.iter().for_each(|piece| piece.write_bytes(7, 33));
+            pieces.iter().for_each(|piece| BySize.dealloc(*piece, layout(33)));
+            let again: Vec<*mut u8> = (0..SPARE_MAX).map(|_| BySize.alloc(layout(48))).collect();
+            assert!(again.iter().eq(pieces[..SPARE_MAX].iter().rev()));
+            assert!(SPARE.with(|classes| classes.iter().all(|spare| spare.first.get().is_null() && spare.room.get() == SPARE_MAX)));
+            again.iter().for_each(|piece| BySize.dealloc(*piece, layout(48)));
+
+            let zeroed = BySize.alloc_zeroed(layout(33));
+            assert_eq!(zeroed.cast::<[u8; 33]>().replace([9; 33]), [0; 33]);
+            assert_eq!(BySize.realloc(zeroed, layout(33), 48), zeroed, "it stays in its class");
+            let moved = BySize.realloc(zeroed, layout(48), 49);
+            assert_eq!((moved == zeroed, moved.cast::<[u8; 33]>().read()), (false, [9; 33]));
+            BySize.dealloc(moved, layout(49));
         }
     }
 }

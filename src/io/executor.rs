@@ -398,6 +398,7 @@ impl Executor {
     /// An executor for core `core` of those that `wakers` knows.
     pub fn new(driver: Driver, core: usize, wakers: Wakers) -> Executor {
         assert!(core < wakers.cores(), "core {core} of {}", wakers.cores());
+        super::allocator::keep_spare_pieces();
         let (now, pool) = (driver.now(), driver.pool());
         let inner = Inner {
             driver: RefCell::new(driver),
