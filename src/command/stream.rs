@@ -7,7 +7,7 @@ use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
 use crate::limits::CHUNK_BYTES;
-use crate::wire::number::parse_i64;
+use crate::wire::number::{parse_i64, put_i64};
 
 pub const ENTRIES: Shape = Shape { order: Order::Sorted, has_second: true };
 /// What a stream without groups takes, about.
@@ -40,7 +40,12 @@ impl Id {
     }
 
     pub fn text(self) -> String {
-        format!("{}-{}", self.ms, self.seq)
+        let (Ok(ms), Ok(seq)) = (i64::try_from(self.ms), i64::try_from(self.seq)) else { return format!("{}-{}", self.ms, self.seq) };
+        let mut text = Vec::with_capacity(48);
+        put_i64(&mut text, ms);
+        text.push(b'-');
+        put_i64(&mut text, seq);
+        String::from_utf8(text).expect("digits")
     }
 
     pub fn bytes(self) -> [u8; ID_BYTES] {
@@ -182,7 +187,7 @@ impl Stream {
 
     pub fn encode(&self) -> Vec<u8> {
         let put_tree = |out: &mut Vec<u8>, tree: &Tree| {
-            let mut bytes = Vec::new();
+            let mut bytes = Vec::with_capacity(HEAD_BYTES);
             tree.encode(&mut bytes);
             put_bytes(out, &bytes);
         };

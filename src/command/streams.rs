@@ -120,9 +120,9 @@ pub fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if new <= last {
         return Err("ERR The ID specified in XADD is equal or smaller than the target stream top item".into());
     }
-    let mut entry = Vec::new();
+    let mut entry = Vec::with_capacity(fields.bytes() + 2 * fields.len());
     fields.iter().for_each(|word| put_bytes(&mut entry, word));
-    stream.entries.put(db, &new.bytes(), &entry)?;
+    stream.entries.append(db, &new.bytes(), &entry)?;
     (stream.last, stream.added) = (new, stream.added + 1);
     let trimmed = trim.apply(db, &mut stream)?;
     stream.save(db, &args[1], deadline_ms)?;

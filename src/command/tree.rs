@@ -433,7 +433,7 @@ impl Tree {
             // Within a leaf, items stay in the order in which they were added.
             let mut ranges: Vec<Range<usize>> = items[part.clone()].iter().map(Item::range).collect();
             ranges.sort_unstable_by_key(|range| range.start);
-            let bytes = ranges.into_iter().flat_map(|range| &leaf[range]).copied().collect();
+            let bytes = ranges.into_iter().map(|range| &leaf[range]).collect::<Vec<_>>().concat();
             let len = self.counted(part.len() as u64);
             if part.start == 0 {
                 db.put_node(child.id, bytes);
@@ -519,15 +519,37 @@ impl Tree {
         if before.as_deref() == Some(second) {
             return Ok(before);
         }
+        self.put_at(db, way, (place, len), (first, second), before.is_none())?;
+        Ok(before)
+    }
+
+    /// Adds an item to a sorted tree in which all others lie before it. Nothing is searched.
+    pub fn append(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<(), Stop> {
+        let way = self.way(db, Target::Position(self.len))?;
+        let len = match (way.id, self.leaf_bytes()) {
+            (Some(id), _) => db.see_node(id, |leaf| Ok(leaf.len()))?,
+            (None, leaf) => leaf.ok_or_else(damaged)?.len(),
+        };
+        self.put_at(db, way, (len..len, len), (first, second), true)
+    }
+
+    /// An item takes the place of some bytes of the leaf at the end of a way, which has `len`.
+    fn put_at(
+        &mut self,
+        db: &mut Db<'_>,
+        way: Way,
+        (place, len): (Range<usize>, usize),
+        (first, second): (&[u8], &[u8]),
+        is_new: bool,
+    ) -> Result<(), Stop> {
         let mut item = Vec::with_capacity(first.len() + second.len() + 4);
         put_item(&mut item, self.shape, first, second);
         let is_at_end = self.shape.order == Order::Sorted && place == (len..len) && way.is_last();
         if is_at_end && way.id.is_some() && len > 0 && len + item.len() > self.leaf_bytes_max() {
-            self.begin_leaf(db, way, first, item)?;
+            self.begin_leaf(db, way, first, item)
         } else {
-            self.splice(db, way, (place, len), &item, i64::from(before.is_none()))?;
+            self.splice(db, way, (place, len), &item, i64::from(is_new))
         }
-        Ok(before)
     }
 
     /// The last leaf of a sorted tree is full. The next item, which begins with `first`, gets one of its own.

@@ -30,6 +30,9 @@ const LOOKS: usize = 2;
 const PART_BYTES: usize = 2 * size_of::<Part>() + 16;
 /// A longer part is always stored whole, and not kept: the engine has it in pieces.
 const LONG_BYTES: usize = 16 * 1024;
+/// A longer node is mostly a full leaf of a list or a stream, which nobody reads for a while. The engine has it, so it is kept only
+/// once somebody does.
+const FULL_LEAF_BYTES: usize = 1024;
 /// Up to this share of the memory, parts may have open changes.
 const OPEN_SHARE: usize = 2;
 /// Rows of a commit. When they are full, parts are written whole.
@@ -132,6 +135,11 @@ impl Turn {
     /// The next row takes the place of this one, or an earlier one has.
     fn is_leaving(self, row: u64) -> bool {
         row.saturating_add(self.rows) <= self.next
+    }
+
+    /// A part that was changed last at this row changes seldom.
+    fn is_seldom(self, changed: u64) -> bool {
+        self.next - changed >= self.rows / 2
     }
 
     /// The turn of the last of so many rows that are stored at once.
@@ -371,7 +379,7 @@ impl Kept {
         let has_room = !is_full && self.begins.len() < ROWS_MAX && usize::from(part.skip) + bytes + CHANGE_BYTES <= ROW_BYTES_MAX;
         let may_be_open = match part.open_since {
             // One that seldom changes would be stored whole for each change all the same.
-            CLOSED => turn.next - part.changed < turn.rows / 2,
+            CLOSED => !turn.is_seldom(part.changed),
             PENDING => true,
             since => !turn.is_leaving(since),
         };
@@ -463,8 +471,10 @@ impl Kept {
     pub fn left(&mut self, open: &mut Open, turn: Turn) {
         while let Some((since, name)) = open.front().copied().filter(|(since, _)| turn.is_leaving(*since)) {
             open.pop_front();
-            if self.find(name).is_some_and(|part| part.open_since == since) {
-                self.close(name);
+            match self.find(name).filter(|part| part.open_since == since) {
+                Some(part) if !name.is_head && part.bytes.len() > FULL_LEAF_BYTES && turn.is_seldom(part.changed) => self.remove(name),
+                Some(_) => self.close(name),
+                None => {}
             }
         }
     }
@@ -483,7 +493,12 @@ impl Kept {
             return self.remove(name);
         }
         self.close(name);
-        let Some(part) = self.find_mut(name) else { return self.add_node(name, bytes.to_vec(), seq, next) };
+        let Some(part) = self.find_mut(name) else {
+            if bytes.len() <= FULL_LEAF_BYTES {
+                self.add_node(name, bytes.to_vec(), seq, next);
+            }
+            return;
+        };
         let had = part.bytes.capacity();
         part.bytes.clear();
         part.bytes.extend_from_slice(bytes);

@@ -140,10 +140,28 @@ fn heads_are_told_apart_and_go_with_their_volume() {
 #[test]
 fn long_parts_are_left_to_the_engine() {
     let (mut kept, turn, name) = (Kept::new(1 << 20, 7), Turn { next: 0, rows: ROWS }, Name::node(1, 5));
-    kept.replace_node(name, &[1; 16_000], 1, 0);
+    kept.add_node(name, vec![1; 16_000], 1, 0);
     assert!(!kept.edit_node(name, 0..0, &[2; 900], turn), "it would be too long");
     assert!(kept.edit_node(name, 0..0, &[2; 300], turn));
     kept.store(2, turn, &mut Open::new());
     kept.replace_node(name, &[1; 17_000], 3, 1);
     assert!(kept.node(name).is_none() && kept.bytes() == 0);
+}
+
+#[test]
+fn a_full_leaf_is_kept_only_while_somebody_uses_it() {
+    let (mut kept, mut open) = (Kept::new(1 << 20, 7), Open::new());
+    let [small, idle, busy] = [1, 2, 3].map(|id| Name::node(1, id));
+    let turn = |next| Turn { next, rows: ROWS };
+    kept.replace_node(small, &[1; 500], 1, 0);
+    kept.replace_node(idle, &[1; 2_000], 1, 0);
+    assert!(kept.node(small).is_some() && kept.node(idle).is_none());
+    [idle, busy].into_iter().for_each(|name| kept.add_node(name, vec![1; 2_000], 1, 0));
+    assert!([small, idle, busy].into_iter().all(|name| kept.edit_node(name, 0..0, b"new", turn(0))));
+    kept.store(2, turn(0), &mut open);
+    assert!(kept.edit_node(busy, 0..0, b"newer", turn(ROWS - 1)));
+    kept.store(3, turn(ROWS - 1), &mut open);
+    assert_eq!(kept.leaving(&open, turn(ROWS)).count(), 3, "all are stored whole");
+    kept.left(&mut open, turn(ROWS));
+    assert_eq!([small, idle, busy].map(|name| kept.node(name).is_some()), [true, false, true]);
 }
