@@ -64,10 +64,22 @@ class Peer:
         shutil.rmtree(self.data, ignore_errors=True)
 
 
-def free_port():
+# Below the ports that the kernel gives to outgoing connections: those stay taken for a minute after a load.
+PORTS = iter(range(20_000, 32_000, 2))
+
+
+def is_free(port: int) -> bool:
     with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    return True
+
+
+def free_port() -> int:
+    """The one after it is free, too."""
+    return next(port for port in PORTS if is_free(port) and is_free(port + 1))
 
 
 def version_of(*words):
