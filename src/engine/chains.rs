@@ -67,6 +67,10 @@ impl Chains {
     pub fn touch(&mut self, key: ChainKey, (oldest, newest): (Version, Version), added: Option<Addr>) {
         if key.0 >= DATABASE_NAMESPACE_FIRST {
             self.touch_database((key.0, key.1), (oldest, newest));
+            // Nobody asks for the versions of one part.
+            if added.is_none() {
+                return;
+            }
         }
         let chain = self.chains.entry(key).or_default();
         (chain.oldest, chain.newest) = (chain.oldest.min(oldest), chain.newest.max(newest));

@@ -15,7 +15,7 @@ use super::chains::{ChainKey, Chains};
 use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token, put_cell};
 use super::place_index::{Addr, PlaceIndex};
 use crate::base::checksum::hash64_seeded;
-use crate::base::prefetch::prefetch;
+use crate::base::prefetch::{prefetch, prefetch_lines};
 use crate::base::record::{Body, Cell, NamespaceId, Token, Version, join, vnode_of};
 use crate::base::time::WallMs;
 use crate::io::pages::{HUGE_PAGE_BYTES, Pages};
@@ -38,6 +38,8 @@ pub const CHUNK_BYTES: usize = HUGE_PAGE_BYTES;
 
 /// Bytes of a line of the processor's caches.
 const LINE_BYTES: usize = 64;
+/// What is loaded of an entry before its length is known.
+const FIRST_BYTES: usize = 3 * LINE_BYTES;
 const UNIT_BYTES: usize = 16;
 const HEADER_BYTES: usize = 20;
 const PLACE_LEN_AT: usize = 8;
@@ -74,18 +76,24 @@ impl Chunk {
 struct Arena {
     chunks: Vec<Chunk>,
     chunk_bytes: usize,
+    /// The lowest bits of an address count units within a chunk, and the others are the chunk's number.
+    unit_bits: u32,
     reserved_bytes: usize,
 }
 
 impl Arena {
+    fn new(chunk_bytes: usize) -> Arena {
+        let unit_bits = (chunk_bytes / UNIT_BYTES).next_power_of_two().trailing_zeros();
+        Arena { chunks: Vec::new(), chunk_bytes, unit_bits, reserved_bytes: 0 }
+    }
+
+    #[inline]
     fn split(&self, addr: Addr) -> (usize, usize) {
-        let units = self.chunk_bytes / UNIT_BYTES;
-        (addr as usize / units, addr as usize % units * UNIT_BYTES)
+        (addr as usize >> self.unit_bits, (addr as usize & ((1 << self.unit_bits) - 1)) * UNIT_BYTES)
     }
 
     /// Finds room for `bytes`, a multiple of 16: the address and the chunk. None when addresses have run out (some 64 GiB).
     fn reserve(&mut self, bytes: usize) -> Option<(Addr, usize)> {
-        let units = self.chunk_bytes / UNIT_BYTES;
         let room = |last: &Chunk| !last.pages.is_empty() && self.chunk_bytes - last.used >= bytes;
         let mut index = self.chunks.len().wrapping_sub(1);
         if !self.chunks.last().is_some_and(room) {
@@ -96,7 +104,7 @@ impl Arena {
             // An entry larger than a chunk takes the numbers of as many chunks as it covers.
             self.chunks.resize_with(index + capacity.div_ceil(self.chunk_bytes), || Chunk::new(0));
         }
-        let addr = Addr::try_from(index * units + self.chunks[index].used / UNIT_BYTES).ok()?;
+        let addr = Addr::try_from((index << self.unit_bits) + self.chunks[index].used / UNIT_BYTES).ok()?;
         Some((addr, index))
     }
 
@@ -227,7 +235,7 @@ impl Memtable {
         assert!(config.chunk_bytes >= UNIT_BYTES && config.chunk_bytes.is_multiple_of(UNIT_BYTES));
         Memtable {
             config,
-            arena: Arena { chunks: Vec::new(), chunk_bytes: config.chunk_bytes, reserved_bytes: 0 },
+            arena: Arena::new(config.chunk_bytes),
             index: PlaceIndex::default(),
             chains: Chains::new(config.hash_seed),
             deadlines: BTreeSet::new(),
@@ -256,16 +264,21 @@ impl Memtable {
         self.index.prefetch(tag.0);
     }
 
-    /// Begins to load the entry, if there is one, once the index's line is there.
+    /// Begins to load the start of the entry, if there is one, once the index's line is there.
     #[inline]
-    pub fn prefetch_entry(&self, tag: Tag) {
-        if let Some(addr) = self.index.likely(tag.0) {
-            let entry = self.arena.at(addr);
-            prefetch(entry);
-            for at in [LINE_BYTES, 2 * LINE_BYTES] {
-                entry.get(at..).inspect(|next| prefetch(next));
-            }
-        }
+    pub fn prefetch_entry(&self, tag: Tag) -> Option<&[u8]> {
+        let entry = self.arena.at(self.index.likely(tag.0)?);
+        prefetch_lines(&entry[..entry.len().min(FIRST_BYTES)]);
+        Some(entry)
+    }
+
+    /// Begins to load the rest of what `prefetch_entry` gave, once its start is there.
+    #[inline]
+    pub fn prefetch_rest(entry: &[u8]) {
+        let len = |at: usize| entry[at..].first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
+        // One line more, since the entry need not begin with one.
+        let end = HEADER_BYTES + len(PLACE_LEN_AT) + len(CELL_LEN_AT) + LINE_BYTES - UNIT_BYTES;
+        entry.get(FIRST_BYTES..end).inspect(|rest| prefetch_lines(rest));
     }
 
     /// Joins `cell` into its place. `seq` is the log record it came from. False if nothing changed, because what is here is newer

@@ -87,7 +87,7 @@ mod wal_tests;
 
 pub use batch::{Batch, KeyRef};
 pub use store::{Engine, EngineConfig};
-pub use store_read::{PREFETCH_MAX, Value, Whole};
+pub use store_read::{PREFETCH_MAX, Value, Wanted, Whole};
 
 use crate::base::codec::Malformed;
 use crate::io::trouble::explain;

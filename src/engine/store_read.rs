@@ -5,6 +5,7 @@ use super::block::CellBuf;
 use super::filter::prefix_hash;
 use super::format::{parse_cell, place_namespace_token, put_cell};
 use super::levels::{TableRef, Tree, is_settled};
+use super::memtable::Memtable;
 use super::store::{Core, Engine, NeedsDisk, add};
 use super::table::{Peeked, Table};
 use super::tables::Tables;
@@ -261,6 +262,22 @@ impl<'a> Lookup<'a> {
     }
 }
 
+/// A cell that is looked up soon.
+#[derive(Clone, Copy)]
+pub struct Wanted<'k> {
+    pub key: KeyRef<'k>,
+    pub kind: Kind,
+    pub element: &'k [u8],
+    /// A write looks into the memtable even if the cache of cells has the cell.
+    pub is_written: bool,
+}
+
+impl<'k> Wanted<'k> {
+    pub fn head(key: KeyRef<'k>, is_written: bool) -> Wanted<'k> {
+        Wanted { key, kind: Kind::Head, element: b"", is_written }
+    }
+}
+
 impl Engine {
     /// Begins to load what the write after the next one looks at: its index line now, its entry when this is called again.
     pub fn prefetch_writes(&self, key: KeyRef<'_>) {
@@ -280,19 +297,25 @@ impl Engine {
     /// misses overlap; of those that the cache of cells has not, what memtables have. What is beyond `PREFETCH_MAX` is left alone.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = KeyRef<'k>>) {
+        self.prefetch_cells(keys.map(|key| Wanted::head(key, false)));
+    }
+
+    /// The same for any cells.
+    #[inline]
+    pub fn prefetch_cells<'k>(&self, wanted: impl Iterator<Item = Wanted<'k>>) {
         let core = &self.core;
         let mut hashes = [const { None }; PREFETCH_MAX];
-        hashes.iter_mut().zip(keys).for_each(|(slot, key)| *slot = Some((core.cells.hash(key.namespace, key.token), key)));
+        hashes.iter_mut().zip(wanted).for_each(|(slot, one)| *slot = Some((core.cells.hash(one.key.namespace, one.key.token), one)));
         hashes.iter().flatten().for_each(|(hash, _)| core.cells.prefetch_index(*hash));
         let mems = core.mems.borrow();
         let all = || std::iter::once(&mems.active).chain(mems.sealed.iter().map(|sealed| &*sealed.table)).filter(|table| !table.is_empty());
         // What the cache of cells has not, memtables may: their indexes first, too, so that no miss waits for another.
         let mut tags = [const { None }; PREFETCH_MAX];
         let mut place = core.scratch.take();
-        for (slot, (hash, key)) in tags.iter_mut().zip(hashes.iter().flatten()) {
-            if !core.cells.prefetch_entry(*hash) {
+        for (slot, (hash, Wanted { key, kind, element, is_written })) in tags.iter_mut().zip(hashes.iter().flatten()) {
+            if !core.cells.prefetch_entry(*hash) || *is_written {
                 place.clear();
-                super::format::put_place(&mut place, key.namespace, key.token, key.key, Kind::Head, b"");
+                super::format::put_place(&mut place, key.namespace, key.token, key.key, *kind, element);
                 // All memtables of a core have one seed.
                 let tag = mems.active.tag(&place);
                 all().for_each(|memtable| memtable.prefetch_index(tag));
@@ -300,7 +323,11 @@ impl Engine {
             }
         }
         core.scratch.replace(place);
-        tags.iter().flatten().for_each(|tag| all().for_each(|memtable| memtable.prefetch_entry(*tag)));
+        let mut entries = [None; PREFETCH_MAX];
+        for (slot, tag) in entries.iter_mut().zip(tags.iter().flatten()) {
+            *slot = all().fold(None, |newer, memtable| newer.or(memtable.prefetch_entry(*tag)));
+        }
+        entries.into_iter().flatten().for_each(Memtable::prefetch_rest);
     }
 
     /// The head of a key, if memory alone decides: cells in the cache, memtables, blocks in the cache, filters, version bounds. `f` gets

@@ -148,6 +148,8 @@ function redis.replicate_commands() return true end
 
 local HALF, MULTIPLIER_HIGH, MULTIPLIER_LOW = 2 ^ 24, 0x5DE, 0xECE66D
 local high, low = 0, 0
+-- What the next number begins from, unless it follows another one. Few scripts ask for any.
+local seed
 
 -- An argument as C reads whole numbers.
 local function whole(name, at, value, count)
@@ -160,6 +162,10 @@ local function whole(name, at, value, count)
 end
 
 local function random()
+    if seed then
+        local number = seed % 2 ^ 32
+        high, low, seed = floor(number / 256), number % 256 * 2 ^ 16 + 0x330E, nil
+    end
     local sum = low * MULTIPLIER_LOW + 11
     local rest = sum % HALF
     high, low = (high * MULTIPLIER_LOW + low * MULTIPLIER_HIGH + (sum - rest) / HALF) % HALF, rest
@@ -178,12 +184,7 @@ function math.random(...)
     return floor(drawn * (to - from + 1)) + from
 end
 
-local function seed(number)
-    number = number % 2 ^ 32
-    high, low = floor(number / 256), number % 256 * 2 ^ 16 + 0x330E
-end
-
-function math.randomseed(...) seed(whole('randomseed', 1, (...), select('#', ...))) end
+function math.randomseed(...) seed = whole('randomseed', 1, (...), select('#', ...)) end
 
 -- Functions of Lua that would let a script change what others see.
 
@@ -289,8 +290,7 @@ local function call() return script(keys, args) end
 
 -- Runs a script, or a function.
 local function run(what, carry_out, its_keys, its_args, random_seed, is_function, is_plain)
-    command, running, may_reach = carry_out, carry_out, may_reach or not is_plain
-    seed(random_seed)
+    command, running, may_reach, seed = carry_out, carry_out, may_reach or not is_plain, random_seed
     local done, answer
     if is_function then
         script, keys, args = what, its_keys, its_args

@@ -41,7 +41,13 @@ fn read(prng: &mut Prng) -> String {
 /// Mostly writes. Some fail: they meet another type, or have no meaning.
 fn command(prng: &mut Prng) -> String {
     let (key, other, value) = (prng.below(4), prng.below(12), "v".repeat(prng.below(200) as usize + 1));
-    match prng.below(40) {
+    match prng.below(48) {
+        40..=43 => format!("eval return(redis.call('incr',KEYS[1])) 1 number:{other}"),
+        44 => format!("eval redis.call('rpush',KEYS[1],ARGV[1]);return(redis.call('llen',KEYS[1])) 1 list:{key} {value}"),
+        // What a script wrote before its error stays, once.
+        45 => format!("eval redis.call('incr',KEYS[1]);redis.call('incr',KEYS[2]) 2 number:{other} list:{key}"),
+        46 => format!("eval redis.call('incr',KEYS[1]);return(redis.error_reply('NO')) 1 number:{other}"),
+        47 => format!("eval_ro return(redis.call('get',KEYS[1])) 1 number:{other}"),
         0 => format!("lpush string:{key} {value}"),
         1 => format!("incr list:{key}"),
         2 => format!("hincrby hash:{key} text 1"),
@@ -95,6 +101,18 @@ fn requests_that_come_together_are_answered_as_those_that_come_alone() {
     for lines in (0..4).map(look) {
         assert_eq!(client.ask_all(&lines), other.ask_all(&lines), "after kill -9");
     }
+}
+
+#[test]
+fn scripts_of_a_pipeline_are_counted_each_with_their_errors() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &[]);
+    let (mut client, mut lines) = (Typed::connect(node.redis), vec!["eval return(redis.call('incr','n')) 0".to_owned(); 60]);
+    lines[30] = "eval return(redis.error_reply('OWN\\32text')) 0".to_owned();
+    let answers = client.ask_all(&lines);
+    assert_eq!([&answers[29], &answers[30], &answers[59]], [":30", "-OWN text", ":59"]);
+    let stats = client.ask("info commandstats errorstats");
+    assert!(["cmdstat_eval:calls=60,", "failed_calls=1", "errorstat_OWN:count=1"].iter().all(|part| stats.contains(part)), "{stats}");
 }
 
 #[test]

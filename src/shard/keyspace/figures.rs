@@ -54,8 +54,10 @@ pub struct Looks {
 }
 
 /// What there is to count of commands that run together.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct RunCounts {
+    /// Of the last command that looked at keys.
+    row: Option<&'static Row>,
     hits: u64,
     misses: u64,
     commands: usize,
@@ -67,7 +69,11 @@ impl RunCounts {
     pub fn looked(&mut self, args: Args<'_>, looks: Looks) {
         self.commands += 1;
         let reads = |row: &&Row| !row.is_write || matches!(row.name, "getdel" | "getex" | "getset");
-        let Some(row) = find(&args[0]).filter(reads).filter(|_| looks.all > 0) else { return };
+        if looks.all == 0 {
+            return;
+        }
+        self.row = self.row.filter(|row| row.is_named(args)).or_else(|| find(&args[0]));
+        let Some(row) = self.row.filter(reads) else { return };
         let keys = match row.keys {
             _ if matches!(row.how, How::Eval) => args.get(2).and_then(parse_i64).map_or(0, i64::unsigned_abs),
             (0, ..) => row.key_places(args).len() as u64,
@@ -76,7 +82,7 @@ impl RunCounts {
                 ((last - i64::from(first)) / i64::from(step.max(1)) + 1).max(0) as u64
             }
         };
-        let hits = (looks.found * keys + looks.all / 2) / looks.all;
+        let hits = if looks.found == looks.all { keys } else { (looks.found * keys + looks.all / 2) / looks.all };
         self.hits += hits;
         self.misses += keys.saturating_sub(hits);
     }

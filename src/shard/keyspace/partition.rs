@@ -13,7 +13,7 @@ use super::turns::Turns;
 use super::watchers::Watchers;
 use crate::base::record::{NamespaceId, SLOT_BITS, Token};
 use crate::command::db::Space;
-use crate::engine::{Engine, KeyRef};
+use crate::engine::{Engine, KeyRef, Wanted};
 use crate::io::Io;
 use crate::limits::DATABASES;
 use std::cell::{Cell, RefCell};
@@ -94,6 +94,18 @@ impl Partition {
         // Deadlines lie in their order.
         let place = if matches!(space, Space::Times | Space::Ends) { time_of(key).min(PLACES - 1) } else { place_of(key) };
         KeyRef { namespace: self.namespace(space), token: self.token_at(place), key }
+    }
+
+    /// Begins to load what commands on these keys look at.
+    #[inline]
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, is_written: bool) {
+        let wanted = |key| {
+            let place = place_of(key);
+            self.room.uses.prefetch(place);
+            Wanted::head(KeyRef { namespace: self.namespace(Space::Keys), token: self.token_at(place), key }, is_written)
+        };
+        self.engine().prefetch_cells(keys.clone().map(wanted));
+        self.shared.kept.borrow().prefetch_heads(self.volume, keys);
     }
 
     /// When something in a list of deadlines is due.

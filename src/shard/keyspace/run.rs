@@ -20,11 +20,14 @@ use crate::shard::flow::receipt::Receipt;
 use crate::wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// So much may every command hold of what it loads.
 const LOADED_BYTES_FREE: usize = 64 * 1024;
 /// A bundle ends where its client has so many bytes of answers to take.
 const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
+/// Scripts that take longer together run one by one, so that the slow log gets the time of each.
+const BUNDLE_SCRIPTS_MAX: Duration = Duration::from_millis(1);
 /// More keys than these are not written within one turn.
 const WRITTEN_AT_ONCE: usize = 8192;
 
@@ -197,8 +200,12 @@ impl Partition {
         // Within one turn, nobody else sees what this changes in place.
         let edits = Edits(shared.clone());
         let mut view = attempt.view(self, stage);
+        let mut scripts_began = None;
         for Step { run, args } in steps {
             let at = answer.out.len();
+            if attempt.bundle.is_some() && matches!(run, Work::Script(_)) && scripts_began.is_none() {
+                scripts_began = Some(self.io().read_clock());
+            }
             view.looks = Looks::default();
             let mut db = Db::new(&mut view, &mut writes, &mut random, attempt.now_ms);
             let done = self.run_step(&mut db, run, args, answer);
@@ -208,6 +215,8 @@ impl Partition {
             match done {
                 Ok(()) if matches!(run, Work::Trial(_)) => edits.forget(&mut writes),
                 Ok(()) if matches!(run, Work::Waiting(_)) && is_nothing(&answer.out[at..]) => edits.forget(&mut writes),
+                // A script has returned an error, which is counted where it runs by itself.
+                Ok(()) if scripts_began.is_some() && answer.out.get(at) == Some(&b'-') => return Err(Hindrance::Long),
                 Ok(()) => ran.looked(args, view.looks),
                 Err(_) if attempt.bundle == Some(Bundle::Reads) && attempt.ran.get() > 0 => {
                     answer.out.truncate(at);
@@ -238,6 +247,9 @@ impl Partition {
                 // The next command has its own.
                 attempt.pins.borrow_mut().clear();
             }
+        }
+        if scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX) {
+            return Err(Hindrance::Long);
         }
         // It begins anew, and then sees the newest of all keys.
         if view.sight == Sight::Mixed || view.sight == Sight::Older && !writes.is_empty() {

@@ -6,6 +6,7 @@
 //!
 //! With a policy that goes by frequency, a slot holds Redis's logarithmic counter and when it was last lowered, as evict.c describes it.
 
+use crate::base::prefetch::prefetch;
 use crate::base::time::WallMs;
 use crate::command::db::Use;
 use std::cell::{Cell, RefCell};
@@ -25,6 +26,7 @@ const UNUSED: u32 = 1 << 24;
 pub struct Uses {
     /// Empty until a key is looked at.
     slots: RefCell<Vec<u32>>,
+    /// A power of two.
     slots_max: usize,
     counts: Cell<bool>,
     /// The last look: commands look at a key several times.
@@ -69,8 +71,17 @@ impl Uses {
         if slots.is_empty() {
             *slots = vec![self.fresh(now_ms); self.slots_max];
         }
-        let at = place as usize % slots.len();
-        see(&mut slots[at])
+        see(&mut slots[self.slot_of(place)])
+    }
+
+    fn slot_of(&self, place: u64) -> usize {
+        place as usize & (self.slots_max - 1)
+    }
+
+    /// Begins to load the slot of a key that is used soon.
+    #[inline]
+    pub fn prefetch(&self, place: u64) {
+        self.slots.borrow().get(self.slot_of(place)..).inspect(|slot| prefetch(slot));
     }
 
     /// A key is used.

@@ -14,7 +14,7 @@ use crate::cluster::coordinator::Outcome;
 use crate::cluster::gossip::CLUSTER_UNKNOWN;
 use crate::cluster::replica::{Act, Fence, Held, Replica, Side};
 use crate::cluster::topology_codec;
-use crate::engine::{EngineError, KeyRef, PREFETCH_MAX, Seq};
+use crate::engine::{EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
 use crate::io::{Class, Socket, within};
 use crate::limits::{
     CHUNK_BYTES, CORE_CONNECTIONS_MAX, DEADLINE_MS_MAX, GOSSIP_CLOCK_MS_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX,
@@ -545,7 +545,7 @@ fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, fro
                 break;
             }
         }
-        cluster.engine.prefetch(ahead.iter().flatten().filter_map(|(_, (_, message))| lookup_of(message)));
+        cluster.engine.prefetch_cells(ahead.iter().flatten().filter_map(|(_, (_, message))| lookup_of(message)));
         let is_last = ahead[PREFETCH_MAX - 1].is_none();
         for (id, (head, message)) in ahead.into_iter().flatten() {
             conn.begin_request();
@@ -565,11 +565,12 @@ fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, fro
     }
 }
 
-/// The key that a question looks up in memory, for `Engine::prefetch`.
-fn lookup_of<'a>(message: &AnyMessage<'a>) -> Option<KeyRef<'a>> {
+/// The cell that a question looks up in memory.
+fn lookup_of<'a>(message: &AnyMessage<'a>) -> Option<Wanted<'a>> {
     match message {
-        AnyMessage::Plain(Message::Store { place, .. } | Message::Read { place, .. }) => {
-            Some(KeyRef { namespace: place.namespace, token: token_of(place.key), key: place.key })
+        AnyMessage::Plain(asked @ (Message::Store { place, .. } | Message::Read { place, .. })) => {
+            let key = KeyRef { namespace: place.namespace, token: token_of(place.key), key: place.key };
+            Some(Wanted { key, kind: place.kind, element: place.element, is_written: matches!(asked, Message::Store { .. }) })
         }
         _ => None,
     }

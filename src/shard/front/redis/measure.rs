@@ -8,7 +8,7 @@ use super::client::Client;
 use super::latency::Span;
 use super::slowlog::Entry;
 use super::words::OperatorWord;
-use crate::command::table::Row;
+use crate::command::table::{How, Row};
 use crate::shard::front::shard::Shard;
 use crate::wire::number::parse_i64;
 use crate::wire::resp::Args;
@@ -82,11 +82,17 @@ impl Shard {
     }
 
     /// Whether a command may share a reading of the clock with others.
-    pub(super) fn is_quick(&self, row: &Row, args: Args<'_>) -> bool {
-        (row.is_quick || is_short_range(row, args))
-            && args.len() <= QUICK_ARGUMENTS_MAX
-            && args.span_bytes() <= QUICK_BYTES_MAX
-            && !self.wants_each_time()
+    fn is_quick(&self, row: &Row, args: Args<'_>) -> bool {
+        (row.is_quick || is_short_range(row, args)) && self.is_small(args)
+    }
+
+    /// Whether a command may run in a bundle. Scripts that take long there run again by themselves.
+    pub(super) fn may_be_quick(&self, row: &Row, args: Args<'_>) -> bool {
+        self.is_quick(row, args) || matches!(row.how, How::Eval) && self.is_small(args)
+    }
+
+    fn is_small(&self, args: Args<'_>) -> bool {
+        args.len() <= QUICK_ARGUMENTS_MAX && args.span_bytes() <= QUICK_BYTES_MAX && !self.wants_each_time()
     }
 
     /// Quick commands of a client have run together.

@@ -26,7 +26,7 @@ use super::relayed::{Progress, Relayed};
 use super::server;
 use super::words::Question;
 use crate::base::time::{Mono, WallMs};
-use crate::command::db::{Done, SYNTAX, Space, Stop};
+use crate::command::db::{Done, SYNTAX, Stop};
 use crate::command::docs::help;
 use crate::command::scan::ScanOptions;
 use crate::command::streams;
@@ -321,8 +321,8 @@ impl Session {
         // Of a queue or a board, memory has what the request before has used.
         let other = |at: &usize| keys[*at] != keys[at.wrapping_sub(1) % PREFETCH_MAX];
         if (1..count).any(|at| other(&at)) {
-            self.shard.engine.prefetch((0..count).filter(other).map(|at| self.database.key(Space::Keys, keys[at])));
-            self.shard.redis.shared.kept.borrow().prefetch_heads(self.database.volume, (0..count).filter(other).map(|at| keys[at]));
+            let is_written = self.row.is_some_and(|row| row.is_write || matches!(row.how, How::Eval));
+            self.database.prefetch((0..count).filter(other).map(|at| keys[at]), is_written);
         }
         count.saturating_sub(1)
     }
@@ -719,6 +719,7 @@ impl Session {
                 self.give();
                 return self.whole(what, args).await;
             }
+            Server::Config if args.len() == 4 && args.is(1, "set") && args.is(2, "requirepass") => self.require_password(&args[3]).await,
             Server::Config => {
                 let shard = self.shard.clone();
                 shard.config(args, &mut self.answer()).await?;

@@ -1,6 +1,6 @@
 //! Small commands that a client sends one behind the other run together. Writes are one record of the log then, and one step of the
 //! memtable: half of what a small write costs. Each is still a command by itself, with an answer of its own. Where a write fails or lacks
-//! something, none of them has happened, and they run one by one; reads run up to that place.
+//! something, none of them has happened, and they run one by one; reads run up to that place. Scripts count as writes.
 
 use super::{Session, Steps};
 use crate::command::table::{How, Row};
@@ -19,10 +19,11 @@ const BYTES_MAX: usize = 16 * 1024;
 /// After writes that could not run together, so many commands run one by one.
 const APART: usize = 16;
 
-/// What carries out a command, and with which others it may run. None: it always runs by itself.
-fn work_of(row: &Row) -> Option<(Work, Bundle)> {
+/// With which others a command may run. None: it always runs by itself.
+fn kind_of(row: &Row) -> Option<Bundle> {
     match row.how {
-        How::Run(run) => Some((Work::Pure(run), if row.is_write { Bundle::Writes } else { Bundle::Reads })),
+        How::Run(_) if !row.is_write => Some(Bundle::Reads),
+        How::Run(_) | How::Eval => Some(Bundle::Writes),
         _ => None,
     }
 }
@@ -31,7 +32,7 @@ impl Session {
     /// Carries out the small commands that come next, up to `count` of them. How many these were; 0: the next one runs by itself.
     pub(super) fn run_bundle(&mut self, reader: &mut RequestReader, count: usize) -> usize {
         // A client whose last command was a small one will mostly send more of them.
-        if count < 2 || self.row.and_then(work_of).is_none() {
+        if count < 2 || self.row.and_then(kind_of).is_none() {
             return 0;
         }
         if self.apart > 0 {
@@ -41,7 +42,7 @@ impl Session {
         let mut ahead = std::mem::take(&mut self.ahead);
         ahead.clear();
         let rows = self.look_ahead(reader, &mut ahead, count.min(COMMANDS_MAX));
-        let kind = rows.first().and_then(|row| work_of(row)).map(|(_, kind)| kind);
+        let kind = rows.first().and_then(|row| kind_of(row));
         let ran =
             kind.filter(|kind| rows.len() > 1 && self.may_bundle(*kind)).map_or(0, |kind| self.run_these(reader, &ahead, &rows, kind));
         reader.skip(&ahead, ran);
@@ -72,15 +73,9 @@ impl Session {
         while rows.len() < count && reader.look_ahead(ahead, BYTES_MAX) {
             let args = reader.args_ahead(ahead, rows.len());
             let last = rows.last().copied().or(self.row);
-            let is_like = |row: &Row| rows.first().is_none_or(|first| first.is_write == row.is_write);
+            let is_like = |row: &Row| kind_of(row).is_some() && rows.first().is_none_or(|first| kind_of(first) == kind_of(row));
             match last.filter(|row| row.is_named(args)).or_else(|| row_of(args)) {
-                Some(row)
-                    if work_of(row).is_some()
-                        && is_like(row)
-                        && row.takes(args.len())
-                        && self.shard.is_quick(row, args)
-                        && self.has_rights(row, args) =>
-                {
+                Some(row) if is_like(row) && row.takes(args.len()) && self.shard.may_be_quick(row, args) && self.has_rights(row, args) => {
                     rows.push(row);
                 }
                 _ => break,
@@ -91,8 +86,9 @@ impl Session {
 
     /// Gives how many have run.
     fn run_these(&mut self, reader: &RequestReader, ahead: &Ahead, rows: &[&'static Row], kind: Bundle) -> usize {
-        let step = |(at, row): (usize, &&'static Row)| Some(Step { run: work_of(row)?.0, args: reader.args_ahead(ahead, at) });
-        let steps: Vec<Step<'_>> = rows.iter().enumerate().filter_map(step).collect();
+        let work = |row: &Row| if let How::Run(run) = row.how { Work::Pure(run) } else { Work::Script(self.user()) };
+        let steps: Vec<Step<'_>> =
+            rows.iter().enumerate().map(|(at, row)| Step { run: work(row), args: reader.args_ahead(ahead, at) }).collect();
         let (shard, database, at) = (self.shard.clone(), self.database.clone(), self.out.len());
         let cost = || pace::cost(steps.iter().map(|step| step.args.bytes()).sum(), steps.len());
         if kind == Bundle::Writes && !shard.may_write(cost()) {
