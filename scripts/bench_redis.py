@@ -8,6 +8,7 @@ from __future__ import annotations
 import csv
 import random
 import shlex
+import signal
 import socket
 import subprocess
 import threading
@@ -265,6 +266,18 @@ def restored(server: Server) -> None:
     result("redis", what, "< 10 ms", "%.1f ms" % wait, wait < 10)
 
 
+def restarted() -> None:
+    """A start after `kill -9` reads the rows of changes, and the stored parts that they belong to."""
+    flags = ("--memory", "2GiB", "--redis-port", "0")
+    node = Node("bench-redis", *flags, fresh=True)
+    server = Server("ringkv", node.redis_port, node.cpu_seconds)
+    bench(server, "hset fields field:__rand_int__ __rand_int__" + "x" * 40, 16, 2 * MEMBERS, MEMBERS)
+    node.end(signal.SIGKILL)
+    node = Node("bench-redis", *flags)
+    bounded("redis", "kill -9 while a hash of %d fields changes, to the ready line" % MEMBERS, node.start_seconds, high=3, unit=" s")
+    node.stop()
+
+
 def contended(servers: list[Server]) -> None:
     """A key is read while another client writes it all the time."""
     ratios: dict[str, list[float]] = {server.name: [] for server in servers}
@@ -328,3 +341,4 @@ def redis_port(start_redis: Callable[..., Server], end_redis: Callable[[], None]
     node = Node("bench-redis", "--memory", memory, "--redis-port", "0", "--redis-durability", "interval", fresh=True)
     large(Server("ringkv", node.redis_port, node.cpu_seconds), node)
     node.stop()
+    restarted()

@@ -68,13 +68,14 @@ fn hashed_child(branch: &[u8], place: &[u8]) -> Option<usize> {
         return None;
     }
     let rows = branch[first..].as_chunks::<CHILD>().0;
-    let border = |row: &[u8; CHILD]| (row[8..FIRST] == [0, 8]).then(|| head_of(&row[FIRST..])).flatten();
-    let (mut low, mut high) = (0, rows.len());
-    while low < high {
-        let middle = (low + high) / 2;
-        if border(&rows[middle])? <= place { low = middle + 1 } else { high = middle }
-    }
+    // Places are random, so a search with branches would guess half of them wrong.
+    let mut is_sound = true;
+    let low = rows.partition_point(|row| {
+        is_sound &= row[8..FIRST] == [0, 8];
+        head_of(&row[FIRST..]).is_some_and(|border| border <= place)
+    });
     match (first, low) {
+        _ if !is_sound => None,
         (0, 0) => Some(0),
         (FIRST, 0) => (branch[8..FIRST] == [0, 0]).then_some(0),
         _ => Some(first + (low - 1) * CHILD),

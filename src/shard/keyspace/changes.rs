@@ -4,29 +4,20 @@
 //! hundred times what has changed. So a commit stores its changes of parts that are kept in memory (`kept`) as rows, mostly one, and each
 //! part whole only now and then, for many changes.
 //!
-//! There are so many rows, which are written over in turn. Before a row is, the parts are stored whole that still need it. After a restart
-//! the rows are read in the order of their versions: a change is made if it is newer than the part that it belongs to.
+//! There are so many rows, which are written over in turn. Before a row is, the parts are stored whole that still need it. `replay` reads
+//! the rows after a restart.
 
-use super::edit::Change;
 use super::kept::{Head, Name, Open, Turn, Whole};
 use super::partition::Partition;
-use crate::base::codec::{Malformed, Reader};
-use crate::base::record::{Body, Cell as Stored, CollectionType, Expiry, Kind, Version};
+use crate::base::record::{Body, Cell as Stored, Expiry, Kind, Version};
 use crate::base::time::WallMs;
 use crate::command::db::{New, Space, Write, Writes};
 use crate::engine::{Batch, EngineError, Seq};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::Range;
-use std::time::Duration;
 
 /// Bytes of the key of a row.
-const ROW_KEY_BYTES: usize = 3;
-/// While flushes and merges do not keep up.
-const PAUSE: Duration = Duration::from_millis(5);
-/// Parts that are stored at once after a restart, and rows that are read at once.
-const AT_ONCE: usize = 256;
+pub(super) const ROW_KEY_BYTES: usize = 3;
 /// The memory that parts take counts against the engine's cache in steps of this.
 const LENT_STEP: usize = 1 << 20;
 
@@ -187,123 +178,9 @@ impl Partition {
         }
         Ok(self.engine().read_value(self.key(Space::Nodes, &id.to_be_bytes()), 0).await?.map(|value| value.bytes))
     }
-
-    /// Makes the changes that only rows have. Before anybody sees the partition.
-    ///
-    /// # Errors
-    /// Of the disk; a row that makes no sense.
-    pub async fn make_changes(&self) -> Result<(), EngineError> {
-        if !self.has(Space::Changes) {
-            return Ok(());
-        }
-        let mut parts: BTreeMap<(Space, Vec<u8>), Option<Restored>> = BTreeMap::new();
-        let (rows, old) = self.rows_of_changes().await?;
-        for (version, row) in rows {
-            let mut reader = Reader::new(&row);
-            while !reader.is_empty() {
-                let change = Change::read(&mut reader).map_err(damaged)?;
-                let (space, key) = change.of;
-                let part = match parts.entry((space, key.to_vec())) {
-                    Entry::Occupied(entry) => entry.into_mut(),
-                    Entry::Vacant(entry) => entry.insert(self.stored_part(space, key).await?),
-                };
-                // One that is not there has gone since.
-                let Some(part) = part.as_mut().filter(|part| version > part.version && !part.is_torn) else { continue };
-                match change.make(&mut part.bytes) {
-                    Ok(()) => part.has_changed = true,
-                    // Of what was salvaged, changes between may be missing.
-                    Err(_) if self.engine().is_copy() => part.is_torn = true,
-                    Err(what) => return Err(damaged(what)),
-                }
-            }
-        }
-        let changed: Vec<_> = parts.into_iter().filter_map(|((_, key), part)| Some((key, part.filter(|part| part.has_changed)?))).collect();
-        for some in changed.chunks(AT_ONCE) {
-            self.wait_for_room().await;
-            self.commit_rows(false, |batch, version| some.iter().for_each(|(key, part)| self.put_restored(batch, key, part, version)))?;
-            self.io().yield_now().await;
-        }
-        for some in old.chunks(AT_ONCE) {
-            self.wait_for_room().await;
-            self.commit_rows(false, |batch, version| {
-                let gone = Stored::tombstone(version);
-                some.iter().for_each(|key| batch.push(self.key(Space::Changes, key), Kind::Head, b"", &gone));
-            })?;
-            self.io().yield_now().await;
-        }
-        Ok(())
-    }
-
-    async fn wait_for_room(&self) {
-        while self.engine().is_behind() {
-            self.io().sleep(PAUSE).await;
-        }
-    }
-
-    /// All rows, the oldest first; and the keys of those that are never written over, as earlier programs named them.
-    async fn rows_of_changes(&self) -> Result<(Rows, Vec<Vec<u8>>), EngineError> {
-        let (mut rows, mut old, mut from) = (Vec::new(), Vec::new(), Some(self.token_at(0)));
-        while let Some(token) = from {
-            let (heads, next) = self.page(Space::Changes, token, AT_ONCE).await?;
-            for head in heads {
-                let row = self.engine().read_value(self.key(Space::Changes, &head.key), 0).await?;
-                rows.extend(row.map(|row| (row.version, row.bytes)));
-                old.extend((head.key.len() != ROW_KEY_BYTES).then_some(head.key));
-            }
-            from = next;
-        }
-        rows.sort_unstable_by_key(|(version, _)| *version);
-        Ok((rows, old))
-    }
-
-    /// None: it has gone, or nobody can read it, and whoever asks for it is told.
-    async fn stored_part(&self, space: Space, key: &[u8]) -> Result<Option<Restored>, EngineError> {
-        let found = match self.engine().read(self.key(space, key)).await {
-            Err(EngineError::Corrupt { .. }) => return Ok(None),
-            found => found?,
-        };
-        let now_ms = self.io().wall_ms();
-        let Some(cell) = found.cell().filter(|cell| cell.expiry.deadline_ms == 0 || cell.expiry.deadline_ms > now_ms) else {
-            return Ok(None);
-        };
-        let (of, bytes) = match cell.body {
-            Body::Bytes(bytes) if space == Space::Nodes => (None, bytes),
-            Body::Collection { of, context, .. } if space == Space::Keys => (Some(of), context),
-            _ => return Ok(None),
-        };
-        let (version, deadline_ms) = (cell.version, cell.expiry.deadline_ms);
-        Ok(Some(Restored { version, of, deadline_ms, bytes: bytes.to_vec(), has_changed: false, is_torn: false }))
-    }
-
-    fn put_restored(&self, batch: &mut Batch, key: &[u8], part: &Restored, version: Version) {
-        match (part.of, key.first_chunk()) {
-            (Some(of), _) => self.put_head(batch, &Head { key, of, deadline_ms: part.deadline_ms, bytes: &part.bytes }, version),
-            (None, Some(id)) => self.put_node(batch, u64::from_be_bytes(*id), Some(&part.bytes), version),
-            (None, None) => {}
-        }
-    }
 }
 
 /// The key of a row. No byte of it is 0: such bytes would be escaped in its place.
 fn key_of(row: u64) -> [u8; ROW_KEY_BYTES] {
     std::array::from_fn(|at| 0x80 | (row >> (7 * (ROW_KEY_BYTES - 1 - at))) as u8)
-}
-
-/// Rows with their versions.
-type Rows = Vec<(Version, Vec<u8>)>;
-
-/// A part as it was stored, and what rows make of it.
-struct Restored {
-    version: Version,
-    /// None: a node.
-    of: Option<CollectionType>,
-    deadline_ms: WallMs,
-    bytes: Vec<u8>,
-    has_changed: bool,
-    /// It lacks a change, so later ones do not fit.
-    is_torn: bool,
-}
-
-fn damaged(what: Malformed) -> EngineError {
-    EngineError::corrupt("a row of changes", 0, what)
 }

@@ -11,7 +11,7 @@
 //! | `run`, `view`, `pins`, `program` | running commands, and what they see |
 //! | `long`, `stage`, `scripting` | those that take long; scripts |
 //! | `commit`, `computed`, `audience` | storing what commands came to, and telling of it |
-//! | `kept`, `edit`, `changes` | parts of collections in memory, and what is stored of their changes |
+//! | `kept`, `edit`, `changes`, `replay` | parts of collections in memory, and what is stored of their changes |
 //! | `ranking` | orders of sorted sets in memory |
 //! | `turns`, `watchers` | who has a database alone; who watches keys |
 //! | `whole`, `counts` | what concerns all keys; how many there are |
@@ -39,6 +39,7 @@ pub mod pins;
 pub mod places;
 pub mod program;
 pub mod ranking;
+mod replay;
 pub mod room;
 pub mod run;
 pub mod scripting;

@@ -1,0 +1,183 @@
+//! Reads the rows of changes (`changes`) after a restart, and when a node begins to lead. A change is made if its row is newer than the
+//! part that it belongs to, so it does no harm to read the rows again.
+
+use super::changes::ROW_KEY_BYTES;
+use super::edit::Change;
+use super::kept::Head;
+use super::partition::Partition;
+use super::places::{PLACES, place_of};
+use crate::base::codec::{Malformed, Reader};
+use crate::base::record::{Body, Cell as Stored, CollectionType, Kind, Version};
+use crate::base::time::WallMs;
+use crate::command::db::Space;
+use crate::engine::{Batch, EngineError};
+use crate::io::signal::all;
+use crate::limits::CORE_READS_MAX;
+use std::time::Duration;
+
+/// While flushes and merges do not keep up.
+const PAUSE: Duration = Duration::from_millis(5);
+/// Parts that are stored at once, and rows that are listed at once.
+const AT_ONCE: usize = 256;
+/// Rows can name some 100,000 parts, and each wait for the disk lets a merge have a slice. So many are read together.
+const READS_AT_ONCE: usize = CORE_READS_MAX / 2;
+/// Changes are sorted in so many ranges of places, one at a time.
+const SHELVES: usize = 256;
+
+/// Rows with their versions.
+type Rows = Vec<(Version, Vec<u8>)>;
+
+/// A change with the version of its row, and the place of its part.
+struct Dated<'r> {
+    place: u64,
+    version: Version,
+    change: Change<'r>,
+}
+
+/// A part as it was stored, and what rows make of it.
+struct Restored {
+    version: Version,
+    /// None: a node.
+    of: Option<CollectionType>,
+    deadline_ms: WallMs,
+    bytes: Vec<u8>,
+}
+
+fn damaged(what: Malformed) -> EngineError {
+    EngineError::corrupt("a row of changes", 0, what)
+}
+
+impl Partition {
+    /// Makes the changes that only rows have. Before anybody sees the partition.
+    ///
+    /// # Errors
+    /// Of the disk; a row that makes no sense.
+    pub async fn make_changes(&self) -> Result<(), EngineError> {
+        if !self.has(Space::Changes) {
+            return Ok(());
+        }
+        let (rows, old) = self.rows_of_changes().await?;
+        let changes = self.by_part(&rows).await?;
+        let parts: Vec<&[Dated<'_>]> = changes.chunk_by(|one, next| one.change.of == next.change.of).collect();
+        for some in parts.chunks(AT_ONCE) {
+            let mut changed = Vec::new();
+            for few in some.chunks(READS_AT_ONCE) {
+                for part in all(few.iter().map(|changes| self.changed_part(changes)).collect()).await {
+                    changed.extend(part?);
+                }
+            }
+            if !changed.is_empty() {
+                self.wait_for_room().await;
+                self.commit_rows(false, |batch, version| {
+                    changed.iter().for_each(|(key, part)| self.put_restored(batch, key, part, version))
+                })?;
+            }
+            self.io().yield_now().await;
+        }
+        for some in old.chunks(AT_ONCE) {
+            self.wait_for_room().await;
+            self.commit_rows(false, |batch, version| {
+                let gone = Stored::tombstone(version);
+                some.iter().for_each(|key| batch.push(self.key(Space::Changes, key), Kind::Head, b"", &gone));
+            })?;
+            self.io().yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_room(&self) {
+        while self.engine().is_behind() {
+            self.io().sleep(PAUSE).await;
+        }
+    }
+
+    /// All rows, the oldest first; and the keys of those that are never written over, as earlier programs named them.
+    async fn rows_of_changes(&self) -> Result<(Rows, Vec<Vec<u8>>), EngineError> {
+        let (mut rows, mut old, mut from) = (Vec::new(), Vec::new(), Some(self.token_at(0)));
+        while let Some(token) = from {
+            let (heads, next) = self.page(Space::Changes, token, AT_ONCE).await?;
+            for few in heads.chunks(READS_AT_ONCE) {
+                for row in all(few.iter().map(|head| self.engine().read_value(self.key(Space::Changes, &head.key), 0)).collect()).await {
+                    rows.extend(row?.map(|row| (row.version, row.bytes)));
+                }
+            }
+            old.extend(heads.into_iter().map(|head| head.key).filter(|key| key.len() != ROW_KEY_BYTES));
+            from = next;
+        }
+        rows.sort_unstable_by_key(|(version, _)| *version);
+        Ok((rows, old))
+    }
+
+    /// The changes of these rows. Those of one part stand together, the oldest first. Parts come as tables have them, so neighbours share
+    /// a read.
+    async fn by_part<'r>(&self, rows: &'r Rows) -> Result<Vec<Dated<'r>>, EngineError> {
+        let mut shelves: Vec<Vec<Dated<'r>>> = std::iter::repeat_with(Vec::new).take(SHELVES).collect();
+        for (version, row) in rows {
+            let mut reader = Reader::new(row);
+            while !reader.is_empty() {
+                let change = Change::read(&mut reader).map_err(damaged)?;
+                let place = place_of(change.of.1);
+                shelves[(place / (PLACES / SHELVES as u64)) as usize].push(Dated { place, version: *version, change });
+            }
+            self.breathe().await;
+        }
+        let mut sorted = Vec::with_capacity(shelves.iter().map(Vec::len).sum());
+        for mut shelf in shelves {
+            // It is stable, so changes stay in their order.
+            shelf.sort_by_key(|dated| (dated.place, dated.change.of));
+            sorted.append(&mut shelf);
+            self.breathe().await;
+        }
+        Ok(sorted)
+    }
+
+    /// A new leader of a cluster must go on talking to its followers meanwhile.
+    async fn breathe(&self) {
+        if self.io().slice_is_over() {
+            self.io().yield_now().await;
+        }
+    }
+
+    /// The key of a part, and what its changes make of it. None: it has gone since, or it is stored with all of them.
+    async fn changed_part<'r>(&self, changes: &[Dated<'r>]) -> Result<Option<(&'r [u8], Restored)>, EngineError> {
+        let (space, key) = changes[0].change.of;
+        let Some(mut part) = self.stored_part(space, key).await? else { return Ok(None) };
+        let (stored, mut has_changed) = (part.version, false);
+        for Dated { change, .. } in changes.iter().filter(|dated| dated.version > stored) {
+            match change.make(&mut part.bytes) {
+                Ok(()) => has_changed = true,
+                // Of what was salvaged, changes between may be missing. Later ones do not fit then.
+                Err(_) if self.engine().is_copy() => break,
+                Err(what) => return Err(damaged(what)),
+            }
+        }
+        Ok(has_changed.then_some((key, part)))
+    }
+
+    /// None: it has gone, or nobody can read it, and whoever asks for it is told.
+    async fn stored_part(&self, space: Space, key: &[u8]) -> Result<Option<Restored>, EngineError> {
+        let found = match self.engine().read(self.key(space, key)).await {
+            Err(EngineError::Corrupt { .. }) => return Ok(None),
+            found => found?,
+        };
+        let now_ms = self.io().wall_ms();
+        let Some(cell) = found.cell().filter(|cell| cell.expiry.deadline_ms == 0 || cell.expiry.deadline_ms > now_ms) else {
+            return Ok(None);
+        };
+        let (of, bytes) = match cell.body {
+            Body::Bytes(bytes) if space == Space::Nodes => (None, bytes),
+            Body::Collection { of, context, .. } if space == Space::Keys => (Some(of), context),
+            _ => return Ok(None),
+        };
+        let (version, deadline_ms) = (cell.version, cell.expiry.deadline_ms);
+        Ok(Some(Restored { version, of, deadline_ms, bytes: bytes.to_vec() }))
+    }
+
+    fn put_restored(&self, batch: &mut Batch, key: &[u8], part: &Restored, version: Version) {
+        match (part.of, key.first_chunk()) {
+            (Some(of), _) => self.put_head(batch, &Head { key, of, deadline_ms: part.deadline_ms, bytes: &part.bytes }, version),
+            (None, Some(id)) => self.put_node(batch, u64::from_be_bytes(*id), Some(&part.bytes), version),
+            (None, None) => {}
+        }
+    }
+}
