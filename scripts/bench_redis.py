@@ -19,9 +19,10 @@ from dataclasses import dataclass, replace
 from measure import MIB, Missing, Node, bounded, pinned, result, say, scaled
 
 PASSES = 3
+ROUNDS = 7
 SECONDS_MAX = 600
 KEYS = scaled(100_000, 1_000)
-REQUESTS = scaled(300_000, 20_000)
+REQUESTS = scaled(200_000, 20_000)
 MEMBERS = scaled(2_000_000, 20_000)
 # Commands of one pipeline or transaction, and elements that are restored.
 TOGETHER = scaled(1_000_000, 20_000)
@@ -68,12 +69,9 @@ def bench(server: Server, command: str, pipeline: int, requests: int, keys: int 
 
 
 def race(servers: list[Server], command: str, pipeline: int, requests: int, keys: int = KEYS) -> dict[str, Pass]:
-    """The median pass of each server."""
-    passes: dict[str, list[Pass]] = {server.name: [] for server in servers}
-    for _ in range(PASSES):
-        for server in servers:
-            passes[server.name].append(bench(server, command, pipeline, requests, keys))
-    return {name: sorted(each, key=lambda one: one.cpu_us)[PASSES // 2] for name, each in passes.items()}
+    """A pass of each server, from the round with the median ratio of their costs. The machine's speed drifts less within one round."""
+    rounds = [{server.name: bench(server, command, pipeline, requests, keys) for server in servers} for _ in range(ROUNDS)]
+    return sorted(rounds, key=lambda one: one[servers[0].name].cpu_us / one[servers[-1].name].cpu_us)[ROUNDS // 2]
 
 
 def costs(servers: list[Server]) -> None:
@@ -312,7 +310,7 @@ def secured(ours: Server, theirs: Server, ca: str) -> None:
         bench(server, WRITES["SET"], 16, 3 * KEYS)
     report("GET over TLS, P=1", race(servers, get, 1, REQUESTS // 4), 0.9)
     report("GET over TLS, P=16", race(servers, get, 16, 2 * REQUESTS), 0.6)
-    report("a new TLS connection", race([replace(server, flags=(*tls, "-k", "0")) for server in servers], get, 1, 2000), 1.0)
+    report("a new TLS connection", race([replace(server, flags=(*tls, "-k", "0")) for server in servers], get, 1, 500), 1.0)
     rules = ["on", ">pw", "+@read", *("~%s%d:*" % (stem, at) for stem in ("app", "key", "user") for at in range(33)), "~key:*"]
     subprocess.run(["redis-cli", "-e", "-p", str(ours.port), "acl", "setuser", "app", *rules], capture_output=True, timeout=60, check=True)
     for pipeline, requests in ((1, REQUESTS // 2), (16, 5 * REQUESTS)):

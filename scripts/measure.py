@@ -73,11 +73,10 @@ def bounded(row, figure, got, low=None, high=None, unit="", digits=2, **details)
     result(row, figure, wanted + unit if wanted else "", "%.*f%s" % (digits, got, unit), ok, value=got, **details)
 
 
-def cpu_seconds(pid):
-    """User and system time of a process and its threads."""
-    with open("/proc/%d/stat" % pid) as stat:
-        fields = stat.read().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+def cpu_seconds(pid: int) -> float:
+    """User and system time of a process and its threads. /proc has it only in steps of 10 ms, a tenth of a short pass."""
+    # What clock_getcpuclockid(3) gives on Linux.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 class Missing(Exception):
