@@ -70,7 +70,7 @@ impl Drop for Local {
 #[test]
 fn what_is_put_on_one_node_is_got_from_another_when_one_is_killed_too() {
     let folder = Folder::new();
-    let mut local = Local::start(folder.path(), free_port());
+    let local = Local::start(folder.path(), free_port());
     let all = ["put", "greeting", "hello", "--level", "all"];
     let began = Instant::now();
     // Until all have heard that the cluster is founded.
