@@ -127,6 +127,8 @@ impl Run {
 
     /// Whether a node may start, as far as others remember it.
     pub(super) fn may_start(&mut self, node: usize) -> bool {
+        // The question of its last life has ended with that.
+        self.nodes[node].asking = None;
         if self.air.is_none() || self.setup.planted == Some(Planted::OlderFolderServes) {
             return true;
         }
