@@ -26,7 +26,7 @@ use std::time::Duration;
 const LOADED_BYTES_FREE: usize = 64 * 1024;
 /// A bundle ends where its client has so many bytes of answers to take.
 const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
-/// Scripts that take longer together run one by one, so that the slow log gets the time of each.
+/// Scripts that take longer together run one by one. Others are served between them then, and the slow log gets the time of each.
 const BUNDLE_SCRIPTS_MAX: Duration = Duration::from_millis(1);
 /// More keys than these are not written within one turn.
 const WRITTEN_AT_ONCE: usize = 8192;
@@ -239,6 +239,9 @@ impl Partition {
             if writes.memory() > writes.memory_max {
                 return Err(Hindrance::Failed(EngineError::TooLarge));
             }
+            if scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX) {
+                return Err(Hindrance::Long);
+            }
             attempt.ran.set(attempt.ran.get() + 1);
             if attempt.bundle.is_some() && answer.out.len() >= BUNDLE_ANSWERS_BYTES {
                 break;
@@ -247,9 +250,6 @@ impl Partition {
                 // The next command has its own.
                 attempt.pins.borrow_mut().clear();
             }
-        }
-        if scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX) {
-            return Err(Hindrance::Long);
         }
         // It begins anew, and then sees the newest of all keys.
         if view.sight == Sight::Mixed || view.sight == Sight::Older && !writes.is_empty() {
