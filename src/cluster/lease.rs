@@ -162,7 +162,12 @@ impl Vouchers {
     /// Whether the group may answer a read from its applied data. `now` was read after the read had arrived: the core may have stood still
     /// in between.
     pub fn may_read<P: Clone>(&self, now: Mono, leases: &Leases, group: &Group<P>) -> bool {
-        let holds = |node| self.eras.iter().any(|(from, era)| *from == node && leases.holds(now, node, *era));
+        self.may_read_by(now, leases, group, |node| node)
+    }
+
+    /// The same where `leases` knows cores: `grantor` names the one that has the group at a node.
+    pub fn may_read_by<P: Clone>(&self, now: Mono, leases: &Leases, group: &Group<P>, grantor: impl Fn(NodeId) -> u64) -> bool {
+        let holds = |node| self.eras.iter().any(|(from, era)| *from == node && leases.holds(now, grantor(node), *era));
         let is_current = |node| self.term == group.term() && holds(node);
         group.is_ready() && group.members().agree(|node| node == group.me() || is_current(node))
     }

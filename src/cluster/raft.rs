@@ -30,6 +30,7 @@
 
 #[cfg(test)]
 mod checker;
+pub mod codec;
 #[cfg(test)]
 mod dialogue;
 mod election;

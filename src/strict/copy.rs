@@ -3,10 +3,10 @@
 //! The leader may have forgotten the entries behind the snapshot by the time it is sent. Then it sends another one, without the tables that
 //! the replica has got already. So each pass is shorter than the last, as long as the network is faster than the writes.
 
-use super::codec::{put_id, put_members, read_id, read_members};
 use super::folder::Start;
 use super::replica::{Over, Replica};
 use crate::base::codec::{Malformed, Reader};
+use crate::cluster::raft::codec::{put_id, put_members, read_id, read_members};
 use crate::cluster::raft::members::Members;
 use crate::cluster::raft::message::{EntryId, NodeId};
 use crate::engine::EngineError;

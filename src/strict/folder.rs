@@ -1,11 +1,11 @@
 //! The folder of a replica. `data-N` has an engine's tables, and `log` what the group has logged since. `START` names the data that counts
 //! and says where the log begins. It is replaced in one step, and with it the data.
 
-use super::codec::{Payload, put_id, put_members, put_some, read_id, read_members, read_record, read_some};
 use super::replica::Replica;
 use crate::base::checksum::hash64;
 use crate::base::codec::{Malformed, Reader, put_varint};
 use crate::base::record::core_of;
+use crate::cluster::raft::codec::{Payload, put_id, put_members, put_some, read_id, read_members, read_record, read_some};
 use crate::cluster::raft::members::Members;
 use crate::cluster::raft::message::{Change, EntryId, NodeId};
 use crate::cluster::raft::{Group, recover};

@@ -3,10 +3,10 @@
 //! A leader's engine has its writes before they are decided. So its life ends when it is deposed, and the next one begins with what is on
 //! disk, as after a restart. Tables never hold what is undecided. A life also ends when the replica goes on with other data.
 
-use super::codec::read_letter;
 use super::lines::keep_pulsing;
 use super::replica::{Over, Replica};
 use super::{Planted, Setup, copy, figures, folder, founding};
+use crate::cluster::raft::codec::read_letter;
 use crate::engine::EngineError;
 use crate::io::signal::{Either, either, race};
 use crate::io::{Class, Io};

@@ -1,7 +1,7 @@
 //! The connections over which a replica sends letters to the others. Letters on a broken connection are lost; the group repeats what
 //! matters. The receiver sends a pulse back, so a path that has gone silent is dialled anew without waiting for TCP.
 
-use super::codec::{Letter, put_letter};
+use crate::cluster::raft::codec::{Letter, put_letter};
 use crate::cluster::raft::message::NodeId;
 use crate::io::signal::{Signal, race};
 use crate::io::{Class, Io, Socket};

@@ -6,13 +6,12 @@
 //! | --- | --- |
 //! | `life` | a replica from opening to closing, and the connections that come to it |
 //! | `replica` | the group's log, elections, leases and clock; decided entries go to the engine |
-//! | `lines`, `codec` | connections between replicas; what they say and log |
+//! | `lines` | connections between replicas |
 //! | `copy` | data for a replica that lacks too much of the log |
 //! | `founding` | a new group where none can elect a leader; dropping data that has moved |
 //! | `folder` | the files of a replica, its snapshots, and their verification |
 //! | `figures` | metrics |
 
-mod codec;
 mod copy;
 mod figures;
 mod folder;

@@ -7,13 +7,13 @@ mod apply;
 mod journal;
 mod timers;
 
-use super::codec::{Letter, Payload, put_record};
 use super::folder::{self, LAYOUT, LOG, Recovered, Start};
 use super::lines::Lines;
 use super::{Planted, Setup};
 use crate::base::time::Mono;
 use crate::cluster::lease::{Era, Leases, Vouchers};
 use crate::cluster::raft::Group;
+use crate::cluster::raft::codec::{Letter, Payload, put_record};
 use crate::cluster::raft::members::Members;
 use crate::cluster::raft::message::{Body, Change, EntryId, Message, NodeId};
 use crate::cluster::raft::seal::{Durable, Output, Promise, Sealed};

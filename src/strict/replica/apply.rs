@@ -2,11 +2,11 @@
 
 use super::{Over, Replica};
 use crate::base::time::Mono;
+use crate::cluster::raft::codec::{Payload, read_batch};
 use crate::cluster::raft::members::Members;
 use crate::cluster::raft::message::{Data, EntryId};
 use crate::engine::{EngineError, Seq};
 use crate::io::signal::race;
-use crate::strict::codec::{Payload, read_batch};
 use crate::strict::folder::Start;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -1,11 +1,11 @@
 //! The leader's side of the log. Its engine has its own writes at once; those of one or more turns become one entry.
 
 use super::{Over, Replica};
+use crate::cluster::raft::codec::{begin_batch, put_batch};
 use crate::engine::format::wal::RECORD_BYTES_MAX;
 use crate::engine::log::Journal;
 use crate::engine::{EngineError, Seq};
 use crate::strict::Planted;
-use crate::strict::codec::{begin_batch, put_batch};
 
 /// Writers wait while so many bytes wait for an entry.
 const PENDING_BYTES_MAX: usize = 2 << 20;

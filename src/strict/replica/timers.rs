@@ -7,12 +7,12 @@
 use super::{Over, Replica};
 use crate::base::time::{Mono, WallMs, hlc_ms};
 use crate::cluster::lease::GRANTED;
+use crate::cluster::raft::codec::Letter;
 use crate::cluster::raft::message::NodeId;
 use crate::engine::EngineError;
 use crate::io::signal::race;
 use crate::limits::CLOCK_SKEW_MS_MAX;
 use crate::strict::Planted;
-use crate::strict::codec::Letter;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

@@ -111,7 +111,7 @@ pub fn read_members(reader: &mut Reader<'_>) -> Result<Members, Malformed> {
     Ok(Members { epoch, voters: nodes()?, next: nodes()?, learners: nodes()? })
 }
 
-fn put_entry(out: &mut Vec<u8>, entry: &Entry<Payload>) {
+pub fn put_entry(out: &mut Vec<u8>, entry: &Entry<Payload>) {
     put_varint(out, entry.term);
     match &entry.data {
         Data::Empty => out.push(0),
@@ -126,7 +126,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry<Payload>) {
     }
 }
 
-fn read_entry(reader: &mut Reader<'_>) -> Result<Entry<Payload>, Malformed> {
+pub fn read_entry(reader: &mut Reader<'_>) -> Result<Entry<Payload>, Malformed> {
     let term = reader.varint()?;
     let data = match reader.u8()? {
         0 => Data::Empty,
