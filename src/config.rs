@@ -114,6 +114,9 @@ pub struct Config {
     pub redis: Option<SocketAddr>,
     /// Nobody has named that port: where it is taken, the node serves without it.
     pub is_redis_optional: bool,
+    /// Where clients of Redis Cluster connect, and the strict namespace that they see; `None`: nowhere, and the oldest.
+    pub redis_cluster: Option<SocketAddr>,
+    pub redis_cluster_namespace: Option<String>,
     /// Holds the password of the Redis port.
     pub redis_password_file: Option<PathBuf>,
     /// What is said of its settings, in the words of CONFIG SET. `timeout` is that of native clients, too.
@@ -164,6 +167,12 @@ pub struct Settings {
     /// Port for Redis clients; 0 draws a free one, off leaves it out
     #[arg(long, value_name = "N")]
     pub redis_port: Option<parse::Port>,
+    /// Port that shows a strict namespace to clients of Redis Cluster; 0 draws a free one. There is none unless said
+    #[arg(long, value_name = "N")]
+    pub redis_cluster_port: Option<u16>,
+    /// The strict namespace that this port shows; the oldest unless said
+    #[arg(long, value_name = "NAME")]
+    pub redis_cluster_namespace: Option<String>,
     /// File with the password of the Redis port; the one of secret-file unless said
     #[arg(long, value_name = "FILE")]
     pub redis_password_file: Option<PathBuf>,
@@ -289,6 +298,8 @@ impl Settings {
             port: self.port.or(under.port),
             admin_port: self.admin_port.or(under.admin_port),
             redis_port: self.redis_port.or(under.redis_port),
+            redis_cluster_port: self.redis_cluster_port.or(under.redis_cluster_port),
+            redis_cluster_namespace: self.redis_cluster_namespace.or(under.redis_cluster_namespace),
             redis_password_file: self.redis_password_file.or(under.redis_password_file),
             redis_durability: self.redis_durability.or(under.redis_durability),
             redis_memory: self.redis_memory.or(under.redis_memory),
@@ -351,6 +362,7 @@ impl Settings {
             return Err(Refusal::config(format!("port and admin-port are both {}; give them different ones", native.port())));
         }
         let redis = self.redis(native, admin)?;
+        let redis_cluster = self.redis_cluster(native, admin, redis)?;
         let (insecure, security) = (self.insecure.unwrap_or(false), Security::of(&self)?);
         if insecure && self.secret_file.is_some() {
             return Err(Refusal::config("insecure and secret-file contradict each other; leave one out"));
@@ -380,6 +392,8 @@ impl Settings {
             },
             redis,
             is_redis_optional: self.redis_port.is_none(),
+            redis_cluster,
+            redis_cluster_namespace: self.redis_cluster_namespace,
             redis_password_file: self.redis_password_file.or_else(|| self.secret_file.clone()),
             redis_settings,
             secret_file: self.secret_file,
@@ -412,6 +426,19 @@ impl Settings {
                 Err(Refusal::config(format!("{name} and redis-port are both {port}; give them different ones")))
             }
             Some(_) => Ok(None),
+            None => Ok(Some(SocketAddr::new(native.ip(), port))),
+        }
+    }
+
+    /// Where clients of Redis Cluster connect.
+    fn redis_cluster(&self, native: SocketAddr, admin: SocketAddr, redis: Option<SocketAddr>) -> Result<Option<SocketAddr>, Refusal> {
+        let others = [("port", Some(native)), ("admin-port", Some(admin)), ("redis-port", redis)];
+        let Some(port) = self.redis_cluster_port else {
+            let why = "redis-cluster-namespace needs a redis-cluster-port";
+            return if self.redis_cluster_namespace.is_some() { Err(Refusal::config(why)) } else { Ok(None) };
+        };
+        match others.into_iter().find(|(_, other)| port != 0 && other.is_some_and(|other| other.port() == port)) {
+            Some((name, _)) => Err(Refusal::config(format!("{name} and redis-cluster-port are both {port}; give them different ones"))),
             None => Ok(Some(SocketAddr::new(native.ip(), port))),
         }
     }

@@ -46,6 +46,12 @@ pub const DATABASES: u8 = 16;
 /// Their namespaces have numbers from here on, above those that clients of the native protocol make.
 pub const DATABASE_NAMESPACE_FIRST: u32 = 4096;
 const _: () = assert!(NAMESPACES_MAX < DATABASE_NAMESPACE_FIRST as usize);
+/// Hidden namespaces, which have the logs and the data of strict ones.
+pub const PARTITION_NAMESPACES: std::ops::Range<u32> = 1024..DATABASE_NAMESPACE_FIRST;
+/// What one request writes to a strict namespace. It must fit into a record of the log together with what comes before it.
+pub const STRICT_WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX / 2;
+/// How long one command or script of a strict namespace may run. Its partition waits meanwhile.
+pub const STRICT_RUN_MS_MAX: u64 = 5_000;
 /// The largest request of the Redis port.
 pub const REDIS_REQUEST_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
 /// The largest answer to a command that may ask for one value several times, such as MGET.

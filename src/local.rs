@@ -17,6 +17,7 @@ use torture::Torture;
 
 /// From one node's ports to the next one's.
 const PORT_STEP: u16 = 100;
+const SLOTS_ABOVE: u16 = 78;
 const REDIS_ABOVE: u16 = 79;
 const ADMIN_ABOVE: u16 = 80;
 const GOSSIP_ABOVE: u16 = 90;
@@ -78,6 +79,15 @@ impl Plan<'_> {
             warn(&format!("port {} is in use, so node {node} serves no Redis clients; --port moves all ports", address.port()));
             self.taken.push(address.port());
         }
+        for port in (1..=self.run.nodes).map(|node| self.port(node) + SLOTS_ABOVE).collect::<Vec<_>>() {
+            if host::await_ports(&[Some(SocketAddr::from(([127, 0, 0, 1], port)))], None) == PortsWait::Ended {
+                return false;
+            }
+            if !host::is_port_free(SocketAddr::from(([127, 0, 0, 1], port))) {
+                warn(&format!("port {port} is in use, so its node serves no clients of Redis Cluster; --port moves all ports"));
+                self.taken.push(port);
+            }
+        }
         true
     }
 
@@ -94,6 +104,9 @@ impl Plan<'_> {
         command.arg("--data").arg(self.data(node)).args(["--port", &port.to_string(), "--admin-port", &(port + ADMIN_ABOVE).to_string()]);
         let redis = port + REDIS_ABOVE;
         command.args(["--redis-port", &if self.taken.contains(&redis) { "off".to_owned() } else { redis.to_string() }]);
+        if !self.taken.contains(&(port + SLOTS_ABOVE)) {
+            command.args(["--redis-cluster-port", &(port + SLOTS_ABOVE).to_string()]);
+        }
         command.args(["--cores", &cpu.to_string(), "--spin-us", "0", "--quiet", "--memory", &format!("{memory_mib}MiB")]);
         if let Some(dir) = &self.run.tls_dir {
             command.arg("--tls-dir").arg(dir);

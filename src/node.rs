@@ -24,6 +24,7 @@ use crate::shard::common::annex::DATABASES_FOLDER;
 use crate::shard::common::mailbox;
 use crate::shard::common::mailbox::MailboxEnds;
 use crate::shard::common::plan::RedisPlan;
+use crate::shard::common::plan::SlotsPlan;
 use crate::shard::common::plan::{Plan, StartFailure};
 use crate::shard::common::stats::Board;
 use crate::shard::start;
@@ -112,7 +113,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let guard = security::Guard::new(config).map_err(|why| Failure::new(exit::CONFIG, why))?;
     let (held, is_new) = folder::take(config)?;
     let gossip = config.cluster.as_ref().map(|cluster| cluster.gossip);
-    match host::await_ports(&[Some(config.native), Some(config.admin), gossip], gossip) {
+    match host::await_ports(&[Some(config.native), Some(config.admin), config.redis_cluster, gossip], gossip) {
         PortsWait::Free => {}
         PortsWait::InUse(address) => return Err(port_in_use(config, address)),
         PortsWait::Ended => return Ok(exit::CLEAN),
@@ -155,6 +156,7 @@ fn port_in_use(config: &Config, address: SocketAddr) -> Failure {
     let flag = match address {
         native if native == config.native => "--port",
         admin if admin == config.admin => "--admin-port",
+        slots if Some(slots) == config.redis_cluster => "--redis-cluster-port",
         _ => "--gossip-port",
     };
     let ours = [("--port", Some(config.native)), ("--admin-port", Some(config.admin)), ("--redis-port", config.redis)];
@@ -212,7 +214,9 @@ type Secrets = (Option<Vec<u8>>, Option<Vec<u8>>, Arc<crate::shard::common::user
 
 fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<&Membership>, tell: mpsc::Sender<News>) -> Plan {
     let say = tell.clone();
-    let cluster = membership.map(|membership| membership.plan(Box::new(move |line| drop(say.send(News::Said(line.to_owned()))))));
+    let is_restored = config.cluster.as_ref().is_some_and(|cluster| cluster.restored);
+    let cluster =
+        membership.map(|membership| membership.plan(is_restored, Box::new(move |line| drop(say.send(News::Said(line.to_owned()))))));
     let cores = config.cores.len();
     let memory_bytes = (config.memory_bytes - config.redis_memory_bytes.unwrap_or(0)) as usize / cores;
     let engine = EngineConfig {
@@ -242,6 +246,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             password,
             settings: config.redis_settings.clone(),
             is_optional: config.is_redis_optional,
+            slots: SlotsPlan { listen: config.redis_cluster, namespace: config.redis_cluster_namespace.clone(), bound: Arc::default() },
         },
         redis_port: 0.into(),
         publish_every: Duration::from_millis(500),
@@ -465,7 +470,9 @@ fn hints(node: &Watched<'_>, native: SocketAddr, admin: &str, redis: Option<Sock
 fn announce(node: &Watched<'_>, address: SocketAddr, admin: &str, service: &mut Service, say: &dyn Fn(&str), warn: &dyn Fn(&str)) {
     let redis = redis_address(node, warn);
     let of_redis = redis.as_ref().map_or(String::new(), |redis| format!(" redis={redis}"));
-    say(&format!("ready native={address} admin={admin}{of_redis}"));
+    let slots = node.config.redis_cluster.map(|wanted| SocketAddr::new(wanted.ip(), node.plan.redis.slots.port()));
+    let of_slots = slots.map_or(String::new(), |slots| format!(" redis-cluster={slots}"));
+    say(&format!("ready native={address} admin={admin}{of_redis}{of_slots}"));
     service.ready(host::mono(), &format!("serving, native={address} admin={admin} cores={}", node.config.cores.len()));
     if !node.config.quiet {
         warn(&node.config.cores_said);

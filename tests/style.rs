@@ -45,9 +45,10 @@ const SHARD_ARROWS: &[(&str, &[&str])] = &[
     ("replica", &["flow", "common"]),
     ("keyspace", &["flow", "common"]),
     ("merging", &["flow", "common", "replica"]),
-    ("front", &["flow", "common", "replica", "keyspace", "merging"]),
+    ("partitions", &["flow", "common", "replica", "keyspace", "merging"]),
+    ("front", &["flow", "common", "replica", "keyspace", "merging", "partitions"]),
     ("adopt", &["common", "replica", "keyspace"]),
-    ("start", &["flow", "common", "replica", "keyspace", "merging", "front", "adopt"]),
+    ("start", &["flow", "common", "replica", "keyspace", "merging", "partitions", "front", "adopt"]),
 ];
 
 /// Rooms that lie in one folder.

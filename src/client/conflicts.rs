@@ -22,7 +22,7 @@ pub struct Siblings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyInfo {
     pub namespace: String,
-    /// `siblings`, `crdt` or `merge:NAME`.
+    /// `siblings`, `crdt`, `merge:NAME`, or `strict`.
     pub policy: String,
     /// The number under which the Redis port shows it.
     pub redis_database: Option<u8>,
@@ -110,7 +110,13 @@ macro_rules! methods {
                 data::read(self.command(catalog(&create(policy, options)))$($wait)*?)
             }
 
-            /// Lets such a namespace stand behind a database of the Redis port, or behind none.
+            /// Makes a strict namespace: each key has one leader, so conditions and all commands of `data` work in a cluster.
+            pub $($async)? fn namespace_create_strict(self: $this, name: &str, options: NamespaceOptions) -> Result<(), ClientError> {
+                let policy = PolicyInfo { namespace: name.to_owned(), policy: "strict".to_owned(), redis_database: None };
+                self.namespace_create_merging(&policy, options)$($wait)*
+            }
+
+            /// Lets a namespace with a conflict policy stand behind a database of the Redis port, or behind none.
             pub $($async)? fn set_redis_database(self: $this, namespace: &str, database: Option<u8>) -> Result<(), ClientError> {
                 data::read(self.command(catalog(&["database", namespace, &number(database)]))$($wait)*?)
             }

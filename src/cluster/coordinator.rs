@@ -78,6 +78,16 @@ pub enum Planted {
     PlainVersionVectors,
     DotUsedTwice,
     RemoveTakesUnseen,
+    /// These five are of strict namespaces. A replica acknowledges entries that are not on its disk.
+    PartitionAcknowledgesEarly,
+    /// A leader answers reads without a lease.
+    PartitionIgnoresLease,
+    /// A write that is tried again runs again.
+    PartitionRepeats,
+    /// A leader tells that a key has expired before the log's clock is there.
+    PartitionOwnClock,
+    /// A copy leaves the keys that the leader has deleted.
+    CopyKeepsDeleted,
 }
 
 /// The levels of a request.

@@ -38,13 +38,18 @@ pub struct Placement {
 impl Placement {
     /// None until the cluster is founded.
     pub fn of(topology: &Topology) -> Option<Placement> {
+        Placement::of_vnode(topology, VNODE)
+    }
+
+    /// The same for a partition of the strict namespaces.
+    pub fn of_vnode(topology: &Topology, vnode: u32) -> Option<Placement> {
         let nodes = topology.nodes();
         let ids = |places: &[u16]| places.iter().take(RF_DEFAULT).map(|at| nodes[usize::from(*at)].spec.id).collect();
         topology.is_founded().then(|| Placement {
             epoch: topology.epoch(),
-            since: topology.epoch_of(VNODE),
-            owners: ids(topology.replicas(VNODE, RF_DEFAULT).owners),
-            destination: ids(topology.destination(VNODE)),
+            since: topology.epoch_of(vnode),
+            owners: ids(topology.replicas(vnode, RF_DEFAULT).owners),
+            destination: ids(topology.destination(vnode)),
             nodes: nodes.iter().map(|node| node.spec.id).collect(),
             leaving: nodes.iter().find(|node| node.state == NodeState::Leaving).map(|node| node.spec.id),
         })
@@ -68,10 +73,21 @@ impl Placement {
     /// The first entry and the members of the group, if `me` is to found it. `members` are those that `me` knows, and `said` has what
     /// nodes have said, `me` among them.
     pub fn founding(&self, me: NodeId, members: &Members, said: &BTreeMap<NodeId, Status>) -> Option<(EntryId, Members)> {
+        self.founding_by(me, members, said, |node| node)
+    }
+
+    /// The same, where of owners with equal logs the one with the highest `rank` founds it.
+    pub fn founding_by(
+        &self,
+        me: NodeId,
+        members: &Members,
+        said: &BTreeMap<NodeId, Status>,
+        rank: impl Fn(NodeId) -> u64,
+    ) -> Option<(EntryId, Members)> {
         let silent: Vec<NodeId> = self.nodes.iter().copied().filter(|node| !said.contains_key(node)).collect();
         let has_heard_all = silent.iter().all(|node| self.leaving == Some(*node)) && self.most_owners(|node| said.contains_key(&node));
         let is_calm = said.values().all(|status| status.epoch == self.epoch && !status.has_leader);
-        let (newest, _) = said.iter().max_by_key(|(node, status)| (status.last, self.owners.contains(node), **node))?;
+        let (newest, _) = said.iter().max_by_key(|(node, status)| (status.last, self.owners.contains(node), rank(**node), **node))?;
         if self.can_elect(members) || !has_heard_all || !is_calm || *newest != me || !self.nodes.contains(&me) {
             return None;
         }

@@ -302,6 +302,9 @@ impl World {
             }
             Mail::Grant(grant) => node.leases.on_grant(now, id(from), grant),
             Mail::Raft(message, era) => {
+                if matches!(message.body, Body::AskPreVote { .. }) && self.prng.one_in(2) {
+                    node.group.disclaim(id(from), &mut node.out);
+                }
                 let needs_leave = matches!(message.body, Body::AskPreVote { .. } | Body::AskVote { is_successor: false, .. });
                 if needs_leave && !node.leases.lets_vote(now, node.group.follows(), id(from)) {
                     return;

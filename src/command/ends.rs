@@ -8,6 +8,7 @@
 use super::collection::roots_of;
 use super::db::{Content, Db, Done, New, Space, Stop, Stored, damaged};
 use super::strings::integer;
+use super::tree::child_ids;
 use crate::base::codec::Reader;
 use crate::base::time::WallMs;
 use crate::wire::resp::{Answer, Args};
@@ -71,6 +72,23 @@ pub fn remove_ended(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     }
     db.write(Space::Ends, &row, New::Absent, 0);
     out.count(listed.len());
+    Ok(())
+}
+
+/// Removes the node that a row of `Space::Remains` names, with the leaves below it. Other children get rows of their own.
+pub fn take_apart(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let row = &args[1];
+    let Some((id, &[height])) = row.split_first_chunk().map(|(id, height)| (u64::from_be_bytes(*id), height)) else {
+        return Err(damaged());
+    };
+    let children = db.look_in(Space::Nodes, &id.to_be_bytes(), |stored| match stored {
+        Some(Stored { content: Content::String(node), .. }) if height > 1 => child_ids(node),
+        _ => Ok(Vec::new()),
+    })??;
+    children.iter().for_each(|child| if height == 2 { db.drop_node(*child) } else { db.drop_tree(*child, height - 1) });
+    db.drop_node(id);
+    db.write(Space::Remains, row, New::Absent, 0);
+    out.count(children.len());
     Ok(())
 }
 

@@ -278,6 +278,9 @@ pub struct SimRun {
     /// A cluster whose clients write siblings, sets and counters on both sides of partitions
     #[arg(long, conflicts_with_all = ["cluster", "databases"])]
     pub conflicts: bool,
+    /// A cluster with a strict namespace: a Raft group for each vnode
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts"])]
+    pub strict: bool,
     /// Programs of two versions in the cluster, upgraded under way
     #[arg(long, requires = "cluster")]
     pub upgrades: bool,
@@ -572,6 +575,9 @@ enum NsVerb {
         /// What becomes of concurrent writes: newest, siblings, crdt or merge:NAME. With the last three the default level is `one`
         #[arg(long, value_name = "POLICY")]
         on_conflict: Option<String>,
+        /// Give each key one leader: conditions, increments and all types of Redis work in a cluster, and everything is linearizable
+        #[arg(long, conflicts_with = "on_conflict")]
+        strict: bool,
         /// Show it to Redis clients as this database
         #[arg(long, value_name = "N", value_parser = database_number(), requires = "on_conflict")]
         redis_database: Option<u8>,
@@ -748,9 +754,11 @@ fn manual(command: Option<&str>) -> Refusal {
 fn namespaces(verb: NsVerb) -> Result<(TargetFlags, Word), Refusal> {
     let (target, word) = match verb {
         NsVerb::List(target) => (target, Namespaces::List),
-        NsVerb::Create { name, ttl, durability, compression, levels, replicas, on_conflict, redis_database, target } => {
+        NsVerb::Create { name, ttl, durability, compression, levels, replicas, on_conflict, strict, redis_database, target } => {
             let namespace = Namespaces::Create { name, ttl, durability, compression, levels: levels.unwrap_or_default(), replicas };
-            let Some(policy) = on_conflict else { return Ok((target, Word::Namespaces(namespace))) };
+            let Some(policy) = on_conflict.or(strict.then(|| "strict".to_owned())) else {
+                return Ok((target, Word::Namespaces(namespace)));
+            };
             return Ok((target, Word::Conflicts(Conflicts::Create { namespace, policy, redis_database })));
         }
         NsVerb::Alter { name, redis_database: Some(text), target, .. } => {

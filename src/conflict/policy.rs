@@ -14,6 +14,8 @@ pub enum Policy {
     Merge(String),
     /// Counters, sets, hashes and strings merge by themselves.
     Crdt,
+    /// No writes are concurrent: each key has one leader.
+    Strict,
 }
 
 impl std::str::FromStr for Policy {
@@ -25,6 +27,7 @@ impl std::str::FromStr for Policy {
             ("newest", "") => Ok(Policy::Newest),
             ("siblings", "") => Ok(Policy::Siblings),
             ("crdt", "") => Ok(Policy::Crdt),
+            ("strict", "") => Ok(Policy::Strict),
             ("merge", name) if !name.is_empty() => Ok(Policy::Merge(name.to_owned())),
             _ => Err("a policy is newest, siblings, crdt or merge:NAME, as in merge:max".to_owned()),
         }
@@ -37,6 +40,7 @@ impl fmt::Display for Policy {
             Policy::Newest => f.write_str("newest"),
             Policy::Siblings => f.write_str("siblings"),
             Policy::Merge(name) => write!(f, "merge:{name}"),
+            Policy::Strict => f.write_str("strict"),
             Policy::Crdt => f.write_str("crdt"),
         }
     }

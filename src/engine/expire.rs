@@ -99,6 +99,8 @@ pub struct DiskExpiry {
     counts: RefCell<BTreeMap<TableId, Count>>,
     /// Tables that are not known otherwise are counted from here on.
     pub(super) opened_ms: Cell<WallMs>,
+    /// Nothing that expires later is reclaimed, whatever the wall clock shows.
+    pub(super) bound_ms: Cell<WallMs>,
     /// No deadline on disk that is still to be counted lies below.
     due_ms: Cell<WallMs>,
     lags: RefCell<Lags>,
@@ -114,6 +116,7 @@ impl DiskExpiry {
         DiskExpiry {
             counts: RefCell::default(),
             opened_ms: Cell::new(opened_ms),
+            bound_ms: Cell::new(WallMs::MAX),
             due_ms: Cell::new(0),
             lags: RefCell::default(),
             superseded: Cell::new(0),
@@ -176,7 +179,7 @@ impl Tables {
 
     /// What has expired by then is reclaimed.
     pub(super) fn reclaim_ms(&self) -> WallMs {
-        self.io.wall_ms().saturating_sub(self.config().reclaim_after_ms)
+        self.io.wall_ms().saturating_sub(self.config().reclaim_after_ms).min(self.expiry.bound_ms.get())
     }
 
     /// The same for one who has the turn. Gives the instant up to which all tables are counted.

@@ -442,7 +442,7 @@ impl Engine {
     }
 
     /// Tables may be added.
-    pub(super) fn may_grow(&self) -> Result<(), EngineError> {
+    pub fn may_grow(&self) -> Result<(), EngineError> {
         self.is_running()?;
         match () {
             () if self.core.room.is_lacking() => Err(EngineError::DiskFull),

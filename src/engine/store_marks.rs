@@ -13,6 +13,7 @@ use super::merge::may_forget;
 use super::store::{Core, Engine};
 use crate::base::record::{Body, Cell, NamespaceId, Version};
 use crate::base::time::{WallMs, hlc_ms};
+use crate::limits::PARTITION_NAMESPACES;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -80,6 +81,8 @@ impl Core {
     pub(super) fn remnant_floor(&self, namespace: NamespaceId, vnode: u32) -> Version {
         match self.config.begun_is_over_ms {
             None => Version::MAX,
+            // A new deadline comes with its value there.
+            Some(_) if PARTITION_NAMESPACES.contains(&namespace) => self.tables.manifest().state().vnodes.get(namespace, vnode).floor,
             Some(_) => self.remnant_floors.get(namespace, vnode),
         }
     }

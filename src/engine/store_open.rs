@@ -22,6 +22,7 @@ use crate::base::record::{NamespaceId, Version};
 use crate::base::time::{HybridClock, hlc_ms};
 use crate::io::signal::Signal;
 use crate::io::{Class, Io};
+use crate::limits::PARTITION_NAMESPACES;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -234,6 +235,11 @@ pub(super) fn assemble(
     let tree = tables.tree();
     for table in tree.tables() {
         namespaces.extend(table.table.properties().bounds.iter().map(|bounds| bounds.namespace));
+    }
+    if let Some(hidden) = namespaces.range(PARTITION_NAMESPACES).next().filter(|_| config.forget_after_ms.is_none()) {
+        // The wall clock may be wrong. The floor was raised by one that had been compared with others.
+        let passed_ms = hlc_ms(state.vnodes.get(*hidden, 0).floor.hlc()).min(io.wall_ms());
+        [&tables.expiry().opened_ms, &tables.expiry().bound_ms].into_iter().for_each(|time| time.set(passed_ms));
     }
     Core {
         io: io.clone(),

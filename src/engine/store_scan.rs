@@ -44,6 +44,7 @@ pub struct Head {
     pub key: Vec<u8>,
     /// None: a string.
     pub collection: Option<CollectionType>,
+    pub version: Version,
     pub deadline_ms: WallMs,
     /// Of the key and what it holds itself.
     pub bytes: usize,
@@ -293,7 +294,7 @@ impl Engine {
                 let collection = if let Body::Collection { of, .. } = cell.body { Some(of) } else { None };
                 let elsewhere = if let Body::Chunked { len } = cell.body { len as usize } else { 0 };
                 let bytes = walk.place.len() + walk.cell.len() + elsewhere;
-                found.push(Head { token, key, collection, deadline_ms: cell.expiry.deadline_ms, bytes });
+                found.push(Head { token, key, collection, version: cell.version, deadline_ms: cell.expiry.deadline_ms, bytes });
             }
         }
         Ok((found, None))

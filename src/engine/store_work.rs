@@ -14,9 +14,10 @@ use super::tables::Memory;
 use super::wal::WalStats;
 use super::{EngineError, Seq};
 use crate::base::record::{Body, NamespaceId, Version, vnode_of};
-use crate::base::time::HLC_COUNTER_BITS;
+use crate::base::time::{HLC_COUNTER_BITS, WallMs};
 use crate::io::signal::race;
 use crate::limits::DATABASE_NAMESPACE_FIRST;
+use std::ops::{Range, RangeBounds};
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -195,7 +196,7 @@ pub(super) async fn expiry_loop(core: Rc<Core>) {
             Some(after_ms) => {
                 forget_at = core.io.now().plus(Duration::from_millis((after_ms / 8).clamp(100, 600_000)));
                 let floor = core.io.wall_ms().saturating_sub(after_ms) << HLC_COUNTER_BITS;
-                raise_floors(&core, Version::put(floor, 0)).await
+                raise_floors(&core, .., Version::put(floor, 0)).await
             }
             None => Ok(()),
         };
@@ -209,7 +210,7 @@ pub(super) async fn expiry_loop(core: Rc<Core>) {
 
 /// One batch; true if more are due.
 fn expire_in_memory(core: &Core) -> bool {
-    let now_ms = core.io.wall_ms().saturating_sub(core.config.reclaim_after_ms);
+    let now_ms = core.tables.reclaim_ms();
     let mut mems = core.mems.borrow_mut();
     let Mems { active, sealed } = &mut *mems;
     let newest = |place: &[u8], version: Version| {
@@ -223,9 +224,9 @@ fn expire_in_memory(core: &Core) -> bool {
     })
 }
 
-/// Raises the floors of all vnodes of every namespace here.
-async fn raise_floors(core: &Core, floor: Version) -> Result<(), EngineError> {
-    let namespaces: Vec<NamespaceId> = core.namespaces.borrow().iter().copied().collect();
+/// Raises the floors of all vnodes of these namespaces.
+async fn raise_floors(core: &Core, namespaces: impl RangeBounds<NamespaceId>, floor: Version) -> Result<(), EngineError> {
+    let namespaces: Vec<NamespaceId> = core.namespaces.borrow().range(namespaces).copied().collect();
     if namespaces.is_empty() {
         return Ok(());
     }
@@ -247,6 +248,19 @@ fn raised(state: &State, namespace: NamespaceId, vnodes: u32, floor: Version) ->
 }
 
 impl Engine {
+    /// Lets merges drop the tombstones of these namespaces up to `floor`. For data whose replicas need none of them.
+    ///
+    /// # Errors
+    /// As `Manifest::commit`.
+    pub async fn forget_below(&self, namespaces: Range<NamespaceId>, floor: Version) -> Result<(), EngineError> {
+        self.core.checked(raise_floors(&self.core, namespaces, floor).await)
+    }
+
+    /// Expired values are reclaimed only up to this time. An engine of a cluster that has strict data waits for this after its start.
+    pub fn reclaim_until(&self, now_ms: WallMs) {
+        self.core.tables.expiry().bound_ms.set(now_ms);
+    }
+
     /// Writes everything that is in memory as tables.
     ///
     /// # Errors

@@ -96,7 +96,7 @@ impl Membership {
     }
 
     /// What the shards are told. `say` gets sentences for the operator.
-    pub fn plan(&self, say: Box<dyn Fn(&str) + Send + Sync>) -> ClusterPlan {
+    pub fn plan(&self, is_restored: bool, say: Box<dyn Fn(&str) + Send + Sync>) -> ClusterPlan {
         let (node, founding, asks_in) = (self.settled.identity.node, self.settled.founding.clone(), self.settled.asks_in);
         let alone = self.settled.alone.clone();
         let (key, boot, board) = (self.key.clone(), host::random_u64(), Some(self.board.clone()));
@@ -115,6 +115,7 @@ impl Membership {
             forget,
             late: None,
             annex: Some(Arc::default()),
+            is_restored,
         }
     }
 

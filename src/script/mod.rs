@@ -41,7 +41,7 @@ const TEXT_BYTES_MAX: usize = 8 * 1024 * 1024;
 const SCRIPT_BYTES_MAX: usize = 1024 * 1024;
 const HASH_BYTES: usize = 20;
 
-const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// The SHA-1 of a script's text.
 type Hash = [u8; HASH_BYTES];
@@ -187,6 +187,11 @@ impl Scripts {
 
     fn find(&self, name: &[u8]) -> Option<Rc<Script>> {
         self.known.borrow().by_hash.get(&hash_of(name)?).cloned()
+    }
+
+    /// The text of a script, by its name.
+    pub fn text_of(&self, name: &[u8]) -> Option<Arc<[u8]>> {
+        self.find(name).map(|script| script.text.clone())
     }
 
     pub fn has(&self, name: &[u8]) -> bool {

@@ -3,6 +3,7 @@
 //! | rooms | what they have |
 //! | --- | --- |
 //! | `front` | connections; native and Redis clients, and what they ask for |
+//! | `partitions` | strict namespaces: a Raft group for each vnode, and commands at its leader |
 //! | `keyspace` | databases: running commands, storing what they come to |
 //! | `merging` | namespaces with a conflict policy: their keys in memory, and commands at a replica |
 //! | `replica` | other nodes: requests that this core coordinates, what it answers as a replica, repair and moves |
@@ -19,5 +20,6 @@ pub mod flow;
 pub mod front;
 pub mod keyspace;
 pub mod merging;
+pub mod partitions;
 pub mod replica;
 pub mod start;

@@ -33,6 +33,7 @@ use crate::shard::front::route::carry_out_forwarded;
 use crate::shard::front::shard::Shard;
 use crate::shard::front::{session, welcome};
 use crate::shard::merging::Merging;
+use crate::shard::partitions::Partitions;
 use crate::shard::replica;
 use crate::shard::replica::cluster::Cluster;
 use crate::shard::replica::hints::Handoff;
@@ -53,6 +54,8 @@ const OVERDUE_EVERY: Duration = Duration::from_millis(10);
 const CLOCK_WAIT_MS_MAX: u64 = 250;
 /// The same in a cluster, where the clock's ceiling is laid further ahead.
 const CLUSTER_CLOCK_WAIT_MS_MAX: u64 = 5_000;
+/// How long a stopping shard waits for successors.
+const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 /// How long a closing shard waits for what is under way.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
@@ -116,6 +119,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
     let shard = assemble(io, mailbox, plan, engine, &layout).await?;
+    shard.partitions.load(plan.cluster.as_ref().is_some_and(|cluster| cluster.is_restored)).await?;
     if io.core() == 0 {
         let mut clock = shard.engine.clock();
         for _ in others.clone() {
@@ -289,6 +293,7 @@ async fn assemble(
     let redis = Redis::new(databases, common.io.wall_ms(), &plan.redis.settings);
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
+        partitions: Rc::new(Partitions::new(&shared, cluster.as_ref(), seed, memory_bytes)),
         census: Rc::new(Census::new(&common, cluster.as_ref())),
         common,
         cluster,
@@ -379,6 +384,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         if let Some(shard) = weak.upgrade() {
             shard.redis.clients.on_fulfilled(outcome.as_ref().err().map(String::as_str));
             shard.on_durable(&outcome);
+            shard.partitions.on_durable();
         }
     }));
     let board = plan.board.clone();
@@ -437,18 +443,25 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     }));
 }
 
-/// The upkeep of users and of namespaces with a conflict policy, and what other nodes ask about them.
+/// The upkeep of users, of strict namespaces and of those with a conflict policy, and what other nodes ask about them.
 fn spawn_errands(shard: &Rc<Shard>) {
     if shard.core() == 0 {
         drop(shard.io.spawn(Class::Foreground, replica::users::keep(shard.common.clone(), shard.cluster.clone())));
     }
     drop(shard.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
+    drop(shard.io.spawn(Class::Foreground, shard.partitions.clone().keep_running()));
     if let Some(cluster) = &shard.cluster {
+        let weak = Rc::downgrade(&shard.partitions);
+        let _ = cluster.may_flip.set(Box::new(move |vnodes| {
+            let partitions = weak.upgrade();
+            Box::pin(async move { if let Some(partitions) = partitions { partitions.moved(vnodes).await } else { Vec::new() } })
+        }));
         let weak = Rc::downgrade(shard);
         let _ = cluster.on_errand.set(Box::new(move |ticket, head, bytes| {
             if let Some(shard) = weak.upgrade() {
                 match Errand::decode(bytes) {
                     Ok(Errand::Users { table }) => replica::users::take(&shard.common, ticket, table),
+                    Ok(Errand::Partitions { bytes }) => shard.partitions.on_errand(ticket, head, bytes),
                     _ => shard.merging.on_errand(ticket, head, bytes),
                 }
             }
@@ -488,7 +501,7 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
         match shard.io.listen(address).await {
             Ok(listener) => {
                 plan.redis_port.store(listener.address().port(), Ordering::Relaxed);
-                drop(shard.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener)));
+                drop(shard.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, false)));
             }
             // Told in the line about the ports.
             Err(error) if plan.redis.is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {}
@@ -498,6 +511,12 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
                 return Err(failure);
             }
         }
+    }
+    if let Some(address) = plan.redis.slots.listen {
+        let listener = shard.io.listen(address).await.map_err(|error| StartFailure::Listen(address, error));
+        let listener = listener.inspect_err(|failure| shard.mailbox.tell_failure(failure))?;
+        plan.redis.slots.bound.store(listener.address().port(), Ordering::Relaxed);
+        drop(shard.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, true)));
     }
     (plan.ready)(address);
     Ok(())
@@ -515,6 +534,7 @@ async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cel
         }
         if plan.stop.load(Ordering::Acquire) {
             told.set(true);
+            hand_over(shard).await;
             shard.close();
             return;
         }
@@ -522,6 +542,15 @@ async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cel
             shard.close();
             return;
         }
+    }
+}
+
+/// Goes on serving until other nodes lead this core's partitions.
+async fn hand_over(shard: &Rc<Shard>) {
+    let until = shard.io.now().plus(HAND_OVER_MAX);
+    while !shard.partitions.leave() && shard.io.now() < until {
+        take_mail(shard);
+        shard.io.sleep(Duration::from_millis(1)).await;
     }
 }
 
@@ -593,6 +622,7 @@ fn learn_topology(shard: &Shard, topology: &Arc<Topology>) {
 /// they wrote to are woken. True: there are answers that wait for others of their connection, or writes whose turn has come.
 fn settle(shard: &Shard, has_worked: bool) -> bool {
     let any_wait = shard.pace.end_turn(shard.io.now(), &shard.engine, |later| shard.write_now(later));
+    let any_wait = shard.partitions.settle() || any_wait;
     if let Some(cluster) = &shard.cluster {
         cluster.settle();
     }

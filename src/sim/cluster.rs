@@ -550,6 +550,7 @@ impl Run {
             forget: ForgetTimes { lag_ms: self.pace.lag_ms, pause: FORGET_PAUSE, dwell: self.pace.dwell },
             late: Some(self.late.clone()),
             annex: None,
+            is_restored: false,
         };
         Plan {
             data: PathBuf::from(self.nodes[node].data()),

@@ -56,6 +56,11 @@ impl Planted {
             Planted::PlainVersionVectors => "plain_version_vectors",
             Planted::DotUsedTwice => "dot_used_twice",
             Planted::RemoveTakesUnseen => "remove_takes_unseen",
+            Planted::PartitionAcknowledgesEarly => "acknowledges_early",
+            Planted::PartitionIgnoresLease => "lease_ignored",
+            Planted::PartitionRepeats => "write_repeated",
+            Planted::PartitionOwnClock => "own_clock",
+            Planted::CopyKeepsDeleted => "copy_keeps_deleted",
         }
     }
 }

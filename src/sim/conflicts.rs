@@ -85,7 +85,7 @@ fn begin(run: &mut Run, ledger: &Rc<RefCell<Ledger>>) -> Result<(), String> {
     Ok(())
 }
 
-async fn make(io: &Io, first: SocketAddr, policy: &str, replicas: usize) -> Result<(), String> {
+pub(super) async fn make(io: &Io, first: SocketAddr, policy: &str, replicas: usize) -> Result<(), String> {
     let replicas = replicas.to_string();
     let words = ["create", &policy[..4], policy, "", "0", "sync", "none", "", &replicas].map(str::as_bytes);
     match Quiet::open(io.clone(), first).await?.ask(0, Command::Catalog { words: words[..].into() }).await? {
@@ -94,7 +94,7 @@ async fn make(io: &Io, first: SocketAddr, policy: &str, replicas: usize) -> Resu
     }
 }
 
-async fn until_true(io: &Io, mut look: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
+pub(super) async fn until_true(io: &Io, mut look: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
     let until = io.now().plus(AT_REST_MAX);
     loop {
         match look().await {

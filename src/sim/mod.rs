@@ -24,6 +24,7 @@ mod gossip_tests;
 mod off_clocks;
 mod one_fault;
 mod operator;
+pub mod partitions;
 mod programs;
 mod revenants;
 mod rot;
@@ -31,6 +32,7 @@ pub mod scenario;
 mod scenario_run;
 pub mod seeds;
 pub mod strict;
+mod tellers;
 pub mod workload;
 mod writers;
 
@@ -41,6 +43,9 @@ use crate::limits::know_next_version;
 pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     if asked.upgrades {
         know_next_version();
+    }
+    if asked.strict {
+        return seeds::run::<partitions::Partitions>(asked, say);
     }
     if asked.conflicts {
         return seeds::run::<conflicts::Conflicts>(asked, say);

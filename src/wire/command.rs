@@ -202,7 +202,7 @@ pub enum Command<'a> {
         words: &'a str,
     },
     Call(Call<'a>),
-    /// A command in the words of Redis, in a namespace with a conflict policy.
+    /// A command in the words of Redis, in a strict namespace or one with a conflict policy.
     NamespaceCall {
         words: List<'a, &'a [u8]>,
     },
@@ -286,6 +286,18 @@ pub enum Condition {
     IfAbsent,
     IfPresent,
     IfVersion(Version),
+}
+
+impl Condition {
+    /// `live`: the version of the key's value, if it has one.
+    pub fn is_met(self, live: Option<Version>) -> bool {
+        match self {
+            Condition::Always => true,
+            Condition::IfAbsent => live.is_none(),
+            Condition::IfPresent => live.is_some(),
+            Condition::IfVersion(version) => live == Some(version),
+        }
+    }
 }
 
 /// Stores a value.

@@ -99,6 +99,15 @@ impl<P: Clone> Group<P> {
         }
     }
 
+    /// Tells `to` that this replica will not lead in its term, if that is so. Where leases are renewed for all groups at once, nothing else
+    /// frees a follower from a leader that has restarted or was deposed.
+    pub fn disclaim(&self, to: NodeId, out: &mut Output<P>) {
+        if matches!(&self.role, Role::Follower) || matches!(&self.role, Role::Candidate(candidacy) if candidacy.is_pre) {
+            // The term must be durable first: after a restart in the term before, this replica could still win this one.
+            self.promise(to, Body::Freed { successor: self.me }, out);
+        }
+    }
+
     /// The leader has stopped, and `successor` takes over.
     pub(super) fn on_freed(&mut self, from: NodeId, successor: NodeId, out: &mut Output<P>) {
         if matches!(self.role, Role::Leader(_)) || self.leader.is_some_and(|leader| leader != from) {

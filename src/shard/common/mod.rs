@@ -6,6 +6,7 @@ pub mod conn;
 pub mod connections;
 pub mod dial;
 pub mod gateway;
+pub mod leaders;
 pub mod line;
 pub mod mailbox;
 pub mod namespaces;
@@ -195,7 +196,12 @@ impl Common {
     /// Whether a namespace has a conflict policy. The default one never has.
     #[inline]
     pub fn is_merging(&self, id: u32) -> bool {
-        id > NAMESPACE_DEFAULT && self.namespaces.borrow().get(id).is_some_and(|row| row.policy != Policy::Newest)
+        id > NAMESPACE_DEFAULT && self.namespaces.borrow().get(id).is_some_and(|row| !matches!(row.policy, Policy::Newest | Policy::Strict))
+    }
+
+    #[inline]
+    pub fn is_strict(&self, id: u32) -> bool {
+        id > NAMESPACE_DEFAULT && self.namespaces.borrow().get(id).is_some_and(|row| row.policy == Policy::Strict)
     }
 
     /// When a write of the namespace is acknowledged; the system's own are always on disk first.

@@ -4,10 +4,12 @@ use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
 use crate::base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, NamespaceId};
 use crate::conflict::merge::BUILT_IN;
 use crate::conflict::policy::Policy;
+use crate::limits::PARTITION_NAMESPACES;
 use crate::limits::{DATABASES, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, RF_DEFAULT, RFS};
 use crate::wire::command::{LevelsAsked, NamespaceChange, NamespaceSpec};
 use crate::wire::native::{level_flags, levels_of};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// How its tables are kept.
 pub use crate::wire::command::Compression;
@@ -30,6 +32,22 @@ pub struct Namespace {
     pub policy: Policy,
     /// The number under which the Redis port shows it; only with a conflict policy.
     pub database: Option<u8>,
+}
+
+impl Namespace {
+    /// The namespaces of the engine that have its data. The first one has its keys.
+    pub fn stored_as(&self) -> Range<NamespaceId> {
+        if self.policy == Policy::Strict { hidden_parts(self.id) } else { self.id..self.id + 1 }
+    }
+}
+
+/// Hidden namespaces of one strict namespace, some of them spare.
+pub const PARTS: u32 = 8;
+const _: () = assert!(hidden_parts(NAMESPACES_MAX as u32).end <= PARTITION_NAMESPACES.end);
+
+/// Where the parts of a strict namespace lie.
+pub const fn hidden_parts(strict: NamespaceId) -> Range<NamespaceId> {
+    PARTITION_NAMESPACES.start + strict * PARTS..PARTITION_NAMESPACES.start + (strict + 1) * PARTS
 }
 
 /// All namespaces of a node, in order of ids.
@@ -76,7 +94,7 @@ const ROW_FORMAT_REPLICAS: u64 = 4;
 const ROW_FORMAT_POLICIES: u64 = 5;
 const NO_DATABASE: u8 = u8::MAX;
 /// A replica that lost its last writes would overwrite them at the others (C1).
-const ALWAYS_SYNC: NamespaceError = NamespaceError::Refused("a namespace with a conflict policy has durability sync");
+const ALWAYS_SYNC: NamespaceError = NamespaceError::Refused("a strict namespace, and one with a conflict policy, has durability sync");
 /// The key in the system's namespace under which the table lies.
 pub const TABLE_KEY: &[u8] = b"namespaces";
 
@@ -144,6 +162,9 @@ impl NamespaceTable {
         if policy != Policy::Newest && spec.durability != Durability::Sync {
             return Err(ALWAYS_SYNC);
         }
+        if policy == Policy::Strict && usize::from(spec.replicas) != RF_DEFAULT {
+            return Err(NamespaceError::Refused("a strict namespace has 3 replicas"));
+        }
         let mut table = self.with(spec)?;
         table.rows.last_mut().expect("just added").policy = policy;
         Ok(table)
@@ -156,6 +177,7 @@ impl NamespaceTable {
         row.database = database;
         Err(NamespaceError::Refused(match database {
             Some(DATABASES..) => "a database has a number from 0 to 15",
+            Some(_) if row.policy == Policy::Strict => "Redis clients reach a strict namespace on the port of --redis-cluster-port",
             Some(_) if row.policy == Policy::Newest => "only a namespace with a conflict policy can stand behind a database",
             Some(number) if self.behind(number).is_some_and(|other| other.name != name) => "another namespace stands behind that database",
             _ => return Ok(table),
@@ -192,9 +214,18 @@ impl NamespaceTable {
         !self.functions.is_empty() || self.rows.iter().any(|row| row.policy != Policy::Newest)
     }
 
+    /// The strict namespace of this name, or without a name the oldest.
+    pub fn strict(&self, name: Option<&str>) -> Option<&Namespace> {
+        self.rows.iter().find(|row| row.policy == Policy::Strict && name.is_none_or(|name| row.name == name))
+    }
+
+    pub fn has_strict(&self) -> bool {
+        self.strict(None).is_some()
+    }
+
     /// The namespaces whose tables are packed.
     pub fn packed(&self) -> Vec<NamespaceId> {
-        self.rows.iter().filter(|row| row.compression != Compression::None).map(|row| row.id).collect()
+        self.rows.iter().filter(|row| row.compression != Compression::None).flat_map(Namespace::stored_as).collect()
     }
 
     /// The bytes kept under `TABLE_KEY`.

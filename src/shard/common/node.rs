@@ -81,6 +81,10 @@ impl NodeInfo {
         self.plan.redis_port.load(Ordering::Relaxed)
     }
 
+    pub fn leaders(&self) -> &super::leaders::Leaders {
+        &self.plan.board.leaders
+    }
+
     /// All figures of the node, as they were published last.
     pub fn report(&self) -> Report {
         self.plan.board.report()

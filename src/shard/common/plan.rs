@@ -58,6 +58,8 @@ pub struct Plan {
 
 /// What a node is told of its cluster when it starts.
 pub struct ClusterPlan {
+    /// The data folder is a snapshot, as those of all other nodes are.
+    pub is_restored: bool,
     /// Not 0; its low 16 bits are its writer number, so no two nodes of a cluster share them.
     pub node: u64,
     /// The topology that a fresh data folder begins with; `Topology::unknown` where the folder must have one.
@@ -131,6 +133,25 @@ pub struct RedisPlan {
     pub merging: Arc<AtomicU16>,
     /// Of all ports and threads of the node.
     pub users: Arc<Users>,
+    pub slots: SlotsPlan,
+}
+
+/// How the port for Redis Cluster clients is to be.
+#[derive(Clone, Debug, Default)]
+pub struct SlotsPlan {
+    /// None: there is no such port.
+    pub listen: Option<SocketAddr>,
+    /// The strict namespace that it shows. None: the oldest.
+    pub namespace: Option<String>,
+    /// Its number, once it listens.
+    pub bound: Arc<AtomicU16>,
+}
+
+impl SlotsPlan {
+    /// 0: there is none.
+    pub fn port(&self) -> u16 {
+        self.bound.load(Ordering::Relaxed)
+    }
 }
 
 impl Plan {
@@ -191,6 +212,7 @@ impl RedisPlan {
             is_protected: false,
             merging: Arc::default(),
             users: Arc::default(),
+            slots: SlotsPlan::default(),
         }
     }
 }

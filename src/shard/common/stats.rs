@@ -216,6 +216,7 @@ const _: () = {
 #[derive(Default)]
 pub struct Board {
     rows: Mutex<Rows>,
+    pub leaders: super::leaders::Leaders,
 }
 
 #[derive(Default)]

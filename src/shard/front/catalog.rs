@@ -42,6 +42,9 @@ impl Shard {
             if after.has_policies() && !before.has_policies() {
                 self.probe_nodes(deadline).await?;
             }
+            if after.has_strict() && !before.has_strict() {
+                self.probe_partitions(deadline).await?;
+            }
             // Whoever moves vnodes has to know how many replicas a namespace has before there is a key of it.
             for new in &after.rows()[before.rows().len()..] {
                 cluster.decide_factor(new.replicas.into(), deadline).await?;
@@ -76,6 +79,27 @@ impl Shard {
             }
         }
         Ok(())
+    }
+
+    /// The same for strict namespaces. Their groups are founded only when all nodes answer.
+    async fn probe_partitions(&self, deadline: Mono) -> Result<(), Failure> {
+        for node in self.partitions.nodes() {
+            let until = deadline.min(self.io.now().plus(PROBE_MAX));
+            while self.partitions.seats_of(node).await.is_none() {
+                if self.io.now() >= until {
+                    return Err(format!("node {node} is down or runs an older program; the first strict namespace needs all nodes").into());
+                }
+                self.io.sleep(AGAIN).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until every partition has a leader, so that the next request finds one, and the loss of a node does no harm.
+    async fn await_leaders(&self, deadline: Mono) {
+        while self.io.now().plus(PROBE_MAX) < deadline && self.partitions.describe().await.1 > 0 {
+            self.io.sleep(5 * AGAIN).await;
+        }
     }
 
     pub(super) async fn answer_catalog(self: &Rc<Shard>, ticket: &Ticket, words: &[&[u8]], deadline: Mono) {
@@ -118,7 +142,8 @@ impl Shard {
                 replicas,
             ] => {
                 let (policy, database): (Policy, _) = (parsed(policy)?, self.free_database(database).await?);
-                let usual = if policy == Policy::Newest { LevelsAsked::default() } else { LevelsAsked::both(Level::One) };
+                let usual =
+                    if matches!(policy, Policy::Newest | Policy::Strict) { LevelsAsked::default() } else { LevelsAsked::both(Level::One) };
                 let spec = NamespaceSpec {
                     name,
                     default_ttl_ms: parsed(ttl_ms)?,
@@ -128,6 +153,9 @@ impl Shard {
                     replicas: parsed(replicas)?,
                 };
                 self.change_catalog(deadline, &|table| table.with_policy(&spec, policy.clone())?.with_database(name, database)).await?;
+                if policy == Policy::Strict {
+                    self.await_leaders(deadline).await;
+                }
             }
             [b"database", _, database] => {
                 let database = self.free_database(database).await?;

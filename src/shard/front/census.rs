@@ -86,7 +86,8 @@ impl Census {
 
     /// How many keys a namespace has on this core, and whether any of those seen expires.
     async fn count_keys(&self, namespace: NamespaceId) -> Result<(u64, bool), EngineError> {
-        if !self.common.engine.has_namespace(namespace) {
+        let stored_as = self.common.namespace(namespace).map_or(namespace, |row| row.stored_as().start);
+        if !self.common.engine.has_namespace(stored_as) {
             return Ok((0, false));
         }
         let is_here = |vnode: &u32| {
@@ -96,7 +97,7 @@ impl Census {
         let vnodes: Vec<u32> = (0..self.common.node.vnodes).filter(is_here).collect();
         let (mut seen, mut walked) = (Seen::default(), 0);
         for vnode in &vnodes {
-            self.count_vnode(namespace, *vnode, &mut seen).await?;
+            self.count_vnode(stored_as, *vnode, &mut seen).await?;
             walked += 1;
             if seen.keys >= KEYS_MAX || seen.bytes >= BYTES_MAX {
                 break;

@@ -16,8 +16,9 @@ use crate::wire::command::{Command, Condition, Delete, ErrorCode, Put, Request};
 use crate::wire::native::Form;
 use std::rc::Rc;
 
-/// A condition is judged and the write made by one leader; there is none yet.
-pub const NO_CONDITIONS: &str = "conditions such as --if-absent work only on a single node so far";
+/// A condition needs one leader, who judges it and writes.
+pub const NO_CONDITIONS: &str =
+    "in a cluster, conditions such as --if-absent need a strict namespace: ringkv namespace create NAME --strict";
 
 impl Shard {
     /// Carries a request out that this core owns the key of.

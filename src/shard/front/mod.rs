@@ -15,4 +15,5 @@ pub mod route;
 pub mod session;
 mod several;
 pub mod shard;
+mod strict;
 pub mod welcome;

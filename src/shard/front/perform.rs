@@ -136,6 +136,14 @@ impl Task<'_> {
             Command::NamespaceChange(change) => self.change_namespace(change).await,
             Command::Snapshot { name } => self.snapshot(name).await,
             Command::Catalog { words } => return self.shard.answer_catalog(self.ticket, words, self.deadline).await,
+            Command::Cluster { words: "partitions" } if self.shard.namespaces().has_strict() => {
+                self.shard.answer(self.ticket, &Reply::Text(&self.shard.partitions.describe().await.0));
+                Ok(())
+            }
+            Command::Cluster { words: "partitions" } => {
+                self.shard.fail(self.ticket, ErrorCode::Failed, "there are no partitions until there is a strict namespace");
+                Ok(())
+            }
             Command::Cluster { words } => {
                 match &self.shard.cluster {
                     Some(cluster) => cluster.answer_words(self.ticket, words, self.deadline).await,
@@ -391,7 +399,7 @@ impl Task<'_> {
             }
             // Below what is there, a deleted value included, a retry stores nothing: nobody can say that its first try won.
             let is_late = cell.is_some_and(|cell| options.version.is_some_and(|version| version < cell.version));
-            if is_late || !is_met(condition, live) {
+            if is_late || !condition.is_met(live) {
                 self.show(found.settled, &Reply::NotMet { present: live });
                 return Ok(());
             }
@@ -598,15 +606,6 @@ async fn all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     })
     .await;
     results.into_iter().map(|result| result.expect("all have ended")).collect()
-}
-
-fn is_met(condition: Condition, live: Option<Version>) -> bool {
-    match condition {
-        Condition::Always => true,
-        Condition::IfAbsent => live.is_none(),
-        Condition::IfPresent => live.is_some(),
-        Condition::IfVersion(version) => live == Some(version),
-    }
 }
 
 /// A live string as it came from its replicas.

@@ -29,6 +29,7 @@ pub fn report(shard: &Shard) -> Report {
     let mut report = Report::new();
     shard.stats.report(&mut report);
     shard.merging.figures.report(shard.io.now(), &mut report);
+    shard.partitions.report(&mut report);
     refusals::report(&[&shard.stats.refusals, &shard.redis.figures.refusals], &mut report);
     report.count(&stats::CONNECTIONS, &[], shard.connections.count() as u64);
     report.count(&stats::WAITING, &[], shard.admit.waiting() as u64);

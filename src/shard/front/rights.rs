@@ -46,7 +46,7 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
         Command::Call(call) => &call.words,
         Command::NamespaceCall { words } => words,
         Command::Snapshot { .. } => &[b"save"],
-        Command::Info | Command::Cluster { words: "status" | "databases" } => &[b"info"],
+        Command::Info | Command::Cluster { words: "status" | "databases" | "partitions" } => &[b"info"],
         Command::Catalog { words } if words[0] == b"policies" => return None,
         Command::Catalog { words } if words[0] == b"functions" => &[b"function", b"list"],
         Command::Catalog { .. }

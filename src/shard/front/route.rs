@@ -89,6 +89,9 @@ impl Shard {
             return self.fail(&ticket, code, message);
         }
         let owner = match &request.command {
+            command if self.is_strict(request.namespace) && command.row().has_keys => {
+                return self.route_strict(ticket, request, form, body);
+            }
             command if self.is_merging(request.namespace) && several::has_several_keys(command) => {
                 return several::serve(self, ticket, form, body);
             }
@@ -134,11 +137,12 @@ impl Shard {
         if request.command.row().has_keys && (request.namespace == NAMESPACE_SYSTEM || !self.has_namespace(request.namespace)) {
             return Err((ErrorCode::NoSuchNamespace, "no namespace of that number"));
         }
-        if matches!(request.command, Command::NamespaceCall { .. }) && !self.is_merging(request.namespace) {
-            return Err((
-                ErrorCode::Failed,
-                "this namespace has no conflict policy; `ringkv namespace create NAME --on-conflict` makes one",
-            ));
+        if matches!(request.command, Command::NamespaceCall { .. })
+            && !self.is_merging(request.namespace)
+            && !self.is_strict(request.namespace)
+        {
+            let why = "this namespace has no conflict policy and is not strict; `ringkv namespace create` makes both kinds";
+            return Err((ErrorCode::Failed, why));
         }
         let key_fits = |key: &[u8]| key.len() <= KEY_BYTES_MAX;
         let value_fits = |value: &[u8]| value.len() <= VALUE_BYTES_MAX;
@@ -223,7 +227,7 @@ impl Shard {
         }
     }
 
-    fn pass_on(self: &Rc<Shard>, owner: u16, ticket: Ticket, form: Form, body: &[u8]) {
+    pub(super) fn pass_on(self: &Rc<Shard>, owner: u16, ticket: Ticket, form: Form, body: &[u8]) {
         self.stats.forwarded();
         let room = match &ticket.origin {
             Origin::Connection(conn) => conn.try_promise(CHUNK_BYTES),

@@ -1,8 +1,9 @@
-//! Requests about several keys, or all keys, of a namespace with a conflict policy. Each key is asked by itself, so they are not atomic.
+//! Requests about several keys, or all keys, of a strict namespace or one with a conflict policy. Each key is asked by
+//! itself, so they are not atomic.
 
 use super::own::OwnRequest;
 use super::shard::Shard;
-use crate::base::record::{Token, Version, vnode_of};
+use crate::base::record::{NamespaceId, Token, Version, vnode_of};
 use crate::command::glob::fits;
 use crate::command::scan::{self, ScanOptions};
 use crate::conflict::edit::Halt;
@@ -38,12 +39,24 @@ pub fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
     let (kept, shard, body) = (shard.keep(&ticket, body.len() + VALUE_BYTES_MAX / 16), shard.clone(), body.to_vec());
     drop(shard.clone().io.spawn(Class::Foreground, async move {
         let (_kept, request) = (kept, decode_request(form, &body).expect("decoded once before"));
-        match (Several { shard: &shard, request: &request }).frames(ticket.id).await {
+        match (Several { shard: &shard, request: &request, is_asked: &|_| true }).frames(ticket.id).await {
             Ok(frames) => shard.answer_frame(&ticket, frames, true),
             Err(failure) => shard.answer(&ticket, &failure.reply()),
         }
         shard.admit.end();
     }));
+}
+
+/// SCAN, KEYS, DBSIZE or FLUSHDB over some vnodes.
+pub async fn answer_of(
+    shard: &Rc<Shard>,
+    namespace: NamespaceId,
+    args: Args<'_>,
+    is_asked: &dyn Fn(u32) -> bool,
+) -> Result<Vec<u8>, Failure> {
+    let (request, mut out) = (Request { deadline_ms: 0, namespace, levels: Default::default(), command: Command::Ping }, Vec::new());
+    let keys: Vec<&[u8]> = args.from(1).iter().collect();
+    Several { shard, request: &request, is_asked }.answer(args, &keys, &mut Answer { out: &mut out, is_resp3: true }).await.map(|()| out)
 }
 
 fn check_size(bytes: usize) -> Result<(), Failure> {
@@ -53,6 +66,8 @@ fn check_size(bytes: usize) -> Result<(), Failure> {
 struct Several<'a> {
     shard: &'a Rc<Shard>,
     request: &'a Request<'a>,
+    /// The vnodes that a scan looks at.
+    is_asked: &'a dyn Fn(u32) -> bool,
 }
 
 impl Several<'_> {
@@ -128,6 +143,9 @@ impl Several<'_> {
     async fn page(&self, from: Token) -> Result<(Vec<Vec<u8>>, Option<Token>), Failure> {
         let (vnode, mut keys) = (vnode_of(from, self.shard.node.vnodes), Vec::new());
         let mut next = (vnode + 1 < self.shard.node.vnodes).then(|| self.shard.first_token(vnode + 1));
+        if !(self.is_asked)(vnode) {
+            return Ok((keys, next));
+        }
         let asked = self.ask(Command::Scan(Scan { vnode, cursor: &from.to_be_bytes(), limit: 0, with_values: false }));
         let read = asked.replies(|reply| {
             if let Reply::Page(page) = reply {
@@ -149,7 +167,9 @@ impl Several<'_> {
             (b"scan", 1..) => self.scan(&ScanOptions::parse(args, 1).map_err(Halt::from)?, out).await?,
             (b"flushdb", 1) if !args.is(1, "sync") && !args.is(1, "async") => return Err("ERR syntax error".into()),
             (b"keys", 1) | (b"dbsize", 0) | (b"flushdb", 0 | 1) => self.walk(args, out).await?,
-            (name @ (b"keys" | b"flushdb" | b"mget" | b"scan"), _) => return Err(crate::conflict::commands::wrong_number(name).into()),
+            (name @ (b"keys" | b"flushdb" | b"mget" | b"scan" | b"dbsize"), _) => {
+                return Err(crate::conflict::commands::wrong_number(name).into());
+            }
             _ => {
                 let table = self.shard.namespaces();
                 let policy = table.get(self.request.namespace).map(|row| row.policy.clone()).unwrap_or_default();

@@ -7,6 +7,7 @@ use crate::base::time::WallMs;
 use crate::shard::common::Common;
 use crate::shard::common::namespaces::NamespaceTable;
 use crate::shard::merging::Merging;
+use crate::shard::partitions::Partitions;
 use crate::shard::replica::cluster::Cluster;
 use std::ops::Deref;
 use std::rc::Rc;
@@ -20,6 +21,7 @@ pub struct Shard {
     pub redis: Redis,
     pub census: Rc<Census>,
     pub merging: Rc<Merging>,
+    pub partitions: Rc<Partitions>,
     pub door: Door,
 }
 

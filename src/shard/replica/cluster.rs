@@ -33,11 +33,14 @@ use crate::shard::common::ticket::Ticket;
 use crate::wire::peer::Head;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::Deref;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub type ErrandHook = Box<dyn Fn(Ticket, Head, &[u8])>;
+/// Of moving vnodes, gives those that may change hands.
+pub type FlipHook = Box<dyn Fn(Vec<u32>) -> Pin<Box<dyn Future<Output = Vec<u32>>>>>;
 
 /// See the module.
 pub struct Cluster {
@@ -62,6 +65,8 @@ pub struct Cluster {
     pub gateway: Option<Rc<Gateway>>,
     /// Answers what other nodes ask in `Message::Errand`.
     pub on_errand: OnceCell<ErrandHook>,
+    /// The partitions of strict namespaces move before their vnodes do.
+    pub may_flip: OnceCell<FlipHook>,
     pub detector: RefCell<Detector>,
     /// A peer knows of an epoch that this core has not: it is to be got.
     pub wants_topology: Cell<u64>,
@@ -128,6 +133,7 @@ impl Cluster {
             late: plan.late.clone(),
             annex: plan.annex.clone(),
             on_errand: OnceCell::new(),
+            may_flip: OnceCell::new(),
             detector: RefCell::new(Detector::new(seed)),
             wants_topology: Cell::new(0),
             asked_topology: Cell::default(),

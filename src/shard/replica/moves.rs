@@ -21,7 +21,7 @@ use crate::cluster::{databases, decide, takeover, topology_codec, words};
 use crate::engine::store_marks::VnodeMarks;
 use crate::io::Class;
 use crate::io::signal::{Signal, race};
-use crate::limits::{DEADLINE_MS_MAX, MOVE_BYTES_A_SECOND};
+use crate::limits::{DEADLINE_MS_MAX, MOVE_BYTES_A_SECOND, PARTITION_NAMESPACES};
 use crate::shard::common::ticket::Ticket;
 use crate::shard::flow::receipt::Receipt;
 use crate::wire::peer::{Head, Refusal, encode_move};
@@ -132,7 +132,8 @@ async fn make_void(cluster: &Rc<Cluster>) {
         let vnodes: BTreeSet<u32> = parts.iter().map(|part| part.of.vnode).collect();
         let vnodes: Vec<u32> = vnodes.into_iter().collect();
         let places: BTreeSet<OwnedVnode> = parts.iter().map(|part| place_of(*part)).collect();
-        let is_told = |namespace, vnode| places.contains(&(vnode, cluster.rf(namespace) as u8));
+        let is_told =
+            |namespace, vnode| !PARTITION_NAMESPACES.contains(&namespace) && places.contains(&(vnode, cluster.rf(namespace) as u8));
         // A failure of the disk is told by who writes data; this is tried again.
         if cluster.engine.void_vnodes(&vnodes, is_told, since).await.is_ok() {
             parts.into_iter().for_each(|part| _ = cluster.moves.with(part, TakeOver::voided));
@@ -148,7 +149,9 @@ async fn make_void(cluster: &Rc<Cluster>) {
         if cluster.engine.flush().await.is_err() {
             return cluster.moves.to_tidy.set(true);
         }
-        let is_strange = |namespace, vnode| !topology.owns(cluster.me, vnode, cluster.rf(namespace));
+        // Partitions of strict namespaces drop their data by themselves.
+        let is_strange =
+            |namespace, vnode| !PARTITION_NAMESPACES.contains(&namespace) && !topology.owns(cluster.me, vnode, cluster.rf(namespace));
         let with_data = cluster.engine.vnodes_with_data().into_iter().filter(|(namespace, _)| *namespace != NAMESPACE_SYSTEM);
         let strangers: BTreeSet<u32> =
             with_data.filter(|(namespace, vnode)| is_strange(*namespace, *vnode)).map(|(_, vnode)| vnode).collect();
@@ -295,6 +298,10 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
         let taken = ask_taken(cluster, &topology).await;
         let mut moves = ready(&topology, &taken);
         moves.retain(|of| of.vnode != databases::VNODE || have_databases_moved(cluster, &topology));
+        if let Some(may_flip) = cluster.may_flip.get().filter(|_| !moves.is_empty()) {
+            let moved: BTreeSet<u32> = may_flip(moves.iter().map(|of| of.vnode).collect()).await.into_iter().collect();
+            moves.retain(|of| moved.contains(&of.vnode));
+        }
         let waits = moves.len() < topology.moving().len() && cluster.io.now().since(flipped) < FLIP_WAIT;
         if moves.is_empty() || waits {
             continue;

@@ -51,7 +51,7 @@ impl Cluster {
         let topology = self.topology();
         let (mut trees, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
         for vnode in (0..topology.vnodes()).filter(|vnode| core_of(*vnode, cores) == core) {
-            for namespace in namespaces.rows().iter().map(|row| row.id) {
+            for namespace in namespaces.rows().iter().map(|row| row.id).filter(|id| !self.is_strict(*id)) {
                 let nodes = self.party(namespace, vnode);
                 if !nodes.contains(&self.me) || !self.moves.is_open(vnode, self.rf(namespace)) {
                     continue;

@@ -122,6 +122,8 @@ pub struct About {
     pub is_monitor: bool,
     /// It watched keys on the core that it left: its next transaction fails.
     pub has_lost_watch: bool,
+    /// It came through the port for Redis Cluster clients.
+    pub shows_slots: bool,
 }
 
 impl About {
@@ -145,6 +147,7 @@ impl About {
             is_target: false,
             is_monitor: false,
             has_lost_watch: false,
+            shows_slots: false,
         }
     }
 

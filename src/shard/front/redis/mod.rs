@@ -9,6 +9,7 @@
 //! | `swap`, `target` | SWAPDB; another server, to which MIGRATE sends keys |
 //! | `functions` | scripts and functions of a node |
 //! | `relay`, `relayed`, `stored_scripts` | in a cluster: clients of other nodes than the leader, and what the next leader needs for them |
+//! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `ask` | what cores ask each other |
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
 //! | `operate` | what operators ask of all cores: `pause`, `monitor`, `slowlog`, `latency`, and `times` of commands |
@@ -34,6 +35,7 @@ pub mod serve;
 pub mod server;
 pub mod session;
 pub mod settings;
+mod slot_map;
 pub mod slowlog;
 mod stored_scripts;
 pub mod swap;

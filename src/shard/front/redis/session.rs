@@ -17,6 +17,7 @@ mod moving;
 mod operate;
 mod rounds;
 mod scripting;
+mod slots;
 mod transaction;
 mod users;
 
@@ -154,6 +155,8 @@ struct Session {
     again: Option<Restart>,
     /// The command that runs has begun anew, and waits for others no longer than until then.
     resumed: Option<Mono>,
+    /// Of a client of Redis Cluster.
+    slots: Option<Box<slots::Slots>>,
 }
 
 type Carried = Result<(), Halt>;
@@ -180,7 +183,9 @@ impl Session {
         let (queue, end, waits_until, again, resumed) = (None, None, None, None, None);
         // The client may have written here before.
         let (seen, may_be_older) = (Receipt::of_all(&shard.engine), false);
+        let slots = client.about.borrow().shows_slots.then(Box::default);
         Session {
+            slots,
             shard,
             client,
             database,
@@ -208,8 +213,8 @@ impl Session {
         let (mut lease, mut prefetched) = (None::<Lease>, 0);
         loop {
             loop {
-                if self.is_merging()
-                    && let Some(end) = Box::pin(self.merge_ahead(reader)).await
+                if (self.is_merging() || self.shows_slots())
+                    && let Some(end) = Box::pin(self.ask_ahead(reader)).await
                 {
                     return end;
                 }
@@ -272,6 +277,11 @@ impl Session {
                 return end;
             }
         }
+    }
+
+    /// Carries out the next commands side by side, where a namespace answers them.
+    async fn ask_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
+        if self.shows_slots() { self.slots_ahead(reader).await } else { self.merge_ahead(reader).await }
     }
 
     /// After a command: gives out answers where there are many.

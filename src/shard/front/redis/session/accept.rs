@@ -38,8 +38,8 @@ pub struct Moved {
 
 impl Letter for Moved {}
 
-/// Takes connections in until the shard closes.
-pub async fn listen(shard: Rc<Shard>, listener: Listener) {
+/// Takes connections in until the shard closes. `shows_slots`: the port is for clients of Redis Cluster.
+pub async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bool) {
     let io = shard.io.clone();
     while !shard.is_closing() {
         match io.accept(&listener).await {
@@ -47,9 +47,9 @@ pub async fn listen(shard: Rc<Shard>, listener: Listener) {
                 drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::NoPassword)));
             }
             Ok((socket, address)) if NodeTls::current().is_some() && shard.connections.count() < CORE_CONNECTIONS_MAX => {
-                drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, address)));
+                drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, (address, shows_slots))));
             }
-            Ok((socket, address)) => take_in(&shard, socket, address, Vec::new()),
+            Ok((socket, address)) => begin(&shard, socket, (address, shows_slots), Vec::new()),
             Err(_) if !shard.is_closing() => {
                 shard.stats.refusals.add(Reason::Connections);
                 io.sleep(Duration::from_millis(10)).await;
@@ -60,7 +60,7 @@ pub async fn listen(shard: Rc<Shard>, listener: Listener) {
 }
 
 /// A new connection to a node with TLS.
-async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, address: SocketAddr) {
+async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, shows_slots): (SocketAddr, bool)) {
     let Some(entered) = shard.enter(&socket, address).await else { return };
     if entered.is_refused {
         shard.redis.figures.add(Count::Rejected, 1);
@@ -68,7 +68,7 @@ async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, address: Sock
         return super::listen_on(&shard, &socket).await;
     }
     drop(counted);
-    take_in(&shard, socket, address, entered.said);
+    begin(&shard, socket, (address, shows_slots), entered.said);
 }
 
 /// Says why a client is not served.
@@ -82,6 +82,10 @@ async fn deny(shard: Rc<Shard>, socket: Socket, reason: Reason) {
 
 /// A new connection, and what came over it already.
 pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, rest: Vec<u8>) {
+    begin(shard, socket, (address, false), rest);
+}
+
+fn begin(shard: &Rc<Shard>, socket: Socket, (address, shows_slots): (SocketAddr, bool), rest: Vec<u8>) {
     let io = &shard.io;
     if shard.connections.count() >= CORE_CONNECTIONS_MAX {
         return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::Connections)));
@@ -89,10 +93,11 @@ pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, rest: Vec
     let counted = Counted::new(&shard.common);
     let about = About {
         is_known: shard.node.redis().password.is_none() && shard.users.table().is_open(),
+        shows_slots,
         ..About::new(shard.redis.clients.next_id(), address, io.now())
     };
     // Where namespaces stand behind databases, a client logs in and selects one without a leader.
-    if shard.has_databases_elsewhere() && !shard.node.redis().has_merging() {
+    if !shows_slots && shard.has_databases_elsewhere() && !shard.node.redis().has_merging() {
         return send_to_leader(shard.clone(), counted, socket, (about, true), rest);
     }
     drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, Luggage::none(), rest), None)));

@@ -61,7 +61,7 @@ impl Session {
     fn may_bundle(&self, kind: Bundle) -> bool {
         let (client, database, redis) = (&self.client, &self.database, &self.shard.redis);
         let is_plain = self.queue.is_none() && client.wants.get() == Wants::All && !client.conn.is_listening();
-        let is_served = client.about.borrow().is_known && self.shard.cluster.is_none() && !self.is_swapped() && !self.is_merging();
+        let is_served = client.about.borrow().is_known && !self.is_elsewhere() && !self.is_swapped();
         let is_free = !redis.monitors.is_on() && !redis.pause.is_on() && database.turns.admits(kind == Bundle::Writes);
         let may_write = || redis.waiters.count() == 0 && database.room.is_enough(redis.shared.limit.get());
         is_plain && is_served && is_free && (kind == Bundle::Reads || may_write())

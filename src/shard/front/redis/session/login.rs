@@ -104,6 +104,7 @@ impl Session {
             about.id
         };
         let proto = if self.client.about.borrow().is_resp3 { 3 } else { 2 };
+        let mode = if self.shows_slots() { "cluster" } else { "standalone" };
         let mut answer = self.answer();
         answer.map(7);
         for (word, text) in [("server", "redis"), ("version", REDIS_VERSION)] {
@@ -114,7 +115,7 @@ impl Session {
             answer.bulk(word.as_bytes());
             answer.int(number);
         }
-        for (word, text) in [("mode", "standalone"), ("role", "master")] {
+        for (word, text) in [("mode", mode), ("role", "master")] {
             answer.bulk(word.as_bytes());
             answer.bulk(text.as_bytes());
         }
@@ -126,6 +127,7 @@ impl Session {
     pub(super) fn reset(&mut self) {
         self.forget_transaction();
         self.stop_listening();
+        self.slots.iter_mut().for_each(|slots| slots.reads_anywhere = false);
         {
             let mut about = self.client.about.borrow_mut();
             about.channels.clear();

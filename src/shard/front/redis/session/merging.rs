@@ -34,12 +34,20 @@ pub(super) fn is_own(args: Args<'_>) -> bool {
 impl Session {
     #[inline]
     pub(super) fn is_merging(&self) -> bool {
-        self.shard.node.redis().has_merging() && self.shard.node.redis().is_merging(self.client.about.borrow().database)
+        self.shard.node.redis().has_merging()
+            && self.shard.node.redis().is_merging(self.client.about.borrow().database)
+            && !self.shows_slots()
+    }
+
+    /// The client's keys are not in a database of this core.
+    #[inline]
+    pub(super) fn is_elsewhere(&self) -> bool {
+        self.shard.has_databases_elsewhere() || self.is_merging() || self.shows_slots()
     }
 
     #[inline]
     pub(super) fn may_be_elsewhere(&self) -> bool {
-        self.shard.node.redis().has_merging() || self.shard.has_databases_elsewhere()
+        self.shard.node.redis().has_merging() || self.shard.has_databases_elsewhere() || self.shows_slots()
     }
 
     /// Carries out the commands of one key that come next, side by side. Those of the same key keep their order. A leader gives the client
@@ -126,6 +134,9 @@ impl Session {
 
     /// True: a namespace has answered the command, or the leader will, or it was refused.
     pub(super) async fn went_elsewhere(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+        if self.shows_slots() {
+            return self.answer_for_slots(row, args).await;
+        }
         let is_away = self.shard.has_databases_elsewhere();
         if self.names_merging_database(row, args) {
             self.refuse(&needs_order(row.name.as_bytes()));

@@ -12,6 +12,7 @@ use crate::shard::flow::admit::Admit;
 use crate::shard::flow::budget::Lease;
 use crate::shard::front::redis::monitor::Giver;
 use crate::shard::front::redis::pause::may_write;
+use crate::shard::front::rights::as_it_came;
 use crate::shard::front::shard::Shard;
 use crate::shard::keyspace::program::{Portion, Program};
 use crate::wire::number::parse_i64;
@@ -65,6 +66,7 @@ impl Session {
 
     pub(super) fn forget_transaction(&mut self) {
         self.queue = None;
+        self.slots.iter_mut().for_each(|slots| (slots.key, slots.guards) = Default::default());
         self.watched.clear();
         self.client.tally.watched.borrow_mut().clear();
         self.client.tally.queue_bytes.set(0);
@@ -286,6 +288,12 @@ impl Queue {
             queue.queued = Queued { is_void: true, ..Queued::default() };
         }
         queue
+    }
+
+    /// The words of its commands. None: it is void.
+    pub fn into_steps(self) -> Option<Vec<OwnedArgs>> {
+        let Queued { program, is_void, .. } = self.queued;
+        (!is_void).then(|| program.steps(0..program.len()).filter_map(|step| Some(as_it_came(step.args)?.1)).collect())
     }
 
     pub fn len(&self) -> usize {

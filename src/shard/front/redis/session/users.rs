@@ -76,8 +76,10 @@ impl Session {
     /// Shows a command as rules see it in the client's database.
     #[inline]
     fn with_deed<R>(&self, row: &Row, args: Args<'_>, look: impl FnOnce(Deed<'_>) -> R) -> R {
-        let table = self.is_merging().then(|| self.shard.namespaces());
-        let namespace = table.as_ref().map(|table| table.behind(self.client.about.borrow().database).map_or("", |row| &row.name));
+        let table = (self.is_merging() || self.shows_slots()).then(|| self.shard.namespaces());
+        let (database, strict) = (self.client.about.borrow().database, self.shard.node.redis().slots.namespace.as_deref());
+        let found = table.as_ref().map(|table| if self.shows_slots() { table.strict(strict) } else { table.behind(database) });
+        let namespace = found.map(|found| found.map_or("", |row| &row.name));
         look(Deed { row, args, namespace })
     }
 
@@ -94,7 +96,7 @@ impl Session {
     }
 
     /// Logs why a command is not allowed, and gives the error.
-    fn denial(&self, row: &Row, args: Args<'_>) -> String {
+    pub(super) fn denial(&self, row: &Row, args: Args<'_>) -> String {
         let (users, context) = (&self.shard.users, if self.queue.is_some() { "multi" } else { "toplevel" });
         self.with_deed(row, args, |deed| {
             let denial = users.check(self.user(), deed).err().unwrap_or(Denial::Command);

@@ -1,0 +1,342 @@
+//! A client of Redis Cluster. It sees one strict namespace as slots. Its commands become programs for the partitions of their keys, and it
+//! is sent to another node with `MOVED` if that one usually leads them.
+
+use super::blocking::wait_seconds;
+use super::{End, Session};
+use crate::base::record::{NamespaceId, Version, slot_of, token_of, vnode_of};
+use crate::cluster::quorum::majority;
+use crate::command::db::{Done, SYNTAX, Stop};
+use crate::command::streams;
+use crate::command::table::{How, Row, Server};
+use crate::command::words::row_of;
+use crate::limits::{REDIS_REQUEST_BYTES_MAX, RF_DEFAULT, STRICT_WRITE_BYTES_MAX};
+use crate::script::NO_SCRIPT;
+use crate::shard::front::own::OwnRequest;
+use crate::shard::front::redis::client::Wants;
+use crate::shard::front::several;
+use crate::shard::keyspace::figures::Count;
+use crate::shard::keyspace::run::is_nothing;
+use crate::shard::merging::failure::Failure;
+use crate::shard::partitions::job::{CROSS_SLOT, LAST_IDS, Program, Style, carrier, key_of, only_reads};
+use crate::wire::call::Item;
+use crate::wire::command::{ErrorCode, Level, LevelsAsked, Request};
+use crate::wire::resp::{Ahead, Args, OwnedArgs, RequestReader};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Commands of a pipeline that are under way together, and the bytes of their requests.
+const AHEAD_MAX: usize = 128;
+const AHEAD_BYTES_MAX: usize = 256 * 1024;
+const GUARDS_MAX: usize = 4096;
+/// Commands without keys that are answered as on the Redis port.
+const ABOUT_NODE: [&str; 9] = ["time", "command", "acl", "script", "config|get", "slowlog", "latency", "lolwut", "discard"];
+
+/// What such a client has beside the others.
+#[derive(Default)]
+pub(super) struct Slots {
+    /// It has said READONLY.
+    pub reads_anywhere: bool,
+    /// A key of the slot that it has watched, or of its transaction.
+    pub key: Option<Vec<u8>>,
+    /// The keys that it watches, with their versions.
+    pub guards: Vec<(Vec<u8>, Version)>,
+}
+
+/// The answer to each command of a program. None: a guard has failed.
+type Answers = Option<Vec<Vec<u8>>>;
+
+/// Clients repeat a command after `TRYAGAIN` and `CLUSTERDOWN`, so these say that nothing has happened.
+fn in_words(failure: &Failure) -> String {
+    match failure.code {
+        ErrorCode::Unavailable => format!("CLUSTERDOWN {}", failure.message),
+        ErrorCode::ShuttingDown => format!("TRYAGAIN {}", failure.message),
+        ErrorCode::DiskFull => format!("OOM {}", failure.message),
+        _ => failure.in_redis_words(),
+    }
+}
+
+async fn answers_of(request: &OwnRequest) -> Result<Answers, Failure> {
+    let mut answers = None::<Vec<Vec<u8>>>;
+    let show = |item: Item<'_>| match item {
+        Item::Array(_) => answers = Some(Vec::new()),
+        Item::Bytes(bytes) => answers.iter_mut().for_each(|answers| answers.push(bytes.to_vec())),
+        _ => {}
+    };
+    request.items(show).await.map(|()| answers)
+}
+
+impl Session {
+    #[inline]
+    pub(super) fn shows_slots(&self) -> bool {
+        self.slots.is_some()
+    }
+
+    fn slots(&mut self) -> &mut Slots {
+        self.slots.get_or_insert_default()
+    }
+
+    fn strict_namespace(&self) -> Result<NamespaceId, Stop> {
+        let (table, name) = (self.shard.namespaces(), self.shard.node.redis().slots.namespace.as_deref());
+        let missing =
+            || format!("CLUSTERDOWN there is no strict namespace yet: ringkv namespace create {} --strict", name.unwrap_or("NAME"));
+        Ok(table.strict(name).ok_or_else(missing)?.id)
+    }
+
+    /// Whether this node serves a key's slot. If not, the error says which does.
+    fn check_slot(&self, key: &[u8], only_reads: bool) -> Done {
+        let (shard, vnode) = (&self.shard, vnode_of(token_of(key), self.shard.node.vnodes));
+        if only_reads && self.slots.as_ref().is_some_and(|slots| slots.reads_anywhere) {
+            return Ok(());
+        }
+        let other = shard.partitions.better_node(vnode).and_then(|node| shard.slots_address(node));
+        other.map_or(Ok(()), |(host, port)| Err(format!("MOVED {} {host}:{port}", slot_of(key)).into()))
+    }
+
+    fn program(&self, steps: Vec<OwnedArgs>) -> Program {
+        let style = if self.client.about.borrow().is_resp3 { Style::Resp3 } else { Style::Resp2 };
+        let only_reads = steps.iter().all(|step| row_of(step.args()).is_none_or(only_reads));
+        Program { user: self.user(), style, only_reads, steps, ..Program::default() }
+    }
+
+    fn begin_program(&self, namespace: NamespaceId, key: &[u8], program: &Program) -> Rc<OwnRequest> {
+        // A transaction, and what it watches, must be the newest.
+        let is_loose = program.guards.is_empty() && self.slots.as_ref().is_some_and(|slots| slots.reads_anywhere);
+        let read = if is_loose { Some(Level::One) } else { (!program.guards.is_empty()).then_some(Level::Quorum) };
+        let (levels, program) = (LevelsAsked { read, write: None }, program.encode());
+        OwnRequest::begin(&self.shard, &Request { deadline_ms: 0, namespace, levels, command: carrier(key, &program) })
+    }
+
+    async fn run_program(&mut self, key: &[u8], program: &Program) -> Result<Answers, Stop> {
+        let request = self.begin_program(self.strict_namespace()?, key, program);
+        Ok(answers_of(&request).await.map_err(|failure| in_words(&failure))?)
+    }
+
+    async fn run_one(&mut self, key: &[u8], program: &Program) -> Result<Vec<u8>, Stop> {
+        Ok(self.run_program(key, program).await?.and_then(|mut answers| answers.pop()).ok_or("ERR the partition gave no answer")?)
+    }
+
+    /// Carries out the commands that come next: those of one slot together and in order, and different slots side by side.
+    pub(super) async fn slots_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
+        let (redis, mut ahead) = (&self.shard.clone().redis, Ahead::default());
+        let is_plain = self.client.about.borrow().is_known && self.client.wants.get() == Wants::All && self.queue.is_none();
+        let namespace = self.strict_namespace().ok().filter(|_| is_plain)?;
+        while !redis.pause.is_on() {
+            let (mut by_slot, mut count) = (BTreeMap::<u16, (&[u8], Vec<usize>)>::new(), 0);
+            ahead.clear();
+            let found = (0..AHEAD_MAX).take_while(|_| reader.look_ahead(&mut ahead, AHEAD_BYTES_MAX)).count();
+            while let Some(key) = (count < found).then(|| self.bundled_key(reader.args_ahead(&ahead, count))).flatten() {
+                by_slot.entry(slot_of(key)).or_insert((key, Vec::new())).1.push(count);
+                count += 1;
+            }
+            if count < 2 {
+                return None;
+            }
+            let steps = |places: &[usize]| places.iter().map(|at| reader.args_ahead(&ahead, *at).to_owned()).collect();
+            let begin = |(key, places): &(&[u8], Vec<usize>)| {
+                self.begin_program(namespace, key, &Program { is_bundle: true, ..self.program(steps(places)) })
+            };
+            let (begun, mut answers): (Vec<_>, _) = (by_slot.values().map(begin).collect(), vec![None; count]);
+            for ((_, places), request) in by_slot.values().zip(begun) {
+                match answers_of(&request).await {
+                    Ok(all) => places.iter().zip(all.unwrap_or_default()).for_each(|(at, answer)| answers[*at] = Some(Ok(answer))),
+                    // Nothing of it has happened. Each runs by itself.
+                    Err(failure) if matches!(failure.code, ErrorCode::TooLarge | ErrorCode::Failed) => {}
+                    Err(failure) => places.iter().for_each(|at| answers[*at] = Some(Err(in_words(&failure)))),
+                }
+            }
+            for (at, answer) in answers.into_iter().enumerate() {
+                redis.figures.add(Count::Commands, u64::from(answer.is_some()));
+                match answer {
+                    Some(Ok(bytes)) => self.out.extend_from_slice(&bytes),
+                    Some(Err(text)) => self.answer().error(&text),
+                    None => Box::pin(self.handle(reader.args_ahead(&ahead, at))).await,
+                }
+                if let Some(end) = self.end_or_give().await {
+                    return Some(end);
+                }
+            }
+            reader.skip(&ahead, count);
+            self.client.last.set(self.shard.io.now());
+        }
+        None
+    }
+
+    /// The key of a command that may run in a bundle.
+    fn bundled_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
+        let row = row_of(args).filter(|row| matches!(row.how, How::Run(_)) && row.takes(args.len()) && self.has_rights(row, args))?;
+        key_of(row, args).ok()?.filter(|key| self.check_slot(key, only_reads(row)).is_ok())
+    }
+
+    /// True: the command was answered here. False: it is about the connection or the node.
+    pub(super) async fn answer_for_slots(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+        let is_about_connection = row.group == "connection" && !["select", "client|tracking"].contains(&row.name);
+        let is_usual =
+            is_about_connection || matches!(row.how, How::Own(Server::Help)) || ABOUT_NODE.iter().any(|name| row.name.starts_with(name));
+        let controls_queue = matches!(row.how, How::Own(Server::Multi | Server::Discard | Server::Quit | Server::Reset))
+            || matches!(row.how, How::Own(Server::Exec)) && self.queue.is_none();
+        if controls_queue || is_usual && self.queue.is_none() {
+            return false;
+        }
+        self.wait_out_pause(row).await;
+        if self.end.is_none()
+            && let Err(Stop::Error(text)) = self.command_for_slots(row, args).await
+        {
+            self.refuse(&text);
+        }
+        true
+    }
+
+    async fn command_for_slots(&mut self, row: &'static Row, args: Args<'_>) -> Done {
+        match row.how {
+            How::Own(Server::Exec) => return self.exec_for_slots().await,
+            How::Own(_) if self.queue.is_some() => return Err("ERR on this port a transaction has only commands with keys".into()),
+            How::Own(Server::Watch) => return self.watch_for_slots(row, args).await,
+            How::Own(what) => return self.own_for_slots(what, row, args).await,
+            _ => {}
+        }
+        let key = key_of(row, args)?;
+        key.map_or(Ok(()), |key| self.check_slot(key, only_reads(row) && self.queue.is_none()))?;
+        let words = if matches!(row.how, How::Eval) { self.with_script(row, args)? } else { args.to_owned() };
+        if self.queue.is_some() {
+            key.map_or(Ok(()), |key| self.bind_slot(key))?;
+            if self.queue.as_ref().is_some_and(|queue| queue.bytes() + args.bytes() > 2 * STRICT_WRITE_BYTES_MAX) {
+                return Err("ERR a transaction of a strict namespace has at most 8 MiB".into());
+            }
+            self.enqueue(row_of(words.args()).unwrap_or(row), words.args());
+            return Ok(());
+        }
+        let seconds = match row.how {
+            How::Wait(_, place) => Some(wait_seconds(&args[if place == 0 { args.len() - 1 } else { place }])?),
+            How::WaitIf(_) => streams::wait_seconds(args)?,
+            _ => None,
+        };
+        let answer = match seconds {
+            Some(seconds) => self.wait_for_slots(key.unwrap_or_default(), words, seconds).await?,
+            None => self.run_one(key.unwrap_or_default(), &self.program(vec![words])).await?,
+        };
+        self.out.extend_from_slice(&answer);
+        Ok(())
+    }
+
+    /// The words of EVAL for any script: the partition's leader may not know its name.
+    fn with_script(&self, row: &Row, args: Args<'_>) -> Result<OwnedArgs, Stop> {
+        let scripts = self.shard.redis.scripts()?;
+        if row.name.starts_with("fcall") {
+            return Err("ERR a strict namespace has no functions; use EVAL".into());
+        }
+        if !row.name.starts_with("evalsha") {
+            return scripts.learn(&args[1], false).map(|_| args.to_owned());
+        }
+        let (name, text) = (row.name.replace("sha", ""), scripts.text_of(&args[1]).ok_or(NO_SCRIPT)?);
+        Ok([name.as_bytes(), &text].into_iter().chain(args.from(2).iter()).collect())
+    }
+
+    /// A transaction and what it watches lie in one slot.
+    fn bind_slot(&mut self, key: &[u8]) -> Done {
+        if slot_of(self.slots().key.get_or_insert_with(|| key.to_vec())) == slot_of(key) { Ok(()) } else { Err(CROSS_SLOT.into()) }
+    }
+
+    async fn watch_for_slots(&mut self, row: &Row, args: Args<'_>) -> Done {
+        let key = key_of(row, args)?.unwrap_or_default();
+        self.check_slot(key, false)?;
+        self.bind_slot(key)?;
+        let known = &self.slots().guards;
+        if known.len() + args.len() > GUARDS_MAX || known.iter().map(|(key, _)| key.len()).sum::<usize>() + args.bytes() > AHEAD_BYTES_MAX {
+            return Err(format!("ERR a client watches at most {GUARDS_MAX} keys, of 256 KiB together").into());
+        }
+        let guards = args.from(1).iter().map(|key| (key.to_vec(), Version::ZERO)).collect();
+        let program = Program { style: Style::Versions, guards, ..self.program(Vec::new()) };
+        let versions = self.run_program(key, &program).await?.unwrap_or_default().into_iter().filter_map(|bytes| bytes.try_into().ok());
+        self.slots().guards.extend(program.guards.into_iter().zip(versions).map(|((key, _), version)| (key, Version::from_bytes(version))));
+        self.answer().ok();
+        Ok(())
+    }
+
+    async fn exec_for_slots(&mut self) -> Done {
+        let steps = self.queue.take().and_then(|queue| queue.into_steps());
+        let (key, guards) = (self.slots().key.take().unwrap_or_default(), std::mem::take(&mut self.slots().guards));
+        self.forget_transaction();
+        let steps = steps.ok_or("EXECABORT Transaction discarded because of previous errors.")?;
+        steps.iter().try_for_each(|step| self.check_rights(step.args()))?;
+        match self.run_program(&key, &Program { guards, ..self.program(steps) }).await? {
+            Some(answers) => {
+                self.answer().array(answers.len());
+                self.out.extend(answers.concat());
+            }
+            None => self.answer().null_array(),
+        }
+        Ok(())
+    }
+
+    /// The user may have lost a right since the command came.
+    fn check_rights(&self, args: Args<'_>) -> Done {
+        row_of(args).filter(|row| !self.has_rights(row, args)).map_or(Ok(()), |row| Err(self.denial(row, args).into()))
+    }
+
+    /// Asks again and again until there is something. Nothing is taken for a client that has gone. `seconds`: 0 for ever.
+    async fn wait_for_slots(&mut self, key: &[u8], mut words: OwnedArgs, seconds: f64) -> Result<Vec<u8>, Stop> {
+        let until = (seconds > 0.0).then(|| self.shard.io.now().plus(Duration::from_secs_f64(seconds.min(f64::from(u32::MAX)))));
+        if words.args().is(0, "xread") && words.args().iter().any(|word| matches!(word, b"$" | b"+")) {
+            let asked = std::iter::once(LAST_IDS).chain(words.args().iter()).collect();
+            let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+            reader.feed(
+                &Some(self.run_one(key, &self.program(vec![asked])).await?).filter(|said| said.starts_with(b"*")).unwrap_or_default(),
+            );
+            if let Ok(Some(ids)) = reader.next_request() {
+                words = words.args().first(words.len().saturating_sub(ids.len())).iter().chain(ids.iter()).collect();
+            }
+        }
+        self.end_answer();
+        self.give();
+        self.client.begin_answer();
+        let program = Program { waits: true, ..self.program(vec![words]) };
+        loop {
+            let answer = self.run_one(key, &program).await?;
+            self.client.asked.set(self.shard.io.now());
+            if !is_nothing(&answer) || self.client.conn.has_ended() || until.is_some_and(|until| self.shard.io.now() >= until) {
+                return Ok(answer);
+            }
+            self.check_rights(program.steps[0].args())?;
+        }
+    }
+
+    async fn own_for_slots(&mut self, what: Server, row: &Row, args: Args<'_>) -> Done {
+        let shard = self.shard.clone();
+        match (what, row.name) {
+            (_, "readonly" | "readwrite") => self.slots().reads_anywhere = row.name == "readonly",
+            (_, "asking") => {}
+            (Server::Unwatch, _) => self.forget_transaction(),
+            (Server::Select, _) if &args[1] == b"0" => {}
+            (Server::Select, _) => return Err("ERR SELECT is not allowed in cluster mode".into()),
+            (_, name) if name.starts_with("cluster") => return shard.answer_cluster(row, args, &mut self.answer()),
+            (Server::Info, _) => {
+                let text = shard.ask_info(args.from(1)).await;
+                let text =
+                    text.replace("\ncluster_enabled:0", "\ncluster_enabled:1").replace("\nredis_mode:standalone", "\nredis_mode:cluster");
+                self.answer().text(&text);
+                return Ok(());
+            }
+            // Every write that was answered is on the disks of a majority.
+            (Server::Wait, _) => {
+                self.answer().count(majority(shard.partitions.nodes().len().min(RF_DEFAULT)) - 1);
+                return Ok(());
+            }
+            (Server::Flushall, _) if args.len() > 2 => return Err(SYNTAX.into()),
+            (Server::Scan | Server::Keys | Server::Dbsize | Server::Flushdb | Server::Flushall, name) => {
+                let (namespace, name) = (self.strict_namespace()?, name.replace("flushall", "flushdb"));
+                let words: OwnedArgs = std::iter::once(name.as_bytes()).chain(args.from(1).iter()).collect();
+                // Clients ask every master, and add up what they say.
+                let is_ours = |vnode| shard.partitions.usual_node(vnode) == Some(shard.partitions.me());
+                self.out.extend(several::answer_of(&shard, namespace, words.args(), &is_ours).await.map_err(|failure| in_words(&failure))?);
+                return Ok(());
+            }
+            (_, name) => {
+                let name = name.replace('|', " ").to_ascii_uppercase();
+                return Err(format!("ERR {name} is not available on the port for Redis Cluster clients; the Redis port has it").into());
+            }
+        }
+        self.answer().ok();
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+//! What CLUSTER tells the clients of Redis Cluster. A vnode is a run of slots, and its first owner that is alive is their master. Replicas
+//! are not named: every node is one for some slots and a master for others, which clients do not expect.
+
+use crate::base::record::{SLOT_BITS, slot_of};
+use crate::command::db::Done;
+use crate::command::table::Row;
+use crate::shard::front::shard::Shard;
+use crate::wire::resp::{Answer, Args};
+use std::collections::BTreeMap;
+
+const SLOTS: u32 = 1 << SLOT_BITS;
+
+/// A node with its slots, as first and last of each run.
+struct Master {
+    name: String,
+    host: String,
+    port: u16,
+    runs: Vec<(u32, u32)>,
+}
+
+impl Shard {
+    /// Where the clients of Redis Cluster reach a node.
+    pub(super) fn slots_address(&self, node: u64) -> Option<(String, u16)> {
+        let host = self.cluster.as_ref().map_or(Some(self.node.host.clone()), |cluster| Some(cluster.address_of(node)?.ip().to_string()));
+        host.zip(self.partitions.port_of(node))
+    }
+
+    /// Forty hexadecimal digits.
+    fn slots_name(&self, node: u64) -> String {
+        format!("{:024x}{node:016x}", u128::from_be_bytes(self.node.cluster_id) as u64)
+    }
+
+    fn masters(&self) -> BTreeMap<u64, Master> {
+        let master =
+            |node| self.slots_address(node).map(|(host, port)| (node, Master { name: self.slots_name(node), host, port, runs: vec![] }));
+        let (mut masters, each): (BTreeMap<_, _>, _) =
+            (self.partitions.nodes().into_iter().filter_map(master).collect(), SLOTS / self.node.vnodes);
+        for vnode in 0..self.node.vnodes {
+            let Some(Master { runs, .. }) = self.partitions.usual_node(vnode).and_then(|node| masters.get_mut(&node)) else { continue };
+            match runs.last_mut() {
+                Some((_, last)) if *last + 1 == vnode * each => *last += each,
+                _ => runs.push((vnode * each, vnode * each + each - 1)),
+            }
+        }
+        masters
+    }
+
+    /// CLUSTER, on the port that shows slots.
+    pub(super) fn answer_cluster(&self, row: &Row, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+        let (me, epoch) = (self.partitions.me(), self.epoch.get());
+        match row.name {
+            "cluster|keyslot" => out.int(slot_of(&args[2]).into()),
+            "cluster|myid" | "cluster|myshardid" => out.bulk(self.slots_name(me).as_bytes()),
+            "cluster|replicas" | "cluster|slaves" | "cluster|links" => out.array(0),
+            "cluster|slots" => slots(&self.masters(), out),
+            "cluster|shards" => shards(&self.masters(), out),
+            "cluster|nodes" => {
+                let line = |(node, Master { name, host, port, runs }): (u64, Master)| {
+                    let flags = if node == me { "myself,master" } else { "master" };
+                    let run = |(first, last): &(u32, u32)| if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
+                    format!("{name} {host}:{port}@{port} {flags} - 0 0 {node} connected{}\n", runs.iter().map(run).collect::<String>())
+                };
+                out.text(&self.masters().into_iter().map(line).collect::<String>());
+            }
+            "cluster|info" => {
+                let masters = self.masters();
+                let served: u32 = masters.values().flat_map(|master| &master.runs).map(|(first, last)| last + 1 - first).sum();
+                let (state, nodes, failed) = (if served == SLOTS { "ok" } else { "fail" }, masters.len(), SLOTS - served);
+                out.text(&format!(
+                    "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\n\
+                     cluster_slots_fail:{failed}\r\ncluster_known_nodes:{nodes}\r\ncluster_size:{nodes}\r\n\
+                     cluster_current_epoch:{epoch}\r\ncluster_my_epoch:{me}\r\n"
+                ));
+            }
+            "cluster|countkeysinslot" | "cluster|getkeysinslot" => return Err("ERR keys are not listed by slot; use SCAN".into()),
+            _ => return Err("ERR slots move by themselves here; `ringkv cluster` adds and removes nodes".into()),
+        }
+        Ok(())
+    }
+}
+
+fn slots(masters: &BTreeMap<u64, Master>, out: &mut Answer<'_>) {
+    let runs: BTreeMap<_, _> = masters.values().flat_map(|master| master.runs.iter().map(move |run| (*run, master))).collect();
+    out.array(runs.len());
+    for ((first, last), master) in runs {
+        out.array(3);
+        out.int(first.into());
+        out.int(last.into());
+        out.array(4);
+        out.bulk(master.host.as_bytes());
+        out.int(master.port.into());
+        out.bulk(master.name.as_bytes());
+        out.map(0);
+    }
+}
+
+fn shards(masters: &BTreeMap<u64, Master>, out: &mut Answer<'_>) {
+    out.array(masters.len());
+    for Master { name, host, port, runs } in masters.values() {
+        out.map(2);
+        out.bulk(b"slots");
+        out.array(2 * runs.len());
+        runs.iter().flat_map(|(first, last)| [first, last]).for_each(|slot| out.int((*slot).into()));
+        out.bulk(b"nodes");
+        out.array(1);
+        out.map(7);
+        for (word, number) in [("port", i64::from(*port)), ("replication-offset", 0)] {
+            out.bulk(word.as_bytes());
+            out.int(number);
+        }
+        for text in ["id", name, "ip", host, "endpoint", host, "role", "master", "health", "online"] {
+            out.bulk(text.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Letters between the cores of different nodes. All letters of a turn for one core leave as one message, and nothing answers it.
+//!
+//! Idle groups are silent. Instead each core asks every core that it may share groups with for a lease, four times a second. That is also
+//! its heartbeat.
+
+use super::Partitions;
+use super::question::{LETTERS, errand};
+use crate::base::codec::{Malformed, Reader, put_varint};
+use crate::base::record::core_of;
+use crate::base::time::Mono;
+use crate::cluster::coordinator::Planted;
+use crate::cluster::lease::{Era, GRANTED, Leases};
+use crate::cluster::raft::codec::{Letter, put_letter, read_letter};
+use crate::cluster::raft::message::NodeId;
+use crate::shard::replica::cluster::Cluster;
+use crate::shard::replica::links::At;
+use crate::shard::replica::requests::NOBODY;
+use crate::wire::peer::Message;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+pub const BEAT_EVERY: Duration = Duration::from_millis(GRANTED.as_millis() as u64 / 4);
+/// A message takes no further letter from this size on.
+const MESSAGE_BYTES: usize = 256 * 1024;
+
+/// What is known of another core.
+#[derive(Default)]
+struct Peer {
+    /// For how long it has said nothing. Time in which this core stood still does not count.
+    quiet: Duration,
+    /// It wants to lead nothing.
+    is_unwilling: bool,
+    /// Its node's port for Redis Cluster clients; 0: none.
+    port: u16,
+    /// Which of its starts it is in; 0: not known.
+    start: u32,
+}
+
+/// See the module.
+pub struct Post {
+    pub leases: RefCell<Leases>,
+    /// By `name_of`.
+    peers: RefCell<BTreeMap<u64, Peer>>,
+    outboxes: RefCell<BTreeMap<(NodeId, u16), Vec<u8>>>,
+    /// What this core says of itself.
+    pub is_unwilling: Cell<bool>,
+    /// A core has fallen silent, is back, or has changed its mind about leading.
+    pub has_news: Cell<bool>,
+}
+
+impl Post {
+    pub fn new(now: Mono) -> Post {
+        let (peers, outboxes, is_unwilling, has_news) = Default::default();
+        Post { leases: RefCell::new(Leases::new(now, 0, true)), peers, outboxes, is_unwilling, has_news }
+    }
+
+    /// So much time has passed.
+    pub fn pass(&self, time: Duration) {
+        for peer in self.peers.borrow_mut().values_mut().filter(|peer| peer.quiet < GRANTED) {
+            peer.quiet += time;
+            self.has_news.update(|has_news| has_news || peer.quiet >= GRANTED);
+        }
+    }
+}
+
+/// One number for a core of a node. Ids of nodes have 16 bits.
+fn name_of(at: At) -> u64 {
+    at.node << u16::BITS | u64::from(at.core)
+}
+
+impl Partitions {
+    /// The core that has a vnode at another node.
+    pub(super) fn core_at(&self, node: NodeId, vnode: u32) -> At {
+        At { node, core: self.cluster.as_ref().and_then(|cluster| cluster.core_of_vnode(node, vnode)).unwrap_or(u16::MAX) }
+    }
+
+    fn heard<R>(&self, node: NodeId, vnode: u32, look: impl FnOnce(&Peer) -> R) -> Option<R> {
+        self.post.peers.borrow().get(&name_of(self.core_at(node, vnode))).filter(|peer| peer.quiet < GRANTED).map(look)
+    }
+
+    /// Whether a node's replica of a vnode of this core is alive.
+    pub(super) fn hears(&self, node: NodeId, vnode: u32) -> bool {
+        node == self.me || self.heard(node, vnode, |_| ()).is_some()
+    }
+
+    /// It is alive, and would lead.
+    pub(super) fn is_willing(&self, node: NodeId, vnode: u32) -> bool {
+        if node == self.me { !self.post.is_unwilling.get() } else { self.heard(node, vnode, |peer| !peer.is_unwilling) == Some(true) }
+    }
+
+    /// The port for Redis Cluster clients of a node that is alive and has one.
+    pub fn port_of(&self, node: NodeId) -> Option<u16> {
+        let (peers, cores) = (self.post.peers.borrow(), name_of(At { node, core: 0 })..=name_of(At { node, core: u16::MAX }));
+        let heard = peers.range(cores).find(|(_, peer)| peer.quiet < GRANTED).map(|(_, peer)| peer.port);
+        if node == self.me { Some(self.node.redis().slots.port()) } else { heard }.filter(|port| *port != 0)
+    }
+
+    /// The era of this core's promise to the leader of a vnode.
+    pub(super) fn vouches(&self, leader: NodeId, vnode: u32) -> Option<Era> {
+        self.post.leases.borrow().vouches(self.io.read_clock(), name_of(self.core_at(leader, vnode)))
+    }
+
+    /// As `Leases::lets_vote`.
+    pub(super) fn lets_vote(&self, vnode: u32, follows: Option<NodeId>, candidate: NodeId) -> bool {
+        let name = |node| name_of(self.core_at(node, vnode));
+        self.post.leases.borrow().lets_vote(self.io.read_clock(), follows.map(name), name(candidate))
+    }
+
+    /// No other node can have become the leader by now.
+    pub(super) fn has_lease(&self, vnode: u32, state: &super::replica::State) -> bool {
+        let (leases, name) = (self.post.leases.borrow(), |node| name_of(self.core_at(node, vnode)));
+        let holds = state.lead.as_ref().is_some_and(|lead| lead.vouchers.may_read_by(self.io.read_clock(), &leases, &state.group, name));
+        holds || self.is_planted(Planted::PartitionIgnoresLease)
+    }
+
+    pub(super) fn send_letter(&self, to: NodeId, vnode: u32, letter: &Letter) {
+        self.post_letter(self.core_at(to, vnode), vnode, letter);
+    }
+
+    fn post_letter(&self, at: At, vnode: u32, letter: &Letter) {
+        let Some(cluster) = &self.cluster else { return };
+        let mut outboxes = self.post.outboxes.borrow_mut();
+        let out = outboxes.entry((at.node, at.core)).or_default();
+        if out.is_empty() {
+            out.extend(errand(LETTERS));
+            let (is_unwilling, port) = (self.post.is_unwilling.get(), self.node.redis().slots.port());
+            [self.me, self.core().into(), is_unwilling.into(), port.into()].into_iter().for_each(|number| put_varint(out, number));
+        }
+        put_varint(out, vnode.into());
+        let start = out.len() + size_of::<u32>();
+        out.resize(start, 0);
+        put_letter(out, letter);
+        let len = (out.len() - start) as u32;
+        out[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
+        if out.len() >= MESSAGE_BYTES {
+            send(cluster, at, &std::mem::take(out));
+        }
+    }
+
+    /// Gives the letters of this turn to the links.
+    pub(super) fn flush_letters(&self) {
+        let Some(cluster) = &self.cluster else { return };
+        for (&(node, core), out) in self.post.outboxes.borrow_mut().iter_mut().filter(|(_, out)| !out.is_empty()) {
+            send(cluster, At { node, core }, out);
+            out.clear();
+        }
+    }
+
+    /// Asks all cores that may share groups with this one for a lease.
+    pub(super) fn beat(&self) {
+        let Some(cluster) = &self.cluster else { return };
+        let (topology, mut known) = (cluster.topology(), self.post.peers.take());
+        let ask = Letter::Ask { ask: self.post.leases.borrow().ask(self.io.read_clock()), wall_ms: 0 };
+        for node in topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != self.me) {
+            // Vnodes go round the cores of both nodes, so the first few of this core meet all.
+            let vnodes = (u32::from(self.core())..self.node.vnodes).step_by(self.node.cores.into()).take(cluster.cores_of(node).into());
+            for at in vnodes.map(|vnode| self.core_at(node, vnode)) {
+                self.post.peers.borrow_mut().entry(name_of(at)).or_insert_with(|| {
+                    self.post_letter(at, 0, &ask);
+                    known.remove(&name_of(at)).unwrap_or_default()
+                });
+            }
+        }
+        // Nodes that have left, and cores that their nodes have no more.
+        self.post.has_news.update(|has_news| has_news || !known.is_empty());
+    }
+
+    /// A message from another core.
+    pub(super) fn take_letters(&self, mut reader: Reader<'_>) -> Result<(), Malformed> {
+        let from = At { node: reader.varint()?, core: reader.varint()? as u16 };
+        let (is_unwilling, port) = (reader.varint()? != 0, reader.varint()? as u16);
+        if let Some(peer) = self.post.peers.borrow_mut().get_mut(&name_of(from)) {
+            self.post.has_news.update(|has_news| has_news || peer.quiet >= GRANTED || peer.is_unwilling != is_unwilling);
+            *peer = Peer { quiet: Duration::ZERO, is_unwilling, port, start: peer.start };
+        }
+        while !reader.is_empty() {
+            let (vnode, len) = (reader.varint()?, reader.u32()?);
+            match read_letter(reader.take(len as usize)?)? {
+                Letter::Ask { ask, .. } => {
+                    self.note_start(from, ask.start);
+                    let grant = self.post.leases.borrow_mut().on_ask(self.io.read_clock(), name_of(from), ask);
+                    self.post_letter(from, 0, &Letter::Grant(grant));
+                }
+                Letter::Grant(grant) => self.post.leases.borrow_mut().on_grant(self.io.read_clock(), name_of(from), grant),
+                // Both nodes must agree on the cores that have the group, or their leases would not cover it.
+                Letter::Raft { era, message } if self.is_here(vnode) && self.core_at(from.node, vnode as u32) == from => {
+                    self.hear(&self.meet(vnode as u32), from.node, era, message);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// A core that has restarted leads nothing, however short it was away.
+    fn note_start(&self, at: At, start: u32) {
+        let before = self.post.peers.borrow_mut().get_mut(&name_of(at)).map(|peer| std::mem::replace(&mut peer.start, start));
+        if before.is_some_and(|before| before != start) {
+            self.post.has_news.set(true);
+            for replica in self.all_replicas().iter().filter(|replica| self.core_at(at.node, replica.arc.vnode) == at) {
+                self.drive(replica, |group, _| group.on_silent(at.node));
+            }
+        }
+    }
+
+    /// Whether this core has a vnode of that number.
+    pub(super) fn is_here(&self, vnode: u64) -> bool {
+        vnode < u64::from(self.node.vnodes) && core_of(vnode as u32, self.node.cores) == self.core()
+    }
+}
+
+/// Without a link the letters are lost. Groups repeat what matters.
+fn send(cluster: &Rc<Cluster>, at: At, bytes: &[u8]) {
+    if cluster.has_place(at)
+        && let Ok(link) = cluster.link(at)
+    {
+        cluster.say(&link, NOBODY, cluster.head(cluster.io.now(), None), &Message::Errand { bytes });
+    }
+}

@@ -1,0 +1,284 @@
+//! One replica of one partition. `cluster::raft` and `cluster::lease` decide. Every event goes through `drive`, which sends what the group
+//! wants and notes what it logs; `save` brings that to the engine when the turn ends.
+
+use super::Partitions;
+use super::lead::Lead;
+use super::row::Arc;
+use super::stored::{Applied, Stored, outside};
+use crate::base::record::Version;
+use crate::base::time::Mono;
+use crate::cluster::coordinator::Planted;
+use crate::cluster::lease::Era;
+use crate::cluster::raft::Group;
+use crate::cluster::raft::codec::{Letter, Payload};
+use crate::cluster::raft::message::{Body, Change, Corrupt, Entry, EntryId, Message, NodeId};
+use crate::cluster::raft::seal::{Durable, Output, Promise, Sealed};
+use crate::io::signal::Signal;
+use crate::shard::common::leaders::Seat;
+use crate::wire::relay::Status;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::rc::Rc;
+
+/// A replica whose disk takes nothing stops listening when so many promises wait.
+const PROMISES_MAX: usize = 256;
+
+/// See the module.
+pub struct Replica {
+    pub arc: Arc,
+    pub state: RefCell<State>,
+    /// Raised when the leader changes, entries are applied, or a round of confirmation ends.
+    pub changed: Signal,
+}
+
+/// The group's log behind the applied data, and how much of it the engine has.
+#[derive(Default)]
+pub struct Journal {
+    pub entries: VecDeque<Entry<Payload>>,
+    /// The engine has so many of them.
+    pub logged: usize,
+    /// Cells of batches that no entry names any more.
+    pub garbage: Vec<EntryId>,
+    /// Records of the group: how many there were, how many the engine has, and how many of these are durable.
+    pub records: u64,
+    pub saved: u64,
+    pub durable: u64,
+    /// It is in `Work::dirty`.
+    pub is_dirty: bool,
+    /// The engine has refused its last write.
+    pub is_stuck: bool,
+}
+
+impl Journal {
+    /// Keeps so many entries. The first one has the index `first`.
+    pub fn truncate(&mut self, first: u64, len: usize) {
+        let gone = (first..).zip(&self.entries).take(self.logged).skip(len).filter(|(_, entry)| outside(entry).is_some());
+        self.garbage.extend(gone.map(|(index, entry)| EntryId { term: entry.term, index }));
+        self.entries.truncate(len);
+        self.logged = self.logged.min(len);
+    }
+}
+
+/// What the data of a replica is busy with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Chore {
+    Copying,
+    /// Nothing may be written to it.
+    Dropping,
+}
+
+pub struct State {
+    pub group: Group<Payload>,
+    out: Output<Payload>,
+    pub applied: Applied,
+    pub journal: Journal,
+    /// They wait for the log.
+    promises: VecDeque<Sealed<Payload>>,
+    /// While it leads.
+    pub lead: Option<Box<Lead>>,
+    pub chore: Option<Chore>,
+    /// Indexes and sizes of the applied entries that the group keeps for others. Until `held_until`, a replica that copies needs them.
+    pub kept: VecDeque<(u64, usize)>,
+    pub held_until: Mono,
+    /// When `tend` looks at it next, and how often it has since something happened.
+    pub due: Mono,
+    pub tries: u32,
+}
+
+impl State {
+    /// It leads, and its data has everything that earlier leaders decided.
+    pub fn serves(&self) -> bool {
+        self.lead.as_ref().is_some_and(|lead| lead.term == self.applied.id.term && lead.handing_since.is_none())
+    }
+
+    pub fn leads_in(&self, term: u64) -> Option<&Lead> {
+        self.lead.as_deref().filter(|lead| lead.term == term)
+    }
+
+    /// Its data is that of one moment.
+    pub fn is_whole(&self) -> bool {
+        self.chore.is_none() && self.applied.id.index >= self.applied.whole_at.max(1)
+    }
+
+    /// Of the newest batch that it knows.
+    pub fn stamp(&self) -> Version {
+        self.lead.as_ref().map_or(Version::ZERO, |lead| lead.stamp).max(self.applied.stamp)
+    }
+
+    pub fn has_data(&self) -> bool {
+        self.group.last().index > 0 || self.applied.whole_at > 0
+    }
+}
+
+impl Replica {
+    pub fn new(arc: Arc, me: NodeId, stored: Stored) -> Result<Rc<Replica>, Corrupt> {
+        let group = stored.group(me)?;
+        let journal = Journal { logged: stored.entries.len(), entries: stored.entries.into(), ..Journal::default() };
+        let (out, promises, lead, chore, kept, held_until, due, tries) = Default::default();
+        let state = State { group, out, applied: stored.applied, journal, promises, lead, chore, kept, held_until, due, tries };
+        Ok(Rc::new(Replica { arc, state: RefCell::new(state), changed: Signal::new() }))
+    }
+
+    pub fn leader(&self) -> Option<NodeId> {
+        self.state.borrow().group.leader()
+    }
+
+    pub fn status(&self, epoch: u64) -> Status {
+        let state = self.state.borrow();
+        let (group, last) = (&state.group, state.group.last());
+        let settled_epoch = if group.is_settled() { group.members().epoch } else { 0 };
+        let (serves, has_leader) = (state.serves(), group.leader().is_some());
+        Status { epoch, term: group.term(), last: (last.term, last.index), serves, has_leader, settled_epoch }
+    }
+}
+
+impl Partitions {
+    /// This core's replica of a vnode. A new one knows no group.
+    pub(super) fn meet(&self, vnode: u32) -> Rc<Replica> {
+        let new = || Replica::new(Arc { vnode, vnodes: self.node.vnodes }, self.me, Stored::default()).expect("nothing can contradict");
+        self.replicas.borrow_mut().entry(vnode).or_insert_with(new).clone()
+    }
+
+    /// One event of a group, and all that follows from it.
+    pub(super) fn drive<R>(&self, replica: &Rc<Replica>, event: impl FnOnce(&mut Group<Payload>, &mut Output<Payload>) -> R) -> R {
+        let state = &mut *replica.state.borrow_mut();
+        let facts = |group: &Group<Payload>| (group.leader(), group.term(), group.confirmed());
+        let (before, last) = (facts(&state.group), state.group.last());
+        let given = event(&mut state.group, &mut state.out);
+        self.carry_out(replica.arc.vnode, state);
+        let State { group, lead, journal, applied, .. } = state;
+        if lead.as_ref().map(|lead| lead.term) != group.leads().then_some(group.term()) {
+            *lead = group.leads().then(|| Box::new(Lead::new(group.term())));
+        }
+        let has_rows = lead.as_ref().is_some_and(|lead| lead.open_bytes() > 0);
+        if journal.records > journal.saved || group.commit() > applied.id.index || has_rows {
+            self.mark_dirty(replica, journal);
+        }
+        let now = facts(group);
+        if now != before {
+            replica.changed.raise();
+        }
+        let settled_epoch = if group.is_settled() { group.members().epoch } else { 0 };
+        self.node.leaders().set(
+            self.node.vnodes,
+            replica.arc.vnode,
+            Seat { leader: group.leader(), is_ready: group.is_ready(), settled_epoch },
+        );
+        if now.0 != before.0 || group.leads() && group.last() != last {
+            self.wake(replica.arc.vnode, state);
+        }
+        given
+    }
+
+    pub(super) fn mark_dirty(&self, replica: &Rc<Replica>, journal: &mut Journal) {
+        if !std::mem::replace(&mut journal.is_dirty, true) {
+            self.work.dirty.borrow_mut().push(replica.clone());
+        }
+    }
+
+    /// Notes the group's records, and sends what it may say by now.
+    fn carry_out(&self, vnode: u32, state: &mut State) {
+        loop {
+            let State { group, out, journal, applied, promises, .. } = state;
+            let first = applied.id.index + 1;
+            let Ok(sealed) = group.persist(out, |record| {
+                if let Change::Entry { index, entry } = record.change {
+                    journal.truncate(first, (index - first) as usize);
+                    journal.entries.push_back(entry);
+                }
+                journal.records += 1;
+                Ok::<u64, Infallible>(journal.records)
+            });
+            promises.extend(sealed);
+            for (to, message) in out.messages.drain(..) {
+                self.say(vnode, group, to, message);
+            }
+            let durable = if self.is_planted(Planted::PartitionAcknowledgesEarly) { journal.records } else { journal.durable };
+            match promises.pop_front().map(|sealed| sealed.open(Durable::up_to(durable))) {
+                None => return,
+                Some(Err(sealed)) => return promises.push_front(sealed),
+                Some(Ok(Promise::Send { to, message })) => self.say(vnode, group, to, message),
+                Some(Ok(Promise::Own(own))) => group.on_durable(own, out),
+            }
+        }
+    }
+
+    fn say(&self, vnode: u32, group: &Group<Payload>, to: NodeId, message: Message<Payload>) {
+        let follows = group.follows() == Some(to) && message.term == group.term();
+        let era = if follows { self.vouches(to, vnode) } else { None };
+        self.send_letter(to, vnode, &Letter::Raft { era, message });
+    }
+
+    /// A message from another replica.
+    pub(super) fn hear(&self, replica: &Rc<Replica>, from: NodeId, era: Option<Era>, message: Message<Payload>) {
+        let (is_stuck, chore, dropped) = {
+            let state = &mut *replica.state.borrow_mut();
+            if state.chore == Some(Chore::Dropping) || state.journal.is_stuck && state.promises.len() >= PROMISES_MAX {
+                return;
+            }
+            if let Some(lead) = state.lead.as_mut().filter(|lead| lead.term == message.term) {
+                lead.vouchers.told(message.term, from, era);
+            }
+            (state.journal.is_stuck, state.chore, state.applied.dropped)
+        };
+        let is_heard = match message.body {
+            // An entry without room is as if it were lost: it comes again.
+            Body::Append { entry: Some(_), .. } => !is_stuck && chore.is_none(),
+            Body::AskPreVote { last } => {
+                self.drive(replica, |group, out| group.disclaim(from, out));
+                last >= dropped && self.is_free_for(replica, from)
+            }
+            // A successor was named by the leader that holds the lease.
+            Body::AskVote { last, is_successor } => last >= dropped && (is_successor || self.is_free_for(replica, from)),
+            _ => true,
+        };
+        if !is_heard {
+            return;
+        }
+        let lags = self.drive(replica, |group, out| match message.body {
+            Body::Install { base, .. } if message.term >= group.term() && group.lacks(base) => group.meet(from, message.term, out),
+            // An error says that the sender is broken. What is decided here stays as it is.
+            _ => {
+                let _ = group.on_message(from, message, out);
+                false
+            }
+        });
+        if lags && replica.state.borrow().chore.is_none() {
+            replica.state.borrow_mut().chore = Some(Chore::Copying);
+            self.work.lagging.borrow_mut().push_back(replica.clone());
+            self.work.has_lagging.raise();
+        }
+    }
+
+    /// Whether a replica may vote for `candidate`. If a lease binds it, it asks the holder whether that still leads: heartbeats renew the
+    /// lease either way. The holder answers as a leader, or with `Group::disclaim`.
+    pub(super) fn is_free_for(&self, replica: &Replica, candidate: NodeId) -> bool {
+        let (vnode, group) = (replica.arc.vnode, &replica.state.borrow().group);
+        let is_free = self.lets_vote(vnode, group.follows(), candidate);
+        if let Some(holder) = group.follows().filter(|holder| !is_free && *holder != candidate && self.hears(*holder, vnode)) {
+            let message = Message { term: group.term(), body: Body::AskPreVote { last: group.last() } };
+            self.send_letter(holder, vnode, &Letter::Raft { era: None, message });
+        }
+        is_free
+    }
+
+    /// The replica goes on with other data, and an empty log. It keeps its term and its vote, and promises nothing until that is durable.
+    pub(super) fn begin_anew(&self, replica: &Rc<Replica>, applied: Applied) {
+        let mut state = replica.state.borrow_mut();
+        let (first, ballot) = (state.applied.id.index + 1, state.group.ballot());
+        state.journal.truncate(first, 0);
+        state.promises.clear();
+        let kept_bytes: usize = state.kept.drain(..).map(|(_, bytes)| bytes).sum();
+        self.work.kept_bytes.update(|all| all - kept_bytes);
+        self.engine.observe(applied.stamp);
+        state.applied = applied.clone();
+        drop(state);
+        self.drive(replica, |group, out| {
+            *group = Stored { ballot, applied, ..Stored::default() }.group(self.me).expect("there are no entries");
+            group.relog(out);
+        });
+        self.wake(replica.arc.vnode, &mut replica.state.borrow_mut());
+        replica.changed.raise();
+    }
+}

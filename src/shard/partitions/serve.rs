@@ -1,0 +1,273 @@
+//! A request on its way to the leader of its partition. The core that takes it is its coordinator: it finds the leader, and tries again
+//! when that changes. All tries of a write have one identity, so it happens once (R13, R14).
+
+use super::Partitions;
+use super::job::{Identity, Job, Program, carried, key_asked};
+use super::question::JOB;
+use super::run::Verdict;
+use super::tend::preference;
+use crate::base::codec::{Malformed, Reader};
+use crate::base::record::{slot_of, token_of, vnode_of};
+use crate::base::time::Mono;
+use crate::cluster::databases::Placement;
+use crate::cluster::quorum::majority;
+use crate::cluster::raft::codec::{put_some, read_some};
+use crate::cluster::raft::message::NodeId;
+use crate::io::signal::{Either, either};
+use crate::io::{Class, within};
+use crate::limits::{CHUNK_BYTES, CONNECTION_REQUESTS_MAX};
+use crate::shard::common::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
+use crate::shard::common::mailbox::Mail;
+use crate::shard::common::ticket::{Origin, Ticket};
+use crate::shard::flow::budget::Budget;
+use crate::shard::merging::failure::Failure;
+use crate::wire::command::{Command, ErrorCode, Level, Request};
+use crate::wire::native::Form;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Between two tries that find no leader. It grows to the second.
+const PAUSE_MS: (u64, u64) = (2, 40);
+/// How often a coordinator looks whether the node that it has asked is alive.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How long an answer is held back that has found nothing: at the leader, which sees changes, and elsewhere.
+const WAIT_HERE: Duration = Duration::from_millis(100);
+const WAIT_ELSEWHERE: Duration = Duration::from_millis(20);
+/// Jobs that a core has with one node. A link with too many open questions is not read, and then their letters could not come.
+const FORWARDS_MAX: usize = CONNECTION_REQUESTS_MAX / 2;
+
+/// What a core has as a coordinator.
+pub struct Seats {
+    coordinator: u64,
+    writes: Cell<u64>,
+    /// By vnode: how many seats there are, and which are free.
+    seats: RefCell<BTreeMap<u32, (u32, Vec<u32>)>>,
+    forwards: RefCell<BTreeMap<NodeId, Rc<Budget>>>,
+}
+
+impl Seats {
+    /// `coordinator` is drawn at random.
+    pub fn new(coordinator: u64) -> Seats {
+        Seats { coordinator, writes: Cell::new(0), seats: RefCell::default(), forwards: RefCell::default() }
+    }
+
+    fn take(&self, vnode: u32) -> Identity {
+        let mut seats = self.seats.borrow_mut();
+        let (count, free) = seats.entry(vnode).or_default();
+        let seat = free.pop().unwrap_or_else(|| std::mem::replace(count, *count + 1));
+        self.writes.update(|writes| writes + 1);
+        Identity { coordinator: self.coordinator, seat, number: self.writes.get(), is_repeated: false }
+    }
+
+    fn free(&self, vnode: u32, identity: Identity) {
+        self.seats.borrow_mut().entry(vnode).or_default().1.push(identity.seat);
+    }
+}
+
+/// Whether a request may write.
+pub(super) fn may_write(command: &Command<'_>) -> bool {
+    carried(command).map_or_else(|| command.may_write(), |program| !Program::says_only_reads(program))
+}
+
+impl Verdict {
+    fn encode(self) -> Vec<u8> {
+        match self {
+            Verdict::Answer { frames, waits_for } => [&[u8::from(waits_for.is_some())][..], &frames].concat(),
+            Verdict::Failed(failure) => [&[2][..], &(failure.code as u16).to_le_bytes(), failure.message.as_bytes()].concat(),
+            Verdict::Elsewhere(leader) => {
+                let mut out = vec![3];
+                put_some(&mut out, leader);
+                out
+            }
+            Verdict::Lost => vec![4],
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Verdict, Malformed> {
+        let mut reader = Reader::new(bytes);
+        Ok(match reader.u8()? {
+            waits @ (0 | 1) => Verdict::Answer { frames: reader.rest().to_vec(), waits_for: (waits == 1).then_some((0, 0)) },
+            2 => {
+                let code = ErrorCode::from_u16(reader.u16()?).unwrap_or(ErrorCode::Failed);
+                Verdict::Failed(Failure::new(code, String::from_utf8_lossy(reader.rest()).into_owned()))
+            }
+            3 => Verdict::Elsewhere(read_some(&mut reader)?),
+            _ => Verdict::Lost,
+        })
+    }
+}
+
+impl Partitions {
+    /// Carries out a request of a vnode that belongs to this core, in a task.
+    pub fn serve(self: &Rc<Partitions>, ticket: Ticket, request: &Request<'_>, form: Form, body: &[u8]) {
+        if !self.admit.begin() {
+            return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+        }
+        let (key, is_write) = (key_asked(&request.command), may_write(&request.command));
+        let vnode = match &request.command {
+            Command::Scan(scan) => scan.vnode,
+            _ => vnode_of(token_of(key.unwrap_or_default()), self.node.vnodes),
+        };
+        let reads_anywhere = !is_write && self.levels(request).read == Level::One;
+        // A node alone never changes its leader.
+        let identity = (is_write && self.cluster.is_some()).then(|| self.seats.take(vnode));
+        let (namespace, slot, id) = (request.namespace, key.map(slot_of), ticket.id);
+        let job = Rc::new(Job { namespace, vnode, slot, id, form, body: body.to_vec(), reads_anywhere, identity });
+        let (this, deadline, kept) =
+            (self.clone(), self.deadline(request.deadline_ms), self.keep(&ticket, body.len() + ANSWER_BYTES_GUESS));
+        drop(self.io.spawn(Class::Foreground, async move {
+            if let Err(failure) = this.answer_client(&ticket, job, is_write, deadline).await {
+                failure.tell(&this, &ticket);
+            }
+            identity.iter().for_each(|identity| this.seats.free(vnode, *identity));
+            drop(kept);
+            this.admit.end();
+        }));
+    }
+
+    /// A read whose client has no room for its answer lets go of it, and is done again. A write is answered in any case.
+    async fn answer_client(self: &Rc<Partitions>, ticket: &Ticket, job: Rc<Job>, is_write: bool, deadline: Mono) -> Result<(), Failure> {
+        let (mut room_bytes, mut _room) = (if is_write { usize::MAX } else { ANSWER_BYTES_GUESS }, None);
+        loop {
+            let frames = self.coordinate(job.clone(), is_write, deadline).await?;
+            match &ticket.origin {
+                _ if frames.len() <= room_bytes => {}
+                &Origin::Core { core, ticket, room } if frames.len() > room => {
+                    let (bytes, form, body) = (frames.len() + CHUNK_BYTES, job.form, job.body.clone());
+                    self.mailbox.send(core.into(), Mail::NeedsRoom { ticket, bytes, form, body });
+                    return Ok(());
+                }
+                Origin::Connection(conn) if conn.try_promise(frames.len()).is_none() => {
+                    (room_bytes, _room) = (frames.len() + CHUNK_BYTES, None);
+                    drop(frames);
+                    _room = Box::pin(self.room_for(ticket, room_bytes, deadline)).await.map_err(|(code, why)| Failure::new(code, why))?;
+                    continue;
+                }
+                _ => {}
+            }
+            self.answer_frame(ticket, frames, true);
+            return Ok(());
+        }
+    }
+
+    /// Tries until a replica answers.
+    async fn coordinate(self: &Rc<Partitions>, mut job: Rc<Job>, is_write: bool, deadline: Mono) -> Result<Vec<u8>, Failure> {
+        let (mut hint, mut is_doubtful, mut tries) = (None, false, 0);
+        let failure = loop {
+            let target = self.target(&job, hint.take(), tries);
+            let verdict = match target {
+                Some(node) if node == self.me => self.run(&job, deadline).await,
+                Some(node) => Box::pin(self.forward(node, &job, deadline)).await,
+                None => Verdict::Elsewhere(None),
+            };
+            match verdict {
+                Verdict::Answer { frames, waits_for: None } => return Ok(frames),
+                Verdict::Answer { frames, waits_for: Some(batch) } => {
+                    Box::pin(self.wait_for_change(job.vnode, batch)).await;
+                    return Ok(frames);
+                }
+                Verdict::Failed(failure) => break failure,
+                Verdict::Elsewhere(leader) => hint = leader.filter(|leader| Some(*leader) != target),
+                Verdict::Lost => {
+                    is_doubtful = is_write;
+                    Rc::make_mut(&mut job).identity.iter_mut().for_each(|identity| identity.is_repeated = true);
+                }
+            }
+            tries += 1;
+            if let Some(failure) = self.why_not(&job, deadline).or_else(|| (is_doubtful && job.identity.is_none()).then(Failure::unknown)) {
+                break failure;
+            }
+            if hint.is_none() || tries > 2 {
+                self.io.sleep(Duration::from_millis((PAUSE_MS.0 * tries as u64).min(PAUSE_MS.1))).await;
+            }
+        };
+        Err(if is_doubtful {
+            Failure::new(ErrorCode::Unknown, format!("the write may still happen: {}", failure.message))
+        } else {
+            failure
+        })
+    }
+
+    /// The node to ask next.
+    fn target(&self, job: &Job, hint: Option<NodeId>, tries: usize) -> Option<NodeId> {
+        let (replica, hears) = (self.replica(job.vnode).filter(|_| self.life.is_on.get()), |node: &NodeId| self.hears(*node, job.vnode));
+        if job.reads_anywhere && tries == 0 && replica.as_ref().is_some_and(|replica| replica.state.borrow().is_whole()) {
+            return Some(self.me);
+        }
+        // A replica that has left its group may never hear of the next leader.
+        let known = replica.and_then(|replica| replica.leader()).filter(|leader| *leader == self.me || tries % 4 < 3);
+        if let Some(leader) = hint.filter(hears).or(known.filter(hears)) {
+            return Some(leader);
+        }
+        let mut others: Vec<NodeId> =
+            preference(&self.placement(job.vnode)?).into_iter().filter(|node| *node != self.me).filter(hears).collect();
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| job.reads_anywhere) {
+            cluster.detector.borrow().order(self.io.now(), &mut others);
+        }
+        others.get(tries.checked_rem(others.len())?).copied()
+    }
+
+    /// Why another try makes no sense.
+    fn why_not(&self, job: &Job, deadline: Mono) -> Option<Failure> {
+        if self.is_closing() {
+            return Some(Failure::new(ErrorCode::ShuttingDown, "this node is shutting down"));
+        }
+        let is_short = |it: &Placement| {
+            let hears = |node| self.hears(node, job.vnode);
+            self.life.is_on.get() && if job.reads_anywhere { !it.owners.iter().copied().any(hears) } else { !it.most_owners(hears) }
+        };
+        let Some(Placement { owners, .. }) = self.placement(job.vnode).filter(is_short) else {
+            return (self.io.now() >= deadline).then(|| Failure::new(ErrorCode::DeadlinePassed, "the partition had no leader in time"));
+        };
+        let missing: Vec<NodeId> = owners.iter().copied().filter(|node| !self.hears(*node, job.vnode)).collect();
+        let listed = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+        let mut failure = Failure::unavailable((majority(owners.len()) as u16, (owners.len() - missing.len()) as u16));
+        failure.message =
+            format!("the partition needs a majority of nodes {}; no answer from {}", listed(&owners), listed(&missing)).into();
+        Some(failure)
+    }
+
+    async fn forward(&self, node: NodeId, job: &Job, deadline: Mono) -> Verdict {
+        let budget = self.seats.forwards.borrow_mut().entry(node).or_insert_with(|| Budget::new(FORWARDS_MAX)).clone();
+        let (Some(_turn), true) = (within(&self.io, deadline, budget.take(1)).await, self.hears(node, job.vnode)) else {
+            return Verdict::Elsewhere(None);
+        };
+        let mut question = vec![JOB];
+        job.put(&mut question);
+        let falls_silent = async {
+            while self.hears(node, job.vnode) && !self.is_closing() {
+                self.io.sleep(LOOK_EVERY).await;
+            }
+        };
+        match either(self.ask(node, job.vnode, &question, deadline), falls_silent).await {
+            Either::One(Ok(answer)) => Verdict::decode(&answer).unwrap_or(Verdict::Lost),
+            Either::One(Err(Some(_))) => Verdict::Elsewhere(None),
+            Either::One(Err(None)) | Either::Other(()) => Verdict::Lost,
+        }
+    }
+
+    /// One try of another node's job. None: it makes no sense here.
+    pub(super) async fn answer_job(self: &Rc<Partitions>, question: &[u8], deadline: Mono) -> Option<Vec<u8>> {
+        let job = Job::read(question).ok().filter(|job| self.is_strict(job.namespace))?;
+        Some(self.run(&Rc::new(job), deadline).await.encode())
+    }
+
+    /// Waits a moment, or until a batch of a term is applied here.
+    async fn wait_for_change(&self, vnode: u32, (term, batch): (u64, u64)) {
+        let Some(replica) = self.replica(vnode).filter(|_| term > 0) else { return self.io.sleep(WAIT_ELSEWHERE).await };
+        let has_changed = || replica.state.borrow().leads_in(term).is_none_or(|lead| lead.applied >= batch);
+        self.io.within(WAIT_HERE, replica.changed.until(has_changed)).await;
+    }
+
+    /// The node that clients of a vnode should ask instead of this one.
+    pub fn better_node(&self, vnode: u32) -> Option<NodeId> {
+        if self.node.leaders().get(vnode).leader == Some(self.me) { None } else { self.usual_node(vnode).filter(|node| *node != self.me) }
+    }
+
+    /// The node that leads a vnode when no election is under way, of those that are alive and have a port for Redis Cluster clients.
+    pub fn usual_node(&self, vnode: u32) -> Option<NodeId> {
+        preference(&self.placement(vnode)?).into_iter().find(|node| self.port_of(*node).is_some())
+    }
+}

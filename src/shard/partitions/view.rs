@@ -1,0 +1,222 @@
+//! What a job sees of its partition: the leader's undecided cells, what was loaded for it, and what the engine has in memory.
+
+use super::Partitions;
+use super::job::Job;
+use super::lead::Cells;
+use super::replica::{Replica, State};
+use super::row::{namespace_of, put_row};
+use crate::base::record::{Body, Cell, NamespaceId, Version, slot_of};
+use crate::base::time::WallMs;
+use crate::command::db::{Content, Done, Keyspace, NOT_FOR_SCRIPTS, Page, Space, Stop, Stored};
+use crate::command::members::due_of;
+use crate::command::table::Server;
+use crate::engine::format::parse_cell;
+use crate::limits::STRICT_WRITE_BYTES_MAX;
+use crate::shard::keyspace::stage::Stage;
+use crate::wire::resp::{Answer, Args};
+use std::cell::RefCell;
+use std::rc::Rc;
+
+pub const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
+/// What the engine needs for a cell beside its key and its value, at most.
+const CELL_BYTES: usize = 64;
+
+/// The state that a job reads. If that is over, what it has read is void.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    /// The newest, at the leader of this term. No other job runs meanwhile.
+    Leader(u64),
+    /// The applied data at this index.
+    Applied(u64),
+}
+
+impl Basis {
+    pub fn holds(self, state: &State) -> bool {
+        match self {
+            Basis::Leader(term) => state.leads_in(term).is_some(),
+            Basis::Applied(index) => state.applied.id.index == index && state.is_whole(),
+        }
+    }
+}
+
+/// What stays the same however often a job begins anew.
+pub struct Attempt {
+    pub partitions: Rc<Partitions>,
+    pub replica: Rc<Replica>,
+    pub job: Rc<Job>,
+    pub basis: Basis,
+    pub now_ms: WallMs,
+    pub seed: u64,
+    pub pins: RefCell<Cells>,
+    /// What has to be loaded.
+    pub missing: RefCell<Vec<(NamespaceId, Vec<u8>)>>,
+}
+
+/// What a job writes.
+#[derive(Default)]
+pub struct Rows {
+    pub bytes: Vec<u8>,
+    /// The same by namespace and key, with encoded cells.
+    pub cells: Vec<(NamespaceId, Vec<u8>, Vec<u8>)>,
+    /// What they take in the engine's log, at most.
+    weight: usize,
+}
+
+impl Rows {
+    pub fn add(&mut self, namespace: NamespaceId, key: &[u8], cell: &Cell<'_>) {
+        let cell = put_row(&mut self.bytes, namespace, key, cell);
+        self.weight += CELL_BYTES + 2 * key.len() + if cell.len() > CELL_BYTES { cell.len() } else { 0 };
+        self.cells.push((namespace, key.to_vec(), cell));
+    }
+
+    pub fn is_too_large(&self) -> bool {
+        self.weight > STRICT_WRITE_BYTES_MAX
+    }
+}
+
+/// See the module.
+pub struct View<'a> {
+    pub attempt: &'a Attempt,
+    /// Where the job can stop and go on later; none: it begins anew.
+    stage: Option<&'a Stage<'a>>,
+    /// It stopped because it takes long, not because something is missing.
+    pub is_long: bool,
+    /// The newest undecided batch that it has seen.
+    pub seen: u64,
+    /// The latest deadline that it has seen pass.
+    pub passed_ms: WallMs,
+}
+
+impl<'a> View<'a> {
+    pub fn new(attempt: &'a Attempt, stage: Option<&'a Stage<'a>>) -> View<'a> {
+        View { attempt, stage, is_long: false, seen: 0, passed_ms: 0 }
+    }
+
+    pub fn namespace(&self, space: Space) -> NamespaceId {
+        namespace_of(self.attempt.job.namespace, space)
+    }
+
+    /// Whether the job may touch this key of a client.
+    pub fn check_slot(&self, key: &[u8]) -> Done {
+        if self.attempt.job.slot.is_none_or(|slot| slot == slot_of(key)) { Ok(()) } else { Err(OTHER_SLOT.into()) }
+    }
+
+    /// Shows a cell if memory has it, else notes it as missing.
+    fn try_cell(&mut self, namespace: NamespaceId, key: &[u8], show: &mut dyn FnMut(Option<&Cell<'_>>)) -> Done {
+        let Attempt { partitions, replica, basis, now_ms, pins, missing, .. } = self.attempt;
+        let (state, pins) = (replica.state.borrow(), pins.borrow());
+        if !basis.holds(&state) {
+            return Err("ERR the partition has changed".into());
+        }
+        let mut show = |cell: Option<&Cell<'_>>| {
+            self.passed_ms = self.passed_ms.max(cell.map_or(0, |cell| passed_ms(cell, *now_ms)));
+            show(cell);
+        };
+        let undecided = state.lead.as_ref().filter(|_| matches!(basis, Basis::Leader(_))).and_then(|lead| lead.cells.get(namespace, key));
+        if let Some((batch, bytes)) = undecided.or_else(|| pins.get(namespace, key)) {
+            self.seen = self.seen.max(batch);
+            show(parse_cell(bytes).ok().as_ref());
+            return Ok(());
+        }
+        // The pieces of a long string are elsewhere.
+        let is_whole = |cell: Option<&Cell<'_>>| !matches!(cell, Some(Cell { body: Body::Chunked { .. }, .. }));
+        if let Ok(Some(())) = partitions.engine.peek(replica.arc.key(namespace, key), |cell, _| is_whole(cell).then(|| show(cell))) {
+            return Ok(());
+        }
+        missing.borrow_mut().push((namespace, key.to_vec()));
+        Err(Stop::Missing)
+    }
+
+    /// Shows a cell if it is live.
+    pub fn live<R>(&mut self, namespace: NamespaceId, key: &[u8], mut show: impl FnMut(Option<&Cell<'_>>) -> R) -> Result<R, Stop> {
+        let (mut shown, now_ms) = (None, self.attempt.now_ms);
+        loop {
+            match self.try_cell(namespace, key, &mut |cell| shown = Some(show(cell.filter(|cell| cell.is_live(now_ms))))) {
+                Err(Stop::Missing) => self.load()?,
+                other => return other.map(|()| shown.expect("it was shown")),
+            }
+        }
+    }
+
+    /// Asks for keys of clients, so that they are loaded together.
+    pub fn want_all<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Done {
+        let missed = keys.filter(|key| self.try_cell(self.namespace(Space::Keys), key, &mut |_| ()).is_err()).count();
+        if missed > 0 { self.load() } else { Ok(()) }
+    }
+
+    /// The version of a client's key; zero if it is absent.
+    pub fn version(&mut self, key: &[u8]) -> Result<Version, Stop> {
+        self.check_slot(key)?;
+        self.live(self.namespace(Space::Keys), key, |cell| cell.map_or(Version::ZERO, |cell| cell.version))
+    }
+
+    fn has(&self, space: Space) -> bool {
+        let (namespace, state) = (self.namespace(space), self.attempt.replica.state.borrow());
+        self.attempt.partitions.engine.has_namespace(namespace) || state.lead.as_ref().is_some_and(|lead| lead.cells.has(namespace))
+    }
+}
+
+/// The latest deadline of a cell that is over at `now_ms`; 0: none is. Of the fields of a hash, any may be.
+fn passed_ms(cell: &Cell<'_>, now_ms: WallMs) -> WallMs {
+    match cell.body {
+        _ if cell.is_expired(now_ms) => cell.expiry.deadline_ms,
+        Body::Collection { of, context, .. } if (1..=now_ms).contains(&due_of(of, context).1) => now_ms,
+        _ => 0,
+    }
+}
+
+impl Keyspace for View<'_> {
+    fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
+        if space == Space::Keys {
+            self.check_slot(key)?;
+        }
+        self.try_cell(self.namespace(space), key, &mut |cell| {
+            show(cell.and_then(|cell| {
+                let content = match cell.body {
+                    Body::Bytes(bytes) => Content::String(bytes),
+                    Body::Collection { of, context, .. } => Content::Collection { of, bytes: context },
+                    _ => return None,
+                };
+                Some(Stored { content, deadline_ms: cell.expiry.deadline_ms })
+            }));
+        })
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.attempt.partitions.engine.next_version().hlc()
+    }
+
+    fn has_nodes(&self) -> bool {
+        self.has(Space::Nodes)
+    }
+
+    fn has_times(&self) -> bool {
+        self.has(Space::Times)
+    }
+
+    fn load(&mut self) -> Done {
+        self.stage.ok_or(Stop::Missing)?.load(Vec::new())
+    }
+
+    fn pause(&mut self) -> Result<u32, Stop> {
+        self.is_long |= self.stage.is_none();
+        self.stage.ok_or(Stop::Missing)?.pause()
+    }
+
+    fn page(&mut self, _: u64, _: usize) -> Result<Page, Stop> {
+        Err("ERR a script of a strict namespace sees only the keys of its slot".into())
+    }
+
+    fn is_long(&self) -> bool {
+        self.stage.is_some()
+    }
+
+    fn ask(&mut self, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+        let audience = self.attempt.partitions.shared.audience().filter(|_| matches!(what, Server::Time | Server::Ping | Server::Echo));
+        audience.ok_or(NOT_FOR_SCRIPTS)?.ask(0, what, args, answer)
+    }
+
+    fn log(&mut self, line: &str) {
+        self.attempt.partitions.shared.audience().iter().for_each(|audience| audience.log(line));
+    }
+}
