@@ -219,7 +219,7 @@ def tests() -> list[Step]:
 
 def on_a_node() -> list[Step]:
     """What runs the program itself: another client, the service, simulated nodes and clusters."""
-    usual = {"": "60", "CLUSTER_": "40", "NEXT_": "20", "DATABASE_": "20", "CONFLICT_": "10"}
+    usual = {"": "60", "CLUSTER_": "40", "NEXT_": "20", "DATABASE_": "20", "CONFLICT_": "10", "STRICT_": "15"}
     seeds = {name: os.environ.get(f"RINGKV_{name}SEEDS", count) for name, count in usual.items()}
     cluster = [NODE, "sim", "--cluster", "--seeds"]
     client = ["python3", "-B", "tests/ringkv_client.py", "HOST", "PORT"]
@@ -235,6 +235,7 @@ def on_a_node() -> list[Step]:
         Step("clusters", 1500, [*cluster, seeds["CLUSTER_"]], "simulator"),
         Step("databases", 1500, [NODE, "sim", "--databases", "--seeds", seeds["DATABASE_"]], "simulator"),
         Step("conflicts", 1500, [NODE, "sim", "--conflicts", "--seeds", seeds["CONFLICT_"]], "simulator"),
+        Step("strict", 1500, [NODE, "sim", "--strict", "--seeds", seeds["STRICT_"]], "simulator"),
         # Programs of two versions in one cluster, upgraded under way.
         Step("clusters-next", 1500, [*cluster, seeds["NEXT_"], "--upgrades"], "simulator"),
     ]

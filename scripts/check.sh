@@ -13,6 +13,7 @@
 #   RINGKV_NEXT_SEEDS      seeds of clusters of programs of two versions (20)
 #   RINGKV_DATABASE_SEEDS  seeds of a cluster's databases (20)
 #   RINGKV_CONFLICT_SEEDS  seeds of namespaces with conflict policies (10)
+#   RINGKV_STRICT_SEEDS    seeds of strict namespaces (15)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v python3 >/dev/null || { echo "scripts/check.sh needs python3" >&2; exit 1; }

@@ -15,6 +15,7 @@ use crate::client::{Answer, Client, ClientConfig, ClientError, NamespaceInfo, Na
 use crate::limits::SCAN_ENTRIES_MAX;
 use crate::wire::command::{Command, Condition, ErrorCode, Put, Scan, TTL_NEVER, WriteOptions};
 use crate::wire::command::{Level, LevelsAsked};
+use databases::Home;
 use file::{Opened, Record, Row, Writer};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -65,6 +66,10 @@ pub fn save(
         let policy = policies.iter().find(|policy| policy.namespace == row.name);
         policy.map_or(Ok(()), |policy| merging::save_policy(&mut client, policy, &mut writer))?;
         writer.namespace(row).map_err(cannot_write)?;
+        if policy.is_some_and(PolicyInfo::is_strict) {
+            databases::save(&mut connect(config, &row.name)?, Home::Strict, &mut writer, leave_out)?;
+            continue;
+        }
         let mut namespace = Namespace::open(config, row)?;
         let (mut vnodes, mut pace, mut next) = (Pace::default(), Pace::default(), 0);
         while next < client.server().vnodes {
@@ -93,7 +98,7 @@ pub fn save(
     }
     for &number in &databases {
         writer.database(number).map_err(cannot_write)?;
-        databases::save(&mut client, number, &mut writer, leave_out)?;
+        databases::save(&mut client, Home::Database(number), &mut writer, leave_out)?;
     }
     if !databases.is_empty() && databases::swaps(&mut client)? != swaps {
         return Err("SWAPDB has swapped databases meanwhile, so one may be missing and another there twice: begin again".to_owned());
@@ -115,11 +120,12 @@ pub fn restore(config: &ClientConfig, now_ms: &dyn Fn() -> u64, from: &mut dyn R
                 policy.take_if(|(policy, _)| policy.namespace != name);
                 make_namespace(config, &name, options, policy.as_ref())?;
                 tally.namespaces += 1;
-                (client, database) = (Some(connect(config, &name)?), None);
+                let is_strict = policy.as_ref().is_some_and(|(policy, _)| policy.is_strict());
+                (client, database) = (Some(connect(config, &name)?), is_strict.then_some(Home::Strict));
             }
             Record::Database { number } => {
                 tally.databases += 1;
-                (client, database) = (Some(connect(config, "default")?), Some(number));
+                (client, database) = (Some(connect(config, "default")?), Some(Home::Database(number)));
             }
             Record::Keys(keys) => {
                 let client = client.as_mut().ok_or("the backup is damaged: keys of no namespace")?;
@@ -135,7 +141,7 @@ pub fn restore(config: &ClientConfig, now_ms: &dyn Fn() -> u64, from: &mut dyn R
                 tally.keys += live.len() as u64;
                 tally.expired += dead.len() as u64;
                 match database {
-                    Some(number) => databases::restore(client, number, &live)?,
+                    Some(home) => databases::restore(client, home, &live)?,
                     None => live.chunks(TOGETHER_MAX).try_for_each(|some| put(client, some, now))?,
                 }
             }

@@ -284,8 +284,7 @@ fn namespace_lines(client: &mut Client, rows: &[NamespaceInfo]) -> Result<String
     let (nodes, policies) = (client.server().nodes.len().max(1), client.policies().map_err(say)?);
     let line = |row: &NamespaceInfo| {
         let found = policies.iter().find(|found| found.namespace == row.name);
-        let policy =
-            found.map(|found| if found.policy == "strict" { " strict".to_owned() } else { format!(" on-conflict={}", found.policy) });
+        let policy = found.map(|found| if found.is_strict() { " strict".to_owned() } else { format!(" on-conflict={}", found.policy) });
         let database = found.and_then(|found| found.redis_database).map(|number| format!(" redis-database={number}"));
         namespace(row, nodes) + &policy.unwrap_or_default() + &database.unwrap_or_default()
     };

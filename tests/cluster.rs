@@ -6,6 +6,8 @@ mod common;
 mod databases;
 #[path = "cluster/folders.rs"]
 mod folders;
+#[path = "cluster/partitions.rs"]
+mod partitions;
 
 use common::{BINARY, Ended, Folder, NEXT_VERSION, Node, becomes, run, run_program};
 use ringkv::base::record::{token_of, vnode_of};
@@ -54,7 +56,7 @@ fn flags(at: usize, ports: &[u16]) -> Vec<String> {
     let cpus = host::allowed_cpus();
     let (port, gossip) = (ports[at], ports[at] + 1);
     let line = format!(
-        "--node-id {} --founders {} --port {port} --gossip-port {gossip} --cores {} --spin-us 0 --memory 64MiB",
+        "--node-id {} --founders {} --port {port} --gossip-port {gossip} --cores {} --spin-us 0 --memory 64MiB --redis-cluster-port 0",
         at + 1,
         founders(ports),
         cpus[at % cpus.len()]
@@ -783,6 +785,7 @@ fn alone_with_data(folder: &Folder, port: u16) {
     client.put(b"deleted", b"value").expect("a put");
     client.delete(b"deleted").expect("a delete");
     databases::fill(&alone);
+    partitions::fill(&alone);
     assert_eq!(alone.stop().code, exit::CLEAN);
 }
 
@@ -813,6 +816,7 @@ fn a_node_alone_grows_into_a_cluster_and_the_last_of_it_goes_on_alone() {
     assert!(third.get(b"deleted").expect("a get").is_none());
     assert_eq!(those_there("single", others[0].config()), 300);
     databases::is_filled(&others[1]);
+    partitions::is_filled(&others[1]);
     // Two of three are lost for good.
     assert!(client.cluster("lost 2 3").is_err_and(|why| why.to_string().contains("node 2 is there")));
     drop(third);
@@ -828,6 +832,7 @@ fn a_node_alone_grows_into_a_cluster_and_the_last_of_it_goes_on_alone() {
     let fourth = launch_joining(&cluster, 4, &[]);
     assert!(becomes(PATIENCE, || is_settled(&mut client, 2)), "{}\n{}", status(&mut client), fourth.said());
     databases::is_filled(&fourth);
+    partitions::is_filled(&fourth);
 }
 
 #[test]

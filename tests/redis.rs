@@ -24,6 +24,8 @@ mod migrate;
 mod operate;
 #[path = "redis/pipelines.rs"]
 mod pipelines;
+#[path = "redis/slots.rs"]
+mod slots;
 #[path = "redis/swap.rs"]
 mod swap;
 #[path = "redis/tracking.rs"]

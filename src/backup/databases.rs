@@ -1,11 +1,11 @@
-//! The databases of Redis clients in a backup: each key as `DUMP` writes it, with its deadline.
+//! The databases of Redis clients and strict namespaces in a backup: each key as `DUMP` writes it, with its deadline.
 //!
 //! A node would take long over a large collection at once, and refuse some that it has given out. So those are put back in pieces, under a
-//! temporary name until they are complete.
+//! temporary name until they are complete. In a strict namespace another name would lie in another slot, so there they grow in place.
 
 use super::{Pace, TOGETHER_MAX, say};
 use crate::backup::file::{Row, Writer};
-use crate::client::{Answer, Argument, Client, ClientError, Data};
+use crate::client::{Answer, Argument, Client, ClientError, Data, Database};
 use crate::command::rdb::{Plain, decode};
 use crate::limits::DATABASES;
 use crate::wire::command::{Call, Command, ErrorCode};
@@ -24,8 +24,37 @@ const PIECE_WORDS: usize = 1024;
 const TEMPORARY: &[u8] = b"ringkv-restore";
 const TEMPORARY_MS: u64 = 3_600_000;
 
-fn call<'a>(number: u8, words: &[&'a [u8]]) -> Command<'a> {
-    Command::Call(Call { database: number.into(), words: words.to_vec().into() })
+/// Where keys lie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Home {
+    Database(u8),
+    /// The client's namespace.
+    Strict,
+}
+
+impl Home {
+    fn of(self, client: &mut Client) -> Database<'_> {
+        match self {
+            Home::Database(number) => client.database(number),
+            Home::Strict => client.types(),
+        }
+    }
+}
+
+impl std::fmt::Display for Home {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Home::Database(number) => write!(f, "database {number}"),
+            Home::Strict => f.write_str("a strict namespace"),
+        }
+    }
+}
+
+fn call<'a>(home: Home, words: &[&'a [u8]]) -> Command<'a> {
+    match home {
+        Home::Database(number) => Command::Call(Call { database: number.into(), words: words.to_vec().into() }),
+        Home::Strict => Command::NamespaceCall { words: words.to_vec().into() },
+    }
 }
 
 /// How often SWAPDB has swapped databases. None: the node cannot swap any, or lets nobody look into them.
@@ -63,10 +92,10 @@ pub(super) fn in_use(client: &mut Client, leave_out: &mut dyn FnMut(String)) -> 
 }
 
 /// Writes all keys of a database. `leave_out` is told of those that are too large for it.
-pub(super) fn save(client: &mut Client, number: u8, writer: &mut Writer<'_>, leave_out: &mut dyn FnMut(String)) -> Result<(), String> {
+pub(super) fn save(client: &mut Client, home: Home, writer: &mut Writer<'_>, leave_out: &mut dyn FnMut(String)) -> Result<(), String> {
     let (mut cursor, mut pace) = (b"0".to_vec(), Pace::default());
     loop {
-        let page = client.database(number).call("scan", &[&cursor, &"count", &SCAN_KEYS]).map_err(say)?;
+        let page = home.of(client).call("scan", &[&cursor, &"count", &SCAN_KEYS]).map_err(say)?;
         let keys;
         (cursor, keys) = scanned(page).ok_or("the node's answer to SCAN makes no sense")?;
         let mut left = &keys[..];
@@ -74,24 +103,23 @@ pub(super) fn save(client: &mut Client, number: u8, writer: &mut Writer<'_>, lea
             let (some, others) = left.split_at(pace.count.min(left.len()));
             left = others;
             let mut bytes = 0;
-            for (key, found) in some.iter().zip(values(client, number, some)) {
+            for (key, found) in some.iter().zip(values(client, home, some)) {
                 match found {
                     Ok(Some((value, _))) if value.len() > STREAM_BYTES_MAX && matches!(decode(&value), Ok(Plain::Stream(_))) => {
                         let key = key.escape_ascii();
-                        leave_out(format!(
-                            "{key} of database {number} is left out: a stream has at most {} MiB there",
-                            STREAM_BYTES_MAX >> 20
-                        ));
+                        leave_out(format!("{key} of {home} is left out: a stream has at most {} MiB there", STREAM_BYTES_MAX >> 20));
                     }
                     Ok(Some((value, deadline_ms))) => {
                         writer.key(Row { key, value: &value, deadline_ms }).map_err(super::cannot_write)?;
                         bytes += value.len();
                     }
                     Ok(None) => {}
-                    Err(ClientError::Failed { code: ErrorCode::Failed, message }) if message.contains("is given out at once") => {
-                        leave_out(format!("{} of database {number} is left out: {message}", key.escape_ascii()));
+                    Err(ClientError::Failed { code, message })
+                        if code == ErrorCode::TooLarge || message.contains("is given out at once") =>
+                    {
+                        leave_out(format!("{} of {home} is left out: {message}", key.escape_ascii()));
                     }
-                    Err(error) => return Err(format!("{} of database {number}: {error}", key.escape_ascii())),
+                    Err(error) => return Err(format!("{} of {home}: {error}", key.escape_ascii())),
                 }
             }
             pace.saw(some.len(), bytes);
@@ -113,11 +141,11 @@ fn scanned(page: Data) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
 type Found = Result<Option<(Vec<u8>, u64)>, ClientError>;
 
 /// What these keys hold: values as `DUMP` writes them, and deadlines.
-fn values(client: &mut Client, number: u8, keys: &[Vec<u8>]) -> Vec<Found> {
+fn values(client: &mut Client, home: Home, keys: &[Vec<u8>]) -> Vec<Found> {
     let mut pipeline = client.pipeline();
-    keys.iter().for_each(|key| _ = pipeline.add(call(number, &[b"eval_ro", READ, b"1", key])));
+    keys.iter().for_each(|key| _ = pipeline.add(call(home, &[b"eval_ro", READ, b"1", key])));
     let outcomes = pipeline.run();
-    let again = |client: &mut Client, key: &Vec<u8>| client.database(number).call("eval_ro", &[&READ, &"1", key]);
+    let again = |client: &mut Client, key: &Vec<u8>| home.of(client).call("eval_ro", &[&READ, &"1", key]);
     let outcomes = keys.iter().zip(outcomes).map(|(key, outcome)| match outcome {
         Ok(Answer::Called(called)) => called.data(),
         // Reading twice does no harm.
@@ -136,45 +164,45 @@ fn found(answer: Data) -> Option<(Vec<u8>, u64)> {
 }
 
 /// Puts keys back, over what is there.
-pub(super) fn restore(client: &mut Client, number: u8, rows: &[Row<'_>]) -> Result<(), String> {
+pub(super) fn restore(client: &mut Client, home: Home, rows: &[Row<'_>]) -> Result<(), String> {
     let (small, large): (Vec<Row<'_>>, Vec<Row<'_>>) = rows.iter().partition(|row| row.value.len() <= WHOLE_BYTES_MAX);
     for rows in small.chunks(TOGETHER_MAX) {
         let deadlines: Vec<String> = rows.iter().map(|row| row.deadline_ms.to_string()).collect();
         let mut pipeline = client.pipeline();
         for (row, deadline) in rows.iter().zip(&deadlines) {
-            pipeline.add(call(number, &[b"restore", row.key, deadline.as_bytes(), row.value, b"replace", b"absttl"]));
+            pipeline.add(call(home, &[b"restore", row.key, deadline.as_bytes(), row.value, b"replace", b"absttl"]));
         }
         let outcomes = pipeline.run();
         for (row, outcome) in rows.iter().zip(outcomes) {
             let done = match outcome {
                 Ok(Answer::Called(called)) => called.data().map(drop),
                 // A second time does no harm, whatever became of the first.
-                _ => restore_whole(client, number, row),
+                _ => restore_whole(client, home, row),
             };
-            done.map_err(|error| about(row, number, &error))?;
+            done.map_err(|error| about(row, home, &error))?;
         }
     }
     for row in &large {
-        let done = match decode(row.value).map_err(|_| format!("{} of database {number} is damaged", row.key.escape_ascii()))? {
-            Plain::String(_) | Plain::Stream(_) => restore_whole(client, number, row),
+        let done = match decode(row.value).map_err(|_| format!("{} of {home} is damaged", row.key.escape_ascii()))? {
+            Plain::String(_) | Plain::Stream(_) => restore_whole(client, home, row),
             // Its fields get their deadlines in the same step.
-            Plain::Hash(fields) if fields.iter().any(|(.., at_ms)| *at_ms != 0) => restore_whole(client, number, row),
-            value => restore_in_pieces(client, number, row, value),
+            Plain::Hash(fields) if fields.iter().any(|(.., at_ms)| *at_ms != 0) => restore_whole(client, home, row),
+            value => restore_in_pieces(client, home, row, value),
         };
-        done.map_err(|error| about(row, number, &error))?;
+        done.map_err(|error| about(row, home, &error))?;
     }
     Ok(())
 }
 
-fn about(row: &Row<'_>, number: u8, error: &ClientError) -> String {
-    format!("{} of database {number}: {error}", row.key.escape_ascii())
+fn about(row: &Row<'_>, home: Home, error: &ClientError) -> String {
+    format!("{} of {home}: {error}", row.key.escape_ascii())
 }
 
-fn restore_whole(client: &mut Client, number: u8, row: &Row<'_>) -> Result<(), ClientError> {
-    client.database(number).call("restore", &[&row.key, &row.deadline_ms, &row.value, &"replace", &"absttl"]).map(drop)
+fn restore_whole(client: &mut Client, home: Home, row: &Row<'_>) -> Result<(), ClientError> {
+    home.of(client).call("restore", &[&row.key, &row.deadline_ms, &row.value, &"replace", &"absttl"]).map(drop)
 }
 
-fn restore_in_pieces(client: &mut Client, number: u8, row: &Row<'_>, value: Plain) -> Result<(), ClientError> {
+fn restore_in_pieces(client: &mut Client, home: Home, row: &Row<'_>, value: Plain) -> Result<(), ClientError> {
     let (command, step, words): (_, _, Vec<Vec<u8>>) = match value {
         Plain::List(values) => ("rpush", 1, values),
         Plain::Set(members) => ("sadd", 1, members),
@@ -182,10 +210,11 @@ fn restore_in_pieces(client: &mut Client, number: u8, row: &Row<'_>, value: Plai
         Plain::SortedSet(members) => {
             ("zadd", 2, members.into_iter().flat_map(|(member, score)| [score.to_string().into_bytes(), member]).collect())
         }
-        Plain::String(_) | Plain::Stream(_) => return restore_whole(client, number, row),
+        Plain::String(_) | Plain::Stream(_) => return restore_whole(client, home, row),
     };
-    let mut database = client.database(number);
-    database.call("unlink", &[&TEMPORARY])?;
+    let mut database = home.of(client);
+    let name = if home == Home::Strict { row.key } else { TEMPORARY };
+    database.call("unlink", &[&name])?;
     let mut rest = &words[..];
     while !rest.is_empty() {
         let (mut count, mut bytes) = (0, 0);
@@ -194,16 +223,16 @@ fn restore_in_pieces(client: &mut Client, number: u8, row: &Row<'_>, value: Plai
             count += step;
         }
         let (piece, behind) = rest.split_at(count);
-        let words: Vec<&dyn Argument> = std::iter::once(&TEMPORARY as &dyn Argument).chain(piece.iter().map(|word| word as _)).collect();
+        let words: Vec<&dyn Argument> = std::iter::once(&name as &dyn Argument).chain(piece.iter().map(|word| word as _)).collect();
         database.call(command, &words)?;
-        database.call("pexpire", &[&TEMPORARY, &TEMPORARY_MS])?;
+        database.call("pexpire", &[&name, &TEMPORARY_MS])?;
         rest = behind;
     }
     match row.deadline_ms {
-        0 => database.call("persist", &[&TEMPORARY])?,
-        deadline_ms => database.call("pexpireat", &[&TEMPORARY, &deadline_ms])?,
+        0 => database.call("persist", &[&name])?,
+        deadline_ms => database.call("pexpireat", &[&name, &deadline_ms])?,
     };
-    database.call("rename", &[&TEMPORARY, &row.key]).map(drop)
+    if home == Home::Strict { Ok(()) } else { database.call("rename", &[&name, &row.key]).map(drop) }
 }
 
 /// The databases behind which no namespace stands.

@@ -28,6 +28,13 @@ pub struct PolicyInfo {
     pub redis_database: Option<u8>,
 }
 
+impl PolicyInfo {
+    /// The namespace is strict, so it has no conflicts.
+    pub fn is_strict(&self) -> bool {
+        self.policy == "strict"
+    }
+}
+
 fn text(data: Data) -> Option<String> {
     String::from_utf8(Read::read(data)?).ok()
 }

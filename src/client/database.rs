@@ -33,7 +33,7 @@ impl Client {
         Database { client: self, number: Some(number) }
     }
 
-    /// The client's namespace in the words of Redis, if it has a conflict policy: counters, sets and hashes under `crdt`.
+    /// The client's namespace in the words of Redis, if it is strict; or counters, sets and hashes under the policy `crdt`.
     pub fn types(&mut self) -> Database<'_> {
         Database { client: self, number: None }
     }

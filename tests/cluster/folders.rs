@@ -1,7 +1,7 @@
 //! Data folders that are not the newest of their nodes.
 
 use super::common::{BINARY, Node};
-use super::{Cluster, NODES, databases, flags, launch, try_launch};
+use super::{Cluster, NODES, databases, flags, launch, partitions, try_launch};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::path::Path;
@@ -14,7 +14,12 @@ fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
     let mut clients = cluster.clients(Level::Quorum);
     (0..50u32).for_each(|key| _ = clients[0].put(&key.to_le_bytes(), b"kept").expect("a put"));
     databases::fill(cluster.node(0));
-    clients.iter_mut().for_each(|client| _ = client.snapshot("monday").expect("a snapshot"));
+    partitions::fill(cluster.node(0));
+    // Snapshots are never of one moment.
+    for client in &mut clients {
+        client.snapshot("monday").expect("a snapshot");
+        partitions::is_filled(cluster.node(0));
+    }
     (0..50u32).for_each(|key| _ = clients[0].put(&key.to_le_bytes(), b"later").expect("a put"));
     for at in 0..NODES {
         cluster.kill(at);
@@ -36,6 +41,8 @@ fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
     let mut client = cluster.client(2, Level::Quorum);
     assert!((0..50u32).all(|key| client.get(&key.to_le_bytes()).expect("a get").is_some_and(|found| found.value == b"kept")));
     databases::is_filled(cluster.node(2));
+    partitions::is_filled(cluster.node(2));
+    partitions::are_equal(&cluster);
     // It is the node's own from now on.
     cluster.kill(1);
     cluster.restart(1);

@@ -151,6 +151,8 @@ pub struct Node {
     pub admin: SocketAddr,
     /// For Redis clients.
     pub redis: SocketAddr,
+    /// For clients of Redis Cluster.
+    pub slots: SocketAddr,
 }
 
 impl Node {
@@ -185,8 +187,8 @@ impl Node {
         loop {
             match process.lines.recv_timeout(by.saturating_duration_since(Instant::now())) {
                 Ok(line) if line.starts_with("ready ") => {
-                    let [native, admin, redis] = addresses(&line);
-                    return Ok(Node { process, native, admin, redis });
+                    let [native, admin, redis, slots] = addresses(&line);
+                    return Ok(Node { process, native, admin, redis, slots });
                 }
                 Ok(_) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => return Err(process.wait()),
@@ -280,11 +282,14 @@ impl Node {
     }
 }
 
-/// Those of the native port, the admin port and the Redis port; the last is port 0 where a test has switched it off.
-fn addresses(line: &str) -> [SocketAddr; 3] {
+/// Those of the native port, the admin port, the Redis port and the one for slots; the last two are port 0 where they are off.
+fn addresses(line: &str) -> [SocketAddr; 4] {
     let find = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok());
     match (find("native="), find("admin=")) {
-        (Some(native), Some(admin)) => [native, admin, find("redis=").unwrap_or(SocketAddr::new(admin.ip(), 0))],
+        (Some(native), Some(admin)) => {
+            let [redis, slots] = ["redis=", "redis-cluster="].map(|name| find(name).unwrap_or(SocketAddr::new(admin.ip(), 0)));
+            [native, admin, redis, slots]
+        }
         _ => panic!("a ready line names the addresses: {line}"),
     }
 }

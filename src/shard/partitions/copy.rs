@@ -7,7 +7,7 @@
 use super::Partitions;
 use super::question::COPY;
 use super::replica::Replica;
-use super::row::{Arc, is_replicated, put_row, read_row};
+use super::row::{Arc, Moment, is_replicated, put_row, read_row};
 use super::stored::Applied;
 use crate::base::checksum::hash64;
 use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
@@ -70,9 +70,9 @@ fn read_digests(reader: &mut Reader<'_>) -> Result<BTreeSet<u64>, Malformed> {
 impl Page<'_> {
     fn read(bytes: &[u8]) -> Result<Page<'_>, Malformed> {
         let mut reader = Reader::new(bytes);
-        let (id, members, stamp) = (read_id(&mut reader)?, Rc::new(read_members(&mut reader)?), Version::from_bytes(reader.array()?));
+        let (id, members, moment) = (read_id(&mut reader)?, Rc::new(read_members(&mut reader)?), Moment::read(&mut reader)?);
         let (after, next, same) = (reader.varint()?, read_cursor(&mut reader)?, read_digests(&mut reader)?);
-        Ok(Page { before: Applied { id, members, stamp, ..Applied::default() }, after, next, same, rows: reader })
+        Ok(Page { before: Applied { id, members, moment, ..Applied::default() }, after, next, same, rows: reader })
     }
 }
 
@@ -126,7 +126,7 @@ impl Partitions {
         state.leads_in(term)?;
         put_id(&mut out, before.id);
         put_members(&mut out, &before.members);
-        out.extend(before.stamp.to_bytes());
+        out.extend(before.moment.to_bytes());
         put_varint(&mut out, state.applied.id.index);
         put_cursor(&mut out, next);
         put_bytes(&mut out, &same);
@@ -183,7 +183,10 @@ impl Partitions {
         let mut batch = Batch::new(false);
         for (namespace, head) in ours.iter().filter(|(namespace, head)| (*namespace, head.token) < next) {
             // A newer cell came with an earlier copy, from a later leader than this one. Any later write is above the tombstone.
-            if !same.contains(&digest(*namespace, head)) && head.version <= before.stamp && !self.is_planted(Planted::CopyKeepsDeleted) {
+            if !same.contains(&digest(*namespace, head))
+                && head.version <= before.moment.stamp
+                && !self.is_planted(Planted::CopyKeepsDeleted)
+            {
                 batch.push(arc.key(*namespace, &head.key), Kind::Head, b"", &Cell::tombstone(Version(head.version.0 + 1)));
             }
         }

@@ -9,6 +9,7 @@ static LEADING: Meaning = gauge("partitions_leading", "Partitions that this node
 static LEADERLESS: Meaning = gauge("partitions_leaderless", "Partitions of this node that have no leader that it hears.");
 static AWAKE: Meaning = gauge("partitions_awake", "Partitions of this node that have a timer. Idle ones have none.");
 static COPIES: Meaning = counter("partition_copies_total", "Times that a replica lacked too much of its log, and copied its partition.");
+static SWEPT: Meaning = counter("partition_swept_total", "Steps that removed expired fields, or nodes of large collections that are gone.");
 
 impl Partitions {
     pub fn report(&self, report: &mut Report) {
@@ -26,6 +27,7 @@ impl Partitions {
             report.count(meaning, &[], count);
         }
         report.count(&COPIES, &[], self.work.copies.get());
+        report.count(&SWEPT, &[], self.work.swept.get());
     }
 
     /// A line for each node, and how many partitions have no leader that is ready.

@@ -1,7 +1,7 @@
 //! What a leader has beside its group, for one term: the batches that are not applied yet, and their cells, which its commands see.
 
-use super::row::STAMP_BYTES;
-use crate::base::record::{NamespaceId, Version};
+use super::row::Moment;
+use crate::base::record::NamespaceId;
 use crate::base::time::{Mono, WallMs};
 use crate::cluster::lease::Vouchers;
 use std::collections::{BTreeMap, VecDeque};
@@ -37,7 +37,7 @@ pub struct Lead {
     /// The indexes of those in between.
     indexes: VecDeque<u64>,
     /// Of the newest batch.
-    pub stamp: Version,
+    pub moment: Moment,
     pub vouchers: Vouchers,
     /// Since when it hands the group over. It takes no more requests.
     pub handing_since: Option<Mono>,
@@ -55,11 +55,11 @@ impl Lead {
     }
 
     /// Adds encoded rows to the open batch, and gives its number.
-    pub fn add(&mut self, rows: &[u8], stamp: Version) -> u64 {
-        self.open.resize(self.open.len().max(STAMP_BYTES), 0);
-        self.open[..STAMP_BYTES].copy_from_slice(&stamp.to_bytes());
+    pub fn add(&mut self, rows: &[u8], moment: Moment) -> u64 {
+        self.open.resize(self.open.len().max(Moment::BYTES), 0);
+        self.moment = self.moment.max(moment);
+        self.open[..Moment::BYTES].copy_from_slice(&self.moment.to_bytes());
         self.open.extend_from_slice(rows);
-        self.stamp = stamp;
         self.proposed + 1
     }
 
@@ -96,9 +96,9 @@ mod tests {
     fn a_cell_is_seen_until_its_newest_batch_is_applied() {
         let mut lead = Lead::new(3);
         for (key, index) in [(b"a", 10), (b"b", 12), (b"a", 13)] {
-            let batch = lead.add(key, Version(index.into()));
+            let batch = lead.add(key, Moment { clock_ms: index << 56, ..Moment::default() });
             lead.cells.insert(7, key.to_vec(), batch, vec![index as u8]);
-            assert_eq!((lead.newest(), &lead.close(index)[STAMP_BYTES - 1..]), (batch, &[index as u8, key[0]][..]));
+            assert_eq!((lead.newest(), &lead.close(index)[Moment::BYTES - 1..]), (batch, &[index as u8, key[0]][..]));
         }
         lead.on_applied(12);
         assert_eq!((lead.applied, lead.cells.get(7, b"a"), lead.cells.get(7, b"b")), (2, Some((3, &[13][..])), None));

@@ -106,7 +106,9 @@ struct Work {
     has_lagging: Signal,
     /// Bytes of applied entries that are kept for others.
     kept_bytes: Cell<usize>,
+    /// Copies that were made, and rows of lists that were swept.
     copies: Cell<u64>,
+    swept: Cell<u64>,
 }
 
 impl Deref for Partitions {

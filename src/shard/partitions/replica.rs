@@ -3,9 +3,8 @@
 
 use super::Partitions;
 use super::lead::Lead;
-use super::row::Arc;
+use super::row::{Arc, Moment};
 use super::stored::{Applied, Stored, outside};
-use crate::base::record::Version;
 use crate::base::time::Mono;
 use crate::cluster::coordinator::Planted;
 use crate::cluster::lease::Era;
@@ -102,8 +101,8 @@ impl State {
     }
 
     /// Of the newest batch that it knows.
-    pub fn stamp(&self) -> Version {
-        self.lead.as_ref().map_or(Version::ZERO, |lead| lead.stamp).max(self.applied.stamp)
+    pub fn moment(&self) -> Moment {
+        self.lead.as_ref().map_or(self.applied.moment, |lead| lead.moment.max(self.applied.moment))
     }
 
     pub fn has_data(&self) -> bool {
@@ -271,7 +270,7 @@ impl Partitions {
         state.promises.clear();
         let kept_bytes: usize = state.kept.drain(..).map(|(_, bytes)| bytes).sum();
         self.work.kept_bytes.update(|all| all - kept_bytes);
-        self.engine.observe(applied.stamp);
+        self.engine.observe(applied.moment.stamp);
         state.applied = applied.clone();
         drop(state);
         self.drive(replica, |group, out| {

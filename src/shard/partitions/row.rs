@@ -6,6 +6,7 @@
 use crate::base::checksum::hash64;
 use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
 use crate::base::record::{Body, Cell, NamespaceId, Token, Version, token_of, vnode_of};
+use crate::base::time::WallMs;
 use crate::command::db::Space;
 use crate::engine::KeyRef;
 use crate::engine::format::{parse_cell, put_cell};
@@ -83,13 +84,34 @@ pub fn read_row<'a>(reader: &mut Reader<'a>, arc: Arc) -> Result<(KeyRef<'a>, Ce
     if is_whole && fits { Ok((key, cell)) } else { Err(Malformed("a row that no partition has")) }
 }
 
-/// A batch begins with its stamp, which is at least the version of each of its rows.
-pub const STAMP_BYTES: usize = 16;
+/// How far a log has come in time. Each batch begins with its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moment {
+    /// At least the version of each row so far. It may be far ahead of the wall clock.
+    pub stamp: Version,
+    /// Deadlines up to here have passed for every later leader (R11).
+    pub clock_ms: WallMs,
+}
 
-/// The stamp of a batch, and its rows.
-pub fn open_batch(payload: &[u8]) -> Result<(Version, Reader<'_>), Malformed> {
-    let mut reader = Reader::new(payload);
-    Ok((Version::from_bytes(reader.array()?), reader))
+impl Moment {
+    pub const BYTES: usize = size_of::<Version>() + size_of::<WallMs>();
+
+    #[must_use]
+    pub fn max(self, other: Moment) -> Moment {
+        Moment { stamp: self.stamp.max(other.stamp), clock_ms: self.clock_ms.max(other.clock_ms) }
+    }
+
+    pub fn to_bytes(self) -> [u8; Moment::BYTES] {
+        let mut bytes = [0; Moment::BYTES];
+        let (stamp, clock) = bytes.split_at_mut(size_of::<Version>());
+        stamp.copy_from_slice(&self.stamp.to_bytes());
+        clock.copy_from_slice(&self.clock_ms.to_le_bytes());
+        bytes
+    }
+
+    pub fn read(reader: &mut Reader<'_>) -> Result<Moment, Malformed> {
+        Ok(Moment { stamp: Version::from_bytes(reader.array()?), clock_ms: reader.u64()? })
+    }
 }
 
 #[cfg(test)]

@@ -4,12 +4,12 @@
 use super::Partitions;
 use super::job::{Identity, Job, Program, carried};
 use super::replica::{Replica, State};
-use super::row::NOTES;
+use super::row::{Moment, NOTES};
 use super::steps::{self, ANSWER_TOO_LARGE, BUNDLE_TOO_LARGE};
 use super::view::{Attempt, Basis, Rows, View};
 use super::{long, native};
 use crate::base::record::{Body, Cell, Version};
-use crate::base::time::{Mono, WallMs, hlc_ms};
+use crate::base::time::{Mono, WallMs};
 use crate::cluster::coordinator::Planted;
 use crate::cluster::raft::message::NodeId;
 use crate::command::db::Stop;
@@ -233,8 +233,8 @@ impl Partitions {
         deadline: Mono,
     ) -> Result<Computed, Failure> {
         // A key that an earlier leader has seen expire stays so (R11).
-        let (stamp, wall_ms) = (replica.state.borrow().stamp(), self.now_ms());
-        let now_ms = hlc_ms(stamp.hlc()).clamp(wall_ms, wall_ms + 2 * CLOCK_SKEW_MS_MAX);
+        let wall_ms = self.now_ms();
+        let now_ms = replica.state.borrow().moment().clock_ms.clamp(wall_ms, wall_ms + 2 * CLOCK_SKEW_MS_MAX);
         if let Command::Scan(scan) = &job.request().command {
             return Ok(Computed { frames: Box::pin(self.scan(replica, job, scan, now_ms)).await?, ..Computed::default() });
         }
@@ -250,12 +250,13 @@ impl Partitions {
     fn commit(&self, replica: &Rc<Replica>, computed: &mut Computed) -> Option<u64> {
         let state = &mut *replica.state.borrow_mut();
         // If it has seen a deadline pass that the log has not reached, the log's clock must get there before the client hears of it.
-        let is_ahead = computed.passed_ms > hlc_ms(state.applied.stamp.hlc()) && !self.is_planted(Planted::PartitionOwnClock);
+        let is_ahead = computed.passed_ms > state.applied.moment.clock_ms && !self.is_planted(Planted::PartitionOwnClock);
         if computed.rows.cells.is_empty() && !is_ahead {
             return None;
         }
         let (rows, lead) = (std::mem::take(&mut computed.rows), state.lead.as_mut()?);
-        let batch = lead.add(&rows.bytes, self.engine.stamp(self.now_ms().max(computed.passed_ms)));
+        let clock_ms = self.now_ms().max(computed.passed_ms);
+        let batch = lead.add(&rows.bytes, Moment { stamp: self.engine.stamp(clock_ms), clock_ms });
         rows.cells.into_iter().for_each(|(namespace, key, cell)| lead.cells.insert(namespace, key, batch, cell));
         lead.sweep_ms = lead.sweep_ms.min(computed.ran.sweep_ms.unwrap_or(WallMs::MAX));
         self.mark_dirty(replica, &mut state.journal);

@@ -5,9 +5,9 @@
 
 use super::Partitions;
 use super::replica::{Journal, Replica, State};
-use super::row::{GROUPS, open_batch, read_row};
+use super::row::{GROUPS, Moment, read_row};
 use super::stored::{Applied, STATE_KEY, Stored, batch_key, outside};
-use crate::base::codec::Malformed;
+use crate::base::codec::{Malformed, Reader};
 use crate::base::record::{Cell, Kind};
 use crate::cluster::raft::codec::Payload;
 use crate::cluster::raft::message::{Data, Entry, EntryId};
@@ -32,8 +32,8 @@ pub(super) fn apply(batch: &mut Batch, replica: &Replica, applied: &mut Applied,
         Data::Empty => {}
         Data::Members(members) => applied.members = members.clone(),
         Data::Batch(payload) => {
-            let (stamp, mut rows) = open_batch(payload)?;
-            applied.stamp = applied.stamp.max(stamp);
+            let mut rows = Reader::new(payload);
+            applied.moment = applied.moment.max(Moment::read(&mut rows)?);
             while !rows.is_empty() {
                 let (key, cell) = read_row(&mut rows, replica.arc)?;
                 batch.put_copy(key, Kind::Head, b"", &cell);
@@ -102,7 +102,7 @@ impl Partitions {
             apply(batch, replica, &mut applied, &journal.entries[taken]).map_err(damaged)?;
             taken += 1;
         }
-        self.engine.observe(applied.stamp);
+        self.engine.observe(applied.moment.stamp);
         let (version, id_at) =
             (self.engine.next_version(), |at: usize| EntryId { term: journal.entries[at].term, index: first + at as u64 });
         let mut logged = journal.logged.max(taken);

@@ -8,10 +8,9 @@ use crate::base::prng::Prng;
 use crate::base::record::{Body, Cell, Expiry, Version};
 use crate::base::time::WallMs;
 use crate::command::db::{Db, Done, Keyspace, New, Space, Stop, Write, Writes};
-use crate::command::table::{Gate, How};
+use crate::command::streams;
+use crate::command::table::{Gate, How, Server};
 use crate::command::words::row_of;
-use crate::command::{dump, streams};
-use crate::conflict::export::FIRST_PIECE;
 use crate::limits::{STRICT_WRITE_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::shard::keyspace::places::time_of;
 use crate::shard::keyspace::run::is_nothing;
@@ -115,8 +114,6 @@ fn step(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let Some(row) = row_of(args) else {
         return match (&args[0].to_ascii_lowercase()[..], args.len()) {
             (LAST_IDS, 5..) => streams::last_ids(db, args.from(1), out),
-            (b"export", 3) => export(db, args, out),
-            (b"import", 3) => import(db, args, out),
             (name, _) => sweep::command(name, args).ok_or_else(|| format!("ERR unknown command '{}'", name.escape_ascii()))?(db, args, out),
         };
     };
@@ -128,29 +125,13 @@ fn step(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         How::Run(run) | How::Between(run) | How::WaitIf(run) | How::Wait(run, 0) => run(db, args, out),
         // Its time limit stands in front.
         How::Wait(run, place) => run(db, args.first(place).iter().chain(args.from(place + 1).iter()).collect::<OwnedArgs>().args(), out),
+        How::Own(Server::Unwatch) => {
+            out.ok();
+            Ok(())
+        }
+        How::Own(what @ (Server::Ping | Server::Echo | Server::Time)) => db.ask(what, args, out),
         How::Own(_) | How::Eval => Err(format!("ERR a strict namespace has no {}", row.name.to_ascii_uppercase()).into()),
     }
-}
-
-/// A key for a backup, in one piece: its deadline, and its value as DUMP has it.
-fn export(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let piece = dump::pack(db, &args[1])?.map(|(value, deadline_ms)| [&[FIRST_PIECE][..], &deadline_ms.to_le_bytes(), &value].concat());
-    out.array(2);
-    out.int(0);
-    out.bulk_or_null(piece.as_deref());
-    Ok(())
-}
-
-/// Puts it back. Answers 0 if it has expired.
-fn import(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let Some(([FIRST_PIECE, deadline @ ..], value)) = args[2].split_first_chunk::<9>() else {
-        return Err("ERR that is no exported key".into());
-    };
-    let deadline_ms = u64::from_le_bytes(*deadline);
-    let words: OwnedArgs = [b"restore", &args[1], deadline_ms.to_string().as_bytes(), value, b"replace", b"absttl"].into_iter().collect();
-    dump::restore(db, words.args(), &mut Answer { out: &mut Vec::new(), is_resp3: true })?;
-    out.int(i64::from(deadline_ms == 0 || deadline_ms > db.now_ms));
-    Ok(())
 }
 
 /// Gives the time from which there is something to sweep.

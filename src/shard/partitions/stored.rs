@@ -1,8 +1,8 @@
 //! What the disk has of one group: a single cell with its state and the entries that are not applied. A large batch has a cell of its own,
 //! so that it is written once. `docs/format.md` has the bytes.
 
+use super::row::Moment;
 use crate::base::codec::{Malformed, Reader, put_varint};
-use crate::base::record::Version;
 use crate::cluster::raft::codec::{Payload, put_entry, put_id, put_members, put_some, read_entry, read_id, read_members, read_some};
 use crate::cluster::raft::members::Members;
 use crate::cluster::raft::message::{Change, Corrupt, Data, Entry, EntryId, NodeId, Record};
@@ -21,8 +21,7 @@ pub struct Applied {
     pub id: EntryId,
     /// As of that entry. None: the replica knows no group.
     pub members: Rc<Members>,
-    /// Of the last batch.
-    pub stamp: Version,
+    pub moment: Moment,
     /// A copy may have brought cells of later entries. The data is of one moment again when this index is applied.
     pub whole_at: u64,
     /// The last entry that it had when it dropped its data. It votes for nobody with an older log, as if it still had that.
@@ -59,7 +58,7 @@ impl Stored {
     pub fn encode(&self) -> Vec<u8> {
         let (mut out, applied) = (Vec::with_capacity(256), &self.applied);
         out.extend([FORMAT, u8::from(applied.is_restored)]);
-        out.extend(applied.stamp.to_bytes());
+        out.extend(applied.moment.to_bytes());
         [self.ballot.0, self.commit, applied.whole_at].into_iter().for_each(|number| put_varint(&mut out, number));
         put_some(&mut out, self.ballot.1);
         put_id(&mut out, applied.id);
@@ -77,13 +76,13 @@ impl Stored {
     pub fn decode(bytes: &[u8]) -> Result<Stored, Malformed> {
         let reader = &mut Reader::new(bytes);
         let [FORMAT, is_restored @ (0 | 1)] = reader.array()? else { return Err(Malformed("a later format of a partition's state")) };
-        let (stamp, term, commit, whole_at) = (Version::from_bytes(reader.array()?), reader.varint()?, reader.varint()?, reader.varint()?);
+        let (moment, term, commit, whole_at) = (Moment::read(reader)?, reader.varint()?, reader.varint()?, reader.varint()?);
         let (vote, id, dropped, members) = (read_some(reader)?, read_id(reader)?, read_id(reader)?, Rc::new(read_members(reader)?));
         let mut entries = Vec::new();
         while !reader.is_empty() {
             entries.push(read_entry(reader)?);
         }
-        let applied = Applied { id, members, stamp, whole_at, dropped, is_restored: is_restored == 1 };
+        let applied = Applied { id, members, moment, whole_at, dropped, is_restored: is_restored == 1 };
         Ok(Stored { ballot: (term, vote), commit, applied, entries })
     }
 
@@ -99,10 +98,11 @@ impl Stored {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::record::Version;
 
     fn example(batch_bytes: usize) -> Stored {
         let (id, dropped, members) = (EntryId { term: 2, index: 9 }, EntryId { term: 1, index: 5 }, Rc::new(Members::new(7, &[1, 2])));
-        let applied = Applied { id, members, stamp: Version(3), whole_at: 8, dropped, is_restored: false };
+        let applied = Applied { id, members, moment: Moment { stamp: Version(3), clock_ms: 2 }, whole_at: 8, dropped, is_restored: false };
         let entries = vec![Entry { term: 3, data: Data::Empty }, Entry { term: 4, data: Data::Batch(vec![6; batch_bytes].into()) }];
         Stored { ballot: (4, Some(2)), commit: 10, applied, entries }
     }
@@ -111,7 +111,7 @@ mod tests {
     fn a_state_comes_back_as_later_versions_read_it() {
         let (stored, bytes) = (example(1), example(1).encode());
         assert_eq!(bytes[..2], [1, 0]);
-        assert_eq!(bytes[17..], [3, 4, 10, 8, 1, 2, 2, 9, 1, 5, 7, 2, 1, 2, 0, 0, 3, 0, 4, 1, 1, 6]);
+        assert_eq!(bytes[17..], [3, 2, 0, 0, 0, 0, 0, 0, 0, 4, 10, 8, 1, 2, 2, 9, 1, 5, 7, 2, 1, 2, 0, 0, 3, 0, 4, 1, 1, 6]);
         assert_eq!(Stored::decode(&bytes), Ok(stored.clone()));
         let group = stored.group(1).unwrap();
         assert_eq!((group.ballot(), group.commit(), group.last()), ((4, Some(2)), 10, EntryId { term: 4, index: 11 }));

@@ -82,6 +82,7 @@ impl Partitions {
             next_ms = if steps.is_empty() { next_ms } else { 0 };
             for some in steps.chunks(AT_ONCE) {
                 self.run_own(replica, namespace, some.to_vec()).await?;
+                self.work.swept.update(|swept| swept + some.len() as u64);
             }
         }
         Some(next_ms)

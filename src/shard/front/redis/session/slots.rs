@@ -174,7 +174,7 @@ impl Session {
         let is_usual =
             is_about_connection || matches!(row.how, How::Own(Server::Help)) || ABOUT_NODE.iter().any(|name| row.name.starts_with(name));
         let controls_queue = matches!(row.how, How::Own(Server::Multi | Server::Discard | Server::Quit | Server::Reset))
-            || matches!(row.how, How::Own(Server::Exec)) && self.queue.is_none();
+            || matches!((row.how, &self.queue), (How::Own(Server::Exec), None) | (How::Own(Server::Watch), Some(_)));
         if controls_queue || is_usual && self.queue.is_none() {
             return false;
         }
@@ -190,6 +190,7 @@ impl Session {
     async fn command_for_slots(&mut self, row: &'static Row, args: Args<'_>) -> Done {
         match row.how {
             How::Own(Server::Exec) => return self.exec_for_slots().await,
+            How::Own(Server::Unwatch | Server::Ping | Server::Echo | Server::Time) if self.queue.is_some() => {}
             How::Own(_) if self.queue.is_some() => return Err("ERR on this port a transaction has only commands with keys".into()),
             How::Own(Server::Watch) => return self.watch_for_slots(row, args).await,
             How::Own(what) => return self.own_for_slots(what, row, args).await,
@@ -333,7 +334,7 @@ impl Session {
             }
             (_, name) => {
                 let name = name.replace('|', " ").to_ascii_uppercase();
-                return Err(format!("ERR {name} is not available on the port for Redis Cluster clients; the Redis port has it").into());
+                return Err(format!("ERR {name} is not available on the port for Redis Cluster clients").into());
             }
         }
         self.answer().ok();
