@@ -27,6 +27,7 @@
 //!   place in the log without the data (`Body::Install`), takes new batches, and copies the data meanwhile. Until then (`missing`) it
 //!   cannot lead, and entries that it has do not count.
 //! - A leader that hands over stops for good in its term, and says so until a newer term answers.
+//! - A leader may answer batches before they are decided (`interval`).
 
 #[cfg(test)]
 mod checker;
@@ -34,6 +35,7 @@ pub mod codec;
 #[cfg(test)]
 mod dialogue;
 mod election;
+pub mod interval;
 pub mod leader;
 mod log;
 pub mod members;
@@ -76,6 +78,8 @@ enum Planted {
     LeavesJointEarly,
     IgnoresEpoch,
     MissingDataCounts,
+    #[cfg(test)]
+    KilledVotes,
 }
 
 #[derive(Clone, Debug)]

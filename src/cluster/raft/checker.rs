@@ -9,7 +9,12 @@
 //! all data leads; a read that a majority confirmed sees everything that was decided before it; a leader that has freed its followers does
 //! nothing more in its term; members follow the topology, and never an older one. At the end faults stop: within a bounded number of rounds
 //! there is a leader, the newest owners have everything, a new batch is decided, and the group falls silent.
+//!
+//! `early` adds `interval`.
 
+mod early;
+
+use super::interval::Interval;
 use super::leader::Progress;
 use super::members::Members;
 use super::message::{Body, Change, Data, EntryId, Ignored, Message, NodeId, Record};
@@ -18,6 +23,7 @@ use super::seal::{Durable, Output, Promise, Sealed, Seq};
 use super::{Group, Planted};
 use crate::base::prng::Prng;
 use crate::cluster::plant::Plant;
+use early::Early;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -75,6 +81,7 @@ const ALWAYS: usize = 5;
 
 pub(super) struct Node {
     pub(super) group: Group<Batch>,
+    interval: Interval,
     out: Output<Batch>,
     is_up: bool,
     /// How often it has started, and what it knows of the others' starts.
@@ -118,6 +125,7 @@ pub(super) struct World {
     freed: BTreeSet<(u64, NodeId)>,
     /// The epoch of the last members that were decided.
     epoch: u64,
+    early: Early,
     wrong: Option<String>,
     /// Rounds until all was well.
     pub(super) rounds: usize,
@@ -139,6 +147,7 @@ impl World {
             let mut group = Group::new(id(at), start.clone());
             group.planted = Plant::of(planted);
             Node {
+                interval: Interval::new(&group, 0, false),
                 group,
                 out: Output::default(),
                 is_up: true,
@@ -173,6 +182,7 @@ impl World {
             leaders: BTreeMap::new(),
             freed: BTreeSet::new(),
             epoch: 0,
+            early: Early::default(),
             wrong: None,
             rounds: 0,
             seen: BTreeMap::new(),
@@ -206,6 +216,9 @@ impl World {
         // Mostly one of those that matter.
         let owners = self.prng.pick(&self.owners).expect("there are some");
         let at = self.prng.pick(owners).map_or(0, |owner| *owner as usize - 1);
+        if self.early.is_on {
+            self.step_early(at);
+        }
         let mut left = self.prng.below(self.weights.iter().sum());
         for ((_, action), weight) in ACTIONS.iter().zip(self.weights) {
             if left < weight {
@@ -239,8 +252,9 @@ impl World {
 
     fn deliver(&mut self, from: NodeId, to: NodeId, message: Message<Batch>) {
         let at = to as usize - 1;
+        let is_refused = matches!(message.body, Body::AskPreVote { last } | Body::AskVote { last, .. } if !self.lets_vote(at, last));
         let node = &mut self.nodes[at];
-        if !node.is_up {
+        if !node.is_up || is_refused {
             return;
         }
         let (term, before) = (message.term, node.group.missing());
@@ -263,8 +277,9 @@ impl World {
         let (log, first) = (&mut node.log, node.first);
         let logged = log.len();
         let sealed = node.group.persist(&mut node.out, |record| {
+            let seq = node.interval.log(&record, |_| Ok::<Seq, ()>(first + log.len() as Seq));
             log.push(record);
-            Ok::<Seq, ()>(first + log.len() as Seq - 1)
+            seq
         });
         node.held.extend(sealed.expect("it cannot fail"));
         let messages = std::mem::take(&mut node.out.messages);
@@ -279,6 +294,7 @@ impl World {
         }
         self.apply(at);
         self.check_leader(at);
+        self.settle_early(at);
         let node = &self.nodes[at];
         let (term, index) = node.acknowledged;
         if node.group.term() == term && node.group.last().index < index {
@@ -348,7 +364,8 @@ impl World {
         if !node.is_up {
             return;
         }
-        if node.group.propose(self.batches, &mut node.out).is_ok() {
+        let propose = if node.interval.term().is_some() { Group::propose_ahead } else { Group::propose };
+        if propose(&mut node.group, self.batches, &mut node.out).is_ok() {
             let term = node.group.term();
             if self.freed.contains(&(term, id(at))) {
                 self.fail(format!("{} takes a batch in term {term}, in which it freed its followers", id(at)));
@@ -404,8 +421,9 @@ impl World {
     }
 
     fn campaign(&mut self, at: usize) {
+        let may_stand = self.lets_vote(at, self.nodes[at].group.last());
         let node = &mut self.nodes[at];
-        if node.is_up && node.group.leader().is_none() && node.group.campaign(&mut node.out).is_ok() {
+        if node.is_up && may_stand && node.group.leader().is_none() && node.group.campaign(&mut node.out).is_ok() {
             self.settle(at);
         }
     }
@@ -455,6 +473,7 @@ impl World {
         node.log.truncate((kept + 1 - node.first) as usize);
         node.held.clear();
         node.reads.clear();
+        self.note_crash(at);
         self.saw("crash");
     }
 
@@ -504,6 +523,7 @@ impl World {
         node.group.planted = Plant::of(self.planted);
         node.is_up = true;
         node.lives += 1;
+        self.note_restart(at);
         self.settle(at);
     }
 
@@ -559,6 +579,9 @@ impl World {
         if node.data.contains(&None) {
             self.fail(format!("{me} leads term {term} and lacks data"));
         }
+        if !self.leaders.contains_key(&term) {
+            self.check_answered(at);
+        }
         let first = *self.leaders.entry(term).or_insert(me);
         if first != me {
             self.fail(format!("{first} and {me} lead term {term}"));
@@ -587,6 +610,7 @@ impl World {
             for (from, to, message) in std::mem::take(&mut self.net) {
                 self.deliver(from, to, message);
             }
+            self.heal_early();
             let mut is_silent = self.net.is_empty();
             for at in 0..NODES {
                 self.flush(at, true);

@@ -28,7 +28,7 @@ impl<P: Clone> Group<P> {
         Ok(())
     }
 
-    fn check_can_lead(&self) -> Result<(), Refused> {
+    pub(super) fn check_can_lead(&self) -> Result<(), Refused> {
         let is_whole = self.missing == 0 || self.planted.has(Planted::MissingDataCounts);
         // One that is to leave is still needed until that is decided: only it may have the newest entries (thesis, section 4.2.2).
         let is_needed = self.members.is_voter(self.me) || self.members_at(self.commit).is_voter(self.me);

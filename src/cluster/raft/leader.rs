@@ -1,5 +1,6 @@
 //! What a leader does: it sends entries, counts who has them, changes the members and hands over.
 
+use super::interval::AHEAD_MAX;
 use super::members::Members;
 use super::message::{Body, Data, Entry, EntryId, Ignored, NodeId, Refused};
 use super::seal::{Output, Own, OwnPart, Promise};
@@ -48,6 +49,8 @@ struct Peer {
     matched: u64,
     /// As `matched`, and it lacked no data then. Only this counts.
     counted: u64,
+    /// As `counted`, but perhaps only in its memory (`interval`). It falls when the peer has lost entries.
+    received: u64,
     commit: u64,
     /// The last `all_have` that it was sent.
     told: u64,
@@ -62,7 +65,7 @@ impl Peer {
     }
 
     fn new(id: NodeId, next: u64) -> Peer {
-        Peer { id, from: next, next, resent: 0, matched: 0, counted: 0, commit: 0, told: 0, round: 0 }
+        Peer { id, from: next, next, resent: 0, matched: 0, counted: 0, received: 0, commit: 0, told: 0, round: 0 }
     }
 }
 
@@ -77,11 +80,20 @@ pub enum Progress {
 impl<P: Clone> Group<P> {
     /// Puts a batch into the log. When `next_decided` returns this id, it is decided; if another entry has the index, it never will be.
     pub fn propose(&mut self, batch: P, out: &mut Output<P>) -> Result<EntryId, Refused> {
+        self.propose_within(UNDECIDED_MAX, batch, out)
+    }
+
+    /// The same under `interval`, where up to `AHEAD_MAX` batches may be undecided.
+    pub fn propose_ahead(&mut self, batch: P, out: &mut Output<P>) -> Result<EntryId, Refused> {
+        self.propose_within(AHEAD_MAX, batch, out)
+    }
+
+    fn propose_within(&mut self, undecided_max: u64, batch: P, out: &mut Output<P>) -> Result<EntryId, Refused> {
         self.leading()?;
         if !self.is_ready() {
             return Err(Refused::NotReady);
         }
-        if self.log.last_index() - self.commit >= UNDECIDED_MAX {
+        if self.log.last_index() - self.commit >= undecided_max {
             return Err(Refused::Full);
         }
         Ok(self.append_own(Data::Batch(batch), out))
@@ -213,6 +225,11 @@ impl<P: Clone> Group<P> {
         self.leading().is_ok() && self.is_ready() && self.log.last_index() - self.commit < UNDECIDED_MAX
     }
 
+    /// Whether `propose_ahead` takes a batch now.
+    pub fn has_room_ahead(&self) -> bool {
+        self.leading().is_ok() && self.is_ready() && self.log.last_index() - self.commit < AHEAD_MAX
+    }
+
     /// Whether it leads, and its data has everything that earlier leaders decided.
     pub fn is_ready(&self) -> bool {
         self.leads() && matches!(&self.role, Role::Leader(lead) if self.commit >= lead.began)
@@ -320,11 +337,28 @@ impl<P: Clone> Group<P> {
         if is_whole {
             peer.counted = peer.counted.max(matched);
         }
-        peer.from = peer.matched + 1;
+        peer.from = peer.matched.max(peer.received) + 1;
         peer.next = peer.next.max(peer.from);
         self.send(at, out);
         self.advance(out);
         Ok(())
+    }
+
+    /// A peer has the log of this term up to `index` in memory. That decides nothing, but more entries may follow.
+    pub(super) fn on_receipt(&mut self, from: NodeId, index: u64, out: &mut Output<P>) {
+        let (Ok(Some(at)), Role::Leader(lead)) = (self.peer(from), &mut self.role) else { return };
+        let peer = &mut lead.peers[at];
+        if (peer.received.max(peer.matched) + 1..=self.log.last_index()).contains(&index) {
+            (peer.received, peer.from, peer.next) = (index, index + 1, peer.next.max(index + 1));
+            self.send(at, out);
+        }
+    }
+
+    /// The index up to which a majority has the log, in memory or on disk; 0 if this node does not lead.
+    pub(super) fn received(&self) -> u64 {
+        let Role::Leader(lead) = &self.role else { return 0 };
+        let of_peer = |node| lead.peers.iter().find(|peer| peer.id == node).map_or(0, |peer| peer.received.max(peer.counted));
+        self.members.reached(|node| if node == self.me { self.log.last_index() } else { of_peer(node) })
     }
 
     pub(super) fn on_mismatch(&mut self, from: NodeId, prev: u64, retry: u64, out: &mut Output<P>) -> Result<(), Ignored> {
@@ -339,6 +373,7 @@ impl<P: Clone> Group<P> {
         if prev + 1 == peer.from || prev >= peer.resent {
             peer.go_back(retry.max(peer.matched) + 1);
             peer.from = peer.from.min(peer.next);
+            peer.received = peer.received.min(retry);
             self.send(at, out);
         }
         Ok(())

@@ -28,6 +28,24 @@ fn decided_entries_stay_and_faults_end() {
 }
 
 #[test]
+fn answered_entries_stay_under_interval_unless_a_majority_loses_them() {
+    let mut seen = BTreeMap::new();
+    for seed in seeds(400) {
+        let theme = THEMES[(seed % THEMES.len() as u64) as usize];
+        let world = World::with_interval(seed, theme, None).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        world.seen.iter().for_each(|(what, times)| *seen.entry(*what).or_insert(0) += times);
+    }
+    assert_eq!(seen.iter().filter(|(what, times)| what.starts_with("answered") && **times > 20).count(), 3, "{seen:?}");
+}
+
+#[test]
+fn a_killed_replica_that_votes_is_found() {
+    let run = |seed| World::with_interval(seed, Theme::Leaders, Some(Planted::KilledVotes)).run();
+    let found = (0..PLANTED_SEEDS).find_map(|seed| run(seed).err().map(|why| format!("seed {seed}: {why}")));
+    assert!(found.as_ref().is_some_and(|why| why.contains("was answered")), "{found:?}");
+}
+
+#[test]
 fn the_same_seed_gives_the_same_history() {
     let history = |seed| World::new(seed, Theme::Any, None).run().map(|world| (world.decided, world.leaders)).ok();
     assert!((0..10).all(|seed| history(seed).is_some() && history(seed) == history(seed)));
