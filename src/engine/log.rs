@@ -1,5 +1,6 @@
 //! Where an engine's records go: into its own log (`wal`), or to somebody else who keeps a log (`Journal`). Replicas of databases keep one
 //! together (`strict`): there a record counts as durable once most of them have it, and tables never hold what may yet be undone.
+//! Under `interval` it is enough that they have it in memory. Tables still wait for their disks.
 
 use super::wal::{DurableHook, FullHook, Wal, WalStats};
 use super::{EngineError, Seq};
@@ -43,6 +44,8 @@ type SharedHook = Rc<dyn Fn(Result<Seq, String>)>;
 struct KeptState {
     last: Seq,
     decided: Seq,
+    /// Up to here records count as durable. Only under `interval` is it ahead of `decided`.
+    answered: Seq,
     stopped: Option<String>,
     hook: Option<SharedHook>,
     stats: WalStats,
@@ -58,7 +61,7 @@ pub(super) struct Kept {
 impl Kept {
     /// Tables hold everything up to `released`.
     pub fn new(journal: Weak<dyn Journal>, released: Seq) -> Kept {
-        let state = KeptState { last: released, decided: released, ..KeptState::default() };
+        let state = KeptState { last: released, decided: released, answered: released, ..KeptState::default() };
         Kept { journal, state: RefCell::new(state), progress: Signal::new() }
     }
 
@@ -85,20 +88,27 @@ impl Kept {
 
     /// Everything up to `upto` is decided.
     pub fn decide(&self, upto: Seq) {
+        let decided = self.state.borrow().decided.max(upto);
+        self.state.borrow_mut().decided = decided;
+        self.answer(upto);
+    }
+
+    /// Everything up to `upto` counts as durable, but for tables.
+    pub fn answer(&self, upto: Seq) {
         let hook = {
             let mut state = self.state.borrow_mut();
-            state.decided = state.decided.max(upto);
+            state.answered = state.answered.max(upto);
             state.hook.clone()
         };
         self.progress.raise();
-        let decided = self.state.borrow().decided;
-        hook.iter().for_each(|hook| hook(Ok(decided)));
+        let answered = self.state.borrow().answered;
+        hook.iter().for_each(|hook| hook(Ok(answered)));
     }
 
-    async fn wait(&self, seq: Seq, also: impl Fn() -> bool) -> Result<(), EngineError> {
+    async fn wait(&self, is_there: impl Fn() -> bool) -> Result<(), EngineError> {
         loop {
             let wait = self.progress.wait();
-            if self.state.borrow().decided >= seq && also() {
+            if is_there() {
                 return Ok(());
             }
             if let Some(why) = self.stopped() {
@@ -134,9 +144,17 @@ impl Log {
         }
     }
 
-    /// Nothing up to here can be lost or undone.
+    /// Nothing up to here can be lost or undone, unless most replicas of a journal are killed under `interval`.
     #[inline]
     pub fn durable(&self) -> Seq {
+        match self {
+            Log::Own(wal) => wal.durable(),
+            Log::Kept(kept) => kept.state.borrow().answered,
+        }
+    }
+
+    /// Everything up to here is on disk; for a journal, on those of most replicas.
+    pub fn synced(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.durable(),
             Log::Kept(kept) => kept.state.borrow().decided,
@@ -166,7 +184,7 @@ impl Log {
     pub async fn wait(&self, seq: Seq) -> Result<(), EngineError> {
         match self {
             Log::Own(wal) => wal.wait(seq).await,
-            Log::Kept(kept) => kept.wait(seq, || self.is_newest()).await,
+            Log::Kept(kept) => kept.wait(|| self.durable() >= seq && self.is_newest()).await,
         }
     }
 
@@ -177,7 +195,7 @@ impl Log {
     pub async fn settled(&self, seq: Seq) -> Result<(), EngineError> {
         match self {
             Log::Own(_) => Ok(()),
-            Log::Kept(kept) => kept.wait(seq, || true).await,
+            Log::Kept(kept) => kept.wait(|| self.synced() >= seq).await,
         }
     }
 

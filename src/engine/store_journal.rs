@@ -111,6 +111,25 @@ impl Engine {
         self.core.wal.kept().iter().for_each(|kept| kept.decide(upto));
     }
 
+    /// Under `interval`: most replicas have the journal's records up to `upto` in memory. They count as durable, but enter no table.
+    pub fn answer_early(&self, upto: Seq) {
+        self.core.wal.kept().iter().for_each(|kept| kept.answer(upto));
+    }
+
+    /// As `durable`, but never ahead of the disks.
+    pub fn synced(&self) -> Seq {
+        self.core.wal.synced()
+    }
+
+    /// Waits until `seq` is durable and `synced`.
+    ///
+    /// # Errors
+    /// `Stopped` when it never will be.
+    pub async fn wait_synced(&self, seq: Seq) -> Result<(), EngineError> {
+        self.core.wal.settled(seq).await?;
+        self.wait_durable(seq).await
+    }
+
     /// Whether replicas keep its log together.
     #[inline]
     pub fn has_journal(&self) -> bool {

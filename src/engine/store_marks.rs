@@ -115,7 +115,7 @@ impl Engine {
     /// # Errors
     /// As `raise_marks`; `Stopped` where a write before it never will be durable.
     pub async fn set_fence(&self, namespace: NamespaceId, vnode: u32, fence: Version) -> Result<(), EngineError> {
-        self.wait_durable(self.core.wal.last()).await?;
+        self.wait_synced(self.core.wal.last()).await?;
         self.raise_marks(namespace, vnode, VnodeMarks { fence, floor: Version::ZERO }).await
     }
 

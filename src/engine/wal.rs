@@ -219,6 +219,13 @@ impl Wal {
         Ok(seq)
     }
 
+    /// Makes all queued records urgent.
+    pub fn hurry(&self) {
+        let last = self.last();
+        self.inner.state.borrow_mut().urgent = last;
+        self.inner.work.raise();
+    }
+
     /// Whether `append` would take a record of this size now.
     ///
     /// # Errors

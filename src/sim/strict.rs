@@ -1,9 +1,11 @@
 //! The databases of a simulated cluster: five replicas, of which a placement names three, and clients that are relayed to the leader. Nodes
 //! lose power, stand still, are cut off and get wrong clocks, and the databases move. At the end all owners but one are given up.
+//! Every third seed has `interval` durability.
 //!
 //! Replicas, gateways and upstreams are production code. The topology is played here: each machine learns a placement a little later.
 
 mod clients;
+mod interval;
 mod machines;
 
 use super::seeds::{self, Kind, Outcome, Summary, Switch};
@@ -12,6 +14,7 @@ use crate::cluster::databases::Placement;
 use crate::config::SimRun;
 use crate::io::sim::{CrashSite, World};
 use crate::io::{Class, Task};
+use crate::limits::INTERVAL_MS_MAX;
 use crate::shard::common::gateway::Gateway;
 use crate::strict::Planted;
 use clients::History;
@@ -39,6 +42,7 @@ pub struct FaultSet {
     clock: bool,
     full: bool,
     moves: bool,
+    interval: bool,
 }
 
 pub type Setup = seeds::Setup<FaultSet>;
@@ -51,14 +55,16 @@ impl Kind for FaultSet {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 8_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(REPEATED, 0), (UNKNOWN, 0)];
-    const PLANTED: &'static [Planted] = &[Planted::LeaseIgnored, Planted::AcknowledgesEarly, Planted::NoteIgnored, Planted::OwnClock];
-    const FAULTS: FaultSet = FaultSet { crash: true, cut: true, slow: true, clock: true, full: true, moves: true };
+    const COUNTS: &'static [(&'static str, u64)] = &[(REPEATED, 0), (UNKNOWN, 0), (interval::LOST, 0)];
+    const PLANTED: &'static [Planted] =
+        &[Planted::LeaseIgnored, Planted::AcknowledgesEarly, Planted::NoteIgnored, Planted::OwnClock, Planted::KilledVotes];
+    const FAULTS: FaultSet = FaultSet { crash: true, cut: true, slow: true, clock: true, full: true, moves: true, interval: true };
     const SWITCHES: &'static [Switch<FaultSet>] = &[
         ("clock", |set| set.clock = false),
         ("slow", |set| set.slow = false),
         ("full", |set| set.full = false),
         ("moves", |set| set.moves = false),
+        ("interval", |set| set.interval = false),
         ("cut", |set| set.cut = false),
         ("crash", |set| set.crash = false),
     ];
@@ -69,6 +75,7 @@ impl Kind for FaultSet {
             Planted::AcknowledgesEarly => "acknowledges_early",
             Planted::NoteIgnored => "note_ignored",
             Planted::OwnClock => "own_clock",
+            Planted::KilledVotes => "killed_votes",
         }
     }
 
@@ -77,13 +84,13 @@ impl Kind for FaultSet {
         if let Err(why) = run.go() {
             run.history.fail(why);
         }
-        let Run { world, history, outcome, .. } = run;
+        let Run { world, history, mut outcome, .. } = run;
+        outcome.counts.extend([(REPEATED, history.repeated.get()), (UNKNOWN, history.unknown.get())]);
         let fingerprint = world.fingerprint();
         world.end();
         Outcome {
             commands: history.commands.get(),
             acknowledged: history.writes.get(),
-            counts: [(REPEATED, history.repeated.get()), (UNKNOWN, history.unknown.get())].into(),
             failures: history.failures.take(),
             timeline: history.timeline.take(),
             fingerprint,
@@ -125,18 +132,23 @@ impl Run {
             sites,
             placement,
             history,
-            outcome: Outcome { seed: setup.seed, ..Outcome::default() },
+            outcome: Outcome { seed: setup.seed, counts: [(interval::LOST, 0)].into(), ..Outcome::default() },
         }
+    }
+
+    fn has_interval(&self) -> bool {
+        self.setup.faults.interval && self.setup.seed.is_multiple_of(3)
     }
 
     fn go(&mut self) -> Result<(), String> {
         let gateways: Vec<_> = self.sites.iter().map(|(_, gateway)| gateway.clone()).collect();
-        let clients = clients::start(&gateways, &self.history, &mut self.prng);
+        let clients = clients::start(&gateways, &self.history, self.has_interval(), &mut self.prng);
         let mut calm_ms = self.prng.between(0, 1_500);
         while self.history.commands.get() < self.setup.commands {
             self.pass(calm_ms)?;
             self.disturb()?;
-            calm_ms = self.prng.between(0, 4_000);
+            // Under `interval`, two nodes that lose power within a moment are a majority.
+            calm_ms = self.prng.between(0, 4_000) + if self.has_interval() { 2 * INTERVAL_MS_MAX } else { 0 };
             if self.prng.one_in(2) {
                 let writes = self.history.writes.get();
                 self.wait("no write is answered", |run| run.history.writes.get() > writes)?;
@@ -146,6 +158,10 @@ impl Run {
         self.wait("clients still wait", |_| clients.iter().all(Task::is_done))?;
         self.wait("the databases do not move", |run| run.placement.owners == run.placement.destination)?;
         self.look()?;
+        if self.has_interval() && self.setup.faults.crash {
+            self.suffer_outages()?;
+            self.look()?;
+        }
         // The look has waited until every replica has everything. So any of them must do alone.
         let survivor = self.placement.owners[self.prng.below(3) as usize];
         self.note("lost", format!("all owners but node {survivor} are given up"));
@@ -208,7 +224,8 @@ impl Run {
         let me = leader.map_or_else(|| self.prng.between(1, NODES as u64), |leader| leader.node);
         let (at, faults, world) = (me as usize - 1, self.setup.faults, self.world.clone());
         let (machine, long_ms) = (self.nodes[at].machine.clone(), self.prng.between(1, 6_000));
-        match self.prng.below(11) {
+        match self.prng.below(if self.has_interval() { 13 } else { 11 }) {
+            11 | 12 if faults.crash && faults.cut => return self.lose_one_holder(long_ms),
             0..3 if faults.crash => {
                 self.note("power", format!("node {me} loses power at an operation of its disk"));
                 let site = [CrashSite::Before, CrashSite::During, CrashSite::After][self.prng.below(3) as usize];
@@ -216,7 +233,7 @@ impl Run {
                 world.run_until(Duration::from_secs(1), || !world.is_up(machine.id));
                 self.outcome.crashes += 1;
                 self.nodes[at].fall(self.prng.one_in(2));
-                if self.prng.one_in(4) {
+                if self.prng.one_in(4) && !self.has_interval() {
                     self.note("power of all", "and so do all others".into());
                     self.nodes.iter_mut().for_each(|node| node.fall(true));
                     self.nodes.iter_mut().for_each(|node| node.is_wanted = node.machine.me != me);

@@ -7,6 +7,7 @@ use crate::shard::front::shard::Shard;
 
 static LEADS: Meaning = gauge("databases_leading", "1 if this node leads the databases of its cluster.");
 static LEADERLESS: Meaning = gauge("databases_leaderless", "1 if this node has a replica of the databases and hears no leader.");
+static IN_DOUBT: Meaning = gauge("databases_in_doubt", "1 if this replica was killed under durability interval and has not caught up.");
 static TERM: Meaning = gauge("databases_term", "The Raft term of the databases. It rises with each election.");
 static INDEX: Meaning = gauge("databases_log_index", "The last entry in this node's log of the databases.");
 static TABLES: Meaning = gauge("databases_table_bytes", "Bytes of the tables of this node's replica of the databases.");
@@ -22,6 +23,7 @@ pub fn publish(replica: &Replica, shard: Option<&Shard>) {
     let is_owner = replica.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&replica.me));
     figures.count(&LEADS, &[], u64::from(shard.is_some()));
     figures.count(&LEADERLESS, &[], u64::from(is_owner && status.has_data() && !status.has_leader));
+    figures.count(&IN_DOUBT, &[], u64::from(replica.is_in_doubt()));
     figures.count(&TERM, &[], status.term);
     figures.count(&INDEX, &[], status.last.1);
     figures.count(&TABLES, &[], stats.table_bytes);

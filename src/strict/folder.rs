@@ -27,6 +27,8 @@ const START: &str = "START";
 const START_NEW: &str = "START.new";
 pub const LOG: &str = "log";
 const MAGIC: &[u8; 8] = b"RKSTART1";
+/// The same with the mark of `interval`. An older program must refuse it: it would vote as if it had lost nothing.
+const MAGIC_MARKED: &[u8; 8] = b"RKSTART2";
 /// How a replica's data is laid out.
 pub const LAYOUT: NodeConfig = NodeConfig { cores: 1, vnodes: VNODES_DEFAULT, identity: None, core_of };
 
@@ -48,6 +50,8 @@ pub struct Start {
     pub dropped: EntryId,
     /// As of `applied`. None: the replica knows no group.
     pub members: Members,
+    /// The log may lack entries that the replica has sent receipts for (`cluster::raft::interval`).
+    pub is_marked: bool,
 }
 
 impl Start {
@@ -61,7 +65,7 @@ impl Start {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut out = MAGIC.to_vec();
+        let mut out = if self.is_marked { MAGIC_MARKED } else { MAGIC }.to_vec();
         for number in [self.node, u64::from(self.lives), self.data, self.released, self.ballot.0] {
             put_varint(&mut out, number);
         }
@@ -76,9 +80,11 @@ impl Start {
 
     fn decode(bytes: &[u8]) -> Result<Start, Malformed> {
         let reader = &mut Reader::new(bytes);
-        if reader.array()? != *MAGIC {
-            return Err(Malformed("another magic, or a later format"));
-        }
+        let is_marked = match &reader.array()? {
+            MAGIC => false,
+            MAGIC_MARKED => true,
+            _ => return Err(Malformed("another magic, or a later format")),
+        };
         let (node, lives) = (reader.varint()?, u32::try_from(reader.varint()?).map_err(|_| Malformed("an impossible number of lives"))?);
         let (data, released, ballot) = (reader.varint()?, reader.varint()?, (reader.varint()?, read_some(reader)?));
         let (applied, dropped, members) = (read_id(reader)?, read_id(reader)?, read_members(reader)?);
@@ -86,7 +92,7 @@ impl Start {
         if reader.u64()? != hash64(&bytes[..covered]) {
             return Err(Malformed("checksum"));
         }
-        Ok(Start { node, lives, data, released, ballot, applied, dropped, members })
+        Ok(Start { node, lives, data, released, ballot, applied, dropped, members, is_marked })
     }
 
     /// From here on the replica in `root` begins there. Durable when it returns.
@@ -199,7 +205,7 @@ pub async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Recovered, 
 /// Of the disk.
 pub async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineError> {
     let (io, root) = (&replica.io, to.join(DATABASES_FOLDER));
-    let start = Start { released: 0, members: Members::default(), ..replica.start() };
+    let start = Start { released: 0, members: Members::default(), is_marked: false, ..replica.start() };
     io.make_durable_dir(&root).await?;
     replica.link_data(&root.join(start.data_name())).await?;
     start.write(io, &root).await
@@ -240,7 +246,10 @@ mod tests {
     #[test]
     fn a_start_comes_back_and_damage_is_seen() {
         let (applied, dropped, members) = (EntryId { term: 2, index: 9 }, EntryId { term: 1, index: 5 }, Members::new(7, &[1, 2]));
-        let start = Start { node: 1, lives: 3, data: 6, released: 8, ballot: (4, Some(2)), applied, dropped, members };
+        let start = Start { node: 1, lives: 3, data: 6, released: 8, ballot: (4, Some(2)), applied, dropped, members, is_marked: false };
+        let marked = Start { is_marked: true, ..start.clone() };
+        assert!(start.encode().starts_with(b"RKSTART1") && marked.encode().starts_with(b"RKSTART2"));
+        assert_eq!(Start::decode(&marked.encode()), Ok(marked));
         let mut bytes = start.encode();
         let len = bytes.len();
         assert_eq!(bytes[MAGIC.len()..len - 8], [1, 3, 6, 8, 4, 1, 2, 2, 9, 1, 5, 7, 2, 1, 2, 0, 0], "as later versions read it");

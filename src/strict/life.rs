@@ -3,10 +3,12 @@
 //! A leader's engine has its writes before they are decided. So its life ends when it is deposed, and the next one begins with what is on
 //! disk, as after a restart. Tables never hold what is undecided. A life also ends when the replica goes on with other data.
 
+use super::folder::Start;
 use super::lines::keep_pulsing;
 use super::replica::{Over, Replica};
 use super::{Planted, Setup, copy, figures, folder, founding};
 use crate::cluster::raft::codec::read_letter;
+use crate::cluster::raft::interval::Note;
 use crate::engine::EngineError;
 use crate::io::signal::{Either, either, race};
 use crate::io::{Class, Io};
@@ -18,6 +20,7 @@ use crate::shard::common::plan::StartFailure;
 use crate::shard::front::redis::session::accept;
 use crate::shard::front::shard::Shard;
 use crate::shard::start;
+use crate::wire::command::Durability;
 use crate::wire::relay::{Purpose, Status};
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -82,16 +85,18 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
     // Only one task at a time writes `START`.
     noting.await;
     replica.close_log().await?;
+    let unmarked = replica.remove_mark().await;
     match replica.take_reason() {
-        Over::Resigned => Ok(Ended::Again),
+        Over::Resigned => Ok(unmarked.map(|()| Ended::Again)?),
         Over::Failed(error) => Err(error.into()),
         Over::Replaced(start) => {
-            replica.begin_anew_at(start).await?;
+            replica.begin_anew_at(Start { is_marked: replica.is_in_doubt(), ..start }).await?;
             Ok(Ended::Again)
         }
         Over::Founds(start) => {
             replica.store_whole_log().await?;
-            replica.begin_anew_at(start).await?;
+            // All nodes have answered, and none has a newer log.
+            replica.begin_anew_at(Start { is_marked: false, ..start }).await?;
             Ok(Ended::Founded)
         }
     }
@@ -104,6 +109,8 @@ impl Life {
         replica.changed.until(|| replica.may_serve()).await;
         replica.begin_serving();
         let shard = start::serve_alone(&replica.io, &replica.setup.plan, replica.engine().clone(), &replica.store).await?;
+        let values = shard.redis.shared.values.clone();
+        replica.follow_setting(move || values.durability() == Durability::Interval);
         self.shard.get_or_init(|| shard);
         replica.setup.host.warn(&format!("node {} leads the databases, in term {}", replica.setup.nodes.me(), replica.status().term));
         replica.changed.raise();
@@ -160,7 +167,11 @@ impl Life {
             Purpose::Letters => {
                 drop(io.spawn(Class::Foreground, keep_pulsing(io.clone(), line.socket.clone())));
                 loop {
-                    replica.hear(from, read_letter(line.receive().await?).ok()?);
+                    let frame = line.receive().await?;
+                    match Note::read(frame).ok()? {
+                        Some(note) => replica.hear_note(from, note),
+                        None => replica.hear(from, read_letter(frame).ok()?),
+                    }
                 }
             }
             Purpose::Status => {

@@ -1,6 +1,6 @@
 //! The databases of a cluster: one Raft group on three nodes (`cluster::databases` says which). Each replica has an engine and a thread of
 //! its own, beside the node's cores. The leader serves the databases as a node by itself would, and answers once a majority has the change
-//! on disk. Other nodes relay their clients to it (`shard::common::upstream`).
+//! on disk, or under `interval` in memory. Other nodes relay their clients to it (`shard::common::upstream`).
 //!
 //! | files | what they have |
 //! | --- | --- |
@@ -57,6 +57,8 @@ pub enum Planted {
     NoteIgnored,
     /// A follower reclaims expired values by its own clock.
     OwnClock,
+    /// A replica that was killed under `interval` votes at once.
+    KilledVotes,
 }
 
 /// What a replica is given.

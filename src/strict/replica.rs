@@ -1,9 +1,11 @@
 //! One replica. `cluster::raft` and `cluster::lease` decide; this gives them a log, connections and clocks.
 //!
 //! Every event goes through `drive`, which logs and sends what the group wants and applies what it has decided. `journal` makes entries of
-//! the leader's writes, `apply` brings entries to the engine, and `timers` has all that depends on time.
+//! the leader's writes, `apply` brings entries to the engine, `timers` has all that depends on time, and `early` answers
+//! before the disk.
 
 mod apply;
+mod early;
 mod journal;
 mod timers;
 
@@ -14,6 +16,7 @@ use crate::base::time::Mono;
 use crate::cluster::lease::{Era, Leases, Vouchers};
 use crate::cluster::raft::Group;
 use crate::cluster::raft::codec::{Letter, Payload, put_record};
+use crate::cluster::raft::interval::Interval;
 use crate::cluster::raft::members::Members;
 use crate::cluster::raft::message::{Body, Change, EntryId, Message, NodeId};
 use crate::cluster::raft::seal::{Durable, Output, Promise, Sealed};
@@ -25,6 +28,7 @@ use crate::io::Io;
 use crate::io::signal::Signal;
 use crate::wire::relay::Status;
 use apply::Applied;
+use early::Early;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
@@ -46,6 +50,7 @@ pub enum Over {
 struct State {
     group: Group<Payload>,
     out: Output<Payload>,
+    interval: Interval,
     leases: Leases,
     vouchers: Vouchers,
     /// They wait for the log.
@@ -66,18 +71,21 @@ pub struct Replica {
     pub store: Arc<NodeStore>,
     /// Where this life began.
     begun: Start,
+    /// What `START` has now.
+    written: RefCell<Start>,
     log: Wal,
     lines: Rc<Lines>,
     engine: OnceCell<Engine>,
     state: RefCell<State>,
     applied: Applied,
     timers: Timers,
+    early: Early,
     /// This node leads, and the engine takes its writes.
     is_serving: Cell<bool>,
     over: RefCell<Option<Over>>,
     /// The replica lacks too much of the log, and is to copy this node's data.
     pub copy_from: Cell<Option<NodeId>>,
-    /// Raised when the leader changes, a copy is needed, the replica may serve, or its life is over.
+    /// Raised when the leader changes, a copy is needed, the mark is to change, the replica may serve, or its life is over.
     pub changed: Signal,
 }
 
@@ -106,6 +114,7 @@ impl Replica {
         };
         let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
         let leases = Leases::new(io.read_clock(), begun.lives, setup.may_have_granted && begun.lives > 1);
+        let interval = Interval::new(&group, begun.lives, begun.is_marked);
         let (out, vouchers, promises, pending, heard) = Default::default();
         let replica = Rc::new(Replica {
             io: io.clone(),
@@ -115,13 +124,15 @@ impl Replica {
             log,
             lines: Lines::new(io, setup.nodes.clone()),
             engine: OnceCell::new(),
-            state: RefCell::new(State { group, out, leases, vouchers, promises, places, pending, heard }),
+            state: RefCell::new(State { group, out, interval, leases, vouchers, promises, places, pending, heard }),
             applied: Applied::new(&begun),
             timers: Timers::default(),
+            early: Early::default(),
             is_serving: Cell::new(false),
             over: RefCell::default(),
             copy_from: Cell::new(None),
             changed: Signal::new(),
+            written: RefCell::new(begun.clone()),
             begun,
         });
         let weak = Rc::downgrade(&replica);
@@ -213,13 +224,18 @@ impl Replica {
 
     /// One event of the group, and all that follows from it. Nothing happens once the life is over.
     fn drive(&self, event: impl FnOnce(&mut Group<Payload>, &mut Output<Payload>)) {
+        self.drive_all(|state| event(&mut state.group, &mut state.out));
+    }
+
+    /// The same for an event that needs more of the state.
+    fn drive_all(&self, event: impl FnOnce(&mut State)) {
         if self.is_over() {
             return;
         }
         let before = self.leader();
         let carried_out = {
             let state = &mut *self.state.borrow_mut();
-            event(&mut state.group, &mut state.out);
+            event(state);
             self.carry_out(state)
         };
         let (leader, leads) = (self.leader(), self.leader() == Some(self.me));
@@ -231,6 +247,7 @@ impl Replica {
             return self.end(Over::Resigned);
         }
         self.apply();
+        self.go_ahead();
         if leader != before || leads && !self.is_serving.get() {
             self.changed.raise();
         }
@@ -246,7 +263,7 @@ impl Replica {
             state.promises.extend(state.group.persist(&mut state.out, |record| {
                 let mut bytes = Vec::new();
                 put_record(&mut bytes, &record);
-                let seq = self.log.append(&bytes, true)?;
+                let seq = state.interval.log(&record, |is_urgent| self.log.append(&bytes, is_urgent))?;
                 if let Change::Entry { index, .. } = record.change {
                     state.places.push_back((index, seq));
                 }
@@ -303,6 +320,9 @@ impl Replica {
     }
 
     fn hear_of_group(&self, from: NodeId, era: Option<Era>, message: Message<Payload>, now: Mono) {
+        if matches!(message.body, Body::AskPreVote { last } | Body::AskVote { last, .. } if !self.may_vote_for(last)) {
+            return;
+        }
         {
             let State { group, leases, vouchers, .. } = &mut *self.state.borrow_mut();
             if let Body::AskPreVote { last } | Body::AskVote { last, .. } = message.body {

@@ -37,6 +37,19 @@ impl Receipt {
         self.0 <= engine.durable() && engine.is_newest()
     }
 
+    /// It is fulfilled, and on disk. In a cluster under `interval`, it is fulfilled before that.
+    pub fn is_synced(self, engine: &Engine) -> bool {
+        self.0 <= engine.synced() && engine.is_newest()
+    }
+
+    /// Waits until it `is_synced`.
+    ///
+    /// # Errors
+    /// The log has failed: it never will be.
+    pub async fn synced(self, engine: &Engine) -> Result<(), EngineError> {
+        engine.wait_synced(self.0).await
+    }
+
     /// How many other nodes have the commit on disk, and how many keep copies.
     pub fn copies(self, engine: &Engine) -> (usize, usize) {
         engine.journal().map_or((0, 0), |journal| journal.copies(self.0))

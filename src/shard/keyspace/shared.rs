@@ -83,7 +83,7 @@ impl Shared {
 
     /// When a write is acknowledged.
     pub fn durability(&self) -> Durability {
-        // In a cluster, answers always wait for a majority.
-        if self.values.appendfsync.get() == 1 || self.common.engine.has_journal() { Durability::Sync } else { Durability::Interval }
+        // In a cluster, answers always wait for a majority. The journal decides whether its memory is enough.
+        if self.common.engine.has_journal() { Durability::Sync } else { self.values.durability() }
     }
 }

@@ -1,6 +1,7 @@
 //! The settings that code reads, in plain cells. `front` has the table of all settings, with their names, bounds and defaults.
 
 use crate::command::db::Compact;
+use crate::wire::command::Durability;
 use std::cell::Cell;
 
 /// What code of a core reads. A number is as the setting has it; `yes` is 1, and one of several words is its place among them.
@@ -35,6 +36,11 @@ pub struct SettingValues {
 }
 
 impl SettingValues {
+    /// What `appendfsync` asks for.
+    pub fn durability(&self) -> Durability {
+        if self.appendfsync.get() == 1 { Durability::Sync } else { Durability::Interval }
+    }
+
     /// Up to where collections count as small.
     pub fn compact(&self) -> Compact {
         Compact {

@@ -7,8 +7,10 @@
 //! | queue | no element comes twice, and none is lost unless the outcome of a pop is unknown |
 //! | all types | the database equals a model; a transaction or FLUSHDB with an unknown outcome is whole or absent |
 //! | deadlines | a key that was made permanent stays |
+//! | a list through an outage | only its end is lost, and nothing that `WAIT`, `WAITAOF` or `SAVE` has covered |
 
 use crate::base::prng::Prng;
+use crate::base::time::Mono;
 use crate::cluster::linearize::{Did, Op, is_linearizable};
 use crate::io::sim::World;
 use crate::io::{Class, Task};
@@ -24,6 +26,8 @@ use std::time::Duration;
 /// Operations on one register; `linearize` takes twice as many.
 const REGISTER_OPS: usize = 60;
 const MODEL_DATABASE: u8 = 1;
+/// Writes under `interval` before an outage, or before the switch to `sync`.
+pub const WRITES_BEFORE_SWITCH: usize = 100;
 
 /// What happened, and what clients saw.
 pub struct History {
@@ -47,6 +51,18 @@ struct Known {
     unknown_pops: usize,
     model: Model,
     permanent: Vec<String>,
+    /// The list as it was after the last outage.
+    outlived: Vec<String>,
+}
+
+/// What the run shares with the client that writes into an outage.
+#[derive(Default)]
+pub struct Outage {
+    pub switches_to_sync: bool,
+    pub has_begun: Cell<bool>,
+    /// When each write was answered, and the same for those that are lost.
+    pub answered: RefCell<Vec<Mono>>,
+    pub lost: RefCell<Vec<Mono>>,
 }
 
 impl History {
@@ -248,6 +264,16 @@ impl Talker {
         }
     }
 
+    async fn switch_durability(mut self) {
+        loop {
+            let is_sync = self.prng.one_in(4);
+            self.say(if is_sync { "config set appendfsync always" } else { "config set appendfsync everysec" }).await;
+            if !self.goes_on(if is_sync { 1_500 } else { 4_000 }).await {
+                return;
+            }
+        }
+    }
+
     async fn use_deadlines(mut self) {
         while self.goes_on(100).await {
             let key = format!("d{}", self.prng.next_u64());
@@ -261,7 +287,7 @@ impl Talker {
 }
 
 /// Starts all clients. They end when the run is over.
-pub fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, prng: &mut Prng) -> Vec<Task<()>> {
+pub fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, has_interval: bool, prng: &mut Prng) -> Vec<Task<()>> {
     let start = |number: usize| {
         let (gateway, database) = (&gateways[number % gateways.len()], [MODEL_DATABASE, 2, 3].get(number).copied().unwrap_or(0));
         let talker = Talker { gateway: gateway.clone(), history: history.clone(), prng: prng.fork(), database, upstream: None };
@@ -272,12 +298,51 @@ pub fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, prng: &mut Prng) -
                 3 => talker.push().await,
                 4 => talker.pop().await,
                 5 | 6 => talker.use_deadlines().await,
+                11 => talker.switch_durability().await,
                 // Those that may be cut off with a leader only read: a write would hold them up.
                 _ => talker.use_registers(number.is_multiple_of(2)).await,
             }
         })
     };
-    (0..11).map(start).collect()
+    (0..11 + usize::from(has_interval)).map(start).collect()
+}
+
+/// Pushes to a list until the outage begins, and then looks what is left of it.
+pub async fn write_into(outage: Rc<Outage>, gateway: Rc<Gateway>, history: Rc<History>, prng: Prng) {
+    let mut talker = Talker { gateway, history: history.clone(), prng, database: 0, upstream: None };
+    talker.insist("del outage").await;
+    talker.insist("config set appendfsync everysec").await;
+    talker.insist("save").await;
+    let (mut pushed, mut covered) = (Vec::new(), 0);
+    while !outage.has_begun.get() {
+        if outage.switches_to_sync && pushed.len() == WRITES_BEFORE_SWITCH {
+            talker.insist("config set appendfsync always").await;
+        }
+        let element = format!("{}{}", talker.prng.next_u64(), "e".repeat(talker.prng.below(600) as usize));
+        let is_answered = talker.say(&format!("rpush outage {element}")).await.is_some();
+        // The next leader may have answered it.
+        if !is_answered || outage.has_begun.get() {
+            break;
+        }
+        pushed.push(element);
+        outage.answered.borrow_mut().push(history.world.now());
+        let waits = ["wait 1 0", "waitaof 1 0 0", "save"].get(talker.prng.below(150) as usize);
+        if let Some(line) = waits
+            && talker.say(line).await.is_some()
+            && !outage.has_begun.get()
+        {
+            covered = pushed.len();
+        }
+        talker.goes_on(3).await;
+    }
+    talker.insist("save").await;
+    let left = talker.insist("lrange outage 0 -1").await;
+    let kept = left.iter().zip(&pushed).take_while(|(left, pushed)| left == pushed).count();
+    if kept < covered || left.len() > kept + 1 {
+        history.fail(format!("{covered} elements were on disk before an outage; {} are there, and {kept} in their places", left.len()));
+    }
+    outage.lost.replace(outage.answered.borrow()[kept..].to_vec());
+    history.known.borrow_mut().outlived = left;
 }
 
 /// Checks everything at rest, and waits until all replicas have it.
@@ -300,6 +365,10 @@ pub async fn look(gateway: Rc<Gateway>, history: Rc<History>) {
         if talker.insist(&format!("get {key}")).await != ["kept"] {
             history.fail(format!("{key} was made permanent, and is gone"));
         }
+    }
+    let outlived = history.known.borrow().outlived.clone();
+    if !outlived.is_empty() && talker.insist("lrange outage 0 -1").await != outlived {
+        history.fail("a list differs from what it was after the last outage".to_owned());
     }
     (talker.database, talker.upstream) = (MODEL_DATABASE, None);
     talker.compare(&model).await;

@@ -131,7 +131,15 @@ impl Replica {
     }
 
     fn start_at(&self, entry: &Covered) -> Start {
-        Start { ballot: self.state.borrow().group.ballot(), applied: entry.id, members: (*entry.members).clone(), ..self.begun.clone() }
+        let (ballot, is_marked) = (self.state.borrow().group.ballot(), self.written.borrow().is_marked);
+        Start { ballot, is_marked, applied: entry.id, members: (*entry.members).clone(), ..self.begun.clone() }
+    }
+
+    /// Only one task at a time writes `START`.
+    pub(super) async fn write_start(&self, start: Start) -> Result<(), EngineError> {
+        start.write(&self.io, &self.setup.plan.data).await?;
+        self.written.replace(start);
+        Ok(())
     }
 
     /// Flushes the engine, and makes `to` a data folder with links to its tables.
@@ -140,12 +148,17 @@ impl Replica {
         self.store.replica_layout(&self.io, to).await
     }
 
-    /// Writes `START` whenever tables have more, and releases the log up to there.
+    /// Writes `START` whenever tables have more, and releases the log up to there. Also writes and removes the mark of `interval`.
     pub async fn keep_noting_start(self: Rc<Replica>) {
+        let is_mark_due = || self.wants_mark() != self.written.borrow().is_marked;
         while !self.is_over() {
+            if is_mark_due() {
+                self.change_mark().await.unwrap_or_else(|error| self.end(Over::Failed(error)));
+                continue;
+            }
             match self.applied.take_flushed() {
                 Some(entry) => self.note_start(&entry).await.unwrap_or_else(|error| self.end(Over::Failed(error))),
-                None => race(self.io.sleep(LOOK_EVERY), self.changed.until(|| self.is_over())).await,
+                None => race(self.io.sleep(LOOK_EVERY), self.changed.until(|| self.is_over() || is_mark_due())).await,
             }
         }
     }
@@ -159,7 +172,7 @@ impl Replica {
             places.drain(..flushed.map_or(0, |at| at + 1));
             places.front().map_or(Seq::MAX, |(_, seq)| seq - 1).min(self.log.durable())
         };
-        Start { released, ..self.start_at(entry) }.write(&self.io, &self.setup.plan.data).await?;
+        self.write_start(Start { released, ..self.start_at(entry) }).await?;
         self.log.release(released);
         Ok(())
     }
@@ -180,6 +193,6 @@ impl Replica {
 
     /// The next life begins there, with an empty log. This one's log is closed.
     pub async fn begin_anew_at(&self, start: Start) -> Result<(), EngineError> {
-        Start { released: self.log.last(), ballot: self.start().ballot, ..start }.write(&self.io, &self.setup.plan.data).await
+        self.write_start(Start { released: self.log.last(), ballot: self.start().ballot, ..start }).await
     }
 }

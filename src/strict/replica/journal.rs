@@ -9,7 +9,7 @@ use crate::strict::Planted;
 
 /// Writers wait while so many bytes wait for an entry.
 const PENDING_BYTES_MAX: usize = 2 << 20;
-/// Entries under way. One is written while the next travels; more would only make them smaller.
+/// Entries that are not answered. One is written while the next travels; more would only make them smaller.
 const UNDECIDED_MAX: u64 = 2;
 /// What an entry takes in the log beside its records, and room for a vote behind it.
 const ENTRY_BYTES: usize = 1024;
@@ -77,8 +77,12 @@ impl Journal for Replica {
 
     fn end_turn(&self) {
         let mut state = self.state.borrow_mut();
-        let has_room = state.group.has_room() && state.group.last().index - state.group.commit() < UNDECIDED_MAX;
-        if state.pending.is_empty() || !has_room {
+        if state.pending.is_empty() {
+            return;
+        }
+        let (group, is_early) = (&state.group, self.is_early(&state));
+        let (last, answered) = (group.last().index, group.commit().max(self.early.answered.get()));
+        if last - answered >= UNDECIDED_MAX || !if is_early { group.has_room_ahead() } else { group.has_room() } {
             return;
         }
         match self.log.may_append(state.pending.len() + ENTRY_BYTES) {
@@ -87,7 +91,8 @@ impl Journal for Replica {
                 state.pending.clear();
                 state.pending.shrink_to(PENDING_BYTES_MAX);
                 drop(state);
-                self.drive(|group, out| _ = group.propose(payload, out).expect("the group has room"));
+                self.note_proposed(last + 1);
+                self.drive(|group, out| _ = group.propose_ahead(payload, out).expect("the group has room"));
             }
             Err(EngineError::Overloaded) => {}
             // The engine has writes that can never be decided.

@@ -59,6 +59,7 @@ impl Replica {
             self.engine().flush_if_due();
             self.drive(|_, _| ());
             self.set_clock();
+            self.keep_early_time(now);
             if self.leader() == Some(self.me) {
                 self.lead(now)
             } else {
@@ -161,7 +162,8 @@ impl Replica {
             self.drive(|group, _| _ = group.on_silent(leader));
         }
         let (Timers { campaign_at, led_term, .. }, term) = (&self.timers, self.state.borrow().group.term());
-        if !self.is_free() || self.setup.host.clock_trouble().is_some() {
+        let last = self.state.borrow().group.last();
+        if !self.is_free() || !self.may_vote_for(last) || self.setup.host.clock_trouble().is_some() {
             led_term.set(None);
             return campaign_at.set(None);
         }

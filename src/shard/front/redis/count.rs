@@ -48,7 +48,7 @@ impl Shard {
             tracked_keys: tracked_keys as u64,
             tracked_items: tracked_items as u64,
             log_bytes: self.engine.wal_stats().live_bytes,
-            unsynced: self.engine.last().saturating_sub(self.engine.durable()),
+            unsynced: self.engine.last().saturating_sub(self.engine.synced()),
             times: redis.times.all(),
         }
     }

@@ -59,7 +59,7 @@ impl Shard {
             // Nobody waits inside a script.
             Server::Wait | Server::Waitaof => {
                 let receipt = Receipt::of_all(&self.engine);
-                Copies::parse(args)?.put(receipt.is_fulfilled(&self.engine), receipt.copies(&self.engine).0, answer);
+                Copies::parse(args)?.put(receipt.is_synced(&self.engine), receipt.copies(&self.engine).0, answer);
                 Ok(())
             }
             Server::Lastsave | Server::Cluster => {

@@ -61,7 +61,7 @@ impl Shard {
                 }
             }
             OperatorQuestion::Times => told.times = self.redis.times.all(),
-            OperatorQuestion::Save => Receipt::of_all(&self.engine).fulfilled(&self.engine).await?,
+            OperatorQuestion::Save => Receipt::of_all(&self.engine).synced(&self.engine).await?,
         }
         Ok(told)
     }

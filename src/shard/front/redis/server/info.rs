@@ -180,7 +180,7 @@ fn memory(shard: &Shard, facts: &Facts, text: &mut String) {
 }
 
 fn persistence(shard: &Shard, facts: &Facts, text: &mut String) {
-    let when = if shard.redis.shared.durability() == Durability::Sync { "sync" } else { "interval" };
+    let when = if shard.redis.shared.values.durability() == Durability::Sync { "sync" } else { "interval" };
     lines!(text,
         "loading": 0,
         "async_loading": 0,

@@ -168,7 +168,7 @@ impl Session {
         }
         let copied = async {
             if copies.local == Some(true) || engine.has_journal() {
-                receipt.fulfilled(engine).await?;
+                receipt.synced(engine).await?;
             }
             while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
                 shard.io.sleep(COPIES_EVERY).await;
@@ -180,7 +180,7 @@ impl Session {
             timeout_ms => Duration::from_millis(timeout_ms),
         };
         within(&shard.io, shard.io.now().plus(limit), copied).await.transpose()?;
-        copies.put(receipt.is_fulfilled(engine), receipt.copies(engine).0, &mut self.answer());
+        copies.put(receipt.is_synced(engine), receipt.copies(engine).0, &mut self.answer());
         Ok(Ok(()))
     }
 
