@@ -23,7 +23,7 @@ pub fn publish(replica: &Replica, shard: Option<&Shard>) {
     let is_owner = replica.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&replica.me));
     figures.count(&LEADS, &[], u64::from(shard.is_some()));
     figures.count(&LEADERLESS, &[], u64::from(is_owner && status.has_data() && !status.has_leader));
-    figures.count(&IN_DOUBT, &[], u64::from(replica.is_in_doubt()));
+    figures.count(&IN_DOUBT, &[], u64::from(status.is_in_doubt));
     figures.count(&TERM, &[], status.term);
     figures.count(&INDEX, &[], status.last.1);
     figures.count(&TABLES, &[], stats.table_bytes);

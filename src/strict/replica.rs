@@ -188,6 +188,7 @@ impl Replica {
             serves: false,
             has_leader: group.leader().is_some(),
             settled_epoch: if group.is_settled() { group.members().epoch } else { 0 },
+            is_in_doubt: self.is_in_doubt(),
         }
     }
 

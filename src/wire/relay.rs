@@ -139,6 +139,8 @@ pub struct Status {
     pub has_leader: bool,
     /// The group's members are decided, and are those that the topology named at this epoch. 0: they are changing.
     pub settled_epoch: u64,
+    /// It was killed under `interval`, and votes only once a leader or all other replicas have answered it.
+    pub is_in_doubt: bool,
 }
 
 impl Status {
@@ -148,14 +150,14 @@ impl Status {
 
     pub fn put(&self, out: &mut Vec<u8>) {
         [self.epoch, self.term, self.last.0, self.last.1, self.settled_epoch].into_iter().for_each(|number| put_varint(out, number));
-        put_flags(out, &[self.serves, self.has_leader]);
+        put_flags(out, &[self.serves, self.has_leader, self.is_in_doubt]);
     }
 
     pub fn read(body: &[u8]) -> Result<Status, Malformed> {
         let mut reader = Reader::new(body);
         let (epoch, term, last) = (reader.varint()?, reader.varint()?, (reader.varint()?, reader.varint()?));
-        let (settled_epoch, [serves, has_leader]) = (reader.varint()?, read_flags(&mut reader)?);
-        Ok(Status { epoch, term, last, serves, has_leader, settled_epoch })
+        let (settled_epoch, [serves, has_leader, is_in_doubt]) = (reader.varint()?, read_flags(&mut reader)?);
+        Ok(Status { epoch, term, last, serves, has_leader, settled_epoch, is_in_doubt })
     }
 }
 
@@ -311,7 +313,8 @@ mod tests {
         for (reply, bytes) in replies {
             assert_eq!((&body(|out| reply.put(out))[..], Reply::read(bytes)), (bytes, Ok(reply)));
         }
-        let status = Status { epoch: 1, term: 2, last: (3, 4), settled_epoch: 5, serves: false, has_leader: true };
+        let status = Status { epoch: 1, term: 2, last: (3, 4), settled_epoch: 5, serves: false, has_leader: true, is_in_doubt: false };
+        assert_eq!(Status::read(&[1, 2, 3, 4, 5, 6]), Ok(Status { is_in_doubt: true, ..status }));
         assert_eq!((body(|out| status.put(out)), Status::read(&[1, 2, 3, 4, 5, 2])), (vec![1, 2, 3, 4, 5, 2], Ok(status)));
         let client = Introduction {
             id: 9,

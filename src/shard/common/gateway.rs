@@ -100,13 +100,19 @@ impl Gateway {
         matches!(self.said_by(node), Some(Err(_)))
     }
 
+    /// Whether enough owners answer for an election. Those that were killed under `interval` vote only if all answer.
+    fn has_voters(&self, placement: &Placement) -> bool {
+        let votes = |node| !self.is_missing(node) && !matches!(self.said_by(node), Some(Ok(Status { is_in_doubt: true, .. })));
+        placement.most_owners(votes) || placement.owners.iter().all(|node| !self.is_missing(*node))
+    }
+
     fn judge(&self) {
         let serving = |(node, said): (&u64, &Option<Result<Status, Unreached>>)| match said {
             Some(Ok(status)) if status.serves => Some(Leader { term: status.term, node: *node }),
             _ => None,
         };
         let (leader, now) = (self.said.borrow().iter().filter_map(serving).max(), self.io.now());
-        let has_majority = self.nodes.placement().is_none_or(|placement| placement.most_owners(|node| !self.is_missing(node)));
+        let has_majority = self.nodes.placement().is_none_or(|placement| self.has_voters(&placement));
         let (led, majority) = self.last_seen.get().unwrap_or((now, now));
         // Time without a majority does not count against the election that follows it.
         let led = if leader.is_some() || self.leader.get().is_some() || !has_majority { now } else { led };
@@ -168,6 +174,9 @@ impl Gateway {
         match () {
             () if self.is_unfounded() => "the databases begin when all nodes run, with a program that has databases in clusters".to_owned(),
             () if missing.is_empty() => "the databases have no leader that this node reaches".to_owned(),
+            () if placement.most_owners(|node| !self.is_missing(node)) && !self.has_voters(&placement) => {
+                format!("the databases need all their nodes after a crash under durability interval; no answer from {missing}")
+            }
             () => format!("the databases need a majority of nodes {}; no answer from {missing}", listed(placement.holders())),
         }
     }
@@ -177,6 +186,7 @@ impl Gateway {
         let (Leader { term, node }, placement) = self.leader().zip(self.nodes.placement()).ok_or_else(|| self.trouble())?;
         let state = |holder| match self.said_by(holder) {
             _ if holder == node => format!("leads in term {term}"),
+            Some(Ok(status)) if status.is_in_doubt => "catches up after a crash".to_owned(),
             Some(Ok(status)) if status.has_data() => format!("has the log up to entry {}", status.last.1),
             Some(Ok(_)) => "waits for a copy".to_owned(),
             _ => "does not answer".to_owned(),
