@@ -4,8 +4,8 @@
 //! followers. So replicas never differ, whatever is lost. An entry is *answerable* earlier, when a majority has sent a receipt for it.
 //!
 //! A replica puts a *mark* on its disk before its first receipt, and removes it when its log is synced. A replica that starts with the mark
-//! was killed, and is *in doubt*: it may have lost answered entries. It votes as if its log still ended at a *floor*, and does not stand for
-//! election until its log is there. The floor is the lowest of these:
+//! was killed, and is *in doubt*: it may have lost answered entries. It votes as if its log still ended at a *floor*, and does not stand
+//! for election until its log is there. The floor is the lowest of these:
 //!
 //! - the first entry of any term after the one in which it was killed
 //! - the last entry of a leader of that term or a later one, asked after the start
