@@ -80,7 +80,7 @@ fn planted_bugs_of_strict_namespaces_are_found() {
     use ringkv::sim::partitions::Partitions;
     use ringkv::sim::seeds::{Kind, Setup};
     // The seeds that show them are tried first.
-    for (planted, first) in Partitions::PLANTED.iter().zip([1, 1, 1, 1, 1]) {
+    for (planted, first) in Partitions::PLANTED.iter().zip([1, 1, 1, 1, 1, 1, 1]) {
         let found = (first..first + 200).find(|seed| !Partitions::run(&Setup::of(*seed, Some(*planted))).failures.is_empty());
         println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
     }

@@ -78,12 +78,16 @@ pub enum Planted {
     PlainVersionVectors,
     DotUsedTwice,
     RemoveTakesUnseen,
-    /// These five are of strict namespaces. A replica acknowledges entries that are not on its disk.
+    /// The rest are of strict namespaces. A replica acknowledges entries that are not on its disk.
     PartitionAcknowledgesEarly,
     /// A leader answers reads without a lease.
     PartitionIgnoresLease,
-    /// A write that is tried again runs again.
-    PartitionRepeats,
+    /// The note of a write lies under its key, where the next write replaces it.
+    NoteBesideKey,
+    /// The note of a write expires before its last try.
+    NoteDiesEarly,
+    /// A leader stamps by its wall clock alone.
+    PartitionStampFalls,
     /// A leader tells that a key has expired before the log's clock is there.
     PartitionOwnClock,
     /// A copy leaves the keys that the leader has deleted.

@@ -58,7 +58,9 @@ impl Planted {
             Planted::RemoveTakesUnseen => "remove_takes_unseen",
             Planted::PartitionAcknowledgesEarly => "acknowledges_early",
             Planted::PartitionIgnoresLease => "lease_ignored",
-            Planted::PartitionRepeats => "write_repeated",
+            Planted::NoteBesideKey => "id_beside_key",
+            Planted::NoteDiesEarly => "id_dies_early",
+            Planted::PartitionStampFalls => "stamp_falls",
             Planted::PartitionOwnClock => "own_clock",
             Planted::CopyKeepsDeleted => "copy_keeps_deleted",
         }

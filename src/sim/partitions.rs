@@ -37,7 +37,9 @@ impl Kind for Partitions {
     const PLANTED: &'static [Planted] = &[
         Planted::PartitionAcknowledgesEarly,
         Planted::PartitionIgnoresLease,
-        Planted::PartitionRepeats,
+        Planted::NoteBesideKey,
+        Planted::NoteDiesEarly,
+        Planted::PartitionStampFalls,
         Planted::PartitionOwnClock,
         Planted::CopyKeepsDeleted,
     ];

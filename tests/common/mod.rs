@@ -284,7 +284,7 @@ impl Node {
 
 /// Those of the native port, the admin port, the Redis port and the one for slots; the last two are port 0 where they are off.
 fn addresses(line: &str) -> [SocketAddr; 4] {
-    let find = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse().ok());
+    let find = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse::<SocketAddr>().ok());
     match (find("native="), find("admin=")) {
         (Some(native), Some(admin)) => {
             let [redis, slots] = ["redis=", "redis-cluster="].map(|name| find(name).unwrap_or(SocketAddr::new(admin.ip(), 0)));

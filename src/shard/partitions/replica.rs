@@ -128,7 +128,7 @@ impl Replica {
         let (group, last) = (&state.group, state.group.last());
         let settled_epoch = if group.is_settled() { group.members().epoch } else { 0 };
         let (serves, has_leader) = (state.serves(), group.leader().is_some());
-        Status { epoch, term: group.term(), last: (last.term, last.index), serves, has_leader, settled_epoch }
+        Status { epoch, term: group.term(), last: (last.term, last.index), serves, has_leader, settled_epoch, is_in_doubt: false }
     }
 }
 

@@ -9,7 +9,7 @@ use super::steps::{self, ANSWER_TOO_LARGE, BUNDLE_TOO_LARGE};
 use super::view::{Attempt, Basis, Rows, View};
 use super::{long, native};
 use crate::base::record::{Body, Cell, Version};
-use crate::base::time::{Mono, WallMs};
+use crate::base::time::{HLC_COUNTER_BITS, Mono, WallMs};
 use crate::cluster::coordinator::Planted;
 use crate::cluster::raft::message::NodeId;
 use crate::command::db::Stop;
@@ -79,13 +79,19 @@ pub fn compute(attempt: &Attempt, stage: Option<&Stage<'_>>) -> Result<Computed,
 
 fn compute_once(view: &mut View<'_>, Computed { frames, rows, ran, .. }: &mut Computed) -> Result<(), Stop> {
     let Attempt { partitions, job, now_ms, basis, .. } = view.attempt;
-    let identity = job.identity.filter(|_| !partitions.is_planted(Planted::PartitionRepeats));
+    let identity = job.identity;
     if let Some(answered) = identity.map_or(Ok(None), |identity| recall(view, identity))? {
         *frames = answered;
         return Ok(());
     }
     let command = job.request().command;
-    let stamp = || if matches!(basis, Basis::Leader(_)) { partitions.engine.stamp(*now_ms) } else { Version::ZERO };
+    let stamp = || match basis {
+        Basis::Leader(_) if partitions.is_planted(Planted::PartitionStampFalls) => {
+            Version::put(partitions.now_ms() << HLC_COUNTER_BITS | partitions.engine.next_version().hlc() & 0xffff, 0)
+        }
+        Basis::Leader(_) => partitions.engine.stamp(*now_ms),
+        Basis::Applied(_) => Version::ZERO,
+    };
     if let Some(program) = carried(&command) {
         *ran = steps::run(view, &Program::decode(program).map_err(|why| why.0)?, stamp(), rows, frames)?;
     } else if !native::read(view, &command, frames)? {
@@ -99,15 +105,21 @@ fn compute_once(view: &mut View<'_>, Computed { frames, rows, ran, .. }: &mut Co
     // A repeated job leaves a note even if it writes nothing: an earlier try may still be on its way.
     if let Some(identity) = identity.filter(|identity| identity.is_repeated || !rows.cells.is_empty()) {
         let note = [&identity.number.to_le_bytes()[..], if frames.len() <= ROUND_ANSWER_BYTES_MAX { frames } else { &[] }].concat();
-        rows.add(NOTES, &identity.key(), &Cell::value(stamp(), &note).with_deadline(now_ms + NOTE_MS));
+        let life_ms = if partitions.is_planted(Planted::NoteDiesEarly) { CLOCK_SKEW_MS_MAX } else { NOTE_MS };
+        rows.add(NOTES, &note_key(view, identity), &Cell::value(stamp(), &note).with_deadline(now_ms + life_ms));
     }
     Ok(())
+}
+
+fn note_key(view: &View<'_>, identity: Identity) -> Vec<u8> {
+    let Attempt { partitions, job, .. } = view.attempt;
+    if partitions.is_planted(Planted::NoteBesideKey) { job.slot.unwrap_or(0).to_le_bytes().to_vec() } else { identity.key() }
 }
 
 /// The answer to an earlier try of a write. None: there was none.
 fn recall(view: &mut View<'_>, identity: Identity) -> Result<Option<Vec<u8>>, Stop> {
     let (id, seen) = (view.attempt.job.id, view.seen);
-    let answered = view.live(NOTES, &identity.key(), |cell| {
+    let answered = view.live(NOTES, &note_key(view, identity), |cell| {
         let Some(Body::Bytes(note)) = cell.map(|cell| cell.body) else { return None };
         let (number, frames) = note.split_first_chunk().filter(|(number, _)| u64::from_le_bytes(**number) >= identity.number)?;
         let mut frames = if u64::from_le_bytes(*number) == identity.number { frames.to_vec() } else { Vec::new() };
