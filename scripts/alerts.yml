@@ -20,6 +20,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} hears no leader of the databases of Redis clients"
           remedy: "ringkv cluster databases names the nodes that are missing. Start them again."
+      - alert: RingkvPartitionsLeaderless
+        expr: sum by (instance) (ringkv_partitions_leaderless) > 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} partitions of strict namespaces without a leader"
+          remedy: "ringkv cluster partitions names the nodes that are missing. Start them again."
       # What a node refuses. A single refusal raises a rate for three minutes, so only what lasts for longer fires.
       - alert: RingkvStopped
         expr: sum by (instance) (rate(ringkv_refused_total{reason="stopped"}[3m])) > 0

@@ -603,14 +603,18 @@ class Several:
 
 
 def three_nodes(*more: str):
-    ports = [free_port() for _ in range(3)]
+    return founded(3, "--memory", "1GiB", *more)
+
+
+def founded(count: int, *more: str) -> "Several":
+    ports = [free_port() for _ in range(count)]
     founders = ",".join("%d=127.0.0.1:%d" % (node, port) for node, port in enumerate(ports, 1))
     # Gossip is as far from the native port at every node.
     gossip = ["--gossip-port", None]
     nodes = []
     for node, port in enumerate(ports, 1):
         gossip[1] = str(port + 1)
-        flags = ["--node-id", str(node), "--founders", founders, *gossip, "--memory", "1GiB", "--spin-us", "0", *more]
+        flags = ["--node-id", str(node), "--founders", founders, *gossip, "--spin-us", "0", *more]
         nodes.append(Node("bench-cluster-%d" % node, *flags, fresh=True, port=port))
     return Several(nodes)
 
@@ -739,6 +743,59 @@ def strict() -> None:
     alone.stop()
 
 
+def partitions() -> None:
+    """A strict namespace on three nodes, against Redis with two replicas that it waits for, and against plain values of the same nodes."""
+    peers, nodes = three_redis(), three_nodes("--redis-port", "off")
+    time.sleep(3)
+    ours = ["--namespace", str(nodes.servers[0].client().create_merging("accounts", "strict"))]
+    flags = [*CPU_KEYS, "--warmup", "0", "--seconds", str(SECONDS), "--closed", "--conns", "50"]
+    puts = [*flags, "--keys", "100000", "--mix", "put=100"]
+    sides = {"strict": (nodes, ours), "quorum": (nodes, ["--level", "quorum"]), "Redis": (peers, [])}
+    for pipeline, goals in {1: (0.7, None, None), 16: (0.4, 2.5, 0.5)}.items():
+        passes = [[put_pass(side, *puts, *more, "--pipeline", str(pipeline)) for side, more in sides.values()] for _ in range(PASSES)]
+        middle = {name: tuple(statistics.median(column) for column in zip(*rows)) for name, rows in zip(sides, zip(*passes))}
+        for name, figures in middle.items():
+            result("partitions", "put, P=%d, %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % figures, None)
+        cost, rate, p99 = (strict / theirs for strict, theirs in zip(middle["strict"], middle["Redis"]))
+        bounded("partitions", "put, P=%d: CPU over Redis's" % pipeline, cost, high=goals[0], unit=" ×")
+        bounded("partitions", "rate over Redis's", rate, low=goals[1], unit=" ×")
+        bounded("partitions", "p99 over Redis's", p99, high=goals[2], unit=" ×")
+    peers.stop()
+    busy = put_pass(nodes, *flags, *ours, "--keys", "1", "--mix", "put=100", "--incr", "--pipeline", "16")[1]
+    bounded("partitions", "INCRBY of one key over puts of many, P=16: rate", busy / middle["strict"][1], low=0.5, unit=" ×")
+    for name, more in {"strict": ours, "one": ["--level", "one"], "quorum": ["--level", "quorum"]}.items():
+        before = nodes.cpu_seconds()
+        report = load(nodes, *flags, *more, "--keys", "100000", "--mix", "get=100", "--pipeline", "16")
+        result("partitions", "get, P=16, %s" % name, "", "%.1f µs" % (1e6 * (nodes.cpu_seconds() - before) / requests(report)), None)
+    nodes.stop()
+    idle_partitions()
+
+
+def idle_partitions() -> None:
+    """What 4,096 idle partitions add to each of 20 nodes."""
+    count, seconds = 20, 20
+    nodes = founded(count, "--memory", "64MiB", "--redis-port", "off")
+
+    def spent() -> tuple[float, float]:
+        with open("/proc/net/dev") as devices:
+            sent = next(int(line.split()[1]) for line in devices if line.strip().startswith("lo:"))
+        return 100 * nodes.cpu_seconds() / count / seconds, sent / 1024 / count / seconds
+
+    def at_rest() -> list[float]:
+        time.sleep(seconds)
+        before = spent()
+        time.sleep(seconds)
+        return [after - began for after, began in zip(spent(), before)]
+
+    without = at_rest()
+    nodes.servers[0].client(60_000).create_merging("accounts", "strict")
+    for name, both, high, unit in zip(("CPU", "traffic"), zip(at_rest(), without), (1, 100), (" %", " KiB/s")):
+        bounded("partitions", "idle on 20 nodes: %s a node, beside %.1f%s" % (name, both[1], unit), both[0] - both[1], high=high, unit=unit)
+    nodes.stop()
+    for node in nodes.servers:
+        shutil.rmtree(node.data, ignore_errors=True)
+
+
 def tls() -> None:
     """TLS beside that of Redis, with the same certificate; and a user's rules."""
     certs, port = os.path.join(WORK, "bench-certs"), free_port()
@@ -788,8 +845,8 @@ def conflicts() -> None:
 
 
 ROWS = {row.__name__: row for row in (cluster, machine, cpu, hop, million, durable, memory, disk, overwrite, share, knobs, larger, strict)}
-ROWS.update(redis=redis_port, conflicts=conflicts, tls=tls)
-BY_NAME = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "conflicts", "tls")
+ROWS.update(redis=redis_port, conflicts=conflicts, partitions=partitions, tls=tls)
+BY_NAME = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls")
 FOLDERS = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 

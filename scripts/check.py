@@ -27,7 +27,7 @@ NODE = str(TARGET / "debug" / "ringkv")
 BUILT = ["--locked", "--workspace", "--features", "ringkv/tokio"]
 # Python scripts that are typed throughout; the others are older.
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
-TYPED.append("scripts/failover_redis.py")
+TYPED += ["scripts/failover_redis.py", "scripts/failover_slots.py"]
 # Steps that run at once beside those that wait.
 AT_ONCE = (os.cpu_count() or 1) + 2
 # Whole nodes run once more on the driver for hosts that forbid io_uring, except for tests that take long and are decided above any driver.

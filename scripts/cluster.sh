@@ -19,6 +19,7 @@
 #   RINGKV_CLUSTER         DIR for the words after `up`; without it the last `up` of this user counts
 #   RINGKV_CLUSTER_NET     netns or loopback, instead of what is possible
 #   RINGKV_CLUSTER_FLAGS   more flags for each node; the default memory is 64MiB, on one core each
+#   RINGKV_CLUSTER_SLOTS   if set, each node has a port for Redis Cluster clients, 78 above its own
 #   RINGKV_BINARY          the program (target/release/ringkv, built if it is not there)
 set -euo pipefail
 last_up=${XDG_RUNTIME_DIR:-${TMPDIR:-/tmp}}/ringkv-cluster.$UID
@@ -122,6 +123,7 @@ start_node() {
     # A node runs without a Redis port where another program has it.
     redis=$((at + 79))
     if [ "$net" != netns ] && grep -qi "$(printf ':%04X 0*:0000 0A' "$redis")" /proc/net/tcp /proc/net/tcp6 2>/dev/null; then redis=off; fi
+    [ -z "${RINGKV_CLUSTER_SLOTS:-}" ] || words+=(--redis-cluster-port $((at + 78)))
     words+=(--redis-port "$redis" --admin-port $((at + 80)) --gossip-port $((at + 90)))
     words+=(--node-id "$i" --founders "$founders")
     [ "$net" = netns ] && words+=(--insecure --cluster-key "$dir/key")

@@ -5,6 +5,7 @@
 #
 #   scripts/failover.sh
 #   scripts/failover.sh --strict     the same for Redis clients, while the leader of the databases fails: see failover_redis.py
+#   scripts/failover.sh --slots      the same for clients of Redis Cluster and a strict namespace: see failover_slots.py
 #
 # Each node that fails has a third of the load's connections. For each of these a line: the window in which there were errors or answers
 # over 100 ms (from when the first such request was due to the end of the last; with less than 1 s between them they are one window), how
@@ -18,7 +19,7 @@
 #   RINGKV_BINARY, RINGKV_LOADGEN   the programs (target/release/…, built)
 set -euo pipefail
 cd "$(dirname "$0")/.."
-case "$*" in "" | --strict) ;; *) echo "usage: scripts/failover.sh [--strict]" >&2; exit 2 ;; esac
+case "$*" in "" | --strict) ;; --slots) export RINGKV_CLUSTER_SLOTS=1 ;; *) echo "usage: scripts/failover.sh [--strict | --slots]" >&2; exit 2 ;; esac
 rate=${RINGKV_FAILOVER_RATE:-2000}
 patience=${RINGKV_FAILOVER_PATIENCE:-300ms}
 read -r -a more_load <<<"${RINGKV_FAILOVER_LOAD:-}"
@@ -40,10 +41,10 @@ trap finish EXIT
 
 scripts/cluster.sh up 3 "$RINGKV_CLUSTER" | tee "$folder/up"
 target=$(awk '/^ready / { print $2 }' "$folder/up")
-if [ $# -gt 0 ]; then
-    python3 -B scripts/failover_redis.py "$target"
-    exit
-fi
+case "$*" in
+    --strict) python3 -B scripts/failover_redis.py "$target"; exit ;;
+    --slots) python3 -B scripts/failover_slots.py "$target"; exit ;;
+esac
 verdict=0
 
 # begin NAME SECONDS: starts a load. All go on from one journal, so that no acknowledged write of an earlier one is forgotten.

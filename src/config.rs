@@ -338,22 +338,7 @@ impl Settings {
 
     /// The configuration these settings and defaults give on `host`.
     pub fn resolve(mut self, host: &Host) -> Result<Config, Refusal> {
-        for (key, path) in [
-            ("data", &mut self.data),
-            ("secret-file", &mut self.secret_file),
-            ("tls-dir", &mut self.tls_dir),
-            ("tls-cert", &mut self.tls_cert),
-            ("tls-key", &mut self.tls_key),
-            ("tls-ca", &mut self.tls_ca),
-            ("aclfile", &mut self.aclfile),
-            ("redis-password-file", &mut self.redis_password_file),
-            ("cluster-key", &mut self.cluster_key),
-        ] {
-            if path.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
-                return Err(Refusal::config(format!("{key} is empty; name a path, or leave it out")));
-            }
-            *path = path.take().map(parse::path).transpose().map_err(|why| Refusal::config(format!("{key}: {why}")))?;
-        }
+        self.resolve_paths()?;
         let named = self.host.as_deref().unwrap_or(HOST_DEFAULT);
         let ip = address(named, host.lookup)?;
         let native = SocketAddr::new(ip, self.port.unwrap_or(PORT_DEFAULT));
@@ -413,6 +398,26 @@ impl Settings {
 }
 
 impl Settings {
+    fn resolve_paths(&mut self) -> Result<(), Refusal> {
+        for (key, path) in [
+            ("data", &mut self.data),
+            ("secret-file", &mut self.secret_file),
+            ("tls-dir", &mut self.tls_dir),
+            ("tls-cert", &mut self.tls_cert),
+            ("tls-key", &mut self.tls_key),
+            ("tls-ca", &mut self.tls_ca),
+            ("aclfile", &mut self.aclfile),
+            ("redis-password-file", &mut self.redis_password_file),
+            ("cluster-key", &mut self.cluster_key),
+        ] {
+            if path.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+                return Err(Refusal::config(format!("{key} is empty; name a path, or leave it out")));
+            }
+            *path = path.take().map(parse::path).transpose().map_err(|why| Refusal::config(format!("{key}: {why}")))?;
+        }
+        Ok(())
+    }
+
     /// Where Redis clients connect. The usual port gives way to another port of this node that has its number.
     fn redis(&self, native: SocketAddr, admin: SocketAddr) -> Result<Option<SocketAddr>, Refusal> {
         let port = match self.redis_port {

@@ -12,7 +12,7 @@ const NODES: u16 = 3;
 
 /// A first port whose cluster finds all of its own free.
 fn free_port() -> u16 {
-    let above: Vec<u16> = (0..NODES).flat_map(|node| [0, 79, 80, 90].map(|port| 100 * node + port)).collect();
+    let above: Vec<u16> = (0..NODES).flat_map(|node| [0, 78, 79, 80, 90].map(|port| 100 * node + port)).collect();
     free_ports(1, &above)[0]
 }
 

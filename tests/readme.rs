@@ -23,7 +23,7 @@ const README: &str = include_str!("../README.md");
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The first port of the README; the others lie above it: native, Redis, admin and gossip of three nodes.
 const PORT: u16 = 7400;
-const ABOVE: [u16; 12] = [0, 79, 80, 90, 100, 179, 180, 190, 200, 279, 280, 290];
+const ABOVE: [u16; 15] = [0, 78, 79, 80, 90, 100, 178, 179, 180, 190, 200, 278, 279, 280, 290];
 /// Its port for Redis clients, and where this test has it.
 const REDIS_PORT: &str = "7379";
 const REDIS_ABOVE: u16 = 85;
@@ -82,6 +82,17 @@ impl Reader {
         std::fs::create_dir_all(&built).expect("a folder can be made");
         std::os::unix::fs::symlink(BINARY, built.join("ringkv")).expect("a link can be made");
         Reader { running: None, folder, port: PORT, exports: String::new() }
+    }
+
+    /// Follows a page that begins with `ringkv local`.
+    fn of_page(page: &'static str) -> Reader {
+        let mut reader = Reader::new();
+        for line in blocks(page).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
+            reader.follow(line);
+            let running = reader.running.as_ref().expect("the page begins with its nodes");
+            while line.starts_with("cargo") && running.lines.recv_timeout(PATIENCE).expect("they get ready") != "ready" {}
+        }
+        reader
     }
 
     /// The text with this test's ports in place of the README's.
@@ -169,12 +180,7 @@ fn every_command_of_the_readme_prints_what_it_says() {
 
 #[test]
 fn the_examples_of_conflicts_run_as_typed() {
-    let mut reader = Reader::new();
-    for line in blocks(include_str!("../docs/conflicts.md")).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
-        reader.follow(line);
-        let running = reader.running.as_ref().expect("the page begins with its nodes");
-        while line.starts_with("cargo") && running.lines.recv_timeout(PATIENCE).expect("they get ready") != "ready" {}
-    }
+    let reader = Reader::of_page(include_str!("../docs/conflicts.md"));
     // A connection goes to the leader of the other databases and comes back, within one pipeline.
     for node in 0..3 {
         let mut answers = Vec::new();
@@ -186,6 +192,11 @@ fn the_examples_of_conflicts_run_as_typed() {
         });
         assert!(is_answered, "{answers:?}");
     }
+}
+
+#[test]
+fn the_examples_of_strict_namespaces_run_as_typed() {
+    Reader::of_page(include_str!("../docs/strict.md"));
 }
 
 #[test]

@@ -293,7 +293,7 @@ async fn assemble(
     let redis = Redis::new(databases, common.io.wall_ms(), &plan.redis.settings);
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
-        partitions: Rc::new(Partitions::new(&shared, cluster.as_ref(), seed, memory_bytes)),
+        partitions: Rc::new(Partitions::new(&common, cluster.as_ref(), seed, memory_bytes)),
         census: Rc::new(Census::new(&common, cluster.as_ref())),
         common,
         cluster,

@@ -1,6 +1,6 @@
 //! What a replica finds out by asking all nodes: that it is to found its group, or that its partition has moved away. The rule is that of a
-//! cluster's databases (`cluster::databases`). It founds the groups of the first strict namespace, of a node that was alone, after a restore
-//! from snapshots, and after most owners were given up.
+//! cluster's databases (`cluster::databases`). It founds the groups of the first strict namespace, of a node that was alone, after a
+//! restore from snapshots, and after most owners were given up.
 
 use super::Partitions;
 use super::replica::{Chore, Replica};

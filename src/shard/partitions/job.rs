@@ -120,6 +120,11 @@ pub fn carried<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
     if let [MARK, _, program] = words[..] { Some(program) } else { None }
 }
 
+/// Whether a request may write.
+pub fn may_write(command: &Command<'_>) -> bool {
+    carried(command).map_or_else(|| command.may_write(), |program| !Program::says_only_reads(program))
+}
+
 /// Tells the tries of one write from those of others (R13). A coordinator has a few seats for each partition, and one write at a time on
 /// each. So the partition keeps one note for each seat, however many writes there are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

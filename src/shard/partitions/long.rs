@@ -1,7 +1,7 @@
 //! Brings a job to its end. It begins anew after what it missed is loaded. If it takes long, it runs on a stack of its own and stops after
 //! each slice, so that only its partition waits.
 
-use super::run::{Computed, Hitch, compute};
+use super::compute::{Computed, Hitch, compute};
 use super::view::Attempt;
 use crate::base::time::Mono;
 use crate::engine::format::put_cell;

@@ -8,7 +8,7 @@
 //! | files | what they have |
 //! | --- | --- |
 //! | `serve`, `job` | a request on its way to the leader, through changes of the leader; what it asks for |
-//! | `run`, `long`, `view`, `steps`, `native` | carrying it out at a replica |
+//! | `run`, `long`, `compute`, `view`, `steps`, `native` | carrying it out at a replica |
 //! | `replica`, `lead`, `save` | one group: its events, its leader's undecided batches, its writes to the engine |
 //! | `row`, `stored` | the bytes of batches and of a group's state; where cells lie |
 //! | `post`, `question` | letters, heartbeats and leases between cores; what cores ask each other |
@@ -16,6 +16,7 @@
 //! | `founding`, `copy` | a new group where none can elect a leader; data for a replica that lacks too much of the log |
 //! | `sweep`, `figures` | removing what large collections leave behind; metrics |
 
+mod compute;
 mod copy;
 mod figures;
 mod founding;
@@ -46,7 +47,6 @@ use crate::io::signal::Signal;
 use crate::shard::common::Common;
 use crate::shard::flow::locks::KeyLocks;
 use crate::shard::keyspace::scripting::Scripting;
-use crate::shard::keyspace::shared::Shared;
 use crate::shard::replica::cluster::Cluster;
 use replica::Replica;
 use std::cell::{Cell, RefCell};
@@ -61,8 +61,6 @@ const ALONE: NodeId = 0;
 pub struct Partitions {
     common: Rc<Common>,
     cluster: Option<Rc<Cluster>>,
-    /// For scripts that ask the time.
-    shared: Rc<Shared>,
     me: NodeId,
     memory_bytes: usize,
     life: Life,
@@ -121,17 +119,16 @@ impl Deref for Partitions {
 
 impl Partitions {
     /// `seed` of the tables, see `base::map`.
-    pub fn new(shared: &Rc<Shared>, cluster: Option<&Rc<Cluster>>, seed: u64, memory_bytes: usize) -> Partitions {
+    pub fn new(common: &Rc<Common>, cluster: Option<&Rc<Cluster>>, seed: u64, memory_bytes: usize) -> Partitions {
         Partitions {
-            common: shared.common.clone(),
+            common: common.clone(),
             cluster: cluster.cloned(),
-            shared: shared.clone(),
             me: cluster.map_or(ALONE, |cluster| cluster.me),
             memory_bytes,
             life: Life::default(),
             replicas: RefCell::default(),
             work: Work::default(),
-            post: post::Post::new(shared.common.io.now()),
+            post: post::Post::new(common.io.now()),
             order: KeyLocks::new(seed),
             scripting: Scripting::default(),
             seats: serve::Seats::new(seed),

@@ -262,6 +262,18 @@ impl Partitions {
         is_free
     }
 
+    /// The leader goes on as after a restart.
+    pub(super) fn step_down(&self, replica: &Rc<Replica>) {
+        let stored = {
+            let State { group, applied, journal, .. } = &*replica.state.borrow();
+            Stored { ballot: group.ballot(), commit: group.commit(), applied: applied.clone(), entries: journal.entries.clone().into() }
+        };
+        self.drive(replica, |group, out| {
+            *group = stored.group(self.me).expect("its own log");
+            group.relog(out);
+        });
+    }
+
     /// The replica goes on with other data, and an empty log. It keeps its term and its vote, and promises nothing until that is durable.
     pub(super) fn begin_anew(&self, replica: &Rc<Replica>, applied: Applied) {
         let mut state = replica.state.borrow_mut();

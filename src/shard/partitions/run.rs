@@ -2,33 +2,26 @@
 //! job that writes nothing needs a lease, or a majority that still follows (R9).
 
 use super::Partitions;
-use super::job::{Identity, Job, Program, carried};
+use super::compute::Computed;
+use super::job::{Job, may_write};
+use super::long;
 use super::replica::{Replica, State};
-use super::row::{Moment, NOTES};
-use super::steps::{self, ANSWER_TOO_LARGE, BUNDLE_TOO_LARGE};
-use super::view::{Attempt, Basis, Rows, View};
-use super::{long, native};
-use crate::base::record::{Body, Cell, Version};
-use crate::base::time::{HLC_COUNTER_BITS, Mono, WallMs};
+use super::row::Moment;
+use super::view::{Attempt, Basis};
+use crate::base::time::{Mono, WallMs};
 use crate::cluster::coordinator::Planted;
 use crate::cluster::raft::message::NodeId;
-use crate::command::db::Stop;
 use crate::engine::EngineError;
 use crate::io::within;
-use crate::limits::{CLOCK_SKEW_MS_MAX, DEADLINE_MS_MAX, FRAME_BYTES_MAX, ROUND_ANSWER_BYTES_MAX};
+use crate::limits::CLOCK_SKEW_MS_MAX;
 use crate::shard::flow::pace;
-use crate::shard::keyspace::stage::Stage;
 use crate::shard::merging::failure::Failure;
-use crate::wire::command::{Command, ErrorCode};
-use crate::wire::native::encode_reply;
+use crate::wire::command::Command;
 use std::rc::Rc;
 use std::time::Duration;
 
-pub const TOO_LARGE: &str = "one write to a strict namespace has at most 8 MiB";
 /// Jobs wait while the open batch is this large.
 const OPEN_BYTES_MAX: usize = 256 * 1024;
-/// A note outlives every try of its write, whatever the clocks say.
-const NOTE_MS: u64 = 6 * DEADLINE_MS_MAX as u64;
 /// A question to the followers is repeated after this long.
 const CONFIRM_AGAIN: Duration = Duration::from_millis(100);
 /// How often a read begins anew at a replica whose data changes under it. Then it goes to the leader.
@@ -44,97 +37,6 @@ pub enum Verdict {
     Elsewhere(Option<NodeId>),
     /// It is in a batch, and nobody here knows what becomes of that.
     Lost,
-}
-
-/// Why a job has not come to its end.
-pub enum Hitch {
-    Missing,
-    Long,
-    Failed(Failure),
-}
-
-/// What a job comes to.
-#[derive(Default)]
-pub struct Computed {
-    frames: Vec<u8>,
-    rows: Rows,
-    ran: steps::Ran,
-    /// As in `View`.
-    seen: u64,
-    passed_ms: WallMs,
-}
-
-/// Runs a job up to what it writes.
-pub fn compute(attempt: &Attempt, stage: Option<&Stage<'_>>) -> Result<Computed, Hitch> {
-    let (mut view, mut computed) = (View::new(attempt, stage), Computed::default());
-    match compute_once(&mut view, &mut computed) {
-        Ok(()) => Ok(Computed { seen: view.seen, passed_ms: view.passed_ms, ..computed }),
-        Err(Stop::Missing) => Err(if view.is_long { Hitch::Long } else { Hitch::Missing }),
-        Err(Stop::Error(text)) => {
-            let is_size = [TOO_LARGE, ANSWER_TOO_LARGE, BUNDLE_TOO_LARGE].contains(&&*text);
-            Err(Hitch::Failed(Failure::new(if is_size { ErrorCode::TooLarge } else { ErrorCode::Failed }, text)))
-        }
-    }
-}
-
-fn compute_once(view: &mut View<'_>, Computed { frames, rows, ran, .. }: &mut Computed) -> Result<(), Stop> {
-    let Attempt { partitions, job, now_ms, basis, .. } = view.attempt;
-    let identity = job.identity;
-    if let Some(answered) = identity.map_or(Ok(None), |identity| recall(view, identity))? {
-        *frames = answered;
-        return Ok(());
-    }
-    let command = job.request().command;
-    let stamp = || match basis {
-        Basis::Leader(_) if partitions.is_planted(Planted::PartitionStampFalls) => {
-            Version::put(partitions.now_ms() << HLC_COUNTER_BITS | partitions.engine.next_version().hlc() & 0xffff, 0)
-        }
-        Basis::Leader(_) => partitions.engine.stamp(*now_ms),
-        Basis::Applied(_) => Version::ZERO,
-    };
-    if let Some(program) = carried(&command) {
-        *ran = steps::run(view, &Program::decode(program).map_err(|why| why.0)?, stamp(), rows, frames)?;
-    } else if !native::read(view, &command, frames)? {
-        let reply;
-        (reply, ran.sweep_ms) = native::write(view, &command, stamp(), rows)?;
-        encode_reply(frames, job.id, &reply);
-    }
-    if rows.is_too_large() || frames.len() > FRAME_BYTES_MAX {
-        return Err(if rows.is_too_large() { TOO_LARGE } else { ANSWER_TOO_LARGE }.into());
-    }
-    // A repeated job leaves a note even if it writes nothing: an earlier try may still be on its way.
-    if let Some(identity) = identity.filter(|identity| identity.is_repeated || !rows.cells.is_empty()) {
-        let note = [&identity.number.to_le_bytes()[..], if frames.len() <= ROUND_ANSWER_BYTES_MAX { frames } else { &[] }].concat();
-        let life_ms = if partitions.is_planted(Planted::NoteDiesEarly) { CLOCK_SKEW_MS_MAX } else { NOTE_MS };
-        rows.add(NOTES, &note_key(view, identity), &Cell::value(stamp(), &note).with_deadline(now_ms + life_ms));
-    }
-    Ok(())
-}
-
-fn note_key(view: &View<'_>, identity: Identity) -> Vec<u8> {
-    let Attempt { partitions, job, .. } = view.attempt;
-    if partitions.is_planted(Planted::NoteBesideKey) { job.slot.unwrap_or(0).to_le_bytes().to_vec() } else { identity.key() }
-}
-
-/// The answer to an earlier try of a write. None: there was none.
-fn recall(view: &mut View<'_>, identity: Identity) -> Result<Option<Vec<u8>>, Stop> {
-    let (id, seen) = (view.attempt.job.id, view.seen);
-    let answered = view.live(NOTES, &note_key(view, identity), |cell| {
-        let Some(Body::Bytes(note)) = cell.map(|cell| cell.body) else { return None };
-        let (number, frames) = note.split_first_chunk().filter(|(number, _)| u64::from_le_bytes(**number) >= identity.number)?;
-        let mut frames = if u64::from_le_bytes(*number) == identity.number { frames.to_vec() } else { Vec::new() };
-        if frames.is_empty() {
-            encode_reply(
-                &mut frames,
-                id,
-                &Failure::new(ErrorCode::Unknown, "the write has happened, and its large answer was lost").reply(),
-            );
-        }
-        Some(frames)
-    })?;
-    // The note of another write says nothing about the data.
-    view.seen = if answered.is_some() { view.seen } else { seen };
-    Ok(answered)
 }
 
 impl Partitions {
@@ -194,7 +96,7 @@ impl Partitions {
 
     /// Why a job may not run. It waits until flushes and merges keep up.
     async fn hindrance(&self, job: &Job, deadline: Mono) -> Option<Failure> {
-        if super::serve::may_write(&job.request().command) {
+        if may_write(&job.request().command) {
             let cost = pace::cost(job.body.len(), 1);
             if !self.may_write(cost) {
                 Box::pin(within(&self.io, deadline, self.pace.join(cost, self.io.now(), &self.engine).come())).await;

@@ -2,7 +2,7 @@
 //! when that changes. All tries of a write have one identity, so it happens once (R13, R14).
 
 use super::Partitions;
-use super::job::{Identity, Job, Program, carried, key_asked};
+use super::job::{Identity, Job, key_asked, may_write};
 use super::question::JOB;
 use super::run::Verdict;
 use super::tend::preference;
@@ -64,11 +64,6 @@ impl Seats {
     fn free(&self, vnode: u32, identity: Identity) {
         self.seats.borrow_mut().entry(vnode).or_default().1.push(identity.seat);
     }
-}
-
-/// Whether a request may write.
-pub(super) fn may_write(command: &Command<'_>) -> bool {
-    carried(command).map_or_else(|| command.may_write(), |program| !Program::says_only_reads(program))
 }
 
 impl Verdict {

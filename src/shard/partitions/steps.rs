@@ -1,15 +1,16 @@
 //! Runs the commands of a program, and makes rows of what they write. The commands are those of the databases (`command`).
 
 use super::job::{LAST_IDS, Program, Style};
-use super::sweep;
 use super::view::{Rows, View};
 use crate::acl::selector::Deed;
 use crate::base::prng::Prng;
 use crate::base::record::{Body, Cell, Expiry, Version};
 use crate::base::time::WallMs;
 use crate::command::db::{Db, Done, Keyspace, New, Space, Stop, Write, Writes};
+use crate::command::ends::{remove_ended, take_apart};
+use crate::command::field_expiry::remove_expired;
 use crate::command::streams;
-use crate::command::table::{Gate, How, Server};
+use crate::command::table::{Command, Gate, How, Server};
 use crate::command::words::row_of;
 use crate::limits::{STRICT_WRITE_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::shard::keyspace::places::time_of;
@@ -19,9 +20,14 @@ use crate::wire::resp::{Answer, Args, OwnedArgs};
 
 /// The answers of a bundle.
 const BUNDLE_BYTES_MAX: usize = 64 * 1024;
+pub const TOO_LARGE: &str = "one write to a strict namespace has at most 8 MiB";
 pub const BUNDLE_TOO_LARGE: &str = "the answers of a bundle are too large";
 pub const ANSWER_TOO_LARGE: &str = "the answer is over 16 MiB; ask for a part, as with HSCAN or LRANGE";
 const NO_MESSAGES: &str = "ERR a strict namespace has no channels; publish on the Redis port";
+
+/// The lists that `sweep` goes through, each with the name of the command that removes one of its rows.
+pub const LISTS: [(Space, &[u8], Command); 3] =
+    [(Space::Remains, b"\0remains", take_apart), (Space::Times, b"\0times", remove_expired), (Space::Ends, b"\0ends", remove_ended)];
 
 /// What a program came to, beside its frames and rows.
 #[derive(Default)]
@@ -73,7 +79,7 @@ pub fn run(view: &mut View<'_>, program: &Program, version: Version, rows: &mut 
         match out.len() {
             bytes if program.is_bundle && bytes > BUNDLE_BYTES_MAX => return Err(BUNDLE_TOO_LARGE.into()),
             bytes if bytes + ends.len() * size_of::<Item<'_>>() > VALUE_BYTES_MAX => return Err(ANSWER_TOO_LARGE.into()),
-            _ if writes.memory() > writes.memory_max => return Err(super::run::TOO_LARGE.into()),
+            _ if writes.memory() > writes.memory_max => return Err(TOO_LARGE.into()),
             _ => {}
         }
     }
@@ -114,7 +120,8 @@ fn step(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let Some(row) = row_of(args) else {
         return match (&args[0].to_ascii_lowercase()[..], args.len()) {
             (LAST_IDS, 5..) => streams::last_ids(db, args.from(1), out),
-            (name, _) => sweep::command(name, args).ok_or_else(|| format!("ERR unknown command '{}'", name.escape_ascii()))?(db, args, out),
+            (name, 3) if let Some((.., remove)) = LISTS.iter().find(|list| list.1 == name) => remove(db, args, out),
+            (name, _) => Err(format!("ERR unknown command '{}'", name.escape_ascii()).into()),
         };
     };
     match row.how {
@@ -125,11 +132,14 @@ fn step(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         How::Run(run) | How::Between(run) | How::WaitIf(run) | How::Wait(run, 0) => run(db, args, out),
         // Its time limit stands in front.
         How::Wait(run, place) => run(db, args.first(place).iter().chain(args.from(place + 1).iter()).collect::<OwnedArgs>().args(), out),
-        How::Own(Server::Unwatch) => {
-            out.ok();
+        // Transactions may have these.
+        How::Own(what @ (Server::Unwatch | Server::Ping | Server::Echo)) => {
+            match args.get(1) {
+                Some(text) => out.bulk(text),
+                None => out.status(if what == Server::Ping { "PONG" } else { "OK" }),
+            }
             Ok(())
         }
-        How::Own(what @ (Server::Ping | Server::Echo | Server::Time)) => db.ask(what, args, out),
         How::Own(_) | How::Eval => Err(format!("ERR a strict namespace has no {}", row.name.to_ascii_uppercase()).into()),
     }
 }

@@ -6,17 +6,15 @@ use super::job::{Job, Program, Style, carrier};
 use super::replica::Replica;
 use super::row::part_of;
 use super::run::Verdict;
+use super::steps::LISTS;
 use crate::base::record::NamespaceId;
 use crate::base::time::WallMs;
 use crate::command::db::Space;
-use crate::command::ends::{remove_ended, take_apart};
-use crate::command::field_expiry::remove_expired;
-use crate::command::table::Command;
 use crate::shard::keyspace::places::time_of;
 use crate::wire::command::{LevelsAsked, Request};
 use crate::wire::frame::HEADER_BYTES;
 use crate::wire::native::{Form, encode_request};
-use crate::wire::resp::{Args, OwnedArgs};
+use crate::wire::resp::OwnedArgs;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,15 +24,6 @@ const PAGE: usize = 256;
 const AT_ONCE: usize = 8;
 /// Nodes stay so long after their deadline: a next leader's clock may be behind.
 const NODES_STAY_MS: u64 = 5_000;
-
-/// Each list with the name of the command that removes one of its rows.
-const LISTS: [(Space, &[u8], Command); 3] =
-    [(Space::Remains, b"\0remains", take_apart), (Space::Times, b"\0times", remove_expired), (Space::Ends, b"\0ends", remove_ended)];
-
-/// The command of this name, if it is one of these.
-pub fn command(name: &[u8], args: Args<'_>) -> Option<Command> {
-    LISTS.iter().find(|(_, known, _)| *known == name && args.len() == 3).map(|(.., command)| *command)
-}
 
 impl Partitions {
     pub(super) async fn keep_sweeping(self: Rc<Partitions>) {

@@ -62,8 +62,12 @@ impl Partitions {
     fn tend(&self, replica: &Rc<Replica>) -> bool {
         let vnode = replica.arc.vnode;
         let Some(placement) = self.placement(vnode) else { return false };
-        if let Some(leader) = replica.leader().filter(|leader| !self.hears(*leader, vnode)) {
-            self.drive(replica, |group, _| group.on_silent(leader));
+        // A group that has lost its majority for good is founded anew, once nobody leads it.
+        let is_lost = !placement.can_elect(replica.state.borrow().group.members()) && replica.state.borrow().has_data();
+        match replica.leader() {
+            Some(leader) if leader == self.me && is_lost => self.step_down(replica),
+            Some(leader) if is_lost || !self.hears(leader, vnode) => _ = self.drive(replica, |group, _| group.on_silent(leader)),
+            _ => {}
         }
         if self.is_unsure(replica, &placement) {
             self.work.unsure.borrow_mut().insert(vnode);

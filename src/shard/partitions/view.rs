@@ -7,13 +7,11 @@ use super::replica::{Replica, State};
 use super::row::{namespace_of, put_row};
 use crate::base::record::{Body, Cell, NamespaceId, Version, slot_of};
 use crate::base::time::WallMs;
-use crate::command::db::{Content, Done, Keyspace, NOT_FOR_SCRIPTS, Page, Space, Stop, Stored};
+use crate::command::db::{Content, Done, Keyspace, Page, Space, Stop, Stored};
 use crate::command::members::due_of;
-use crate::command::table::Server;
 use crate::engine::format::parse_cell;
 use crate::limits::STRICT_WRITE_BYTES_MAX;
 use crate::shard::keyspace::stage::Stage;
-use crate::wire::resp::{Answer, Args};
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -211,12 +209,7 @@ impl Keyspace for View<'_> {
         self.stage.is_some()
     }
 
-    fn ask(&mut self, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
-        let audience = self.attempt.partitions.shared.audience().filter(|_| matches!(what, Server::Time | Server::Ping | Server::Echo));
-        audience.ok_or(NOT_FOR_SCRIPTS)?.ask(0, what, args, answer)
-    }
-
     fn log(&mut self, line: &str) {
-        self.attempt.partitions.shared.audience().iter().for_each(|audience| audience.log(line));
+        self.attempt.partitions.node.warn(&format!("a script says: {line}"));
     }
 }

@@ -190,7 +190,7 @@ impl Session {
     async fn command_for_slots(&mut self, row: &'static Row, args: Args<'_>) -> Done {
         match row.how {
             How::Own(Server::Exec) => return self.exec_for_slots().await,
-            How::Own(Server::Unwatch | Server::Ping | Server::Echo | Server::Time) if self.queue.is_some() => {}
+            How::Own(Server::Unwatch | Server::Ping | Server::Echo) if self.queue.is_some() => {}
             How::Own(_) if self.queue.is_some() => return Err("ERR on this port a transaction has only commands with keys".into()),
             How::Own(Server::Watch) => return self.watch_for_slots(row, args).await,
             How::Own(what) => return self.own_for_slots(what, row, args).await,

@@ -1,0 +1,125 @@
+"""What clients of Redis Cluster notice when a node of three fails: `scripts/failover.sh --slots` calls this.
+
+Each client appends numbers to a list of its own in a strict namespace, and follows MOVED as libraries do. A number whose answer was lost is
+not sent again. In the end every list must have each answered number once, in order. Gaps are told apart: those of the keys that the failed
+node led, and those of the others.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+from failover_redis import CUT, FAULTS, Address, cluster
+from redis_diff import Answer, NoAnswerError, read_answer
+
+CLIENTS = 12
+SLOTS_PORT_ABOVE = 78
+# A library gives a silent node up after this long, and asks another.
+PATIENCE_S = 0.25
+# No election touches the keys of other nodes, but their nodes are busy with it for a moment.
+OTHERS_S = 0.5
+
+
+class Client:
+    """One connection at a time, to the node that has its key."""
+
+    def __init__(self, nodes: list[Address]) -> None:
+        self.nodes, self.node = nodes, nodes[0]
+        self.link: socket.socket | None = None
+
+    def go(self, node: Address) -> None:
+        if self.link:
+            self.link.close()
+        self.node, self.link = node, None
+
+    def ask(self, line: str) -> Answer | None:
+        """None: nobody knows what became of it."""
+        while True:
+            is_sent = False
+            try:
+                if not self.link:
+                    self.link = socket.create_connection(self.node, PATIENCE_S)
+                    self.reader = self.link.makefile("rb")
+                self.link.sendall(f"{line}\r\n".encode())
+                is_sent = True
+                answer = read_answer(self.reader)
+            except (OSError, NoAnswerError):
+                self.go(self.nodes[(self.nodes.index(self.node) + 1) % len(self.nodes)])
+                if is_sent:
+                    return None
+                time.sleep(0.005)
+                continue
+            if moved := re.match(rb"-MOVED \d+ (.*):(\d+)", answer.raw):
+                self.go((moved[1].decode(), int(moved[2])))
+            elif not answer.raw.startswith((b"-TRYAGAIN", b"-CLUSTERDOWN")):
+                return None if answer.raw.startswith(b"-UNKNOWN") else answer
+
+
+class Outcome(NamedTuple):
+    master: Address
+    gap_s: float
+    answered: int
+    unknown: int
+    is_right: bool
+
+
+def append(nodes: list[Address], key: str, is_over: threading.Event) -> Outcome:
+    client, answered, sent, gap_s = Client(nodes), [], 0, 0.0
+    client.ask(f"llen {key}")
+    master, last = client.node, time.monotonic()
+    while not is_over.wait(0.002):
+        sent += 1
+        if client.ask(f"rpush {key} {sent}"):
+            answered.append(sent)
+            gap_s, last = max(gap_s, time.monotonic() - last), time.monotonic()
+    while not (listed := client.ask(f"lrange {key} 0 -1")):
+        pass
+    found = [int(number) for number in listed.leaves()]
+    wanted = set(answered)
+    is_right = len(set(found)) == len(found) and [number for number in found if number in wanted] == answered
+    return Outcome(master, gap_s, len(answered), sent - len(answered), is_right)
+
+
+def try_fault(nodes: list[Address], failing: int, what: str, begin: str, end: str, bound_s: float) -> bool:
+    is_over = threading.Event()
+    with ThreadPoolExecutor(CLIENTS) as threads:
+        clients = [threads.submit(append, nodes, f"{begin}:{at}", is_over) for at in range(CLIENTS)]
+        time.sleep(2)
+        has_happened = cluster(begin, str(failing))
+        time.sleep(4)
+        is_over.set()
+    has_happened &= cluster(end, str(failing))
+    time.sleep(6)
+    outcomes = [client.result() for client in clients]
+    its, others = ([one.gap_s for one in outcomes if (one.master == nodes[failing - 1]) == is_its] for is_its in (True, False))
+    gaps = f"longest gap {max(its) * 1000:4.0f} ms (allowed {bound_s * 1000:.0f}), of other keys {max(others) * 1000:3.0f} ms"
+    answered, unknown = sum(one.answered for one in outcomes), sum(one.unknown for one in outcomes)
+    is_right = all(one.is_right for one in outcomes)
+    print(f"{what:<10} of node {failing}: {gaps} · answered {answered} · unknown {unknown} · {'all there once' if is_right else 'WRONG'}")
+    return has_happened and is_right and max(its) < bound_s and max(others) < OTHERS_S
+
+
+def main(target: str) -> int:
+    native = re.findall(r"([\d.]+):(\d+)", target)
+    words = [os.environ["RINGKV_BINARY"], "namespace", "create", "accounts", "--strict", "--host", native[0][0], "--port", native[0][1]]
+    time.sleep(3)
+    subprocess.run(words, check=True, capture_output=True)
+    nodes = [(host, int(port) + SLOTS_PORT_ABOVE) for host, port in native]
+    can_cut = cluster("heal", "1")
+    if not can_cut:
+        print("no network namespaces here: no node is cut off")
+    verdicts = [try_fault(nodes, 1 + at % len(nodes), *fault) for at, fault in enumerate(FAULTS + [CUT] * can_cut)]
+    print("every gap is within its bound; nothing lost, nothing twice" if all(verdicts) else "a gap is too long, or a list is wrong")
+    return 0 if all(verdicts) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))
