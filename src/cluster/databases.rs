@@ -60,6 +60,11 @@ impl Placement {
         self.owners.iter().chain(&self.destination).copied().collect()
     }
 
+    /// The nodes that are to get the data. Such a node may come back without its disk (M3 refuses only owners), also after it became a voter.
+    pub fn newcomers(&self) -> impl Iterator<Item = NodeId> {
+        self.destination.iter().copied().filter(|node| !self.owners.contains(node))
+    }
+
     /// Whether this holds for a majority of the owners.
     pub fn most_owners(&self, holds: impl Fn(NodeId) -> bool) -> bool {
         self.owners.iter().filter(|node| holds(**node)).count() >= majority(self.owners.len())

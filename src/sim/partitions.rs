@@ -42,6 +42,7 @@ impl Kind for Partitions {
         Planted::PartitionStampFalls,
         Planted::PartitionOwnClock,
         Planted::CopyKeepsDeleted,
+        Planted::EmptiedNewcomerVotes,
     ];
     const FAULTS: Partitions = Partitions(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Partitions>] = &[

@@ -4,6 +4,7 @@
 //! the replica has got already. So each pass is shorter than the last, as long as the network is faster than the writes.
 
 use super::folder::Start;
+use super::founding;
 use super::replica::{Over, Replica};
 use crate::base::codec::{Malformed, Reader};
 use crate::cluster::raft::codec::{put_id, put_members, read_id, read_members};
@@ -83,7 +84,11 @@ fn is_inside(name: &str) -> bool {
 ///
 /// # Errors
 /// Of the disk, or of the connection.
-pub async fn send(replica: &Replica, line: &Line) -> Result<(), EngineError> {
+pub async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(), EngineError> {
+    // If it gets none, it asks again when it hears the leader.
+    if founding::ask(replica, to).await.is_none_or(|(_, status)| replica.is_newcomer(to, status.has_data()) && !replica.admits(to)) {
+        return Ok(());
+    }
     let (io, mut tables) = (&replica.io, BTreeSet::new());
     let snapshot = replica.setup.plan.data.join(format!("copy-{:016x}", io.random_u64()));
     while replica.leader() == Some(replica.me) {

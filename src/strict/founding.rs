@@ -41,8 +41,8 @@ async fn look(replica: &Replica, placement: &Placement) {
     let before = replica.status();
     let mut said = BTreeMap::from([(replica.me, before.clone())]);
     for some in placement.nodes.chunks(AT_ONCE) {
-        let asked = some.iter().filter(|node| **node != replica.me).map(|node| replica.io.within(ANSWER_MAX, ask(replica, *node)));
-        said.extend(all(asked.collect()).await.into_iter().flatten().flatten());
+        let asked = some.iter().filter(|node| **node != replica.me).map(|node| ask(replica, *node));
+        said.extend(all(asked.collect()).await.into_iter().flatten());
     }
     // From here to the end of its life, the replica says nothing to anybody.
     if replica.status() != before || !replica.is_free() {
@@ -69,7 +69,11 @@ async fn look(replica: &Replica, placement: &Placement) {
     }
 }
 
-async fn ask(replica: &Replica, node: NodeId) -> Option<(NodeId, Status)> {
-    let mut line = Line::open(&*replica.setup.nodes, node, &Purpose::Status).await.ok()?;
-    Some((node, Status::read(line.receive().await?).ok()?))
+/// What a node says of its replica, if it answers in time.
+pub async fn ask(replica: &Replica, node: NodeId) -> Option<(NodeId, Status)> {
+    let asked = async {
+        let mut line = Line::open(&*replica.setup.nodes, node, &Purpose::Status).await.ok()?;
+        Some((node, Status::read(line.receive().await?).ok()?))
+    };
+    replica.io.within(ANSWER_MAX, asked).await.flatten()
 }

@@ -182,7 +182,7 @@ impl Life {
                 }
             }
             Purpose::Copy => {
-                if let Err(error) = copy::send(replica, &line).await {
+                if let Err(error) = copy::send(replica, from, &line).await {
                     replica.setup.host.warn(&format!("a copy of the databases for node {from} failed: {error}"));
                 }
             }

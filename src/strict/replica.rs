@@ -320,7 +320,28 @@ impl Replica {
         }
     }
 
+    /// The node has no log, and does not own the databases yet. It may have lost its disk as a voter, so it says nothing until it has a copy.
+    pub fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
+        !has_data && self.setup.nodes.placement().is_none_or(|placement| !placement.owners.contains(&node))
+    }
+
+    /// Whether a newcomer may have a copy now. Without a lease, this node may not know that it has been a voter.
+    pub fn admits(&self, newcomer: NodeId) -> bool {
+        let mut is_admitted = false;
+        if self.has_lease() {
+            self.drive(|group, out| is_admitted = group.admit_empty(newcomer, out));
+        }
+        is_admitted
+    }
+
     fn hear_of_group(&self, from: NodeId, era: Option<Era>, message: Message<Payload>, now: Mono) {
+        let has_data = self.state.borrow().group.last().index > 0;
+        if self.is_newcomer(self.me, has_data) {
+            if matches!(message.body, Body::Append { .. } | Body::Install { .. }) {
+                self.drive(|group, out| self.want_copy(group, from, message.term, out));
+            }
+            return;
+        }
         if matches!(message.body, Body::AskPreVote { last } | Body::AskVote { last, .. } if !self.may_vote_for(last)) {
             return;
         }
@@ -339,13 +360,17 @@ impl Replica {
         }
         self.drive(|group, out| match message.body {
             Body::Install { base, .. } if message.term >= group.term() && group.lacks(base) => {
-                if group.meet(from, message.term, out) {
-                    self.copy_from.set(Some(from));
-                    self.changed.raise();
-                }
+                self.want_copy(group, from, message.term, out)
             }
             // An error says that the sender is broken. What is decided here stays as it is.
             _ => drop(group.on_message(from, message, out)),
         });
+    }
+
+    fn want_copy(&self, group: &mut Group<Payload>, leader: NodeId, term: u64, out: &mut Output<Payload>) {
+        if group.meet(leader, term, out) {
+            self.copy_from.set(Some(leader));
+            self.changed.raise();
+        }
     }
 }

@@ -10,9 +10,10 @@
 //! nothing more in its term; members follow the topology, and never an older one. At the end faults stop: within a bounded number of rounds
 //! there is a leader, the newest owners have everything, a new batch is decided, and the group falls silent.
 //!
-//! `early` adds `interval`.
+//! `early` adds `interval`, and `wipe` a node that loses its disk while it joins.
 
 mod early;
+mod wipe;
 
 use super::interval::Interval;
 use super::leader::Progress;
@@ -26,6 +27,7 @@ use crate::cluster::plant::Plant;
 use early::Early;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use wipe::Wipes;
 
 const NODES: usize = 5;
 const STEPS: usize = 4000;
@@ -126,6 +128,7 @@ pub(super) struct World {
     /// The epoch of the last members that were decided.
     epoch: u64,
     early: Early,
+    wipes: Wipes,
     wrong: Option<String>,
     /// Rounds until all was well.
     pub(super) rounds: usize,
@@ -141,27 +144,16 @@ impl World {
     pub(super) fn new(seed: u64, theme: Theme, planted: Option<Planted>) -> World {
         let mut prng = Prng::new(seed);
         let first = some_owners(&mut prng);
+        World::among(prng, first, theme, planted)
+    }
+
+    fn among(mut prng: Prng, first: Vec<NodeId>, theme: Theme, planted: Option<Planted>) -> World {
         let members = Rc::new(Members::new(0, &first));
         let node = |at: usize| {
             let start = if first.contains(&id(at)) { Start { members: members.clone(), ..Start::default() } } else { Start::default() };
             let mut group = Group::new(id(at), start.clone());
             group.planted = Plant::of(planted);
-            Node {
-                interval: Interval::new(&group, 0, false),
-                group,
-                out: Output::default(),
-                is_up: true,
-                lives: 0,
-                known: [0; NODES],
-                log: Vec::new(),
-                first: 1,
-                flushed: 0,
-                held: Vec::new(),
-                acknowledged: (0, 0),
-                data: Vec::new(),
-                stored: (start, Vec::new()),
-                reads: Vec::new(),
-            }
+            Node::new(group, start)
         };
         let weights = std::array::from_fn(|at| {
             let times = if at < ALWAYS || !matches!(theme, Theme::Any) { 1 } else { [0, 1, 1, 5, 10][prng.below(5) as usize] };
@@ -183,6 +175,7 @@ impl World {
             freed: BTreeSet::new(),
             epoch: 0,
             early: Early::default(),
+            wipes: Wipes::default(),
             wrong: None,
             rounds: 0,
             seen: BTreeMap::new(),
@@ -219,6 +212,9 @@ impl World {
         if self.early.is_on {
             self.step_early(at);
         }
+        if self.wipes.is_on {
+            self.step_wipes(at);
+        }
         let mut left = self.prng.below(self.weights.iter().sum());
         for ((_, action), weight) in ACTIONS.iter().zip(self.weights) {
             if left < weight {
@@ -253,10 +249,10 @@ impl World {
     fn deliver(&mut self, from: NodeId, to: NodeId, message: Message<Batch>) {
         let at = to as usize - 1;
         let is_refused = matches!(message.body, Body::AskPreVote { last } | Body::AskVote { last, .. } if !self.lets_vote(at, last));
-        let node = &mut self.nodes[at];
-        if !node.is_up || is_refused {
+        if !self.nodes[at].is_up || is_refused || self.is_newcomer(at) {
             return;
         }
+        let node = &mut self.nodes[at];
         let (term, before) = (message.term, node.group.missing());
         match node.group.on_message(from, message, &mut node.out) {
             // A late answer from a former member.
@@ -537,7 +533,7 @@ impl World {
     }
 
     fn change_owners(&mut self, _: usize) {
-        let owners = some_owners(&mut self.prng);
+        let owners = if self.wipes.is_on { wipe::enough_owners(&mut self.prng) } else { some_owners(&mut self.prng) };
         self.owners.push(owners);
     }
 
@@ -590,7 +586,9 @@ impl World {
 
     fn check_members(&mut self, members: &Members) {
         let owners = &self.owners[members.epoch as usize];
-        if members.epoch < self.epoch {
+        if self.is_removal(members) {
+            self.saw("removal");
+        } else if members.epoch < self.epoch {
             self.fail(format!("members of epoch {} follow those of epoch {}", members.epoch, self.epoch));
         } else if members.is_joint() {
             self.saw("joint");
@@ -615,6 +613,7 @@ impl World {
             for at in 0..NODES {
                 self.flush(at, true);
                 self.copy(at);
+                self.admit(at);
                 if self.prng.one_in(12) {
                     self.look_around_well(at);
                 }
@@ -665,6 +664,25 @@ impl World {
 }
 
 impl Node {
+    fn new(group: Group<Batch>, start: Start) -> Node {
+        Node {
+            interval: Interval::new(&group, 0, false),
+            group,
+            out: Output::default(),
+            is_up: true,
+            lives: 0,
+            known: [0; NODES],
+            log: Vec::new(),
+            first: 1,
+            flushed: 0,
+            held: Vec::new(),
+            acknowledged: (0, 0),
+            data: Vec::new(),
+            stored: (start, Vec::new()),
+            reads: Vec::new(),
+        }
+    }
+
     fn store(&mut self) -> bool {
         let Some(start) = self.group.start(Durable::up_to(self.flushed)) else { return false };
         self.stored = (start, self.data.clone());

@@ -204,6 +204,25 @@ impl<P: Clone> Group<P> {
         Ok(Progress::UnderWay)
     }
 
+    /// Whether a node that has nothing may be given the data: it is a learner, and has acknowledged nothing. If it has lost what it had, it
+    /// must not keep its place, for it has forgotten its votes too. So this removes it, and `reconfigure` brings it back as a new learner.
+    pub fn admit_empty(&mut self, node: NodeId, out: &mut Output<P>) -> bool {
+        let Ok(lead) = self.leading() else { return false };
+        let (now, matched) = (&*self.members, lead.peers.iter().find(|peer| peer.id == node).map(|peer| peer.matched));
+        if self.commit < lead.began || self.members_index > self.commit || now.is_joint() {
+            return false;
+        }
+        let without = |nodes: &[NodeId]| nodes.iter().copied().filter(|other| *other != node).collect();
+        let next = match matched {
+            Some(_) if now.is_voter(node) => Members { epoch: now.epoch.saturating_sub(1), next: without(&now.voters), ..now.clone() },
+            Some(1..) => Members { learners: without(&now.learners), ..now.clone() },
+            Some(0) => return true,
+            None => return false,
+        };
+        self.append_own(Data::Members(Rc::new(next)), out);
+        false
+    }
+
     fn leading(&self) -> Result<&Leadership, Refused> {
         match &self.role {
             Role::Leader(lead) => match lead.stage {

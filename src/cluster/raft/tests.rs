@@ -46,6 +46,17 @@ fn a_killed_replica_that_votes_is_found() {
 }
 
 #[test]
+fn decided_entries_stay_when_a_joining_node_loses_its_disk() {
+    let mut seen = BTreeMap::new();
+    for seed in seeds(200) {
+        let world = World::with_wipes(seed, false).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        world.seen.iter().for_each(|(what, times)| *seen.entry(*what).or_insert(0) += times);
+    }
+    assert!(["wiped voter", "wiped learner", "removal", "admitted"].iter().all(|what| seen.get(what) > Some(&20)), "{seen:?}");
+    assert!((0..PLANTED_SEEDS).any(|seed| World::with_wipes(seed, true).run().is_err()), "it may speak without its disk");
+}
+
+#[test]
 fn the_same_seed_gives_the_same_history() {
     let history = |seed| World::new(seed, Theme::Any, None).run().map(|world| (world.decided, world.leaders)).ok();
     assert!((0..10).all(|seed| history(seed).is_some() && history(seed) == history(seed)));

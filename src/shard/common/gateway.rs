@@ -164,7 +164,9 @@ impl Gateway {
     pub fn has_moved(self: &Rc<Gateway>, placement: &Placement) -> bool {
         self.begin();
         let is_settled = |status: &Status| status.settled_epoch >= placement.since;
-        self.said.borrow().values().flatten().flatten().any(is_settled) || self.is_unfounded()
+        // A newcomer says so itself, since it may have lost its disk.
+        let have_all = placement.newcomers().all(|node| matches!(self.said_by(node), Some(Ok(status)) if is_settled(&status)));
+        have_all && self.said.borrow().values().flatten().flatten().any(is_settled) || self.is_unfounded()
     }
 
     /// Why there is no leader, for people.

@@ -108,4 +108,3 @@ fn recall(view: &mut View<'_>, identity: Identity) -> Result<Option<Vec<u8>>, St
     view.seen = if answered.is_some() { view.seen } else { seen };
     Ok(answered)
 }
-

@@ -13,7 +13,7 @@ use crate::base::checksum::hash64;
 use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
 use crate::base::record::{Cell, Kind, NamespaceId, Token, Version};
 use crate::cluster::coordinator::Planted;
-use crate::cluster::raft::codec::{put_id, put_members, read_id, read_members};
+use crate::cluster::raft::codec::{put_id, put_members, put_some, read_id, read_members, read_some};
 use crate::cluster::raft::message::NodeId;
 use crate::engine::store_scan::Head;
 use crate::engine::{Batch, EngineError};
@@ -102,6 +102,15 @@ impl Partitions {
     pub(super) async fn answer_copy(&self, question: &[u8]) -> Option<Vec<u8>> {
         let mut reader = Reader::new(question);
         let replica = self.replica(reader.u32().ok()?)?;
+        if let Some(newcomer) = read_some(&mut reader).ok()? {
+            // A deposed leader may not know that the newcomer has been a voter.
+            let has_lease = self.has_lease(replica.arc.vnode, &replica.state.borrow());
+            if !has_lease {
+                self.drive(&replica, |group, out| group.confirm(out)).ok()?;
+                return None;
+            }
+            self.drive(&replica, |group, out| group.admit_empty(newcomer, out)).then_some(())?;
+        }
         let (from, upto, theirs) = (read_cursor(&mut reader).ok()?, read_cursor(&mut reader).ok()?, read_digests(&mut reader).ok()?);
         let (before, term) = {
             let state = &mut *replica.state.borrow_mut();
@@ -176,6 +185,7 @@ impl Partitions {
     async fn copy_page(&self, replica: &Rc<Replica>, leader: NodeId, from: Cursor) -> Option<(Applied, Cursor)> {
         let (arc, (ours, upto)) = (replica.arc, self.list(replica.arc, from).await.ok()?);
         let mut question = [&[COPY][..], &arc.vnode.to_le_bytes()].concat();
+        put_some(&mut question, self.is_newcomer(replica).then_some(self.me));
         [from, upto].into_iter().for_each(|cursor| put_cursor(&mut question, cursor));
         put_bytes(&mut question, &ours.iter().flat_map(|(namespace, head)| digest(*namespace, head).to_le_bytes()).collect::<Vec<_>>());
         let answer = self.ask(leader, arc.vnode, &question, self.io.now().plus(PAGE_MAX)).await.ok()?;

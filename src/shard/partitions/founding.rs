@@ -155,10 +155,16 @@ impl Partitions {
     /// Of these moving vnodes, those whose groups have the members that they are on their way to. Only they may change hands.
     pub async fn moved(&self, mut vnodes: Vec<u32>) -> Vec<u32> {
         if self.life.is_on.get() || self.namespaces().has_strict() {
-            let seats: Vec<_> =
-                all(self.nodes().into_iter().map(|node| self.seats_of(node)).collect()).await.into_iter().flatten().collect();
-            let is_settled = |vnode: u32, since| seats.iter().any(|seats| seats[vnode as usize].settled_epoch >= since);
-            vnodes.retain(|vnode| self.placement(*vnode).is_some_and(|placement| is_settled(*vnode, placement.since)));
+            let nodes = self.nodes();
+            let seats: BTreeMap<_, _> =
+                nodes.iter().copied().zip(all(nodes.iter().map(|node| self.seats_of(*node)).collect()).await).collect();
+            vnodes.retain(|vnode| {
+                let Some(placement) = self.placement(*vnode) else { return false };
+                let is_settled =
+                    |node| matches!(seats.get(&node), Some(Some(seats)) if seats[*vnode as usize].settled_epoch >= placement.since);
+                // A newcomer says so itself, since it may have lost its disk.
+                nodes.iter().copied().any(is_settled) && placement.newcomers().all(is_settled)
+            });
         }
         vnodes
     }

@@ -221,7 +221,9 @@ impl Partitions {
             }
             (state.journal.is_stuck, state.chore, state.applied.dropped)
         };
+        let is_newcomer = self.is_newcomer(replica);
         let is_heard = match message.body {
+            _ if is_newcomer => matches!(message.body, Body::Append { .. } | Body::Install { .. }),
             // An entry without room is as if it were lost: it comes again.
             Body::Append { entry: Some(_), .. } => !is_stuck && chore.is_none(),
             Body::AskPreVote { last } => {
@@ -236,6 +238,7 @@ impl Partitions {
             return;
         }
         let lags = self.drive(replica, |group, out| match message.body {
+            _ if is_newcomer => group.meet(from, message.term, out),
             Body::Install { base, .. } if message.term >= group.term() && group.lacks(base) => group.meet(from, message.term, out),
             // An error says that the sender is broken. What is decided here stays as it is.
             _ => {
@@ -248,6 +251,13 @@ impl Partitions {
             self.work.lagging.borrow_mut().push_back(replica.clone());
             self.work.has_lagging.raise();
         }
+    }
+
+    /// It has no log, and its node does not own the vnode yet. Such a node may come back without its disk (M3 refuses only owners), and may
+    /// have been a voter by then. So it says nothing until a leader has admitted it as a learner (`Group::admit_empty`) and it has a copy.
+    pub(super) fn is_newcomer(&self, replica: &Replica) -> bool {
+        let is_owner = || self.placement(replica.arc.vnode).is_some_and(|placement| placement.owners.contains(&self.me));
+        replica.state.borrow().group.last().index == 0 && !is_owner() && !self.is_planted(Planted::EmptiedNewcomerVotes)
     }
 
     /// Whether a replica may vote for `candidate`. If a lease binds it, it asks the holder whether that still leads: heartbeats renew the
