@@ -217,7 +217,8 @@ fn start_all(
         }
     }
     for (node, line) in nodes.iter().zip(lines.into_iter().flatten()) {
-        let addresses = line.strip_prefix("ready ").unwrap_or(&line);
+        // Scripts read this line, so it keeps its fields.
+        let addresses = line.strip_prefix("ready ").unwrap_or(&line).split(" redis-cluster=").next().unwrap_or_default();
         say(&format!("node {} pid={} {addresses} data={}", node.id, node.child.id(), plan.data(node.id).display()));
     }
     say("ready");

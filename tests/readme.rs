@@ -131,7 +131,9 @@ impl Reader {
         let (command, said) = line.split_once('#').unwrap_or((line, ""));
         let mut script = format!("{}{}", self.exports, self.with_ports(command.trim()));
         if command.starts_with("ringkv") && !command.contains("--port") && !command.contains("merge test") {
-            script += &format!(" --port {}", self.port);
+            // All words behind the command of `call` belong to that.
+            let port = format!(" --port {}", self.port);
+            script = if script.contains("call --") { script.replacen("call", &format!("call{port}"), 1) } else { script + &port };
         }
         // On a busy machine nodes may lose sight of each other for a moment, and refuse; a reader would try again, too.
         let by = Instant::now() + PATIENCE;

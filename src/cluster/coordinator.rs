@@ -92,8 +92,6 @@ pub enum Planted {
     PartitionOwnClock,
     /// A copy leaves the keys that the leader has deleted.
     CopyKeepsDeleted,
-    /// A node that joins, and has lost its disk after it became a voter, votes.
-    EmptiedNewcomerVotes,
 }
 
 /// The levels of a request.

@@ -60,7 +60,7 @@ impl Placement {
         self.owners.iter().chain(&self.destination).copied().collect()
     }
 
-    /// The nodes that are to get the data. Such a node may come back without its disk (M3 refuses only owners), also after it became a voter.
+    /// The nodes that are to get the data. One may come back without its disk (M3 refuses only owners), also after it became a voter.
     pub fn newcomers(&self) -> impl Iterator<Item = NodeId> {
         self.destination.iter().copied().filter(|node| !self.owners.contains(node))
     }
@@ -72,7 +72,12 @@ impl Placement {
 
     /// Whether a group with these members can still elect a leader.
     pub fn can_elect(&self, members: &Members) -> bool {
-        members.epoch > self.epoch || members.agree(|node| self.nodes.contains(&node))
+        self.can_elect_without(members, |_| false)
+    }
+
+    /// The same if some nodes have no log. Those of them that are no owners have lost their disks, and do not vote.
+    pub fn can_elect_without(&self, members: &Members, is_empty: impl Fn(NodeId) -> bool) -> bool {
+        members.epoch > self.epoch || members.agree(|node| self.owners.contains(&node) || self.nodes.contains(&node) && !is_empty(node))
     }
 
     /// The first entry and the members of the group, if `me` is to found it. `members` are those that `me` knows, and `said` has what
@@ -93,7 +98,8 @@ impl Placement {
         let has_heard_all = silent.iter().all(|node| self.leaving == Some(*node)) && self.most_owners(|node| said.contains_key(&node));
         let is_calm = said.values().all(|status| status.epoch == self.epoch && !status.has_leader);
         let (newest, _) = said.iter().max_by_key(|(node, status)| (status.last, self.owners.contains(node), rank(**node), **node))?;
-        if self.can_elect(members) || !has_heard_all || !is_calm || *newest != me || !self.nodes.contains(&me) {
+        let can_elect = self.can_elect_without(members, |node| said.get(&node).is_some_and(|status| !status.has_data()));
+        if can_elect || !has_heard_all || !is_calm || *newest != me || !self.nodes.contains(&me) {
             return None;
         }
         // The silent node may have founded a group that nobody has heard of. This one must be newer.
@@ -142,6 +148,14 @@ mod tests {
         let found = placement(&[1], &[1, 4]).founding(1, &members, &said(&[(1, 9), (4, 0)]));
         assert_eq!(found, Some((EntryId { term: LEAP, index: 9 + LEAP }, Members::new(2, &[1]))));
         assert_eq!(founders(&placement(&[1], &[1]), &Members::new(6, &[1, 2, 3]), &said(&[(1, 9)])), [0_u64; 0], "its topology is old");
+    }
+
+    #[test]
+    fn a_voter_that_has_lost_its_disk_before_it_became_an_owner_counts_as_gone() {
+        let (joining, members) = (placement(&[1], &[1, 2]), Members::new(3, &[1, 2]));
+        assert_eq!(founders(&joining, &members, &said(&[(1, 9), (2, 8)])), [0_u64; 0]);
+        assert_eq!(founders(&joining, &members, &said(&[(1, 9), (2, 0)])), [1]);
+        assert_eq!(founders(&placement(&[1, 2], &[1, 2]), &members, &said(&[(1, 9), (2, 0)])), [0_u64; 0], "an owner waits for its copy");
     }
 
     #[test]

@@ -288,6 +288,8 @@ pub(super) struct Run {
     pub is_eager: bool,
     /// Of the namespace that clients use.
     pub replicas: usize,
+    /// The data is in Raft groups, where a node may have a vote before it owns anything, and after its join was cancelled.
+    pub has_groups: bool,
     pub(super) founding: Topology,
     /// Where a bug is planted there is none, but for one of gossip's own, and nodes know of each other by their links: with gossip an old
     /// epoch hardly lives long enough to do harm, and what nodes keep for each other arrives too soon.
@@ -403,7 +405,6 @@ impl Run {
         let drawn = draw_latencies(&mut prng, &setup.faults);
         let wrong = Wrong::default();
         let shared = shared_of(&setup, &world, &nodes, pace, &wrong, &mut prng);
-        let outcome = Outcome { seed: setup.seed, ..Outcome::default() };
         let (is_eager, is_merging_often) = (prng.one_in(2), !prng.one_in(3));
         let replicas = any_of(&mut prng, &[RF_DEFAULT, RF_DEFAULT, RF_DEFAULT, RF_MAX, RF_MAX, 1]);
         let late = draw_late(&mut prng);
@@ -413,6 +414,7 @@ impl Run {
         Run {
             world,
             prng,
+            outcome: Outcome { seed: setup.seed, ..Outcome::default() },
             setup,
             nodes,
             specs,
@@ -421,11 +423,11 @@ impl Run {
             seen_version: CLUSTER_VERSION_MIN,
             is_eager,
             replicas,
+            has_groups: false,
             founding,
             air,
             said: Arc::default(),
             shared,
-            outcome,
             drawn,
             cuts: Vec::new(),
             estranged: None,

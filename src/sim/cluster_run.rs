@@ -63,7 +63,6 @@ impl Planted {
             Planted::PartitionStampFalls => "stamp_falls",
             Planted::PartitionOwnClock => "own_clock",
             Planted::CopyKeepsDeleted => "copy_keeps_deleted",
-            Planted::EmptiedNewcomerVotes => "emptied_newcomer_votes",
         }
     }
 }

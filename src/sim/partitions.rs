@@ -42,7 +42,6 @@ impl Kind for Partitions {
         Planted::PartitionStampFalls,
         Planted::PartitionOwnClock,
         Planted::CopyKeepsDeleted,
-        Planted::EmptiedNewcomerVotes,
     ];
     const FAULTS: Partitions = Partitions(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Partitions>] = &[
@@ -60,7 +59,7 @@ impl Kind for Partitions {
 
     fn run(&Setup { seed, cores, planted, commands, faults }: &Setup<Partitions>) -> Outcome {
         let (mut run, books) = (Run::new(&cluster::Setup { seed, cores, planted, commands, faults: faults.0 }), Rc::default());
-        run.replicas = RF_DEFAULT;
+        (run.replicas, run.has_groups) = (RF_DEFAULT, true);
         run.go(|run| begin(run, &books), |run| judge(run, &books));
         let Books { acknowledged, failures, .. } = books.take();
         run.outcome.acknowledged += acknowledged;

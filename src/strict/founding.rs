@@ -30,7 +30,7 @@ pub async fn keep_looking(replica: Rc<Replica>) {
             pause = LOOK_EVERY;
             continue;
         };
-        if !placement.can_elect(&replica.members()) || !placement.holders().contains(&replica.me) {
+        if !placement.can_elect_without(&replica.members(), |_| true) || !placement.holders().contains(&replica.me) {
             look(&replica, &placement).await;
             pause = (pause * 2).min(LOOK_EVERY_MAX);
         }

@@ -13,6 +13,7 @@ use super::folder::{self, LAYOUT, LOG, Recovered, Start};
 use super::lines::Lines;
 use super::{Planted, Setup};
 use crate::base::time::Mono;
+use crate::cluster::databases::Placement;
 use crate::cluster::lease::{Era, Leases, Vouchers};
 use crate::cluster::raft::Group;
 use crate::cluster::raft::codec::{Letter, Payload, put_record};
@@ -320,7 +321,7 @@ impl Replica {
         }
     }
 
-    /// The node has no log, and does not own the databases yet. It may have lost its disk as a voter, so it says nothing until it has a copy.
+    /// The node has no log, and does not own the databases yet. It may have lost its disk as a voter, so it is silent until it has a copy.
     pub fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
         !has_data && self.setup.nodes.placement().is_none_or(|placement| !placement.owners.contains(&node))
     }
@@ -328,7 +329,11 @@ impl Replica {
     /// Whether a newcomer may have a copy now. Without a lease, this node may not know that it has been a voter.
     pub fn admits(&self, newcomer: NodeId) -> bool {
         let mut is_admitted = false;
-        if self.has_lease() {
+        let is_lost = |placement: Arc<Placement>| !placement.can_elect_without(&self.members(), |node| node == newcomer);
+        if self.leader() == Some(self.me) && self.setup.nodes.placement().is_some_and(is_lost) {
+            // The group has lost its majority with the newcomer's disk, and is founded anew.
+            self.end(Over::Resigned);
+        } else if self.has_lease() {
             self.drive(|group, out| is_admitted = group.admit_empty(newcomer, out));
         }
         is_admitted

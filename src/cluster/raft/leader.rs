@@ -390,6 +390,10 @@ impl<P: Clone> Group<P> {
         let peer = &mut lead.peers[at];
         // If one entry does not match, neither do those behind it. The first answer is enough.
         if prev + 1 == peer.from || prev >= peer.resent {
+            // It lacks what it has acknowledged: its disk has lied, or this answer is late. To know less of a peer is always safe.
+            if prev == peer.matched {
+                (peer.matched, peer.counted, peer.commit) = (0, 0, 0);
+            }
             peer.go_back(retry.max(peer.matched) + 1);
             peer.from = peer.from.min(peer.next);
             peer.received = peer.received.min(retry);

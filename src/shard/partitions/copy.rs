@@ -103,6 +103,12 @@ impl Partitions {
         let mut reader = Reader::new(question);
         let replica = self.replica(reader.u32().ok()?)?;
         if let Some(newcomer) = read_some(&mut reader).ok()? {
+            let (members, placement) = (replica.state.borrow().group.members().clone(), self.placement(replica.arc.vnode)?);
+            if replica.leader() == Some(self.me) && !placement.can_elect_without(&members, |node| node == newcomer) {
+                // The group has lost its majority with the newcomer's disk, and is founded anew.
+                self.step_down(&replica);
+                return None;
+            }
             // A deposed leader may not know that the newcomer has been a voter.
             let has_lease = self.has_lease(replica.arc.vnode, &replica.state.borrow());
             if !has_lease {

@@ -27,10 +27,10 @@ const AT_ONCE: usize = 32;
 type Said = BTreeMap<NodeId, Status>;
 
 impl Partitions {
-    /// It has data and should not, or it has no leader and cannot elect one.
+    /// It has data and should not, or it has no leader and may be unable to elect one.
     pub(super) fn is_unsure(&self, replica: &Replica, placement: &Placement) -> bool {
         let state = replica.state.borrow();
-        let is_stranded = state.group.leader().is_none() && !placement.can_elect(state.group.members());
+        let is_stranded = state.group.leader().is_none() && !placement.can_elect_without(state.group.members(), |_| true);
         let is_holder = placement.holders().contains(&self.me);
         if state.has_data() {
             !is_holder || is_stranded || state.applied.is_restored
@@ -62,7 +62,7 @@ impl Partitions {
 
     /// What every node says of each of these groups, this one among them.
     async fn ask_all(&self, replicas: &[Rc<Replica>]) -> Vec<Said> {
-        let mut said: Vec<Said> = replicas.iter().map(|replica| [(self.me, replica.status(self.epoch()))].into()).collect();
+        let mut said: Vec<Said> = replicas.iter().map(|replica| [(self.me, self.status(replica))].into()).collect();
         let mut questions: BTreeMap<(NodeId, u16), Vec<usize>> = BTreeMap::new();
         for node in self.nodes().into_iter().filter(|node| *node != self.me) {
             for (at, replica) in replicas.iter().enumerate() {
@@ -87,7 +87,7 @@ impl Partitions {
 
     /// Founds the group if that is this replica's task. True: the partition has moved away, and its data is to be dropped.
     fn judge(&self, replica: &Rc<Replica>, said: &Said) -> bool {
-        let (vnode, status) = (replica.arc.vnode, replica.status(self.epoch()));
+        let (vnode, status) = (replica.arc.vnode, self.status(replica));
         let Some(placement) = self.placement(vnode).filter(|_| said[&self.me] == status) else { return false };
         let state = replica.state.borrow();
         let (applied, is_free) = (state.applied.clone(), state.chore.is_none() && self.is_free_for(replica, self.me));

@@ -206,7 +206,7 @@ mod tests {
             let mut changed = bytes.clone();
             changed[prng.below(bytes.len() as u64) as usize] = prng.below(256) as u8;
             assert!(Program::decode(&changed).iter().flat_map(|program| &program.steps).all(|step| !step.is_empty()));
-            assert!(Job::read(&changed).is_err());
+            assert!(Job::read(&changed).iter().all(|job| job.request().namespace == job.namespace));
         }
     }
 

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Encoded cells by namespace and key, each with the number of its batch; 0: it is applied.
 #[derive(Default)]
-pub struct Cells(BTreeMap<NamespaceId, BTreeMap<Vec<u8>, (u64, Vec<u8>)>>);
+pub struct Cells(BTreeMap<NamespaceId, BTreeMap<Vec<u8>, Numbered>>);
+type Numbered = (u64, Vec<u8>);
 
 impl Cells {
     pub fn get(&self, namespace: NamespaceId, key: &[u8]) -> Option<(u64, &[u8])> {
@@ -77,7 +78,8 @@ impl Lead {
 
     /// The engine has all entries up to `index`.
     pub fn on_applied(&mut self, index: u64) {
-        while self.indexes.pop_front_if(|first| *first <= index).is_some() {
+        while self.indexes.front().is_some_and(|first| *first <= index) {
+            self.indexes.pop_front();
             self.applied += 1;
         }
         let applied = self.applied;

@@ -97,7 +97,7 @@ impl Partitions {
         while !vnodes.is_empty() {
             let vnode = Some(vnodes.varint()?).filter(|vnode| self.is_here(*vnode)).ok_or(Malformed("a vnode of another core"))?;
             let mut bytes = Vec::new();
-            self.replica(vnode as u32).map_or(Status { epoch, ..Status::default() }, |replica| replica.status(epoch)).put(&mut bytes);
+            self.replica(vnode as u32).map_or(Status { epoch, ..Status::default() }, |replica| self.status(&replica)).put(&mut bytes);
             put_bytes(&mut out, &bytes);
         }
         Ok(out)

@@ -122,17 +122,24 @@ impl Replica {
     pub fn leader(&self) -> Option<NodeId> {
         self.state.borrow().group.leader()
     }
-
-    pub fn status(&self, epoch: u64) -> Status {
-        let state = self.state.borrow();
-        let (group, last) = (&state.group, state.group.last());
-        let settled_epoch = if group.is_settled() { group.members().epoch } else { 0 };
-        let (serves, has_leader) = (state.serves(), group.leader().is_some());
-        Status { epoch, term: group.term(), last: (last.term, last.index), serves, has_leader, settled_epoch, is_in_doubt: false }
-    }
 }
 
 impl Partitions {
+    /// What a replica tells those who may found its group. A leader speaks for itself, unless its node leaves and may be silent.
+    pub(super) fn status(&self, replica: &Replica) -> Status {
+        let (state, leaving) = (replica.state.borrow(), self.placement(replica.arc.vnode).and_then(|placement| placement.leaving));
+        let (group, last) = (&state.group, state.group.last());
+        Status {
+            epoch: self.epoch(),
+            term: group.term(),
+            last: (last.term, last.index),
+            serves: state.serves(),
+            has_leader: group.leader().is_some_and(|leader| leader == self.me || Some(leader) == leaving),
+            settled_epoch: if group.is_settled() { group.members().epoch } else { 0 },
+            is_in_doubt: false,
+        }
+    }
+
     /// This core's replica of a vnode. A new one knows no group.
     pub(super) fn meet(&self, vnode: u32) -> Rc<Replica> {
         let new = || Replica::new(Arc { vnode, vnodes: self.node.vnodes }, self.me, Stored::default()).expect("nothing can contradict");
@@ -257,7 +264,7 @@ impl Partitions {
     /// have been a voter by then. So it says nothing until a leader has admitted it as a learner (`Group::admit_empty`) and it has a copy.
     pub(super) fn is_newcomer(&self, replica: &Replica) -> bool {
         let is_owner = || self.placement(replica.arc.vnode).is_some_and(|placement| placement.owners.contains(&self.me));
-        replica.state.borrow().group.last().index == 0 && !is_owner() && !self.is_planted(Planted::EmptiedNewcomerVotes)
+        replica.state.borrow().group.last().index == 0 && !is_owner()
     }
 
     /// Whether a replica may vote for `candidate`. If a lease binds it, it asks the holder whether that still leads: heartbeats renew the
@@ -281,6 +288,7 @@ impl Partitions {
         self.drive(replica, |group, out| {
             *group = stored.group(self.me).expect("its own log");
             group.relog(out);
+            group.members().all().filter(|node| *node != self.me).for_each(|node| group.disclaim(node, out));
         });
     }
 

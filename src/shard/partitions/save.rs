@@ -80,7 +80,7 @@ impl Partitions {
         (state.journal.is_dirty, state.journal.is_stuck) = (false, saved.is_err());
         if let Err(error) = saved {
             self.work.awake.borrow_mut().insert(replica.arc.vnode);
-            if !matches!(error, EngineError::Overloaded) {
+            if !matches!(error, EngineError::Overloaded) && !self.is_ending() {
                 self.life.failed_at.set(Some(self.io.now()));
                 self.notice("partitions", || format!("a partition of the strict namespaces cannot store its log: {error}"));
             }
@@ -158,7 +158,8 @@ impl Partitions {
     pub fn on_durable(&self) {
         let durable = self.engine.durable();
         loop {
-            let next = self.work.flushing.borrow_mut().pop_front_if(|(seq, ..)| *seq <= durable);
+            let is_due = self.work.flushing.borrow().front().is_some_and(|(seq, ..)| *seq <= durable);
+            let next = is_due.then(|| self.work.flushing.borrow_mut().pop_front()).flatten();
             let Some((_, replica, records)) = next else { return };
             replica.state.borrow_mut().journal.durable = records;
             self.drive(&replica, |_, _| ());
