@@ -10,6 +10,7 @@ use super::collection::roots_of;
 use super::members::due_of;
 use super::nodes::{NodeWrite, NodeWrites};
 use super::table::Server;
+use super::tree::is_same;
 use crate::base::prng::Prng;
 use crate::base::record::CollectionType;
 use crate::base::shorten::shorten;
@@ -466,9 +467,7 @@ impl Writes {
 
     fn place(&self, space: Space, key: &[u8]) -> Option<usize> {
         if self.rows.len() <= LISTED_MAX {
-            // Names of one kind have equal lengths, and differ at their ends.
-            let is_near = |row: &Write| row.key.len() == key.len() && row.key.last() == key.last();
-            return self.rows.iter().position(|row| is_near(row) && row.space == space && row.key == key);
+            return self.rows.iter().position(|row| is_same(&row.key, key) && row.space == space);
         }
         let is_it = |at: &u32| self.rows[*at as usize].space == space && self.rows[*at as usize].key == key;
         self.index.find(self.hash(space, key), is_it).map(|at| *at as usize)
@@ -683,12 +682,23 @@ impl<'a> Db<'a> {
     /// # Errors
     /// The key holds something else.
     pub fn collection(&mut self, key: &[u8], wanted: CollectionType) -> Result<Option<(Vec<u8>, WallMs)>, Stop> {
+        self.see_collection(key, wanted, |bytes, deadline_ms| (bytes.to_vec(), deadline_ms))
+    }
+
+    /// Shows the same where it lies.
+    ///
+    /// # Errors
+    /// As `collection`.
+    pub fn see_collection<R>(
+        &mut self,
+        key: &[u8],
+        wanted: CollectionType,
+        mut see: impl FnMut(&[u8], WallMs) -> R,
+    ) -> Result<Option<R>, Stop> {
         let now_ms = self.now_ms;
-        let show = |stored: Option<Stored<'_>>| match stored {
+        let mut show = |stored: Option<Stored<'_>>| match stored {
             None => Ok(None),
-            Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) if of == wanted => {
-                Ok(Some((bytes.to_vec(), deadline_ms)))
-            }
+            Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) if of == wanted => Ok(Some(see(bytes, deadline_ms))),
             Some(stored) => Err(has_gone(&stored, now_ms)),
         };
         let mut found = None;

@@ -3,10 +3,16 @@
 use super::collection::Members;
 use super::db::{Class, Db, Done, NOT_FLOAT, Stop};
 use super::scan::{cursor_of, scan_members};
+use super::small;
 use super::strings::{float_sum, integer};
+use crate::base::record::CollectionType::Hash;
 use crate::limits::ELEMENT_BYTES_MAX;
 use crate::wire::number::{parse_f64, parse_i64, put_i64};
 use crate::wire::resp::{Answer, Args};
+use std::cell::Cell;
+
+/// Of a whole number as text.
+const NUMBER_BYTES_MAX: usize = 20;
 
 /// Members, fields and list elements are bounded.
 pub fn check_element(bytes: &[u8]) -> Done {
@@ -29,13 +35,19 @@ fn pairs<'a>(args: Args<'a>, name: &str) -> Result<Vec<Pair<'a>>, Stop> {
 }
 
 fn set(db: &mut Db<'_>, args: Args<'_>, name: &str) -> Result<i64, Stop> {
-    let pairs = pairs(args, name)?;
-    let mut hash = Members::hash(db, &args[1])?;
-    let mut new = 0;
-    for (field, value) in pairs {
-        new += i64::from(hash.put(db, field, value)?.is_none());
-    }
-    hash.save(db, &args[1])?;
+    let new = if args.len() == 4 {
+        let (field, value) = (&args[2], &args[3]);
+        [field, value].into_iter().try_for_each(check_element)?;
+        small::change(db, (&args[1], field), |_| Ok(value), |db, hash| Ok(hash.put(db, field, value)?.is_none()))?.into()
+    } else {
+        let (pairs, mut new) = (pairs(args, name)?, 0);
+        let mut hash = Members::hash(db, &args[1])?;
+        for (field, value) in pairs {
+            new += i64::from(hash.put(db, field, value)?.is_none());
+        }
+        hash.save(db, &args[1])?;
+        new
+    };
     db.event(Class::Hash, "hset", &args[1]);
     Ok(new)
 }
@@ -65,9 +77,7 @@ pub fn hsetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 pub fn hget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let value = Members::hash(db, &args[1])?.get(db, &args[2])?;
-    out.bulk_or_null(value.as_deref());
-    Ok(())
+    small::get(db, (&args[1], Hash), &args[2], |value| out.bulk_or_null(value))
 }
 
 pub fn hmget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
@@ -83,31 +93,16 @@ pub fn hmget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 pub fn hgetall(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let hash = Members::hash(db, &args[1])?;
-    out.map(hash.len() as usize);
-    hash.walk(db, &mut |field, value| {
-        out.bulk(field);
-        out.bulk(value);
-        Ok(true)
-    })
+    let show = |out: &mut Answer<'_>, field: &[u8], value: &[u8]| [field, value].into_iter().for_each(|text| out.bulk(text));
+    small::all(db, (&args[1], Hash), out, |out, len| out.map(len), show)
 }
 
 pub fn hkeys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let hash = Members::hash(db, &args[1])?;
-    out.array(hash.len() as usize);
-    hash.walk(db, &mut |field, _| {
-        out.bulk(field);
-        Ok(true)
-    })
+    small::all(db, (&args[1], Hash), out, |out, len| out.array(len), |out, field, _| out.bulk(field))
 }
 
 pub fn hvals(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let hash = Members::hash(db, &args[1])?;
-    out.array(hash.len() as usize);
-    hash.walk(db, &mut |_, value| {
-        out.bulk(value);
-        Ok(true)
-    })
+    small::all(db, (&args[1], Hash), out, |out, len| out.array(len), |out, _, value| out.bulk(value))
 }
 
 pub fn hlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
@@ -116,15 +111,11 @@ pub fn hlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 pub fn hexists(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let value = Members::hash(db, &args[1])?.get(db, &args[2])?;
-    out.int(i64::from(value.is_some()));
-    Ok(())
+    small::get(db, (&args[1], Hash), &args[2], |value| out.int(i64::from(value.is_some())))
 }
 
 pub fn hstrlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let value = Members::hash(db, &args[1])?.get(db, &args[2])?;
-    out.count(value.map_or(0, |value| value.len()));
-    Ok(())
+    small::get(db, (&args[1], Hash), &args[2], |value| out.count(value.map_or(0, <[u8]>::len)))
 }
 
 pub fn hdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
@@ -147,18 +138,20 @@ pub fn hdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 pub fn hincrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let more = integer(&args[3])?;
     check_element(&args[2])?;
-    let mut hash = Members::hash(db, &args[1])?;
-    let had = match hash.get(db, &args[2])? {
-        Some(value) => parse_i64(&value).ok_or("ERR hash value is not an integer")?,
-        None => 0,
+    let (field, sum) = (&args[2], Cell::new(0));
+    let value_of = |had: Option<&[u8]>| {
+        let had = had.map_or(Some(0), parse_i64).ok_or("ERR hash value is not an integer")?;
+        sum.set(had.checked_add(more).ok_or("ERR increment or decrement would overflow")?);
+        let mut text = Vec::with_capacity(NUMBER_BYTES_MAX);
+        put_i64(&mut text, sum.get());
+        Ok(text)
     };
-    let sum = had.checked_add(more).ok_or("ERR increment or decrement would overflow")?;
-    let mut text = Vec::new();
-    put_i64(&mut text, sum);
-    hash.change(db, &args[2], &text)?;
-    hash.save(db, &args[1])?;
+    small::change(db, (&args[1], field), value_of, |db, hash| {
+        let text = value_of(hash.get(db, field)?.as_deref())?;
+        Ok(hash.change(db, field, &text)?.is_none())
+    })?;
     db.event(Class::Hash, "hincrby", &args[1]);
-    out.int(sum);
+    out.int(sum.get());
     Ok(())
 }
 

@@ -69,7 +69,13 @@ impl Members {
     }
 
     fn open(db: &mut Db<'_>, key: &[u8], of: CollectionType) -> Result<Members, Stop> {
-        let Some((bytes, deadline_ms)) = db.collection(key, of)? else { return Ok(Members::empty(of)) };
+        let stored = db.collection(key, of)?;
+        Members::of_stored(db, of, stored)
+    }
+
+    /// From what `Db::collection` gives.
+    pub(super) fn of_stored(db: &mut Db<'_>, of: CollectionType, stored: Option<(Vec<u8>, WallMs)>) -> Result<Members, Stop> {
+        let Some((bytes, deadline_ms)) = stored else { return Ok(Members::empty(of)) };
         let mut members = Members { deadline_ms, is_there: true, ..Members::decode(of, &bytes)? };
         members.stored = bytes;
         members.times.look(db)?;

@@ -42,6 +42,7 @@ pub mod server;
 pub mod set_algebra;
 pub mod sets;
 pub mod slices;
+pub mod small;
 pub mod sort;
 pub mod sorted_sets;
 pub mod stream;

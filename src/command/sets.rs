@@ -6,6 +6,7 @@ use super::draw;
 use super::hashes::check_element;
 use super::lists::positive;
 use super::scan::{cursor_of, scan_members};
+use super::small;
 use super::strings::integer;
 use crate::base::record::CollectionType;
 use crate::wire::resp::{Answer, Args};
@@ -49,9 +50,7 @@ pub fn srem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 pub fn sismember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let found = Members::set(db, &args[1])?.get(db, &args[2])?;
-    out.int(i64::from(found.is_some()));
-    Ok(())
+    small::get(db, (&args[1], CollectionType::Set), &args[2], |found| out.int(i64::from(found.is_some())))
 }
 
 pub fn smismember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
@@ -70,12 +69,7 @@ pub fn scard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 pub fn smembers(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let set = Members::set(db, &args[1])?;
-    out.set(set.len() as usize);
-    set.walk(db, &mut |member, _| {
-        out.bulk(member);
-        Ok(true)
-    })
+    small::all(db, (&args[1], CollectionType::Set), out, |out, len| out.set(len), |out, member, _| out.bulk(member))
 }
 
 pub fn smove(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {

@@ -26,7 +26,7 @@ mod build;
 mod way;
 
 /// What a key's own cell holds before there are nodes. With what a change adds it stays within what allocators give out quickly, a KiB.
-const ROOT_BYTES_MAX: usize = 896;
+pub const ROOT_BYTES_MAX: usize = 896;
 /// A leaf that grows beyond this is divided. It is searched from its beginning.
 const LEAF_BYTES_MAX: usize = 512;
 /// The same of lists and streams, whose leaves are full when they come, or grow at their ends.
@@ -128,7 +128,7 @@ impl<'a> Items<'a> {
         Ok(all)
     }
 
-    fn find(mut self, is_it: impl Fn(&Item<'a>) -> bool) -> Result<Option<Item<'a>>, Stop> {
+    pub fn find(mut self, is_it: impl Fn(&Item<'a>) -> bool) -> Result<Option<Item<'a>>, Stop> {
         while let Some(item) = self.next_item()? {
             if is_it(&item) {
                 return Ok(Some(item));
@@ -140,7 +140,7 @@ impl<'a> Items<'a> {
 
 /// Whether two strings are the same. Names of one collection mostly have equal lengths, and differ at their ends.
 #[inline]
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.last_chunk::<8>() == other.last_chunk::<8>() && one == other
 }
 

@@ -1,0 +1,124 @@
+//! The most frequent commands of hashes and sets, made short where all elements lie in the key's own cell: they are read where they lie,
+//! and changed with one copy. Other collections take the way of `members`, which gives the same answers and the same bytes.
+
+use super::collection::{HASH, LAYOUT, SET};
+use super::db::{Db, Done, Stop};
+use super::members::Members;
+use super::tree::{Item, Items, ROOT_BYTES_MAX, Shape, is_same, put_item};
+use crate::base::codec::{Reader, put_varint};
+use crate::base::record::CollectionType;
+use crate::base::time::WallMs;
+use crate::wire::resp::Answer;
+
+/// What stands before the leaf, and before the strings of an item, at most.
+const LENGTHS_BYTES: usize = 16;
+
+/// The elements of a collection without nodes, whose fields have no deadlines.
+struct Small<'a> {
+    shape: Shape,
+    len: u64,
+    leaf: &'a [u8],
+}
+
+impl<'a> Small<'a> {
+    fn of(of: CollectionType, bytes: &'a [u8]) -> Option<Small<'a>> {
+        let mut reader = Reader::new(bytes.strip_prefix(&[LAYOUT, 0])?);
+        let len = reader.varint().ok().filter(|len| *len > 0)?;
+        Some(Small { shape: if of == CollectionType::Hash { HASH } else { SET }, len, leaf: reader.rest() })
+    }
+
+    fn find(&self, first: &[u8]) -> Result<Option<Item<'a>>, Stop> {
+        Items::new(self.leaf, self.shape).find(|item| is_same(item.first, first))
+    }
+
+    /// What its key holds with an item in the place of `old`, or at the end. None: that may need nodes.
+    fn with(&self, old: Option<Item<'_>>, (first, second): (&[u8], &[u8])) -> Option<Vec<u8>> {
+        let bytes = Some(self.leaf.len() + first.len() + second.len() + LENGTHS_BYTES).filter(|bytes| *bytes <= ROOT_BYTES_MAX)?;
+        let (mut out, place) = (Vec::with_capacity(bytes), old.map_or(self.leaf.len()..self.leaf.len(), |item| item.range()));
+        out.extend([LAYOUT, 0]);
+        put_varint(&mut out, self.len + u64::from(old.is_none()));
+        out.extend_from_slice(&self.leaf[..place.start]);
+        put_item(&mut out, self.shape, first, second);
+        out.extend_from_slice(&self.leaf[place.end..]);
+        Some(out)
+    }
+}
+
+enum Opened<R> {
+    /// What came of a small one, and when its key expires.
+    Small(R, WallMs),
+    Other(Members),
+}
+
+/// Shows a small collection. If `show` gives nothing, it is opened like any other.
+fn open<R>(
+    db: &mut Db<'_>,
+    (key, of): (&[u8], CollectionType),
+    mut show: impl FnMut(&Small<'_>) -> Result<Option<R>, Stop>,
+) -> Result<Opened<R>, Stop> {
+    let seen = db.see_collection(key, of, |bytes, deadline_ms| {
+        let shown = Small::of(of, bytes).map_or(Ok(None), |small| show(&small));
+        shown.map(|shown| (shown.ok_or_else(|| bytes.to_vec()), deadline_ms))
+    })?;
+    match seen.transpose()? {
+        Some((Ok(shown), deadline_ms)) => Ok(Opened::Small(shown, deadline_ms)),
+        Some((Err(bytes), deadline_ms)) => Members::of_stored(db, of, Some((bytes, deadline_ms))).map(Opened::Other),
+        None => Members::of_stored(db, of, None).map(Opened::Other),
+    }
+}
+
+/// Shows the value of a field; of a member, nothing. None: there is no such element.
+pub fn get(db: &mut Db<'_>, (key, of): (&[u8], CollectionType), first: &[u8], mut show: impl FnMut(Option<&[u8]>)) -> Done {
+    let opened = open(db, (key, of), |small| small.find(first).map(|item| show(item.map(|item| item.second))).map(Some))?;
+    if let Opened::Other(members) = opened {
+        show(members.get(db, first)?.as_deref());
+    }
+    Ok(())
+}
+
+/// Answers with all elements: `begin` gets their number.
+pub fn all(
+    db: &mut Db<'_>,
+    (key, of): (&[u8], CollectionType),
+    out: &mut Answer<'_>,
+    begin: impl Fn(&mut Answer<'_>, usize),
+    show: impl Fn(&mut Answer<'_>, &[u8], &[u8]),
+) -> Done {
+    let opened = open(db, (key, of), |small| {
+        begin(out, small.len as usize);
+        let mut items = Items::new(small.leaf, small.shape);
+        while let Some(item) = items.next_item()? {
+            show(out, item.first, item.second);
+        }
+        Ok(Some(()))
+    })?;
+    let Opened::Other(members) = opened else { return Ok(()) };
+    begin(out, members.len() as usize);
+    members.walk(db, &mut |first, second| {
+        show(out, first, second);
+        Ok(true)
+    })
+}
+
+/// Gives a field the value that `value_of` makes of the one that it has. `otherwise` does the same to any other hash.
+/// True: the field is new.
+pub fn change<V: AsRef<[u8]>>(
+    db: &mut Db<'_>,
+    (key, field): (&[u8], &[u8]),
+    mut value_of: impl FnMut(Option<&[u8]>) -> Result<V, Stop>,
+    otherwise: impl FnOnce(&mut Db<'_>, &mut Members) -> Result<bool, Stop>,
+) -> Result<bool, Stop> {
+    let opened = open(db, (key, CollectionType::Hash), |small| {
+        let old = small.find(field)?;
+        let new = value_of(old.map(|item| item.second))?;
+        let is_change = old.is_none_or(|item| item.second != new.as_ref());
+        Ok(small.with(old, (field, new.as_ref())).filter(|_| is_change).map(|bytes| (bytes, old.is_none())))
+    })?;
+    match opened {
+        Opened::Small((bytes, is_new), deadline_ms) => db.save(key, CollectionType::Hash, bytes, deadline_ms).map(|()| is_new),
+        Opened::Other(mut hash) => {
+            let is_new = otherwise(db, &mut hash)?;
+            hash.save(db, key).map(|_| is_new)
+        }
+    }
+}
