@@ -55,7 +55,7 @@ const CLOCK_WAIT_MS_MAX: u64 = 250;
 /// The same in a cluster, where the clock's ceiling is laid further ahead.
 const CLUSTER_CLOCK_WAIT_MS_MAX: u64 = 5_000;
 /// How long a stopping shard waits for successors.
-const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// How long a closing shard waits for what is under way.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 

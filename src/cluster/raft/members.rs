@@ -50,7 +50,8 @@ impl Members {
 
     /// Whether a majority agrees; in a joint configuration both majorities.
     pub fn agree(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
-        self.reached(|node| u64::from(agrees(node))) == 1
+        let is_majority = |nodes: &[NodeId]| nodes.iter().filter(|node| agrees(**node)).nth(quorum::majority(nodes.len()) - 1).is_some();
+        is_majority(&self.voters) && (!self.is_joint() || is_majority(&self.next))
     }
 
     /// The configuration behind a joint one.
@@ -60,6 +61,10 @@ impl Members {
 }
 
 fn reached(nodes: &[NodeId], value: &impl Fn(NodeId) -> u64) -> u64 {
+    if let [one, two, three] = *nodes {
+        let (one, two) = (value(one), value(two));
+        return value(three).clamp(one.min(two), one.max(two));
+    }
     let need = quorum::majority(nodes.len());
     let is_reached = |least: &u64| nodes.iter().filter(|node| value(**node) >= *least).count() >= need;
     nodes.iter().map(|node| value(*node)).filter(is_reached).max().unwrap_or(0)

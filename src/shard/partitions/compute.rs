@@ -52,7 +52,9 @@ pub fn compute(attempt: &Attempt, stage: Option<&Stage<'_>>) -> Result<Computed,
 fn compute_once(view: &mut View<'_>, Computed { frames, rows, ran, .. }: &mut Computed) -> Result<(), Stop> {
     let Attempt { partitions, job, now_ms, basis, .. } = view.attempt;
     let identity = job.identity;
-    if let Some(answered) = identity.map_or(Ok(None), |identity| recall(view, identity))? {
+    // The first try at the coordinator itself is the only one so far.
+    let may_have_run = |identity: &Identity| identity.is_repeated || !partitions.seats.are_of(identity);
+    if let Some(answered) = identity.filter(may_have_run).map_or(Ok(None), |identity| recall(view, identity))? {
         *frames = answered;
         return Ok(());
     }

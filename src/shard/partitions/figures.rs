@@ -17,7 +17,7 @@ impl Partitions {
             return;
         }
         let (mut held, mut leading, mut leaderless) = (0, 0, 0);
-        for state in self.replicas.borrow().values().map(|replica| replica.state.borrow()) {
+        for state in self.replicas.borrow().iter().flatten().map(|replica| replica.state.borrow()) {
             held += u64::from(state.has_data());
             leading += u64::from(state.group.leads());
             leaderless += u64::from(state.group.leader().is_none() && state.group.members().is_voter(self.me));

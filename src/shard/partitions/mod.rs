@@ -50,7 +50,7 @@ use crate::shard::keyspace::scripting::Scripting;
 use crate::shard::replica::cluster::Cluster;
 use replica::Replica;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Deref;
 use std::rc::Rc;
 
@@ -64,7 +64,8 @@ pub struct Partitions {
     me: NodeId,
     memory_bytes: usize,
     life: Life,
-    replicas: RefCell<BTreeMap<u32, Rc<Replica>>>,
+    /// By vnode; empty until there is one.
+    replicas: RefCell<Vec<Option<Rc<Replica>>>>,
     work: Work,
     post: post::Post,
     /// The requests of a partition run one at a time, in the order in which they came.
@@ -104,6 +105,8 @@ struct Work {
     has_lagging: Signal,
     /// Bytes of applied entries that are kept for others.
     kept_bytes: Cell<usize>,
+    /// Hand-overs that were begun in this tick.
+    handed: Cell<usize>,
     /// Copies that were made, and rows of lists that were swept.
     copies: Cell<u64>,
     swept: Cell<u64>,
@@ -153,11 +156,17 @@ impl Partitions {
     }
 
     fn replica(&self, vnode: u32) -> Option<Rc<Replica>> {
-        self.replicas.borrow().get(&vnode).cloned()
+        self.replicas.borrow().get(vnode as usize)?.clone()
+    }
+
+    fn add_replica(&self, replica: &Rc<Replica>) {
+        let mut replicas = self.replicas.borrow_mut();
+        replicas.resize(self.node.vnodes as usize, None);
+        replicas[replica.arc.vnode as usize] = Some(replica.clone());
     }
 
     fn all_replicas(&self) -> Vec<Rc<Replica>> {
-        self.replicas.borrow().values().cloned().collect()
+        self.replicas.borrow().iter().flatten().cloned().collect()
     }
 
     /// None until the cluster is founded.

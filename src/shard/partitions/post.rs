@@ -92,9 +92,15 @@ impl Partitions {
 
     /// The port for Redis Cluster clients of a node that is alive and has one.
     pub fn port_of(&self, node: NodeId) -> Option<u16> {
+        self.offer_of(node).map(|(port, _)| port)
+    }
+
+    /// That port, and whether the node wants to lead nothing.
+    pub(super) fn offer_of(&self, node: NodeId) -> Option<(u16, bool)> {
         let (peers, cores) = (self.post.peers.borrow(), name_of(At { node, core: 0 })..=name_of(At { node, core: u16::MAX }));
-        let heard = peers.range(cores).find(|(_, peer)| peer.quiet < GRANTED).map(|(_, peer)| peer.port);
-        if node == self.me { Some(self.node.redis().slots.port()) } else { heard }.filter(|port| *port != 0)
+        let heard = || peers.range(cores).find(|(_, peer)| peer.quiet < GRANTED).map(|(_, peer)| (peer.port, peer.is_unwilling));
+        if node == self.me { Some((self.node.redis().slots.port(), self.post.is_unwilling.get())) } else { heard() }
+            .filter(|(port, _)| *port != 0)
     }
 
     /// The era of this core's promise to the leader of a vnode.

@@ -142,8 +142,11 @@ impl Partitions {
 
     /// This core's replica of a vnode. A new one knows no group.
     pub(super) fn meet(&self, vnode: u32) -> Rc<Replica> {
-        let new = || Replica::new(Arc { vnode, vnodes: self.node.vnodes }, self.me, Stored::default()).expect("nothing can contradict");
-        self.replicas.borrow_mut().entry(vnode).or_insert_with(new).clone()
+        self.replica(vnode).unwrap_or_else(|| {
+            let new = Replica::new(Arc { vnode, vnodes: self.node.vnodes }, self.me, Stored::default()).expect("nothing can contradict");
+            self.add_replica(&new);
+            new
+        })
     }
 
     /// One event of a group, and all that follows from it.

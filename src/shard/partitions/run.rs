@@ -2,8 +2,9 @@
 //! job that writes nothing needs a lease, or a majority that still follows (R9).
 
 use super::Partitions;
-use super::compute::Computed;
+use super::compute::{Computed, compute};
 use super::job::{Job, may_write};
+use super::lead::Lead;
 use super::long;
 use super::replica::{Replica, State};
 use super::row::Moment;
@@ -54,6 +55,18 @@ impl Partitions {
             }
         }
         self.run_as_leader(&replica, job, deadline).await.unwrap_or_else(|| Verdict::Elsewhere(replica.leader()))
+    }
+
+    /// The answer to a job that only reads, if it needs nothing to wait for: no disk, no undecided batch and no word from the followers.
+    pub(super) fn read_at_once(self: &Rc<Partitions>, job: &Rc<Job>) -> Option<Vec<u8>> {
+        let replica = self.replica(job.vnode).filter(|_| self.life.is_on.get())?;
+        let state = replica.state.borrow();
+        let lead = state.lead.as_ref().filter(|_| state.serves() && !job.reads_anywhere);
+        let basis = if job.reads_anywhere { Basis::Applied(state.applied.id.index) } else { Basis::Leader(lead?.term) };
+        let computed = compute(&basis.holds(&state).then(|| self.begin(&replica, job, basis))?, None).ok()?;
+        let is_settled = |lead: &Lead| computed.seen <= lead.applied && computed.passed_ms <= state.applied.moment.clock_ms;
+        let is_safe = lead.is_none_or(|lead| is_settled(lead) && self.has_lease(job.vnode, &state));
+        (is_safe && computed.rows.cells.is_empty() && !computed.ran.is_nothing).then_some(computed.frames)
     }
 
     /// Whether a group may still decide something.
@@ -146,18 +159,19 @@ impl Partitions {
         basis: Basis,
         deadline: Mono,
     ) -> Result<Computed, Failure> {
+        let attempt = self.begin(replica, job, basis);
+        if let Command::Scan(scan) = &job.request().command {
+            return Ok(Computed { frames: Box::pin(self.scan(replica, job, scan, attempt.now_ms)).await?, ..Computed::default() });
+        }
+        long::finish(attempt, deadline).await
+    }
+
+    fn begin(self: &Rc<Partitions>, replica: &Rc<Replica>, job: &Rc<Job>, basis: Basis) -> Attempt {
         // A key that an earlier leader has seen expire stays so (R11).
         let wall_ms = self.now_ms();
         let now_ms = replica.state.borrow().moment().clock_ms.clamp(wall_ms, wall_ms + 2 * CLOCK_SKEW_MS_MAX);
-        if let Command::Scan(scan) = &job.request().command {
-            return Ok(Computed { frames: Box::pin(self.scan(replica, job, scan, now_ms)).await?, ..Computed::default() });
-        }
         let (partitions, replica, job, seed) = (self.clone(), replica.clone(), job.clone(), self.io.random_u64());
-        long::finish(
-            Attempt { partitions, replica, job, basis, now_ms, seed, pins: Default::default(), missing: Default::default() },
-            deadline,
-        )
-        .await
+        Attempt { partitions, replica, job, basis, now_ms, seed, pins: Default::default(), missing: Default::default() }
     }
 
     /// Adds what a job writes to the open batch, and gives its number. None: there is nothing.

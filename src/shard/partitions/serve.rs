@@ -43,7 +43,7 @@ pub struct Seats {
     coordinator: u64,
     writes: Cell<u64>,
     /// By vnode: how many seats there are, and which are free.
-    seats: RefCell<BTreeMap<u32, (u32, Vec<u32>)>>,
+    seats: RefCell<Vec<(u32, Vec<u32>)>>,
     forwards: RefCell<BTreeMap<NodeId, Rc<Budget>>>,
 }
 
@@ -55,14 +55,27 @@ impl Seats {
 
     fn take(&self, vnode: u32) -> Identity {
         let mut seats = self.seats.borrow_mut();
-        let (count, free) = seats.entry(vnode).or_default();
+        if seats.len() <= vnode as usize {
+            seats.resize(vnode as usize + 1, (0, Vec::new()));
+        }
+        let (count, free) = &mut seats[vnode as usize];
         let seat = free.pop().unwrap_or_else(|| std::mem::replace(count, *count + 1));
         self.writes.update(|writes| writes + 1);
         Identity { coordinator: self.coordinator, seat, number: self.writes.get(), is_repeated: false }
     }
 
     fn free(&self, vnode: u32, identity: Identity) {
-        self.seats.borrow_mut().entry(vnode).or_default().1.push(identity.seat);
+        self.seats.borrow_mut()[vnode as usize].1.push(identity.seat);
+    }
+
+    /// Whether this core coordinates that write.
+    pub(super) fn are_of(&self, identity: &Identity) -> bool {
+        identity.coordinator == self.coordinator
+    }
+
+    /// No write to this vnode is under way from here.
+    fn are_free(&self, vnode: u32) -> bool {
+        self.seats.borrow().get(vnode as usize).is_none_or(|(count, free)| *count as usize == free.len())
     }
 }
 
@@ -95,21 +108,27 @@ impl Verdict {
 }
 
 impl Partitions {
-    /// Carries out a request of a vnode that belongs to this core, in a task.
+    /// Carries out a request of a vnode that belongs to this core; in a task, if it has to wait.
     pub fn serve(self: &Rc<Partitions>, ticket: Ticket, request: &Request<'_>, form: Form, body: &[u8]) {
-        if !self.admit.begin() {
-            return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
-        }
         let (key, is_write) = (key_asked(&request.command), may_write(&request.command));
         let vnode = match &request.command {
             Command::Scan(scan) => scan.vnode,
             _ => vnode_of(token_of(key.unwrap_or_default()), self.node.vnodes),
         };
         let reads_anywhere = !is_write && self.levels(request).read == Level::One;
-        // A node alone never changes its leader.
-        let identity = (is_write && self.cluster.is_some()).then(|| self.seats.take(vnode));
         let (namespace, slot, id) = (request.namespace, key.map(slot_of), ticket.id);
-        let job = Rc::new(Job { namespace, vnode, slot, id, form, body: body.to_vec(), reads_anywhere, identity });
+        let mut job = Rc::new(Job { namespace, vnode, slot, id, form, body: body.to_vec(), reads_anywhere, identity: None });
+        // A read must not pass a write that came before it.
+        let is_quick = !is_write && !matches!(request.command, Command::Scan(_)) && self.seats.are_free(vnode);
+        if let Some(frames) = is_quick.then(|| self.read_at_once(&job)).flatten().filter(|frames| frames.len() <= ANSWER_BYTES_GUESS) {
+            return self.answer_frame(&ticket, frames, true);
+        }
+        if !self.admit.begin() {
+            return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+        }
+        let identity = is_write.then(|| self.seats.take(vnode));
+        // A node alone never changes its leader.
+        Rc::make_mut(&mut job).identity = identity.filter(|_| self.cluster.is_some());
         let (this, deadline, kept) =
             (self.clone(), self.deadline(request.deadline_ms), self.keep(&ticket, body.len() + ANSWER_BYTES_GUESS));
         drop(self.io.spawn(Class::Foreground, async move {
@@ -263,6 +282,7 @@ impl Partitions {
 
     /// The node that leads a vnode when no election is under way, of those that are alive and have a port for Redis Cluster clients.
     pub fn usual_node(&self, vnode: u32) -> Option<NodeId> {
-        preference(&self.placement(vnode)?).into_iter().find(|node| self.port_of(*node).is_some())
+        let offers = preference(&self.placement(vnode)?).into_iter().filter_map(|node| Some((node, self.offer_of(node)?.1)));
+        offers.min_by_key(|(_, is_unwilling)| *is_unwilling).map(|(node, _)| node)
     }
 }

@@ -22,6 +22,8 @@ const CAMPAIGN_MS: u64 = 150;
 const CAMPAIGN_MS_MAX: u64 = 1500;
 /// A successor that takes longer to catch up is replaced.
 const SUCCESSOR_MAX: Duration = Duration::from_millis(300);
+/// Hand-overs that a core begins in one tick. All at once would make each of them, and all other requests, wait for the last.
+const HANDED_A_TICK: usize = 64;
 
 impl Partitions {
     /// Something has happened to a group.
@@ -89,6 +91,9 @@ impl Partitions {
     fn lead(&self, replica: &Rc<Replica>, placement: &Placement, tries: u32) -> Option<Duration> {
         let vnode = replica.arc.vnode;
         let is_handing = self.hand_over(replica);
+        if is_handing && self.must_wait_to_hand_over(&replica.state.borrow()) {
+            return Some(Duration::ZERO);
+        }
         let is_busy = self.drive(replica, |group, out| {
             let progress = group.reconfigure(placement.since, &placement.destination, out);
             let is_settled = matches!(progress, Ok(Progress::Done) | Err(Refused::OldEpoch { .. }));
@@ -100,6 +105,10 @@ impl Partitions {
             can_decide || !is_quiet && !is_in_vain
         });
         (is_busy || is_handing).then_some(NUDGE_AFTER * (1 << tries.min(DOUBLINGS_MAX)))
+    }
+
+    fn must_wait_to_hand_over(&self, state: &State) -> bool {
+        self.work.handed.get() >= HANDED_A_TICK && state.lead.as_ref().is_some_and(|lead| lead.handing_since.is_none())
     }
 
     /// Names a successor, if another replica should lead. False: none should, or none can.
@@ -121,7 +130,8 @@ impl Partitions {
             others().min_by_key(|(node, _)| rank(*node)).filter(|(node, _)| rank(*node) < rank(self.me))
         };
         let Some((successor, has)) = successor else { return lead.handing_since.is_some() };
-        if has >= group.commit() && group.is_ready() {
+        if has >= group.commit() && group.is_ready() && !self.must_wait_to_hand_over(&state) {
+            self.work.handed.update(|handed| handed + usize::from(state.lead.as_ref().is_some_and(|lead| lead.handing_since.is_none())));
             drop(state);
             if self.drive(replica, |group, out| group.hand_over(successor, out)).is_ok() {
                 replica.state.borrow_mut().lead.iter_mut().for_each(|lead| _ = lead.handing_since.get_or_insert(now));

@@ -46,7 +46,7 @@ impl Partitions {
                     replica.state.borrow_mut().applied.is_restored = true;
                     self.drive(&replica, |group, out| group.relog(out));
                 }
-                self.replicas.borrow_mut().insert(replica.arc.vnode, replica);
+                self.add_replica(&replica);
             }
         }
         self.life.is_loaded.set(true);
@@ -95,6 +95,7 @@ impl Partitions {
             if self.post.has_news.take() || is_news {
                 self.wake_all();
             }
+            self.work.handed.set(0);
             self.tend_all().await;
             self.io.sleep(TICK).await;
         }
