@@ -80,7 +80,7 @@ fn planted_bugs_of_strict_namespaces_are_found() {
     use ringkv::sim::partitions::Partitions;
     use ringkv::sim::seeds::{Kind, Setup};
     // The seeds that show them are tried first.
-    for (planted, first) in Partitions::PLANTED.iter().zip([1, 1, 1, 1, 1, 1, 1]) {
+    for (planted, first) in Partitions::PLANTED.iter().zip([27, 19, 1, 7, 2, 2, 4]) {
         let found = (first..first + 200).find(|seed| !Partitions::run(&Setup::of(*seed, Some(*planted))).failures.is_empty());
         println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
     }
@@ -102,11 +102,11 @@ mod of_a_cluster {
         (Planted::FloorLocalOnly, 1),
         (Planted::AbsentIsVersionZero, 3),
         (Planted::RepairCopyBelowFloor, 11),
-        (Planted::HintCountedToW, 6),
+        (Planted::HintCountedToW, 10),
         (Planted::ReadNoWriteback, 6),
-        (Planted::RestoredReplicaVotes, 8),
-        (Planted::AckBeforeSync, 4),
-        (Planted::SilentLinkKept, 2),
+        (Planted::RestoredReplicaVotes, 33),
+        (Planted::AckBeforeSync, 23),
+        (Planted::SilentLinkKept, 1),
         (Planted::MajorityNotAsked, 8),
     ];
     /// One seed in fifty to a hundred shows one of these, and one in a thousand `DropWithoutFence`. All but the last have quick tests, too,

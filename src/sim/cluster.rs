@@ -623,7 +623,8 @@ impl Run {
                 whys.sort_by_key(|why| matches!(why, StartFailure::Other(_)));
                 let why = whys.into_iter().next();
                 let is_meant = match &why {
-                    Some(StartFailure::Contradiction(_)) => self.nodes[node].disks_lost > 0,
+                    // A folder may be set back to a time before its first start was complete.
+                    Some(StartFailure::Contradiction(_)) => self.nodes[node].disks_lost > 0 || self.nodes[node].is_set_back,
                     Some(StartFailure::Engine(EngineError::Corrupt { .. })) => self.nodes[node].rotten_until.is_some(),
                     _ => false,
                 };
