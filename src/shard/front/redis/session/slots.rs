@@ -312,7 +312,8 @@ impl Session {
             (Server::Select, _) => return Err("ERR SELECT is not allowed in cluster mode".into()),
             (_, name) if name.starts_with("cluster") => return shard.answer_cluster(row, args, &mut self.answer()),
             (Server::Info, _) => {
-                let text = shard.ask_info(args.from(1)).await;
+                // This core has all connections of the port. `ask_info` would wait for the sizes of databases that a cluster has elsewhere.
+                let text = shard.info(args.from(1), &[]);
                 let text =
                     text.replace("\ncluster_enabled:0", "\ncluster_enabled:1").replace("\nredis_mode:standalone", "\nredis_mode:cluster");
                 self.answer().text(&text);
