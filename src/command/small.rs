@@ -44,6 +44,7 @@ impl<'a> Small<'a> {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "it lives for a moment, and a box would cost each command an allocation")]
 enum Opened<R> {
     /// What came of a small one, and when its key expires.
     Small(R, WallMs),
