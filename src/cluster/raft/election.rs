@@ -18,6 +18,11 @@ impl<P: Clone> Group<P> {
             return Err(Refused::Leads);
         }
         self.check_can_lead()?;
+        self.ask_pre_votes(out);
+        Ok(())
+    }
+
+    fn ask_pre_votes(&mut self, out: &mut Output<P>) {
         self.leader = None;
         self.role = Role::Candidate(Box::new(Candidacy { is_pre: true, votes: Vec::new() }));
         let last = self.log.last();
@@ -25,7 +30,6 @@ impl<P: Clone> Group<P> {
             self.say(to, Body::AskPreVote { last }, out);
         }
         self.count_vote(self.me, out);
-        Ok(())
     }
 
     pub(super) fn check_can_lead(&self) -> Result<(), Refused> {
@@ -60,6 +64,10 @@ impl<P: Clone> Group<P> {
             self.greet(from, out);
         } else if self.leader.is_none() && last >= self.log.last() {
             out.messages.push((from, super::Message { term, body: Body::PreVote }));
+        } else if self.leader.is_none() && self.missing == 0 && self.members.learners.contains(&self.me) {
+            // The candidate's members need this vote, and its log is too old for it. If the last leader is gone for good, nobody else may
+            // be able to win. So this learner stands, without a vote of its own, and hands over when its log is decided.
+            self.ask_pre_votes(out);
         }
         Ok(())
     }

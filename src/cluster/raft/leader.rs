@@ -207,6 +207,12 @@ impl<P: Clone> Group<P> {
     /// Whether a node that has nothing may be given the data: it is a learner, and has acknowledged nothing. If it has lost what it had, it
     /// must not keep its place, for it has forgotten its votes too. So this removes it, and `reconfigure` brings it back as a new learner.
     pub fn admit_empty(&mut self, node: NodeId, out: &mut Output<P>) -> bool {
+        // It cannot be the successor. No follower has been freed yet, so the leader may go on.
+        if let Role::Leader(lead) = &mut self.role
+            && lead.stage == Stage::Finishes(Some(node))
+        {
+            lead.stage = Stage::Leads;
+        }
         let Ok(lead) = self.leading() else { return false };
         let (now, matched) = (&*self.members, lead.peers.iter().find(|peer| peer.id == node).map(|peer| peer.matched));
         if self.commit < lead.began || self.members_index > self.commit || now.is_joint() {
@@ -355,6 +361,9 @@ impl<P: Clone> Group<P> {
         peer.commit = peer.commit.max(commit);
         if is_whole {
             peer.counted = peer.counted.max(matched);
+        } else {
+            // It may know of entries that an earlier leader decided. It can copy them only when this replica has applied them.
+            self.commit = self.commit.max(commit.min(matched));
         }
         peer.from = peer.matched.max(peer.received) + 1;
         peer.next = peer.next.max(peer.from);

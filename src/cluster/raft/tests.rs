@@ -56,6 +56,15 @@ fn decided_entries_stay_when_a_joining_node_loses_its_disk() {
     assert!((0..PLANTED_SEEDS).any(|seed| World::with_wipes(seed, true).run().is_err()), "it may speak without its disk");
 }
 
+/// Schedules that few seeds have. The node loses its disk while a leader hands over to it (1018, 1244); while it leads, and only a learner
+/// has its last entries (59659); while the other follower lacks data that the leader does not know to be decided (94898, 251208).
+#[test]
+fn a_group_goes_on_whenever_a_joining_node_loses_its_disk() {
+    for seed in [1018, 1244, 59659, 94898, 251208] {
+        World::with_wipes(seed, false).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    }
+}
+
 #[test]
 fn the_same_seed_gives_the_same_history() {
     let history = |seed| World::new(seed, Theme::Any, None).run().map(|world| (world.decided, world.leaders)).ok();
