@@ -56,7 +56,7 @@ fn databases_of_a_cluster_repeat_their_runs_and_planted_bugs_are_found() {
     let short = Setup { commands: 1_000, ..Setup::of(1, None) };
     assert_eq!(FaultSet::run(&short).fingerprint, FaultSet::run(&short).fingerprint);
     // The seeds that show them are tried first. What a seed does changes with the code: then the test prints what to write here.
-    for (planted, first) in FaultSet::PLANTED.iter().zip([1, 40, 1, 2, 9]) {
+    for (planted, first) in FaultSet::PLANTED.iter().zip([1, 40, 1, 2, 9, 2]) {
         let found = (first..first + 200).find(|seed| !FaultSet::run(&Setup::of(*seed, Some(*planted))).failures.is_empty());
         println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
     }

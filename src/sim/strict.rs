@@ -1,12 +1,13 @@
 //! The databases of a simulated cluster: five replicas, of which a placement names three, and clients that are relayed to the leader. Nodes
 //! lose power, stand still, are cut off and get wrong clocks, and the databases move. At the end all owners but one are given up.
-//! Every third seed has `interval` durability.
+//! Every third seed has `interval` durability, and in another third a joining node loses its disk.
 //!
 //! Replicas, gateways and upstreams are production code. The topology is played here: each machine learns a placement a little later.
 
 mod clients;
 mod interval;
 mod machines;
+mod newcomer;
 
 use super::seeds::{self, Kind, Outcome, Summary, Switch};
 use crate::base::prng::Prng;
@@ -56,8 +57,14 @@ impl Kind for FaultSet {
     const COMMANDS: u64 = 8_000;
     const CRASHES_MIN: u64 = 0;
     const COUNTS: &'static [(&'static str, u64)] = &[(REPEATED, 0), (UNKNOWN, 0), (interval::LOST, 0)];
-    const PLANTED: &'static [Planted] =
-        &[Planted::LeaseIgnored, Planted::AcknowledgesEarly, Planted::NoteIgnored, Planted::OwnClock, Planted::KilledVotes];
+    const PLANTED: &'static [Planted] = &[
+        Planted::LeaseIgnored,
+        Planted::AcknowledgesEarly,
+        Planted::NoteIgnored,
+        Planted::OwnClock,
+        Planted::KilledVotes,
+        Planted::NewcomerVotes,
+    ];
     const FAULTS: FaultSet = FaultSet { crash: true, cut: true, slow: true, clock: true, full: true, moves: true, interval: true };
     const SWITCHES: &'static [Switch<FaultSet>] = &[
         ("clock", |set| set.clock = false),
@@ -76,6 +83,7 @@ impl Kind for FaultSet {
             Planted::NoteIgnored => "note_ignored",
             Planted::OwnClock => "own_clock",
             Planted::KilledVotes => "killed_votes",
+            Planted::NewcomerVotes => "newcomer_votes",
         }
     }
 
@@ -111,6 +119,8 @@ struct Run {
     nodes: Vec<Node>,
     sites: Vec<(Rc<Machine>, Rc<Gateway>)>,
     placement: Arc<Placement>,
+    /// A move that is complete does not flip yet.
+    is_flip_held: bool,
     history: Rc<History>,
     outcome: Outcome,
 }
@@ -131,6 +141,7 @@ impl Run {
             nodes,
             sites,
             placement,
+            is_flip_held: false,
             history,
             outcome: Outcome { seed: setup.seed, counts: [(interval::LOST, 0)].into(), ..Outcome::default() },
         }
@@ -153,6 +164,10 @@ impl Run {
                 let writes = self.history.writes.get();
                 self.wait("no write is answered", |run| run.history.writes.get() > writes)?;
             }
+        }
+        let FaultSet { crash, cut, moves, .. } = self.setup.faults;
+        if crash && cut && moves && self.setup.seed % 3 == 2 {
+            self.empty_newcomer()?;
         }
         self.history.is_over.set(true);
         self.wait("clients still wait", |_| clients.iter().all(Task::is_done))?;
@@ -201,7 +216,7 @@ impl Run {
             }
             self.nodes.iter_mut().try_for_each(Node::keep_alive)?;
             self.world.run_for(Duration::from_micros(STEP_MS * self.prng.between(500, 1500)));
-            if self.placement.owners != self.placement.destination && self.sites[0].1.has_moved(&self.placement) {
+            if self.placement.owners != self.placement.destination && !self.is_flip_held && self.sites[0].1.has_moved(&self.placement) {
                 self.place(self.placement.destination.clone(), self.placement.destination.clone());
             }
         }

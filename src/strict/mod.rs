@@ -59,6 +59,8 @@ pub enum Planted {
     OwnClock,
     /// A replica that was killed under `interval` votes at once.
     KilledVotes,
+    /// A node to which the databases move votes though it has lost its disk.
+    NewcomerVotes,
 }
 
 /// What a replica is given.

@@ -323,7 +323,8 @@ impl Replica {
 
     /// The node has no log, and does not own the databases yet. It may have lost its disk as a voter, so it is silent until it has a copy.
     pub fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
-        !has_data && self.setup.nodes.placement().is_none_or(|placement| !placement.owners.contains(&node))
+        let is_owner = || self.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&node));
+        !has_data && !is_owner() && self.setup.planted != Some(Planted::NewcomerVotes)
     }
 
     /// Whether a newcomer may have a copy now. Without a lease, this node may not know that it has been a voter.

@@ -37,7 +37,7 @@ impl Run {
     }
 
     /// Cuts a node off from all other nodes, or ends that.
-    fn set_cut(&self, node: u64, is_cut: bool) {
+    pub(super) fn set_cut(&self, node: u64, is_cut: bool) {
         let here = self.nodes[node as usize - 1].machine.id;
         for there in self.nodes.iter().map(|node| node.machine.id).filter(|id| *id != here) {
             for (from, to) in [(here, there), (there, here)] {

@@ -166,6 +166,14 @@ impl Node {
         (self.life, self.is_wanted) = (None, false);
     }
 
+    /// It loses its power, and starts again on an empty folder.
+    pub fn lose_disk(&mut self) {
+        self.fall(true);
+        let Plan { listen, memory_bytes, engine, .. } = &*self.plan;
+        self.plan = Arc::new(Plan::of_replica("/emptied".into(), *listen, *memory_bytes, engine.clone()));
+        self.is_wanted = true;
+    }
+
     pub fn stop(&mut self) {
         self.annex.stop();
         self.is_wanted = false;
