@@ -23,6 +23,8 @@ from measure import (
 )
 
 PASSES = 3
+# By the depth of the pipeline: CPU, rate and p99 of strict writes over Redis's.
+STRICT_GOALS = {1: (0.7, None, None), 16: (0.4, 2.5, 0.5)}
 SECONDS = max(0.5, 4 * min(1, SCALE))
 
 
@@ -646,6 +648,15 @@ def put_pass(server: Several, *flags: str) -> tuple[float, float, float]:
     return 1e6 * (server.cpu_seconds() - before) / requests(report), report["rate_reached"], report["ops"]["put"]["p99_us"]
 
 
+def judge_puts(row: str, what: str, ours: tuple[float, ...], theirs: tuple[float, ...], pipeline: int) -> None:
+    """Holds the figures of `put_pass` for strict data against Redis's."""
+    cost, rate, p99 = (one / other for one, other in zip(ours, theirs))
+    cost_max, rate_min, p99_max = STRICT_GOALS[pipeline]
+    bounded(row, "%s, P=%d: CPU over Redis's" % (what, pipeline), cost, high=cost_max, unit=" ×")
+    bounded(row, "rate over Redis's", rate, low=rate_min, unit=" ×")
+    bounded(row, "p99 over Redis's", p99, high=p99_max, unit=" ×")
+
+
 def cluster():
     goals = {1: 0.6, 16: 0.45}
     keys = ["--keys", "100000", *CPU_KEYS, "--warmup", "0.5", "--seconds", str(SECONDS), "--closed", "--conns", "50"]
@@ -719,7 +730,7 @@ def strict() -> None:
     first = int(re.findall(r"node (\d) leads", subprocess.run(words, capture_output=True, check=True, text=True).stdout)[0]) - 1
     ports = {"leader": nodes.servers[first].redis_port, "another node": nodes.servers[first - 1].redis_port}
     flags = ["--keys", "100000", *CPU_KEYS, "--warmup", "0", "--seconds", str(SECONDS), "--closed", "--conns", "50", "--mix", "put=100"]
-    for pipeline, goals in {1: (0.7, None, None), 16: (0.4, 2.5, 0.5)}.items():
+    for pipeline in STRICT_GOALS:
         passes: dict[str, list[tuple[float, float, float]]] = {name: [] for name in (*ports, "Redis")}
         for name in PASSES * list(passes):
             nodes.target = "redis://127.0.0.1:%d" % ports.get(name, 0)
@@ -727,10 +738,7 @@ def strict() -> None:
         middle = {name: tuple(statistics.median(column) for column in zip(*rows)) for name, rows in passes.items()}
         for name, figures in middle.items():
             result("strict", "SET, P=%d, at %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % figures, None)
-        cost, rate, p99 = (ours / theirs for ours, theirs in zip(middle["leader"], middle["Redis"]))
-        bounded("strict", "SET at the leader, P=%d: CPU over Redis's" % pipeline, cost, high=goals[0], unit=" ×")
-        bounded("strict", "rate over Redis's", rate, low=goals[1], unit=" ×")
-        bounded("strict", "p99 over Redis's", p99, high=goals[2], unit=" ×")
+        judge_puts("strict", "SET at the leader", middle["leader"], middle["Redis"], pipeline)
     peers.stop()
     alone = Node("bench-cluster-0", "--memory", "1GiB", "--spin-us", "0", "--redis-port", "0", fresh=True)
     leader = bench_redis.Server("leader", ports["leader"], nodes.servers[first].cpu_seconds)
@@ -751,15 +759,12 @@ def partitions() -> None:
     flags = [*CPU_KEYS, "--warmup", "0", "--seconds", str(SECONDS), "--closed", "--conns", "50"]
     puts = [*flags, "--keys", "100000", "--mix", "put=100"]
     sides = {"strict": (nodes, ours), "quorum": (nodes, ["--level", "quorum"]), "Redis": (peers, [])}
-    for pipeline, goals in {1: (0.7, None, None), 16: (0.4, 2.5, 0.5)}.items():
+    for pipeline in STRICT_GOALS:
         passes = [[put_pass(side, *puts, *more, "--pipeline", str(pipeline)) for side, more in sides.values()] for _ in range(PASSES)]
         middle = {name: tuple(statistics.median(column) for column in zip(*rows)) for name, rows in zip(sides, zip(*passes))}
         for name, figures in middle.items():
             result("partitions", "put, P=%d, %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % figures, None)
-        cost, rate, p99 = (strict / theirs for strict, theirs in zip(middle["strict"], middle["Redis"]))
-        bounded("partitions", "put, P=%d: CPU over Redis's" % pipeline, cost, high=goals[0], unit=" ×")
-        bounded("partitions", "rate over Redis's", rate, low=goals[1], unit=" ×")
-        bounded("partitions", "p99 over Redis's", p99, high=goals[2], unit=" ×")
+        judge_puts("partitions", "put", middle["strict"], middle["Redis"], pipeline)
     peers.stop()
     busy = put_pass(nodes, *flags, *ours, "--keys", "1", "--mix", "put=100", "--incr", "--pipeline", "16")[1]
     bounded("partitions", "INCRBY of one key over puts of many, P=16: rate", busy / middle["strict"][1], low=0.5, unit=" ×")

@@ -67,6 +67,18 @@ impl Planted {
     }
 }
 
+/// The switches of the kinds that run other clients on these clusters. One of them stands for all faults of disks.
+pub(super) const fn few_switches<K: AsMut<FaultSet>>() -> [Switch<K>; 6] {
+    [
+        ("clock", |set| set.as_mut().clock = false),
+        ("disk", |set| *set.as_mut() = FaultSet { slow: false, full: false, errors: false, ..*set.as_mut() }),
+        ("network", |set| set.as_mut().network = false),
+        ("cut", |set| set.as_mut().cut = false),
+        ("crash", |set| set.as_mut().crash = false),
+        ("moves", |set| set.as_mut().moves = false),
+    ]
+}
+
 impl Kind for FaultSet {
     type Planted = Planted;
 

@@ -4,6 +4,7 @@
 //! replicas must come to the same bytes, and show what the ledger says. Then all keys are deleted, and nothing of them may be left.
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
+use super::cluster_run::few_switches;
 use super::final_look::Quiet;
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use super::writers::{Key, Ledger, POLICIES, Writer, call, read};
@@ -27,6 +28,12 @@ const TIDIED: &str = "shares tidied";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Conflicts(FaultSet);
 
+impl AsMut<FaultSet> for Conflicts {
+    fn as_mut(&mut self) -> &mut FaultSet {
+        &mut self.0
+    }
+}
+
 impl Kind for Conflicts {
     type Planted = Planted;
 
@@ -38,14 +45,7 @@ impl Kind for Conflicts {
     const COUNTS: &'static [(&'static str, u64)] = &[(TIDIED, 0)];
     const PLANTED: &'static [Planted] = &[Planted::PlainVersionVectors, Planted::DotUsedTwice, Planted::RemoveTakesUnseen];
     const FAULTS: Conflicts = Conflicts(FaultSet::FAULTS);
-    const SWITCHES: &'static [Switch<Conflicts>] = &[
-        ("clock", |set| set.0.clock = false),
-        ("disk", |set| (set.0.slow, set.0.full, set.0.errors) = (false, false, false)),
-        ("network", |set| set.0.network = false),
-        ("cut", |set| set.0.cut = false),
-        ("crash", |set| set.0.crash = false),
-        ("moves", |set| set.0.moves = false),
-    ];
+    const SWITCHES: &'static [Switch<Conflicts>] = &few_switches();
 
     fn name(planted: Planted) -> &'static str {
         planted.name()

@@ -4,6 +4,7 @@
 //! Then every group must fall asleep, on exactly its owners.
 
 use super::cluster::{self, COMPARED, FaultSet, Run, VNODES, address};
+use super::cluster_run::few_switches;
 use super::conflicts::{make, until_true};
 use super::final_look::Quiet;
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
@@ -25,6 +26,12 @@ const ASLEEP_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Partitions(FaultSet);
 
+impl AsMut<FaultSet> for Partitions {
+    fn as_mut(&mut self) -> &mut FaultSet {
+        &mut self.0
+    }
+}
+
 impl Kind for Partitions {
     type Planted = Planted;
 
@@ -44,14 +51,7 @@ impl Kind for Partitions {
         Planted::CopyKeepsDeleted,
     ];
     const FAULTS: Partitions = Partitions(FaultSet::FAULTS);
-    const SWITCHES: &'static [Switch<Partitions>] = &[
-        ("clock", |set| set.0.clock = false),
-        ("disk", |set| (set.0.slow, set.0.full, set.0.errors) = (false, false, false)),
-        ("network", |set| set.0.network = false),
-        ("cut", |set| set.0.cut = false),
-        ("crash", |set| set.0.crash = false),
-        ("moves", |set| set.0.moves = false),
-    ];
+    const SWITCHES: &'static [Switch<Partitions>] = &few_switches();
 
     fn name(planted: Planted) -> &'static str {
         planted.name()
