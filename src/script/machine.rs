@@ -3,6 +3,7 @@
 use super::call::{Rights, command};
 use super::flags::NAMES;
 use super::given::{CommandError, text_of};
+use super::lent::Lent;
 use super::values::{Fields, take};
 use super::{api, bits, json, msgpack, packed};
 use crate::command::db::{Db, Done, Stop};
@@ -46,6 +47,8 @@ pub struct State {
     /// Lua's own data has the gate of the last script, for `acl_check_cmd`.
     has_gate: Cell<bool>,
     logged: RefCell<Vec<String>>,
+    /// What carries out the script's commands.
+    commands: Lent,
 }
 
 impl State {
@@ -84,6 +87,7 @@ impl State {
 pub struct Machine {
     lua: Lua,
     run: Function,
+    carry_out: Function,
     register: Function,
     of_scripts: Table,
     of_functions: Table,
@@ -143,7 +147,9 @@ impl Machine {
             }
         })?;
         let fields = Fields::new(&lua)?;
-        Ok(Machine { lua, run, register, of_scripts, of_functions, fields, state, collect_at: Cell::new(COLLECTED_BYTES) })
+        let seen = state.clone();
+        let carry_out = lua.create_function(move |lua, words| seen.commands.call(lua, words))?;
+        Ok(Machine { lua, run, carry_out, register, of_scripts, of_functions, fields, state, collect_at: Cell::new(COLLECTED_BYTES) })
     }
 
     /// # Errors
@@ -221,7 +227,7 @@ impl Machine {
     }
 
     /// Whether it came to its end, and what it gave or raised.
-    fn call(&self, db: &mut Db<'_>, call: &Call<'_>, rights: Rights) -> mlua::Result<(bool, Value)> {
+    fn call(&self, db: &mut Db<'_>, call: &Call<'_>, mut rights: Rights) -> mlua::Result<(bool, Value)> {
         let (state, seed) = (&self.state, db.random.next_u64() as u32);
         state.begin();
         self.collect()?;
@@ -234,33 +240,30 @@ impl Machine {
             Ok(table)
         };
         let (keys, args) = (list(call.keys)?, list(call.args)?);
-        // One command at a time: a script cannot run while one of its commands does.
-        let hands = RefCell::new((db, rights, OwnedArgs::default(), Vec::new()));
-        self.lua.scope(|scope| {
-            let carry_out = scope.create_function(|lua, words: Variadic<Value>| {
-                let _ = lua.set_memory_limit(0);
-                let (db, rights, asked, out) = &mut *hands.borrow_mut();
-                if state.is_pausing.take() {
-                    let paused = db.pause();
-                    let _ = lua.set_memory_limit(MEMORY_BYTES_MAX);
-                    return paused.map(|()| Value::Nil).map_err(|stop| state.stop(stop));
-                }
-                rights.is_resp3 = state.is_resp3.get();
-                out.clear();
-                let given = match command(db, &words, asked, out, rights) {
-                    Ok(()) if out.first() == Some(&b'-') => {
-                        let line = out[1..].split(|byte| *byte == b'\r').next().unwrap_or_default();
-                        Err(mlua::Error::external(CommandError(String::from_utf8_lossy(line).into_owned())))
-                    }
-                    Ok(()) => take(lua, &mut &out[..]),
-                    Err(Stop::Error(text)) => Err(mlua::Error::external(CommandError(text.into_owned()))),
-                    Err(Stop::Missing) => Err(state.stop(Stop::Missing)),
-                };
+        let (mut asked, mut out) = (OwnedArgs::default(), Vec::new());
+        let mut carry_out = |lua: &Lua, words: Variadic<Value>| {
+            let _ = lua.set_memory_limit(0);
+            if state.is_pausing.take() {
+                let paused = db.pause();
                 let _ = lua.set_memory_limit(MEMORY_BYTES_MAX);
-                given
-            })?;
-            self.limited(|| self.run.call((call.function, carry_out, keys, args, seed, call.is_function, call.is_plain)))
-        })
+                return paused.map(|()| Value::Nil).map_err(|stop| state.stop(stop));
+            }
+            rights.is_resp3 = state.is_resp3.get();
+            out.clear();
+            let given = match command(db, &words, &mut asked, &mut out, &mut rights) {
+                Ok(()) if out.first() == Some(&b'-') => {
+                    let line = out[1..].split(|byte| *byte == b'\r').next().unwrap_or_default();
+                    Err(mlua::Error::external(CommandError(String::from_utf8_lossy(line).into_owned())))
+                }
+                Ok(()) => take(lua, &mut &out[..]),
+                Err(Stop::Error(text)) => Err(mlua::Error::external(CommandError(text.into_owned()))),
+                Err(Stop::Missing) => Err(state.stop(Stop::Missing)),
+            };
+            let _ = lua.set_memory_limit(MEMORY_BYTES_MAX);
+            given
+        };
+        let run = || self.run.call((call.function, &self.carry_out, keys, args, seed, call.is_function, call.is_plain));
+        state.commands.lend(&mut carry_out, || self.limited(run))
     }
 
     /// What an uncaught error says to the client.

@@ -12,6 +12,7 @@ mod call;
 mod flags;
 mod given;
 mod json;
+mod lent;
 pub mod library;
 mod machine;
 pub mod merge;
