@@ -79,12 +79,14 @@ struct Arena {
     /// The lowest bits of an address count units within a chunk, and the others are the chunk's number.
     unit_bits: u32,
     reserved_bytes: usize,
+    /// Chunks of a flushed memtable, which are used before new ones: the kernel would have to clear those.
+    spare: Vec<Pages>,
 }
 
 impl Arena {
     fn new(chunk_bytes: usize) -> Arena {
         let unit_bits = (chunk_bytes / UNIT_BYTES).next_power_of_two().trailing_zeros();
-        Arena { chunks: Vec::new(), chunk_bytes, unit_bits, reserved_bytes: 0 }
+        Arena { chunks: Vec::new(), chunk_bytes, unit_bits, reserved_bytes: 0, spare: Vec::new() }
     }
 
     #[inline]
@@ -99,7 +101,10 @@ impl Arena {
         if !self.chunks.last().is_some_and(room) {
             index = self.chunks.len();
             let capacity = bytes.max(self.chunk_bytes);
-            self.chunks.push(Chunk::new(capacity));
+            // A larger chunk takes the place of as many spare ones.
+            let spare = self.spare.drain(self.spare.len().saturating_sub(capacity.div_ceil(self.chunk_bytes))..).next();
+            let pages = spare.filter(|pages| pages.len() == capacity).unwrap_or_else(|| Pages::new(capacity));
+            self.chunks.push(Chunk { pages, used: 0 });
             self.reserved_bytes += capacity;
             // An entry larger than a chunk takes the numbers of as many chunks as it covers.
             self.chunks.resize_with(index + capacity.div_ceil(self.chunk_bytes), || Chunk::new(0));
@@ -538,6 +543,29 @@ impl Memtable {
         self.counted_ms
     }
 
+    /// Takes the chunks of a flushed memtable for later writes, if they are huge pages. It holds no more of them than one memtable had.
+    pub fn inherit(&mut self, flushed: &mut Memtable) {
+        let (bytes, chunks) = (self.config.chunk_bytes, &mut flushed.arena.chunks);
+        let wanted = if bytes < HUGE_PAGE_BYTES { 0 } else { chunks.len().saturating_sub(self.arena.spare.len()) };
+        self.arena.spare.extend(chunks.extract_if(.., |chunk| chunk.pages.len() == bytes).take(wanted).map(|chunk| chunk.pages));
+    }
+
+    /// An empty memtable that has this one's spare chunks.
+    pub fn successor(&mut self) -> Memtable {
+        let mut next = Memtable::new(self.config);
+        next.arena.spare = std::mem::take(&mut self.arena.spare);
+        next
+    }
+
+    pub fn spare_chunks(&self) -> usize {
+        self.arena.spare.len()
+    }
+
+    /// Gives a spare chunk back. False: there was none.
+    pub fn free_spare_chunk(&mut self) -> bool {
+        self.arena.spare.pop().is_some()
+    }
+
     /// Gives its memory back piece by piece: all at once would take milliseconds. False: nothing is left.
     pub fn dismantle(&mut self) -> bool {
         for _ in 0..DISMANTLED_TOGETHER {
@@ -679,6 +707,25 @@ mod tests {
         let (cell, seq) = memtable.get(&place(1, &60u64.to_be_bytes())).unwrap();
         assert!(!cell.is_live(0) && cell.version == Version::put(61, 0) && seq == 60);
         assert_eq!(memtable.next_deadline_ms(), Some(951));
+    }
+
+    #[test]
+    fn chunks_of_a_flushed_memtable_are_used_again_and_show_nothing_of_it() {
+        let fill = |memtable: &mut Memtable, byte: u8| {
+            let value = [byte; 50_000];
+            (0..100u64).for_each(|n| _ = memtable.insert(&place(1, &[byte, n as u8]), &Cell::value(Version::put(1, 0), &value), n));
+        };
+        let mut first = Memtable::new(MemtableConfig { vnodes: 16, hash_seed: 7, chunk_bytes: HUGE_PAGE_BYTES });
+        let [mut second, mut active] = [first.successor(), first.successor()];
+        fill(&mut first, 1);
+        fill(&mut second, 2);
+        active.inherit(&mut first);
+        active.inherit(&mut second);
+        let mut next = active.successor();
+        assert_eq!((active.spare_chunks(), next.spare_chunks()), (0, 3), "those of one memtable");
+        fill(&mut next, 3);
+        assert_eq!((next.spare_chunks(), next.len()), (0, 100));
+        assert!(next.entries().all(|(_, cell, _)| cell == encoded(&Cell::value(Version::put(1, 0), &[3; 50_000]))));
     }
 
     #[test]

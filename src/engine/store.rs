@@ -228,7 +228,8 @@ impl Core {
     /// The same, whatever it holds and however many wait.
     pub(super) fn seal_with(&self, void: Option<VoidRecord>) {
         let mut mems = self.mems.borrow_mut();
-        let table = Rc::new(std::mem::replace(&mut mems.active, Memtable::new(self.memtable_config())));
+        let next = mems.active.successor();
+        let table = Rc::new(std::mem::replace(&mut mems.active, next));
         mems.sealed.push_back(Sealed { table, last: self.wal.last(), void });
         self.busy.clear();
         drop(mems);

@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// How long until a full disk is tried again.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
+/// Spare chunks are given back when writes have taken none for so long.
+const SPARE_UNUSED_MAX: Duration = Duration::from_millis(500);
 /// How often deadlines are looked at.
 const EXPIRY_PERIOD: Duration = Duration::from_millis(10);
 /// Expiries in memory between two looks at the clock: each asks the filters of all runs.
@@ -65,6 +67,7 @@ impl Memory for Core {
 
 /// Writes sealed memtables as tables, oldest first.
 pub(super) async fn flush_loop(core: Rc<Core>) {
+    let spare = || core.mems.borrow().active.spare_chunks();
     loop {
         let wait = core.flush_work.wait();
         if core.closing.get() || core.stopped.borrow().is_some() {
@@ -72,7 +75,16 @@ pub(super) async fn flush_loop(core: Rc<Core>) {
         }
         match flush_oldest(&core).await {
             Ok(true) => continue,
-            Ok(false) => wait.await,
+            Ok(false) if spare() == 0 => wait.await,
+            Ok(false) => {
+                let before = spare();
+                race(wait, core.io.sleep(SPARE_UNUSED_MAX)).await;
+                if spare() == before && core.mems.borrow().sealed.is_empty() {
+                    while core.mems.borrow_mut().active.free_spare_chunk() {
+                        breathe(&core.io).await;
+                    }
+                }
+            }
             Err(EngineError::DiskFull) => {
                 core.room.flushed(false);
                 core.progress.raise();
@@ -107,6 +119,7 @@ async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
     // Reads take what they need out of it within one turn, so nobody else holds it.
     if let Ok(mut table) = Rc::try_unwrap(table) {
         core.keep_flushed(&table).await;
+        core.mems.borrow_mut().active.inherit(&mut table);
         while table.dismantle() {
             breathe(&core.io).await;
         }
