@@ -284,7 +284,7 @@ impl Db<'_> {
                 return self.keys.saw_change(changed);
             }
             self.keys.want(Space::Ranks, key.to_vec());
-            self.keys.load()?;
+            self.load()?;
         }
     }
 

@@ -136,6 +136,12 @@ pub trait Keyspace {
         })
     }
 
+    /// Begins to load nodes that are looked at next.
+    fn prefetch_nodes(&self, _ids: &[u64]) {}
+
+    /// Shows a collection that is kept in memory apart. This is no use of its key, and no answer may depend on it.
+    fn peek_head(&self, _key: &[u8], _show: &mut dyn FnMut(CollectionType, &[u8])) {}
+
     /// Changes a node where it lies in memory: `new` takes the place of some bytes. That is undone if the command does not come to its
     /// end. False: it is to be written whole.
     fn edit_node(&mut self, _id: u64, _place: Range<usize>, _new: &[u8]) -> bool {
@@ -408,6 +414,11 @@ impl Writes {
         self.nodes.rows()
     }
 
+    /// Leaves that later commands will probably need, the nearest first.
+    pub fn next_leaves(&self) -> &[u64] {
+        &self.nodes.next
+    }
+
     /// Nodes were written whole, or changed in place.
     pub fn has_nodes(&self) -> bool {
         self.edits > 0 || !self.nodes().is_empty()
@@ -566,7 +577,7 @@ impl<'a> Db<'a> {
         let mut show = Some(show);
         loop {
             match self.try_look(space, key, &mut show) {
-                Err(Stop::Missing) if show.is_some() => self.keys.load()?,
+                Err(Stop::Missing) if show.is_some() => self.load()?,
                 other => return other,
             }
         }
@@ -621,7 +632,7 @@ impl<'a> Db<'a> {
                 other => other?,
             }
         }
-        if is_missing { self.keys.load() } else { Ok(()) }
+        if is_missing { self.load() } else { Ok(()) }
     }
 
     /// Counts work as so many lookups. Whoever goes through much without looking at keys calls this, so that others are served meanwhile.
@@ -634,7 +645,7 @@ impl<'a> Db<'a> {
         }
         match self.writes.left.checked_sub(cost) {
             Some(left) => self.writes.left = left,
-            None => self.writes.left = self.keys.pause()?,
+            None => self.pause()?,
         }
         Ok(())
     }
@@ -644,6 +655,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// As `work`.
     pub fn pause(&mut self) -> Done {
+        self.writes.nodes.forget_leaves();
         self.writes.left = self.keys.pause()?;
         Ok(())
     }
@@ -653,6 +665,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// `Missing`: the command has to begin anew.
     pub fn load(&mut self) -> Done {
+        self.writes.nodes.forget_leaves();
         self.keys.load()
     }
 

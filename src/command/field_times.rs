@@ -12,7 +12,8 @@ use crate::base::time::WallMs;
 /// See the head of this file.
 #[derive(Debug)]
 pub struct FieldTimes {
-    by_time: SortedSet,
+    /// None: no field has had one. Most hashes are so, and are moved around the quicker for it.
+    by_time: Option<Box<SortedSet>>,
     /// The earliest deadline; 0: no field has one.
     first_ms: WallMs,
     /// So many fields have expired and are not removed yet.
@@ -22,11 +23,11 @@ pub struct FieldTimes {
 
 impl FieldTimes {
     pub fn none() -> FieldTimes {
-        FieldTimes { by_time: SortedSet::empty(), first_ms: 0, due: 0, has_changed: false }
+        FieldTimes { by_time: None, first_ms: 0, due: 0, has_changed: false }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.by_time.is_empty()
+        self.by_time.as_ref().is_none_or(|by_time| by_time.is_empty())
     }
 
     pub fn due(&self) -> u64 {
@@ -42,39 +43,32 @@ impl FieldTimes {
     pub fn read(reader: &mut Reader<'_>) -> Result<FieldTimes, Stop> {
         let mut parts = || Ok((reader.varint()?, reader.varint()?, reader.bytes()?));
         let (_, first_ms, bytes) = parts().map_err(|_: crate::base::codec::Malformed| damaged())?;
-        Ok(FieldTimes { by_time: SortedSet::decode(bytes)?, first_ms, due: 0, has_changed: false })
+        Ok(FieldTimes { by_time: Some(SortedSet::decode(bytes)?.into()), first_ms, due: 0, has_changed: false })
     }
 
     /// Counts what has expired.
     pub fn look(&mut self, db: &mut Db<'_>) -> Result<(), Stop> {
-        if self.first_ms != 0 && self.first_ms <= db.now_ms {
-            self.due = self.by_time.rank(db, (db.now_ms + 1) as f64, b"")?;
+        if let Some(by_time) = self.by_time.as_ref().filter(|_| self.first_ms != 0 && self.first_ms <= db.now_ms) {
+            self.due = by_time.rank(db, (db.now_ms + 1) as f64, b"")?;
         }
         Ok(())
     }
 
     /// After changes, for a hash of so many fields, the expired ones among them.
     pub fn encode(&self, db: &mut Db<'_>, fields: u64, out: &mut Vec<u8>) -> Result<(), Stop> {
-        let first_ms = if self.has_changed { self.end(db, false)? } else { self.first_ms };
-        let gone_ms = if self.by_time.len() == fields { self.end(db, true)? } else { 0 };
+        let by_time = self.by_time.as_ref().ok_or_else(damaged)?;
+        let first_ms = if self.has_changed { end(db, by_time, false)? } else { self.first_ms };
+        let gone_ms = if by_time.len() == fields { end(db, by_time, true)? } else { 0 };
         put_varint(out, gone_ms);
         put_varint(out, first_ms);
-        put_bytes(out, &self.by_time.encode());
+        put_bytes(out, &by_time.encode());
         Ok(())
-    }
-
-    /// The first deadline, or the last.
-    fn end(&self, db: &mut Db<'_>, is_last: bool) -> Result<WallMs, Stop> {
-        let from = if is_last { self.by_time.len().saturating_sub(1) } else { 0 };
-        Ok(self.by_time.range(db, from, 1, is_last)?.first().map_or(0, |(_, ms)| *ms as WallMs))
     }
 
     /// When a field expires; 0: never.
     pub fn get(&self, db: &mut Db<'_>, field: &[u8]) -> Result<WallMs, Stop> {
-        if self.is_empty() {
-            return Ok(0);
-        }
-        Ok(self.by_time.score(db, field)?.map_or(0, |ms| ms as WallMs))
+        let Some(by_time) = &self.by_time else { return Ok(0) };
+        Ok(by_time.score(db, field)?.map_or(0, |ms| ms as WallMs))
     }
 
     /// A field has expired and is still there.
@@ -84,12 +78,13 @@ impl FieldTimes {
 
     /// Gives a field a deadline that lies ahead, or takes it away with 0.
     pub fn set(&mut self, db: &mut Db<'_>, field: &[u8], at_ms: WallMs) -> Result<(), Stop> {
-        let had = if self.is_empty() { None } else { self.by_time.score(db, field)? };
+        let by_time = self.by_time.get_or_insert_with(|| SortedSet::empty().into());
+        let had = by_time.score(db, field)?;
         self.due -= u64::from(had.is_some_and(|had| self.due > 0 && had as WallMs <= db.now_ms));
         match (had, at_ms) {
             (None, 0) => return Ok(()),
-            (Some(had), 0) => self.by_time.remove(db, field, had)?,
-            (had, at_ms) => self.by_time.put(db, field, at_ms as f64, had)?,
+            (Some(had), 0) => by_time.remove(db, field, had)?,
+            (had, at_ms) => by_time.put(db, field, at_ms as f64, had)?,
         }
         self.has_changed = true;
         Ok(())
@@ -97,27 +92,35 @@ impl FieldTimes {
 
     /// Up to `count` fields that have expired.
     pub fn expired(&self, db: &mut Db<'_>, count: u64) -> Result<Vec<Vec<u8>>, Stop> {
-        Ok(self.by_time.range(db, 0, count.min(self.due), false)?.into_iter().map(|(field, _)| field).collect())
+        let Some(by_time) = &self.by_time else { return Ok(Vec::new()) };
+        Ok(by_time.range(db, 0, count.min(self.due), false)?.into_iter().map(|(field, _)| field).collect())
     }
 
     /// All fields with their deadlines.
     pub fn all(&self, db: &mut Db<'_>) -> Result<Vec<(Vec<u8>, f64)>, Stop> {
-        self.by_time.range(db, 0, self.by_time.len(), false)
+        self.by_time.as_ref().map_or(Ok(Vec::new()), |by_time| by_time.range(db, 0, by_time.len(), false))
     }
 
     /// Made of all at once.
     pub fn build(db: &mut Db<'_>, times: Vec<(Vec<u8>, f64)>) -> Result<FieldTimes, Stop> {
-        Ok(FieldTimes { by_time: SortedSet::build(db, times)?, has_changed: true, ..FieldTimes::none() })
+        Ok(FieldTimes { by_time: Some(SortedSet::build(db, times)?.into()), has_changed: true, ..FieldTimes::none() })
     }
 
     /// The same with nodes of its own.
     pub fn copied(self, db: &mut Db<'_>) -> Result<FieldTimes, Stop> {
-        Ok(FieldTimes { by_time: self.by_time.copied(db)?, ..self })
+        let by_time = self.by_time.map(|by_time| by_time.copied(db)).transpose()?;
+        Ok(FieldTimes { by_time: by_time.map(Box::new), ..self })
     }
 
     pub fn roots(&self) -> Vec<(u64, u8)> {
-        self.by_time.roots()
+        self.by_time.as_ref().map_or(Vec::new(), |by_time| by_time.roots())
     }
+}
+
+/// The first deadline, or the last.
+fn end(db: &mut Db<'_>, by_time: &SortedSet, is_last: bool) -> Result<WallMs, Stop> {
+    let from = if is_last { by_time.len().saturating_sub(1) } else { 0 };
+    Ok(by_time.range(db, from, 1, is_last)?.first().map_or(0, |(_, ms)| *ms as WallMs))
 }
 
 /// When a hash is gone because its last field expires, and when its first one does, as `FieldTimes::encode` wrote it; 0: never.

@@ -3,6 +3,7 @@
 //! `table` has a row for each command. `db` is what a command sees and writes. `collection` and `tree` say how hashes, sets, sorted sets
 //! and lists are stored, from a few bytes in their key's own cell to millions of members. The rest is a file for each group of commands.
 
+pub mod ahead;
 pub mod bits;
 pub mod boards;
 pub mod collection;

@@ -12,6 +12,8 @@ const NODE_COST: u32 = 8;
 const CHANGE_BYTES: usize = 120;
 /// Nodes that are searched one by one before there is an index.
 const LISTED_MAX: usize = 32;
+/// Leaves that are remembered: one for each command of a pipeline's bundle, and one more.
+const LEAVES_MAX: usize = 17;
 
 /// What becomes of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +21,12 @@ pub struct NodeWrite {
     pub id: u64,
     /// None: it goes.
     pub bytes: Option<Vec<u8>>,
+    /// It will not change for a long time, so memory need not keep it.
+    pub is_full: bool,
 }
+
+/// A tree by its highest node, and a place in it.
+pub(super) type Spot = (u64, u64);
 
 /// The nodes that a command has written, in the order in which they were first written.
 #[derive(Debug, Default)]
@@ -27,6 +34,10 @@ pub struct NodeWrites {
     rows: Vec<NodeWrite>,
     /// By their numbers: the place of each row.
     index: HashTable<u32>,
+    /// Leaves that were found since a node was last written whole, which every change of a tree's form does.
+    leaves: Vec<(Spot, u64)>,
+    /// See `Writes::next_leaves`.
+    pub(super) next: Vec<u64>,
 }
 
 /// Numbers are those of a clock: no client chooses them.
@@ -43,6 +54,13 @@ impl NodeWrites {
     pub(super) fn clear(&mut self) {
         self.rows.clear();
         self.index.clear();
+        self.next.clear();
+        self.forget_leaves();
+    }
+
+    /// A tree may have changed its form.
+    pub(super) fn forget_leaves(&mut self) {
+        self.leaves.clear();
     }
 
     /// As `Writes::dismantle`.
@@ -155,7 +173,26 @@ impl Db<'_> {
     }
 
     pub fn put_node(&mut self, id: u64, bytes: Vec<u8>) {
-        self.write_node(NodeWrite { id, bytes: Some(bytes) });
+        self.write_node(NodeWrite { id, bytes: Some(bytes), is_full: false });
+    }
+
+    /// Stores a leaf that is full, and lets memory forget it.
+    pub(super) fn close_leaf(&mut self, id: u64) -> Done {
+        let bytes = self.see_node(id, |bytes| Ok(bytes.to_vec()))?;
+        self.write_node(NodeWrite { id, bytes: Some(bytes), is_full: true });
+        Ok(())
+    }
+
+    /// The leaf that has a spot, if it was found before.
+    pub(super) fn known_leaf(&self, spot: Spot) -> Option<u64> {
+        self.writes.nodes.leaves.iter().find(|(known, _)| *known == spot).map(|(_, leaf)| *leaf)
+    }
+
+    pub(super) fn remember_leaf(&mut self, spot: Spot, leaf: u64) {
+        let leaves = &mut self.writes.nodes.leaves;
+        leaves.truncate(LEAVES_MAX - 1);
+        leaves.reserve_exact(LEAVES_MAX - leaves.len());
+        leaves.push((spot, leaf));
     }
 
     pub fn add_node(&mut self, bytes: Vec<u8>) -> u64 {
@@ -165,10 +202,11 @@ impl Db<'_> {
     }
 
     pub fn drop_node(&mut self, id: u64) {
-        self.write_node(NodeWrite { id, bytes: None });
+        self.write_node(NodeWrite { id, bytes: None, is_full: false });
     }
 
     fn write_node(&mut self, write: NodeWrite) {
+        self.writes.nodes.forget_leaves();
         let new = len(&write);
         let had = self.writes.nodes.put(write).map(|write| len(&write));
         self.writes.wrote_node(new, had);

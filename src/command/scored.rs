@@ -69,6 +69,11 @@ impl SortedSet {
         [Some(&self.by_score), self.by_member.as_ref()].into_iter().flatten().filter_map(Tree::root).collect()
     }
 
+    /// The tree from members to scores, where there is one.
+    pub(super) fn into_members(self) -> Option<Tree> {
+        self.by_member
+    }
+
     /// The same with nodes of its own.
     pub fn copied(mut self, db: &mut Db<'_>) -> Result<SortedSet, Stop> {
         let by_score = if self.stores_order() { self.by_score.copied(db)? } else { self.ordered(db)? };

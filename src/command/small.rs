@@ -1,6 +1,7 @@
 //! The most frequent commands of hashes and sets, made short where all elements lie in the key's own cell: they are read where they lie,
 //! and changed with one copy. Other collections take the way of `members`, which gives the same answers and the same bytes.
 
+use super::ahead::tree_of;
 use super::collection::{HASH, LAYOUT, SET};
 use super::db::{Db, Done, Stop};
 use super::members::Members;
@@ -44,7 +45,6 @@ impl<'a> Small<'a> {
     }
 }
 
-#[expect(clippy::large_enum_variant, reason = "it lives for a moment, and a box would cost each command an allocation")]
 enum Opened<R> {
     /// What came of a small one, and when its key expires.
     Small(R, WallMs),
@@ -70,9 +70,15 @@ fn open<R>(
 
 /// Shows the value of a field; of a member, nothing. None: there is no such element.
 pub fn get(db: &mut Db<'_>, (key, of): (&[u8], CollectionType), first: &[u8], mut show: impl FnMut(Option<&[u8]>)) -> Done {
-    let opened = open(db, (key, of), |small| small.find(first).map(|item| show(item.map(|item| item.second))).map(Some))?;
-    if let Opened::Other(members) = opened {
-        show(members.get(db, first)?.as_deref());
+    let seen = db.see_collection(key, of, |bytes, deadline_ms| match Small::of(of, bytes) {
+        Some(small) => small.find(first).map(|item| show(item.map(|item| item.second))).map(|()| None),
+        None => Ok(Some(tree_of(of, bytes).ok_or_else(|| (bytes.to_vec(), deadline_ms)))),
+    })?;
+    match seen.transpose()? {
+        None => show(None),
+        Some(None) => {}
+        Some(Some(Ok(tree))) => tree.see(db, first, show)?,
+        Some(Some(Err(stored))) => show(Members::of_stored(db, of, Some(stored))?.get(db, first)?.as_deref()),
     }
     Ok(())
 }

@@ -109,6 +109,8 @@ pub struct Row {
     /// It has several words, each with a row of its own (`super::words`).
     pub has_words: bool,
     pub is_noscript: bool,
+    /// The place at which it usually names an element of its key's hash, set or sorted set; 0: none.
+    pub element: u8,
 }
 
 impl Row {
@@ -145,6 +147,9 @@ impl Row {
 
 /// Commands that are quick though Redis does not call them so.
 const QUICK: &str = "del getrange hgetall lindex lset psetex set setbit setex";
+/// Commands that name an element behind their key, and those that name it behind a number.
+const WITH_ELEMENT: &str = "hdel hexists hget hincrby hincrbyfloat hmget hmset hset hsetnx sadd sismember srem zrank zrem zrevrank zscore";
+const WITH_SCORE: &str = "zadd zincrby";
 /// Commands that have several words.
 const WITH_WORDS: &str = "acl client cluster command config function latency memory module object pubsub script slowlog xgroup xinfo";
 
@@ -180,6 +185,7 @@ pub(super) const fn row(
         is_noscript,
         is_quick,
         has_words,
+        element: 2 * has_word(WITH_ELEMENT, name) as u8 + 3 * has_word(WITH_SCORE, name) as u8,
     }
 }
 

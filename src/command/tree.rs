@@ -18,8 +18,8 @@ use crate::base::bytes::replace;
 use crate::base::checksum::hash64;
 use crate::base::codec::{Reader, put_bytes, put_varint};
 use crate::base::prefetch::prefetch_lines;
-use std::cell::Cell;
 use std::ops::Range;
+pub(super) use way::Descent;
 use way::{Change, Way, head_of, is_above};
 
 mod build;
@@ -38,6 +38,8 @@ const COUNTING_BRANCH_BYTES_MAX: usize = 640;
 const SPARSE_PART: usize = 4;
 /// Leaves that are asked for together when one is missing.
 const AHEAD: usize = 64;
+/// Leaves of a queue that are read ahead of the one that is popped.
+const POPPED_AHEAD: usize = 16;
 const PLACE_BITS: u32 = 52;
 /// How many places items of a hashed tree may have.
 pub const PLACES: u64 = 1 << PLACE_BITS;
@@ -74,8 +76,6 @@ pub struct Tree {
     len: u64,
     height: u8,
     root: Root,
-    /// Where the last item was looked for in a hashed tree, and the leaf that has that place: who looks at an item often changes it next.
-    looked: Cell<Option<(u64, u64)>>,
 }
 
 /// Both strings of an item.
@@ -138,10 +138,11 @@ impl<'a> Items<'a> {
     }
 }
 
-/// Whether two strings are the same. Names of one collection mostly have equal lengths, and differ at their ends.
+/// Whether two strings are the same. Names of one collection mostly have equal lengths, and differ at their ends. Empty ones have no
+/// memory, for which glibc's `memcmp` takes a hundred nanoseconds.
 #[inline]
 pub fn is_same(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.last_chunk::<8>() == other.last_chunk::<8>() && one == other
+    one.len() == other.len() && one.last_chunk::<8>() == other.last_chunk::<8>() && (one.is_empty() || one == other)
 }
 
 pub fn put_item(out: &mut Vec<u8>, shape: Shape, first: &[u8], second: &[u8]) {
@@ -250,9 +251,13 @@ impl<'a> Children<'a> {
     }
 }
 
-/// The numbers of a branch's children: for who removes them.
+/// The numbers of a branch's children.
 pub fn child_ids(branch: &[u8]) -> Result<Vec<u64>, Stop> {
-    Ok(Children::new(branch).all()?.into_iter().map(|child| child.id).collect())
+    let (mut children, mut ids) = (Children::new(branch), Vec::with_capacity(branch.len() / size_of::<u64>()));
+    while let Some(child) = children.next_child()? {
+        ids.push(child.id);
+    }
+    Ok(ids)
 }
 
 /// A leaf of a hashed tree, and the places from the first that is its own up to the first behind.
@@ -269,11 +274,13 @@ enum Target<'a> {
     /// In a hashed tree.
     Place(u64),
     Position(u64),
+    /// Behind the last item.
+    End,
 }
 
 impl Tree {
     pub fn new(shape: Shape) -> Tree {
-        Tree { shape, len: 0, height: 0, root: Root::Leaf(Vec::new()), looked: Cell::default() }
+        Tree { shape, len: 0, height: 0, root: Root::Leaf(Vec::new()) }
     }
 
     pub fn decode(shape: Shape, bytes: &[u8]) -> Result<Tree, Stop> {
@@ -287,7 +294,7 @@ impl Tree {
             0 => Root::Leaf(reader.take(reader.rest().len()).map_err(|_| damaged())?.to_vec()),
             _ => Root::Node(u64::from_be_bytes(reader.array().map_err(|_| damaged())?)),
         };
-        Ok(Tree { shape, len, height, root, looked: Cell::default() })
+        Ok(Tree { shape, len, height, root })
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -354,7 +361,6 @@ impl Tree {
     /// A leaf has changed, and has so many items more or fewer: it is stored, divided, joined with its neighbour or dropped, and so are the
     /// branches above it.
     fn store(&mut self, db: &mut Db<'_>, mut way: Way, leaf: Vec<u8>, more: i64) -> Result<(), Stop> {
-        self.looked.take();
         self.len = self.len.wrapping_add_signed(more);
         let Some(id) = way.id else { return self.store_root_leaf(db, leaf) };
         if way.steps.is_empty() && leaf.len() <= ROOT_BYTES_MAX / 2 {
@@ -493,8 +499,13 @@ impl Tree {
 
     /// An item's second string.
     pub fn get(&self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+        self.see(db, first, |second| second.map(<[u8]>::to_vec))
+    }
+
+    /// Shows the same where it lies.
+    pub fn see<R>(&self, db: &mut Db<'_>, first: &[u8], show: impl FnOnce(Option<&[u8]>) -> R) -> Result<R, Stop> {
         self.look(db, Target::Key(first), |leaf, _| {
-            Ok(Items::new(leaf, self.shape).find(|item| is_same(item.first, first))?.map(|item| item.second.to_vec()))
+            Ok(show(Items::new(leaf, self.shape).find(|item| is_same(item.first, first))?.map(|item| item.second)))
         })
     }
 
@@ -516,7 +527,7 @@ impl Tree {
             }
             Ok((place, before, leaf.len()))
         })?;
-        if before.as_deref() == Some(second) {
+        if before.as_ref().is_some_and(|before| is_same(before, second)) {
             return Ok(before);
         }
         self.put_at(db, way, (place, len), (first, second), before.is_none())?;
@@ -525,7 +536,7 @@ impl Tree {
 
     /// Adds an item to a sorted tree in which all others lie before it. Nothing is searched.
     pub fn append(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<(), Stop> {
-        let way = self.way(db, Target::Position(self.len))?;
+        let way = self.way(db, Target::End)?;
         let len = match (way.id, self.leaf_bytes()) {
             (Some(id), _) => db.see_node(id, |leaf| Ok(leaf.len()))?,
             (None, leaf) => leaf.ok_or_else(damaged)?.len(),
@@ -553,7 +564,8 @@ impl Tree {
     }
 
     /// The last leaf of a sorted tree is full. The next item, which begins with `first`, gets one of its own.
-    fn begin_leaf(&mut self, db: &mut Db<'_>, mut way: Way, first: &[u8], item: Vec<u8>) -> Result<(), Stop> {
+    fn begin_leaf(&mut self, db: &mut Db<'_>, way: Way, first: &[u8], item: Vec<u8>) -> Result<(), Stop> {
+        let mut way = self.with_steps(db, way)?;
         let from = self.see_leaf(db, &way, |leaf| {
             let (mut items, mut last) = (Items::new(leaf, self.shape), None);
             while let Some(item) = items.next_item()? {
@@ -563,6 +575,9 @@ impl Tree {
         })?;
         let (id, len) = (way.id.ok_or_else(damaged)?, way.steps.last().map_or(self.len, |step| step.len));
         let here = Child { id, len, from: way.steps.last_mut().map_or(Ok(Vec::new()), |step| Ok::<_, Stop>(step.taken(db)?.from))? };
+        if self.leaf_bytes_max() == ROW_LEAF_BYTES_MAX {
+            db.close_leaf(id)?;
+        }
         self.len += 1;
         let next = Child { id: db.add_node(item), len: 1, from };
         self.replace(db, way.steps, Change::Children(vec![here, next]))
@@ -611,7 +626,8 @@ impl Tree {
     /// `new` takes the place of some bytes of a leaf, which has so many. With that it has `more` items, or fewer.
     fn splice(&mut self, db: &mut Db<'_>, way: Way, (place, len): (Range<usize>, usize), new: &[u8], more: i64) -> Result<(), Stop> {
         let len = len - place.len() + new.len();
-        let least = if way.steps.is_empty() && !way.is_short { ROOT_BYTES_MAX / 2 + 1 } else { self.leaf_bytes_max() / SPARSE_PART };
+        let least =
+            if way.steps.is_empty() && way.skipped.is_none() { ROOT_BYTES_MAX / 2 + 1 } else { self.leaf_bytes_max() / SPARSE_PART };
         if let Some(id) = way.id
             && (least..=self.leaf_bytes_max()).contains(&len)
         {
@@ -626,10 +642,7 @@ impl Tree {
             (None, Root::Node(_)) => return Err(damaged()),
             (Some(id), _) => db.node(id)?,
         };
-        let way = match self.looked.take() {
-            Some((place, _)) if way.is_short => self.way(db, Target::Place(place))?,
-            _ => way,
-        };
+        let way = self.with_steps(db, way)?;
         replace(&mut leaf, place, new);
         self.store(db, way, leaf, more)
     }
@@ -709,6 +722,13 @@ impl Tree {
             (None, Root::Node(_)) => return Err(damaged()),
             (Some(id), _) => {
                 let leaf = db.node(id)?;
+                if let Some(above) = way.steps.last() {
+                    let mut ids = db.see_node(above.id, child_ids)?;
+                    if !is_front {
+                        ids.reverse();
+                    }
+                    db.writes.nodes.next = ids.into_iter().skip(1).take(POPPED_AHEAD).collect();
+                }
                 db.drop_node(id);
                 self.replace(db, way.steps, Change::Children(Vec::new()))?;
                 leaf
@@ -867,7 +887,7 @@ impl Tree {
             Root::Leaf(leaf) => Root::Leaf(leaf.clone()),
             Root::Node(id) => Root::Node(copy_node(db, *id, self.height)?),
         };
-        Ok(Tree { root, looked: Cell::default(), ..self.clone() })
+        Ok(Tree { root, ..self.clone() })
     }
 }
 

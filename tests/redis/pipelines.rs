@@ -103,6 +103,46 @@ fn requests_that_come_together_are_answered_as_those_that_come_alone() {
     }
 }
 
+/// Leaves hold a few such elements, so they are divided and joined between the commands of a bundle.
+fn on_large_collection(prng: &mut Prng, at: u64, is_growing: bool, is_write: bool) -> String {
+    let (name, value) = (format!("{}{}", "m".repeat(60), prng.below(200)), "v".repeat(prng.below(200) as usize + 1));
+    match (is_write, is_growing != prng.one_in(8), prng.below(4)) {
+        (false, _, 0) => format!("sismember set {name}"),
+        (false, _, 1) => format!("hget hash {name}"),
+        (false, _, 2) => format!("zrank board {name}"),
+        (false, ..) => format!("xrevrange stream {at} - count 2"),
+        (_, true, 0) => format!("sadd set {name}"),
+        (_, true, 1) => format!("hset hash {name} {value}"),
+        (_, true, 2) => format!("zincrby board {} {name}", prng.below(9)),
+        (_, true, _) => format!("xadd stream {at} field {value}"),
+        (_, false, 0) => format!("srem set {name}"),
+        (_, false, 1) => format!("hdel hash {name}"),
+        (_, false, 2) => format!("zrem board {name}"),
+        (_, false, _) => format!("xdel stream {}", at.saturating_sub(prng.below(40))),
+    }
+}
+
+#[test]
+fn commands_that_come_together_find_their_leaves_while_trees_grow_and_shrink() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &["--redis-durability", "interval"]);
+    let (mut together, mut alone, mut prng) = (Typed::connect(node.redis), Typed::connect(node.redis), Prng::new(7));
+    assert_eq!(alone.ask("select 1"), "+OK");
+    for round in 0..200 {
+        let (is_growing, is_write) = (round / 40 % 2 == 0, round % 4 != 3);
+        let lines: Vec<String> = (1..=48).map(|at| on_large_collection(&mut prng, 48 * round + at, is_growing, is_write)).collect();
+        let answers: Vec<String> = lines.iter().map(|line| alone.ask(line)).collect();
+        assert_eq!(together.ask_all(&lines), answers, "{lines:?}");
+    }
+    let look = ["sort set alpha", "hgetall hash", "zrange board 0 -1 withscores", "xrange stream - +"].map(str::to_owned);
+    let all = alone.ask_all(&look);
+    assert_eq!(together.ask("config set appendfsync always"), "+OK");
+    assert_eq!(together.ask("set last 1"), "+OK");
+    node.kill();
+    let node = Node::start(&folder.data(), &[]);
+    assert_eq!(Typed::connect(node.redis).ask_all(&look), all, "after kill -9");
+}
+
 #[test]
 fn scripts_of_a_pipeline_are_counted_each_with_their_errors() {
     let folder = Folder::new();

@@ -2,6 +2,9 @@
 
 use super::Memory;
 use crate::base::prng::Prng;
+use crate::command::db::Db;
+use crate::command::lists::{lpop, rpop};
+use crate::wire::resp::{Answer, OwnedArgs};
 
 fn command(prng: &mut Prng, at: u64) -> String {
     let value = format!("{}{at}", "v".repeat(prng.below(300) as usize));
@@ -33,4 +36,28 @@ fn a_queue_in_memory_gives_no_other_answer() {
         }
     }
     assert!(kept.collections < written.collections / 2, "{} and {} were written", kept.collections, written.collections);
+}
+
+#[test]
+fn a_pop_names_the_leaves_that_are_taken_next() {
+    for is_front in [true, false] {
+        let mut memory = Memory { is_warm: true, ..Memory::default() };
+        (0..400).for_each(|_| drop(memory.ask(&format!("rpush q {}", "v".repeat(200)))));
+        let (mut taken, mut named) = (Vec::new(), Vec::new());
+        while memory.ask("exists q") == ":1" {
+            let pop = |db: &mut Db<'_>| {
+                let mut args = OwnedArgs::default();
+                [b"pop", &b"q"[..]].into_iter().for_each(|word| args.push(word));
+                let run = if is_front { lpop } else { rpop };
+                run(db, args.args(), &mut Answer { out: &mut Vec::new(), is_resp3: false })?;
+                Ok((db.writes.nodes().iter().find(|node| node.bytes.is_none()).map(|node| node.id), db.writes.next_leaves().to_vec()))
+            };
+            if let (Some(leaf), next) = memory.run(1, pop).unwrap() {
+                taken.push(leaf);
+                named.push(next);
+            }
+        }
+        assert_eq!(named[0].len(), 16);
+        assert!(named.iter().enumerate().all(|(at, next)| taken[at + 1..].starts_with(next)), "{taken:?}, {named:?}");
+    }
 }

@@ -1,11 +1,15 @@
 //! The way through a tree to a leaf, and back up with a change.
 
 use super::super::db::{Db, Stop, damaged};
+use super::super::nodes::Spot;
 use super::{Child, Children, Order, Root, Seen, Target, Tree, divide_branch, place_of, put_child};
 use crate::base::bytes::replace;
 use crate::base::codec::put_varint;
 use crate::base::prefetch::prefetch_lines;
 use std::ops::Range;
+
+/// What stands for `Target::End` among places.
+const END: u64 = u64::MAX;
 
 /// The child of a branch that leads on.
 struct Taken {
@@ -82,6 +86,10 @@ fn hashed_child(branch: &[u8], place: &[u8]) -> Option<usize> {
     }
 }
 
+fn target_at(place: u64) -> Target<'static> {
+    if place == END { Target::End } else { Target::Place(place) }
+}
+
 /// The first eight bytes of a string, as a number.
 #[inline]
 pub(super) fn head_of(string: &[u8]) -> Option<u64> {
@@ -103,8 +111,42 @@ pub(super) struct Way {
     /// None: it is the root, in the key's cell.
     pub(super) id: Option<u64>,
     pub(super) before: u64,
-    /// The steps were left out, since a leaf of a hashed tree mostly changes alone.
-    pub(super) is_short: bool,
+    /// The steps to this place were left out, since the leaf was known. It mostly changes alone.
+    pub(super) skipped: Option<u64>,
+}
+
+/// A lookup in a hashed tree that goes down one node at a time.
+pub struct Descent {
+    spot: Spot,
+    node: u64,
+    height: u8,
+}
+
+impl Descent {
+    /// None: the tree has no nodes.
+    pub fn begin(tree: &Tree, first: &[u8]) -> Option<Descent> {
+        tree.root().map(|(root, height)| Descent { spot: (root, place_of(first)), node: root, height })
+    }
+
+    /// The node at which it is.
+    pub fn node(&self) -> u64 {
+        self.node
+    }
+
+    /// False: it has ended. If it was at its leaf, that is remembered.
+    pub fn step(&mut self, db: &mut Db<'_>) -> bool {
+        if self.height <= 1 {
+            db.remember_leaf(self.spot, self.node);
+            return false;
+        }
+        let (mut child, place) = (None, self.spot.1.to_be_bytes());
+        let seen = db.keys.node(self.node, &mut |branch| {
+            child = branch.and_then(|branch| head_of(&branch[hashed_child(branch, &place)?..]));
+        });
+        let Some(child) = child.filter(|_| seen.is_ok()) else { return false };
+        (self.node, self.height) = (child, self.height - 1);
+        true
+    }
 }
 
 impl Way {
@@ -131,6 +173,7 @@ impl Tree {
             let is_behind = match target {
                 Target::Key(key) => is_above(child.from, key, head),
                 Target::Position(position) => before + sum > position,
+                Target::End => false,
                 // It was made a key.
                 Target::Place(_) => return Err(damaged()),
             };
@@ -153,18 +196,23 @@ impl Tree {
 
     /// Shows the leaf that has the target, or would have it, and how many items lie before.
     pub(super) fn look<R>(&self, db: &mut Db<'_>, target: Target<'_>, show: impl FnOnce(&[u8], u64) -> Result<R, Stop>) -> Result<R, Stop> {
-        let mut id = match &self.root {
+        let root = match &self.root {
             Root::Leaf(leaf) => return show(leaf, 0),
             Root::Node(id) => *id,
         };
         let place = self.place_in(target);
-        let target = place.as_ref().map_or(target, |place| Target::Key(place));
-        let (mut before, mut total) = (0, self.len);
+        if let Some(leaf) = place.and_then(|place| db.known_leaf((root, place))) {
+            return db.see_node(leaf, |leaf| show(leaf, 0));
+        }
+        let key = place.map(u64::to_be_bytes);
+        let target = key.as_ref().map_or(target, |key| Target::Key(key));
+        let (mut id, mut before, mut total) = (root, 0, self.len);
         for _ in 1..self.height {
             let taken = db.see_node(id, |branch| self.choose(branch, target, (before, total)))?;
             (id, before, total) = (taken.id, before + taken.before, taken.len);
         }
-        self.looked.set(place.map(|place| (u64::from_be_bytes(place), id)));
+        // A command that looks at an item often changes it next.
+        place.into_iter().for_each(|place| db.remember_leaf((root, place), id));
         db.see_node(id, |leaf| {
             prefetch_lines(leaf);
             show(leaf, before)
@@ -172,27 +220,38 @@ impl Tree {
     }
 
     /// What stands for a key in the branches of a hashed tree.
-    fn place_in(&self, target: Target<'_>) -> Option<[u8; 8]> {
+    fn place_in(&self, target: Target<'_>) -> Option<u64> {
         match target {
-            Target::Key(key) if self.shape.order == Order::Hashed => Some(place_of(key).to_be_bytes()),
-            Target::Place(place) => Some(place.to_be_bytes()),
+            Target::Key(key) if self.shape.order == Order::Hashed => Some(place_of(key)),
+            Target::Place(place) => Some(place),
             _ => None,
         }
     }
 
-    /// The way to that leaf: for a change.
+    /// The way to that leaf: for a change. It may lack its steps where a change of the leaf changes no count above it.
     pub(super) fn way(&self, db: &mut Db<'_>, target: Target<'_>) -> Result<Way, Stop> {
-        let mut id = match &self.root {
-            Root::Leaf(_) => return Ok(Way { steps: Vec::new(), id: None, before: 0, is_short: false }),
-            Root::Node(id) => *id,
-        };
-        let place = self.place_in(target);
-        if let (Some(place), Some((looked, leaf))) = (place, self.looked.get())
-            && looked == u64::from_be_bytes(place)
-        {
-            return Ok(Way { steps: Vec::new(), id: Some(leaf), before: 0, is_short: self.height > 1 });
+        let Root::Node(root) = self.root else { return Ok(Way { steps: Vec::new(), id: None, before: 0, skipped: None }) };
+        let place = if matches!(target, Target::End) { Some(END) } else { self.place_in(target) };
+        let Some(place) = place.filter(|_| self.height > 1) else { return self.descend(db, root, target) };
+        if let Some(leaf) = db.known_leaf((root, place)) {
+            return Ok(Way { steps: Vec::new(), id: Some(leaf), before: 0, skipped: Some(place) });
         }
-        let target = place.as_ref().map_or(target, |place| Target::Key(place));
+        let way = self.descend(db, root, target_at(place))?;
+        way.id.into_iter().for_each(|leaf| db.remember_leaf((root, place), leaf));
+        Ok(way)
+    }
+
+    /// The same way with all of its steps.
+    pub(super) fn with_steps(&self, db: &mut Db<'_>, way: Way) -> Result<Way, Stop> {
+        match (way.skipped, &self.root) {
+            (Some(place), Root::Node(root)) => self.descend(db, *root, target_at(place)),
+            _ => Ok(way),
+        }
+    }
+
+    fn descend(&self, db: &mut Db<'_>, mut id: u64, target: Target<'_>) -> Result<Way, Stop> {
+        let key = self.place_in(target).map(u64::to_be_bytes);
+        let target = key.as_ref().map_or(target, |key| Target::Key(key));
         let (mut steps, mut before, mut total) = (Vec::with_capacity(usize::from(self.height)), 0, self.len);
         for _ in 1..self.height {
             let taken = db.see_node(id, |branch| self.choose(branch, target, (before, total)))?;
@@ -200,7 +259,7 @@ impl Tree {
             steps.push(Step { id, copy: None, len_bytes, child, count, len, total: self.counted(total), is_last });
             (id, before, total) = (next, before + below, len);
         }
-        Ok(Way { steps, id: Some(id), before, is_short: false })
+        Ok(Way { steps, id: Some(id), before, skipped: None })
     }
 
     /// The children of a branch with `total` items.

@@ -117,8 +117,8 @@ impl Partition {
         for node in writes.nodes() {
             let name = Name::node(self.volume, node.id);
             match &node.bytes {
-                Some(bytes) => kept.replace_node(name, bytes, seq, turn.next),
-                None => kept.remove(name),
+                Some(bytes) if !node.is_full => kept.replace_node(name, bytes, seq, turn.next),
+                _ => kept.remove(name),
             }
         }
         // A collection that changes nodes is a large one. What smaller ones hold is written whole each time.

@@ -34,6 +34,7 @@ impl Partition {
         } else {
             Receipt::FULFILLED
         };
+        self.read_ahead(computed.writes.next_leaves());
         self.tell(computed, receipt);
         Ok(receipt)
     }
@@ -143,6 +144,9 @@ impl Partition {
     /// Writes were stored: of their keys it is known that they are there, and were used.
     fn note(&self, rows: &[Write], version: Version, has_new: bool) {
         let now_ms = hlc_ms(version.hlc());
+        if has_new && rows.len() > 1 {
+            self.shared.counts.prefetch(self.volume, rows);
+        }
         for write in rows.iter().filter(|write| write.space == Space::Keys) {
             if has_new && write.new != New::Parts {
                 self.shared.counts.wrote(self.volume, write, now_ms);

@@ -179,6 +179,13 @@ impl Counts {
         self.samples.borrow().iter().map(bytes).sum()
     }
 
+    /// Loads the entries of keys that `wrote` is told of next. Lookups in a row wait for memory together.
+    pub fn prefetch(&self, database: u8, writes: &[Write]) {
+        let (sample, filter) = (&self.samples.borrow()[usize::from(database)], self.filters[usize::from(database)].get());
+        let hashes = writes.iter().filter(|write| write.new != New::Parts).map(|write| hash64(&write.key));
+        std::hint::black_box(hashes.filter(|hash| hash >> SLOT_BITS < filter && sample.deadlines.contains_key(hash)).count());
+    }
+
     /// A write to a key of a database was stored.
     pub fn wrote(&self, database: u8, write: &Write, now_ms: WallMs) {
         let deadline = if write.new == New::Absent { None } else { Some(write.deadline_ms) };

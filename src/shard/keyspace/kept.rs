@@ -243,6 +243,12 @@ impl Kept {
         }
     }
 
+    /// The same for nodes.
+    pub fn prefetch_nodes(&self, volume: u8, ids: &[u64]) {
+        let short = ids.iter().filter_map(|id| self.find(Name::node(volume, *id))).filter(|part| part.bytes.len() <= FULL_LEAF_BYTES);
+        short.for_each(|part| prefetch_lines(&part.bytes));
+    }
+
     /// A head whose last changes the engine lacks.
     pub fn open_head(&self, volume: u8, key: &[u8]) -> Option<Head<'_>> {
         let part = if self.heads == 0 { None } else { self.find(self.name_of_head(volume, key)) };

@@ -12,7 +12,7 @@
 //! | `long`, `stage`, `scripting` | those that take long; scripts |
 //! | `commit`, `computed`, `audience` | storing what commands came to, and telling of it |
 //! | `kept`, `edit`, `changes`, `replay` | parts of collections in memory, and what is stored of their changes |
-//! | `ranking` | orders of sorted sets in memory |
+//! | `ranking`, `read_ahead` | orders of sorted sets in memory; the next leaves of long queues |
 //! | `turns`, `watchers` | who has a database alone; who watches keys |
 //! | `whole`, `counts` | what concerns all keys; how many there are |
 //! | `room`, `uses`, `evict` | the size of a database and its limit; which keys go |
@@ -39,6 +39,7 @@ pub mod pins;
 pub mod places;
 pub mod program;
 pub mod ranking;
+mod read_ahead;
 mod replay;
 pub mod room;
 pub mod run;

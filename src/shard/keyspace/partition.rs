@@ -38,6 +38,8 @@ pub struct Partition {
     /// Large collections that do.
     ends: Due,
     pub(super) changes: Changes,
+    /// Leaves that are being read ahead.
+    pub(super) reading: RefCell<Vec<u64>>,
 }
 
 impl Partition {
@@ -57,6 +59,7 @@ impl Partition {
             fields: Due::default(),
             ends: Due::default(),
             changes: Changes::default(),
+            reading: RefCell::default(),
         }
     }
 

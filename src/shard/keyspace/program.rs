@@ -85,7 +85,7 @@ impl Program {
         Step { run: self.works[usize::from(work)], args: self.words.args().from(first as usize).first(end - first as usize) }
     }
 
-    pub fn steps(&self, range: Range<usize>) -> impl ExactSizeIterator<Item = Step<'_>> {
+    pub fn steps(&self, range: Range<usize>) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
         range.map(|at| self.step(at))
     }
 }
@@ -105,7 +105,7 @@ impl Portion {
         Portion { range: 0..program.len(), program: Rc::new(program) }
     }
 
-    pub fn steps(&self) -> impl ExactSizeIterator<Item = Step<'_>> {
+    pub fn steps(&self) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
         self.program.steps(self.range.clone())
     }
 }

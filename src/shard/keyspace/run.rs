@@ -11,7 +11,9 @@ use super::stage::Stage;
 use super::view::{Sight, View};
 use crate::base::prng::Prng;
 use crate::base::time::WallMs;
+use crate::command::ahead::find_leaves;
 use crate::command::db::{Class, Db, Done, FIRST_SLICE, Space, Stop, TOO_MUCH, Writes};
+use crate::command::table::Row;
 use crate::command::words::row_of;
 use crate::engine::EngineError;
 use crate::limits::{ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
@@ -50,6 +52,8 @@ pub struct Attempt {
     /// It reads for a client that may see the last durable value of a key to which others write now. Said before each run.
     pub may_be_older: Cell<bool>,
     bundle: Option<Bundle>,
+    /// The bundle's commands name elements of collections.
+    has_elements: bool,
     /// Commands of the bundle that have run.
     pub ran: Cell<usize>,
 }
@@ -58,11 +62,21 @@ impl Attempt {
     pub fn new(partition: &Partition) -> Attempt {
         let io = partition.io();
         let (now_ms, random) = (io.wall_ms(), io.random_u64());
-        Attempt { now_ms, random, pins: RefCell::default(), lease: None, may_be_older: Cell::new(false), bundle: None, ran: Cell::new(0) }
+        Attempt {
+            now_ms,
+            random,
+            pins: RefCell::default(),
+            lease: None,
+            may_be_older: Cell::new(false),
+            bundle: None,
+            has_elements: false,
+            ran: Cell::new(0),
+        }
     }
 
-    pub fn of_bundle(partition: &Partition, bundle: Bundle) -> Attempt {
-        Attempt { bundle: Some(bundle), ..Attempt::new(partition) }
+    pub fn of_bundle(partition: &Partition, bundle: Bundle, rows: &[&Row]) -> Attempt {
+        let has_elements = rows.iter().any(|row| row.element > 0);
+        Attempt { bundle: Some(bundle), has_elements, ..Attempt::new(partition) }
     }
 
     /// What its commands see.
@@ -149,6 +163,15 @@ pub fn is_nothing(answer: &[u8]) -> bool {
     matches!(answer, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
+/// The key and the element of each step that names one.
+fn elements_of<'a>(steps: impl Iterator<Item = Step<'a>>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let mut row: Option<&Row> = None;
+    steps.filter_map(move |Step { args, .. }| {
+        row = row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
+        args.get(1).zip(args.get(row.filter(|row| row.element > 0)?.element.into()))
+    })
+}
+
 /// Tells of keys that a reading command looked for in vain.
 fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
     let Some(row) = row_of(args).filter(|row| row.has_flag("readonly") && row.takes(args.len())) else { return };
@@ -167,7 +190,7 @@ impl Partition {
     /// Nothing has happened yet.
     pub fn run<'a>(
         self: &Rc<Partition>,
-        steps: impl ExactSizeIterator<Item = Step<'a>>,
+        steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
         attempt: &Attempt,
         answer: &mut Answer<'_>,
     ) -> Result<Receipt, Hindrance> {
@@ -189,7 +212,7 @@ impl Partition {
     /// Runs commands up to what they write. On a stage they stop now and then; else one that takes long gives `Hindrance::Long`.
     pub(super) fn compute<'a>(
         &self,
-        steps: impl ExactSizeIterator<Item = Step<'a>>,
+        steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
         attempt: &Attempt,
         stage: Option<&Stage<'_>>,
         answer: &mut Answer<'_>,
@@ -200,6 +223,9 @@ impl Partition {
         // Within one turn, nobody else sees what this changes in place.
         let edits = Edits(shared.clone());
         let mut view = attempt.view(self, stage);
+        if attempt.has_elements && shared.kept.borrow().has_heads() {
+            find_leaves(&mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), elements_of(steps.clone()));
+        }
         let mut scripts_began = None;
         for Step { run, args } in steps {
             let at = answer.out.len();

@@ -6,7 +6,7 @@ use super::partition::Partition;
 use super::pins::{Owned, Pins};
 use super::places::place_of;
 use super::stage::Stage;
-use crate::base::record::Body;
+use crate::base::record::{Body, CollectionType};
 use crate::base::time::WallMs;
 use crate::command::boards::Boards;
 use crate::command::db::{Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stop, Stored as Seen, Use};
@@ -170,6 +170,16 @@ impl Keyspace for View<'_> {
         };
         show(if let New::String(bytes) = new { Some(bytes) } else { None });
         self.saw(*receipt, false)
+    }
+
+    fn prefetch_nodes(&self, ids: &[u64]) {
+        self.partition.shared.kept.borrow().prefetch_nodes(self.partition.volume, ids);
+    }
+
+    fn peek_head(&self, key: &[u8], show: &mut dyn FnMut(CollectionType, &[u8])) {
+        if let Some((head, _)) = self.partition.shared.kept.borrow().head(self.partition.volume, key) {
+            show(head.of, head.bytes);
+        }
     }
 
     fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Seen<'_>)) -> Result<bool, Stop> {

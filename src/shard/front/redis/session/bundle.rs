@@ -94,7 +94,7 @@ impl Session {
         if kind == Bundle::Writes && !shard.may_write(cost()) {
             return 0;
         }
-        let attempt = Attempt::of_bundle(&database, kind);
+        let attempt = Attempt::of_bundle(&database, kind, rows);
         self.may_be_older = kind == Bundle::Reads;
         let done = self.try_steps(&database, Steps::Few(&steps), &attempt, 0);
         self.may_be_older = false;
