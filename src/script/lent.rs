@@ -35,8 +35,8 @@ impl Lent {
     /// Those of the closure; none is lent, or it runs already.
     pub fn call(&self, lua: &Lua, words: Variadic<Value>) -> mlua::Result<Value> {
         let mut pointer = self.0.take().ok_or(mlua::Error::CallbackDestructed)?;
-        // SAFETY: a pointer is here only within `lend`, which borrows the closure alone. It is taken out for the call, so there is no second
-        // reference. A script changes stacks only within this call, so that `lend` is below this frame and has not ended when it returns.
+        // SAFETY: a pointer is here only within `lend`, which borrows the closure alone. It is taken out for the call, so there is no
+        // second reference. A script is suspended only within this call, so that `lend` is on this stack and ends after the call.
         let given = unsafe { pointer.as_mut() }(lua, words);
         self.0.set(Some(pointer));
         given

@@ -163,15 +163,6 @@ pub fn is_nothing(answer: &[u8]) -> bool {
     matches!(answer, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
-/// The key and the element of each step that names one.
-fn elements_of<'a>(steps: impl Iterator<Item = Step<'a>>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-    let mut row: Option<&Row> = None;
-    steps.filter_map(move |Step { args, .. }| {
-        row = row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
-        args.get(1).zip(args.get(row.filter(|row| row.element > 0)?.element.into()))
-    })
-}
-
 /// Tells of keys that a reading command looked for in vain.
 fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
     let Some(row) = row_of(args).filter(|row| row.has_flag("readonly") && row.takes(args.len())) else { return };
@@ -222,11 +213,8 @@ impl Partition {
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         // Within one turn, nobody else sees what this changes in place.
         let edits = Edits(shared.clone());
-        let mut view = attempt.view(self, stage);
-        if attempt.has_elements && shared.kept.borrow().has_heads() {
-            find_leaves(&mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), elements_of(steps.clone()));
-        }
-        let mut scripts_began = None;
+        let (mut view, mut scripts_began) = (attempt.view(self, stage), None);
+        self.look_ahead(attempt, &mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), steps.clone());
         for Step { run, args } in steps {
             let at = answer.out.len();
             if attempt.bundle.is_some() && matches!(run, Work::Script(_)) && scripts_began.is_none() {
@@ -282,6 +270,18 @@ impl Partition {
             return Err(Hindrance::Missing(Vec::new()));
         }
         Ok(Computed { writes, seen: view.seen, ran, edits })
+    }
+
+    /// Finds the leaves that the commands of a bundle need, all together.
+    fn look_ahead<'a>(&self, attempt: &Attempt, db: &mut Db<'_>, steps: impl Iterator<Item = Step<'a>>) {
+        let mut row: Option<&Row> = None;
+        let key_and_element = |Step { args, .. }: Step<'a>| {
+            row = row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
+            args.get(1).zip(args.get(row.filter(|row| row.element > 0)?.element.into()))
+        };
+        if attempt.has_elements && self.shared.kept.borrow().has_heads() {
+            find_leaves(db, steps.filter_map(key_and_element));
+        }
     }
 
     /// What commands write into, and whether somebody wants to hear of keys that they do not find.
