@@ -2,7 +2,8 @@
 //! volume, or it goes on at a machine with another address.
 //!
 //! A node asks the others whether its folder is the newest before it starts, and afterwards those that did not answer (rule M3). Where the
-//! simulated gossip is blocked nobody could answer, so nothing of this happens there.
+//! simulated gossip is blocked nobody could answer, so nothing of this happens there. The others store what they know of it only every two
+//! seconds. If it ran only for moments after the copy and all nodes were down, they may have forgotten that. Then the operator replaces it.
 
 use super::cluster::{CLUSTER, Run, STUCK, VNODES, address, gossip_address, key};
 use super::operator::Mistake;
@@ -37,12 +38,18 @@ pub(super) struct Folders {
     /// Who comes back elsewhere, and how often it still does. Were it all of them, only host names would help.
     moves: Option<(usize, u32)>,
     copy: Option<Copy>,
+    /// The others may know nothing of what the folder that was set back has lost.
+    may_be_forgotten: bool,
 }
 
 struct Copy {
     node: usize,
     disk: DiskImage,
     made: Mono,
+    /// When its node last started, and the longest life that it has had since the copy.
+    started: Option<Mono>,
+    longest_life: Duration,
+    were_all_down: bool,
 }
 
 /// A node that does not know yet whether its folder is the newest.
@@ -69,6 +76,11 @@ impl Run {
 
     /// The node has just fallen.
     pub(super) fn befall_folder(&mut self, node: usize) {
+        if let Some(copy) = &mut self.folders.copy {
+            let life = copy.started.take_if(|_| copy.node == node).map(|started| self.world.now().since(started));
+            copy.longest_life = copy.longest_life.max(life.unwrap_or_default());
+            copy.were_all_down |= self.nodes.iter().all(|node| node.life.is_none());
+        }
         if self.nodes[node].is_dead || !self.operator.all_know_founding() {
             return;
         }
@@ -113,13 +125,15 @@ impl Run {
         match self.folders.copy.take() {
             Some(copy) if copy.node == node && now.since(copy.made) > COPY_AGE_MIN && self.may_lose(&self.operator.known()) => {
                 self.folders.sets_back = false;
+                self.folders.may_be_forgotten = copy.were_all_down && copy.longest_life < COPY_AGE_MIN;
                 self.world.set_disk(machine, copy.disk);
                 self.nodes[node].is_set_back = true;
                 self.note(format!("the folder of node {} is set back by {:?}", node + 1, now.since(copy.made)));
             }
             Some(copy) => self.folders.copy = Some(copy),
             None if self.nodes[node].is_whole() => {
-                self.folders.copy = Some(Copy { node, disk: self.world.copy_disk(machine), made: now });
+                let (disk, longest_life) = (self.world.copy_disk(machine), Duration::ZERO);
+                self.folders.copy = Some(Copy { node, disk, made: now, started: None, longest_life, were_all_down: false });
             }
             None => {}
         }
@@ -129,6 +143,9 @@ impl Run {
     pub(super) fn may_start(&mut self, node: usize) -> bool {
         // The question of its last life has ended with that.
         self.nodes[node].asking = None;
+        if let Some(copy) = self.folders.copy.as_mut().filter(|copy| copy.node == node) {
+            copy.started = Some(self.world.now());
+        }
         if self.air.is_none() || self.setup.planted == Some(Planted::OlderFolderServes) {
             return true;
         }
@@ -172,6 +189,11 @@ impl Run {
         let own_ms = board.and_then(|board| board.first_mark()).unwrap_or(WallMs::MAX);
         match judge(&memories, asking.ceiling_ms, own_ms) {
             Judgement::RunsAt(_) if self.nodes[node].life.is_some() => true,
+            Judgement::Newest if self.nodes[node].is_set_back && self.folders.may_be_forgotten => {
+                self.note(format!("node {} is replaced: nobody remembers what its folder has lost", node + 1));
+                self.bury(node);
+                false
+            }
             Judgement::Newest => {
                 self.nodes[node].asking = Some(asking).filter(|asking| !asking.silent.is_empty());
                 true
