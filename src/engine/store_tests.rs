@@ -503,6 +503,31 @@ fn a_clock_that_falls_back_between_two_lives_stamps_above_all_the_same() {
 }
 
 #[test]
+fn a_clock_that_was_ahead_lets_no_merge_drop_later_values_early() {
+    let world = World::new(5);
+    let machine = world.add_machine(Faults::default());
+    world.set_wall_offset_ms(machine, 3_600_000);
+    let clock = world.clone();
+    let found = on(&world, machine, |io| async move {
+        let (node, _) = Node::open(&io, 1, None).await.unwrap();
+        let engine = &node.engines[0];
+        io.sleep(Duration::from_millis(50)).await;
+        clock.set_wall_offset_ms(machine, 0);
+        io.sleep(Duration::from_millis(50)).await;
+        // Most of the table expires soon, which causes a merge of it alone.
+        let (mut batch, version) = (Batch::new(false), engine.stamp(io.wall_ms()));
+        batch.put_value(key_ref(b"k"), b"v", version, io.wall_ms() + 1_800_000);
+        (0..200u8).for_each(|n| batch.put_value(key_ref(&[n, n]), &[n; 200], version, io.wall_ms() + 1_000));
+        engine.write(&batch).unwrap();
+        engine.flush().await.unwrap();
+        io.sleep(Duration::from_secs(120)).await;
+        engine.compact_all().await.unwrap();
+        engine.read_value(key_ref(b"k"), io.wall_ms()).await.unwrap().map(|value| value.bytes)
+    });
+    assert_eq!(found, Some(Some(b"v".to_vec())));
+}
+
+#[test]
 fn a_full_disk_refuses_writes_takes_deletes_and_recovers_without_a_restart() {
     let world = World::new(3);
     let machine = world.add_machine(Faults::default());
