@@ -119,7 +119,7 @@ fn a_node_runs_without_its_redis_port_where_another_program_has_it() {
     let mut warnings = BufReader::new(local.child.stderr.take().unwrap()).lines();
     assert!(warnings.next().unwrap().unwrap().contains(&format!("port {} is in use, so node 1 serves no Redis clients", port + 79)));
     let mut lines = BufReader::new(local.child.stdout.take().unwrap()).lines();
-    let node = lines.next().expect("its line").unwrap();
+    let node = lines.next().unwrap_or_else(|| panic!("it has ended: {:?}", warnings.by_ref().collect::<Vec<_>>())).unwrap();
     assert!(node.contains(&format!("native=127.0.0.1:{port} ")) && !node.contains("redis="), "{node}");
     assert_eq!(lines.next().unwrap().unwrap(), "ready");
     assert_eq!(local.ask(1, &["put", "greeting", "hello"]).code, 0);
