@@ -11,6 +11,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 /// What should come comes much sooner; a machine that stands still for a while fails no scenario.
@@ -39,6 +40,7 @@ pub(super) const SCENARIOS: &[(&str, Scenario)] = &[
     ("many connections are accepted", |io, _| Box::pin(accept_many(io))),
     ("a reader that stops holds the sender up and loses nothing", |io, _| Box::pin(backpressure(io))),
     ("a connection can be handed over with what it had received", |io, _| Box::pin(hand_over(io))),
+    ("a hand-over that is given up closes its connection once", |io, _| Box::pin(hand_over_given_up(io))),
     ("timers fire in order", |io, _| Box::pin(timers(io))),
     ("a limit of time ends a wait", |io, _| Box::pin(limits_of_time(io))),
     ("classes get their shares", |io, _| Box::pin(shares(io))),
@@ -440,6 +442,25 @@ async fn backpressure(io: Io) {
     }
     drop(sending.await);
     assert_eq!(first.len(), MESSAGE * MESSAGES);
+}
+
+async fn hand_over_given_up(io: Io) {
+    let (near, far) = pair(&io).await;
+    let mut leaving = Box::pin(io.detach(far));
+    assert!(leaving.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    // The next connection may get the same place in the driver's table.
+    let (next_near, next_far) = pair(&io).await;
+    drop(leaving);
+    assert!(io.receive(&near).await.unwrap().is_empty());
+    io.send(&next_near, vec![7]).await.unwrap();
+    assert_eq!(receive_up_to(&io, &next_far, 1).await, [7]);
+
+    io.close(&next_far);
+    assert_eq!(io.detach(next_far).await.unwrap_err().kind(), ErrorKind::NotConnected);
+
+    let (_near, far) = pair(&io).await;
+    io.shutdown();
+    assert!(io.detach(far).await.is_err());
 }
 
 async fn hand_over(io: Io) {

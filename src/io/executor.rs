@@ -65,6 +65,8 @@ struct Operations {
     /// Generation, what waits, and whether it goes on at shutdown (closes do).
     slots: Vec<(u32, Option<Waiting>, bool)>,
     free: Vec<u32>,
+    /// Sockets that are being detached. No handle owns them any more, so the executor closes those that stay.
+    leaving: Vec<(OpId, Fd)>,
 }
 
 impl Operations {
@@ -145,6 +147,9 @@ impl Inner {
         let survives = matches!(op, Op::Close { .. });
         let refused = self.dead.get() || (self.stopping.get() && !survives);
         let id = self.operations.borrow_mut().insert(waiting, survives);
+        if let Op::Detach { socket } = op {
+            self.operations.borrow_mut().leaving.push((id, socket));
+        }
         if refused {
             self.complete(Completion { id, result: Err(shut_down()), more: false });
         } else {
@@ -186,6 +191,9 @@ impl Inner {
     /// Hands a completion to whom it belongs. Nothing is borrowed while foreign code (wakers, drops) runs.
     fn complete(&self, completion: Completion) {
         let Completion { id, result, more } = completion;
+        if let Some(fd) = self.take_leaving(id).filter(|_| result.is_err()) {
+            self.forget(Op::Close { fd });
+        }
         let mut operations = self.operations.borrow_mut();
         let Some(slot) = operations.get(id) else { panic!("a completion for no operation: {id:x}") };
         match slot.as_mut().expect("get gives what is there") {
@@ -234,6 +242,12 @@ impl Inner {
                 }
             }
         }
+    }
+
+    /// The socket that this operation detaches, if it is such a one.
+    fn take_leaving(&self, id: OpId) -> Option<Fd> {
+        let leaving = &mut self.operations.borrow_mut().leaving;
+        Some(leaving.swap_remove(leaving.iter().position(|(other, _)| *other == id)?).1)
     }
 
     /// True if the multishot operation is to be armed again.
@@ -517,7 +531,6 @@ impl Drop for Executor {
     }
 }
 
-/// The future of one operation. Dropped early, the operation runs on to its end (a connect is cancelled) and what it gives is given back.
 /// Counts a durable write or a sync while it is in flight.
 pub(super) struct Syncing(Rc<Inner>);
 
@@ -534,6 +547,7 @@ impl Drop for Syncing {
     }
 }
 
+/// The future of one operation. Dropped early, the operation runs on to its end (a connect is cancelled) and what it gives is given back.
 pub(super) struct OpFuture {
     inner: Rc<Inner>,
     id: OpId,

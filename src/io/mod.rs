@@ -512,16 +512,18 @@ impl Io {
         }
     }
     /// Takes a connection out of this core, for `attach` on another: with what was received and not taken. Nothing may be in flight on
-    /// it but a receive.
+    /// it but a receive. After an error, or if the future is dropped, the connection is closed.
     pub async fn detach(&self, socket: Socket) -> io::Result<(Parcel, Vec<u8>)> {
         let arrivals = socket.handle.arrivals.clone();
         if let Some(receiving) = arrivals.pause() {
             self.inner.driver.borrow_mut().cancel(receiving);
         }
         poll_fn(|context| arrivals.poll_idle(context.waker())).await;
+        // From here on the descriptor belongs to the operation, and the handle closes nothing.
+        let chunks = arrivals.close().ok_or_else(closed_here)?;
         let done = self.perform(Op::Detach { socket: arrivals.fd }).await?;
         let mut unread = Vec::new();
-        for chunk in arrivals.close().into_iter().flatten() {
+        for chunk in chunks {
             unread.extend_from_slice(socket.open(chunk)?.as_deref().unwrap_or_default());
         }
         match done {
