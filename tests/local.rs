@@ -109,9 +109,8 @@ fn torture_says_how_it_goes_and_ends_with_what_was_lost() {
 #[test]
 fn a_node_runs_without_its_redis_port_where_another_program_has_it() {
     let folder = Folder::new();
-    // Another test may take a port between two looks at it.
-    let taken = |port: u16| Some((port, std::net::TcpListener::bind(("127.0.0.1", port + 79)).ok()?));
-    let (port, _other) = std::iter::repeat_with(free_port).find_map(taken).expect("one is free");
+    let port = free_port();
+    let _other = std::net::TcpListener::bind(("127.0.0.1", port + 79)).unwrap();
     let mut command = Command::new(BINARY);
     command.args(["local", "--nodes", "1", "--port", &port.to_string(), "--dir"]).arg(folder.path());
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

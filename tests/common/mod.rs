@@ -12,6 +12,8 @@ use ringkv::io::host;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -298,21 +300,26 @@ fn addresses(line: &str) -> [SocketAddr; 4] {
 const PORTS: Range<u64> = 11_000..30_000;
 
 /// So many ports, none twice; each has every port that lies `above` it free as well, for connections and datagrams: nobody else's now.
+/// No other test draws them while this process lives.
 pub fn free_ports(count: usize, above: &[u16]) -> Vec<u16> {
     let mut draw = Prng::new(host::random_u64());
-    let (mut ports, mut held) = (Vec::new(), Vec::new());
+    let mut ports = Vec::new();
     while ports.len() < count {
         let port = draw.between(PORTS.start, PORTS.end) as u16;
-        let bind = |above: &u16| {
-            let address = ("127.0.0.1", port + above);
-            Some((TcpListener::bind(address).ok()?, UdpSocket::bind(address).ok()?))
-        };
-        if let Some(sockets) = above.iter().map(bind).collect::<Option<Vec<_>>>() {
+        if let Some(claims) = above.iter().map(|above| claim(port + above)).collect::<Option<Vec<_>>>() {
             ports.push(port);
-            held.push(sockets);
+            std::mem::forget(claims);
         }
     }
     ports
+}
+
+/// Claims a free port among the tests of this machine, with a name that the kernel gives to one socket at a time. The port itself stays
+/// free, and a node can take it after each restart.
+fn claim(port: u16) -> Option<UnixDatagram> {
+    let name = UnixAddress::from_abstract_name(format!("ringkv-test-port-{port}")).expect("a short name");
+    let claim = UnixDatagram::bind_addr(&name).ok()?;
+    (TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok()).then_some(claim)
 }
 
 /// The first CPU that may be used.
