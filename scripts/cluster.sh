@@ -8,18 +8,20 @@
 #   scripts/cluster.sh restart I      ends node I if it runs, and starts it again on its data
 #   scripts/cluster.sh partition I    cuts node I off from the others and from clients, silently; `heal I` joins it again
 #   scripts/cluster.sh partition I J  loses, silently, what node I sends to node J, and nothing else; `heal I J` ends that
+#   scripts/cluster.sh clock I +S     steps the wall clock of node I to S seconds ahead; -S: behind. Needs RINGKV_CLUSTER_CLOCKS
 #   scripts/cluster.sh wipe I         kills node I and removes its data
 #   scripts/cluster.sh status         a line a node
 #   scripts/cluster.sh down           ends all nodes as an operator does; the data stays
 #
 # Each returns when its effect is there: `up` when every node gets answers from all replicas, `restart` when QUORUM works through the
 # node, `heal` likewise. Where root may make network namespaces, each node has one, with a veth on a bridge; elsewhere all are on loopback,
-# and `partition` exits with 3. Other exit codes: 1 failed, 2 wrong words.
+# and `partition` exits with 3, as `clock` does without libfaketime. Other exit codes: 1 failed, 2 wrong words.
 #
 #   RINGKV_CLUSTER         DIR for the words after `up`; without it the last `up` of this user counts
 #   RINGKV_CLUSTER_NET     netns or loopback, instead of what is possible
 #   RINGKV_CLUSTER_FLAGS   more flags for each node; the default memory is 64MiB, on one core each
 #   RINGKV_CLUSTER_SLOTS   if set, each node has a port for Redis Cluster clients, 78 above its own
+#   RINGKV_CLUSTER_CLOCKS  if set, nodes read their wall clocks through libfaketime (package faketime)
 #   RINGKV_BINARY          the program (target/release/ringkv, built if it is not there)
 set -euo pipefail
 last_up=${XDG_RUNTIME_DIR:-${TMPDIR:-/tmp}}/ringkv-cluster.$UID
@@ -113,12 +115,30 @@ first_cpus() {
     done
 }
 
+# Prints the path of libfaketime; fails if it is not wanted or not there.
+faketime_library() {
+    [ -n "${RINGKV_CLUSTER_CLOCKS:-}" ] && compgen -G '/usr/lib*/*/faketime/libfaketimeMT.so.1' | head -n 1
+}
+
+# set_clock I OFFSET: the node reads this file each time it reads its wall clock.
+set_clock() {
+    faketime_library >/dev/null || { echo "cluster.sh: no clock is stepped without libfaketime and RINGKV_CLUSTER_CLOCKS" >&2; exit 3; }
+    [[ $2 =~ ^[+-][0-9]+(\.[0-9]+)?$ ]] || usage
+    echo "$2" >"$dir/node$1.clock.new"
+    mv "$dir/node$1.clock.new" "$dir/node$1.clock"
+}
+
 start_node() {
-    local i=$1 at founders="" words=() more redis
+    local i=$1 at founders="" words=() more redis library
     for ((at = 1; at <= nodes; at++)); do founders+="${founders:+,}$at=$(address_of "$at")"; done
     first_cpus
     at=$(port_of "$i")
     [ "$net" = netns ] && words+=(ip netns exec "$(space_of "$i")")
+    if library=$(faketime_library); then
+        [ -e "$dir/node$i.clock" ] || set_clock "$i" +0
+        words+=(env "LD_PRELOAD=$library" "FAKETIME_TIMESTAMP_FILE=$dir/node$i.clock" FAKETIME_NO_CACHE=1)
+        words+=(FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1 NO_FAKE_STAT=1)
+    fi
     words+=("$binary" --data "$dir/node$i" --host "$(host_of "$i")" --port "$at")
     # A node runs without a Redis port where another program has it.
     redis=$((at + 79))
@@ -333,11 +353,13 @@ word=${1:-}
 case $word:$# in
     up:3) up "$2" "$3"; exit ;;
     status:1 | down:1) load_state; "$word"; exit ;;
-    kill:2 | end:2 | stop:2 | cont:2 | restart:2 | partition:2 | heal:2 | wipe:2 | partition:3 | heal:3) ;;
+    kill:2 | end:2 | stop:2 | cont:2 | restart:2 | partition:2 | heal:2 | wipe:2 | partition:3 | heal:3 | clock:3) ;;
     *) usage ;;
 esac
 load_state
-for i in "${@:2}"; do
+numbers=("${@:2}")
+[ "$word" != clock ] || numbers=("$2")
+for i in "${numbers[@]}"; do
     case $i in '' | *[!0-9]*) usage ;; esac
     if [ "$i" -lt 1 ] || [ "$i" -gt "$nodes" ]; then fail "there is no node $i; there are $nodes"; fi
 done
@@ -345,6 +367,7 @@ i=$2
 case $word:$# in
     partition:3) lose_path "$2" "$3"; exit ;;
     heal:3) find_path "$2" "$3"; exit ;;
+    clock:3) set_clock "$2" "$3"; exit ;;
 esac
 case $word in
     kill) end_node "$i" ;;

@@ -6,6 +6,8 @@
 #   scripts/failover.sh
 #   scripts/failover.sh --strict     the same for Redis clients, while the leader of the databases fails: see failover_redis.py
 #   scripts/failover.sh --slots      the same for clients of Redis Cluster and a strict namespace: see failover_slots.py
+#   scripts/failover.sh --histories  random faults and clock steps under clients of both protocols, each answer checked: see histories.py
+#   scripts/failover.sh --programs   the differential test and client libraries, while their leader is killed: see failover_programs.py
 #
 # Each node that fails has a third of the load's connections. For each of these a line: the window in which there were errors or answers
 # over 100 ms (from when the first such request was due to the end of the last; with less than 1 s between them they are one window), how
@@ -19,7 +21,12 @@
 #   RINGKV_BINARY, RINGKV_LOADGEN   the programs (target/release/…, built)
 set -euo pipefail
 cd "$(dirname "$0")/.."
-case "$*" in "" | --strict) ;; --slots) export RINGKV_CLUSTER_SLOTS=1 ;; *) echo "usage: scripts/failover.sh [--strict | --slots]" >&2; exit 2 ;; esac
+case "$*" in
+    "" | --strict | --programs) ;;
+    --slots) export RINGKV_CLUSTER_SLOTS=1 ;;
+    --histories) export RINGKV_CLUSTER_SLOTS=1 RINGKV_CLUSTER_CLOCKS=1 ;;
+    *) echo "usage: scripts/failover.sh [--strict | --slots | --histories | --programs]" >&2; exit 2 ;;
+esac
 rate=${RINGKV_FAILOVER_RATE:-2000}
 patience=${RINGKV_FAILOVER_PATIENCE:-300ms}
 read -r -a more_load <<<"${RINGKV_FAILOVER_LOAD:-}"
@@ -44,6 +51,8 @@ target=$(awk '/^ready / { print $2 }' "$folder/up")
 case "$*" in
     --strict) python3 -B scripts/failover_redis.py "$target"; exit ;;
     --slots) python3 -B scripts/failover_slots.py "$target"; exit ;;
+    --histories) python3 -B scripts/histories.py "$target"; exit ;;
+    --programs) python3 -B scripts/failover_programs.py "$target"; exit ;;
 esac
 verdict=0
 

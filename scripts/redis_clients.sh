@@ -2,6 +2,8 @@
 # Client libraries of other people on a node: redis-py and ioredis, from their package registries.
 #
 #   scripts/redis_clients.sh NODE
+#
+# With RINGKV_REDIS=HOST:PORT a node that runs there is asked instead, and emptied.
 set -euo pipefail
 node=$(realpath "$1")
 cd "$(dirname "$0")/.."
@@ -11,5 +13,6 @@ mkdir -p "$tools"
 "$tools/bin/pip" install --quiet --disable-pip-version-check 'redis>=6,<9'
 [ -d "$tools/node_modules/ioredis" ] || npm install --silent --no-audit --no-fund --prefix "$tools" ioredis@5 >/dev/null
 cp scripts/redis_clients.js "$tools/"
-scripts/with_node.sh "$node" "$tools/bin/python" -B scripts/redis_clients.py REDIS
-scripts/with_node.sh "$node" node "$tools/redis_clients.js" REDIS
+check() { if [ -n "${RINGKV_REDIS:-}" ]; then "$@" "$RINGKV_REDIS"; else scripts/with_node.sh "$node" "$@" REDIS; fi; }
+check "$tools/bin/python" -B scripts/redis_clients.py
+check node "$tools/redis_clients.js"

@@ -1,0 +1,265 @@
+"""Histories of three real nodes under random faults: `scripts/failover.sh --histories` calls this.
+
+Clients of both protocols, at every node, share registers, counters and queues, in the databases and in a strict namespace. Meanwhile nodes
+are killed, stopped for longer than a lease and cut off from their peers, and their wall clocks are stepped. `history_check.py` judges
+every answer.
+
+    RINGKV_HISTORY_SEED, RINGKV_HISTORY_ROUNDS    which faults, and how many times each (1 and 2)
+"""
+
+from __future__ import annotations
+
+import importlib
+import itertools
+import os
+import random
+import re
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import history_check
+from failover_redis import REDIS_PORT_ABOVE, Address, cluster, leader_of
+from failover_slots import SLOTS_PORT_ABOVE
+from history_check import NEVER, Event
+from redis_diff import NoAnswerError, read_answer
+
+sys.path.append(str(Path(__file__).parent.parent / "tests"))
+native: Any = importlib.import_module("ringkv_client")
+
+# Of each kind, in each store. With these, every node leads some keys of the strict namespace.
+KEYS = 6
+# Longer than a node is stopped: what it answers when it goes on is the test of its lease.
+PATIENCE_S = 6
+FAULT_S = 3
+REST_S = 3
+# Registers never expire within a run, unless a clock that is an hour ahead is believed.
+TTL_MS = 1_800_000
+NAMESPACE_ID = 2
+NATIVE_UNKNOWN = 10
+REDIS_REFUSALS = (b"-MOVED", b"-TRYAGAIN", b"-CLUSTERDOWN", b"-ERR this node's clock is")
+
+Words = tuple[object, ...]
+Values = list[int]
+
+
+class RefusedError(Exception):
+    """The node says that nothing has happened."""
+
+
+class Link:
+    """A connection that is made again when it has broken. `ask` raises OSError where the outcome is unknown."""
+
+    def __init__(self, node: Address, is_strict: bool) -> None:
+        self.node, self.is_strict = node, is_strict
+        self.socket: socket.socket | None = None
+
+    def open(self) -> None:
+        raise NotImplementedError
+
+    def exchange(self, words: Words) -> Values:
+        raise NotImplementedError
+
+    def close(self) -> None:
+        if self.socket:
+            self.socket.close()
+        self.socket = None
+
+    def ask(self, *words: object) -> Values:
+        """The numbers in the answer."""
+        try:
+            if not self.socket:
+                self.open()
+        except (OSError, native.Error) as why:
+            raise RefusedError from why
+        try:
+            return self.exchange(words)
+        except (OSError, NoAnswerError) as why:
+            self.close()
+            raise OSError from why
+
+
+class RedisLink(Link):
+    """It does not follow MOVED: a node that has lost its lead is asked on and on."""
+
+    def open(self) -> None:
+        above = SLOTS_PORT_ABOVE if self.is_strict else REDIS_PORT_ABOVE
+        self.socket = socket.create_connection((self.node[0], self.node[1] + above), PATIENCE_S)
+        self.reader = self.socket.makefile("rb")
+
+    def exchange(self, words: Words) -> Values:
+        assert self.socket
+        self.socket.sendall(" ".join(map(str, words)).encode() + b"\r\n")
+        answer = read_answer(self.reader)
+        if answer.raw.startswith(REDIS_REFUSALS):
+            raise RefusedError
+        if answer.raw.startswith(b"-UNKNOWN"):
+            raise OSError
+        assert not answer.is_error, f"{words}: {answer.raw!r}"
+        return [int(leaf) for leaf in answer.leaves() if leaf != b"OK"]
+
+
+class NativeLink(Link):
+    def open(self) -> None:
+        self.client = native.Client(*self.node, namespace=NAMESPACE_ID if self.is_strict else 1)
+        self.client.socket.settimeout(PATIENCE_S)
+        self.socket = self.client.socket
+
+    def exchange(self, words: Words) -> Values:
+        try:
+            answer = self.request(words)
+        except native.Error as error:
+            raise OSError if error.code == NATIVE_UNKNOWN else RefusedError from error
+        return [int(leaf) for leaf in (answer if isinstance(answer, list) else [answer]) if leaf not in (None, b"OK")]
+
+    def request(self, words: Words) -> Any:
+        if not self.is_strict:
+            return self.client.redis(*words)
+        key = str(words[1]).encode()
+        if words[0] == "get":
+            return (self.client.get(key) or [None])[0]
+        if words[0] == "set":
+            self.client.put(key, str(words[2]).encode(), TTL_MS)
+            return None
+        return self.client.types(*words)
+
+
+class Store:
+    """The databases or the strict namespace, and all that clients have seen of it."""
+
+    def __init__(self, is_strict: bool) -> None:
+        self.is_strict = is_strict
+        self.name = "strict namespace" if is_strict else "databases"
+        self.seen: defaultdict[tuple[str, int], list[Event]] = defaultdict(list)
+        self.numbers = itertools.count(1)
+        self.outcomes: list[tuple[type[Link], str]] = []
+
+    def request(self, link: Link, kind: str, key: int) -> bool:
+        """Sends one request and records it. True if it was answered."""
+        number = next(self.numbers)
+        words: Words = {
+            "write": ("set", f"register{key}", number, "px", TTL_MS),
+            "read": ("get", f"register{key}"),
+            "count": ("incr", f"counter{key}"),
+            "look": ("get", f"counter{key}"),
+            "push": ("rpush", f"{{queue{key}}}", number),
+            "move": ("lmove", f"{{queue{key}}}", f"{{queue{key}}}done", "left", "right"),
+        }[kind]
+        values: Values = []
+        began = time.monotonic()
+        try:
+            values, ended, outcome = link.ask(*words), time.monotonic(), "answered"
+        except RefusedError:
+            ended, outcome = NEVER, "refused"
+        except OSError:
+            ended, outcome = NEVER, "unknown"
+        self.outcomes.append((type(link), outcome))
+        if outcome == "answered" or (outcome == "unknown" and words[0] != "get"):
+            self.seen[kind, key].append(Event(began, ended, number if kind in ("write", "push") else sum(values)))
+        return outcome == "answered"
+
+    def work(self, link: Link, kinds: list[str], seed: int, is_over: threading.Event) -> None:
+        draw = random.Random(seed)
+        while not is_over.wait(0.005):
+            self.request(link, draw.choice(kinds), draw.randrange(KEYS))
+        link.close()
+
+    def judge(self, node: Address) -> list[str]:
+        """Reads everything a last time, and says what is wrong."""
+        link, wrong = NativeLink(node, self.is_strict), []
+        for key in range(KEYS):
+            if not (self.request(link, "read", key) and self.request(link, "look", key)):
+                return [f"key {key} does not answer after the faults"]
+            done, left = (link.ask("lrange", f"{{queue{key}}}{end}", 0, -1) for end in ("done", ""))
+            wrong += [f"register{key}: {why}" for why in history_check.register(self.seen["write", key], self.seen["read", key])]
+            wrong += [f"counter{key}: {why}" for why in history_check.counter(self.seen["count", key], self.seen["look", key])]
+            wrong += [f"queue{key}: {why}" for why in history_check.queue(self.seen["push", key], self.seen["move", key], done, left)]
+        return wrong
+
+    def report(self, node: Address) -> bool:
+        wrong, counts = self.judge(node), Counter(self.outcomes)
+        for link, protocol in ((RedisLink, "Redis"), (NativeLink, "native")):
+            told = " · ".join(f"{outcome} {counts[link, outcome]}" for outcome in ("answered", "refused", "unknown"))
+            print(f"{self.name}, {protocol}: {told}")
+            wrong += [f"no {protocol} client was answered"] * (counts[link, "answered"] == 0)
+        print("\n".join([f"{self.name}: {len(wrong)} wrong", *wrong[:10]]))
+        return not wrong
+
+
+# The words of cluster.sh that begin a fault of a node, and those that end it.
+Fault = Callable[[int], tuple[list[str], list[str]]]
+
+
+def paths(word: str, node: int) -> list[str]:
+    return [f"{word} {one} {other}" for one, other in itertools.permutations((1, 2, 3), 2) if node in (one, other)]
+
+
+def step(seconds: str) -> Fault:
+    return lambda node: ([f"clock {node} {seconds}"], [f"clock {node} +0"])
+
+
+def faults() -> dict[str, Fault]:
+    """Those that are possible here."""
+    possible: dict[str, Fault] = {
+        "kill -9": lambda node: ([f"kill {node}"], [f"restart {node}"]),
+        "SIGSTOP": lambda node: ([f"stop {node}"], [f"cont {node}"]),
+        "SIGTERM": lambda node: ([f"end {node}"], [f"restart {node}"]),
+    }
+    if cluster("heal", "1"):
+        possible["cut off from its peers"] = lambda node: (paths("partition", node), paths("heal", node))
+        possible["one path lost"] = lambda node: (paths("partition", node)[:1], paths("heal", node)[:1])
+    else:
+        print("no network namespaces here: no node is cut off")
+    if cluster("clock", "1", "+0"):
+        possible |= {f"clock {seconds} s": step(seconds) for seconds in ("+0.3", "-30", "+3600")}
+    else:
+        print("no libfaketime here: no clock is stepped")
+    return possible
+
+
+def disturb(nodes: list[Address], draw: random.Random, rounds: int) -> None:
+    """Each fault once a round, mostly at the leader of the databases."""
+    possible = list(faults().items())
+    for name, fault in (one for _ in range(rounds) for one in draw.sample(possible, len(possible))):
+        node = leader_of(nodes) if draw.randrange(4) else draw.randint(1, len(nodes))
+        print(f"node {node}: {name}", flush=True)
+        for lines, seconds in zip(fault(node), (FAULT_S, REST_S)):
+            for line in lines:
+                assert cluster(*line.split()), f"cluster.sh {line} has failed"
+            time.sleep(seconds)
+
+
+def main(target: str) -> int:
+    nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
+    draw = random.Random(int(os.environ.get("RINGKV_HISTORY_SEED", "1")))
+    time.sleep(3)
+    create = [os.environ["RINGKV_BINARY"], "namespace", "create", "accounts", "--strict", "--host", nodes[0][0], "--port", str(nodes[0][1])]
+    subprocess.run(create, check=True, capture_output=True)
+    stores, is_over = [Store(False), Store(True)], threading.Event()
+    # Readers of their own go on asking a leader whose writers wait for a majority.
+    clients = list(itertools.product(stores, (RedisLink, NativeLink), nodes, (["write", "count", "push", "move"], ["read", "look"])))
+    with ThreadPoolExecutor(len(clients)) as threads:
+        working = [
+            threads.submit(store.work, link(node, store.is_strict), kinds, draw.getrandbits(32), is_over)
+            for store, link, node, kinds in clients
+        ]
+        try:
+            disturb(nodes, draw, int(os.environ.get("RINGKV_HISTORY_ROUNDS", "2")))
+        finally:
+            is_over.set()
+    for client in working:
+        client.result()
+    verdicts = [store.report(nodes[0]) for store in stores]
+    print("every history is linearizable; nothing lost, nothing twice" if all(verdicts) else "a history is wrong")
+    return 0 if all(verdicts) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))
