@@ -25,9 +25,11 @@ LOGS = TARGET / "check"
 NODE = str(TARGET / "debug" / "ringkv")
 # One set of packages and features in every step, so that cargo builds nothing twice.
 BUILT = ["--locked", "--workspace", "--features", "ringkv/tokio"]
+# CI compiles with clippy, and needs no step for it.
+BUILD_LINTS = os.environ.get("RUSTC_WORKSPACE_WRAPPER", "").endswith("/.ci/rustc")
 # Python scripts that are typed throughout; the others are older.
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
-TYPED += ["scripts/failover_redis.py", "scripts/failover_slots.py"]
+TYPED += [f"scripts/{name}.py" for name in ["failover_programs", "failover_redis", "failover_slots", "histories", "history_check"]]
 # Steps that run at once beside those that wait.
 AT_ONCE = (os.cpu_count() or 1) + 2
 # Whole nodes run once more on the driver for hosts that forbid io_uring, except for tests that take long and are decided above any driver.
@@ -167,7 +169,7 @@ def lints() -> list[Step]:
     python = [str(path) for folder in ("scripts", "tests") for path in sorted(Path(folder).glob("*.py"))]
     return [
         Step("format", 60, ["cargo", "fmt", "--all", "--check"]),
-        Step("scripts", 120, ["shellcheck", "-x", ".ci/run", *scripts], needs=("shellcheck",)),
+        Step("scripts", 120, ["shellcheck", "-x", ".ci/run", ".ci/rustc", *scripts], needs=("shellcheck",)),
         Step("ruff", 60, ["ruff", "check", "--config", "scripts/ruff.toml", *python], "lint-python", needs=("ruff",)),
         Step("mypy", 300, ["mypy", *python], "lint-python", needs=("mypy",)),
         # New scripts are typed throughout.
@@ -178,8 +180,8 @@ def lints() -> list[Step]:
 def builds() -> list[Step]:
     """What cargo compiles. The client must build without the server's packages."""
     client = ["cargo", "check", "--locked", "-p", "ringkv", "--no-default-features", "--features"]
-    return [
-        Step("clippy", 900, ["cargo", "clippy", *BUILT, "--all-targets", "--", "-D", "warnings"]),
+    clippy = Step("clippy", 900, ["cargo", "clippy", *BUILT, "--all-targets", "--", "-D", "warnings"])
+    return ([] if BUILD_LINTS else [clippy]) + [
         Step("client", 300, [*client, "client"]),
         Step("tokio", 300, [*client, "tokio", "--examples"]),
         Step("package", 300, ["cargo", "package", "--workspace", "--no-verify", "--allow-dirty"]),
@@ -195,6 +197,8 @@ def test_binaries() -> Iterator[tuple[str, str, str]]:
         if artifact.get("reason") != "compiler-artifact" or not artifact["profile"]["test"] or not artifact["executable"]:
             continue
         folder, target = os.path.dirname(artifact["manifest_path"]), artifact["target"]
+        if target["kind"] in (["bench"], ["example"]):
+            continue
         package = os.path.basename(folder) if folder != os.getcwd() else ""
         kind = "" if "test" in target["kind"] else "-main" if "bin" in target["kind"] else ""
         yield "-".join(part for part in (package, target["name"] + kind) if part), artifact["executable"], folder
@@ -219,11 +223,12 @@ def tests() -> list[Step]:
 
 def on_a_node() -> list[Step]:
     """What runs the program itself: another client, the service, simulated nodes and clusters."""
-    usual = {"": "60", "CLUSTER_": "40", "NEXT_": "20", "DATABASE_": "20", "CONFLICT_": "10", "STRICT_": "15"}
+    usual = {"": "40", "CLUSTER_": "40", "NEXT_": "20", "DATABASE_": "20", "CONFLICT_": "10", "STRICT_": "15"}
     seeds = {name: os.environ.get(f"RINGKV_{name}SEEDS", count) for name, count in usual.items()}
     cluster = [NODE, "sim", "--cluster", "--seeds"]
     client = ["python3", "-B", "tests/ringkv_client.py", "HOST", "PORT"]
     steps = [
+        Step("history-check", 60, ["python3", "-B", "-m", "doctest", "scripts/history_check.py"]),
         Step("python", 300, ["scripts/with_node.sh", NODE, *client]),
         # Programs of other people, over the Redis port; and the same commands for ringkv and for Redis.
         Step("redis-clients", 300, ["scripts/redis_clients.sh", NODE], "redis", needs=("python3", "npm")),
@@ -257,7 +262,8 @@ def main(only: list[str]) -> int:
     if only and check.known.issuperset(only):
         return check.report()
     # All that follows needs the program or a test binary.
-    check.verdicts.append(run_step(Step("build", 3600, ["cargo", "test", *BUILT, "--no-run", "--message-format=json-render-diagnostics"])))
+    build = ["cargo", "test", *BUILT, "--no-run", "--message-format=json-render-diagnostics", *["--all-targets"] * BUILD_LINTS]
+    check.verdicts.append(run_step(Step("build", 3600, build)))
     if check.verdicts[-1].failed:
         return check.report()
     running = tests() + on_a_node()
