@@ -4,6 +4,8 @@
 //!
 //! Replicas, gateways and upstreams are production code. The topology is played here: each machine learns a placement a little later.
 
+#[cfg(test)]
+mod alone_tests;
 mod clients;
 mod interval;
 mod machines;

@@ -175,10 +175,11 @@ impl Life {
                 }
             }
             Purpose::Status => {
+                let serves_now = || self.serving().is_some() && !replica.is_alone();
                 while !replica.is_over() {
-                    let serves = self.serving().is_some();
+                    let serves = serves_now();
                     line.send(|out| Status { serves, ..replica.status() }.put(out)).await?;
-                    race(replica.changed.until(|| self.serving().is_some() != serves), io.sleep(STATUS_EVERY)).await;
+                    race(replica.changed.until(|| serves_now() != serves), io.sleep(STATUS_EVERY)).await;
                 }
             }
             Purpose::Copy => {

@@ -27,7 +27,7 @@ const NUDGE_EVERY: Duration = Duration::from_millis(400);
 /// Between two attempts to be elected, and up to as much again. It grows with each attempt: a slow disk needs time for its vote.
 const CAMPAIGN_MS: u64 = 100;
 const CAMPAIGN_MS_MAX: u64 = 1000;
-/// A leader that hears no majority for this long gives up.
+/// A leader that hears no majority for this long gives up. Where their connections are broken, it waits only as long as a lease lasts.
 const ALONE_MAX: Duration = Duration::from_secs(3);
 /// A leader that resigns waits so long for a successor.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
@@ -44,6 +44,8 @@ pub(super) struct Timers {
     led_term: Cell<Option<u64>>,
     /// It resigns, and its life ends by then.
     resigns_by: Cell<Option<Mono>>,
+    /// It leads, and has no connections to a majority.
+    is_alone: Cell<bool>,
     /// When the last leader was heard, and what its clock showed.
     pub leader_clock: Cell<Option<(Mono, WallMs)>>,
 }
@@ -104,6 +106,11 @@ impl Replica {
         self.timers.resigns_by.get().is_some() || self.is_over()
     }
 
+    /// This leader could answer nothing now, so new clients are better told which nodes are missing.
+    pub fn is_alone(&self) -> bool {
+        self.timers.is_alone.get()
+    }
+
     fn has_heard(&self, node: NodeId, within: Duration) -> bool {
         node == self.me || self.state.borrow().heard.get(&node).is_some_and(|heard| self.io.now().since(*heard) <= within)
     }
@@ -117,7 +124,11 @@ impl Replica {
     }
 
     fn lead(&self, now: Mono) {
-        if !self.members().agree(|node| self.has_heard(node, ALONE_MAX)) {
+        let is_alone = !self.members().agree(|node| node == self.me || self.lines.is_up(node));
+        if self.timers.is_alone.replace(is_alone) != is_alone {
+            self.changed.raise();
+        }
+        if !self.members().agree(|node| self.has_heard(node, if is_alone { GRANTED } else { ALONE_MAX })) {
             self.setup.host.warn("this node no longer leads the databases: it hears no majority of their nodes");
             return self.end(Over::Resigned);
         }
