@@ -4,12 +4,12 @@
 //!
 //! Replicas, gateways and upstreams are production code. The topology is played here: each machine learns a placement a little later.
 
-#[cfg(test)]
-mod alone_tests;
 mod clients;
 mod interval;
 mod machines;
 mod newcomer;
+#[cfg(test)]
+mod refusal_tests;
 
 use super::seeds::{self, Kind, Outcome, Summary, Switch};
 use crate::base::prng::Prng;

@@ -39,6 +39,8 @@ pub struct Directory {
     pub caller: Caller,
     pub addresses: Vec<(u64, SocketAddr)>,
     pub placement: Option<Arc<Placement>>,
+    /// See `Nodes::wrong_clock`.
+    pub wrong_clock: Option<String>,
 }
 
 /// Work for the databases. `rest` is what came over a connection already.

@@ -91,6 +91,10 @@ impl Nodes for Published {
         self.annex.directory()?.placement.clone()
     }
 
+    fn wrong_clock(&self) -> Option<String> {
+        self.annex.directory()?.wrong_clock.clone()
+    }
+
     fn dial(&self, node: u64) -> Dialled<'_> {
         Box::pin(async move {
             let directory = self.annex.directory().ok_or(Unreached::Silent)?;

@@ -36,7 +36,7 @@ pub struct Leader {
 pub struct Gateway {
     pub io: Io,
     pub nodes: Rc<dyn Nodes>,
-    /// What each watched node said last. None: it is being dialled for the first time.
+    /// What each watched node said last. None: it is being dialled, and has not failed yet.
     said: RefCell<BTreeMap<u64, Option<Result<Status, Unreached>>>>,
     leader: Cell<Option<Leader>>,
     /// When there last was a leader, and a majority. None before the first use.
@@ -84,6 +84,12 @@ impl Gateway {
                 && (status.serves || is_holder())
             {
                 note(Ok(status));
+            }
+            // This node's replica begins a new life when it stops leading, and is not missing for that.
+            if node == self.nodes.me() && matches!(self.said_by(node), Some(Ok(status)) if status.has_leader) {
+                self.said.borrow_mut().insert(node, None);
+                self.judge();
+                continue;
             }
             let why = opened.err().unwrap_or(Unreached::Silent);
             note(Err(why));
@@ -172,6 +178,9 @@ impl Gateway {
     /// Why there is no leader, for people.
     pub fn trouble(&self) -> String {
         let Some(placement) = self.nodes.placement() else { return "the cluster waits for its founders".to_owned() };
+        if let Some(why) = self.nodes.wrong_clock() {
+            return why;
+        }
         let missing = listed(placement.holders().into_iter().filter(|node| self.is_missing(*node)));
         match () {
             () if self.is_unfounded() => "the databases begin when all nodes run, with a program that has databases in clusters".to_owned(),

@@ -24,6 +24,9 @@ pub trait Nodes {
     /// None until the cluster is founded.
     fn placement(&self) -> Option<Arc<Placement>>;
 
+    /// Why the others refuse new connections of this node: its wall clock is far from theirs.
+    fn wrong_clock(&self) -> Option<String>;
+
     /// Connects to a node's databases, within a second.
     fn dial(&self, node: u64) -> Dialled<'_>;
 }

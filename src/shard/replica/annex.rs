@@ -43,7 +43,10 @@ pub async fn keep_serving(cluster: Rc<Cluster>, annex: Arc<Annex>) {
 fn publish(cluster: &Cluster, annex: &Annex) {
     let topology = cluster.topology();
     let addresses: Vec<_> = topology.nodes().iter().filter_map(|node| Some((node.spec.id, cluster.address_of(node.spec.id)?))).collect();
-    if annex.directory().is_none_or(|last| last.caller.epoch != topology.epoch() || last.addresses != addresses) {
-        annex.publish(Directory { caller: cluster.caller(), addresses, placement: Placement::of(&topology).map(Arc::new) });
+    let wrong_clock = cluster.clock_is_refused(cluster.io.now(), cluster.io.host_wall_ms());
+    let is_same =
+        |last: Arc<Directory>| last.caller.epoch == topology.epoch() && last.addresses == addresses && last.wrong_clock == wrong_clock;
+    if !annex.directory().is_some_and(is_same) {
+        annex.publish(Directory { caller: cluster.caller(), addresses, placement: Placement::of(&topology).map(Arc::new), wrong_clock });
     }
 }

@@ -338,6 +338,12 @@ impl Cluster {
         (lead_ms > CLOCK_SKEW_MS_MAX as i64).then(|| words::clock_off(lead_ms))
     }
 
+    /// Why other nodes refuse new links of this one, if its clock is that far off.
+    pub fn clock_is_refused(&self, now: Mono, wall_ms: WallMs) -> Option<String> {
+        let lead_ms = self.clock_lead_ms(now, wall_ms);
+        (lead_ms.unsigned_abs() > crate::limits::GOSSIP_CLOCK_MS_MAX).then(|| words::clock_off(lead_ms))
+    }
+
     /// What is wrong with clocks, a sentence each.
     pub fn clock_troubles(&self, now: Mono, wall_ms: WallMs) -> Vec<String> {
         self.board.as_ref().map_or(Vec::new(), |board| board.clock_troubles(now, wall_ms))

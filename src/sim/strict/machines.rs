@@ -8,7 +8,7 @@ use crate::engine::EngineConfig;
 use crate::io::sim::{Faults, MachineId, World};
 use crate::io::wakers::Wakers;
 use crate::io::{Class, Io, Socket, SocketAddr, Task};
-use crate::limits::{CLOCK_SKEW_MS_MAX, RECLAIM_AFTER_MS};
+use crate::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS};
 use crate::shard::common::annex::{Annex, Delivery};
 use crate::shard::common::gateway::Gateway;
 use crate::shard::common::line::{Dialled, Line, Nodes, Unreached};
@@ -82,6 +82,10 @@ impl Nodes for Dialler {
 
     fn placement(&self) -> Option<Arc<Placement>> {
         self.machine.placement.borrow().clone()
+    }
+
+    fn wrong_clock(&self) -> Option<String> {
+        self.machine.clock_trouble().filter(|_| self.machine.clock_off_ms.get().unsigned_abs() > GOSSIP_CLOCK_MS_MAX)
     }
 
     fn dial(&self, node: u64) -> Dialled<'_> {
