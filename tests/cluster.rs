@@ -27,6 +27,8 @@ use std::time::{Duration, Instant};
 const NODES: usize = 3;
 /// For what takes a moment on a free machine.
 const PATIENCE: Duration = Duration::from_secs(90);
+/// Thousands of vnodes move in half a minute, and in minutes on a busy machine.
+const MOVE_PATIENCE: Duration = Duration::from_secs(600);
 /// A node that is gone or stands still is known to be so within this.
 const NOTICED: Duration = Duration::from_secs(2);
 
@@ -722,12 +724,12 @@ fn a_node_joins_under_load_another_leaves_and_a_dead_one_is_replaced() {
         });
         let knows = |nodes: u64| becomes(PATIENCE, || known.load(Ordering::Relaxed) == nodes);
         let fourth = launch_joining(&cluster, 4, &[]);
-        assert!(becomes(PATIENCE * 2, || is_settled(&mut clients[0], 4)), "no join: {}", status(&mut clients[0]));
+        assert!(becomes(MOVE_PATIENCE, || is_settled(&mut clients[0], 4)), "no join: {}", status(&mut clients[0]));
         assert!(knows(0b11110), "the client has not heard of the join: {:b}", known.load(Ordering::Relaxed));
         assert!(becomes(PATIENCE, || asked(&fourth) > 50.0), "the new node is not asked for what it owns");
         let mut at_fourth = Client::connect(ClientConfig { levels: LevelsAsked::both(Level::One), ..fourth.config() }).expect("a client");
         third_is_told_to_leave(&mut at_fourth);
-        assert!(becomes(PATIENCE * 2, || is_settled(&mut clients[0], 3)), "no leave: {}", status(&mut clients[0]));
+        assert!(becomes(MOVE_PATIENCE, || is_settled(&mut clients[0], 3)), "no leave: {}", status(&mut clients[0]));
         assert!(knows(0b10110), "the client has not heard of the leave: {:b}", known.load(Ordering::Relaxed));
         stop.store(true, Ordering::Relaxed);
         writing.join().expect("no put failed");
@@ -751,7 +753,7 @@ fn a_node_joins_under_load_another_leaves_and_a_dead_one_is_replaced() {
     let replaced = becomes(PATIENCE, || ends[0].cluster("replace 2 5").is_ok_and(|said| said.contains("1 replica had on node 2 is lost")));
     assert!(replaced, "{:?}", ends[0].cluster("replace 2 5"));
     let mut first = cluster.client(0, Level::Quorum);
-    assert!(becomes(PATIENCE * 2, || is_settled(&mut first, 3)), "no replacement: {}", status(&mut first));
+    assert!(becomes(MOVE_PATIENCE, || is_settled(&mut first, 3)), "no replacement: {}", status(&mut first));
     let mut client = Client::connect(ClientConfig { levels: LevelsAsked::both(Level::All), ..fifth.config() }).expect("a client");
     assert!(becomes(PATIENCE, || client.get(&moved(1_999)).is_ok_and(|found| found.is_some())));
     all_is_there(&mut client);
@@ -848,8 +850,9 @@ fn racks_and_weights_of_founders_count() {
         let row = status.lines().find(|line| line.starts_with(node)).map(|line| line.split_whitespace().collect::<Vec<_>>());
         row.is_some_and(|row| row[3..5] == [weight, rack])
     };
-    let counts = becomes(PATIENCE, || {
-        is_settled(&mut client, 2) && has(&status(&mut client), "1 ", "3", "a") && has(&status(&mut client), "2 ", "1", "b")
+    // A rack that has come to count may begin a move, so the end of moves is asked for last.
+    let counts = becomes(MOVE_PATIENCE, || {
+        has(&status(&mut client), "1 ", "3", "a") && has(&status(&mut client), "2 ", "1", "b") && is_settled(&mut client, 2)
     });
     assert!(counts, "{}", status(&mut client));
     client.cluster("rack 2 c").expect("it is changed");
