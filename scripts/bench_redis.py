@@ -121,14 +121,15 @@ def collections(servers: list[Server]) -> None:
             if row.fill[0]:
                 bench(server, row.fill[1], 16, row.fill[0] * KEYS)
         report("%s, P=16" % row.what, race(servers, row.command, 16, REQUESTS // 2), row.goal)
-    spent: dict[str, list[float]] = {server.name: [] for server in servers}
-    for field in range(1, FIELDS + 1):
-        for server in servers:
-            spent[server.name].append(bench(server, "hset growing:__rand_int__ field:%d __data__" % field, 16, KEYS).cpu_us)
-        if field % FIELDS_TOGETHER == 0:
-            ours, theirs = (sum(spent[name][-FIELDS_TOGETHER:]) / FIELDS_TOGETHER for name in ("ringkv", "redis"))
-            what = "HSET on %d hashes that grow to %d fields of 100 B: CPU over Redis" % (KEYS, field)
-            bounded("redis", what, ours / theirs, high=0.8, unit=" ×", ours_us=ours, theirs_us=theirs)
+    for last in range(FIELDS_TOGETHER, FIELDS + 1, FIELDS_TOGETHER):
+        # What a server flushes and merges while the other has its turn counts, too.
+        before = [server.cpu_seconds() for server in servers]
+        for field in range(last - FIELDS_TOGETHER + 1, last + 1):
+            for server in servers:
+                bench(server, "hset growing:__rand_int__ field:%d __data__" % field, 16, KEYS)
+        ours, theirs = (1e6 * (server.cpu_seconds() - had) / (FIELDS_TOGETHER * KEYS) for server, had in zip(servers, before, strict=True))
+        what = "HSET on %d hashes that grow to %d fields of 100 B: CPU over Redis" % (KEYS, last)
+        bounded("redis", what, ours / theirs, high=0.8, unit=" ×", ours_us=ours, theirs_us=theirs)
 
 
 def report(what: str, got: dict[str, Pass], goal: float) -> None:
