@@ -14,6 +14,8 @@ mod earlier;
 mod facts;
 #[path = "redis/fields.rs"]
 mod fields;
+#[path = "redis/growing.rs"]
+mod growing;
 #[path = "redis/long.rs"]
 mod long;
 #[path = "redis/messages.rs"]

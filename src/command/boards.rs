@@ -22,8 +22,10 @@ const USED_PART: u64 = 8;
 const USES_MIN: u64 = 32;
 /// Sets of which uses are counted.
 const COUNTED_MAX: usize = 4096;
-/// One set may take so large a part of the memory.
+/// The rows of one set may take so large a part of the memory. To store its order again takes several times that for a moment.
 const SET_PART: usize = 4;
+/// New orders leave so large a part free. Sizes are estimates, and an order that does not fit would be made and stored again and again.
+const FREE_PART: usize = 8;
 /// A set that was not used for so long makes room for another.
 const IDLE_MS: u64 = 60_000;
 /// Where room is needed, so many orders are looked at, and the one goes that was not used for the longest time.
@@ -170,13 +172,15 @@ impl Boards {
         }
     }
 
-    /// Whether a set of so many members may have an order here. If not, one that was not used for long goes.
-    pub fn admits(&mut self, members: u64, now_ms: WallMs) -> bool {
-        let bytes = Ranks::bytes_of(members);
-        if bytes > self.bytes_max / SET_PART {
+    /// Whether a set of so many members may have an order here, if each has so much memory of its own. If not, one that was not used for
+    /// long goes.
+    pub fn admits(&mut self, (members, name_bytes): (u64, usize), now_ms: WallMs) -> bool {
+        let bytes = Ranks::bytes_of(members).saturating_add(name_bytes.saturating_mul(members as usize));
+        let bytes_max = self.bytes_max - self.bytes_max / FREE_PART;
+        if Ranks::bytes_of(members) > self.bytes_max / SET_PART || bytes > bytes_max {
             return false;
         }
-        let has_room = self.bytes + bytes <= self.bytes_max;
+        let has_room = self.bytes + bytes <= bytes_max;
         if !has_room {
             self.make_room(now_ms.saturating_sub(IDLE_MS));
         }

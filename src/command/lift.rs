@@ -2,12 +2,15 @@
 
 use super::boards::MEMBERS_MIN;
 use super::db::{Db, Done};
+use super::ranks::Name;
 use super::scored::SortedSet;
 use super::tree::PLACES;
 use crate::wire::resp::{Answer, Args};
 
 /// Members that an order gets at a time: a fraction of a millisecond.
 const PAGE: u64 = 256;
+/// Members that show how long those of a set are.
+const SAMPLE: u64 = 32;
 
 /// Takes the next step for the set of a key: it gets a number for its order, and once that is whole in memory, it goes from the disk.
 /// Answers 1 while members are to be added to it.
@@ -21,10 +24,14 @@ pub fn lift(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         out.int(0);
         return Ok(());
     };
-    let (now_ms, members) = (db.now_ms, set.len());
+    let (now_ms, mut some) = (db.now_ms, Vec::new());
+    if set.board().is_none() {
+        set.members_from(db, 0, SAMPLE, &mut some)?;
+    }
+    let name_bytes = some.iter().map(|(name, _)| Name::own_bytes_of(name)).sum::<usize>() / some.len().max(1);
     let covered = db.keys.boards().and_then(|(mut boards, _)| match set.board() {
         Some(board) => Some(boards.covered(board).unwrap_or(0)),
-        None => boards.admits(members, now_ms).then_some(0),
+        None => boards.admits((set.len(), name_bytes), now_ms).then_some(0),
     });
     let is_whole = covered.is_none_or(|covered| covered == PLACES);
     match set.board() {

@@ -75,9 +75,12 @@ impl Members {
 
     /// From what `Db::collection` gives.
     pub(super) fn of_stored(db: &mut Db<'_>, of: CollectionType, stored: Option<(Vec<u8>, WallMs)>) -> Result<Members, Stop> {
-        let Some((bytes, deadline_ms)) = stored else { return Ok(Members::empty(of)) };
-        let mut members = Members { deadline_ms, is_there: true, ..Members::decode(of, &bytes)? };
-        members.stored = bytes;
+        let mut members = stored.as_ref().map_or(Ok(Members::empty(of)), |(bytes, _)| Members::decode(of, bytes))?;
+        if of == CollectionType::Hash && db.keys.has_wide_hashes() {
+            members.tree.widen();
+        }
+        let Some((bytes, deadline_ms)) = stored else { return Ok(members) };
+        (members.stored, members.deadline_ms, members.is_there) = (bytes, deadline_ms, true);
         members.times.look(db)?;
         if members.is_empty() {
             // It has gone with its last field, and its deadline with it.
@@ -391,6 +394,7 @@ impl Members {
         if bytes == self.stored {
             db.save_parts(key, self.deadline_ms);
         } else {
+            db.writes.has_changed_hash |= self.is_there && self.of == CollectionType::Hash;
             db.save(key, self.of, bytes, self.deadline_ms)?;
         }
         Ok(false)

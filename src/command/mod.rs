@@ -55,6 +55,7 @@ mod tests;
 pub mod tree;
 pub mod whole;
 pub mod words;
+mod writes;
 
 /// The version of Redis whose commands and answers these are. Libraries refuse to work with an older one than they know.
 pub const REDIS_VERSION: &str = "7.4.0";

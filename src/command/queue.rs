@@ -114,14 +114,4 @@ impl Db<'_> {
         })?;
         found
     }
-
-    /// Changes it: see `Keyspace::edit_head_at`.
-    fn edit_head(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])], deadline_ms: WallMs) -> bool {
-        let is_done = self.keys.edit_head_at(key, changes);
-        if is_done {
-            self.writes.edits += 1;
-            self.save_parts(key, deadline_ms);
-        }
-        is_done
-    }
 }

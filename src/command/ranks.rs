@@ -37,9 +37,13 @@ impl Name {
         }
     }
 
-    /// Memory beside its place in a row.
+    /// Memory that a member takes beside its place in a row.
+    pub fn own_bytes_of(bytes: &[u8]) -> usize {
+        if bytes.len() > SHORT_BYTES { bytes.len() } else { 0 }
+    }
+
     fn own_bytes(&self) -> usize {
-        if let Name::Long(bytes) = self { bytes.len() } else { 0 }
+        Name::own_bytes_of(self.bytes())
     }
 }
 
@@ -129,7 +133,7 @@ impl Ranks {
         self.rows * (size_of::<Row>() + ROW_MAX * MEMBER_BYTES) + self.own_bytes
     }
 
-    /// About what so many members take.
+    /// About what so many short members take.
     pub fn bytes_of(members: u64) -> usize {
         (members as usize + ROW_MAX).saturating_mul(3 * MEMBER_BYTES / 2)
     }

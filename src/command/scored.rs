@@ -17,6 +17,8 @@ use crate::base::time::WallMs;
 /// Members of an order in memory that are shown without a pause, and what they cost in lookups.
 const SHOWN_AT_ONCE: usize = 64;
 const SHOWN_COST: u32 = 8;
+/// Leaves of a page of members. However long its members are, a page then fits into the first slice of a command.
+const PAGE_LEAVES_MAX: usize = 64;
 
 /// Is shown a member and its score, and says whether it wants more.
 type Show<'s> = dyn FnMut(&[u8], f64) -> Result<bool, Stop> + 's;
@@ -179,7 +181,7 @@ impl SortedSet {
     /// Shows the members of a large set from a place on, a page of them; the place where the next ones begin.
     pub fn members_from(&self, db: &mut Db<'_>, from: u64, count: u64, page: &mut Vec<(Vec<u8>, f64)>) -> Result<u64, Stop> {
         let Some(tree) = &self.by_member else { return Ok(PLACES) };
-        let next = tree.scan(db, from, count, &mut |item| {
+        let next = tree.scan_leaves(db, from, (count, PAGE_LEAVES_MAX), &mut |item| {
             if place_of(item.first) >= from {
                 page.push((item.first.to_vec(), score_of(item.second)));
             }

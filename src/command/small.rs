@@ -1,23 +1,28 @@
 //! The most frequent commands of hashes and sets, made short where all elements lie in the key's own cell: they are read where they lie,
-//! and changed with one copy. Other collections take the way of `members`, which gives the same answers and the same bytes.
+//! and changed there or with one copy. Other collections take the way of `members`, which gives the same answers and the same bytes.
 
 use super::ahead::tree_of;
 use super::collection::{HASH, LAYOUT, SET};
-use super::db::{Db, Done, Stop};
+use super::db::{Db, Done, Stop, damaged};
 use super::members::Members;
-use super::tree::{Item, Items, ROOT_BYTES_MAX, Shape, is_same, put_item};
+use super::tree::{Item, Items, Shape, is_same, put_item, root_bytes_max};
 use crate::base::codec::{Reader, put_varint};
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
 use crate::wire::resp::Answer;
+use std::ops::Range;
 
 /// What stands before the leaf, and before the strings of an item, at most.
 const LENGTHS_BYTES: usize = 16;
+/// A shorter hash is written whole at each change. A longer one that changes is kept in memory apart, where hashes are wide.
+pub const KEPT_HASH_BYTES_MIN: usize = 256;
 
 /// The elements of a collection without nodes, whose fields have no deadlines.
 struct Small<'a> {
     shape: Shape,
     len: u64,
+    /// What its key holds, which ends with the leaf.
+    bytes: &'a [u8],
     leaf: &'a [u8],
 }
 
@@ -25,23 +30,68 @@ impl<'a> Small<'a> {
     fn of(of: CollectionType, bytes: &'a [u8]) -> Option<Small<'a>> {
         let mut reader = Reader::new(bytes.strip_prefix(&[LAYOUT, 0])?);
         let len = reader.varint().ok().filter(|len| *len > 0)?;
-        Some(Small { shape: if of == CollectionType::Hash { HASH } else { SET }, len, leaf: reader.rest() })
+        Some(Small { shape: if of == CollectionType::Hash { HASH } else { SET }, len, bytes, leaf: reader.rest() })
     }
 
     fn find(&self, first: &[u8]) -> Result<Option<Item<'a>>, Stop> {
         Items::new(self.leaf, self.shape).find(|item| is_same(item.first, first))
     }
 
-    /// What its key holds with an item in the place of `old`, or at the end. None: that may need nodes.
-    fn with(&self, old: Option<Item<'_>>, (first, second): (&[u8], &[u8])) -> Option<Vec<u8>> {
-        let bytes = Some(self.leaf.len() + first.len() + second.len() + LENGTHS_BYTES).filter(|bytes| *bytes <= ROOT_BYTES_MAX)?;
-        let (mut out, place) = (Vec::with_capacity(bytes), old.map_or(self.leaf.len()..self.leaf.len(), |item| item.range()));
-        out.extend([LAYOUT, 0]);
-        put_varint(&mut out, self.len + u64::from(old.is_none()));
-        out.extend_from_slice(&self.leaf[..place.start]);
-        put_item(&mut out, self.shape, first, second);
-        out.extend_from_slice(&self.leaf[place.end..]);
-        Some(out)
+    /// How it changes when an item takes the place of `old`, or is added. None: it may need nodes then.
+    fn edit(&self, old: Option<Item<'_>>, (first, second): (&[u8], &[u8]), is_wide: bool) -> Option<Edit> {
+        let place = old.map_or(self.leaf.len()..self.leaf.len(), |item| item.range());
+        let (len, item_bytes) = (self.len + u64::from(old.is_none()), first.len() + second.len() + LENGTHS_BYTES);
+        if self.leaf.len() - place.len() + item_bytes > root_bytes_max(len, is_wide) {
+            return None;
+        }
+        let start = self.bytes.len() - self.leaf.len();
+        let is_long = is_wide && self.bytes.len() >= KEPT_HASH_BYTES_MIN;
+        let mut new = Vec::with_capacity(item_bytes + if is_long { 0 } else { self.leaf.len() });
+        new.extend([LAYOUT, 0]);
+        put_varint(&mut new, len);
+        let item_start = new.len();
+        if is_long {
+            put_item(&mut new, self.shape, first, second);
+            return Some(Edit::Item { new, item_start, start, place: start + place.start..start + place.end });
+        }
+        new.extend_from_slice(&self.leaf[..place.start]);
+        put_item(&mut new, self.shape, first, second);
+        new.extend_from_slice(&self.leaf[place.end..]);
+        Some(Edit::Whole(new))
+    }
+}
+
+/// A change of a small hash.
+enum Edit {
+    /// The field has that value already.
+    Nothing,
+    /// What its key holds then.
+    Whole(Vec<u8>),
+    /// Up to `item_start`, `new` takes the place of the first `start` bytes. The rest of it takes that of `place`.
+    Item { new: Vec<u8>, item_start: usize, start: usize, place: Range<usize> },
+}
+
+impl Edit {
+    fn make(self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Done {
+        let bytes = match self {
+            Edit::Nothing => {
+                db.save_parts(key, deadline_ms);
+                return Ok(());
+            }
+            Edit::Whole(bytes) => bytes,
+            Edit::Item { new, item_start, start, place } => {
+                let (front, item) = new.split_at(item_start);
+                let changes = [(place.clone(), item), (0..start, front)];
+                // Only a new field changes what stands before the leaf.
+                if db.edit_head(key, &changes[..if place.is_empty() { 2 } else { 1 }], deadline_ms) {
+                    return Ok(());
+                }
+                let whole = |had: &[u8], _| [front, &had[start..place.start], item, &had[place.end..]].concat();
+                db.see_collection(key, CollectionType::Hash, whole)?.ok_or_else(damaged)?
+            }
+        };
+        db.writes.has_changed_hash = true;
+        db.save(key, CollectionType::Hash, bytes, deadline_ms)
     }
 }
 
@@ -115,14 +165,16 @@ pub fn change<V: AsRef<[u8]>>(
     mut value_of: impl FnMut(Option<&[u8]>) -> Result<V, Stop>,
     otherwise: impl FnOnce(&mut Db<'_>, &mut Members) -> Result<bool, Stop>,
 ) -> Result<bool, Stop> {
+    let is_wide = db.keys.has_wide_hashes();
     let opened = open(db, (key, CollectionType::Hash), |small| {
         let old = small.find(field)?;
         let new = value_of(old.map(|item| item.second))?;
-        let is_change = old.is_none_or(|item| item.second != new.as_ref());
-        Ok(small.with(old, (field, new.as_ref())).filter(|_| is_change).map(|bytes| (bytes, old.is_none())))
+        let is_as_it_was = old.is_some_and(|item| is_same(item.second, new.as_ref()));
+        let edit = if is_as_it_was { Some(Edit::Nothing) } else { small.edit(old, (field, new.as_ref()), is_wide) };
+        Ok(edit.map(|edit| (edit, old.is_none())))
     })?;
     match opened {
-        Opened::Small((bytes, is_new), deadline_ms) => db.save(key, CollectionType::Hash, bytes, deadline_ms).map(|()| is_new),
+        Opened::Small((edit, is_new), deadline_ms) => edit.make(db, key, deadline_ms).map(|()| is_new),
         Opened::Other(mut hash) => {
             let is_new = otherwise(db, &mut hash)?;
             hash.save(db, key).map(|_| is_new)

@@ -17,6 +17,7 @@ mod extremes;
 mod fields;
 mod queues;
 mod ranked;
+mod wide;
 
 /// A space and a key in it.
 type Place = (u8, Vec<u8>);
@@ -38,8 +39,12 @@ struct Memory {
     passed_ms: u64,
     /// Values as they were before a command changed them in place.
     edited: Vec<(Place, (New, u64))>,
-    /// What keys hold can be changed in place, too.
+    /// How often a command began anew.
+    loads: usize,
+    /// What keys hold can be changed in place, too, and hashes are wide.
     keeps_heads: bool,
+    /// No command may take long.
+    has_one_slice: bool,
     /// Orders of sorted sets in memory, where there are some.
     boards: Option<RefCell<Boards>>,
 }
@@ -81,9 +86,18 @@ impl Keyspace for Memory {
         Ok(true)
     }
 
+    fn has_wide_hashes(&self) -> bool {
+        self.keeps_heads
+    }
+
+    fn pause(&mut self) -> Result<u32, Stop> {
+        assert!(!self.has_one_slice, "it takes more than one slice");
+        Ok(u32::MAX)
+    }
+
     fn edit_head_at(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
         let key = (Space::Keys as u8, key.to_vec());
-        let Some((New::Collection(of, bytes), deadline_ms)) = self.rows.get_mut(&key) else { return false };
+        let Some((New::Collection(of, bytes), deadline_ms)) = self.rows.get_mut(&key).filter(|_| self.keeps_heads) else { return false };
         self.edited.push((key, (New::Collection(*of, bytes.clone()), *deadline_ms)));
         changes.iter().for_each(|(place, new)| drop(bytes.splice(place.clone(), new.iter().copied())));
         true
@@ -149,6 +163,7 @@ impl Memory {
             match done {
                 Err(Stop::Missing) => {
                     assert!(!self.wanted.is_empty());
+                    self.loads += 1;
                     let wanted = std::mem::take(&mut self.wanted);
                     wanted.iter().filter(|(space, _)| *space == Space::Ranks as u8).for_each(|(_, key)| ranked::load(self, key));
                     self.loaded.extend(wanted);

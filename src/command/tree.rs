@@ -23,10 +23,15 @@ pub(super) use way::Descent;
 use way::{Change, Way, head_of, is_above};
 
 mod build;
+mod popped;
+mod spread;
 mod way;
 
 /// What a key's own cell holds before there are nodes. With what a change adds it stays within what allocators give out quickly, a KiB.
 pub const ROOT_BYTES_MAX: usize = 896;
+/// The same for a wide tree, of few items: about a block of a table, which one read of the disk gives.
+const WIDE_BYTES_MAX: usize = 4096;
+const WIDE_LEN_MAX: u64 = 64;
 /// A leaf that grows beyond this is divided. It is searched from its beginning.
 const LEAF_BYTES_MAX: usize = 512;
 /// The same of lists and streams, whose leaves are full when they come, or grow at their ends.
@@ -38,13 +43,9 @@ const COUNTING_BRANCH_BYTES_MAX: usize = 640;
 const SPARSE_PART: usize = 4;
 /// Leaves that are asked for together when one is missing.
 const AHEAD: usize = 64;
-/// Leaves of a queue that are read ahead of the one that is popped.
-const POPPED_AHEAD: usize = 16;
 const PLACE_BITS: u32 = 52;
 /// How many places items of a hashed tree may have.
 pub const PLACES: u64 = 1 << PLACE_BITS;
-/// How often an item is drawn anew where leaves are not equally full.
-const DRAWS_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
@@ -76,6 +77,13 @@ pub struct Tree {
     len: u64,
     height: u8,
     root: Root,
+    /// More of it may lie in the key's own cell: see `Keyspace::has_wide_hashes`.
+    is_wide: bool,
+}
+
+/// Bytes that so many items may take in their key's own cell.
+pub fn root_bytes_max(len: u64, is_wide: bool) -> usize {
+    if is_wide && len <= WIDE_LEN_MAX { WIDE_BYTES_MAX } else { ROOT_BYTES_MAX }
 }
 
 /// Both strings of an item.
@@ -260,13 +268,6 @@ pub fn child_ids(branch: &[u8]) -> Result<Vec<u64>, Stop> {
     Ok(ids)
 }
 
-/// A leaf of a hashed tree, and the places from the first that is its own up to the first behind.
-struct Spread {
-    leaf: Vec<u8>,
-    start: u64,
-    end: u64,
-}
-
 /// Where something lies, or is to lie.
 #[derive(Clone, Copy, Debug)]
 enum Target<'a> {
@@ -280,7 +281,12 @@ enum Target<'a> {
 
 impl Tree {
     pub fn new(shape: Shape) -> Tree {
-        Tree { shape, len: 0, height: 0, root: Root::Leaf(Vec::new()) }
+        Tree { shape, len: 0, height: 0, root: Root::Leaf(Vec::new()), is_wide: false }
+    }
+
+    /// From now on it gets nodes later.
+    pub fn widen(&mut self) {
+        self.is_wide = true;
     }
 
     pub fn decode(shape: Shape, bytes: &[u8]) -> Result<Tree, Stop> {
@@ -294,7 +300,7 @@ impl Tree {
             0 => Root::Leaf(reader.take(reader.rest().len()).map_err(|_| damaged())?.to_vec()),
             _ => Root::Node(u64::from_be_bytes(reader.array().map_err(|_| damaged())?)),
         };
-        Ok(Tree { shape, len, height, root })
+        Ok(Tree { shape, len, height, root, is_wide: false })
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -362,7 +368,14 @@ impl Tree {
     /// branches above it.
     fn store(&mut self, db: &mut Db<'_>, mut way: Way, leaf: Vec<u8>, more: i64) -> Result<(), Stop> {
         self.len = self.len.wrapping_add_signed(more);
-        let Some(id) = way.id else { return self.store_root_leaf(db, leaf) };
+        let Some(id) = way.id else {
+            // One that was wide stays whole when it loses an item, wherever it is now.
+            if more < 0 {
+                self.root = Root::Leaf(leaf);
+                return Ok(());
+            }
+            return self.store_root_leaf(db, leaf);
+        };
         if way.steps.is_empty() && leaf.len() <= ROOT_BYTES_MAX / 2 {
             db.drop_node(id);
             (self.height, self.root) = (0, Root::Leaf(leaf));
@@ -388,7 +401,7 @@ impl Tree {
     }
 
     fn store_root_leaf(&mut self, db: &mut Db<'_>, leaf: Vec<u8>) -> Result<(), Stop> {
-        if leaf.len() <= ROOT_BYTES_MAX {
+        if leaf.len() <= root_bytes_max(self.len, self.is_wide) {
             self.root = Root::Leaf(leaf);
             return Ok(());
         }
@@ -596,7 +609,7 @@ impl Tree {
     /// Whether a packed tree may get nodes by an item of so many bytes.
     pub fn may_divide(&self, bytes: usize) -> bool {
         const LENGTHS_BYTES: usize = 8;
-        self.leaf_bytes().is_some_and(|leaf| leaf.len() + bytes + LENGTHS_BYTES > ROOT_BYTES_MAX)
+        self.leaf_bytes().is_some_and(|leaf| leaf.len() + bytes + LENGTHS_BYTES > root_bytes_max(self.len + 1, self.is_wide))
     }
 
     /// Takes an item away; its second string.
@@ -722,13 +735,7 @@ impl Tree {
             (None, Root::Node(_)) => return Err(damaged()),
             (Some(id), _) => {
                 let leaf = db.node(id)?;
-                if let Some(above) = way.steps.last() {
-                    let mut ids = db.see_node(above.id, child_ids)?;
-                    if !is_front {
-                        ids.reverse();
-                    }
-                    db.writes.nodes.next = ids.into_iter().skip(1).take(POPPED_AHEAD).collect();
-                }
+                db.writes.nodes.next = popped::next(db, &way, is_front)?;
                 db.drop_node(id);
                 self.replace(db, way.steps, Change::Children(Vec::new()))?;
                 leaf
@@ -796,81 +803,6 @@ impl Tree {
             }
         }
         Ok(true)
-    }
-
-    /// Shows the items of a hashed tree from a place on, whole leaves, until `show` has had `count`: where to go on, 0 at the end.
-    pub fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&Item<'_>) -> Result<(), Stop>) -> Result<u64, Stop> {
-        let mut show = |item: &Item<'_>| show(item).map(|()| true);
-        let Root::Node(root) = self.root else {
-            self.walk(db, 0, false, &mut show)?;
-            return Ok(0);
-        };
-        let (mut from, mut shown) = (from, 0);
-        loop {
-            let Spread { leaf, end, .. } = self.leaf_at(db, root, from)?;
-            let mut items = Items::new(&leaf, self.shape);
-            while let Some(item) = items.next_item()? {
-                // What lies before was shown, if the leaf has taken up its neighbour since.
-                if place_of(item.first) >= from {
-                    show(&item)?;
-                    shown += 1;
-                }
-            }
-            if end == PLACES {
-                return Ok(0);
-            }
-            from = end;
-            if shown >= count {
-                return Ok(from);
-            }
-        }
-    }
-
-    /// The leaf of a hashed tree that has a place, and the places that are its own.
-    fn leaf_at(&self, db: &mut Db<'_>, root: u64, place: u64) -> Result<Spread, Stop> {
-        let (mut id, mut start, mut end) = (root, 0, PLACES);
-        for _ in 1..self.height {
-            let branch = db.node(id)?;
-            let children = Children::new(&branch).all()?;
-            let at = children.iter().rposition(|child| child.from <= &place.to_be_bytes()[..]).unwrap_or(0);
-            let border = |child: &Seen<'_>| child.from.try_into().map(u64::from_be_bytes).map_err(|_| damaged());
-            if at > 0 {
-                start = border(&children[at])?;
-            }
-            end = children.get(at + 1).map_or(Ok(end), border)?;
-            id = children.get(at).ok_or_else(damaged)?.id;
-        }
-        Ok(Spread { leaf: db.node(id)?, start, end })
-    }
-
-    /// An item of a hashed tree, drawn at random, each as likely as any other.
-    pub fn any(&self, db: &mut Db<'_>) -> Result<OwnedItem, Stop> {
-        let mut draws = 0;
-        loop {
-            let (leaf, share) = match &self.root {
-                Root::Leaf(leaf) => (leaf.clone(), 1.0),
-                Root::Node(root) => {
-                    let place = db.random.next_u64() >> (64 - PLACE_BITS);
-                    let Spread { leaf, start, end } = self.leaf_at(db, *root, place)?;
-                    (leaf, (end - start) as f64 / PLACES as f64)
-                }
-            };
-            let items = Items::new(&leaf, self.shape).all()?;
-            draws += 1;
-            // A leaf is drawn as often as it has places. One with few items for that is drawn again: half of all draws count.
-            let is_counted = draws == DRAWS_MAX || self.is_dense(db, items.len(), share);
-            if let (true, Some(at)) = (is_counted, (db.random.next_u64() as usize).checked_rem(items.len())) {
-                return Ok((items[at].first.to_vec(), items[at].second.to_vec()));
-            }
-            if draws > 2 * DRAWS_MAX {
-                return Err(damaged());
-            }
-        }
-    }
-
-    fn is_dense(&self, db: &mut Db<'_>, items: usize, share: f64) -> bool {
-        const STEPS: u64 = 1 << 20;
-        self.height == 0 || (db.random.below(STEPS) as f64) < STEPS as f64 * items as f64 / (2.0 * share * self.len as f64)
     }
 
     /// How many items with the mark of this one lie before it in its leaf.

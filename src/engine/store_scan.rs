@@ -266,6 +266,21 @@ impl Engine {
         limit: usize,
         now_ms: WallMs,
     ) -> Result<(Vec<Head>, Option<Token>), EngineError> {
+        self.scan_cells((namespace, vnode), from, limit, now_ms, |head, _| head).await
+    }
+
+    /// The same, and each is what `take` makes of it and its cell.
+    ///
+    /// # Errors
+    /// As `scan_heads`.
+    pub async fn scan_cells<T>(
+        &self,
+        (namespace, vnode): (NamespaceId, u32),
+        from: Token,
+        limit: usize,
+        now_ms: WallMs,
+        take: impl Fn(Head, &Cell<'_>) -> T,
+    ) -> Result<(Vec<T>, Option<Token>), EngineError> {
         let core = &self.core;
         let keys_max = limit * KEYS_PER_ENTRY;
         let (start, to) = range_of(namespace, vnode, core.store.vnodes());
@@ -274,7 +289,7 @@ impl Engine {
         core.scan_tables(namespace, vnode, (&from, &to), (None, TableIter::without_chunks), &mut sources).await?;
         // Of the token at which memory was seen last, more may follow.
         let bound = bound.map(|place| place_namespace_token(&place).1);
-        let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::<Head>::new(), 0, None);
+        let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::new(), 0, None);
         while walk.next().await? {
             if core.io.slice_is_over() {
                 core.io.yield_now().await;
@@ -294,7 +309,8 @@ impl Engine {
                 let collection = if let Body::Collection { of, .. } = cell.body { Some(of) } else { None };
                 let elsewhere = if let Body::Chunked { len } = cell.body { len as usize } else { 0 };
                 let bytes = walk.place.len() + walk.cell.len() + elsewhere;
-                found.push(Head { token, key, collection, version: cell.version, deadline_ms: cell.expiry.deadline_ms, bytes });
+                let head = Head { token, key, collection, version: cell.version, deadline_ms: cell.expiry.deadline_ms, bytes };
+                found.push(take(head, &cell));
             }
         }
         Ok((found, None))

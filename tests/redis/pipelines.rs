@@ -17,7 +17,7 @@ impl Typed {
         self.reader.get_mut().write_all(&bytes).expect("the node takes it");
     }
 
-    fn ask_all(&mut self, lines: &[String]) -> Vec<String> {
+    pub fn ask_all(&mut self, lines: &[String]) -> Vec<String> {
         self.send_all(lines);
         lines.iter().map(|_| self.answer()).collect()
     }

@@ -42,7 +42,7 @@ fn a_queue_in_memory_gives_no_other_answer() {
 fn a_pop_names_the_leaves_that_are_taken_next() {
     for is_front in [true, false] {
         let mut memory = Memory { is_warm: true, ..Memory::default() };
-        (0..400).for_each(|_| drop(memory.ask(&format!("rpush q {}", "v".repeat(200)))));
+        (0..1_500).for_each(|_| drop(memory.ask(&format!("rpush q {}", "v".repeat(200)))));
         let (mut taken, mut named) = (Vec::new(), Vec::new());
         while memory.ask("exists q") == ":1" {
             let pop = |db: &mut Db<'_>| {
@@ -57,7 +57,10 @@ fn a_pop_names_the_leaves_that_are_taken_next() {
                 named.push(next);
             }
         }
-        assert_eq!(named[0].len(), 16);
+        let are_named = |at: usize| named[..at - 50].iter().any(|next| next.contains(&taken[at]));
+        // What is left of the last leaf becomes a new one, again and again.
+        assert!((70..taken.len() - 10).all(are_named), "long before, also beyond the end of a branch");
+        assert!(named.iter().filter(|next| !next.is_empty()).count() < taken.len() / 8);
         assert!(named.iter().enumerate().all(|(at, next)| taken[at + 1..].starts_with(next)), "{taken:?}, {named:?}");
     }
 }

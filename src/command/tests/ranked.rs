@@ -145,3 +145,30 @@ fn a_set_that_is_used_much_gets_an_order_and_gives_way_to_others() {
     assert!(!step(&mut memory, lift, &keys[9]));
     assert!(matches!(next(&mut memory), Some(Work::Settle { key, .. }) if key == b"set0"));
 }
+
+/// A set of members of so many bytes, whose order is in memory if there is room.
+fn lifted(bytes_max: usize, members: usize, bytes: usize) -> Memory {
+    let mut memory = with_boards(bytes_max);
+    (0..members).for_each(|at| drop(memory.ask(&format!("zadd a {} {at:0bytes$}", at % 7))));
+    memory.has_one_slice = true;
+    while step(&mut memory, lift, "a") {
+        load(&mut memory, b"a");
+    }
+    memory
+}
+
+#[test]
+fn an_order_of_long_members_is_made_in_short_steps_of_few_waits() {
+    let mut memory = lifted(1 << 24, 1_000, 600);
+    assert!(is_ranked(&mut memory, "a"));
+    // A restart.
+    (memory.boards, memory.is_warm, memory.loads) = (Some(RefCell::new(Boards::new(1 << 24, 1))), false, 0);
+    assert_eq!(memory.ask(&format!("zrank a {:0600}", 7)), ":1");
+    assert!(memory.loads < 150, "it waited {} times for 1,000 leaves", memory.loads);
+}
+
+#[test]
+fn a_set_whose_members_would_not_fit_gets_no_order() {
+    assert!(is_ranked(&mut lifted(1 << 17, 500, 20), "a"));
+    assert!(!is_ranked(&mut lifted(1 << 17, 500, 300), "a"));
+}

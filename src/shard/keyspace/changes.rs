@@ -4,35 +4,41 @@
 //! hundred times what has changed. So a commit stores its changes of parts that are kept in memory (`kept`) as rows, mostly one, and each
 //! part whole only now and then, for many changes.
 //!
-//! There are so many rows, which are written over in turn. Before a row is, the parts are stored whole that still need it. `replay` reads
-//! the rows after a restart.
+//! Before a row is written over, the parts are stored whole that still need it: `ring` says when. `replay` reads the rows after a restart.
 
-use super::kept::{Head, Name, Open, Turn, Whole};
+use super::kept::{Head, Kept, Name, Turn, Whole};
 use super::partition::Partition;
-use crate::base::record::{Body, Cell as Stored, Expiry, Kind, Version};
+use super::ring::{Bounds, Slot};
+use crate::base::record::{Body, Cell as Stored, CollectionType, Expiry, Kind, Version};
 use crate::base::time::WallMs;
 use crate::command::db::{New, Space, Write, Writes};
+use crate::command::small::KEPT_HASH_BYTES_MIN;
 use crate::engine::{Batch, EngineError, Seq};
-use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
 /// Bytes of the key of a row.
-pub(super) const ROW_KEY_BYTES: usize = 3;
+const ROW_KEY_BYTES: usize = 3;
 /// The memory that parts take counts against the engine's cache in steps of this.
 const LENT_STEP: usize = 1 << 20;
 
-/// The rows of a partition.
-#[derive(Debug, Default)]
-pub struct Changes {
-    /// The number of the next row, counted from the start.
-    next: Cell<u64>,
-    open: RefCell<Open>,
-}
+/// Rows, and parts with open changes, that a start of a single node may have to read: some seconds.
+/// A new leader of a cluster must be quicker.
+const ALONE: Bounds = Bounds { rows: 64 * 1024, parts: 128 * 1024 };
+const IN_CLUSTER: Bounds = Bounds { rows: 8 * 1024, parts: 8 * 1024 };
 
 impl Partition {
+    fn bounds(&self) -> Bounds {
+        let bounds = if self.engine().has_journal() { IN_CLUSTER } else { ALONE };
+        Bounds { rows: if self.engine().has_changes() { bounds.rows.min(self.shared.change_rows) } else { 0 }, ..bounds }
+    }
+
     fn turn(&self) -> Turn {
-        let rows = if self.engine().has_changes() { self.shared.change_rows } else { 0 };
-        Turn { next: self.changes.next.get(), rows }
+        self.ring.borrow().turn(self.bounds())
+    }
+
+    /// See `Keyspace::has_wide_hashes`. Not in a cluster: a new leader reads all rows before it serves, and must be quick.
+    pub(super) fn has_wide_hashes(&self) -> bool {
+        !self.engine().has_journal()
     }
 
     /// Changes a node in memory, if it is there: see `Kept::edit_node`.
@@ -52,20 +58,19 @@ impl Partition {
 
     /// Adds to a commit's batch what it has changed in place, as rows. Whatever it stores whole has a newer version than these.
     pub(super) fn put_changes(&self, batch: &mut Batch, now_ms: WallMs) {
-        let (kept, turn) = (self.shared.kept.borrow(), self.turn());
-        for (row, at) in kept.rows().zip(turn.next..) {
-            batch.put_value(self.key(Space::Changes, &key_of(at % turn.rows)), row, self.engine().stamp(now_ms), 0);
+        let (kept, ring) = (self.shared.kept.borrow(), self.ring.borrow());
+        for (row, slot) in kept.rows().zip(ring.slots()) {
+            batch.put_value(self.key(Space::Changes, &key_of(slot)), row, self.engine().stamp(now_ms), 0);
         }
     }
 
-    /// Adds its other nodes, and parts whose first changes are in rows that give way to these.
+    /// Adds its other nodes, parts whose first changes are in rows that are to go, and tombstones of rows.
     pub(super) fn put_parts(&self, batch: &mut Batch, writes: &Writes, version: Version, now_ms: WallMs) {
         let kept = self.shared.kept.borrow();
         writes.nodes().iter().for_each(|node| self.put_node(batch, node.id, node.bytes.as_deref(), version));
-        if kept.rows_len() == 0 {
-            return;
-        }
-        for part in kept.leaving(&self.changes.open.borrow(), self.turn().of_last(kept.rows_len())) {
+        let ring = self.ring.borrow();
+        ring.deleted().for_each(|slot| batch.push(self.key(Space::Changes, &key_of(slot)), Kind::Head, b"", &Stored::tombstone(version)));
+        for part in kept.leaving(ring.open(), self.turn()) {
             match part {
                 Whole::Node(id, bytes) if writes.nodes().iter().all(|node| node.id != id) => self.put_node(batch, id, Some(bytes), version),
                 Whole::Head(head) if writes.leaves_value(head.key) && (head.deadline_ms == 0 || head.deadline_ms > now_ms) => {
@@ -101,17 +106,11 @@ impl Partition {
     /// That batch is stored.
     pub(super) fn stored_parts(&self, writes: &Writes, seq: Seq) {
         let (mut kept, turn) = (self.shared.kept.borrow_mut(), self.turn());
-        let rows = kept.rows_len();
-        if rows > 0 {
-            let mut open = self.changes.open.borrow_mut();
+        if writes.has_changes() {
+            let mut ring = self.ring.borrow_mut();
             self.watchers.touch_nodes(kept.edited());
-            kept.left(&mut open, turn.of_last(rows));
-            kept.store(seq, turn, &mut open);
-            self.changes.next.set(turn.next + rows);
-            self.engine().prefetch_writes(self.key(Space::Changes, &key_of((turn.next + rows + 1) % turn.rows)));
-        }
-        if !writes.nodes().is_empty() && !self.engine().has_changes() {
-            self.shared.has_nodes.raise();
+            ring.stored(&mut kept, seq, self.bounds());
+            ring.slots().take(1).for_each(|slot| self.engine().prefetch_writes(self.key(Space::Changes, &key_of(slot))));
         }
         self.watchers.touch_nodes(writes.nodes().iter().map(|node| node.id));
         for node in writes.nodes() {
@@ -121,22 +120,29 @@ impl Partition {
                 _ => kept.remove(name),
             }
         }
-        // A collection that changes nodes is a large one. What smaller ones hold is written whole each time.
+        // A collection that changes nodes is a large one. What smaller ones hold is written whole each time, but for long hashes.
+        let keeps_hashes = writes.has_changed_hash && self.has_wide_hashes();
+        let is_long_hash = |of, bytes: &[u8]| of == CollectionType::Hash && bytes.len() >= KEPT_HASH_BYTES_MIN;
         for Write { key, new, deadline_ms, .. } in writes.rows().iter().filter(|write| write.space == Space::Keys) {
             match new {
                 New::Parts => {}
-                New::Collection(of, bytes) if writes.has_nodes() => {
+                New::Collection(of, bytes) if writes.has_nodes() || keeps_hashes && is_long_hash(*of, bytes) => {
                     kept.replace_head(self.volume, &Head { key, of: *of, deadline_ms: *deadline_ms, bytes }, seq, turn.next);
                 }
                 _ => kept.remove_head(self.volume, key),
             }
         }
-        self.lend(kept.bytes());
+        if (kept.has_heads() || !writes.nodes().is_empty()) && !self.engine().has_changes() {
+            self.shared.has_nodes.raise();
+        }
+        self.lend(&mut kept);
     }
 
-    /// Parts take so many bytes. These, and what orders of sorted sets take, are not there for the engine's cache.
-    pub(super) fn lend(&self, bytes: usize) {
-        let lent = (bytes + self.shared.boards.borrow().bytes()).next_multiple_of(LENT_STEP);
+    /// Parts give way to orders of sorted sets, and the engine's cache to both.
+    pub(super) fn lend(&self, kept: &mut Kept) {
+        let orders = self.shared.boards.borrow().bytes();
+        kept.set_bytes_max(self.shared.kept_bytes_max(orders));
+        let lent = (kept.bytes() + orders).next_multiple_of(LENT_STEP);
         if self.shared.lent.replace(lent) != lent {
             self.engine().lend(lent);
         }
@@ -145,8 +151,8 @@ impl Partition {
     /// Keeps a node as the engine has it.
     pub(super) fn keep_node(&self, id: u64, bytes: Vec<u8>, seq: Seq) {
         let mut kept = self.shared.kept.borrow_mut();
-        kept.add_node(Name::node(self.volume, id), bytes, seq, self.changes.next.get());
-        self.lend(kept.bytes());
+        kept.add_node(Name::node(self.volume, id), bytes, seq, self.turn().next);
+        self.lend(&mut kept);
     }
 
     /// The engine has these whole, or they have gone.
@@ -164,7 +170,7 @@ impl Partition {
                 self.io().yield_now().await;
             }
         }
-        self.lend(self.shared.kept.borrow().bytes());
+        self.lend(&mut self.shared.kept.borrow_mut());
     }
 
     /// A node as it is now.
@@ -181,6 +187,11 @@ impl Partition {
 }
 
 /// The key of a row. No byte of it is 0: such bytes would be escaped in its place.
-fn key_of(row: u64) -> [u8; ROW_KEY_BYTES] {
-    std::array::from_fn(|at| 0x80 | (row >> (7 * (ROW_KEY_BYTES - 1 - at))) as u8)
+fn key_of(slot: Slot) -> [u8; ROW_KEY_BYTES] {
+    std::array::from_fn(|at| 0x80 | (slot >> (7 * (ROW_KEY_BYTES - 1 - at))) as u8)
+}
+
+/// And back. None: an earlier program has named the row.
+pub(super) fn slot_of(key: &[u8]) -> Option<Slot> {
+    (key.len() == ROW_KEY_BYTES).then(|| key.iter().fold(0, |slot, byte| slot << 7 | Slot::from(byte & 0x7F)))
 }

@@ -43,18 +43,18 @@ impl Partition {
     fn store(&self, writes: &Writes, now_ms: WallMs, durability: Durability) -> Result<Option<Seq>, EngineError> {
         let engine = self.engine();
         let mut batch = engine.batch(durability == Durability::Sync);
-        if writes.has_nodes() {
+        if writes.has_changes() {
             self.put_changes(&mut batch, now_ms);
         }
         let version = engine.stamp(now_ms);
         writes.rows().iter().for_each(|write| self.put(&mut batch, write, version));
-        if writes.has_nodes() {
+        if writes.has_changes() {
             self.put_parts(&mut batch, writes, version, now_ms);
         }
         let stored = if batch.is_empty() { Ok(None) } else { engine.write_stamped(&batch).map(Some) };
         engine.give_back(batch);
         let stored = stored?;
-        if writes.has_nodes() || self.shared.kept.borrow().has_heads() {
+        if writes.has_changes() || self.shared.kept.borrow().has_heads() {
             self.stored_parts(writes, stored.unwrap_or(0));
         }
         if self.shared.boards.borrow_mut().store(stored.unwrap_or(0)) {

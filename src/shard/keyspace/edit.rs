@@ -8,8 +8,11 @@ use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
 use crate::command::db::Space;
 use std::ops::Range;
 
-/// Changes that take more are divided among several rows. One that takes more by itself writes its part whole.
-pub const ROW_BYTES_MAX: usize = 1024;
+/// Changes that take more, or are more, are divided among several rows.
+pub const ROW_BYTES_MAX: usize = 4096;
+pub const ROW_CHANGES_MAX: usize = 64;
+/// One that takes more writes its part whole.
+pub const CHANGE_BYTES_MAX: usize = 1024;
 /// What stands before the name of a part in a row.
 pub const NODE: u8 = 0;
 pub const HEAD: u8 = 1;

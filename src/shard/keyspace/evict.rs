@@ -119,7 +119,10 @@ impl Partition {
     async fn heads(&self, space: Space, from: u64, limit: usize) -> Result<(Vec<Head>, u64), EngineError> {
         let (mut found, mut token) = (Vec::new(), self.token_at(from));
         for _ in 0..PAGES_MAX {
-            let (heads, next) = self.page(space, token, limit).await?;
+            let (mut heads, next) = self.page(space, token, limit).await?;
+            if space == Space::Keys {
+                heads.iter_mut().for_each(|head| self.add_growth(head));
+            }
             found.extend(heads);
             let Some(next) = next else { return Ok((found, PLACES)) };
             token = next;
@@ -128,6 +131,13 @@ impl Partition {
             }
         }
         Ok((found, self.place_at(token)))
+    }
+
+    /// A key may hold more than the engine knows: see `changes`.
+    fn add_growth(&self, head: &mut Head) {
+        if let Some(open) = self.shared.kept.borrow().open_head(self.volume, &head.key) {
+            head.bytes = head.bytes.max(open.key.len() + open.bytes.len());
+        }
     }
 
     /// Removes keys of about so many bytes in all, if so many may go, up to the first that has nodes: nobody knows their bytes.

@@ -1,17 +1,17 @@
-//! Parts of collections that are in use, in memory: nodes, and heads, which are what the keys of large collections hold themselves. A
-//! command finds them here without a look into the engine, and changes them in place. What it has changed is stored as a row of changes
-//! (`changes`), and the part whole only now and then.
+//! Parts of collections that are in use, in memory: nodes, and heads, which are what the keys of large collections and of long hashes
+//! hold themselves. A command finds them here without a look into the engine, and changes them in place. What it has changed is stored
+//! as a row of changes (`changes`), and the part whole only now and then.
 //!
 //! Changes of a command that does not come to its end are undone. Nobody has seen them: a command runs within one turn of its core.
 
-use super::edit::{HEAD, NODE, ROW_BYTES_MAX, put_change};
+use super::edit::{CHANGE_BYTES_MAX, HEAD, NODE, ROW_BYTES_MAX, ROW_CHANGES_MAX, put_change};
 use crate::base::bytes::{differ, replace};
 use crate::base::checksum::hash64_seeded;
 use crate::base::codec::put_bytes;
 use crate::base::prefetch::prefetch_lines;
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
-use crate::engine::Seq;
+use crate::engine::{PREFETCH_MAX, Seq};
 use hashbrown::HashTable;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ const PENDING: u64 = u64::MAX - 1;
 const TABLE_BYTES: usize = 1 << 20;
 const TABLES_MAX: usize = 1 << 16;
 /// Tables that are looked through for parts that may go.
-const LOOKS: usize = 2;
+const LOOKS: usize = 4;
 /// What a part takes beside its bytes: its place in a table that may be half empty.
 const PART_BYTES: usize = 2 * size_of::<Part>() + 16;
 /// A longer part is always stored whole, and not kept: the engine has it in pieces.
@@ -35,8 +35,10 @@ const LONG_BYTES: usize = 16 * 1024;
 const FULL_LEAF_BYTES: usize = 1024;
 /// Up to this share of the memory, parts may have open changes.
 const OPEN_SHARE: usize = 2;
+/// A part that has grown gets so much more room, 1 in this.
+const GROWTH_SHARE: usize = 4;
 /// Rows of a commit. When they are full, parts are written whole.
-const ROWS_MAX: usize = 16;
+const ROWS_MAX: usize = 8;
 /// What a change takes in a row beside the name of its part and its new bytes.
 const CHANGE_BYTES: usize = 32;
 /// Before the key of a head: its type and its deadline.
@@ -60,6 +62,11 @@ impl Name {
         let place = u64::from(self.volume) << 56 ^ u64::from(self.is_head) << 48;
         let wide = (self.id ^ place).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         wide ^ wide >> 32
+    }
+
+    /// Its table, within which other bits of the hash count. Heads have their own: most keys have none, and learn that from empty tables.
+    fn table(self, tables: usize) -> usize {
+        ((self.hash() >> 32 << 1) as usize | usize::from(self.is_head)) & (tables - 1)
     }
 }
 
@@ -124,27 +131,42 @@ struct Undo {
     was_closed: bool,
 }
 
-/// Rows of changes that a partition has, in turn: the number of the next one, counted from the start, and how many there are.
+/// Where the rows of changes of a partition stand: see `ring`. Rows are counted from the start.
 #[derive(Clone, Copy, Debug)]
 pub struct Turn {
     pub next: u64,
-    pub rows: u64,
+    /// Earlier rows are not needed after this commit.
+    pub horizon: u64,
+    /// A part changes seldom if so many rows have come since it last did.
+    pub seldom: u64,
+    /// More parts may get open changes.
+    pub has_room: bool,
 }
 
 impl Turn {
-    /// The next row takes the place of this one, or an earlier one has.
     fn is_leaving(self, row: u64) -> bool {
-        row.saturating_add(self.rows) <= self.next
+        row < self.horizon
     }
 
-    /// A part that was changed last at this row changes seldom.
     fn is_seldom(self, changed: u64) -> bool {
-        self.next - changed >= self.rows / 2
+        self.next - changed >= self.seldom
     }
+}
 
-    /// The turn of the last of so many rows that are stored at once.
-    pub fn of_last(self, rows: u64) -> Turn {
-        Turn { next: self.next + rows.saturating_sub(1), ..self }
+/// How many parts have open changes, and the memory of their bytes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Opened {
+    len: usize,
+    bytes: usize,
+}
+
+impl Opened {
+    /// The engine has this part as it is now, or it has gone.
+    fn remove(&mut self, part: &Part) {
+        if part.open_since != CLOSED {
+            self.len -= 1;
+            self.bytes -= part.bytes.capacity();
+        }
     }
 }
 
@@ -160,35 +182,32 @@ pub struct Kept {
     hand: usize,
     heads: usize,
     bytes: usize,
-    open_bytes: usize,
+    opened: Opened,
     bytes_max: usize,
     seed: u64,
-    /// Of the command that runs now: its rows, where each of them begins, and how its changes are undone.
+    /// Of the command that runs now: its rows, where each begins, how many changes the last has, and how they are undone.
     row: Vec<u8>,
     begins: Vec<usize>,
+    row_changes: usize,
     undo: Vec<Undo>,
     had: Vec<u8>,
-}
-
-/// The table of a hash. Within it, other bits count.
-fn table_of(hash: u64, tables: usize) -> usize {
-    (hash >> 32) as usize & (tables - 1)
 }
 
 impl Kept {
     /// `seed` of the hashes of keys.
     pub fn new(bytes_max: usize, seed: u64) -> Kept {
-        let tables = (bytes_max / TABLE_BYTES).clamp(1, TABLES_MAX).next_power_of_two();
+        let tables = 2 * (bytes_max / TABLE_BYTES).clamp(1, TABLES_MAX).next_power_of_two();
         Kept {
             tables: std::iter::repeat_with(HashTable::new).take(tables).collect(),
             hand: 0,
             heads: 0,
             bytes: 0,
-            open_bytes: 0,
+            opened: Opened::default(),
             bytes_max,
             seed,
             row: Vec::new(),
             begins: Vec::new(),
+            row_changes: 0,
             undo: Vec::new(),
             had: Vec::new(),
         }
@@ -197,6 +216,22 @@ impl Kept {
     /// Memory that it takes.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// It may take so much from now on. What is beyond goes bit by bit.
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+        self.make_room(0);
+    }
+
+    /// How many parts have open changes.
+    pub fn open_len(&self) -> usize {
+        self.opened.len
+    }
+
+    /// These take nearly all that they may.
+    pub fn is_crowded(&self) -> bool {
+        self.opened.bytes > self.bytes_max / OPEN_SHARE / 8 * 7
     }
 
     pub fn has_heads(&self) -> bool {
@@ -210,7 +245,7 @@ impl Kept {
     #[inline]
     fn find(&self, name: Name) -> Option<&Part> {
         let hash = name.hash();
-        self.tables[table_of(hash, self.tables.len())].find(hash, |part| part.name == name)
+        self.tables[name.table(self.tables.len())].find(hash, |part| part.name == name)
     }
 
     fn find_mut(&mut self, name: Name) -> Option<&mut Part> {
@@ -236,11 +271,16 @@ impl Kept {
         Some((part.head().filter(|head| head.key == key)?, &part.seq))
     }
 
-    /// Begins to load the heads of keys that are asked for next. Lookups in a row wait for memory together.
-    pub fn prefetch_heads<'k>(&self, volume: u8, keys: impl Iterator<Item = &'k [u8]>) {
-        if self.heads > 0 {
-            keys.filter_map(|key| self.find(self.name_of_head(volume, key))).for_each(|part| prefetch_lines(&part.bytes));
+    /// Begins to load the heads of keys that are asked for next, and tells which of them are here.
+    pub fn prefetch_heads<'k>(&self, volume: u8, keys: impl Iterator<Item = &'k [u8]>) -> [bool; PREFETCH_MAX] {
+        if self.heads == 0 {
+            return [false; PREFETCH_MAX];
         }
+        // Each step is taken for all keys before the next, so that they wait for memory together.
+        let mut names = [None; PREFETCH_MAX];
+        names.iter_mut().zip(keys).for_each(|(name, key)| *name = Some(self.name_of_head(volume, key)));
+        let parts = names.map(|name| self.find(name?));
+        parts.map(|part| part.inspect(|part| part.bytes.chunks(1024).take(2).for_each(prefetch_lines)).is_some())
     }
 
     /// The same for nodes.
@@ -268,7 +308,7 @@ impl Kept {
         self.bytes += bytes;
         self.heads += usize::from(name.is_head);
         let (hash, tables) = (name.hash(), self.tables.len());
-        self.tables[table_of(hash, tables)].insert_unique(hash, part, |part| part.name.hash());
+        self.tables[name.table(tables)].insert_unique(hash, part, |part| part.name.hash());
     }
 
     /// False: there is none to make. Parts with open changes stay, and others that were used since the last look.
@@ -284,13 +324,13 @@ impl Kept {
     }
 
     fn remove_where(&mut self, table: usize, is_gone: impl Fn(&Part) -> bool) {
-        let (bytes, open_bytes, heads) = (&mut self.bytes, &mut self.open_bytes, &mut self.heads);
+        let (bytes, opened, heads) = (&mut self.bytes, &mut self.opened, &mut self.heads);
         self.tables[table].retain(|part| {
             let is_gone = is_gone(part);
             if is_gone {
                 *bytes -= part.bytes.capacity() + PART_BYTES;
                 *heads -= usize::from(part.name.is_head);
-                *open_bytes -= if part.open_since == CLOSED { 0 } else { part.bytes.capacity() };
+                opened.remove(part);
             }
             !is_gone
         });
@@ -299,11 +339,11 @@ impl Kept {
     /// Forgets a part: the engine has it as it is, or it has gone.
     pub fn remove(&mut self, name: Name) {
         let (hash, tables) = (name.hash(), self.tables.len());
-        if let Ok(entry) = self.tables[table_of(hash, tables)].find_entry(hash, |part| part.name == name) {
+        if let Ok(entry) = self.tables[name.table(tables)].find_entry(hash, |part| part.name == name) {
             let (part, _) = entry.remove();
             self.bytes -= part.bytes.capacity() + PART_BYTES;
             self.heads -= usize::from(name.is_head);
-            self.open_bytes -= if part.open_since == CLOSED { 0 } else { part.bytes.capacity() };
+            self.opened.remove(&part);
         }
     }
 
@@ -380,12 +420,12 @@ impl Kept {
     /// Whether a part is here that may be changed in place up to `end`, by so many new bytes.
     fn may_edit(&self, name: Name, end: usize, bytes: usize, turn: Turn) -> bool {
         let Some(part) = self.find(name) else { return false };
-        let is_full = self.bytes > self.bytes_max || self.open_bytes > self.bytes_max / OPEN_SHARE;
+        let is_full = self.bytes > self.bytes_max || self.opened.bytes > self.bytes_max / OPEN_SHARE;
         // With the key of a head.
-        let has_room = !is_full && self.begins.len() < ROWS_MAX && usize::from(part.skip) + bytes + CHANGE_BYTES <= ROW_BYTES_MAX;
+        let has_room = !is_full && self.begins.len() < ROWS_MAX && usize::from(part.skip) + bytes + CHANGE_BYTES <= CHANGE_BYTES_MAX;
         let may_be_open = match part.open_since {
             // One that seldom changes would be stored whole for each change all the same.
-            CLOSED => !turn.is_seldom(part.changed),
+            CLOSED => turn.has_room && !turn.is_seldom(part.changed),
             PENDING => true,
             since => !turn.is_leaving(since),
         };
@@ -396,22 +436,28 @@ impl Kept {
         let Some(part) = find_mut(&mut self.tables, name) else { return };
         let skip = usize::from(part.skip);
         let end = self.row.len() + skip + new.len() + CHANGE_BYTES;
-        if self.begins.last().is_none_or(|begin| end - begin > ROW_BYTES_MAX) {
+        if self.begins.last().is_none_or(|begin| end - begin > ROW_BYTES_MAX) || self.row_changes == ROW_CHANGES_MAX {
             self.begins.push(self.row.len());
+            self.row_changes = 0;
         }
+        self.row_changes += 1;
         put_name(&mut self.row, part);
         put_change(&mut self.row, part.bytes.len() - skip, &(place.start - skip..place.end - skip), new);
         let (had, had_capacity) = (self.had.len(), part.bytes.capacity());
         self.had.extend_from_slice(&part.bytes[place.clone()]);
         self.undo.push(Undo { name, new: place.start..place.start + new.len(), had, was_closed: part.open_since == CLOSED });
+        let len = part.bytes.len() - place.len() + new.len();
+        if len > had_capacity {
+            part.bytes.reserve_exact(len + len / GROWTH_SHARE - part.bytes.len());
+        }
         replace(&mut part.bytes, place, new);
         let has_capacity = part.bytes.capacity();
         self.bytes = self.bytes + has_capacity - had_capacity;
         if part.open_since == CLOSED {
             part.open_since = PENDING;
-            self.open_bytes += has_capacity;
+            self.opened = Opened { len: self.opened.len + 1, bytes: self.opened.bytes + has_capacity };
         } else {
-            self.open_bytes = self.open_bytes + has_capacity - had_capacity;
+            self.opened.bytes = self.opened.bytes + has_capacity - had_capacity;
         }
     }
 
@@ -439,10 +485,10 @@ impl Kept {
                 replace(&mut part.bytes, new, &self.had[had..]);
                 let has_capacity = part.bytes.capacity();
                 self.bytes = self.bytes + has_capacity - had_capacity;
-                self.open_bytes = self.open_bytes + has_capacity - had_capacity;
+                self.opened.bytes = self.opened.bytes + has_capacity - had_capacity;
                 if was_closed {
+                    self.opened.remove(part);
                     part.open_since = CLOSED;
-                    self.open_bytes -= has_capacity;
                 }
             }
             self.had.truncate(had);
@@ -467,7 +513,7 @@ impl Kept {
         self.had.clear();
     }
 
-    /// Parts of which a change stands in the row that is to be written over.
+    /// Parts of which a change stands in a row that is not to be needed any more.
     pub fn leaving<'k>(&'k self, open: &'k Open, turn: Turn) -> impl Iterator<Item = Whole<'k>> {
         let leaving = open.iter().take_while(move |(since, _)| turn.is_leaving(*since));
         leaving.filter_map(|(since, name)| self.find(*name).filter(|part| part.open_since == *since)?.whole())
@@ -486,11 +532,9 @@ impl Kept {
     }
 
     fn close(&mut self, name: Name) {
-        let Some(part) = self.find_mut(name) else { return };
-        if std::mem::replace(&mut part.open_since, CLOSED) != CLOSED {
-            let bytes = part.bytes.capacity();
-            self.open_bytes -= bytes;
-        }
+        let Some(part) = find_mut(&mut self.tables, name) else { return };
+        self.opened.remove(part);
+        part.open_since = CLOSED;
     }
 
     /// A node was stored whole, with these bytes.
@@ -534,5 +578,5 @@ fn put_head_name(row: &mut Vec<u8>, part: &Part) {
 /// A function of its own, so that the rest of `Kept` can be used meanwhile.
 fn find_mut(tables: &mut [HashTable<Part>], name: Name) -> Option<&mut Part> {
     let hash = name.hash();
-    tables[table_of(hash, tables.len())].find_mut(hash, |part| part.name == name)
+    tables[name.table(tables.len())].find_mut(hash, |part| part.name == name)
 }

@@ -11,7 +11,7 @@
 //! | `run`, `view`, `pins`, `program` | running commands, and what they see |
 //! | `long`, `stage`, `scripting` | those that take long; scripts |
 //! | `commit`, `computed`, `audience` | storing what commands came to, and telling of it |
-//! | `kept`, `edit`, `changes`, `replay` | parts of collections in memory, and what is stored of their changes |
+//! | `kept`, `edit`, `changes`, `ring`, `replay` | parts of collections in memory, and what is stored of their changes |
 //! | `ranking`, `read_ahead` | orders of sorted sets in memory; the next leaves of long queues |
 //! | `turns`, `watchers` | who has a database alone; who watches keys |
 //! | `whole`, `counts` | what concerns all keys; how many there are |
@@ -41,6 +41,7 @@ pub mod program;
 pub mod ranking;
 mod read_ahead;
 mod replay;
+mod ring;
 pub mod room;
 pub mod run;
 pub mod scripting;

@@ -4,9 +4,10 @@
 //! Nothing else writes that data. Commands run (`run`, `long`), what they came to is committed as one record (`commit`), and the receipt
 //! says when it is safe. Which database has which partition is up to SWAPDB: see `volumes`.
 
-use super::changes::Changes;
 use super::due::Due;
 use super::places::{PLACES, namespace_of, place_of, time_of, vnode_of_volume};
+use super::read_ahead::ReadAhead;
+use super::ring::Ring;
 use super::room::Room;
 use super::shared::Shared;
 use super::turns::Turns;
@@ -37,9 +38,9 @@ pub struct Partition {
     fields: Due,
     /// Large collections that do.
     ends: Due,
-    pub(super) changes: Changes,
-    /// Leaves that are being read ahead.
-    pub(super) reading: RefCell<Vec<u64>>,
+    /// Its rows of changes.
+    pub(super) ring: RefCell<Ring>,
+    pub(super) ahead: RefCell<ReadAhead>,
 }
 
 impl Partition {
@@ -58,8 +59,8 @@ impl Partition {
             reads: RefCell::default(),
             fields: Due::default(),
             ends: Due::default(),
-            changes: Changes::default(),
-            reading: RefCell::default(),
+            ring: RefCell::default(),
+            ahead: RefCell::default(),
         }
     }
 
@@ -102,13 +103,14 @@ impl Partition {
     /// Begins to load what commands on these keys look at.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, is_written: bool) {
-        let wanted = |key| {
+        let are_kept = self.shared.kept.borrow().prefetch_heads(self.volume, keys.clone());
+        let wanted = |(key, is_kept): (&'k [u8], bool)| {
             let place = place_of(key);
             self.room.uses.prefetch(place);
-            Wanted::head(KeyRef { namespace: self.namespace(Space::Keys), token: self.token_at(place), key }, is_written)
+            let key = KeyRef { namespace: self.namespace(Space::Keys), token: self.token_at(place), key };
+            (!is_kept).then(|| Wanted::head(key, is_written))
         };
-        self.engine().prefetch_cells(keys.clone().map(wanted));
-        self.shared.kept.borrow().prefetch_heads(self.volume, keys);
+        self.engine().prefetch_cells(keys.zip(are_kept).filter_map(wanted));
     }
 
     /// When something in a list of deadlines is due.

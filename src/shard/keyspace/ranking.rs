@@ -29,7 +29,7 @@ impl Partition {
             match self.run(steps.into_iter(), &attempt, &mut Answer { out: &mut said, is_resp3: false }) {
                 Ok(_) if said == MORE => attempt = attempt.lightened(self),
                 Ok(_) => {
-                    self.lend(self.shared.kept.borrow().bytes());
+                    self.lend(&mut self.shared.kept.borrow_mut());
                     return Ok(());
                 }
                 Err(Hindrance::Missing(missing)) => Box::pin(attempt.load(self, missing)).await?,
@@ -56,7 +56,7 @@ impl Partition {
         while ranks.dismantle() {
             self.io().yield_now().await;
         }
-        self.lend(self.shared.kept.borrow().bytes());
+        self.lend(&mut self.shared.kept.borrow_mut());
     }
 
     /// The same for all of this database.

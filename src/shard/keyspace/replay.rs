@@ -1,15 +1,17 @@
 //! Reads the rows of changes (`changes`) after a restart, and when a node begins to lead. A change is made if its row is newer than the
 //! part that it belongs to, so it does no harm to read the rows again.
 
-use super::changes::ROW_KEY_BYTES;
+use super::changes::slot_of;
 use super::edit::Change;
 use super::kept::Head;
 use super::partition::Partition;
 use super::places::{PLACES, place_of};
+use super::ring::Ring;
 use crate::base::codec::{Malformed, Reader};
 use crate::base::record::{Body, Cell as Stored, CollectionType, Kind, Version};
 use crate::base::time::WallMs;
 use crate::command::db::Space;
+use crate::engine::store_scan::Head as Listed;
 use crate::engine::{Batch, EngineError};
 use crate::io::signal::all;
 use crate::limits::CORE_READS_MAX;
@@ -17,8 +19,9 @@ use std::time::Duration;
 
 /// While flushes and merges do not keep up.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Parts that are stored at once, and rows that are listed at once.
+/// Parts that are stored at once, and rows that are read at once.
 const AT_ONCE: usize = 256;
+const LISTED_AT_ONCE: usize = 1024;
 /// Rows can name some 100,000 parts, and each wait for the disk lets a merge have a slice. So many are read together.
 const READS_AT_ONCE: usize = CORE_READS_MAX / 2;
 /// Changes are sorted in so many ranges of places, one at a time.
@@ -56,7 +59,7 @@ impl Partition {
         if !self.has(Space::Changes) {
             return Ok(());
         }
-        let (rows, old) = self.rows_of_changes().await?;
+        let (rows, mut keys) = self.rows_of_changes().await?;
         let changes = self.by_part(&rows).await?;
         let parts: Vec<&[Dated<'_>]> = changes.chunk_by(|one, next| one.change.of == next.change.of).collect();
         for some in parts.chunks(AT_ONCE) {
@@ -74,7 +77,10 @@ impl Partition {
             }
             self.io().yield_now().await;
         }
-        for some in old.chunks(AT_ONCE) {
+        self.ring.replace(Ring::of_spare(keys.iter().filter_map(|key| slot_of(key)).max().map_or(0, |last| last + 1)));
+        // Others would never be written over.
+        keys.retain(|key| slot_of(key).is_none());
+        for some in keys.chunks(AT_ONCE) {
             self.wait_for_room().await;
             self.commit_rows(false, |batch, version| {
                 let gone = Stored::tombstone(version);
@@ -91,21 +97,21 @@ impl Partition {
         }
     }
 
-    /// All rows, the oldest first; and the keys of those that are never written over, as earlier programs named them.
+    /// All rows, the oldest first, and their keys.
     async fn rows_of_changes(&self) -> Result<(Rows, Vec<Vec<u8>>), EngineError> {
-        let (mut rows, mut old, mut from) = (Vec::new(), Vec::new(), Some(self.token_at(0)));
+        let (mut rows, mut keys, mut from) = (Vec::new(), Vec::new(), Some(self.token_at(0)));
+        let (here, now_ms) = ((self.namespace(Space::Changes), self.vnode), self.io().wall_ms());
+        let take = |head: Listed, cell: &Stored<'_>| (head, if let Body::Bytes(row) = cell.body { Some(row.to_vec()) } else { None });
         while let Some(token) = from {
-            let (heads, next) = self.page(Space::Changes, token, AT_ONCE).await?;
-            for few in heads.chunks(READS_AT_ONCE) {
-                for row in all(few.iter().map(|head| self.engine().read_value(self.key(Space::Changes, &head.key), 0)).collect()).await {
-                    rows.extend(row?.map(|row| (row.version, row.bytes)));
-                }
+            let (found, next) = self.engine().scan_cells(here, token, LISTED_AT_ONCE, now_ms, take).await?;
+            for (head, row) in found {
+                rows.push((head.version, row.ok_or_else(|| damaged(Malformed("a row that is no string")))?));
+                keys.push(head.key);
             }
-            old.extend(heads.into_iter().map(|head| head.key).filter(|key| key.len() != ROW_KEY_BYTES));
             from = next;
         }
         rows.sort_unstable_by_key(|(version, _)| *version);
-        Ok((rows, old))
+        Ok((rows, keys))
     }
 
     /// The changes of these rows. Those of one part stand together, the oldest first. Parts come as tables have them, so neighbours share

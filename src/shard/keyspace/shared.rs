@@ -14,14 +14,14 @@ use crate::wire::command::Durability;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 
-/// The part of a core's memory that parts of collections may take. It counts against the engine's cache.
-const KEPT_PART: usize = 6;
-/// The same for orders of sorted sets.
-const BOARDS_PART: usize = 8;
+/// What parts of collections and orders of sorted sets may take together, in percent of a core's memory. The engine's cache of blocks has
+/// so much to lend.
+const LENT_PERCENT: usize = 28;
+/// Each of the two may take this part of a core's memory. Parts give way to orders.
+const EACH_PART: usize = 6;
 /// A row of changes for so many bytes of memory.
 const CHANGE_ROW_PART: usize = 32 * 1024;
 const CHANGE_ROWS_MIN: usize = 64;
-const CHANGE_ROWS_MAX: usize = 32 * 1024;
 
 /// See the module.
 pub struct Shared {
@@ -38,12 +38,13 @@ pub struct Shared {
     /// Parts of collections in memory, and what the engine's cache gives for them.
     pub kept: Rc<RefCell<Kept>>,
     pub lent: Cell<usize>,
+    core_bytes: usize,
     /// Orders of sorted sets in memory, and a signal that something is to be done for them.
     pub boards: Rc<RefCell<Boards>>,
     pub has_ranking: Signal,
-    /// Raised when there is a large collection, until rows of changes are allowed.
+    /// Raised when parts are kept, until rows of changes are allowed.
     pub has_nodes: Signal,
-    /// So many rows of changes does each database have.
+    /// A start has memory for so many rows of changes of a database.
     pub change_rows: u64,
     pub scripting: Scripting,
     audience: OnceCell<Weak<dyn Audience>>,
@@ -60,15 +61,21 @@ impl Shared {
             are_scripts_shown: Cell::new(false),
             figures: Rc::default(),
             counts: Counts::new(seed, core_bytes),
-            kept: Rc::new(RefCell::new(Kept::new(core_bytes / KEPT_PART, seed))),
+            kept: Rc::new(RefCell::new(Kept::new(core_bytes / EACH_PART, seed))),
             lent: Cell::default(),
-            boards: Rc::new(RefCell::new(Boards::new(core_bytes / BOARDS_PART, seed))),
+            core_bytes,
+            boards: Rc::new(RefCell::new(Boards::new(core_bytes / EACH_PART, seed))),
             has_ranking: Signal::new(),
             has_nodes: Signal::new(),
-            change_rows: (core_bytes / CHANGE_ROW_PART).clamp(CHANGE_ROWS_MIN, CHANGE_ROWS_MAX) as u64,
+            change_rows: (core_bytes / CHANGE_ROW_PART).max(CHANGE_ROWS_MIN) as u64,
             scripting: Scripting::default(),
             audience: OnceCell::new(),
         }
+    }
+
+    /// What parts of collections may take while orders take so much.
+    pub(super) fn kept_bytes_max(&self, orders: usize) -> usize {
+        (self.core_bytes / 100 * LENT_PERCENT).saturating_sub(orders).min(self.core_bytes / EACH_PART)
     }
 
     /// Said once, before anything runs.

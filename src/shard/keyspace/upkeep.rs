@@ -33,10 +33,11 @@ pub fn begin(databases: &Rc<Databases>) {
     }
 }
 
-/// Allows rows of changes as soon as there is a large collection: see `changes`.
+/// Allows rows of changes as soon as there is a large collection, or a long hash that changes: see `changes`.
 async fn allow_changes(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
-    while !common.is_ending() && !databases.all().any(|partition| partition.has(Space::Nodes)) {
+    let has_parts = || shared.kept.borrow().has_heads() || databases.all().any(|partition| partition.has(Space::Nodes));
+    while !common.is_ending() && !has_parts() {
         race(common.io.sleep(LOOK_EVERY), shared.has_nodes.wait()).await;
     }
     while !common.engine.has_changes() && !common.is_ending() {

@@ -204,6 +204,10 @@ impl Keyspace for View<'_> {
         self.stage.is_none() && self.partition.edit_head_at(key, changes)
     }
 
+    fn has_wide_hashes(&self) -> bool {
+        self.partition.has_wide_hashes()
+    }
+
     fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
         // Others would see what a long command has not stored yet.
         self.stage.is_none() && self.partition.edit_node(id, place, new)

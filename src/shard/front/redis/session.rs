@@ -64,8 +64,9 @@ use transaction::Queue;
 const GATHERED_BYTES_MAX: usize = 64 * 1024;
 /// Steps of a transaction that run within one turn.
 const STEPS_AT_ONCE: usize = 4096;
-/// A command that still misses something after so many loads waits in place for what it needs.
-const LOADS_MAX: usize = 4;
+/// A command that still misses something after so many loads waits in place for what it needs, and other writers wait with it. A new
+/// score in a large sorted set takes a dozen loads where only the disk has the set.
+const LOADS_MAX: usize = 24;
 /// A write that cannot go on because merges are behind is tried again after this long.
 const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 
