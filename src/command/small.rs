@@ -38,14 +38,14 @@ impl<'a> Small<'a> {
     }
 
     /// How it changes when an item takes the place of `old`, or is added. None: it may need nodes then.
-    fn edit(&self, old: Option<Item<'_>>, (first, second): (&[u8], &[u8]), is_wide: bool) -> Option<Edit> {
+    fn edit(&self, old: Option<Item<'_>>, (first, second): (&[u8], &[u8]), (is_wide, may_edit): (bool, bool)) -> Option<Edit> {
         let place = old.map_or(self.leaf.len()..self.leaf.len(), |item| item.range());
         let (len, item_bytes) = (self.len + u64::from(old.is_none()), first.len() + second.len() + LENGTHS_BYTES);
         if self.leaf.len() - place.len() + item_bytes > root_bytes_max(len, is_wide) {
             return None;
         }
         let start = self.bytes.len() - self.leaf.len();
-        let is_long = is_wide && self.bytes.len() >= KEPT_HASH_BYTES_MIN;
+        let is_long = may_edit && self.bytes.len() >= KEPT_HASH_BYTES_MIN;
         let mut new = Vec::with_capacity(item_bytes + if is_long { 0 } else { self.leaf.len() });
         new.extend([LAYOUT, 0]);
         put_varint(&mut new, len);
@@ -166,11 +166,13 @@ pub fn change<V: AsRef<[u8]>>(
     otherwise: impl FnOnce(&mut Db<'_>, &mut Members) -> Result<bool, Stop>,
 ) -> Result<bool, Stop> {
     let is_wide = db.keys.has_wide_hashes();
+    // A long command changes nothing in place, and its key may expire between two looks.
+    let may_edit = is_wide && !db.keys.is_long();
     let opened = open(db, (key, CollectionType::Hash), |small| {
         let old = small.find(field)?;
         let new = value_of(old.map(|item| item.second))?;
         let is_as_it_was = old.is_some_and(|item| is_same(item.second, new.as_ref()));
-        let edit = if is_as_it_was { Some(Edit::Nothing) } else { small.edit(old, (field, new.as_ref()), is_wide) };
+        let edit = if is_as_it_was { Some(Edit::Nothing) } else { small.edit(old, (field, new.as_ref()), (is_wide, may_edit)) };
         Ok(edit.map(|edit| (edit, old.is_none())))
     })?;
     match opened {
