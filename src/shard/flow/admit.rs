@@ -125,7 +125,12 @@ impl Admit {
 
     /// So many elements of unknown length may one command read together, and leave room for others.
     pub fn elements_at_once(&self) -> usize {
-        (self.bytes.max() / 4 / ELEMENT_BYTES_MAX).clamp(1, ELEMENTS_AT_ONCE_MAX)
+        self.reads_at_once(ELEMENT_BYTES_MAX)
+    }
+
+    /// The same for reads of up to so many bytes each.
+    pub fn reads_at_once(&self, bytes: usize) -> usize {
+        (self.bytes.max() / 4 / bytes).clamp(1, ELEMENTS_AT_ONCE_MAX)
     }
 
     /// Bytes taken now.

@@ -16,7 +16,7 @@ use crate::command::db::{Class, Db, Done, FIRST_SLICE, Space, Stop, TOO_MUCH, Wr
 use crate::command::table::Row;
 use crate::command::words::row_of;
 use crate::engine::EngineError;
-use crate::limits::{ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::shard::flow::budget::Lease;
 use crate::shard::flow::receipt::Receipt;
 use crate::wire::resp::{Answer, Args};
@@ -105,9 +105,10 @@ impl Attempt {
     /// # Errors
     /// Of the disk.
     pub async fn load(&mut self, partition: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
-        let (admit, mut missing) = (&partition.shared.common.admit, missing.into_iter());
+        let admit = &partition.shared.common.admit;
+        let (at_once, mut missing) = (admit.reads_at_once(read_bytes_max(&missing)), missing.into_iter());
         loop {
-            let some: Vec<_> = missing.by_ref().take(admit.elements_at_once()).collect();
+            let some: Vec<_> = missing.by_ref().take(at_once).collect();
             if some.is_empty() {
                 return Ok(());
             }
@@ -129,6 +130,11 @@ impl Attempt {
             }
         }
     }
+}
+
+/// What the first read of one of these gives at most. A longer node is stored in chunks, which are read apart.
+fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
+    if missing.iter().all(|(space, _)| *space == Space::Nodes) { CHUNK_BYTES } else { ELEMENT_BYTES_MAX }
 }
 
 /// Why nothing has happened yet.
@@ -333,7 +339,7 @@ impl Partition {
         }
         // What lies there is known only afterwards.
         let admit = &self.shared.common.admit;
-        let permit = admit.read(ELEMENT_BYTES_MAX * missing.len()).await;
+        let permit = admit.read(read_bytes_max(&missing) * missing.len()).await;
         let (found, large) = self.load(missing).await?;
         drop(permit);
         found.into_iter().for_each(|pin| pins.borrow_mut().add(pin));
