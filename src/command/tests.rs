@@ -587,3 +587,10 @@ fn any_words_are_answered_and_nothing_panics() {
     }
     memory.check_nodes();
 }
+
+#[test]
+fn restore_takes_an_idle_time_or_a_frequency_not_both() {
+    for options in ["idletime 3 freq 3", "freq 3 replace idletime 3"] {
+        assert_eq!(Memory::default().ask(&format!("restore key 0 payload {options}")), "ERR syntax error");
+    }
+}
