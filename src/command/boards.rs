@@ -40,6 +40,8 @@ pub enum Work {
     Lift { volume: u8, key: Vec<u8> },
     /// It stores its order again.
     Settle { volume: u8, key: Vec<u8>, board: u64 },
+    /// A command has made it store its order. If that command came to its end, the order in memory goes.
+    Check { volume: u8, key: Vec<u8>, board: u64 },
 }
 
 #[derive(Debug)]
@@ -268,6 +270,13 @@ impl Db<'_> {
                 boards.ask(Work::Lift { volume, key: key.to_vec() });
             }
             boards.change(board, Name::new(member), had.map(number), new.map(number));
+        }
+    }
+
+    /// The set of a key is written without this order.
+    pub(super) fn leave_board(&mut self, board: u64, key: &[u8]) {
+        if let Some((mut boards, volume)) = self.keys.boards() {
+            boards.ask(Work::Check { volume, key: key.to_vec(), board });
         }
     }
 

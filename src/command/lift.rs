@@ -1,10 +1,11 @@
 //! What the background does for large sorted sets: their order goes into memory, and back. See `boards`.
 
 use super::boards::MEMBERS_MIN;
-use super::db::{Db, Done};
+use super::db::{Db, Done, Stop};
 use super::ranks::Name;
 use super::scored::SortedSet;
 use super::tree::PLACES;
+use crate::base::time::WallMs;
 use crate::wire::resp::{Answer, Args};
 
 /// Members that an order gets at a time: a fraction of a millisecond.
@@ -74,12 +75,27 @@ pub fn fill(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-/// The set of a key stores its order again.
+/// The set of a key, if it has the order whose number follows the key.
+fn with_board(db: &mut Db<'_>, args: Args<'_>) -> Result<Option<(SortedSet, WallMs)>, Stop> {
+    let is_it = |board: u64| args.get(2).is_some_and(|number| number == board.to_be_bytes());
+    Ok(SortedSet::open(db, &args[1])?.filter(|(set, _)| set.board().is_some_and(is_it)))
+}
+
+/// Answers 1 if the set of a key has the order whose number follows the key.
+///
+/// # Errors
+/// `Missing`.
+pub fn has_board(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    out.int(i64::from(with_board(db, args)?.is_some()));
+    Ok(())
+}
+
+/// The set of a key stores its order again, if it has the one whose number follows the key.
 ///
 /// # Errors
 /// `Missing`.
 pub fn settle(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    if let Some((mut set, deadline_ms)) = SortedSet::open(db, &args[1])?.filter(|(set, _)| set.board().is_some()) {
+    if let Some((mut set, deadline_ms)) = with_board(db, args)? {
         set.settle(db)?;
         set.save(db, &args[1], deadline_ms)?;
     }

@@ -168,7 +168,9 @@ impl SortedSet {
         if !self.stores_order() {
             self.by_score = self.ordered(db)?;
         }
-        self.board = None;
+        if let Some(board) = self.board.take() {
+            db.leave_board(board, &self.key);
+        }
         self.tidy(db);
         Ok(())
     }

@@ -4,7 +4,7 @@ use super::Memory;
 use crate::base::prng::Prng;
 use crate::command::boards::{Boards, Work};
 use crate::command::db::{Db, Done};
-use crate::command::lift::{fill, lift, settle};
+use crate::command::lift::{fill, has_board, lift, settle};
 use crate::command::scored::SortedSet;
 use crate::wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::RefCell;
@@ -17,8 +17,13 @@ fn with_boards(bytes_max: usize) -> Memory {
 
 /// Whether there is more to do.
 fn step(memory: &mut Memory, run: Run, key: &str) -> bool {
+    step_with(memory, run, key, 0)
+}
+
+/// The same for the order of this number.
+fn step_with(memory: &mut Memory, run: Run, key: &str, board: u64) -> bool {
     let (mut args, mut said) = (OwnedArgs::default(), Vec::new());
-    [b"ranks", key.as_bytes()].into_iter().for_each(|word| args.push(word));
+    [b"ranks", key.as_bytes(), &board.to_be_bytes()].into_iter().for_each(|word| args.push(word));
     memory
         .run(1, |db| {
             said.clear();
@@ -31,6 +36,10 @@ fn step(memory: &mut Memory, run: Run, key: &str) -> bool {
 /// Loads an order that a command has missed.
 pub fn load(memory: &mut Memory, key: &[u8]) {
     while step(memory, fill, std::str::from_utf8(key).unwrap()) {}
+}
+
+fn board_of(memory: &mut Memory, key: &str) -> Option<u64> {
+    memory.run(1, |db| Ok(SortedSet::open(db, key.as_bytes())?.and_then(|(set, _)| set.board()))).ok()?
 }
 
 fn is_ranked(memory: &mut Memory, key: &str) -> bool {
@@ -87,7 +96,7 @@ fn an_order_in_memory_changes_no_answer() {
         match prng.below(300) {
             // The order goes into memory in steps, while others write.
             0..100 if step(&mut ranked, lift, key) => drop(step(&mut ranked, fill, key)),
-            100 => drop(step(&mut ranked, settle, key)),
+            100 => drop(board_of(&mut ranked, key).map(|board| step_with(&mut ranked, settle, key, board))),
             // A restart.
             101 => ranked.boards = Some(RefCell::new(Boards::new(1 << 24, 1))),
             _ => {}
@@ -171,4 +180,20 @@ fn an_order_of_long_members_is_made_in_short_steps_of_few_waits() {
 fn a_set_whose_members_would_not_fit_gets_no_order() {
     assert!(is_ranked(&mut lifted(1 << 17, 500, 20), "a"));
     assert!(!is_ranked(&mut lifted(1 << 17, 500, 300), "a"));
+}
+
+#[test]
+fn an_order_that_its_set_has_left_goes_and_spares_the_next_one() {
+    let mut memory = lifted(1 << 24, 200, 10);
+    let (first, next) = (board_of(&mut memory, "a").unwrap(), |memory: &Memory| memory.boards.as_ref()?.borrow_mut().next_work());
+    while next(&memory).is_some() {}
+    assert!(step_with(&mut memory, has_board, "a", first));
+    step_with(&mut memory, settle, "a", first);
+    assert_eq!(next(&memory), Some(Work::Check { volume: 0, key: b"a".into(), board: first }));
+    while step(&mut memory, lift, "a") {
+        load(&mut memory, b"a");
+    }
+    assert!(!step_with(&mut memory, has_board, "a", first));
+    step_with(&mut memory, settle, "a", first);
+    assert!(is_ranked(&mut memory, "a"));
 }

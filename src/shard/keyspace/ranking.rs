@@ -5,7 +5,7 @@ use super::partition::Partition;
 use super::program::{Step, Work as Run};
 use super::run::{Attempt, Hindrance};
 use crate::command::boards::Work;
-use crate::command::lift::{fill, lift, settle};
+use crate::command::lift::{fill, has_board, lift, settle};
 use crate::engine::EngineError;
 use crate::io::signal::race;
 use crate::wire::resp::{Answer, OwnedArgs};
@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// What `lift` and `fill` answer while there is something left to do.
+/// What `lift` and `fill` answer while there is something left to do, and `has_board` for yes.
 const MORE: &[u8] = b":1\r\n";
 
 impl Partition {
@@ -74,6 +74,12 @@ fn words_of(key: &[u8]) -> OwnedArgs {
     words
 }
 
+fn words_with(key: &[u8], board: u64) -> OwnedArgs {
+    let mut words = words_of(key);
+    words.push(&board.to_be_bytes());
+    words
+}
+
 /// Does what is to be done for the sets of a core, as long as it lives.
 pub async fn keep_ranking(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
@@ -88,7 +94,14 @@ pub async fn keep_ranking(databases: Rc<Databases>) {
             }
             Some(Work::Settle { volume, key, board }) => {
                 if let Some(partition) = databases.volume(volume) {
-                    let _ = partition.run_for_node(settle, &words_of(&key)).await;
+                    let _ = partition.run_for_node(settle, &words_with(&key, board)).await;
+                    partition.drop_ranks(board).await;
+                }
+            }
+            Some(Work::Check { volume, key, board }) => {
+                if let Some(partition) = databases.volume(volume)
+                    && !partition.run_for_node(has_board, &words_with(&key, board)).await.is_ok_and(|said| said == MORE)
+                {
                     partition.drop_ranks(board).await;
                 }
             }
