@@ -9,7 +9,7 @@ use super::format::wal::put_ceiling;
 use super::memtable::Memtable;
 use super::store::{Core, Engine};
 use super::table::breathe;
-use super::tables::NewTable;
+use super::tables::{KEEPS_NONE, NewTable};
 use super::{EngineError, Seq};
 use crate::base::time::WallMs;
 use std::rc::Rc;
@@ -80,7 +80,7 @@ impl Bulk {
         engine.may_grow()?;
         // After a crash, the log must not give out sequences that a table has.
         engine.wait_durable(self.seq).await?;
-        let tables = self.core.noted(self.core.tables.write_out(&self.cells, |_| ()).await)?;
+        let tables = self.core.noted(self.core.tables.write_out(&self.cells, KEEPS_NONE, |_| ()).await)?;
         Ok(Written { bulk: self, tables })
     }
 }

@@ -3,9 +3,11 @@
 use super::batch::{Batch, KeyRef};
 use super::store::{Engine, EngineConfig};
 use super::test_core::{on, open_alone};
-use crate::base::record::token_of;
+use crate::base::record::{Cell, Kind, token_of};
 use crate::io::Io;
 use crate::io::sim::{CrashSite, Faults, World};
+use crate::limits::DATABASE_NAMESPACE_FIRST;
+use std::time::Duration;
 
 const KEYS: u32 = 300;
 
@@ -75,4 +77,54 @@ fn a_large_write_happens_whole_or_not_at_all() {
         seen[usize::from(is_new)] += 1;
     }
     assert!(seen.iter().all(|count| *count > 5), "{seen:?}");
+}
+
+const OF_DATABASE: KeyRef<'static> = KeyRef { namespace: DATABASE_NAMESPACE_FIRST, token: 1, key: b"key" };
+
+/// A batch that gives one key of a database a value, or deletes it.
+fn change(engine: &Engine, value: Option<&[u8]>) -> Batch {
+    let (mut batch, version) = (Batch::new(true), engine.next_version());
+    batch.push(OF_DATABASE, Kind::Head, b"", &value.map_or(Cell::tombstone(version), |value| Cell::value(version, value)));
+    batch
+}
+
+/// The memtable has a value of that key, and a large write has changed it since. Also after a restart, which brings the value back.
+fn after_a_large_write(new: Option<&'static [u8]>, check: impl AsyncFnOnce(Engine) + Copy + 'static) {
+    for is_restarted in [false, true] {
+        let world = World::new(1);
+        let checked = on(&world, world.add_machine(Faults::default()), move |io| async move {
+            let engine = open(&io).await;
+            engine.write(&change(&engine, Some(b"old"))).unwrap();
+            let mut bulk = engine.bulk().unwrap();
+            bulk.add(&change(&engine, new)).unwrap();
+            bulk.write().await.unwrap().prepare().await.show(|| ()).await.unwrap();
+            if is_restarted {
+                engine.close().await.unwrap();
+            }
+            check(if is_restarted { open(&io).await } else { engine }).await;
+        });
+        checked.expect("no crash");
+    }
+}
+
+#[test]
+fn a_flush_does_not_bring_back_what_a_large_write_has_replaced() {
+    for new in [Some(&b"new"[..]), None] {
+        after_a_large_write(new, async move |engine| {
+            engine.flush().await.unwrap();
+            // The flush's task has come to its end.
+            engine.core.io.sleep(Duration::from_secs(1)).await;
+            assert_eq!(engine.read_value(OF_DATABASE, 1).await.unwrap().map(|value| value.bytes).as_deref(), new);
+        });
+    }
+}
+
+#[test]
+fn a_key_that_a_large_write_has_deleted_is_new_when_it_comes_again() {
+    after_a_large_write(None, async |engine| {
+        engine.write(&change(&engine, Some(b"again"))).unwrap();
+        assert!(!engine.has_only_replaced());
+        engine.write(&change(&engine, Some(b"once more"))).unwrap();
+        assert!(engine.has_only_replaced());
+    });
 }

@@ -174,16 +174,16 @@ impl CellCache {
         Some(f(&parse_cell(cell).expect("a cell that was encoded here")))
     }
 
-    /// Puts the encoded cell of a head in, in place of an older one. What is large against the cache is not taken, nor another kind of
-    /// cell.
-    pub fn insert(&self, place: &[u8], cell: &[u8]) {
+    /// Puts the encoded cell of a head in, in place of an older one. False: it is not taken, since it is large against the cache or
+    /// another kind of cell.
+    pub fn insert(&self, place: &[u8], cell: &[u8]) -> bool {
         let hash = self.hash_of(place);
-        let Some(tail) = Tail::of(place) else { return };
+        let Some(tail) = Tail::of(place) else { return false };
         let mut state = self.state.borrow_mut();
         let state = &mut *state;
         state.remove(hash, tail);
         if cell.len() > state.cell_bytes_max(tail) {
-            return;
+            return false;
         }
         let tail_bytes = tail.len();
         let bytes = (HEADER_BYTES + tail_bytes + cell.len()).next_multiple_of(UNIT_BYTES);
@@ -198,6 +198,7 @@ impl CellCache {
         entry[HEADER_BYTES + tail_bytes..][..cell.len()].copy_from_slice(cell);
         state.add(hash, addr);
         state.stats.insertions += 1;
+        true
     }
 
     /// Encoded cells of `place` up to this length are taken; 0 where none is.

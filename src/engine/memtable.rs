@@ -231,8 +231,8 @@ pub struct Memtable {
     seqs: Option<(Seq, Seq)>,
     counted_ms: WallMs,
     scratch: Vec<u8>,
-    /// How often a value without a deadline took the place of another one.
-    replaced: u64,
+    /// See `take_replaced`.
+    replaced: (usize, Version),
 }
 
 impl Memtable {
@@ -249,7 +249,7 @@ impl Memtable {
             seqs: None,
             counted_ms: 0,
             scratch: Vec::new(),
-            replaced: 0,
+            replaced: (0, Version::MAX),
         }
     }
 
@@ -315,7 +315,9 @@ impl Memtable {
             self.arena.set_seq(addr, seq);
             return false;
         }
-        self.replaced += u64::from(is_lasting(&old) && is_lasting(&joined));
+        if is_lasting(&old) && is_lasting(&joined) {
+            self.replaced = (self.replaced.0 + 1, self.replaced.1.min(old.version));
+        }
         put_cell(scratch, &joined);
         let (old_deadline, deadline) = (indexed_deadline(&old), indexed_deadline(&joined));
         self.chains.touch(self.chain_key(place), versions(cell), None);
@@ -402,9 +404,9 @@ impl Memtable {
         self.entries == 0
     }
 
-    /// How often a value without a deadline took the place of another one.
-    pub fn replaced(&self) -> u64 {
-        self.replaced
+    /// Since the last call: how often a value without a deadline took the place of another one, and the oldest of those.
+    pub fn take_replaced(&mut self) -> (usize, Version) {
+        std::mem::replace(&mut self.replaced, (0, Version::MAX))
     }
 
     /// Counts a log record among its own, even one without cells: a flush releases the log up to there.

@@ -51,6 +51,7 @@ pub mod snapshot;
 pub mod store;
 pub mod store_fields;
 mod store_journal;
+mod store_keep;
 pub mod store_marks;
 mod store_open;
 mod store_read;

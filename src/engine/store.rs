@@ -27,6 +27,7 @@ use crate::io::signal::Signal;
 use crate::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,8 +150,8 @@ pub(super) struct Core {
     pub(super) tables: Tables,
     pub(super) mems: RefCell<Mems>,
     pub(super) busy: Busy,
-    /// Heads, joined over all tables, of places that no memtable holds: a write takes its place out, so what is here is all there is.
-    /// Flushes and merges change no meaning.
+    /// Heads, joined over all tables, of places that no memtable holds, or only the one that is being flushed. A write takes its place
+    /// out, so what is here is all there is. Flushes and merges change no meaning.
     pub(super) cells: CellCache,
     pub(super) clock: RefCell<HybridClock>,
     /// Namespaces that were ever written here.
@@ -169,6 +170,8 @@ pub(super) struct Core {
     pub(super) expired_hook: RefCell<Option<ExpiredHook>>,
     /// Large writes that are about to be shown: see `bulk`.
     pub(super) showing: Cell<usize>,
+    /// See `Engine::set_unread`.
+    pub(super) unread: RefCell<Range<NamespaceId>>,
     /// See `Engine::has_only_replaced`.
     pub(super) has_only_replaced: Cell<bool>,
     /// For encoding places.
@@ -403,11 +406,14 @@ impl Engine {
         {
             let mut mems = core.mems.borrow_mut();
             let group = if core.busy.is_empty() { 0 } else { core.wal.last_group() };
-            let (mut cells, replaced) = (batch.cells(), mems.active.replaced());
+            let mut cells = batch.cells();
+            mems.active.take_replaced();
             while let Some(cell) = cells.next_cell().expect("a batch that was encoded here") {
                 core.put_into(&mut mems, cell.place, &cell.cell, (seq, group));
             }
-            core.has_only_replaced.set(mems.active.replaced() - replaced == batch.len() as u64);
+            // A large write (`bulk`) goes past memtables. It may have deleted a value that is older than a table.
+            let (replaced, oldest) = mems.active.take_replaced();
+            core.has_only_replaced.set(replaced == batch.len() && oldest > core.tables.tree().newest_from(0, Tables::newest_of));
         }
         if batch.has_fields {
             core.tell_fields(batch, seq);

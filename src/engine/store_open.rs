@@ -262,6 +262,7 @@ pub(super) fn assemble(
         counters: Counters::default(),
         expired_hook: Default::default(),
         showing: Default::default(),
+        unread: RefCell::default(),
         has_only_replaced: Default::default(),
         scratch: RefCell::default(),
         spare_batch: Cell::default(),

@@ -3,9 +3,7 @@
 use super::cache::CacheStats;
 use super::expire::expire_memory;
 use super::format::manifest::{Edit, VnodeRecord};
-use super::format::{parse_cell, place_namespace_token};
 use super::manifest::State;
-use super::memtable::Memtable;
 use super::pick::choose;
 use super::room::merge_everything;
 use super::store::{Core, Engine, Mems, add};
@@ -13,10 +11,9 @@ use super::table::{Table, breathe};
 use super::tables::Memory;
 use super::wal::WalStats;
 use super::{EngineError, Seq};
-use crate::base::record::{Body, NamespaceId, Version, vnode_of};
+use crate::base::record::{NamespaceId, Version};
 use crate::base::time::{HLC_COUNTER_BITS, WallMs};
 use crate::io::signal::race;
-use crate::limits::DATABASE_NAMESPACE_FIRST;
 use std::ops::{Range, RangeBounds};
 use std::path::Path;
 use std::rc::Rc;
@@ -30,8 +27,6 @@ const SPARE_UNUSED_MAX: Duration = Duration::from_millis(500);
 const EXPIRY_PERIOD: Duration = Duration::from_millis(10);
 /// Expiries in memory between two looks at the clock: each asks the filters of all runs.
 const EXPIRY_BATCH: usize = 32;
-/// Cells of a flushed memtable that are kept between two looks at the clock.
-const KEPT_AT_ONCE: usize = 64;
 /// How often merges are looked for without a flush.
 const MERGE_PERIOD: Duration = Duration::from_secs(1);
 
@@ -105,7 +100,8 @@ async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
     let Some((table, last, void)) = oldest else { return Ok(false) };
     core.wal.settled(last).await?;
     // A record that makes something void is released in the same edit that does so.
-    core.tables.flush(&table, last - Seq::from(void.is_some())).await?;
+    let (released, first) = (last - Seq::from(void.is_some()), table.seqs().map_or(0, |(first, _)| first));
+    core.tables.flush_keeping(&table, released, &|entries| core.keep_flushed(entries, first)).await?;
     if let Some(void) = void {
         let is_told = |namespace, _| void.namespaces.contains(&namespace);
         Engine { core: core.clone() }.void_flushed(&[void.vnode], is_told, 0, Some(last)).await?;
@@ -118,7 +114,6 @@ async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
     core.progress.raise();
     // Reads take what they need out of it within one turn, so nobody else holds it.
     if let Ok(mut table) = Rc::try_unwrap(table) {
-        core.keep_flushed(&table).await;
         core.mems.borrow_mut().active.inherit(&mut table);
         while table.dismantle() {
             breathe(&core.io).await;
@@ -126,36 +121,6 @@ async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
     }
     core.tables.reap().await?;
     Ok(true)
-}
-
-impl Core {
-    /// What was flushed is likely to be asked for again. While the cache of cells has room for all, it takes values of databases from the
-    /// memtable, so that nobody has to read them. They have one writer, so what was written last is all there is of a place.
-    async fn keep_flushed(&self, table: &Memtable) {
-        let drop_seq = |place: &[u8]| {
-            let (namespace, token) = place_namespace_token(place);
-            self.tables.manifest().state().vnodes.get(namespace, vnode_of(token, self.store.vnodes())).drop_seq
-        };
-        let (tree, now_ms) = (self.tables.tree(), self.io.wall_ms());
-        for (number, (place, cell, seq)) in table.entries().enumerate() {
-            if number % KEPT_AT_ONCE == 0 {
-                breathe(&self.io).await;
-                // Other tables may have something newer.
-                let is_over = !Rc::ptr_eq(&tree, &self.tables.tree()) || self.showing.get() > 0 || !self.cells.has_room();
-                if is_over || self.closing.get() || !self.mems.borrow().sealed.is_empty() {
-                    return;
-                }
-            }
-            let is_value = || {
-                let cell = parse_cell(cell).ok().filter(|cell| cell.expiry.deadline_ms == 0 || cell.expiry.deadline_ms > now_ms);
-                cell.is_some_and(|cell| matches!(cell.body, Body::Bytes(_) | Body::Collection { .. }))
-            };
-            let is_newest = || self.in_memory(place, None, |newer, _| newer.is_none());
-            if place_namespace_token(place).0 >= DATABASE_NAMESPACE_FIRST && is_value() && seq >= drop_seq(place) && is_newest() {
-                self.cells.insert(place, cell);
-            }
-        }
-    }
 }
 
 /// Merges tables as they become due.

@@ -240,7 +240,7 @@ pub struct TableWriter {
     volatile: Volatile,
     properties: PropertiesDraft,
     scratch: Vec<u8>,
-    /// Gets each block as it is written.
+    /// Gets the block under construction when it is written.
     cache: Option<Rc<BlockCache>>,
 }
 
@@ -279,9 +279,9 @@ impl TableWriter {
         })
     }
 
-    /// Has each block put into `cache` as well, where whoever opens the table finds it.
-    pub fn fill(&mut self, cache: Rc<BlockCache>) {
-        self.cache = Some(cache);
+    /// Has the block with the last entry put into `cache` as well, where whoever opens the table finds it.
+    pub fn cache_block(&mut self, cache: &Rc<BlockCache>) {
+        self.cache.get_or_insert_with(|| cache.clone());
     }
 
     /// About what the finished file will take.
@@ -347,7 +347,7 @@ impl TableWriter {
     async fn close_block(&mut self) -> Result<(), EngineError> {
         self.scratch.clear();
         let (salt, offset) = (self.header.salt, self.sink.position());
-        if let Some(cache) = &self.cache {
+        if let Some(cache) = self.cache.take() {
             cache.insert(BlockKey { table: self.options.table_id, offset }, Block::of(self.block.content()));
         }
         match &mut self.packer {

@@ -30,6 +30,15 @@ const FLUSH_TABLE_SHARE: u64 = 8;
 /// But not into smaller ones: a file and its sync would cost more than they free.
 const FLUSH_TABLE_BYTES_MIN: u64 = 64 * 1024;
 
+/// Entries that a flush takes from its memtable at a time.
+pub(super) const FLUSHED_TOGETHER: usize = 16;
+
+/// A place and its cell, both encoded.
+pub(super) type Entry<'a> = (&'a [u8], &'a [u8]);
+/// Is shown the entries of a flush, and tells for each whether readers can do without its block.
+pub(super) type Keeper<'a> = &'a dyn Fn(&[Entry<'_>]) -> [bool; FLUSHED_TOGETHER];
+pub(super) const KEEPS_NONE: Keeper<'static> = &|_| [false; FLUSHED_TOGETHER];
+
 /// How a shard's tables are kept.
 #[derive(Clone, Debug)]
 pub struct TablesConfig {
@@ -249,15 +258,20 @@ impl Tables {
     /// # Errors
     /// `DiskFull`: nothing has changed, try again later. Others as `Manifest::commit`.
     pub async fn flush(&self, memtable: &Memtable, released: Seq) -> Result<(), EngineError> {
+        self.flush_keeping(memtable, released, KEEPS_NONE).await
+    }
+
+    /// The same where somebody keeps entries in memory.
+    pub(super) async fn flush_keeping(&self, memtable: &Memtable, released: Seq, keeper: Keeper<'_>) -> Result<(), EngineError> {
         let bytes = memtable.live_bytes() as u64;
         self.flushing.begin(self.io.now(), bytes, bytes);
-        let flushed = self.write_run(memtable, released).await;
+        let flushed = self.write_run(memtable, released, keeper).await;
         self.flushing.end(self.io.now());
         flushed
     }
 
-    async fn write_run(&self, memtable: &Memtable, released: Seq) -> Result<(), EngineError> {
-        let tables = self.write_out(memtable, |bytes| self.flushing.advance(self.io.now(), bytes)).await?;
+    async fn write_run(&self, memtable: &Memtable, released: Seq, keeper: Keeper<'_>) -> Result<(), EngineError> {
+        let tables = self.write_out(memtable, keeper, |bytes| self.flushing.advance(self.io.now(), bytes)).await?;
         let turn = self.expiry.turn().await;
         let mut edits: Vec<Edit> = tables.iter().map(|new| Edit::AddTable(new.record.clone())).collect();
         edits.push(Edit::Released(released));
@@ -267,7 +281,12 @@ impl Tables {
     }
 
     /// Writes a memtable as tables of one run, which `adopt` shows.
-    pub(super) async fn write_out(&self, memtable: &Memtable, progress: impl Fn(u64)) -> Result<Vec<NewTable>, EngineError> {
+    pub(super) async fn write_out(
+        &self,
+        memtable: &Memtable,
+        keeper: Keeper<'_>,
+        progress: impl Fn(u64),
+    ) -> Result<Vec<NewTable>, EngineError> {
         let run = self.manifest.draw_run();
         let seqs = memtable.seqs().unwrap_or((0, 0));
         let mut output = self.output((Level::Zero, run), seqs, memtable.len() as u64);
@@ -275,7 +294,7 @@ impl Tables {
         if self.cache.has_room_for(memtable.live_bytes()) {
             output.fill(self.cache.clone());
         }
-        if let Err(error) = output.write_entries(memtable.sorted(), progress).await {
+        if let Err(error) = output.write_entries(memtable.sorted(), keeper, progress).await {
             output.abandon().await;
             return Err(or_full(error));
         }
@@ -513,7 +532,7 @@ impl<'a> Output<'a> {
         Output { shop, level, run, seqs, filter_bits_per_key, writer: None, done: Vec::new(), cache: None }
     }
 
-    /// Has `cache` get the blocks of the tables that begin from now on.
+    /// Has `cache` get the blocks that `write_entries` writes and readers need.
     fn fill(&mut self, cache: Rc<BlockCache>) {
         self.cache = Some(cache);
     }
@@ -537,8 +556,7 @@ impl<'a> Output<'a> {
                 block_bytes: config.block_bytes,
                 packed: packed.borrow().clone(),
             };
-            let mut writer = TableWriter::create(io, &file.path, options).await?;
-            self.cache.iter().for_each(|cache| writer.fill(cache.clone()));
+            let writer = TableWriter::create(io, &file.path, options).await?;
             let (level, run, first) = (self.level, self.run, place.to_vec());
             let record = TableRecord { id, level, run, first, seqs: self.seqs, ..TableRecord::default() };
             self.writer = Some((writer, record, file));
@@ -553,23 +571,33 @@ impl<'a> Output<'a> {
     /// Writes the entries of a memtable, or some of them, in their order. `progress` is told of bytes that are done.
     pub async fn write_entries(
         &mut self,
-        entries: impl Iterator<Item = (&[u8], &[u8])>,
+        mut entries: impl Iterator<Item = Entry<'_>>,
+        keeper: Keeper<'_>,
         progress: impl Fn(u64),
     ) -> Result<(), EngineError> {
         let table_bytes = (self.shop.config.table_bytes / FLUSH_TABLE_SHARE).max(FLUSH_TABLE_BYTES_MIN);
-        let mut bytes = 0;
-        for (place, cell) in entries {
-            if self.is_above(table_bytes) {
-                self.cut().await?;
+        let (mut bytes, mut some) = (0, Vec::with_capacity(FLUSHED_TOGETHER));
+        loop {
+            some.extend(entries.by_ref().take(FLUSHED_TOGETHER));
+            if some.is_empty() {
+                return self.finish().await;
             }
-            self.add(place, cell).await?;
-            bytes += (place.len() + cell.len()) as u64;
-            if self.shop.io.slice_is_over() {
-                progress(std::mem::take(&mut bytes));
-                self.shop.io.yield_now().await;
+            let are_kept = keeper(&some);
+            for ((place, cell), is_kept) in some.drain(..).zip(are_kept) {
+                if self.is_above(table_bytes) {
+                    self.cut().await?;
+                }
+                self.add(place, cell).await?;
+                if let (false, Some(cache), Some((writer, ..))) = (is_kept, &self.cache, &mut self.writer) {
+                    writer.cache_block(cache);
+                }
+                bytes += (place.len() + cell.len()) as u64;
+                if self.shop.io.slice_is_over() {
+                    progress(std::mem::take(&mut bytes));
+                    self.shop.io.yield_now().await;
+                }
             }
         }
-        self.finish().await
     }
 
     /// Ends the table under way, and what all tables hold is durable under their names when this returns.

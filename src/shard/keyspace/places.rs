@@ -8,6 +8,7 @@ use crate::base::record::{NamespaceId, SLOT_BITS};
 use crate::base::time::WallMs;
 use crate::command::db::Space;
 use crate::limits::DATABASES;
+use std::ops::Range;
 
 /// Namespaces from here on are databases: four for each, as `Space` has them. Others have lower numbers (`NAMESPACES_MAX`).
 pub const NAMESPACE_FIRST: NamespaceId = crate::limits::DATABASE_NAMESPACE_FIRST;
@@ -24,6 +25,9 @@ const CHANGES: NamespaceId = ENDS + DATABASES as u32;
 /// In a cluster: what relayed clients were answered last, and scripts.
 pub const NOTES: NamespaceId = CHANGES + DATABASES as u32;
 pub const SCRIPTS: NamespaceId = NOTES + 1;
+
+/// The namespaces of all rows of changes.
+pub const ALL_CHANGES: Range<NamespaceId> = CHANGES..NOTES;
 
 /// How many places there are.
 pub const PLACES: u64 = 1 << (64 - SLOT_BITS);

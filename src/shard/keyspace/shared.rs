@@ -4,6 +4,7 @@ use super::audience::Audience;
 use super::counts::Counts;
 use super::figures::Figures;
 use super::kept::Kept;
+use super::places::ALL_CHANGES;
 use super::scripting::Scripting;
 use super::values::SettingValues;
 use crate::base::eviction::Limit;
@@ -53,6 +54,7 @@ pub struct Shared {
 impl Shared {
     /// `seed` of the tables, see `base::map`.
     pub fn new(common: Rc<Common>, seed: u64, core_bytes: usize) -> Shared {
+        common.engine.set_unread(ALL_CHANGES);
         Shared {
             common,
             values: Rc::default(),

@@ -1,0 +1,48 @@
+//! What a flush leaves in memory. Values that were written lately are likely to be asked for again, so the cache of cells takes those of
+//! databases while it has room. Whatever it does not take stays in the cache of blocks, if that has room.
+
+use super::Seq;
+use super::format::{parse_cell, place_namespace_token};
+use super::levels::is_settled;
+use super::store::{Core, Engine};
+use super::tables::{Entry, FLUSHED_TOGETHER, Tables};
+use crate::base::record::{NamespaceId, vnode_of};
+use crate::limits::DATABASE_NAMESPACE_FIRST;
+use std::ops::Range;
+
+impl Engine {
+    /// Only a start reads these namespaces, so caches get nothing of them from a flush.
+    pub fn set_unread(&self, namespaces: Range<NamespaceId>) {
+        self.core.unread.replace(namespaces);
+    }
+}
+
+impl Core {
+    /// Offers entries of the oldest memtable to the cache of cells, while it is flushed. Its log records begin with `first`. Tells for
+    /// each entry whether readers can do without its block.
+    pub(super) fn keep_flushed(&self, entries: &[Entry<'_>], first: Seq) -> [bool; FLUSHED_TOGETHER] {
+        let (mems, unread) = (self.mems.borrow(), self.unread.borrow());
+        let newer = || mems.sealed.iter().skip(1).map(|sealed| &*sealed.table).chain([&mems.active]);
+        let may_take = self.showing.get() == 0 && self.cells.has_room();
+        let is_wanted = |namespace| may_take && namespace >= DATABASE_NAMESPACE_FIRST && !unread.contains(&namespace);
+        for (place, _) in entries {
+            let (namespace, token) = place_namespace_token(place);
+            if is_wanted(namespace) {
+                self.cells.prefetch_index(self.cells.hash(namespace, token));
+                newer().for_each(|memtable| memtable.prefetch_index(memtable.tag(place)));
+            }
+        }
+        // A large write (`bulk`) goes past memtables, so a table may have something newer.
+        let (in_tables, now_ms) = (self.tables.tree().newest_from(0, Tables::newest_of), self.io.wall_ms());
+        let take = |place: &[u8], bytes: &[u8]| {
+            let (namespace, token) = place_namespace_token(place);
+            if !is_wanted(namespace) {
+                return unread.contains(&namespace);
+            }
+            let drop_seq = self.tables.manifest().state().vnodes.get(namespace, vnode_of(token, self.store.vnodes())).drop_seq;
+            let is_whole = parse_cell(bytes).is_ok_and(|cell| is_settled(&cell, in_tables) && !cell.is_expired(now_ms));
+            is_whole && first >= drop_seq && (newer().any(|memtable| memtable.get(place).is_some()) || self.cells.insert(place, bytes))
+        };
+        std::array::from_fn(|at| entries.get(at).is_some_and(|(place, bytes)| take(place, bytes)))
+    }
+}
