@@ -27,7 +27,7 @@ const ALONE: Bounds = Bounds { rows: 64 * 1024, parts: 128 * 1024 };
 const IN_CLUSTER: Bounds = Bounds { rows: 8 * 1024, parts: 8 * 1024 };
 
 impl Partition {
-    fn bounds(&self) -> Bounds {
+    pub(super) fn bounds(&self) -> Bounds {
         let bounds = if self.engine().has_journal() { IN_CLUSTER } else { ALONE };
         Bounds { rows: if self.engine().has_changes() { bounds.rows.min(self.shared.change_rows) } else { 0 }, ..bounds }
     }

@@ -39,6 +39,8 @@ const OPEN_SHARE: usize = 2;
 const GROWTH_SHARE: usize = 4;
 /// Rows of a commit. When they are full, parts are written whole.
 const ROWS_MAX: usize = 8;
+/// What one commit stores of parts for rows that go. It is far below what a record of the log holds.
+const LEAVING_BYTES_MAX: usize = 64 * LONG_BYTES;
 /// What a change takes in a row beside the name of its part and its new bytes.
 const CHANGE_BYTES: usize = 32;
 /// Before the key of a head: its type and its deadline.
@@ -135,8 +137,10 @@ struct Undo {
 #[derive(Clone, Copy, Debug)]
 pub struct Turn {
     pub next: u64,
-    /// Earlier rows are not needed after this commit.
+    /// Earlier rows are to go.
     pub horizon: u64,
+    /// So many entries of `Open` go with this commit.
+    pub leaving: usize,
     /// A part changes seldom if so many rows have come since it last did.
     pub seldom: u64,
     /// More parts may get open changes.
@@ -513,17 +517,32 @@ impl Kept {
         self.had.clear();
     }
 
-    /// Parts of which a change stands in a row that is not to be needed any more.
+    /// None: it was stored whole since, or has gone.
+    fn open_part(&self, (since, name): (u64, Name)) -> Option<&Part> {
+        self.find(name).filter(|part| part.open_since == since)
+    }
+
+    /// How many entries of `open` one commit takes for the rows before `horizon`. Their parts do not grow any more.
+    pub fn count_leaving(&self, open: &Open, horizon: u64) -> usize {
+        let mut bytes = 0;
+        let is_taken = |entry: &&(u64, Name)| {
+            entry.0 < horizon && {
+                bytes += self.open_part(**entry).map_or(0, |part| part.bytes.len());
+                bytes <= LEAVING_BYTES_MAX
+            }
+        };
+        open.iter().take_while(is_taken).count()
+    }
+
+    /// The parts that a commit stores whole, so that rows can go.
     pub fn leaving<'k>(&'k self, open: &'k Open, turn: Turn) -> impl Iterator<Item = Whole<'k>> {
-        let leaving = open.iter().take_while(move |(since, _)| turn.is_leaving(*since));
-        leaving.filter_map(|(since, name)| self.find(*name).filter(|part| part.open_since == *since)?.whole())
+        open.iter().take(turn.leaving).filter_map(|entry| self.open_part(*entry)?.whole())
     }
 
     /// These were stored whole.
     pub fn left(&mut self, open: &mut Open, turn: Turn) {
-        while let Some((since, name)) = open.front().copied().filter(|(since, _)| turn.is_leaving(*since)) {
-            open.pop_front();
-            match self.find(name).filter(|part| part.open_since == since) {
+        for (since, name) in open.drain(..turn.leaving) {
+            match self.open_part((since, name)) {
                 Some(part) if !name.is_head && part.bytes.len() > FULL_LEAF_BYTES && turn.is_seldom(part.changed) => self.remove(name),
                 Some(_) => self.close(name),
                 None => {}

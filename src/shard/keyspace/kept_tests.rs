@@ -186,7 +186,7 @@ fn parts_that_nobody_changes_any_more_make_room() {
 
 /// The turn of a row where there are `ROWS`.
 fn turn(next: u64) -> Turn {
-    Turn { next, horizon: (next + 1).saturating_sub(ROWS), seldom: ROWS / 2, has_room: true }
+    Turn { next, horizon: (next + 1).saturating_sub(ROWS), leaving: 0, seldom: ROWS / 2, has_room: true }
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn heads_are_told_apart_and_go_with_their_volume() {
     Change::read(&mut row).unwrap().make(&mut bytes).unwrap();
     assert_eq!((&bytes[..], row.is_empty()), (&b"abcdefg"[..], true));
     kept.store(1, turn, &mut open);
-    let leaving = Turn { horizon: 1, ..turn };
+    let leaving = Turn { horizon: 1, leaving: 1, ..turn };
     assert!(kept.leaving(&open, leaving).eq([Whole::Head(head(b"one", b"abcdefg"))]));
     kept.expire_head(2, b"one", 4);
     (0..kept.tables()).for_each(|table| kept.remove_from(table, 1, |key| key == Some(b"one")));
@@ -239,7 +239,26 @@ fn a_full_leaf_is_kept_only_while_somebody_uses_it() {
     kept.store(2, turn(0), &mut open);
     assert!(kept.edit_node(busy, 0..0, b"newer", turn(ROWS - 1)));
     kept.store(3, turn(ROWS - 1), &mut open);
-    assert_eq!(kept.leaving(&open, turn(ROWS)).count(), 3, "all are stored whole");
-    kept.left(&mut open, turn(ROWS));
+    let last = Turn { leaving: kept.count_leaving(&open, turn(ROWS).horizon), ..turn(ROWS) };
+    assert_eq!(kept.leaving(&open, last).count(), 3, "all are stored whole");
+    kept.left(&mut open, last);
     assert_eq!([small, idle, busy].map(|name| kept.node(name).is_some()), [true, false, true]);
+}
+
+#[test]
+fn a_commit_stores_only_so_many_bytes_for_rows_that_go() {
+    let mut core = Core::new(64 << 20, Bounds { rows: ROWS, parts: 1_000 });
+    (0..600).for_each(|id| core.change(vec![(id, 0..0, vec![0; 16_000])], false));
+    (0..600).for_each(|id| core.kept.add_node(Name::node(3, id), vec![0; 16_000], 0, 0));
+    for first in [0, 300] {
+        core.change((first..first + 300).map(|id| (id, 0..1, vec![1])).collect(), false);
+    }
+    assert_eq!(core.edits, 600);
+    for _ in 0..2 * ROWS {
+        let whole = core.whole;
+        core.touch(1_000);
+        assert!((core.whole - whole) * 16_000 < 2 << 20, "{} parts in one commit", core.whole - whole);
+    }
+    assert!(core.kept.open_len() <= 1, "all have gone in the end");
+    assert_eq!(core.disk.restored(), core.truth);
 }

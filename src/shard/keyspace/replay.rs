@@ -77,9 +77,11 @@ impl Partition {
             }
             self.io().yield_now().await;
         }
-        self.ring.replace(Ring::of_spare(keys.iter().filter_map(|key| slot_of(key)).max().map_or(0, |last| last + 1)));
-        // Others would never be written over.
-        keys.retain(|key| slot_of(key).is_none());
+        // Other rows were written with more memory, or by an earlier program. The next start is not to read them again.
+        let rows_max = self.bounds().rows;
+        let spare_slot = |key: &Vec<u8>| slot_of(key).filter(|slot| u64::from(*slot) < rows_max);
+        self.ring.replace(Ring::of_spare(keys.iter().filter_map(spare_slot).max().map_or(0, |last| last + 1)));
+        keys.retain(|key| spare_slot(key).is_none());
         for some in keys.chunks(AT_ONCE) {
             self.wait_for_room().await;
             self.commit_rows(false, |batch, version| {

@@ -31,8 +31,9 @@ pub struct Bounds {
 pub struct Ring {
     /// The number of the next row, counted from the start.
     next: u64,
-    /// The next commit stores the parts whole that have a change in an earlier row.
+    /// Parts with a change in an earlier row are stored whole. The next commit does that for the first `leaving` of `open`.
     horizon: u64,
+    leaving: usize,
     open: Open,
     /// The slots of the rows that are needed, the oldest first.
     needed: VecDeque<Slot>,
@@ -49,7 +50,7 @@ impl Ring {
 
     pub fn turn(&self, bounds: Bounds) -> Turn {
         let has_room = bounds.rows > 0 && self.open.len() < bounds.parts;
-        Turn { next: self.next, horizon: self.horizon, seldom: bounds.rows / 2, has_room }
+        Turn { next: self.next, horizon: self.horizon, leaving: self.leaving, seldom: bounds.rows / 2, has_room }
     }
 
     pub fn open(&self) -> &Open {
@@ -91,5 +92,6 @@ impl Ring {
         let wanted = if is_crowded { 0 } else { (ROWS_OF_PART * kept.open_len() as u64).max(ROWS_MIN).min(bounds.rows) };
         // Rows go faster than they come, but not all at once.
         self.horizon = self.next.saturating_sub(wanted).min(oldest + 2 * rows + 1);
+        self.leaving = kept.count_leaving(&self.open, self.horizon);
     }
 }
