@@ -1,6 +1,6 @@
 //! What sorted sets, and plain ones among them, have in common: ZUNION, ZINTER, ZDIFF and the forms that store or only count it.
 
-use super::collection::{Members, SortedSet};
+use super::collection::{Members, SortedSet, score_bytes};
 use super::db::{Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
 use super::lists::positive;
 use super::sorted_sets::{Scored, put_members, store};
@@ -128,7 +128,8 @@ impl<'a> Question<'a> {
             }
         }
         let mut found: Vec<Scored> = found.into_iter().collect();
-        found.sort_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
+        // Both zeros are the same score.
+        found.sort_by(|one, other| (score_bytes(one.1), &one.0).cmp(&(score_bytes(other.1), &other.0)));
         Ok(found)
     }
 }

@@ -1,6 +1,6 @@
 //! SORT: the elements of a collection by their own value, or by what keys named after them have.
 
-use super::collection::{List, Members, SortedSet};
+use super::collection::{List, Members, SortedSet, score_bytes};
 use super::db::{Class, Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE, check_answer_bytes};
 use super::strings::integer;
 use crate::base::record::CollectionType;
@@ -153,7 +153,7 @@ fn arrange(db: &mut Db<'_>, elements: Vec<Vec<u8>>, question: &Question<'_>) -> 
         rows.push((number, value.filter(|_| question.is_text), element));
     }
     rows.sort_by(|one, other| {
-        let order = one.0.total_cmp(&other.0).then_with(|| one.1.cmp(&other.1));
+        let order = (score_bytes(one.0), &one.1).cmp(&(score_bytes(other.0), &other.1));
         // Texts that are equal stay as they were.
         let order = if question.is_text { order } else { order.then_with(|| one.2.cmp(&other.2)) };
         if question.is_back { order.reverse() } else { order }

@@ -594,3 +594,16 @@ fn restore_takes_an_idle_time_or_a_frequency_not_both() {
         assert_eq!(Memory::default().ask(&format!("restore key 0 payload {options}")), "ERR syntax error");
     }
 }
+
+#[test]
+fn both_zeros_are_one_score() {
+    let mut memory = Memory::default();
+    memory.ask("zadd z 1 a -1 b 2 c");
+    for line in ["zunion 1 z weights 0", "zinter 1 z weights 0"] {
+        assert_eq!(memory.ask(line), "*3 $1 a $1 b $1 c");
+    }
+    memory.ask("zunionstore stored 1 z weights 0");
+    assert_eq!((memory.ask("zrange stored 0 -1"), memory.ask("zrank stored b")), ("*3 $1 a $1 b $1 c".to_owned(), ":1".to_owned()));
+    memory.ask("rpush l -0 +0");
+    assert_eq!(memory.ask("sort l"), "*2 $2 +0 $2 -0");
+}
