@@ -45,12 +45,12 @@ impl<'a> Small<'a> {
             return None;
         }
         let start = self.bytes.len() - self.leaf.len();
-        let is_long = may_edit && self.bytes.len() >= KEPT_HASH_BYTES_MIN;
-        let mut new = Vec::with_capacity(item_bytes + if is_long { 0 } else { self.leaf.len() });
+        let is_in_place = may_edit && self.bytes.len() >= KEPT_HASH_BYTES_MIN;
+        let mut new = Vec::with_capacity(item_bytes + if is_in_place { 0 } else { self.leaf.len() });
         new.extend([LAYOUT, 0]);
         put_varint(&mut new, len);
         let item_start = new.len();
-        if is_long {
+        if is_in_place {
             put_item(&mut new, self.shape, first, second);
             return Some(Edit::Item { new, item_start, start, place: start + place.start..start + place.end });
         }

@@ -23,7 +23,7 @@ const LENT_STEP: usize = 1 << 20;
 
 /// Rows, and parts with open changes, that a start of a single node may have to read: some seconds.
 /// A new leader of a cluster must be quicker.
-const ALONE: Bounds = Bounds { rows: 64 * 1024, parts: 128 * 1024 };
+const ALONE: Bounds = Bounds { rows: 64 * 1024, parts: 96 * 1024 };
 const IN_CLUSTER: Bounds = Bounds { rows: 8 * 1024, parts: 8 * 1024 };
 
 impl Partition {
@@ -133,7 +133,7 @@ impl Partition {
             }
         }
         if (kept.has_heads() || !writes.nodes().is_empty()) && !self.engine().has_changes() {
-            self.shared.has_nodes.raise();
+            self.shared.has_parts.raise();
         }
         self.lend(&mut kept);
     }

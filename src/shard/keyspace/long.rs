@@ -8,7 +8,7 @@ use super::computed::Computed;
 use super::partition::Partition;
 use super::pins::Pins;
 use super::program::{Portion, Step, Work};
-use super::run::{Attempt, Hindrance};
+use super::run::{Attempt, Hindrance, read_bytes_max};
 use super::scripting::Ended;
 use super::stage::{Stage, Want};
 use crate::base::time::WallMs;
@@ -109,9 +109,9 @@ impl Partition {
     }
 
     async fn fetch_some(self: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
-        let mut missing = missing.into_iter();
+        let (at_once, mut missing) = (self.shared.common.admit.reads_at_once(read_bytes_max(&missing)), missing.into_iter());
         loop {
-            let some: Vec<_> = missing.by_ref().take(self.shared.common.admit.elements_at_once()).collect();
+            let some: Vec<_> = missing.by_ref().take(at_once).collect();
             if some.is_empty() {
                 return Ok(());
             }

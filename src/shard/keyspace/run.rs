@@ -133,7 +133,7 @@ impl Attempt {
 }
 
 /// What the first read of one of these gives at most. A longer node is stored in chunks, which are read apart.
-fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
+pub(super) fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
     if missing.iter().all(|(space, _)| *space == Space::Nodes) { CHUNK_BYTES } else { ELEMENT_BYTES_MAX }
 }
 

@@ -44,7 +44,7 @@ pub struct Shared {
     pub boards: Rc<RefCell<Boards>>,
     pub has_ranking: Signal,
     /// Raised when parts are kept, until rows of changes are allowed.
-    pub has_nodes: Signal,
+    pub has_parts: Signal,
     /// A start has memory for so many rows of changes of a database.
     pub change_rows: u64,
     pub scripting: Scripting,
@@ -68,7 +68,7 @@ impl Shared {
             core_bytes,
             boards: Rc::new(RefCell::new(Boards::new(core_bytes / EACH_PART, seed))),
             has_ranking: Signal::new(),
-            has_nodes: Signal::new(),
+            has_parts: Signal::new(),
             change_rows: (core_bytes / CHANGE_ROW_PART).max(CHANGE_ROWS_MIN) as u64,
             scripting: Scripting::default(),
             audience: OnceCell::new(),

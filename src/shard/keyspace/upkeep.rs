@@ -38,7 +38,7 @@ async fn allow_changes(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
     let has_parts = || shared.kept.borrow().has_heads() || databases.all().any(|partition| partition.has(Space::Nodes));
     while !common.is_ending() && !has_parts() {
-        race(common.io.sleep(LOOK_EVERY), shared.has_nodes.wait()).await;
+        race(common.io.sleep(LOOK_EVERY), shared.has_parts.wait()).await;
     }
     while !common.engine.has_changes() && !common.is_ending() {
         // A full disk may have room later; and another core may be at it.
