@@ -95,11 +95,12 @@ pub struct Page {
     pub next: Option<u64>,
 }
 
-/// A value as it is stored.
+/// A value as it is stored. Its parts are whole words: copies of odd bytes from one closure to the next stall the processor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(usize)]
 pub enum Content<'a> {
     String(&'a [u8]),
-    Collection { of: CollectionType, bytes: &'a [u8] },
+    Collection { bytes: &'a [u8], of: CollectionType },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,6 +147,14 @@ pub trait Keyspace {
     /// `Missing`.
     fn look_at_head(&mut self, _key: &[u8], _show: &mut dyn FnMut(Stored<'_>)) -> Result<bool, Stop> {
         Ok(false)
+    }
+
+    /// As `look`, for a key that probably has a collection.
+    ///
+    /// # Errors
+    /// `Missing`.
+    fn look_at_collection(&mut self, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
+        if self.look_at_head(key, &mut |stored| show(Some(stored)))? { Ok(()) } else { self.look(Space::Keys, key, show) }
     }
 
     /// Changes what a key holds where it lies in memory, as `edit_node`.
@@ -486,8 +495,14 @@ impl<'a> Db<'a> {
         };
         let mut found = None;
         if self.writes.leaves_value(key) {
+            check_key(key)?;
             self.work(1)?;
-            self.keys.look_at_head(key, &mut |stored| found = Some(show(live(Some(stored), now_ms))))?;
+            while let Err(stop) = self.keys.look_at_collection(key, &mut |stored| found = Some(show(live(stored, now_ms)))) {
+                if stop != Stop::Missing || found.is_some() {
+                    return Err(stop);
+                }
+                self.load()?;
+            }
         }
         let found = match found {
             Some(found) => found,
@@ -512,7 +527,28 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// The same for a collection that was made anew, or moved here.
+    /// The same for a string that `change` makes of the one that is there. Its deadline stays.
+    ///
+    /// # Errors
+    /// The key holds something else; what `change` gives.
+    pub fn change_string(&mut self, key: &[u8], change: impl FnOnce(Option<&[u8]>) -> Result<Vec<u8>, Stop>) -> Done {
+        let (now_ms, mut has_parts) = (self.now_ms, false);
+        let (value, deadline_ms) = self.look_at_all(key, |stored| match stored {
+            Some(Stored { content: Content::String(had), deadline_ms }) => Ok((change(Some(had))?, deadline_ms)),
+            Some(stored) if !has_gone(&stored, now_ms) => Err(Stop::from(WRONG_TYPE)),
+            gone => {
+                has_parts = gone.is_some();
+                Ok((change(None)?, 0))
+            }
+        })??;
+        if has_parts {
+            self.let_go(key)?;
+        }
+        self.write(Space::Keys, key, New::String(value), deadline_ms);
+        Ok(())
+    }
+
+    /// As `set_string` for a collection that was made anew, or moved here.
     pub fn set_collection(&mut self, key: &[u8], of: CollectionType, bytes: Vec<u8>, deadline_ms: WallMs) -> Done {
         self.look_for_new(key)?;
         self.let_go(key)?;
@@ -545,9 +581,12 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Changes what a key holds where it lies in memory: see `Keyspace::edit_head_at`. False: it is to be written whole.
+    /// Changes what a key holds where it lies: in memory (`Keyspace::edit_head_at`), or among the writes. False: it is to be written whole.
     pub(super) fn edit_head(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])], deadline_ms: WallMs) -> bool {
-        let is_done = self.writes.leaves_value(key) && self.keys.edit_head_at(key, changes);
+        if !self.writes.leaves_value(key) {
+            return self.writes.edit_collection(key, changes);
+        }
+        let is_done = self.keys.edit_head_at(key, changes);
         if is_done {
             self.writes.edits += 1;
             self.writes.bytes += changes.iter().map(|(_, new)| new.len()).sum::<usize>();

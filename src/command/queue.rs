@@ -2,12 +2,16 @@
 //! only the bytes change that say how long an end is, and those of the value.
 
 use super::collection::{LIST, LONG_END_BYTES_MAX, body};
-use super::db::{Content, Db, Stop, Stored, damaged, live};
+use super::db::{Content, Db, New, Space, Stop, Stored, damaged, live};
 use super::tree::{Items, put_item};
 use crate::base::codec::{Malformed, Reader, put_varint};
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
 use std::ops::Range;
+
+/// After so many changes in place for each key, commands that run together write a list's ends whole, once. That takes less time than more
+/// changes, and a flush gets only the last state of the ends.
+const CHANGES_MAX: usize = 2;
 
 /// An end of a list in what its key holds.
 #[derive(Clone, Debug)]
@@ -51,6 +55,12 @@ fn read(bytes: &[u8]) -> Result<Option<([End; 2], u64)>, Stop> {
 
 /// Pushes a value; how many the list has then. None: it is not a long one in memory, or its end is full.
 pub fn push(db: &mut Db<'_>, key: &[u8], is_front: bool, value: &[u8]) -> Result<Option<u64>, Stop> {
+    if db.writes.edits >= CHANGES_MAX * db.writes.keys()
+        && db.writes.find(Space::Keys, key).is_some_and(|write| write.new == New::Parts)
+        && let Some((bytes, deadline_ms)) = db.collection(key, CollectionType::List)?
+    {
+        db.write(Space::Keys, key, New::Collection(CollectionType::List, bytes), deadline_ms);
+    }
     let Some((([front, back], len), deadline_ms)) = db.see_head(key, CollectionType::List, read)? else { return Ok(None) };
     let end = if is_front { front } else { back };
     let mut item = Vec::with_capacity(value.len() + 4);
@@ -93,25 +103,26 @@ pub fn pop(db: &mut Db<'_>, key: &[u8], is_front: bool) -> Result<Option<Vec<u8>
 }
 
 impl Db<'_> {
-    /// Shows what a key holds, if that is kept in memory apart. What `show` makes of it comes with when the key expires.
+    /// Shows what a key holds, if that is kept in memory apart or was just written. What `show` makes of it comes with the deadline.
     fn see_head<R>(
         &mut self,
         key: &[u8],
         wanted: CollectionType,
         show: impl Fn(&[u8]) -> Result<Option<R>, Stop>,
     ) -> Result<Option<(R, WallMs)>, Stop> {
-        if !self.writes.leaves_value(key) {
-            return Ok(None);
-        }
         self.work(1)?;
         let (mut found, now_ms) = (Ok(None), self.now_ms);
-        self.keys.look_at_head(key, &mut |stored| {
+        let mut see = |stored: Stored<'_>| {
             if let Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) = live(Some(stored), now_ms)
                 && of == wanted
             {
                 found = show(bytes).map(|shown| Some((shown?, deadline_ms)));
             }
-        })?;
+        };
+        match self.writes.find(Space::Keys, key).filter(|write| write.new != New::Parts) {
+            Some(write) => write.stored().into_iter().for_each(see),
+            None => _ = self.keys.look_at_head(key, &mut see)?,
+        }
         found
     }
 }

@@ -248,12 +248,13 @@ pub fn strlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 fn add(db: &mut Db<'_>, key: &[u8], more: i64, out: &mut Answer<'_>) -> Done {
-    let found = db.string(key)?;
-    let (value, deadline_ms) = found.map_or(Ok((0, 0)), |(value, deadline_ms)| Ok::<_, Stop>((integer(&value)?, deadline_ms)))?;
-    let sum = value.checked_add(more).ok_or("ERR increment or decrement would overflow")?;
-    let mut text = Vec::new();
-    put_i64(&mut text, sum);
-    db.set_string(key, text, deadline_ms)?;
+    let mut sum = 0;
+    db.change_string(key, |had| {
+        sum = had.map_or(Ok(0), integer)?.checked_add(more).ok_or("ERR increment or decrement would overflow")?;
+        let mut text = Vec::new();
+        put_i64(&mut text, sum);
+        Ok(text)
+    })?;
     db.event(Class::String, "incrby", key);
     out.int(sum);
     Ok(())

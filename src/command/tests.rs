@@ -182,14 +182,21 @@ impl Memory {
     }
 
     fn ask(&mut self, line: &str) -> String {
-        let mut args = OwnedArgs::default();
-        line.split(' ').for_each(|word| args.push(word.as_bytes()));
-        let row = find(line.split(' ').next().unwrap().as_bytes()).expect("a command");
-        let (How::Run(run) | How::Between(run) | How::Wait(run, _) | How::WaitIf(run)) = row.how else { panic!("{line} is not pure") };
+        self.ask_together(&[line.to_owned()])
+    }
+
+    /// Runs commands as one: all of their answers, or the first error.
+    fn ask_together(&mut self, lines: &[String]) -> String {
         let mut out = Vec::new();
         let done = self.run(1, |db| {
             out.clear();
-            run(db, args.args(), &mut Answer { out: &mut out, is_resp3: false })
+            lines.iter().try_for_each(|line| {
+                let mut args = OwnedArgs::default();
+                line.split(' ').for_each(|word| args.push(word.as_bytes()));
+                let how = find(&args.args()[0]).expect("a command").how;
+                let (How::Run(run) | How::Between(run) | How::Wait(run, _) | How::WaitIf(run)) = how else { panic!("{line} is not pure") };
+                run(db, args.args(), &mut Answer { out: &mut out, is_resp3: false })
+            })
         });
         match done {
             Ok(()) => String::from_utf8_lossy(&out).replace("\r\n", " ").trim_end().to_owned(),

@@ -3,11 +3,13 @@
 use super::db::{Content, Event, FIRST_SLICE, Space, Stored};
 use super::nodes::{NodeWrite, NodeWrites};
 use super::tree::is_same;
+use crate::base::bytes::replace;
 use crate::base::record::CollectionType;
 use crate::base::shorten::shorten;
 use crate::base::time::WallMs;
 use crate::wire::resp::OwnedArgs;
 use hashbrown::HashTable;
+use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Rows that are searched one by one before there is an index.
@@ -216,6 +218,15 @@ impl Writes {
         self.left = self.left.saturating_sub(1);
         self.bytes = self.bytes + bytes - had.unwrap_or(0);
         self.memory = self.memory + bytes - had.unwrap_or(0) + if had.is_none() { size_of::<NodeWrite>() } else { 0 };
+    }
+
+    /// Changes a collection that was written whole, as `Keyspace::edit_head_at` does. False: there is none.
+    pub(super) fn edit_collection(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
+        let Some(New::Collection(_, bytes)) = self.place(Space::Keys, key).map(|at| &mut self.rows[at].new) else { return false };
+        let had = bytes.len();
+        changes.iter().for_each(|(place, new)| replace(bytes, place.clone(), new));
+        (self.bytes, self.memory) = (self.bytes + bytes.len() - had, self.memory + bytes.len() - had);
+        true
     }
 
     pub(super) fn put(&mut self, write: Write) {

@@ -1,9 +1,9 @@
-//! Hashes that grow in memory, while the engine has only rows of their changes.
+//! Hashes and queues that grow in memory, while the engine has only rows of their changes.
 
 use super::Typed;
 use super::common::{Folder, Node, one_core};
 use ringkv::base::prng::Prng;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 /// A node whose folder allows rows of changes, which a hash alone brings about.
 fn node_with_rows(folder: &Folder, flags: &[&str]) -> (Node, Typed) {
@@ -66,4 +66,38 @@ fn what_only_rows_have_counts_against_maxmemory() {
         taken += 300 * client.ask_all(&lines).iter().filter(|answer| *answer == ":1").count();
     }
     assert!((800_000..1_300_000).contains(&taken), "{taken} of 1,800,000 bytes were taken");
+}
+
+#[test]
+fn queues_of_pipelines_are_whole_after_each_kill_9() {
+    let (folder, flags) = (Folder::new(), ["--memory", "16MiB", "--cores", &one_core()]);
+    let (mut node, mut client) = node_with_rows(&folder, &flags);
+    let (mut prng, mut model) = (Prng::new(6), [VecDeque::<String>::new(), VecDeque::new()]);
+    for _ in 0..3 {
+        for _ in 0..6 {
+            let (mut lines, mut answers) = (Vec::new(), Vec::new());
+            for _ in 0..100 {
+                let (key, is_front, is_push) = (prng.below(2) as usize, prng.one_in(2), !prng.one_in(3));
+                let (queue, side) = (&mut model[key], if is_front { 'l' } else { 'r' });
+                for _ in 0..prng.below(24) {
+                    if is_push {
+                        let value = format!("{}{}", "v".repeat(prng.below(400) as usize), prng.below(10_000));
+                        lines.push(format!("{side}push q{key} {value}"));
+                        queue.insert(if is_front { 0 } else { queue.len() }, value);
+                        answers.push(format!(":{}", queue.len()));
+                    } else if let Some(value) = if is_front { queue.pop_front() } else { queue.pop_back() } {
+                        lines.push(format!("{side}pop q{key}"));
+                        answers.push(value);
+                    }
+                }
+            }
+            assert_eq!(client.ask_all(&lines), answers);
+        }
+        node.kill();
+        node = Node::start(&folder.data(), &flags);
+        client = Typed::connect(node.redis);
+        for (key, queue) in model.iter_mut().enumerate() {
+            assert_eq!(client.ask(&format!("lrange q{key} 0 -1")), format!("[{}]", queue.make_contiguous().join(" ")));
+        }
+    }
 }

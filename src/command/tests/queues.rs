@@ -39,6 +39,22 @@ fn a_queue_in_memory_gives_no_other_answer() {
 }
 
 #[test]
+fn commands_that_run_together_change_the_ends_that_they_have_written() {
+    let mut together = Memory { is_warm: true, keeps_heads: true, ..Memory::default() };
+    let (mut apart, mut prng) = (Memory { is_warm: true, ..Memory::default() }, Prng::new(4));
+    for round in 0..750 {
+        let asked = (0..16).map(|at| command(&mut prng, 16 * round + at)).map(|line| (apart.ask(&line), line));
+        let (expected, lines): (Vec<String>, Vec<String>) = asked.filter(|(answer, _)| !answer.starts_with("ERR")).unzip();
+        assert_eq!(together.ask_together(&lines), expected.join(" "), "{lines:?}");
+    }
+    together.check_nodes();
+    (0..100).for_each(|_| drop(together.ask(&format!("lpush q {}", "v".repeat(100)))));
+    let written = together.written;
+    together.ask_together(&vec!["lpush q v".to_owned(); 16]);
+    assert!(together.written - written < 10, "{} rows and changes", together.written - written);
+}
+
+#[test]
 fn a_pop_names_the_leaves_that_are_taken_next() {
     for is_front in [true, false] {
         let mut memory = Memory { is_warm: true, ..Memory::default() };

@@ -81,10 +81,9 @@ impl View<'_> {
             self.partition.room.use_key(key, self.now_ms);
         }
     }
-}
 
-impl Keyspace for View<'_> {
-    fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
+    /// As `Keyspace::look`. `may_be_kept`: nobody has asked yet whether the key's collection is kept in memory apart.
+    fn look_in_engine(&mut self, (space, key): (Space, &[u8]), may_be_kept: bool, show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
         let now_ms = self.now_ms;
         let (mut is_shown, is_there) = (true, Cell::new(false));
         let mut show = |seen: Option<Seen<'_>>| {
@@ -96,7 +95,7 @@ impl Keyspace for View<'_> {
         let kept = self.partition.shared.kept.borrow();
         let peeked = self.engine.peek_as(self.partition.key(space, key), durable, |cell, settled| {
             // The engine may lack the last changes of a collection.
-            if let (Space::Keys, Some(Body::Collection { .. })) = (space, cell.map(|cell| cell.body))
+            if let (true, Some(Body::Collection { .. })) = (may_be_kept, cell.map(|cell| cell.body))
                 && let Some((Head { of, bytes, deadline_ms, .. }, seq)) = kept.head(self.partition.volume, key)
             {
                 is_older.set(false);
@@ -137,6 +136,16 @@ impl Keyspace for View<'_> {
             self.looked(key, is_there.get());
         }
         Ok(())
+    }
+}
+
+impl Keyspace for View<'_> {
+    fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
+        self.look_in_engine((space, key), space == Space::Keys, show)
+    }
+
+    fn look_at_collection(&mut self, key: &[u8], show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
+        if self.look_at_head(key, &mut |seen| show(Some(seen)))? { Ok(()) } else { self.look_in_engine((Space::Keys, key), false, show) }
     }
 
     fn node(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Done {
