@@ -135,13 +135,18 @@ impl CellCache {
     #[inline]
     pub fn prefetch_index(&self, hash: CellHash) {
         let state = self.state.borrow();
-        prefetch(state.bucket(state.home(hash)));
+        if state.entries > 0 {
+            prefetch(state.bucket(state.home(hash)));
+        }
     }
 
     /// Begins to load the entry, once the index's line is there. False: there is none, as far as that line tells.
     #[inline]
     pub fn prefetch_entry(&self, hash: CellHash) -> bool {
         let state = self.state.borrow();
+        if state.entries == 0 {
+            return false;
+        }
         let bucket = state.bucket(state.home(hash));
         let Some(slot) = (0..SLOTS).find(|&slot| tag_at(bucket, slot) == hash.tag()) else { return false };
         let entry = state.entry(bucket[ADDRS + slot]);
@@ -378,6 +383,10 @@ impl State {
     /// Bucket, slot and address of a place.
     #[inline]
     fn find(&self, hash: CellHash, tail: Tail<'_>) -> Option<(u32, usize, u32)> {
+        // While all data fits into the memtable, the index need not be touched.
+        if self.entries == 0 {
+            return None;
+        }
         let home = self.home(hash);
         let bucket = self.bucket(home);
         let found = self.find_in(home, hash, tail);

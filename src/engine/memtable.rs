@@ -161,6 +161,7 @@ impl Arena {
         &self.at(addr)[start..start + self.cell_len(addr)]
     }
 
+    #[inline]
     fn cell(&self, addr: Addr) -> Cell<'_> {
         parse_cell(self.cell_bytes(addr)).expect("a cell that was encoded here")
     }
@@ -380,6 +381,7 @@ impl Memtable {
     }
 
     /// The cell at a place and the newest log record that touched it.
+    #[inline]
     pub fn get(&self, place: &[u8]) -> Option<(Cell<'_>, Seq)> {
         let addr = self.find(self.tag(place), place)?;
         Some((self.arena.cell(addr), self.arena.seq(addr)))
@@ -454,10 +456,11 @@ impl Memtable {
         let (from, to) = (from.to_vec(), to.map(<[u8]>::to_vec));
         Memtable::parts(namespace).filter(move |part| *part >= first).flat_map(move |part| {
             let is_in = |place: &[u8]| place >= &from[..] && to.as_ref().is_none_or(|to| place < &to[..]);
-            let mut addrs = self.living((namespace, vnode, part));
-            addrs.retain(|&addr| is_in(self.arena.place(addr)));
-            addrs.sort_unstable_by(|&a, &b| self.arena.place(a).cmp(self.arena.place(b)));
-            addrs.into_iter().map(|addr| (self.arena.place(addr), self.arena.cell_bytes(addr), self.arena.seq(addr)))
+            let addrs = self.living((namespace, vnode, part)).into_iter().filter(|&addr| is_in(self.arena.place(addr)));
+            // Tokens decide nearly every comparison, without a look into the arena.
+            let mut addrs: Vec<(Token, Addr)> = addrs.map(|addr| (place_namespace_token(self.arena.place(addr)).1, addr)).collect();
+            addrs.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| self.arena.place(a.1).cmp(self.arena.place(b.1))));
+            addrs.into_iter().map(|(_, addr)| (self.arena.place(addr), self.arena.cell_bytes(addr), self.arena.seq(addr)))
         })
     }
 

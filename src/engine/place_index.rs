@@ -12,13 +12,13 @@ use hashbrown::HashTable;
 /// What a lookup gives: an address in the memtable's arena.
 pub type Addr = u32;
 
-/// One line: hashes, their addresses, how many there are, and whether some of its entries lie, or lay, beside.
+/// One line: hashes, their addresses, how many there are, and a mark for each of its entries that lies, or lay, beside.
 type Bucket = [u32; BUCKET_WORDS];
 const BUCKET_WORDS: usize = 16;
 const SLOTS: usize = 7;
 const ADDRS: usize = SLOTS;
 const LEN: usize = 2 * SLOTS;
-const HAS_SPILLED: usize = LEN + 1;
+const MARKS: usize = LEN + 1;
 
 /// Buckets are split when they hold so many on average; one in eight has more than it can take then.
 const LOAD_MAX: usize = 5;
@@ -27,7 +27,7 @@ const SPLITS: usize = 2;
 /// Buckets of the first segment, 16 KiB, and of the second; each further one has as many as all before it.
 const FIRST: usize = 256;
 
-const _: () = assert!(BUCKET_WORDS * size_of::<u32>() == 64 && HAS_SPILLED < BUCKET_WORDS, "one line");
+const _: () = assert!(BUCKET_WORDS * size_of::<u32>() == 64 && MARKS < BUCKET_WORDS, "one line");
 const _: () = assert!(FIRST.is_power_of_two());
 
 /// A bit for each slot that has the tag.
@@ -35,6 +35,12 @@ const _: () = assert!(FIRST.is_power_of_two());
 fn matching(bucket: &Bucket, tag: u32) -> u32 {
     let equal = bucket[..SLOTS].iter().enumerate().fold(0, |bits, (slot, other)| bits | u32::from(*other == tag) << slot);
     equal & ((1 << bucket[LEN]) - 1)
+}
+
+/// One of 32 bits. Marks stay when buckets are split, so with a single one most lookups would have to ask the table beside.
+#[inline]
+fn mark(tag: u32) -> u32 {
+    1 << (tag >> 27)
 }
 
 /// False: there is no room.
@@ -121,7 +127,12 @@ impl PlaceIndex {
             }
             matching &= matching - 1;
         }
-        if bucket[HAS_SPILLED] == 0 {
+        self.find_beside(bucket, tag, is_it)
+    }
+
+    #[inline]
+    fn find_beside(&self, bucket: &Bucket, tag: u32, is_it: impl Fn(Addr) -> bool) -> Option<Addr> {
+        if bucket[MARKS] & mark(tag) == 0 {
             return None;
         }
         self.spilled.find(spread(tag), |(other, addr)| *other == tag && is_it(*addr)).map(|(_, addr)| *addr)
@@ -138,7 +149,7 @@ impl PlaceIndex {
     pub fn likely(&self, tag: u32) -> Option<Addr> {
         let bucket = self.bucket(self.home(tag));
         let matching = matching(bucket, tag);
-        (matching != 0).then(|| bucket[ADDRS + matching.trailing_zeros() as usize])
+        if matching == 0 { self.find_beside(bucket, tag, |_| true) } else { Some(bucket[ADDRS + matching.trailing_zeros() as usize]) }
     }
 
     /// Adds an address that is not there.
@@ -154,7 +165,7 @@ impl PlaceIndex {
     fn place(&mut self, at: usize, tag: u32, addr: Addr) {
         let bucket = self.bucket_mut(at);
         if !push(bucket, tag, addr) {
-            bucket[HAS_SPILLED] = 1;
+            bucket[MARKS] |= mark(tag);
             self.spilled.insert_unique(spread(tag), (tag, addr), |(tag, _)| spread(*tag));
         }
     }
@@ -167,7 +178,7 @@ impl PlaceIndex {
         }
         let old = std::mem::take(self.bucket_mut(from));
         for at in [from, to] {
-            self.bucket_mut(at)[HAS_SPILLED] = old[HAS_SPILLED];
+            self.bucket_mut(at)[MARKS] = old[MARKS];
         }
         for slot in 0..old[LEN] as usize {
             let at = if old[slot] as usize & self.round == 0 { from } else { to };

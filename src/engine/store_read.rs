@@ -162,6 +162,9 @@ impl Core {
     /// What tables say of a place, as far as memory knows, joined over `above`.
     fn peek_tables(&self, place: &[u8], above: Option<Cell<'_>>) -> Result<Option<CellBuf>, NeedsDisk> {
         let tree = self.tables.tree();
+        if above.is_some_and(|cell| is_settled(&cell, tree.newest_from(0, Tables::newest_of))) {
+            return Ok(None);
+        }
         let lookup = Lookup::new(self, &tree, place);
         let mut below: Option<CellBuf> = None;
         let mut hash = None;

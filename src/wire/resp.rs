@@ -85,6 +85,12 @@ impl<'a> Args<'a> {
         self.spans.last().map_or(0, |last| (last.end - self.spans[0].start) as usize)
     }
 
+    /// The word that is most likely a key: the second, or a script's first key.
+    pub fn likely_key(&self) -> &'a [u8] {
+        let is_script = matches!(self.get(0).and_then(<[u8]>::first_chunk), Some(b"eval" | b"EVAL" | b"fcal" | b"FCAL"));
+        self.get(if is_script { 3 } else { 1 }).unwrap_or_default()
+    }
+
     /// The same words in memory of their own.
     pub fn to_owned(&self) -> OwnedArgs {
         let mut owned = OwnedArgs::default();
@@ -186,6 +192,11 @@ struct Ending {
 }
 
 impl Ahead {
+    /// How many requests were looked at.
+    pub fn count(&self) -> usize {
+        self.ends.len()
+    }
+
     pub fn clear(&mut self) {
         self.spans.clear();
         self.ends.clear();
@@ -270,26 +281,6 @@ impl RequestReader {
             self.at += last.bytes;
             self.start = self.at;
         }
-    }
-
-    /// The likely keys of the requests that come next: the second word, or a script's first key. It ends where it is not clear at once what
-    /// comes.
-    pub fn keys_ahead(&self) -> impl Iterator<Item = &[u8]> {
-        let mut rest = if self.left.is_none() { &self.bytes[self.at..] } else { &[] };
-        std::iter::from_fn(move || {
-            let (words, mut key, mut key_at) = (number_after(b'*', &mut rest)?, &[][..], 1);
-            for at in 0..words {
-                let len = number_after(b'$', &mut rest)?;
-                let word = rest.get(..len)?;
-                rest = rest.get(len + 2..)?;
-                if at == key_at {
-                    key = word;
-                } else if at == 0 && matches!(word.first_chunk(), Some(b"eval" | b"EVAL" | b"fcal" | b"FCAL")) {
-                    key_at = 3;
-                }
-            }
-            Some(key)
-        })
     }
 
     /// The next whole request. It is there until the next call.
@@ -518,6 +509,10 @@ impl Answer<'_> {
             // Most lengths and counts: one store.
             0..10 => self.out.extend_from_slice(&[sign, b'0' + number as u8, b'\r', b'\n']),
             10..100 => self.out.extend_from_slice(&[sign, b'0' + number as u8 / 10, b'0' + number as u8 % 10, b'\r', b'\n']),
+            100..1000 => {
+                let digit = |unit: u16| b'0' + (number as u16 / unit % 10) as u8;
+                self.out.extend_from_slice(&[sign, digit(100), digit(10), digit(1), b'\r', b'\n']);
+            }
             _ => {
                 self.out.push(sign);
                 put_i64(self.out, number);
@@ -721,12 +716,18 @@ mod tests {
         }
     }
 
+    /// The likely keys of the requests that come next.
+    fn keys(reader: &RequestReader) -> Vec<Vec<u8>> {
+        let mut ahead = Ahead::default();
+        while reader.look_ahead(&mut ahead, usize::MAX) {}
+        (0..ahead.count()).map(|at| reader.args_ahead(&ahead, at).likely_key().to_vec()).collect()
+    }
+
     #[test]
     fn keys_are_known_before_their_requests_are_read() {
         let mut reader = RequestReader::new(1 << 20);
         reader.feed(b"*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n");
         reader.feed(b"*3\r\n$3\r\nSET\r\n$2\r\nbc\r\n$2\r\n\r\n\r\n*2\r\n$3\r\nGET\r\n$1\r\n");
-        let keys = |reader: &RequestReader| reader.keys_ahead().map(<[u8]>::to_vec).collect::<Vec<_>>();
         assert_eq!(keys(&reader), [&b""[..], b"a", b"bc"]);
         assert!(reader.next_request().is_ok_and(|request| request.is_some()));
         assert_eq!(keys(&reader), [&b"a"[..], b"bc"]);
@@ -759,7 +760,7 @@ mod tests {
             let _ = read(&text);
             let mut reader = RequestReader::new(1 << 20);
             reader.feed(&text);
-            assert!(reader.keys_ahead().count() <= text.len());
+            assert!(keys(&reader).len() <= text.len());
         }
     }
 

@@ -190,7 +190,8 @@ pub fn put_cell(out: &mut Vec<u8>, cell: &Cell<'_>) {
     }
 }
 
-/// Takes an encoded cell apart, without a copy.
+/// Takes an encoded cell apart, without a copy. Inlined: a caller that copies what it gave through memory stalls the processor.
+#[inline(always)]
 pub fn parse_cell(bytes: &[u8]) -> Result<Cell<'_>, Malformed> {
     let mut reader = Reader::new(bytes);
     let flags = reader.u8()?;

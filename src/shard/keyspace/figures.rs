@@ -77,6 +77,7 @@ impl RunCounts {
         let keys = match row.keys {
             _ if matches!(row.how, How::Eval) => args.get(2).and_then(parse_i64).map_or(0, i64::unsigned_abs),
             (0, ..) => row.key_places(args).len() as u64,
+            (first, last, _) if i64::from(first) == i64::from(last) => 1,
             (first, last, step) => {
                 let last = if last < 0 { args.len() as i64 + i64::from(last) } else { i64::from(last) };
                 ((last - i64::from(first)) / i64::from(step.max(1)) + 1).max(0) as u64

@@ -33,7 +33,6 @@ use crate::command::scan::ScanOptions;
 use crate::command::streams;
 use crate::command::table::{How, Row, Server};
 use crate::command::words::row_of;
-use crate::engine::PREFETCH_MAX;
 use crate::io::Socket;
 use crate::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
 use crate::shard::common::line::Line;
@@ -222,6 +221,7 @@ impl Session {
                 let again = self.again.take();
                 self.resumed = again.as_ref().map(|again| again.until);
                 if again.is_none() {
+                    self.ahead.clear();
                     prefetched = if prefetched > 0 { prefetched - 1 } else { self.prefetch(reader) };
                 }
                 let bundled = if again.is_none() { self.run_bundle(reader, prefetched + 1) } else { 0 };
@@ -322,20 +322,6 @@ impl Session {
         encode_reply(&mut self.out, id, &Reply::Error(ErrorReply::new(ErrorCode::BadRequest, &why)));
         self.give();
         true
-    }
-
-    /// Begins to load what the next requests look up: a miss costs as much as all else that a small request does. Gives how many come
-    /// after the first.
-    fn prefetch(&self, reader: &RequestReader) -> usize {
-        let mut keys = [&[][..]; PREFETCH_MAX];
-        let count = keys.iter_mut().zip(reader.keys_ahead()).map(|(slot, key)| *slot = key).count();
-        // Of a queue or a board, memory has what the request before has used.
-        let other = |at: &usize| keys[*at] != keys[at.wrapping_sub(1) % PREFETCH_MAX];
-        if (1..count).any(|at| other(&at)) {
-            let is_written = self.row.is_some_and(|row| row.is_write || matches!(row.how, How::Eval));
-            self.database.prefetch((0..count).filter(other).map(|at| keys[at]), is_written);
-        }
-        count.saturating_sub(1)
     }
 
     /// Gives out what was answered so far.

@@ -4,7 +4,9 @@
 
 use super::{Session, Steps};
 use crate::command::table::{How, Row};
+use crate::command::tree::is_same;
 use crate::command::words::row_of;
+use crate::engine::PREFETCH_MAX;
 use crate::limits::CONNECTION_OUT_BYTES_FREE;
 use crate::shard::flow::pace;
 use crate::shard::front::redis::client::Wants;
@@ -29,6 +31,21 @@ fn kind_of(row: &Row) -> Option<Bundle> {
 }
 
 impl Session {
+    /// Begins to load what the next requests look up: a miss costs as much as all else that a small request does. Gives how many come
+    /// after the first. Their words stay in `ahead`, which was empty.
+    pub(super) fn prefetch(&mut self, reader: &RequestReader) -> usize {
+        while self.ahead.count() < PREFETCH_MAX && reader.look_ahead(&mut self.ahead, BYTES_MAX) {}
+        let (mut keys, count) = ([&[][..]; PREFETCH_MAX], self.ahead.count());
+        (0..count).for_each(|at| keys[at] = reader.args_ahead(&self.ahead, at).likely_key());
+        // Of a queue or a board, memory has what the request before has used.
+        let other = |at: &usize| !is_same(keys[*at], keys[at.wrapping_sub(1) % PREFETCH_MAX]);
+        if (1..count).any(|at| other(&at)) {
+            let is_written = self.row.is_some_and(|row| row.is_write || matches!(row.how, How::Eval));
+            self.database.prefetch((0..count).filter(other).map(|at| keys[at]), is_written);
+        }
+        count.saturating_sub(1)
+    }
+
     /// Carries out the small commands that come next, up to `count` of them. How many these were; 0: the next one runs by itself.
     pub(super) fn run_bundle(&mut self, reader: &mut RequestReader, count: usize) -> usize {
         // A client whose last command was a small one will mostly send more of them.
@@ -40,7 +57,6 @@ impl Session {
             return 0;
         }
         let mut ahead = std::mem::take(&mut self.ahead);
-        ahead.clear();
         let rows = self.look_ahead(reader, &mut ahead, count.min(COMMANDS_MAX));
         let kind = rows.first().and_then(|row| kind_of(row));
         let ran =
@@ -70,7 +86,7 @@ impl Session {
     /// The commands of the next requests, as long as they are small ones of the same kind.
     fn look_ahead(&self, reader: &RequestReader, ahead: &mut Ahead, count: usize) -> Vec<&'static Row> {
         let mut rows: Vec<&'static Row> = Vec::with_capacity(count);
-        while rows.len() < count && reader.look_ahead(ahead, BYTES_MAX) {
+        while rows.len() < count && (rows.len() < ahead.count() || reader.look_ahead(ahead, BYTES_MAX)) {
             let args = reader.args_ahead(ahead, rows.len());
             let last = rows.last().copied().or(self.row);
             let is_like = |row: &Row| kind_of(row).is_some() && rows.first().is_none_or(|first| kind_of(first) == kind_of(row));
