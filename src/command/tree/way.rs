@@ -72,18 +72,35 @@ fn hashed_child(branch: &[u8], place: &[u8]) -> Option<usize> {
         return None;
     }
     let rows = branch[first..].as_chunks::<CHILD>().0;
+    let near = near(rows.len(), place, |at| head_of(&rows[at][FIRST..]).unwrap_or(0));
     // Places are random, so a search with branches would guess half of them wrong.
     let mut is_sound = true;
-    let low = rows.partition_point(|row| {
-        is_sound &= row[8..FIRST] == [0, 8];
-        head_of(&row[FIRST..]).is_some_and(|border| border <= place)
-    });
+    let low = near.start
+        + rows[near].partition_point(|row| {
+            is_sound &= row[8..FIRST] == [0, 8];
+            head_of(&row[FIRST..]).is_some_and(|border| border <= place)
+        });
     match (first, low) {
         _ if !is_sound => None,
         (0, 0) => Some(0),
         (FIRST, 0) => (branch[8..FIRST] == [0, 0]).then_some(0),
         _ => Some(first + (low - 1) * CHILD),
     }
+}
+
+/// Some of `len` rising borders, among which lies the last that is not above `place`. Borders are hashes, so they are spread nearly
+/// evenly, and a guess saves most of the cache misses of a binary search.
+#[inline]
+fn near(len: usize, place: u64, border: impl Fn(usize) -> u64) -> Range<usize> {
+    const NEAR: usize = 12;
+    if len <= 2 * NEAR {
+        return 0..len;
+    }
+    let (low, high) = (border(0), border(len - 1));
+    let guess = (place.saturating_sub(low) as f64 / high.saturating_sub(low) as f64 * len as f64) as usize;
+    let start = guess.saturating_sub(NEAR / 2).min(len - NEAR);
+    let is_right = (start == 0 || border(start) <= place) && (start + NEAR == len || border(start + NEAR - 1) > place);
+    if is_right { start..start + NEAR } else { 0..len }
 }
 
 fn target_at(place: u64) -> Target<'static> {
@@ -320,5 +337,28 @@ impl Tree {
         let Change::Children(top) = change else { return Ok(()) };
         self.raise(db, top);
         self.lower(db)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::prng::Prng;
+
+    #[test]
+    fn a_guess_finds_what_a_search_of_all_borders_finds() {
+        let (mut prng, mut narrowed) = (Prng::new(1), 0);
+        for round in 0..4_000 {
+            // Even, crowded at one end, and all the same.
+            let power = [1, 1, 4, 0][round % 4];
+            let mut borders: Vec<u64> = (0..prng.below(200)).map(|at| (10 * at + prng.below(30)).pow(power)).collect();
+            borders.sort_unstable();
+            let place = prng.below(borders.last().map_or(9, |last| last + 9));
+            let near = near(borders.len(), place, |at| borders[at]);
+            narrowed += usize::from(power == 1 && near.len() < borders.len());
+            let found = near.start + borders[near].partition_point(|border| *border <= place);
+            assert_eq!(found, borders.partition_point(|border| *border <= place));
+        }
+        assert!(narrowed > 1_600, "{narrowed} of 2,000 with even borders");
     }
 }

@@ -289,8 +289,11 @@ impl Kept {
 
     /// The same for nodes.
     pub fn prefetch_nodes(&self, volume: u8, ids: &[u64]) {
-        let short = ids.iter().filter_map(|id| self.find(Name::node(volume, *id))).filter(|part| part.bytes.len() <= FULL_LEAF_BYTES);
-        short.for_each(|part| prefetch_lines(&part.bytes));
+        let mut nodes = [&[][..]; PREFETCH_MAX];
+        for (node, id) in nodes.iter_mut().zip(ids) {
+            *node = self.find(Name::node(volume, *id)).map_or(&[], |part| &part.bytes);
+        }
+        nodes.into_iter().filter(|node| node.len() <= FULL_LEAF_BYTES).for_each(prefetch_lines);
     }
 
     /// A head whose last changes the engine lacks.
