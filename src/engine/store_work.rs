@@ -22,7 +22,7 @@ use std::time::Duration;
 /// How long until a full disk is tried again.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
 /// Spare chunks are given back when writes have taken none for so long.
-const SPARE_UNUSED_MAX: Duration = Duration::from_millis(500);
+const SPARE_UNUSED_MAX: Duration = Duration::from_secs(3);
 /// How often deadlines are looked at.
 const EXPIRY_PERIOD: Duration = Duration::from_millis(10);
 /// Expiries in memory between two looks at the clock: each asks the filters of all runs.
