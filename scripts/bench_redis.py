@@ -1,6 +1,6 @@
 """The row `redis` of scripts/bench.sh: what Redis programs get from a node, beside redis-server in the same run.
 
-The load is redis-benchmark on a CPU of its own. Each figure is the median of several passes, in which both servers take turns.
+The load is redis-benchmark on a CPU of its own. Each figure comes from several passes, in which both servers take turns.
 """
 
 from __future__ import annotations
@@ -15,11 +15,13 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 
 from measure import MIB, Missing, Node, bounded, pinned, result, say, scaled
 
 PASSES = 3
 ROUNDS = 7
+PASSES_OF_ROW = 14
 SECONDS_MAX = 600
 KEYS = scaled(100_000, 1_000)
 REQUESTS = scaled(200_000, 20_000)
@@ -97,43 +99,57 @@ class Row:
 
 ZADD = "zadd board __rand_int__ player:__rand_int__"
 LIMITER = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('pexpire', KEYS[1], 60000) end return n"
-ROWS = [
-    Row("LPUSH on one queue of 100 B", "lpush queue __data__", 1.0),
-    Row("RPOP from it", "rpop queue", 1.0),
+QUEUE = [Row("LPUSH on one queue of 100 B", "lpush queue __data__", 1.0), Row("RPOP from it", "rpop queue", 1.0)]
+BOARD = [
     Row("ZADD on a board of %d" % KEYS, ZADD, 0.8, (4, ZADD)),
     Row("ZINCRBY on it", "zincrby board 3 player:__rand_int__", 0.8),
     Row("ZRANK on it", "zrank board player:__rand_int__", 0.8),
     Row("ZREVRANGE of its first 10", "zrevrange board 0 9 withscores", 0.7),
+]
+SET = [
     Row("SADD to a set of %d" % KEYS, "sadd members member:__rand_int__", 0.9, (4, "sadd members member:__rand_int__")),
     Row("SISMEMBER in it", "sismember members member:__rand_int__", 0.9),
-    Row("XADD to one stream", "xadd stream * field __data__", 1.0),
+]
+STREAM = [Row("XADD to one stream", "xadd stream * field __data__", 1.0)]
+HASHES = [
     Row("HINCRBY on small hashes", "hincrby user:__rand_int__ a 1", 0.8, (3, "hset user:__rand_int__ a 1 b 2 c 3 d 4")),
     Row("HGETALL of small hashes", "hgetall user:__rand_int__", 0.5),
-    Row("a rate limiter in Lua", 'eval "%s" 1 limit:__rand_int__' % LIMITER, 1.0),
 ]
+SCRIPT = [Row("a rate limiter in Lua", 'eval "%s" 1 limit:__rand_int__' % LIMITER, 1.0)]
 FIELDS, FIELDS_TOGETHER = 18, 6
 
 
-def collections(servers: list[Server]) -> None:
-    """CPU of a request over that of Redis where collections are large, or grow."""
-    for row in ROWS:
+def whole_cost(servers: list[Server], what: str, commands: list[str], goal: float) -> None:
+    """CPU over that of Redis for a pass of each command. What a server flushes and merges while the other has its turn counts, too."""
+    before = [server.cpu_seconds() for server in servers]
+    for command in commands:
+        for server in servers:
+            bench(server, command, 16, KEYS)
+    ours, theirs = (1e6 * (server.cpu_seconds() - had) / (len(commands) * KEYS) for server, had in zip(servers, before, strict=True))
+    report_cost(what, ours, theirs, goal)
+
+
+def collections(rows: list[Row], servers: list[Server]) -> None:
+    """CPU of a request over that of Redis where collections are large, or many."""
+    for row in rows:
         for server in servers:
             if row.fill[0]:
                 bench(server, row.fill[1], 16, row.fill[0] * KEYS)
-        report("%s, P=16" % row.what, race(servers, row.command, 16, REQUESTS // 2), row.goal)
+        whole_cost(servers, "%s, P=16" % row.what, [row.command] * PASSES_OF_ROW, row.goal)
+
+
+def growing(servers: list[Server]) -> None:
+    """The same where hashes grow."""
     for last in range(FIELDS_TOGETHER, FIELDS + 1, FIELDS_TOGETHER):
-        # What a server flushes and merges while the other has its turn counts, too.
-        before = [server.cpu_seconds() for server in servers]
-        for field in range(last - FIELDS_TOGETHER + 1, last + 1):
-            for server in servers:
-                bench(server, "hset growing:__rand_int__ field:%d __data__" % field, 16, KEYS)
-        ours, theirs = (1e6 * (server.cpu_seconds() - had) / (FIELDS_TOGETHER * KEYS) for server, had in zip(servers, before, strict=True))
-        what = "HSET on %d hashes that grow to %d fields of 100 B: CPU over Redis" % (KEYS, last)
-        bounded("redis", what, ours / theirs, high=0.8, unit=" ×", ours_us=ours, theirs_us=theirs)
+        commands = ["hset growing:__rand_int__ field:%d __data__" % field for field in range(last - FIELDS_TOGETHER + 1, last + 1)]
+        whole_cost(servers, "HSET on %d hashes that grow to %d fields of 100 B" % (KEYS, last), commands, 0.8)
 
 
 def report(what: str, got: dict[str, Pass], goal: float) -> None:
-    ours, theirs = got["ringkv"].cpu_us, got["redis"].cpu_us
+    report_cost(what, got["ringkv"].cpu_us, got["redis"].cpu_us, goal)
+
+
+def report_cost(what: str, ours: float, theirs: float, goal: float) -> None:
     say("             µs of CPU: ringkv %.2f, Redis %.2f" % (ours, theirs))
     bounded("redis", what + ": CPU over Redis", ours / theirs, high=goal, unit=" ×", ours_us=ours, theirs_us=theirs)
 
@@ -324,18 +340,21 @@ def redis_port(start_redis: Callable[..., Server], end_redis: Callable[[], None]
     """All figures. `start_redis` takes what `appendfsync` is to be."""
     if subprocess.run(["which", "redis-benchmark"], capture_output=True, check=False).returncode:
         raise Missing("redis-benchmark is not installed")
-    for when, durability, run in (("everysec", "interval", costs), ("always", "sync", durable)):
+
+    def on_new_servers(*runs: Callable[[list[Server]], None], durability: str = "interval", when: str = "everysec") -> None:
         node = Node("bench-redis", "--memory", "2GiB", "--redis-port", "0", "--redis-durability", durability, fresh=True)
         servers = [Server("ringkv", node.redis_port, node.cpu_seconds), start_redis(when)]
-        run(servers)
-        if run is costs:
-            collections(servers)
-            together(servers)
-            restored(servers[0])
-        else:
-            contended(servers)
+        for run in runs:
+            run(servers)
         node.stop()
         end_redis()
+
+    on_new_servers(costs, together, lambda servers: restored(servers[0]))
+    # Parts and tables are written long after their changes. On servers that all share, a row would pay for those before it.
+    for rows in (QUEUE, BOARD, SET, STREAM, HASHES, SCRIPT):
+        on_new_servers(partial(collections, rows))
+    on_new_servers(growing)
+    on_new_servers(durable, contended, durability="sync", when="always")
     memory = "%dMiB" % max(64, MEMBERS * 100 // MIB)
     node = Node("bench-redis", "--memory", memory, "--redis-port", "0", "--redis-durability", "interval", fresh=True)
     large(Server("ringkv", node.redis_port, node.cpu_seconds), node)
