@@ -1,4 +1,4 @@
-//! Changing a string of bytes in the middle, and finding what has changed.
+//! Strings of bytes: changing one in the middle, and comparing two.
 
 use std::ops::Range;
 
@@ -13,6 +13,40 @@ pub fn replace(bytes: &mut Vec<u8>, place: Range<usize>, new: &[u8]) {
     if end < place.end {
         bytes.truncate(len - (place.end - end));
     }
+}
+
+/// Whether a word in any case is `lower`, which has no capital letter. Each request of a pipeline asks this of its command's name.
+#[inline]
+pub fn is_word(word: &[u8], lower: &[u8]) -> bool {
+    /// Both ends of a word, which may overlap.
+    fn ends<const N: usize>(word: &[u8]) -> Option<u64> {
+        let mut both = [0; 8];
+        both[..N].copy_from_slice(word.first_chunk::<N>()?);
+        both[N..2 * N].copy_from_slice(word.last_chunk::<N>()?);
+        Some(u64::from_le_bytes(both))
+    }
+    let eight = |chunk: Option<&[u8; 8]>| chunk.copied().map(u64::from_le_bytes);
+    let is_same = |word: Option<u64>, lower: Option<u64>| word.map(lowered) == lower;
+    word.len() == lower.len()
+        && match word.len() {
+            2..4 => is_same(ends::<2>(word), ends::<2>(lower)),
+            4..=8 => is_same(ends::<4>(word), ends::<4>(lower)),
+            9..=16 => {
+                is_same(eight(word.first_chunk()), eight(lower.first_chunk()))
+                    && is_same(eight(word.last_chunk()), eight(lower.last_chunk()))
+            }
+            _ => word.eq_ignore_ascii_case(lower),
+        }
+}
+
+/// Eight bytes with small letters in place of capital ones.
+#[inline]
+fn lowered(bytes: u64) -> u64 {
+    const EACH: u64 = u64::MAX / 0xFF;
+    // Adding to the low seven bits sets the top bit of each byte from some value on, and carries nothing into the next.
+    let from = |least: u8| (bytes & (0x7F * EACH)) + u64::from(0x80 - least) * EACH;
+    let capitals = from(b'A') & !from(b'Z' + 1) & !bytes & (0x80 * EACH);
+    bytes | capitals >> 2
 }
 
 /// The bytes of one string that others have taken the place of in another: all before them and behind them is the same.
@@ -54,6 +88,19 @@ mod tests {
             let taken = other[place.start..other.len() - (one.len() - place.end)].to_vec();
             replace(&mut one, place, &taken);
             assert_eq!(one, other);
+        }
+    }
+
+    #[test]
+    fn a_word_is_the_same_in_any_case_and_in_nothing_else() {
+        for len in 0..20 {
+            let lower: Vec<u8> = b"az_|-9`{".iter().copied().cycle().take(len).collect();
+            assert!(is_word(&lower.to_ascii_uppercase(), &lower) && !is_word(&[&lower[..], b"a"].concat(), &lower));
+            for (at, byte) in (0..len).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                let mut word = lower.clone();
+                word[at] = byte;
+                assert_eq!(is_word(&word, &lower), word.eq_ignore_ascii_case(&lower), "{word:?}");
+            }
         }
     }
 }

@@ -519,6 +519,29 @@ impl<'a> Db<'a> {
         }
     }
 
+    /// Shows what a key holds, if that is kept in memory apart or was just written. What `show` makes of it comes with the deadline.
+    pub(super) fn see_head<R>(
+        &mut self,
+        key: &[u8],
+        wanted: CollectionType,
+        show: impl Fn(&[u8]) -> Result<Option<R>, Stop>,
+    ) -> Result<Option<(R, WallMs)>, Stop> {
+        self.work(1)?;
+        let (mut found, now_ms) = (Ok(None), self.now_ms);
+        let mut see = |stored: Stored<'_>| {
+            if let Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) = live(Some(stored), now_ms)
+                && of == wanted
+            {
+                found = show(bytes).map(|shown| Some((shown?, deadline_ms)));
+            }
+        };
+        match self.writes.find(Space::Keys, key).filter(|write| write.new != New::Parts) {
+            Some(write) => write.stored().into_iter().for_each(see),
+            None => _ = self.keys.look_at_head(key, &mut see)?,
+        }
+        found
+    }
+
     /// What was there is replaced, whatever it was.
     pub fn set_string(&mut self, key: &[u8], value: Vec<u8>, deadline_ms: WallMs) -> Done {
         self.look_for_new(key)?;

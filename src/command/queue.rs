@@ -2,11 +2,10 @@
 //! only the bytes change that say how long an end is, and those of the value.
 
 use super::collection::{LIST, LONG_END_BYTES_MAX, body};
-use super::db::{Content, Db, New, Space, Stop, Stored, damaged, live};
+use super::db::{Db, New, Space, Stop, damaged};
 use super::tree::{Items, put_item};
 use crate::base::codec::{Malformed, Reader, put_varint};
 use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
 use std::ops::Range;
 
 /// After so many changes in place for each key, commands that run together write a list's ends whole, once. That takes less time than more
@@ -100,29 +99,4 @@ pub fn pop(db: &mut Db<'_>, key: &[u8], is_front: bool) -> Result<Option<Vec<u8>
         db.edit_head(key, &[(place, &[]), (end.head, &head)], deadline_ms)
     };
     Ok(is_done.then_some(value))
-}
-
-impl Db<'_> {
-    /// Shows what a key holds, if that is kept in memory apart or was just written. What `show` makes of it comes with the deadline.
-    fn see_head<R>(
-        &mut self,
-        key: &[u8],
-        wanted: CollectionType,
-        show: impl Fn(&[u8]) -> Result<Option<R>, Stop>,
-    ) -> Result<Option<(R, WallMs)>, Stop> {
-        self.work(1)?;
-        let (mut found, now_ms) = (Ok(None), self.now_ms);
-        let mut see = |stored: Stored<'_>| {
-            if let Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) = live(Some(stored), now_ms)
-                && of == wanted
-            {
-                found = show(bytes).map(|shown| Some((shown?, deadline_ms)));
-            }
-        };
-        match self.writes.find(Space::Keys, key).filter(|write| write.new != New::Parts) {
-            Some(write) => write.stored().into_iter().for_each(see),
-            None => _ = self.keys.look_at_head(key, &mut see)?,
-        }
-        found
-    }
 }

@@ -1,5 +1,6 @@
 //! Sets, and what two or more of them have in common.
 
+use super::ahead::tree_of;
 use super::collection::Members;
 use super::db::{Class, Db, Done, SYNTAX, Stop};
 use super::draw;
@@ -12,8 +13,19 @@ use crate::base::record::CollectionType;
 use crate::wire::resp::{Answer, Args};
 use std::collections::HashSet;
 
+/// Most members that are added to a large set are there already, which takes less to find out than a change. False: it is new, or the set
+/// is not a large one in memory.
+fn is_in_kept_set(db: &mut Db<'_>, key: &[u8], member: &[u8]) -> Result<bool, Stop> {
+    let tree = db.see_head(key, CollectionType::Set, |bytes| Ok(tree_of(CollectionType::Set, bytes)))?;
+    tree.map_or(Ok(false), |(tree, _)| tree.see(db, member, |found| found.is_some()))
+}
+
 pub fn sadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     args.from(2).iter().try_for_each(check_element)?;
+    if args.len() == 3 && is_in_kept_set(db, &args[1], &args[2])? {
+        out.int(0);
+        return Ok(());
+    }
     let mut set = Members::set(db, &args[1])?;
     let mut new = 0;
     for member in args.from(2).iter() {

@@ -3,6 +3,7 @@
 use super::db::{Db, Done};
 use super::{bits, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf};
 use super::{set_algebra, sets, sort, sorted_sets, streams, strings};
+use crate::base::bytes::is_word;
 use crate::wire::resp::{Answer, Args};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 
@@ -136,7 +137,7 @@ impl Row {
 
     /// Whether a request names this command, which has no others of its name.
     pub fn is_named(&self, args: Args<'_>) -> bool {
-        !self.has_words && args.get(0).is_some_and(|name| self.name.as_bytes().eq_ignore_ascii_case(name))
+        !self.has_words && args.get(0).is_some_and(|name| is_word(name, self.name.as_bytes()))
     }
 
     pub fn takes(&self, words: usize) -> bool {
@@ -519,7 +520,7 @@ pub fn find(name: &[u8]) -> Option<&'static Row> {
     let mut slot = slot_of(name);
     while INDEX[slot] != NO_ROW {
         let row = &TABLE[usize::from(INDEX[slot])];
-        if row.name.as_bytes().eq_ignore_ascii_case(name) {
+        if is_word(name, row.name.as_bytes()) {
             return Some(row);
         }
         slot = (slot + 1) % SLOTS;

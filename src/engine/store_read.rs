@@ -162,7 +162,7 @@ impl Core {
     /// What tables say of a place, as far as memory knows, joined over `above`.
     fn peek_tables(&self, place: &[u8], above: Option<Cell<'_>>) -> Result<Option<CellBuf>, NeedsDisk> {
         let tree = self.tables.tree();
-        if above.is_some_and(|cell| is_settled(&cell, tree.newest_from(0, Tables::newest_of))) {
+        if tree.runs.is_empty() || above.is_some_and(|cell| is_settled(&cell, tree.newest_from(0, Tables::newest_of))) {
             return Ok(None);
         }
         let lookup = Lookup::new(self, &tree, place);

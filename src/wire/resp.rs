@@ -270,6 +270,7 @@ impl RequestReader {
     }
 
     /// The words of a request that was looked at.
+    #[inline]
     pub fn args_ahead<'a>(&'a self, ahead: &'a Ahead, at: usize) -> Args<'a> {
         let first = if at == 0 { 0 } else { ahead.ends[at - 1].spans };
         Args { bytes: &self.bytes[self.at..], spans: &ahead.spans[first..ahead.ends[at].spans] }
@@ -406,17 +407,24 @@ impl RequestReader {
 }
 
 /// Takes a line of `sign` and a plain number, as most are. None: it may be something else, and `rest` stays.
-#[inline]
+#[inline(always)]
 fn number_after(sign: u8, rest: &mut &[u8]) -> Option<usize> {
-    let digits = rest.strip_prefix(&[sign])?;
+    let (number, behind) = match rest.strip_prefix(&[sign])? {
+        [one @ b'1'..=b'9', b'\r', b'\n', behind @ ..] => (usize::from(one - b'0'), behind),
+        [ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', behind @ ..] => (usize::from(10 * (ten - b'0') + (one - b'0')), behind),
+        digits => plain_number(digits)?,
+    };
+    *rest = behind;
+    Some(number)
+}
+
+/// The number at the beginning of a line, and what stands behind the line.
+fn plain_number(digits: &[u8]) -> Option<(usize, &[u8])> {
     let mut number = usize::from(digits.first().filter(|digit| matches!(digit, b'1'..=b'9'))? - b'0');
     for at in 1..PLAIN_DIGITS_MAX {
         match digits.get(at)? {
             digit @ b'0'..=b'9' => number = 10 * number + usize::from(digit - b'0'),
-            _ => {
-                *rest = digits[at..].strip_prefix(b"\r\n")?;
-                return Some(number);
-            }
+            _ => return Some((number, digits[at..].strip_prefix(b"\r\n")?)),
         }
     }
     None

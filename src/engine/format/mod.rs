@@ -59,22 +59,27 @@ fn has_zero(bytes: &[u8]) -> bool {
 }
 
 /// Appends the part of a place that names the key.
+#[inline]
 pub fn put_key_prefix(out: &mut Vec<u8>, namespace: NamespaceId, token: Token, key: &[u8]) {
     out.reserve(PLACE_HEADER_BYTES + key.len() + 3);
-    out.extend_from_slice(&namespace.to_be_bytes());
-    out.extend_from_slice(&token.to_be_bytes());
-    let mut rest = key;
-    if !has_zero(key) {
-        rest = &[];
-        out.extend_from_slice(key);
+    let header = (u128::from(namespace) << Token::BITS | u128::from(token)).to_be_bytes();
+    out.extend_from_slice(&header[header.len() - PLACE_HEADER_BYTES..]);
+    if has_zero(key) {
+        put_escaped(out, key)
+    } else {
+        out.extend_from_slice(key)
     }
+    out.extend_from_slice(&[0, 1]);
+}
+
+#[inline(never)]
+fn put_escaped(out: &mut Vec<u8>, mut rest: &[u8]) {
     while let Some(zero) = rest.iter().position(|&b| b == 0) {
         out.extend_from_slice(&rest[..zero]);
         out.extend_from_slice(&[0, 0xFF]);
         rest = &rest[zero + 1..];
     }
     out.extend_from_slice(rest);
-    out.extend_from_slice(&[0, 1]);
 }
 
 /// Appends an encoded place.
