@@ -13,8 +13,8 @@ use crate::base::record::CollectionType;
 use crate::wire::resp::{Answer, Args};
 use std::collections::HashSet;
 
-/// Most members that are added to a large set are there already, which takes less to find out than a change. False: it is new, or the set
-/// is not a large one in memory.
+/// Programs add the same members again and again, and a lookup costs less than a put. False: it is new, or the set is no large one in
+/// memory.
 fn is_in_kept_set(db: &mut Db<'_>, key: &[u8], member: &[u8]) -> Result<bool, Stop> {
     let tree = db.see_head(key, CollectionType::Set, |bytes| Ok(tree_of(CollectionType::Set, bytes)))?;
     tree.map_or(Ok(false), |(tree, _)| tree.see(db, member, |found| found.is_some()))

@@ -46,3 +46,31 @@ impl Core {
         std::array::from_fn(|at| entries.get(at).is_some_and(|(place, bytes)| take(place, bytes)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::batch::{Batch, KeyRef};
+    use super::super::store::EngineConfig;
+    use super::super::test_core::{on, open_alone};
+    use super::*;
+    use crate::io::sim::{Faults, World};
+
+    #[test]
+    fn what_was_flushed_is_in_one_cache_and_what_nobody_reads_in_none() {
+        // Cells, and whether there are blocks.
+        for (namespace, cached) in [(1, (0, true)), (DATABASE_NAMESPACE_FIRST, (100, false)), (DATABASE_NAMESPACE_FIRST + 1, (0, false))] {
+            let world = World::new(1);
+            let checked = on(&world, world.add_machine(Faults::default()), move |io| async move {
+                let (engine, mut batch) = (open_alone(&io, EngineConfig::new(0, 8 << 20, 7)).await, Batch::new(true));
+                engine.set_unread(DATABASE_NAMESPACE_FIRST + 1..DATABASE_NAMESPACE_FIRST + 2);
+                let keys = (0..100).map(|token| KeyRef { namespace, token, key: b"key" });
+                keys.clone().for_each(|key| batch.put_value(key, &[7; 100], engine.next_version(), 0));
+                engine.write(&batch).unwrap();
+                engine.flush().await.unwrap();
+                assert_eq!((engine.stats().cells.entries, engine.stats().cache.entries > 0), cached);
+                assert!(keys.into_iter().all(|key| engine.peek(key, |cell, _| assert!(cell.is_some())).is_ok() == (cached != (0, false))));
+            });
+            checked.expect("no crash");
+        }
+    }
+}

@@ -75,11 +75,11 @@ fn hashed_child(branch: &[u8], place: &[u8]) -> Option<usize> {
     let near = near(rows.len(), place, |at| head_of(&rows[at][FIRST..]).unwrap_or(0));
     // Places are random, so a search with branches would guess half of them wrong.
     let mut is_sound = true;
-    let low = near.start
-        + rows[near].partition_point(|row| {
-            is_sound &= row[8..FIRST] == [0, 8];
-            head_of(&row[FIRST..]).is_some_and(|border| border <= place)
-        });
+    let is_before = |row: &[u8; CHILD]| {
+        is_sound &= row[8..FIRST] == [0, 8];
+        head_of(&row[FIRST..]).is_some_and(|border| border <= place)
+    };
+    let low = near.start + rows[near].partition_point(is_before);
     match (first, low) {
         _ if !is_sound => None,
         (0, 0) => Some(0),
