@@ -62,7 +62,7 @@ fn cells(suite: &Suite) {
     put_cell(&mut cell, &Cell::value(Version::put(7, 1), &[7; 100]));
     let cache = CellCache::new(CELLS as usize * 160, 1);
     let places: Vec<Vec<u8>> = (0..2 * CELLS).map(place).collect();
-    places[..CELLS as usize].iter().for_each(|place| cache.insert(place, &cell));
+    places[..CELLS as usize].iter().for_each(|place| _ = cache.insert(place, &cell));
     let there: Vec<&Vec<u8>> = places.iter().filter(|place| cache.with(place, |_| ()).is_some()).collect();
     let mut random = Prng::new(2);
     let any = |random: &mut Prng| there[random.below(there.len() as u64) as usize];
