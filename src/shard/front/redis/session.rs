@@ -221,8 +221,7 @@ impl Session {
                 let again = self.again.take();
                 self.resumed = again.as_ref().map(|again| again.until);
                 if again.is_none() {
-                    self.ahead.clear();
-                    prefetched = if prefetched > 0 { prefetched - 1 } else { self.prefetch(reader) };
+                    prefetched = self.prefetch(reader, prefetched);
                 }
                 let bundled = if again.is_none() { self.run_bundle(reader, prefetched + 1) } else { 0 };
                 if bundled > 0 {

@@ -31,9 +31,13 @@ fn kind_of(row: &Row) -> Option<Bundle> {
 }
 
 impl Session {
-    /// Begins to load what the next requests look up: a miss costs as much as all else that a small request does. Gives how many come
-    /// after the first. Their words stay in `ahead`, which was empty.
-    pub(super) fn prefetch(&mut self, reader: &RequestReader) -> usize {
+    /// Begins to load what the next requests look up: a miss costs as much as all else that a small request does. That is done already
+    /// for `prefetched` of them. Gives for how many it is done behind the next one. `ahead` keeps the words that were read for it.
+    pub(super) fn prefetch(&mut self, reader: &RequestReader, prefetched: usize) -> usize {
+        self.ahead.clear();
+        if prefetched > 0 {
+            return prefetched - 1;
+        }
         while self.ahead.count() < PREFETCH_MAX && reader.look_ahead(&mut self.ahead, BYTES_MAX) {}
         let (mut keys, count) = ([&[][..]; PREFETCH_MAX], self.ahead.count());
         (0..count).for_each(|at| keys[at] = reader.args_ahead(&self.ahead, at).likely_key());
