@@ -372,7 +372,7 @@ impl Run {
             let at = self.prng.between(20, 1_500);
             let from = self.world.disk_ops(self.node);
             // Manifests are written rarely.
-            match self.prng.one_in(6) {
+            match self.prng.one_in(3) {
                 true => self.world.crash_at_op_on(self.node, from + at, site, "MANIFEST"),
                 false => self.world.crash_at_op(self.node, from + at, site),
             }
