@@ -26,6 +26,8 @@ mod migrate;
 mod operate;
 #[path = "redis/pipelines.rs"]
 mod pipelines;
+#[path = "redis/scripts.rs"]
+mod scripts;
 #[path = "redis/slots.rs"]
 mod slots;
 #[path = "redis/swap.rs"]

@@ -1,0 +1,1 @@
+//! Lua scripts at a real node: large inputs, long library calls and `SCRIPT KILL`.
