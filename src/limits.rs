@@ -54,7 +54,7 @@ pub const STRICT_WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX / 2;
 pub const STRICT_RUN_MS_MAX: u64 = 5_000;
 /// The largest request of the Redis port.
 pub const REDIS_REQUEST_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
-/// The largest answer to a command that may ask for one value several times, such as MGET.
+/// The largest answer to a command, and the memory for the elements that it gathers. A core of over 1 GiB allows a quarter of its memory.
 pub const REDIS_ANSWER_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
 /// Bytes of a Redis client that a node relays to the leader at a time, and keeps of an unfinished request for the next leader.
 pub const ROUND_BYTES_MAX: usize = 256 * 1024;

@@ -7,6 +7,8 @@ use crate::wire::number::parse_i64;
 use crate::wire::resp::{Answer, Args};
 
 const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
+/// To combine so many bytes costs as much as a lookup.
+const BYTES_OF_LOOKUP: usize = 1024;
 
 fn offset(text: &[u8]) -> Result<usize, Stop> {
     let offset = parse_i64(text).and_then(|offset| usize::try_from(offset).ok());
@@ -134,6 +136,7 @@ pub fn bitop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut sum: Option<Vec<u8>> = None;
     for key in args.from(3).iter() {
         let (value, _) = db.string(key)?.unwrap_or_default();
+        db.work((value.len().max(sum.as_ref().map_or(0, Vec::len)) / BYTES_OF_LOOKUP) as u32)?;
         sum = Some(match sum {
             None if word == "not" => value.iter().map(|byte| !byte).collect(),
             None => value,
@@ -288,6 +291,7 @@ fn run_fields(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads:
     value.resize(value.len().max(end.unwrap_or(0)), 0);
     out.array(fields.len());
     for field in &fields {
+        db.work(1)?;
         let had = field.read(&value);
         match field.apply(&mut value) {
             Some(number) => out.int(number as i64),

@@ -22,7 +22,7 @@ const USED_PART: u64 = 8;
 const USES_MIN: u64 = 32;
 /// Sets of which uses are counted.
 const COUNTED_MAX: usize = 4096;
-/// The rows of one set may take so large a part of the memory. To store its order again takes several times that for a moment.
+/// The rows of one set may take so large a part of the memory.
 const SET_PART: usize = 4;
 /// New orders leave so large a part free. Sizes are estimates, and an order that does not fit would be made and stored again and again.
 const FREE_PART: usize = 8;
@@ -30,6 +30,8 @@ const FREE_PART: usize = 8;
 const IDLE_MS: u64 = 60_000;
 /// Where room is needed, so many orders are looked at, and the one goes that was not used for the longest time.
 const LOOKS: usize = 16;
+/// One load makes an order whole. If it is still missing after so many, the set is not where it should be.
+const LOADS_MAX: usize = 8;
 /// Work that waits for the background. A set that is used goes on asking for it.
 const WORK_MAX: usize = 1024;
 
@@ -286,7 +288,7 @@ impl Db<'_> {
     /// `Missing`.
     pub(super) fn see_board(&mut self, board: u64, key: &[u8], show: &mut dyn FnMut(&Ranks)) -> Done {
         self.work(1)?;
-        loop {
+        for _ in 0..LOADS_MAX {
             let Some((boards, _)) = self.keys.boards() else { return Err(damaged()) };
             let seen = boards.whole(board, self.now_ms).map(|(ranks, changed)| {
                 show(ranks);
@@ -296,9 +298,10 @@ impl Db<'_> {
             if let Some(changed) = seen {
                 return self.keys.saw_change(changed);
             }
-            self.keys.want(Space::Ranks, key.to_vec());
+            self.keys.want(Space::Ranks, self.writes.renamed.get(&board).map_or(key, Vec::as_slice).to_vec());
             self.load()?;
         }
+        Err(damaged())
     }
 
     /// A large set that stores its order was used for that.

@@ -12,9 +12,8 @@
 use super::db::{Db, Stop, damaged};
 pub use super::members::Members;
 pub use super::scored::SortedSet;
-use super::slices::mapped;
 use super::stream::Stream;
-use super::tree::{Items, Order, Shape, Tree, put_item};
+use super::tree::{Builder, Items, Order, Shape, Tree, put_item};
 use crate::base::bytes::replace;
 use crate::base::codec::{Reader, put_bytes, put_varint};
 use crate::base::record::CollectionType;
@@ -126,9 +125,9 @@ impl List {
 
     /// One that no key has yet, of these values.
     pub fn build(db: &mut Db<'_>, values: Vec<Vec<u8>>) -> Result<List, Stop> {
-        let items = mapped(db, values, |value| (value, Vec::new()))?;
-        let middle = Tree::build(db, LIST, items)?;
-        Ok(List { middle, ..List::empty() })
+        let mut builder = Builder::new(LIST, values.len() as u64);
+        values.into_iter().try_for_each(|value| builder.push(db, (value, Vec::new())))?;
+        Ok(List { middle: builder.finish(db)?, ..List::empty() })
     }
 
     fn decode(bytes: &[u8]) -> Result<List, Stop> {
@@ -299,9 +298,10 @@ impl List {
 
     /// Up to `count` values from a position on.
     pub fn range(&self, db: &mut Db<'_>, from: u64, count: u64) -> Result<Vec<Vec<u8>>, Stop> {
-        let mut found = Vec::new();
+        let (mut found, mut quota) = (Vec::new(), db.quota());
         if count > 0 && from < self.len() {
             self.walk(db, from, false, &mut |value| {
+                quota.hold(value.len())?;
                 found.push(value.to_vec());
                 Ok((found.len() as u64) < count)
             })?;

@@ -2,18 +2,20 @@
 //!
 //! A command looks at keys, and may find that one is only on disk: then it stops (`Stop::Missing`) and runs again from its start once the
 //! key was loaded. Nothing has happened until then, since writes are only gathered here (`Writes`) and stored at once when the command, or
-//! the whole transaction, is through. Later commands of a transaction see what earlier ones wrote. A command that fails does so before its
-//! first write.
+//! the whole transaction, is through. Later commands of a transaction see what earlier ones wrote. A command finds a client's mistakes
+//! before its first write. If it runs into a bound after that, nothing of its transaction or script is stored (`Db::run`).
 
 use super::boards::Boards;
 use super::collection::roots_of;
 use super::members::due_of;
-use super::table::Server;
+use super::nodes::{Subtrees, remains_key};
+use super::quota::Quota;
+use super::table::{Command, Server};
 pub use super::writes::{New, Write, Writes};
 use crate::base::prng::Prng;
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
-use crate::limits::{KEY_BYTES_MAX, REDIS_ANSWER_BYTES_MAX};
+use crate::limits::KEY_BYTES_MAX;
 use crate::wire::resp::{Answer, Args, OwnedArgs};
 use std::borrow::Cow;
 use std::cell::RefMut;
@@ -175,6 +177,19 @@ pub trait Keyspace {
     /// A number that no node had before.
     fn new_id(&mut self) -> u64;
 
+    /// Whether `store_ahead` can be used.
+    fn can_store_ahead(&self) -> bool {
+        false
+    }
+
+    /// Stores new nodes at once, ahead of the command's writes: see `tree::build`.
+    ///
+    /// # Errors
+    /// As `pause`.
+    fn store_ahead(&mut self, _subtrees: Subtrees) -> Done {
+        Err(TOO_MUCH.into())
+    }
+
     /// How many clients would hear a message.
     fn listeners(&self, _channel: &[u8], _is_sharded: bool) -> usize {
         0
@@ -331,9 +346,33 @@ pub(super) fn live(stored: Option<Stored<'_>>, now_ms: WallMs) -> Option<Stored<
     stored.filter(|stored| stored.deadline_ms == 0 || stored.deadline_ms > now_ms)
 }
 
+fn bytes_of(stored: Option<Stored<'_>>) -> usize {
+    stored.map_or(0, |Stored { content: Content::String(bytes) | Content::Collection { bytes, .. }, .. }| bytes.len())
+}
+
 impl<'a> Db<'a> {
     pub fn new(keys: &'a mut dyn Keyspace, writes: &'a mut Writes, random: &'a mut Prng, now_ms: WallMs) -> Db<'a> {
         Db { gate: None, keys, writes, random, now_ms }
+    }
+
+    /// Runs one command of a transaction or script. If it fails after it has written, its collection may be half changed. Then nothing of
+    /// the transaction or script is stored.
+    ///
+    /// # Errors
+    /// Of the command.
+    #[inline]
+    pub fn run(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+        let revision = self.writes.revision;
+        let done = command(self, args, out);
+        if matches!(done, Err(Stop::Error(_))) && self.writes.revision != revision {
+            self.writes.abort();
+        }
+        done
+    }
+
+    /// Memory for an answer, or for elements that a command gathers.
+    pub fn quota(&self) -> Quota {
+        Quota::new(self.writes.quota_bytes)
     }
 
     /// Shows what a key holds now.
@@ -370,15 +409,19 @@ impl<'a> Db<'a> {
             Some(Write { new: New::Parts, .. }) => {}
             Some(write) => {
                 let show = show.take().expect(SHOWN_ONCE);
-                return Ok(show(live(write.stored(), now_ms)));
+                let (bytes, given) = (bytes_of(write.stored()), show(live(write.stored(), now_ms)));
+                self.writes.pay_for(key.len() + bytes);
+                return Ok(given);
             }
             None => {}
         }
-        let mut given = None;
+        let (mut given, mut bytes) = (None, 0);
         self.keys.look(space, key, &mut |stored| {
+            bytes = bytes_of(stored);
             let stored = stored.map(|stored| Stored { deadline_ms: deadline_ms.unwrap_or(stored.deadline_ms), ..stored });
             given = show.take().map(|show| show(live(stored, now_ms)));
         })?;
+        self.writes.pay_for(key.len() + bytes);
         Ok(given.expect(SHOWN_ONCE))
     }
 
@@ -690,7 +733,12 @@ impl<'a> Db<'a> {
 
     /// The nodes from this one down are removed later, in the background.
     pub fn drop_tree(&mut self, id: u64, height: u8) {
-        self.write(Space::Remains, &[&id.to_be_bytes()[..], &[height]].concat(), New::String(Vec::new()), 0);
+        self.write(Space::Remains, &remains_key(id, height), New::String(Vec::new()), 0);
+    }
+
+    /// Nodes that were stored ahead are part of a collection now, and are not removed.
+    pub(super) fn keep_tree(&mut self, id: u64, height: u8) {
+        self.write(Space::Remains, &remains_key(id, height), New::Absent, 0);
     }
 
     /// Loads a key that is written without having been read, if somebody wants to hear of new ones.
@@ -699,8 +747,6 @@ impl<'a> Db<'a> {
     }
 
     pub(super) fn write(&mut self, space: Space, key: &[u8], new: New, deadline_ms: WallMs) {
-        // Whoever only writes is stopped at its next look, or by the next command.
-        self.writes.left = self.writes.left.saturating_sub(1);
         let is_value = space == Space::Keys && matches!(new, New::String(_) | New::Collection(..));
         if self.writes.wants_new && is_value && self.exists(key) == Ok(false) {
             self.event(Class::New, "new", key);
@@ -788,25 +834,6 @@ impl<'a> Db<'a> {
             self.writes.events.push(Event { class, name, key: key.to_vec() });
         }
     }
-}
-
-/// Refuses an answer that names the same large values again and again, before it takes all memory. `begun`: where it begins.
-///
-/// # Errors
-/// It is too large.
-pub fn check_answer(out: &Answer<'_>, begun: usize) -> Done {
-    check_answer_bytes(out.out.len() - begun)
-}
-
-/// The same, before it is written.
-///
-/// # Errors
-/// It is too large.
-pub fn check_answer_bytes(bytes: usize) -> Done {
-    if bytes <= REDIS_ANSWER_BYTES_MAX {
-        return Ok(());
-    }
-    Err(format!("ERR the answer would have more than {} MiB", REDIS_ANSWER_BYTES_MAX >> 20).into())
 }
 
 /// A hash whose fields have all expired.

@@ -2,10 +2,11 @@
 
 use super::collection::{Members, SortedSet};
 use super::db::{Db, SYNTAX, Stop};
+use super::quota::{HELD_BYTES, Quota};
+use super::slices::{each, mapped};
 use super::sorted_sets::Scored;
 use super::strings::integer;
 use super::tree::OwnedItem;
-use crate::base::prng::Prng;
 use crate::wire::resp::Args;
 use std::collections::HashSet;
 
@@ -35,35 +36,44 @@ pub fn wanted(args: Args<'_>, pair_word: &str) -> Result<(Option<i64>, bool), St
 }
 
 /// Places among `len` elements: up to `count` different ones, or as many as a negative count says, each drawn anew.
-fn places(random: &mut Prng, len: u64, count: i64) -> Result<Vec<u64>, Stop> {
+fn places(db: &mut Db<'_>, len: u64, count: i64) -> Result<Vec<u64>, Stop> {
     if len == 0 {
         return Ok(Vec::new());
     }
+    let mut random = db.random.fork();
     if count < 0 {
         let count = Some(count.unsigned_abs()).filter(|count| *count <= AGAIN_MAX).ok_or(OUT_OF_RANGE)?;
-        return Ok((0..count).map(|_| random.below(len)).collect());
+        return mapped(db, 0..count, |_| random.below(len));
     }
+    let count = len.min(count.unsigned_abs());
+    db.quota().hold(count as usize * HELD_BYTES)?;
     // The last places are drawn as the first ones are, each once (Floyd's sample; Bentley 1987).
     let (mut seen, mut drawn) = (HashSet::new(), Vec::new());
-    for top in len - len.min(count.unsigned_abs())..len {
+    each(db, len - count..len, |top| {
         let one = random.below(top + 1);
         let one = if seen.insert(one) { one } else { top };
         seen.insert(one);
         drawn.push(one);
-    }
+    })?;
     Ok(drawn)
 }
 
-/// Counts the bytes of what may come again.
-struct Room(usize);
+/// Counts the bytes of what is drawn.
+enum Room {
+    Again(usize),
+    Different(Quota),
+}
 
 impl Room {
-    fn new(count: i64) -> Room {
-        Room(if count < 0 { AGAIN_BYTES_MAX } else { usize::MAX })
+    fn new(db: &Db<'_>, count: i64) -> Room {
+        if count < 0 { Room::Again(AGAIN_BYTES_MAX) } else { Room::Different(db.quota()) }
     }
 
     fn take(&mut self, bytes: usize) -> Result<(), Stop> {
-        self.0 = self.0.checked_sub(bytes).ok_or(OUT_OF_RANGE)?;
+        match self {
+            Room::Again(left) => *left = left.checked_sub(bytes).ok_or(OUT_OF_RANGE)?,
+            Room::Different(quota) => quota.hold(bytes)?,
+        }
         Ok(())
     }
 }
@@ -73,13 +83,13 @@ impl Room {
 /// # Errors
 /// `Missing`; more are wanted than anybody is given.
 pub fn members(db: &mut Db<'_>, members: &Members, count: i64) -> Result<Vec<OwnedItem>, Stop> {
-    let (len, mut room) = (members.len(), Room::new(count));
+    let (len, mut room) = (members.len(), Room::new(db, count));
     let mut add = |drawn: &mut Vec<OwnedItem>, item: OwnedItem| {
         room.take(item.0.len() + item.1.len())?;
         drawn.push(item);
         Ok::<_, Stop>(())
     };
-    let places = places(db.random, len, count)?;
+    let places = places(db, len, count)?;
     let mut drawn = Vec::new();
     if places.len() as u64 > len / 3 {
         let all = members.all(db)?;
@@ -105,7 +115,7 @@ pub fn members(db: &mut Db<'_>, members: &Members, count: i64) -> Result<Vec<Own
 /// # Errors
 /// As `members`.
 pub fn scored(db: &mut Db<'_>, set: &SortedSet, count: i64) -> Result<Vec<Scored>, Stop> {
-    let (places, mut room) = (places(db.random, set.len(), count)?, Room::new(count));
+    let (places, mut room) = (places(db, set.len(), count)?, Room::new(db, count));
     let all = if places.len() as u64 > set.len() / 3 { set.range(db, 0, set.len(), false)? } else { Vec::new() };
     let mut drawn = Vec::with_capacity(places.len());
     for place in places {

@@ -3,14 +3,15 @@
 use super::collection::{List, Members, SCORE_BYTES, SortedSet};
 use super::db::{Class, Content, Db, Done, NOT_INTEGER, SYNTAX, Stop, Stored, damaged};
 use super::hashes::check_element;
+use super::quota::{Quota, needs_too_much};
 use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices, encode_in_slices};
 use super::slices::{each, in_slices, mapped, sorted};
-use super::stream::{Group, Id, Pending, Stream, fields_of};
+use super::stream::{ENTRIES, Group, Id, Pending, Stream, TOO_MANY_NAMES, entry_of, fields_of};
 use super::strings::{check_len, integer};
-use crate::base::codec::put_bytes;
+use super::tree::Builder;
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
-use crate::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
+use crate::limits::{CHUNK_BYTES, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::wire::number::parse_i64;
 use crate::wire::resp::{Answer, Args};
 use std::collections::HashMap;
@@ -25,14 +26,14 @@ const ELEMENT_BYTES: usize = 2;
 const PENDING_BYTES: usize = 48;
 
 /// Counts what a value takes while it is gathered: a node can give back only what it could take.
-struct Room(usize);
+struct Room(usize, Quota);
 
 impl Room {
     fn take(&mut self, bytes: usize) -> Done {
         self.0 = self.0.checked_sub(bytes + ELEMENT_BYTES).ok_or_else(|| {
             Stop::from(format!("ERR the value has more than {} MiB, which is the most that is given out at once", VALUE_BYTES_MAX >> 20))
         })?;
-        Ok(())
+        self.1.hold(0)
     }
 }
 
@@ -45,7 +46,7 @@ fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Stop> 
         })
     })?;
     let Some((kind, deadline_ms)) = kind else { return Ok(None) };
-    let mut room = Room(VALUE_BYTES_MAX);
+    let mut room = Room(VALUE_BYTES_MAX, Quota::new(REDIS_ANSWER_BYTES_MAX));
     let value = match kind {
         Err(text) => Plain::String(text),
         Ok(of @ (CollectionType::Hash | CollectionType::Set)) => {
@@ -97,15 +98,18 @@ fn gather_stream(db: &mut Db<'_>, stream: &Stream, room: &mut Room) -> Result<Pl
     let (mut entries, mut groups) = (Vec::new(), Vec::new());
     stream.each(db, (Id::default(), Id::MAX), false, &mut |id, entry| {
         room.take(entry.len())?;
-        entries.push((id, fields_of(entry)?.into_iter().map(<[u8]>::to_vec).collect()));
+        let words = fields_of(entry)?;
+        words.iter().step_by(2).try_for_each(|_| room.1.hold(0))?;
+        entries.push((id, words.into_iter().map(<[u8]>::to_vec).collect()));
         Ok(true)
     })?;
     for group in &stream.groups {
         let Group { name, last, read, consumers, .. } = group;
         let mut given = PlainGroup { name: name.clone(), last: *last, read: *read, consumers: consumers.clone(), pending: Vec::new() };
+        let places: HashMap<&[u8], usize> = consumers.iter().enumerate().map(|(at, consumer)| (&consumer.name[..], at)).collect();
         group.each_pending(db, Id::default(), &mut |id, Pending { consumer, given_ms, times }| {
             room.take(SCORE_BYTES)?;
-            let whose = consumers.iter().position(|known| known.name == consumer).ok_or_else(damaged)?;
+            let whose = *places.get(&consumer[..]).ok_or_else(damaged)?;
             given.pending.push((id, whose, given_ms, times));
             Ok(true)
         })?;
@@ -141,7 +145,10 @@ fn check(db: &mut Db<'_>, value: &Plain) -> Done {
         Plain::Hash(fields) => fields.iter().try_for_each(|(field, value, _)| check_element(field).and_then(|()| check_element(value))),
         Plain::SortedSet(members) => members.iter().try_for_each(|(member, _)| check_element(member)),
         Plain::Stream(stream) => {
-            stream.entries.iter().flat_map(|(_, words)| words).try_for_each(|word| check_element(word))?;
+            for (_, words) in &stream.entries {
+                db.work(1)?;
+                entry_of(|| words.iter().map(Vec::as_slice))?;
+            }
             // Groups lie in the key's own cell, with what is pending as long as that is little.
             let name = |group: &PlainGroup, at: usize| group.consumers[at].name.len() + PENDING_BYTES;
             let room = |group: &PlainGroup| {
@@ -150,7 +157,7 @@ fn check(db: &mut Db<'_>, value: &Plain) -> Done {
                 group.name.len() + PENDING_BYTES + consumers + pending.min(1024)
             };
             if stream.groups.iter().map(room).sum::<usize>() > CHUNK_BYTES - PENDING_BYTES {
-                return Err("ERR the stream has too many groups and consumers".into());
+                return Err(TOO_MANY_NAMES.into());
             }
             Ok(())
         }
@@ -196,18 +203,18 @@ fn spread(db: &mut Db<'_>, key: &[u8], value: Plain, deadline_ms: WallMs) -> Don
 fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, Stop> {
     let PlainStream { last, max_deleted, added, entries, groups } = given;
     let mut stream = Stream { last, max_deleted, added, ..Stream::empty() };
-    for (id, words) in &entries {
-        let mut entry = Vec::new();
-        words.iter().for_each(|word| put_bytes(&mut entry, word));
-        stream.entries.put(db, &id.bytes(), &entry)?;
+    let mut builder = Builder::new(ENTRIES, entries.len() as u64);
+    for (id, words) in entries {
+        builder.push(db, (id.bytes().to_vec(), entry_of(|| words.iter().map(Vec::as_slice))?))?;
     }
+    stream.entries = builder.finish(db)?;
     for PlainGroup { name, last, read, consumers, pending } in groups {
-        let mut group = Group::new(&name, last, read);
+        let mut builder = Builder::new(ENTRIES, pending.len() as u64);
         for (id, whose, given_ms, times) in pending {
             let consumer = consumers[whose].name.clone();
-            group.pending.put(db, &id.bytes(), &Pending { consumer, given_ms, times }.encode())?;
+            builder.push(db, (id.bytes().to_vec(), Pending { consumer, given_ms, times }.encode()))?;
         }
-        stream.groups.push(Group { consumers, ..group });
+        stream.groups.push(Group { name, last, read, consumers, pending: builder.finish(db)? });
     }
     Ok(stream)
 }
@@ -239,10 +246,12 @@ fn encoded(db: &mut Db<'_>, value: Plain) -> Result<Vec<u8>, Stop> {
 }
 
 fn decoded(db: &mut Db<'_>, payload: &[u8]) -> Result<Plain, Stop> {
-    in_slices(db, |pause| decode_in_slices(payload, pause))?.map_err(|refused| match refused {
-        Refused::Foot => "ERR DUMP payload version or checksum are wrong".into(),
-        Refused::Value => BAD_FORMAT.into(),
-    })
+    match in_slices(db, |pause| decode_in_slices(payload, pause))? {
+        Ok(Some(value)) => Ok(value),
+        Ok(None) => Err(needs_too_much(REDIS_ANSWER_BYTES_MAX)),
+        Err(Refused::Foot) => Err("ERR DUMP payload version or checksum are wrong".into()),
+        Err(Refused::Value) => Err(BAD_FORMAT.into()),
+    }
 }
 
 pub fn restore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {

@@ -76,9 +76,10 @@ pub fn hgetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut hash = Members::hash(db, &args[1])?;
     let asked = Asked::parse(db, args, ("hgetex", "persist", 1))?;
     out.array(asked.fields.len());
-    let mut event = None;
+    let (mut event, mut quota) = (None, db.quota());
     for field in asked.fields.iter() {
         let value = hash.get(db, field)?;
+        quota.answer(value.as_ref().map_or(0, Vec::len))?;
         out.bulk_or_null(value.as_deref());
         match asked.time {
             _ if value.is_none() => {}
@@ -143,8 +144,10 @@ pub fn hgetdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut hash = Members::hash(db, &args[1])?;
     let (fields, mut gone) = (fields(args, 2, TOO_FEW)?, 0);
     out.array(fields.len());
+    let mut quota = db.quota();
     for field in fields.iter() {
         let value = hash.remove(db, field)?;
+        quota.answer(value.as_ref().map_or(0, Vec::len))?;
         out.bulk_or_null(value.as_deref());
         gone += usize::from(value.is_some());
     }

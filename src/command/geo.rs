@@ -3,7 +3,8 @@
 use super::collection::SortedSet;
 use super::db::{Db, Done, SYNTAX, Stop};
 use super::geohash::{Area, LATITUDE_MAX, LONGITUDE_MAX, Place, Shape, distance_m, place_of, score_of, text_of};
-use super::sorted_sets::{Rules, Scored, add_scored, float, store};
+use super::slices::{each, mapped, sorted};
+use super::sorted_sets::{Rules, add_scored, float, store};
 use super::strings::integer;
 use crate::wire::number::parse_f64;
 use crate::wire::resp::{Answer, Args};
@@ -266,6 +267,8 @@ impl<'a> Question<'a> {
 }
 
 struct Found {
+    /// Members at the same distance stay in the order in which they were found.
+    at: usize,
     member: Vec<u8>,
     score: f64,
     place: Place,
@@ -274,7 +277,7 @@ struct Found {
 
 /// Members within an area, up to `most`.
 fn search(db: &mut Db<'_>, set: &SortedSet, area: &Area, most: u64) -> Result<Vec<Found>, Stop> {
-    let mut found = Vec::new();
+    let (mut found, mut quota) = (Vec::new(), db.quota());
     for (from, to) in area.scores() {
         if found.len() as u64 >= most {
             break;
@@ -286,7 +289,8 @@ fn search(db: &mut Db<'_>, set: &SortedSet, area: &Area, most: u64) -> Result<Ve
             }
             let place = place_of(score);
             if let Some(distance_m) = area.distance_m(place) {
-                found.push(Found { member: member.to_vec(), score, place, distance_m });
+                quota.hold(member.len() + size_of::<Found>())?;
+                found.push(Found { at: found.len(), member: member.to_vec(), score, place, distance_m });
             }
             Ok((found.len() as u64) < most)
         })?;
@@ -305,24 +309,21 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, form: Form, only_r
     }
     // The nearest ones, if only some are wanted and not just any.
     match asked.order.or((asked.count > 0 && !asked.is_any).then_some(true)) {
-        Some(true) => found.sort_by(|one, other| one.distance_m.total_cmp(&other.distance_m)),
-        Some(false) => found.sort_by(|one, other| other.distance_m.total_cmp(&one.distance_m)),
+        Some(true) => found = sorted(db, found, |one, other| one.distance_m.total_cmp(&other.distance_m).then(one.at.cmp(&other.at)))?,
+        Some(false) => found = sorted(db, found, |one, other| other.distance_m.total_cmp(&one.distance_m).then(one.at.cmp(&other.at)))?,
         None => {}
     }
     if asked.count > 0 {
         found.truncate(usize::try_from(asked.count).unwrap_or(usize::MAX));
     }
     if let Some(target) = asked.store {
-        let score = |one: &Found| if asked.stores_distance { one.distance_m / unit_m } else { one.score };
-        let members: Vec<Scored> = found.iter().map(|one| (one.member.clone(), score(one))).collect();
-        let is_search = form == Form::SearchStore;
-        store(db, target, &members, if is_search { "geosearchstore" } else { "georadiusstore" })?;
-        out.count(members.len());
-        return Ok(());
+        out.count(found.len());
+        let members = mapped(db, found, |one| (one.member, if asked.stores_distance { one.distance_m / unit_m } else { one.score }))?;
+        return store(db, target, members, if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" });
     }
     let parts = usize::from(asked.with_distance) + usize::from(asked.with_hash) + usize::from(asked.with_place);
     out.array(found.len());
-    for one in &found {
+    each(db, found, |one| {
         if parts > 0 {
             out.array(1 + parts);
         }
@@ -336,8 +337,7 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, form: Form, only_r
         if asked.with_place {
             put_place(out, one.place);
         }
-    }
-    Ok(())
+    })
 }
 
 pub fn georadius(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {

@@ -1,11 +1,14 @@
 //! Groups of readers: each entry of a stream goes to one of them, who acknowledges it when it is done.
 
 use super::db::{Class, Db, Done, SYNTAX, Stop};
-use super::stream::{Consumer, Group, Id, Pending, Stream, number};
+use super::quota::Quota;
+use super::stream::{Consumer, Group, Id, Pending, Stream, TOO_MANY_NAMES, number};
 use super::streams::{Reading, border, finish, id, name_stream, put_entry};
 use super::strings::integer;
 use crate::base::time::WallMs;
+use crate::limits::CHUNK_BYTES;
 use crate::wire::resp::{Answer, Args};
+use std::collections::BTreeMap;
 
 fn no_group(key: &[u8], group: &[u8]) -> Stop {
     format!("NOGROUP No such key '{}' or consumer group '{}'", key.escape_ascii(), group.escape_ascii()).into()
@@ -79,7 +82,7 @@ pub fn xgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         out.ok();
         db.event(Class::Stream, "xgroup-setid", key);
     } else if args.is(1, "createconsumer") {
-        out.int(i64::from(join(db, &mut stream.groups[at], key, &args[4])));
+        out.int(i64::from(join(db, &mut stream.groups[at], key, &args[4])?));
     } else {
         let is_known = stream.groups[at].consumers.iter().any(|consumer| consumer.name == args[4]);
         out.count(delete_consumer(db, &mut stream.groups[at], &args[4])?);
@@ -91,20 +94,26 @@ pub fn xgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// A consumer asks for something, and is made if need be; true if so.
-fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) -> bool {
+fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) -> Result<bool, Stop> {
+    if name.len() >= CHUNK_BYTES {
+        return Err(TOO_MANY_NAMES.into());
+    }
     let (consumer, is_new) = group.consumer(name, db.now_ms);
     consumer.seen_ms = db.now_ms;
     if is_new {
         db.event(Class::Stream, "xgroup-createconsumer", key);
     }
-    is_new
+    Ok(is_new)
 }
 
 /// Forgets a consumer with what it has not acknowledged; how many entries those were.
 fn delete_consumer(db: &mut Db<'_>, group: &mut Group, name: &[u8]) -> Result<usize, Stop> {
-    let mut theirs = Vec::new();
+    let (mut theirs, mut quota) = (Vec::new(), db.quota());
     group.each_pending(db, Id::default(), &mut |id, pending| {
-        theirs.extend((pending.consumer == name).then_some(id));
+        if pending.consumer == name {
+            quota.hold(0)?;
+            theirs.push(id);
+        }
         Ok(true)
     })?;
     for id in &theirs {
@@ -163,24 +172,27 @@ pub fn xreadgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     let reading = Reading::parse(args)?;
     let (name, consumer) = reading.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     db.want(reading.keys.iter())?;
-    for key in reading.keys.iter() {
+    // All mistakes are found before any stream is read.
+    let mut starts = Vec::with_capacity(reading.keys.len());
+    for (key, after) in reading.keys.iter().zip(reading.ids.iter()) {
         open(db, key, name).map_err(|stop| match stop {
             Stop::Error(text) if text.starts_with("NOGROUP") => Stop::from(format!("{text} in XREADGROUP with GROUP option")),
             other => other,
         })?;
+        starts.push(match after {
+            b"$" => return Err(NO_LAST_ID.into()),
+            b"+" => return Err(NO_LAST_ID.replace('$', "+").into()),
+            b">" => None,
+            _ => Some(id(after, 0)?),
+        });
     }
-    let (at, mut streams) = (out.out.len(), 0);
-    for (key, after) in reading.keys.iter().zip(reading.ids.iter()) {
+    let (at, mut streams, mut quota) = (out.out.len(), 0, db.quota());
+    for (key, after) in reading.keys.iter().zip(starts) {
         let (mut stream, deadline_ms) = open(db, key, name)?;
         let here = out.out.len();
-        let count = if after == b"$" {
-            return Err(NO_LAST_ID.into());
-        } else if after == b"+" {
-            return Err(NO_LAST_ID.replace('$', "+").into());
-        } else if after == b">" {
-            give_new(db, &mut stream, (key, name, consumer), &reading, out)?
-        } else {
-            Some(give_again(db, &mut stream, (key, name, consumer), id(after, 0)?, reading.count, out)?)
+        let count = match after {
+            None => give_new(db, &mut stream, (key, name, consumer), &reading, out, &mut quota)?,
+            Some(after) => Some(give_again(db, &mut stream, (key, name, consumer), after, reading.count, out, &mut quota)?),
         };
         stream.save(db, key, deadline_ms)?;
         if let Some(count) = count {
@@ -200,13 +212,14 @@ fn give_new(
     (key, name, consumer): (&[u8], &[u8], &[u8]),
     reading: &Reading<'_>,
     out: &mut Answer<'_>,
+    quota: &mut Quota,
 ) -> Result<Option<usize>, Stop> {
     let now_ms = db.now_ms;
     let last = group_of(stream, key, name)?.last;
     let mut given = Vec::new();
     if let Some(from) = last.next() {
         stream.each(db, (from, Id::MAX), false, &mut |id, entry| {
-            put_entry(out, id, entry)?;
+            put_entry(out, quota, id, entry)?;
             given.push(id);
             Ok((given.len() as u64) < reading.count)
         })?;
@@ -214,12 +227,12 @@ fn give_new(
     let mut read = group_of(stream, key, name)?.read;
     for id in &given {
         read = match read {
-            Some(read) if !stream.has_gap_from(*id) => Some(read + 1),
+            Some(read) if !stream.has_gap_from(*id) => Some(read.saturating_add(1)),
             _ => stream.count_to(db, *id)?,
         };
     }
     let group = group_of(stream, key, name)?;
-    join(db, group, key, consumer);
+    join(db, group, key, consumer)?;
     let Some(last) = given.last() else { return Ok(None) };
     group.consumer(consumer, now_ms).0.active_ms = now_ms;
     group.last = *last;
@@ -241,29 +254,33 @@ fn give_again(
     after: Id,
     most: u64,
     out: &mut Answer<'_>,
+    quota: &mut Quota,
 ) -> Result<usize, Stop> {
     let now_ms = db.now_ms;
     let group = group_of(stream, key, name)?;
-    join(db, group, key, consumer);
+    join(db, group, key, consumer)?;
     let mut theirs = Vec::new();
     if let Some(from) = after.next() {
         group.each_pending(db, from, &mut |id, pending| {
-            theirs.extend((pending.consumer == consumer).then_some((id, pending)));
+            if pending.consumer == consumer {
+                quota.answer(size_of::<(Id, u64)>())?;
+                theirs.push((id, pending.times));
+            }
             Ok((theirs.len() as u64) < most)
         })?;
     }
-    for (id, pending) in &theirs {
-        let again = Pending { given_ms: now_ms, times: pending.times + 1, ..pending.clone() };
+    for (id, times) in &theirs {
+        let again = Pending { consumer: consumer.to_vec(), given_ms: now_ms, times: times.saturating_add(1) };
         group_of(stream, key, name)?.pending.put(db, &id.bytes(), &again.encode())?;
-        put_or_null(db, stream, *id, out)?;
+        put_or_null(db, stream, *id, out, quota)?;
     }
     Ok(theirs.len())
 }
 
 /// An entry, or its id alone where it was deleted meanwhile.
-fn put_or_null(db: &mut Db<'_>, stream: &Stream, id: Id, out: &mut Answer<'_>) -> Done {
+fn put_or_null(db: &mut Db<'_>, stream: &Stream, id: Id, out: &mut Answer<'_>, quota: &mut Quota) -> Done {
     match stream.entries.get(db, &id.bytes())? {
-        Some(entry) => put_entry(out, id, &entry),
+        Some(entry) => put_entry(out, quota, id, &entry),
         None => {
             out.array(2);
             out.bulk(id.text().as_bytes());
@@ -296,14 +313,15 @@ pub fn xpending(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     }
     let (mut stream, _) = open(db, &args[1], &args[2])?;
     let group = group_of(&mut stream, &args[1], &args[2])?.clone();
-    let mut all = Vec::new();
+    let (mut ends, mut counts) = (None, BTreeMap::<Vec<u8>, usize>::new());
     group.each_pending(db, Id::default(), &mut |id, pending| {
-        all.push((id, pending));
+        ends.get_or_insert((id, id)).1 = id;
+        *counts.entry(pending.consumer).or_default() += 1;
         Ok(true)
     })?;
     out.array(4);
-    out.count(all.len());
-    let (Some((first, _)), Some((last, _))) = (all.first(), all.last()) else {
+    out.count(counts.values().sum());
+    let Some((first, last)) = ends else {
         out.null();
         out.null();
         out.null_array();
@@ -311,12 +329,10 @@ pub fn xpending(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     };
     out.bulk(first.text().as_bytes());
     out.bulk(last.text().as_bytes());
-    let mut counts = std::collections::BTreeMap::<&[u8], usize>::new();
-    all.iter().for_each(|(_, pending)| *counts.entry(&pending.consumer).or_default() += 1);
     out.array(counts.len());
     for (consumer, count) in counts {
         out.array(2);
-        out.bulk(consumer);
+        out.bulk(&consumer);
         out.bulk(count.to_string().as_bytes());
     }
     Ok(())
@@ -332,10 +348,11 @@ fn list_pending(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (consumer, now_ms) = (args.get(at + 3), db.now_ms);
     let (mut stream, _) = open(db, &args[1], &args[2])?;
     let group = group_of(&mut stream, &args[1], &args[2])?.clone();
-    let mut all = Vec::new();
+    let (mut all, mut quota) = (Vec::new(), db.quota());
     group.each_pending(db, from, &mut |id, pending| {
         let is_wanted = consumer.is_none_or(|name| name == pending.consumer) && now_ms.saturating_sub(pending.given_ms) >= idle_ms;
         if id <= to && all.len() < most && is_wanted {
+            quota.hold(pending.consumer.len())?;
             all.push((id, pending));
         }
         Ok(id <= to && all.len() < most)
@@ -380,7 +397,7 @@ fn claim(
         None if how.forces => Pending { consumer: Vec::new(), given_ms: now_ms, times: 1 },
         None => return Ok(false),
     };
-    let times = how.times.unwrap_or(had.times + u64::from(!how.only_ids));
+    let times = how.times.unwrap_or(had.times.saturating_add(u64::from(!how.only_ids)));
     let new = Pending { consumer: consumer.to_vec(), given_ms: how.given_ms, times };
     group.pending.put(db, &id.bytes(), &new.encode())?;
     let (consumer, _) = group.consumer(consumer, now_ms);
@@ -430,15 +447,15 @@ pub fn xclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     }
     let who = (&args[1], &args[2], &args[3]);
     let group = group_of(&mut stream, who.0, who.1)?;
-    join(db, group, who.0, who.2);
+    join(db, group, who.0, who.2)?;
     group.last = last.map_or(group.last, |last| group.last.max(last));
-    let (here, mut count) = (out.out.len(), 0);
+    let (here, mut count, mut quota) = (out.out.len(), 0, db.quota());
     for id in ids {
         if claim(db, &mut stream, who, (id, idle_ms), &how)? {
             if how.only_ids {
                 out.bulk(id.text().as_bytes())
             } else {
-                put_or_null(db, &stream, id, out)?
+                put_or_null(db, &stream, id, out, &mut quota)?
             }
             count += 1;
         }
@@ -467,9 +484,9 @@ pub fn xautoclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     let (mut stream, deadline_ms) = open(db, &args[1], &args[2])?;
     let now_ms = db.now_ms;
     let group = group_of(&mut stream, &args[1], &args[2])?;
-    join(db, group, &args[1], &args[3]);
+    join(db, group, &args[1], &args[3])?;
     let group = group.clone();
-    let (mut idle, mut next, mut looked) = (Vec::new(), Id::default(), 0);
+    let (mut idle, mut next, mut looked, mut quota) = (Vec::new(), Id::default(), 0, db.quota());
     group.each_pending(db, from, &mut |id, pending| {
         // It looks at ten times as many as it gives.
         if idle.len() as u64 == most || looked == most.saturating_mul(10) {
@@ -477,7 +494,10 @@ pub fn xautoclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
             return Ok(false);
         }
         looked += 1;
-        idle.extend((now_ms.saturating_sub(pending.given_ms) >= idle_ms).then_some(id));
+        if now_ms.saturating_sub(pending.given_ms) >= idle_ms {
+            quota.hold(0)?;
+            idle.push(id);
+        }
         Ok(true)
     })?;
     let how = Claim { given_ms: now_ms, times: None, forces: false, only_ids };
@@ -489,7 +509,7 @@ pub fn xautoclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     out.bulk(next.text().as_bytes());
     out.array(claimed.len());
     for id in claimed {
-        if only_ids { out.bulk(id.text().as_bytes()) } else { put_or_null(db, &stream, id, out)? }
+        if only_ids { out.bulk(id.text().as_bytes()) } else { put_or_null(db, &stream, id, out, &mut quota)? }
     }
     out.array(deleted.len());
     deleted.iter().for_each(|id| out.bulk(id.text().as_bytes()));
@@ -523,10 +543,11 @@ fn put_stream(db: &mut Db<'_>, stream: &Stream, pairs: usize, out: &mut Answer<'
 
 fn put_ends(db: &mut Db<'_>, stream: &Stream, out: &mut Answer<'_>) -> Done {
     put(out, "groups", stream.groups.len() as u64);
+    let mut quota = db.quota();
     for (name, is_back) in [("first-entry", false), ("last-entry", true)] {
         out.bulk(name.as_bytes());
         let at = out.out.len();
-        stream.each(db, (Id::default(), Id::MAX), is_back, &mut |id, entry| put_entry(out, id, entry).map(|()| false))?;
+        stream.each(db, (Id::default(), Id::MAX), is_back, &mut |id, entry| put_entry(out, &mut quota, id, entry).map(|()| false))?;
         if out.out.len() == at {
             out.null();
         }
@@ -581,9 +602,9 @@ const FULL_ENTRIES: usize = 10;
 fn put_all(db: &mut Db<'_>, stream: &Stream, most: usize, out: &mut Answer<'_>) -> Done {
     put_stream(db, stream, 9, out)?;
     out.bulk(b"entries");
-    let (at, mut count) = (out.out.len(), 0);
+    let (at, mut count, mut quota) = (out.out.len(), 0, db.quota());
     stream.each(db, (Id::default(), Id::MAX), false, &mut |id, entry| {
-        put_entry(out, id, entry)?;
+        put_entry(out, &mut quota, id, entry)?;
         count += 1;
         Ok(count < most)
     })?;
@@ -591,38 +612,44 @@ fn put_all(db: &mut Db<'_>, stream: &Stream, most: usize, out: &mut Answer<'_>) 
     out.bulk(b"groups");
     out.array(stream.groups.len());
     for group in by_name(stream) {
-        let mut pending = Vec::new();
+        // The first entries of the group. Of each consumer, how many it has and the first ones.
+        let (mut pending, mut by_consumer) = (Vec::new(), BTreeMap::<Vec<u8>, (u64, Vec<(Id, Pending)>)>::new());
         group.each_pending(db, Id::default(), &mut |id, one| {
-            pending.push((id, one));
+            let (count, theirs) = by_consumer.entry(one.consumer.clone()).or_default();
+            *count += 1;
+            for shown in [&mut pending, theirs].into_iter().filter(|shown| shown.len() < most) {
+                quota.hold(one.consumer.len())?;
+                shown.push((id, one.clone()));
+            }
             Ok(true)
         })?;
         out.map(7);
         out.bulk(b"name");
         out.bulk(&group.name);
         put_progress(db, stream, group, out)?;
-        put(out, "pel-count", pending.len() as u64);
-        put_pending(pending.iter(), most, true, out);
+        put(out, "pel-count", group.pending.len());
+        put_pending(&pending, true, out);
         out.bulk(b"consumers");
         out.array(group.consumers.len());
         for consumer in consumers_by_name(group) {
-            let theirs = || pending.iter().filter(|(_, one)| one.consumer == consumer.name);
+            let (count, theirs) = by_consumer.remove(&consumer.name).unwrap_or_default();
             out.map(5);
             out.bulk(b"name");
             out.bulk(&consumer.name);
             put(out, "seen-time", consumer.seen_ms);
             out.bulk(b"active-time");
             out.int(if consumer.active_ms == 0 { -1 } else { consumer.active_ms as i64 });
-            put(out, "pel-count", theirs().count() as u64);
-            put_pending(theirs(), most, false, out);
+            put(out, "pel-count", count);
+            put_pending(&theirs, false, out);
         }
     }
     Ok(())
 }
 
-fn put_pending<'p>(pending: impl Iterator<Item = &'p (Id, Pending)>, most: usize, with_names: bool, out: &mut Answer<'_>) {
+fn put_pending(pending: &[(Id, Pending)], with_names: bool, out: &mut Answer<'_>) {
     out.bulk(b"pending");
-    let (at, mut count) = (out.out.len(), 0);
-    for (id, one) in pending.take(most) {
+    out.array(pending.len());
+    for (id, one) in pending {
         out.array(if with_names { 4 } else { 3 });
         out.bulk(id.text().as_bytes());
         if with_names {
@@ -630,9 +657,7 @@ fn put_pending<'p>(pending: impl Iterator<Item = &'p (Id, Pending)>, most: usize
         }
         out.int(one.given_ms as i64);
         out.int(one.times as i64);
-        count += 1;
     }
-    out.array_from(at, count);
 }
 
 /// What follows XINFO STREAM and its key: how many of each FULL shows; none: it is not FULL.
@@ -659,14 +684,13 @@ pub fn xinfo(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
             None => format!("ERR unknown subcommand '{}'. Try XINFO HELP.", args[1].escape_ascii()).into(),
         });
     };
-    let most = if word == "stream" { most_of(args)? } else { None };
     if word != "stream" && args.len() > 3 + usize::from(word == "consumers") {
         return Err(wrong_options(args));
     }
     let (stream, _) = Stream::open(db, key)?.ok_or(super::db::NO_SUCH_KEY)?;
     let now_ms = db.now_ms;
     match word {
-        "stream" => match most {
+        "stream" => match most_of(args)? {
             Some(most) => put_all(db, &stream, most, out)?,
             None => {
                 put_stream(db, &stream, 10, out)?;
@@ -678,7 +702,7 @@ pub fn xinfo(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
             let name = args.get(3).ok_or(SYNTAX)?;
             let missing = || format!("NOGROUP No such consumer group '{}' for key name '{}'", name.escape_ascii(), key.escape_ascii());
             let group = stream.groups.iter().find(|group| group.name == name).ok_or_else(missing)?;
-            let mut counts = std::collections::BTreeMap::<Vec<u8>, u64>::new();
+            let mut counts = BTreeMap::<Vec<u8>, u64>::new();
             group.each_pending(db, Id::default(), &mut |_, pending| {
                 *counts.entry(pending.consumer).or_default() += 1;
                 Ok(true)

@@ -82,11 +82,11 @@ pub fn hget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 
 pub fn hmget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let hash = Members::hash(db, &args[1])?;
-    let begun = out.out.len();
+    let mut quota = db.quota();
     out.array(args.len() - 2);
     for field in args.from(2).iter() {
-        super::db::check_answer(out, begun)?;
         let value = hash.get(db, field)?;
+        quota.answer(value.as_ref().map_or(0, Vec::len))?;
         out.bulk_or_null(value.as_deref());
     }
     Ok(())

@@ -113,7 +113,13 @@ impl HyperLogLog {
         if !is_right || bytes[4] == DENSE && bytes.len() != DENSE_BYTES {
             return Err(NOT_ONE.into());
         }
-        Ok(HyperLogLog(bytes))
+        // No run takes more than two bytes.
+        if bytes.len() > HEADER_BYTES + 2 * REGISTERS { Err(DAMAGED.into()) } else { Ok(HyperLogLog(bytes)) }
+    }
+
+    /// Bytes that `add` may have to go through.
+    pub fn searched_bytes(&self) -> usize {
+        if self.is_dense() { 0 } else { self.0.len() }
     }
 
     pub fn into_bytes(self) -> Vec<u8> {

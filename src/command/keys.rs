@@ -116,6 +116,11 @@ fn move_key(db: &mut Db<'_>, from: &[u8], to: &[u8]) -> Done {
     if from != to {
         let due_ms = if let Taken::Collection(of, bytes) = &value.0 { due_of(*of, bytes).1 } else { 0 };
         let (roots, deadline_ms) = db.roots(from)?;
+        if let Taken::Collection(CollectionType::SortedSet, bytes) = &value.0
+            && let Some(board) = SortedSet::decode(bytes)?.board()
+        {
+            db.writes.renamed.entry(board).or_insert_with(|| from.to_vec());
+        }
         put(db, to, value)?;
         db.list_times(from, due_ms, 0);
         db.unlist_end(from, deadline_ms, &roots);
@@ -286,8 +291,8 @@ pub(super) fn encoding(db: &mut Db<'_>, key: &[u8]) -> Result<&'static str, Stop
         Taken::String(_) => "raw",
         Taken::Collection(CollectionType::Hash, _) => {
             let (hash, bytes_max) = (Members::hash(db, key)?, compact.hash.1);
-            let is_short = |(field, value): &(Vec<u8>, Vec<u8>)| field.len() <= bytes_max && value.len() <= bytes_max;
-            let is_small = is_few(hash.len(), compact.hash) && hash.all(db)?.iter().all(is_short);
+            let is_small =
+                is_few(hash.len(), compact.hash) && are_all(db, &hash, |field, value| field.len().max(value.len()) <= bytes_max)?;
             match (is_small, hash.has_times()) {
                 (true, false) => "listpack",
                 (true, true) => "listpackex",
@@ -296,20 +301,23 @@ pub(super) fn encoding(db: &mut Db<'_>, key: &[u8]) -> Result<&'static str, Stop
         }
         Taken::Collection(CollectionType::Set, _) => {
             let (set, bytes_max) = (Members::set(db, key)?, compact.set.1);
-            let has_few = [compact.set, (compact.numbers, 0)].into_iter().any(|most| is_few(set.len(), most));
-            let members = if has_few { set.all(db)? } else { Vec::new() };
-            let are_numbers = members.iter().all(|(member, _)| parse_i64(member).is_some());
-            match () {
-                () if !has_few => "hashtable",
-                () if are_numbers && is_few(set.len(), (compact.numbers, 0)) => "intset",
-                () if is_few(set.len(), compact.set) && members.iter().all(|(member, _)| member.len() <= bytes_max) => "listpack",
-                () => "hashtable",
+            if is_few(set.len(), (compact.numbers, 0)) && are_all(db, &set, |member, _| parse_i64(member).is_some())? {
+                "intset"
+            } else if is_few(set.len(), compact.set) && are_all(db, &set, |member, _| member.len() <= bytes_max)? {
+                "listpack"
+            } else {
+                "hashtable"
             }
         }
         Taken::Collection(CollectionType::SortedSet, _) => {
             let (set, bytes_max) = (SortedSet::open(db, key)?.map_or_else(SortedSet::empty, |(set, _)| set), compact.sorted_set.1);
-            let is_small = is_few(set.len(), compact.sorted_set)
-                && set.range(db, 0, set.len(), false)?.iter().all(|(member, _)| member.len() <= bytes_max);
+            let mut is_small = is_few(set.len(), compact.sorted_set);
+            if is_small {
+                set.walk(db, 0, false, &mut |member, _| {
+                    is_small = member.len() <= bytes_max;
+                    Ok(is_small)
+                })?;
+            }
             if is_small { "listpack" } else { "skiplist" }
         }
         Taken::Collection(CollectionType::Stream, _) => "stream",
@@ -318,6 +326,15 @@ pub(super) fn encoding(db: &mut Db<'_>, key: &[u8]) -> Result<&'static str, Stop
             if is_small_list(db, &list, compact.list)? { "listpack" } else { "quicklist" }
         }
     })
+}
+
+fn are_all(db: &mut Db<'_>, members: &Members, is_so: impl Fn(&[u8], &[u8]) -> bool) -> Result<bool, Stop> {
+    let mut are_all = true;
+    members.walk(db, &mut |first, second| {
+        are_all = is_so(first, second);
+        Ok(are_all)
+    })?;
+    Ok(are_all)
 }
 
 /// Whether Redis would keep a list in one piece: up to a number of elements, or up to a number of bytes in the form of a listpack.

@@ -58,9 +58,11 @@ fn take(db: &mut Db<'_>, key: &[u8], is_front: bool, count: u64) -> Result<Optio
         return Ok(Some(vec![value]));
     }
     let Some((mut list, deadline_ms)) = List::open(db, key)? else { return Ok(None) };
-    let mut taken = Vec::new();
+    let (mut taken, mut quota) = (Vec::new(), db.quota());
     while (taken.len() as u64) < count {
+        db.work(1)?;
         let Some(value) = list.pop(db, is_front)? else { break };
+        quota.hold(value.len())?;
         taken.push(value);
     }
     if !taken.is_empty() {
@@ -119,7 +121,9 @@ pub fn lrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.array(part.len());
     let mut left = part.len();
     if left > 0 {
+        let mut quota = db.quota();
         list.walk(db, part.start as u64, false, &mut |value| {
+            quota.answer(value.len())?;
             out.bulk(value);
             left -= 1;
             Ok(left > 0)
@@ -193,16 +197,19 @@ pub fn lrem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     };
     let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
     let (is_back, mut found, len) = (count < 0, Vec::new(), list.len());
-    let mut at = if is_back { len } else { 0 };
+    let (mut at, mut quota) = (if is_back { len } else { 0 }, db.quota());
     list.walk(db, if is_back { len - 1 } else { 0 }, is_back, &mut |value| {
         at -= u64::from(is_back);
         if value == &args[3] {
+            quota.answer(size_of::<u64>())?;
             found.push(at);
         }
         at += u64::from(!is_back);
         Ok((found.len() as u64) < most)
     })?;
-    found.sort_unstable();
+    if is_back {
+        found.reverse();
+    }
     for at in found.iter().rev() {
         list.remove_at(db, *at)?;
     }
@@ -263,7 +270,7 @@ pub fn lpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if rank == i64::MIN {
         return Err("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807".into());
     }
-    let mut found = Vec::new();
+    let (mut found, mut quota) = (Vec::new(), db.quota());
     if let Some((list, _)) = List::open(db, &args[1])? {
         let (is_back, len) = (rank < 0, list.len());
         let (mut seen, mut skip, wanted) = (0, rank.unsigned_abs() - 1, count.unwrap_or(1));
@@ -272,6 +279,7 @@ pub fn lpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
                 if skip > 0 {
                     skip -= 1;
                 } else {
+                    quota.answer(size_of::<u64>())?;
                     found.push(if is_back { len - 1 - seen } else { seen });
                 }
             }

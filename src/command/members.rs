@@ -118,6 +118,11 @@ impl Members {
         Ok(members)
     }
 
+    /// Memory that it takes while it is open, about.
+    pub fn bytes(&self) -> usize {
+        size_of::<Members>() + 2 * self.stored.len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -281,8 +286,9 @@ impl Members {
     /// # Errors
     /// `Missing`.
     pub fn all(&self, db: &mut Db<'_>) -> Result<Vec<OwnedItem>, Stop> {
-        let mut all = Vec::new();
+        let (mut all, mut quota) = (Vec::new(), db.quota());
         self.walk(db, &mut |first, second| {
+            quota.hold(first.len() + second.len())?;
             all.push((first.to_vec(), second.to_vec()));
             Ok(true)
         })?;

@@ -3,9 +3,12 @@
 use super::db::{Db, Done, Stop, damaged};
 use crate::base::bytes::replace;
 use crate::base::shorten::shorten;
+use crate::limits::VALUE_BYTES_MAX;
 use hashbrown::HashTable;
 use std::ops::Range;
 
+/// A longer node is never changed in place, and not kept in memory apart.
+pub const EDITED_BYTES_MAX: usize = 16 * 1024;
 /// A node of a collection has some fifty elements, which its reader goes through.
 const NODE_COST: u32 = 8;
 /// Room for what a change adds to a node, so that it need not be moved.
@@ -23,6 +26,21 @@ pub struct NodeWrite {
     pub bytes: Option<Vec<u8>>,
     /// It will not change for a long time, so memory need not keep it.
     pub is_full: bool,
+}
+
+/// New nodes that no key names yet: see `tree::build`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Subtrees {
+    pub nodes: Vec<(u64, Vec<u8>)>,
+    /// Nodes without a parent, and their heights. They get rows in `Space::Remains`.
+    pub listed: Vec<(u64, u8)>,
+    /// Nodes that were listed before, and have a parent now.
+    pub unlisted: Vec<(u64, u8)>,
+}
+
+/// The key of a tree's row in `Space::Remains`.
+pub fn remains_key(id: u64, height: u8) -> Vec<u8> {
+    [&id.to_be_bytes()[..], &[height]].concat()
 }
 
 /// A tree by its highest node, and a place in it.
@@ -132,16 +150,45 @@ impl Db<'_> {
         self.try_node(id, &mut Some(|bytes: &[u8]| Ok(with_room(bytes))))
     }
 
+    /// Asks for a node that will be read soon.
+    ///
+    /// # Errors
+    /// `Missing`: it is loaded by `load`.
+    pub(super) fn has_node(&mut self, id: u64) -> Done {
+        self.work(NODE_COST)?;
+        self.try_node(id, &mut Some(|_: &[u8]| Ok(())))
+    }
+
+    /// Loads nodes together that will be read soon.
+    pub(super) fn want_nodes(&mut self, ids: impl Iterator<Item = u64>) -> Done {
+        let mut is_missing = false;
+        for id in ids {
+            match self.has_node(id) {
+                Err(Stop::Missing) => is_missing = true,
+                other => other?,
+            }
+        }
+        if is_missing { self.load() } else { Ok(()) }
+    }
+
+    /// See `Keyspace::store_ahead`.
+    pub(super) fn store_ahead(&mut self, subtrees: Subtrees) -> Done {
+        self.writes.nodes.forget_leaves();
+        self.keys.store_ahead(subtrees)
+    }
+
     /// While a node is missing, `show` is still there.
     fn try_node<R>(&mut self, id: u64, show: &mut Option<impl FnOnce(&[u8]) -> Result<R, Stop>>) -> Result<R, Stop> {
-        let mut shown = None;
+        let (mut shown, mut len) = (None, 0);
         let mut take = |bytes: Option<&[u8]>| {
+            len = bytes.map_or(0, <[u8]>::len);
             shown = show.take().map(|show| bytes.map_or_else(|| Err(damaged()), show));
         };
         match self.writes.nodes.find(id) {
             Some(write) => take(write.bytes.as_deref()),
             None => self.keys.node(id, &mut take)?,
         }
+        self.writes.pay_for(len);
         shown.unwrap_or_else(|| Err(damaged()))
     }
 
@@ -208,6 +255,9 @@ impl Db<'_> {
     fn write_node(&mut self, write: NodeWrite) {
         self.writes.nodes.forget_leaves();
         let new = len(&write);
+        if new > VALUE_BYTES_MAX {
+            self.writes.abort();
+        }
         let had = self.writes.nodes.put(write).map(|write| len(&write));
         self.writes.wrote_node(new, had);
     }

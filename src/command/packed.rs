@@ -4,6 +4,9 @@ use crate::base::codec::{Malformed, Reader};
 use std::borrow::Cow;
 
 const END: u8 = 0xFF;
+/// A row is read in one step. Redis keeps a few hundred words in one, unless its settings say otherwise.
+const WORDS_MAX: usize = 1 << 20;
+const TOO_MANY: Malformed = Malformed("too many entries in one piece");
 
 pub type Words<'a> = Vec<Cow<'a, [u8]>>;
 
@@ -47,12 +50,23 @@ pub fn listpack(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
             _ => return Err(Malformed("an unknown entry of a listpack")),
         };
         let len = before - reader.rest().len();
-        reader.take(back_len_bytes(len))?;
-        words.push(word);
+        // Where the longer form has a zero in front, Redis 8.8 and Valkey 9.1 leave it out.
+        let is_short = back_len_bytes(len) > back_len_bytes(len - 1) && len > 128 && reader.rest().first() != Some(&0);
+        reader.take(back_len_bytes(len) - usize::from(is_short))?;
+        add(&mut words, word)?;
     }
 }
 
-/// An entry's length stands behind it, for readers that go backwards.
+fn add<'a>(words: &mut Words<'a>, word: Cow<'a, [u8]>) -> Result<(), Malformed> {
+    if words.len() == WORDS_MAX {
+        return Err(TOO_MANY);
+    }
+    words.push(word);
+    Ok(())
+}
+
+/// An entry's length stands behind it, for readers that go backwards. These are its sizes before Redis 8.8 and Valkey 9.1: the lengths
+/// 16,383, 2,097,151 and 268,435,455 take a byte more than they need.
 fn back_len_bytes(len: usize) -> usize {
     match len {
         ..128 => 1,
@@ -76,7 +90,7 @@ pub fn ziplist(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
         }
         let first = reader.u8()?;
         let low = usize::from(first & 0x3F);
-        words.push(match first {
+        let word = match first {
             0..0x40 => reader.take(low)?.into(),
             0x40..0x80 => {
                 let len = low << 8 | usize::from(reader.u8()?);
@@ -93,7 +107,8 @@ pub fn ziplist(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
             0xFE => number(signed(reader.take(1)?)),
             0xF1..=0xFD => number(i64::from(first & 0x0F) - 1),
             _ => return Err(Malformed("an unknown entry of a ziplist")),
-        });
+        };
+        add(&mut words, word)?;
     }
 }
 
@@ -103,6 +118,9 @@ pub fn intset(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
     let (width, len) = (reader.u32()? as usize, reader.u32()? as usize);
     if !matches!(width, 2 | 4 | 8) || reader.rest().len() != width.saturating_mul(len) {
         return Err(Malformed("a set of numbers has another length than it says"));
+    }
+    if len > WORDS_MAX {
+        return Err(TOO_MANY);
     }
     Ok(reader.rest().chunks_exact(width).map(|bytes| number(signed(bytes))).collect())
 }
@@ -200,6 +218,19 @@ mod tests {
         let wanted: Vec<Vec<u8>> = texts.into_iter().chain(numbers.map(|value| value.to_string().into_bytes())).collect();
         assert!(words.iter().map(|word| word.to_vec()).eq(wanted));
         assert!(listpack(&bytes[..bytes.len() - 1]).is_err());
+    }
+
+    #[test]
+    fn both_forms_of_a_back_length_are_read() {
+        for (len, short) in [(16_383, &[0x7F, 0xFF][..]), (2_097_151, &[0x7F, 0xFF, 0xFF])] {
+            let (text, mut pack) = (vec![b'x'; len - 5], Listpack::default());
+            pack.text(&text);
+            pack.number(0);
+            let old = pack.finish();
+            assert_eq!(old[6 + len..][..=short.len()], [&[0, 0xFF][..], &short[1..]].concat());
+            let new = [&old[..6 + len], short, &old[6 + len + short.len() + 1..]].concat();
+            [old, new].iter().for_each(|bytes| assert!(listpack(bytes).unwrap() == [&text[..], b"0"]));
+        }
     }
 
     #[test]

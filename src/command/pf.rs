@@ -8,6 +8,8 @@ use crate::wire::resp::{Answer, Args};
 /// What it costs to go through all registers, and to count an element, in lookups.
 const REGISTERS_COST: u32 = 128;
 const ELEMENT_COST: u32 = 4;
+/// To go through so many bytes costs as much as a lookup.
+const BYTES_OF_LOOKUP: usize = 512;
 /// Rounds and elements of PFSELFTEST: a millisecond or two.
 const TEST_ROUNDS: u8 = 4;
 const TEST_ELEMENTS: u64 = 2_000;
@@ -30,7 +32,7 @@ pub fn pfadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut is_changed = found.is_none();
     let (mut counter, deadline_ms) = found.unwrap_or_else(|| (HyperLogLog::default(), 0));
     for element in args.from(2).iter() {
-        db.work(ELEMENT_COST)?;
+        db.work(ELEMENT_COST + ((counter.searched_bytes() + element.len()) / BYTES_OF_LOOKUP) as u32)?;
         is_changed |= counter.add(element)?;
     }
     if is_changed {

@@ -5,11 +5,12 @@
 //! version can read, streams as version 7 has them, and hashes with fields that expire as 7.4 has them.
 
 use super::packed::{Listpack, Words, expanded, intset, listpack, number, signed, ziplist};
+use super::quota::Quota;
 use super::stream::{Consumer, Id};
 use crate::base::checksum::crc64;
 use crate::base::codec::{Malformed, Reader};
 use crate::base::time::WallMs;
-use crate::limits::{FIELD_DEADLINE_MS_MAX, VALUE_BYTES_MAX};
+use crate::limits::{FIELD_DEADLINE_MS_MAX, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::wire::number::{parse_f64, parse_i64};
 use std::borrow::Cow;
 
@@ -37,6 +38,8 @@ const IS_DELETED: i64 = 1;
 const HAS_SAME_FIELDS: i64 = 2;
 /// Stands for a count that nobody knows, and a time that never was.
 const UNKNOWN: u64 = u64::MAX;
+
+const TOO_LARGE: Malformed = Malformed("too large");
 
 type Text = Vec<u8>;
 
@@ -200,7 +203,8 @@ pub fn encode_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 /// See `Refused`.
 pub fn decode_libraries(bytes: &[u8]) -> Result<Vec<Text>, Refused> {
     let (reader, mut codes) = (Reader::new(without_foot(bytes)?.0), Vec::new());
-    let mut payload = Payload { reader, room: VALUE_BYTES_MAX, is_of_valkey: false, pause: &mut || true };
+    let mut payload =
+        Payload { reader, room: VALUE_BYTES_MAX, quota: Quota::new(REDIS_ANSWER_BYTES_MAX), is_of_valkey: false, pause: &mut || true };
     while !payload.reader.is_empty() {
         if payload.reader.u8()? != LIBRARY {
             return Err(Refused::Value);
@@ -236,10 +240,11 @@ fn put_stream(out: &mut Vec<u8>, stream: &PlainStream) {
             put_len(out, *times);
         }
         put_len(out, group.consumers.len() as u64);
-        for (at, consumer) in group.consumers.iter().enumerate() {
+        let mut by_consumer = vec![Vec::new(); group.consumers.len()];
+        group.pending.iter().for_each(|(id, whose, ..)| by_consumer[*whose].push(*id));
+        for (consumer, theirs) in group.consumers.iter().zip(by_consumer) {
             put_text(out, &consumer.name);
             out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-            let theirs: Vec<Id> = group.pending.iter().filter(|(_, whose, ..)| *whose == at).map(|(id, ..)| *id).collect();
             put_len(out, theirs.len() as u64);
             theirs.iter().for_each(|id| out.extend_from_slice(&id.bytes()));
         }
@@ -275,30 +280,42 @@ fn put_row(out: &mut Vec<u8>, first: Id, entries: &[(Id, Vec<Text>)]) -> usize {
 /// # Errors
 /// See `Refused`.
 pub fn decode(bytes: &[u8]) -> Result<Plain, Refused> {
-    decode_in_slices(bytes, &mut || true)
+    decode_in_slices(bytes, &mut || true)?.ok_or(Refused::Value)
 }
 
-/// The same for a large value: `pause` is called before each element, and says whether to go on.
+/// The same for a large value: `pause` is called before each element, and says whether to go on. None: its elements would take
+/// more memory than a command may.
 ///
 /// # Errors
 /// As `decode`, and where it was stopped.
-pub fn decode_in_slices(bytes: &[u8], pause: &mut dyn FnMut() -> bool) -> Result<Plain, Refused> {
+pub fn decode_in_slices(bytes: &[u8], pause: &mut dyn FnMut() -> bool) -> Result<Option<Plain>, Refused> {
     let (body, version) = without_foot(bytes)?;
-    let mut payload = Payload { reader: Reader::new(body), room: VALUE_BYTES_MAX, is_of_valkey: version >= VALKEY_VERSION, pause };
-    let value = payload.value()?;
+    let mut payload = Payload {
+        reader: Reader::new(body),
+        room: VALUE_BYTES_MAX,
+        quota: Quota::new(REDIS_ANSWER_BYTES_MAX),
+        is_of_valkey: version >= VALKEY_VERSION,
+        pause,
+    };
+    let value = match payload.value() {
+        Err(TOO_LARGE) => return Ok(None),
+        value => value?,
+    };
     let is_empty = match &value {
         Plain::String(_) | Plain::Stream(_) => false,
         Plain::List(texts) | Plain::Set(texts) => texts.is_empty(),
         Plain::Hash(fields) => fields.is_empty(),
         Plain::SortedSet(members) => members.is_empty(),
     };
-    if is_empty { Err(Refused::Value) } else { Ok(value) }
+    if is_empty { Err(Refused::Value) } else { Ok(Some(value)) }
 }
 
 struct Payload<'a, 'p> {
     reader: Reader<'a>,
     /// Bytes that compressed strings may still take.
     room: usize,
+    /// Memory that the elements may still take.
+    quota: Quota,
     is_of_valkey: bool,
     /// Called before each element; false: to go on is in vain.
     pause: &'p mut dyn FnMut() -> bool,
@@ -436,13 +453,19 @@ impl<'a> Payload<'a, '_> {
         if count > self.reader.rest().len() as u64 {
             return Err(Malformed("more than there is"));
         }
-        (0..count).map(|_| if (self.pause)() { next(self) } else { Err(Malformed("it was stopped")) }).collect()
+        (0..count).map(|_| self.count_element(0).and_then(|()| next(self))).collect()
     }
 
-    /// The same of parts that have some each.
+    /// Counts an element that is kept, and lets others work.
+    fn count_element(&mut self, bytes: usize) -> Result<(), Malformed> {
+        self.quota.hold(bytes).map_err(|_| TOO_LARGE)?;
+        if (self.pause)() { Ok(()) } else { Err(Malformed("it was stopped")) }
+    }
+
+    /// The same as `many` of parts that have some each.
     fn parts<T>(&mut self, mut next: impl FnMut(&mut Self) -> Result<Vec<T>, Malformed>) -> Result<Vec<T>, Malformed> {
         let mut all = Vec::new();
-        self.many(|payload| next(payload).map(|some| all.extend(some)))?;
+        self.many(|payload| next(payload)?.into_iter().try_for_each(|one| payload.count_element(0).map(|()| all.push(one))))?;
         Ok(all)
     }
 
@@ -491,7 +514,8 @@ impl<'a> Payload<'a, '_> {
         let entries = self.parts(|payload| {
             let first = payload.text()?;
             let both = u128::from_be_bytes(*first.first_chunk().ok_or(Malformed("no id"))?);
-            entries_of(Id { ms: (both >> 64) as u64, seq: both as u64 }, listpack(&payload.text()?)?)
+            let row = payload.text()?;
+            entries_of(Id { ms: (both >> 64) as u64, seq: both as u64 }, listpack(&row)?, &mut |bytes| payload.count_element(bytes))
         })?;
         let (len, last) = (self.len()?, self.id()?);
         let mut stream = PlainStream { last, added: len, entries, ..PlainStream::default() };
@@ -567,6 +591,9 @@ impl<'a> Payload<'a, '_> {
         if form >= 5 {
             self.given_back(&mut consumers, &mut pending)?;
         }
+        if pending.windows(2).any(|two| two[0].0 == two[1].0) {
+            return Err(Malformed("an entry that is pending twice"));
+        }
         if pending.iter().any(|(_, whose, ..)| *whose == usize::MAX) {
             return Err(Malformed("an entry without its reader"));
         }
@@ -574,8 +601,12 @@ impl<'a> Payload<'a, '_> {
     }
 }
 
-/// The entries of a row, whose ids count from `first`.
-fn entries_of(first: Id, words: Words<'_>) -> Result<Vec<(Id, Vec<Text>)>, Malformed> {
+/// The entries of a row, whose ids count from `first`. `count` gets the bytes of each field with its value: a row names its fields once.
+fn entries_of(
+    first: Id,
+    words: Words<'_>,
+    count: &mut dyn FnMut(usize) -> Result<(), Malformed>,
+) -> Result<Vec<(Id, Vec<Text>)>, Malformed> {
     let mut words = words.into_iter();
     let mut next = || words.next().ok_or(Malformed("an entry without its end"));
     let whole = |word: Cow<'_, [u8]>| parse_i64(&word).ok_or(Malformed("no number"));
@@ -589,10 +620,12 @@ fn entries_of(first: Id, words: Words<'_>) -> Result<Vec<(Id, Vec<Text>)>, Malfo
         let mut own = Vec::new();
         if flags & HAS_SAME_FIELDS != 0 {
             for field in &fields {
+                count(field.len())?;
                 own.extend([field.to_vec(), next()?.into_owned()]);
             }
         } else {
             for _ in 0..whole(next()?)? {
+                count(0)?;
                 own.extend([next()?.into_owned(), next()?.into_owned()]);
             }
         }
@@ -740,6 +773,20 @@ mod tests {
         let entries = (1..1_000).map(|at| (Id { ms: at / 3, seq: at }, texts(&["field", &"v".repeat(at as usize)]))).collect();
         let value = Plain::Stream(PlainStream { last: Id { ms: 400, seq: 0 }, entries, ..PlainStream::default() });
         assert_eq!(decode(&encode(&value)), Ok(value));
+    }
+
+    #[test]
+    fn a_small_payload_cannot_ask_for_much_memory() {
+        // One field of 1 MiB, which each of 1,000 entries has.
+        let mut row = Listpack::default();
+        [1_000, 0, 1].into_iter().for_each(|value| row.number(value));
+        row.text(&vec![b'f'; 1 << 20]);
+        row.number(0);
+        (0..1_000).flat_map(|at| [HAS_SAME_FIELDS as u64, 0, at, 0, 4]).for_each(|value| row.number(value));
+        let mut payload = vec![STREAM, 1];
+        put_text(&mut payload, &Id::default().bytes());
+        put_text(&mut payload, &row.finish());
+        assert_eq!(decode_in_slices(&with_foot(payload, STREAM_VERSION), &mut || true), Ok(None));
     }
 
     #[test]

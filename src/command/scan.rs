@@ -1,14 +1,24 @@
 //! SCAN and its kin: a part at a time, and where to go on.
 //!
-//! Each tells a place and not a position, so what is there all the time is shown, whatever comes and goes meanwhile.
+//! A cursor is a hash value, not an index, so a scan returns every element that exists throughout.
 
 use super::collection::Members;
 use super::db::{Db, Done, SYNTAX, Stop};
-use super::glob::fits;
+use super::glob::{self, fits};
 use super::strings::integer;
+use super::tree::OwnedItem;
+use super::whole::type_word;
+use crate::base::record::CollectionType;
 use crate::wire::resp::{Answer, Args};
 
 const COUNT_DEFAULT: u64 = 10;
+/// Elements that are copied at a time. Each may have 2 MiB.
+pub const PAGE_ELEMENTS: u64 = 64;
+/// The same for keys, which have up to 32 KiB.
+pub const PAGE_KEYS: usize = 512;
+/// One SCAN ends after so many keys, or when it has found so many bytes, whatever its COUNT says.
+const SCANNED_MAX: u64 = 100_000;
+pub const SCANNED_BYTES_MAX: usize = 16 << 20;
 
 /// What follows the cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +51,7 @@ impl ScanOptions {
             if args.is(at, "count") {
                 options.count = u64::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?;
             } else if args.is(at, "match") {
+                glob::check(value)?;
                 options.pattern = Some(value.to_vec()).filter(|pattern| pattern != b"*");
             } else if cursor_at == 1 && args.is(at, "type") {
                 options.of_type = Some(value.to_ascii_lowercase());
@@ -60,8 +71,58 @@ impl ScanOptions {
         ScanOptions::parse(if is_empty { args.first(3) } else { args }, 2)
     }
 
+    /// How many keys each page has that a SCAN reads.
+    pub fn key_pages(&self) -> impl Iterator<Item = usize> + use<> {
+        let count = self.count.min(SCANNED_MAX) as usize;
+        (0..count).step_by(PAGE_KEYS).map(move |at| (count - at).min(PAGE_KEYS))
+    }
+
+    /// `collection`: none for a string.
+    pub fn wants_type(&self, collection: Option<CollectionType>) -> bool {
+        self.of_type.as_ref().is_none_or(|wanted| wanted == type_word(collection))
+    }
+
     pub fn wants(&self, name: &[u8]) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| fits(pattern, name))
+    }
+
+    /// The same, and the match is paid from the command's slice.
+    ///
+    /// # Errors
+    /// As `Db::work`.
+    pub fn matches(&self, db: &mut Db<'_>, name: &[u8]) -> Result<bool, Stop> {
+        self.pattern.as_ref().map_or(Ok(true), |pattern| glob::matches(db, pattern, name))
+    }
+
+    /// Answers a scan of a collection. `read` gets a cursor and a count, adds about so many elements to a page, and gives the next cursor.
+    ///
+    /// # Errors
+    /// Of `read`; the answer is too large.
+    pub fn answer_pages(
+        &self,
+        db: &mut Db<'_>,
+        with_values: bool,
+        out: &mut Answer<'_>,
+        mut read: impl FnMut(&mut Db<'_>, u64, u64, &mut Vec<OwnedItem>) -> Result<u64, Stop>,
+    ) -> Done {
+        let (mut items, mut page, mut quota) = (Vec::new(), Vec::new(), db.quota());
+        let mut part = Answer { out: &mut items, is_resp3: out.is_resp3 };
+        let (mut cursor, mut left, mut found) = (self.cursor, self.count, 0);
+        while left > 0 {
+            cursor = read(db, cursor, left.min(PAGE_ELEMENTS), &mut page)?;
+            left = if cursor == 0 { 0 } else { left.saturating_sub(page.len().max(1) as u64) };
+            for (name, value) in page.drain(..) {
+                if self.matches(db, &name)? {
+                    for word in std::iter::once(name).chain(with_values.then_some(value)) {
+                        quota.answer(word.len())?;
+                        part.bulk(&word);
+                        found += 1;
+                    }
+                }
+            }
+        }
+        answer(out, cursor, found, &items);
+        Ok(())
     }
 }
 
@@ -84,18 +145,7 @@ pub fn answer(out: &mut Answer<'_>, next: u64, found: usize, items: &[u8]) {
 /// HSCAN, with values, and SSCAN.
 pub fn scan_members(db: &mut Db<'_>, members: &Members, args: Args<'_>, out: &mut Answer<'_>, with_values: bool) -> Done {
     let options = ScanOptions::of_collection(args, members.is_empty())?;
-    let (mut items, mut found) = (Vec::new(), 0);
-    let mut part = Answer { out: &mut items, is_resp3: out.is_resp3 };
-    let next = members.scan(db, options.cursor, options.count, &mut |first, second| {
-        if options.wants(first) {
-            part.bulk(first);
-            found += 1;
-            if with_values && !options.only_fields {
-                part.bulk(second);
-                found += 1;
-            }
-        }
-    })?;
-    answer(out, next, found, &items);
-    Ok(())
+    options.answer_pages(db, with_values && !options.only_fields, out, |db, from, count, page| {
+        members.scan(db, from, count, &mut |first, second| page.push((first.to_vec(), second.to_vec())))
+    })
 }

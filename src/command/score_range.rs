@@ -8,6 +8,9 @@ use crate::wire::number::parse_f64;
 use crate::wire::resp::{Answer, Args};
 use std::ops::Range;
 
+/// What a score takes in an answer, about.
+const SCORE_TEXT_BYTES: usize = 24;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     Rank,
@@ -185,7 +188,9 @@ impl Asked {
         let (from, mut left) = self.span(db, &set)?;
         begin_members(out, left as usize, self.with_scores);
         if left > 0 {
+            let mut quota = db.quota();
             set.walk(db, from, self.is_back, &mut |member, score| {
+                quota.answer(member.len() + if self.with_scores { SCORE_TEXT_BYTES } else { 0 })?;
                 put_member(out, member, self.with_scores.then_some(score));
                 left -= 1;
                 Ok(left > 0)

@@ -8,8 +8,8 @@ use super::boards::{MEMBERS_LEAST, score_at};
 use super::collection::{HASH, RANKED_LAYOUT, SCORE_BYTES, SCORES, body, score_bytes, score_of, scored, start_body};
 use super::db::{Db, Done, Stop, damaged};
 use super::order::{ORDERED_LEN_MAX, is_short};
-use super::slices::{each, mapped};
-use super::tree::{PLACES, Tree, place_of};
+use super::slices::{mapped, sorted};
+use super::tree::{Builder, PLACES, Tree, place_of};
 use crate::base::codec::{Reader, put_bytes};
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
@@ -19,6 +19,9 @@ const SHOWN_AT_ONCE: usize = 64;
 const SHOWN_COST: u32 = 8;
 /// Leaves of a page of members. However long its members are, a page then fits into the first slice of a command.
 const PAGE_LEAVES_MAX: usize = 64;
+
+/// Bytes of members that are copied out of an order in memory at a time.
+const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// Is shown a member and its score, and says whether it wants more.
 type Show<'s> = dyn FnMut(&[u8], f64) -> Result<bool, Stop> + 's;
@@ -58,7 +61,10 @@ impl SortedSet {
 
     /// One that no key has yet, of different members.
     pub fn build(db: &mut Db<'_>, members: Vec<(Vec<u8>, f64)>) -> Result<SortedSet, Stop> {
-        let by_score = build_order(db, &members)?;
+        let members = sorted(db, members, by_score)?;
+        let mut builder = Builder::new(SCORES, members.len() as u64);
+        members.iter().try_for_each(|(member, score)| builder.push(db, (scored(*score, member), Vec::new())))?;
+        let by_score = builder.finish(db)?;
         if by_score.root().is_none() {
             return Ok(SortedSet { by_score, ..SortedSet::empty() });
         }
@@ -192,16 +198,23 @@ impl SortedSet {
         Ok(if next == 0 { PLACES } else { next })
     }
 
-    /// A tree of all members of a large set in their order.
+    /// Makes a tree of the order that only memory has.
     fn ordered(&self, db: &mut Db<'_>) -> Result<Tree, Stop> {
-        let mut all = Vec::new();
-        if let Some(tree) = &self.by_member {
-            tree.walk(db, 0, false, &mut |item| {
-                all.push((item.first.to_vec(), score_of(item.second)));
-                Ok(true)
+        let (mut builder, mut from, mut page) = (Builder::new(SCORES, self.len()), 0, Vec::new());
+        while from < self.len() {
+            let mut bytes = 0;
+            self.walk(db, from, false, &mut |member, score| {
+                page.push(scored(score, member));
+                bytes += SCORE_BYTES + member.len();
+                Ok(bytes < COPIED_BYTES_MAX)
             })?;
+            from += page.len() as u64;
+            if page.is_empty() || from > self.len() {
+                return Err(damaged());
+            }
+            page.drain(..).try_for_each(|first| builder.push(db, (first, Vec::new())))?;
         }
-        build_order(db, &all)
+        builder.finish(db)
     }
 
     // Members.
@@ -307,14 +320,16 @@ impl SortedSet {
         };
         let (mut from, len) = (from, self.len());
         while from < len {
-            let (mut shown, mut said) = (0, Ok(true));
+            let (mut shown, mut bytes, mut said) = (0, 0, Ok(true));
             db.see_board(board, &self.key, &mut |ranks| {
                 ranks.walk(from, is_back, |score, member| {
                     said = show(member, score_at(score));
                     shown += 1;
+                    bytes += member.len();
                     shown < SHOWN_AT_ONCE && said == Ok(true)
                 });
             })?;
+            db.writes.pay_for(bytes);
             if !said? {
                 return Ok(());
             }
@@ -332,7 +347,9 @@ impl SortedSet {
         if count == 0 {
             return Ok(found);
         }
+        let mut quota = db.quota();
         self.walk(db, from, is_back, &mut |member, score| {
+            quota.hold(member.len())?;
             found.push((member.to_vec(), score));
             Ok((found.len() as u64) < count)
         })?;
@@ -342,12 +359,9 @@ impl SortedSet {
     /// As `Tree::scan`. A small one is shown whole, in its order.
     pub fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], f64)) -> Result<u64, Stop> {
         if let Some(tree) = &self.by_member {
-            if self.len() <= ORDERED_LEN_MAX {
-                let all = self.range(db, 0, self.len(), false)?;
-                if all.iter().all(|(member, _)| is_short(member, b"")) {
-                    all.iter().for_each(|(member, score)| show(member, *score));
-                    return Ok(0);
-                }
+            if let Some(all) = self.few_and_short(db)? {
+                all.iter().for_each(|(member, score)| show(member, *score));
+                return Ok(0);
             }
             return tree.scan(db, from, count, &mut |item| {
                 show(item.first, score_of(item.second));
@@ -356,6 +370,18 @@ impl SortedSet {
         }
         self.range(db, 0, self.len(), false)?.iter().for_each(|(member, score)| show(member, *score));
         Ok(0)
+    }
+
+    /// All members, if Redis would keep them in one piece.
+    fn few_and_short(&self, db: &mut Db<'_>) -> Result<Option<Vec<(Vec<u8>, f64)>>, Stop> {
+        let mut all = Vec::new();
+        if self.len() <= ORDERED_LEN_MAX {
+            self.walk(db, 0, false, &mut |member, score| {
+                all.extend(is_short(member, b"").then(|| (member.to_vec(), score)));
+                Ok(is_short(member, b""))
+            })?;
+        }
+        Ok((all.len() as u64 == self.len()).then_some(all))
     }
 
     // Storing.
@@ -391,8 +417,7 @@ impl SortedSet {
     }
 }
 
-fn build_order(db: &mut Db<'_>, members: &[(Vec<u8>, f64)]) -> Result<Tree, Stop> {
-    let mut placed = Vec::with_capacity(members.len());
-    each(db, members, |(member, score)| placed.push((scored(*score, member), Vec::new())))?;
-    Tree::build(db, SCORES, placed)
+/// The order of a sorted set. Both zeros are the same score.
+pub fn by_score(one: &(Vec<u8>, f64), other: &(Vec<u8>, f64)) -> std::cmp::Ordering {
+    (score_bytes(one.1), &one.0).cmp(&(score_bytes(other.1), &other.0))
 }

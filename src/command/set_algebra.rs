@@ -1,14 +1,19 @@
 //! What sorted sets, and plain ones among them, have in common: ZUNION, ZINTER, ZDIFF and the forms that store or only count it.
 
-use super::collection::{Members, SortedSet, score_bytes};
+use super::collection::{Members, SortedSet};
 use super::db::{Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
+use super::gathered::Gathered;
 use super::lists::positive;
-use super::sorted_sets::{Scored, put_members, store};
+use super::scored::by_score;
+use super::slices::{each, mapped, sorted};
+use super::sorted_sets::{Scored, begin_members, put_member, store};
 use super::strings::integer;
 use crate::base::record::CollectionType;
 use crate::wire::number::parse_f64;
 use crate::wire::resp::{Answer, Args};
-use std::collections::HashMap;
+
+/// A walk passes so many members in the time that it takes to look one up.
+const WALKED_A_LOOKUP: u64 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {
@@ -99,38 +104,91 @@ impl<'a> Question<'a> {
         Ok(question)
     }
 
+    /// The members of the result, in no order.
     fn answer(&self, db: &mut Db<'_>, how: How) -> Result<Vec<Scored>, Stop> {
-        db.want(self.keys.iter())?;
-        let mut sets = Vec::new();
-        for (key, weight) in self.keys.iter().zip(&self.weights) {
-            let members = members_of(db, key)?;
-            sets.push(members.into_iter().map(|(member, score)| (member, not_nan(score * weight))).collect::<HashMap<_, _>>());
+        let mut inputs = Vec::with_capacity(self.keys.len());
+        for (at, key) in self.keys.iter().enumerate() {
+            inputs.push((Input::open(db, key)?.len(), at));
         }
         if how != How::Diff {
             // The order in which Redis adds scores up: sums of decimals depend on it.
-            sets.sort_by_key(HashMap::len);
+            inputs = sorted(db, inputs, Ord::cmp)?;
         }
-        let mut found = sets.remove(0);
-        for other in sets {
-            match how {
-                How::Union => {
-                    for (member, score) in other {
-                        found.entry(member).and_modify(|had| *had = self.aggregate.of(*had, score)).or_insert(score);
-                    }
+        let (gathered, filters) = inputs.split_at(if how == How::Union { inputs.len() } else { 1 });
+        let mut found = Gathered::new(db);
+        for (_, at) in gathered {
+            Input::open(db, &self.keys[*at])?.walk(db, &mut |member, score| {
+                let score = not_nan(score * self.weights[*at]);
+                if let Some(had) = found.add(member, score)? {
+                    *had = self.aggregate.of(*had, score);
                 }
-                How::Inter => found.retain(|member, had| {
-                    other.get(member).is_some_and(|score| {
-                        *had = self.aggregate.of(*had, *score);
-                        true
-                    })
-                }),
-                How::Diff => found.retain(|member, _| !other.contains_key(member)),
-            }
+                Ok(true)
+            })?;
         }
-        let mut found: Vec<Scored> = found.into_iter().collect();
-        // Both zeros are the same score.
-        found.sort_by(|one, other| (score_bytes(one.1), &one.0).cmp(&(score_bytes(other.1), &other.0)));
-        Ok(found)
+        // None: the member is not in the result.
+        let mut scores = mapped(db, found.members(), |(_, score)| Some(*score))?;
+        for (_, at) in filters {
+            let others = Input::open(db, &self.keys[*at])?.scores_of(db, &found)?;
+            each(db, scores.iter_mut().zip(others), |(had, other)| {
+                *had = match how {
+                    How::Diff => had.filter(|_| other.is_none()),
+                    _ => had.zip(other).map(|(had, other)| self.aggregate.of(had, not_nan(other * self.weights[*at]))),
+                };
+            })?;
+        }
+        let mut result = Vec::new();
+        each(db, found.into_members().into_iter().zip(scores), |((member, _), score)| result.extend(score.map(|score| (member, score))))?;
+        Ok(result)
+    }
+}
+
+/// A set that a command names. Each member of a plain set has the score 1.
+enum Input {
+    Plain(Members),
+    Sorted(SortedSet),
+}
+
+impl Input {
+    fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Input, Stop> {
+        if type_of(db, key)? == Some(CollectionType::Set) {
+            return Members::set(db, key).map(Input::Plain);
+        }
+        Ok(Input::Sorted(SortedSet::open(db, key)?.map_or_else(SortedSet::empty, |(set, _)| set)))
+    }
+
+    fn len(&self) -> u64 {
+        match self {
+            Input::Plain(set) => set.len(),
+            Input::Sorted(set) => set.len(),
+        }
+    }
+
+    fn walk(&self, db: &mut Db<'_>, show: &mut dyn FnMut(&[u8], f64) -> Result<bool, Stop>) -> Done {
+        match self {
+            Input::Plain(set) => set.walk(db, &mut |member, _| show(member, 1.0)),
+            Input::Sorted(set) => set.walk(db, 0, false, show),
+        }
+    }
+
+    /// The score that each of these members has here.
+    fn scores_of(&self, db: &mut Db<'_>, wanted: &Gathered) -> Result<Vec<Option<f64>>, Stop> {
+        let mut scores = vec![None; wanted.members().len()];
+        if self.len() <= WALKED_A_LOOKUP * scores.len() as u64 {
+            self.walk(db, &mut |member, score| {
+                if let Some(at) = wanted.place(member) {
+                    scores[at] = Some(score);
+                }
+                Ok(true)
+            })?;
+            return Ok(scores);
+        }
+        for ((member, _), score) in wanted.members().iter().zip(&mut scores) {
+            *score = match self {
+                Input::Plain(set) => set.get(db, member)?.map(|_| 1.0),
+                Input::Sorted(set) => set.score(db, member)?,
+            };
+        }
+        Ok(scores)
     }
 }
 
@@ -145,27 +203,18 @@ fn type_of(db: &mut Db<'_>, key: &[u8]) -> Result<Option<CollectionType>, Stop> 
     })?
 }
 
-/// The members of a plain set count 1 each.
-fn members_of(db: &mut Db<'_>, key: &[u8]) -> Result<Vec<Scored>, Stop> {
-    match type_of(db, key)? {
-        None => Ok(Vec::new()),
-        Some(CollectionType::Set) => Ok(Members::set(db, key)?.all(db)?.into_iter().map(|(member, _)| (member, 1.0)).collect()),
-        Some(_) => SortedSet::open(db, key)?.map_or(Ok(Vec::new()), |(set, _)| set.range(db, 0, set.len(), false)),
-    }
-}
-
 fn show(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, how: How, name: &str) -> Done {
     let question = Question::parse(db, args, 1, (how, Form::Shown), name)?;
     let found = question.answer(db, how)?;
-    put_members(out, &found, question.with_scores);
-    Ok(())
+    let found = sorted(db, found, by_score)?;
+    begin_members(out, found.len(), question.with_scores);
+    each(db, found, |(member, score)| put_member(out, &member, question.with_scores.then_some(score)))
 }
 
 fn keep(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, how: How, name: &'static str) -> Done {
     let found = Question::parse(db, args, 2, (how, Form::Stored), name)?.answer(db, how)?;
-    store(db, &args[1], &found, name)?;
     out.count(found.len());
-    Ok(())
+    store(db, &args[1], found, name)
 }
 
 pub fn zunion(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {

@@ -4,9 +4,11 @@ use super::ahead::tree_of;
 use super::collection::Members;
 use super::db::{Class, Db, Done, SYNTAX, Stop};
 use super::draw;
+use super::gathered::Gathered;
 use super::hashes::check_element;
 use super::lists::positive;
-use super::scan::{cursor_of, scan_members};
+use super::scan::{PAGE_ELEMENTS, cursor_of, scan_members};
+use super::slices::{each, mapped};
 use super::small;
 use super::strings::integer;
 use crate::base::record::CollectionType;
@@ -164,58 +166,77 @@ enum Algebra {
     Diff,
 }
 
-/// What several sets give, up to `limit` members (0: all).
-fn combine(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, limit: usize) -> Result<Vec<Vec<u8>>, Stop> {
-    db.want(keys.iter())?;
-    let mut sets = Vec::new();
+/// Opens the different sets of some keys. A key that is named again changes no result.
+fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Members>, Stop> {
+    let (mut sets, mut named, mut quota) = (Vec::new(), HashSet::new(), db.quota());
     for key in keys.iter() {
-        sets.push(Members::set(db, key)?);
+        db.work(1)?;
+        if named.insert(key) {
+            let set = Members::set(db, key)?;
+            quota.hold(set.bytes())?;
+            sets.push(set);
+        }
     }
+    Ok(sets)
+}
+
+/// Shows the members of an intersection or a difference, until `show` says false.
+fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(Vec<u8>) -> Result<bool, Stop>) -> Done {
+    db.want(keys.iter())?;
+    let (mut first, mut others) = (Members::set(db, &keys[0])?, open_sets(db, keys.from(1))?);
     if how == Algebra::Inter {
-        if sets.iter().any(Members::is_empty) {
-            return Ok(Vec::new());
-        }
-        sets.sort_by_key(Members::len);
+        others.insert(0, first);
+        others.sort_by_key(Members::len);
+        first = others.remove(0);
     }
-    let (mut found, mut seen) = (Vec::new(), HashSet::new());
-    let (first, others) = sets.split_first().expect("a command names one set at least");
-    for (member, _) in first.all(db)? {
-        let mut is_wanted = true;
-        if how != Algebra::Union {
-            for other in others {
-                is_wanted &= other.get(db, &member)?.is_some() == (how == Algebra::Inter);
-            }
-        }
-        if is_wanted && (how != Algebra::Union || seen.insert(member.clone())) {
-            found.push(member);
-            if limit > 0 && found.len() == limit {
-                return Ok(found);
-            }
-        }
-    }
-    if how == Algebra::Union {
-        for other in others {
-            for (member, _) in other.all(db)? {
-                if seen.insert(member.clone()) {
-                    found.push(member);
+    let (mut from, mut page) = (0, Vec::new());
+    loop {
+        from = first.scan(db, from, PAGE_ELEMENTS, &mut |member, _| page.push(member.to_vec()))?;
+        'members: for member in page.drain(..) {
+            for other in &others {
+                if other.get(db, &member)?.is_some() != (how == Algebra::Inter) {
+                    continue 'members;
                 }
             }
+            if !show(member)? {
+                return Ok(());
+            }
+        }
+        if from == 0 {
+            return Ok(());
         }
     }
+}
+
+/// The members that several sets give.
+fn combine(db: &mut Db<'_>, keys: Args<'_>, how: Algebra) -> Result<Vec<Vec<u8>>, Stop> {
+    if how == Algebra::Union {
+        db.want(keys.iter())?;
+        let mut all = Gathered::new(db);
+        for set in open_sets(db, keys)? {
+            set.walk(db, &mut |member, _| all.add(member, 0.0).map(|_| true))?;
+        }
+        return mapped(db, all.into_members(), |(member, _)| member);
+    }
+    let (mut found, mut quota) = (Vec::new(), db.quota());
+    filter(db, keys, how, &mut |member| {
+        quota.hold(member.len())?;
+        found.push(member);
+        Ok(true)
+    })?;
     Ok(found)
 }
 
 fn show(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, how: Algebra) -> Done {
-    let found = combine(db, args.from(1), how, 0)?;
+    let found = combine(db, args.from(1), how)?;
     out.set(found.len());
-    found.iter().for_each(|member| out.bulk(member));
-    Ok(())
+    each(db, found, |member| out.bulk(&member))
 }
 
 fn store(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, how: Algebra, name: &'static str) -> Done {
-    let found = combine(db, args.from(2), how, 0)?;
+    let found = combine(db, args.from(2), how)?;
     let (was_there, len) = (db.exists(&args[1])?, found.len());
-    let members = found.into_iter().map(|member| (member, Vec::new())).collect();
+    let members = mapped(db, found, |member| (member, Vec::new()))?;
     Members::build(db, CollectionType::Set, members)?.replace(db, &args[1])?;
     if len > 0 {
         db.event(Class::Set, name, &args[1]);
@@ -266,6 +287,11 @@ pub fn sintercard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
         let (true, Some(text)) = (args.is(at, "limit"), args.get(at + 1)) else { return Err(SYNTAX.into()) };
         limit = positive(text, "ERR LIMIT can't be negative")?;
     }
-    out.count(combine(db, args.from(2).first(count), Algebra::Inter, limit as usize)?.len());
+    let mut found = 0;
+    filter(db, args.from(2).first(count), Algebra::Inter, &mut |_| {
+        found += 1;
+        Ok(found != limit)
+    })?;
+    out.int(found as i64);
     Ok(())
 }

@@ -36,8 +36,9 @@ pub fn each<T>(db: &mut Db<'_>, things: impl IntoIterator<Item = T>, mut take: i
 ///
 /// # Errors
 /// As `Db::work`.
-pub fn mapped<T, U>(db: &mut Db<'_>, things: Vec<T>, mut make: impl FnMut(T) -> U) -> Result<Vec<U>, Stop> {
-    let mut made = Vec::with_capacity(things.len());
+pub fn mapped<T, U>(db: &mut Db<'_>, things: impl IntoIterator<Item = T>, mut make: impl FnMut(T) -> U) -> Result<Vec<U>, Stop> {
+    let things = things.into_iter();
+    let mut made = Vec::with_capacity(things.size_hint().0);
     each(db, things, |thing| made.push(make(thing)))?;
     Ok(made)
 }

@@ -151,9 +151,11 @@ pub fn all(
     })?;
     let Opened::Other(members) = opened else { return Ok(()) };
     begin(out, members.len() as usize);
+    let mut quota = db.quota();
     members.walk(db, &mut |first, second| {
+        let before = out.out.len();
         show(out, first, second);
-        Ok(true)
+        quota.answer(out.out.len() - before).map(|()| true)
     })
 }
 

@@ -1,11 +1,18 @@
 //! SORT: the elements of a collection by their own value, or by what keys named after them have.
 
 use super::collection::{List, Members, SortedSet, score_bytes};
-use super::db::{Class, Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE, check_answer_bytes};
+use super::db::{Class, Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
+use super::hashes::check_element;
+use super::slices::{each, mapped, sorted};
 use super::strings::integer;
 use crate::base::record::CollectionType;
+use crate::limits::KEY_BYTES_MAX;
 use crate::wire::number::parse_f64;
 use crate::wire::resp::{Answer, Args};
+use std::borrow::Cow;
+
+/// Elements whose keys are loaded together.
+const LOADED_AT_ONCE: usize = 256;
 
 /// A key, or a field of a hash, named after an element: `weight_*`, `user_*->age`.
 #[derive(Clone, Copy)]
@@ -27,12 +34,21 @@ impl<'a> Pattern<'a> {
         })
     }
 
-    fn key(&self, element: &[u8]) -> Vec<u8> {
-        [self.before, element, self.behind].concat()
+    /// None: no key is that long.
+    fn key(&self, element: &[u8]) -> Option<Vec<u8>> {
+        let parts = [self.before, element, self.behind];
+        (parts.iter().map(|part| part.len()).sum::<usize>() <= KEY_BYTES_MAX).then(|| parts.concat())
+    }
+
+    /// Loads the keys of some elements together.
+    fn want(&self, db: &mut Db<'_>, elements: &[Vec<u8>]) -> Done {
+        db.work(1)?;
+        let keys: Vec<Vec<u8>> = elements.iter().filter_map(|element| self.key(element)).collect();
+        db.want(keys.iter().map(|key| &key[..]))
     }
 
     fn value(&self, db: &mut Db<'_>, element: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
-        let key = self.key(element);
+        let Some(key) = self.key(element) else { return Ok(None) };
         let (string, is_hash) = db.look(&key, |stored| match stored {
             Some(Stored { content: Content::String(value), .. }) => (Some(value.to_vec()), false),
             Some(Stored { content: Content::Collection { of: CollectionType::Hash, .. }, .. }) => (None, true),
@@ -118,9 +134,15 @@ fn elements(db: &mut Db<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, Option<Collect
             Some((list, _)) => list.range(db, 0, list.len())?,
             None => Vec::new(),
         },
-        Some(CollectionType::Set) => Members::set(db, key)?.all(db)?.into_iter().map(|(member, _)| member).collect(),
+        Some(CollectionType::Set) => {
+            let all = Members::set(db, key)?.all(db)?;
+            mapped(db, all, |(member, _)| member)?
+        }
         Some(CollectionType::SortedSet) => match SortedSet::open(db, key)? {
-            Some((set, _)) => set.range(db, 0, set.len(), false)?.into_iter().map(|(member, _)| member).collect(),
+            Some((set, _)) => {
+                let all = set.range(db, 0, set.len(), false)?;
+                mapped(db, all, |(member, _)| member)?
+            }
             None => Vec::new(),
         },
         Some(_) => return Err(WRONG_TYPE.into()),
@@ -128,9 +150,9 @@ fn elements(db: &mut Db<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, Option<Collect
     Ok((elements, of))
 }
 
-/// A word as a number, as strtod reads it: none is zero, and blanks may stand before it.
+/// A word as a number, as strtod reads it: none is zero, blanks may stand before it, and a zero byte ends it.
 fn weight(text: &[u8]) -> Result<f64, Stop> {
-    let text = text.trim_ascii_start();
+    let text = text.split(|byte| *byte == 0).next().unwrap_or_default().trim_ascii_start();
     if text.is_empty() {
         return Ok(0.0);
     }
@@ -138,27 +160,33 @@ fn weight(text: &[u8]) -> Result<f64, Stop> {
     parse_f64(text).map(|number| number + 0.0).ok_or_else(|| "ERR One or more scores can't be converted into double".into())
 }
 
-fn arrange(db: &mut Db<'_>, elements: Vec<Vec<u8>>, question: &Question<'_>) -> Result<Vec<Vec<u8>>, Stop> {
-    if let By::Pattern(pattern) = &question.by {
-        let keys: Vec<Vec<u8>> = elements.iter().map(|element| pattern.key(element)).collect();
-        db.want(keys.iter().map(|key| &key[..]))?;
-    }
-    let mut rows = Vec::with_capacity(elements.len());
-    for element in elements {
+fn arrange(db: &mut Db<'_>, mut elements: Vec<Vec<u8>>, question: &Question<'_>) -> Result<Vec<Vec<u8>>, Stop> {
+    // For each element its number, the text of its key, and its place.
+    let (mut rows, mut quota) = (Vec::with_capacity(elements.len()), db.quota());
+    for (at, element) in elements.iter().enumerate() {
+        db.work(1)?;
         let value = match &question.by {
-            By::Pattern(pattern) => pattern.value(db, &element)?,
-            _ => Some(element.clone()),
+            By::Pattern(pattern) => {
+                if at.is_multiple_of(LOADED_AT_ONCE) {
+                    pattern.want(db, &elements[at..elements.len().min(at + LOADED_AT_ONCE)])?;
+                }
+                pattern.value(db, element)?.map(Cow::Owned)
+            }
+            _ => Some(Cow::Borrowed(&element[..])),
         };
         let number = if question.is_text { 0.0 } else { value.as_deref().map_or(Ok(0.0), weight)? };
-        rows.push((number, value.filter(|_| question.is_text), element));
+        let text = value.filter(|_| question.is_text);
+        quota.hold(text.as_ref().map_or(0, |text| text.len()))?;
+        rows.push((score_bytes(number), text, at));
     }
-    rows.sort_by(|one, other| {
-        let order = (score_bytes(one.0), &one.1).cmp(&(score_bytes(other.0), &other.1));
+    let rows = sorted(db, rows, |one, other| {
+        let order = (one.0, &one.1).cmp(&(other.0, &other.1));
+        let order = if question.is_text { order } else { order.then_with(|| elements[one.2].cmp(&elements[other.2])) };
         // Texts that are equal stay as they were.
-        let order = if question.is_text { order } else { order.then_with(|| one.2.cmp(&other.2)) };
-        if question.is_back { order.reverse() } else { order }
-    });
-    Ok(rows.into_iter().map(|(_, _, element)| element).collect())
+        (if question.is_back { order.reverse() } else { order }).then(one.2.cmp(&other.2))
+    })?;
+    let places = mapped(db, rows, |(.., at)| at)?;
+    mapped(db, places, |at| std::mem::take(&mut elements[at]))
 }
 
 fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads: bool) -> Done {
@@ -182,9 +210,9 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads: bool) 
     let found = gather(db, elements, &question.gets)?;
     let Some(target) = question.store else {
         out.array(found.len());
-        found.iter().for_each(|value| out.bulk_or_null(value.as_deref()));
-        return Ok(());
+        return each(db, found, |value| out.bulk_or_null(value.as_deref()));
     };
+    found.iter().flatten().try_for_each(|value| check_element(value))?;
     let (had, len) = (db.exists(target)?, found.len());
     List::build(db, found.into_iter().map(Option::unwrap_or_default).collect())?.replace(db, target)?;
     match (len == 0, had) {
@@ -200,21 +228,23 @@ fn gather(db: &mut Db<'_>, elements: Vec<Vec<u8>>, gets: &[Get<'_>]) -> Result<V
     if gets.is_empty() {
         return Ok(elements.into_iter().map(Some).collect());
     }
-    let patterns = gets.iter().filter_map(|get| if let Get::Pattern(pattern) = get { Some(*pattern) } else { None });
-    let keys: Vec<Vec<u8>> = patterns.flat_map(|pattern| elements.iter().map(move |element| pattern.key(element))).collect();
-    db.want(keys.iter().map(|key| &key[..]))?;
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    for element in elements {
+    let (mut found, mut quota) = (Vec::new(), db.quota());
+    for some in elements.chunks(LOADED_AT_ONCE) {
         for get in gets {
+            if let Get::Pattern(pattern) = get {
+                pattern.want(db, some)?;
+            }
+        }
+        for (element, get) in some.iter().flat_map(|element| gets.iter().map(move |get| (element, get))) {
+            db.work(1)?;
             let one = match get {
                 Get::Element => Some(element.clone()),
                 Get::Nothing => None,
-                Get::Pattern(pattern) => pattern.value(db, &element)?,
+                Get::Pattern(pattern) => pattern.value(db, element)?,
             };
-            bytes += one.as_ref().map_or(0, Vec::len) + size_of::<Option<Vec<u8>>>();
+            quota.answer(one.as_ref().map_or(0, Vec::len) + size_of::<Option<Vec<u8>>>())?;
             found.push(one);
         }
-        check_answer_bytes(bytes)?;
     }
     Ok(found)
 }

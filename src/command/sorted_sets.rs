@@ -5,7 +5,7 @@ use super::db::{Class, Db, Done, NOT_FLOAT, SYNTAX, Stop};
 use super::draw;
 use super::hashes::check_element;
 use super::lists::count_option;
-use super::scan::{ScanOptions, answer, cursor_of};
+use super::scan::{ScanOptions, cursor_of};
 use super::score_range::{Asked, Order, Ranks};
 use super::sets::numkeys;
 use super::strings::integer;
@@ -13,6 +13,9 @@ use crate::wire::number::{parse_f64, put_double};
 use crate::wire::resp::{Answer, Args};
 
 pub type Scored = (Vec<u8>, f64);
+
+/// Members of a range that are read before they are removed.
+const REMOVED_AT_ONCE: usize = 64;
 
 pub fn float(text: &[u8]) -> Result<f64, Stop> {
     parse_f64(text).ok_or_else(|| NOT_FLOAT.into())
@@ -279,10 +282,10 @@ pub fn zrevrangebylex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
 }
 
 /// Stores members as a set of their own, in place of what the key has.
-pub fn store(db: &mut Db<'_>, key: &[u8], members: &[Scored], name: &'static str) -> Done {
-    let was_there = db.exists(key)?;
-    SortedSet::build(db, members.to_vec())?.replace(db, key)?;
-    if !members.is_empty() {
+pub fn store(db: &mut Db<'_>, key: &[u8], members: Vec<Scored>, name: &'static str) -> Done {
+    let (was_there, is_empty) = (db.exists(key)?, members.is_empty());
+    SortedSet::build(db, members)?.replace(db, key)?;
+    if !is_empty {
         db.event(Class::SortedSet, name, key);
     } else if was_there {
         db.event(Class::Generic, "del", key);
@@ -292,9 +295,8 @@ pub fn store(db: &mut Db<'_>, key: &[u8], members: &[Scored], name: &'static str
 
 pub fn zrangestore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let members = Asked::parse(args, 3, (None, None), true)?.members(db, &args[2])?;
-    store(db, &args[1], &members, "zrangestore")?;
     out.count(members.len());
-    Ok(())
+    store(db, &args[1], members, "zrangestore")
 }
 
 fn remove_range(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, order: Order, name: &'static str) -> Done {
@@ -304,14 +306,15 @@ fn remove_range(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, order: Or
         return Ok(());
     };
     let found = ranks.of(db, &set)?;
-    let gone = set.range(db, found.start, found.end - found.start, false)?;
-    for (member, score) in &gone {
-        set.remove(db, member, *score)?;
+    for at in found.clone().step_by(REMOVED_AT_ONCE) {
+        for (member, score) in set.range(db, found.start, (found.end - at).min(REMOVED_AT_ONCE as u64), false)? {
+            set.remove(db, &member, score)?;
+        }
     }
-    if !gone.is_empty() {
+    if !found.is_empty() {
         save_smaller(db, &set, &args[1], deadline_ms, name)?;
     }
-    out.count(gone.len());
+    out.int((found.end - found.start) as i64);
     Ok(())
 }
 
@@ -434,17 +437,11 @@ pub fn zscan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     cursor_of(&args[2])?;
     let set = SortedSet::open(db, &args[1])?.map_or_else(SortedSet::empty, |(set, _)| set);
     let options = ScanOptions::of_collection(args, set.is_empty())?;
-    let (mut items, mut found) = (Vec::new(), 0);
-    let mut part = Answer { out: &mut items, is_resp3: false };
-    let next = set.scan(db, options.cursor, options.count, &mut |member, score| {
-        if options.wants(member) {
-            part.bulk(member);
+    options.answer_pages(db, true, out, |db, from, count, page| {
+        set.scan(db, from, count, &mut |member, score| {
             let mut text = Vec::new();
             put_double(&mut text, score);
-            part.bulk(&text);
-            found += 2;
-        }
-    })?;
-    answer(out, next, found, &items);
-    Ok(())
+            page.push((member.to_vec(), text));
+        })
+    })
 }

@@ -2,11 +2,12 @@
 
 use super::collection::{body, start_body};
 use super::db::{Db, Stop, damaged};
+use super::hashes::check_element;
 use super::tree::{Item, Order, Shape, Tree};
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
+use crate::base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
-use crate::limits::CHUNK_BYTES;
+use crate::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
 use crate::wire::number::{parse_i64, put_i64};
 
 pub const ENTRIES: Shape = Shape { order: Order::Sorted, has_second: true };
@@ -14,6 +15,11 @@ pub const ENTRIES: Shape = Shape { order: Order::Sorted, has_second: true };
 const HEAD_BYTES: usize = 64;
 /// Bytes of an id, in the order of the ids.
 const ID_BYTES: usize = 16;
+/// To decode so many bytes of groups and consumers costs as much as a lookup.
+const BYTES_OF_LOOKUP: usize = 256;
+/// The largest entry as it is stored. Its leaf is one value of the engine, and has its id and some lengths, too.
+const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 4096;
+pub const TOO_MANY_NAMES: &str = "ERR the stream has too many groups and consumers";
 
 /// Milliseconds since 1970, and a number among those of the same millisecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -159,7 +165,9 @@ impl Stream {
 
     pub fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Stream, WallMs)>, Stop> {
         let found = db.collection(key, CollectionType::Stream)?;
-        found.map(|(bytes, deadline_ms)| Ok((Stream::decode(&bytes)?, deadline_ms))).transpose()
+        let Some((bytes, deadline_ms)) = found else { return Ok(None) };
+        db.work((bytes.len() / BYTES_OF_LOOKUP) as u32)?;
+        Ok(Some((Stream::decode(&bytes)?, deadline_ms)))
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Stream, Stop> {
@@ -200,7 +208,7 @@ impl Stream {
         for group in &self.groups {
             put_bytes(&mut out, &group.name);
             out.extend_from_slice(&group.last.bytes());
-            put_varint(&mut out, group.read.map_or(0, |read| read + 1));
+            put_varint(&mut out, group.read.map_or(0, |read| read.saturating_add(1)));
             put_varint(&mut out, group.consumers.len() as u64);
             for consumer in &group.consumers {
                 put_bytes(&mut out, &consumer.name);
@@ -222,7 +230,7 @@ impl Stream {
     pub fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<(), Stop> {
         let bytes = self.encode();
         if bytes.len() > CHUNK_BYTES {
-            return Err("ERR the stream has too many groups and consumers".into());
+            return Err(TOO_MANY_NAMES.into());
         }
         db.save(key, CollectionType::Stream, bytes, deadline_ms)
     }
@@ -279,6 +287,21 @@ impl Stream {
             Ok((from..=to).contains(&id) && show(id, item.second)?)
         })
     }
+}
+
+/// Encodes the fields and values of an entry.
+///
+/// # Errors
+/// They are too large.
+pub fn entry_of<'w, W: Iterator<Item = &'w [u8]>>(words: impl Fn() -> W) -> Result<Vec<u8>, Stop> {
+    words().try_for_each(check_element)?;
+    let bytes: usize = words().map(|word| varint_len(word.len() as u64) + word.len()).sum();
+    if bytes > ENTRY_BYTES_MAX {
+        return Err(format!("ERR an entry of a stream has at most {ENTRY_BYTES_MAX} bytes").into());
+    }
+    let mut entry = Vec::with_capacity(bytes);
+    words().for_each(|word| put_bytes(&mut entry, word));
+    Ok(entry)
 }
 
 /// Fields and values of an entry, as it is stored.

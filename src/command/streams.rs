@@ -1,10 +1,9 @@
 //! Streams: entries that many readers read at their own pace.
 
-use super::db::{Class, Db, Done, SYNTAX, Stop, check_answer};
-use super::hashes::check_element;
-use super::stream::{Id, Stream, fields_of};
+use super::db::{Class, Db, Done, SYNTAX, Stop};
+use super::quota::Quota;
+use super::stream::{Id, Stream, entry_of, fields_of};
 use super::strings::integer;
-use crate::base::codec::put_bytes;
 use crate::wire::resp::{Answer, Args};
 
 pub const BAD_ID: &str = "ERR Invalid stream ID specified as stream command argument";
@@ -95,7 +94,7 @@ pub fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
         return Err("ERR wrong number of arguments for 'xadd' command".into());
     }
-    fields.iter().try_for_each(check_element)?;
+    let entry = entry_of(|| fields.iter())?;
     if is_zero {
         return Err(ZERO_ID.into());
     }
@@ -120,10 +119,8 @@ pub fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if new <= last {
         return Err("ERR The ID specified in XADD is equal or smaller than the target stream top item".into());
     }
-    let mut entry = Vec::with_capacity(fields.bytes() + 2 * fields.len());
-    fields.iter().for_each(|word| put_bytes(&mut entry, word));
     stream.entries.append(db, &new.bytes(), &entry)?;
-    (stream.last, stream.added) = (new, stream.added + 1);
+    (stream.last, stream.added) = (new, stream.added.saturating_add(1));
     let trimmed = trim.apply(db, &mut stream)?;
     stream.save(db, &args[1], deadline_ms)?;
     db.event(Class::Stream, "xadd", &args[1]);
@@ -139,13 +136,13 @@ pub fn xlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn put_entry(out: &mut Answer<'_>, id: Id, entry: &[u8]) -> Done {
-    let words = fields_of(entry)?;
+pub fn put_entry(out: &mut Answer<'_>, quota: &mut Quota, id: Id, entry: &[u8]) -> Done {
+    let (words, before) = (fields_of(entry)?, out.out.len());
     out.array(2);
     out.bulk(id.text().as_bytes());
     out.array(words.len());
     words.into_iter().for_each(|word| out.bulk(word));
-    Ok(())
+    quota.answer(out.out.len() - before)
 }
 
 /// An end of a range: `-`, `+`, an id, or `(` before one that is left out.
@@ -178,9 +175,9 @@ fn range(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool) -
         out.null_array();
         return Ok(());
     }
-    let (at, mut count) = (out.out.len(), 0);
+    let (at, mut count, mut quota) = (out.out.len(), 0, db.quota());
     stream.each(db, range, is_back, &mut |id, entry| {
-        put_entry(out, id, entry)?;
+        put_entry(out, &mut quota, id, entry)?;
         count += 1;
         Ok(count < most)
     })?;
@@ -347,7 +344,7 @@ fn start(db: &mut Db<'_>, stream: Option<&Stream>, after: &[u8]) -> Result<Id, S
 pub fn xread(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let reading = Reading::parse(args)?;
     db.want(reading.keys.iter())?;
-    let (at, mut streams) = (out.out.len(), 0);
+    let (at, mut streams, mut quota) = (out.out.len(), 0, db.quota());
     for (key, after) in reading.keys.iter().zip(reading.ids.iter()) {
         let found = Stream::open(db, key)?.map(|(stream, _)| stream);
         let from = start(db, found.as_ref(), after)?.next();
@@ -357,11 +354,10 @@ pub fn xread(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         }
         let (here, mut entries, mut count) = (out.out.len(), 0, 0);
         stream.each(db, (from, Id::MAX), false, &mut |id, entry| {
-            put_entry(out, id, entry)?;
+            put_entry(out, &mut quota, id, entry)?;
             (entries, count) = (entries + 1, count + 1);
             Ok(count < reading.count)
         })?;
-        check_answer(out, at)?;
         if entries > 0 {
             out.array_from(here, entries);
             name_stream(out, here, key);

@@ -9,6 +9,8 @@ use crate::wire::resp::{Answer, Args};
 
 /// Bytes of the table by which LCS compares two strings.
 const LCS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// To fill so many cells of it costs as much as a lookup.
+const LCS_CELLS_OF_LOOKUP: usize = 512;
 
 pub fn integer(text: &[u8]) -> Result<i64, Stop> {
     parse_i64(text).ok_or_else(|| NOT_INTEGER.into())
@@ -184,16 +186,15 @@ pub fn getex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 pub fn mget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    use super::db::{Content, Stored, check_answer};
+    use super::db::{Content, Stored};
     db.want(args.from(1).iter())?;
-    let begun = out.out.len();
+    let mut quota = db.quota();
     out.array(args.len() - 1);
     for key in args.from(1).iter() {
-        check_answer(out, begun)?;
         db.look(key, |stored| match stored {
-            Some(Stored { content: Content::String(value), .. }) => out.bulk(value),
-            _ => out.null(),
-        })?;
+            Some(Stored { content: Content::String(value), .. }) => quota.answer(value.len()).map(|()| out.bulk(value)),
+            _ => quota.answer(0).map(|()| out.null()),
+        })??;
     }
     Ok(())
 }
@@ -209,6 +210,7 @@ fn pairs<'a>(args: Args<'a>, name: &str) -> Result<impl Iterator<Item = (&'a [u8
 
 pub fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     for (key, value) in pairs(args, "mset")? {
+        db.work(0)?;
         store(db, key, value, &Options::default(), None)?;
     }
     out.ok();
@@ -225,6 +227,7 @@ pub fn msetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         }
     }
     for (key, value) in pairs {
+        db.work(0)?;
         store(db, key, value, &Options::default(), None)?;
     }
     out.int(1);
@@ -336,6 +339,12 @@ struct Match {
 }
 
 pub fn lcs(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    db.want([&args[1], &args[2]].into_iter())?;
+    let mut string = |at: usize| match db.string(&args[at]) {
+        Err(Stop::Error(_)) => Err("ERR The specified keys must contain string values".into()),
+        found => Ok::<_, Stop>(found?.unwrap_or_default().0),
+    };
+    let (one, other) = (string(1)?, string(2)?);
     let (mut wants_len, mut wants_places, mut with_len, mut len_min, mut at) = (false, false, false, 0, 3);
     while at < args.len() {
         match () {
@@ -353,13 +362,7 @@ pub fn lcs(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if wants_len && wants_places {
         return Err("ERR If you want both the length and indexes, please just use IDX.".into());
     }
-    db.want([&args[1], &args[2]].into_iter())?;
-    let mut string = |at: usize| match db.string(&args[at]) {
-        Err(Stop::Error(_)) => Err("ERR The specified keys must contain string values".into()),
-        found => Ok::<_, Stop>(found?.unwrap_or_default().0),
-    };
-    let (one, other) = (string(1)?, string(2)?);
-    let (len, matches) = common(&one, &other)?;
+    let (len, matches) = common(db, &one, &other)?;
     if wants_len {
         out.count(len);
     } else if wants_places {
@@ -388,12 +391,13 @@ pub fn lcs(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// The longest common subsequence by the usual table (Cormen et al., 15.4): its length, and its stretches from the end.
-fn common(one: &[u8], other: &[u8]) -> Result<(usize, Vec<Match>), Stop> {
+fn common(db: &mut Db<'_>, one: &[u8], other: &[u8]) -> Result<(usize, Vec<Match>), Stop> {
     let width = other.len() + 1;
     let cells = (one.len() + 1).checked_mul(width).filter(|cells| cells.saturating_mul(4) <= LCS_BYTES_MAX);
     let cells = cells.ok_or("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB")?;
     let mut table = vec![0u32; cells];
     for (row, a) in one.iter().enumerate() {
+        db.work((((row + 1) * width / LCS_CELLS_OF_LOOKUP) - (row * width / LCS_CELLS_OF_LOOKUP)) as u32)?;
         for (column, b) in other.iter().enumerate() {
             let (here, above) = ((row + 1) * width + column + 1, row * width + column);
             table[here] = if a == b { table[above] + 1 } else { table[above + 1].max(table[here - 1]) };

@@ -3,6 +3,7 @@
 use super::boards::Boards;
 use super::collection::{List, Members, SortedSet, roots_of};
 use super::db::{Content, Db, Done, Keyspace, New, Space, Stop, Stored, Writes};
+use super::nodes::{Subtrees, remains_key};
 use super::table::{How, find};
 use super::tree::child_ids;
 use crate::base::prng::Prng;
@@ -12,11 +13,13 @@ use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 
+mod bounds;
 mod ends;
 mod extremes;
 mod fields;
 mod queues;
 mod ranked;
+mod shapes;
 mod wide;
 
 /// A space and a key in it.
@@ -45,6 +48,10 @@ struct Memory {
     keeps_heads: bool,
     /// No command may take long.
     has_one_slice: bool,
+    /// How often a command has used up its slice.
+    pauses: usize,
+    /// So often nodes can be stored ahead before that fails. None: they never are.
+    stores_left: Option<usize>,
     /// Orders of sorted sets in memory, where there are some.
     boards: Option<RefCell<Boards>>,
 }
@@ -92,7 +99,21 @@ impl Keyspace for Memory {
 
     fn pause(&mut self) -> Result<u32, Stop> {
         assert!(!self.has_one_slice, "it takes more than one slice");
+        self.pauses += 1;
         Ok(u32::MAX)
+    }
+
+    fn can_store_ahead(&self) -> bool {
+        self.stores_left.is_some()
+    }
+
+    fn store_ahead(&mut self, Subtrees { nodes, listed, unlisted }: Subtrees) -> Done {
+        self.stores_left = Some(self.stores_left.and_then(|left| left.checked_sub(1)).ok_or("ERR the disk is full")?);
+        self.rows.extend(nodes.into_iter().map(|(id, node)| ((Space::Nodes as u8, id.to_be_bytes().to_vec()), (New::String(node), 0))));
+        let place = |(id, height)| (Space::Remains as u8, remains_key(id, height));
+        self.rows.extend(listed.into_iter().map(|root| (place(root), (New::String(Vec::new()), 0))));
+        unlisted.into_iter().for_each(|root| assert!(self.rows.remove(&place(root)).is_some()));
+        Ok(())
     }
 
     fn edit_head_at(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
@@ -212,7 +233,12 @@ impl Memory {
 
     /// Every node is reached from a key, from one that has expired, or from what is to be removed, and from one place only.
     fn check_nodes(&mut self) {
-        let (mut roots, ended) = (Vec::new(), ends::listed(self));
+        self.check_nodes_with(Vec::new());
+    }
+
+    /// The same with trees that belong to no key.
+    fn check_nodes_with(&mut self, mut roots: Vec<(u64, u8)>) {
+        let ended = ends::listed(self);
         for ((space, key), (new, deadline_ms)) in &self.rows {
             match new {
                 New::Collection(of, bytes) if !self.is_over(*deadline_ms) => {

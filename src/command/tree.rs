@@ -13,15 +13,18 @@
 //! what is added at the end writes one leaf, too.
 
 use super::db::{Db, Stop, damaged};
+use super::nodes::EDITED_BYTES_MAX;
 use super::order::ORDERED_LEN_MAX;
 use crate::base::bytes::replace;
 use crate::base::checksum::hash64;
 use crate::base::codec::{Reader, put_bytes, put_varint};
 use crate::base::prefetch::prefetch_lines;
+pub(super) use build::Builder;
 use std::ops::Range;
 pub(super) use way::Descent;
 use way::{Change, Way, head_of, is_above};
 
+mod branch;
 mod build;
 mod popped;
 mod spread;
@@ -36,9 +39,6 @@ const WIDE_LEN_MAX: u64 = 64;
 const LEAF_BYTES_MAX: usize = 512;
 /// The same of lists and streams, whose leaves are full when they come, or grow at their ends.
 const ROW_LEAF_BYTES_MAX: usize = 2048;
-/// The same for a branch, which is written only when a leaf was divided; and where it counts items, with each that comes or goes.
-const BRANCH_BYTES_MAX: usize = 3584;
-const COUNTING_BRANCH_BYTES_MAX: usize = 640;
 /// A leaf that is filled to less than this part is joined with its neighbour, if both are small.
 const SPARSE_PART: usize = 4;
 /// Leaves that are asked for together when one is missing.
@@ -355,10 +355,6 @@ impl Tree {
         if is_row { ROW_LEAF_BYTES_MAX } else { LEAF_BYTES_MAX }
     }
 
-    fn branch_bytes_max(&self) -> usize {
-        if self.shape.order == Order::Hashed { BRANCH_BYTES_MAX } else { COUNTING_BRANCH_BYTES_MAX }
-    }
-
     /// What a branch says of so many items.
     fn counted(&self, len: u64) -> u64 {
         if self.shape.order == Order::Hashed { 0 } else { len }
@@ -486,8 +482,9 @@ impl Tree {
     /// These are all that is at the tree's height: one is the root, several get a branch above them.
     fn raise(&mut self, db: &mut Db<'_>, mut top: Vec<Child>) {
         while top.len() > 1 {
-            let id = db.add_node(Vec::new());
-            top = divide_branch(db, id, Vec::new(), top, (self.branch_bytes_max(), true));
+            let (id, below) = (db.keys.new_id(), top.len());
+            top = self.divide_branch(db, id, Vec::new(), top, true);
+            assert!(top.len() < below, "each level of a tree is shorter than the one below");
             self.height += 1;
         }
         match top.pop() {
@@ -579,16 +576,17 @@ impl Tree {
     /// The last leaf of a sorted tree is full. The next item, which begins with `first`, gets one of its own.
     fn begin_leaf(&mut self, db: &mut Db<'_>, way: Way, first: &[u8], item: Vec<u8>) -> Result<(), Stop> {
         let mut way = self.with_steps(db, way)?;
-        let from = self.see_leaf(db, &way, |leaf| {
+        let (from, bytes) = self.see_leaf(db, &way, |leaf| {
             let (mut items, mut last) = (Items::new(leaf, self.shape), None);
             while let Some(item) = items.next_item()? {
                 last = Some(item.first);
             }
-            Ok(self.border(last.ok_or_else(damaged)?, first))
+            Ok((self.border(last.ok_or_else(damaged)?, first), leaf.len()))
         })?;
         let (id, len) = (way.id.ok_or_else(damaged)?, way.steps.last().map_or(self.len, |step| step.len));
         let here = Child { id, len, from: way.steps.last_mut().map_or(Ok(Vec::new()), |step| Ok::<_, Stop>(step.taken(db)?.from))? };
-        if self.leaf_bytes_max() == ROW_LEAF_BYTES_MAX {
+        // A long leaf was stored whole, and would only make this write larger.
+        if self.leaf_bytes_max() == ROW_LEAF_BYTES_MAX && bytes <= EDITED_BYTES_MAX {
             db.close_leaf(id)?;
         }
         self.len += 1;
@@ -760,7 +758,10 @@ impl Tree {
         }
         let mut skip = if is_back { self.len - 1 - from } else { from };
         match &self.root {
-            Root::Leaf(leaf) => show_leaf(leaf, self.shape, (&mut skip, is_back), show).map(|_| ()),
+            Root::Leaf(leaf) => {
+                db.work(1)?;
+                show_leaf(leaf, self.shape, (&mut skip, is_back), show).map(|_| ())
+            }
             Root::Node(id) => loop {
                 match self.walk_node(db, (*id, self.height, self.len), (&mut skip, is_back), show) {
                     Err(Stop::Missing) => db.load()?,
@@ -796,7 +797,7 @@ impl Tree {
                 Ok(true) => at += 1,
                 Err(Stop::Missing) => {
                     // Those behind it will be wanted, too: they are loaded together.
-                    children[at..].iter().take(AHEAD).for_each(|child| drop(db.node_here(child.id)));
+                    children[at..].iter().take(AHEAD).for_each(|child| drop(db.has_node(child.id)));
                     db.load()?;
                 }
                 other => return other,
@@ -812,34 +813,6 @@ impl Tree {
             Ok(items.iter().take_while(|item| item.first != first).filter(|item| mark_of(item.first) == mark_of(first)).count())
         })
     }
-
-    /// The same tree of nodes of its own.
-    pub fn copied(&self, db: &mut Db<'_>) -> Result<Tree, Stop> {
-        let root = match &self.root {
-            Root::Leaf(leaf) => Root::Leaf(leaf.clone()),
-            Root::Node(id) => Root::Node(copy_node(db, *id, self.height)?),
-        };
-        Ok(Tree { root, ..self.clone() })
-    }
-}
-
-fn copy_node(db: &mut Db<'_>, id: u64, height: u8) -> Result<u64, Stop> {
-    let bytes = db.node(id)?;
-    if height == 1 {
-        return Ok(db.add_node(bytes));
-    }
-    let mut branch = Vec::with_capacity(bytes.len());
-    let children = Children::new(&bytes).all()?;
-    for (at, child) in children.iter().enumerate() {
-        match copy_node(db, child.id, height - 1) {
-            Ok(id) => put_child(&mut branch, &Child { id, ..child.to_child() }),
-            Err(stop) => {
-                children[at..].iter().take(AHEAD).for_each(|child| drop(db.node(child.id)));
-                return Err(stop);
-            }
-        }
-    }
-    Ok(db.add_node(branch))
 }
 
 /// False: no more is wanted.
@@ -866,33 +839,6 @@ fn show_leaf(
         }
     }
     Ok(true)
-}
-
-/// Stores a branch, in as many nodes as it takes. Without children there is none.
-fn divide_branch(db: &mut Db<'_>, id: u64, from: Vec<u8>, children: Vec<Child>, (bytes_max, is_last): (usize, bool)) -> Vec<Child> {
-    if children.is_empty() {
-        db.drop_node(id);
-        return Vec::new();
-    }
-    let encoded: Vec<Vec<u8>> = children
-        .iter()
-        .map(|child| {
-            let mut out = Vec::new();
-            put_child(&mut out, child);
-            out
-        })
-        .collect();
-    let sizes: Vec<usize> = encoded.iter().map(Vec::len).collect();
-    let parts = divide(&sizes, bytes_max, is_last, |_| false);
-    let store = |part: Range<usize>| {
-        let (bytes, len) = (encoded[part.clone()].concat(), children[part.clone()].iter().map(|child| child.len).sum());
-        if part.start == 0 {
-            db.put_node(id, bytes);
-            return Child { id, len, from: from.clone() };
-        }
-        Child { id: db.add_node(bytes), len, from: children[part.start].from.clone() }
-    };
-    parts.into_iter().map(store).collect()
 }
 
 /// Cuts a row of things of these sizes so that each part fits into a node, unless it is one thing alone. Where the last was added at the

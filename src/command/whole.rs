@@ -1,13 +1,10 @@
 //! KEYS, SCAN, DBSIZE, RANDOMKEY and FLUSHDB as scripts have them. They see what the script has written.
 
 use super::db::{Db, Done, Listed, SYNTAX};
-use super::glob::fits;
-use super::scan::{ScanOptions, answer as put_scan};
+use super::glob;
+use super::scan::{PAGE_KEYS, SCANNED_BYTES_MAX, ScanOptions, answer as put_scan};
 use crate::base::record::{CollectionType, SLOT_BITS};
 use crate::wire::resp::{Answer, Args};
-
-const PAGE_KEYS: usize = 512;
-const SCANNED_MAX: u64 = 100_000;
 
 /// The word of a key's type.
 pub fn type_word(collection: Option<CollectionType>) -> &'static [u8] {
@@ -21,24 +18,26 @@ pub fn type_word(collection: Option<CollectionType>) -> &'static [u8] {
     }
 }
 
-fn each(db: &mut Db<'_>, show: &mut dyn FnMut(Listed)) -> Done {
+fn each(db: &mut Db<'_>, show: &mut dyn FnMut(&mut Db<'_>, Listed) -> Done) -> Done {
     let mut from = Some(0);
     while let Some(place) = from {
         let page = db.page(place, PAGE_KEYS)?;
-        page.keys.into_iter().for_each(&mut *show);
+        page.keys.into_iter().try_for_each(|listed| show(db, listed))?;
         from = page.next;
     }
-    db.written().into_iter().for_each(show);
-    Ok(())
+    db.written().into_iter().try_for_each(|listed| show(db, listed))
 }
 
 pub fn keys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let (at, mut count) = (out.out.len(), 0);
-    each(db, &mut |listed| {
-        if fits(&args[1], &listed.key) {
+    glob::check(&args[1])?;
+    let (at, mut count, mut quota) = (out.out.len(), 0, db.quota());
+    each(db, &mut |db, listed| {
+        if glob::matches(db, &args[1], &listed.key)? {
+            quota.answer(listed.key.len())?;
             out.bulk(&listed.key);
             count += 1;
         }
+        Ok(())
     })?;
     out.array_from(at, count);
     Ok(())
@@ -47,26 +46,32 @@ pub fn keys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 /// What the script has written comes with the first page.
 pub fn scan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let options = ScanOptions::parse(args, 1)?;
-    let mut page = db.page(options.cursor, options.count.min(SCANNED_MAX) as usize)?;
-    if options.cursor == 0 {
-        page.keys.extend(db.written());
-    }
-    let is_wanted = |listed: &&Listed| {
-        options.of_type.as_ref().is_none_or(|wanted| wanted == type_word(listed.collection)) && options.wants(&listed.key)
-    };
-    let (mut items, mut found) = (Vec::new(), 0);
+    let mut written = if options.cursor == 0 { db.written() } else { Vec::new() };
+    let (mut items, mut found, mut quota) = (Vec::new(), 0, db.quota());
     let mut part = Answer { out: &mut items, is_resp3: false };
-    for listed in page.keys.iter().filter(is_wanted) {
-        part.bulk(&listed.key);
-        found += 1;
+    let mut from = Some(options.cursor);
+    for limit in options.key_pages() {
+        let Some(place) = from.filter(|_| part.out.len() < SCANNED_BYTES_MAX) else { break };
+        let page = db.page(place, limit)?;
+        for listed in page.keys.into_iter().chain(written.drain(..)) {
+            if options.wants_type(listed.collection) && options.matches(db, &listed.key)? {
+                quota.answer(listed.key.len())?;
+                part.bulk(&listed.key);
+                found += 1;
+            }
+        }
+        from = page.next;
     }
-    put_scan(out, page.next.unwrap_or(0), found, &items);
+    put_scan(out, from.unwrap_or(0), found, &items);
     Ok(())
 }
 
 pub fn dbsize(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut count = 0;
-    each(db, &mut |_| count += 1)?;
+    each(db, &mut |_, _| {
+        count += 1;
+        Ok(())
+    })?;
     out.count(count);
     Ok(())
 }
@@ -94,9 +99,7 @@ pub fn flushdb(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 2 || args.len() == 2 && !args.is(1, "sync") && !args.is(1, "async") {
         return Err(SYNTAX.into());
     }
-    let mut all = Vec::new();
-    each(db, &mut |listed| all.push(listed.key))?;
-    all.iter().try_for_each(|key| db.remove(key).map(drop))?;
+    each(db, &mut |db, listed| db.remove(&listed.key).map(drop))?;
     out.ok();
     Ok(())
 }

@@ -7,8 +7,10 @@ use crate::base::bytes::replace;
 use crate::base::record::CollectionType;
 use crate::base::shorten::shorten;
 use crate::base::time::WallMs;
+use crate::limits::REDIS_ANSWER_BYTES_MAX;
 use crate::wire::resp::OwnedArgs;
 use hashbrown::HashTable;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -16,6 +18,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const LISTED_MAX: usize = 32;
 /// Rows whose memory is given back at a time: a fraction of a millisecond.
 const DROPPED_AT_ONCE: usize = 2048;
+
+/// To copy so many bytes costs as much as a lookup. So a first slice has room for a few copies of the largest value.
+const BYTES_OF_LOOKUP: usize = 16 * 1024;
 
 /// What becomes of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +75,7 @@ pub struct Writes {
     /// By their keys' hashes: the place of each row.
     index: HashTable<u32>,
     /// Of those hashes, so that no client can choose keys that collide.
-    seed: u64,
+    pub(super) seed: u64,
     /// What is left of the slice.
     pub(super) left: u32,
     /// Bytes of keys and values, and how many keys of clients there are.
@@ -79,6 +84,12 @@ pub struct Writes {
     /// Bytes that all of it takes, more or less, and how many it may.
     pub(super) memory: usize,
     pub memory_max: usize,
+    /// The size of a command's `Quota`.
+    pub quota_bytes: usize,
+    /// Counts writes of values and nodes: see `Db::run`.
+    pub(super) revision: u32,
+    /// Sorted sets that were renamed, by the number of their order in memory: the key that each has in the database.
+    pub(super) renamed: BTreeMap<u64, Vec<u8>>,
     /// Some of the rows are parts of collections, or say when fields expire.
     pub(super) has_parts: bool,
     pub events: Vec<Event>,
@@ -106,6 +117,9 @@ impl Writes {
             keys: 0,
             memory: 0,
             memory_max: usize::MAX,
+            quota_bytes: REDIS_ANSWER_BYTES_MAX,
+            revision: 0,
+            renamed: BTreeMap::new(),
             has_parts: false,
             events: Vec::new(),
             messages: Vec::new(),
@@ -212,10 +226,22 @@ impl Writes {
         self.memory
     }
 
+    /// Nothing of this may be stored. Every further command fails, as it does when too much was written.
+    pub(super) fn abort(&mut self) {
+        (self.memory, self.memory_max) = (self.memory.max(1), 0);
+    }
+
+    /// Takes the work for so many bytes from the slice. The next `Db::work` pauses if that is used up.
+    #[inline]
+    pub(super) fn pay_for(&mut self, bytes: usize) {
+        self.left = self.left.saturating_sub((bytes / BYTES_OF_LOOKUP) as u32);
+    }
+
     /// A node of so many bytes was written; `had`: it was before, and had so many.
     pub(super) fn wrote_node(&mut self, bytes: usize, had: Option<usize>) {
         self.has_parts = true;
-        self.left = self.left.saturating_sub(1);
+        self.revision = self.revision.wrapping_add(1);
+        self.pay_for(BYTES_OF_LOOKUP + bytes);
         self.bytes = self.bytes + bytes - had.unwrap_or(0);
         self.memory = self.memory + bytes - had.unwrap_or(0) + if had.is_none() { size_of::<NodeWrite>() } else { 0 };
     }
@@ -231,6 +257,10 @@ impl Writes {
 
     pub(super) fn put(&mut self, write: Write) {
         self.has_parts |= matches!(write.space, Space::Times | Space::Ends);
+        // Any command may remove what has expired, also one that fails afterwards.
+        self.revision = self.revision.wrapping_add(u32::from(write.space == Space::Keys && write.new != New::Absent));
+        // A command that only writes is stopped at its next look, or by the next command.
+        self.pay_for(BYTES_OF_LOOKUP + write.len());
         if let Some(at) = self.place(write.space, &write.key) {
             let row = &mut self.rows[at];
             row.deadline_ms = write.deadline_ms;

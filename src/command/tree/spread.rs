@@ -73,7 +73,7 @@ impl Tree {
             id = children.get(at).ok_or_else(damaged)?.id;
             if below == 1 && ahead > 0 {
                 match db.node_here(id) {
-                    Err(Stop::Missing) => children[at + 1..].iter().take(ahead).for_each(|child| drop(db.node_here(child.id))),
+                    Err(Stop::Missing) => children[at + 1..].iter().take(ahead).for_each(|child| drop(db.has_node(child.id))),
                     leaf => return Ok(Spread { leaf: leaf?, start, end }),
                 }
                 db.load()?;

@@ -2,7 +2,7 @@
 
 use super::super::db::{Db, Stop, damaged};
 use super::super::nodes::Spot;
-use super::{Child, Children, Order, Root, Seen, Target, Tree, divide_branch, place_of, put_child};
+use super::{Child, Children, Order, Root, Seen, Target, Tree, place_of, put_child};
 use crate::base::bytes::replace;
 use crate::base::codec::put_varint;
 use crate::base::prefetch::prefetch_lines;
@@ -214,7 +214,7 @@ impl Tree {
     /// Shows the leaf that has the target, or would have it, and how many items lie before.
     pub(super) fn look<R>(&self, db: &mut Db<'_>, target: Target<'_>, show: impl FnOnce(&[u8], u64) -> Result<R, Stop>) -> Result<R, Stop> {
         let root = match &self.root {
-            Root::Leaf(leaf) => return show(leaf, 0),
+            Root::Leaf(leaf) => return db.work(1).and_then(|()| show(leaf, 0)),
             Root::Node(id) => *id,
         };
         let place = self.place_in(target);
@@ -247,7 +247,10 @@ impl Tree {
 
     /// The way to that leaf: for a change. It may lack its steps where a change of the leaf changes no count above it.
     pub(super) fn way(&self, db: &mut Db<'_>, target: Target<'_>) -> Result<Way, Stop> {
-        let Root::Node(root) = self.root else { return Ok(Way { steps: Vec::new(), id: None, before: 0, skipped: None }) };
+        let Root::Node(root) = self.root else {
+            db.work(1)?;
+            return Ok(Way { steps: Vec::new(), id: None, before: 0, skipped: None });
+        };
         let place = if matches!(target, Target::End) { Some(END) } else { self.place_in(target) };
         let Some(place) = place.filter(|_| self.height > 1) else { return self.descend(db, root, target) };
         if let Some(leaf) = db.known_leaf((root, place)) {
@@ -315,7 +318,9 @@ impl Tree {
                 Change::Children(new) => (new.iter().map(|child| child.len).sum::<u64>(), new.len() < 2),
             };
             let total = step.total - step.len + new;
-            if !is_alone && step.copy.is_none() && step.len_bytes - place.len() + row.len() <= self.branch_bytes_max() {
+            // A count grows by a byte at most, which is no reason for a split.
+            let stays = matches!(change, Change::Count(_)) || step.len_bytes - place.len() + row.len() <= self.branch_bytes_max();
+            if stays && !is_alone && step.copy.is_none() {
                 db.edit_node(step.id, place, &row)?;
                 change = Change::Count(total);
                 continue;
@@ -323,8 +328,8 @@ impl Tree {
             let id = step.id;
             replace(step.bytes(db)?, place, &row);
             let bytes = step.copy.unwrap_or_default();
-            let is_alone = Children::new(&bytes).next_child()?.is_none_or(|first| first.end == bytes.len());
-            if bytes.len() <= self.branch_bytes_max() && !is_alone {
+            let len = Children::new(&bytes).all()?.len();
+            if len > 1 && self.is_one_branch(len, bytes.len()) {
                 db.put_node(id, bytes);
                 change = Change::Count(total);
                 continue;
@@ -332,7 +337,7 @@ impl Tree {
             let is_last = step.is_last && steps.iter().all(|above| above.is_last);
             let from = steps.last_mut().map_or(Ok(Vec::new()), |above| Ok::<_, Stop>(above.taken(db)?.from))?;
             let children = self.children(&bytes, total)?.into_iter().map(Seen::to_child).collect();
-            change = Change::Children(divide_branch(db, id, from, children, (self.branch_bytes_max(), is_last)));
+            change = Change::Children(self.divide_branch(db, id, from, children, is_last));
         }
         let Change::Children(top) = change else { return Ok(()) };
         self.raise(db, top);

@@ -8,6 +8,7 @@ use super::watchers::{number_of, number_of_node};
 use crate::base::record::{Body, Cell as Stored, Expiry, Kind, Version};
 use crate::base::time::{WallMs, hlc_ms};
 use crate::command::db::{New, Space, Write, Writes};
+use crate::command::nodes::{Subtrees, remains_key};
 use crate::engine::{Batch, EngineError, Seq};
 use crate::shard::flow::receipt::Receipt;
 use crate::wire::command::Durability;
@@ -129,6 +130,27 @@ impl Partition {
         let stored = if batch.is_empty() { Ok(0) } else { engine.write(&batch) };
         engine.give_back(batch);
         stored.map(Receipt::of)
+    }
+
+    /// Commits new nodes of a long command, ahead of its other writes.
+    ///
+    /// # Errors
+    /// Nothing was stored.
+    pub(super) fn commit_subtrees(&self, Subtrees { nodes, listed, unlisted }: &Subtrees) -> Result<(), EngineError> {
+        self.commit_rows(false, |batch, version| {
+            nodes.iter().for_each(|(id, node)| self.put_node(batch, *id, Some(node), version));
+            for (roots, new) in [(listed, New::String(Vec::new())), (unlisted, New::Absent)] {
+                for (id, height) in roots {
+                    self.put(
+                        batch,
+                        &Write { space: Space::Remains, key: remains_key(*id, *height), new: new.clone(), deadline_ms: 0 },
+                        version,
+                    );
+                }
+            }
+        })?;
+        self.room.wrote(nodes.iter().map(|(_, node)| node.len()).sum());
+        Ok(())
     }
 
     fn tell(&self, computed: &Computed, receipt: Receipt) {

@@ -11,6 +11,7 @@ use crate::base::codec::put_bytes;
 use crate::base::prefetch::prefetch_lines;
 use crate::base::record::CollectionType;
 use crate::base::time::WallMs;
+use crate::command::nodes::EDITED_BYTES_MAX;
 use crate::engine::{PREFETCH_MAX, Seq};
 use hashbrown::HashTable;
 use std::cell::Cell;
@@ -29,7 +30,7 @@ const LOOKS: usize = 4;
 /// What a part takes beside its bytes: its place in a table that may be half empty.
 const PART_BYTES: usize = 2 * size_of::<Part>() + 16;
 /// A longer part is always stored whole, and not kept: the engine has it in pieces.
-const LONG_BYTES: usize = 16 * 1024;
+const LONG_BYTES: usize = EDITED_BYTES_MAX;
 /// A longer node is mostly a full leaf of a list or a stream, which nobody reads for a while. The engine has it, so it is kept only
 /// once somebody does.
 const FULL_LEAF_BYTES: usize = 1024;

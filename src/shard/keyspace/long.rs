@@ -8,11 +8,12 @@ use super::computed::Computed;
 use super::partition::Partition;
 use super::pins::Pins;
 use super::program::{Portion, Step, Work};
-use super::run::{Attempt, Hindrance, read_bytes_max};
+use super::run::{Attempt, Hindrance};
 use super::scripting::Ended;
 use super::stage::{Stage, Want};
 use crate::base::time::WallMs;
 use crate::command::db::{Done, Space};
+use crate::command::nodes::Subtrees;
 use crate::command::table::Command;
 use crate::engine::EngineError;
 use crate::io::signal::race;
@@ -66,6 +67,22 @@ impl Drop for Course {
     }
 }
 
+/// While this lives, the sweep leaves all new nodes of a partition alone.
+struct Unfinished<'a>(&'a Partition);
+
+impl<'a> Unfinished<'a> {
+    fn begin(partition: &'a Partition) -> Unfinished<'a> {
+        partition.unfinished_from.set(partition.engine().next_version().hlc());
+        Unfinished(partition)
+    }
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        self.0.unfinished_from.set(u64::MAX);
+    }
+}
+
 impl Partition {
     /// Runs commands that take long, as one. Gives their receipt and their answers; none: `is_lost` says at its beginning that they are not
     /// to run. `is_alone`: the caller has the partition alone.
@@ -83,7 +100,7 @@ impl Partition {
             return Ok(None);
         }
         let (io, attempt) = (self.io(), Rc::new(Attempt::new(self)));
-        let now_ms = attempt.now_ms;
+        let (now_ms, _unfinished) = (attempt.now_ms, Unfinished::begin(self));
         let (script, is_only) = (program.steps().find(|step| matches!(step.run, Work::Script(_))), program.range.len() == 1);
         let words = script.map(|step| step.args.to_owned());
         let mut course = Course::begin(self, program, attempt.clone(), is_resp3)?;
@@ -92,6 +109,7 @@ impl Partition {
             match course.coroutine.resume(()) {
                 CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
                 CoroutineResult::Yield(Want::Load(missing)) => self.fetch_some(missing, &attempt.pins).await?,
+                CoroutineResult::Yield(Want::Store(subtrees)) => self.store_ahead(&subtrees).await?,
                 CoroutineResult::Return(finished) => break finished,
             }
         };
@@ -108,15 +126,27 @@ impl Partition {
         Ok(Some((committed?, answers)))
     }
 
+    /// Loads the first of what is missing, and more while there is room. The command asks again for the rest. Nobody else writes, so it can
+    /// also read again what it has let go.
     async fn fetch_some(self: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
-        let (at_once, mut missing) = (self.shared.common.admit.reads_at_once(read_bytes_max(&missing)), missing.into_iter());
-        loop {
-            let some: Vec<_> = missing.by_ref().take(at_once).collect();
-            if some.is_empty() {
-                return Ok(());
-            }
-            self.fetch(some, pins).await?;
+        let bytes_max = self.shared.pinned_bytes_max();
+        if pins.borrow().bytes() > bytes_max {
+            pins.borrow_mut().clear();
+            self.watchers.tidy();
         }
+        let full_at = pins.borrow().bytes() + bytes_max;
+        self.fetch(missing, pins, full_at).await
+    }
+
+    async fn store_ahead(&self, subtrees: &Subtrees) -> Result<(), EngineError> {
+        loop {
+            match if self.engine().is_behind() { Err(EngineError::Overloaded) } else { self.commit_subtrees(subtrees) } {
+                Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
+                other => break other?,
+            }
+        }
+        // The log's buffer holds what is not durable yet.
+        Receipt::of_all(self.engine()).fulfilled(self.engine()).await
     }
 
     async fn commit_when_possible(self: &Rc<Partition>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {

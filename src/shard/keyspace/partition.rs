@@ -41,6 +41,8 @@ pub struct Partition {
     /// Its rows of changes.
     pub(super) ring: RefCell<Ring>,
     pub(super) ahead: RefCell<ReadAhead>,
+    /// Nodes from this number on belong to the long command that runs now: see `sweep`. `u64::MAX`: none runs.
+    pub(super) unfinished_from: Cell<u64>,
 }
 
 impl Partition {
@@ -61,6 +63,7 @@ impl Partition {
             ends: Due::default(),
             ring: RefCell::default(),
             ahead: RefCell::default(),
+            unfinished_from: Cell::new(u64::MAX),
         }
     }
 

@@ -11,6 +11,9 @@ use crate::io::signal::all;
 use crate::shard::flow::receipt::Receipt;
 use std::collections::BTreeMap;
 
+/// What a pin takes beside key and value: its place in the map, and its flag among the watchers.
+const PIN_BYTES: usize = 256;
+
 /// A value in memory of its own.
 #[derive(Debug)]
 pub struct Owned {
@@ -34,6 +37,17 @@ pub struct Pins {
     pins: BTreeMap<u8, BTreeMap<Vec<u8>, Pin>>,
     /// By their names, see `Space::Pages`.
     pages: BTreeMap<Vec<u8>, Page>,
+    bytes: usize,
+}
+
+impl Pin {
+    fn bytes(&self) -> usize {
+        let value = match &self.value.new {
+            New::String(bytes) | New::Collection(_, bytes) => bytes.len(),
+            New::Absent | New::Deadline | New::Parts => 0,
+        };
+        PIN_BYTES + 2 * self.key.len() + value
+    }
 }
 
 impl Pins {
@@ -42,7 +56,9 @@ impl Pins {
     }
 
     pub fn add(&mut self, pin: Pin) {
-        self.pins.entry(pin.space as u8).or_default().insert(pin.key.clone(), pin);
+        self.bytes += pin.bytes();
+        let replaced = self.pins.entry(pin.space as u8).or_default().insert(pin.key.clone(), pin);
+        self.bytes -= replaced.map_or(0, |pin| pin.bytes());
     }
 
     pub fn add_page(&mut self, name: Vec<u8>, page: Page) {
@@ -56,14 +72,11 @@ impl Pins {
     pub fn clear(&mut self) {
         self.pins.clear();
         self.pages.clear();
+        self.bytes = 0;
     }
 
     pub fn bytes(&self) -> usize {
-        let len = |new: &New| match new {
-            New::String(bytes) | New::Collection(_, bytes) => bytes.len(),
-            New::Absent | New::Deadline | New::Parts => 0,
-        };
-        self.pins.values().flat_map(BTreeMap::values).map(|pin| pin.key.len() + len(&pin.value.new)).sum()
+        self.bytes
     }
 }
 

@@ -25,6 +25,8 @@ impl Partition {
         let (mut attempt, mut said, words) = (Attempt::new(self), Vec::new(), words_of(key));
         loop {
             said.clear();
+            // A page of members is bounded by itself.
+            attempt.bytes_max = usize::MAX;
             let steps = [Step { run: Run::Pure(fill), args: words.args() }];
             match self.run(steps.into_iter(), &attempt, &mut Answer { out: &mut said, is_resp3: false }) {
                 Ok(_) if said == MORE => attempt = attempt.lightened(self),

@@ -49,6 +49,8 @@ pub struct Attempt {
     pub pins: RefCell<Pins>,
     /// What the pins may hold, of that which all commands may.
     lease: Option<(usize, Lease)>,
+    /// With more in its pins, it becomes a long command, which can let go of them.
+    pub(super) bytes_max: usize,
     /// It reads for a client that may see the last durable value of a key to which others write now. Said before each run.
     pub may_be_older: Cell<bool>,
     bundle: Option<Bundle>,
@@ -67,6 +69,7 @@ impl Attempt {
             random,
             pins: RefCell::default(),
             lease: None,
+            bytes_max: partition.shared.pinned_bytes_max() + 2 * VALUE_BYTES_MAX,
             may_be_older: Cell::new(false),
             bundle: None,
             has_elements: false,
@@ -112,8 +115,11 @@ impl Attempt {
             if some.is_empty() {
                 return Ok(());
             }
-            partition.fetch(some, &self.pins).await?;
+            partition.fetch(some, &self.pins, self.bytes_max).await?;
             let held = self.pins.borrow().bytes();
+            if held > self.bytes_max {
+                return Ok(());
+            }
             let leased = self.lease.as_ref().map_or(LOADED_BYTES_FREE, |(bytes, _)| *bytes);
             if held <= leased {
                 continue;
@@ -125,7 +131,7 @@ impl Attempt {
             if self.lease.is_none() {
                 self.pins.borrow_mut().clear();
                 let lease = admit.loaded.take(bytes).await.map(|lease| (bytes, lease));
-                *self = Attempt { lease, ..Attempt::new(partition) };
+                *self = Attempt { lease, bytes_max: self.bytes_max, ..Attempt::new(partition) };
                 return Ok(());
             }
         }
@@ -133,7 +139,7 @@ impl Attempt {
 }
 
 /// What the first read of one of these gives at most. A longer node is stored in chunks, which are read apart.
-pub(super) fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
+fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
     if missing.iter().all(|(space, _)| *space == Space::Nodes) { CHUNK_BYTES } else { ELEMENT_BYTES_MAX }
 }
 
@@ -159,7 +165,9 @@ impl From<EngineError> for Hindrance {
 pub fn storage_error(error: &EngineError) -> String {
     match error {
         EngineError::DiskFull => "OOM command not allowed: the disk is full. Reads and deletes go on".to_owned(),
-        EngineError::TooLarge => format!("{TOO_MUCH} (in a cluster, {} MiB)", VALUE_BYTES_MAX >> 20),
+        EngineError::TooLarge => {
+            format!("{TOO_MUCH} (in a cluster, {} MiB), or has run into another bound. Nothing of it has happened", VALUE_BYTES_MAX >> 20)
+        }
         other => format!("MISCONF {other}"),
     }
 }
@@ -192,7 +200,7 @@ impl Partition {
         answer: &mut Answer<'_>,
     ) -> Result<Receipt, Hindrance> {
         // Each step is a lookup at least.
-        if steps.len() > FIRST_SLICE as usize {
+        if steps.len() > FIRST_SLICE as usize || attempt.pins.borrow().bytes() > attempt.bytes_max {
             return Err(Hindrance::Long);
         }
         let begun = answer.out.len();
@@ -219,7 +227,7 @@ impl Partition {
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         // Within one turn, nobody else sees what this changes in place.
         let edits = Edits(shared.clone());
-        let (mut view, mut scripts_began) = (attempt.view(self, stage), None);
+        let (mut view, mut scripts_began, begun) = (attempt.view(self, stage), None, answer.out.len());
         self.look_ahead(attempt, &mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), steps.clone());
         for Step { run, args } in steps {
             let at = answer.out.len();
@@ -256,7 +264,8 @@ impl Partition {
                 Err(Stop::Missing) if view.is_long => return Err(Hindrance::Long),
                 Err(Stop::Missing) => return Err(Hindrance::Missing(view.missing)),
             }
-            if writes.memory() > writes.memory_max {
+            // The last answer has a quota of its own.
+            if writes.memory() > writes.memory_max || at - begun > writes.quota_bytes {
                 return Err(Hindrance::Failed(EngineError::TooLarge));
             }
             if scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX) {
@@ -296,6 +305,7 @@ impl Partition {
         let mut writes = Writes::new(!events.is_empty(), seed);
         let wants = |class: Class| events.contains(class as u8 as char);
         writes.memory_max = shared.common.admit.written_max;
+        writes.quota_bytes = shared.quota_bytes();
         writes.expect(commands);
         (writes.wants_new, writes.shown) = (wants(Class::New), shared.are_scripts_shown.get().then(Vec::new));
         (writes, wants(Class::Miss))
@@ -304,7 +314,7 @@ impl Partition {
     fn run_step(&self, db: &mut Db<'_>, run: Work, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
         db.work(1)?;
         match run {
-            Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => run(db, args, answer),
+            Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
             Work::Script(user) => {
                 db.gate = (!self.shared.common.users.is_unbounded(user)).then(|| gate_of(self.shared.common.clone(), user, args));
                 if let Some(script) = self.shared.scripting.run(db, args, answer)? {
@@ -316,8 +326,13 @@ impl Partition {
         }
     }
 
-    /// Loads keys into `pins`.
-    pub(super) async fn fetch(self: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
+    /// Loads keys into `pins`, until those have more than `full_at` bytes.
+    pub(super) async fn fetch(
+        self: &Rc<Partition>,
+        missing: Vec<(Space, Vec<u8>)>,
+        pins: &RefCell<Pins>,
+        full_at: usize,
+    ) -> Result<(), EngineError> {
         let is_wide = |space: &Space| matches!(space, Space::Functions | Space::Pages | Space::Ranks);
         let (wide, missing): (Vec<_>, Vec<_>) = missing.into_iter().partition(|(space, _)| is_wide(space));
         for (space, name) in wide {
@@ -334,19 +349,23 @@ impl Partition {
                 }
             }
         }
-        if missing.is_empty() {
-            return Ok(());
-        }
-        // What lies there is known only afterwards.
         let admit = &self.shared.common.admit;
-        let permit = admit.read(read_bytes_max(&missing) * missing.len()).await;
-        let (found, large) = self.load(missing).await?;
-        drop(permit);
-        found.into_iter().for_each(|pin| pins.borrow_mut().add(pin));
-        for string in large {
-            let _permit = admit.read(string.len).await;
-            let pin = self.load_large(string).await?;
-            pins.borrow_mut().add(pin);
+        let (read_bytes, mut missing) = (read_bytes_max(&missing), missing.into_iter().peekable());
+        while missing.peek().is_some() && pins.borrow().bytes() <= full_at {
+            let some: Vec<_> = missing.by_ref().take(admit.reads_at_once(read_bytes)).collect();
+            // What lies there is known only afterwards.
+            let permit = admit.read(read_bytes * some.len()).await;
+            let (found, large) = self.load(some).await?;
+            drop(permit);
+            found.into_iter().for_each(|pin| pins.borrow_mut().add(pin));
+            for (at, string) in large.into_iter().enumerate() {
+                if at > 0 && pins.borrow().bytes() > full_at {
+                    break;
+                }
+                let _permit = admit.read(string.len).await;
+                let pin = self.load_large(string).await?;
+                pins.borrow_mut().add(pin);
+            }
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use super::values::SettingValues;
 use crate::base::eviction::Limit;
 use crate::command::boards::Boards;
 use crate::io::signal::Signal;
+use crate::limits::REDIS_ANSWER_BYTES_MAX;
 use crate::shard::common::Common;
 use crate::wire::command::Durability;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -23,6 +24,10 @@ const EACH_PART: usize = 6;
 /// A row of changes for so many bytes of memory.
 const CHANGE_ROW_PART: usize = 32 * 1024;
 const CHANGE_ROWS_MIN: usize = 64;
+/// Parts of a core's memory for one command: for what it has loaded, and for its answer.
+const PINNED_PART: usize = 64;
+const PINNED_BYTES_MIN: usize = 2 << 20;
+const QUOTA_PART: usize = 4;
 
 /// See the module.
 pub struct Shared {
@@ -78,6 +83,16 @@ impl Shared {
     /// What parts of collections may take while orders take so much.
     pub(super) fn kept_bytes_max(&self, orders: usize) -> usize {
         (self.core_bytes / 100 * LENT_PERCENT).saturating_sub(orders).min(self.core_bytes / EACH_PART)
+    }
+
+    /// What a command holds of values that it has loaded, before it lets go of them.
+    pub(super) fn pinned_bytes_max(&self) -> usize {
+        (self.core_bytes / PINNED_PART).max(PINNED_BYTES_MIN)
+    }
+
+    /// The size of a command's `Quota`, and the bound on all answers of a transaction.
+    pub fn quota_bytes(&self) -> usize {
+        (self.core_bytes / QUOTA_PART).max(REDIS_ANSWER_BYTES_MAX)
     }
 
     /// Said once, before anything runs.

@@ -2,6 +2,7 @@
 
 use super::scripting::Ended;
 use crate::command::db::{Done, Space, Stop};
+use crate::command::nodes::Subtrees;
 use corosensei::Yielder;
 
 /// Lookups of one slice: a few milliseconds.
@@ -11,6 +12,7 @@ const SLICE: u32 = 1024;
 pub enum Want {
     Turn,
     Load(Vec<(Space, Vec<u8>)>),
+    Store(Subtrees),
 }
 
 /// See the module.
@@ -34,6 +36,14 @@ impl Stage<'_> {
     /// As `pause`.
     pub fn load(&self, missing: Vec<(Space, Vec<u8>)>) -> Done {
         self.stop(Want::Load(missing))
+    }
+
+    /// Waits until new nodes are stored.
+    ///
+    /// # Errors
+    /// As `pause`.
+    pub fn store(&self, subtrees: Subtrees) -> Done {
+        self.stop(Want::Store(subtrees))
     }
 
     /// Somebody has ended the command.

@@ -1,5 +1,8 @@
 //! Removing what large collections leave behind. A command that deletes or replaces one only notes its highest nodes; they are taken apart
 //! here, from the leaves up, a few hundred at a time. A restart goes on where it was.
+//!
+//! A long command also lists the new nodes that it stores ahead (`command::tree::build`), and takes them off the list when it commits. Only
+//! what a finished command has left on the list is removed.
 
 use super::figures::Count;
 use super::partition::Partition;
@@ -75,9 +78,14 @@ pub async fn sweep(partition: &Partition) -> Result<(), EngineError> {
     }
     let mut from = Some(partition.token_at(0));
     while let Some(token) = from {
+        // Before the page is read: a command may commit meanwhile, and then the page has rows that are gone.
+        let finished_below = partition.unfinished_from.get().min(partition.engine().next_version().hlc());
         let (heads, next) = partition.page(Space::Remains, token, AT_ONCE).await?;
         for head in heads {
             let (Some(id), Some(height)) = (head.key.first_chunk(), head.key.get(8)) else { continue };
+            if u64::from_be_bytes(*id) >= finished_below {
+                continue;
+            }
             let mut gone = Gone { partition, ids: Vec::new() };
             take_apart(&mut gone, u64::from_be_bytes(*id), *height).await?;
             gone.remove().await?;

@@ -10,6 +10,7 @@ use crate::base::record::{Body, CollectionType};
 use crate::base::time::WallMs;
 use crate::command::boards::Boards;
 use crate::command::db::{Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stop, Stored as Seen, Use};
+use crate::command::nodes::Subtrees;
 use crate::command::table::Server;
 use crate::engine::{Engine, Seq};
 use crate::shard::flow::receipt::Receipt;
@@ -248,6 +249,18 @@ impl Keyspace for View<'_> {
             }
             stage.load(vec![(Space::Pages, name.clone())])?;
         }
+    }
+
+    fn can_store_ahead(&self) -> bool {
+        true
+    }
+
+    fn store_ahead(&mut self, subtrees: Subtrees) -> Done {
+        let Some(stage) = self.stage else {
+            self.is_long = true;
+            return Err(Stop::Missing);
+        };
+        stage.store(subtrees)
     }
 
     fn new_id(&mut self) -> u64 {

@@ -37,17 +37,13 @@ impl Watchers {
     pub fn watch(&self, space: Space, key: &[u8]) -> Touched {
         let touched = Touched::default();
         let mut flags = self.flags.borrow_mut();
-        let of_key = flags.entry(hash64(key) ^ space as u64).or_default();
-        of_key.retain(|flag| flag.strong_count() > 0);
-        of_key.push(Rc::downgrade(&touched));
+        add(flags.entry(hash64(key) ^ space as u64).or_default(), &touched);
         touched
     }
 
     /// This flag is of a key that does not exist: emptying the database does not change it.
     pub fn note_absent(&self, touched: &Touched) {
-        let mut absent = self.absent.borrow_mut();
-        absent.retain(|flag| flag.strong_count() > 0);
-        absent.push(Rc::downgrade(touched));
+        add(&mut self.absent.borrow_mut(), touched);
     }
 
     /// Keys whose next write somebody will notice.
@@ -115,6 +111,15 @@ impl Watchers {
             !flags.is_empty()
         });
     }
+}
+
+/// Dropped flags are removed only when the list is full, so that adding many takes linear time.
+fn add(flags: &mut Vec<Weak<Cell<bool>>>, touched: &Touched) {
+    if flags.len() == flags.capacity() {
+        flags.retain(|flag| flag.strong_count() > 0);
+        flags.reserve(flags.len());
+    }
+    flags.push(Rc::downgrade(touched));
 }
 
 fn raise(flag: &Weak<Cell<bool>>) {

@@ -6,11 +6,11 @@ use super::evict::NO_ROOM;
 use super::partition::Partition;
 use super::places::place_of;
 use crate::base::record::{Cell, Kind, Token};
-use crate::command::db::{Listed, Page, Space};
+use crate::command::db::{Listed, Page, Space, Stop};
 use crate::command::dump::arrive;
-use crate::command::glob::fits;
-use crate::command::scan::{ScanOptions, answer as put_scan};
-use crate::command::whole::type_word;
+use crate::command::glob::{self, fits};
+use crate::command::quota::Quota;
+use crate::command::scan::{PAGE_KEYS, SCANNED_BYTES_MAX, ScanOptions, answer as put_scan};
 use crate::engine::EngineError;
 use crate::engine::format::wal::VoidRecord;
 use crate::engine::store_scan::Head;
@@ -20,7 +20,6 @@ use crate::wire::resp::{Answer, OwnedArgs};
 use std::rc::Rc;
 use std::time::Duration;
 
-const PAGE_KEYS: usize = 512;
 /// While flushes and merges do not keep up.
 const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 /// A database of at most so many keys is emptied key by key. A larger one is made void, for which memory is flushed first.
@@ -52,10 +51,20 @@ impl Partition {
     /// # Errors
     /// Of the disk.
     pub async fn keys(&self, pattern: &[u8], answer: &mut Answer<'_>) -> Result<(), EngineError> {
+        if let Err(why) = glob::check(pattern) {
+            answer.error(why);
+            return Ok(());
+        }
         let (at, mut count, mut from) = (answer.out.len(), 0, Some(self.token_at(0)));
+        let mut quota = Quota::new(self.shared.quota_bytes());
         while let Some(token) = from {
             let (heads, next) = self.page(Space::Keys, token, PAGE_KEYS).await?;
-            for head in heads.iter().filter(|head| fits(pattern, &head.key)) {
+            for head in self.filter(heads, |head| fits(pattern, &head.key)).await {
+                if let Err(Stop::Error(why)) = quota.answer(head.key.len()) {
+                    answer.out.truncate(at);
+                    answer.error(&why);
+                    return Ok(());
+                }
                 answer.bulk(&head.key);
                 count += 1;
             }
@@ -65,22 +74,35 @@ impl Partition {
         Ok(())
     }
 
+    /// The keys that are wanted. To match a long one with a pattern takes a while, so others are served in between.
+    async fn filter(&self, heads: Vec<Head>, is_wanted: impl Fn(&Head) -> bool) -> Vec<Head> {
+        let mut wanted = Vec::new();
+        for head in heads {
+            wanted.extend(is_wanted(&head).then_some(head));
+            if self.io().slice_is_over() {
+                self.io().yield_now().await;
+            }
+        }
+        wanted
+    }
+
     /// SCAN.
     ///
     /// # Errors
     /// Of the disk.
     pub async fn scan_keys(&self, options: &ScanOptions, answer: &mut Answer<'_>) -> Result<(), EngineError> {
-        let limit = usize::try_from(options.count).unwrap_or(usize::MAX).min(100_000);
-        let (heads, next) = self.page(Space::Keys, self.token_at(options.cursor), limit).await?;
-        let (mut items, mut found) = (Vec::new(), 0);
+        let (mut items, mut found, mut from) = (Vec::new(), 0, Some(self.token_at(options.cursor)));
         let mut part = Answer { out: &mut items, is_resp3: false };
-        let is_wanted =
-            |head: &&Head| options.of_type.as_ref().is_none_or(|wanted| wanted == type_word(head.collection)) && options.wants(&head.key);
-        for head in heads.iter().filter(is_wanted) {
-            part.bulk(&head.key);
-            found += 1;
+        for limit in options.key_pages() {
+            let Some(token) = from.filter(|_| part.out.len() < SCANNED_BYTES_MAX) else { break };
+            let (heads, next) = self.page(Space::Keys, token, limit).await?;
+            for head in self.filter(heads, |head| options.wants_type(head.collection) && options.wants(&head.key)).await {
+                part.bulk(&head.key);
+                found += 1;
+            }
+            from = next;
         }
-        put_scan(answer, next.map_or(0, |token| self.place_at(token)), found, &items);
+        put_scan(answer, from.map_or(0, |token| self.place_at(token)), found, &items);
         Ok(())
     }
 

@@ -71,6 +71,7 @@ async fn in_slices(attempt: Rc<Attempt>, deadline: Mono, mut loaded: usize) -> R
             CoroutineResult::Yield(_) if io.now() >= deadline => return Err(Failure::late()),
             CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
             CoroutineResult::Yield(Want::Load(_)) => load(&attempt, &mut loaded).await?,
+            CoroutineResult::Yield(Want::Store(_)) => unreachable!("the view of a strict namespace cannot store ahead"),
         }
     }
 }
