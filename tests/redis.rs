@@ -28,6 +28,8 @@ mod operate;
 mod pipelines;
 #[path = "redis/scripts.rs"]
 mod scripts;
+#[path = "redis/shapes.rs"]
+mod shapes;
 #[path = "redis/slots.rs"]
 mod slots;
 #[path = "redis/swap.rs"]

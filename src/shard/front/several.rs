@@ -4,7 +4,7 @@
 use super::own::OwnRequest;
 use super::shard::Shard;
 use crate::base::record::{NamespaceId, Token, Version, vnode_of};
-use crate::command::glob::fits;
+use crate::command::glob::{self, fits};
 use crate::command::scan::{self, ScanOptions};
 use crate::conflict::edit::Halt;
 use crate::io::Class;
@@ -181,6 +181,9 @@ impl Several<'_> {
 
     /// KEYS, DBSIZE and FLUSHDB.
     async fn walk(&self, args: Args<'_>, out: &mut Answer<'_>) -> Result<(), Failure> {
+        if args.is(0, "keys") {
+            glob::check(&args[1])?;
+        }
         let (mut from, mut count) = (Some(0), 0);
         while let Some(token) = from {
             let (mut keys, next) = self.page(token).await?;

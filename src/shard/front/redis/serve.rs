@@ -15,6 +15,7 @@ use crate::shard::keyspace::partition::Partition;
 use crate::shard::keyspace::program::{Portion, Step, Work};
 use crate::shard::keyspace::run::{Attempt, Hindrance, is_nothing, storage_error};
 use crate::wire::resp::{Answer, OwnedArgs};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -130,6 +131,13 @@ impl Shard {
         waiter: &Waiter,
         attempt: &Attempt,
     ) -> Result<bool, Hindrance> {
+        let changes = self.redis.waiters.of(database.volume).changes.get();
+        if waiter.empty_at.get() == Some(changes) {
+            return Ok(false);
+        }
+        if waiter.is_long.get() {
+            return Err(Hindrance::Long);
+        }
         let (mut out, is_resp3) = (Vec::new(), waiter.client.about.borrow().is_resp3);
         let steps = [Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }];
         // It is this client that reads and writes, not the one whose write brought something. What it is told of follows its answer.
@@ -141,7 +149,9 @@ impl Shard {
             let (receipt, mut pushed) = waiter.client.end_answer();
             waiter.client.give(receipt, &mut pushed);
         }
+        waiter.is_long.set(matches!(ran, Err(Hindrance::Long)));
         let receipt = ran?;
+        waiter.empty_at.set(is_nothing(&out).then_some(changes));
         // Another type at this key is no reason to stop waiting, unless a group was there; at another of its keys, it is.
         let is_other_type = out.starts_with(b"-WRONGTYPE") && !matches!(wish, Wish::Group(_)) && {
             let (mut answer, mut words) = (Vec::new(), OwnedArgs::default());
@@ -162,11 +172,20 @@ impl Shard {
         let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
         let is_resp3 = waiter.client.about.borrow().is_resp3;
         waiter.client.note_doubt();
-        let done = database.run_long(program, (false, is_resp3), &|| !waiter.is_in_line.get()).await?;
+        let (lines, changes) = (self.redis.waiters.of(database.volume), Cell::new(None));
+        // Called when it has its turn.
+        let is_needless = || {
+            changes.set(Some(lines.changes.get()));
+            !waiter.is_in_line.get() || waiter.empty_at.get() == changes.get()
+        };
+        let done = database.run_long(program, (false, is_resp3), &is_needless).await?;
         match done.filter(|(_, answer)| !is_nothing(answer)) {
             Some((receipt, answer)) if waiter.is_in_line.get() => self.redis.waiters.give(database.volume, waiter, receipt, answer),
             Some((_, answer)) => put_back(database, waiter, &answer).await?,
-            None => return Ok(false),
+            None => {
+                waiter.empty_at.set(changes.get());
+                return Ok(false);
+            }
         }
         Ok(true)
     }

@@ -10,7 +10,7 @@ use crate::limits::DATABASES;
 use crate::shard::flow::receipt::Receipt;
 use crate::wire::resp::{Args, OwnedArgs};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// What a client wants of a key. Where one finds nothing, all who want the same find nothing.
@@ -22,7 +22,7 @@ pub enum Wish {
     /// Entries of a stream behind an id.
     After(Vec<u8>),
     /// Entries that a group has not been given.
-    Group(Vec<u8>),
+    Group(Rc<[u8]>),
 }
 
 impl Wish {
@@ -52,13 +52,18 @@ pub struct Waiter {
     /// Its answer, with the receipt that holds it.
     given: RefCell<Option<(Receipt, Vec<u8>)>>,
     pub woken: Signal,
+    /// Its command found nothing at this count of `Lines::changes`. It looks at all its keys, so one try is enough for all of them.
+    pub empty_at: Cell<Option<u64>>,
+    /// Its command takes more than one slice.
+    pub is_long: Cell<bool>,
 }
 
 impl Waiter {
     pub fn new(client: Rc<Client>, row: &Row, run: Command, args: OwnedArgs, wishes: Vec<(Vec<u8>, Wish)>) -> Rc<Waiter> {
         let (turn, is_in_line, is_sent_away) = (Cell::new(0), Cell::new(false), Cell::new(false));
         let (given, woken) = (RefCell::default(), Signal::default());
-        Rc::new(Waiter { client, name: row.name, run, args, wishes, turn, is_in_line, is_sent_away, given, woken })
+        let (empty_at, is_long) = (Cell::default(), Cell::default());
+        Rc::new(Waiter { client, name: row.name, run, args, wishes, turn, is_in_line, is_sent_away, given, woken, empty_at, is_long })
     }
 
     /// The receipt that holds its answer; none: it has none.
@@ -80,23 +85,25 @@ impl Waiter {
 
 /// What a waiting command wants of which keys. `args` are its words as they came, `asked` those of the form that does not wait.
 pub fn wishes_of(row: &Row, args: Args<'_>, asked: Args<'_>) -> Vec<(Vec<u8>, Wish)> {
-    let mut wishes = Vec::new();
-    let mut add = |key: &[u8], wish: Wish| {
-        if !wishes.iter().any(|(known, same)| known == key && *same == wish) {
-            wishes.push((key.to_vec(), wish));
-        }
-    };
+    let (mut wishes, mut known) = (Vec::new(), BTreeSet::new());
     if let "xread" | "xreadgroup" = row.name {
         let Ok(reading) = Reading::parse(asked) else { return wishes };
+        let group = reading.group.map(|(group, _)| Wish::Group(group.into()));
         for (key, after) in reading.keys.iter().zip(reading.ids.iter()) {
-            add(key, reading.group.map_or_else(|| Wish::After(after.to_vec()), |(group, _)| Wish::Group(group.to_vec())));
+            if known.insert((key, if group.is_some() { b"" } else { after })) {
+                wishes.push((key.to_vec(), group.clone().unwrap_or_else(|| Wish::After(after.to_vec()))));
+            }
         }
         return wishes;
     }
     let wish = if row.name.starts_with("bz") { Wish::SortedSet } else { Wish::List };
     // What is moved comes from the first key alone.
     let count = if matches!(row.name, "blmove" | "brpoplpush") { 1 } else { usize::MAX };
-    row.key_places(args).into_iter().take(count).for_each(|at| add(&args[at], wish.clone()));
+    for key in row.key_places(args).into_iter().take(count).filter_map(|at| args.get(at)) {
+        if known.insert((key, b"")) {
+            wishes.push((key.to_vec(), wish.clone()));
+        }
+    }
     wishes
 }
 
@@ -116,6 +123,8 @@ pub struct Lines {
     ready: RefCell<VecDeque<Vec<u8>>>,
     /// Somebody is being served. What that writes is looked at afterwards.
     pub is_serving: Cell<bool>,
+    /// Counts changes of keys at which somebody waits.
+    pub changes: Cell<u64>,
 }
 
 /// Those who wait at a key.
@@ -233,8 +242,9 @@ impl Lines {
     /// A key has changed. Where it holds no collection any more, only readers of a group are told: their group is gone.
     pub fn changed(&self, key: &[u8], is_collection: bool) {
         let mut keys = self.keys.borrow_mut();
-        let Some(at_key) = keys.get_mut(key).filter(|at_key| !at_key.is_ready) else { return };
-        if is_collection || at_key.has_group() {
+        let Some(at_key) = keys.get_mut(key) else { return };
+        self.changes.set(self.changes.get() + 1);
+        if !at_key.is_ready && (is_collection || at_key.has_group()) {
             at_key.is_ready = true;
             self.ready.borrow_mut().push_back(key.to_vec());
         }

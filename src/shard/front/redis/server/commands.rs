@@ -2,7 +2,7 @@
 
 use crate::command::db::{Done, SYNTAX};
 use crate::command::docs::{put_docs, tips};
-use crate::command::glob::fits;
+use crate::command::glob::{self, fits};
 use crate::command::key_groups::put_flags;
 use crate::command::table::{Row, TABLE};
 use crate::command::words::{WORDS, named, row_of, words_of};
@@ -57,6 +57,7 @@ fn filter(asked: Args<'_>) -> Result<Filter<'_>, &'static str> {
         () if asked.is(1, "module") => Ok(Box::new(|_| false)),
         () if asked.is(1, "aclcat") => Ok(Box::new(move |row| row.categories().any(|category| asked.is(2, category)))),
         () if asked.is(1, "pattern") => {
+            glob::check(&asked[2])?;
             let pattern = asked[2].to_ascii_lowercase();
             Ok(Box::new(move |row| fits(&pattern, row.name.as_bytes())))
         }

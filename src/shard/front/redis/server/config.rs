@@ -4,7 +4,7 @@
 use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
 use crate::base::record::NAMESPACE_SYSTEM;
 use crate::command::db::SYNTAX;
-use crate::command::glob::fits;
+use crate::command::glob::{self, fits};
 use crate::engine::{EngineError, KeyRef};
 use crate::shard::front::redis::settings::Source;
 use crate::shard::front::redis::words::{Pairs, Question, Word};
@@ -48,7 +48,11 @@ impl Shard {
     ) -> Result<(), EngineError> {
         let refused = match () {
             () if args.is(1, "get") => {
-                self.show_settings(args.from(2), answer);
+                // All patterns together are bounded as one is.
+                match glob::check(&args.from(2).iter().collect::<Vec<_>>().join(&b'*')) {
+                    Ok(()) => self.show_settings(args.from(2), answer),
+                    Err(why) => answer.error(why),
+                }
                 return Ok(());
             }
             () if args.is(1, "set") && args.len().is_multiple_of(2) => {

@@ -1,7 +1,7 @@
 //! DEBUG: what test suites of clients use, and what harms nobody.
 
 use crate::command::db::Done;
-use crate::command::glob::fits;
+use crate::command::glob::{self, fits};
 use crate::wire::number::parse_i64;
 use crate::wire::resp::{Answer, Args};
 
@@ -40,6 +40,7 @@ pub fn at_once(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
         4 if args.is(1, "stringmatch-len") => {
             let letters = parse_i64(&args[2]).filter(|letters| (0..=LETTERS_MAX).contains(letters));
             let letters = letters.ok_or("ERR value is not an integer or out of range")?;
+            glob::check(&args[3])?;
             answer.int(i64::from(fits(&args[3], &vec![b'a'; letters as usize])));
         }
         3 if args.is(1, "protocol") => protocol(args, answer)?,

@@ -8,6 +8,10 @@ use crate::shard::front::redis::client::{Keeps, Mode, Topic};
 use crate::shard::front::redis::words::Question;
 use crate::wire::resp::Args;
 
+/// Of one client. They are compared with each other, and with every key that is written.
+const PREFIXES_MAX: usize = 1024;
+const PREFIXES_BYTES_MAX: usize = 128 * 1024;
+
 /// What CLIENT TRACKING asks for.
 #[derive(Debug, Default)]
 struct TrackingOptions {
@@ -68,6 +72,10 @@ impl TrackingOptions {
             return fail(&format!("You can't switch OPTIN/OPTOUT mode {again}"));
         }
         let mut prefixes = old.map(|old| old.prefixes.clone()).unwrap_or_default();
+        let bytes: usize = prefixes.iter().chain(&self.prefixes).map(Vec::len).sum();
+        if prefixes.len() + self.prefixes.len() > PREFIXES_MAX || bytes > PREFIXES_BYTES_MAX {
+            return fail(&format!("a client may have {PREFIXES_MAX} prefixes, of {PREFIXES_BYTES_MAX} bytes together"));
+        }
         let overlap = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
         for (at, prefix) in self.prefixes.iter().enumerate() {
             let shown = prefix.escape_ascii();

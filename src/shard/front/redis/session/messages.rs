@@ -2,9 +2,13 @@
 
 use super::Session;
 use crate::command::db::Done;
+use crate::command::glob;
 use crate::shard::front::redis::client::Topic;
 use crate::shard::front::redis::words::Question;
 use crate::wire::resp::Args;
+
+/// A command with more names lets other clients go on in between.
+const NAMES_AT_ONCE: usize = 1024;
 
 impl Session {
     /// The answer is whole, or the client waits: messages that came meanwhile follow.
@@ -20,11 +24,17 @@ impl Session {
 
     pub(super) async fn subscribe(&mut self, args: Args<'_>, kind: Topic) {
         let (shard, client) = (self.shard.clone(), self.client.clone());
+        if let Err(why) = args.from(1).iter().filter(|_| kind == Topic::Pattern).try_for_each(glob::check) {
+            return self.answer().error(why);
+        }
         client.answers_by_push.set(true);
         for name in args.from(1).iter() {
             client.about.borrow_mut().names(kind).insert(name.to_vec());
             shard.redis.channels.listen_to(&client, kind, name);
             self.tell_count(kind.word(false), Some(name), kind);
+            if shard.io.slice_is_over() && args.len() > NAMES_AT_ONCE {
+                shard.io.yield_now().await;
+            }
         }
         self.be_known().await;
     }
@@ -37,7 +47,7 @@ impl Session {
     pub(super) fn unsubscribe(&mut self, args: Args<'_>, kind: Topic) {
         let (shard, client) = (self.shard.clone(), self.client.clone());
         client.answers_by_push.set(true);
-        let all = client.about.borrow_mut().names(kind).clone();
+        let all = if args.len() == 1 { client.about.borrow_mut().names(kind).clone() } else { Default::default() };
         let named: Vec<Vec<u8>> = args.from(1).iter().map(<[u8]>::to_vec).collect();
         let names: Vec<Option<Vec<u8>>> = match (named.is_empty(), all.is_empty()) {
             (false, _) => named.into_iter().map(Some).collect(),
@@ -79,6 +89,7 @@ impl Session {
         let kind = if args.is(1, "shardchannels") || args.is(1, "shardnumsub") { Topic::Shard } else { Topic::Channel };
         let mut answer = self.answer();
         if (args.is(1, "channels") || args.is(1, "shardchannels")) && args.len() <= 3 {
+            args.get(2).map_or(Ok(()), glob::check)?;
             let active = channels.active_as(kind, args.get(2));
             answer.array(active.len());
             active.keys().for_each(|name| answer.bulk(name));
