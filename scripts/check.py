@@ -29,6 +29,7 @@ BUILT = ["--locked", "--workspace", "--features", "ringkv/tokio"]
 BUILD_LINTS = os.environ.get("RUSTC_WORKSPACE_WRAPPER", "").endswith("/.ci/rustc")
 # Python scripts that are typed throughout; the others are older.
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
+TYPED += ["scripts/redis_shapes.py"]
 TYPED += [f"scripts/{name}.py" for name in ["failover_programs", "failover_redis", "failover_slots", "histories", "history_check"]]
 # Steps that run at once beside those that wait.
 AT_ONCE = (os.cpu_count() or 1) + 2

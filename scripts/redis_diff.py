@@ -212,8 +212,6 @@ RULES = [
     Rule("SRANDMEMBER HRANDFIELD ZRANDMEMBER RANDOMKEY", drawn, "drawn at random: as many elements, and only some that exist"),
 ]
 COMPARE = {name.encode(): rule.compare for rule in RULES for name in rule.commands.split()}
-# Redis 7.0 reads their ranges only where there is a key, 7.4 and ringkv always.
-READ_LATE = {b"BITPOS", b"BITCOUNT"}
 # Redis 7.4 words some of their errors anew, and ringkv does as 7.4 does.
 WORDED_ANEW = set(b"BITFIELD BITFIELD_RO HSCAN XADD XAUTOCLAIM XCLAIM XGROUP XINFO XREAD XREADGROUP XSETID XTRIM ZRANK ZREVRANK".split())
 # Where the cursor stands in the commands that walk.
@@ -343,8 +341,10 @@ class Difference:
     ringkv: Answer
 
     @property
-    def is_rounding(self) -> bool:
-        """Redis rounds sums to 64 bits, ringkv adds exactly. The key then holds two values, so nobody goes on with it."""
+    def is_known(self) -> bool:
+        """The key holds two values now, so nobody goes on with it. Redis rounds sums to 64 bits, for one, and ringkv adds exactly."""
+        if self.redis.raw == self.ringkv.raw and leaves_other_data(self.command, self.redis):
+            return True
         return name_of(self.command) in (b"INCRBYFLOAT", b"HINCRBYFLOAT") and same_number(self.redis, self.ringkv)
 
 
@@ -371,7 +371,7 @@ class Pair:
             for offset, (command, redis, ringkv) in enumerate(zip(batch, *self.ask(batch))):
                 waiting: list[Command] = self.waiting or []
                 if difference := self.compare(number + offset, command, redis, ringkv):
-                    if not difference.is_rounding:
+                    if not difference.is_known:
                         yield difference
                     self.realign([*batch, *waiting], difference)
                     break
@@ -399,9 +399,11 @@ class Pair:
             self.waiting = None
         if name == b"EXEC" and waiting and redis.header == ringkv.header and len(redis.parts) == len(waiting):
             for inner, one, other in zip(waiting, redis.parts, ringkv.parts):
-                if not alike(inner, one, other):
+                if not alike(inner, one, other) or leaves_other_data(inner, one):
                     return Difference(number, inner, one, other)
             return None
+        if waiting is None and leaves_other_data(command, redis):
+            return Difference(number, command, redis, ringkv)
         if alike(command, redis, ringkv) and (waiting is not None or self.exists(command, ringkv)):
             return None
         return Difference(number, command, redis, ringkv)
@@ -452,10 +454,41 @@ class Pair:
         yield from islice((Difference(0, *row) for row in rows if not alike(*row)), 1)
 
 
+class Exemption(NamedTuple):
+    """Two answers that differ for a known reason."""
+
+    commands: str
+    applies: Callable[[Command, Answer, Answer], bool]
+    reason: str
+
+
+def has_only_a_new_error(command: Command, redis: Answer, ringkv: Answer) -> bool:
+    return ringkv.raw.startswith(b"-ERR") and (not redis.is_error or redis.raw.startswith(b"-WRONGTYPE"))
+
+
+EXEMPTIONS = [
+    Exemption("BITPOS BITCOUNT", has_only_a_new_error, "Redis 7.0 reads a range only where there is a string, 7.4 always"),
+    Exemption("XREAD", lambda command, redis, _: b"+" in command and b"Invalid stream ID" in redis.raw, "`+` is an id from Redis 7.4 on"),
+    Exemption("LPOS", lambda command, _, ringkv: b"-%d" % 2**63 in command and b"out of range" in ringkv.raw, "Redis 7.2 refuses that rank"),
+    Exemption("SET2 GETT", lambda _, redis, ringkv: redis.raw[:50] == ringkv.raw[:50], "long or binary words are shown in another way"),
+    Exemption("LCS", lambda _, __, ringkv: b"Insufficient memory" in ringkv.raw, "ringkv has 64 MiB for the table, Redis 512"),
+]
+
+
+def leaves_other_data(command: Command, answer: Answer) -> bool:
+    """Both servers give this answer, and their keys differ afterwards: see "What differs" in docs/redis.md."""
+    name = name_of(command)
+    if name == b"RESTORE":
+        # In Redis, the deadline overflows into the past.
+        return not answer.is_error and len(command[2]) == len(b"%d" % 2**63)
+    # Redis keeps what it has added before it finds the damage.
+    return name in (b"PFADD", b"PFMERGE") and answer.raw.startswith(b"-INVALIDOBJ")
+
+
 def alike(command: Command, redis: Answer, ringkv: Answer) -> bool:
     if redis.raw == ringkv.raw:
         return True
-    if ringkv.is_error and not redis.is_error and name_of(command) in READ_LATE:
+    if any(name_of(command) in rule.commands.encode().split() and rule.applies(command, redis, ringkv) for rule in EXEMPTIONS):
         return True
     if ringkv.is_error and redis.is_error and name_of(command) in WORDED_ANEW:
         return ringkv.raw.split()[0] == redis.raw.split()[0]
@@ -480,9 +513,10 @@ def batches(steps: Sequence[Step]) -> Iterator[list[Command]]:
 
 
 def typed(command: Command) -> str:
-    """The command as redis-cli takes it."""
+    """The command as redis-cli takes it, but for long runs of one byte."""
     words = []
-    for word in command:
+    for whole in command:
+        word = re.sub(rb"(?s)(.)\1{40,}", lambda run: b"<%d times %s>" % (len(run[0]), run[1]), whole)
         if re.fullmatch(rb"[\w.:+*?()[-]+", word):
             words.append(word.decode())
         else:
@@ -657,6 +691,7 @@ def groups_of(text: str) -> list[str]:
 
 def read_options() -> argparse.Namespace:
     rules = "\n".join(f"  {rule.commands}: {rule.reason}" for rule in RULES)
+    rules += "".join(f"\n  {rule.commands}: {rule.reason}" for rule in EXEMPTIONS)
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=f"not compared to the byte:\n{rules}", formatter_class=argparse.RawDescriptionHelpFormatter
     )

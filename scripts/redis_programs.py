@@ -11,6 +11,8 @@ A line of COMMANDS is written like the syntax in a command's manual page:
 
 A number in front says how often the line comes up, compared with the others of its group.
 
+Every second seed gives its words and collections a shape: see scripts/redis_shapes.py.
+
 Nothing depends on the clock to within a second: a deadline is long past, at least 100 s ahead, or in the year 2100.
 """
 
@@ -20,6 +22,8 @@ import random
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+
+from redis_shapes import BALLAST, KEY_BYTES_MAX, Shape
 
 Command = tuple[bytes, ...]
 
@@ -295,6 +299,8 @@ ENDINGS = """
 NOT_IN_TRANSACTIONS = {b"SCAN", b"HSCAN", b"SSCAN", b"ZSCAN", b"DBSIZE", b"MOVE"}
 # With a word less it would take a random element, and the two servers would differ from then on.
 KEEP_WORDS = {b"SPOP"}
+# With a word more, Redis 7.0 does not queue them, and 7.2 does.
+NEWER_ARITY = {b"ZRANK", b"ZREVRANK"}
 
 PREFIXES = dict(zip(COMMANDS, ["string", "bit", "key", "hash", "set", "zset", "list", "stream", "geo", "pf", "tx"]))
 KEYS = {group: [f"{prefix}{number}".encode() for number in range(1, 8)] for group, prefix in PREFIXES.items()}
@@ -302,7 +308,9 @@ KEYS["strings"].insert(2, b"")
 KEYS["keys"].insert(2, b"\x00key\r\n\xff")
 # Ranges by name mean something only where all scores are equal: no other command writes to these.
 LEX_KEYS = [b"lex1", b"lex2", b"lex3"]
-ALL_KEYS = [*(key for keys in KEYS.values() for key in keys), *LEX_KEYS]
+# In some shapes, one of these stands in the place of a group's second key.
+LONG_KEYS = {group: keys[1].rjust(KEY_BYTES_MAX, b"k") for group, keys in KEYS.items()}
+ALL_KEYS = [*(key for keys in KEYS.values() for key in keys), *LEX_KEYS, *LONG_KEYS.values()]
 
 EDGES = [b"9223372036854775807", b"-9223372036854775808", b"9223372036854775806", b"9223372036854775808", b"-9223372036854775809"]
 ODD_INTEGERS = [*EDGES, b"", b"abc", b" 12", b"1.5", b"+1", b"-0", b"007"]
@@ -375,7 +383,8 @@ class Part:
 
 
 TOKENS = re.compile(r"\]\*|\)\+|[][()|]|[^][()|\s]+")
-ENDS = {")": (1, 1), ")+": (1, 6), "]": (0, 1), "]*": (0, 3)}
+MANY = 6
+ENDS = {")": (1, 1), ")+": (1, MANY), "]": (0, 1), "]*": (0, 3)}
 
 
 def parse(tokens: Iterator[str]) -> Part:
@@ -418,6 +427,7 @@ class Writer:
         self.keys = self.random.choice([3, 5, 8])
         # The group of the command, and of most keys that may be of any type.
         self.group = self.any_group = self.groups[0]
+        self.shape = Shape(seed) if seed % 2 == 0 else None
         self.in_transaction = False
         self.ttls: set[int] = set()
         # How many keys the command names, for as many weights.
@@ -441,16 +451,16 @@ class Writer:
         name = words[0].upper()
         if self.in_transaction and (name in NOT_IN_TRANSACTIONS or (name == b"COPY" and len(words) > 4)):
             return self.command()
-        if name == b"WATCH" and not {*words}.isdisjoint(KEYS["streams"]):
+        if name == b"WATCH" and not {*words}.isdisjoint([*KEYS["streams"], LONG_KEYS["streams"]]):
             # Redis does not count what readers of a group do as a change.
             return self.command()
         if self.in_transaction and name == b"MULTI" and lines is not ENDING:
             return self.command()
-        if name not in KEEP_WORDS and self.chance(0.025):
-            return self.misshapen(words)
-        if name in (b"MULTI", b"EXEC", b"DISCARD"):
+        keeps_words = name in KEEP_WORDS or (self.in_transaction and name in NEWER_ARITY)
+        command = self.misshapen(words) if not keeps_words and self.chance(0.025) else tuple(words)
+        if name == b"EXEC" or (name in (b"MULTI", b"DISCARD") and len(command) == 1):
             self.in_transaction = name == b"MULTI"
-        return tuple(words)
+        return command
 
     def misshapen(self, words: list[bytes]) -> Command:
         """The same with a word less, a word more, or the name alone."""
@@ -463,7 +473,10 @@ class Writer:
 
     def written(self, part: Part) -> list[bytes]:
         words: list[bytes] = []
-        for _ in range(self.few(part.least, part.most)):
+        count = self.few(part.least, part.most)
+        if self.shape and part.most == MANY and "<member>" in part.choices[0]:
+            count = self.shape.repeats(count)
+        for _ in range(count):
             for item in self.random.choice(part.choices):
                 if isinstance(item, Part):
                     words += self.written(item)
@@ -498,12 +511,14 @@ class Writer:
             case "ttl" | "ttl_ms":
                 return [self.ttl(1 if kind == "ttl" else 1000)]
         usual, odd = WORDS[kind]
-        return [self.random.choice(odd if self.chance(0.1) else usual)]
+        word = self.random.choice(odd if self.chance(0.1) else usual)
+        return [self.shape.shaped(kind, word) if self.shape else word]
 
     def key(self, group: str) -> bytes:
         """One of the group's keys, rather one of the first."""
         keys = KEYS[group][: self.keys]
-        return keys[self.few(0, len(keys) - 1)]
+        at = self.few(0, len(keys) - 1)
+        return LONG_KEYS[group] if at == 1 and self.shape and self.shape.has_long_keys else keys[at]
 
     def counted_keys(self) -> list[bytes]:
         """Some keys behind their number, which is wrong now and then."""
@@ -528,6 +543,9 @@ def program(seed: int, groups: list[str]) -> Iterator[Step]:
     """The commands of a seed, without end; some come in pipelines of up to ten."""
     writer, left = Writer(seed, groups), 0
     while True:
+        if writer.shape and not writer.in_transaction and writer.chance(0.01) and writer.shape.takes_ballast():
+            writer.in_transaction = True
+            yield from (Step(words, joined=False) for words in [(b"MULTI",), *BALLAST])
         yield Step(writer.command(), joined=left > 0)
         if left > 0:
             left -= 1

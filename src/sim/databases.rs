@@ -11,10 +11,13 @@ use crate::io::sim::{CrashSite, World};
 use crate::io::wakers::Wakers;
 use crate::io::{Class, Io, Socket, SocketAddr, within};
 use crate::wire::resp::Answer;
+use shapes::Shape;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
+
+pub mod shapes;
 
 pub const REDIS_PORT: u16 = 7379;
 const LIVES: u64 = 4;
@@ -245,18 +248,22 @@ struct Shared {
 }
 
 /// Changes values, one step after the other, until the connection ends.
-async fn work(io: Io, address: SocketAddr, shared: Rc<Shared>, mut prng: Prng) {
+async fn work(io: Io, address: SocketAddr, shared: Rc<Shared>, mut prng: Prng, shape: Shape) {
     if let Some(talk) = Talk::open(&io, address).await {
         loop {
             let commands = if prng.one_in(5) { prng.between(2, 6) } else { 1 };
             let mut draw_next = || {
                 shared.serial.set(shared.serial.get() + 1);
-                draw(&mut prng, shared.serial.get())
+                shape.apply(draw(&mut prng, shared.serial.get()))
             };
             let step: Step = (0..commands).map(|_| draw_next()).collect();
             *shared.doubt.borrow_mut() = Some(step.clone());
             let mut sent = step.clone();
-            if step.len() > 1 {
+            let is_large = shape.is_large(shared.serial.get());
+            if is_large {
+                sent.push(Shape::ballast());
+            }
+            if sent.len() > 1 {
                 sent.insert(0, vec!["multi".to_owned()]);
                 sent.push(vec!["exec".to_owned()]);
             }
@@ -266,6 +273,12 @@ async fn work(io: Io, address: SocketAddr, shared: Rc<Shared>, mut prng: Prng) {
             shared.doubt.take();
             step.iter().for_each(|words| apply(&mut shared.model.borrow_mut(), words));
             shared.answered.set(shared.answered.get() + step.len() as u64);
+            if shape.is_checked(shared.serial.get()) {
+                let ask = async |line: &str| talk.ask(&lines(&[line])).await.and_then(|mut answers| answers.pop()).ok_or_else(String::new);
+                if read_model(ask).await.is_ok_and(|found| found != *shared.model.borrow()) {
+                    shared.torn.replace(Some(format!("after command {}, the node shows other values than it took", shared.serial.get())));
+                }
+            }
         }
     }
     shared.is_over.set(true);
@@ -405,13 +418,13 @@ async fn expire_large(io: Io, address: SocketAddr) -> Result<(), String> {
 /// Runs the seed's databases; what went wrong is among the outcome's failures.
 pub fn run(setup: &Setup) -> Outcome {
     let mut run = Run::with_databases(setup);
-    if let Err(why) = live(&mut run) {
+    if let Err(why) = live(&mut run, Shape::of(setup.seed)) {
         run.fail(format!("databases: {why}"));
     }
     run.finish()
 }
 
-fn live(run: &mut Run) -> Result<(), String> {
+fn live(run: &mut Run, shape: Shape) -> Result<(), String> {
     let (shared, address) = (Rc::new(Shared::default()), SocketAddr::new(World::ip(run.node), REDIS_PORT));
     for life in 0..LIVES {
         run.draw_cores();
@@ -443,7 +456,7 @@ fn live(run: &mut Run) -> Result<(), String> {
         shared.is_over.set(false);
         let client = run.world.add_machine(crate::io::sim::Faults::default());
         let io = run.world.spawn_core(client, 0, &Wakers::new(1));
-        drop(io.spawn(Class::Foreground, work(io.clone(), address, shared.clone(), run.prng.fork())));
+        drop(io.spawn(Class::Foreground, work(io.clone(), address, shared.clone(), run.prng.fork(), shape)));
         for _ in 0..2 {
             drop(io.spawn(Class::Foreground, transact(io.clone(), address, shared.clone(), run.prng.fork())));
         }

@@ -16,6 +16,7 @@ use crate::io::sim::World;
 use crate::io::{Class, Task};
 use crate::shard::common::gateway::Gateway;
 use crate::shard::common::upstream::{Event, Upstream};
+use crate::sim::databases::shapes::Shape;
 use crate::sim::databases::{Model, apply, draw, encoded, lines, read_model, strings};
 use crate::wire::relay::{Introduction, SessionState};
 use std::cell::{Cell, RefCell};
@@ -32,6 +33,7 @@ pub const WRITES_BEFORE_SWITCH: usize = 100;
 /// What happened, and what clients saw.
 pub struct History {
     pub world: World,
+    shape: Shape,
     pub timeline: RefCell<Vec<String>>,
     pub failures: RefCell<Vec<String>>,
     pub commands: Cell<u64>,
@@ -66,9 +68,9 @@ pub struct Outage {
 }
 
 impl History {
-    pub fn new(world: &World) -> History {
+    pub fn new(world: &World, seed: u64) -> History {
         let (timeline, failures, commands, writes, repeated, unknown, is_over, known) = Default::default();
-        History { world: world.clone(), timeline, failures, commands, writes, repeated, unknown, is_over, known }
+        History { world: world.clone(), shape: Shape::of(seed), timeline, failures, commands, writes, repeated, unknown, is_over, known }
     }
 
     pub fn note(&self, what: &str) {
@@ -245,7 +247,7 @@ impl Talker {
         let mut serial = 0;
         while self.goes_on(60).await {
             let (count, mut after) = (self.prng.between(1, 4), self.history.known.borrow().model.clone());
-            let mut step: Vec<_> = (1..=count).map(|at| draw(&mut self.prng, serial + at)).collect();
+            let mut step: Vec<_> = (1..=count).map(|at| self.history.shape.apply(draw(&mut self.prng, serial + at))).collect();
             step.iter().for_each(|words| apply(&mut after, words));
             serial += count;
             if self.prng.one_in(300) {
