@@ -5,7 +5,8 @@
 #                                  against Redis with two replicas), overwrite (some 20 minutes), share (40M keys, 60 GB of
 #                                  disk, some 25 minutes), knobs (what the flags of tuning.md give), redis (what Redis programs
 #                                  get, some 15 minutes), larger (its last part: collections of four times the memory, beside
-#                                  Kvrocks), strict (the databases of three nodes), tls and conflicts (CRDTs and siblings)
+#                                  Kvrocks), growing (resident memory while each type grows), strict (the databases of three
+#                                  nodes), tls and conflicts (CRDTs and siblings)
 #
 # Peers are Debian's packages redis-server, memcached, rocksdb-tools and fio, and kvrocks (from conda-forge, say). A row whose peer is
 # missing says so. Writes

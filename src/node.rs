@@ -6,6 +6,7 @@ mod figures;
 mod folder;
 #[cfg(test)]
 mod refusals_tests;
+mod resident;
 mod security;
 mod service;
 
@@ -31,6 +32,7 @@ use crate::shard::start;
 use cluster::Membership;
 use databases::DatabasesThread;
 use figures::Figures;
+use resident::Resident;
 use service::Service;
 use std::cell::OnceCell;
 use std::io::ErrorKind;
@@ -344,9 +346,10 @@ fn watch(
             (0..cores).for_each(|core| node.wakers.wake_from_outside(core));
         }
     };
-    let mut is_full = false;
+    let (mut is_full, mut resident) = (false, Resident::new(node.config.memory_bytes));
     while ended < cores {
         guard.turn(host::mono(), warn);
+        resident.turn(host::mono());
         service.turn(host::mono(), || plan.board.beats(cores));
         node.figures.get().iter().for_each(|figures| figures.turn(host::mono()));
         if std::mem::replace(&mut is_full, plan.board.is_full()) != is_full {

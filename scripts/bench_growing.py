@@ -1,0 +1,66 @@
+"""The row `growing` of scripts/bench.sh: one key of each type grows to ten times a node's memory, and resident memory is watched.
+
+tuning.md promises that it stays within `--memory` plus 64 MiB. Each type gets a new node. The first elements are short and come one by
+one, so that what is kept for each element counts; a sorted set gets its order in memory then, and outgrows that. The others are long.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+import time
+from pathlib import Path
+
+from bench_redis import SECONDS_MAX, Server, answered, bench
+from measure import Node, bounded, say, scaled
+
+MEMORY_MIB = 64
+SLACK_MIB = 64
+SHORT = scaled(600_000, 10_000)
+LONG_BYTES = 2_000
+LONG = scaled(10 * MEMORY_MIB * 2**20 // LONG_BYTES, 1_000)
+AT_ONCE = 200
+# So many different numbers that hardly any is drawn twice.
+NUMBERS = 2_000_000_000
+# The command's first words, and those of each element. `#` stands for a number, `@` for a number with padding.
+TYPES = {
+    "strings": ("mset", "key:# @"),
+    "list": ("rpush key", "@"),
+    "set": ("sadd key", "@"),
+    "hash": ("hset key", "# @"),
+    "hash with deadlines": ("hsetex key ex 100000 fields 1", "# @"),
+    "sorted set": ("zadd key", "# @"),
+    "stream": ("xadd key *", "field @"),
+}
+# These take one element a command.
+SINGLE = ("hsetex", "xadd")
+
+
+def add_long(port: int, front: str, element: str) -> None:
+    with socket.create_connection(("127.0.0.1", port), SECONDS_MAX) as link:
+        for first in range(0, LONG, AT_ONCE):
+            numbers = [str(at * 7_919_993 % NUMBERS) for at in range(first, first + AT_ONCE)]
+            elements = [element.replace("#", number).replace("@", number.ljust(LONG_BYTES, "x")).split() for number in numbers]
+            groups = elements if front.startswith(SINGLE) else [[word for words in elements for word in words]]
+            commands = [*(front.split() + words for words in groups), ["echo", "end"]]
+            link.sendall("".join(f"*{len(words)}\r\n" + "".join(f"${len(w)}\r\n{w}\r\n" for w in words) for words in commands).encode())
+            answered(link, b"end\r\n")
+
+
+def peak_mib(pid: int) -> float:
+    found = re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
+    assert found
+    return int(found[1]) / 1024
+
+
+def growing() -> None:
+    for name, (front, element) in TYPES.items():
+        node = Node("bench-redis", "--memory", f"{MEMORY_MIB}MiB", "--redis-port", "0", "--redis-durability", "interval", fresh=True)
+        began = time.monotonic()
+        short = f"{front} {re.sub('[#@]', '__rand_int__', element)}"
+        bench(Server("ringkv", node.redis_port, node.cpu_seconds), short, 16, SHORT, NUMBERS)
+        add_long(node.redis_port, front, element)
+        peak = peak_mib(node.pid)
+        say(f"             {name}: {time.monotonic() - began:.0f} s")
+        bounded("growing", f"{name} of 10 × {MEMORY_MIB} MiB: highest resident memory", peak, high=MEMORY_MIB + SLACK_MIB, unit=" MiB", digits=0)
+        node.stop()
