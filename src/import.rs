@@ -2,8 +2,8 @@
 //!
 //! It reads with ordinary commands. Keys of about a megabyte and less are read whole, many in one transaction, so that value and deadline
 //! belong together, and each is written in one step (`plan`). Larger collections, and streams, are read page by page (`large`, `streams`)
-//! into a temporary key of the node, which takes the real name when it is complete. So neither server is busy for long with one key, memory
-//! holds a few megabytes, and clients of the node never see a part of a value.
+//! into a temporary key of the node, as the pieces that a restore uses, too. That key takes the real name when it is complete. So neither
+//! server is busy for long with one key, memory holds a few megabytes, and clients of the node never see a part of a value.
 //!
 //! A key that the node already has is compared first, and written only if it differs.
 
@@ -18,6 +18,7 @@ mod streams;
 mod tally;
 
 use crate::client::secure::TlsFiles;
+use crate::command::migrate::piece::Progress;
 use crate::config::{ImportRun, exit};
 use crate::io::dial::IsOver;
 use crate::io::host;
@@ -122,6 +123,7 @@ fn copy(source: &Source, node: &Server, deletes: bool, tally: &mut Tally) -> Res
         node: Link::connect(node, is_over.clone()).map_err(|why| format!("the node: {why}"))?,
         temporary: format!("{TEMPORARY}{:016x}", host::random_u64()).into_bytes(),
         is_temporary_there: false,
+        progress: Progress::default(),
         tells_deadlines: true,
         knows_field_times: false,
         has_field_times: false,
@@ -176,6 +178,8 @@ struct Import<'a> {
     /// The name under which a large collection grows.
     temporary: Vec<u8>,
     is_temporary_there: bool,
+    /// What was sent to the temporary key.
+    progress: Progress,
     /// The source knows PEXPIRETIME.
     tells_deadlines: bool,
     /// The source knows HPEXPIRETIME.

@@ -1,6 +1,6 @@
 //! The process: reads the command line and goes where it says.
 
-use ringkv::backup;
+use ringkv::backup::{self, Extras};
 use ringkv::base::credential;
 use ringkv::base::drill;
 use ringkv::client::ClientConfig;
@@ -39,8 +39,10 @@ fn run() -> i32 {
         }
         Ok(Command::Serve(config)) => serve(&config),
         Ok(Command::Client(client)) => shell(&client),
-        Ok(Command::Backup { file, target }) => backup(&file, &target),
-        Ok(Command::Restore { file, target }) => restore(&file, &target),
+        Ok(Command::Backup { file, no_users, no_settings, target }) => {
+            backup(&file, Extras { users: !no_users, settings: !no_settings }, &target)
+        }
+        Ok(Command::Restore { file, users, settings, target }) => restore(&file, Extras { users, settings }, &target),
         Ok(Command::Import(run)) => import(&run),
         Ok(Command::Probe(dir)) => ringkv::probe::run(dir.as_deref(), &print),
         Ok(Command::Verify(dir)) => ringkv::verify::run(&dir, &print, &complain),
@@ -146,44 +148,65 @@ fn whole(target: &config::Whole) -> Result<ClientConfig, i32> {
     Ok(ringkv::shell::with_access(config, &target.access))
 }
 
-fn backup(file: &Path, target: &config::Whole) -> i32 {
+fn backup(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
     let config = match whole(target) {
         Ok(config) => config,
         Err(code) => return code,
     };
-    let mut is_whole = true;
+    let mut missed = 0_u64;
     let mut leave_out = |why: String| {
-        is_whole = false;
+        missed += 1;
         complain(&why);
     };
     let saved = if file == Path::new("-") {
-        backup::save(&config, &host::wall_ms, &mut std::io::stdout().lock(), &mut leave_out)
+        backup::save_with(&config, extras, &host::wall_ms, &mut std::io::stdout().lock(), &mut leave_out)
     } else {
         let cannot = |error| format!("the backup cannot be written: {}", explain_at(file, error));
         Draft::create(file).map_err(cannot).and_then(|mut draft| {
-            let saved = backup::save(&config, &host::wall_ms, &mut draft, &mut leave_out)?;
+            let saved = backup::save_with(&config, extras, &host::wall_ms, &mut draft, &mut leave_out)?;
             draft.finish().map_err(cannot).map(|()| saved)
         })
     };
-    let code = tell(saved.map(|saved| format!("saved {} keys of {}, {} bytes", saved.keys, places(&saved), saved.bytes)));
-    if !is_whole {
-        complain("`ringkv snapshot` has what is left out");
-    }
-    code
+    tell(saved.and_then(|saved| {
+        let said = format!("saved {} keys of {}, {} bytes{}", saved.keys, places(&saved), saved.bytes, beside_keys(&saved));
+        if missed == 0 { Ok(said) } else { Err(format!("{said}; the backup is incomplete, and lacks the {missed} things named above")) }
+    }))
 }
 
-fn restore(file: &Path, target: &config::Whole) -> i32 {
+fn restore(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
     let config = match whole(target) {
         Ok(config) => config,
         Err(code) => return code,
     };
+    let mut missed = 0_u64;
+    let mut fail = |why: String| {
+        missed += 1;
+        complain(&why);
+    };
     let restored = if file == Path::new("-") {
-        backup::restore(&config, &host::wall_ms, &mut std::io::stdin().lock())
+        backup::restore(&config, extras, &host::wall_ms, &mut std::io::stdin().lock(), &mut fail)
     } else {
         let opened = read_through(file).map_err(|error| format!("the backup cannot be read: {}", explain_at(file, error)));
-        opened.and_then(|mut opened| backup::restore(&config, &host::wall_ms, &mut opened))
+        opened.and_then(|mut opened| backup::restore(&config, extras, &host::wall_ms, &mut opened, &mut fail))
     };
-    tell(restored.map(|put| format!("restored {} keys of {}; {} had expired", put.keys, places(&put), put.expired)))
+    tell(restored.and_then(|put| {
+        if put.users_not_asked > 0 {
+            complain(&format!("the backup also has {} users; --users restores them", put.users_not_asked));
+        }
+        let said = format!("restored {} keys of {}; {} had expired{}", put.keys, places(&put), put.expired, beside_keys(&put));
+        if missed == 0 { Ok(said) } else { Err(format!("{said}; the restore is incomplete, and lacks the {missed} things named above")) }
+    }))
+}
+
+fn beside_keys(tally: &backup::Tally) -> String {
+    let counts = [
+        (tally.libraries, "function libraries"),
+        (tally.merge_functions, "merge functions"),
+        (tally.users, "users"),
+        (tally.settings, "settings"),
+    ];
+    let counts: Vec<String> = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")).collect();
+    if counts.is_empty() { String::new() } else { format!("; also {}", counts.join(", ")) }
 }
 
 fn places(tally: &backup::Tally) -> String {

@@ -1,13 +1,90 @@
 //! `ringkv backup` and `ringkv restore` between real nodes.
 
 mod common;
+#[path = "backup/everything.rs"]
+mod everything;
+#[path = "backup/failures.rs"]
+mod failures;
+#[path = "backup/pieces.rs"]
+mod pieces;
 
 use common::{Folder, Node, run, two_cores};
-use ringkv::client::{Argument, Client, Data, NamespaceOptions, PutOptions, TimeToLive};
+use ringkv::client::{Argument, Client, ClientError, Data, NamespaceOptions, PutOptions, TimeToLive};
 use std::time::Duration;
 
 fn word(node: &Node, word: &str, file: &str) -> common::Ended {
-    run(&[word, file, "--port", &node.native.port().to_string()])
+    word_with(node, word, file, &[])
+}
+
+fn word_with(node: &Node, word: &str, file: &str, flags: &[&str]) -> common::Ended {
+    run(&[&[word, file, "--port", &node.native.port().to_string()], flags].concat())
+}
+
+/// Keys of one database, or without a number those of the client's namespace.
+struct Keys {
+    client: Client,
+    database: Option<u8>,
+}
+
+impl Keys {
+    fn of_database(node: &Node, number: u8) -> Keys {
+        Keys { client: node.client(), database: Some(number) }
+    }
+
+    fn of_namespace(node: &Node, name: &str) -> Keys {
+        Keys { client: node.client_of(name), database: None }
+    }
+
+    fn try_call(&mut self, command: &str, words: &[&[u8]]) -> Result<Data, ClientError> {
+        let arguments: Vec<&dyn Argument> = words.iter().map(|word| word as _).collect();
+        match self.database {
+            Some(number) => self.client.database(number).call(command, &arguments),
+            None => self.client.types().call(command, &arguments),
+        }
+    }
+
+    fn call(&mut self, command: &str, words: &[&[u8]]) -> Data {
+        self.try_call(command, words).unwrap_or_else(|error| panic!("{command} {:.60}: {error}", words.concat().escape_ascii().to_string()))
+    }
+
+    /// Commands with spaces between their words, and `; ` between them. Gives the last answer.
+    fn lines(&mut self, lines: &str) -> Data {
+        let answers = lines.split("; ").map(|line| {
+            let (command, rest) = line.split_once(' ').unwrap_or((line, ""));
+            self.call(command, &rest.split_whitespace().map(str::as_bytes).collect::<Vec<_>>())
+        });
+        answers.collect::<Vec<_>>().pop().expect("one line at least")
+    }
+}
+
+fn bytes(text: &str) -> Data {
+    Data::Bytes(text.into())
+}
+
+fn array(data: Data) -> Vec<Data> {
+    let Data::Array(all) = data else { panic!("no array: {data:?}") };
+    all
+}
+
+/// A file that runs a step when a backup has written so many bytes to it.
+struct Interrupted<F> {
+    bytes: Vec<u8>,
+    after_bytes: usize,
+    step: Option<F>,
+}
+
+impl<F: FnOnce()> std::io::Write for Interrupted<F> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.bytes.extend_from_slice(bytes);
+        if let Some(step) = self.step.take_if(|_| self.bytes.len() > self.after_bytes) {
+            step();
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
 }
 
 #[test]
@@ -47,31 +124,15 @@ fn everything_of_one_node_is_restored_at_another() {
     assert_eq!(made, original);
 }
 
-/// A file, at whose beginning somebody swaps two databases.
-struct Swapping {
-    client: Option<Client>,
-}
-
-impl std::io::Write for Swapping {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        if let Some(mut client) = self.client.take() {
-            client.database(0).call("swapdb", &[&"0", &"1"]).expect("they are swapped");
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
 #[test]
 fn a_backup_that_would_mix_swapped_databases_says_so() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &[]);
     node.client().database(0).set(b"name", b"zero").expect("it is stored");
-    let save = |client| ringkv::backup::save(&node.config(), &|| 0, &mut Swapping { client }, &mut |_| ());
-    let refused = save(Some(node.client())).expect_err("one database would be there twice");
+    let swap = || _ = Keys::of_database(&node, 0).lines("swapdb 0 1");
+    let save =
+        |step| ringkv::backup::save(&node.config(), &|| 0, &mut Interrupted { bytes: Vec::new(), after_bytes: 0, step }, &mut |_| ());
+    let refused = save(Some(swap)).expect_err("one database would be there twice");
     assert!(refused.contains("SWAPDB"), "{refused}");
     assert_eq!(save(None).map(|tally| tally.keys), Ok(1));
 }
@@ -126,10 +187,6 @@ fn databases_of_redis_clients_are_saved_too() {
     call(3, "xadd stream 5-1 field value");
     call(3, "xgroup create stream readers 0");
     call(3, "xreadgroup group readers one streams stream >");
-    // More than can be written at once, and than a backup takes.
-    for number in 0..18 {
-        call(15, &format!("rpush long {}", "x".repeat(1_000_000) + &number.to_string()));
-    }
     // Large ones are put back in pieces.
     for (command, step) in [("rpush", 1), ("sadd", 1), ("hset", 2), ("zadd", 2)] {
         for first in (0..20_000).step_by(5_000) {
@@ -139,13 +196,13 @@ fn databases_of_redis_clients_are_saved_too() {
         call(4, &format!("pexpireat {command} 4102444800123"));
     }
     let saved = word(&from, "backup", file);
-    assert!(saved.code == 0 && saved.err.contains("long of database 15 is left out"), "{saved:?}");
-    assert!(saved.err.contains("saved 1507 keys of 1 namespaces and 4 databases"), "{saved:?}");
+    assert!(saved.code == 0 && !saved.err.contains("left out"), "{saved:?}");
+    assert!(saved.err.contains("saved 1507 keys of 1 namespaces and 3 databases"), "{saved:?}");
 
     let into = Node::start(&folder.path().join("into"), &[]);
     into.client().database(3).call("set", &[&"scores", &"of before"]).expect("it is stored");
     let restored = word(&into, "restore", file);
-    assert_eq!((restored.code, restored.err.contains("restored 1507 keys of 1 namespaces and 4 databases")), (0, true), "{restored:?}");
+    assert_eq!((restored.code, restored.err.contains("restored 1507 keys of 1 namespaces and 3 databases")), (0, true), "{restored:?}");
     let (mut client, mut original) = (into.client(), from.client());
     for words in
         [&["lrange", "rpush", "0", "-1"][..], &["smembers", "sadd"], &["hgetall", "hset"], &["zrange", "zadd", "0", "-1", "withscores"]]
@@ -169,7 +226,7 @@ fn databases_that_nobody_may_look_into_are_named_and_the_rest_is_saved() {
     let node = Node::start(&folder.data(), &["--redis-password-file", password.to_str().expect("plain names")]);
     node.client().put(b"key", b"value").expect("it is stored");
     let saved = word(&node, "backup", path.to_str().expect("plain names"));
-    assert!(saved.code == 0 && saved.err.contains("saved 1 keys of 1 namespaces,"), "{saved:?}");
+    assert!(saved.code == 1 && saved.err.contains("saved 1 keys of 1 namespaces,"), "{saved:?}");
     assert!(saved.err.contains("what Redis clients have stored is left out"), "{saved:?}");
 }
 

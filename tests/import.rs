@@ -166,6 +166,8 @@ fn fill(client: &mut Client) {
     client.type_in("xreadgroup group readers ben count 5 streams stream >");
     client.type_in("xreadgroup group readers ben streams stream 0");
     client.type_in("xack stream readers 1-1 2-1");
+    // It stays pending.
+    client.type_in("xdel stream 9-1");
     client.type_in("xgroup create stream:empty readers 0 mkstream");
 }
 

@@ -14,7 +14,7 @@ const UNKNOWN: &str = "Unknown command or category name in ACL";
 const ROLES: [(&str, &str); 3] = [
     ("admin", "allkeys allchannels +@all"),
     ("monitor", "+ping +info"),
-    ("backup", "%R~* +@read +ping +info +select +function|list +function|dump +eval_ro +save"),
+    ("backup", "%R~* +@read +ping +info +select +function|list +function|dump +eval_ro +save +acl|list +config|get"),
 ];
 
 /// Why a request is refused. Where selectors differ, the highest is told.

@@ -1,65 +1,35 @@
-//! The databases of Redis clients and strict namespaces in a backup: each key as `DUMP` writes it, with its deadline.
+//! Reads the databases of Redis clients and strict namespaces into a backup, each key as pieces that `DUMP-PIECE` gives.
 //!
-//! A node would take long over a large collection at once, and refuse some that it has given out. So those are put back in pieces, under a
-//! temporary name until they are complete. In a strict namespace another name would lie in another slot, so there they grow in place.
+//! Small keys are read many at a time. A larger key is read alone: in one step if it fits into one answer, so that it is a snapshot, and
+//! else piece by piece while others may write to it.
 
-use super::{Pace, TOGETHER_MAX, say};
-use crate::backup::file::{Row, Writer};
-use crate::client::{Answer, Argument, Client, ClientError, Data, Database};
-use crate::command::rdb::{Plain, decode};
-use crate::limits::DATABASES;
-use crate::wire::command::{Call, Command, ErrorCode};
+use super::calls::{Home, Outcome, ask, data, free_databases, is_transient, run, says};
+use super::file::{Part, Row, Writer};
+use super::{Job, Pace, cannot_write, say};
+use crate::client::{Client, ClientError, Data};
+use crate::command::migrate::dump_piece::{CHANGED, NO_CURSOR};
+use crate::command::migrate::piece;
+use crate::command::rdb::decode;
+use crate::limits::VALUE_BYTES_MAX;
+use crate::wire::command::ErrorCode;
 
-/// Value and deadline in one step, so that they belong together.
-const READ: &[u8] = b"return {redis.call('dump', KEYS[1]), redis.call('pexpiretime', KEYS[1])}";
 /// Keys of one page of a scan.
-const SCAN_KEYS: &str = "1000";
-/// A collection whose dump is longer is put back in pieces. Streams are not, so longer ones are left out.
-const WHOLE_BYTES_MAX: usize = 64 * 1024;
-const STREAM_BYTES_MAX: usize = 1024 * 1024;
-/// Of one piece, about.
-const PIECE_BYTES: usize = 256 * 1024;
-const PIECE_WORDS: usize = 1024;
-/// A collection that is being put back. It expires by itself, in case nobody completes it.
-const TEMPORARY: &[u8] = b"ringkv-restore";
-const TEMPORARY_MS: u64 = 3_600_000;
-
-/// Where keys lie.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Home {
-    Database(u8),
-    /// The client's namespace.
-    Strict,
-}
-
-impl Home {
-    fn of(self, client: &mut Client) -> Database<'_> {
-        match self {
-            Home::Database(number) => client.database(number),
-            Home::Strict => client.types(),
-        }
-    }
-}
-
-impl std::fmt::Display for Home {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Home::Database(number) => write!(f, "database {number}"),
-            Home::Strict => f.write_str("a strict namespace"),
-        }
-    }
-}
-
-fn call<'a>(home: Home, words: &[&'a [u8]]) -> Command<'a> {
-    match home {
-        Home::Database(number) => Command::Call(Call { database: number.into(), words: words.to_vec().into() }),
-        Home::Strict => Command::NamespaceCall { words: words.to_vec().into() },
-    }
-}
+const SCAN_KEYS: &[u8] = b"1000";
+/// Keys up to this size are read many at a time.
+const SMALL_BYTES: usize = 64 * 1024;
+/// Keys up to this size are read in one step. The whole answer must stay within the 16 MiB of a strict namespace.
+const SNAPSHOT_BYTES: usize = VALUE_BYTES_MAX - 64 * 1024;
+/// One piece of a larger key.
+const PIECE_BYTES: usize = 1024 * 1024;
+/// How often a key is read from its start when writers make its cursor void.
+const READS_MAX: usize = 8;
+/// For nodes without `DUMP-PIECE`: value and deadline in one step, so that they belong together.
+const DUMP_SCRIPT: &[u8] = b"return {redis.call('dump', KEYS[1]), redis.call('pexpiretime', KEYS[1])}";
+const NO_SENSE: ClientError = ClientError::Protocol("it is no piece of a key");
 
 /// How often SWAPDB has swapped databases. None: the node cannot swap any, or lets nobody look into them.
 pub(super) fn swaps(client: &mut Client) -> Result<Option<u64>, String> {
-    let Some(&number) = strict(client)?.first() else { return Ok(None) };
+    let Some(&number) = free_databases(client)?.first() else { return Ok(None) };
     match client.database(number).call("info", &[&"persistence"]) {
         Ok(Data::Bytes(text)) => {
             let text = String::from_utf8_lossy(&text);
@@ -71,55 +41,50 @@ pub(super) fn swaps(client: &mut Client) -> Result<Option<u64>, String> {
     }
 }
 
-/// The databases that hold something. `leave_out` is told if nobody may look into them.
-pub(super) fn in_use(client: &mut Client, leave_out: &mut dyn FnMut(String)) -> Result<Vec<u8>, String> {
+/// Whether an error comes from an earlier program that has no databases, or none in a cluster.
+pub(super) fn are_absent(error: &ClientError) -> bool {
+    matches!(error, ClientError::Failed { code: ErrorCode::UnknownKind, .. }) || says(error, "one of a cluster")
+}
+
+/// The databases that hold something.
+pub(super) fn in_use(job: &mut Job<'_>, client: &mut Client) -> Result<Vec<u8>, String> {
     let mut found = Vec::new();
-    for number in strict(client)? {
-        match client.database(number).call("randomkey", &[]) {
+    for number in free_databases(client)? {
+        match ask(client, &Home::Database(number), &[b"randomkey"])? {
             Ok(Data::Null) => {}
             Ok(_) => found.push(number),
-            // Earlier programs have no databases, or none in a cluster.
-            Err(ClientError::Failed { code: ErrorCode::UnknownKind, .. }) => return Ok(found),
-            Err(ClientError::Failed { message, .. }) if message.contains("one of a cluster") => return Ok(found),
-            Err(ClientError::Failed { code: ErrorCode::Unauthorized, message }) => {
-                leave_out(format!("what Redis clients have stored is left out: {message}"));
-                return Ok(found);
+            Err(error) if are_absent(&error) => break,
+            Err(error @ ClientError::Failed { code: ErrorCode::Unauthorized, .. }) => {
+                job.leave_out("what Redis clients have stored", say(error));
+                break;
             }
-            Err(error) => return Err(format!("database {number}: {error}")),
+            Err(error) => return Err(format!("database {number}: {}", say(error))),
         }
     }
     Ok(found)
 }
 
-/// Writes all keys of a database. `leave_out` is told of those that are too large for it.
-pub(super) fn save(client: &mut Client, home: Home, writer: &mut Writer<'_>, leave_out: &mut dyn FnMut(String)) -> Result<(), String> {
+/// Writes all keys of a database or a strict namespace.
+pub(super) fn save(job: &mut Job<'_>, client: &mut Client, home: &Home, writer: &mut Writer<'_>) -> Result<(), String> {
+    let mut source = Source { client, home, has_pieces: true };
     let (mut cursor, mut pace) = (b"0".to_vec(), Pace::default());
     loop {
-        let page = home.of(client).call("scan", &[&cursor, &"count", &SCAN_KEYS]).map_err(say)?;
+        let page =
+            ask(source.client, home, &[b"scan", &cursor, b"count", SCAN_KEYS])?.map_err(|error| format!("{home}: {}", say(error)))?;
         let keys;
         (cursor, keys) = scanned(page).ok_or("the node's answer to SCAN makes no sense")?;
         let mut left = &keys[..];
         while !left.is_empty() {
-            let (some, others) = left.split_at(pace.count.min(left.len()));
-            left = others;
+            let some;
+            (some, left) = left.split_at(pace.count.min(left.len()));
             let mut bytes = 0;
-            for (key, found) in some.iter().zip(values(client, home, some)) {
-                match found {
-                    Ok(Some((value, _))) if value.len() > STREAM_BYTES_MAX && matches!(decode(&value), Ok(Plain::Stream(_))) => {
-                        let key = key.escape_ascii();
-                        leave_out(format!("{key} of {home} is left out: a stream has at most {} MiB there", STREAM_BYTES_MAX >> 20));
-                    }
-                    Ok(Some((value, deadline_ms))) => {
-                        writer.key(Row { key, value: &value, deadline_ms }).map_err(super::cannot_write)?;
-                        bytes += value.len();
-                    }
-                    Ok(None) => {}
-                    Err(ClientError::Failed { code, message })
-                        if code == ErrorCode::TooLarge || message.contains("is given out at once") =>
-                    {
-                        leave_out(format!("{} of {home} is left out: {message}", key.escape_ascii()));
-                    }
-                    Err(error) => return Err(format!("{} of {home}: {error}", key.escape_ascii())),
+            for (key, first) in some.iter().zip(source.small(some)?) {
+                bytes += first.iter().flatten().map(|piece| piece.bytes.len()).sum::<usize>();
+                match source.save(key, first, writer)? {
+                    Ok(is_there) => job.tally.keys += u64::from(is_there),
+                    Err(error) if is_transient(&error) => return Err(format!("{}: {}", home.name(key), say(error))),
+                    Err(error) if says(&error, CHANGED) => job.leave_out(&home.name(key), "it changed too much each time it was read"),
+                    Err(error) => job.leave_out(&home.name(key), say(error)),
                 }
             }
             pace.saw(some.len(), bytes);
@@ -138,105 +103,133 @@ fn scanned(page: Data) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     Some((cursor, keys.into_iter().map(key).collect::<Option<_>>()?))
 }
 
-type Found = Result<Option<(Vec<u8>, u64)>, ClientError>;
-
-/// What these keys hold: values as `DUMP` writes them, and deadlines.
-fn values(client: &mut Client, home: Home, keys: &[Vec<u8>]) -> Vec<Found> {
-    let mut pipeline = client.pipeline();
-    keys.iter().for_each(|key| _ = pipeline.add(call(home, &[b"eval_ro", READ, b"1", key])));
-    let outcomes = pipeline.run();
-    let again = |client: &mut Client, key: &Vec<u8>| home.of(client).call("eval_ro", &[&READ, &"1", key]);
-    let outcomes = keys.iter().zip(outcomes).map(|(key, outcome)| match outcome {
-        Ok(Answer::Called(called)) => called.data(),
-        // Reading twice does no harm.
-        _ => again(client, key),
-    });
-    outcomes.map(|outcome| outcome.map(found)).collect()
+/// An answer to `DUMP-PIECE`.
+struct Piece {
+    next: Vec<u8>,
+    deadline_ms: u64,
+    bytes: Vec<u8>,
 }
 
-fn found(answer: Data) -> Option<(Vec<u8>, u64)> {
-    let Data::Array(parts) = answer else { return None };
+/// None: the key is gone.
+type Read = Outcome<Option<Piece>>;
+
+fn piece_of(answer: Data) -> Read {
+    let mut parts = match answer {
+        Data::Null => return Ok(None),
+        Data::Array(parts) => parts.into_iter(),
+        _ => return Err(NO_SENSE),
+    };
+    let (Some(Data::Bytes(next)), Some(Data::Number(deadline_ms))) = (parts.next(), parts.next()) else { return Err(NO_SENSE) };
+    let mut bytes = Vec::new();
+    for chunk in parts {
+        let Data::Bytes(chunk) = chunk else { return Err(NO_SENSE) };
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(Some(Piece { next, deadline_ms: u64::try_from(deadline_ms).unwrap_or(0), bytes }))
+}
+
+/// The same from the answer to `DUMP_SCRIPT`.
+fn piece_of_dump(answer: Data) -> Read {
+    let Data::Array(parts) = answer else { return Err(NO_SENSE) };
     match &parts[..] {
-        [Data::Bytes(value), Data::Number(deadline_ms)] => Some((value.clone(), u64::try_from(*deadline_ms).unwrap_or(0))),
-        // It is gone.
-        _ => None,
+        [Data::Bytes(dump), Data::Number(deadline_ms)] => {
+            let bytes = piece::of_plain(&decode(dump).map_err(|_| NO_SENSE)?);
+            Ok(Some(Piece { next: NO_CURSOR.to_vec(), deadline_ms: u64::try_from(*deadline_ms).unwrap_or(0), bytes }))
+        }
+        [Data::Error(message), ..] => Err(ClientError::Failed { code: ErrorCode::TooLarge, message: message.clone() }),
+        [Data::Null, ..] => Ok(None),
+        _ => Err(NO_SENSE),
     }
 }
 
-/// Puts keys back, over what is there.
-pub(super) fn restore(client: &mut Client, home: Home, rows: &[Row<'_>]) -> Result<(), String> {
-    let (small, large): (Vec<Row<'_>>, Vec<Row<'_>>) = rows.iter().partition(|row| row.value.len() <= WHOLE_BYTES_MAX);
-    for rows in small.chunks(TOGETHER_MAX) {
-        let deadlines: Vec<String> = rows.iter().map(|row| row.deadline_ms.to_string()).collect();
-        let mut pipeline = client.pipeline();
-        for (row, deadline) in rows.iter().zip(&deadlines) {
-            pipeline.add(call(home, &[b"restore", row.key, deadline.as_bytes(), row.value, b"replace", b"absttl"]));
+/// A database or strict namespace that is read.
+struct Source<'a> {
+    client: &'a mut Client,
+    home: &'a Home,
+    /// False: the node runs an earlier program, or the user may not run `DUMP-PIECE`. Then `DUMP` reads values of up to 16 MiB.
+    has_pieces: bool,
+}
+
+impl Source<'_> {
+    /// Reads keys together. The piece of a key that is not small is empty.
+    fn small(&mut self, keys: &[Vec<u8>]) -> Result<Vec<Read>, String> {
+        if self.has_pieces {
+            let bytes = SMALL_BYTES.to_string();
+            let calls: Vec<_> =
+                keys.iter().map(|key| self.home.call(&[b"dump-piece", key, NO_CURSOR, bytes.as_bytes(), b"whole"])).collect();
+            let outcomes = run(self.client, &calls, data)?;
+            let is_unknown = |error: &ClientError| says(error, "ERR unknown command") || says(error, "run the 'dump-piece' command");
+            if !outcomes.iter().any(|outcome| outcome.as_ref().is_err_and(is_unknown)) {
+                return Ok(outcomes.into_iter().map(|outcome| outcome.and_then(piece_of)).collect());
+            }
+            self.has_pieces = false;
         }
-        let outcomes = pipeline.run();
-        for (row, outcome) in rows.iter().zip(outcomes) {
-            let done = match outcome {
-                Ok(Answer::Called(called)) => called.data().map(drop),
-                // A second time does no harm, whatever became of the first.
-                _ => restore_whole(client, home, row),
-            };
-            done.map_err(|error| about(row, home, &error))?;
-        }
+        let calls: Vec<_> = keys.iter().map(|key| self.home.call(&[b"eval_ro", DUMP_SCRIPT, b"1", key])).collect();
+        Ok(run(self.client, &calls, data)?.into_iter().map(|outcome| outcome.and_then(piece_of_dump)).collect())
     }
-    for row in &large {
-        let done = match decode(row.value).map_err(|_| format!("{} of {home} is damaged", row.key.escape_ascii()))? {
-            Plain::String(_) | Plain::Stream(_) => restore_whole(client, home, row),
-            // Its fields get their deadlines in the same step.
-            Plain::Hash(fields) if fields.iter().any(|(.., at_ms)| *at_ms != 0) => restore_whole(client, home, row),
-            value => restore_in_pieces(client, home, row, value),
+
+    /// Writes one key. `first` is what `small` has read of it. False: the key is gone.
+    fn save(&mut self, key: &[u8], first: Read, writer: &mut Writer<'_>) -> Result<Outcome<bool>, String> {
+        match first {
+            Ok(None) => return Ok(Ok(false)),
+            Ok(Some(piece)) if !piece.bytes.is_empty() => return write(writer, key, Part::Whole, &piece).map(|()| Ok(true)),
+            Err(error) if !self.has_pieces || is_transient(&error) => return Ok(Err(error)),
+            _ => {}
+        }
+        let mut outcome = Ok(false);
+        for _ in 0..READS_MAX {
+            // A node may refuse to do so much in one step. Smaller pieces show whether there is another reason.
+            let words: [&[u8]; 5] = [b"dump-piece", key, NO_CURSOR, &SNAPSHOT_BYTES.to_string().into_bytes(), b"whole"];
+            if let Ok(Some(piece)) = ask(self.client, self.home, &words)?.and_then(piece_of)
+                && !piece.bytes.is_empty()
+            {
+                return write(writer, key, Part::Whole, &piece).map(|()| Ok(true));
+            }
+            outcome = self.save_in_pieces(key, writer)?;
+            if !outcome.as_ref().is_err_and(|error| says(error, CHANGED)) {
+                break;
+            }
+        }
+        Ok(outcome)
+    }
+
+    fn save_in_pieces(&mut self, key: &[u8], writer: &mut Writer<'_>) -> Result<Outcome<bool>, String> {
+        let (mut cursor, mut bytes_max, mut is_begun) = (NO_CURSOR.to_vec(), PIECE_BYTES, false);
+        let outcome = loop {
+            let read = ask(self.client, self.home, &[b"dump-piece", key, &cursor, bytes_max.to_string().as_bytes()])?;
+            match read.and_then(piece_of).and_then(|piece| piece.map(fit_for_file).transpose()) {
+                Ok(Some(piece)) => {
+                    let is_last = piece.next == NO_CURSOR;
+                    let part = match (is_begun, is_last) {
+                        (false, false) => Part::First,
+                        (false, true) if piece.bytes.is_empty() => break Ok(false),
+                        (false, true) => Part::Whole,
+                        (true, false) => Part::Middle,
+                        (true, true) => Part::Last,
+                    };
+                    write(writer, key, part, &piece)?;
+                    if is_last {
+                        return Ok(Ok(true));
+                    }
+                    (cursor, is_begun, bytes_max) = (piece.next, true, PIECE_BYTES.min(2 * bytes_max + 1));
+                }
+                Ok(None) => break Ok(false),
+                Err(error) if bytes_max == 0 || is_transient(&error) || says(&error, CHANGED) => break Err(error),
+                Err(_) => bytes_max /= 16,
+            }
         };
-        done.map_err(|error| about(row, home, &error))?;
-    }
-    Ok(())
-}
-
-fn about(row: &Row<'_>, home: Home, error: &ClientError) -> String {
-    format!("{} of {home}: {error}", row.key.escape_ascii())
-}
-
-fn restore_whole(client: &mut Client, home: Home, row: &Row<'_>) -> Result<(), ClientError> {
-    home.of(client).call("restore", &[&row.key, &row.deadline_ms, &row.value, &"replace", &"absttl"]).map(drop)
-}
-
-fn restore_in_pieces(client: &mut Client, home: Home, row: &Row<'_>, value: Plain) -> Result<(), ClientError> {
-    let (command, step, words): (_, _, Vec<Vec<u8>>) = match value {
-        Plain::List(values) => ("rpush", 1, values),
-        Plain::Set(members) => ("sadd", 1, members),
-        Plain::Hash(fields) => ("hset", 2, fields.into_iter().flat_map(|(field, value, _)| [field, value]).collect()),
-        Plain::SortedSet(members) => {
-            ("zadd", 2, members.into_iter().flat_map(|(member, score)| [score.to_string().into_bytes(), member]).collect())
+        if is_begun {
+            writer.piece(Part::Dropped, Row { key, value: &[], deadline_ms: 0 }).map_err(cannot_write)?;
         }
-        Plain::String(_) | Plain::Stream(_) => return restore_whole(client, home, row),
-    };
-    let mut database = home.of(client);
-    let name = if home == Home::Strict { row.key } else { TEMPORARY };
-    database.call("unlink", &[&name])?;
-    let mut rest = &words[..];
-    while !rest.is_empty() {
-        let (mut count, mut bytes) = (0, 0);
-        while count < rest.len().min(PIECE_WORDS) && bytes < PIECE_BYTES {
-            bytes += rest[count..count + step].iter().map(Vec::len).sum::<usize>();
-            count += step;
-        }
-        let (piece, behind) = rest.split_at(count);
-        let words: Vec<&dyn Argument> = std::iter::once(&name as &dyn Argument).chain(piece.iter().map(|word| word as _)).collect();
-        database.call(command, &words)?;
-        database.call("pexpire", &[&name, &TEMPORARY_MS])?;
-        rest = behind;
+        Ok(outcome)
     }
-    match row.deadline_ms {
-        0 => database.call("persist", &[&name])?,
-        deadline_ms => database.call("pexpireat", &[&name, &deadline_ms])?,
-    };
-    if home == Home::Strict { Ok(()) } else { database.call("rename", &[&name, &row.key]).map(drop) }
 }
 
-/// The databases behind which no namespace stands.
-fn strict(client: &mut Client) -> Result<Vec<u8>, String> {
-    let policies = client.policies().map_err(super::say)?;
-    Ok((0..DATABASES).filter(|number| policies.iter().all(|policy| policy.redis_database != Some(*number))).collect())
+/// A piece exceeds its size when a scan meets several large elements at once. A smaller size helps then.
+fn fit_for_file(piece: Piece) -> Outcome<Piece> {
+    if piece.bytes.len() <= super::file::ROW_BYTES_MAX { Ok(piece) } else { Err(ClientError::Protocol("the piece is too large")) }
+}
+
+fn write(writer: &mut Writer<'_>, key: &[u8], part: Part, piece: &Piece) -> Result<(), String> {
+    writer.piece(part, Row { key, value: &piece.bytes, deadline_ms: piece.deadline_ms }).map_err(cannot_write)
 }

@@ -5,28 +5,33 @@
 
 use crate::base::checksum::hash64_seeded;
 use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::client::{NamespaceInfo, NamespaceOptions, PolicyInfo};
+use crate::client::{Field, NamespaceInfo, NamespaceOptions, PolicyInfo};
 use crate::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::wire::command::{Compression, Durability, LevelsAsked};
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
 const MAGIC: [u8; 8] = *b"RINGKVBU";
-/// Of a file without databases, which earlier programs read too, and of one with some.
-const VERSION: u32 = 1;
-const VERSION_DATABASES: u32 = 2;
-/// Of a file with conflict policies. One changed bit must not turn a version into another.
-const VERSION_POLICIES: u32 = 4;
+/// Earlier programs wrote 1, 2 and 4. One changed bit must not turn a version into another.
+const VERSION: u32 = 7;
+const VERSIONS_READ: [u32; 4] = [1, 2, 4, VERSION];
 /// A record of keys is written once it holds so much.
 pub const RECORD_BYTES: usize = 4 * 1024 * 1024;
-/// The longest record: what one held before its last key, and the largest key and value. What `DUMP` writes may be longer than the value.
-const RECORD_BYTES_MAX: usize = RECORD_BYTES + KEY_BYTES_MAX + 2 * VALUE_BYTES_MAX;
+/// The longest value of a row. A piece may be longer than the longest string.
+pub const ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX - 64;
+/// The longest record: what one held before its last row, and that row with its lengths and deadline.
+const RECORD_BYTES_MAX: usize = RECORD_BYTES + KEY_BYTES_MAX + ROW_BYTES_MAX + 64;
 
 const NAMESPACE: u8 = 1;
 const KEYS: u8 = 2;
 const END: u8 = 3;
 const DATABASE: u8 = 4;
 const POLICY: u8 = 5;
+const PIECES: u8 = 6;
+const MERGE_FUNCTION: u8 = 7;
+const LIBRARIES: u8 = 8;
+const USERS: u8 = 9;
+const SETTINGS: u8 = 10;
 
 /// A key with its value, as a record holds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,27 @@ pub struct Row<'a> {
     pub deadline_ms: u64,
 }
 
+impl<'a> Row<'a> {
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        (1..=now_ms).contains(&self.deadline_ms)
+    }
+
+    fn read(reader: &mut Reader<'a>) -> Result<Row<'a>, Malformed> {
+        Ok(Row { deadline_ms: reader.varint()?, key: reader.bytes()?, value: reader.bytes()? })
+    }
+}
+
+/// Which part of its key a piece is. The pieces of a key follow each other, and the last one has the deadline that counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    Whole = 0,
+    First = 1,
+    Middle = 2,
+    Last = 3,
+    /// The pieces before this one are void: the key was deleted while it was read, or it is read again.
+    Dropped = 4,
+}
+
 /// A record, opened.
 #[derive(Debug)]
 pub enum Record {
@@ -45,19 +71,31 @@ pub enum Record {
         name: String,
         options: NamespaceOptions,
     },
-    /// The keys that follow are of this database, their values as `DUMP` writes them.
+    /// The keys that follow are of this database.
     Database {
         number: u8,
     },
-    /// The next namespace has this policy, perhaps with the text of its function. Its values are pieces as `EXPORT` writes them.
+    /// The next namespace has this policy, and in files of earlier programs the text of its function.
     Policy {
         policy: PolicyInfo,
         lua: Vec<u8>,
     },
     Keys(Keys),
-    /// How many keys the file holds.
+    /// Keys of a database or a strict namespace.
+    Pieces(Pieces),
+    MergeFunction {
+        name: String,
+        lua: Vec<u8>,
+    },
+    /// As `FUNCTION DUMP` gives them.
+    Libraries(Vec<u8>),
+    /// The lines of `ACL LIST`.
+    Users(Vec<Vec<u8>>),
+    /// Names and values, as `CONFIG GET` gives them.
+    Settings(Vec<Field>),
+    /// How many rows the records of keys and pieces hold.
     End {
-        keys: u64,
+        rows: u64,
     },
 }
 
@@ -67,37 +105,47 @@ pub struct Keys(Vec<u8>);
 
 impl Keys {
     pub fn rows(&self) -> Result<Vec<Row<'_>>, Malformed> {
-        let mut reader = Reader::new(&self.0[1..]);
-        let mut rows = Vec::new();
-        while !reader.is_empty() {
-            rows.push(Row { deadline_ms: reader.varint()?, key: reader.bytes()?, value: reader.bytes()? });
-        }
-        Ok(rows)
+        all(&mut Reader::new(&self.0[1..]), Row::read)
     }
+}
+
+/// The body of a record of pieces.
+#[derive(Debug)]
+pub struct Pieces(Vec<u8>);
+
+impl Pieces {
+    pub fn rows(&self) -> Result<Vec<(Part, Row<'_>)>, Malformed> {
+        all(&mut Reader::new(&self.0[1..]), |reader| {
+            let parts = [Part::Whole, Part::First, Part::Middle, Part::Last, Part::Dropped];
+            let part = *parts.get(usize::from(reader.u8()?)).ok_or(Malformed("an unknown part of a key"))?;
+            Ok((part, Row::read(reader)?))
+        })
+    }
+}
+
+/// Reads things until the end of a body.
+fn all<'a, T>(reader: &mut Reader<'a>, read: impl Fn(&mut Reader<'a>) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
+    let mut things = Vec::new();
+    while !reader.is_empty() {
+        things.push(read(reader)?);
+    }
+    Ok(things)
 }
 
 /// Writes a backup file.
 pub struct Writer<'a> {
     out: &'a mut dyn Write,
-    /// Of keys, not yet written.
+    /// Of a record of keys or pieces that is not written yet.
     body: Vec<u8>,
     records: u64,
-    pub keys: u64,
-    pub bytes: u64,
+    rows: u64,
+    bytes: u64,
 }
 
 impl<'a> Writer<'a> {
-    pub fn begin(out: &'a mut dyn Write, has_databases: bool) -> io::Result<Writer<'a>> {
-        Writer::of_version(out, if has_databases { VERSION_DATABASES } else { VERSION })
-    }
-
-    pub fn begin_with_policies(out: &'a mut dyn Write) -> io::Result<Writer<'a>> {
-        Writer::of_version(out, VERSION_POLICIES)
-    }
-
-    fn of_version(out: &'a mut dyn Write, version: u32) -> io::Result<Writer<'a>> {
-        let mut writer = Writer { out, body: Vec::new(), records: 0, keys: 0, bytes: 0 };
-        writer.put(&[&MAGIC[..], &version.to_le_bytes(), &[0; 4]].concat())?;
+    pub fn begin(out: &'a mut dyn Write) -> io::Result<Writer<'a>> {
+        let mut writer = Writer { out, body: Vec::new(), records: 0, rows: 0, bytes: 0 };
+        writer.put(&[&MAGIC[..], &VERSION.to_le_bytes(), &[0; 4]].concat())?;
         Ok(writer)
     }
 
@@ -112,37 +160,67 @@ impl<'a> Writer<'a> {
         self.record(&body)
     }
 
-    pub fn policy(&mut self, policy: &PolicyInfo, lua: &[u8]) -> io::Result<()> {
-        self.flush()?;
-        let mut body = vec![POLICY, policy.redis_database.unwrap_or(u8::MAX)];
-        [policy.namespace.as_bytes(), policy.policy.as_bytes(), lua].iter().for_each(|bytes| put_bytes(&mut body, bytes));
-        self.record(&body)
+    pub fn policy(&mut self, policy: &PolicyInfo) -> io::Result<()> {
+        self.texts(&[POLICY, policy.redis_database.unwrap_or(u8::MAX)], [policy.namespace.as_bytes(), policy.policy.as_bytes(), b""])
     }
 
     pub fn database(&mut self, number: u8) -> io::Result<()> {
-        self.flush()?;
-        self.record(&[DATABASE, number])
+        self.texts(&[DATABASE, number], [])
+    }
+
+    pub fn merge_function(&mut self, name: &[u8], lua: &[u8]) -> io::Result<()> {
+        self.texts(&[MERGE_FUNCTION], [name, lua])
+    }
+
+    pub fn libraries(&mut self, dump: &[u8]) -> io::Result<()> {
+        self.texts(&[LIBRARIES], [dump])
+    }
+
+    pub fn users(&mut self, lines: &[Vec<u8>]) -> io::Result<()> {
+        self.texts(&[USERS], lines.iter().map(Vec::as_slice))
+    }
+
+    pub fn settings(&mut self, settings: &[Field]) -> io::Result<()> {
+        self.texts(&[SETTINGS], settings.iter().flat_map(|(name, value)| [&name[..], value]))
     }
 
     pub fn key(&mut self, row: Row<'_>) -> io::Result<()> {
-        if self.body.is_empty() {
-            self.body.push(KEYS);
+        self.row(KEYS, None, row)
+    }
+
+    pub fn piece(&mut self, part: Part, row: Row<'_>) -> io::Result<()> {
+        self.row(PIECES, Some(part), row)
+    }
+
+    /// Without it the file counts as cut off. Gives the length of the file.
+    pub fn end(mut self) -> io::Result<u64> {
+        self.flush()?;
+        let mut body = vec![END];
+        put_varint(&mut body, self.rows);
+        self.record(&body)?;
+        self.out.flush()?;
+        Ok(self.bytes)
+    }
+
+    /// Writes a record of some fixed bytes and byte strings behind them.
+    fn texts<'t>(&mut self, head: &[u8], texts: impl IntoIterator<Item = &'t [u8]>) -> io::Result<()> {
+        self.flush()?;
+        let mut body = head.to_vec();
+        texts.into_iter().for_each(|text| put_bytes(&mut body, text));
+        self.record(&body)
+    }
+
+    fn row(&mut self, kind: u8, part: Option<Part>, row: Row<'_>) -> io::Result<()> {
+        if self.body.first() != Some(&kind) {
+            self.flush()?;
+            self.body.push(kind);
         }
+        self.body.extend(part.map(|part| part as u8));
         put_varint(&mut self.body, row.deadline_ms);
         put_bytes(&mut self.body, row.key);
         put_bytes(&mut self.body, row.value);
-        self.keys += 1;
+        self.rows += 1;
         if self.body.len() >= RECORD_BYTES { self.flush() } else { Ok(()) }
-    }
-
-    /// Without it the file counts as cut off.
-    pub fn end(mut self) -> io::Result<(u64, u64)> {
-        self.flush()?;
-        let mut body = vec![END];
-        put_varint(&mut body, self.keys);
-        self.record(&body)?;
-        self.out.flush()?;
-        Ok((self.keys, self.bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -156,6 +234,9 @@ impl<'a> Writer<'a> {
     }
 
     fn record(&mut self, body: &[u8]) -> io::Result<()> {
+        if body.len() > RECORD_BYTES_MAX {
+            return Err(io::Error::other("a record is longer than a restore would take"));
+        }
         let head = [(body.len() as u32).to_le_bytes().to_vec(), hash64_seeded(body, self.records).to_le_bytes().to_vec()].concat();
         self.records += 1;
         self.put(&head)?;
@@ -183,8 +264,8 @@ impl<'a> Opened<'a> {
         if head[..8] != MAGIC {
             return Err("this is no backup that ringkv wrote".to_owned());
         }
-        if ![VERSION, VERSION_DATABASES, VERSION_POLICIES].contains(&version) {
-            return Err(format!("a later program wrote this backup (version {version}, this one knows {VERSION_POLICIES})"));
+        if !VERSIONS_READ.contains(&version) {
+            return Err(format!("a later program wrote this backup (version {version}, this one knows {VERSION})"));
         }
         Ok(Opened { from, records: 0 })
     }
@@ -234,7 +315,14 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
             let [namespace, policy] = [reader.bytes()?, reader.bytes()?].map(|text| String::from_utf8_lossy(text).into_owned());
             Record::Policy { policy: PolicyInfo { namespace, policy, redis_database }, lua: reader.bytes()?.to_vec() }
         }
-        END => Record::End { keys: reader.varint()? },
+        PIECES => return Ok(Record::Pieces(Pieces(body))),
+        MERGE_FUNCTION => {
+            Record::MergeFunction { name: String::from_utf8_lossy(reader.bytes()?).into_owned(), lua: reader.bytes()?.to_vec() }
+        }
+        LIBRARIES => Record::Libraries(reader.bytes()?.to_vec()),
+        USERS => Record::Users(all(&mut reader, |reader| Ok(reader.bytes()?.to_vec()))?),
+        SETTINGS => Record::Settings(all(&mut reader, |reader| Ok((reader.bytes()?.to_vec(), reader.bytes()?.to_vec())))?),
+        END => Record::End { rows: reader.varint()? },
         DATABASE => match reader.u8()? {
             number if number < DATABASES => Record::Database { number },
             _ => return Err(Malformed("a number that no database has")),
@@ -274,7 +362,7 @@ mod tests {
 
     fn sample() -> Vec<u8> {
         let mut bytes = Vec::new();
-        let mut writer = Writer::begin(&mut bytes, true).unwrap();
+        let mut writer = Writer::begin(&mut bytes).unwrap();
         let levels = "one,all".parse().unwrap();
         let (durability, compression) = (Durability::Interval, Compression::Lz4);
         let row = NamespaceInfo {
@@ -290,8 +378,12 @@ mod tests {
         writer.key(Row { key: b"a", value: b"1", deadline_ms: 0 }).unwrap();
         writer.key(Row { key: b"b", value: b"", deadline_ms: 300 }).unwrap();
         writer.database(3).unwrap();
-        writer.key(Row { key: b"c", value: b"dumped", deadline_ms: 0 }).unwrap();
-        assert_eq!(writer.end().unwrap().0, 3);
+        writer.piece(Part::Last, Row { key: b"c", value: b"piece", deadline_ms: 0 }).unwrap();
+        writer.merge_function(b"m", b"lua").unwrap();
+        writer.libraries(b"dump").unwrap();
+        writer.users(&[b"user".to_vec()]).unwrap();
+        writer.settings(&[(b"hz".to_vec(), b"9".to_vec())]).unwrap();
+        writer.end().unwrap();
         bytes
     }
 
@@ -301,8 +393,8 @@ mod tests {
         loop {
             match file.read()? {
                 Record::Keys(keys) => said.push(format!("{:?}", keys.rows().map_err(|Malformed(what)| what.to_owned())?)),
-                Record::End { keys } => {
-                    said.push(format!("end of {keys}"));
+                Record::End { rows } => {
+                    said.push(format!("end of {rows}"));
                     return Ok(said);
                 }
                 record => said.push(format!("{record:?}")),
@@ -317,10 +409,14 @@ mod tests {
             ("15000000", "01056361636865e0d403010101076f6e652c616c6c"),
             ("0b000000", "020001610131ac02016200"),
             ("02000000", "0403"),
-            ("0b000000", "020001630664756d706564"),
+            ("0b000000", "0603000163057069656365"),
+            ("07000000", "07016d036c7561"),
+            ("06000000", "080464756d70"),
+            ("06000000", "090475736572"),
+            ("06000000", "0a02687a0139"),
             ("02000000", "0303"),
         ];
-        assert!(hex.starts_with("52494e474b5642550200000000000000"), "{hex}");
+        assert!(hex.starts_with("52494e474b5642550700000000000000"), "{hex}");
         let mut rest = &hex[32..];
         for (len, body) in records {
             // A checksum of 16 digits lies between.
@@ -333,11 +429,11 @@ mod tests {
     #[test]
     fn what_is_written_is_read() {
         let said = told(&sample()).unwrap();
-        assert_eq!(said.len(), 5, "{said:?}");
+        assert_eq!(said.len(), 9, "{said:?}");
         assert!(said[0].contains("\"cache\"") && said[0].contains("Lz4") && said[0].contains("replicas: Some(1)"), "{}", said[0]);
-        assert_eq!((&said[2][..], &said[4][..]), ("Database { number: 3 }", "end of 3"));
+        assert_eq!((&said[2][..], &said[8][..]), ("Database { number: 3 }", "end of 3"));
         let mut large = Vec::new();
-        let mut writer = Writer::begin(&mut large, false).unwrap();
+        let mut writer = Writer::begin(&mut large).unwrap();
         let value = vec![7; VALUE_BYTES_MAX];
         (0..3).for_each(|_| writer.key(Row { key: b"large", value: &value, deadline_ms: 0 }).unwrap());
         writer.end().unwrap();

@@ -308,6 +308,11 @@ impl Client {
         self.retry(command, first, give_up)
     }
 
+    /// Waits before a further try of a request. The first one is attempt 1.
+    pub(crate) fn wait_before_try(&mut self, attempt: u32) {
+        std::thread::sleep(backoff(attempt, self.config.backoff_min, self.config.backoff_max, self.prng.unit()));
+    }
+
     /// When even the last try of what begins now is over.
     fn give_up(&self) -> Mono {
         mono(self.start).plus(self.config.request_timeout.saturating_mul(self.config.retries.saturating_add(1)))
@@ -318,7 +323,7 @@ impl Client {
             if mono(self.start) >= give_up || !request::may_try_again(&mut command, &outcome) {
                 break;
             }
-            std::thread::sleep(backoff(attempt, self.config.backoff_min, self.config.backoff_max, self.prng.unit()));
+            self.wait_before_try(attempt);
             let next = self.try_once(command.clone(), give_up);
             outcome = request::after_another(outcome, next);
         }

@@ -1,4 +1,8 @@
-//! MIGRATE: what its words ask for, and what the target is told.
+//! MIGRATE: what its words ask for, and what the target is told. The submodules move values of any size, piece by piece.
+
+pub mod dump_piece;
+pub mod piece;
+pub mod restore_piece;
 
 use super::db::{Db, Done, NOT_INTEGER, SYNTAX, Stop};
 use super::dump::pack;

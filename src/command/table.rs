@@ -1,6 +1,7 @@
 //! Every command that a node knows: what clients may ask about it (COMMAND), and what carries it out. The facts are those of Redis 7.4.
 
 use super::db::{Db, Done};
+use super::migrate::{dump_piece::dump_piece, restore_piece::restore_piece};
 use super::{bits, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf};
 use super::{set_algebra, sets, sort, sorted_sets, streams, strings};
 use crate::base::bytes::is_word;
@@ -249,6 +250,7 @@ pub static TABLE: &[Row] = &[
     row("discard", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction",
         "", ("transactions", "2.0.0"), Own(Server::Discard)),
     row("dump", 2, "readonly", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "2.6.0"), Run(dump::dump)),
+    row("dump-piece", -4, "readonly", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.4.0"), Run(dump_piece)),
     row("echo", 2, "loading stale fast", (0, 0, 0), "connection", "", ("connection", "1.0.0"), Own(Server::Echo)),
     row("eval", -3, "noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
         "RW access update 2 n", ("scripting", "2.6.0"), Eval),
@@ -389,6 +391,7 @@ pub static TABLE: &[Row] = &[
     row("restore", -4, "write denyoom", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("generic", "2.6.0"), Run(dump::restore)),
     row("restore-asking", -4, "write denyoom asking", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("server", "3.0.0"),
         Run(dump::restore)),
+    row("restore-piece", -4, "write denyoom", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("generic", "7.4.0"), Run(restore_piece)),
     row("role", 1, "noscript loading stale fast", (0, 0, 0), "admin dangerous", "", ("server", "2.8.12"), Own(Server::Role)),
     row("rpop", -2, "write fast", (1, 1, 1), "list", "RW access delete 1 0 1", ("list", "1.0.0"), Run(lists::rpop)),
     row("rpoplpush", 3, "write denyoom", (1, 2, 1), "list",

@@ -20,14 +20,18 @@ use std::time::Duration;
 pub enum Command {
     Serve(Box<super::Config>),
     Client(Client),
-    /// Write all keys of all namespaces to a file, or `-`.
+    /// Write everything that a cluster holds to a file, or `-`.
     Backup {
         file: PathBuf,
+        no_users: bool,
+        no_settings: bool,
         target: Whole,
     },
-    /// Put all keys of such a file.
+    /// Put back what such a file has.
     Restore {
         file: PathBuf,
+        users: bool,
+        settings: bool,
         target: Whole,
     },
     /// Copy a Redis server's databases into a node.
@@ -430,19 +434,36 @@ enum Verb {
         #[command(subcommand)]
         verb: NsVerb,
     },
-    /// Write all keys of all namespaces to a file while the cluster serves
+    /// Write all keys, functions, users and settings to a file while the cluster serves
+    ///
+    /// The file holds the hashes of all passwords, so only its owner may read it. Anything that is left out is named, and the exit code
+    /// is then 1.
     Backup {
         /// `-` is standard output
         #[arg(value_parser = path())]
         file: PathBuf,
+        /// Do not save users and the hashes of their passwords
+        #[arg(long)]
+        no_users: bool,
+        /// Do not save the settings that CONFIG GET shows
+        #[arg(long)]
+        no_settings: bool,
         #[command(flatten)]
         target: NodeFlags,
     },
-    /// Put all keys of a backup into the cluster; other keys stay
+    /// Put all keys and functions of a backup into the cluster; other keys stay
+    ///
+    /// Anything that fails is named, the rest is restored, and the exit code is then 1.
     Restore {
         /// `-` is standard input
         #[arg(value_parser = path())]
         file: PathBuf,
+        /// Also restore the users with their passwords, `default` too; other users stay
+        #[arg(long)]
+        users: bool,
+        /// Also restore the settings, and the options of namespaces that already exist
+        #[arg(long)]
+        settings: bool,
         #[command(flatten)]
         target: NodeFlags,
     },
@@ -638,8 +659,12 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
             super::check_vnodes(run.vnodes)?;
             return Ok(Parsed::Done(Command::Ring(run)));
         }
-        Verb::Backup { file, target } => return Ok(Parsed::Done(Command::Backup { file, target: whole(target)? })),
-        Verb::Restore { file, target } => return Ok(Parsed::Done(Command::Restore { file, target: whole(target)? })),
+        Verb::Backup { file, no_users, no_settings, target } => {
+            return Ok(Parsed::Done(Command::Backup { file, no_users, no_settings, target: whole(target)? }));
+        }
+        Verb::Restore { file, users, settings, target } => {
+            return Ok(Parsed::Done(Command::Restore { file, users, settings, target: whole(target)? }));
+        }
         Verb::Completion { shell } => return Err(completion(shell)),
         Verb::Man { command } => return Err(manual(command.as_deref())),
         Verb::Import(run) => {

@@ -2,14 +2,15 @@
 //! a key changed meanwhile; then it is read again. The temporary key expires by itself, in case nobody comes to remove it.
 
 use super::group::wall_ms;
-use super::plan::{self, Kind, PIECE_BYTES};
+use super::plan::{self, Kind, PIECE_BYTES, PIECE_ELEMENTS};
 use super::rights::{FORBIDDEN, forbids};
 use super::{ATTEMPTS, CHANGES, Fate, Import, Item};
+use crate::command::migrate::piece::{Cut, Progress};
 use crate::limits::ELEMENT_BYTES_MAX;
 use crate::wire::reply::{Batch, Reply};
 
 /// How long a temporary key lives after it was last written to.
-const TEMPORARY_MS: &[u8] = b"600000";
+const TEMPORARY_MS: u64 = 600_000;
 /// Elements of the first page. With the longest ones it still fits into a transaction of a node.
 const PAGE_FIRST: usize = 4;
 const PAGE_MAX: usize = 2048;
@@ -96,17 +97,14 @@ impl<'a> Import<'a> {
         if item.is_there && self.is_same(item)? {
             return Ok(Fate::Same);
         }
+        self.progress = Progress::default();
         if item.kind == Kind::Stream {
             return self.copy_stream(item);
         }
         let mut is_empty = true;
         let whole = self.each_page(item, &mut |import, Page { words, times, .. }| {
             is_empty &= words.is_empty();
-            let mut batch = Batch::default();
-            plan::cut(item.kind, words).into_iter().for_each(|part| plan::add(&mut batch, item.kind, &import.temporary, part));
-            let times = words.iter().step_by(2).cloned().zip(times.iter().copied());
-            plan::expire_fields(&mut batch, &import.temporary, &plan::times_of(times));
-            import.grow(&batch)
+            import.grow(&plan::piece(item.kind, words, times)?)
         })?;
         Ok(match whole {
             Some(why) => Fate::Skipped(why),
@@ -173,20 +171,17 @@ impl<'a> Import<'a> {
         Ok(told.into_iter().flatten().collect())
     }
 
-    /// Writes to the temporary key, and lets it live on. Gives the reason if the node refuses.
-    pub(super) fn grow(&mut self, batch: &Batch) -> Result<Option<String>, String> {
-        let mut all = Batch::default();
-        let is_first = !std::mem::replace(&mut self.is_temporary_there, true);
-        if is_first {
-            all.add(&[b"MULTI"]);
+    /// Adds a piece to the temporary key, and lets it live on. Gives the reason if the node refuses.
+    pub(super) fn grow(&mut self, mut piece: &[u8]) -> Result<Option<String>, String> {
+        let mut batch = Batch::default();
+        while !piece.is_empty() {
+            let cut = Cut::of(piece, PIECE_ELEMENTS).expect("the piece was encoded here");
+            batch.add(&self.progress.command(&self.temporary, TEMPORARY_MS, &cut).iter().map(Vec::as_slice).collect::<Vec<_>>());
+            self.progress.add(&cut);
+            self.is_temporary_there = true;
+            piece = &piece[cut.bytes.len()..];
         }
-        all.bytes.extend_from_slice(&batch.bytes);
-        all.count += batch.count;
-        all.add(&[b"PEXPIRE", &self.temporary, TEMPORARY_MS]);
-        if is_first {
-            all.add(&[b"EXEC"]);
-        }
-        let replies = self.node.ask(&all)?;
+        let replies = self.node.ask(&batch)?;
         self.refusal(&replies)
     }
 

@@ -3,6 +3,7 @@
 //! The elements of a collection are a flat list of words in the order in which the command that adds them takes them: members, values,
 //! field and value, score and member. Entries of a stream are `Reply::Array`s of an id and its fields and have functions of their own.
 
+use crate::command::migrate::piece::Item;
 use crate::limits::{ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::wire::number::parse_f64;
 use crate::wire::reply::{Batch, Reply};
@@ -158,8 +159,26 @@ pub fn cut(kind: Kind, words: &[Vec<u8>]) -> Vec<&[Vec<u8>]> {
     parts
 }
 
+/// Elements of a large collection as a piece for `RESTORE-PIECE`. `times` has the deadlines of a hash's fields, or is empty.
+///
+/// # Errors
+/// A score is no number.
+pub fn piece(kind: Kind, words: &[Vec<u8>], times: &[u64]) -> Result<Vec<u8>, String> {
+    let mut piece = Vec::new();
+    for (at, element) in words.chunks_exact(kind.step()).enumerate() {
+        let item = match kind {
+            Kind::Hash => Item::Field { name: &element[0], value: &element[1], deadline_ms: times.get(at).copied().unwrap_or(0) },
+            Kind::SortedSet => Item::Scored { score: parse_f64(&element[0]).ok_or("the source gave no sense")?, member: &element[1] },
+            Kind::Set => Item::SetMember(&element[0]),
+            _ => Item::ListValue(&element[0]),
+        };
+        item.put(&mut piece);
+    }
+    Ok(piece)
+}
+
 /// Adds elements to a collection.
-pub fn add(batch: &mut Batch, kind: Kind, key: &[u8], words: &[Vec<u8>]) {
+fn add(batch: &mut Batch, kind: Kind, key: &[u8], words: &[Vec<u8>]) {
     batch.begin(2 + words.len());
     batch.word(kind.adds());
     batch.word(key);
@@ -184,7 +203,7 @@ pub fn times_of(fields: impl Iterator<Item = (Vec<u8>, u64)>) -> Times {
 }
 
 /// Gives fields of a hash their deadlines.
-pub fn expire_fields(batch: &mut Batch, key: &[u8], times: &Times) {
+fn expire_fields(batch: &mut Batch, key: &[u8], times: &Times) {
     for (at_ms, fields) in times {
         let (at_ms, count) = (at_ms.to_string(), fields.len().to_string());
         let head = [&b"HPEXPIREAT"[..], key, at_ms.as_bytes(), b"FIELDS", count.as_bytes()];

@@ -1,12 +1,14 @@
 //! Streams: entries with their ids, the counters around them, and the groups of readers with what each consumer has not acknowledged.
 //!
-//! Commands do not carry everything over: when a consumer was last there, and pending entries that were deleted from the stream, are lost.
+//! Consumers count as seen at the time of the import.
 
 use super::large::Pace;
 use super::{Fate, Import, Item, plan};
+use crate::command::migrate::piece::{self, GroupHash, entry_fields};
 use crate::command::stream::Id;
+use crate::io::host;
 use crate::limits::{ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::wire::reply::{Batch, Reply};
+use crate::wire::reply::Reply;
 
 /// Pending entries that are read together.
 const PENDING_TOGETHER: usize = 1000;
@@ -87,35 +89,36 @@ fn behind(rows: &[Reply]) -> Option<String> {
     }
 }
 
-/// Makes counters and groups of a copy as those of the original. The key is there.
-fn restore(batch: &mut Batch, key: &[u8], about: &About) {
-    let (added, max_deleted) = (about.added.map(|added| added.to_string()), about.max_deleted.as_deref());
-    let mut words = vec![&b"XSETID"[..], key, &about.last];
-    if let (Some(added), Some(max_deleted)) = (&added, max_deleted) {
-        words.extend([&b"ENTRIESADDED"[..], added.as_bytes(), b"MAXDELETEDID", max_deleted]);
-    }
-    batch.add(&words);
-    for group in &about.groups {
-        let read = group.read.map(|read| read.to_string());
-        let mut words = vec![&b"XGROUP"[..], b"CREATE", key, &group.name, &group.last];
-        if let Some(read) = &read {
-            words.extend([b"ENTRIESREAD", read.as_bytes()]);
-        }
-        batch.add(&words);
-        for consumer in &group.consumers {
-            batch.add(&[b"XGROUP", b"CREATECONSUMER", key, &group.name, consumer]);
-        }
-    }
+fn id_of(text: &[u8]) -> Result<Id, String> {
+    Id::parse(text, 0).ok_or_else(|| NO_ENTRY.to_owned())
 }
 
-/// Gives a consumer again what it had not acknowledged: a row of XPENDING. False: it is no such row.
-fn claim(batch: &mut Batch, key: &[u8], group: &[u8], row: &Reply) -> bool {
-    let Reply::Array(parts) = row else { return false };
-    let [Reply::Bulk(id), Reply::Bulk(consumer), Reply::Int(idle_ms), Reply::Int(times)] = &parts[..] else { return false };
-    let (idle_ms, times) = (idle_ms.to_string(), times.to_string());
-    let how = [&b"IDLE"[..], idle_ms.as_bytes(), b"RETRYCOUNT", times.as_bytes(), b"FORCE", b"JUSTID"];
-    batch.add(&[&[&b"XCLAIM"[..], key, group, consumer, b"0", id], &how[..]].concat());
-    true
+/// The counters, groups and consumers of a stream as a piece.
+fn head_piece(about: &About, now_ms: u64) -> Result<Vec<u8>, String> {
+    let (mut piece, count) = (Vec::new(), |told: Option<i64>| told.and_then(|count| u64::try_from(count).ok()));
+    let max_deleted = about.max_deleted.as_deref().map_or(Ok(Id::default()), id_of)?;
+    piece::Item::Counters { last: id_of(&about.last)?, max_deleted, added: count(about.added).unwrap_or(0) }.put(&mut piece);
+    for group in &about.groups {
+        piece::Item::Group { name: &group.name, last: id_of(&group.last)?, read: count(group.read) }.put(&mut piece);
+        for name in &group.consumers {
+            piece::Item::Consumer { group: GroupHash::of(&group.name), name, seen_ms: now_ms, active_ms: 0 }.put(&mut piece);
+        }
+    }
+    Ok(piece)
+}
+
+/// Rows of XPENDING as a piece.
+fn pending_piece(group: GroupHash, rows: &[Reply], now_ms: u64) -> Result<Vec<u8>, String> {
+    let mut piece = Vec::new();
+    for row in rows {
+        let Reply::Array(parts) = row else { return Err(NO_ENTRY.to_owned()) };
+        let [Reply::Bulk(id), Reply::Bulk(consumer), Reply::Int(idle_ms), Reply::Int(times)] = &parts[..] else {
+            return Err(NO_ENTRY.to_owned());
+        };
+        let given_ms = now_ms.saturating_sub(u64::try_from(*idle_ms).unwrap_or(0));
+        piece::Item::Pending { group, id: id_of(id)?, consumer, given_ms, times: u64::try_from(*times).unwrap_or(0) }.put(&mut piece);
+    }
+    Ok(piece)
 }
 
 /// A row of XPENDING without the time since, which never stands still.
@@ -135,47 +138,33 @@ impl Import<'_> {
     /// Copies a stream to the temporary key.
     pub(super) fn copy_stream(&mut self, item: &Item) -> Result<Fate, String> {
         let Some(about) = self.about(End::Source, &item.key)? else { return Ok(Fate::Gone) };
-        // A stream without entries comes to be only with a group.
-        let mut empty = Batch::default();
-        empty.add(&[b"XGROUP", b"CREATE", &self.temporary, b"first", b"0", b"MKSTREAM"]);
-        empty.add(&[b"XGROUP", b"DESTROY", &self.temporary, b"first"]);
-        if let Some(why) = self.grow(&empty)? {
+        if let Some(why) = self.grow(&head_piece(&about, host::wall_ms())?)? {
             return Ok(Fate::Skipped(why));
         }
         let (mut from, mut pace) = (Some("-".to_owned()), Pace::of(item));
         while let Some(start) = from {
             self.go_on()?;
             let entries = self.entries(End::Source, &item.key, &start, pace.count)?;
-            let (mut batch, mut bytes) = (Batch::default(), 0);
+            let mut piece = Vec::new();
             for entry in &entries {
                 let words = match entry_words(entry) {
                     Ok(words) => words,
                     Err(why) => return Ok(Fate::Skipped(why)),
                 };
-                batch.add(&[&[b"XADD", &self.temporary[..]], &words[..]].concat());
-                bytes += words.iter().map(|word| word.len()).sum::<usize>();
+                piece::Item::Entry { id: id_of(words[0])?, fields: &entry_fields(&words[1..]) }.put(&mut piece);
             }
-            if let Some(why) = self.grow(&batch)? {
+            if let Some(why) = self.grow(&piece)? {
                 return Ok(Fate::Skipped(why));
             }
-            pace.saw(entries.len(), bytes);
+            pace.saw(entries.len(), piece.len());
             from = behind(&entries);
-        }
-        let mut batch = Batch::default();
-        restore(&mut batch, &self.temporary, &about);
-        if let Some(why) = self.grow(&batch)? {
-            return Ok(Fate::Skipped(why));
         }
         for group in &about.groups {
             let mut from = Some("-".to_owned());
             while let Some(start) = from {
                 self.go_on()?;
                 let pending = self.pending(End::Source, &item.key, &group.name, &start)?;
-                let mut batch = Batch::default();
-                if !pending.iter().all(|row| claim(&mut batch, &self.temporary, &group.name, row)) {
-                    return Err(NO_ENTRY.to_owned());
-                }
-                if let Some(why) = self.grow(&batch)? {
+                if let Some(why) = self.grow(&pending_piece(GroupHash::of(&group.name), &pending, host::wall_ms())?)? {
                     return Ok(Fate::Skipped(why));
                 }
                 from = behind(&pending);
@@ -267,27 +256,19 @@ mod tests {
         Reply::Bulk(text.into())
     }
 
-    fn typed(batch: &Batch) -> String {
-        let words = String::from_utf8_lossy(&batch.bytes);
-        words.split("\r\n").filter(|word| !word.starts_with(['*', '$'])).collect::<Vec<_>>().join(" ")
-    }
-
     #[test]
-    fn counters_groups_and_what_is_pending_become_commands() {
+    fn counters_groups_and_what_is_pending_become_items() {
         let group = Group { name: b"g".into(), last: b"5-0".into(), read: Some(2), consumers: vec![b"ada".into()] };
         let about = About { last: b"7-1".into(), added: Some(9), max_deleted: Some(b"3-0".into()), groups: vec![group] };
-        let mut batch = Batch::default();
-        restore(&mut batch, b"k", &about);
+        let (group, id) = (GroupHash::of(b"g"), |ms, seq| Id { ms, seq });
         let row = Reply::Array(vec![bulk("5-0"), bulk("ada"), Reply::Int(80), Reply::Int(3)]);
-        assert!(claim(&mut batch, b"k", b"g", &row) && !claim(&mut batch, b"k", b"g", &Reply::Null));
-        assert_eq!(
-            typed(&batch).trim_end(),
-            "XSETID k 7-1 ENTRIESADDED 9 MAXDELETEDID 3-0 XGROUP CREATE k g 5-0 ENTRIESREAD 2 XGROUP CREATECONSUMER k g ada \
-             XCLAIM k g ada 0 5-0 IDLE 80 RETRYCOUNT 3 FORCE JUSTID"
-        );
-        let mut old = Batch::default();
-        restore(&mut old, b"k", &About { last: b"7-1".into(), ..About::default() });
-        assert_eq!(typed(&old).trim_end(), "XSETID k 7-1");
+        let mut wanted = Vec::new();
+        piece::Item::Counters { last: id(7, 1), max_deleted: id(3, 0), added: 9 }.put(&mut wanted);
+        piece::Item::Group { name: b"g", last: id(5, 0), read: Some(2) }.put(&mut wanted);
+        piece::Item::Consumer { group, name: b"ada", seen_ms: 100, active_ms: 0 }.put(&mut wanted);
+        piece::Item::Pending { group, id: id(5, 0), consumer: b"ada", given_ms: 20, times: 3 }.put(&mut wanted);
+        assert_eq!([head_piece(&about, 100).unwrap(), pending_piece(group, &[row], 100).unwrap()].concat(), wanted);
+        assert!(pending_piece(group, &[Reply::Null], 100).is_err());
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! A file that appears under its name whole, or not at all.
 
-use std::fs::File;
+use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Bytes that are gathered before a write.
@@ -17,11 +18,14 @@ pub struct Draft {
 }
 
 impl Draft {
+    /// Only its owner may read the file.
     pub fn create(path: &Path) -> io::Result<Draft> {
         let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_os_string();
         name.push(".new");
         let fresh = path.with_file_name(name);
-        let file = BufWriter::with_capacity(BUFFER_BYTES, File::create(&fresh)?);
+        // A draft that a crash has left may have other permissions.
+        _ = std::fs::remove_file(&fresh);
+        let file = BufWriter::with_capacity(BUFFER_BYTES, OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?);
         Ok(Draft { file, path: path.to_owned(), fresh, is_finished: false })
     }
 

@@ -1,0 +1,223 @@
+//! Pieces: the form in which values of any size leave a node (`DUMP-PIECE`) and enter one (`RESTORE-PIECE`). Backups and imports use them.
+//!
+//! A piece is a sequence of items. Each item stands for itself, so a piece can be cut between any two of them, and an item that is stored
+//! twice does no harm. Only the values of a list need their position: see `Progress`. docs/format.md, "Pieces", describes the bytes.
+
+use crate::base::checksum::hash64;
+use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
+use crate::base::record::CollectionType;
+use crate::base::time::WallMs;
+use crate::command::rdb::{Plain, PlainStream};
+use crate::command::stream::Id;
+
+/// Items of one `RESTORE-PIECE`. Each may rewrite a few nodes of a tree, and together they must fit into one write of a cluster.
+pub const ITEMS_MAX: usize = 1024;
+/// Bytes of one `RESTORE-PIECE`, unless it has a single item.
+const BYTES_MAX: usize = 256 * 1024;
+
+/// Names a consumer group by a hash, since its name may be long and every pending entry refers to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupHash(pub u64);
+
+impl GroupHash {
+    pub fn of(name: &[u8]) -> GroupHash {
+        GroupHash(hash64(name))
+    }
+}
+
+/// A string, or one part of a collection. Times count from 1970, and a time of 0 means never.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Item<'a> {
+    String(&'a [u8]),
+    ListValue(&'a [u8]),
+    SetMember(&'a [u8]),
+    Field { name: &'a [u8], value: &'a [u8], deadline_ms: WallMs },
+    Scored { member: &'a [u8], score: f64 },
+    Counters { last: Id, max_deleted: Id, added: u64 },
+    // The fields and values are encoded as a stream stores them: see `entry_fields`.
+    Entry { id: Id, fields: &'a [u8] },
+    Group { name: &'a [u8], last: Id, read: Option<u64> },
+    Consumer { group: GroupHash, name: &'a [u8], seen_ms: WallMs, active_ms: WallMs },
+    Pending { group: GroupHash, id: Id, consumer: &'a [u8], given_ms: WallMs, times: u64 },
+}
+
+const STRING: u8 = 1;
+const LIST_VALUE: u8 = 2;
+const SET_MEMBER: u8 = 3;
+const FIELD: u8 = 4;
+const SCORED: u8 = 5;
+const COUNTERS: u8 = 6;
+const ENTRY: u8 = 7;
+const GROUP: u8 = 8;
+const CONSUMER: u8 = 9;
+const PENDING: u8 = 10;
+
+pub(super) fn read_id(reader: &mut Reader<'_>) -> Result<Id, Malformed> {
+    let both = u128::from_be_bytes(reader.array()?);
+    Ok(Id { ms: (both >> 64) as u64, seq: both as u64 })
+}
+
+impl<'a> Item<'a> {
+    /// The type of key that it belongs to. None: a string.
+    pub fn collection(&self) -> Option<CollectionType> {
+        match self {
+            Item::String(_) => None,
+            Item::ListValue(_) => Some(CollectionType::List),
+            Item::SetMember(_) => Some(CollectionType::Set),
+            Item::Field { .. } => Some(CollectionType::Hash),
+            Item::Scored { .. } => Some(CollectionType::SortedSet),
+            _ => Some(CollectionType::Stream),
+        }
+    }
+
+    /// Appends it to a piece. Every item is written as its kind, its parts of fixed length, its byte strings and its varints.
+    pub fn put(&self, piece: &mut Vec<u8>) {
+        let mut put = |kind: u8, fixed: &[&[u8]], texts: &[&[u8]], numbers: &[u64]| {
+            piece.push(kind);
+            fixed.iter().for_each(|bytes| piece.extend_from_slice(bytes));
+            texts.iter().for_each(|text| put_bytes(piece, text));
+            numbers.iter().for_each(|number| put_varint(piece, *number));
+        };
+        match *self {
+            Item::String(text) => put(STRING, &[], &[text], &[]),
+            Item::ListValue(value) => put(LIST_VALUE, &[], &[value], &[]),
+            Item::SetMember(member) => put(SET_MEMBER, &[], &[member], &[]),
+            Item::Field { name, value, deadline_ms } => put(FIELD, &[], &[name, value], &[deadline_ms]),
+            Item::Scored { member, score } => put(SCORED, &[&score.to_le_bytes()], &[member], &[]),
+            Item::Counters { last, max_deleted, added } => put(COUNTERS, &[&last.bytes(), &max_deleted.bytes()], &[], &[added]),
+            Item::Entry { id, fields } => put(ENTRY, &[&id.bytes()], &[fields], &[]),
+            Item::Group { name, last, read } => put(GROUP, &[&last.bytes()], &[name], &[read.map_or(0, |read| read.saturating_add(1))]),
+            Item::Consumer { group, name, seen_ms, active_ms } => put(CONSUMER, &[&group.0.to_le_bytes()], &[name], &[seen_ms, active_ms]),
+            Item::Pending { group, id, consumer, given_ms, times } => {
+                put(PENDING, &[&group.0.to_le_bytes(), &id.bytes()], &[consumer], &[given_ms, times]);
+            }
+        }
+    }
+
+    /// # Errors
+    /// The bytes are no item.
+    pub fn read(reader: &mut Reader<'a>) -> Result<Item<'a>, Malformed> {
+        Ok(match reader.u8()? {
+            STRING => Item::String(reader.bytes()?),
+            LIST_VALUE => Item::ListValue(reader.bytes()?),
+            SET_MEMBER => Item::SetMember(reader.bytes()?),
+            FIELD => Item::Field { name: reader.bytes()?, value: reader.bytes()?, deadline_ms: reader.varint()? },
+            SCORED => Item::Scored { score: f64::from_le_bytes(reader.array()?), member: reader.bytes()? },
+            COUNTERS => Item::Counters { last: read_id(reader)?, max_deleted: read_id(reader)?, added: reader.varint()? },
+            ENTRY => Item::Entry { id: read_id(reader)?, fields: reader.bytes()? },
+            GROUP => Item::Group { last: read_id(reader)?, name: reader.bytes()?, read: reader.varint()?.checked_sub(1) },
+            CONSUMER => Item::Consumer {
+                group: GroupHash(reader.u64()?),
+                name: reader.bytes()?,
+                seen_ms: reader.varint()?,
+                active_ms: reader.varint()?,
+            },
+            PENDING => Item::Pending {
+                group: GroupHash(reader.u64()?),
+                id: read_id(reader)?,
+                consumer: reader.bytes()?,
+                given_ms: reader.varint()?,
+                times: reader.varint()?,
+            },
+            _ => return Err(Malformed("an unknown kind of item")),
+        })
+    }
+}
+
+/// Encodes the fields and values of a stream's entry, for `Item::Entry`.
+pub fn entry_fields(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut fields = Vec::new();
+    words.iter().for_each(|word| put_bytes(&mut fields, word.as_ref()));
+    fields
+}
+
+/// A whole value as one piece.
+pub fn of_plain(value: &Plain) -> Vec<u8> {
+    let mut piece = Vec::new();
+    match value {
+        Plain::String(text) => Item::String(text).put(&mut piece),
+        Plain::List(values) => values.iter().for_each(|value| Item::ListValue(value).put(&mut piece)),
+        Plain::Set(members) => members.iter().for_each(|member| Item::SetMember(member).put(&mut piece)),
+        Plain::Hash(fields) => {
+            fields.iter().for_each(|(name, value, at_ms)| Item::Field { name, value, deadline_ms: *at_ms }.put(&mut piece))
+        }
+        Plain::SortedSet(members) => members.iter().for_each(|(member, score)| Item::Scored { member, score: *score }.put(&mut piece)),
+        Plain::Stream(stream) => put_stream(stream, &mut piece),
+    }
+    piece
+}
+
+fn put_stream(stream: &PlainStream, piece: &mut Vec<u8>) {
+    for given in &stream.groups {
+        let group = GroupHash::of(&given.name);
+        Item::Group { name: &given.name, last: given.last, read: given.read }.put(piece);
+        for consumer in &given.consumers {
+            Item::Consumer { group, name: &consumer.name, seen_ms: consumer.seen_ms, active_ms: consumer.active_ms }.put(piece);
+        }
+        for &(id, whose, given_ms, times) in &given.pending {
+            Item::Pending { group, id, consumer: &given.consumers[whose].name, given_ms, times }.put(piece);
+        }
+    }
+    Item::Counters { last: stream.last, max_deleted: stream.max_deleted, added: stream.added }.put(piece);
+    for (id, words) in &stream.entries {
+        Item::Entry { id: *id, fields: &entry_fields(words) }.put(piece);
+    }
+}
+
+/// The front of a piece: as much as one `RESTORE-PIECE` should carry.
+#[derive(Clone, Copy, Debug)]
+pub struct Cut<'a> {
+    pub bytes: &'a [u8],
+    pub items: usize,
+    /// Its items without the hash fields that have a deadline.
+    lasting: u64,
+}
+
+impl<'a> Cut<'a> {
+    /// Takes between one and `items_max` items.
+    ///
+    /// # Errors
+    /// The piece is empty or damaged.
+    pub fn of(piece: &'a [u8], items_max: usize) -> Result<Cut<'a>, Malformed> {
+        let (mut reader, mut cut) = (Reader::new(piece), Cut { bytes: &[], items: 0, lasting: 0 });
+        loop {
+            let item = Item::read(&mut reader)?;
+            let bytes = &piece[..piece.len() - reader.rest().len()];
+            if cut.items > 0 && bytes.len() > BYTES_MAX {
+                return Ok(cut);
+            }
+            let is_lasting = !matches!(item, Item::Field { deadline_ms: 1.., .. });
+            cut = Cut { bytes, items: cut.items + 1, lasting: cut.lasting + u64::from(is_lasting) };
+            if reader.is_empty() || cut.items >= items_max {
+                return Ok(cut);
+            }
+        }
+    }
+}
+
+/// How much of a value was sent to a node. With it the node notices a key that was lost between two pieces, and a piece that comes twice.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Progress {
+    /// None: nothing was sent.
+    lasting: Option<u64>,
+}
+
+impl Progress {
+    /// The command that sends the next cut. The key expires `ttl_ms` after it.
+    pub fn command(&self, key: &[u8], ttl_ms: u64, cut: &Cut<'_>) -> Vec<Vec<u8>> {
+        let mut words = vec![b"restore-piece".to_vec(), key.to_vec(), ttl_ms.to_string().into_bytes(), cut.bytes.to_vec()];
+        if let Some(lasting) = self.lasting {
+            words.extend([b"after".to_vec(), lasting.to_string().into_bytes()]);
+        }
+        words
+    }
+
+    pub fn add(&mut self, cut: &Cut<'_>) {
+        self.lasting = Some(self.lasting.unwrap_or(0) + cut.lasting);
+    }
+
+    /// All that was sent are hash fields with deadlines, so the key may have gone by itself.
+    pub fn may_have_expired(&self) -> bool {
+        self.lasting == Some(0)
+    }
+}

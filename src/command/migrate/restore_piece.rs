@@ -1,0 +1,210 @@
+//! `RESTORE-PIECE key ttl piece [ABSTTL] [AFTER count]`: stores a piece that `DUMP-PIECE` gave, or a part of one.
+//!
+//! Without `AFTER` the piece replaces the key. With it the piece is added, and `count` is the number of items that were sent before,
+//! without hash fields that have a deadline. Sending a piece twice changes nothing. `ttl` is as in `RESTORE`.
+
+use super::piece::{GroupHash, Item};
+use crate::base::codec::Reader;
+use crate::base::record::CollectionType;
+use crate::command::collection::{List, Members, SortedSet};
+use crate::command::db::{Class, Db, Done, SYNTAX, Stop};
+use crate::command::hashes::check_element;
+use crate::command::stream::{Group, Id, Pending, Stream, number};
+use crate::command::strings::check_len;
+use crate::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX, VALUE_BYTES_MAX};
+use crate::wire::resp::{Answer, Args};
+
+const DAMAGED: &str = "ERR this is no piece that DUMP-PIECE gave";
+const LOST: &str = "ERR the key does not have the pieces before this one";
+/// Items of one command. They are decoded all at once.
+const ITEMS_MAX: usize = 65_536;
+/// Checking so many bytes, or comparing so many names, takes about as long as looking up a key.
+const BYTES_OF_LOOKUP: usize = 256;
+const NAMES_OF_LOOKUP: usize = 64;
+/// The leaf of a stream's entry is one value of the engine. It has the id and two lengths beside the fields.
+const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 21;
+
+pub fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let (key, is_absolute) = (&args[1], args.is(4, "absttl"));
+    let options = args.from(4 + usize::from(is_absolute));
+    let after = match options.len() {
+        0 => None,
+        2 if options.is(0, "after") => Some(number(&options[1]).ok_or("ERR Invalid AFTER value, must be >= 0")?),
+        _ => return Err(SYNTAX.into()),
+    };
+    let ttl = number(&args[2]).ok_or("ERR Invalid TTL value, must be >= 0")?;
+    let deadline_ms = if is_absolute || ttl == 0 { ttl } else { db.now_ms.saturating_add(ttl).min(i64::MAX as u64) };
+    db.work((args[3].len() / BYTES_OF_LOOKUP) as u32)?;
+    let items = checked(&args[3])?;
+    if (1..=db.now_ms).contains(&deadline_ms) {
+        if db.remove(key)? {
+            db.event(Class::Generic, "del", key);
+        }
+        out.ok();
+        return Ok(());
+    }
+    match (after, items[0]) {
+        (None, _) => _ = db.remove(key)?,
+        (Some(_), Item::String(_)) => return Err(DAMAGED.into()),
+        (Some(1..), _) if !db.exists(key)? => return Err(LOST.into()),
+        (Some(_), _) => {}
+    }
+    match (items[0], items[0].collection()) {
+        (Item::String(text), _) => db.set_string(key, text.to_vec(), deadline_ms)?,
+        (_, Some(CollectionType::List)) => add_to_list(db, key, &items, after.unwrap_or(0))?,
+        (_, Some(CollectionType::SortedSet)) => add_to_sorted_set(db, key, &items)?,
+        (_, Some(CollectionType::Stream)) => add_to_stream(db, key, &items)?,
+        _ => add_members(db, key, &items)?,
+    }
+    if db.deadline(key)?.is_some_and(|had_ms| had_ms != deadline_ms) {
+        db.set_deadline(key, deadline_ms)?;
+    }
+    db.event(Class::Generic, "restore", key);
+    out.ok();
+    Ok(())
+}
+
+/// The items of a piece: at least one, all of one type, and all within a node's bounds.
+fn checked(piece: &[u8]) -> Result<Vec<Item<'_>>, Stop> {
+    let (mut reader, mut items) = (Reader::new(piece), Vec::<Item<'_>>::new());
+    while items.is_empty() || !reader.is_empty() {
+        let item = Item::read(&mut reader).map_err(|_| DAMAGED)?;
+        if items.first().is_some_and(|first| first.collection().is_none() || first.collection() != item.collection()) {
+            return Err(DAMAGED.into());
+        }
+        if items.len() == ITEMS_MAX {
+            return Err(format!("ERR a piece has at most {ITEMS_MAX} items; cut it between two of them").into());
+        }
+        check(item)?;
+        items.push(item);
+    }
+    Ok(items)
+}
+
+fn check(item: Item<'_>) -> Done {
+    match item {
+        Item::String(text) => check_len(text.len()),
+        Item::Scored { score, .. } if score.is_nan() => Err(DAMAGED.into()),
+        Item::Field { deadline_ms, .. } if deadline_ms > FIELD_DEADLINE_MS_MAX => Err(DAMAGED.into()),
+        Item::ListValue(text) | Item::SetMember(text) | Item::Scored { member: text, .. } => check_element(text),
+        Item::Field { name, value, .. } => check_element(name).and_then(|()| check_element(value)),
+        Item::Entry { fields, .. } if fields.is_empty() || fields.len() > ENTRY_BYTES_MAX => Err(DAMAGED.into()),
+        Item::Entry { fields, .. } => {
+            let mut reader = Reader::new(fields);
+            while !reader.is_empty() {
+                for _field_and_value in 0..2 {
+                    check_element(reader.bytes().map_err(|_| DAMAGED)?)?;
+                }
+            }
+            Ok(())
+        }
+        Item::Group { name, .. } | Item::Consumer { name, .. } | Item::Pending { consumer: name, .. } if name.len() > CHUNK_BYTES => {
+            Err(DAMAGED.into())
+        }
+        Item::Counters { .. } | Item::Group { .. } | Item::Consumer { .. } | Item::Pending { .. } => Ok(()),
+    }
+}
+
+fn add_to_list(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], before: u64) -> Done {
+    let (mut list, deadline_ms) = List::open(db, key)?.unwrap_or_else(|| (List::empty(), 0));
+    if list.len() == before + items.len() as u64 {
+        // The piece has come before, and its answer was lost.
+        return Ok(());
+    }
+    if list.len() != before {
+        return Err(LOST.into());
+    }
+    for item in items {
+        db.work(1)?;
+        if let Item::ListValue(value) = item {
+            list.push(db, false, value)?;
+        }
+    }
+    list.save(db, key, deadline_ms).map(drop)
+}
+
+fn add_members(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>]) -> Done {
+    let mut members = if matches!(items[0], Item::SetMember(_)) { Members::set(db, key)? } else { Members::hash(db, key)? };
+    for item in items {
+        db.work(1)?;
+        match *item {
+            Item::SetMember(member) => _ = members.put(db, member, b"")?,
+            Item::Field { name, value, deadline_ms } if deadline_ms == 0 || deadline_ms > db.now_ms => {
+                members.put(db, name, value)?;
+                if deadline_ms != 0 {
+                    members.set_time(db, name, deadline_ms)?;
+                }
+            }
+            _ => {}
+        }
+    }
+    members.save(db, key).map(drop)
+}
+
+fn add_to_sorted_set(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>]) -> Done {
+    let (mut set, deadline_ms) = SortedSet::open(db, key)?.unwrap_or_else(|| (SortedSet::empty(), 0));
+    for item in items {
+        db.work(1)?;
+        if let Item::Scored { member, score } = *item {
+            let had = set.score(db, member)?;
+            if had != Some(score) {
+                set.put(db, member, score, had)?;
+            }
+        }
+    }
+    set.save(db, key, deadline_ms).map(drop)
+}
+
+fn add_to_stream(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>]) -> Done {
+    let (mut stream, deadline_ms) = Stream::open(db, key)?.unwrap_or_else(|| (Stream::empty(), 0));
+    let mut hashes: Vec<GroupHash> = stream.groups.iter().map(|group| GroupHash::of(&group.name)).collect();
+    let mut top = None;
+    stream.each(db, (Id::default(), Id::MAX), true, &mut |id, _| {
+        top = Some(id);
+        Ok(false)
+    })?;
+    for item in items {
+        db.work(1 + (hashes.len() / NAMES_OF_LOOKUP) as u32)?;
+        let place = |group: GroupHash| hashes.iter().position(|known| *known == group);
+        match *item {
+            Item::Counters { last, max_deleted, added } => {
+                (stream.last, stream.max_deleted, stream.added) = (stream.last.max(last), max_deleted, added);
+            }
+            Item::Entry { id, fields } if Some(id) > top => {
+                stream.entries.append(db, &id.bytes(), fields)?;
+                (top, stream.last) = (Some(id), stream.last.max(id));
+            }
+            Item::Entry { id, fields } => _ = stream.entries.put(db, &id.bytes(), fields)?,
+            Item::Group { name, last, read } => match place(GroupHash::of(name)) {
+                Some(at) => (stream.groups[at].last, stream.groups[at].read) = (last, read),
+                None => {
+                    stream.groups.push(Group::new(name, last, read));
+                    hashes.push(GroupHash::of(name));
+                }
+            },
+            Item::Consumer { group, .. } | Item::Pending { group, .. } => {
+                add_to_group(db, &mut stream.groups[place(group).ok_or(LOST)?], *item)?;
+            }
+            _ => {}
+        }
+    }
+    stream.added = stream.added.max(stream.entries.len());
+    stream.save(db, key, deadline_ms)
+}
+
+fn add_to_group(db: &mut Db<'_>, group: &mut Group, item: Item<'_>) -> Done {
+    db.work((group.consumers.len() / NAMES_OF_LOOKUP) as u32)?;
+    match item {
+        Item::Consumer { name, seen_ms, active_ms, .. } => {
+            let (consumer, _) = group.consumer(name, seen_ms);
+            (consumer.seen_ms, consumer.active_ms) = (seen_ms, active_ms);
+        }
+        Item::Pending { id, consumer, given_ms, times, .. } => {
+            // The consumer is new if it joined the group while the stream was read.
+            group.consumer(consumer, given_ms);
+            group.pending.put(db, &id.bytes(), &Pending { consumer: consumer.to_vec(), given_ms, times }.encode())?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
