@@ -50,7 +50,9 @@ pub(super) fn is_transient(error: &ClientError) -> bool {
     use ErrorCode::{DeadlinePassed, Failed, Overloaded, ShuttingDown, Unavailable, Unknown};
     match error {
         ClientError::Failed { code: Failed, message } => {
+            // A node that has stalled may believe for a moment that its clock is ahead.
             matches!(message.split(' ').next(), Some("CLUSTERDOWN" | "TRYAGAIN" | "UNKNOWN" | "BUSY" | "LOADING"))
+                || message.contains("this node's clock is")
         }
         ClientError::Failed { code, .. } => matches!(code, Overloaded | Unavailable | Unknown | DeadlinePassed | ShuttingDown),
         ClientError::NotMet { .. } | ClientError::Protocol(_) => false,

@@ -4,7 +4,7 @@
 //! are small enough for any cluster, and takes its own name when it is complete. So clients never see a part of it, and a failure leaves
 //! the old value in place.
 
-use super::calls::{Home, ask, data, is_transient, run, says};
+use super::calls::{Home, Outcome, ask, data, is_transient, run, says};
 use super::file::{Part, Row};
 use super::{Job, TOGETHER_MAX, say};
 use crate::base::checksum::hash64_seeded;
@@ -128,8 +128,19 @@ impl Loader {
                 growing.failure = Some(DAMAGED.to_owned());
                 break;
             };
-            let words = growing.progress.command(&growing.temporary, TEMPORARY_MS, &cut);
-            match ask(&mut self.client, &self.home, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())? {
+            let mut outcome = self.send(growing, &cut)?;
+            // A new entry of a stream is written together with the entry before it, and two large ones exceed a cluster's bound. So an
+            // empty entry takes the place first, and the real one replaces it.
+            if outcome.is_err()
+                && let (1, Ok(Item::Entry { id, .. })) = (cut.items, Item::read(&mut Reader::new(cut.bytes)))
+            {
+                let mut empty = Vec::new();
+                Item::Entry { id, fields: &piece::entry_fields(&[b"", b""]) }.put(&mut empty);
+                if self.send(growing, &Cut::of(&empty, 1).expect("it is one item"))?.is_ok() {
+                    outcome = self.send(growing, &cut)?;
+                }
+            }
+            match outcome {
                 Ok(_) => {
                     growing.progress.add(&cut);
                     growing.items_max = ITEMS_MAX.min(growing.items_max + growing.items_max / 8 + 1);
@@ -141,6 +152,11 @@ impl Loader {
             }
         }
         Ok(())
+    }
+
+    fn send(&mut self, growing: &Growing, cut: &Cut<'_>) -> Result<Outcome, String> {
+        let words = growing.progress.command(&growing.temporary, TEMPORARY_MS, cut);
+        ask(&mut self.client, &self.home, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())
     }
 
     /// Gives the growing key its deadline and its name. `row` has its last piece.

@@ -1,7 +1,8 @@
 //! Every kind of data at every size class goes from a node through a backup into an empty cluster, and is compared with ordinary commands.
 
 use super::common::{Folder, Node, PATIENCE, becomes, free_ports};
-use super::{Keys, array, bytes, word, word_with};
+use super::{Keys, array, bytes};
+use ringkv::backup::{Extras, restore, save};
 use ringkv::base::prng::Prng;
 use ringkv::client::{Context, Data, NamespaceChanges, NamespaceOptions, PolicyInfo, TimeToLive};
 use ringkv::io::host;
@@ -14,7 +15,7 @@ use std::time::Duration;
 const LATER_MS: u64 = 4_102_444_800_000;
 const FLAGS: [&str; 6] = ["--vnodes", "16", "--spin-us", "0", "--memory", "128MiB"];
 const LIBRARY: &[u8] = b"#!lua name=shop\nredis.register_function('hello', function() return 'hi' end)";
-const MERGE: &[u8] = b"return function(a, b) return a end";
+const MERGE: &[u8] = b"return VALUES[1]";
 
 /// How many elements a collection has, and how long each is.
 type Size = (usize, usize);
@@ -207,8 +208,7 @@ fn start_cluster(folder: &Folder) -> Vec<Node> {
 #[test]
 fn every_kind_of_data_at_every_size_comes_back_in_an_empty_cluster() {
     let (folder, mut prng) = (Folder::new(), Prng::new(0xBAC45));
-    let path = folder.path().join("saved");
-    let (file, from) = (path.to_str().expect("plain names"), Node::start(&folder.data(), &FLAGS));
+    let from = Node::start(&folder.data(), &FLAGS);
     fill_namespaces(&from, &mut prng);
     let (mut strict, mut database) = (Keys::of_namespace(&from, "strict"), Keys::of_database(&from, 0));
     fill_types(&mut strict, &mut prng, STRICT_WRITE_BYTES_MAX - 1_024);
@@ -216,17 +216,20 @@ fn every_kind_of_data_at_every_size_comes_back_in_an_empty_cluster() {
     fill_wide_entry(&from);
     // These are larger than one write of a strict namespace, and than one answer.
     fill_collection(&mut strict, &mut prng, "hset", b"sessions", (170, 100_000));
-    fill_stream(&mut database, &mut prng, "events", (175, 100_000));
+    // Two of these entries are more than one write of a cluster.
+    fill_stream(&mut database, &mut prng, "events", (9, 10));
+    for _ in 0..2 {
+        database.call("xadd", &[&[&b"events"[..], b"*"], &[&drawn(&mut prng, 850_000)[..]; 10][..]].concat());
+    }
     database.call("function", &[b"load", LIBRARY]);
     database.lines("config set slowlog-max-len 7; acl setuser shop on >secret ~cart:* &news +@read (+set ~own:*)");
 
-    let saved = word(&from, "backup", file);
-    assert!(saved.code == 0 && saved.err.contains("1 function libraries, 2 merge functions, 2 users"), "{saved:?}");
-    let cluster = start_cluster(&folder);
-    let restored = word_with(&cluster[1], "restore", file, &["--users", "--settings"]);
-    assert_eq!(restored.code, 0, "{restored:?}");
-    let count = |said: &str| said.split(' ').nth(2).map(str::to_owned);
-    assert_eq!(count(&saved.err), count(&restored.err));
+    let mut file = Vec::new();
+    let saved = save(&from.config(), &host::wall_ms, &mut file, &mut |why| panic!("{why}")).expect("it is saved");
+    assert_eq!((saved.libraries, saved.merge_functions, saved.users), (1, 2, 2));
+    let (cluster, extras) = (start_cluster(&folder), Extras { users: true, settings: true });
+    let restored = restore(&cluster[1].config(), extras, &host::wall_ms, &mut &file[..], &mut |why| panic!("{why}"));
+    assert_eq!(restored.map(|restored| restored.keys), Ok(saved.keys));
 
     let into = &cluster[1];
     assert_same_namespaces(&from, into);

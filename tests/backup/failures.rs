@@ -112,7 +112,7 @@ fn a_large_list_that_changes_during_a_backup_is_saved_as_it_was_or_became() {
     assert_eq!((restored.lines("get queue"), restored.lines("dbsize")), (bytes("replaced"), Data::Number(1)));
 }
 
-/// Release 0.1.0 wrote these files. Each version has what the one before has, and more.
+/// The last program that wrote versions 1, 2 and 4 wrote these files. Each version has what the one before has, and more.
 #[test]
 fn backups_of_earlier_releases_stay_readable() {
     let folder = Folder::new();

@@ -71,7 +71,7 @@ fn a_list_that_shifts_between_pieces_loses_and_repeats_nothing() {
 }
 
 #[test]
-fn hashes_and_streams_keep_what_is_there_all_the_time() {
+fn hashes_sets_and_streams_keep_what_is_there_all_the_time() {
     let folder = Folder::new();
     let node = start(&folder);
     let (mut keys, mut round) = (Keys::of_database(&node, 0), 0);
@@ -82,6 +82,13 @@ fn hashes_and_streams_keep_what_is_there_all_the_time() {
     });
     let fields = words(0..2_000, |at| format!("field{at}"));
     assert_eq!(keys.lines(&format!("hmget copy {fields}")), keys.lines(&format!("hmget hash {fields}")));
+
+    keys.lines(&format!("zadd board {}; zadd board -inf 7", words(0..600, |at| format!("{at}.5 {at}"))));
+    keys.lines(&format!("sadd set {}", words(0..600, |at| format!("member{at}"))));
+    for (key, line) in [("board", "zrange KEY 0 -1 withscores"), ("set", "sort KEY alpha")] {
+        assert!(copy(&mut keys, key, &mut |_| ()).len() > 2);
+        assert_eq!(keys.lines(&line.replace("KEY", "copy")), keys.lines(&line.replace("KEY", key)));
+    }
 
     (1..=200).for_each(|at| _ = keys.lines(&format!("xadd stream {at}-0 n {at}")));
     for group in ["two", "one"] {

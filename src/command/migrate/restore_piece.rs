@@ -21,8 +21,8 @@ const ITEMS_MAX: usize = 65_536;
 /// Checking so many bytes, or comparing so many names, takes about as long as looking up a key.
 const BYTES_OF_LOOKUP: usize = 256;
 const NAMES_OF_LOOKUP: usize = 64;
-/// The leaf of a stream's entry is one value of the engine. It has the id and two lengths beside the fields.
-const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 21;
+/// The leaf of a stream's entry is one value of the engine. It also has the id, some lengths, and perhaps short entries.
+const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 4096;
 
 pub fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (key, is_absolute) = (&args[1], args.is(4, "absttl"));
@@ -88,7 +88,10 @@ fn check(item: Item<'_>) -> Done {
         Item::Field { deadline_ms, .. } if deadline_ms > FIELD_DEADLINE_MS_MAX => Err(DAMAGED.into()),
         Item::ListValue(text) | Item::SetMember(text) | Item::Scored { member: text, .. } => check_element(text),
         Item::Field { name, value, .. } => check_element(name).and_then(|()| check_element(value)),
-        Item::Entry { fields, .. } if fields.is_empty() || fields.len() > ENTRY_BYTES_MAX => Err(DAMAGED.into()),
+        Item::Entry { fields: [], .. } => Err(DAMAGED.into()),
+        Item::Entry { fields, .. } if fields.len() > ENTRY_BYTES_MAX => {
+            Err(format!("ERR an entry of a stream has at most {ENTRY_BYTES_MAX} bytes").into())
+        }
         Item::Entry { fields, .. } => {
             let mut reader = Reader::new(fields);
             while !reader.is_empty() {
