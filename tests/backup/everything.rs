@@ -75,9 +75,8 @@ fn fill_stream(keys: &mut Keys, prng: &mut Prng, key: &str, (count, len): Size) 
     }
 }
 
-/// `string_bytes_max` is the longest string that the place takes.
-fn fill_types(keys: &mut Keys, prng: &mut Prng, string_bytes_max: usize) {
-    for len in [0, 1, 65_536, 65_537, 1 << 20, string_bytes_max] {
+fn fill_types(keys: &mut Keys, prng: &mut Prng) {
+    for len in [0, 1, 65_536, 65_537, 1 << 20] {
         keys.call("set", &[format!("string:{len}").as_bytes(), &drawn(prng, len)]);
     }
     for size in SIZES {
@@ -118,7 +117,7 @@ fn fill_namespaces(node: &Node, prng: &mut Prng) {
         let policy = PolicyInfo { namespace: name.to_owned(), policy: policy.to_owned(), redis_database: None };
         client.namespace_create_merging(&policy, NamespaceOptions::default()).expect("it is made");
     }
-    for len in [0, 65_537, VALUE_BYTES_MAX] {
+    for len in [0, 65_537, 1 << 20] {
         client.put(&number(len), &drawn(prng, len)).expect("it is stored");
     }
     let hour = NamespaceChanges { default_ttl: Some(Duration::from_secs(3_600)), ..NamespaceChanges::default() };
@@ -177,7 +176,7 @@ fn assert_same_namespaces(from: &Node, into: &Node) {
     let (mut original, mut restored) = (from.client(), into.client());
     assert_eq!(original.namespaces(), restored.namespaces());
     assert_eq!((original.policies(), original.merge_functions()), (restored.policies(), restored.merge_functions()));
-    for key in [0, 65_537, VALUE_BYTES_MAX].map(number) {
+    for key in [0, 65_537, 1 << 20].map(number) {
         let [one, other] = [&mut original, &mut restored].map(|client| client.get(&key).expect("an answer").expect("a value").value);
         assert!(one == other && restored.ttl(&key) == Ok(TimeToLive::Never));
     }
@@ -211,16 +210,11 @@ fn every_kind_of_data_at_every_size_comes_back_in_an_empty_cluster() {
     let from = Node::start(&folder.data(), &FLAGS);
     fill_namespaces(&from, &mut prng);
     let (mut strict, mut database) = (Keys::of_namespace(&from, "strict"), Keys::of_database(&from, 0));
-    fill_types(&mut strict, &mut prng, STRICT_WRITE_BYTES_MAX - 1_024);
-    fill_types(&mut database, &mut prng, VALUE_BYTES_MAX);
+    fill_types(&mut strict, &mut prng);
+    fill_types(&mut database, &mut prng);
     fill_wide_entry(&from);
-    // These are larger than one write of a strict namespace, and than one answer.
-    fill_collection(&mut strict, &mut prng, "hset", b"sessions", (170, 100_000));
-    // Two of these entries are more than one write of a cluster.
-    fill_stream(&mut database, &mut prng, "events", (9, 10));
-    for _ in 0..2 {
-        database.call("xadd", &[&[&b"events"[..], b"*"], &[&drawn(&mut prng, 850_000)[..]; 10][..]].concat());
-    }
+    // It is larger than one write of a strict namespace.
+    fill_collection(&mut strict, &mut prng, "hset", b"sessions", (90, 100_000));
     database.call("function", &[b"load", LIBRARY]);
     database.lines("config set slowlog-max-len 7; acl setuser shop on >secret ~cart:* &news +@read (+set ~own:*)");
 
@@ -239,4 +233,30 @@ fn every_kind_of_data_at_every_size_comes_back_in_an_empty_cluster() {
     }
     assert_same_keys(strict, Keys::of_namespace(into, "strict"));
     assert_same_keys(database, restored);
+}
+
+/// These go to a single node: a write of many MiB can cost a cluster on a busy machine its leader.
+#[test]
+fn the_longest_strings_and_entries_and_collections_above_one_answer_come_back() {
+    let (folder, mut prng) = (Folder::new(), Prng::new(0xBAC46));
+    let [from, into] = ["from", "into"].map(|name| Node::start(&folder.path().join(name), &FLAGS));
+    from.client().namespace_create_strict("strict", NamespaceOptions::default()).expect("it is made");
+    let (mut strict, mut database) = (Keys::of_namespace(&from, "strict"), Keys::of_database(&from, 0));
+    strict.call("set", &[b"string", &drawn(&mut prng, STRICT_WRITE_BYTES_MAX - 1_024)]);
+    database.call("set", &[b"string", &drawn(&mut prng, VALUE_BYTES_MAX), b"pxat", &number(LATER_MS)]);
+    fill_collection(&mut strict, &mut prng, "hset", b"sessions", (170, 100_000));
+    fill_stream(&mut database, &mut prng, "events", (20, ELEMENT_BYTES_MAX));
+    // Two of these entries are more than one write of a strict namespace, and they become neighbours.
+    let word = drawn(&mut prng, 450_000);
+    for id in [b"1-0", b"3-0"] {
+        strict.call("xadd", &[&[&b"heavy"[..], id], &[&word[..]; 10][..]].concat());
+        strict.lines(if id == b"1-0" { "xadd heavy 2-0 f v" } else { "xdel heavy 2-0" });
+    }
+
+    let mut file = Vec::new();
+    save(&from.config(), &host::wall_ms, &mut file, &mut |why| panic!("{why}")).expect("it is saved");
+    let extras = Extras { users: false, settings: false };
+    restore(&into.config(), extras, &host::wall_ms, &mut &file[..], &mut |why| panic!("{why}")).expect("it is restored");
+    assert_same_keys(strict, Keys::of_namespace(&into, "strict"));
+    assert_same_keys(database, Keys::of_database(&into, 0));
 }
