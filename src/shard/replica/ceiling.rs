@@ -31,7 +31,9 @@ impl Cluster {
 
     /// Why this node gives no versions: its clock is wrong.
     pub fn why_not_stamp(&self) -> Option<String> {
-        let why = self.clock_is_ahead(self.io.now(), self.io.wall_ms())?;
+        self.clock_is_ahead(self.io.now(), self.io.wall_ms())?;
+        // `now` is from the start of this turn, and the wall clock may have been read much later. Only a fresh pair is proof.
+        let why = self.clock_is_ahead(self.io.read_clock(), self.io.wall_ms())?;
         self.notice(0, "our clock", || why.clone());
         Some(why)
     }
