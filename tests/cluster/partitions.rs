@@ -91,6 +91,9 @@ fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
     let serves = |at| Typed::connect(cluster.node(at).slots).try_ask("get count") == "200";
     assert!(becomes(PATIENCE, || serves(second) || serves(third)));
 
+    let mut watcher = Typed::connect(cluster.node(second).slots);
+    let mut keys = 0..;
+    assert!(becomes(PATIENCE, || watcher.try_ask(&format!("watch key{}", keys.next().unwrap())) == "+OK"));
     cluster.kill(third);
     let (mut alone, mut said) = (Typed::connect(cluster.node(second).slots), String::new());
     let is_down = becomes(PATIENCE, || {
@@ -101,6 +104,9 @@ fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
     assert!(is_down && [leader, third].iter().all(|at| missing.contains(&(at + 1).to_string())), "{said}");
     assert_eq!(client.types().incr(b"count", 1), Err(ClientError::Unavailable { need: 2, alive: 1 }));
     alone.dialogue("readonly -> +OK; exists \"{count} lock\" -> :1; incr count -> CLUSTERDOWN");
+    // READONLY does not hold in a transaction or after WATCH: those reads need a leader.
+    alone.dialogue("multi -> +OK; exists count -> +QUEUED; exec -> CLUSTERDOWN");
+    watcher.dialogue("readonly -> +OK; get count -> CLUSTERDOWN; hlen count -> CLUSTERDOWN; unwatch -> +OK; exists count -> :1");
 
     // The first owner catches up, and leads again.
     cluster.restart(leader);

@@ -64,6 +64,33 @@ fn clients_of_redis_cluster_find_slots_transactions_and_scripts() {
 }
 
 #[test]
+fn watch_sees_an_absent_key_come_and_go() {
+    let folder = Folder::new();
+    let node = with_accounts(&folder);
+    let (mut client, mut other) = (Typed::connect(node.slots), Typed::connect(node.slots));
+    let histories = [
+        "set {q}job 1 -> +OK; del {q}job -> :1",
+        "multi -> +OK; rpush {q}job 1 -> +QUEUED; lpop {q}job -> +QUEUED; exec -> [:1 1]",
+        "eval \"redis.call('set', KEYS[1], 1) return redis.call('del', KEYS[1])\" 1 {q}job -> :1",
+        "set {q}job 1 -> +OK; rename {q}job {q}done -> +OK",
+        "set {q}job 1 px 1 -> +OK",
+        "set {q}job 1 -> +OK; flushall -> +OK",
+        "set {q}job 1 -> +OK; del {q}job -> :1; watch {q}job -> +OK; unwatch -> +OK",
+    ];
+    for history in histories {
+        client.dialogue("watch {q}job -> +OK");
+        history.split("; ").for_each(|line| other.dialogue(line));
+        assert!(becomes(PATIENCE, || other.ask("exists {q}job") == ":0"));
+        client.dialogue("multi -> +OK; incr {q}taken -> +QUEUED");
+        assert_eq!(client.ask("exec"), "*-1", "{history}");
+    }
+    // Writes of other keys, and commands that change nothing, do not count.
+    client.dialogue("watch {q}job -> +OK");
+    other.dialogue("set {q}other 1 -> +OK; del {q}other -> :1; del {q}job -> :0; watch {q}job -> +OK");
+    client.dialogue("multi -> +OK; incr {q}taken -> +QUEUED; exec -> [:1]");
+}
+
+#[test]
 fn rules_of_users_hold_for_commands_and_scripts() {
     let folder = Folder::new();
     let node = with_accounts(&folder);

@@ -39,7 +39,7 @@ pub struct Program {
     pub waits: bool,
     /// It is refused, and writes nothing, if its answers are more than small.
     pub is_bundle: bool,
-    /// Keys that must have these versions. Zero: absent.
+    /// Keys that must have these versions. An absent key has a stand-in: see `absent`.
     pub guards: Vec<(Vec<u8>, Version)>,
     pub steps: Vec<OwnedArgs>,
 }

@@ -9,6 +9,7 @@
 //! | --- | --- |
 //! | `serve`, `job` | a request on its way to the leader, through changes of the leader; what it asks for |
 //! | `run`, `long`, `compute`, `view`, `steps`, `native` | carrying it out at a replica |
+//! | `absent` | what a leader remembers of absent keys that clients watch |
 //! | `replica`, `lead`, `save` | one group: its events, its leader's undecided batches, its writes to the engine |
 //! | `row`, `stored` | the bytes of batches and of a group's state; where cells lie |
 //! | `post`, `question` | letters, heartbeats and leases between cores; what cores ask each other |
@@ -16,6 +17,7 @@
 //! | `founding`, `copy` | a new group where none can elect a leader; data for a replica that lacks too much of the log |
 //! | `sweep`, `figures` | removing what large collections leave behind; metrics |
 
+mod absent;
 mod compute;
 mod copy;
 mod figures;
@@ -70,6 +72,7 @@ pub struct Partitions {
     post: post::Post,
     /// The requests of a partition run one at a time, in the order in which they came.
     order: Rc<KeyLocks>,
+    absent: RefCell<absent::AbsentKeys>,
     scripting: Scripting,
     seats: serve::Seats,
 }
@@ -133,6 +136,7 @@ impl Partitions {
             work: Work::default(),
             post: post::Post::new(common.io.now()),
             order: KeyLocks::new(seed),
+            absent: RefCell::default(),
             scripting: Scripting::default(),
             seats: serve::Seats::new(seed),
         }

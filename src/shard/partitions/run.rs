@@ -185,7 +185,10 @@ impl Partitions {
         let (rows, lead) = (std::mem::take(&mut computed.rows), state.lead.as_mut()?);
         let clock_ms = self.now_ms().max(computed.passed_ms);
         let batch = lead.add(&rows.bytes, Moment { stamp: self.engine.stamp(clock_ms), clock_ms });
-        rows.cells.into_iter().for_each(|(namespace, key, cell)| lead.cells.insert(namespace, key, batch, cell));
+        for (namespace, key, cell) in rows.cells {
+            self.absent.borrow_mut().on_write(namespace, &key);
+            lead.cells.insert(namespace, key, batch, cell);
+        }
         lead.sweep_ms = lead.sweep_ms.min(computed.ran.sweep_ms.unwrap_or(WallMs::MAX));
         self.mark_dirty(replica, &mut state.journal);
         Some(batch)

@@ -42,7 +42,7 @@ pub struct Ran {
 pub fn run(view: &mut View<'_>, program: &Program, version: Version, rows: &mut Rows, frames: &mut Vec<u8>) -> Result<Ran, Stop> {
     let id = view.attempt.job.id;
     view.want_all(program.guards.iter().map(|(key, _)| &key[..]))?;
-    let versions: Vec<Version> = program.guards.iter().map(|(key, _)| view.version(key)).collect::<Result<_, _>>()?;
+    let versions: Vec<Version> = program.guards.iter().map(|(key, _)| view.watched_version(key)).collect::<Result<_, _>>()?;
     if program.style == Style::Versions {
         encode_all(frames, id, versions.iter().map(|version| version.to_bytes()).collect::<Vec<_>>().iter().map(|bytes| &bytes[..]));
         return Ok(Ran::default());

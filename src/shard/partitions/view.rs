@@ -148,6 +148,22 @@ impl<'a> View<'a> {
         self.live(self.namespace(Space::Keys), key, |cell| cell.map_or(Version::ZERO, |cell| cell.version))
     }
 
+    /// The version that `WATCH` compares. Every write of the key changes it, also one that leaves the key absent.
+    pub fn watched_version(&mut self, key: &[u8]) -> Result<Version, Stop> {
+        let version = self.version(key)?;
+        if version != Version::ZERO {
+            return Ok(version);
+        }
+        let Attempt { partitions, replica, basis, .. } = self.attempt;
+        let state = replica.state.borrow();
+        let Some(lead) = state.lead.as_ref().filter(|lead| *basis == Basis::Leader(lead.term)) else {
+            return Ok(state.applied.moment.stamp);
+        };
+        // The client must not get the stamp of a batch that may yet be lost.
+        self.seen = self.seen.max(lead.newest());
+        Ok(partitions.absent.borrow_mut().version(self.namespace(Space::Keys), key, lead.term, state.moment().stamp))
+    }
+
     fn has(&self, space: Space) -> bool {
         let (namespace, state) = (self.namespace(space), self.attempt.replica.state.borrow());
         self.attempt.partitions.engine.has_namespace(namespace) || state.lead.as_ref().is_some_and(|lead| lead.cells.has(namespace))

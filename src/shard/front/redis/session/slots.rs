@@ -29,6 +29,8 @@ use std::time::Duration;
 const AHEAD_MAX: usize = 128;
 const AHEAD_BYTES_MAX: usize = 256 * 1024;
 const GUARDS_MAX: usize = 4096;
+/// The read level at which only a partition's leader answers.
+const AT_LEADER: Option<Level> = Some(Level::Quorum);
 /// Commands without keys that are answered as on the Redis port.
 const ABOUT_NODE: [&str; 9] = ["time", "command", "acl", "script", "config|get", "slowlog", "latency", "lolwut", "discard"];
 
@@ -99,21 +101,29 @@ impl Session {
         Program { user: self.user(), style, only_reads, steps, ..Program::default() }
     }
 
-    fn begin_program(&self, namespace: NamespaceId, key: &[u8], program: &Program) -> Rc<OwnRequest> {
-        // A transaction, and what it watches, must be the newest.
-        let is_loose = program.guards.is_empty() && self.slots.as_ref().is_some_and(|slots| slots.reads_anywhere);
-        let read = if is_loose { Some(Level::One) } else { (!program.guards.is_empty()).then_some(Level::Quorum) };
+    /// The level at which a command reads now. None: the namespace's.
+    fn read_level(&self) -> Option<Level> {
+        let slots = self.slots.as_ref()?;
+        // EXEC vouches for what was read since WATCH, so that must be the newest, also after READONLY.
+        if slots.guards.is_empty() { slots.reads_anywhere.then_some(Level::One) } else { AT_LEADER }
+    }
+
+    fn begin_program(&self, namespace: NamespaceId, key: &[u8], program: &Program, read: Option<Level>) -> Rc<OwnRequest> {
         let (levels, program) = (LevelsAsked { read, write: None }, program.encode());
         OwnRequest::begin(&self.shard, &Request { deadline_ms: 0, namespace, levels, command: carrier(key, &program) })
     }
 
-    async fn run_program(&mut self, key: &[u8], program: &Program) -> Result<Answers, Stop> {
-        let request = self.begin_program(self.strict_namespace()?, key, program);
+    async fn run_program(&mut self, key: &[u8], program: &Program, read: Option<Level>) -> Result<Answers, Stop> {
+        let request = self.begin_program(self.strict_namespace()?, key, program, read);
         Ok(answers_of(&request).await.map_err(|failure| in_words(&failure))?)
     }
 
     async fn run_one(&mut self, key: &[u8], program: &Program) -> Result<Vec<u8>, Stop> {
-        Ok(self.run_program(key, program).await?.and_then(|mut answers| answers.pop()).ok_or("ERR the partition gave no answer")?)
+        Ok(self
+            .run_program(key, program, self.read_level())
+            .await?
+            .and_then(|mut answers| answers.pop())
+            .ok_or("ERR the partition gave no answer")?)
     }
 
     /// Carries out the commands that come next: those of one slot together and in order, and different slots side by side.
@@ -134,7 +144,7 @@ impl Session {
             }
             let steps = |places: &[usize]| places.iter().map(|at| reader.args_ahead(&ahead, *at).to_owned()).collect();
             let begin = |(key, places): &(&[u8], Vec<usize>)| {
-                self.begin_program(namespace, key, &Program { is_bundle: true, ..self.program(steps(places)) })
+                self.begin_program(namespace, key, &Program { is_bundle: true, ..self.program(steps(places)) }, self.read_level())
             };
             let (begun, mut answers): (Vec<_>, _) = (by_slot.values().map(begin).collect(), vec![None; count]);
             for ((_, places), request) in by_slot.values().zip(begun) {
@@ -248,7 +258,8 @@ impl Session {
         }
         let guards = args.from(1).iter().map(|key| (key.to_vec(), Version::ZERO)).collect();
         let program = Program { style: Style::Versions, guards, ..self.program(Vec::new()) };
-        let versions = self.run_program(key, &program).await?.unwrap_or_default().into_iter().filter_map(|bytes| bytes.try_into().ok());
+        let versions =
+            self.run_program(key, &program, AT_LEADER).await?.unwrap_or_default().into_iter().filter_map(|bytes| bytes.try_into().ok());
         self.slots().guards.extend(program.guards.into_iter().zip(versions).map(|((key, _), version)| (key, Version::from_bytes(version))));
         self.answer().ok();
         Ok(())
@@ -260,7 +271,7 @@ impl Session {
         self.forget_transaction();
         let steps = steps.ok_or("EXECABORT Transaction discarded because of previous errors.")?;
         steps.iter().try_for_each(|step| self.check_rights(step.args()))?;
-        match self.run_program(&key, &Program { guards, ..self.program(steps) }).await? {
+        match self.run_program(&key, &Program { guards, ..self.program(steps) }, AT_LEADER).await? {
             Some(answers) => {
                 self.answer().array(answers.len());
                 self.out.extend(answers.concat());
