@@ -8,6 +8,8 @@ mod databases;
 mod folders;
 #[path = "cluster/partitions.rs"]
 mod partitions;
+#[path = "cluster/users.rs"]
+mod users;
 
 use common::{BINARY, Ended, Folder, NEXT_VERSION, Node, becomes, run, run_program};
 use ringkv::base::record::{token_of, vnode_of};

@@ -1,9 +1,11 @@
 //! Users and what they may do, as in the ACL of Redis 7.4, for all ports. No I/O.
 //!
 //! A `user` has passwords and selectors. A `selector` allows commands (`commands`) on keys (`patterns`), channels and namespaces. The
-//! `table` has all users, and merges with those of other nodes. The `log` keeps what was refused.
+//! `table` has all users, and merges with those of other nodes. `files` tells old aclfiles from new ones. The `log` keeps what
+//! was refused.
 
 pub mod commands;
+pub mod files;
 pub mod log;
 mod patterns;
 pub mod selector;

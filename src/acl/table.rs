@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 const FORMAT: u8 = 1;
+/// A mark is a version under a name. It is stored as a deleted user whose name begins with this, so older programs pass it on.
+const MARK_PREFIX: &[u8] = b"\x01aclfile:";
 
 /// The user `default` until somebody changes it.
 static UNBOUNDED: LazyLock<Arc<User>> =
@@ -24,18 +26,64 @@ struct Change {
     rules: Arc<[u8]>,
 }
 
+fn new_id(name: &[u8], version: u64) -> UserId {
+    hash64_seeded(name, version).clamp(DEFAULT + 1, NODE - 1)
+}
+
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct UserTable {
     changes: BTreeMap<Vec<u8>, Change>,
     users: BTreeMap<UserId, Arc<User>>,
     newest: u64,
+    /// The node is new and waits for the users of its cluster. Nobody can log in.
+    is_closed: bool,
 }
 
 impl UserTable {
     /// Nobody has made or changed a user.
     pub fn is_untouched(&self) -> bool {
+        !self.is_closed && self.changes.len() == self.marks().count()
+    }
+
+    /// It has nothing to tell other nodes.
+    pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Refuses all logins until `open`.
+    pub fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub fn open(&mut self) {
+        self.is_closed = false;
+    }
+
+    pub(super) fn marks(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        let deleted = self.changes.iter().filter(|(_, change)| change.rules.is_empty());
+        deleted.filter_map(|(name, change)| Some((name.strip_prefix(MARK_PREFIX)?, change.version)))
+    }
+
+    /// The version of a mark; 0: there is none.
+    pub(super) fn mark(&self, name: &str) -> u64 {
+        self.changes.get(&[MARK_PREFIX, name.as_bytes()].concat()).map_or(0, |change| change.version)
+    }
+
+    pub(super) fn raise_mark(&mut self, name: &str, version: u64) {
+        if self.mark(name) < version {
+            let name = [MARK_PREFIX, name.as_bytes()].concat();
+            self.take(&name, Change { version, id: new_id(&name, version), rules: Arc::default() }, None);
+        }
+    }
+
+    /// A version above all known ones.
+    pub(super) fn next_version(&self, now_ms: WallMs) -> u64 {
+        now_ms.max(self.newest.saturating_add(1))
     }
 
     #[inline]
@@ -56,13 +104,13 @@ impl UserTable {
 
     /// The user `default` needs no password, unless its port has a file with one.
     pub fn is_open(&self) -> bool {
-        self.get(DEFAULT).is_some_and(|user| user.is_on && user.takes_any_password)
+        !self.is_closed && self.get(DEFAULT).is_some_and(|user| user.is_on && user.takes_any_password)
     }
 
     /// `by_file`: whether the password is that of the port's file, if it has one. For `default` such a file holds whatever the rules say
     /// about passwords, so that an aclfile with `nopass` does not open a node.
     pub fn log_in(&self, name: &[u8], password: &[u8], by_file: Option<bool>) -> Option<UserId> {
-        let (id, user) = self.named(name).filter(|(_, user)| user.is_on)?;
+        let (id, user) = self.named(name).filter(|(_, user)| user.is_on && !self.is_closed)?;
         (by_file.filter(|_| id == DEFAULT).unwrap_or(user.takes_any_password) || user.has_password(password)).then_some(id)
     }
 
@@ -80,10 +128,10 @@ impl UserTable {
 
     /// Makes, changes or deletes a user. A deleted `default` is as at the beginning. Call `check_size` afterwards.
     pub fn set(&mut self, name: &[u8], user: Option<User>, now_ms: WallMs) {
-        let (known, version) = (self.named(name), now_ms.max(self.newest.saturating_add(1)));
+        let (known, version) = (self.named(name), self.next_version(now_ms));
         let rules = user.as_ref().map(User::text);
         if known.map(|(_, known)| known.text()) != rules {
-            let id = known.map_or_else(|| hash64_seeded(name, version).clamp(DEFAULT + 1, NODE - 1), |(id, _)| id);
+            let id = known.map_or_else(|| new_id(name, version), |(id, _)| id);
             self.take(name, Change { version, id, rules: rules.unwrap_or_default().into() }, user.map(Arc::new));
         }
     }

@@ -1,5 +1,6 @@
 //! Rules, their texts, and tables that merge.
 
+use super::files::file_hash;
 use super::patterns::Patterns;
 use super::selector::Deed;
 use super::table::UserTable;
@@ -88,6 +89,26 @@ fn tables_merge_user_by_user_and_a_deleted_user_stays_deleted() {
     assert!(one.log_in(b"ada", b"a", None).is_some() && one.get(first).is_none(), "connections of the first one do not come back");
     assert_eq!((one.log_in(b"default", b"x", Some(false)), one.log_in(b"ada", b"x", Some(true))), (None, None), "the file is default's");
     assert!(one.load("user ada\nuser bob +nothing", false, 0).unwrap_err().starts_with("line 2: "));
+}
+
+#[test]
+fn marks_tell_old_files_from_new_ones_and_are_no_users() {
+    let (old, new) = ("user ada on >a\n", "user ada on >b\n");
+    let (mut one, mut other) = (UserTable::default(), UserTable::default());
+    one.note_unloaded_file(file_hash(old));
+    assert!(one.is_untouched() && one.all().len() == 1 && !one.is_file_outdated(file_hash(old)));
+    one.load_file(new, false, 100).unwrap();
+    other.merge(&one.encode()).unwrap();
+    assert!(other.knows_file(file_hash(old)) && !other.knows_file(file_hash("")));
+    assert!(other.is_file_outdated(file_hash(old)) && !other.is_file_outdated(file_hash(new)));
+    assert!(other.differs_from(old, false) && !other.differs_from(new, false));
+    assert_eq!(other.save_missed_by(file_hash(old)), None);
+    other.note_save(50);
+    let saved = other.save_missed_by(file_hash(new)).expect("a slow clock does not matter");
+    other.note_file(file_hash(&other.text().unwrap()), saved);
+    assert_eq!(other.save_missed_by(file_hash(&other.text().unwrap())), None);
+    other.close();
+    assert!(other.log_in(b"ada", b"b", None).is_none() && !other.is_open());
 }
 
 #[test]

@@ -87,6 +87,9 @@ pub async fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Result<(), Start
         }
     };
     spawn_services(&shard, &plan);
+    if io.core() == 0 {
+        replica::users::begin(&shard.common, shard.cluster.as_ref()).await;
+    }
     spawn_errands(&shard);
     if io.core() == 0
         && let Err(failure) = listen(&shard, &plan).await
@@ -130,7 +133,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         layout.commit(io).await.map_err(|error| no_room(error, layout.previous_cores(), layout.cores()))?;
         let table = load_namespaces(&shard, plan.durability).await?;
         shard.publish_namespaces(Arc::new(table));
-        replica::users::load(&shard.common).await?;
+        replica::users::load(&shard.common, plan.cluster.as_ref()).await?;
         if let Some(cluster) = &plan.cluster {
             let (namespaces, version) = (&shard.namespaces(), shard.namespaces_version.get());
             let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
@@ -461,6 +464,9 @@ fn spawn_errands(shard: &Rc<Shard>) {
             if let Some(shard) = weak.upgrade() {
                 match Errand::decode(bytes) {
                     Ok(Errand::Users { table }) => replica::users::take(&shard.common, ticket, table),
+                    Ok(Errand::FetchUsers { hash }) => {
+                        shard.cluster.iter().for_each(|cluster| replica::users::give(cluster, &ticket, hash))
+                    }
                     Ok(Errand::Partitions { bytes }) => shard.partitions.on_errand(ticket, head, bytes),
                     _ => shard.merging.on_errand(ticket, head, bytes),
                 }

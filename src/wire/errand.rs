@@ -15,6 +15,8 @@ pub enum Errand<'a> {
     Forward { form: Form, id: u64, body: &'a [u8] },
     /// Take in these users, if there are any. The answer is the hash of all that the node has on disk.
     Users { table: &'a [u8] },
+    /// Tell the node's users. The answer is empty if they have this hash.
+    FetchUsers { hash: u64 },
     /// About the partitions of strict namespaces: see `shard::partitions`.
     Partitions { bytes: &'a [u8] },
 }
@@ -24,6 +26,7 @@ impl Errand<'_> {
         match *self {
             Errand::Probe => vec![0],
             Errand::Users { table } => [&[3], table].concat(),
+            Errand::FetchUsers { hash } => [&[5][..], &hash.to_le_bytes()].concat(),
             Errand::Partitions { bytes } => [&[4], bytes].concat(),
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
@@ -43,6 +46,7 @@ impl Errand<'_> {
             0 => Errand::Probe,
             3 => Errand::Users { table: reader.rest() },
             4 => Errand::Partitions { bytes: reader.rest() },
+            5 => Errand::FetchUsers { hash: reader.u64()? },
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

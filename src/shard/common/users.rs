@@ -1,15 +1,16 @@
 //! The users of a node, which all its threads share. Any thread changes them; core 0 then stores them and tells the other nodes
 //! (`replica::users`). A core keeps the table that it saw last, so a request costs one look at a number that hardly ever changes.
 
+use crate::acl::files::file_hash;
 use crate::acl::log::{Log, Refused};
 use crate::acl::selector::{Deed, Denial};
 use crate::acl::table::UserTable;
 use crate::acl::{DEFAULT, UserId};
-use crate::base::checksum::hash64;
 use crate::base::credential::{plain, user_and_password};
 use crate::base::time::WallMs;
 use crate::io::SocketAddr;
 use std::cell::{Cell, Ref, RefCell};
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,8 +22,16 @@ const LINES_MAX: usize = 60;
 #[derive(Debug, Default)]
 pub struct Known {
     pub table: Arc<UserTable>,
-    /// Of the aclfile as it was last loaded or saved.
+    /// Of the aclfile as this node last read or wrote it.
     pub file_hash: u64,
+    /// The version of the last `ACL SAVE` that this process has carried out, and why it could not write the file.
+    pub last_save: u64,
+    pub save_error: Option<String>,
+    /// The node is one of a cluster.
+    pub is_shared: bool,
+    /// How often core 0 was asked to fetch the users of the other nodes, and how many of these requests it has met.
+    pub fetches_asked: u64,
+    pub fetches_done: u64,
     pub log: Log,
     /// The generations that are on disk here, and that the other nodes were told and most have on disk.
     pub stored: u64,
@@ -30,6 +39,13 @@ pub struct Known {
     lines: Vec<String>,
     /// In this minute.
     said: usize,
+}
+
+impl Known {
+    /// Core 0 has yet to fetch the users of the other nodes.
+    pub fn is_behind(&self) -> bool {
+        self.fetches_done < self.fetches_asked
+    }
 }
 
 /// See the module.
@@ -43,8 +59,9 @@ pub struct Users {
 }
 
 impl Users {
+    /// The users of a node that starts. It may have missed changes.
     pub fn new(file: Option<(PathBuf, String)>) -> Users {
-        Users { file, ..Users::default() }
+        Users { file, known: Mutex::new(Known { fetches_asked: 1, ..Known::default() }), ..Users::default() }
     }
 
     pub fn known(&self) -> MutexGuard<'_, Known> {
@@ -59,13 +76,21 @@ impl Users {
     /// Changes the table whole or not at all. `file`: the text that the aclfile has then.
     pub fn change<T, E>(&self, file: Option<&str>, change: impl FnOnce(&mut UserTable) -> Result<T, E>) -> Result<T, E> {
         let mut known = self.known();
-        let (mut table, file_hash) = (UserTable::clone(&known.table), file.map_or(known.file_hash, |text| hash64(text.as_bytes())));
+        let (mut table, file_hash) = (UserTable::clone(&known.table), file.map_or(known.file_hash, file_hash));
         let done = change(&mut table)?;
-        if (table.encode(), file_hash) != (known.table.encode(), known.file_hash) {
+        if (table.encode(), table.is_closed(), file_hash) != (known.table.encode(), known.table.is_closed(), known.file_hash) {
             (known.table, known.file_hash) = (Arc::new(table), file_hash);
             self.generation.fetch_add(1, Ordering::AcqRel);
         }
         Ok(done)
+    }
+
+    /// The same for a change that cannot fail.
+    pub fn edit(&self, file: Option<&str>, edit: impl FnOnce(&mut UserTable)) {
+        let Ok(()) = self.change(file, |table| {
+            edit(table);
+            Ok::<(), Infallible>(())
+        });
     }
 
     /// A line for the node's log, about somebody who was not let in.

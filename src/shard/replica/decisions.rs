@@ -95,6 +95,11 @@ pub async fn load(engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>, now_ms:
     Ok((told.clone(), register))
 }
 
+/// Whether the data folder has been part of a cluster.
+pub async fn has_topology(engine: &Engine) -> Result<bool, EngineError> {
+    Ok(engine.read_value(key_of(TOPOLOGY_KEY), 0).await?.is_some())
+}
+
 /// What a data folder says of whose it is.
 pub struct Whose<'a> {
     /// The id that it was made with.

@@ -3,6 +3,7 @@
 use super::{End, Session};
 use crate::acl::UserId;
 use crate::acl::commands::{self, CATEGORIES};
+use crate::acl::files::file_hash;
 use crate::acl::selector::{Deed, Denial, Selector};
 use crate::acl::table::UserTable;
 use crate::acl::user::{User, hash_of};
@@ -12,6 +13,7 @@ use crate::command::table::Row;
 use crate::command::words::row_of;
 use crate::io::host;
 use crate::limits::USERS_BYTES_MAX;
+use crate::shard::common::users::Known;
 use crate::shard::front::redis::server::clients::line_of;
 use crate::shard::front::rights::as_it_came;
 use crate::wire::resp::{Answer, Args, OwnedArgs};
@@ -22,6 +24,8 @@ use std::time::Duration;
 const SETTLE_MAX: Duration = Duration::from_secs(30);
 const SETTLE_PAUSE: Duration = Duration::from_millis(2);
 const NO_FILE: &str = "This Redis instance is not configured to use an ACL file. Users are kept in the data folder; --aclfile names a file";
+const OUTDATED: &str = "is older than a file that was loaded or saved at another node. Nothing has changed. ACL SAVE brings it up to \
+                        date; to load it anyway, edit it first";
 
 fn put_selector(selector: &Selector, out: &mut Answer<'_>) {
     let (commands, places) = (selector.commands.clone(), selector.places.clone());
@@ -198,20 +202,46 @@ impl Session {
         Ok(())
     }
 
-    async fn change_users(&mut self, row: &Row, args: Args<'_>) -> Done {
-        let (shard, deleted) = (self.shard.clone(), self.changed_users(row, args).map_err(|why| format!("ERR {why}"))?);
-        let (generation, until) = (shard.users.generation(), shard.io.now().plus(SETTLE_MAX));
-        self.client.tally.changes_users.set(true);
-        shard.end_forbidden();
-        while shard.users.known().settled < generation && shard.io.now() < until && !shard.is_ending() {
+    /// Waits for core 0, which stores the users and talks to the other nodes. False: it has taken too long.
+    async fn await_users(&self, is_done: impl Fn(&Known) -> bool) -> bool {
+        let (shard, until) = (&self.shard, self.shard.io.now().plus(SETTLE_MAX));
+        while !is_done(&shard.users.known()) && shard.io.now() < until && !shard.is_ending() {
             shard.io.sleep(SETTLE_PAUSE).await;
         }
+        is_done(&shard.users.known())
+    }
+
+    /// Makes sure that this node knows every `ACL SAVE` that was acknowledged, and has written its file.
+    async fn fetch_users(&self) -> Done {
+        let asked = {
+            let mut known = self.shard.users.known();
+            known.fetches_asked += 1;
+            known.fetches_asked
+        };
+        if self.await_users(|known| known.fetches_done >= asked).await {
+            return Ok(());
+        }
+        Err("ERR most nodes do not answer, so the aclfile may be out of date. Nothing has changed".into())
+    }
+
+    async fn change_users(&mut self, row: &Row, args: Args<'_>) -> Done {
+        if row.name == "acl|load" && self.shard.users.file.is_some() {
+            self.fetch_users().await?;
+        }
+        let (shard, deleted) = (self.shard.clone(), self.changed_users(row, args).map_err(|why| format!("ERR {why}"))?);
+        let generation = shard.users.generation();
+        self.client.tally.changes_users.set(true);
+        shard.end_forbidden();
+        let is_settled = self.await_users(|known| known.settled >= generation).await;
         if !shard.may_stay(&self.client) {
             self.end = Some(End::Done);
         }
         self.client.tally.changes_users.set(self.end.is_some());
-        if shard.users.known().settled < generation {
+        if !is_settled {
             return Err("ERR the change holds at this node, but it is not on the disks of most nodes yet".into());
+        }
+        if let Some(why) = shard.users.known().save_error.as_ref().filter(|_| row.name == "acl|save") {
+            return Err(format!("ERR {why}").into());
         }
         if row.name == "acl|deluser" {
             self.answer().count(deleted)
@@ -240,14 +270,22 @@ impl Session {
             }),
             "acl|load" => {
                 let (path, text) = (file?, host::read_text(file?, 2 * USERS_BYTES_MAX)?);
-                let loaded = users.change(Some(&text), |table| table.load(&text, has_all_channels, now_ms));
+                let (table, hash) = (users.table(), file_hash(&text));
+                let may_be_outdated = {
+                    let known = users.known();
+                    known.is_shared && known.file_hash == hash
+                };
+                if may_be_outdated && table.is_file_outdated(hash) && table.differs_from(&text, has_all_channels) {
+                    return Err(format!("{} {OUTDATED}", path.display()));
+                }
+                let loaded = users.change(Some(&text), |table| table.load_file(&text, has_all_channels, now_ms));
                 loaded.map(|()| 0).map_err(|why| format!("{}, {why}. Nothing has changed", path.display()))
             }
             _ => {
-                let lines = users.table().all().iter().flat_map(|user| [user.line(), b"\n".to_vec()]).flatten().collect();
-                let text = String::from_utf8(lines).map_err(|_| "a name or pattern is no text in UTF-8, so no file can hold it")?;
-                host::replace_file(file?, &text, true)?;
-                users.change(Some(&text), |_| Ok(0))
+                // Core 0 of each node writes the file.
+                file.and(users.table().text())?;
+                users.edit(None, |table| table.note_save(now_ms));
+                Ok(0)
             }
         }
     }
