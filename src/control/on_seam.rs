@@ -1,6 +1,7 @@
 //! The admin port's connections on the data cores' executor over epoll, for hosts where glommio has no io_uring to run on.
 
 use super::admin::{ACCEPT_PAUSE, CONNECTIONS_MAX, First, Shown, first, talk};
+use crate::io::signal::{Signal, race};
 use crate::io::{Chunk, Class, Io, Listener, Socket};
 use std::cell::Cell;
 use std::future::Future;
@@ -13,9 +14,9 @@ use std::time::Duration;
 /// The most bytes of one send.
 const SEND_BYTES_MAX: usize = 64 * 1024;
 
-/// Serves until the inbox is told of the end; the executor then closes what is open.
+/// Serves until the inbox is told of the end. Then it ends its connections, while they can still send `close_notify`.
 pub(super) async fn serve(io: Io, listener: Listener, source: Shown, idle_max: Duration) {
-    let busy = Rc::new(Cell::new(0));
+    let (busy, ending) = (Rc::new(Cell::new(0)), Rc::new(Signal::new()));
     loop {
         let accepted = match first(pin!(io.inbox()), pin!(io.accept(&listener))).await {
             First::A(()) => break,
@@ -30,12 +31,16 @@ pub(super) async fn serve(io: Io, listener: Listener, source: Shown, idle_max: D
             continue;
         }
         busy.set(busy.get() + 1);
-        let (sleeper, busy, source) = (io.clone(), busy.clone(), source.clone());
+        let (sleeper, busy, ending, source) = (io.clone(), busy.clone(), ending.clone(), source.clone());
         let stream = Stream { io: io.clone(), socket, unread: Vec::new(), taken: 0, receiving: None, sending: None };
         drop(io.spawn(Class::Foreground, async move {
-            talk(stream, from, source, idle_max, async |pause| sleeper.sleep(pause).await).await;
+            race(talk(stream, from, source, idle_max, async |pause| sleeper.sleep(pause).await), ending.wait()).await;
             busy.set(busy.get() - 1);
         }));
+    }
+    while busy.get() > 0 && !io.is_shutting_down() {
+        ending.raise();
+        io.yield_now().await;
     }
 }
 

@@ -7,7 +7,7 @@ use hyper::rt::{self, ReadBuf, ReadBufCursor};
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, Read};
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 /// A stream of hyper as one that fails with `WouldBlock`, and wakes its task later.
 struct Polled<'a, 'c, S>(&'a mut S, &'a mut Context<'c>);
@@ -38,7 +38,7 @@ impl<S: rt::Write + Unpin> io::Write for Polled<'_, '_, S> {
 }
 
 /// See the module.
-pub(super) struct Secured<S> {
+pub(super) struct Secured<S: rt::Write + Unpin> {
     raw: S,
     pipe: Pipe,
     pub has_tls: bool,
@@ -59,7 +59,16 @@ impl<S: rt::Read + rt::Write + Unpin> Secured<S> {
     }
 }
 
-impl<S: rt::Read + Unpin> rt::Read for Secured<S> {
+/// A connection that is dropped while it is idle still sends `close_notify`, if the stream takes it at once.
+impl<S: rt::Write + Unpin> Drop for Secured<S> {
+    fn drop(&mut self) {
+        if self.has_tls {
+            let _ = self.pipe.end(&mut Polled(&mut self.raw, &mut Context::from_waker(Waker::noop())));
+        }
+    }
+}
+
+impl<S: rt::Read + rt::Write + Unpin> rt::Read for Secured<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, mut cursor: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
         let (Secured { raw, pipe, .. }, mut bytes) = (self.get_mut(), [0; 2048]);
         let room = bytes.len().min(cursor.remaining());

@@ -145,6 +145,11 @@ pub(super) struct Inner {
 impl Inner {
     fn start(&self, op: Op, waiting: Waiting) -> OpId {
         let survives = matches!(op, Op::Close { .. });
+        self.submit(op, waiting, survives)
+    }
+
+    /// `survives`: a shutdown neither refuses nor cancels it.
+    fn submit(&self, op: Op, waiting: Waiting, survives: bool) -> OpId {
         let refused = self.dead.get() || (self.stopping.get() && !survives);
         let id = self.operations.borrow_mut().insert(waiting, survives);
         if let Op::Detach { socket } = op {
@@ -161,6 +166,13 @@ impl Inner {
     /// Submits a send whose end `sink` is told.
     pub(super) fn send_to(&self, socket: Fd, bytes: Vec<u8>, sink: Rc<dyn OnSent>) {
         self.start(Op::Send { socket, bytes }, Waiting::Sent(sink));
+    }
+
+    /// Submits the last bytes of a socket that is closed next. They are sent during a shutdown, too: the close ends the operation.
+    pub(super) fn send_last(&self, socket: Fd, bytes: Vec<u8>) {
+        if !self.dead.get() {
+            self.submit(Op::Send { socket, bytes }, Waiting::Forgotten(None), true);
+        }
     }
 
     /// Submits an operation whose end nobody waits for.

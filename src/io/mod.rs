@@ -155,7 +155,7 @@ impl SocketHandle {
                 let mut bytes = Vec::new();
                 session.end();
                 if session.seal(b"", &mut bytes).is_ok() {
-                    self.io.inner.forget(Op::Send { socket: self.arrivals.fd, bytes });
+                    self.io.inner.send_last(self.arrivals.fd, bytes);
                 }
             }
             self.io.inner.forget(Op::Close { fd: self.arrivals.fd });
@@ -542,7 +542,7 @@ impl Io {
             other => unexpected(&other),
         }
     }
-    /// Both directions end now; pending operations fail.
+    /// Both directions end now. Sends that fit into the socket's buffer still leave, and so does `close_notify`; other operations fail.
     pub fn close(&self, socket: &Socket) {
         socket.handle.close();
     }

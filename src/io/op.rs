@@ -131,7 +131,8 @@ pub enum Op {
         socket: Fd,
         bytes: Vec<u8>,
     },
-    /// Ends what is in flight on it (with an error), then gives the descriptor back. Files, listeners and sockets. → `Unit`
+    /// Ends what is in flight on it (with an error), then gives the descriptor back. Files, listeners and sockets. A real
+    /// socket first sends what fits into its buffer. → `Unit`
     Close {
         fd: Fd,
     },

@@ -89,6 +89,13 @@ impl Io {
         }
     }
 
+    /// Closes a connection if it has TLS. A plain one can be left to the end of the process, but this one has to send `close_notify`.
+    pub fn close_tls(&self, socket: &Socket) {
+        if socket.handle.tls.borrow().is_some() {
+            self.close(socket);
+        }
+    }
+
     /// Connects to another node: with TLS if this one has it, unless the other has none and plain connections to it are allowed.
     ///
     /// # Errors

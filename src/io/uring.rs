@@ -281,6 +281,23 @@ impl UringDriver {
         }
     }
 
+    /// Hands a socket's sends to the kernel now, one after the other, until one has to wait for room.
+    pub(super) fn flush_sends(&mut self, fd: Fd) {
+        while let Some(first) = self.descriptor(fd).sends.front().copied() {
+            for _ in 0..ENTERS_MAX {
+                self.flush_backlog();
+                self.enter();
+                self.take_completions();
+                if self.backlog.is_empty() {
+                    break;
+                }
+            }
+            if self.descriptor(fd).sends.front() == Some(&first) {
+                return;
+            }
+        }
+    }
+
     /// A send that is not with the kernel yet.
     fn is_queued_send(&self, fd: Fd, id: OpId) -> bool {
         let sends = &self.descriptor(fd).sends;

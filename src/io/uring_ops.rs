@@ -446,6 +446,7 @@ impl UringDriver {
     }
 
     fn begin_close(&mut self, id: OpId, fd: Fd) {
+        self.flush_sends(fd);
         let descriptor = self.descriptor_mut(fd);
         assert!(descriptor.closing.is_none(), "closed twice");
         descriptor.closing = Some(id);

@@ -661,4 +661,5 @@ async fn drain(shard: &Rc<Shard>, plan: &Plan) {
         io.sleep(step).await;
     }
     conns.iter().for_each(|conn| conn.close());
+    shard.connections.all().iter().for_each(|(_, socket)| io.close_tls(socket));
 }
