@@ -1,7 +1,7 @@
 //! What one command changes: new shares of its replica, all under one dot. It reads the key as it was before the command.
 
 use super::item::Horizon;
-use super::share::{Dot, Entry, Payload, Replaced, ReplicaName, Share};
+use super::share::{Dot, Entry, Payload, RESET, Replaced, ReplicaName, Share};
 use super::state::{ITEM_BYTES, ItemName, SHARE_BYTES, ShareCell, State, WHOLE};
 use crate::base::checksum::hash64_seeded;
 use crate::base::record::Version;
@@ -112,10 +112,14 @@ impl<'a> Edit<'a> {
         self.state.horizon(self.writer.now_ms)
     }
 
-    /// A new write. Its time is not before any other of the key, whatever the clocks say.
+    /// The time of this command's writes. It is not before any other of the key, whatever the clocks say.
+    fn written_ms(&self) -> WallMs {
+        self.writer.now_ms.max(self.state.newest_ms()).max(self.horizon().expired_ms)
+    }
+
+    /// A new write.
     pub(super) fn entry<'p>(&self, payload: Payload<'p>) -> Entry<'p> {
-        let written_ms = self.writer.now_ms.max(self.state.newest_ms()).max(self.horizon().expired_ms);
-        Entry { dot: self.writer.version.hlc(), written_ms, payload }
+        Entry { dot: self.writer.version.hlc(), written_ms: self.written_ms(), payload }
     }
 
     pub(super) fn has_changed(&self, name: &ItemName) -> bool {
@@ -202,15 +206,29 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Gives the whole key a deadline; 0 takes it away.
+    /// Gives the whole key a deadline; 0: it never expires, whatever concurrent deadlines say.
     pub(super) fn set_deadline(&mut self, at_ms: WallMs) -> Result<(), Halt> {
-        if at_ms == 0 && self.state.deadline_ms() == 0 {
-            return Ok(());
-        }
-        let past_ms = self.horizon().expired_ms;
         // What was written by a clock that is ahead expires, too.
-        let earliest_ms = self.entry(Payload::Deadline { at_ms, past_ms }).written_ms.saturating_add(1);
-        self.set(ItemName::deadline(), Payload::Deadline { at_ms: if at_ms == 0 { 0 } else { at_ms.max(earliest_ms) }, past_ms })
+        let earliest_ms = self.written_ms().saturating_add(1);
+        self.write_deadline(if at_ms == 0 { 0 } else { at_ms.max(earliest_ms) })
+    }
+
+    /// The key's content is replaced or deleted. The new content gets this deadline. With 0 it has none, also if another replica has an
+    /// older one that is not known here.
+    pub(super) fn reset_deadline(&mut self, at_ms: WallMs) -> Result<(), Halt> {
+        if at_ms == 0 { self.write_deadline(RESET) } else { self.set_deadline(at_ms) }
+    }
+
+    /// Prepares a write that keeps the key's deadline. An absent key gets `new_ms` instead of the deadline of its last life.
+    pub(super) fn keep_deadline(&mut self, new_ms: WallMs) -> Result<(), Halt> {
+        if self.state.sort().is_some() {
+            return self.state.older_deadline_ms().map_or(Ok(()), |at_ms| self.set_deadline(at_ms));
+        }
+        if new_ms == 0 && self.state.deadline_ms() == 0 { Ok(()) } else { self.reset_deadline(new_ms) }
+    }
+
+    fn write_deadline(&mut self, at_ms: WallMs) -> Result<(), Halt> {
+        self.set(ItemName::deadline(), Payload::Deadline { at_ms, past_ms: self.horizon().expired_ms })
     }
 
     /// The deadline of what is written without one.

@@ -51,14 +51,14 @@ fn answer(out: &mut Answer<'_>, next: u64, piece: &[u8]) -> Done {
 
 /// `EXPORT key cursor`: the next cursor, and a piece unless there is nothing.
 pub fn export_types(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let cursor = cursor_of(&args[2])?;
+    let (cursor, deadline_ms) = (cursor_of(&args[2])?, edit.state.deadline_ms());
     let (mut piece, mut last) = (vec![if cursor == 0 { FIRST_PIECE } else { LATER_PIECE }], 0);
     for (rows, (name, packed)) in edit.state.live_from(cursor).enumerate() {
         let is_full = piece.len() + rows * (ITEM_BYTES + SHARE_BYTES + edit.writer.key.len()) > PIECE_BYTES;
         if std::mem::replace(&mut last, name.hash) != name.hash && is_full {
             return answer(out, name.hash, &piece);
         }
-        put_row(&mut piece, name, &packed.item().value(edit.horizon()).unwrap_or_default(), edit.state.deadline_ms());
+        put_row(&mut piece, name, &packed.item().value(edit.horizon()).unwrap_or_default(), deadline_ms);
     }
     answer(out, 0, &piece)
 }
@@ -70,7 +70,7 @@ pub fn import_types(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -
     if let Some((.., deadline_ms)) = rows.first().filter(|_| is_first) {
         edit.clear_members()?;
         edit.remove(ItemName::value())?;
-        edit.set_deadline(*deadline_ms)?;
+        edit.reset_deadline(*deadline_ms)?;
     }
     out.count(rows.len());
     rows.into_iter().try_for_each(|(name, bytes, _)| edit.set(name, Payload::Value { bytes, deadline_ms: 0 }))

@@ -11,6 +11,10 @@ pub type Dot = u64;
 
 const FORMAT: u8 = 1;
 
+/// The `at_ms` of a *reset*: the key's content was replaced or deleted, so older deadlines do not hold for what is written from then on.
+/// Older programs read it as a deadline that passed before any write.
+pub const RESET: WallMs = 1;
+
 /// What a write has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Payload<'a> {
@@ -18,7 +22,7 @@ pub enum Payload<'a> {
     Value { bytes: &'a [u8], deadline_ms: WallMs },
     /// The sum of this replica's increments from the dot `since` on.
     Count { since: Dot, total: i128 },
-    /// When the key expires (0: never), and when it last did.
+    /// When the key expires (0: never; or `RESET`), and when it last did.
     Deadline { at_ms: WallMs, past_ms: WallMs },
 }
 
@@ -31,6 +35,15 @@ pub struct Entry<'a> {
 }
 
 impl Entry<'_> {
+    /// Orders concurrent writes: the newer one is greater.
+    pub fn order(&self) -> (WallMs, Dot) {
+        (self.written_ms, self.dot)
+    }
+
+    pub fn is_reset(&self) -> bool {
+        matches!(self.payload, Payload::Deadline { at_ms: RESET, .. })
+    }
+
     /// The oldest write that it stands for.
     pub fn first_dot(&self) -> Dot {
         if let Payload::Count { since, .. } = self.payload { since } else { self.dot }

@@ -1,7 +1,7 @@
 //! All items of a key. `State::join` takes in shares in any order and any number of times, and the result is the same.
 
 use super::item::{Horizon, Item};
-use super::share::{Payload, ReplicaName, Share};
+use super::share::{Entry, Payload, ReplicaName, Share};
 use crate::base::checksum::{hash64, hash64_seeded};
 use crate::base::codec::Malformed;
 use crate::base::record::{Cell, Version};
@@ -115,6 +115,23 @@ fn sum_of(hash: u64, sort: Sort, replica: ReplicaName, version: Version) -> u64 
     hash64_seeded(&version.to_bytes(), hash ^ replica.wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(sort as u32))
 }
 
+/// What the deadlines of a key come to at some moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Expiry {
+    /// All that was written before this time has expired.
+    pub expired_ms: WallMs,
+    /// When the whole key will expire; 0: never.
+    pub deadline_ms: WallMs,
+    pub older: Option<OlderDeadline>,
+}
+
+/// A deadline that is still to come, and holds only for the writes before a reset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct OlderDeadline {
+    at_ms: WallMs,
+    reset_ms: WallMs,
+}
+
 /// See the module. Call `settle` before reading.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
@@ -124,9 +141,7 @@ pub struct State {
     sum: u64,
     bytes: usize,
     floor: Version,
-    /// When the key last expired, and when it will; 0: never.
-    expired_ms: WallMs,
-    deadline_ms: WallMs,
+    expiry: Expiry,
     /// No write in it is newer.
     newest_ms: WallMs,
 }
@@ -157,10 +172,10 @@ impl State {
         }
         self.bytes += bytes.len();
         (packed.sum, self.sum) = (packed.sum.wrapping_add(more), self.sum.wrapping_add(more));
-        self.live[sort as usize] -= usize::from(packed.is_live(self.expired_ms));
+        self.live[sort as usize] -= usize::from(packed.is_live(self.expiry.expired_ms));
         let written_ms = packed.item().entries().map(|entry| entry.written_ms).max();
         packed.written_ms = written_ms.unwrap_or(0);
-        self.live[sort as usize] += usize::from(packed.is_live(self.expired_ms));
+        self.live[sort as usize] += usize::from(packed.is_live(self.expiry.expired_ms));
         Ok(())
     }
 
@@ -180,40 +195,60 @@ impl State {
         });
     }
 
-    /// When the key last expired, and when it will, as seen at `now_ms`. Of concurrent deadlines the latest holds.
-    pub(super) fn expiry(&self, now_ms: WallMs) -> (WallMs, WallMs) {
-        let (mut latest_ms, mut expired_ms) = (0, 0);
-        for entry in self.item(&ItemName::deadline()).entries() {
-            if let Payload::Deadline { at_ms, past_ms } = entry.payload {
-                (latest_ms, expired_ms) = (latest_ms.max(if at_ms == 0 { WallMs::MAX } else { at_ms }), expired_ms.max(past_ms));
+    /// What the key's deadlines come to at `now_ms`. Of concurrent ones the latest holds. One that is older than a reset holds only for the
+    /// writes before that reset.
+    pub(super) fn expiry(&self, now_ms: WallMs) -> Expiry {
+        let item = self.item(&ItemName::deadline());
+        let reset = item.entries().filter(Entry::is_reset).map(|entry| entry.order()).max();
+        let (mut expiry, mut latest_ms, mut latest_older_ms) = (Expiry::default(), 0, 0);
+        for entry in item.entries() {
+            let Payload::Deadline { at_ms, past_ms } = entry.payload else { continue };
+            expiry.expired_ms = expiry.expired_ms.max(past_ms);
+            if !entry.is_reset() {
+                let latest_ms = if Some(entry.order()) < reset { &mut latest_older_ms } else { &mut latest_ms };
+                *latest_ms = (*latest_ms).max(if at_ms == 0 { WallMs::MAX } else { at_ms });
             }
         }
         match latest_ms {
-            WallMs::MAX => (expired_ms, 0),
-            at_ms if at_ms <= now_ms => (expired_ms.max(at_ms), 0),
-            at_ms => (expired_ms, at_ms),
+            WallMs::MAX => return expiry,
+            at_ms if at_ms <= now_ms => expiry.expired_ms = expiry.expired_ms.max(at_ms),
+            at_ms => expiry.deadline_ms = at_ms,
         }
+        let reset_ms = reset.map_or(0, |(written_ms, _)| written_ms);
+        match latest_older_ms {
+            WallMs::MAX => {}
+            at_ms if at_ms <= now_ms => expiry.expired_ms = expiry.expired_ms.max(at_ms.min(reset_ms)),
+            at_ms => expiry.older = Some(OlderDeadline { at_ms, reset_ms }).filter(|_| reset_ms > expiry.expired_ms),
+        }
+        expiry
     }
 
     /// Lets time pass.
     pub fn settle(&mut self, now_ms: WallMs) {
-        let before_ms = self.expired_ms;
-        (self.expired_ms, self.deadline_ms) = self.expiry(now_ms);
-        if self.expired_ms != before_ms {
+        let before_ms = self.expiry.expired_ms;
+        self.expiry = self.expiry(now_ms);
+        if self.expiry.expired_ms != before_ms {
             self.live = [0; 4];
             self.items
                 .iter()
-                .filter(|(_, packed)| packed.is_live(self.expired_ms))
+                .filter(|(_, packed)| packed.is_live(self.expiry.expired_ms))
                 .for_each(|(name, _)| self.live[name.sort as usize] += 1);
         }
     }
 
     pub(super) fn horizon(&self, now_ms: WallMs) -> Horizon {
-        Horizon { now_ms, expired_ms: self.expired_ms }
+        Horizon { now_ms, expired_ms: self.expiry.expired_ms }
     }
 
+    /// When all of the key will have expired; 0: never.
     pub(super) fn deadline_ms(&self) -> WallMs {
-        self.deadline_ms
+        self.older_deadline_ms().unwrap_or(self.expiry.deadline_ms)
+    }
+
+    /// The key's deadline, if it is one from before a reset. That is so while the key has nothing that was written after the reset.
+    pub(super) fn older_deadline_ms(&self) -> Option<WallMs> {
+        let older = self.expiry.older.filter(|_| self.expiry.deadline_ms == 0)?;
+        self.live_from(0).all(|(_, packed)| packed.written_ms < older.reset_ms).then_some(older.at_ms)
     }
 
     pub(super) fn newest_ms(&self) -> WallMs {
@@ -239,7 +274,7 @@ impl State {
     }
 
     pub(super) fn has(&self, name: &ItemName) -> bool {
-        self.items.get(name).is_some_and(|packed| packed.is_live(self.expired_ms))
+        self.items.get(name).is_some_and(|packed| packed.is_live(self.expiry.expired_ms))
     }
 
     pub(super) fn count(&self, sort: Sort) -> usize {
@@ -258,7 +293,7 @@ impl State {
 
     /// The value, members and fields that are there, from a hash on.
     pub(super) fn live_from(&self, hash: u64) -> impl Iterator<Item = (&ItemName, &Packed)> {
-        self.range(&(hash..=u64::MAX)).filter(|(name, packed)| name.sort != Sort::Deadline && packed.is_live(self.expired_ms))
+        self.range(&(hash..=u64::MAX)).filter(|(name, packed)| name.sort != Sort::Deadline && packed.is_live(self.expiry.expired_ms))
     }
 
     /// Equal on two replicas if they have the same shares in a range.

@@ -160,6 +160,67 @@ fn types_merge_as_the_manual_says() {
 }
 
 #[test]
+fn a_deadline_does_not_hold_for_a_newer_write_that_replaces_the_key() {
+    for script in [
+        "0 set k trial ex 5 -> OK; 1 set k paid -> OK; heal; 2 ttl k -> -1; wait 9000; 2 get k -> paid",
+        "0 set k old -> OK; heal; 0 expire k 5 -> 1; 1 set k new -> OK; wait 9000; heal; 0 get k -> new",
+        "0 set k trial ex 5 -> OK; 1 set k paid -> OK; 1 set k more keepttl -> OK; heal; wait 9000; 2 get k -> more",
+        "0 set k trial ex 5 -> OK; 1 setex k 50 paid -> OK; heal; wait 9000; 2 get k -> paid",
+        "0 set k v -> OK; heal; 0 expire k 5 -> 1; 1 persist k -> 0; heal; wait 9000; 2 get k -> v",
+        "0 incr k -> 1; heal; 0 expire k 5 -> 1; 1 del k -> 1; 1 incrby k 7 -> 7; heal; wait 9000; 2 get k -> 7",
+        // What the deadline was meant for still expires.
+        "0 sadd k a -> 1; 0 expire k 5 -> 1; 1 set k v -> OK; heal; 2 type k -> set; wait 9000; 2 get k -> v",
+        "0 sadd k a -> 1; 0 expire k 5 -> 1; 1 del k -> 0; 1 sadd k b -> 1; heal; 2 scard k -> 2; wait 9000; 2 smembers k -> b",
+        "0 set k v ex 5 -> OK; 1 del k -> 0; heal; 2 ttl k -> 5; wait 9000; 2 exists k -> 0",
+        "0 set k 1 ex 5 -> OK; 1 del k -> 0; heal; 2 incr k -> 2; 2 ttl k -> 5; wait 9000; 2 exists k -> 0",
+        // A newer deadline holds, and so does one against a write that only adds.
+        "0 set k old -> OK; 1 set k new ex 5 -> OK; heal; 2 ttl k -> 5; wait 9000; 2 exists k -> 0",
+        "0 set k a ex 50 -> OK; 1 set k b -> OK; 2 set k c ex 5 -> OK; heal; 0 ttl k -> 5; wait 9000; 0 exists k -> 0",
+        "0 set k 1 ex 5 -> OK; 1 incr k -> 1; heal; wait 9000; 2 exists k -> 0",
+    ] {
+        let mut three = Three::new("crdt");
+        three.play(script);
+        three.heal();
+        three.ask(1, "del k");
+        three.assert_all_is_forgotten();
+    }
+    let (mut source, mut three) = (Three::new("crdt"), Three::new("crdt"));
+    source.play("0 set k restored -> OK");
+    three.play("0 set k v ex 5 -> OK");
+    three.run(1, &[b"import", b"k", &source.run(0, &[b"export", b"k", b"0"]).unwrap()[1]]).unwrap();
+    three.play("heal; wait 9000; 2 get k -> restored");
+}
+
+/// Tidying sends its cells one by one, so each of them alone must leave the key as it is.
+#[test]
+fn tidying_concurrent_deadlines_never_changes_what_a_key_shows() {
+    for seed in 0..300 {
+        let (mut three, mut prng) = (Three::new("crdt"), Prng::new(seed));
+        for number in 0..8 {
+            let (at, seconds) = (prng.below(3) as usize, prng.between(1, 9));
+            let lines = [format!("set k {number}"), format!("setex k {seconds} {number}"), format!("expire k {seconds}")];
+            let others = ["persist k", "del k", "incr k"].map(str::to_owned);
+            three.ask(at, prng.pick(&[lines, others].concat()).unwrap());
+            three.pull(prng.below(3) as usize, prng.below(6).min(2) as usize);
+            three.now_ms += prng.below(2_000);
+        }
+        three.now_ms += 20_000;
+        three.heal();
+        let shown = three.ask(0, "get k");
+        for _ in 0..4 {
+            let (before, known) = (three.states[1].clone(), three.written.len());
+            three.tidy(0);
+            for cell in three.written.split_off(known) {
+                three.states[1] = before.clone();
+                take(&mut three.states[1], &[cell]);
+                assert_eq!(three.ask(1, "get k"), shown, "seed {seed}");
+            }
+            three.heal();
+        }
+    }
+}
+
+#[test]
 fn a_thousand_writers_leave_a_clock_of_three_entries_and_few_siblings() {
     let mut three = Three::new("siblings");
     let mut contexts = [String::new(), String::new()];

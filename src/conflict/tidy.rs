@@ -3,8 +3,8 @@
 //! tombstone, which is forgotten like any other.
 
 use super::item::{Horizon, Item};
-use super::share::{Entry, Payload, Replaced};
-use super::state::{ShareCell, Sort, State, WHOLE};
+use super::share::{Dot, Entry, Payload, RESET, Replaced};
+use super::state::{Expiry, ShareCell, Sort, State, WHOLE};
 use crate::base::record::Version;
 use crate::base::time::WallMs;
 use crate::limits::CLOCK_SKEW_MS_MAX;
@@ -24,16 +24,17 @@ pub struct Rewrite {
 pub fn plan(state: &State, from: u64, version: Version, now_ms: WallMs) -> (Vec<Rewrite>, Option<u64>) {
     // Expired by every clock.
     let now_ms = now_ms.saturating_sub(2 * CLOCK_SKEW_MS_MAX);
-    let (expired_ms, deadline_ms) = state.expiry(now_ms);
+    let Expiry { expired_ms, deadline_ms, older } = state.expiry(now_ms);
+    let will_expire = deadline_ms != 0 || older.is_some();
     let (horizon, mut rewrites, mut bytes) = (Horizon { now_ms, expired_ms }, Vec::new(), 0);
     for (seen, (name, packed)) in state.range(&(from..=u64::MAX)).enumerate() {
         if (seen >= ITEMS_MAX || bytes > BYTES_MAX) && name.hash > from {
             return (rewrites, Some(name.hash));
         }
         let (item, mut cells) = (packed.item(), Vec::new());
-        let is_idle = name.sort == Sort::Deadline && is_deadline_idle(state, horizon, deadline_ms);
-        // Of concurrent deadlines the one that holds goes last, so that no other holds meanwhile.
-        let holding = item.entries().max_by_key(latest).filter(|_| is_idle && item.entries().count() > 1);
+        let is_idle = name.sort == Sort::Deadline && is_deadline_idle(state, horizon, will_expire);
+        // Remove the winning deadline last; otherwise a losing one would take effect in between.
+        let holding = item.entries().max_by_key(strength).filter(|_| is_idle && item.entries().count() > 1);
         for (replica, _, share) in &item.shares {
             let mut kept = item.kept(*replica, horizon);
             kept.entries.retain(|entry| !is_idle || Some(*entry) == holding);
@@ -50,14 +51,20 @@ pub fn plan(state: &State, from: u64, version: Version, now_ms: WallMs) -> (Vec<
     (rewrites, None)
 }
 
-fn latest(entry: &Entry<'_>) -> WallMs {
-    if let Payload::Deadline { at_ms, .. } = entry.payload { at_ms.wrapping_sub(1) } else { 0 }
+/// Orders concurrent deadlines by what they protect: `PERSIST` before the newest reset, and that before the latest deadline.
+fn strength(entry: &Entry<'_>) -> (u8, (WallMs, Dot)) {
+    match entry.payload {
+        Payload::Deadline { at_ms: 0, .. } => (2, entry.order()),
+        Payload::Deadline { at_ms: RESET, .. } => (1, entry.order()),
+        Payload::Deadline { at_ms, .. } => (0, (at_ms, entry.dot)),
+        _ => (0, (0, 0)),
+    }
 }
 
 /// The key's deadline hides nothing, and will not.
-fn is_deadline_idle(state: &State, horizon: Horizon, deadline_ms: WallMs) -> bool {
+fn is_deadline_idle(state: &State, horizon: Horizon, will_expire: bool) -> bool {
     let mut others = state.range(&WHOLE).filter(|(name, packed)| name.sort != Sort::Deadline && packed.written_ms != 0);
-    others.all(|(_, packed)| deadline_ms == 0 && (horizon.expired_ms == 0 || packed.item().entries().all(|entry| horizon.shows(&entry))))
+    others.all(|(_, packed)| !will_expire && (horizon.expired_ms == 0 || packed.item().entries().all(|entry| horizon.shows(&entry))))
 }
 
 /// A write that the note replaces is still here, or may yet come.

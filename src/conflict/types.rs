@@ -18,7 +18,8 @@ fn expect(edit: &Edit<'_>, sort: Sort) -> Done {
 
 /// The same before something is added. A key that begins anew does not keep the deadline of its last life.
 fn expect_to_add(edit: &mut Edit<'_>, sort: Sort) -> Done {
-    if edit.state.sort().is_none() { edit.set_deadline(edit.default_deadline_ms()) } else { expect(edit, sort) }
+    expect(edit, sort)?;
+    edit.keep_deadline(edit.default_deadline_ms())
 }
 
 /// Commands of hashes begin with an H.
@@ -46,9 +47,8 @@ pub fn set(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     edit.set(ItemName::value(), payload)?;
     edit.clear_members()?;
     match lifetime {
-        Lifetime::Until(at_ms) => edit.set_deadline(at_ms)?,
-        Lifetime::Kept if edit.state.sort().is_none() => edit.set_deadline(0)?,
-        Lifetime::Kept => {}
+        Lifetime::Until(at_ms) => edit.reset_deadline(at_ms)?,
+        Lifetime::Kept => edit.keep_deadline(0)?,
     }
     out.ok();
     Ok(())
@@ -190,7 +190,7 @@ pub fn type_of(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
 pub fn del(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     edit.clear_members()?;
     edit.remove(ItemName::value())?;
-    edit.set_deadline(0)?;
+    edit.reset_deadline(0)?;
     exists(edit, args, out)
 }
 
