@@ -324,3 +324,26 @@ knows more: Refuse { why: Behind { epoch: 2 } } Some(FetchTopology { epoch: 3 })
 ";
     assert_eq!(said, expected);
 }
+
+#[test]
+fn an_answered_put_keeps_hints_for_the_right_nodes_when_its_vnode_changes_hands() {
+    let mut stage = Stage::new();
+    stage.join();
+    let (pending, vnodes) = (stage.topology.clone(), stage.topology.moving().collect::<Vec<_>>());
+    let proposal = Proposal { cluster: 1, vnodes: VNODES, epoch: pending.epoch(), change: Change::MoveDone { vnodes: vnodes.clone() } };
+    let flipped = pending.apply(&proposal).expect("a sound flip");
+    for vnode in vnodes {
+        let (roster, after) = (Roster::new(&pending, vnode, 3), Roster::new(&flipped, vnode, 3));
+        let (levels, deadline) = (Levels::both(Level::One), Mono(100_000_000));
+        let start = PutStart { roster, levels, version: None, writer: 1, deadline, stamp_only: false, planted: None };
+        let mut put = stage.say("put", |turn| Put::start(turn, start));
+        let stored = [roster.owners()[0], 4];
+        for node in stored {
+            stage.say("stored", |turn| put.on_stored(turn, from(node, pending.epoch()), Holds::Stored));
+        }
+        stage.said.clear();
+        stage.say("flip", |turn| put.on_topology(turn, &flipped));
+        let hints = after.nodes().iter().filter(|node| !stored.contains(node)).map(|node| format!("  > hint for {node}\n"));
+        assert_eq!(stage.said, format!("flip\n{}", hints.collect::<String>()), "vnode {vnode}");
+    }
+}

@@ -2,6 +2,7 @@
 
 mod balance;
 pub mod board;
+pub mod catch_up;
 pub mod coordinator;
 #[cfg(test)]
 mod coordinator_sim;

@@ -7,7 +7,7 @@ use super::manifest::State;
 use super::store::Engine;
 use super::{EngineError, Seq};
 use crate::base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Engine {
     /// At which epoch of the topology this node began to hold a vnode, as `void_vnodes` was told last; 0: it never was.
@@ -91,18 +91,23 @@ impl Engine {
         Ok(())
     }
 
-    /// Tells of which namespaces and vnodes this shard holds anything, as things are now.
-    pub fn held_vnodes(&self) -> impl Fn(NamespaceId, u32) -> bool + '_ {
-        let in_tables = self.vnodes_with_data();
+    /// Tells the newest version that this shard holds in a vnode of a namespace, as things are now. None: it holds nothing there.
+    pub fn newest_versions(&self) -> impl Fn(NamespaceId, u32) -> Option<Version> + '_ {
+        let in_tables = self.newest_in_tables();
         move |namespace, vnode| {
             let mems = self.core.mems.borrow();
-            let mut memtables = mems.sealed.iter().map(|sealed| &*sealed.table).chain([&mems.active]);
-            memtables.any(|memtable| memtable.version_bounds(namespace, vnode).is_some()) || in_tables.contains(&(namespace, vnode))
+            let memtables = mems.sealed.iter().map(|sealed| &*sealed.table).chain([&mems.active]);
+            let in_memory = memtables.filter_map(|memtable| memtable.version_bounds(namespace, vnode)).map(|(_, newest)| newest);
+            in_memory.chain(in_tables.get(&(namespace, vnode)).copied()).max()
         }
     }
 
     /// The namespaces and vnodes of which tables of this shard may hold something that counts.
     pub fn vnodes_with_data(&self) -> BTreeSet<(NamespaceId, u32)> {
+        self.newest_in_tables().into_keys().collect()
+    }
+
+    fn newest_in_tables(&self) -> BTreeMap<(NamespaceId, u32), Version> {
         let tables = &self.core.tables;
         let manifest = tables.manifest();
         let state = manifest.state();
@@ -114,7 +119,12 @@ impl Engine {
                 && table.record.start_of(bound.vnode).is_some()
                 && !table.is_void(state.vnodes.get(bound.namespace, bound.vnode).drop_seq)
         });
-        counts.map(|(_, bound)| (bound.namespace, bound.vnode)).collect()
+        let mut newest = BTreeMap::new();
+        for (_, bound) in counts {
+            let known = newest.entry((bound.namespace, bound.vnode)).or_insert(bound.greatest);
+            *known = bound.greatest.max(*known);
+        }
+        newest
     }
 }
 
@@ -168,7 +178,7 @@ mod tests {
                 batch.put_value(KeyRef { namespace, token: token_of(&name), key: &name }, b"value", engine.stamp(1), 0);
                 engine.wait_durable(engine.write(&batch).unwrap()).await.unwrap();
             }
-            let held = |engine: &Engine| [1, 2, 3].map(|namespace| engine.held_vnodes()(namespace, vnode));
+            let held = |engine: &Engine| [1, 2, 3].map(|namespace| engine.newest_versions()(namespace, vnode).is_some());
             assert_eq!(held(&engine), [true, true, false], "in memory");
             engine.void_vnodes(&[vnode], |namespace, _| namespace == 2, 7).await.unwrap();
             assert_eq!(held(&engine), [true, false, false], "in a table");

@@ -559,7 +559,7 @@ impl Run {
             listen: address(machine),
             host: World::ip(machine).to_string(),
             cores,
-            vnodes: Some(VNODES),
+            vnodes: Some(self.founding.vnodes()),
             durability: Durability::Sync,
             secret: None,
             memory_bytes: 4 << 20,

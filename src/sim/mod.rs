@@ -9,6 +9,8 @@
 mod agree;
 mod air;
 mod buried;
+#[cfg(test)]
+mod catch_up_tests;
 pub mod checker;
 pub mod cluster;
 mod cluster_run;

@@ -266,12 +266,16 @@ impl Put {
         if self.phase == Phase::Over {
             return;
         }
+        let before = self.start.roster;
         if self.start.roster.renew(topology) {
             self.attempt += 1;
-            match self.answered {
-                true => self.finish(turn),
-                false => self.begin_attempt(turn),
+            if !self.answered {
+                return self.begin_attempt(turn);
             }
+            // Nodes have other positions in the new roster.
+            let (roster, acked) = (self.start.roster, self.acked);
+            self.acked = roster.everybody().filter(|at| before.position(roster.nodes[at]).is_some_and(|was_at| acked.has(was_at)));
+            self.finish(turn);
         } else if self.start.roster.epoch() >= self.early_epoch {
             self.clocks = self.clocks.or(std::mem::take(&mut self.early));
             self.settle(turn);

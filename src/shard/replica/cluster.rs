@@ -410,6 +410,7 @@ impl Cluster {
                 (_, false) if before.get(member.node).is_none_or(|before| before.state.is_live()) => {
                     self.links.cut(member.node);
                     self.requests.on_gone(self, member.node);
+                    self.catch_up_around(member.node);
                 }
                 (false, true) => self.links.redial(member.node),
                 (true, true) if before.get(member.node).is_some_and(|before| before.profile.native != member.profile.native) => {
@@ -432,10 +433,12 @@ impl Cluster {
 
     /// A topology that is durable on this node: every request under way hears of it.
     pub fn learn_topology(self: &Rc<Cluster>, topology: &Arc<Topology>) {
+        let first_new_epoch = self.epoch() + 1;
         if self.replace(topology) {
             self.begin_moves();
             self.set_repair_pairs();
             self.repair.forgive();
+            self.catch_up_after_move(first_new_epoch);
             self.requests.on_topology(self, topology);
         }
     }

@@ -219,7 +219,7 @@ impl<'a> Sitting<'a> {
         let session = Some(self.plan.session);
         let (scope, at, refused) = (self.plan.scope, self.at(with)?, Cell::new(0));
         let bytes_a_second = REPAIR_BYTES_A_SECOND;
-        let comparison = Comparison { cluster: self.cluster, scope, session, at, bytes_a_second, refused };
+        let comparison = Comparison { cluster: self.cluster, scope, session, at, bytes_a_second, free_bytes: 0, refused };
         match effect {
             Effect::Ask(ask) => {
                 // Where there is no answer it asks again.

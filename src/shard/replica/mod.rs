@@ -6,6 +6,7 @@ pub mod annex;
 pub mod antientropy;
 #[cfg(test)]
 mod antientropy_tests;
+pub mod catch_up;
 pub mod ceiling;
 pub mod cluster;
 pub mod coordinate;

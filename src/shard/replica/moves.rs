@@ -500,12 +500,12 @@ impl Cluster {
         match message {
             MoveMessage::Decide(ask) if self.core() == 0 => self.answer_proposer(ticket, head, ask),
             MoveMessage::AskMarks(parts) => {
-                let (topology, namespaces, holds) = (self.topology(), self.namespaces(), self.engine.held_vnodes());
+                let (topology, namespaces, newest_of) = (self.topology(), self.namespaces(), self.engine.newest_versions());
                 let told = parts.into_iter().filter(|part| self.is_old_owner(&topology, *part)).map(|part| {
                     let of_part = namespaces.rows().iter().filter(|row| row.replicas == part.rf);
                     let marks = of_part.map(|row| {
                         let VnodeMarks { fence, floor } = self.engine.marks(row.id, part.of.vnode);
-                        MarksIn { namespace: row.id, fence, floor, is_empty: !holds(row.id, part.of.vnode) }
+                        MarksIn { namespace: row.id, fence, floor, is_empty: newest_of(row.id, part.of.vnode).is_none() }
                     });
                     MarksOf { part, namespaces: marks.collect() }
                 });

@@ -130,6 +130,7 @@ async fn dial(cluster: &Rc<Cluster>, link: &Rc<Link>) -> bool {
             cluster.links.set_state(link, LinkState::Up);
             was_up = true;
             cluster.repair.is_back(link.at.node);
+            cluster.catch_up_around(link.at.node);
             link.flush();
             listen(cluster, link, &socket, reader, rest).await;
             cluster.io.close(&socket);

@@ -124,6 +124,8 @@ pub struct Comparison<'a> {
     pub at: At,
     /// What it sends and gets, in bytes a second.
     pub bytes_a_second: usize,
+    /// What it may send at once, before that rate counts.
+    pub free_bytes: usize,
     /// Cells of the other that were refused here.
     pub refused: Cell<u64>,
 }
@@ -135,7 +137,7 @@ impl<'a> Comparison<'a> {
         let core = cluster.core_of_vnode(pair.peer, pair.vnode)?;
         let scope = Scope { namespace: pair.namespace, vnode: pair.vnode, epoch: topology.epoch_of(pair.vnode) };
         let (at, bytes_a_second) = (At { node: pair.peer, core }, REPAIR_BYTES_A_SECOND);
-        Some(Comparison { cluster, scope, session: None, at, bytes_a_second, refused: Cell::new(0) })
+        Some(Comparison { cluster, scope, session: None, at, bytes_a_second, free_bytes: 0, refused: Cell::new(0) })
     }
 
     /// To its end: how many places differed. Err: it was cut off, and is to be gone on with from there.
@@ -145,6 +147,7 @@ impl<'a> Comparison<'a> {
         let depth = repair.trees.with(self.scope.namespace, self.scope.vnode, |tree| tree.leaves_log2()).ok_or(None)?;
         let mut effects = Vec::new();
         let mut exchange = Exchange::new(io.now(), repair.exchanges.get(), self.scope, None, depth, resume, &mut effects);
+        exchange.on_tick(io.now(), self.free_bytes, &mut effects);
         let (mut credited, mut listed) = (io.now(), Vec::new());
         loop {
             let went = match effects.pop() {

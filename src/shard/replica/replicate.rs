@@ -468,6 +468,7 @@ pub async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, non
     let conn = Rc::new(Conn::new(&cluster.admit, Some((cluster.io.clone(), socket.clone()))));
     cluster.connections.add(&conn, &socket);
     read(cluster, &socket, &conn, hello.from, rest).await;
+    cluster.catch_up_around(hello.from);
     conn.close();
     let until = cluster.io.now().plus(Duration::from_secs(1));
     let _ = within(&cluster.io, until, conn.drained.until(|| !conn.is_sending())).await;

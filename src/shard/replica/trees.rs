@@ -2,15 +2,61 @@
 
 use super::antientropy::Trees;
 use crate::base::metrics::{Meaning, Report, counter, gauge};
+use crate::cluster::catch_up::Backlog;
 use crate::cluster::repair_plan::RepairPlan;
 use crate::shard::flow::budget::{Budget, Lease};
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+
+/// Urgent comparisons at a time: with one node, and of the core. Two silent nodes do not take all places.
+pub(super) const PEER_COMPARISONS: usize = 4;
+const CORE_COMPARISONS: usize = 3 * PEER_COMPARISONS;
+
+/// What has happened since the backlogs were last filled.
+#[derive(Default)]
+pub(super) struct Events {
+    /// These nodes have gone or come back.
+    pub nodes: BTreeSet<u64>,
+    /// Vnodes of this epoch or a later one have moved.
+    pub moved_from: Option<u64>,
+}
+
+/// The comparisons that are owed to one node.
+#[derive(Default)]
+pub(super) struct Peer {
+    pub backlog: RefCell<Backlog>,
+    /// Tasks that work on it.
+    pub workers: Cell<usize>,
+}
+
+/// The state of `catch_up`.
+pub(super) struct CatchUp {
+    pub is_on: Cell<bool>,
+    /// Some: a task is about to take them.
+    pub events: RefCell<Option<Events>>,
+    pub peers: RefCell<BTreeMap<u64, Rc<Peer>>>,
+    pub places: Rc<Budget>,
+}
+
+impl Default for CatchUp {
+    fn default() -> CatchUp {
+        CatchUp { is_on: Cell::new(false), events: RefCell::default(), peers: RefCell::default(), places: Budget::new(CORE_COMPARISONS) }
+    }
+}
+
+impl CatchUp {
+    /// Comparisons that wait.
+    fn waiting(&self) -> usize {
+        self.peers.borrow().values().map(|peer| peer.backlog.borrow().len()).sum()
+    }
+}
 
 /// One core's.
 pub struct Repair {
     pub trees: Trees,
     pub(super) plan: RefCell<RepairPlan>,
+    pub(super) catch_up: CatchUp,
     /// Copies of other nodes that are being stored.
     taken: Rc<Budget>,
     pub(super) exchanges: Cell<u64>,
@@ -29,6 +75,7 @@ impl Repair {
         Repair {
             trees: Trees::new(trees_seed, vnodes, bytes_max),
             plan: RefCell::new(RepairPlan::new(seed)),
+            catch_up: CatchUp::default(),
             taken: Budget::new(bytes_max),
             exchanges: Cell::new(0),
             sent: Cell::new(0),
@@ -59,6 +106,7 @@ impl Repair {
         report.count(&SENT, &[], self.sent.get());
         report.count(&RECEIVED, &[], self.received.get());
         report.count(&REFUSED, &[], self.refused.get());
+        report.count(&URGENT, &[], self.catch_up.waiting() as u64);
         report.count(&DIRTY, &[], self.trees.dirty() as u64);
     }
 }
@@ -68,4 +116,5 @@ static ROUNDS: Meaning = counter("repair_rounds_total", "Rounds begun in which e
 static SENT: Meaning = counter("repair_sent_total", "Cells that another replica lacked and was given.");
 static RECEIVED: Meaning = counter("repair_received_total", "Cells that this node lacked and stored.");
 static REFUSED: Meaning = counter("repair_refused_total", "Cells that this node was given and refused, in part or as a whole.");
+static URGENT: Meaning = gauge("repair_urgent", "Comparisons of replicas that wait after a start, a lost node or a move.");
 static DIRTY: Meaning = gauge("repair_dirty_leaves", "Leaves of hash trees that wait for a scan.");

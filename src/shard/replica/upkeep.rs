@@ -1,7 +1,7 @@
 //! What a core of a cluster does beside answering, for as long as it lives.
 
 use super::cluster::Cluster;
-use super::{annex, forget, moves, past, peers, repair};
+use super::{annex, catch_up, forget, moves, past, peers, repair};
 use crate::io::Class;
 use std::rc::Rc;
 
@@ -18,6 +18,7 @@ pub fn begin(cluster: &Rc<Cluster>) {
     let ours = cluster.clone();
     drop(io.spawn(Class::Foreground, async move { ours.keep_ceiling().await }));
     repair::start(cluster);
+    catch_up::start(cluster);
     moves::start(cluster);
     forget::start(cluster);
     if let Some(annex) = &cluster.annex {
