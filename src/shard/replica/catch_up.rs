@@ -70,7 +70,10 @@ async fn fill_backlogs(cluster: Rc<Cluster>) {
         for vnode in (0..topology.vnodes()).filter(|vnode| core_of(*vnode, cluster.node.cores) == cluster.core()) {
             let Some(newest) = newest_of(namespace, vnode) else { continue };
             let roster = cluster.roster(namespace, cluster.first_token(vnode));
-            let has_moved = moved_from.is_some_and(|epoch| topology.epoch_of(vnode) >= epoch);
+            // An owner that stays compares when the move is over. One that goes has to do it before.
+            let pending = topology.replicas(vnode, cluster.rf(namespace)).pending;
+            let stays = pending.zip(topology.index_of(cluster.me)).is_some_and(|(pending, me)| pending.contains(&me));
+            let has_moved = !stays && moved_from.is_some_and(|epoch| topology.epoch_of(vnode) >= epoch);
             if roster.owners().contains(&cluster.me) && (has_moved || roster.nodes().iter().any(|node| nodes.contains(node))) {
                 for peer in roster.owners().iter().filter(|node| **node != cluster.me) {
                     by_peer.entry(*peer).or_default().push(Due { newest, namespace, vnode });
