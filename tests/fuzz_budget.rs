@@ -18,7 +18,7 @@ use ringkv::engine::format::wal::{
     start_payload,
 };
 use ringkv::engine::format::{Identity, put_cell, put_place};
-use ringkv::{cluster, engine, wire};
+use ringkv::{cluster, engine, script, wire};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
@@ -257,6 +257,30 @@ fn no_target_falls_within_its_budget() {
 }
 
 #[test]
+fn no_target_of_lua_falls_within_its_budget() {
+    let seeds = |all: &[&[u8]]| all.iter().map(|seed| seed.to_vec()).collect::<Vec<_>>();
+    let patterns: [&[u8]; 5] = [
+        b"^%s*(.-)%s*$\n  some text \n<%1>",
+        b"(%w+)=()([^;%]]*);?\nkey=value;a=b\n%3%%%2\n-9",
+        b"%f[%a]%b()(a?)%1\nx (a(b))aa\n%0\n2",
+        b"[a-c%d-]+.-%p\nabc-12 x.\n",
+        b"a.b\nxa.ba\0b\n\n3",
+    ];
+    run("lua_patterns", script::fuzz::patterns, &seeds(&patterns));
+    let calls: [&[u8]; 2] = [
+        b"\0\x01\x09\0\x01\x05\0\x02\x04\x07\x03\0\x02\x01\xac\x01\x01\x04\x04\x01\xb1",
+        b"\xa2\x02\xac\x06\xa0\x03\xad\x05\xac\xd1\x02\x03\xa3",
+    ];
+    run("lua_tables", script::fuzz::tables, &seeds(&calls));
+    let texts: [&[u8]; 3] = [
+        br#"0{"a":[1,-2.5e3,null,true,{}],"b\u00e9\n":"\ud83d\ude00","c":0x1F}"#,
+        b"1\x83\xa1a\x93\x01\xcb\x40\x09\0\0\0\0\0\0\xd1\xff\0\xa1b\xc0\x02\xdc\0\x01\xc3",
+        b"2>!4bi2c0sdI3<hx\n\x01\0\0\x02abcd\0 twenty more bytes of data",
+    ];
+    run("lua_codecs", script::fuzz::codecs, &seeds(&texts));
+}
+
+#[test]
 fn every_target_is_wrapped_for_cargo_fuzz() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/fuzz_targets");
     let mut names: Vec<String> =
@@ -267,6 +291,9 @@ fn every_target_is_wrapped_for_cargo_fuzz() {
         "frame.rs",
         "gossip.rs",
         "hints.rs",
+        "lua_codecs.rs",
+        "lua_patterns.rs",
+        "lua_tables.rs",
         "manifest.rs",
         "merkle.rs",
         "peer.rs",

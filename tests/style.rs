@@ -64,9 +64,9 @@ const ROOMS: [Rooms; 2] = [
     Rooms { folder: "src/shard/", path: &["crate", "shard"], arrows: SHARD_ARROWS },
 ];
 
-/// Where unsafe may stand: the seam, the load generator's own poller, the prefetch instruction and the closure that is lent to Lua,
+/// Where unsafe may stand: the seam, the load generator's own poller, the prefetch instruction and the interface to Lua,
 /// which measurements earn, and a host for tests that forbids system calls.
-const UNSAFE_HOMES: &[&str] = &["src/io/", "src/base/prefetch.rs", "src/script/lent.rs", "loadgen/src/poll.rs", "tests/common/seccomp.rs"];
+const UNSAFE_HOMES: &[&str] = &["src/io/", "src/base/prefetch.rs", "src/script/vm/", "loadgen/src/poll.rs", "tests/common/seccomp.rs"];
 
 /// The faces of the client, which link no seam: they name net, thread and the clock themselves.
 const CLIENT_FACES: &[&str] = &["src/client/blocking.rs", "src/client/blocking/", "src/client/tokio/"];

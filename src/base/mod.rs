@@ -15,4 +15,5 @@ pub mod prefetch;
 pub mod prng;
 pub mod record;
 pub mod shorten;
+pub mod stopwatch;
 pub mod time;

@@ -1,12 +1,15 @@
-//! `redis.call`: a command that a script gives.
+//! The host of a script or a function: it runs the script's commands on the database, and pays for its work from the command's budget.
 
 use super::flags::Flags;
-use super::values::{number_of, put_argument};
-use crate::command::db::{Db, NOT_FOR_SCRIPTS, Stop};
+use super::host::{Host, Work};
+use super::machine::MEMORY_BYTES_MAX;
+use crate::command::db::{Db, Done, NOT_FOR_SCRIPTS, Stop};
 use crate::command::table::{How, Row};
 use crate::command::words::row_of;
-use crate::wire::resp::{Answer, OwnedArgs};
-use mlua::Value;
+use crate::wire::resp::{Answer, Args, OwnedArgs};
+
+/// Lines that a script may write into the log.
+const LOGGED_MAX: usize = 100;
 
 pub const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -17,7 +20,6 @@ pub struct Rights {
     is_full: bool,
     /// It has written. From then on nothing is refused for want of room, since a part of a script is worse.
     has_written: bool,
-    pub is_resp3: bool,
 }
 
 impl Rights {
@@ -32,7 +34,7 @@ impl Rights {
         if flags.is_some() && is_full && !said.reads_only() {
             return Err(NO_ROOM.into());
         }
-        Ok(Rights { reads_only: reads_only || said.reads_only(), is_full, has_written: false, is_resp3: false })
+        Ok(Rights { reads_only: reads_only || said.reads_only(), is_full, has_written: false })
     }
 
     fn check(&mut self, row: &Row) -> Result<(), Stop> {
@@ -52,47 +54,81 @@ impl Rights {
     }
 }
 
-/// Carries a command out: its answer is put into `out`.
-///
-/// # Errors
-/// In the words of Redis, or something has to be loaded.
-pub fn command(db: &mut Db<'_>, words: &[Value], asked: &mut OwnedArgs, out: &mut Vec<u8>, rights: &mut Rights) -> Result<(), Stop> {
-    asked.clear();
-    let mut number_text = Vec::new();
-    for word in words {
-        match word {
-            Value::String(text) => asked.push(&text.as_bytes()),
-            Value::Integer(_) | Value::Number(_) => {
-                number_text.clear();
-                put_argument(number_of(word).unwrap_or_default(), &mut number_text);
-                asked.push(&number_text);
+/// The host of the parser within `EVAL`.
+impl Host for Db<'_> {
+    fn pay(&mut self, work: Work) -> Done {
+        self.work(work.cost)
+    }
+}
+
+/// See the module.
+pub struct Commands<'c, 'd> {
+    db: &'c mut Db<'d>,
+    rights: Rights,
+    logged: Vec<String>,
+    /// Memory of the keys that were noted for a client with `CLIENT TRACKING`.
+    noted_bytes: usize,
+}
+
+impl<'c, 'd> Commands<'c, 'd> {
+    pub fn new(db: &'c mut Db<'d>, rights: Rights) -> Commands<'c, 'd> {
+        Commands { db, rights, logged: Vec::new(), noted_bytes: 0 }
+    }
+
+    /// Call this once it is clear that the script does not begin anew.
+    pub fn write_log(self) {
+        self.logged.iter().for_each(|line| self.db.log(line));
+    }
+
+    fn note_reads(&mut self, row: &Row, args: Args<'_>) -> Done {
+        if self.noted_bytes > MEMORY_BYTES_MAX {
+            return Err("ERR the script reads more keys than CLIENT TRACKING can note".into());
+        }
+        let key_places = || {
+            let places = if row.has_flag("readonly") { row.key_places(args) } else { Vec::new() };
+            self.noted_bytes += places.iter().map(|at| args[*at].len() + size_of::<Vec<u8>>()).sum::<usize>();
+            places
+        };
+        self.db.note_reads(key_places, args);
+        Ok(())
+    }
+}
+
+impl Host for Commands<'_, '_> {
+    fn pay(&mut self, work: Work) -> Done {
+        self.db.pay(work)
+    }
+
+    fn command(&mut self, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+        let row = row_of(args).ok_or("ERR Unknown Redis command called from script")?;
+        if !row.takes(args.len()) {
+            return Err("ERR Wrong number of args calling Redis command from script".into());
+        }
+        self.rights.check(row)?;
+        self.db.gate.iter().try_for_each(|gate| gate(row, args, true)).map_err(|why| format!("ERR ACL failure in script: {why}"))?;
+        self.db.work(1)?;
+        self.db.set_silent(false);
+        self.db.show(args);
+        self.note_reads(row, args)?;
+        match row.how {
+            How::Run(run) | How::Wait(run, 0) | How::WaitIf(run) | How::Between(run) => run(self.db, args, answer),
+            How::Wait(run, place) => {
+                let mut rest = OwnedArgs::default();
+                args.iter().enumerate().filter(|(at, _)| *at != place).for_each(|(_, word)| rest.push(word));
+                run(self.db, rest.args(), answer)
             }
-            _ => return Err("ERR Lua redis lib command arguments must be strings or integers".into()),
+            How::Own(own) => crate::command::server::in_script(self.db, own, args, answer),
+            How::Eval => Err(NOT_FOR_SCRIPTS.into()),
         }
     }
-    let args = asked.args();
-    if args.is_empty() {
-        return Err("ERR Please specify at least one argument for this redis lib call".into());
+
+    fn allows(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+        self.db.gate.as_ref().is_none_or(|gate| gate(row, args, false).is_ok())
     }
-    let row = row_of(args).ok_or("ERR Unknown Redis command called from script")?;
-    if !row.takes(args.len()) {
-        return Err("ERR Wrong number of args calling Redis command from script".into());
-    }
-    rights.check(row)?;
-    db.gate.iter().try_for_each(|gate| gate(row, args, true)).map_err(|why| format!("ERR ACL failure in script: {why}"))?;
-    db.work(1)?;
-    db.set_silent(false);
-    db.show(args);
-    db.note_reads(|| if row.has_flag("readonly") { row.key_places(args) } else { Vec::new() }, args);
-    let mut answer = Answer { out, is_resp3: rights.is_resp3 };
-    match row.how {
-        How::Run(run) | How::Wait(run, 0) | How::WaitIf(run) | How::Between(run) => run(db, args, &mut answer),
-        How::Wait(run, place) => {
-            let mut rest = OwnedArgs::default();
-            args.iter().enumerate().filter(|(at, _)| *at != place).for_each(|(_, word)| rest.push(word));
-            run(db, rest.args(), &mut answer)
+
+    fn log(&mut self, line: &[u8]) {
+        if self.logged.len() < LOGGED_MAX {
+            self.logged.push(String::from_utf8_lossy(line).into_owned());
         }
-        How::Own(own) => crate::command::server::in_script(db, own, args, &mut answer),
-        How::Eval => Err(NOT_FOR_SCRIPTS.into()),
     }
 }

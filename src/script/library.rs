@@ -3,31 +3,26 @@
 //! All libraries together are one value, which a change replaces: the core that has them makes the new one, stores what differs, and hands
 //! their code to the other cores.
 
-use super::flags::{Flags, Shebang};
-use super::machine::Machine;
+use super::flags::Shebang;
+use super::loader::{Loader, REGISTERED_BYTES_MAX};
+use super::machine::{LoadFailure, Machine};
+use super::register::{Registered, WRONG_NAME, is_valid_name};
 use crate::command::rdb::{Refused, decode_libraries, encode_libraries};
 use crate::wire::resp::Args;
-use mlua::Function;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 /// All libraries together, so that each core can hold them compiled.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
-const WRONG_NAME: &str = "ERR Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
+const TIMEOUT: &str = "ERR FUNCTION LOAD timeout";
 
 pub struct Library {
     pub name: String,
     pub code: Arc<[u8]>,
     pub functions: BTreeMap<String, Rc<Registered>>,
-}
-
-/// A function that clients may call.
-pub struct Registered {
-    pub name: String,
-    pub description: Option<String>,
-    pub flags: Flags,
-    pub function: Function,
+    /// The memory that its functions take outside Lua.
+    registered_bytes: usize,
 }
 
 #[derive(Clone, Default)]
@@ -35,6 +30,8 @@ pub struct Libraries {
     pub by_name: BTreeMap<String, Rc<Library>>,
     /// By their names in small letters: whoever calls one may write it as they like.
     functions: BTreeMap<String, Rc<Registered>>,
+    code_bytes: usize,
+    registered_bytes: usize,
 }
 
 /// What a client wants to be different.
@@ -94,19 +91,16 @@ impl<'a> Change<'a> {
 impl Library {
     /// # Errors
     /// In the words of Redis.
-    fn new(machine: &Machine, code: &[u8]) -> Result<Library, String> {
+    fn new(machine: &Machine, loader: &mut Loader, code: &[u8]) -> Result<Library, String> {
         let (name, len) = name_of(code)?;
-        let compiled = machine.compile(&code[len..], true).map_err(|error| format!("ERR Error compiling function: {error}"))?;
-        let found = machine.register(&compiled).map_err(|error| format!("ERR Error registering functions: {error}"))?;
-        if found.is_empty() {
-            return Err("ERR No functions registered".to_owned());
+        let loaded = machine.load_library(loader, &code[len..]);
+        let (functions, registered_bytes) = (std::mem::take(&mut loader.functions), std::mem::take(&mut loader.registered_bytes));
+        match loaded {
+            Err(LoadFailure::Compiling(failure)) => Err(format!("ERR Error compiling function: {}", failure.text())),
+            Err(LoadFailure::Running(failure)) => Err(format!("ERR Error registering functions: {}", failure.reply())),
+            Ok(()) if functions.is_empty() => Err("ERR No functions registered".to_owned()),
+            Ok(()) => Ok(Library { name, code: code.into(), functions, registered_bytes }),
         }
-        let registered = |found: super::machine::Registered| {
-            let flags = found.flags.iter().filter_map(|name| Flags::of(name)).fold(Flags::default(), Flags::with);
-            let registered = Registered { name: found.name.clone(), description: found.description, flags, function: found.function };
-            (found.name, Rc::new(registered))
-        };
-        Ok(Library { name, code: code.into(), functions: found.into_iter().map(registered).collect() })
     }
 }
 
@@ -128,8 +122,8 @@ fn name_of(code: &[u8]) -> Result<(String, usize), String> {
         }
     }
     let name = name.ok_or("ERR Library name was not given")?;
-    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
-        return Err(WRONG_NAME.to_owned());
+    if !is_valid_name(name.as_bytes()) {
+        return Err(format!("ERR {WRONG_NAME}"));
     }
     let engine = words.get(0).and_then(|word| word.get(2..)).unwrap_or_default();
     if !engine.eq_ignore_ascii_case(b"lua") {
@@ -163,7 +157,7 @@ impl Libraries {
         let mut changed = self.clone();
         match *change {
             Change::Load { code, replaces } => {
-                let name = changed.add(machine, code, replaces)?;
+                let name = changed.add(machine, &mut Loader::new(code.len().min(BYTES_MAX), TIMEOUT), code, replaces)?;
                 return Ok((changed, Some(name)));
             }
             Change::Delete(name) => {
@@ -185,10 +179,11 @@ impl Libraries {
                 for code in codes.iter().filter(|_| policy == Policy::Replace) {
                     changed.remove(&name_of(code)?.0);
                 }
+                let mut loader = Loader::new(codes.iter().map(|code| code.len()).sum::<usize>().min(BYTES_MAX), TIMEOUT);
                 for code in &codes {
                     // Of one that is there already, Redis says it in other words here.
                     changed
-                        .add(machine, code, false)
+                        .add(machine, &mut loader, code, false)
                         .map_err(|error| error.replace("Library '", "Library ").replace("' already", " already"))?;
                 }
             }
@@ -200,26 +195,28 @@ impl Libraries {
     pub fn adopt(&self, machine: &Machine, codes: &[Arc<[u8]>]) -> Libraries {
         let mut adopted = Libraries::default();
         for code in codes {
-            match self.by_name.values().find(|library| library.code == *code) {
+            match name_of(code).ok().and_then(|(name, _)| self.by_name.get(&name)).filter(|library| library.code == *code) {
                 Some(known) => adopted.link(known.clone()),
                 // It was sound where it was loaded.
-                None => drop(adopted.add(machine, code, false)),
+                None => drop(adopted.add(machine, &mut Loader::unlimited(), code, false)),
             }
         }
         adopted
     }
 
-    fn add(&mut self, machine: &Machine, code: &[u8], replaces: bool) -> Result<String, String> {
+    fn add(&mut self, machine: &Machine, loader: &mut Loader, code: &[u8], replaces: bool) -> Result<String, String> {
         let (name, _) = name_of(code)?;
         if self.by_name.contains_key(&name) && !replaces {
             return Err(format!("ERR Library '{name}' already exists"));
         }
-        let bytes = self.codes().map(|code| code.len()).sum::<usize>() + code.len();
-        if bytes > BYTES_MAX {
+        if self.code_bytes + code.len() > BYTES_MAX {
             return Err(format!("ERR all libraries together have at most {} MiB", BYTES_MAX >> 20));
         }
-        let library = Library::new(machine, code)?;
+        let library = Library::new(machine, loader, code)?;
         self.remove(&name);
+        if self.registered_bytes + library.registered_bytes > REGISTERED_BYTES_MAX {
+            return Err("ERR all libraries together register too many functions".to_owned());
+        }
         if let Some(taken) = library.functions.keys().find(|name| self.functions.contains_key(&name.to_ascii_lowercase())) {
             return Err(format!("ERR Function {taken} already exists"));
         }
@@ -231,6 +228,8 @@ impl Libraries {
         for (name, function) in &library.functions {
             self.functions.insert(name.to_ascii_lowercase(), function.clone());
         }
+        self.code_bytes += library.code.len();
+        self.registered_bytes += library.registered_bytes;
         self.by_name.insert(library.name.clone(), library);
     }
 
@@ -238,6 +237,8 @@ impl Libraries {
     fn remove(&mut self, name: &str) -> bool {
         let removed = self.by_name.remove(name);
         if let Some(library) = &removed {
+            self.code_bytes -= library.code.len();
+            self.registered_bytes -= library.registered_bytes;
             library.functions.keys().for_each(|name| drop(self.functions.remove(&name.to_ascii_lowercase())));
         }
         removed.is_some()

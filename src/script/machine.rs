@@ -1,124 +1,59 @@
-//! One Lua with all that scripts find in it (`prelude.lua`), and what runs a script in it.
+//! The Lua state of a core: it compiles scripts, loads libraries and runs both.
 
-use super::call::{Rights, command};
-use super::flags::NAMES;
-use super::given::{CommandError, text_of};
-use super::lent::Lent;
-use super::values::{Fields, take};
-use super::{api, bits, json, msgpack, packed};
+use super::call::{Commands, Rights};
+use super::globals::{Globals, push_proxy_of_globals};
+use super::host::{Host, Unlimited};
+use super::random::Random;
+use super::readonly::redirect;
+use super::values::put_result;
+use super::vm::{Cause, Error, Failure, Outcome, Reference, Returned, Stack, Vm};
 use crate::command::db::{Db, Done, Stop};
-use crate::wire::resp::{Answer, Args, OwnedArgs};
-use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, Variadic, VmState};
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use crate::wire::resp::{Answer, Args};
+use std::cell::Cell;
 
 /// What all scripts of a machine may hold.
-const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Above that, what is not in use goes before the next script.
-const COLLECTED_BYTES: usize = MEMORY_BYTES_MAX / 4;
-/// So many steps of Lua are done between two looks at whether the script may go on: about a millisecond.
-const STEPS: u32 = 100_000;
-/// The code of a library only registers functions, so it may do so many of those.
-const LIBRARY_LOOKS_MAX: u32 = 500;
-/// Lines that a script may write into the log.
-const LOGGED_MAX: usize = 100;
-
-const PRELUDE: &str = include_str!("prelude.lua");
-
-/// Why a script ends, whatever it catches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    /// It begins anew: it needs what only the disk has, or takes long.
-    Missing,
-    /// Somebody has ended it, or the code of a library takes too long.
-    Killed,
-}
-
-/// What the functions of the host know of the script that runs.
-#[derive(Default)]
-pub struct State {
-    end: Cell<Option<End>>,
-    /// Of the code of a library; none: a script runs, which may take as long as it likes.
-    looks_left: Cell<Option<u32>>,
-    /// The next command is no command: the script's slice is over.
-    is_pausing: Cell<bool>,
-    json: Rc<Cell<json::Settings>>,
-    pub is_resp3: Cell<bool>,
-    /// Lua's own data has the gate of the last script, for `acl_check_cmd`.
-    has_gate: Cell<bool>,
-    logged: RefCell<Vec<String>>,
-    /// What carries out the script's commands.
-    commands: Lent,
-}
-
-impl State {
-    fn begin(&self) {
-        self.end.set(None);
-        self.json.set(json::Settings::default());
-        self.is_resp3.set(false);
-        self.logged.borrow_mut().clear();
-    }
-
-    /// Ends the script, whatever it catches.
-    fn stop(&self, stop: Stop) -> mlua::Error {
-        let (end, text) = match stop {
-            Stop::Missing => (End::Missing, "something has to be loaded".into()),
-            Stop::Error(text) => (End::Killed, text),
-        };
-        self.end.set(Some(end));
-        mlua::Error::external(CommandError(text.into_owned()))
-    }
-
-    /// What a look at the code of a library says.
-    fn look(&self, left: u32) -> mlua::Result<VmState> {
-        let Some(left) = left.checked_sub(1) else { return Err(self.stop("ERR FUNCTION LOAD timeout".into())) };
-        self.looks_left.set(Some(left));
-        Ok(VmState::Continue)
-    }
-
-    pub fn log(&self, text: &str) {
-        let mut logged = self.logged.borrow_mut();
-        if logged.len() < LOGGED_MAX {
-            logged.push(text.to_owned());
-        }
-    }
-}
+pub const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// `KEYS` and `ARGV` with more bytes are let go when their script ends. Smaller ones stay until the next script replaces them.
+const KEPT_ARGUMENT_BYTES_MAX: usize = 64 * 1024;
+/// More than a slice of a long command, and less than the first slice of any command.
+const DEBT_MAX: u32 = 2048;
 
 pub struct Machine {
-    lua: Lua,
-    run: Function,
-    carry_out: Function,
-    register: Function,
-    of_scripts: Table,
-    of_functions: Table,
-    fields: Fields,
-    state: Rc<State>,
-    collect_at: Cell<usize>,
+    vm: Vm,
+    globals: Globals,
+    /// The strings `KEYS` and `ARGV`.
+    argument_names: [Reference; 2],
+    error_handler: Reference,
+    /// Work of the last script that it has not paid for. The next script pays before it begins, so a transaction of many short scripts
+    /// pauses too, and a short script never has to run twice.
+    debt: Cell<u32>,
 }
 
 /// What a script or a function is given.
 pub struct Call<'a> {
-    pub function: &'a Function,
+    pub function: &'a Reference,
     /// As errors name it: a script's SHA-1, or a function's name.
     pub name: &'a str,
     pub keys: Args<'a>,
     pub args: Args<'a>,
     pub is_function: bool,
-    /// It leaves nothing behind that has to go.
-    pub is_plain: bool,
 }
 
-/// A function that a library has registered.
-pub struct Registered {
-    pub name: String,
-    pub description: Option<String>,
-    pub flags: Vec<String>,
-    pub function: Function,
+/// A compiled script, and about how much memory it takes.
+pub struct Compiled {
+    pub function: Reference,
+    pub bytes: usize,
 }
 
-/// `7.2.0` as 0x070200.
-fn version_number(version: &str) -> u32 {
-    version.split('.').fold(0, |number, part| number << 8 | part.parse::<u32>().unwrap_or(0))
+/// Why a library was not loaded.
+pub enum LoadFailure {
+    Compiling(Failure),
+    Running(Failure),
+}
+
+fn note_place(stack: &mut Stack<'_>) -> Outcome {
+    stack.note_place();
+    Ok(Returned::Values(stack.top()))
 }
 
 impl Machine {
@@ -126,202 +61,117 @@ impl Machine {
     ///
     /// # Errors
     /// There is no memory for it.
-    pub fn new(version: &str) -> mlua::Result<Machine> {
-        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS, LuaOptions::new())?;
-        let state = Rc::new(State::default());
-        let (real, of_scripts, of_functions) = (lua.globals(), lua.create_table()?, lua.create_table()?);
-        let native = native(&lua, &state, version)?;
-        let (run, register, pause): (Function, Function, Function) =
-            lua.load(PRELUDE).set_name("=ringkv").call((real, native, of_scripts.clone(), of_functions.clone()))?;
-        // Code that scripts compile sees what they see.
-        lua.set_globals(of_scripts.clone())?;
-        let seen = state.clone();
-        // Coroutines have it, too.
-        lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEPS), move |_, _| match seen.looks_left.get() {
-            Some(left) => seen.look(left),
-            None => {
-                seen.is_pausing.set(true);
-                let paused = pause.call::<()>(());
-                seen.is_pausing.set(false);
-                paused.map(|()| VmState::Continue)
-            }
+    pub fn new(version: &str, memory_bytes_max: usize) -> Result<Machine, Failure> {
+        let vm = Vm::new(memory_bytes_max);
+        let (globals, argument_names, error_handler) = vm.enter(&mut Unlimited, |stack| {
+            stack.push_bytes(b"KEYS")?;
+            stack.push_bytes(b"ARGV")?;
+            stack.push_native(note_place, 0)?;
+            Ok((Globals::new(stack, version)?, [stack.reference(1)?, stack.reference(2)?], stack.reference(3)?))
         })?;
-        let fields = Fields::new(&lua)?;
-        let seen = state.clone();
-        let carry_out = lua.create_function(move |lua, words| seen.commands.call(lua, words))?;
-        Ok(Machine { lua, run, carry_out, register, of_scripts, of_functions, fields, state, collect_at: Cell::new(COLLECTED_BYTES) })
+        Ok(Machine { vm, globals, argument_names, error_handler, debt: Cell::new(0) })
     }
 
     /// # Errors
-    /// It is no Lua.
-    pub fn compile(&self, code: &[u8], is_function: bool) -> Result<Function, String> {
-        let (name, globals) = if is_function { ("@user_function", &self.of_functions) } else { ("@user_script", &self.of_scripts) };
-        let chunk = self.lua.load(code).set_name(name).set_mode(mlua::chunk::ChunkMode::Text).set_environment(globals.clone());
-        chunk.into_function().map_err(|error| text_of(&error))
+    /// It is no Lua, or the host has stopped the parser.
+    pub fn compile(&self, host: &mut dyn Host, code: &[u8]) -> Result<Compiled, Failure> {
+        self.vm.enter(host, |stack| {
+            let before = stack.memory_bytes();
+            stack.compile(code, b"@user_script")?;
+            Ok(Compiled { function: stack.reference(1)?, bytes: stack.memory_bytes().saturating_sub(before).max(code.len()) })
+        })
     }
 
-    /// Runs the code of a library.
+    /// Runs the code of a library, which registers its functions with the host.
     ///
     /// # Errors
-    /// What it raised.
-    pub fn register(&self, code: &Function) -> Result<Vec<Registered>, String> {
-        // A script may have stopped between two slices, and goes on with what it had.
-        let (state, settings) = (&self.state, self.state.json.get());
-        let before = (state.end.take(), state.looks_left.replace(Some(LIBRARY_LOOKS_MAX)));
-        let registered = |table: Table| -> mlua::Result<Registered> {
-            let text = |value: LuaString| value.to_string_lossy();
-            Ok(Registered {
-                name: text(table.raw_get("function_name")?),
-                description: table.raw_get::<Option<LuaString>>("description")?.map(text),
-                flags: table.raw_get::<Option<Table>>("flags")?.map_or(Ok(Vec::new()), |flags| flags.sequence_values().collect())?,
-                function: table.raw_get("callback")?,
-            })
-        };
-        let given = self.limited(|| self.register.call::<(Option<Table>, Option<LuaString>)>(code));
-        state.end.set(before.0);
-        state.looks_left.set(before.1);
-        state.json.set(settings);
-        match given {
-            Ok((Some(found), _)) => {
-                found.sequence_values().map(|table| table.and_then(registered)).collect::<Result<_, _>>().map_err(|error| text_of(&error))
-            }
-            Ok((None, failure)) => Err(failure.map(|text| text.to_string_lossy()).unwrap_or_default()),
-            Err(error) => Err(format!("ERR {}", text_of(&error))),
-        }
+    /// It is no Lua, or it has failed.
+    pub fn load_library(&self, host: &mut dyn Host, code: &[u8]) -> Result<(), LoadFailure> {
+        let mut is_compiled = false;
+        let loaded = self.vm.enter(host, |stack| {
+            // Each library has its own proxy for the globals. It shows the full set only after the library's code has ended.
+            stack.push_reference(&self.globals.of_loading)?;
+            let proxy = push_proxy_of_globals(stack, 1)?;
+            stack.push_copy(proxy)?;
+            stack.set_globals();
+            stack.compile(code, b"@user_function")?;
+            is_compiled = true;
+            stack.call(0, Some(0))?;
+            stack.push_reference(&self.globals.of_functions.real)?;
+            redirect(stack, proxy, stack.top())
+        });
+        loaded.map_err(if is_compiled { LoadFailure::Running } else { LoadFailure::Compiling })
     }
 
-    /// While Lua runs, its memory is bounded. While the host works for it, nothing is refused, which would cost much to be ready for.
-    fn limited<T>(&self, run: impl FnOnce() -> T) -> T {
-        let _ = self.lua.set_memory_limit(MEMORY_BYTES_MAX);
-        let done = run();
-        let _ = self.lua.set_memory_limit(0);
-        done
-    }
-
-    /// Runs a script or a function, and answers with what it gives.
+    /// Runs a script or a function, and answers with what it returns.
     ///
     /// # Errors
     /// As any command.
     pub fn run(&self, db: &mut Db<'_>, call: &Call<'_>, rights: Rights, answer: &mut Answer<'_>) -> Done {
-        let called = self.call(db, call, rights);
-        // Whatever became of it on its way up.
-        if self.state.end.get() == Some(End::Missing) {
+        db.work(self.debt.take())?;
+        let (seed, begun) = (db.random.next_u64() as u32, answer.out.len());
+        let mut commands = Commands::new(db, rights);
+        let outcome = self.vm.enter(&mut commands, |stack| {
+            stack.locals().random.set(Random::new(seed));
+            let outcome = self.call(stack, call).and_then(|()| put_result(stack, answer));
+            self.debt.set(stack.unpaid().cost.min(DEBT_MAX));
+            outcome
+        });
+        if !call.is_function && call.keys.span_bytes() + call.args.span_bytes() > KEPT_ARGUMENT_BYTES_MAX {
+            // If this fails, the next script replaces them.
+            let _ = self.vm.enter(&mut Unlimited, |stack| self.set_arguments(stack, [Args::new(&[], &[]); 2]));
+        }
+        if outcome.is_err() {
+            answer.out.truncate(begun);
+        }
+        if matches!(outcome, Err(Failure { cause: Cause::Stopped(Stop::Missing), .. })) {
             return Err(Stop::Missing);
         }
-        let given = match called {
-            Err(error) => Err(format!("ERR Error running script {}, {}", call.name, text_of(&error)).into()),
-            Ok((false, error)) => Err(self.failure(&error, call.name).into()),
-            Ok((true, value)) => self.fields.give(&value, self.state.is_resp3.get(), answer),
-        };
-        self.state.logged.borrow().iter().for_each(|line| db.log(line));
-        given
+        commands.write_log();
+        outcome.unwrap_or_else(|failure| {
+            let place = failure.place.as_ref().map_or_else(String::new, |place| format!(", on {place}."));
+            Err(format!("{} script: {}{place}", failure.reply(), call.name).into())
+        })
     }
 
-    /// Makes room where earlier scripts have left much behind. What is still in use then may double before this is done again.
-    fn collect(&self) -> mlua::Result<()> {
-        if self.lua.used_memory() > self.collect_at.get() {
-            self.lua.gc_collect()?;
-            self.collect_at.set((2 * self.lua.used_memory()).max(COLLECTED_BYTES));
+    /// Leaves the result on top of the stack.
+    fn call(&self, stack: &mut Stack<'_>, call: &Call<'_>) -> Result<(), Error> {
+        let (handler, function) = (1, 2);
+        stack.push_reference(&self.error_handler)?;
+        stack.push_reference(call.function)?;
+        // The last run may have changed the function's environment with `setfenv`.
+        let environment = if call.is_function { &self.globals.of_functions } else { &self.globals.of_scripts };
+        stack.push_reference(&environment.proxy)?;
+        stack.push_copy(stack.top())?;
+        stack.set_environment(function);
+        stack.set_globals();
+        if call.is_function {
+            push_list(stack, call.keys)?;
+            push_list(stack, call.args)?;
+        } else {
+            self.set_arguments(stack, [call.keys, call.args])?;
         }
+        stack.call_with_handler(stack.top() - function, Some(1), Some(handler))
+    }
+
+    /// Sets `KEYS` and `ARGV`.
+    fn set_arguments(&self, stack: &mut Stack<'_>, lists: [Args<'_>; 2]) -> Result<(), Error> {
+        stack.push_reference(&self.globals.of_scripts.real)?;
+        let globals = stack.top();
+        for (name, words) in self.argument_names.iter().zip(lists) {
+            stack.push_reference(name)?;
+            push_list(stack, words)?;
+            stack.set(globals)?;
+        }
+        stack.pop(1);
         Ok(())
     }
-
-    /// Whether it came to its end, and what it gave or raised.
-    fn call(&self, db: &mut Db<'_>, call: &Call<'_>, mut rights: Rights) -> mlua::Result<(bool, Value)> {
-        let (state, seed) = (&self.state, db.random.next_u64() as u32);
-        state.begin();
-        self.collect()?;
-        if state.has_gate.replace(db.gate.is_some()) || db.gate.is_some() {
-            self.lua.set_app_data(db.gate.clone());
-        }
-        let list = |words: Args<'_>| -> mlua::Result<Table> {
-            let table = self.lua.create_table_with_capacity(words.len(), 0)?;
-            words.iter().enumerate().try_for_each(|(at, word)| table.raw_set(at + 1, self.lua.create_string(word)?))?;
-            Ok(table)
-        };
-        let (keys, args) = (list(call.keys)?, list(call.args)?);
-        let (mut asked, mut out) = (OwnedArgs::default(), Vec::new());
-        let mut carry_out = |lua: &Lua, words: Variadic<Value>| {
-            let _ = lua.set_memory_limit(0);
-            if state.is_pausing.take() {
-                let paused = db.pause();
-                let _ = lua.set_memory_limit(MEMORY_BYTES_MAX);
-                return paused.map(|()| Value::Nil).map_err(|stop| state.stop(stop));
-            }
-            rights.is_resp3 = state.is_resp3.get();
-            out.clear();
-            let given = match command(db, &words, &mut asked, &mut out, &mut rights) {
-                Ok(()) if out.first() == Some(&b'-') => {
-                    let line = out[1..].split(|byte| *byte == b'\r').next().unwrap_or_default();
-                    Err(mlua::Error::external(CommandError(String::from_utf8_lossy(line).into_owned())))
-                }
-                Ok(()) => take(lua, &mut &out[..]),
-                Err(Stop::Error(text)) => Err(mlua::Error::external(CommandError(text.into_owned()))),
-                Err(Stop::Missing) => Err(state.stop(Stop::Missing)),
-            };
-            let _ = lua.set_memory_limit(MEMORY_BYTES_MAX);
-            given
-        };
-        let run = || self.run.call((call.function, &self.carry_out, keys, args, seed, call.is_function, call.is_plain));
-        state.commands.lend(&mut carry_out, || self.limited(run))
-    }
-
-    /// What an uncaught error says to the client.
-    fn failure(&self, error: &Value, name: &str) -> String {
-        let Value::Table(table) = error else {
-            let text = match error {
-                Value::String(text) => text.to_string_lossy(),
-                Value::Error(error) => text_of(error),
-                _ => "execution failure".to_owned(),
-            };
-            return format!("ERR Error running script {name}, {text}");
-        };
-        let field = |name: &str| table.raw_get::<Option<LuaString>>(name).ok().flatten().map(|text| text.to_string_lossy());
-        let text = field("err").unwrap_or_else(|| "ERR the script raised an error without a text".to_owned());
-        match (field("source"), field("line")) {
-            (Some(source), Some(line)) => format!("{text} script: {name}, on {source}:{line}."),
-            // Of a function that was the last thing to do, nobody knows the line.
-            _ => format!("{text} script: {name}"),
-        }
-    }
 }
 
-/// What the prelude needs of the host.
-fn native(lua: &Lua, state: &Rc<State>, version: &str) -> mlua::Result<Table> {
-    let native = lua.create_table()?;
-    native.set("version", version)?;
-    native.set("version_number", version_number(version))?;
-    native.set("null", Value::NULL)?;
-    native.set("flags", lua.create_table_from(NAMES.map(|name| (name, true)))?)?;
-    native.set("cjson", json::library(lua, &state.json)?)?;
-    native.set("cmsgpack", msgpack::library(lua)?)?;
-    native.set("struct", packed::library(lua)?)?;
-    native.set("bit", bits::library(lua)?)?;
-    let seen = state.clone();
-    native.set("ended", lua.create_function(move |_, ()| Ok(seen.end.get().is_some()))?)?;
-    native.set("redis", api::library(lua, state)?)?;
-    let text = |_: &Lua, error: Value| {
-        let error = error.as_error();
-        Ok((error.map(text_of), error.is_some_and(|error| error.downcast_ref::<CommandError>().is_some())))
-    };
-    native.set("text", lua.create_function(text)?)?;
-    native.set("place", lua.create_function(|lua, ()| Ok(place(lua)))?)?;
-    Ok(native)
-}
-
-/// The source and the line of the innermost function that a client has written, and both as messages begin with them.
-fn place(lua: &Lua) -> MultiValue {
-    let look = |level| {
-        lua.inspect_stack(level, |frame| {
-            let (source, line) = (frame.source(), frame.current_line());
-            let name = source.source.filter(|name| source.what != "C" && name != "=ringkv")?.into_owned();
-            let short = source.short_src.unwrap_or_default().into_owned();
-            line.map(|line| (name, line, format!("{short}:{line}: ")))
-        })
-    };
-    let found = (0..).map_while(look).flatten().next();
-    found.map_or_else(MultiValue::new, |(name, line, place)| {
-        let text = |text: &str| lua.create_string(text).map_or(Value::Nil, Value::String);
-        MultiValue::from_vec(vec![text(&name), text(&line.to_string()), text(&place)])
+fn push_list(stack: &mut Stack<'_>, words: Args<'_>) -> Result<(), Error> {
+    let list = stack.push_table(words.len(), 0)?;
+    (1..).zip(words.iter()).try_for_each(|(index, word)| {
+        stack.push_bytes(word)?;
+        stack.set_item(list, index)
     })
 }

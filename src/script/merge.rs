@@ -1,48 +1,81 @@
 //! Lua functions that merge siblings. Each run has a Lua of its own, without clock or random numbers, so the result depends on the values
 //! alone. It finds `KEY`, `VALUES` and `cjson`, and returns a string.
 
-use super::given::text_of;
-use super::json;
-use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value};
-use std::rc::Rc;
+use super::globals::{push_guarded, push_selection};
+use super::host::{Host, Work};
+use super::vm::{Error, Failure, Stack, Vm};
+use crate::command::db::Done;
 
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 /// About ten milliseconds, in which the core does nothing else.
-const STEPS_MAX: u32 = 1_000_000;
-/// All else is taken away: it could catch the error at a bound, load code or reach outside.
-const GLOBALS: &str = "assert error ipairs math next pairs rawequal select string table tonumber tostring type unpack";
+const INSTRUCTIONS_MAX: u32 = 1_000_000;
+/// All work, that of library functions included: 20 million steps or 200 ms.
+const COST_MAX: u32 = 200_000;
+/// No payment counts for more, so a single stall of the machine fails no merge.
+const PAYMENT_MAX: u32 = COST_MAX / 2;
+/// All else is taken away: it could load code or reach outside.
+const GLOBALS: &str = "assert cjson error ipairs math next pairs rawequal select string table tonumber tostring type unpack";
 
-fn compile(lua: &Lua, text: &[u8]) -> mlua::Result<Function> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    lua.load(text).set_name("=merge").set_mode(mlua::chunk::ChunkMode::Text).into_function()
+/// A merge cannot pause, so its work has a limit.
+#[derive(Default)]
+struct Limit(Work);
+
+impl Host for Limit {
+    fn pay(&mut self, work: Work) -> Done {
+        self.0.instructions += work.instructions;
+        self.0.cost += work.cost.min(PAYMENT_MAX);
+        if self.0.instructions > INSTRUCTIONS_MAX {
+            return Err("the function takes more than a million steps".into());
+        }
+        if self.0.cost > COST_MAX {
+            return Err("the function takes too long".into());
+        }
+        Ok(())
+    }
+}
+
+fn compile(stack: &mut Stack<'_>, text: &[u8]) -> Result<(), Error> {
+    stack.compile(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text), b"=merge")
+}
+
+fn first_line(failure: Failure) -> String {
+    failure.text().lines().next().unwrap_or_default().to_owned()
 }
 
 /// # Errors
 /// The text is no Lua.
 pub fn check(text: &[u8]) -> Result<(), String> {
-    Lua::new_with(StdLib::NONE, LuaOptions::new()).and_then(|lua| compile(&lua, text).map(drop)).map_err(|error| text_of(&error))
+    Vm::new(MEMORY_BYTES_MAX).enter(&mut Limit::default(), |stack| compile(stack, text)).map_err(first_line)
 }
 
 /// # Errors
 /// What it raised, or the bound that it reached.
 pub fn run(text: &[u8], key: &[u8], values: &[&[u8]]) -> Result<Vec<u8>, String> {
-    let run = || -> mlua::Result<Vec<u8>> {
-        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
-        let globals = lua.create_table()?;
-        GLOBALS.split(' ').try_for_each(|name| globals.raw_set(name, lua.globals().raw_get::<Value>(name)?))?;
-        ["random", "randomseed"].iter().try_for_each(|name| globals.raw_get::<Table>("math")?.raw_set(*name, Value::Nil))?;
-        let cjson = json::library(&lua, &Rc::default())?;
-        cjson.raw_set("null", Value::NULL)?;
-        globals.raw_set("cjson", cjson)?;
-        globals.raw_set("KEY", lua.create_string(key)?)?;
-        globals.raw_set("VALUES", values.iter().map(|value| lua.create_string(value)).collect::<Result<Vec<_>, _>>()?)?;
-        let function = compile(&lua, text)?;
-        function.set_environment(globals)?;
-        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        let too_long = |_: &Lua, _: &mlua::debug::Debug| Err(mlua::Error::runtime("the function takes more than a million steps"));
-        lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEPS_MAX), too_long)?;
-        let merged: Option<LuaString> = lua.coerce_string(function.call(())?)?;
-        merged.map(|text| text.as_bytes().to_vec()).ok_or_else(|| mlua::Error::runtime("the function must return a string"))
+    let run = |stack: &mut Stack<'_>| {
+        set_globals(stack, key, values)?;
+        compile(stack, text)?;
+        stack.call(0, Some(1))?;
+        stack.text(stack.top()).map(<[u8]>::to_vec).ok_or_else(|| "the function must return a string".into())
     };
-    run().map_err(|error| text_of(&error))
+    Vm::new(MEMORY_BYTES_MAX).enter(&mut Limit::default(), run).map_err(first_line)
+}
+
+fn set_globals(stack: &mut Stack<'_>, key: &[u8], values: &[&[u8]]) -> Result<(), Error> {
+    let all = push_guarded(stack)?;
+    stack.get_field(all, "math")?;
+    for name in ["random", "randomseed"] {
+        stack.push_nil()?;
+        stack.set_field(stack.top() - 1, name)?;
+    }
+    let globals = push_selection(stack, all, GLOBALS)?;
+    stack.push_bytes(key)?;
+    stack.set_field(globals, "KEY")?;
+    let list = stack.push_table(values.len(), 0)?;
+    for (index, value) in (1..).zip(values) {
+        stack.push_bytes(value)?;
+        stack.set_item(list, index)?;
+    }
+    stack.set_field(globals, "VALUES")?;
+    stack.set_globals();
+    Ok(())
 }

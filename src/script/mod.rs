@@ -3,107 +3,68 @@
 //! A script is one command. It sees the database as a command does, its writes are gathered and stored at once, and if it needs what is
 //! only on disk it runs again from the start. One that takes long does so in slices, and may be ended: then nothing of it has happened.
 //!
-//! Scripts have no files and no network, and their memory is bounded. `machine` is a Lua with all that they find, `prelude.lua` is the part
-//! of that which is Lua itself, `call` carries out their commands, and `library` has functions.
+//! Scripts have no files and no network. Their memory is bounded, and all of their work is counted, also within library functions.
+//! `docs/scripts.md` is the manual.
+//!
+//! | files | what they have |
+//! | --- | --- |
+//! | `vm` | Lua behind a safe interface; its memory limit; the meter that counts work |
+//! | `machine`, `known`, `library`, `merge` | the Lua of a core; scripts by their names; libraries of functions; merge functions |
+//! | `host`, `call`, `loader` | who pays for a run's work and runs its commands |
+//! | `globals`, `readonly` | what scripts can reach, and why they cannot change it |
+//! | `basics`, `strings`, `pattern`, `tables`, `random` | replacements and guards for Lua's own libraries |
+//! | `api`, `register`, `values`, `json`, `msgpack`, `packed`, `bits` | `redis`, `cjson`, `cmsgpack`, `struct` and `bit` |
 
 mod api;
+mod arguments;
+mod basics;
 mod bits;
 mod call;
 mod flags;
-mod given;
+pub mod fuzz;
+mod globals;
+mod host;
 mod json;
-mod lent;
+mod known;
 pub mod library;
+#[cfg(test)]
+mod limit_tests;
+mod loader;
 mod machine;
 pub mod merge;
 mod msgpack;
 mod packed;
+mod pattern;
+mod random;
+mod readonly;
+mod register;
+mod strings;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod values;
+mod vm;
 
-use crate::base::checksum::hash64;
 use crate::command::db::{Db, Done, Stop};
 use crate::wire::resp::{Answer, Args};
 use call::Rights;
-use flags::Flags;
+use host::Host;
+use known::{Known, Script};
 use library::{Change, Libraries};
-use machine::{Call, Machine};
-use mlua::Function;
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use loader::Loader;
+use machine::{Call, Compiled, MEMORY_BYTES_MAX, Machine};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-
-/// Scripts that EVAL has brought and that are kept, as in Redis: who asks by name gets an error for others, and sends the text again.
-const EVALS_MAX: usize = 500;
-/// All scripts together. Compiled, they take several times as much of what scripts may hold.
-const TEXT_BYTES_MAX: usize = 8 * 1024 * 1024;
-const SCRIPT_BYTES_MAX: usize = 1024 * 1024;
-const HASH_BYTES: usize = 20;
+use vm::Cause;
 
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-
-/// The SHA-1 of a script's text.
-type Hash = [u8; HASH_BYTES];
-
-struct Script {
-    hash: Hash,
-    name: String,
-    text: Arc<[u8]>,
-    /// None: it has no first line that says some, so old rules hold.
-    flags: Option<Flags>,
-    function: Function,
-    /// See `REACHING`.
-    is_plain: bool,
-    /// SCRIPT LOAD has brought it, so it stays.
-    is_loaded: Cell<bool>,
-    /// When it ran last, in runs of all scripts.
-    last: Cell<u64>,
-}
-
-#[derive(Default)]
-struct Known {
-    by_hash: BTreeMap<Hash, Rc<Script>>,
-    /// By a quicker hash, for EVAL.
-    by_text: BTreeMap<u64, Rc<Script>>,
-    bytes: usize,
-    /// Scripts that have come, gone or were loaded since `take_changes`. None: nobody asks.
-    changed: Option<BTreeSet<Hash>>,
-}
-
-impl Known {
-    fn note(&mut self, hash: Hash) {
-        self.changed.iter_mut().for_each(|changed| _ = changed.insert(hash));
-    }
-
-    fn add(&mut self, script: &Rc<Script>) {
-        self.note(script.hash);
-        self.bytes += script.text.len();
-        self.by_hash.insert(script.hash, script.clone());
-        self.by_text.insert(hash64(&script.text), script.clone());
-    }
-
-    fn remove(&mut self, script: &Script) {
-        self.note(script.hash);
-        self.bytes -= script.text.len();
-        self.by_hash.remove(&script.hash);
-        self.by_text.remove(&hash64(&script.text));
-    }
-
-    /// Of those that EVAL has brought, the one that was not used for longest, and how many there are.
-    fn oldest(&self) -> (Option<Rc<Script>>, usize) {
-        let evals = self.by_hash.values().filter(|script| !script.is_loaded.get());
-        (evals.clone().min_by_key(|script| script.last.get()).cloned(), evals.count())
-    }
-}
+const TOO_SLOW_TO_COMPILE: &str = "ERR Error compiling script (new function): the parser takes too long";
 
 /// The scripts of a core, and the machine that runs them.
 pub struct Scripts {
     machine: Machine,
     known: RefCell<Known>,
-    runs: Cell<u64>,
-    evicted: Cell<u64>,
     /// None: the core that has them was not asked yet.
     libraries: RefCell<Option<Rc<Libraries>>>,
 }
@@ -111,22 +72,18 @@ pub struct Scripts {
 /// What came of a script, for the other cores.
 pub type News = Option<Arc<[u8]>>;
 
-/// A script without these words cannot reach `table.insert`, nor change the environment of a function: it leaves nothing behind that has to
-/// go.
-const REACHING: [&[u8]; 4] = [b"table", b"_G", b"fenv", b"load"];
-
-fn is_plain(text: &[u8]) -> bool {
-    REACHING.iter().all(|word| text.windows(word.len()).all(|found| found != *word))
-}
-
 impl Scripts {
     /// `version`: of Redis, as scripts see it.
     ///
     /// # Errors
     /// There is no memory for it.
     pub fn new(version: &str) -> Result<Scripts, Stop> {
-        let machine = Machine::new(version).map_err(|error| Stop::from(format!("ERR {}", given::text_of(&error))))?;
-        Ok(Scripts { machine, known: RefCell::default(), runs: Cell::new(0), evicted: Cell::new(0), libraries: RefCell::default() })
+        Scripts::with_memory(version, MEMORY_BYTES_MAX)
+    }
+
+    fn with_memory(version: &str, memory_bytes_max: usize) -> Result<Scripts, Stop> {
+        let machine = Machine::new(version, memory_bytes_max).map_err(|failure| failure.reply())?;
+        Ok(Scripts { machine, known: RefCell::default(), libraries: RefCell::default() })
     }
 
     /// Keeps a script, as SCRIPT LOAD does: its name.
@@ -142,84 +99,66 @@ impl Scripts {
     /// # Errors
     /// As `load`.
     pub fn learn(&self, text: &[u8], is_loaded: bool) -> Result<String, Stop> {
-        let script = self.script(text)?.0;
-        if is_loaded && !script.is_loaded.replace(true) {
-            self.known.borrow_mut().note(script.hash);
-        }
-        Ok(script.name.clone())
+        let known = self.known.borrow().by_text(text);
+        let script = match known {
+            Some(script) => script,
+            None => self.add_new(&mut Loader::new(text.len(), TOO_SLOW_TO_COMPILE), text)?,
+        };
+        Ok(self.known.borrow_mut().add(script, is_loaded)?.name.clone())
     }
 
-    /// The script of a text, and whether it is new.
-    fn script(&self, text: &[u8]) -> Result<(Rc<Script>, bool), Stop> {
-        if let Some(known) = self.known.borrow().by_text.get(&hash64(text)).filter(|script| script.text[..] == *text) {
-            return Ok((known.clone(), false));
-        }
-        if text.len() > SCRIPT_BYTES_MAX {
-            return Err(format!("ERR a script has at most {SCRIPT_BYTES_MAX} bytes").into());
-        }
-        let (flags, skipped) = flags::of_script(text)?;
-        let compiled = self.machine.compile(&text[skipped..], false);
-        let function = compiled.map_err(|why| Stop::from(format!("ERR Error compiling script (new function): {why}")))?;
-        let (hash, mut known) = (sha1_smol::Sha1::from(text).digest(), self.known.borrow_mut());
-        loop {
-            let (oldest, evals) = known.oldest();
-            if evals < EVALS_MAX && known.bytes + text.len() <= TEXT_BYTES_MAX {
-                break;
-            }
-            let Some(oldest) = oldest else {
-                return Err(format!("ERR all scripts together have at most {} MiB: SCRIPT FLUSH forgets them", TEXT_BYTES_MAX >> 20).into());
-            };
-            known.remove(&oldest);
-            self.evicted.set(self.evicted.get() + 1);
-        }
-        let script = Rc::new(Script {
-            hash: hash.bytes(),
-            name: hash.to_string(),
-            text: text.into(),
-            flags,
-            function,
-            is_plain: is_plain(text),
-            is_loaded: Cell::new(false),
-            last: Cell::new(self.runs.get()),
-        });
-        known.add(&script);
-        Ok((script, true))
+    /// Keeps a script that another core or an earlier leader has accepted. It is compiled when it first runs.
+    ///
+    /// # Errors
+    /// There are too many.
+    pub fn restore(&self, text: &[u8], is_loaded: bool) -> Done {
+        self.known.borrow_mut().add(Script::new(text)?, is_loaded).map(drop)
     }
 
-    fn find(&self, name: &[u8]) -> Option<Rc<Script>> {
-        self.known.borrow().by_hash.get(&hash_of(name)?).cloned()
+    /// Compiles a script and keeps it.
+    fn add_new(&self, host: &mut dyn Host, text: &[u8]) -> Result<Rc<Script>, Stop> {
+        let script = Script::new(text)?;
+        let compiled = self.compile(host, &script)?;
+        let mut known = self.known.borrow_mut();
+        let script = known.add(script, false)?;
+        known.keep_compiled(&script, compiled);
+        Ok(script)
+    }
+
+    /// The host may pause, and other commands may change the known scripts meanwhile.
+    fn compile(&self, host: &mut dyn Host, script: &Script) -> Result<Compiled, Stop> {
+        self.machine.compile(host, script.code()).map_err(|failure| match failure.cause {
+            Cause::Stopped(stop) => stop,
+            _ => format!("ERR Error compiling script (new function): {}", failure.text()).into(),
+        })
     }
 
     /// The text of a script, by its name.
     pub fn text_of(&self, name: &[u8]) -> Option<Arc<[u8]>> {
-        self.find(name).map(|script| script.text.clone())
+        self.known.borrow().by_name(name).map(|script| script.text.clone())
     }
 
     pub fn has(&self, name: &[u8]) -> bool {
-        self.find(name).is_some()
+        self.known.borrow().by_name(name).is_some()
     }
 
     pub fn forget(&self) {
-        let mut known = self.known.borrow_mut();
-        std::mem::take(&mut known.by_hash).values().for_each(|script| known.remove(script));
+        self.known.borrow_mut().clear();
     }
 
     /// From now on `take_changes` tells of changes.
     pub fn note_changes(&self) {
-        self.known.borrow_mut().changed.get_or_insert_default();
+        self.known.borrow_mut().note_changes();
     }
 
     /// Shows each script that has changed, until `take` says no: its hash, and if it is known, its text and whether it was loaded.
-    pub fn take_changes(&self, mut take: impl FnMut(&[u8], Option<(&[u8], bool)>) -> bool) {
-        let Known { by_hash, changed: Some(changed), .. } = &mut *self.known.borrow_mut() else { return };
-        while changed.first().is_some_and(|hash| take(hash, by_hash.get(hash).map(|script| (&*script.text, script.is_loaded.get())))) {
-            changed.pop_first();
-        }
+    pub fn take_changes(&self, take: impl FnMut(&[u8], Option<(&[u8], bool)>) -> bool) {
+        self.known.borrow_mut().take_changes(take);
     }
 
     /// Scripts that are known, and those that had to go.
     pub fn counts(&self) -> (usize, u64) {
-        (self.known.borrow().by_hash.len(), self.evicted.get())
+        self.known.borrow().counts()
     }
 
     /// EVAL, EVALSHA, FCALL and their read-only forms. `args`: of the whole command.
@@ -233,20 +172,30 @@ impl Scripts {
             return self.call(db, args, reads_only, answer).map(|()| None);
         }
         let keys = count_of_keys(args, crate::command::strings::integer(&args[2])?)?;
-        let (script, is_new) = if word == b"evalsha" { (self.find(&args[1]).ok_or(NO_SCRIPT)?, false) } else { self.script(&args[1])? };
-        self.runs.set(self.runs.get() + 1);
-        script.last.set(self.runs.get());
+        let script = if word == b"evalsha" { self.known.borrow().by_name(&args[1]).ok_or(NO_SCRIPT)? } else { self.of_text(db, &args[1])? };
+        self.known.borrow_mut().count_run(&script);
         let rights = Rights::new(script.flags, reads_only, db.is_full())?;
-        let call = Call {
-            function: &script.function,
-            name: &script.name,
-            keys: args.from(3).first(keys),
-            args: args.from(3 + keys),
-            is_function: false,
-            is_plain: script.is_plain,
+        let function = match script.function() {
+            Some(function) => function,
+            None => {
+                let compiled = self.compile(db, &script)?;
+                self.known.borrow_mut().keep_compiled(&script, compiled)
+            }
         };
+        let call =
+            Call { function: &function, name: &script.name, keys: args.from(3).first(keys), args: args.from(3 + keys), is_function: false };
         self.machine.run(db, &call, rights, answer)?;
-        Ok(is_new.then(|| script.text.clone()))
+        Ok(script.is_news.take().then(|| script.text.clone()))
+    }
+
+    /// The script of an EVAL.
+    fn of_text(&self, db: &mut Db<'_>, text: &[u8]) -> Result<Rc<Script>, Stop> {
+        if let Some(script) = self.known.borrow().by_text(text) {
+            return Ok(script);
+        }
+        let script = self.add_new(db, text)?;
+        script.is_news.set(true);
+        Ok(script)
     }
 
     fn call(&self, db: &mut Db<'_>, args: Args<'_>, reads_only: bool, answer: &mut Answer<'_>) -> Done {
@@ -269,7 +218,6 @@ impl Scripts {
             keys: args.from(3).first(keys),
             args: args.from(3 + keys),
             is_function: true,
-            is_plain: false,
         };
         self.machine.run(db, &call, rights, answer)
     }
@@ -302,19 +250,4 @@ fn count_of_keys(args: Args<'_>, count: i64) -> Result<usize, Stop> {
         return Err("ERR Number of keys can't be greater than number of args".into());
     }
     usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative".into())
-}
-
-/// The name of a script: 40 digits in any case.
-fn hash_of(name: &[u8]) -> Option<Hash> {
-    let digits: &[u8; 2 * HASH_BYTES] = name.try_into().ok()?;
-    let mut hash = Hash::default();
-    for (byte, pair) in hash.iter_mut().zip(digits.chunks(2)) {
-        let digit = |at: usize| (pair[at] as char).to_digit(16);
-        *byte = (digit(0)? << 4 | digit(1)?) as u8;
-    }
-    Some(hash)
-}
-
-fn name_of(text: &[u8]) -> String {
-    sha1_smol::Sha1::from(text).digest().to_string()
 }

@@ -1,19 +1,26 @@
 //! Scripts on a keyspace in memory. The answers are those of redis-server 7.4.1.
 
 use super::Scripts;
+use super::known::EVALS_MAX;
 use super::library::Change;
 use crate::base::prng::Prng;
 use crate::command::db::{Content, Db, Done, Keyspace, New, Space, Stop, Stored, Writes};
 use crate::wire::resp::{Answer, OwnedArgs};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 #[derive(Default)]
-struct Memory {
+pub struct Memory {
     rows: BTreeMap<(u8, Vec<u8>), (New, u64)>,
     /// Keys that have to be loaded first, and those that a script has asked for.
     cold: BTreeSet<Vec<u8>>,
     is_full: bool,
-    logged: Vec<String>,
+    pub logged: Vec<String>,
+    pub pauses: u32,
+    /// The script is killed at this pause.
+    pub kill_at: Option<u32>,
+    /// What other clients do while the script is suspended.
+    pub meanwhile: Option<Box<dyn FnMut()>>,
 }
 
 impl Keyspace for Memory {
@@ -39,6 +46,14 @@ impl Keyspace for Memory {
 
     fn has_times(&self) -> bool {
         false
+    }
+
+    fn pause(&mut self) -> Result<u32, Stop> {
+        self.pauses += 1;
+        if let Some(meanwhile) = &mut self.meanwhile {
+            meanwhile();
+        }
+        if self.kill_at.is_some_and(|at| self.pauses >= at) { Err("ERR killed".into()) } else { Ok(1024) }
     }
 
     fn is_full(&self) -> bool {
@@ -74,37 +89,45 @@ fn run(scripts: &Scripts, memory: &mut Memory, args: &OwnedArgs) -> String {
     }
 }
 
-fn words(all: &[&str]) -> OwnedArgs {
+pub fn name_of(text: &[u8]) -> String {
+    sha1_smol::Sha1::from(text).digest().to_string()
+}
+
+pub fn words(all: &[&str]) -> OwnedArgs {
     let mut args = OwnedArgs::default();
     all.iter().for_each(|word| args.push(word.as_bytes()));
     args
 }
 
-struct Host {
-    scripts: Scripts,
-    memory: Memory,
+pub struct Host {
+    pub scripts: Rc<Scripts>,
+    pub memory: Memory,
 }
 
 impl Host {
-    fn new() -> Host {
-        Host { scripts: Scripts::new("7.4.1").unwrap(), memory: Memory::default() }
+    pub fn new() -> Host {
+        Host::with_memory(super::MEMORY_BYTES_MAX)
     }
 
-    fn ask(&mut self, all: &[&str]) -> String {
+    pub fn with_memory(bytes: usize) -> Host {
+        Host { scripts: Rc::new(Scripts::with_memory("7.4.1", bytes).unwrap()), memory: Memory::default() }
+    }
+
+    pub fn ask(&mut self, all: &[&str]) -> String {
         run(&self.scripts, &mut self.memory, &words(all))
     }
 
     /// Runs a script. Its own name in errors is left out.
-    fn eval(&mut self, text: &str) -> String {
+    pub fn eval(&mut self, text: &str) -> String {
         let said = self.ask(&["eval", text, "0"]);
-        said.replace(&super::name_of(text.as_bytes()), "SHA")
+        said.replace(&name_of(text.as_bytes()), "SHA")
     }
 
-    fn check(&mut self, cases: &[(&str, &str)]) {
+    pub fn check(&mut self, cases: &[(&str, &str)]) {
         cases.iter().for_each(|(text, answer)| assert_eq!(self.eval(text), *answer, "{text}"));
     }
 
-    fn function(&self, args: &[&str]) -> Result<Option<String>, String> {
+    pub fn function(&self, args: &[&str]) -> Result<Option<String>, String> {
         let args = words(args);
         let (libraries, name) = self.scripts.changed(&Change::of(args.args())?.expect("a change"))?;
         self.scripts.set_libraries(libraries);
@@ -181,9 +204,13 @@ fn no_script_changes_what_others_see() {
     for text in ["setmetatable(_G, {})", "rawset(_G, 'type', 1)", "rawset(redis, 'call', 1)", "setmetatable(redis, {})"] {
         assert_eq!(host.eval(text), forbidden, "{text}");
     }
-    // What gets past that is gone when the script ends.
+    for text in ["getfenv(pcall).x = 1", "getmetatable('').__index.rep = 1", "rawget(_G, 'string').rep = 1"] {
+        assert_eq!(host.eval(text), refused, "{text}");
+    }
     host.check(&[
-        ("table.insert(redis, 1) table.insert(_G, 1) return #redis", ":1"),
+        ("table.insert(redis, 1)", forbidden),
+        ("table.remove(_G)", forbidden),
+        ("table.sort(string)", forbidden),
         ("return #redis + #_G", ":0"),
         ("setfenv(1, {a = 5}) return a", ":5"),
         ("setfenv(1, {a = 5}) return a", ":5"),
@@ -279,14 +306,14 @@ redis.log(2, 'once') return redis.call('mget', unpack(KEYS))";
 fn scripts_of_eval_make_room_for_each_other() {
     let mut host = Host::new();
     let loaded = host.scripts.load(b"return 'loaded'").unwrap();
-    for at in 0..super::EVALS_MAX + 20 {
+    for at in 0..EVALS_MAX + 20 {
         assert_eq!(host.eval(&format!("return {at}")), format!(":{at}"));
         // One that is used stays.
         assert_eq!(host.eval("return 0"), ":0");
     }
-    assert_eq!(host.scripts.counts(), (super::EVALS_MAX + 1, 20));
-    assert!(host.scripts.has(loaded.as_bytes()) && host.scripts.has(super::name_of(b"return 0").as_bytes()));
-    assert!(!host.scripts.has(super::name_of(b"return 1").as_bytes()));
+    assert_eq!(host.scripts.counts(), (EVALS_MAX + 1, 20));
+    assert!(host.scripts.has(loaded.as_bytes()) && host.scripts.has(name_of(b"return 0").as_bytes()));
+    assert!(!host.scripts.has(name_of(b"return 1").as_bytes()));
 }
 
 #[test]
@@ -345,13 +372,12 @@ if current > tonumber(ARGV[2]) then return {0, redis.call('PTTL', KEYS[1])} end 
 }
 
 #[test]
-fn a_slice_may_end_at_any_step() {
+fn short_scripts_never_pause() {
     let mut host = Host::new();
-    // Slices end every 100,000 steps, whichever script runs then. These take different numbers of steps.
-    let scripts = ["return 1", "local a = 1 return a", "local a = 1 local b = a return b"];
-    for round in 0..60_000 {
-        assert_eq!(host.eval(scripts[round % 3]), ":1", "{round}");
+    for _ in 0..100 {
+        assert_eq!(host.eval("local sum = 0 for n = 1, 5000 do sum = sum + n end return sum"), ":12502500");
     }
+    assert_eq!(host.memory.pauses, 0);
 }
 
 #[test]

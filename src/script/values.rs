@@ -1,136 +1,165 @@
 //! Values between Lua and RESP, by the rules of EVAL: a whole number is an integer, a missing value is `false`, a status is `{ok = ...}`.
 //! After `redis.setresp(3)` there are also maps, sets, doubles and the like, each a table with one field that says what it is.
 
+use super::arguments::integer_of;
+use super::vm::{BYTES_PER_STEP, Error, Stack, Value};
 use crate::command::db::{Done, Stop};
 use crate::wire::number::{parse_f64, parse_i64, put_double, put_i64};
 use crate::wire::resp::Answer;
-use mlua::{Lua, LuaString, Table, Value};
 
 /// Tables within tables.
 const DEPTH_MAX: usize = 200;
 /// Whole numbers up to this are written out.
 const WHOLE_MAX: f64 = 4_611_686_018_427_387_904.0;
 
-/// Numbers that have an integer. C makes the lowest one of all others.
-const WITHIN_I64: std::ops::Range<f64> = -9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0;
-
-pub fn number_of(value: &Value) -> Option<f64> {
-    match value {
-        Value::Integer(number) => Some(*number as f64),
-        Value::Number(number) => Some(*number),
-        _ => None,
-    }
+/// Writes the value on top of the stack as an answer. The inner error is the one that the script has returned.
+///
+/// # Errors
+/// The answer is larger than the memory of scripts, which shared tables and strings allow. Or the run was stopped.
+pub fn put_result(stack: &mut Stack<'_>, answer: &mut Answer<'_>) -> Result<Done, Error> {
+    let (end_max, has_booleans) = (answer.out.len() + stack.memory_bytes_max(), stack.locals().is_resp3.get());
+    Reply { answer, end_max, has_booleans }.put(stack, 0)
 }
 
-/// The fields that say what a table is.
-pub struct Fields {
-    err: LuaString,
-    ok: LuaString,
-    double: LuaString,
-    big_number: LuaString,
-    verbatim: LuaString,
-    map: LuaString,
-    set: LuaString,
+/// An answer that is being written.
+struct Reply<'r, 'o> {
+    answer: &'r mut Answer<'o>,
+    /// The length that the output may reach.
+    end_max: usize,
+    /// The script has asked for RESP3, in which a boolean is one.
+    has_booleans: bool,
 }
 
-impl Fields {
-    pub fn new(lua: &Lua) -> mlua::Result<Fields> {
-        let name = |text: &str| lua.create_string(text);
-        Ok(Fields {
-            err: name("err")?,
-            ok: name("ok")?,
-            double: name("double")?,
-            big_number: name("big_number")?,
-            verbatim: name("verbatim_string")?,
-            map: name("map")?,
-            set: name("set")?,
-        })
-    }
-
-    /// What a script gave, as an answer. `is_resp3`: the script asked for version 3, in which a boolean is one.
-    ///
-    /// # Errors
-    /// The script gave an error.
-    pub fn give(&self, value: &Value, is_resp3: bool, answer: &mut Answer<'_>) -> Done {
-        self.put(value, is_resp3, answer, 0)
-    }
-
-    fn put(&self, value: &Value, is_resp3: bool, answer: &mut Answer<'_>, depth: usize) -> Done {
-        if depth > DEPTH_MAX {
-            return Err("ERR reached lua stack limit".into());
+impl Reply<'_, '_> {
+    /// Pays for bytes before they are written.
+    fn make_room(&self, stack: &Stack<'_>, bytes: usize) -> Result<(), Error> {
+        if self.answer.out.len() + bytes > self.end_max {
+            return Err(format!("the answer would have more than {} MiB", stack.memory_bytes_max() >> 20).into());
         }
+        stack.spend(2 + bytes / BYTES_PER_STEP)
+    }
+
+    /// Writes the value on top of the stack, and pops it.
+    fn put(&mut self, stack: &mut Stack<'_>, depth: usize) -> Result<Done, Error> {
+        let (at, value) = (stack.top(), stack.last());
+        self.make_room(stack, if let Value::String(text) = value { text.len() } else { 0 })?;
+        let mut done = Ok(());
         match value {
-            Value::String(text) => answer.bulk(&text.as_bytes()),
-            Value::Integer(number) => answer.int(*number),
-            Value::Number(number) => answer.int(if WITHIN_I64.contains(number) { *number as i64 } else { i64::MIN }),
-            Value::Boolean(is_true) if is_resp3 && answer.is_resp3 => {
-                answer.out.extend_from_slice(if *is_true { b"#t\r\n" } else { b"#f\r\n" });
+            _ if depth > DEPTH_MAX => done = Err("ERR reached lua stack limit".into()),
+            Value::String(text) => self.answer.bulk(text),
+            Value::Number(number) => self.answer.int(integer_of(number)),
+            Value::Boolean(is_true) if self.has_booleans && self.answer.is_resp3 => {
+                self.answer.out.extend_from_slice(if is_true { b"#t\r\n" } else { b"#f\r\n" });
             }
-            Value::Boolean(is_true) if *is_true || is_resp3 => answer.int(i64::from(*is_true)),
-            Value::Table(table) => return self.put_table(table, is_resp3, answer, depth),
-            _ => answer.null(),
+            Value::Boolean(is_true) if is_true || self.has_booleans => self.answer.int(i64::from(is_true)),
+            Value::Table => done = self.put_table(stack, at, depth)?,
+            _ => self.answer.null(),
+        }
+        stack.truncate(at - 1);
+        Ok(done)
+    }
+
+    /// An error within a table is one of its elements.
+    fn put_inner(&mut self, stack: &mut Stack<'_>, depth: usize) -> Result<(), Error> {
+        if let Err(Stop::Error(text)) = self.put(stack, depth + 1)? {
+            self.answer.error(&text);
         }
         Ok(())
     }
 
-    /// An error within others is one of the answers.
-    fn put_inner(&self, value: &Value, is_resp3: bool, answer: &mut Answer<'_>, depth: usize) {
-        if let Err(Stop::Error(text)) = self.put(value, is_resp3, answer, depth + 1) {
-            answer.error(&text);
-        }
+    /// Pushes a field of a table. If it is a string, pays for it and returns true.
+    fn has_string(&self, stack: &mut Stack<'_>, table: usize, name: &str) -> Result<bool, Error> {
+        let Value::String(text) = stack.get_field(table, name)? else {
+            stack.pop(1);
+            return Ok(false);
+        };
+        let len = text.len();
+        self.make_room(stack, len).map(|()| true)
     }
 
-    fn put_table(&self, table: &Table, is_resp3: bool, answer: &mut Answer<'_>, depth: usize) -> Done {
-        let field = |name: &LuaString| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
-        if let Value::String(text) = field(&self.err) {
-            return Err(text.to_string_lossy().into());
+    fn put_table(&mut self, stack: &mut Stack<'_>, table: usize, depth: usize) -> Result<Done, Error> {
+        if self.has_string(stack, table, "err")? {
+            return Ok(Err(stack.message(stack.top()).into()));
         }
-        if let Value::String(text) = field(&self.ok) {
-            answer.status(&text.to_string_lossy());
-            return Ok(());
+        if !self.put_scalar(stack, table)? {
+            self.put_collection(stack, table, depth)?;
         }
-        if let Some(number) = number_of(&field(&self.double)) {
-            answer.double(number);
-            return Ok(());
+        Ok(Ok(()))
+    }
+
+    /// Writes a table that stands for a single value. Returns false for any other.
+    fn put_scalar(&mut self, stack: &mut Stack<'_>, table: usize) -> Result<bool, Error> {
+        if self.has_string(stack, table, "ok")? {
+            self.answer.status(&stack.message(stack.top()));
+            return Ok(true);
         }
-        if let Value::String(text) = field(&self.big_number) {
-            let line: Vec<u8> = text.as_bytes().iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect();
-            if answer.is_resp3 {
-                answer.out.extend([b"(", &line[..], b"\r\n"].concat());
-            } else {
-                answer.bulk(&line);
-            }
-            return Ok(());
+        if let Value::Number(number) = stack.get_field(table, "double")? {
+            self.answer.double(number);
+            return Ok(true);
         }
-        if let Value::Table(parts) = field(&self.verbatim)
-            && let (Ok(Value::String(format)), Ok(Value::String(text))) = (parts.raw_get("format"), parts.raw_get("string"))
-        {
-            put_verbatim(&format.as_bytes(), &text.as_bytes(), answer);
-            return Ok(());
+        stack.pop(1);
+        if self.has_string(stack, table, "big_number")? {
+            put_big_number(stack.text(stack.top()).unwrap_or_default(), self.answer);
+            return Ok(true);
         }
-        let (at, mut len) = (answer.out.len(), 0);
-        if let Value::Table(map) = field(&self.map) {
-            for (key, value) in map.pairs::<Value, Value>().flatten() {
-                self.put_inner(&key, is_resp3, answer, depth);
-                self.put_inner(&value, is_resp3, answer, depth);
-                len += 1;
-            }
-            answer.map_from(at, len);
-        } else if let Value::Table(set) = field(&self.set) {
-            for (key, _) in set.pairs::<Value, Value>().flatten() {
-                self.put_inner(&key, is_resp3, answer, depth);
-                len += 1;
-            }
-            answer.set_from(at, len);
+        let parts = table + 1;
+        let is_verbatim = stack.get_field(table, "verbatim_string")? == Value::Table
+            && self.has_string(stack, parts, "format")?
+            && self.has_string(stack, parts, "string")?;
+        if is_verbatim {
+            put_verbatim(stack.text(parts + 1).unwrap_or_default(), stack.text(parts + 2).unwrap_or_default(), self.answer);
+        }
+        stack.truncate(table);
+        Ok(is_verbatim)
+    }
+
+    /// Writes a map, a set, or a list up to its first gap.
+    fn put_collection(&mut self, stack: &mut Stack<'_>, table: usize, depth: usize) -> Result<(), Error> {
+        let begun = self.answer.out.len();
+        if stack.get_field(table, "map")? == Value::Table {
+            let len = self.put_entries(stack, true, depth)?;
+            self.answer.map_from(begun, len);
+        } else if stack.get_field(table, "set")? == Value::Table {
+            let len = self.put_entries(stack, false, depth)?;
+            self.answer.set_from(begun, len);
         } else {
-            // Up to the first gap.
-            for value in table.sequence_values::<Value>().flatten() {
-                self.put_inner(&value, is_resp3, answer, depth);
+            stack.truncate(table);
+            let mut len = 0;
+            stack.get_item(table, 1)?;
+            while stack.last() != Value::Nil {
+                self.put_inner(stack, depth)?;
                 len += 1;
+                stack.get_item(table, len + 1)?;
             }
-            answer.array_from(at, len);
+            self.answer.array_from(begun, len as usize);
         }
-        Ok(())
+        // The head was put in front of the elements, which moved them.
+        stack.spend((self.answer.out.len() - begun) / BYTES_PER_STEP)
+    }
+
+    /// Writes the keys of the table on top of the stack, and perhaps its values. Returns how many keys there are.
+    fn put_entries(&mut self, stack: &mut Stack<'_>, has_values: bool, depth: usize) -> Result<usize, Error> {
+        let (table, mut len) = (stack.top(), 0);
+        stack.push_nil()?;
+        while stack.next_entry(table)? {
+            stack.push_copy(table + 1)?;
+            self.put_inner(stack, depth)?;
+            if has_values {
+                self.put_inner(stack, depth)?;
+            }
+            stack.truncate(table + 1);
+            len += 1;
+        }
+        Ok(len)
+    }
+}
+
+fn put_big_number(digits: &[u8], answer: &mut Answer<'_>) {
+    let line: Vec<u8> = digits.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect();
+    if answer.is_resp3 {
+        [b"(", &line[..], b"\r\n"].iter().for_each(|part| answer.out.extend_from_slice(part));
+    } else {
+        answer.bulk(&line);
     }
 }
 
@@ -139,59 +168,65 @@ fn put_verbatim(format: &[u8], text: &[u8], answer: &mut Answer<'_>) {
     if !answer.is_resp3 {
         return answer.bulk(text);
     }
-    let mut format = format.to_vec();
-    format.resize(3, b' ');
+    let format = [0, 1, 2].map(|at| format.get(at).copied().unwrap_or(b' '));
     answer.out.push(b'=');
     put_i64(answer.out, text.len() as i64 + 4);
-    answer.out.extend([b"\r\n", &format[..], b":", text, b"\r\n"].concat());
+    [b"\r\n", &format[..], b":", text, b"\r\n"].iter().for_each(|part| answer.out.extend_from_slice(part));
 }
 
-/// An answer of RESP as Lua has it. `bytes` go on behind it.
-pub fn take(lua: &Lua, bytes: &mut &[u8]) -> mlua::Result<Value> {
+/// Replaces the value on top of the stack with a table that has it under `name`.
+pub fn push_named(stack: &mut Stack<'_>, name: &str) -> Result<(), Error> {
+    let value = stack.top();
+    stack.push_table(0, 1)?;
+    stack.insert(value);
+    stack.set_field(value, name)
+}
+
+/// Pushes the first answer in `bytes`, and moves them behind it.
+pub fn push_answer(stack: &mut Stack<'_>, bytes: &mut &[u8]) -> Result<(), Error> {
     let end = bytes.iter().position(|byte| *byte == b'\r').unwrap_or(bytes.len());
     let line = &bytes[..end];
     *bytes = bytes.get(end + 2..).unwrap_or_default();
     let (sign, text) = line.split_first().map_or((0, line), |(sign, text)| (*sign, text));
-    let number = || parse_i64(text).unwrap_or(0);
-    let named = |name: &str, value: Value| {
-        let table = lua.create_table_with_capacity(0, 1)?;
-        table.raw_set(name, value)?;
-        Ok(Value::Table(table))
-    };
-    let mut string = |len: i64| {
-        let text = bytes.get(..len as usize).unwrap_or_default();
-        *bytes = bytes.get(len as usize + 2..).unwrap_or_default();
+    let number = parse_i64(text).unwrap_or(0);
+    let mut string = || {
+        let text = bytes.get(..number as usize).unwrap_or_default();
+        *bytes = bytes.get(number as usize + 2..).unwrap_or_default();
         text
     };
     match sign {
-        b'+' => named("ok", Value::String(lua.create_string(text)?)),
-        b'-' => named("err", Value::String(lua.create_string(text)?)),
-        b':' => Ok(Value::Number(number() as f64)),
-        b'_' => Ok(Value::Nil),
-        b'#' => Ok(Value::Boolean(text == b"t")),
-        b',' => named("double", Value::Number(parse_f64(text).unwrap_or(f64::NAN))),
-        b'(' => named("big_number", Value::String(lua.create_string(text)?)),
-        _ if number() < 0 => Ok(Value::Boolean(false)),
-        b'$' => Ok(Value::String(lua.create_string(string(number()))?)),
+        b'+' => stack.push_bytes(text).and_then(|()| push_named(stack, "ok")),
+        b'-' => stack.push_bytes(text).and_then(|()| push_named(stack, "err")),
+        b':' => stack.push_number(number as f64),
+        b'_' => stack.push_nil(),
+        b'#' => stack.push_boolean(text == b"t"),
+        b',' => stack.push_number(parse_f64(text).unwrap_or(f64::NAN)).and_then(|()| push_named(stack, "double")),
+        b'(' => stack.push_bytes(text).and_then(|()| push_named(stack, "big_number")),
+        _ if number < 0 => stack.push_boolean(false),
+        b'$' => stack.push_bytes(string()),
         b'=' => {
-            let text = string(number());
-            let parts = lua.create_table_with_capacity(0, 2)?;
-            parts.raw_set("format", lua.create_string(text.get(..3).unwrap_or_default())?)?;
-            parts.raw_set("string", lua.create_string(text.get(4..).unwrap_or_default())?)?;
-            named("verbatim_string", Value::Table(parts))
+            let (text, parts) = (string(), stack.push_table(0, 2)?);
+            for (name, part) in [("format", text.get(..3)), ("string", text.get(4..))] {
+                stack.push_bytes(part.unwrap_or_default())?;
+                stack.set_field(parts, name)?;
+            }
+            push_named(stack, "verbatim_string")
         }
         b'%' | b'~' => {
-            let table = lua.create_table_with_capacity(0, number() as usize)?;
-            for _ in 0..number() {
-                let key = take(lua, bytes)?;
-                table.raw_set(key, if sign == b'%' { take(lua, bytes)? } else { Value::Boolean(true) })?;
+            let table = stack.push_table(0, number as usize)?;
+            for _ in 0..number {
+                push_answer(stack, bytes)?;
+                if sign == b'%' { push_answer(stack, bytes) } else { stack.push_boolean(true) }?;
+                stack.set(table)?;
             }
-            named(if sign == b'%' { "map" } else { "set" }, Value::Table(table))
+            push_named(stack, if sign == b'%' { "map" } else { "set" })
         }
         _ => {
-            let table = lua.create_table_with_capacity(number() as usize, 0)?;
-            (1..=number()).try_for_each(|at| table.raw_set(at, take(lua, bytes)?))?;
-            Ok(Value::Table(table))
+            let table = stack.push_table(number as usize, 0)?;
+            (1..=number as i32).try_for_each(|index| {
+                push_answer(stack, bytes)?;
+                stack.set_item(table, index)
+            })
         }
     }
 }
@@ -218,6 +253,9 @@ pub fn number_text(value: f64, digits: usize) -> String {
             _ => "0".to_owned(),
         };
     }
+    if value.fract() == 0.0 && value.abs() < 10_f64.powi(digits as i32) {
+        return (value as i64).to_string();
+    }
     let text = format!("{value:.*e}", digits - 1);
     let (mantissa, exponent) = text.split_once('e').expect("the form was asked for");
     let exponent: i32 = exponent.parse().expect("a number");
@@ -228,18 +266,29 @@ pub fn number_text(value: f64, digits: usize) -> String {
     format!("{}e{}{:02}", short(mantissa), if exponent < 0 { '-' } else { '+' }, exponent.abs())
 }
 
-/// The length of a table that is a list: its keys are 1, 2 and so on. None: it is a map.
-pub fn list_len(table: &Table) -> mlua::Result<Option<usize>> {
-    let (mut count, mut highest) = (0usize, 0usize);
-    for pair in table.pairs::<Value, Value>() {
-        let at = match pair?.0 {
-            Value::Integer(at) if at > 0 => at as usize,
-            Value::Number(at) if at > 0.0 && at.fract() == 0.0 => at as usize,
-            _ => return Ok(None),
-        };
-        (count, highest) = (count + 1, highest.max(at));
+/// The keys of a table that could be a list.
+pub struct Indices {
+    pub count: usize,
+    pub highest: usize,
+}
+
+/// None: the table has a key that is not a whole number from 1 on.
+pub fn indices_of(stack: &mut Stack<'_>, table: usize) -> Result<Option<Indices>, Error> {
+    let mut indices = Indices { count: 0, highest: 0 };
+    stack.push_nil()?;
+    while stack.next_entry(table)? {
+        stack.pop(1);
+        match stack.last() {
+            Value::Number(index) if index >= 1.0 && index.fract() == 0.0 => {
+                indices = Indices { count: indices.count + 1, highest: indices.highest.max(index as usize) };
+            }
+            _ => {
+                stack.pop(1);
+                return Ok(None);
+            }
+        }
     }
-    Ok((count == highest).then_some(count))
+    Ok(Some(indices))
 }
 
 #[cfg(test)]

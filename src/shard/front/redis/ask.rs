@@ -15,7 +15,7 @@ impl Shard {
     pub fn hear(self: &Rc<Shard>, from: usize, word: Word) {
         match word {
             // The core that sent it has found it sound.
-            Word::Script { text, is_loaded } => drop(self.redis.scripts().and_then(|scripts| scripts.learn(&text, is_loaded))),
+            Word::Script { text, is_loaded } => drop(self.redis.scripts().and_then(|scripts| scripts.restore(&text, is_loaded))),
             Word::ForgetScripts => drop(self.redis.scripts().map(Scripts::forget)),
             // Core 0 has found them right.
             Word::Configure(pairs) => drop(self.redis.settings.change(&pairs, Source::Client)),

@@ -41,7 +41,7 @@ impl Shard {
                 let stored = self.engine.read_value(key_of(&head.key), 0).await?;
                 if let Some((is_loaded, text)) = stored.as_ref().and_then(|stored| stored.bytes.split_first()) {
                     // A client sends a script again if it is missing.
-                    let _ = scripts.learn(text, *is_loaded == 1);
+                    let _ = scripts.restore(text, *is_loaded == 1);
                 }
             }
             from = next;
