@@ -3,6 +3,9 @@
 //! After the faults every partition must find a leader, all histories must be linearizable, and all replicas must come to the same data.
 //! Then every group must fall asleep, on exactly its owners.
 
+#[cfg(test)]
+pub(super) mod deadly_tests;
+
 use super::cluster::{self, COMPARED, FaultSet, Run, VNODES, address};
 use super::cluster_run::few_switches;
 use super::conflicts::{make, until_true};

@@ -148,6 +148,8 @@ pub(super) struct State {
     events_seq: u64,
     runnable: Vec<usize>,
     turning: bool,
+    /// The machine whose core has had the last turn.
+    last_turned: usize,
     turns: u32,
     /// A machine is to fall.
     doomed: bool,
@@ -339,6 +341,7 @@ impl World {
             events_seq: 0,
             runnable: Vec::new(),
             turning: false,
+            last_turned: 0,
             turns: 0,
             doomed: false,
             pool: Rc::new(Pool::new()),
@@ -413,6 +416,7 @@ impl World {
         }
         let Some(slot) = state.choose() else { return state.advance(until) };
         state.turning = true;
+        state.last_turned = state.cores[slot].machine;
         state.note(slot as u64);
         state.cores[slot].timer = None;
         drop(state);
@@ -505,6 +509,11 @@ impl World {
 
     pub fn now(&self) -> Mono {
         Mono(self.shared.state.borrow().now)
+    }
+
+    /// The machine whose core has had the last turn.
+    pub fn last_turned(&self) -> MachineId {
+        MachineId(self.shared.state.borrow().last_turned)
     }
 }
 

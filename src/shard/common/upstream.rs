@@ -3,6 +3,8 @@
 //! What the client says goes there in rounds (`wire::relay`), and is kept until its round has ended. A new leader is sent the open round
 //! again. It knows from its log what the round has done so far (`front::redis::relayed`), so nothing is carried out twice. Where that
 //! cannot be known, the client's connection ends, as when a Redis server is lost.
+//!
+//! A round may itself be what ends leaders. So it is not sent to a third one, and the connection ends then too.
 
 use super::gateway::{Gateway, Leader};
 use super::line::Line;
@@ -18,6 +20,9 @@ const REPEATED_AGE_MAX: Duration = Duration::from_millis(ROUND_NOTE_MS * 4 / 5);
 /// How long leaders may turn a client away, and the pause between two attempts.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 const CONNECT_PAUSE: Duration = Duration::from_millis(20);
+
+/// A request under which this many leaders were lost is not tried again.
+pub const LOST_LEADERS_MAX: usize = 2;
 
 /// What came from the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +54,10 @@ struct Round {
     /// Bytes of its answers that the client has got, and that came from the present leader.
     delivered: usize,
     received: usize,
+    /// The present leader has been sent the round, and has not said that it only waits for other clients.
+    is_at_work: bool,
+    /// Leaders that were lost while they were at work on it.
+    lost_leaders: usize,
 }
 
 /// See the module. Call `connect`; then `send`, and `receive` until `Event::End`, again and again.
@@ -105,7 +114,11 @@ impl Upstream {
     /// Connects to the leader.
     pub async fn connect(&mut self) -> Result<(), Stranded> {
         self.line = None;
-        if self.client.state.is_bound || self.has_gap {
+        if let Some(round) = &mut self.round {
+            round.lost_leaders += usize::from(std::mem::take(&mut round.is_at_work));
+        }
+        let is_suspect = self.round.as_ref().is_some_and(|round| round.lost_leaders >= LOST_LEADERS_MAX);
+        if self.client.state.is_bound || self.has_gap || is_suspect {
             return Err(Stranded::Ended);
         }
         let gateway = self.gateway.clone();
@@ -152,7 +165,10 @@ impl Upstream {
     }
 
     async fn open_round(&mut self, from: usize) {
-        self.round.get_or_insert(Round { since: self.gateway.io.now(), delivered: 0, received: 0 }).received = 0;
+        let new = Round { since: self.gateway.io.now(), delivered: 0, received: 0, is_at_work: false, lost_leaders: 0 };
+        let round = self.round.get_or_insert(new);
+        round.received = 0;
+        round.is_at_work = self.line.is_some();
         let Some(line) = &self.line else { return };
         if in_term(&self.gateway, self.term, line.send(|out| out.extend_from_slice(&self.said[from..]))).await.is_none() {
             self.line = None;
@@ -183,7 +199,12 @@ impl Upstream {
                 self.client.round += 1;
                 Event::End
             }
-            Some(Ok(Reply::Waits)) => Event::Waits,
+            Some(Ok(Reply::Waits)) => {
+                if let Some(round) = &mut self.round {
+                    round.is_at_work = false;
+                }
+                Event::Waits
+            }
             Some(Ok(Reply::ShutDown)) => Event::ShutDown,
             Some(Ok(Reply::Bye | Reply::Welcome { .. }) | Err(_)) => Event::Bye,
         }

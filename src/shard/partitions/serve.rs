@@ -1,5 +1,6 @@
 //! A request on its way to the leader of its partition. The core that takes it is its coordinator: it finds the leader, and tries again
-//! when that changes. All tries of a write have one identity, so it happens once (R13, R14).
+//! when that changes. All tries of a write have one identity, so it happens once (R13, R14). A request may itself be what ends leaders,
+//! so it is not sent to a third one.
 
 use super::Partitions;
 use super::job::{Identity, Job, key_asked, may_write};
@@ -19,12 +20,13 @@ use crate::limits::{CHUNK_BYTES, CONNECTION_REQUESTS_MAX};
 use crate::shard::common::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
 use crate::shard::common::mailbox::Mail;
 use crate::shard::common::ticket::{Origin, Ticket};
+use crate::shard::common::upstream::LOST_LEADERS_MAX;
 use crate::shard::flow::budget::Budget;
 use crate::shard::merging::failure::Failure;
 use crate::wire::command::{Command, ErrorCode, Level, Request};
 use crate::wire::native::Form;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -169,6 +171,7 @@ impl Partitions {
     /// Tries until a replica answers.
     async fn coordinate(self: &Rc<Partitions>, mut job: Rc<Job>, is_write: bool, deadline: Mono) -> Result<Vec<u8>, Failure> {
         let (mut hint, mut is_doubtful, mut tries) = (None, false, 0);
+        let mut lost_leaders = BTreeSet::new();
         let failure = loop {
             let target = self.target(&job, hint.take(), tries);
             let verdict = match target {
@@ -186,6 +189,12 @@ impl Partitions {
                 Verdict::Elsewhere(leader) => hint = leader.filter(|leader| Some(*leader) != target),
                 Verdict::Lost => {
                     is_doubtful = is_write;
+                    // A link to one node may break many times, so each node counts once.
+                    lost_leaders.insert(target);
+                    if lost_leaders.len() >= LOST_LEADERS_MAX {
+                        // Clients do not repeat a request after this code.
+                        break Failure::new(ErrorCode::Failed, "two leaders were lost while they had this request; it is not tried again");
+                    }
                     Rc::make_mut(&mut job).identity.iter_mut().for_each(|identity| identity.is_repeated = true);
                 }
             }

@@ -1,11 +1,13 @@
 //! Clients that cannot be served are told why, and soon.
 
 use super::{Run, Setup};
-use crate::io::Class;
+use crate::io::{Class, Task};
 use crate::shard::common::gateway::Gateway;
-use crate::shard::common::upstream::{Stranded, Upstream};
-use crate::wire::relay::Introduction;
+use crate::shard::common::upstream::{Event, Stranded, Upstream};
+use crate::sim::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
+use crate::wire::relay::{Introduction, SessionState};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// A cluster without faults, and the node that leads it.
 fn led() -> (Run, u64) {
@@ -55,5 +57,71 @@ fn a_node_whose_clock_is_far_off_says_so_at_once() {
     assert_eq!(connect(-3_600_000), Some(Err(Stranded::NoLeader)));
     assert_eq!(gateway.trouble(), "its clock is off");
     assert_eq!(connect(0), Some(Ok(())));
+    run.world.end();
+}
+
+/// Sends a request as a relay does, to one leader after the other. The task ends with the answers, or with the reason why there are none.
+fn relay(gateway: &Rc<Gateway>, request: String) -> Task<Result<Vec<u8>, Stranded>> {
+    let state = SessionState { is_known: true, ..SessionState::default() };
+    let mut upstream = Upstream::new(gateway, Introduction { state, ..Introduction::default() });
+    gateway.io.spawn(Class::Foreground, async move {
+        upstream.connect().await?;
+        upstream.send(request.as_bytes()).await;
+        let mut answers = Vec::new();
+        loop {
+            match upstream.receive(&mut answers).await {
+                Event::Answers | Event::Waits => {}
+                Event::Lost => {
+                    upstream.connect().await?;
+                    upstream.repeat().await;
+                }
+                _ => return Ok(answers),
+            }
+        }
+    })
+}
+
+/// The node is started again at once.
+fn restart(run: &mut Run, node: usize) {
+    run.nodes[node].fall(true);
+    run.world.run_for(Duration::from_millis(1));
+    run.nodes[node].is_wanted = true;
+    run.nodes[node].keep_alive().unwrap();
+}
+
+#[test]
+fn a_request_ends_at_most_two_leaders() {
+    let (mut run, _) = led();
+    let gateway = run.sites[0].1.clone();
+    let (deadly, mut crashes) = (relay(&gateway, format!("eval '{DEADLY_SCRIPT}' 0\r\n")), 0);
+    while !deadly.is_done() && crashes < 4 {
+        if let Some(victim) = next_victim(&run.world, Duration::from_millis(50)) {
+            crashes += 1;
+            let node = run.nodes.iter().position(|node| node.machine.id == victim).expect("only nodes run scripts");
+            restart(&mut run, node);
+        }
+        run.nodes.iter_mut().for_each(|node| node.keep_alive().unwrap());
+    }
+    assert_eq!((crashes, deadly.take_result()), (2, Some(Err(Stranded::Ended))));
+    let harmless = relay(&gateway, "incr a\r\n".to_owned());
+    run.wait("the cluster does not recover", |_| harmless.is_done()).unwrap();
+    assert_eq!(harmless.take_result(), Some(Ok(b":1\r\n".to_vec())));
+    run.world.end();
+}
+
+#[test]
+fn a_client_that_only_waits_outlives_any_number_of_leaders() {
+    let (mut run, _) = led();
+    let gateway = run.sites[0].1.clone();
+    let waiting = relay(&gateway, "blpop queue 0\r\n".to_owned());
+    for _ in 0..3 {
+        run.pass(1_000).unwrap();
+        let leader = gateway.leader().expect("somebody leads");
+        restart(&mut run, leader.node as usize - 1);
+        run.wait("nobody takes over", |_| gateway.leader().is_some_and(|next| next.term > leader.term)).unwrap();
+    }
+    let _pushing = relay(&gateway, "rpush queue job\r\n".to_owned());
+    run.wait("the client gets nothing", |_| waiting.is_done()).unwrap();
+    assert_eq!(waiting.take_result(), Some(Ok(b"*2\r\n$5\r\nqueue\r\n$3\r\njob\r\n".to_vec())));
     run.world.end();
 }
