@@ -366,6 +366,18 @@ assert(why:find('^n+:1:'), why) end return 1";
     assert!(host.eval("end setmetatable(_G, nil) function f()").starts_with("-ERR Error compiling script"));
 }
 
+/// The collection is due right after a call with open results, when Lua's top is far below the end of the frame.
+#[test]
+fn a_collection_in_the_hook_keeps_all_registers() {
+    let text = format!(
+        "local function f() type(string.rep('x', 1100000)) local {0}last = {1}1 local t = {{{0}last}} return #t end
+for _ = 1, 50 do assert(coroutine.wrap(f)() == 191) end return 1",
+        parameters(190),
+        "1, ".repeat(190)
+    );
+    assert_eq!(Host::with_memory(SMALL_MEMORY).eval(&text), ":1");
+}
+
 fn parameters(count: usize) -> String {
     (0..count).map(|at| format!("p{at}, ")).collect()
 }

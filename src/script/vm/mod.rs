@@ -35,6 +35,8 @@ use std::rc::Rc;
 const RAW_SET: c_int = -1;
 const INDEX: c_int = -2;
 const ANCHORS: c_int = -3;
+/// The largest frame of a Lua function.
+const REGISTERS_MAX: c_int = 250;
 
 /// Lua makes these messages outside any protected call. They stay interned, so that it needs no memory for them.
 const UNPROTECTED_MESSAGES: [&str; 3] = ["C stack overflow", "cannot resume non-suspended coroutine", "error in error handling"];
@@ -226,6 +228,9 @@ unsafe extern "C-unwind" fn hook(thread: *mut lua_State, _: *mut ffi::lua_Debug)
     unsafe {
         let run = run_of(thread);
         run.shared.is_in_lua.set(false);
+        // During a hook, Lua may take the running function's frame for shorter than it is. A collection would then shrink the stack below
+        // its registers.
+        ffi::lua_checkstack(thread, (REGISTERS_MAX - ffi::lua_gettop(thread)).max(0));
         let goes_on = run.after_instructions(thread);
         run.shared.is_in_lua.set(true);
         if !goes_on {

@@ -4,7 +4,7 @@
 //! code for it.
 
 use super::Partitions;
-use crate::base::record::{token_of, vnode_of};
+use crate::base::record::{NamespaceId, token_of, vnode_of};
 use crate::base::stopwatch;
 use crate::base::time::Mono;
 use crate::client::ClientError;
@@ -23,7 +23,7 @@ use std::time::Duration;
 pub const DEADLY_SCRIPT: &str = "while true do end";
 /// Only a script that runs for a whole slice reads the stopwatch this often within one turn.
 const READINGS_MIN: u32 = 50;
-const NAMESPACE: u16 = 2;
+const NAMESPACE: NamespaceId = 2;
 
 thread_local! {
     static READINGS: Cell<u32> = const { Cell::new(0) };
@@ -46,12 +46,12 @@ pub fn next_victim(world: &World, time: Duration) -> Option<MachineId> {
 /// Sends the script through a node that has no replica of its key. Returns the error and the number of crashes.
 fn send_deadly_script(run: &mut Run, command: &'static str) -> (ClientError, usize) {
     let owners = run.founding.replicas(vnode_of(token_of(b"key"), VNODES), RF_DEFAULT).owners;
-    let outsider = (0..run.nodes.len()).find(|node| !owners.contains(&(*node as u64 + 1))).expect("more nodes than replicas");
+    let outsider = (0..run.nodes.len()).find(|node| !owners.contains(&(*node as u16))).expect("more nodes than replicas");
     let node = address(run.nodes[outsider].machine);
     let io = run.world.spawn_core(run.world.add_machine(Faults::default()), 0, &Wakers::new(1));
     let asking = io.clone().spawn(Class::Foreground, async move {
         let words = [command, DEADLY_SCRIPT, "1", "key"].map(str::as_bytes);
-        Quiet::open(io, node).await?.ask(NAMESPACE.into(), Command::NamespaceCall { words: words[..].into() }).await
+        Quiet::open(io, node).await?.ask(NAMESPACE, Command::NamespaceCall { words: words[..].into() }).await
     });
     let mut crashes = 0;
     while !asking.is_done() {

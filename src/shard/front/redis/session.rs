@@ -246,7 +246,7 @@ impl Session {
                         if !bytes.is_empty() {
                             reader.feed(&bytes);
                         }
-                        self.client.take_turns(1).await;
+                        self.take_turns().await;
                     }
                     Ok(None) => break,
                     Err(error) => {
@@ -282,6 +282,12 @@ impl Session {
     /// Carries out the next commands side by side, where a namespace answers them.
     async fn ask_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
         if self.shows_slots() { self.slots_ahead(reader).await } else { self.merge_ahead(reader).await }
+    }
+
+    /// After a command that has run by itself: lets other clients work now and then.
+    async fn take_turns(&self) {
+        self.client.take_turns(1).await;
+        self.yield_between_scripts(self.row).await;
     }
 
     /// After a command: gives out answers where there are many.
@@ -672,6 +678,7 @@ impl Session {
         while (0..self.shard.mailbox.cores()).any(|core| self.shard.mailbox.is_far_behind(core)) {
             self.shard.io.sleep(Duration::from_millis(1)).await;
         }
+        self.yield_between_scripts(Some(row)).await;
         match what {
             Server::Multi if self.queue.is_some() => self.answer().error("ERR MULTI calls can not be nested"),
             Server::Multi => {

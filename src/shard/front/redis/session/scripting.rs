@@ -2,9 +2,19 @@
 
 use super::{Carried, Session};
 use crate::command::db::Stop;
+use crate::command::table::{How, Row, Server};
 use crate::wire::resp::Args;
 
 impl Session {
+    /// Lets others work if a command runs or compiles Lua and the slice is over. Each such command may take milliseconds without a pause,
+    /// and a pipeline or a transaction may have thousands.
+    pub(super) async fn yield_between_scripts(&self, row: Option<&Row>) {
+        let is_lua = row.is_some_and(|row| matches!(row.how, How::Eval | How::Own(Server::Script | Server::Function)));
+        if is_lua && self.shard.io.slice_is_over() {
+            self.shard.io.yield_now().await;
+        }
+    }
+
     /// FUNCTION, and SCRIPT KILL.
     pub(super) async fn function(&mut self, args: Args<'_>) -> Carried {
         self.give();
