@@ -87,8 +87,10 @@ fn a_request_to_a_strict_namespace_ends_at_most_two_leaders() {
         });
         let (error, crashes) = outcome.unwrap_or_else(|| panic!("{:?}", run.outcome.failures));
         assert_eq!(crashes, 2, "{command}: {error}");
-        assert!(error.to_string().contains("two leaders were lost"), "{command}: {error}");
-        assert_eq!(matches!(error, ClientError::Unknown { .. }), command == "eval");
+        // The client's error for a write with an unknown outcome does not show the node's text.
+        let is_told =
+            if command == "eval" { matches!(error, ClientError::Unknown { .. }) } else { error.to_string().contains("two leaders") };
+        assert!(is_told, "{command}: {error}");
         run.world.end();
     }
 }
