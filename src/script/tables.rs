@@ -6,11 +6,15 @@ use super::vm::{BYTES_PER_STEP, Error, Outcome, Returned, Stack, Value};
 
 /// Lua's sort adds two indices in 32 bits. Only a table with huge gaps can claim such a length.
 const SORTED_MAX: i32 = i32::MAX / 2;
+/// Lua's own functions are about three times as fast as counted ones. They sort or move up to this many elements in one go.
+const SHORT_LIST_MAX: i32 = 1024;
+/// Strings up to this length are quick to compare.
+const SHORT_STRING_BYTES_MAX: usize = 128;
 
 /// Changes the functions in Lua's table `table`.
 pub fn install(stack: &mut Stack<'_>, table: usize) -> Result<(), Error> {
-    add_natives(stack, table, &[("insert", insert), ("remove", remove), ("concat", concat)])?;
-    wrap_builtins(stack, table, &[("foreach", foreach), ("foreachi", foreach)])?;
+    add_natives(stack, table, &[("concat", concat)])?;
+    wrap_builtins(stack, table, &[("insert", insert), ("remove", remove), ("foreach", foreach), ("foreachi", foreach)])?;
     stack.get_field(table, "sort")?;
     stack.push_less_than()?;
     stack.push_native(less_than, 1)?;
@@ -25,6 +29,16 @@ fn writable_length(stack: &mut Stack<'_>) -> Result<i32, Error> {
     stack.length(1)
 }
 
+/// Pays for moving the elements from `first` to `last`, if they are so few that Lua's own function may do it.
+fn is_short_move(stack: &Stack<'_>, first: i32, last: i32) -> Result<bool, Error> {
+    let count = i64::from(last) - i64::from(first);
+    // In a table with gaps, each move may rebuild the hash part.
+    if !(1..=SHORT_LIST_MAX.into()).contains(&count) || stack.has_large_blocks() {
+        return Ok(false);
+    }
+    stack.spend(2 * count as usize).map(|()| true)
+}
+
 fn move_item(stack: &mut Stack<'_>, from: i32, to: i32) -> Result<(), Error> {
     stack.get_item(1, from)?;
     stack.set_item(1, to)
@@ -37,6 +51,9 @@ fn insert(stack: &mut Stack<'_>) -> Outcome {
         3 => stack.integer_argument(2)? as i32,
         _ => return Err("wrong number of arguments to 'insert'".into()),
     };
+    if is_short_move(stack, place, end)? {
+        return Ok(Returned::Builtin);
+    }
     (place..end).rev().try_for_each(|index| move_item(stack, index, index + 1))?;
     stack.set_item(1, place)?;
     Ok(Returned::Values(0))
@@ -47,6 +64,9 @@ fn remove(stack: &mut Stack<'_>) -> Outcome {
     let place = stack.index_argument_or(2, last)?;
     if !(1..=last).contains(&place) {
         return Ok(Returned::Values(0));
+    }
+    if is_short_move(stack, place, last)? {
+        return Ok(Returned::Builtin);
     }
     stack.get_item(1, place)?;
     (place..last).try_for_each(|index| move_item(stack, index + 1, index))?;
@@ -77,15 +97,39 @@ fn concat(stack: &mut Stack<'_>) -> Outcome {
 /// Lua's own sort runs, so equal elements end up in the same order as in Redis. The comparisons count its work.
 /// The second upvalue is the default comparison.
 fn sort(stack: &mut Stack<'_>) -> Outcome {
-    if writable_length(stack)? > SORTED_MAX {
+    let len = writable_length(stack)?;
+    if len > SORTED_MAX {
         return Err(stack.bad_argument(1, "array too big"));
     }
     if !stack.argument(2).is_absent() {
         return foreach(stack);
     }
     stack.truncate(1);
-    stack.push_upvalue(2)?;
+    if is_short_sort(stack, len)? {
+        stack.spend(32 * len as usize)?;
+    } else {
+        stack.push_upvalue(2)?;
+    }
     Ok(Returned::Builtin)
+}
+
+/// Whether the list is short, and has only numbers and short strings.
+fn is_short_sort(stack: &mut Stack<'_>, len: i32) -> Result<bool, Error> {
+    if len > SHORT_LIST_MAX {
+        return Ok(false);
+    }
+    for index in 1..=len {
+        stack.get_item(1, index)?;
+        let is_quick = match stack.last() {
+            Value::String(text) => text.len() <= SHORT_STRING_BYTES_MAX,
+            other => matches!(other, Value::Number(_)),
+        };
+        stack.pop(1);
+        if !is_quick {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn less_than(stack: &mut Stack<'_>) -> Outcome {

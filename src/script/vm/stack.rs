@@ -167,6 +167,11 @@ impl<'a> Stack<'a> {
         self.run.shared.heap.limit
     }
 
+    /// Whether some string or table is so large that one operation on it may take long.
+    pub fn has_large_blocks(&self) -> bool {
+        self.run.shared.heap.largest_bytes() > super::heap::LARGE_BYTES
+    }
+
     /// How many arguments the call had.
     pub fn arguments(&self) -> usize {
         self.arguments
