@@ -104,7 +104,10 @@ local function check_rounds(name, decode, encode, text)
     if not is_decoded then return end
     local is_encoded, again = pcall(encode, first)
     if not is_encoded then return first end
-    local second = decode(again)
+    local is_read, second = pcall(decode, again)
+    -- MessagePack has nil in place of a table below the 16th level, even if that table is a key.
+    if not is_read and name == 'msgpack' and second == 'table index is nil' then return first end
+    assert(is_read, second)
     local third = decode(encode(second))
     -- Tables as keys cannot be compared.
     if name == 'json' or type(second) ~= 'table' then check_same(name, { true, second }, { true, third }) end
