@@ -22,7 +22,7 @@
 //! | [`control`] | the control core, on glommio: the admin port and gossip's sockets | base, limits, wire, cluster, io |
 //! | [`node`], [`config`], [`shell`] | the process: threads, flags, the shell client | what they start |
 //! | [`local`] | `ringkv local`: a cluster of processes on one machine | base, wire, io, config, client |
-//! | [`backup`] | `ringkv backup` and `restore`: all keys into a file and back, through the client | base, limits, wire, client, command |
+//! | [`backup`] | `ringkv backup` and `restore`: all data into a file and back, through the client | base, limits, wire, client, command |
 //! | [`import`] | `ringkv import`: the databases of a Redis server into a node | base, limits, wire, io, command, config, local, client |
 //! | [`verify`], [`probe`] | `ringkv verify` and `inspect`, `ringkv probe` | what they start |
 //! | [`sim`] | whole nodes and clusters in one thread from a seed, under a checker | everything |

@@ -18,7 +18,7 @@ const ID_BYTES: usize = 16;
 /// To decode so many bytes of groups and consumers costs as much as a lookup.
 const BYTES_OF_LOOKUP: usize = 256;
 /// The largest entry as it is stored. Its leaf is one value of the engine, and has its id and some lengths, too.
-const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 4096;
+pub const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 4096;
 pub const TOO_MANY_NAMES: &str = "ERR the stream has too many groups and consumers";
 
 /// Milliseconds since 1970, and a number among those of the same millisecond.

@@ -111,11 +111,11 @@ impl Host for Commands<'_, '_> {
         self.db.show(args);
         self.note_reads(row, args)?;
         match row.how {
-            How::Run(run) | How::Wait(run, 0) | How::WaitIf(run) | How::Between(run) => run(self.db, args, answer),
+            How::Run(run) | How::Wait(run, 0) | How::WaitIf(run) | How::Between(run) => self.db.run(run, args, answer),
             How::Wait(run, place) => {
                 let mut rest = OwnedArgs::default();
                 args.iter().enumerate().filter(|(at, _)| *at != place).for_each(|(_, word)| rest.push(word));
-                run(self.db, rest.args(), answer)
+                self.db.run(run, rest.args(), answer)
             }
             How::Own(own) => crate::command::server::in_script(self.db, own, args, answer),
             How::Eval => Err(NOT_FOR_SCRIPTS.into()),

@@ -9,9 +9,9 @@ use crate::base::record::CollectionType;
 use crate::command::collection::{List, Members, SortedSet};
 use crate::command::db::{Class, Db, Done, SYNTAX, Stop};
 use crate::command::hashes::check_element;
-use crate::command::stream::{Group, Id, Pending, Stream, number};
+use crate::command::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
 use crate::command::strings::check_len;
-use crate::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX, VALUE_BYTES_MAX};
+use crate::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX};
 use crate::wire::resp::{Answer, Args};
 
 const DAMAGED: &str = "ERR this is no piece that DUMP-PIECE gave";
@@ -21,8 +21,6 @@ const ITEMS_MAX: usize = 65_536;
 /// Checking so many bytes, or comparing so many names, takes about as long as looking up a key.
 const BYTES_OF_LOOKUP: usize = 256;
 const NAMES_OF_LOOKUP: usize = 64;
-/// The leaf of a stream's entry is one value of the engine. It also has the id, some lengths, and perhaps short entries.
-const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 4096;
 
 pub fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (key, is_absolute) = (&args[1], args.is(4, "absttl"));

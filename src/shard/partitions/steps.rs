@@ -129,9 +129,11 @@ fn step(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         How::Between(_) if args.is(0, "move") || (3..args.len()).any(|at| args.is(at, "db")) => {
             Err(format!("ERR {} to another database is not allowed in cluster mode", row.name.to_ascii_uppercase()).into())
         }
-        How::Run(run) | How::Between(run) | How::WaitIf(run) | How::Wait(run, 0) => run(db, args, out),
+        How::Run(run) | How::Between(run) | How::WaitIf(run) | How::Wait(run, 0) => db.run(run, args, out),
         // Its time limit stands in front.
-        How::Wait(run, place) => run(db, args.first(place).iter().chain(args.from(place + 1).iter()).collect::<OwnedArgs>().args(), out),
+        How::Wait(run, place) => {
+            db.run(run, args.first(place).iter().chain(args.from(place + 1).iter()).collect::<OwnedArgs>().args(), out)
+        }
         // Transactions may have these.
         How::Own(what @ (Server::Unwatch | Server::Ping | Server::Echo)) => {
             match args.get(1) {

@@ -9,7 +9,7 @@ use super::server::unknown_word;
 use super::words::{Question, Told, Word};
 use crate::base::record::{Cell as Stored, Kind};
 use crate::command::db::{Done, NOT_FOR_SCRIPTS, Space, Stop};
-use crate::command::glob::fits;
+use crate::command::glob::{self, fits};
 use crate::command::strings::integer;
 use crate::command::table::Server;
 use crate::engine::EngineError;
@@ -252,6 +252,7 @@ fn list(libraries: &Libraries, args: Args<'_>, answer: &mut Answer<'_>) -> Done 
         }
         at += 1;
     }
+    pattern.as_deref().map_or(Ok(()), glob::check)?;
     let is_meant =
         |library: &&Rc<Library>| pattern.as_ref().is_none_or(|pattern| fits(pattern, library.name.to_ascii_lowercase().as_bytes()));
     let meant: Vec<&Rc<Library>> = libraries.by_name.values().filter(is_meant).collect();

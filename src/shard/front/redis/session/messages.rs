@@ -32,11 +32,16 @@ impl Session {
             client.about.borrow_mut().names(kind).insert(name.to_vec());
             shard.redis.channels.listen_to(&client, kind, name);
             self.tell_count(kind.word(false), Some(name), kind);
-            if shard.io.slice_is_over() && args.len() > NAMES_AT_ONCE {
-                shard.io.yield_now().await;
-            }
+            self.yield_within(args).await;
         }
         self.be_known().await;
+    }
+
+    /// Called between the names of a command. If they are many, other clients go on when the slice is over.
+    pub(super) async fn yield_within(&self, args: Args<'_>) {
+        if args.len() > NAMES_AT_ONCE && self.shard.io.slice_is_over() {
+            self.shard.io.yield_now().await;
+        }
     }
 
     /// Waits until the other cores know to what this client listens: it hears all that is sent once it has its answer.

@@ -88,6 +88,7 @@ impl Session {
             }
             self.client.tally.watched.borrow_mut().push(touched.clone());
             self.watched.push(Watched { touched, deadline_ms });
+            self.yield_within(args).await;
         }
         self.answer().ok();
         Ok(())
