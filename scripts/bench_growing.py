@@ -62,5 +62,6 @@ def growing() -> None:
         add_long(node.redis_port, front, element)
         peak = peak_mib(node.pid)
         say(f"             {name}: {time.monotonic() - began:.0f} s")
-        bounded("growing", f"{name} of 10 × {MEMORY_MIB} MiB: highest resident memory", peak, high=MEMORY_MIB + SLACK_MIB, unit=" MiB", digits=0)
+        figure = f"{name} of 10 × {MEMORY_MIB} MiB: highest resident memory"
+        bounded("growing", figure, peak, high=MEMORY_MIB + SLACK_MIB, unit=" MiB", digits=0)
         node.stop()

@@ -29,7 +29,7 @@ BUILT = ["--locked", "--workspace", "--features", "ringkv/tokio"]
 BUILD_LINTS = os.environ.get("RUSTC_WORKSPACE_WRAPPER", "").endswith("/.ci/rustc")
 # Python scripts that are typed throughout; the others are older.
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
-TYPED += ["scripts/redis_shapes.py"]
+TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py"]
 TYPED += [f"scripts/{name}.py" for name in ["failover_programs", "failover_redis", "failover_slots", "histories", "history_check"]]
 # Steps that run at once beside those that wait.
 AT_ONCE = (os.cpu_count() or 1) + 2
@@ -228,12 +228,14 @@ def on_a_node() -> list[Step]:
     seeds = {name: os.environ.get(f"RINGKV_{name}SEEDS", count) for name, count in usual.items()}
     cluster = [NODE, "sim", "--cluster", "--seeds"]
     client = ["python3", "-B", "tests/ringkv_client.py", "HOST", "PORT"]
+    lua = ["python3", "-B", "scripts/lua_diff.py", "REDIS", "--seeds", "4"]
     steps = [
         Step("history-check", 60, ["python3", "-B", "-m", "doctest", "scripts/history_check.py"]),
         Step("python", 300, ["scripts/with_node.sh", NODE, *client]),
         # Programs of other people, over the Redis port; and the same commands for ringkv and for Redis.
         Step("redis-clients", 300, ["scripts/redis_clients.sh", NODE], "redis", needs=("python3", "npm")),
         Step("redis-answers", 300, ["scripts/redis_answers.sh", NODE], "redis", needs=("redis-server",)),
+        Step("redis-lua", 300, ["scripts/with_node.sh", NODE, *lua], "redis", needs=("redis-server",)),
         Step("units", 120, ["scripts/check_units.sh", NODE], needs=("systemd-analyze",)),
         # With the assertions of a debug build.
         Step("simulator-seeds", 1500, [NODE, "sim", "--seeds", seeds[""]], "simulator"),

@@ -469,7 +469,7 @@ def has_only_a_new_error(command: Command, redis: Answer, ringkv: Answer) -> boo
 EXEMPTIONS = [
     Exemption("BITPOS BITCOUNT", has_only_a_new_error, "Redis 7.0 reads a range only where there is a string, 7.4 always"),
     Exemption("XREAD", lambda command, redis, _: b"+" in command and b"Invalid stream ID" in redis.raw, "`+` is an id from Redis 7.4 on"),
-    Exemption("LPOS", lambda command, _, ringkv: b"-%d" % 2**63 in command and b"out of range" in ringkv.raw, "Redis 7.2 refuses that rank"),
+    Exemption("LPOS", lambda command, _, ringkv: b"-%d" % 2**63 in command and b"out of range" in ringkv.raw, "Redis 7.2 refuses it, too"),
     Exemption("SET2 GETT", lambda _, redis, ringkv: redis.raw[:50] == ringkv.raw[:50], "long or binary words are shown in another way"),
     Exemption("LCS", lambda _, __, ringkv: b"Insufficient memory" in ringkv.raw, "ringkv has 64 MiB for the table, Redis 512"),
 ]
