@@ -9,6 +9,7 @@ use super::collection::{HASH, RANKED_LAYOUT, SCORE_BYTES, SCORES, body, score_by
 use super::db::{Db, Done, Stop, damaged};
 use super::order::{ORDERED_LEN_MAX, is_short};
 use super::slices::{mapped, sorted};
+use super::sorted_sets::Scored;
 use super::tree::{Builder, PLACES, Tree, place_of};
 use crate::base::codec::{Reader, put_bytes};
 use crate::base::record::CollectionType;
@@ -24,7 +25,7 @@ const PAGE_LEAVES_MAX: usize = 64;
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// Is shown a member and its score, and says whether it wants more.
-type Show<'s> = dyn FnMut(&[u8], f64) -> Result<bool, Stop> + 's;
+pub type Show<'s> = dyn FnMut(&[u8], f64) -> Result<bool, Stop> + 's;
 
 /// See the head of this file.
 #[derive(Debug)]
@@ -373,7 +374,7 @@ impl SortedSet {
     }
 
     /// All members, if Redis would keep them in one piece.
-    fn few_and_short(&self, db: &mut Db<'_>) -> Result<Option<Vec<(Vec<u8>, f64)>>, Stop> {
+    fn few_and_short(&self, db: &mut Db<'_>) -> Result<Option<Vec<Scored>>, Stop> {
         let mut all = Vec::new();
         if self.len() <= ORDERED_LEN_MAX {
             self.walk(db, 0, false, &mut |member, score| {
@@ -418,6 +419,6 @@ impl SortedSet {
 }
 
 /// The order of a sorted set. Both zeros are the same score.
-pub fn by_score(one: &(Vec<u8>, f64), other: &(Vec<u8>, f64)) -> std::cmp::Ordering {
+pub fn by_score(one: &Scored, other: &Scored) -> std::cmp::Ordering {
     (score_bytes(one.1), &one.0).cmp(&(score_bytes(other.1), &other.0))
 }

@@ -4,7 +4,7 @@ use super::collection::{Members, SortedSet};
 use super::db::{Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
 use super::gathered::Gathered;
 use super::lists::positive;
-use super::scored::by_score;
+use super::scored::{Show, by_score};
 use super::slices::{each, mapped, sorted};
 use super::sorted_sets::{Scored, begin_members, put_member, store};
 use super::strings::integer;
@@ -163,7 +163,7 @@ impl Input {
         }
     }
 
-    fn walk(&self, db: &mut Db<'_>, show: &mut dyn FnMut(&[u8], f64) -> Result<bool, Stop>) -> Done {
+    fn walk(&self, db: &mut Db<'_>, show: &mut Show<'_>) -> Done {
         match self {
             Input::Plain(set) => set.walk(db, &mut |member, _| show(member, 1.0)),
             Input::Sorted(set) => set.walk(db, 0, false, show),

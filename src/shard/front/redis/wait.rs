@@ -326,6 +326,6 @@ mod tests {
         assert_eq!(wishes("bzmpop 0 2 a b min", 1), both(Wish::SortedSet));
         assert_eq!(wishes("blmove a b left left 0", 99), both(Wish::List)[..1]);
         assert_eq!(wishes("xread block 0 streams a b 5 5", 99), both(Wish::After(b"5".to_vec())));
-        assert_eq!(wishes("xreadgroup group g c block 0 streams a b > >", 99), both(Wish::Group(b"g".to_vec())));
+        assert_eq!(wishes("xreadgroup group g c block 0 streams a b > >", 99), both(Wish::Group(b"g"[..].into())));
     }
 }
