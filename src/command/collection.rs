@@ -62,11 +62,11 @@ pub fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, Stop
     Ok(trees.iter().filter_map(Tree::root).collect())
 }
 
-/// A copy whose nodes are its own.
-pub fn copied(db: &mut Db<'_>, of: CollectionType, bytes: &[u8]) -> Result<Vec<u8>, Stop> {
+/// A copy of what a key holds, whose nodes are its own.
+pub fn copied(db: &mut Db<'_>, key: &[u8], of: CollectionType, bytes: &[u8]) -> Result<Vec<u8>, Stop> {
     Ok(match of {
         CollectionType::Hash | CollectionType::Set => Members::decode(of, bytes)?.copied(db)?,
-        CollectionType::SortedSet => SortedSet::decode(bytes)?.copied(db)?.encode(),
+        CollectionType::SortedSet => SortedSet::decode(bytes)?.of_key(key).copied(db)?.encode(),
         CollectionType::List => {
             let list = List::decode(bytes)?;
             List { middle: list.middle.copied(db)?, ..list }.encode()

@@ -173,7 +173,7 @@ pub fn copy(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         return Ok(());
     }
     if let Taken::Collection(of, bytes) = &mut value {
-        *bytes = copied(db, *of, bytes)?;
+        *bytes = copied(db, &args[1], *of, bytes)?;
     }
     put(db, &args[2], (value, deadline_ms))?;
     db.event(Class::Generic, "copy_to", &args[2]);

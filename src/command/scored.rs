@@ -123,8 +123,15 @@ impl SortedSet {
         let found = db.collection(key, CollectionType::SortedSet)?;
         let Some((bytes, deadline_ms)) = found else { return Ok(None) };
         let set = SortedSet::decode(&bytes)?;
-        let key = if set.by_member.is_some() { key.to_vec() } else { Vec::new() };
-        Ok(Some((SortedSet { stored: bytes, key, was: set.outline(), ..set }, deadline_ms)))
+        Ok(Some((SortedSet { stored: bytes, was: set.outline(), ..set.of_key(key) }, deadline_ms)))
+    }
+
+    /// A large set needs its key to load its order into memory.
+    pub fn of_key(mut self, key: &[u8]) -> SortedSet {
+        if self.by_member.is_some() {
+            self.key = key.to_vec();
+        }
+        self
     }
 
     pub fn len(&self) -> u64 {

@@ -141,8 +141,10 @@ fn an_order_leaves_memory_in_small_commits_and_a_failure_leaves_only_listed_node
 }
 
 #[test]
-fn a_transaction_reads_the_order_of_a_set_that_it_has_renamed_after_a_restart() {
+fn the_order_of_a_set_is_found_after_a_restart_by_a_copy_and_behind_a_rename() {
     let mut memory = lifted(1 << 24, 200, 3);
+    memory.boards = Some(Boards::new(1 << 24, 1).into());
+    assert_eq!(memory.ask("copy a copy"), ":1");
     memory.boards = Some(Boards::new(1 << 24, 1).into());
     let lines = ["rename a b", "rename b c", "zrange c 0 0"].map(str::to_owned);
     assert_eq!(memory.ask_together(&lines), "+OK +OK *1 $3 000");

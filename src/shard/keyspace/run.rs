@@ -215,6 +215,7 @@ impl Partition {
     }
 
     /// Runs commands up to what they write. On a stage they stop now and then; else one that takes long gives `Hindrance::Long`.
+    /// The answers before the last one share a quota.
     pub(super) fn compute<'a>(
         &self,
         steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
@@ -264,7 +265,6 @@ impl Partition {
                 Err(Stop::Missing) if view.is_long => return Err(Hindrance::Long),
                 Err(Stop::Missing) => return Err(Hindrance::Missing(view.missing)),
             }
-            // The last answer has a quota of its own.
             if writes.memory() > writes.memory_max || at - begun > writes.quota_bytes {
                 return Err(Hindrance::Failed(EngineError::TooLarge));
             }
