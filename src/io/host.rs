@@ -10,6 +10,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// The CPUs that this process may use, ascending.
@@ -235,6 +236,21 @@ pub fn join_free_memory_early() {
     // SAFETY: the call takes two numbers and changes only how the allocator works.
     unsafe {
         libc::mallopt(libc::M_MXFAST, 0);
+    }
+}
+
+static IS_MEMORY_SHORT: AtomicBool = AtomicBool::new(false);
+
+/// Says whether the process has more resident memory than it should.
+pub fn set_memory_short(is_short: bool) {
+    IS_MEMORY_SHORT.store(is_short, Ordering::Relaxed);
+}
+
+/// Only the thread that has made small pieces can give their pages back. Cores call this now and then.
+pub fn give_own_memory_back_if_short() {
+    if IS_MEMORY_SHORT.load(Ordering::Relaxed) {
+        // SAFETY: the call takes a flag and touches only what the allocator has free.
+        unsafe { mimalloc::sys::mi_collect(true) };
     }
 }
 

@@ -10,6 +10,8 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Memory is given back when the process has this much more than `--memory`. That holds up the cores for a moment, so not sooner.
 const BEYOND_BYTES: u64 = 40 << 20;
+/// Beyond this, each core gives back its own, too.
+const PROMISED_BYTES: u64 = 64 << 20;
 /// If that was not enough, it is tried again when the process has grown by this much.
 const GROWTH_BYTES: u64 = 4 << 20;
 
@@ -23,13 +25,15 @@ pub(super) struct Resident {
 
 impl Resident {
     pub(super) fn new(memory_bytes: u64) -> Resident {
-        Resident { bytes_max: memory_bytes.saturating_add(BEYOND_BYTES), least: 0, looked: Mono(0) }
+        Resident { bytes_max: memory_bytes + BEYOND_BYTES, least: 0, looked: Mono(0) }
     }
 
     pub(super) fn turn(&mut self, now: Mono) {
         if now.since(self.looked) >= LOOK_EVERY {
             self.looked = now;
-            if self.is_due(host::resident_bytes().unwrap_or(0)) {
+            let bytes = host::resident_bytes().unwrap_or(0);
+            host::set_memory_short(bytes > self.bytes_max + (PROMISED_BYTES - BEYOND_BYTES));
+            if self.is_due(bytes) {
                 host::give_memory_back();
             }
         }

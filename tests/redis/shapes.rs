@@ -89,6 +89,9 @@ fn a_client_waits_at_very_many_keys() {
     while !other.ask("info clients").contains("blocked_clients:1") {}
     other.dialogue("flushall -> +OK; rpush k4999 job -> :1");
     assert_eq!(client.answer(), "[k4999 job]");
+    let keys: Vec<String> = (0..40_000).map(|at| at.to_string()).collect();
+    let words: Vec<&str> = std::iter::once("blpop").chain(keys.iter().map(String::as_str)).collect();
+    assert_eq!(ask(&mut client, &words), "-ERR a command waits at 32768 keys at most");
 }
 
 #[test]

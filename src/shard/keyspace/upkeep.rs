@@ -9,8 +9,8 @@ use super::sweep::sweep;
 use crate::base::checksum::hash64;
 use crate::command::db::Space;
 use crate::engine::EngineError;
-use crate::io::Class;
 use crate::io::signal::race;
+use crate::io::{Class, host};
 use crate::limits::DATABASES;
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,6 +55,7 @@ async fn keep_sweeping(databases: Rc<Databases>) {
             let _ = sweep(partition).await;
             partition.watchers.tidy();
         }
+        host::give_own_memory_back_if_short();
         shared.common.io.sleep(LOOK_EVERY).await;
     }
 }

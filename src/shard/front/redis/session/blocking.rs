@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// Bytes that a client may send behind a command that waits. More stays in the socket until the wait is over.
 const BEHIND_BYTES_MAX: usize = 1024 * 1024;
+/// Keys at which one command waits. Each takes about a KiB meanwhile.
+const WAITED_KEYS_MAX: usize = 32_768;
 /// Longer than anybody waits, and within what clocks can count.
 const SECONDS_MAX: f64 = 1e9;
 /// The end of a wait that has none.
@@ -72,6 +74,10 @@ impl Session {
             }
         };
         let wishes = if seconds.is_some() { wishes_of(row, args, asked.args()) } else { Vec::new() };
+        if wishes.len() > WAITED_KEYS_MAX {
+            self.refuse(&format!("ERR a command waits at {WAITED_KEYS_MAX} keys at most"));
+            return Ok(());
+        }
         let (client, shard, database) = (self.client.clone(), self.shard.clone(), self.database.clone());
         let lines = shard.redis.waiters.of(database.volume);
         // Those who came before are served before.
