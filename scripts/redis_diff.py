@@ -466,11 +466,23 @@ def has_only_a_new_error(command: Command, redis: Answer, ringkv: Answer) -> boo
     return ringkv.raw.startswith(b"-ERR") and (not redis.is_error or redis.raw.startswith(b"-WRONGTYPE"))
 
 
+def is_sorted_behind_zeros(command: Command, redis: Answer, ringkv: Answer) -> bool:
+    has_zeros = sum(b"\0" in leaf for leaf in redis.leaves()) > 1
+    return b"ALPHA" in map(bytes.upper, command) and has_zeros and in_any_order(redis, ringkv, command)
+
+
+def lacks_entries_read(_: Command, redis: Answer, ringkv: Answer) -> bool:
+    return any(re.sub(rb"(?<=entries-read\r\n):\d+\r\n", nothing, redis.raw) == ringkv.raw for nothing in NOTHING)
+
+
 EXEMPTIONS = [
     Exemption("BITPOS BITCOUNT", has_only_a_new_error, "Redis 7.0 reads a range only where there is a string, 7.4 always"),
     Exemption("XREAD", lambda command, redis, _: b"+" in command and b"Invalid stream ID" in redis.raw, "`+` is an id from Redis 7.4 on"),
     Exemption("LPOS", lambda command, _, ringkv: b"-%d" % 2**63 in command and b"out of range" in ringkv.raw, "Redis 7.2 refuses it, too"),
     Exemption("SET2 GETT", lambda _, redis, ringkv: redis.raw[:50] == ringkv.raw[:50], "long or binary words are shown in another way"),
+    Exemption("BITCOUNT XPENDING", lambda _, redis, ringkv: redis.is_error and b"syntax error" in ringkv.raw, "two mistakes in one"),
+    Exemption("SORT SORT_RO", is_sorted_behind_zeros, "with ALPHA, Redis compares only up to a zero byte"),
+    Exemption("XINFO", lacks_entries_read, "Redis can know `entries-read` where ringkv does not"),
     Exemption("LCS", lambda _, __, ringkv: b"Insufficient memory" in ringkv.raw, "ringkv has 64 MiB for the table, Redis 512"),
 ]
 
