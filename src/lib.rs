@@ -58,49 +58,19 @@
 //! from its engine (`shard::replica::replicate`). A GET at ONE of a key that the node has itself goes on as above. A request to a strict
 //! namespace goes to the leader of its vnode instead (`shard::partitions`).
 
-pub mod base;
-pub mod limits;
-pub mod wire;
+pub use ringkv_base as base;
+pub use ringkv_base::limits;
+pub use ringkv_wire as wire;
 
-#[cfg(feature = "server")]
-pub mod acl;
-#[cfg(feature = "server")]
-pub mod backup;
 #[cfg(feature = "client")]
-pub mod client;
+pub use {ringkv_client as client, ringkv_tls as tls};
+
+// The server's modules. They are internal, and may change in any release.
 #[cfg(feature = "server")]
-pub mod cluster;
-#[cfg(feature = "server")]
-pub mod command;
-#[cfg(feature = "server")]
-pub mod config;
-#[cfg(feature = "server")]
-pub mod conflict;
-#[cfg(feature = "server")]
-pub mod control;
-#[cfg(feature = "server")]
-pub mod engine;
-#[cfg(feature = "server")]
-pub mod import;
-#[cfg(feature = "server")]
-pub mod io;
-#[cfg(feature = "server")]
-pub mod local;
-#[cfg(feature = "server")]
-pub mod node;
-#[cfg(feature = "server")]
-pub mod probe;
-#[cfg(feature = "server")]
-pub mod script;
-#[cfg(feature = "server")]
-pub mod shard;
-#[cfg(feature = "server")]
-pub mod shell;
-#[cfg(feature = "server")]
-pub mod sim;
-#[cfg(feature = "server")]
-pub mod strict;
-#[cfg(feature = "client")]
-pub mod tls;
-#[cfg(feature = "server")]
-pub mod verify;
+#[doc(hidden)]
+pub use {
+    ringkv_acl as acl, ringkv_cluster as cluster, ringkv_command as command, ringkv_config as config, ringkv_conflict as conflict,
+    ringkv_control as control, ringkv_databases as databases, ringkv_databases as strict, ringkv_engine as engine, ringkv_io as io,
+    ringkv_node as node, ringkv_script as script, ringkv_shard as shard, ringkv_sim as sim,
+    ringkv_tools::{backup, import, local, probe, shell, verify},
+};

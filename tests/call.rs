@@ -6,7 +6,7 @@ mod common;
 use common::{Folder, Node, becomes, free_ports, one_core, two_cores};
 use ringkv::base::prng::Prng;
 use ringkv::client::{Argument, Client, ClientConfig, ClientError, Data, Database, TimeToLive};
-use ringkv::command::table::{How, Row, Server, TABLE, find};
+use ringkv::command::table::{CommandSpec, How, Server, TABLE, find};
 use ringkv::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX};
 use ringkv::wire::call::{Item, READS};
 use ringkv::wire::command::*;
@@ -69,7 +69,7 @@ fn call(database: &mut Database<'_>, words: &[&str]) -> Data {
 }
 
 /// About a connection of the Redis port.
-fn is_refused(row: &Row) -> bool {
+fn is_refused(row: &CommandSpec) -> bool {
     use Server::*;
     let refused =
         [Auth, Client, Discard, Exec, Hello, Multi, Psubscribe, Punsubscribe, Quit, Reset, Select, Subscribe, Unsubscribe, Unwatch, Watch];
@@ -164,7 +164,7 @@ fn draw<'a>(prng: &mut Prng, words: &[&'a str]) -> &'a str {
 }
 
 /// A request that makes sense, or a command of the table with words in any order.
-fn request(prng: &mut Prng, row: Option<&Row>) -> Vec<String> {
+fn request(prng: &mut Prng, row: Option<&CommandSpec>) -> Vec<String> {
     const KEYS: &[&str] = &["a", "b", "c", "d", "e"];
     const MEMBERS: &[&str] = &["one", "two", "three", "x\r\ny", "", "17"];
     const NUMBERS: &[&str] = &["0", "1", "2", "3", "-1", "-2", "7"];
@@ -209,7 +209,7 @@ fn all_commands_answer_the_same_through_both_ports() {
     let mut redis = [2, 3].map(|number| Redis::connect(node.redis, number));
     let mut prng = Prng::new(0xCA11);
     let mut succeeded = 0;
-    let rows: Vec<&Row> = TABLE.iter().filter(|row| !LEFT_OUT.contains(&row.name)).collect();
+    let rows: Vec<&CommandSpec> = TABLE.iter().filter(|row| !LEFT_OUT.contains(&row.name)).collect();
     for round in 0..6_000 {
         // All rows in turn, and between them what makes sense.
         let row = (round % 4 == 0).then(|| rows[round / 4 % rows.len()]);

@@ -2,9 +2,9 @@
 //! one likes. A failure prints the bytes.
 
 use ringkv::base::prng::Prng;
-use ringkv::base::record::{Cell, Kind, Version};
+use ringkv::base::record::{Kind, Record, Version};
 use ringkv::cluster::gossip;
-use ringkv::cluster::hints::Record;
+use ringkv::cluster::hints::HintRecord;
 use ringkv::cluster::merkle::Level;
 use ringkv::cluster::topology::{Change, NodeSpec, Proposal, Topology};
 use ringkv::cluster::topology_codec::encode;
@@ -91,9 +91,9 @@ fn records() -> Vec<Vec<u8>> {
     start_batch(&mut batch);
     for number in 0..5 {
         let version = Version::put(u64::from(number) + 5, 6);
-        let cell = if number == 3 { Cell::tombstone(version) } else { Cell::value(version, b"value") };
+        let cell = if number == 3 { Record::tombstone(version) } else { Record::value(version, b"value") };
         put_batch_cell(&mut batch, 0, &place(number), &mut scratch, &cell);
-        put_batch_cell(&mut batch, place(number).len() - 1, b"\x02field", &mut scratch, &Cell::expire(version, 77));
+        put_batch_cell(&mut batch, place(number).len() - 1, b"\x02field", &mut scratch, &Record::expire(version, 77));
     }
     put_vnodes(&mut vnodes, &VnodesRecord { namespace: 1, first: 2, last: 3, record: VnodeRecord { term: 4, ..VnodeRecord::default() } });
     put_ceiling(&mut ceiling, 99);
@@ -113,7 +113,7 @@ fn wal_blocks() -> Vec<Vec<u8>> {
 
 fn table_block() -> Vec<u8> {
     let (mut block, mut out, mut cell) = (BlockBuilder::default(), Vec::new(), Vec::new());
-    put_cell(&mut cell, &Cell::value(Version::put(1, 2), b"value"));
+    put_cell(&mut cell, &Record::value(Version::put(1, 2), b"value"));
     (0..100).for_each(|number| block.add(&place(number), &cell));
     block.finish(1, 2, &mut out);
     // Readers take the content from in front of the trailer.
@@ -228,8 +228,8 @@ fn hints() -> Vec<Vec<u8>> {
     let mut log = Vec::new();
     for number in 1..4 {
         let (place, mut cell) = (place(number as u32), Vec::new());
-        put_cell(&mut cell, &Cell::value(Version::put(number, 2), b"value"));
-        Record { number, peer: 2, written_ms: 1 << 40, namespace: 1, vnode: 3, place: &place, cell: &cell }.encode(&mut log);
+        put_cell(&mut cell, &Record::value(Version::put(number, 2), b"value"));
+        HintRecord { number, peer: 2, written_ms: 1 << 40, namespace: 1, vnode: 3, place: &place, cell: &cell }.encode(&mut log);
     }
     vec![log[..log.len() / 3].to_vec(), log]
 }

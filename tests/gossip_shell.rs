@@ -1,9 +1,9 @@
 //! Gossip over real sockets: control cores of one process on loopback, on glommio and on plain threads.
 
-use ringkv::cluster::board::{Member, MemberBoard, Members};
 use ringkv::cluster::gossip::member::{Address, Profile, Rack, State, Versions};
 use ringkv::cluster::gossip::wire::Key;
 use ringkv::cluster::gossip::{CLUSTER_UNKNOWN, Me, Timing};
+use ringkv::cluster::registry::{Member, MemberRegistry, Members};
 use ringkv::control::gossip::{GossipFigures, GossipSetup, to_address};
 use ringkv::control::{ControlConfig, ControlHandle, IDLE_MAX, Source, StartError, start};
 use ringkv::io::driver::Backend;
@@ -33,7 +33,7 @@ impl Source for Silent {
 struct Node {
     id: u64,
     handle: ControlHandle,
-    board: Arc<MemberBoard>,
+    registry: Arc<MemberRegistry>,
     figures: Arc<GossipFigures>,
     said: Arc<Mutex<Vec<String>>>,
     woken: Arc<AtomicU64>,
@@ -63,7 +63,7 @@ impl Plan<'_> {
     fn config(self) -> (ControlConfig, Node0) {
         let (said, woken) = (Arc::<Mutex<Vec<String>>>::default(), Arc::<AtomicU64>::default());
         let (heard, count) = (said.clone(), woken.clone());
-        let board = Arc::new(MemberBoard::new(Box::new(move || _ = count.fetch_add(1, Ordering::Relaxed))));
+        let registry = Arc::new(MemberRegistry::new(Box::new(move || _ = count.fetch_add(1, Ordering::Relaxed))));
         let figures = Arc::<GossipFigures>::default();
         let gossip = GossipSetup {
             listen: "127.0.0.1:0".parse().unwrap(),
@@ -73,7 +73,7 @@ impl Plan<'_> {
             me: Me { node: self.id, profile: profile() },
             seeds: self.seeds,
             timing: Timing::default(),
-            board: board.clone(),
+            registry: registry.clone(),
             figures: figures.clone(),
             warn: Arc::new(move |line| heard.lock().unwrap().push(line.to_owned())),
         };
@@ -86,20 +86,20 @@ impl Plan<'_> {
             backend: self.backend,
             gossip: Some(gossip),
         };
-        (config, Node0 { id: self.id, board, figures, said, woken })
+        (config, Node0 { id: self.id, registry, figures, said, woken })
     }
 
     fn start(self) -> Node {
-        let (config, Node0 { id, board, figures, said, woken }) = self.config();
+        let (config, Node0 { id, registry, figures, said, woken }) = self.config();
         let handle = start(config).expect("starts");
-        Node { id, handle, board, figures, said, woken }
+        Node { id, handle, registry, figures, said, woken }
     }
 }
 
 /// A node that does not run yet.
 struct Node0 {
     id: u64,
-    board: Arc<MemberBoard>,
+    registry: Arc<MemberRegistry>,
     figures: Arc<GossipFigures>,
     said: Arc<Mutex<Vec<String>>>,
     woken: Arc<AtomicU64>,
@@ -111,7 +111,7 @@ impl Node {
     }
 
     fn sees(&self, node: u64) -> Option<State> {
-        self.board.get().get(node).map(|member| member.state)
+        self.registry.get().get(node).map(|member| member.state)
     }
 
     fn has_said(&self, words: &str) -> bool {
@@ -132,24 +132,24 @@ fn three(backend: Backend) -> Vec<Node> {
     let mut nodes = vec![Plan::new(1, backend, vec![]).start()];
     let seed = nodes[0].address();
     nodes.extend((2..=3).map(|id| Plan::new(id, backend, vec![seed]).start()));
-    wait("three see three", || nodes.iter().all(|node| [1, 2, 3].iter().all(|id| node.board.get().is_live(*id))));
+    wait("three see three", || nodes.iter().all(|node| [1, 2, 3].iter().all(|id| node.registry.get().is_live(*id))));
     nodes
 }
 
 fn a_cluster_meets_and_notices_who_falls_and_who_leaves(backend: Backend) {
     let mut nodes = three(backend);
     for node in &nodes {
-        let members = node.board.get();
+        let members = node.registry.get();
         assert_eq!((members.me(), members.cluster(), members.list().len()), (node.id, 7, 3));
         assert!(nodes.iter().all(|other| members.get(other.id).unwrap().profile.gossip == other.address()));
-        assert!(node.woken.load(Ordering::Relaxed) >= node.board.generation());
+        assert!(node.woken.load(Ordering::Relaxed) >= node.registry.generation());
     }
     let seed = nodes[1].address();
     nodes.push(Plan { cluster: CLUSTER_UNKNOWN, ..Plan::new(4, backend, vec![seed]) }.start());
-    wait("the fourth learns its cluster", || nodes[3].board.get().cluster() == 7);
-    wait("four see four", || nodes.iter().all(|node| (1..=4).all(|id| node.board.get().is_live(id))));
-    nodes[2].board.set_topology(5, 55);
-    let heard = |node: &Node| node.board.take_newer().map(|newer| (newer.newest.epoch, newer.newest.hash));
+    wait("the fourth learns its cluster", || nodes[3].registry.get().cluster() == 7);
+    wait("four see four", || nodes.iter().all(|node| (1..=4).all(|id| node.registry.get().is_live(id))));
+    nodes[2].registry.set_topology(5, 55);
+    let heard = |node: &Node| node.registry.take_newer().map(|newer| (newer.newest.epoch, newer.newest.hash));
     wait("a topology is heard of", || heard(&nodes[0]) == Some((5, 55)));
     assert_eq!(heard(&nodes[2]), None, "it has it");
     nodes.pop().unwrap().handle.stop();
@@ -187,7 +187,7 @@ fn strangers_are_refused_with_a_sentence(backend: Backend) {
     wait("the key is named", || first.has_said("the cluster keys differ") && key.has_said("the cluster keys differ"));
     wait("the vnodes are named", || first.has_said("its ring has 32 vnodes, that of this node 16") && vnodes.has_said("refused by node 1"));
     wait("the cluster is named", || first.has_said("its cluster is 0000000000000008") && cluster.has_said("refused by node 1"));
-    assert!([&first, &key, &vnodes, &cluster].iter().all(|node| node.board.get().list().len() == 1));
+    assert!([&first, &key, &vnodes, &cluster].iter().all(|node| node.registry.get().list().len() == 1));
     wait("refusals are counted", || {
         let mut report = ringkv::base::metrics::Report::new();
         first.figures.report(&mut report);
@@ -226,7 +226,7 @@ fn streams_that_drip_lie_or_crowd_end_and_gossip_goes_on(backend: Backend) {
     };
     let mut crowd: Vec<TcpStream> = (0..12).map(|_| connect()).collect();
     let second = Plan::new(2, backend, vec![first.address()]).start();
-    wait("they meet all the same", || first.board.get().is_live(2) && second.board.get().is_live(1));
+    wait("they meet all the same", || first.registry.get().is_live(2) && second.registry.get().is_live(1));
     crowd.iter_mut().for_each(is_ended);
     let mut long = connect();
     let _ = long.write_all(&[255; 64]);
@@ -235,7 +235,7 @@ fn streams_that_drip_lie_or_crowd_end_and_gossip_goes_on(backend: Backend) {
     let _ = garbage.write_all(&[3, 0, 0, 0, 1, 2, 3]);
     is_ended(&mut garbage);
     let third = Plan::new(3, backend, vec![second.address()]).start();
-    wait("three see three", || [&first, &second, &third].iter().all(|node| (1..=3).all(|id| node.board.get().is_live(id))));
+    wait("three see three", || [&first, &second, &third].iter().all(|node| (1..=3).all(|id| node.registry.get().is_live(id))));
 }
 
 #[test]
@@ -275,13 +275,13 @@ fn a_busy_port_is_named_with_the_flag_that_moves_it_and_is_soon_free_after_the_e
 
 #[test]
 fn a_new_generation_is_never_seen_before_its_snapshot() {
-    let board = MemberBoard::new(Box::new(|| {}));
+    let registry = MemberRegistry::new(Box::new(|| {}));
     let member = |node| Member { node, state: State::Alive, incarnation: 1, profile: profile() };
     std::thread::scope(|scope| {
-        scope.spawn(|| (1..=1000).for_each(|node| board.publish(Members::new(9, node, [member(node)]))));
-        while board.generation() < 1000 {
-            let generation = board.generation();
-            assert!(board.get().me() >= generation);
+        scope.spawn(|| (1..=1000).for_each(|node| registry.publish(Members::new(9, node, [member(node)]))));
+        while registry.generation() < 1000 {
+            let generation = registry.generation();
+            assert!(registry.get().me() >= generation);
         }
     });
 }

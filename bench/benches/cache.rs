@@ -2,7 +2,7 @@
 
 use bench::Suite;
 use ringkv::base::prng::Prng;
-use ringkv::base::record::{Cell, Kind, NAMESPACE_DEFAULT, Version, token_of};
+use ringkv::base::record::{Kind, NAMESPACE_DEFAULT, Record, Version, token_of};
 use ringkv::engine::block::BlockKey;
 use ringkv::engine::cache::{Cache, CacheValue};
 use ringkv::engine::cell_cache::CellCache;
@@ -59,7 +59,7 @@ fn place(number: u64) -> Vec<u8> {
 
 fn cells(suite: &Suite) {
     let mut cell = Vec::new();
-    put_cell(&mut cell, &Cell::value(Version::put(7, 1), &[7; 100]));
+    put_cell(&mut cell, &Record::value(Version::put(7, 1), &[7; 100]));
     let cache = CellCache::new(CELLS as usize * 160, 1);
     let places: Vec<Vec<u8>> = (0..2 * CELLS).map(place).collect();
     places[..CELLS as usize].iter().for_each(|place| _ = cache.insert(place, &cell));

@@ -2,7 +2,7 @@
 
 use bench::Suite;
 use ringkv::base::prng::Prng;
-use ringkv::base::record::{Cell, Kind, NAMESPACE_DEFAULT, Version, token_of};
+use ringkv::base::record::{Kind, NAMESPACE_DEFAULT, Record, Version, token_of};
 use ringkv::engine::format::put_place;
 use ringkv::engine::memtable::{CHUNK_BYTES, Memtable, MemtableConfig};
 use std::hint::black_box;
@@ -29,7 +29,7 @@ fn main() {
     let filled = || {
         let mut memtable = Memtable::new(config);
         for (seq, place) in places[..KEYS as usize].iter().enumerate() {
-            memtable.insert(place, &Cell::value(Version::put(seq as u64 + 1, 1), &value), seq as u64 + 1);
+            memtable.insert(place, &Record::value(Version::put(seq as u64 + 1, 1), &value), seq as u64 + 1);
         }
         memtable
     };
@@ -43,6 +43,6 @@ fn main() {
     suite.run("overwrite by the same size", 1, || {
         seq += 1;
         let place = &places[random.below(KEYS) as usize];
-        memtable.insert(black_box(place), &Cell::value(Version::put(seq + 1, 1), &value), seq)
+        memtable.insert(black_box(place), &Record::value(Version::put(seq + 1, 1), &value), seq)
     });
 }

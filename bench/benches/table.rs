@@ -2,7 +2,7 @@
 
 use bench::Suite;
 use ringkv::base::prng::Prng;
-use ringkv::base::record::{Cell, Kind, NAMESPACE_DEFAULT, Version, token_of};
+use ringkv::base::record::{Kind, NAMESPACE_DEFAULT, Record, Version, token_of};
 use ringkv::engine::filter::{Filter, prefix_hash};
 use ringkv::engine::format::block::{BlockBuilder, BlockCursor, BlockView};
 use ringkv::engine::format::lz4::{Packer, unpack};
@@ -58,7 +58,7 @@ fn indexes(suite: &Suite) {
 fn blocks(suite: &Suite, value_bytes: usize, entries: usize) {
     let places = places(entries as u64);
     let mut cell = Vec::new();
-    put_cell(&mut cell, &Cell::value(Version::put(7, 1), &vec![7; value_bytes]));
+    put_cell(&mut cell, &Record::value(Version::put(7, 1), &vec![7; value_bytes]));
     let (mut builder, mut sealed) = (BlockBuilder::default(), Vec::new());
     let mut build = || {
         sealed.clear();
@@ -104,7 +104,7 @@ fn packing(suite: &Suite) {
             if noise {
                 random.fill(&mut value);
             }
-            put_cell(&mut cell, &Cell::value(Version::put(7 + n as u64, 1), &value));
+            put_cell(&mut cell, &Record::value(Version::put(7 + n as u64, 1), &value));
             builder.add(place, &cell);
         }
         let mut sealed = Vec::new();

@@ -1,11 +1,11 @@
 //! The bytes of the log: a put as a batch record, a group laid out in checksummed blocks, both read back as a recovery does.
 
 use bench::Suite;
-use ringkv::base::record::{Cell, Kind, NAMESPACE_DEFAULT, Version, token_of};
+use ringkv::base::record::{Kind, NAMESPACE_DEFAULT, Record, Version, token_of};
 use ringkv::engine::format::Identity;
 use ringkv::engine::format::put_place;
 use ringkv::engine::format::wal::{
-    GroupHead, Record, SegmentSeed, block_payload, blocks_of, fill_group, parse_block, parse_payload, parse_record, put_batch_cell,
+    GroupHead, LogRecord, SegmentSeed, block_payload, blocks_of, fill_group, parse_block, parse_payload, parse_record, put_batch_cell,
     put_framed, start_batch, start_payload,
 };
 use ringkv::limits::BLOCK_BYTES;
@@ -20,7 +20,7 @@ fn put_record(value: &[u8], record: &mut Vec<u8>, place: &mut Vec<u8>, scratch: 
     place.clear();
     start_batch(record);
     put_place(place, NAMESPACE_DEFAULT, token_of(key), key, Kind::Head, &[]);
-    put_batch_cell(record, 0, place, scratch, &Cell::value(Version::put(7, 1), value));
+    put_batch_cell(record, 0, place, scratch, &Record::value(Version::put(7, 1), value));
 }
 
 fn main() {
@@ -58,7 +58,7 @@ fn group(suite: &Suite, bytes: usize, payload: &[u8]) {
         let (_, mut framed) = parse_payload(&whole).unwrap();
         let mut cells = 0;
         while let Some(record) = framed.next_record().unwrap() {
-            let Record::Batch(mut batch) = parse_record(record).unwrap() else { panic!("not a batch") };
+            let LogRecord::Batch(mut batch) = parse_record(record).unwrap() else { panic!("not a batch") };
             while batch.next_cell().unwrap().is_some() {
                 cells += 1;
             }

@@ -1,7 +1,7 @@
 //! What rules need to know of each command, worked out once.
 
-use crate::command::table::{Row, TABLE};
-use crate::command::words::WORDS;
+use ringkv_command::table::{CommandSpec, TABLE};
+use ringkv_command::words::WORDS;
 use std::sync::LazyLock;
 
 /// What a command does to a key, as bits. A command may need neither, as STRLEN does: then any pattern of the key will do.
@@ -13,14 +13,14 @@ pub const CATEGORIES: &str = "keyspace read write set sortedset list hash string
                               blocking dangerous connection transaction scripting";
 
 /// All commands, and all words of those that have several.
-pub fn all() -> impl Iterator<Item = &'static Row> {
+pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
     TABLE.iter().chain(WORDS)
 }
 
 /// Its place in `all`.
 #[inline]
-pub(super) fn number_of(row: &Row) -> usize {
-    let at = std::ptr::from_ref(row).addr().wrapping_sub(TABLE.as_ptr().addr()) / size_of::<Row>();
+pub(super) fn number_of(row: &CommandSpec) -> usize {
+    let at = std::ptr::from_ref(row).addr().wrapping_sub(TABLE.as_ptr().addr()) / size_of::<CommandSpec>();
     if at < TABLE.len() { at } else { all().position(|other| other.name == row.name).expect("every row is in a table") }
 }
 
@@ -42,8 +42,8 @@ pub(super) struct Facts {
 
 /// In the order of `all`.
 pub(super) static FACTS: LazyLock<Vec<Facts>> = LazyLock::new(|| {
-    let facts = |row: &Row| {
-        let sample: crate::wire::resp::OwnedArgs = [&b"x"[..]; 8].into_iter().collect();
+    let facts = |row: &CommandSpec| {
+        let sample: ringkv_wire::resp::OwnedArgs = [&b"x"[..]; 8].into_iter().collect();
         let is_plain =
             row.keys == (1, 1, 1) && !row.has_flag("movablekeys") && row.group != "pubsub" && !["set", "bitfield"].contains(&row.name);
         let one_key = match row.keys_with_flags(sample.args())[..] {

@@ -4,8 +4,8 @@
 //! merge them with the users.
 
 use super::table::UserTable;
-use crate::base::checksum::hash64;
-use crate::base::time::WallMs;
+use ringkv_base::checksum::hash64;
+use ringkv_base::time::WallMs;
 
 const SAVE_MARK: &str = "save";
 /// The version of a file that a node has, but has not loaded.

@@ -1,7 +1,7 @@
 //! What was refused lately, for ACL LOG. Refusals of one kind within a minute are one entry.
 
-use crate::base::time::WallMs;
-use crate::wire::resp::Answer;
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::Answer;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Whatever `acllog-max-len` says.

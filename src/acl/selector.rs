@@ -2,10 +2,10 @@
 
 use super::commands::{self, CATEGORIES, FACTS, READ, WRITE, access_of, number_of};
 use super::patterns::Patterns;
-use crate::command::glob::fits;
-use crate::command::table::Row;
-use crate::command::words::named;
-use crate::wire::resp::Args;
+use ringkv_command::glob::fits;
+use ringkv_command::table::CommandSpec;
+use ringkv_command::words::named;
+use ringkv_wire::resp::Args;
 
 pub(super) const SYNTAX: &str = "Syntax error";
 const UNKNOWN: &str = "Unknown command or category name in ACL";
@@ -31,8 +31,8 @@ pub enum Denial {
 
 /// A request, as rules see it.
 #[derive(Clone, Copy)]
-pub struct Deed<'a> {
-    pub row: &'a Row,
+pub struct AclRequest<'a> {
+    pub row: &'a CommandSpec,
     pub args: Args<'a>,
     /// None: a strict database.
     pub namespace: Option<&'a str>,
@@ -119,7 +119,8 @@ impl Selector {
         let (is_allowed, name) = (rule[0] == b'+', &rule[1..]);
         let is_under = |other: &[u8]| name == b"@all" || other.strip_prefix(name).is_some_and(|rest| matches!(rest, [] | [b'|', ..]));
         let category = name.strip_prefix(b"@").and_then(|name| CATEGORIES.split(' ').find(|known| known.as_bytes() == name));
-        let is_meant = |row: &Row| category.map_or_else(|| is_under(row.name.as_bytes()), |name| row.categories().any(|has| has == name));
+        let is_meant =
+            |row: &CommandSpec| category.map_or_else(|| is_under(row.name.as_bytes()), |name| row.categories().any(|has| has == name));
         let meant: Vec<usize> = commands::all().enumerate().filter(|(_, row)| is_meant(row)).map(|(at, _)| at).collect();
         meant.iter().for_each(|at| self.allowed[*at] = is_allowed);
         self.first_words.retain(|(at, _)| !meant.contains(at));
@@ -166,7 +167,7 @@ impl Selector {
     }
 
     #[inline]
-    pub fn check(&self, Deed { row, args, namespace }: Deed<'_>) -> Result<(), Denial> {
+    pub fn check(&self, AclRequest { row, args, namespace }: AclRequest<'_>) -> Result<(), Denial> {
         let number = number_of(row);
         let is_first = |(at, word): &(usize, Vec<u8>)| *at == number && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(word));
         if !self.allowed[number] && !row.is_open && !self.first_words.iter().any(is_first) {
@@ -186,7 +187,7 @@ impl Selector {
         }
     }
 
-    fn denial_of_arguments(&self, row: &Row, args: Args<'_>) -> Option<Denial> {
+    fn denial_of_arguments(&self, row: &CommandSpec, args: Args<'_>) -> Option<Denial> {
         if row.group == "pubsub" {
             let end = match row.name {
                 "publish" | "spublish" => args.len().min(2),
@@ -223,26 +224,26 @@ pub(super) fn add_once(list: &mut Vec<Vec<u8>>, more: &[u8]) {
 
 impl Denial {
     /// As ACL LOG has them: the reason, and what was refused.
-    pub fn object<'a>(self, deed: Deed<'a>) -> (&'static str, &'a [u8]) {
+    pub fn object<'a>(self, acl_request: AclRequest<'a>) -> (&'static str, &'a [u8]) {
         match self {
-            Denial::Command | Denial::AnyKey(_) => ("command", deed.row.name.as_bytes()),
-            Denial::Namespace => ("namespace", deed.namespace.unwrap_or("databases").as_bytes()),
-            Denial::Key(at) => ("key", deed.args.get(at).unwrap_or_default()),
-            Denial::Channel(at) => ("channel", deed.args.get(at).unwrap_or_default()),
+            Denial::Command | Denial::AnyKey(_) => ("command", acl_request.row.name.as_bytes()),
+            Denial::Namespace => ("namespace", acl_request.namespace.unwrap_or("databases").as_bytes()),
+            Denial::Key(at) => ("key", acl_request.args.get(at).unwrap_or_default()),
+            Denial::Channel(at) => ("channel", acl_request.args.get(at).unwrap_or_default()),
         }
     }
 
     /// In the words of Redis, which names keys and channels only to administrators.
-    pub fn sentence(self, user: &[u8], deed: Deed<'_>, is_verbose: bool) -> String {
-        let (reason, object) = self.object(deed);
+    pub fn sentence(self, user: &[u8], acl_request: AclRequest<'_>, is_verbose: bool) -> String {
+        let (reason, object) = self.object(acl_request);
         let (user, object) = (String::from_utf8_lossy(user), String::from_utf8_lossy(object));
         match self {
             Denial::Command => format!("User {user} has no permissions to run the '{object}' command"),
             Denial::AnyKey(at) => {
-                let option = String::from_utf8_lossy(&deed.args[at]).to_uppercase();
+                let option = String::from_utf8_lossy(&acl_request.args[at]).to_uppercase();
                 format!("{option} option of {} denied due to insufficient ACL permissions.", object.trim_end_matches("_ro").to_uppercase())
             }
-            Denial::Namespace if deed.namespace.is_none() => format!("User {user} has no permissions to access the databases"),
+            Denial::Namespace if acl_request.namespace.is_none() => format!("User {user} has no permissions to access the databases"),
             Denial::Key(_) | Denial::Channel(_) if !is_verbose => format!("No permissions to access a {reason}"),
             _ => format!("User {user} has no permissions to access the '{object}' {reason}"),
         }

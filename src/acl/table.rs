@@ -2,10 +2,10 @@
 
 use super::user::{User, words_of};
 use super::{DEFAULT, NODE, UserId};
-use crate::base::checksum::hash64_seeded;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::time::WallMs;
-use crate::limits::{USERS_BYTES_MAX, USERS_MAX};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::{USERS_BYTES_MAX, USERS_MAX};
+use ringkv_base::time::WallMs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 

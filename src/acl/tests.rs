@@ -2,13 +2,13 @@
 
 use super::files::file_hash;
 use super::patterns::Patterns;
-use super::selector::Deed;
+use super::selector::AclRequest;
 use super::table::UserTable;
 use super::user::{User, words_of};
-use crate::base::prng::Prng;
-use crate::command::glob::fits;
-use crate::command::words::row_of;
-use crate::wire::resp::OwnedArgs;
+use ringkv_base::prng::Prng;
+use ringkv_command::glob::fits;
+use ringkv_command::words::row_of;
+use ringkv_wire::resp::OwnedArgs;
 
 fn user(rules: &str) -> Result<User, String> {
     User::new(b"ada", false).with(words_of(rules.as_bytes()), false)
@@ -19,7 +19,7 @@ fn allows(user: &User, line: &str) -> bool {
     let (namespace, line) =
         line.strip_prefix("in ").and_then(|rest| rest.split_once(' ')).map_or((None, line), |(name, line)| (Some(name), line));
     let words: OwnedArgs = words_of(line.as_bytes()).collect();
-    user.check(Deed { row: row_of(words.args()).unwrap(), args: words.args(), namespace }).is_ok()
+    user.check(AclRequest { row: row_of(words.args()).unwrap(), args: words.args(), namespace }).is_ok()
 }
 
 #[test]

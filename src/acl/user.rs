@@ -1,7 +1,7 @@
 //! One user: its passwords, its selectors, and the rules that change them.
 
-use super::selector::{Deed, Denial, SYNTAX, Selector, add_once, has_blank};
-use crate::limits::USER_BYTES_MAX;
+use super::selector::{AclRequest, Denial, SYNTAX, Selector, add_once, has_blank};
+use ringkv_base::limits::USER_BYTES_MAX;
 
 const NAME_BYTES_MAX: usize = 256;
 const BAD_HASH: &str = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
@@ -124,10 +124,10 @@ impl User {
     }
 
     #[inline]
-    pub fn check(&self, deed: Deed<'_>) -> Result<(), Denial> {
+    pub fn check(&self, acl_request: AclRequest<'_>) -> Result<(), Denial> {
         let mut highest = Denial::Command;
         for selector in &self.selectors {
-            let Err(denial) = selector.check(deed) else { return Ok(()) };
+            let Err(denial) = selector.check(acl_request) else { return Ok(()) };
             highest = highest.max(denial);
         }
         Err(highest)

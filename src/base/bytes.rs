@@ -73,7 +73,7 @@ fn shared_end(one: &[u8], other: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use crate::prng::Prng;
 
     #[test]
     fn what_differs_makes_one_string_of_the_other() {

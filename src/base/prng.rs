@@ -87,8 +87,8 @@ impl Prng {
     }
 }
 
-/// The seeds of a test: `0..usual`. `RINGKV_SEEDS=1000..2000 cargo test -p ringkv --lib NAME` runs others.
-#[cfg(test)]
+/// The seeds of a test: `0..usual`. `RINGKV_SEEDS=1000..2000 cargo test -p ringkv-engine NAME` runs others.
+#[doc(hidden)]
 pub fn seeds(usual: u64) -> std::ops::Range<u64> {
     let asked = std::env::var("RINGKV_SEEDS").ok();
     let parsed = asked.as_deref().and_then(|text| text.split_once("..")).and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));

@@ -202,32 +202,35 @@ pub struct Expiry {
     pub deadline_ms: WallMs,
 }
 
-/// A cell, borrowed from wherever its bytes lie.
+/// The former name of [`Record`]. Programs use it.
+pub use Record as Cell;
+
+/// What one place stores: a version, a body and a deadline. It borrows its bytes. The manual calls a stored record a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cell<'a> {
+pub struct Record<'a> {
     pub version: Version,
     pub body: Body<'a>,
     pub expiry: Expiry,
 }
 
-impl<'a> Cell<'a> {
+impl<'a> Record<'a> {
     /// A value without expiry. A put always speaks about expiry too, so that an older EXPIRE cannot touch it.
-    pub fn value(version: Version, bytes: &'a [u8]) -> Cell<'a> {
-        Cell { version, body: Body::Bytes(bytes), expiry: Expiry { version, deadline_ms: 0 } }
+    pub fn value(version: Version, bytes: &'a [u8]) -> Record<'a> {
+        Record { version, body: Body::Bytes(bytes), expiry: Expiry { version, deadline_ms: 0 } }
     }
 
     /// A delete.
-    pub fn tombstone(version: Version) -> Cell<'static> {
-        Cell { version, body: Body::Tombstone, expiry: Expiry { version, deadline_ms: 0 } }
+    pub fn tombstone(version: Version) -> Record<'static> {
+        Record { version, body: Body::Tombstone, expiry: Expiry { version, deadline_ms: 0 } }
     }
 
     /// Only a new deadline (0: none).
-    pub fn expire(version: Version, deadline_ms: WallMs) -> Cell<'static> {
-        Cell { version: Version::ZERO, body: Body::Silent, expiry: Expiry { version, deadline_ms } }
+    pub fn expire(version: Version, deadline_ms: WallMs) -> Record<'static> {
+        Record { version: Version::ZERO, body: Body::Silent, expiry: Expiry { version, deadline_ms } }
     }
 
     /// The same cell with a deadline under its own version.
-    pub fn with_deadline(mut self, deadline_ms: WallMs) -> Cell<'a> {
+    pub fn with_deadline(mut self, deadline_ms: WallMs) -> Record<'a> {
         self.expiry = Expiry { version: self.version, deadline_ms };
         self
     }
@@ -248,16 +251,16 @@ impl<'a> Cell<'a> {
     }
 
     /// What remains of an expired cell: the same versions, no payload.
-    pub fn remnant(&self) -> Cell<'static> {
-        Cell { version: self.version, body: Body::Tombstone, expiry: self.expiry }
+    pub fn remnant(&self) -> Record<'static> {
+        Record { version: self.version, body: Body::Tombstone, expiry: self.expiry }
     }
 }
 
 /// The join of two cells of one place: part by part the newer one; on equal versions a total order on content decides, a tombstone last.
 /// Commutative, associative, idempotent.
-pub fn join<'a>(a: Cell<'a>, b: Cell<'a>) -> Cell<'a> {
+pub fn join<'a>(a: Record<'a>, b: Record<'a>) -> Record<'a> {
     let value = if (a.version, a.body) >= (b.version, b.body) { a } else { b };
-    Cell { expiry: a.expiry.max(b.expiry), ..value }
+    Record { expiry: a.expiry.max(b.expiry), ..value }
 }
 
 #[cfg(test)]
@@ -265,7 +268,7 @@ mod tests {
     use super::super::prng::Prng;
     use super::*;
 
-    fn any_cell(prng: &mut Prng) -> Cell<'static> {
+    fn any_cell(prng: &mut Prng) -> Record<'static> {
         let version = Version::put(prng.below(4), prng.below(2) as u16);
         let of = |n| if n == 0 { CollectionType::Hash } else { CollectionType::List };
         let body = match prng.below(6) {
@@ -278,7 +281,7 @@ mod tests {
         };
         let version = if body == Body::Silent { Version::ZERO } else { version };
         let expiry = Expiry { version: Version::put(prng.below(4), 0), deadline_ms: prng.below(3) };
-        Cell { version, body, expiry }
+        Record { version, body, expiry }
     }
 
     #[test]
@@ -294,10 +297,10 @@ mod tests {
 
     #[test]
     fn an_expire_that_raced_with_a_put_touches_only_what_is_older() {
-        let put = Cell::value(Version::put(5, 0), b"new");
-        let old = join(put, Cell::expire(Version::put(4, 0), 10));
+        let put = Record::value(Version::put(5, 0), b"new");
+        let old = join(put, Record::expire(Version::put(4, 0), 10));
         assert_eq!(old, put);
-        let new = join(put, Cell::expire(Version::put(6, 0), 10));
+        let new = join(put, Record::expire(Version::put(6, 0), 10));
         assert_eq!((new.body, new.expiry.deadline_ms), (Body::Bytes(b"new"), 10));
         assert!(new.is_live(9) && !new.is_live(10));
     }
@@ -305,12 +308,12 @@ mod tests {
     #[test]
     fn what_an_expired_value_left_gives_way_to_the_value_with_a_later_deadline() {
         let (put, later) = (Version::put(5, 0), Version::put(6, 0));
-        let left = Cell::value(put, b"v").with_deadline(10).remnant();
-        let kept = Cell { expiry: Expiry { version: later, deadline_ms: 0 }, ..Cell::value(put, b"v") };
+        let left = Record::value(put, b"v").with_deadline(10).remnant();
+        let kept = Record { expiry: Expiry { version: later, deadline_ms: 0 }, ..Record::value(put, b"v") };
         assert!(join(left, kept) == kept && join(left, kept).is_live(11));
-        let same = join(left, Cell::value(put, b"v").with_deadline(10));
+        let same = join(left, Record::value(put, b"v").with_deadline(10));
         assert!(!same.is_live(10), "under the deadline that it died of it stays hidden");
-        assert_eq!(join(Cell::tombstone(later), kept).body, Body::Tombstone, "a delete is newer than what it deletes");
+        assert_eq!(join(Record::tombstone(later), kept).body, Body::Tombstone, "a delete is newer than what it deletes");
     }
 
     #[test]

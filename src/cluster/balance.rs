@@ -8,7 +8,7 @@
 use super::placement::{NOBODY, Owners, Seat, UNOWNED};
 use super::ring::{Ring, core_of};
 use super::targets::{Share, Targets};
-use crate::base::record::Token;
+use ringkv_base::record::Token;
 use std::collections::VecDeque;
 
 /// Tokens that the walk for one hole looks at; then a path is searched, which looks at all seats.

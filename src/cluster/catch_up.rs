@@ -3,8 +3,8 @@
 //! A crash or a move can leave the last writes on some replicas only. So the vnode with the newest write comes first, and the time until
 //! those writes are everywhere does not depend on the amount of older data.
 
-use crate::base::record::{NamespaceId, Version};
-use crate::base::time::Mono;
+use ringkv_base::record::{NamespaceId, Version};
+use ringkv_base::time::Mono;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

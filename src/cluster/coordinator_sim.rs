@@ -15,12 +15,12 @@ use super::linearize::{Did, Op, is_linearizable};
 use super::quorum::{Level, majority};
 use super::replica::{Act, Fence, Held, Replica, Seq, Side};
 use super::topology::{Change, NodeSpec, Proposal, Topology};
-use crate::base::prng::{Prng, seeds};
-use crate::base::record::{Body, Cell, Kind, Version, token_of, vnode_of};
-use crate::base::time::{HybridClock, Mono};
-use crate::limits::PEER_FRAME_BYTES_MAX;
-use crate::wire::frame::{Frame, FrameReader};
-use crate::wire::peer::{Head, Message, OwnedCell, Place, Road, decode, encode};
+use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
+use ringkv_base::prng::{Prng, seeds};
+use ringkv_base::record::{Body, Kind, Record, Version, token_of, vnode_of};
+use ringkv_base::time::{HybridClock, Mono};
+use ringkv_wire::frame::{Frame, FrameReader};
+use ringkv_wire::peer::{Head, Message, OwnedCell, Place, Road, decode, encode};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
@@ -871,7 +871,7 @@ impl World {
         self.later(15, Event::TakeOver);
     }
 
-    fn joined(&mut self, new: usize, owner: usize, epoch: u64, cell: Option<Cell<'_>>) {
+    fn joined(&mut self, new: usize, owner: usize, epoch: u64, cell: Option<Record<'_>>) {
         let it = &mut self.nodes[new];
         if it.joined.0 != epoch || it.joined.1.contains(&owner) {
             return;
@@ -886,18 +886,18 @@ impl World {
 }
 
 impl Node {
-    fn append(&mut self, cell: &Cell<'_>) {
+    fn append(&mut self, cell: &Record<'_>) {
         self.log.push(OwnedCell::new(cell));
         absorb(&mut self.cell, cell);
     }
 
     /// Does what the replica decided: when to answer, and what.
-    fn act(&mut self, act: Act, cell: &Cell<'_>, planted: Option<Planted>) -> (Seq, Message<'static>) {
+    fn act(&mut self, act: Act, cell: &Record<'_>, planted: Option<Planted>) -> (Seq, Message<'static>) {
         match act {
             Act::Append => {
                 self.append(cell);
                 let seq = if planted == Some(Planted::AckBeforeSync) { 0 } else { self.log.len() as Seq };
-                (seq, Message::Stored { holds: crate::wire::peer::Holds::Stored })
+                (seq, Message::Stored { holds: ringkv_wire::peer::Holds::Stored })
             }
             Act::AnswerWhenDurable { seq, holds } => (seq, Message::Stored { holds }),
             Act::Refuse { why } => (0, Message::Refused { why }),
@@ -905,7 +905,7 @@ impl Node {
     }
 }
 
-fn absorb(into: &mut Option<OwnedCell>, cell: &Cell<'_>) {
+fn absorb(into: &mut Option<OwnedCell>, cell: &Record<'_>) {
     match into {
         Some(ours) => ours.absorb(cell),
         None => *into = Some(OwnedCell::new(cell)),
@@ -919,12 +919,12 @@ fn place(key: &[u8]) -> Place<'_> {
 /// 0 deletes.
 fn put_cell(version: Version, value: u32) -> OwnedCell {
     match value {
-        0 => OwnedCell::new(&Cell::tombstone(version)),
-        value => OwnedCell::new(&Cell::value(version, &value.to_le_bytes())),
+        0 => OwnedCell::new(&Record::tombstone(version)),
+        value => OwnedCell::new(&Record::value(version, &value.to_le_bytes())),
     }
 }
 
-fn value_of(cell: Option<Cell<'_>>) -> u32 {
+fn value_of(cell: Option<Record<'_>>) -> u32 {
     match cell.map(|cell| cell.body) {
         Some(Body::Bytes(bytes)) => u32::from_le_bytes(bytes.try_into().expect("four bytes")),
         _ => 0,

@@ -6,9 +6,9 @@ use super::coordinator::{Effect, From, Levels, Outcome, Roster, Turn, View};
 use super::quorum::Level;
 use super::replica::{Act, Fence, Held, Replica};
 use super::topology::{Change, NodeSpec, Proposal, Topology};
-use crate::base::record::{Cell, Kind, Version, token_of, vnode_of};
-use crate::base::time::{HybridClock, Mono};
-use crate::wire::peer::{Digest, Head, Holds, OwnedCell, Place, Refusal, Road};
+use ringkv_base::record::{Kind, Record, Version, token_of, vnode_of};
+use ringkv_base::time::{HybridClock, Mono};
+use ringkv_wire::peer::{Digest, Head, Holds, OwnedCell, Place, Refusal, Road};
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ fn from(node: u64, epoch: u64) -> From {
     From { node, epoch, attempt: 0 }
 }
 
-fn digest(cell: &Cell<'_>) -> Digest {
+fn digest(cell: &Record<'_>) -> Digest {
     Digest::of(Ok(cell), &mut Vec::new())
 }
 
@@ -162,7 +162,7 @@ fn puts(stage: &mut Stage) {
 }
 
 fn gets(stage: &mut Stage) {
-    let (old, new) = (Cell::value(Version::put(HLC, 1), b"old"), Cell::value(Version::put(HLC + 1, 1), b"new"));
+    let (old, new) = (Record::value(Version::put(HLC, 1), b"old"), Record::value(Version::put(HLC + 1, 1), b"new"));
     stage.title("a get that writes back");
     let mut get = stage.get("get by node 1", Level::Quorum);
     stage.say("1: cell old", |turn| get.on_full(turn, from(1, 1), Ok(old)));
@@ -273,7 +273,7 @@ fn a_clock_that_is_hours_ahead_is_lived_with() {
     for (road, version, is_taken) in [(Road::Put, version, true), (Road::Put, future, false), (Road::WriteBack, future, true)] {
         let (mut clock, topology) = (HybridClock::new(0, 0, 1), &stage.topology);
         let mut replica = Replica { me: 2, topology, rf: 3, votes: true, clock: &mut clock, now_ms: NOW_MS, planted: None };
-        let cell = Cell::value(version, b"v");
+        let cell = Record::value(version, b"v");
         let (act, _) = replica.on_store(Head { epoch: 1, deadline_ms: 50 }, &place, road, &cell, None, |_, _, _| Fence::Open);
         assert_eq!((act == Act::Append, clock.last() >= version.hlc()), (is_taken, is_taken), "{road:?} {version:?}");
     }
@@ -294,7 +294,7 @@ fn a_replica_judges_epoch_ownership_clock_and_fence_in_this_order() {
         let topology = &stage.topology;
         let mut replica = Replica { me, topology, rf: 3, votes: me != 2, clock: &mut clock, now_ms: NOW_MS, planted: None };
         let held = held.map(|version| Held { version, expiry: version, is_gone: false, seq: 7 });
-        let cell = OwnedCell::new(&Cell::value(Version::put(hlc, 1), b"v"));
+        let cell = OwnedCell::new(&Record::value(Version::put(hlc, 1), b"v"));
         let head = Head { epoch, deadline_ms: 50 };
         let (act, side) = replica.on_store(head, &place, Road::Put, &cell.as_cell(), held, |_, _, _| fence);
         let _ = writeln!(said, "{event}: {act:?} {side:?} {}", clock.last() == hlc);

@@ -11,8 +11,8 @@ use super::quorum::majority;
 use super::raft::members::Members;
 use super::raft::message::{EntryId, NodeId};
 use super::topology::{NodeState, Topology};
-use crate::limits::RF_DEFAULT;
-use crate::wire::relay::Status;
+use ringkv_base::limits::RF_DEFAULT;
+use ringkv_wire::relay::Status;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The owners of this vnode have the databases.

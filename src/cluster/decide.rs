@@ -11,10 +11,10 @@
 //! founders have to accept, so that each of them can tell ever after that it did (`Acceptor::has_accepted`).
 
 use super::topology::{FOUNDING_EPOCH, Topology};
-use crate::base::codec::{Malformed, Reader, put_bytes};
-use crate::base::time::Mono;
-pub use crate::wire::peer_moves::{Accepted, Answer, Ask, Ballot, Question, Reply};
-use crate::wire::peer_moves::{put_ballot, read_ballot};
+use ringkv_base::codec::{Malformed, Reader, put_bytes};
+use ringkv_base::time::Mono;
+pub use ringkv_wire::peer_moves::{Accepted, Answer, Ask, Ballot, Question, Reply};
+use ringkv_wire::peer_moves::{put_ballot, read_ballot};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 
 use super::decide::{Accepted, Acceptor, Answer, Ask, Ballot, Effect, Outcome, Proposer, Question, Register, Reply, Step, acceptors};
 use super::topology::{Change, NodeSpec, Proposal, Topology};
-use crate::base::prng::Prng;
-use crate::base::time::Mono;
+use ringkv_base::prng::Prng;
+use ringkv_base::time::Mono;
 use std::time::Duration;
 
 fn spec(id: u64) -> NodeSpec {

@@ -7,9 +7,9 @@
 //!
 //! One detector a shard: 0.5 KiB a peer, no lock, some nanoseconds a sample.
 
-use crate::base::map::{Map, Seeded};
-use crate::base::time::Mono;
-use crate::limits::MEMBERS_MAX;
+use ringkv_base::limits::MEMBERS_MAX;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::time::Mono;
 use std::time::Duration;
 
 /// Steps a doubling of the response time.
@@ -183,7 +183,7 @@ fn upper(bucket: usize) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     const US: fn(u64) -> Duration = Duration::from_micros;
 

@@ -5,8 +5,8 @@ use super::decide::{Acceptor, Answer, Ask, Ballot, Effect, Outcome, Proposer, Qu
 use super::hints::{Hints, Limits};
 use super::takeover::{MarksIn, MarksOf, Move, Part, TakeOver, of_node, ready};
 use super::topology::{Change, NodeSpec, Proposal, Standing, Topology};
-use crate::base::record::Version;
-use crate::base::time::Mono;
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;

@@ -26,12 +26,12 @@
 use super::coordinator;
 use super::merkle::Digest;
 use super::repair::{self, Exchange, Outcome, Scope};
-use crate::base::checksum::hash64;
-use crate::base::record::{NamespaceId, Version};
-use crate::base::time::{HLC_COUNTER_BITS, Mono, WallMs, hlc_ms};
-use crate::limits::GOSSIP_CLOCK_MS_MAX;
-use crate::wire::peer;
-pub use crate::wire::peer_repair::{Forget as Message, ForgetBody as Body, NoPart as Refusal, Session, SessionId};
+use ringkv_base::checksum::hash64;
+use ringkv_base::limits::GOSSIP_CLOCK_MS_MAX;
+use ringkv_base::record::{NamespaceId, Version};
+use ringkv_base::time::{HLC_COUNTER_BITS, Mono, WallMs, hlc_ms};
+use ringkv_wire::peer;
+pub use ringkv_wire::peer_repair::{Forget as Message, ForgetBody as Body, NoPart as Refusal, Session, SessionId};
 use std::time::Duration;
 
 /// How far behind the leader's clock a session's f lies. What is older and has not reached a replica by then is refused there.

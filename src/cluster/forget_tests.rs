@@ -5,8 +5,8 @@ use super::forget::{
 };
 use super::merkle::Digest;
 use super::repair::Scope;
-use crate::base::record::Version;
-use crate::base::time::HLC_COUNTER_BITS;
+use ringkv_base::record::Version;
+use ringkv_base::time::HLC_COUNTER_BITS;
 
 const LAG_MS: u64 = 1000;
 const OURS: SessionId = SessionId { number: 5, leader: 1 };

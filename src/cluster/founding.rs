@@ -2,7 +2,7 @@
 
 use super::gossip::CLUSTER_UNKNOWN;
 use super::gossip::member::Address;
-use crate::base::checksum::hash64;
+use ringkv_base::checksum::hash64;
 
 /// One of the nodes that a cluster begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,11 +1,11 @@
 //! What the fuzzer calls (`fuzz/`), and every check for a small budget (`tests/fuzz_budget.rs`): bytes that a peer or a disk could hold.
 
-use super::hints::Record;
+use super::hints::HintRecord;
 use super::merkle::{Level, Tree};
 use super::topology_codec::{decode, encode};
-use crate::base::checksum::checksum;
-use crate::base::codec::Reader;
-use crate::limits::LEAVES_LOG2_MAX;
+use ringkv_base::checksum::checksum;
+use ringkv_base::codec::Reader;
+use ringkv_base::limits::LEAVES_LOG2_MAX;
 
 /// A topology: what decodes survives another round. Also with the checksum mended, behind which the fuzzer would see nothing.
 pub fn topology(bytes: &[u8]) {
@@ -39,10 +39,10 @@ pub fn merkle(bytes: &[u8]) {
 pub fn hints(bytes: &[u8]) {
     let read = |bytes: &[u8]| {
         let mut reader = Reader::new(bytes);
-        while let Ok(record) = Record::decode(&mut reader) {
+        while let Ok(record) = HintRecord::decode(&mut reader) {
             let mut out = Vec::new();
             record.encode(&mut out);
-            assert_eq!(Record::decode(&mut Reader::new(&out)), Ok(record));
+            assert_eq!(HintRecord::decode(&mut Reader::new(&out)), Ok(record));
         }
     };
     read(bytes);

@@ -22,12 +22,12 @@
 //! | rest | cell |
 
 use super::forget::FORGET_LAG_MS;
-use crate::base::checksum::checksum;
-use crate::base::codec::{Malformed, Reader, put_bytes};
-use crate::base::map::{Map, Seeded};
-use crate::base::record::NamespaceId;
-use crate::base::time::{Mono, WallMs};
-use crate::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, MEMBERS_MAX};
+use ringkv_base::checksum::checksum;
+use ringkv_base::codec::{Malformed, Reader, put_bytes};
+use ringkv_base::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, MEMBERS_MAX};
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::record::NamespaceId;
+use ringkv_base::time::{Mono, WallMs};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -282,7 +282,7 @@ impl Peer {
 
 /// A hint as the log holds it. Place and cell are encoded, and for this room only bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record<'a> {
+pub struct HintRecord<'a> {
     pub number: u64,
     pub peer: u64,
     pub written_ms: WallMs,
@@ -292,7 +292,7 @@ pub struct Record<'a> {
     pub cell: &'a [u8],
 }
 
-impl<'a> Record<'a> {
+impl<'a> HintRecord<'a> {
     /// Appends it.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
@@ -312,7 +312,7 @@ impl<'a> Record<'a> {
     }
 
     /// Reads one from the front, and goes behind it.
-    pub fn decode(reader: &mut Reader<'a>) -> Result<Record<'a>, Malformed> {
+    pub fn decode(reader: &mut Reader<'a>) -> Result<HintRecord<'a>, Malformed> {
         let (len, sum) = (reader.u32()? as usize, reader.u64()?);
         if len > FRAME_BYTES_MAX {
             return Err(Malformed("a hint longer than any write"));
@@ -331,14 +331,14 @@ impl<'a> Record<'a> {
         if place.len() > 4 * KEY_BYTES_MAX {
             return Err(Malformed("a place longer than any"));
         }
-        Ok(Record { number, peer, written_ms, namespace, vnode, place, cell: body.rest() })
+        Ok(HintRecord { number, peer, written_ms, namespace, vnode, place, cell: body.rest() })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
     use std::collections::BTreeSet;
 
     const LIMITS: Limits = Limits { bytes_max: 5000, peer_bytes_max: 2000, age_ms_max: 30_000 };
@@ -422,19 +422,19 @@ mod tests {
     #[test]
     fn a_record_is_read_as_it_was_written_and_damage_is_seen() {
         let mut prng = Prng::new(4);
-        let record = Record { number: 1, peer: 2, written_ms: 3, namespace: 4, vnode: 5, place: b"place", cell: b"cell" };
+        let record = HintRecord { number: 1, peer: 2, written_ms: 3, namespace: 4, vnode: 5, place: b"place", cell: b"cell" };
         let mut out = Vec::new();
         record.encode(&mut out);
         record.encode(&mut out);
         let mut reader = Reader::new(&out);
-        assert_eq!((Record::decode(&mut reader), Record::decode(&mut reader)), (Ok(record.clone()), Ok(record)));
+        assert_eq!((HintRecord::decode(&mut reader), HintRecord::decode(&mut reader)), (Ok(record.clone()), Ok(record)));
         assert!(reader.is_empty());
         let one = &out[..out.len() / 2];
         for at in 0..one.len() {
             let mut damaged = one.to_vec();
             damaged[at] ^= 1 << prng.below(8);
-            assert!(Record::decode(&mut Reader::new(&damaged)).is_err(), "byte {at}");
-            assert!(Record::decode(&mut Reader::new(&one[..at])).is_err());
+            assert!(HintRecord::decode(&mut Reader::new(&damaged)).is_err(), "byte {at}");
+            assert!(HintRecord::decode(&mut Reader::new(&one[..at])).is_err());
         }
     }
 }

@@ -20,7 +20,7 @@
 use super::plant::Plant;
 use super::raft::Group;
 use super::raft::message::NodeId;
-use crate::base::time::Mono;
+use ringkv_base::time::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

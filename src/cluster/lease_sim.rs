@@ -11,8 +11,8 @@ use super::raft::members::Members;
 use super::raft::message::{Body, Data, Message, NodeId, Record};
 use super::raft::recover::Start;
 use super::raft::seal::{Durable, Output, Promise, Sealed, Seq};
-use crate::base::prng::{Prng, seeds};
-use crate::base::time::Mono;
+use ringkv_base::prng::{Prng, seeds};
+use ringkv_base::time::Mono;
 use std::rc::Rc;
 
 const MS: u64 = 1_000_000;

@@ -68,7 +68,7 @@ impl Topology {
         };
         let mut damage = Damage { vnodes: self.vnodes(), has_singles: self.has_factor(1), ..Damage::default() };
         for vnode in 0..self.vnodes() {
-            let replicas = self.replicas(vnode, crate::limits::RF_MAX);
+            let replicas = self.replicas(vnode, ringkv_base::limits::RF_MAX);
             let mut left = left_of(replicas.owners);
             if left.is_empty() {
                 // Who was taking it over has a part.

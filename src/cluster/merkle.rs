@@ -15,11 +15,11 @@
 //! **Writes mark a leaf dirty**, and a paced scan computes it anew: a write does not read what it replaces, so it could not take the old
 //! cell's hash out of a sum. A dirty leaf has no hash; in a comparison it counts as different, and the lists of its cells decide.
 
-use crate::base::checksum::hash64_seeded;
-use crate::base::record::{Cell, Kind, Token, Version};
-use crate::base::time::WallMs;
-use crate::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX};
-pub use crate::wire::peer_repair::{Digest, Level};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX};
+use ringkv_base::record::{Kind, Record, Token, Version};
+use ringkv_base::time::WallMs;
+pub use ringkv_wire::peer_repair::{Digest, Level};
 
 /// A leaf holds about so many cells before the tree deepens.
 const LEAF_CELLS_LOG2: u8 = 6;
@@ -27,7 +27,7 @@ const LEAF_CELLS_LOG2: u8 = 6;
 pub const STEP_LOG2: u8 = 4;
 
 /// Whether a cell is hashed and listed. The caller leaves out what its key's head makes dead, which a merge may have dropped.
-pub fn is_compared(kind: Kind, cell: &Cell<'_>, floor: Version, now_ms: WallMs) -> bool {
+pub fn is_compared(kind: Kind, cell: &Record<'_>, floor: Version, now_ms: WallMs) -> bool {
     kind != Kind::Chunk && (cell.is_live(now_ms) || cell.newest() > floor)
 }
 
@@ -193,8 +193,8 @@ const _: () = assert!(LEVEL_NODES_MAX >= 1 << STEP_LOG2, "the children of one no
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::codec::Reader;
-    use crate::base::prng::Prng;
+    use ringkv_base::codec::Reader;
+    use ringkv_base::prng::Prng;
     use std::collections::BTreeMap;
 
     const VNODES: u32 = 64;
@@ -312,7 +312,7 @@ mod tests {
             for leaf in 0..1 << LEAVES_LOG2_MAX {
                 let (first, last) = tree.range(LEAVES_LOG2_MAX, leaf);
                 assert_eq!((first, tree.leaf_of(first), tree.leaf_of(last)), (next, leaf, leaf));
-                assert_eq!(crate::base::record::vnode_of(last, vnodes), vnode);
+                assert_eq!(ringkv_base::record::vnode_of(last, vnodes), vnode);
                 next = last.wrapping_add(1);
             }
             assert_eq!(next.wrapping_sub(1), tree.range(0, 0).1);
@@ -333,20 +333,20 @@ mod tests {
     #[test]
     fn what_may_be_dropped_is_as_if_absent_and_chunks_are_not_compared() {
         let (old, new) = (Version::put(5, 0), Version::put(9, 0));
-        let compared = |cell: &Cell<'_>, kind| is_compared(kind, cell, Version::put(7, 0), 100);
+        let compared = |cell: &Record<'_>, kind| is_compared(kind, cell, Version::put(7, 0), 100);
         for (cell, old_is) in [
-            (Cell::value(old, b"x"), true),
-            (Cell::value(old, b"x").with_deadline(101), true),
-            (Cell::value(old, b"x").with_deadline(100), false),
-            (Cell::tombstone(old), false),
-            (Cell::expire(old, 0), false),
+            (Record::value(old, b"x"), true),
+            (Record::value(old, b"x").with_deadline(101), true),
+            (Record::value(old, b"x").with_deadline(100), false),
+            (Record::tombstone(old), false),
+            (Record::expire(old, 0), false),
         ] {
             assert_eq!(compared(&cell, Kind::Head), old_is, "{cell:?}");
-            let newer = Cell { expiry: crate::base::record::Expiry { version: new, ..cell.expiry }, ..cell };
+            let newer = Record { expiry: ringkv_base::record::Expiry { version: new, ..cell.expiry }, ..cell };
             assert!(compared(&newer, Kind::Field) && !compared(&newer, Kind::Chunk));
         }
         // Reclaimed or not, an expired cell is the same; with a later deadline it is not.
-        let cell = Cell::value(old, b"x").with_deadline(100);
+        let cell = Record::value(old, b"x").with_deadline(100);
         assert_eq!(Digest::of(&cell, 100), Digest::of(&cell.remnant(), 100));
         assert_ne!(Digest::of(&cell, 99), Digest::of(&cell.remnant(), 99));
     }

@@ -15,7 +15,7 @@
 use super::balance::Balance;
 use super::ring::Ring;
 use super::targets::Targets;
-use crate::limits::RF_MAX;
+use ringkv_base::limits::RF_MAX;
 
 /// What placement has to know of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

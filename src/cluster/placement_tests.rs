@@ -3,9 +3,9 @@
 use super::placement::{NOBODY, Owners, Seat, UNOWNED, place};
 use super::ring_table::{Held, RingTable, Sketch, loads, moved};
 use super::targets::{Share, Targets};
-use crate::base::checksum::hash64;
-use crate::base::prng::Prng;
-use crate::limits::RF_MAX;
+use ringkv_base::checksum::hash64;
+use ringkv_base::limits::RF_MAX;
+use ringkv_base::prng::Prng;
 use std::collections::BTreeSet;
 
 const VNODES: u32 = 1024;

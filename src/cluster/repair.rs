@@ -18,11 +18,11 @@
 
 use super::forget::{Session, is_rmw_on};
 use super::merkle::{Digest, STEP_LOG2, Tree};
-use crate::base::record::{Token, Version};
-use crate::base::time::Mono;
-use crate::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX};
-use crate::wire::peer_repair::ENTRY_BYTES;
-pub use crate::wire::peer_repair::{Answer, Ask, CellCopy, Diff, Entry, Page, Place, Question, Reply, Scope, Span};
+use ringkv_base::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX};
+use ringkv_base::record::{Token, Version};
+use ringkv_base::time::Mono;
+use ringkv_wire::peer_repair::ENTRY_BYTES;
+pub use ringkv_wire::peer_repair::{Answer, Ask, CellCopy, Diff, Entry, Page, Place, Question, Reply, Scope, Span};
 use std::cmp::Ordering;
 use std::time::Duration;
 

@@ -2,10 +2,10 @@
 //! anew every round, so that nodes do not all turn to the same one. Of two replicas one begins, by the vnode's number in turns. Who did
 //! not answer is left alone for a while, twice as long each time; its pairs stay in the round, and the others go on.
 
-use crate::base::map::{Map, Seeded};
-use crate::base::prng::Prng;
-use crate::base::record::{NamespaceId, Token};
-use crate::base::time::Mono;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{NamespaceId, Token};
+use ringkv_base::time::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

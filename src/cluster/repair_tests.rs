@@ -4,9 +4,9 @@ use super::forget::Planted;
 use super::merkle::{Digest, Tree};
 use super::repair::{Answer, Ask, CellCopy, Entry, Listing, Outcome, Page, Question, Reply, Scope, Serve, Span, serve};
 use super::repair_world::{Body, LAG_MS, Packet, World, cell_text, digest_text, key_text};
-use crate::base::prng::seeds;
-use crate::base::record::Version;
-use crate::wire::peer_repair::{Session, SessionId};
+use ringkv_base::prng::seeds;
+use ringkv_base::record::Version;
+use ringkv_wire::peer_repair::{Session, SessionId};
 
 const KEYS: u64 = 12;
 

@@ -9,9 +9,9 @@ use super::forget::{
 };
 use super::merkle::{Digest, Tree};
 use super::repair::{Answer, Ask, CellCopy, Effect, Entry, Exchange, Listing, Outcome, Place, Scope, Serve, Span, serve};
-use crate::base::prng::Prng;
-use crate::base::record::{Token, Version};
-use crate::base::time::{HLC_COUNTER_BITS, Mono};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{Token, Version};
+use ringkv_base::time::{HLC_COUNTER_BITS, Mono};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 

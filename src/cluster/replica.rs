@@ -9,10 +9,10 @@
 
 use super::coordinator::Planted;
 use super::topology::{Standing, Topology};
-use crate::base::record::{Body, Cell, Version, token_of, vnode_of};
-use crate::base::time::{HybridClock, WallMs};
-use crate::limits::CLOCK_SKEW_MS_MAX;
-use crate::wire::peer::{Digest, Head, Holds, Message, Place, Refusal, Road};
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::record::{Body, Record, Version, token_of, vnode_of};
+use ringkv_base::time::{HybridClock, WallMs};
+use ringkv_wire::peer::{Digest, Head, Holds, Message, Place, Refusal, Road};
 
 /// A sequence of the node's log: what it carries is durable once the log is, up to there. 0 is durable already.
 pub type Seq = u64;
@@ -47,7 +47,7 @@ impl Held {
     }
 
     /// Nothing of the cell is missing here. What an expired value left lacks the value.
-    fn has(&self, cell: &Cell<'_>) -> bool {
+    fn has(&self, cell: &Record<'_>) -> bool {
         let lacks_value = self.is_gone && self.version == cell.version && !matches!(cell.body, Body::Tombstone | Body::Silent);
         self.version >= cell.version && self.expiry >= cell.expiry.version && !lacks_value
     }
@@ -114,7 +114,7 @@ impl Replica<'_> {
         head: Head,
         place: &Place<'_>,
         road: Road,
-        cell: &Cell<'_>,
+        cell: &Record<'_>,
         held: Option<Held>,
         fence: impl Fn(&Place<'_>, Road, Version) -> Fence,
     ) -> (Act, Option<Side>) {
@@ -154,7 +154,7 @@ impl Replica<'_> {
 
     /// The answer that a cell, or the floor of an absent one, makes; to be sent when the log is durable up to what was seen.
     /// A value that is expired by the asker's clock is of no use to it, whether this replica has reclaimed it or not.
-    pub fn read_answer<'c>(full: bool, cell: Result<Cell<'c>, Version>, now_ms: WallMs, scratch: &mut Vec<u8>) -> Message<'c> {
+    pub fn read_answer<'c>(full: bool, cell: Result<Record<'c>, Version>, now_ms: WallMs, scratch: &mut Vec<u8>) -> Message<'c> {
         let cell = cell.map(|cell| if cell.is_expired(now_ms) { cell.remnant() } else { cell });
         match full {
             true => Message::ReadFull { cell },
@@ -164,7 +164,7 @@ impl Replica<'_> {
 
     /// What a replica shows of a place: the dead at or below the floor are the same as absent, whether a merge has dropped them or not
     /// (G4). So replicas of which one has dropped them and another has not agree. `absent` gives the floor.
-    pub fn shown(cell: Option<Cell<'_>>, now_ms: WallMs, absent: impl FnOnce() -> Version) -> Result<Cell<'_>, Version> {
+    pub fn shown(cell: Option<Record<'_>>, now_ms: WallMs, absent: impl FnOnce() -> Version) -> Result<Record<'_>, Version> {
         match cell {
             Some(cell) if cell.is_live(now_ms) => Ok(cell),
             cell => {
@@ -220,10 +220,10 @@ mod tests {
     fn the_dead_below_the_floor_are_shown_as_absent() {
         let (old, floor, new) = (Version::put(4, 1), Version::put(5, 0), Version::put(6, 1));
         let shown = |cell| Replica::shown(Some(cell), 100, || floor);
-        let expired = Cell::value(old, b"v").with_deadline(100);
+        let expired = Record::value(old, b"v").with_deadline(100);
         assert_eq!(Replica::shown(None, 100, || floor), Err(floor));
-        assert_eq!((shown(Cell::tombstone(old)), shown(expired), shown(Cell::expire(old, 0))), (Err(floor), Err(floor), Err(floor)));
-        for cell in [Cell::value(old, b"v"), Cell::tombstone(new), Cell { expiry: Cell::expire(new, 100).expiry, ..expired }] {
+        assert_eq!((shown(Record::tombstone(old)), shown(expired), shown(Record::expire(old, 0))), (Err(floor), Err(floor), Err(floor)));
+        for cell in [Record::value(old, b"v"), Record::tombstone(new), Record { expiry: Record::expire(new, 100).expiry, ..expired }] {
             assert_eq!(shown(cell), Ok(cell));
         }
     }

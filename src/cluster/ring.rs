@@ -2,11 +2,11 @@
 //! trees", 1997; virtual servers as in Dynamo, section 4.2). Which core of a node owns a vnode is the same pure function everywhere, so
 //! that a client finds the core by itself.
 
-pub use crate::base::record::core_of;
+pub use ringkv_base::record::core_of;
 
 use super::placement::Seat;
-use crate::base::checksum::hash64;
-use crate::base::record::Token;
+use ringkv_base::checksum::hash64;
+use ringkv_base::record::Token;
 
 /// Tokens of a node of mean weight: enough that what lies clockwise of a node is spread over all others, so that many help to rebuild it.
 const TOKENS_PER_NODE: u64 = 64;

@@ -19,8 +19,8 @@ use super::coordinator::Planted;
 use super::forget::{self, Marks};
 use super::quorum::majority;
 use super::topology::{NodeState, Topology};
-use crate::base::record::NamespaceId;
-pub use crate::wire::peer_moves::{MarksIn, MarksOf, Move, Part};
+use ringkv_base::record::NamespaceId;
+pub use ringkv_wire::peer_moves::{MarksIn, MarksOf, Move, Part};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -245,7 +245,7 @@ pub fn ready(topology: &Topology, taken: &BTreeMap<u64, BTreeSet<Part>>) -> Vec<
 mod tests {
     use super::super::topology::{Change, NodeSpec, Proposal};
     use super::*;
-    use crate::base::record::Version;
+    use ringkv_base::record::Version;
 
     fn spec(id: u64) -> NodeSpec {
         let address = |port| format!("10.0.0.{id}:{port}");

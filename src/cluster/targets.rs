@@ -5,7 +5,7 @@
 //! seat that would deserve more than every vnode gets every vnode, and the others share the rest by their weights (water filling).
 
 use super::placement::Seat;
-use crate::limits::RF_MAX;
+use ringkv_base::limits::RF_MAX;
 
 /// Shares are in vnodes, with this many bits behind the point.
 const POINT: u32 = 20;

@@ -18,11 +18,11 @@
 use super::lost::era;
 use super::placement::{NOBODY, Owners, Seat, UNOWNED, place};
 use super::quorum::Replicas;
-use crate::base::record::core_of;
-use crate::limits::{
+use ringkv_base::limits::{
     ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, CORES_MAX, NODES_MAX, RACK_BYTES_MAX, RF_DEFAULT, RF_MAX, RFS, VNODES_MAX, WEIGHT_MAX,
     cluster_version,
 };
+use ringkv_base::record::core_of;
 
 /// The replication factors of a topology, a bit each; that of namespaces that say nothing is always among them.
 pub(super) const FACTORS_DEFAULT: u8 = 1 << RF_DEFAULT;

@@ -16,9 +16,9 @@
 
 use super::placement::{Owners, UNOWNED};
 use super::topology::{FACTORS_DEFAULT, Node, NodeSpec, NodeState, Topology};
-use crate::base::checksum::checksum;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, NODES_MAX, RACK_BYTES_MAX, RF_MAX, VNODES_MAX, cluster_version};
+use ringkv_base::checksum::checksum;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, NODES_MAX, RACK_BYTES_MAX, RF_MAX, VNODES_MAX, cluster_version};
 
 const MAGIC: [u8; 4] = *b"RKTP";
 const CHECKSUM_BYTES: usize = 8;

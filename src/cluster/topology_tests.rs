@@ -5,9 +5,9 @@ use super::placement::NOBODY;
 use super::quorum::Replicas;
 use super::topology::{Change, NodeSpec, NodeState, Proposal, Refused, Seating, Standing, Topology};
 use super::topology_codec::{DecodeError, decode, encode};
-use crate::base::checksum::checksum;
-use crate::base::prng::Prng;
-use crate::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION, NODES_MAX, THREAD_KNOWS_NEXT_VERSION};
+use ringkv_base::checksum::checksum;
+use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION, NODES_MAX, THREAD_KNOWS_NEXT_VERSION};
+use ringkv_base::prng::Prng;
 use std::collections::BTreeSet;
 
 const CLUSTER: u64 = 0xC0FFEE;

@@ -3,7 +3,7 @@
 
 use super::plan::Plan;
 use super::topology::{Change, NodeSpec, NodeState, Seating, Topology};
-use crate::base::bar::bar;
+use ringkv_base::bar::bar;
 use std::fmt::Write;
 
 /// What is asked.

@@ -6,7 +6,7 @@
 use super::collection::{HASH, LAYOUT, SET, SortedSet};
 use super::db::Db;
 use super::tree::{Descent, Tree};
-use crate::base::record::CollectionType;
+use ringkv_base::record::CollectionType;
 
 /// The tree in which a collection has its elements by name, if it has nodes.
 pub(super) fn tree_of(of: CollectionType, bytes: &[u8]) -> Option<Tree> {

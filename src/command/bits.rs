@@ -2,9 +2,9 @@
 
 use super::db::{Class, Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
 use super::strings::integer;
-use crate::limits::VALUE_BYTES_MAX;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 
 const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 /// To combine so many bytes costs as much as a lookup.

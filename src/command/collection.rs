@@ -5,7 +5,7 @@
 //! | hash, set | a hashed tree, and behind its highest node the order of a small one (`order`) |
 //! | hash with fields that expire | another layout: when they do (`field_times`), then the same |
 //! | sorted set | a sorted tree of scores with members; where that has nodes, a hashed tree from members to scores, too |
-//! | sorted set in much use | another layout: a number for its order in memory (`boards`), then the same; the sorted tree may be empty |
+//! | sorted set in much use | another layout: a number for its order in memory (`rank_indexes`), then the same; the sorted tree may be empty |
 //! | stream | see `stream` |
 //! | list | its first items and its last ones, each with count and length, and between them a listed tree |
 
@@ -14,10 +14,10 @@ pub use super::members::Members;
 pub use super::scored::SortedSet;
 use super::stream::Stream;
 use super::tree::{Builder, Items, Order, Shape, Tree, put_item};
-use crate::base::bytes::replace;
-use crate::base::codec::{Reader, put_bytes, put_varint};
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
+use ringkv_base::bytes::replace;
+use ringkv_base::codec::{Reader, put_bytes, put_varint};
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
 
 pub const LAYOUT: u8 = 1;
 /// Of a hash with fields that expire.
@@ -135,7 +135,7 @@ impl List {
         let mut end = || Ok(End { len: reader.varint()?, leaf: reader.bytes()?.to_vec() });
         let (front, back) = (end(), end());
         let ends = front.and_then(|front| Ok((front, back?)));
-        let (front, back) = ends.map_err(|_: crate::base::codec::Malformed| damaged())?;
+        let (front, back) = ends.map_err(|_: ringkv_base::codec::Malformed| damaged())?;
         Ok(List { front, back, middle: Tree::decode(LIST, reader.rest())? })
     }
 

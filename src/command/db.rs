@@ -5,18 +5,18 @@
 //! the whole transaction, is through. Later commands of a transaction see what earlier ones wrote. A command finds a client's mistakes
 //! before its first write. If it runs into a bound after that, nothing of its transaction or script is stored (`Db::run`).
 
-use super::boards::Boards;
 use super::collection::roots_of;
 use super::members::due_of;
 use super::nodes::{Subtrees, remains_key};
 use super::quota::Quota;
+use super::rank_indexes::RankIndexes;
 use super::table::{Command, Server};
 pub use super::writes::{New, Write, Writes};
-use crate::base::prng::Prng;
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
-use crate::limits::KEY_BYTES_MAX;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use ringkv_base::limits::KEY_BYTES_MAX;
+use ringkv_base::prng::Prng;
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::borrow::Cow;
 use std::cell::RefMut;
 use std::ops::Range;
@@ -257,7 +257,7 @@ pub trait Keyspace {
     }
 
     /// The orders of sorted sets in memory, and by which number they know this database.
-    fn boards(&self) -> Option<(RefMut<'_, Boards>, u8)> {
+    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u8)> {
         None
     }
 

@@ -3,7 +3,7 @@
 use super::db::{Db, Done, NO_SUCH_KEY};
 use super::dump::dump;
 use super::keys::encoding;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 
 pub fn describe(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let key = &args[2];

@@ -13,9 +13,9 @@
 //! | `?`, `*`, `+` | it is optional, may come several times, each time with its token |
 //! | `[…]`, `(…)` | one of these, or all of these |
 
-use super::table::{Row, find};
+use super::table::{CommandSpec, find};
 use super::words::words_of;
-use crate::wire::resp::Answer;
+use ringkv_wire::resp::Answer;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
@@ -56,11 +56,11 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     entries().keys().copied()
 }
 
-fn entry(row: &Row) -> Entry {
+fn entry(row: &CommandSpec) -> Entry {
     entries().get(row.name).copied().unwrap_or_default()
 }
 
-pub fn tips(row: &Row) -> impl Iterator<Item = &'static str> {
+pub fn tips(row: &CommandSpec) -> impl Iterator<Item = &'static str> {
     entry(row).fact("tips ").unwrap_or_default().split(' ').filter(|tip| !tip.is_empty())
 }
 
@@ -213,7 +213,7 @@ fn put_arguments(arguments: &[Argument], answer: &mut Answer<'_>) {
 }
 
 /// A command as COMMAND DOCS has it: its name and a map.
-pub fn put_docs(row: &Row, answer: &mut Answer<'_>) {
+pub fn put_docs(row: &CommandSpec, answer: &mut Answer<'_>) {
     answer.bulk(row.name.as_bytes());
     let (entry, at, mut pairs) = (entry(row), answer.out.len(), 2);
     let mut put = |name: &str, value: &str| {
@@ -263,7 +263,7 @@ pub fn put_docs(row: &Row, answer: &mut Answer<'_>) {
 }
 
 /// Carries out the word HELP, whose row this is.
-pub fn help(row: &Row, answer: &mut Answer<'_>) {
+pub fn help(row: &CommandSpec, answer: &mut Answer<'_>) {
     let Some(row) = row.name.strip_suffix("|help").and_then(|name| find(name.as_bytes())) else { return };
     let words = words_of(row);
     answer.array(1 + 2 * words.len());
@@ -278,8 +278,8 @@ pub fn help(row: &Row, answer: &mut Answer<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::table::TABLE;
-    use crate::command::words::WORDS;
+    use crate::table::TABLE;
+    use crate::words::WORDS;
 
     #[test]
     fn every_command_and_word_is_documented() {
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn every_command_of_redis_is_there() {
-        let is_there = |name: &&str| crate::command::words::named(name.as_bytes()).is_some();
+        let is_there = |name: &&str| crate::words::named(name.as_bytes()).is_some();
         let lacking: Vec<&str> = names().filter(|name| !is_there(name)).collect();
         assert!(lacking.is_empty(), "{lacking:?}");
     }

@@ -7,7 +7,7 @@ use super::slices::{each, mapped};
 use super::sorted_sets::Scored;
 use super::strings::integer;
 use super::tree::OwnedItem;
-use crate::wire::resp::Args;
+use ringkv_wire::resp::Args;
 use std::collections::HashSet;
 
 /// Elements that may come again are as many as the request says, however few there are. So much is enough for anybody, and quick.

@@ -9,11 +9,11 @@ use super::slices::{each, in_slices, mapped, sorted};
 use super::stream::{ENTRIES, Group, Id, Pending, Stream, TOO_MANY_NAMES, entry_of, fields_of};
 use super::strings::{check_len, integer};
 use super::tree::Builder;
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
-use crate::limits::{CHUNK_BYTES, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::{CHUNK_BYTES, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 use std::collections::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -9,9 +9,9 @@ use super::collection::roots_of;
 use super::db::{Content, Db, Done, New, Space, Stop, Stored, damaged};
 use super::strings::integer;
 use super::tree::child_ids;
-use crate::base::codec::Reader;
-use crate::base::time::WallMs;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::codec::Reader;
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::{Answer, Args};
 
 /// Highest nodes of trees, with their heights.
 pub type Roots = Vec<(u64, u8)>;

@@ -2,8 +2,8 @@
 
 use super::db::{Class, Db, Done, Stop};
 use super::strings::integer;
-use crate::base::time::WallMs;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::{Answer, Args};
 
 /// How a time is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

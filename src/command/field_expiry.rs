@@ -4,10 +4,10 @@ use super::db::{Class, Db, Done, NOT_INTEGER, Stop};
 use super::expiry::{Unit, invalid};
 use super::members::Members;
 use super::strings::integer;
-use crate::base::time::WallMs;
-use crate::limits::FIELD_DEADLINE_MS_MAX;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::FIELD_DEADLINE_MS_MAX;
+use ringkv_base::time::WallMs;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 
 /// What is answered for a field.
 const NO_FIELD: i64 = -2;

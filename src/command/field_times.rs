@@ -6,8 +6,8 @@
 
 use super::collection::SortedSet;
 use super::db::{Db, Stop, damaged};
-use crate::base::codec::{Reader, put_bytes, put_varint};
-use crate::base::time::WallMs;
+use ringkv_base::codec::{Reader, put_bytes, put_varint};
+use ringkv_base::time::WallMs;
 
 /// See the head of this file.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl FieldTimes {
     /// Reads what `encode` wrote.
     pub fn read(reader: &mut Reader<'_>) -> Result<FieldTimes, Stop> {
         let mut parts = || Ok((reader.varint()?, reader.varint()?, reader.bytes()?));
-        let (_, first_ms, bytes) = parts().map_err(|_: crate::base::codec::Malformed| damaged())?;
+        let (_, first_ms, bytes) = parts().map_err(|_: ringkv_base::codec::Malformed| damaged())?;
         Ok(FieldTimes { by_time: Some(SortedSet::decode(bytes)?.into()), first_ms, due: 0, has_changed: false })
     }
 

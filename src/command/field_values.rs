@@ -5,9 +5,9 @@ use super::expiry::Unit;
 use super::field_expiry::{TOO_FEW, deadline_of, fields};
 use super::hashes::check_element;
 use super::members::Members;
-use crate::base::time::WallMs;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::time::WallMs;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 
 /// What becomes of the deadlines of the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use super::geohash::{Area, LATITUDE_MAX, LONGITUDE_MAX, Place, Shape, distance_m
 use super::slices::{each, mapped, sorted};
 use super::sorted_sets::{Rules, add_scored, float, store};
 use super::strings::integer;
-use crate::wire::number::parse_f64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_wire::number::parse_f64;
+use ringkv_wire::resp::{Answer, Args};
 
 const NOT_DECODED: &str = "ERR could not decode requested zset member";
 

@@ -229,7 +229,7 @@ impl Area {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn scores_are_those_of_redis_and_mean_their_places() {

@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn both_searches_give_the_same_result() {
-        let (mut prng, mut matches) = (crate::base::prng::Prng::new(1), 0);
+        let (mut prng, mut matches) = (ringkv_base::prng::Prng::new(1), 0);
         let items: [&[u8]; 10] = [b"a", b"a", b"a", b"b", b"?", b"*", b"[ab]", b"[^a]", b"\\*", b"[*"];
         for round in 0..20_000 {
             // Some parts take several words of bits.
@@ -207,7 +207,7 @@ mod tests {
             let mut pattern = b"*".to_vec();
             (0..prng.below(most)).for_each(|_| pattern.extend(items[prng.below(kinds) as usize]));
             pattern.extend(prng.one_in(2).then_some(b'*'));
-            let letter = |prng: &mut crate::base::prng::Prng| if prng.one_in(most / 2) { b"b*"[prng.below(2) as usize] } else { b'a' };
+            let letter = |prng: &mut ringkv_base::prng::Prng| if prng.one_in(most / 2) { b"b*"[prng.below(2) as usize] } else { b'a' };
             let name: Vec<u8> = (0..=prng.below(most * 3 / 2)).map(|_| letter(&mut prng)).collect();
             assert_eq!(fits_by_parts(&pattern, &name), fits(&pattern, &name), "{} {}", pattern.escape_ascii(), name.escape_ascii());
             matches += usize::from(fits(&pattern, &name));

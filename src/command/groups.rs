@@ -5,9 +5,9 @@ use super::quota::Quota;
 use super::stream::{Consumer, Group, Id, Pending, Stream, TOO_MANY_NAMES, number};
 use super::streams::{Reading, border, finish, id, name_stream, put_entry};
 use super::strings::integer;
-use crate::base::time::WallMs;
-use crate::limits::CHUNK_BYTES;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeMap;
 
 fn no_group(key: &[u8], group: &[u8]) -> Stop {

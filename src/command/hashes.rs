@@ -5,10 +5,10 @@ use super::db::{Class, Db, Done, NOT_FLOAT, Stop};
 use super::scan::{cursor_of, scan_members};
 use super::small;
 use super::strings::{float_sum, integer};
-use crate::base::record::CollectionType::Hash;
-use crate::limits::ELEMENT_BYTES_MAX;
-use crate::wire::number::{parse_f64, parse_i64, put_i64};
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::ELEMENT_BYTES_MAX;
+use ringkv_base::record::CollectionType::Hash;
+use ringkv_wire::number::{parse_f64, parse_i64, put_i64};
+use ringkv_wire::resp::{Answer, Args};
 use std::cell::Cell;
 
 /// Of a whole number as text.

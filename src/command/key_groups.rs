@@ -10,9 +10,9 @@
 //! | `STORE?` | one follows the word, which may be anywhere. Clients are told that the place is unknown |
 //! | `?` | are not known before the command runs |
 
-use super::table::Row;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use super::table::CommandSpec;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 
 /// Where a group begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,7 +138,7 @@ pub fn put_flags(flags: &str, answer: &mut Answer<'_>) {
     words.for_each(|word| answer.status(word));
 }
 
-impl Row {
+impl CommandSpec {
     fn groups(&self) -> impl Iterator<Item = KeyGroup> {
         self.key_groups.split(';').filter(|group| !group.is_empty()).map(KeyGroup::parse)
     }
@@ -188,7 +188,7 @@ fn options(args: Args<'_>, first: usize) -> Vec<usize> {
 #[cfg(test)]
 mod tests {
     use super::super::words::row_of;
-    use crate::wire::resp::OwnedArgs;
+    use ringkv_wire::resp::OwnedArgs;
 
     #[test]
     fn the_keys_of_a_request_are_found() {

@@ -4,10 +4,10 @@ use super::collection::{List, Members, SCORE_BYTES, SortedSet, copied, roots_of}
 use super::db::{Class, Content, Db, Done, NO_SUCH_KEY, SYNTAX, Stop, Stored, Use};
 use super::members::due_of;
 use super::stream::{Id, Stream, number};
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 
 /// Redis keeps short strings beside their key's object, and clients may ask which form one has.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -117,9 +117,9 @@ fn move_key(db: &mut Db<'_>, from: &[u8], to: &[u8]) -> Done {
         let due_ms = if let Taken::Collection(of, bytes) = &value.0 { due_of(*of, bytes).1 } else { 0 };
         let (roots, deadline_ms) = db.roots(from)?;
         if let Taken::Collection(CollectionType::SortedSet, bytes) = &value.0
-            && let Some(board) = SortedSet::decode(bytes)?.board()
+            && let Some(index_id) = SortedSet::decode(bytes)?.index_id()
         {
-            db.writes.renamed.entry(board).or_insert_with(|| from.to_vec());
+            db.writes.renamed.entry(index_id).or_insert_with(|| from.to_vec());
         }
         put(db, to, value)?;
         db.list_times(from, due_ms, 0);

@@ -1,12 +1,12 @@
-//! What the background does for large sorted sets: their order goes into memory, and back. See `boards`.
+//! What the background does for large sorted sets: their order goes into memory, and back. See `rank_indexes`.
 
-use super::boards::MEMBERS_MIN;
 use super::db::{Db, Done, Stop};
+use super::rank_indexes::MEMBERS_MIN;
 use super::ranks::Name;
 use super::scored::SortedSet;
 use super::tree::PLACES;
-use crate::base::time::WallMs;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::{Answer, Args};
 
 /// Members that an order gets at a time: a fraction of a millisecond.
 const PAGE: u64 = 256;
@@ -26,17 +26,17 @@ pub fn lift(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         return Ok(());
     };
     let (now_ms, mut some) = (db.now_ms, Vec::new());
-    if set.board().is_none() {
+    if set.index_id().is_none() {
         set.members_from(db, 0, SAMPLE, &mut some)?;
     }
     let name_bytes = some.iter().map(|(name, _)| Name::own_bytes_of(name)).sum::<usize>() / some.len().max(1);
-    let covered = db.keys.boards().and_then(|(mut boards, _)| match set.board() {
-        Some(board) => Some(boards.covered(board).unwrap_or(0)),
-        None => boards.admits((set.len(), name_bytes), now_ms).then_some(0),
+    let covered = db.keys.rank_indexes().and_then(|(mut rank_indexes, _)| match set.index_id() {
+        Some(index_id) => Some(rank_indexes.covered(index_id).unwrap_or(0)),
+        None => rank_indexes.admits((set.len(), name_bytes), now_ms).then_some(0),
     });
     let is_whole = covered.is_none_or(|covered| covered == PLACES);
-    match set.board() {
-        None if !is_whole => set.set_board(db.keys.new_id()),
+    match set.index_id() {
+        None if !is_whole => set.set_rank_index(db.keys.new_id()),
         Some(_) if is_whole && set.stores_order() => set.drop_order(db),
         _ => {
             out.int(i64::from(!is_whole));
@@ -54,12 +54,12 @@ pub fn lift(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 /// `Missing`.
 pub fn fill(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let key = &args[1];
-    let found = SortedSet::open(db, key)?.and_then(|(set, _)| Some((set.board()?, set)));
-    let Some((board, set)) = found else {
+    let found = SortedSet::open(db, key)?.and_then(|(set, _)| Some((set.index_id()?, set)));
+    let Some((index_id, set)) = found else {
         out.int(0);
         return Ok(());
     };
-    let covered = db.keys.boards().and_then(|(boards, _)| boards.covered(board)).unwrap_or(0);
+    let covered = db.keys.rank_indexes().and_then(|(rank_indexes, _)| rank_indexes.covered(index_id)).unwrap_or(0);
     if covered == PLACES {
         out.int(0);
         return Ok(());
@@ -67,26 +67,26 @@ pub fn fill(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut page = Vec::with_capacity(2 * PAGE as usize);
     let next = set.members_from(db, covered, PAGE, &mut page)?;
     let now_ms = db.now_ms;
-    if let Some((mut boards, volume)) = db.keys.boards() {
-        boards.begin(board, (volume, key), now_ms);
-        boards.add(board, page, next);
+    if let Some((mut rank_indexes, volume)) = db.keys.rank_indexes() {
+        rank_indexes.begin(index_id, (volume, key), now_ms);
+        rank_indexes.add(index_id, page, next);
     }
     out.int(i64::from(next < PLACES));
     Ok(())
 }
 
 /// The set of a key, if it has the order whose number follows the key.
-fn with_board(db: &mut Db<'_>, args: Args<'_>) -> Result<Option<(SortedSet, WallMs)>, Stop> {
-    let is_it = |board: u64| args.get(2).is_some_and(|number| number == board.to_be_bytes());
-    Ok(SortedSet::open(db, &args[1])?.filter(|(set, _)| set.board().is_some_and(is_it)))
+fn with_rank_index(db: &mut Db<'_>, args: Args<'_>) -> Result<Option<(SortedSet, WallMs)>, Stop> {
+    let is_it = |index_id: u64| args.get(2).is_some_and(|number| number == index_id.to_be_bytes());
+    Ok(SortedSet::open(db, &args[1])?.filter(|(set, _)| set.index_id().is_some_and(is_it)))
 }
 
 /// Answers 1 if the set of a key has the order whose number follows the key.
 ///
 /// # Errors
 /// `Missing`.
-pub fn has_board(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    out.int(i64::from(with_board(db, args)?.is_some()));
+pub fn has_rank_index(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    out.int(i64::from(with_rank_index(db, args)?.is_some()));
     Ok(())
 }
 
@@ -95,7 +95,7 @@ pub fn has_board(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done 
 /// # Errors
 /// `Missing`.
 pub fn settle(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    if let Some((mut set, deadline_ms)) = with_board(db, args)? {
+    if let Some((mut set, deadline_ms)) = with_rank_index(db, args)? {
         set.settle(db)?;
         set.save(db, &args[1], deadline_ms)?;
     }

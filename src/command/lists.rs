@@ -6,7 +6,7 @@ use super::hashes::check_element;
 use super::queue;
 use super::sets::numkeys;
 use super::strings::{integer, part};
-use crate::wire::resp::{Answer, Args};
+use ringkv_wire::resp::{Answer, Args};
 
 fn push(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_front: bool, must_exist: bool) -> Done {
     args.from(2).iter().try_for_each(check_element)?;

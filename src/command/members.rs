@@ -5,10 +5,10 @@ use super::db::{Db, Done, Stop, damaged};
 use super::field_times::{FieldTimes, ends_of};
 use super::order::{NUMBERS_LEN_MAX, ORDERED_LEN_MAX, Row, is_short, place_of_number};
 use super::tree::{Items, OwnedItem, Shape, Tree, mark_of, put_item};
-use crate::base::codec::Reader;
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
-use crate::wire::number::parse_i64;
+use ringkv_base::codec::Reader;
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
+use ringkv_wire::number::parse_i64;
 use std::collections::HashSet;
 
 /// Shows an element, a member without a value; false: no more are wanted.

@@ -6,8 +6,8 @@ pub mod restore_piece;
 
 use super::db::{Db, Done, NOT_INTEGER, SYNTAX, Stop};
 use super::dump::pack;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 use std::time::Duration;
 
 const PATIENCE_MS: i64 = 1000;
@@ -83,7 +83,7 @@ pub fn depart(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::resp::OwnedArgs;
+    use ringkv_wire::resp::OwnedArgs;
 
     fn parsed(line: &str) -> Result<String, String> {
         let mut args = OwnedArgs::default();

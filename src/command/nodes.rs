@@ -1,10 +1,10 @@
 //! Nodes of large collections, as commands read and write them: each under a number of its own.
 
 use super::db::{Db, Done, Stop, damaged};
-use crate::base::bytes::replace;
-use crate::base::shorten::shorten;
-use crate::limits::VALUE_BYTES_MAX;
 use hashbrown::HashTable;
+use ringkv_base::bytes::replace;
+use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_base::shorten::shorten;
 use std::ops::Range;
 
 /// A longer node is never changed in place, and not kept in memory apart.

@@ -5,7 +5,7 @@
 //! lists a mark of each element in the order of addition: 16 bits of its hash. Elements with equal marks lie in one leaf, in their order.
 
 use super::tree::{OwnedItem, mark_of};
-use crate::wire::number::parse_i64;
+use ringkv_wire::number::parse_i64;
 
 /// Redis keeps the order of so many elements, none of them longer than this, and of so many whole numbers.
 pub const ORDERED_LEN_MAX: u64 = 128;

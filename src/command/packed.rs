@@ -1,6 +1,6 @@
 //! The rows of short texts in which Redis packs small collections, and its compression of strings: as they stand in what DUMP gives.
 
-use crate::base::codec::{Malformed, Reader};
+use ringkv_base::codec::{Malformed, Reader};
 use std::borrow::Cow;
 
 const END: u8 = 0xFF;
@@ -204,7 +204,7 @@ impl Listpack {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn a_listpack_is_read_as_it_was_written() {

@@ -2,8 +2,8 @@
 
 use super::db::{Class, Db, Done, Stop};
 use super::hyperloglog::{HyperLogLog, estimate};
-use crate::base::time::WallMs;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::{Answer, Args};
 
 /// What it costs to go through all registers, and to count an element, in lookups.
 const REGISTERS_COST: u32 = 128;

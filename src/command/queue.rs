@@ -4,8 +4,8 @@
 use super::collection::{LIST, LONG_END_BYTES_MAX, body};
 use super::db::{Db, New, Space, Stop, damaged};
 use super::tree::{Items, put_item};
-use crate::base::codec::{Malformed, Reader, put_varint};
-use crate::base::record::CollectionType;
+use ringkv_base::codec::{Malformed, Reader, put_varint};
+use ringkv_base::record::CollectionType;
 use std::ops::Range;
 
 /// After so many changes in place for each key, commands that run together write a list's ends whole, once. That takes less time than more

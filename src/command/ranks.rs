@@ -3,7 +3,7 @@
 //! They lie in rows of up to 128, and those in groups of up to 128, each with its count. So a member is found, or its rank, with a few
 //! comparisons and sums, and a change moves some of one row. Disk and log know nothing of this: it is made of what the set has stored.
 
-use crate::base::prefetch::prefetch_lines;
+use ringkv_base::prefetch::prefetch_lines;
 
 /// Members of a row, and rows of a group. What is longer is divided.
 const ROW_MAX: usize = 128;
@@ -307,7 +307,7 @@ impl Ranks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
     use std::collections::BTreeSet;
 
     fn shown(ranks: &Ranks, from: u64, is_back: bool, count: usize) -> Vec<(Score, Vec<u8>)> {

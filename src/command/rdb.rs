@@ -7,11 +7,11 @@
 use super::packed::{Listpack, Words, expanded, intset, listpack, number, signed, ziplist};
 use super::quota::Quota;
 use super::stream::{Consumer, Id};
-use crate::base::checksum::crc64;
-use crate::base::codec::{Malformed, Reader};
-use crate::base::time::WallMs;
-use crate::limits::{FIELD_DEADLINE_MS_MAX, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::wire::number::{parse_f64, parse_i64};
+use ringkv_base::checksum::crc64;
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::limits::{FIELD_DEADLINE_MS_MAX, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::time::WallMs;
+use ringkv_wire::number::{parse_f64, parse_i64};
 use std::borrow::Cow;
 
 const STRING: u8 = 0;
@@ -640,7 +640,7 @@ fn entries_of(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     fn unhex(text: &str) -> Vec<u8> {
         (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("two digits")).collect()

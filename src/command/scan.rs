@@ -8,8 +8,8 @@ use super::glob::{self, fits};
 use super::strings::integer;
 use super::tree::OwnedItem;
 use super::whole::type_word;
-use crate::base::record::CollectionType;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::record::CollectionType;
+use ringkv_wire::resp::{Answer, Args};
 
 const COUNT_DEFAULT: u64 = 10;
 /// Elements that are copied at a time. Each may have 2 MiB.

@@ -4,8 +4,8 @@ use super::collection::{SortedSet, score_bytes};
 use super::db::{Db, Done, SYNTAX, Stop, damaged};
 use super::sorted_sets::{Scored, begin_members, put_member};
 use super::strings::{integer, part};
-use crate::wire::number::parse_f64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_wire::number::parse_f64;
+use ringkv_wire::resp::{Answer, Args};
 use std::ops::Range;
 
 /// What a score takes in an answer, about.

@@ -1,19 +1,19 @@
 //! Sorted sets: members by score, and by bytes among equal ones. A small one is a sorted tree in its key's cell. A large one has a hashed
 //! tree from members to scores, too.
 //!
-//! A large one that is used much has only the second tree, and a number under which its order is in memory (`boards`). While that is being
+//! A large one that is used much has only the second tree, and a number under which its order is in memory (`rank_indexes`). While that is being
 //! made, it has all three.
 
-use super::boards::{MEMBERS_LEAST, score_at};
 use super::collection::{HASH, RANKED_LAYOUT, SCORE_BYTES, SCORES, body, score_bytes, score_of, scored, start_body};
 use super::db::{Db, Done, Stop, damaged};
 use super::order::{ORDERED_LEN_MAX, is_short};
+use super::rank_indexes::{MEMBERS_LEAST, score_at};
 use super::slices::{mapped, sorted};
 use super::sorted_sets::Scored;
 use super::tree::{Builder, PLACES, Tree, place_of};
-use crate::base::codec::{Reader, put_bytes};
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
+use ringkv_base::codec::{Reader, put_bytes};
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
 
 /// Members of an order in memory that are shown without a pause, and what they cost in lookups.
 const SHOWN_AT_ONCE: usize = 64;
@@ -35,7 +35,7 @@ pub struct SortedSet {
     /// Only where the set is large: a small one is looked through.
     by_member: Option<Tree>,
     /// The number of its order in memory.
-    board: Option<u64>,
+    index_id: Option<u64>,
     /// Of a large one; none: it belongs to no key.
     key: Vec<u8>,
     /// What its key holds.
@@ -53,7 +53,7 @@ impl SortedSet {
         SortedSet {
             by_score: Tree::new(SCORES),
             by_member: None,
-            board: None,
+            index_id: None,
             key: Vec::new(),
             stored: Vec::new(),
             was: Outline::default(),
@@ -92,18 +92,18 @@ impl SortedSet {
 
     pub fn decode(bytes: &[u8]) -> Result<SortedSet, Stop> {
         let ranked = bytes.strip_prefix(&[RANKED_LAYOUT]).and_then(|rest| rest.split_first_chunk());
-        let (board, mut reader) = match ranked {
-            Some((board, rest)) => (Some(u64::from_be_bytes(*board)), Reader::new(rest)),
+        let (index_id, mut reader) = match ranked {
+            Some((index_id, rest)) => (Some(u64::from_be_bytes(*index_id)), Reader::new(rest)),
             None => (None, body(bytes)?),
         };
         let by_score = Tree::decode(SCORES, reader.bytes().map_err(|_| damaged())?)?;
         let by_member = if reader.is_empty() { None } else { Some(Tree::decode(HASH, reader.rest())?) };
-        Ok(SortedSet { by_score, by_member, board, ..SortedSet::empty() })
+        Ok(SortedSet { by_score, by_member, index_id, ..SortedSet::empty() })
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = match self.board {
-            Some(board) => [&[RANKED_LAYOUT][..], &board.to_be_bytes()].concat(),
+        let mut out = match self.index_id {
+            Some(index_id) => [&[RANKED_LAYOUT][..], &index_id.to_be_bytes()].concat(),
             None => start_body(std::iter::once(&self.by_score)),
         };
         let mut tree = Vec::new();
@@ -143,7 +143,7 @@ impl SortedSet {
     }
 
     fn outline(&self) -> Outline {
-        (self.len(), self.board, [self.by_score.root(), self.by_member.as_ref().and_then(Tree::root)])
+        (self.len(), self.index_id, [self.by_score.root(), self.by_member.as_ref().and_then(Tree::root)])
     }
 
     /// Only nodes have changed.
@@ -155,23 +155,23 @@ impl SortedSet {
     // Its order in memory.
 
     /// The number of its order in memory, which may not be there yet.
-    pub fn board(&self) -> Option<u64> {
-        self.board
+    pub fn index_id(&self) -> Option<u64> {
+        self.index_id
     }
 
     /// The order is stored, too. It always is where there is no number.
     pub fn stores_order(&self) -> bool {
-        self.board.is_none() || !self.by_score.is_empty()
+        self.index_id.is_none() || !self.by_score.is_empty()
     }
 
     /// Gives a large set a number for its order in memory.
-    pub fn set_board(&mut self, board: u64) {
-        self.board = self.by_member.is_some().then_some(board);
+    pub fn set_rank_index(&mut self, index_id: u64) {
+        self.index_id = self.by_member.is_some().then_some(index_id);
     }
 
     /// The order is whole in memory, and need not be stored any more.
     pub fn drop_order(&mut self, db: &mut Db<'_>) {
-        if let Some((id, height)) = self.by_score.root().filter(|_| self.board.is_some()) {
+        if let Some((id, height)) = self.by_score.root().filter(|_| self.index_id.is_some()) {
             db.drop_tree(id, height);
             self.by_score = Tree::new(SCORES);
         }
@@ -182,8 +182,8 @@ impl SortedSet {
         if !self.stores_order() {
             self.by_score = self.ordered(db)?;
         }
-        if let Some(board) = self.board.take() {
-            db.leave_board(board, &self.key);
+        if let Some(index_id) = self.index_id.take() {
+            db.leave_rank_index(index_id, &self.key);
         }
         self.tidy(db);
         Ok(())
@@ -191,7 +191,7 @@ impl SortedSet {
 
     /// A long command writes trees: others may not see yet what it changes.
     fn begin_change(&mut self, db: &mut Db<'_>) -> Done {
-        if self.board.is_some() && db.keys.is_long() { self.settle(db) } else { Ok(()) }
+        if self.index_id.is_some() && db.keys.is_long() { self.settle(db) } else { Ok(()) }
     }
 
     /// Shows the members of a large set from a place on, a page of them; the place where the next ones begin.
@@ -258,8 +258,8 @@ impl SortedSet {
             }
             None => {}
         }
-        if let Some(board) = self.board {
-            db.change_board((board, &self.key), member, had, Some(score));
+        if let Some(index_id) = self.index_id {
+            db.change_rank_index((index_id, &self.key), member, had, Some(score));
         }
         Ok(())
     }
@@ -272,8 +272,8 @@ impl SortedSet {
         if let Some(tree) = &mut self.by_member {
             tree.remove(db, member)?;
         }
-        if let Some(board) = self.board {
-            db.change_board((board, &self.key), member, Some(score), None);
+        if let Some(index_id) = self.index_id {
+            db.change_rank_index((index_id, &self.key), member, Some(score), None);
             if self.len() < MEMBERS_LEAST {
                 return self.settle(db);
             }
@@ -288,7 +288,7 @@ impl SortedSet {
             if let Some((id, height)) = self.by_member.as_ref().and_then(Tree::root) {
                 db.drop_tree(id, height);
             }
-            (self.by_member, self.board) = (None, None);
+            (self.by_member, self.index_id) = (None, None);
         }
     }
 
@@ -308,18 +308,18 @@ impl SortedSet {
 
     /// The same of a score as a number, which need not be one.
     pub fn rank_of(&self, db: &mut Db<'_>, score: u64, member: &[u8]) -> Result<u64, Stop> {
-        let Some(board) = self.board.filter(|_| !self.stores_order()) else {
+        let Some(index_id) = self.index_id.filter(|_| !self.stores_order()) else {
             self.note_use(db);
             return self.by_score.rank(db, &[&score.to_be_bytes()[..], member].concat());
         };
         let mut rank = 0;
-        db.see_board(board, &self.key, &mut |ranks| rank = ranks.rank(score, member))?;
+        db.see_rank_index(index_id, &self.key, &mut |ranks| rank = ranks.rank(score, member))?;
         Ok(rank)
     }
 
     /// Shows members from a rank on, backwards if so said, until `show` says false.
     pub fn walk(&self, db: &mut Db<'_>, from: u64, is_back: bool, show: &mut Show<'_>) -> Done {
-        let Some(board) = self.board.filter(|_| !self.stores_order()) else {
+        let Some(index_id) = self.index_id.filter(|_| !self.stores_order()) else {
             self.note_use(db);
             return self.by_score.walk(db, from, is_back, &mut |item| {
                 let (score, member) = item.first.split_at_checked(SCORE_BYTES).ok_or_else(damaged)?;
@@ -329,7 +329,7 @@ impl SortedSet {
         let (mut from, len) = (from, self.len());
         while from < len {
             let (mut shown, mut bytes, mut said) = (0, 0, Ok(true));
-            db.see_board(board, &self.key, &mut |ranks| {
+            db.see_rank_index(index_id, &self.key, &mut |ranks| {
                 ranks.walk(from, is_back, |score, member| {
                     said = show(member, score_at(score));
                     shown += 1;

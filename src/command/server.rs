@@ -3,7 +3,7 @@
 use super::db::{Db, Done};
 use super::table::Server;
 use super::whole;
-use crate::wire::resp::{Answer, Args};
+use ringkv_wire::resp::{Answer, Args};
 
 /// As a script gets it.
 ///

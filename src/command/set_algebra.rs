@@ -8,9 +8,9 @@ use super::scored::{Show, by_score};
 use super::slices::{each, mapped, sorted};
 use super::sorted_sets::{Scored, begin_members, put_member, store};
 use super::strings::integer;
-use crate::base::record::CollectionType;
-use crate::wire::number::parse_f64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::record::CollectionType;
+use ringkv_wire::number::parse_f64;
+use ringkv_wire::resp::{Answer, Args};
 
 /// A walk passes so many members in the time that it takes to look one up.
 const WALKED_A_LOOKUP: u64 = 16;

@@ -11,8 +11,8 @@ use super::scan::{PAGE_ELEMENTS, cursor_of, scan_members};
 use super::slices::{each, mapped};
 use super::small;
 use super::strings::integer;
-use crate::base::record::CollectionType;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::record::CollectionType;
+use ringkv_wire::resp::{Answer, Args};
 use std::collections::HashSet;
 
 /// Programs add the same members again and again, and a lookup costs less than a put. False: it is new, or the set is no large one in

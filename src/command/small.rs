@@ -6,10 +6,10 @@ use super::collection::{HASH, LAYOUT, SET};
 use super::db::{Db, Done, Stop, damaged};
 use super::members::Members;
 use super::tree::{Item, Items, Shape, is_same, put_item, root_bytes_max};
-use crate::base::codec::{Reader, put_varint};
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
-use crate::wire::resp::Answer;
+use ringkv_base::codec::{Reader, put_varint};
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::Answer;
 use std::ops::Range;
 
 /// What stands before the leaf, and before the strings of an item, at most.

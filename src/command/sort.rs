@@ -5,10 +5,10 @@ use super::db::{Class, Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
 use super::hashes::check_element;
 use super::slices::{each, mapped, sorted};
 use super::strings::integer;
-use crate::base::record::CollectionType;
-use crate::limits::KEY_BYTES_MAX;
-use crate::wire::number::parse_f64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::KEY_BYTES_MAX;
+use ringkv_base::record::CollectionType;
+use ringkv_wire::number::parse_f64;
+use ringkv_wire::resp::{Answer, Args};
 use std::borrow::Cow;
 
 /// Elements whose keys are loaded together.

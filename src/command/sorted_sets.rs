@@ -9,8 +9,8 @@ use super::scan::{ScanOptions, cursor_of};
 use super::score_range::{Asked, Order, Ranks};
 use super::sets::numkeys;
 use super::strings::integer;
-use crate::wire::number::{parse_f64, put_double};
-use crate::wire::resp::{Answer, Args};
+use ringkv_wire::number::{parse_f64, put_double};
+use ringkv_wire::resp::{Answer, Args};
 
 pub type Scored = (Vec<u8>, f64);
 

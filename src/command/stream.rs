@@ -4,11 +4,11 @@ use super::collection::{body, start_body};
 use super::db::{Db, Stop, damaged};
 use super::hashes::check_element;
 use super::tree::{Item, Order, Shape, Tree};
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
-use crate::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
-use crate::wire::number::{parse_i64, put_i64};
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
+use ringkv_base::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
+use ringkv_wire::number::{parse_i64, put_i64};
 
 pub const ENTRIES: Shape = Shape { order: Order::Sorted, has_second: true };
 /// What a stream without groups takes, about.

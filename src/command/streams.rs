@@ -4,7 +4,7 @@ use super::db::{Class, Db, Done, SYNTAX, Stop};
 use super::quota::Quota;
 use super::stream::{Id, Stream, entry_of, fields_of};
 use super::strings::integer;
-use crate::wire::resp::{Answer, Args};
+use ringkv_wire::resp::{Answer, Args};
 
 pub const BAD_ID: &str = "ERR Invalid stream ID specified as stream command argument";
 
@@ -409,7 +409,7 @@ pub const WAIT_SECONDS_MAX: f64 = 9.223_37e15;
 pub fn wait_seconds(args: Args<'_>) -> Result<Option<f64>, &'static str> {
     let end = (1..args.len()).find(|at| args.is(*at, "streams")).unwrap_or(args.len());
     let Some(at) = (1..end).find(|at| args.is(*at, "block")) else { return Ok(None) };
-    let ms = args.get(at + 1).and_then(crate::wire::number::parse_i64).ok_or("ERR timeout is not an integer or out of range")?;
+    let ms = args.get(at + 1).and_then(ringkv_wire::number::parse_i64).ok_or("ERR timeout is not an integer or out of range")?;
     match ms as f64 / 1000.0 {
         seconds if seconds < 0.0 => Err("ERR timeout is negative"),
         seconds if seconds > WAIT_SECONDS_MAX => Err("ERR timeout is out of range"),

@@ -2,10 +2,10 @@
 
 use super::db::{Class, Db, Done, NOT_FLOAT, NOT_INTEGER, SYNTAX, Stop};
 use super::expiry::{Unit, deadline_of};
-use crate::base::time::WallMs;
-use crate::limits::VALUE_BYTES_MAX;
-use crate::wire::number::{add_decimals, parse_f64, parse_i64, put_i64};
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_base::time::WallMs;
+use ringkv_wire::number::{add_decimals, parse_f64, parse_i64, put_i64};
+use ringkv_wire::resp::{Answer, Args};
 
 /// Bytes of the table by which LCS compares two strings.
 const LCS_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -4,9 +4,9 @@ use super::db::{Db, Done};
 use super::migrate::{dump_piece::dump_piece, restore_piece::restore_piece};
 use super::{bits, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf};
 use super::{set_algebra, sets, sort, sorted_sets, streams, strings};
-use crate::base::bytes::is_word;
-use crate::wire::resp::{Answer, Args};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
+use ringkv_base::bytes::is_word;
+use ringkv_wire::resp::{Answer, Args};
 
 pub type Command = fn(&mut Db<'_>, Args<'_>, &mut Answer<'_>) -> Done;
 
@@ -87,7 +87,7 @@ pub enum How {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Row {
+pub struct CommandSpec {
     pub name: &'static str,
     /// How many words it has, with its name; as a negative number, at least.
     pub arity: i8,
@@ -115,7 +115,7 @@ pub struct Row {
     pub element: u8,
 }
 
-impl Row {
+impl CommandSpec {
     pub fn has_flag(&self, flag: &str) -> bool {
         self.flags.split(' ').any(|word| word == flag)
     }
@@ -165,13 +165,13 @@ pub(super) const fn row(
     key_groups: &'static str,
     (group, since): (&'static str, &'static str),
     how: How,
-) -> Row {
+) -> CommandSpec {
     // PFCOUNT keeps its estimate.
     let keeps_count = has_word(flags, "readonly") && has_word(flags, "may_replicate");
     let (is_write, is_open) = (has_word(flags, "write") || keeps_count, has_word(flags, "no_auth"));
     let (may_add, is_noscript) = (has_word(flags, "denyoom") || matches!(how, Eval), has_word(flags, "noscript"));
     let (has_words, is_quick) = (has_word(WITH_WORDS, name), has_word(flags, "fast") || has_word(QUICK, name));
-    Row {
+    CommandSpec {
         name,
         arity,
         flags,
@@ -210,7 +210,7 @@ const fn has_word(text: &str, word: &str) -> bool {
 
 /// In the order of their names.
 #[rustfmt::skip]
-pub static TABLE: &[Row] = &[
+pub static TABLE: &[CommandSpec] = &[
     row("acl", -2, "", (0, 0, 0), "", "", ("server", "6.0.0"), Own(Server::Acl)),
     row("append", 3, "write denyoom fast", (1, 1, 1), "string", "RW insert 1 0 1", ("string", "2.0.0"), Run(strings::append)),
     row("asking", 1, "fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster)),
@@ -519,7 +519,7 @@ pub static TABLE: &[Row] = &[
 ];
 
 /// The row of a command, whose name may be in any case.
-pub fn find(name: &[u8]) -> Option<&'static Row> {
+pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     let mut slot = slot_of(name);
     while INDEX[slot] != NO_ROW {
         let row = &TABLE[usize::from(INDEX[slot])];
@@ -565,7 +565,7 @@ const fn index() -> [u16; SLOTS] {
 }
 
 /// Says why a script's user may not give a command. The flag: a refusal goes into the log.
-pub type Gate = std::rc::Rc<dyn Fn(&Row, Args<'_>, bool) -> Result<(), String>>;
+pub type Gate = std::rc::Rc<dyn Fn(&CommandSpec, Args<'_>, bool) -> Result<(), String>>;
 
 #[cfg(test)]
 mod tests {

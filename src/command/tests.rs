@@ -1,14 +1,14 @@
 //! Commands on a keyspace in memory, of which a part is "on disk" at first: so every command is begun anew again and again.
 
-use super::boards::Boards;
 use super::collection::{List, Members, SortedSet, roots_of};
 use super::db::{Content, Db, Done, Keyspace, New, Space, Stop, Stored, Writes};
 use super::nodes::{Subtrees, remains_key};
+use super::rank_indexes::RankIndexes;
 use super::table::{How, find};
 use super::tree::child_ids;
-use crate::base::prng::Prng;
-use crate::base::record::CollectionType;
-use crate::wire::resp::{Answer, OwnedArgs};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::CollectionType;
+use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
@@ -53,7 +53,7 @@ struct Memory {
     /// So often nodes can be stored ahead before that fails. None: they never are.
     stores_left: Option<usize>,
     /// Orders of sorted sets in memory, where there are some.
-    boards: Option<RefCell<Boards>>,
+    rank_indexes: Option<RefCell<RankIndexes>>,
 }
 
 impl Keyspace for Memory {
@@ -124,8 +124,8 @@ impl Keyspace for Memory {
         true
     }
 
-    fn boards(&self) -> Option<(RefMut<'_, Boards>, u8)> {
-        self.boards.as_ref().map(|boards| (boards.borrow_mut(), 0))
+    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u8)> {
+        self.rank_indexes.as_ref().map(|rank_indexes| (rank_indexes.borrow_mut(), 0))
     }
 
     fn want(&mut self, space: Space, key: Vec<u8>) {
@@ -168,7 +168,7 @@ impl Memory {
         for (key, had) in std::mem::take(&mut self.edited).into_iter().rev() {
             self.rows.insert(key, had);
         }
-        self.boards.iter().for_each(|boards| boards.borrow_mut().undo());
+        self.rank_indexes.iter().for_each(|rank_indexes| rank_indexes.borrow_mut().undo());
     }
 
     /// Runs something to its end, loading what it misses.
@@ -195,7 +195,7 @@ impl Memory {
                 }
                 Ok(given) => {
                     self.store(&writes);
-                    self.boards.iter().for_each(|boards| _ = boards.borrow_mut().store(1));
+                    self.rank_indexes.iter().for_each(|rank_indexes| _ = rank_indexes.borrow_mut().store(1));
                     return Ok(given);
                 }
             }

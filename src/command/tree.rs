@@ -15,11 +15,11 @@
 use super::db::{Db, Stop, damaged};
 use super::nodes::EDITED_BYTES_MAX;
 use super::order::ORDERED_LEN_MAX;
-use crate::base::bytes::replace;
-use crate::base::checksum::hash64;
-use crate::base::codec::{Reader, put_bytes, put_varint};
-use crate::base::prefetch::prefetch_lines;
 pub(super) use build::Builder;
+use ringkv_base::bytes::replace;
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::{Reader, put_bytes, put_varint};
+use ringkv_base::prefetch::prefetch_lines;
 use std::ops::Range;
 pub(super) use way::Descent;
 use way::{Change, Way, head_of, is_above};
@@ -246,7 +246,7 @@ impl<'a> Children<'a> {
             count_left = self.reader.rest().len();
             Ok((id, len, self.reader.bytes()?))
         };
-        let (id, len, from) = read().map_err(|_: crate::base::codec::Malformed| damaged())?;
+        let (id, len, from) = read().map_err(|_: ringkv_base::codec::Malformed| damaged())?;
         Ok(Some(Seen { id, len, from, start, count_end: self.len - count_left, end: self.len - self.reader.rest().len() }))
     }
 

@@ -3,8 +3,8 @@
 use super::db::{Db, Done, Listed, SYNTAX};
 use super::glob;
 use super::scan::{PAGE_KEYS, SCANNED_BYTES_MAX, ScanOptions, answer as put_scan};
-use crate::base::record::{CollectionType, SLOT_BITS};
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::record::{CollectionType, SLOT_BITS};
+use ringkv_wire::resp::{Answer, Args};
 
 /// The word of a key's type.
 pub fn type_word(collection: Option<CollectionType>) -> &'static [u8] {

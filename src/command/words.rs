@@ -1,11 +1,11 @@
 //! The words of commands that have several, such as `CLIENT KILL`: a row for each, beside that of the command itself.
 
-use super::table::{How, Row, Server, TABLE, find, row};
-use crate::wire::resp::Args;
+use super::table::{CommandSpec, How, Server, TABLE, find, row};
+use ringkv_wire::resp::Args;
 
 /// In the order of their names.
 #[rustfmt::skip]
-pub static WORDS: &[Row] = &[
+pub static WORDS: &[CommandSpec] = &[
     word("acl|cat", -2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
     word("acl|deluser", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
     word("acl|dryrun", -4, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "7.0.0")),
@@ -147,7 +147,7 @@ const fn word(
     categories: &'static str,
     key_groups: &'static str,
     facts: (&'static str, &'static str),
-) -> Row {
+) -> CommandSpec {
     let how = if is_help(name.as_bytes()) { How::Own(Server::Help) } else { how_of(name.as_bytes()) };
     row(name, arity, flags, keys, categories, key_groups, facts, how)
 }
@@ -180,7 +180,7 @@ const fn is_word_of(name: &[u8], command: &[u8]) -> bool {
 }
 
 /// All words of a command.
-pub fn words_of(row: &Row) -> &'static [Row] {
+pub fn words_of(row: &CommandSpec) -> &'static [CommandSpec] {
     let command = row.name.as_bytes();
     let start = WORDS.partition_point(|word| word.name.as_bytes() < command);
     let count = WORDS[start..].iter().take_while(|word| is_word_of(word.name.as_bytes(), command)).count();
@@ -188,15 +188,15 @@ pub fn words_of(row: &Row) -> &'static [Row] {
 }
 
 /// The row of a request: of the command, or of its word if the command has several. An unknown word gives the command's own row.
-pub fn row_of(args: Args<'_>) -> Option<&'static Row> {
+pub fn row_of(args: Args<'_>) -> Option<&'static CommandSpec> {
     let row = find(args.get(0)?)?;
     let Some(asked) = args.get(1).filter(|_| row.has_words) else { return Some(row) };
-    let is_asked = |word: &&Row| word.name.as_bytes()[row.name.len() + 1..].eq_ignore_ascii_case(asked);
+    let is_asked = |word: &&CommandSpec| word.name.as_bytes()[row.name.len() + 1..].eq_ignore_ascii_case(asked);
     Some(words_of(row).iter().find(is_asked).unwrap_or(row))
 }
 
 /// The row with a name as lists have it, such as `client|kill`.
-pub fn named(name: &[u8]) -> Option<&'static Row> {
+pub fn named(name: &[u8]) -> Option<&'static CommandSpec> {
     let Some(at) = name.iter().position(|byte| *byte == b'|') else { return find(name) };
     words_of(find(&name[..at])?).iter().find(|word| word.name.as_bytes().eq_ignore_ascii_case(name))
 }
@@ -204,7 +204,7 @@ pub fn named(name: &[u8]) -> Option<&'static Row> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::resp::OwnedArgs;
+    use ringkv_wire::resp::OwnedArgs;
 
     #[test]
     fn each_command_with_words_has_them_and_no_other_has() {

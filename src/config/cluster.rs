@@ -1,8 +1,8 @@
 //! What an operator says about the cluster that a node belongs to: who founds it, or whom to ask.
 
 use super::{GOSSIP_PORT_DEFAULT, Lookup, Refusal, Settings, parse};
-use crate::io::{IpAddr, SocketAddr};
-use crate::limits::{RACK_BYTES_MAX, SEEDS_MAX, WEIGHT_MAX};
+use ringkv_base::limits::{RACK_BYTES_MAX, SEEDS_MAX, WEIGHT_MAX};
+use ringkv_io::{IpAddr, SocketAddr};
 use std::fmt;
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
 //! On which CPUs a node's data cores run, and how many there are.
 
 use super::{Host, MEMORY_BYTES_MIN_PER_CORE, MEMORY_PERCENT_DEFAULT, Refusal, parse};
-use crate::limits::CORES_MAX;
+use ringkv_base::limits::CORES_MAX;
 
 /// The data cores of a node.
 #[derive(Debug, PartialEq, Eq)]

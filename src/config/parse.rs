@@ -1,10 +1,10 @@
 //! How operators write sizes, durations, lists of CPUs, versions: text in, a value or one clause that says what is wrong with it out.
 
 use super::{Backend, Durability, Founder, HostPort};
-use crate::base::record::Version;
-use crate::io::{IpAddr, SocketAddr};
-use crate::limits::{CORES_MAX, RFS, SEEDS_MAX};
-use crate::wire::command::Compression;
+use ringkv_base::limits::{CORES_MAX, RFS, SEEDS_MAX};
+use ringkv_base::record::Version;
+use ringkv_io::{IpAddr, SocketAddr};
+use ringkv_wire::command::Compression;
 use serde::Deserialize;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use super::parse::{self, Size, size};
 use super::{Durability, MEMORY_BYTES_MIN_PER_CORE, Refusal, Settings};
-use crate::base::events;
-use crate::base::eviction::Policy;
+use ringkv_base::events;
+use ringkv_base::eviction::Policy;
 
 /// Only what is said: for the rest there are defaults, and what clients have kept by CONFIG REWRITE.
 pub(super) fn settings(said: &Settings) -> Result<Vec<(String, String)>, Refusal> {

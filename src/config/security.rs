@@ -2,8 +2,8 @@
 
 use super::command::path;
 use super::{Refusal, Settings};
-use crate::io::tls::Plain;
 use clap::Args;
+use ringkv_io::tls::Plain;
 use std::path::PathBuf;
 
 /// When the admin port asks for a login.
@@ -16,7 +16,26 @@ pub enum AdminLogin {
     Never,
 }
 
-/// Of a node.
+/// The values of `--tls-plain`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TlsPlain {
+    Never,
+    Local,
+    Anywhere,
+}
+
+impl From<TlsPlain> for Plain {
+    fn from(value: TlsPlain) -> Plain {
+        match value {
+            TlsPlain::Never => Plain::Never,
+            TlsPlain::Local => Plain::Local,
+            TlsPlain::Anywhere => Plain::Anywhere,
+        }
+    }
+}
+
+/// The security settings of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Security {
     pub dir: Option<PathBuf>,
@@ -32,7 +51,7 @@ impl Security {
         let security = Security {
             dir: settings.tls_dir.clone(),
             files: [&settings.tls_cert, &settings.tls_key, &settings.tls_ca].map(Clone::clone),
-            plain: settings.tls_plain.unwrap_or_default(),
+            plain: settings.tls_plain.map(Plain::from).unwrap_or_default(),
             aclfile: settings.aclfile.clone(),
             admin_login: settings.admin_login.unwrap_or_default(),
         };

@@ -3,8 +3,8 @@
 use super::Access;
 use super::command::path;
 use super::{HOST_DEFAULT, PORT_DEFAULT, Refusal, parse};
-use crate::wire::command::LevelsAsked;
 use clap::Args;
+use ringkv_wire::command::LevelsAsked;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 

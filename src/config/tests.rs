@@ -1,8 +1,8 @@
 //! Every refusal and every default, as an operator meets them.
 
 use super::*;
-use crate::limits::CORES_MAX;
-use crate::wire::command::{Compression, Level, LevelsAsked};
+use ringkv_base::limits::CORES_MAX;
+use ringkv_wire::command::{Compression, Level, LevelsAsked};
 use std::ffi::OsString;
 
 fn host() -> Host {
@@ -245,7 +245,7 @@ fn the_shell_clients_words_are_understood() {
         other => panic!("{words}: {other:?}"),
     };
     let put = word("put k v --ttl 10s --if-version 000000000000000000000000000000ff --host h --port 9 --namespace n");
-    let condition = Condition::IfVersion(crate::base::record::Version(255));
+    let condition = Condition::IfVersion(ringkv_base::record::Version(255));
     let ttl = Some(std::time::Duration::from_secs(10));
     assert_eq!(put.word, Word::Put { key: b"k".into(), value: Input::Bytes(b"v".into()), ttl, condition });
     let put_of = |value: Input, ttl| Word::Put { key: b"k".into(), value, ttl, condition: Condition::Always };

@@ -4,10 +4,10 @@ use super::edit::{Edit, Halt};
 use super::policy::Policy;
 use super::state::{State, WHOLE, hash_of};
 use super::{export, siblings, types};
-use crate::base::time::WallMs;
-use crate::command::strings::integer;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
 use Reads::{Members, Nothing, Pairs, Whole};
+use ringkv_base::time::WallMs;
+use ringkv_command::strings::integer;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::ops::RangeInclusive;
 
 pub type Done = Result<(), Halt>;

@@ -2,8 +2,8 @@
 //! same, or with its shares, or that they are too many. Then the asker divides that range and asks again.
 
 use super::state::{ShareCell, State};
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::Version;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::record::Version;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 

@@ -4,9 +4,9 @@
 
 use super::edit::{Halt, Writer};
 use super::share::Replaced;
-use crate::base::checksum::hash64_seeded;
-use crate::base::time::hlc_ms;
-use crate::limits::{CONTEXT_REPLICAS_MAX, GOSSIP_CLOCK_MS_MAX};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::limits::{CONTEXT_REPLICAS_MAX, GOSSIP_CLOCK_MS_MAX};
+use ringkv_base::time::hlc_ms;
 
 /// Digits of a number.
 const DIGITS: usize = 16;

@@ -3,11 +3,11 @@
 use super::item::Horizon;
 use super::share::{Dot, Entry, Payload, RESET, Replaced, ReplicaName, Share};
 use super::state::{ITEM_BYTES, ItemName, SHARE_BYTES, ShareCell, State, WHOLE};
-use crate::base::checksum::hash64_seeded;
-use crate::base::record::Version;
-use crate::base::time::WallMs;
-use crate::command::db::Stop;
-use crate::limits::{CHUNK_BYTES, MERGING_KEY_BYTES_MAX, MERGING_MEMBER_BYTES_MAX, MERGING_WRITE_BYTES_MAX};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::limits::{CHUNK_BYTES, MERGING_KEY_BYTES_MAX, MERGING_MEMBER_BYTES_MAX, MERGING_WRITE_BYTES_MAX};
+use ringkv_base::record::Version;
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Stop;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 

@@ -5,12 +5,12 @@ use super::edit::{Edit, Halt};
 use super::share::Payload;
 use super::siblings::beyond;
 use super::state::{ITEM_BYTES, ItemName, SHARE_BYTES, Sort, WHOLE};
-use crate::base::checksum::hash64_seeded;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::time::WallMs;
-use crate::command::scan::cursor_of;
-use crate::limits::{RF_MAX, SIBLINGS_MAX};
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::{RF_MAX, SIBLINGS_MAX};
+use ringkv_base::time::WallMs;
+use ringkv_command::scan::cursor_of;
+use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeSet;
 
 /// A piece ends when storing it takes so much.

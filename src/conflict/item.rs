@@ -1,8 +1,8 @@
 //! The shares of one item, read together: which writes are still there, and what value they make.
 
 use super::share::{Entry, Payload, Replaced, ReplicaName, Share};
-use crate::base::record::Version;
-use crate::base::time::WallMs;
+use ringkv_base::record::Version;
+use ringkv_base::time::WallMs;
 use std::borrow::Cow;
 
 /// Which writes have expired.
@@ -89,5 +89,5 @@ impl<'a> Item<'a> {
 /// An integer as Redis writes it. Concurrent increments can add up to more than 64 bits.
 pub fn number_of(text: &[u8]) -> Option<i128> {
     let wide = || std::str::from_utf8(text).ok()?.parse::<i128>().ok().filter(|number| number.to_string().as_bytes() == text);
-    crate::wire::number::parse_i64(text).map(i128::from).or_else(wide)
+    ringkv_wire::number::parse_i64(text).map(i128::from).or_else(wide)
 }

@@ -2,8 +2,8 @@
 
 use super::edit::Merger;
 use super::item::number_of;
-use crate::limits::CHUNK_BYTES;
-use crate::wire::number::parse_f64;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_wire::number::parse_f64;
 use serde_json::Value;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ pub const BUILT_IN: [&str; 5] = ["max", "min", "longest", "union", "json"];
 /// A sentence: the values do not suit the function, or it failed or reached a bound.
 pub fn merge(name: &str, stored: Option<&[u8]>, key: &[u8], values: &[&[u8]]) -> Result<Vec<u8>, String> {
     let merged = match (name, stored) {
-        (_, Some(text)) => crate::script::merge::run(text, key, values)?,
+        (_, Some(text)) => ringkv_script::merge::run(text, key, values)?,
         ("max", _) => extreme(values, Ordering::Greater)?,
         ("min", _) => extreme(values, Ordering::Less)?,
         ("longest", _) => values.iter().max_by_key(|value| (value.len(), **value)).map(|value| value.to_vec()).unwrap_or_default(),

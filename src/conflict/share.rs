@@ -1,7 +1,7 @@
 //! One replica's share of an item, and its bytes. docs/format.md, "Shares", describes them.
 
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::time::WallMs;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::time::WallMs;
 
 /// The name under which a replica writes. It changes when the replica has lost or dropped its data (C2).
 pub type ReplicaName = u64;

@@ -5,9 +5,9 @@ use super::context;
 use super::edit::{Edit, Halt};
 use super::share::{Dot, Entry, Payload, Replaced};
 use super::state::ItemName;
-use crate::base::time::WallMs;
-use crate::limits::SIBLINGS_MAX;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::SIBLINGS_MAX;
+use ringkv_base::time::WallMs;
+use ringkv_wire::resp::{Answer, Args};
 use std::borrow::Cow;
 
 const TOO_MANY: &str = "this key has 100 siblings; read them, and write one value with their context";

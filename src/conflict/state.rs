@@ -2,10 +2,10 @@
 
 use super::item::{Horizon, Item};
 use super::share::{Entry, Payload, ReplicaName, Share};
-use crate::base::checksum::{hash64, hash64_seeded};
-use crate::base::codec::Malformed;
-use crate::base::record::{Cell, Version};
-use crate::base::time::WallMs;
+use ringkv_base::checksum::{hash64, hash64_seeded};
+use ringkv_base::codec::Malformed;
+use ringkv_base::record::{Record, Version};
+use ringkv_base::time::WallMs;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -83,8 +83,8 @@ pub struct ShareCell {
 }
 
 impl ShareCell {
-    pub fn cell(&self) -> Cell<'_> {
-        if self.bytes.is_empty() { Cell::tombstone(self.version) } else { Cell::value(self.version, &self.bytes) }
+    pub fn cell(&self) -> Record<'_> {
+        if self.bytes.is_empty() { Record::tombstone(self.version) } else { Record::value(self.version, &self.bytes) }
     }
 }
 

@@ -7,10 +7,10 @@ use super::policy::Policy;
 use super::share::Share;
 use super::state::{ShareCell, State, WHOLE};
 use super::{compare, tidy};
-use crate::base::prng::Prng;
-use crate::base::record::Version;
-use crate::wire::call::{Item, items};
-use crate::wire::resp::{Answer, OwnedArgs};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::Version;
+use ringkv_wire::call::{Item, items};
+use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::collections::BTreeSet;
 
 /// Three replicas of one key.

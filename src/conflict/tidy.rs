@@ -5,9 +5,9 @@
 use super::item::{Horizon, Item};
 use super::share::{Dot, Entry, Payload, RESET, Replaced};
 use super::state::{Expiry, ShareCell, Sort, State, WHOLE};
-use crate::base::record::Version;
-use crate::base::time::WallMs;
-use crate::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::record::Version;
+use ringkv_base::time::WallMs;
 use std::ops::RangeInclusive;
 
 /// Items that are looked at in one step, and about the bytes that it writes.

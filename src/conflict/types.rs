@@ -5,10 +5,10 @@ use super::edit::{Edit, Halt};
 use super::item::number_of;
 use super::share::Payload;
 use super::state::{ItemName, Sort};
-use crate::command::scan::{self, ScanOptions};
-use crate::command::strings::integer;
-use crate::limits::VALUE_BYTES_MAX;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_command::scan::{self, ScanOptions};
+use ringkv_command::strings::integer;
+use ringkv_wire::resp::{Answer, Args};
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 

@@ -5,8 +5,6 @@
 
 use super::secured::Secured;
 use super::{Source, overview, page};
-use crate::io::SocketAddr;
-use crate::io::tls::{NodeTls, PLAIN_REFUSED};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -14,6 +12,8 @@ use hyper::header::{
     ACCEPT, ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, Request, Response, StatusCode, server::conn::http1, service::service_fn};
+use ringkv_io::SocketAddr;
+use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};

@@ -7,15 +7,15 @@
 pub(super) mod on_glommio;
 pub(super) mod on_thread;
 
-use crate::base::drill;
-use crate::base::metrics::{Meaning, Report, counter, gauge};
-use crate::base::time::Mono;
-use crate::cluster::board::{Member, MemberBoard, Members, NewerTopology};
-use crate::cluster::gossip::member::{Address, State};
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::gossip::{Config, Counters, Effect, Gossip, Me, Now, Timing};
-use crate::io::{SocketAddr, host};
-use crate::limits::GOSSIP_DATAGRAM_BYTES_MAX;
+use ringkv_base::drill;
+use ringkv_base::limits::GOSSIP_DATAGRAM_BYTES_MAX;
+use ringkv_base::metrics::{Meaning, Report, counter, gauge};
+use ringkv_base::time::Mono;
+use ringkv_cluster::gossip::member::{Address, State};
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::gossip::{Config, Counters, Effect, Gossip, Me, Now, Timing};
+use ringkv_cluster::registry::{Member, MemberRegistry, Members, NewerTopology};
+use ringkv_io::{SocketAddr, host};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub struct GossipSetup {
     pub me: Me,
     pub seeds: Vec<Address>,
     pub timing: Timing,
-    pub board: Arc<MemberBoard>,
+    pub registry: Arc<MemberRegistry>,
     pub figures: Arc<GossipFigures>,
     /// Is told who was refused and why.
     pub warn: Warn,
@@ -136,10 +136,10 @@ pub struct Shell {
     gossip: Gossip,
     /// Where the sockets are.
     local: SocketAddr,
-    board: Arc<MemberBoard>,
+    registry: Arc<MemberRegistry>,
     figures: Arc<GossipFigures>,
     figures_due: Mono,
-    /// Of the clocks that the board has.
+    /// Of the clocks that the registry has.
     clocks_told: u64,
     warn: Warn,
     /// Empty between two events; its memory is kept.
@@ -149,13 +149,13 @@ pub struct Shell {
 impl Shell {
     /// `local`: where the sockets were bound.
     pub fn new(setup: GossipSetup, local: SocketAddr, now: Now, seed: u64) -> Shell {
-        let GossipSetup { cluster, vnodes, key, mut me, seeds, timing, board, figures, warn, .. } = setup;
+        let GossipSetup { cluster, vnodes, key, mut me, seeds, timing, registry, figures, warn, .. } = setup;
         if me.profile.gossip.port == 0 {
             me.profile.gossip.port = local.port();
         }
         let mut gossip = Gossip::new(Config { cluster, vnodes, key, timing }, me, &seeds, now, seed);
         gossip.await_past();
-        let shell = Shell { gossip, local, board, figures, figures_due: now.mono, clocks_told: 0, warn, effects: Vec::new() };
+        let shell = Shell { gossip, local, registry, figures, figures_due: now.mono, clocks_told: 0, warn, effects: Vec::new() };
         shell.publish(now);
         shell
     }
@@ -176,11 +176,11 @@ impl Shell {
 
     /// Does what is due.
     pub fn tick(&mut self, now: Now) -> Todo {
-        let newest = self.board.topology();
-        self.board.take_remembered().iter().for_each(|marks| self.gossip.remember(marks));
-        self.board.mark().into_iter().for_each(|mark| self.gossip.set_mark(mark));
+        let newest = self.registry.topology();
+        self.registry.take_remembered().iter().for_each(|marks| self.gossip.remember(marks));
+        self.registry.mark().into_iter().for_each(|mark| self.gossip.set_mark(mark));
         self.gossip.learn_topology(now, newest.epoch, newest.hash);
-        if let Some(homes) = self.board.take_homes() {
+        if let Some(homes) = self.registry.take_homes() {
             self.gossip.set_homes(homes.iter().filter_map(|home| home.parse().ok()).map(to_address));
         }
         let mut effects = std::mem::take(&mut self.effects);
@@ -188,7 +188,7 @@ impl Shell {
         if now.mono >= self.figures_due {
             self.figures_due = now.mono.plus(FIGURES_EVERY);
             self.count(now);
-            self.board.set_marks(self.gossip.marks());
+            self.registry.set_marks(self.gossip.marks());
         }
         self.carry_out(now, effects)
     }
@@ -229,7 +229,7 @@ impl Shell {
                 Effect::Send { to, datagram } => todo.sends.push((self.to_socket(to), datagram)),
                 Effect::Sync { with } => todo.syncs.push(self.to_socket(with)),
                 Effect::Changed { .. } => changed = true,
-                Effect::NewerTopology { newest, from } => self.board.hear_of(NewerTopology { newest, from }),
+                Effect::NewerTopology { newest, from } => self.registry.hear_of(NewerTopology { newest, from }),
                 Effect::TopologyConflict { epoch, from } => {
                     (self.warn)(&format!("node {from} holds another topology than this node under the same epoch {epoch}"))
                 }
@@ -239,7 +239,7 @@ impl Shell {
         self.effects = effects;
         let clocks = self.gossip.clocks();
         if std::mem::replace(&mut self.clocks_told, clocks.generation()) != clocks.generation() {
-            self.board.set_clocks(clocks);
+            self.registry.set_clocks(clocks);
         }
         if changed {
             self.publish(now);
@@ -247,11 +247,11 @@ impl Shell {
         todo
     }
 
-    /// (The long dead are forgotten without a word: on the board they stay until the next change.)
+    /// (The long dead are forgotten without a word: on the registry they stay until the next change.)
     fn publish(&self, now: Now) {
         let others = self.gossip.members(now.mono);
         let list = others.chain([*self.gossip.me()]).map(Member::from);
-        self.board.publish(Members::new(self.gossip.cluster(), self.gossip.me().node, list));
+        self.registry.publish(Members::new(self.gossip.cluster(), self.gossip.me().node, list));
     }
 
     fn count(&self, now: Now) {

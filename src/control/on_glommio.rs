@@ -2,9 +2,9 @@
 
 use super::admin::{ACCEPT_PAUSE, CONNECTIONS_MAX, First, Shown, first, talk};
 use super::signal::Signal;
-use crate::io::admin::BoundListener;
 use glommio::net::{TcpListener, TcpStream};
 use glommio::timer::sleep;
+use ringkv_io::admin::BoundListener;
 use std::cell::Cell;
 use std::pin::{Pin, pin};
 use std::rc::Rc;

@@ -1,8 +1,8 @@
 //! The admin port's connections on the data cores' executor over epoll, for hosts where glommio has no io_uring to run on.
 
 use super::admin::{ACCEPT_PAUSE, CONNECTIONS_MAX, First, Shown, first, talk};
-use crate::io::signal::{Signal, race};
-use crate::io::{Chunk, Class, Io, Listener, Socket};
+use ringkv_io::signal::{Signal, race};
+use ringkv_io::{Chunk, Class, Io, Listener, Socket};
 use std::cell::Cell;
 use std::future::Future;
 use std::io;

@@ -1,6 +1,6 @@
 //! The admin port's answers for programs, made of the text that `info` is: `name:value`, one a line.
 
-use crate::base::json::quote;
+use ringkv_base::json::quote;
 
 pub(super) const PLAIN: &str = "text/plain; charset=utf-8";
 pub(super) const HTML: &str = "text/html; charset=utf-8";

@@ -1,9 +1,9 @@
 //! TLS for a connection of the admin port, on any executor. Its first bytes tell whether it has some.
 
-use crate::io::tls::NodeTls;
-use crate::tls::pipe::Pipe;
-use crate::tls::session::is_hello;
 use hyper::rt::{self, ReadBuf, ReadBufCursor};
+use ringkv_io::tls::NodeTls;
+use ringkv_tls::pipe::Pipe;
+use ringkv_tls::session::is_hello;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, Read};
 use std::pin::Pin;

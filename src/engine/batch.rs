@@ -1,10 +1,10 @@
 //! What is written at once: cells of any keys of one shard that are in whole or not at all. A batch is its own log record.
 
-use super::format::wal::{BatchReader, Record, parse_record, put_batch_cell, start_batch};
+use super::format::wal::{BatchReader, LogRecord, parse_record, put_batch_cell, start_batch};
 use super::format::{key_prefix_len, parse_place, put_place, unescape};
-use crate::base::record::{Body, Cell, Expiry, Kind, NamespaceId, Token, Version};
-use crate::base::time::WallMs;
-use crate::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
+use ringkv_base::record::{Body, Expiry, Kind, NamespaceId, Record, Token, Version};
+use ringkv_base::time::WallMs;
 
 /// A key, with its token as `base::record::token_of` gives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Batch {
     }
 
     /// Adds a cell.
-    pub fn push(&mut self, key: KeyRef<'_>, kind: Kind, element: &[u8], cell: &Cell<'_>) {
+    pub fn push(&mut self, key: KeyRef<'_>, kind: Kind, element: &[u8], cell: &Record<'_>) {
         self.place.clear();
         put_place(&mut self.place, key.namespace, key.token, key.key, kind, element);
         self.has_fields |= kind == Kind::Field;
@@ -59,14 +59,14 @@ impl Batch {
     }
 
     /// Adds a cell at an encoded place that was checked.
-    pub(super) fn push_at(&mut self, place: &[u8], cell: &Cell<'_>) {
+    pub(super) fn push_at(&mut self, place: &[u8], cell: &Record<'_>) {
         self.place.clear();
         self.place.extend_from_slice(place);
         self.push_cell(cell);
     }
 
     /// The same, where a large string comes in one piece.
-    pub(super) fn push_copy(&mut self, place: &[u8], cell: &Cell<'_>) {
+    pub(super) fn push_copy(&mut self, place: &[u8], cell: &Record<'_>) {
         let parsed = parse_place(place);
         self.has_fields |= parsed.as_ref().is_ok_and(|parsed| parsed.kind == Kind::Field);
         match (cell.body, parsed) {
@@ -79,7 +79,7 @@ impl Batch {
         }
     }
 
-    fn push_cell(&mut self, cell: &Cell<'_>) {
+    fn push_cell(&mut self, cell: &Record<'_>) {
         let shared = self.last.iter().zip(&self.place).take_while(|(a, b)| a == b).count();
         put_batch_cell(&mut self.record, shared, &self.place[shared..], &mut self.scratch, cell);
         std::mem::swap(&mut self.last, &mut self.place);
@@ -93,23 +93,23 @@ impl Batch {
         assert!(value.len() <= VALUE_BYTES_MAX, "{} bytes", value.len());
         let expiry = Expiry { version, deadline_ms };
         if value.len() <= CHUNK_BYTES {
-            self.push(key, Kind::Head, b"", &Cell { version, body: Body::Bytes(value), expiry });
+            self.push(key, Kind::Head, b"", &Record { version, body: Body::Bytes(value), expiry });
             return;
         }
         let body = Body::Chunked { len: value.len() as u32 };
-        self.push(key, Kind::Head, b"", &Cell { version, body, expiry });
+        self.push(key, Kind::Head, b"", &Record { version, body, expiry });
         for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
-            self.push(key, Kind::Chunk, &(number as u32).to_be_bytes(), &Cell::value(version, chunk));
+            self.push(key, Kind::Chunk, &(number as u32).to_be_bytes(), &Record::value(version, chunk));
         }
     }
 
     /// Adds a cell as another replica gave it: a large string comes in one piece and lies in chunks.
-    pub fn put_copy(&mut self, key: KeyRef<'_>, kind: Kind, element: &[u8], cell: &Cell<'_>) {
+    pub fn put_copy(&mut self, key: KeyRef<'_>, kind: Kind, element: &[u8], cell: &Record<'_>) {
         match cell.body {
             Body::Bytes(value) if value.len() > CHUNK_BYTES => {
-                self.push(key, kind, element, &Cell { body: Body::Chunked { len: value.len() as u32 }, ..*cell });
+                self.push(key, kind, element, &Record { body: Body::Chunked { len: value.len() as u32 }, ..*cell });
                 for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
-                    self.push(key, Kind::Chunk, &(number as u32).to_be_bytes(), &Cell::value(cell.version, chunk));
+                    self.push(key, Kind::Chunk, &(number as u32).to_be_bytes(), &Record::value(cell.version, chunk));
                 }
             }
             _ => self.push(key, kind, element, cell),
@@ -167,7 +167,7 @@ impl Batch {
 
     pub(super) fn cells(&self) -> BatchReader<'_> {
         match parse_record(&self.record) {
-            Ok(Record::Batch(reader)) => reader,
+            Ok(LogRecord::Batch(reader)) => reader,
             _ => unreachable!("a batch that was encoded here"),
         }
     }
@@ -182,8 +182,8 @@ pub(super) fn key_prefix(place: &[u8]) -> &[u8] {
 mod tests {
     use super::super::format::wal::RECORD_BYTES_MAX;
     use super::*;
-    use crate::base::record::token_of;
-    use crate::limits::KEY_BYTES_MAX;
+    use ringkv_base::limits::KEY_BYTES_MAX;
+    use ringkv_base::record::token_of;
 
     #[test]
     fn the_largest_value_under_the_worst_key_fits_into_one_record() {

@@ -2,8 +2,8 @@
 
 use super::cache::{Cache, CacheKey, CacheValue};
 use super::format::parse_cell;
-use crate::base::codec::Malformed;
-use crate::base::record::Cell;
+use ringkv_base::codec::Malformed;
+use ringkv_base::record::Record;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -86,7 +86,7 @@ impl CellBuf {
     }
 
     /// The cell, taken apart.
-    pub fn cell(&self) -> Cell<'_> {
+    pub fn cell(&self) -> Record<'_> {
         parse_cell(self.bytes()).expect("checked when it was made")
     }
 }
@@ -94,17 +94,17 @@ impl CellBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::record::Version;
-    use crate::engine::format::put_cell;
+    use crate::format::put_cell;
+    use ringkv_base::record::Version;
 
     #[test]
     fn a_cell_keeps_its_block_and_what_is_none_is_refused() {
         let mut bytes = vec![0xEE];
-        put_cell(&mut bytes, &Cell::value(Version::put(1, 0), b"v"));
+        put_cell(&mut bytes, &Record::value(Version::put(1, 0), b"v"));
         let block = Block::copied(&bytes);
         let cell = CellBuf::new(block.clone(), 1..bytes.len()).unwrap();
         drop(block);
-        assert_eq!(cell.cell(), Cell::value(Version::put(1, 0), b"v"));
+        assert_eq!(cell.cell(), Record::value(Version::put(1, 0), b"v"));
         assert!(CellBuf::new(Block::copied(&bytes), 1..bytes.len() + 1).is_err());
         assert!(CellBuf::copied(&[0xFF]).is_err());
     }

@@ -11,7 +11,7 @@ use super::store::{Core, Engine};
 use super::table::breathe;
 use super::tables::{KEEPS_NONE, NewTable};
 use super::{EngineError, Seq};
-use crate::base::time::WallMs;
+use ringkv_base::time::WallMs;
 use std::rc::Rc;
 
 /// Cells that `prepare` forgets between two looks at the clock.

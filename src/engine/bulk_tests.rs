@@ -3,10 +3,10 @@
 use super::batch::{Batch, KeyRef};
 use super::store::{Engine, EngineConfig};
 use super::test_core::{on, open_alone};
-use crate::base::record::{Cell, Kind, token_of};
-use crate::io::Io;
-use crate::io::sim::{CrashSite, Faults, World};
-use crate::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::record::{Kind, Record, token_of};
+use ringkv_io::Io;
+use ringkv_io::sim::{CrashSite, Faults, World};
 use std::time::Duration;
 
 const KEYS: u32 = 300;
@@ -84,7 +84,7 @@ const OF_DATABASE: KeyRef<'static> = KeyRef { namespace: DATABASE_NAMESPACE_FIRS
 /// A batch that gives one key of a database a value, or deletes it.
 fn change(engine: &Engine, value: Option<&[u8]>) -> Batch {
     let (mut batch, version) = (Batch::new(true), engine.next_version());
-    batch.push(OF_DATABASE, Kind::Head, b"", &value.map_or(Cell::tombstone(version), |value| Cell::value(version, value)));
+    batch.push(OF_DATABASE, Kind::Head, b"", &value.map_or(Record::tombstone(version), |value| Record::value(version, value)));
     batch
 }
 

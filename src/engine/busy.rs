@@ -5,8 +5,8 @@
 
 use super::Seq;
 use super::format::put_cell;
-use crate::base::map::{Map, Seeded};
-use crate::base::record::Cell as Stored;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::record::Record;
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
 
@@ -48,7 +48,7 @@ impl Busy {
     }
 
     /// Somebody has to wait for what `seq` put into a place. From the second time on, the place's cells are kept.
-    pub fn waits(&self, place: &[u8], hash: u64, cell: &Stored<'_>, seq: Seq) {
+    pub fn waits(&self, place: &[u8], hash: u64, cell: &Record<'_>, seq: Seq) {
         let mut waited = self.waited.borrow_mut();
         waited.resize(WAITED_SLOTS, 0);
         let slot = &mut waited[hash as usize % WAITED_SLOTS];
@@ -66,7 +66,7 @@ impl Busy {
     }
 
     /// A place has this cell now. `group`: the first record of the group that `seq` goes to the log with.
-    pub fn wrote(&self, place: &[u8], cell: &Stored<'_>, (seq, group): (Seq, Seq), durable: Seq) {
+    pub fn wrote(&self, place: &[u8], cell: &Record<'_>, (seq, group): (Seq, Seq), durable: Seq) {
         let mut places = self.places.borrow_mut();
         let Some(Versions { cells, unread }) = places.get_mut(place) else { return };
         let mut spare = Vec::new();
@@ -103,7 +103,7 @@ impl Busy {
     }
 }
 
-fn encoded(mut out: Vec<u8>, cell: &Stored<'_>) -> Vec<u8> {
+fn encoded(mut out: Vec<u8>, cell: &Record<'_>) -> Vec<u8> {
     out.clear();
     put_cell(&mut out, cell);
     out
@@ -113,11 +113,11 @@ fn encoded(mut out: Vec<u8>, cell: &Stored<'_>) -> Vec<u8> {
 mod tests {
     use super::super::format::parse_cell;
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::base::record::Version;
+    use ringkv_base::prng::Prng;
+    use ringkv_base::record::Version;
 
-    fn cell(seq: Seq) -> Stored<'static> {
-        Stored::value(Version::put(seq, 0), b"v")
+    fn cell(seq: Seq) -> Record<'static> {
+        Record::value(Version::put(seq, 0), b"v")
     }
 
     /// The record whose cell is shown.
@@ -172,7 +172,7 @@ mod tests {
         (2..=last).for_each(|seq| busy.wrote(&0u64.to_be_bytes(), &cell(seq), (seq, seq), seq - 1));
         assert_eq!(busy.len.get(), PLACES_MAX - 1);
         let large = vec![0; CELL_BYTES_MAX];
-        busy.wrote(&1u64.to_be_bytes(), &Stored::value(Version::put(2, 0), &large), (2, 2), 1);
+        busy.wrote(&1u64.to_be_bytes(), &Record::value(Version::put(2, 0), &large), (2, 2), 1);
         assert_eq!(busy.len.get(), PLACES_MAX - 2, "a large cell");
     }
 }

@@ -4,10 +4,10 @@ use super::Planted;
 use super::batch::{Batch, KeyRef};
 use super::store::EngineConfig;
 use super::test_core::{on, open_alone};
-use crate::base::prng::Prng;
-use crate::base::record::{Body, Cell, Kind, token_of};
-use crate::io::sim::{Faults, World};
-use std::cell::Cell as Flag;
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{Body, Kind, Record, token_of};
+use ringkv_io::sim::{Faults, World};
+use std::cell::Cell;
 use std::time::Duration;
 
 /// What readers met.
@@ -36,7 +36,7 @@ fn live(seed: u64, planted: Option<Planted>) -> Met {
             let value = (!prng.one_in(20)).then(|| vec![number as u8; prng.below(60) as usize]);
             match &value {
                 Some(value) => batch.put_value(key, value, version, 0),
-                None => batch.push(key, Kind::Head, b"", &Cell::tombstone(version)),
+                None => batch.push(key, Kind::Head, b"", &Record::tombstone(version)),
             }
             // Another key fills the memory.
             let other = number.to_be_bytes();
@@ -47,7 +47,7 @@ fn live(seed: u64, planted: Option<Planted>) -> Met {
             if prng.one_in(3) {
                 io.sleep(Duration::from_micros(prng.below(200))).await;
             }
-            let is_older = Flag::new(false);
+            let is_older = Cell::new(false);
             let seen = engine.peek_as(key, Some(&is_older), |cell, settled| match cell.map(|cell| cell.body) {
                 Some(Body::Bytes(bytes)) => (Some(bytes.to_vec()), settled),
                 _ => (None, settled),

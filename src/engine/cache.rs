@@ -5,8 +5,8 @@
 //! The budget is in bytes and covers keys, values and this structure's own memory. Generic over key and value, so that the engine can keep
 //! blocks in one and single cells in another.
 
-use crate::base::map::Seeded;
 use hashbrown::{Equivalent, HashTable};
+use ringkv_base::map::Seeded;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hash};
@@ -373,7 +373,7 @@ impl<K: CacheKey, V: CacheValue> State<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
     use std::rc::Rc;
 
     impl CacheKey for (u64, u64) {

@@ -12,9 +12,9 @@
 
 use super::cache::CacheStats;
 use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token};
-use crate::base::prefetch::prefetch;
-use crate::base::record::{Cell, Kind, NamespaceId, Token};
-use crate::io::pages::Pages;
+use ringkv_base::prefetch::prefetch;
+use ringkv_base::record::{Kind, NamespaceId, Record, Token};
+use ringkv_io::pages::Pages;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
@@ -160,7 +160,7 @@ impl CellCache {
 
     /// The cell at `place`, given to `f`; it counts as used.
     #[inline]
-    pub fn with<R>(&self, place: &[u8], f: impl FnOnce(&Cell<'_>) -> R) -> Option<R> {
+    pub fn with<R>(&self, place: &[u8], f: impl FnOnce(&Record<'_>) -> R) -> Option<R> {
         let tail = Tail::of(place)?;
         let hash = self.hash_of(place);
         let mut state = self.state.borrow_mut();
@@ -547,9 +547,9 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::base::record::{Version, token_of};
-    use crate::engine::format::{put_cell, put_place};
+    use crate::format::{put_cell, put_place};
+    use ringkv_base::prng::Prng;
+    use ringkv_base::record::{Version, token_of};
     use std::collections::BTreeMap;
 
     fn place(key: u64) -> Vec<u8> {
@@ -560,7 +560,7 @@ mod tests {
 
     fn cell(version: u64, bytes: usize) -> Vec<u8> {
         let mut cell = Vec::new();
-        put_cell(&mut cell, &Cell::value(Version::put(version, 0), &vec![version as u8; bytes]));
+        put_cell(&mut cell, &Record::value(Version::put(version, 0), &vec![version as u8; bytes]));
         cell
     }
 

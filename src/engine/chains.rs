@@ -4,9 +4,9 @@
 //! next: their misses overlap.
 
 use super::place_index::Addr;
-use crate::base::map::{Map, Seeded};
-use crate::base::record::{NamespaceId, Version};
-use crate::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::record::{NamespaceId, Version};
 
 const ADDRS: usize = 15;
 /// Blocks that are allocated at once, 4 KiB, so that none is ever moved.

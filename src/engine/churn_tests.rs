@@ -7,12 +7,12 @@ use super::recover::{NodeConfig, NodeStore};
 use super::store::{Engine, EngineConfig};
 use super::test_core::on;
 use super::{EngineError, Planted};
-use crate::base::prng::Prng;
-use crate::base::record::{Cell, Kind, token_of, vnode_of};
-use crate::io::sim::{Faults, World};
-use crate::io::{Class, Io};
-use crate::limits::CHUNK_BYTES;
-use std::cell::Cell as Counter;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{Kind, Record, token_of, vnode_of};
+use ringkv_io::sim::{Faults, World};
+use ringkv_io::{Class, Io};
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -53,10 +53,10 @@ struct Churn {
     io: Io,
     engine: Engine,
     keys: Vec<Vec<u8>>,
-    is_over: Counter<bool>,
-    pages: Counter<u64>,
-    evicted: Counter<u64>,
-    snapshots: Counter<u64>,
+    is_over: Cell<bool>,
+    pages: Cell<u64>,
+    evicted: Cell<u64>,
+    snapshots: Cell<u64>,
 }
 
 impl Churn {
@@ -112,7 +112,7 @@ impl Churn {
             let (mut batch, version) = (Batch::new(false), self.engine.stamp(self.io.wall_ms()));
             for head in heads.iter().take(3) {
                 let key = KeyRef { namespace: 1, token: head.token, key: &head.key };
-                batch.push(key, Kind::Head, b"", &Cell::tombstone(version));
+                batch.push(key, Kind::Head, b"", &Record::tombstone(version));
             }
             if !batch.is_empty() {
                 self.store(&batch).await?;
@@ -149,8 +149,8 @@ fn churn(seed: u64, planted: Option<Planted>) -> Result<(), EngineError> {
     let machine = world.add_machine(Faults::rough());
     let mut prng = Prng::new(seed);
     let ended = on(&world, machine, move |io| async move {
-        let (engine, none) = (open(&io, planted).await?, || Counter::new(0));
-        let (is_over, pages, evicted, snapshots) = (Counter::new(false), none(), none(), none());
+        let (engine, none) = (open(&io, planted).await?, || Cell::new(0));
+        let (is_over, pages, evicted, snapshots) = (Cell::new(false), none(), none(), none());
         let churn = Rc::new(Churn { io: io.clone(), engine, keys: keys(), is_over, pages, evicted, snapshots });
         let mut tasks = Vec::new();
         for _ in 0..3 {

@@ -15,10 +15,10 @@ use super::pick::{choose, choose_everything};
 use super::table::Table;
 use super::table_iter::TableIter;
 use super::tables::{Memory, Output, Tables, Underway, or_full, prefix_of, share, sizes};
-use crate::base::record::{NamespaceId, Version, vnode_of};
-use crate::base::time::WallMs;
-use crate::engine::format::manifest::VnodeRecord;
-use crate::io::Io;
+use crate::format::manifest::VnodeRecord;
+use ringkv_base::record::{NamespaceId, Version, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_io::Io;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 

@@ -2,7 +2,7 @@
 
 use super::Engine;
 use super::Planted;
-use crate::base::metrics::{Meaning, Report, counter, gauge, peak};
+use ringkv_base::metrics::{Meaning, Report, counter, gauge, peak};
 
 static PEEKS: Meaning = counter("peeks_total", "Lookups in memory.");
 static READS: Meaning = counter("reads_total", "Lookups that memory did not decide.");

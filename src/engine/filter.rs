@@ -4,8 +4,8 @@
 //!
 //! The content on disk is the number of probes (u8), then the bits: bit `i` is bit `i % 8` of byte `i / 8`.
 
-use crate::base::checksum::hash64;
-use crate::base::codec::Malformed;
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::Malformed;
 
 const PROBES_MAX: u32 = 30;
 
@@ -127,7 +127,7 @@ pub fn bits_for_level(levels: &[LevelShape], level: usize) -> f32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn what_was_put_in_is_held_and_the_rest_is_refused_as_theory_says() {

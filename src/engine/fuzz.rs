@@ -7,7 +7,7 @@ pub use super::format::manifest::fuzz as manifest;
 pub use table::{block as table_block, table};
 
 use super::format::Identity;
-use super::format::wal::{Record, SegmentSeed, check_segment_header, parse_block, parse_payload, parse_record};
+use super::format::wal::{LogRecord, SegmentSeed, check_segment_header, parse_block, parse_payload, parse_record};
 
 /// A block of the log, its segment's header, and the payload of a group.
 pub fn wal_block(bytes: &[u8]) {
@@ -23,7 +23,7 @@ pub fn wal_block(bytes: &[u8]) {
 
 /// A record of the log.
 pub fn wal_record(bytes: &[u8]) {
-    if let Ok(Record::Batch(mut batch)) = parse_record(bytes) {
+    if let Ok(LogRecord::Batch(mut batch)) = parse_record(bytes) {
         while let Ok(Some(cell)) = batch.next_cell() {
             assert!(cell.prefix_len <= cell.place.len());
         }
@@ -33,7 +33,7 @@ pub fn wal_record(bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn random_and_damaged_bytes_never_panic() {

@@ -13,12 +13,12 @@ use super::format::{Identity, parse_cell, parse_place, unescape};
 use super::manifest::{CURRENT, read_file};
 use super::recover::LAYOUT;
 use super::room::RESERVE;
-use crate::base::codec::Malformed;
-use crate::base::json::quote;
-use crate::base::record::{Body, Version};
-use crate::io::Io;
-use crate::io::op::OpenHow;
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::codec::Malformed;
+use ringkv_base::json::quote;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::record::{Body, Version};
+use ringkv_io::Io;
+use ringkv_io::op::OpenHow;
 use std::fmt::Write;
 use std::path::Path;
 

@@ -6,9 +6,9 @@ use super::recover::{NodeConfig, NodeStore};
 use super::store::Engine;
 use super::test_core::on;
 use super::verify_folder_tests::{IDENTITY, VNODES, config, files, flip, folder};
-use crate::base::prng::Prng;
-use crate::base::record::{core_of, token_of};
-use crate::io::sim::{Faults, MachineId, World};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{core_of, token_of};
+use ringkv_io::sim::{Faults, MachineId, World};
 use std::path::Path;
 
 const ALL: Options = Options { limit: usize::MAX, cells: true };
@@ -34,7 +34,7 @@ fn small() -> (World, MachineId) {
         engine.set_packed(&[1]);
         for n in 0..9u64 {
             let key = format!("key {n}").into_bytes();
-            let (mut batch, version) = (Batch::new(false), crate::base::record::Version::put((1_700_000_000_000 + n) << 16, 1));
+            let (mut batch, version) = (Batch::new(false), ringkv_base::record::Version::put((1_700_000_000_000 + n) << 16, 1));
             let key = KeyRef { namespace: 1, token: token_of(&key), key: &key };
             batch.put_value(key, &b"the same words, ".repeat(30), version, if n == 3 { 4_000_000_000_000 } else { 0 });
             engine.write(&batch)?;
@@ -106,7 +106,7 @@ fn what_is_no_file_of_a_folder_is_said_to_be_none() {
     let machine = world.add_machine(Faults::default());
     on(&world, machine, |io| async move {
         for (name, byte) in [("/empty", 0u8), ("/noise", 7)] {
-            let file = io.open(Path::new(name), crate::io::op::OpenHow::Create).await?;
+            let file = io.open(Path::new(name), ringkv_io::op::OpenHow::Create).await?;
             if byte > 0 {
                 let mut buf = io.buf(4096);
                 buf.fill(byte);

@@ -10,7 +10,7 @@ use super::format::block::leading;
 use super::format::manifest::{Level, TableId, TableRecord};
 use super::manifest::State;
 use super::pick::{RunShape, TreeShape};
-use crate::base::record::{Cell, Version};
+use ringkv_base::record::{Record, Version};
 use std::cell::{OnceCell, RefCell};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -138,7 +138,7 @@ pub struct Tree<T> {
 }
 
 /// What was found is newer than anything of this version or an older one, in its value and in its expiry: nothing there can change it.
-pub fn is_settled(found: &Cell<'_>, newest_elsewhere: Version) -> bool {
+pub fn is_settled(found: &Record<'_>, newest_elsewhere: Version) -> bool {
     found.version.min(found.expiry.version) > newest_elsewhere
 }
 
@@ -434,11 +434,11 @@ mod tests {
         let of_vnode = |run| tree.newest_of_vnode(run, b"d", 0, 0, |&number| (number != 3).then(|| newest(number))).hlc();
         assert_eq!([0, 1, 2, 3, 4].map(of_vnode), [7, 6, 6, 6, 0]);
         assert_eq!([0, 1, 2, 3, 4].map(|run| tree.newest_from(run, |&number| newest(number)).hlc()), [12, 12, 12, 12, 0]);
-        let put = Cell::value(Version::put(10, 0), b"");
+        let put = Record::value(Version::put(10, 0), b"");
         assert!(is_settled(&put, Version::put(9, 0)) && !is_settled(&put, Version::put(10, 0)));
-        let expire = Cell::expire(Version::put(20, 0), 5);
+        let expire = Record::expire(Version::put(20, 0), 5);
         assert!(!is_settled(&expire, Version::put(9, 0)), "a deadline alone does not say what the value is");
-        assert!(!is_settled(&crate::base::record::join(Cell::value(Version::put(8, 0), b""), expire), Version::put(9, 0)));
+        assert!(!is_settled(&ringkv_base::record::join(Record::value(Version::put(8, 0), b""), expire), Version::put(9, 0)));
     }
 
     #[test]
@@ -497,7 +497,7 @@ mod tests {
 
     #[test]
     fn a_run_finds_the_table_that_covers_a_place_also_where_their_beginnings_are_the_same() {
-        let mut prng = crate::base::prng::Prng::new(11);
+        let mut prng = ringkv_base::prng::Prng::new(11);
         let mut found = 0;
         for _ in 0..300 {
             let mut draw = |len_max: u64| -> Vec<u8> {

@@ -4,7 +4,7 @@
 
 use super::wal::{DurableHook, FullHook, Wal, WalStats};
 use super::{EngineError, Seq};
-use crate::io::signal::Signal;
+use ringkv_io::signal::Signal;
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 

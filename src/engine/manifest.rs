@@ -9,12 +9,12 @@ use super::format::manifest::{
     Bad, Edit, GROUP_BYTES_MAX, MergeRecord, Replay, TableId, TableRecord, VnodeRecord, group_blocks, header_block, put_edit, replay,
 };
 use super::{EngineError, is_disk_full};
-use crate::base::codec::Malformed;
-use crate::base::record::NamespaceId;
-use crate::io::buffer::Buf;
-use crate::io::op::OpenHow;
-use crate::io::{File, Io};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::record::NamespaceId;
+use ringkv_io::buffer::Buf;
+use ringkv_io::op::OpenHow;
+use ringkv_io::{File, Io};
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -592,8 +592,8 @@ impl Manifest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::base::record::Version;
+    use ringkv_base::prng::Prng;
+    use ringkv_base::record::Version;
 
     fn record(number: u64) -> TableRecord {
         TableRecord { id: TableId { shard: 0, number }, run: number, first: b"a".to_vec(), last: b"z".to_vec(), ..TableRecord::default() }

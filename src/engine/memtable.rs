@@ -14,12 +14,12 @@ use super::Seq;
 use super::chains::{ChainKey, Chains};
 use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token, put_cell};
 use super::place_index::{Addr, PlaceIndex};
-use crate::base::checksum::hash64_seeded;
-use crate::base::prefetch::{prefetch, prefetch_lines};
-use crate::base::record::{Body, Cell, NamespaceId, Token, Version, join, vnode_of};
-use crate::base::time::WallMs;
-use crate::io::pages::{HUGE_PAGE_BYTES, Pages};
-use crate::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::prefetch::{prefetch, prefetch_lines};
+use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, join, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
 use std::collections::BTreeSet;
 
 /// How a memtable is made.
@@ -162,7 +162,7 @@ impl Arena {
     }
 
     #[inline]
-    fn cell(&self, addr: Addr) -> Cell<'_> {
+    fn cell(&self, addr: Addr) -> Record<'_> {
         parse_cell(self.cell_bytes(addr)).expect("a cell that was encoded here")
     }
 
@@ -202,7 +202,7 @@ impl Arena {
 }
 
 /// A value that has no deadline.
-fn is_lasting(cell: &Cell<'_>) -> bool {
+fn is_lasting(cell: &Record<'_>) -> bool {
     !matches!(cell.body, Body::Silent | Body::Tombstone) && cell.expiry.deadline_ms == 0
 }
 
@@ -291,7 +291,7 @@ impl Memtable {
     /// or the same.
     ///
     /// Panics when addresses run out, some 64 GiB after the owner should have rotated it.
-    pub fn insert(&mut self, place: &[u8], cell: &Cell<'_>, seq: Seq) -> bool {
+    pub fn insert(&mut self, place: &[u8], cell: &Record<'_>, seq: Seq) -> bool {
         let tag = self.tag(place);
         self.cover(seq);
         let mut scratch = std::mem::take(&mut self.scratch);
@@ -308,7 +308,7 @@ impl Memtable {
         changed
     }
 
-    fn join_into(&mut self, addr: Addr, tag: Tag, place: &[u8], cell: &Cell<'_>, seq: Seq, scratch: &mut Vec<u8>) -> bool {
+    fn join_into(&mut self, addr: Addr, tag: Tag, place: &[u8], cell: &Record<'_>, seq: Seq, scratch: &mut Vec<u8>) -> bool {
         let old = self.arena.cell(addr);
         let joined = join(old, *cell);
         let seq = seq.max(self.arena.seq(addr));
@@ -341,7 +341,7 @@ impl Memtable {
         true
     }
 
-    fn push(&mut self, tag: Tag, seq: Seq, place: &[u8], (bytes, room): (&[u8], usize), cell: &Cell<'_>) {
+    fn push(&mut self, tag: Tag, seq: Seq, place: &[u8], (bytes, room): (&[u8], usize), cell: &Record<'_>) {
         let addr = self.arena.push(seq, place, bytes, room).expect("the owner rotates a memtable before addresses run out");
         self.chains.touch(self.chain_key(place), versions(cell), Some(addr));
         self.index.insert(tag.0, addr);
@@ -382,7 +382,7 @@ impl Memtable {
 
     /// The cell at a place and the newest log record that touched it.
     #[inline]
-    pub fn get(&self, place: &[u8]) -> Option<(Cell<'_>, Seq)> {
+    pub fn get(&self, place: &[u8]) -> Option<(Record<'_>, Seq)> {
         let addr = self.find(self.tag(place), place)?;
         Some((self.arena.cell(addr), self.arena.seq(addr)))
     }
@@ -598,22 +598,22 @@ impl Memtable {
 }
 
 /// The deadline that the index holds for a cell: 0 for none, and for what is dead already.
-fn indexed_deadline(cell: &Cell<'_>) -> WallMs {
+fn indexed_deadline(cell: &Record<'_>) -> WallMs {
     if cell.body == Body::Tombstone { 0 } else { cell.expiry.deadline_ms }
 }
 
 /// What an expired cell becomes: its remnant. A cell that only told a deadline stays, since the value that it hides lies elsewhere.
-pub fn expired_form(cell: Cell<'_>) -> Cell<'_> {
+pub fn expired_form(cell: Record<'_>) -> Record<'_> {
     if cell.body == Body::Silent { cell } else { cell.remnant() }
 }
 
 /// The oldest and the newest version of a cell's parts.
-fn versions(cell: &Cell<'_>) -> (Version, Version) {
+fn versions(cell: &Record<'_>) -> (Version, Version) {
     (oldest_part(cell), cell.newest())
 }
 
 /// The oldest version of any part that says something.
-pub fn oldest_part(cell: &Cell<'_>) -> Version {
+pub fn oldest_part(cell: &Record<'_>) -> Version {
     match (cell.version, cell.expiry.version) {
         (Version::ZERO, version) | (version, Version::ZERO) => version,
         (a, b) => a.min(b),
@@ -624,8 +624,8 @@ pub fn oldest_part(cell: &Cell<'_>) -> Version {
 mod tests {
     use super::super::format::put_place;
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::base::record::{Kind, token_of};
+    use ringkv_base::prng::Prng;
+    use ringkv_base::record::{Kind, token_of};
     use std::collections::BTreeMap;
 
     fn small() -> Memtable {
@@ -638,7 +638,7 @@ mod tests {
         out
     }
 
-    fn encoded(cell: &Cell<'_>) -> Vec<u8> {
+    fn encoded(cell: &Record<'_>) -> Vec<u8> {
         let mut out = Vec::new();
         put_cell(&mut out, cell);
         out
@@ -655,10 +655,10 @@ mod tests {
             prng.fill(&mut payload);
             let version = Version::put(prng.below(1000) + 1, 0);
             let cell = match prng.below(5) {
-                0 => Cell::tombstone(version),
-                1 => Cell::expire(version, prng.below(1000)),
-                2 => Cell::value(version, &payload).with_deadline(prng.below(1000)),
-                _ => Cell::value(version, &payload),
+                0 => Record::tombstone(version),
+                1 => Record::expire(version, prng.below(1000)),
+                2 => Record::value(version, &payload).with_deadline(prng.below(1000)),
+                _ => Record::value(version, &payload),
             };
             memtable.insert(&place, &cell, seq);
             let slot = model.entry(place.clone()).or_insert_with(|| (encoded(&cell), seq));
@@ -684,7 +684,7 @@ mod tests {
         let mut memtable = small();
         let mut places: Vec<_> = (0..500).map(|n| place(1, format!("key {n}").as_bytes())).collect();
         for (seq, place) in places.iter().enumerate() {
-            memtable.insert(place, &Cell::value(Version::put(seq as u64 + 1, 0), b"v"), seq as u64);
+            memtable.insert(place, &Record::value(Version::put(seq as u64 + 1, 0), b"v"), seq as u64);
         }
         places.sort();
         let of_vnode: Vec<_> = places.iter().filter(|place| vnode_of(place_namespace_token(place).1, 16) == 5).collect();
@@ -700,12 +700,12 @@ mod tests {
         let mut memtable = small();
         let payload = vec![7; 300];
         for n in 0..100u64 {
-            let cell = Cell::value(Version::put(n + 1, 0), &payload).with_deadline(1000 - n);
+            let cell = Record::value(Version::put(n + 1, 0), &payload).with_deadline(1000 - n);
             memtable.insert(&place(1, &n.to_be_bytes()), &cell, n);
         }
         // A later deadline and a removed one are not due.
-        memtable.insert(&place(1, &99u64.to_be_bytes()), &Cell::expire(Version::put(500, 0), 5000), 200);
-        memtable.insert(&place(1, &98u64.to_be_bytes()), &Cell::expire(Version::put(500, 0), 0), 201);
+        memtable.insert(&place(1, &99u64.to_be_bytes()), &Record::expire(Version::put(500, 0), 5000), 200);
+        memtable.insert(&place(1, &98u64.to_be_bytes()), &Record::expire(Version::put(500, 0), 0), 201);
         let due: Vec<_> = std::iter::from_fn(|| memtable.pop_expired(950, |_, _| true)).collect();
         assert_eq!(due.iter().map(|expired| expired.deadline_ms).collect::<Vec<_>>(), (903..=950).collect::<Vec<_>>());
         assert!(due.iter().all(|expired| expired.freed_bytes == 300));
@@ -718,7 +718,7 @@ mod tests {
     fn chunks_of_a_flushed_memtable_are_used_again_and_show_nothing_of_it() {
         let fill = |memtable: &mut Memtable, byte: u8| {
             let value = [byte; 50_000];
-            (0..100u64).for_each(|n| _ = memtable.insert(&place(1, &[byte, n as u8]), &Cell::value(Version::put(1, 0), &value), n));
+            (0..100u64).for_each(|n| _ = memtable.insert(&place(1, &[byte, n as u8]), &Record::value(Version::put(1, 0), &value), n));
         };
         let mut first = Memtable::new(MemtableConfig { vnodes: 16, hash_seed: 7, chunk_bytes: HUGE_PAGE_BYTES });
         let [mut second, mut active] = [first.successor(), first.successor()];
@@ -730,14 +730,14 @@ mod tests {
         assert_eq!((active.spare_chunks(), next.spare_chunks()), (0, 3), "those of one memtable");
         fill(&mut next, 3);
         assert_eq!((next.spare_chunks(), next.len()), (0, 100));
-        assert!(next.entries().all(|(_, cell, _)| cell == encoded(&Cell::value(Version::put(1, 0), &[3; 50_000]))));
+        assert!(next.entries().all(|(_, cell, _)| cell == encoded(&Record::value(Version::put(1, 0), &[3; 50_000]))));
     }
 
     #[test]
     fn what_lies_below_a_drop_is_void_and_what_lies_above_stays() {
         let mut memtable = small();
         for n in 0..200u64 {
-            memtable.insert(&place(1, &n.to_be_bytes()), &Cell::value(Version::put(1, 0), b"v").with_deadline(9), n);
+            memtable.insert(&place(1, &n.to_be_bytes()), &Record::value(Version::put(1, 0), b"v").with_deadline(9), n);
         }
         (0..16).for_each(|vnode| memtable.void_below(1, vnode, 150));
         assert_eq!(memtable.len(), 50);

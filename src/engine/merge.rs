@@ -17,9 +17,9 @@ use super::EngineError;
 use super::format::manifest::{Level, VnodeRecord};
 use super::format::{key_prefix_len, parse_cell, place_namespace_token, put_cell};
 use super::memtable::expired_form;
-use crate::base::codec::Malformed;
-use crate::base::record::{Body, Cell, Expiry, Kind, NamespaceId, Version, join, vnode_of};
-use crate::base::time::{HLC_COUNTER_BITS, WallMs};
+use ringkv_base::codec::Malformed;
+use ringkv_base::record::{Body, Expiry, Kind, NamespaceId, Record, Version, join, vnode_of};
+use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
 
 /// What a merge must know about the shard around it. Asked at the moment of each decision, not at the merge's start.
 pub trait World {
@@ -118,7 +118,13 @@ impl Judge {
     }
 
     /// The cell as it is kept, or None.
-    fn judge<'a>(&mut self, place: &[u8], cell: Cell<'a>, world: &impl World, tally: &mut Tally) -> Result<Option<Cell<'a>>, Malformed> {
+    fn judge<'a>(
+        &mut self,
+        place: &[u8],
+        cell: Record<'a>,
+        world: &impl World,
+        tally: &mut Tally,
+    ) -> Result<Option<Record<'a>>, Malformed> {
         let is_due = cell.is_expired(self.rules.expired_ms);
         let is_expired = is_due && !world.may_be_newer_elsewhere(place, self.key.vnode, cell.expiry.version);
         let kept = if is_expired { expired_form(cell) } else { cell };
@@ -141,7 +147,7 @@ impl Judge {
         Ok(Some(kept))
     }
 
-    fn is_dead_element(&self, cell: &Cell<'_>) -> bool {
+    fn is_dead_element(&self, cell: &Record<'_>) -> bool {
         let Some((bound, inclusive)) = self.key.dead else { return false };
         let version = cell.newest();
         version < bound || inclusive && version == bound
@@ -155,7 +161,7 @@ impl Judge {
 /// along; a replica that had forgotten the value could not take it, and others that had not would keep it. So what is left of it stays
 /// until the floor has also passed everything that could have been begun while the value was alive: `remnants` is an earlier floor, as of
 /// which deadline and versions had passed on every replica, so long ago that what was begun before is below today's floor.
-pub(super) fn may_forget(cell: &Cell<'_>, floor: Version, remnants: Version) -> bool {
+pub(super) fn may_forget(cell: &Record<'_>, floor: Version, remnants: Version) -> bool {
     let newest = cell.newest();
     let is_by_itself = cell.body == Body::Silent || cell.expiry == Expiry { version: cell.version, deadline_ms: 0 };
     let deadline_ms = cell.expiry.deadline_ms.min((1 << (64 - HLC_COUNTER_BITS)) - 1);
@@ -164,7 +170,7 @@ pub(super) fn may_forget(cell: &Cell<'_>, floor: Version, remnants: Version) -> 
 }
 
 /// Up to which version a head makes its elements dead.
-pub(super) fn elements_dead_below(head: &Cell<'_>, is_expired: bool) -> Option<(Version, bool)> {
+pub(super) fn elements_dead_below(head: &Record<'_>, is_expired: bool) -> Option<(Version, bool)> {
     match head.body {
         Body::Silent => None,
         // What the deadline hid is dead, up to the write that set the deadline.
@@ -341,8 +347,8 @@ mod tests {
     use super::super::format::{parse_place, put_place};
     use super::super::memtable::{Memtable, MemtableConfig, oldest_part};
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::base::record::token_of;
+    use ringkv_base::prng::Prng;
+    use ringkv_base::record::token_of;
     use std::collections::BTreeMap;
     use std::task::{Context, Poll, Waker};
 
@@ -423,7 +429,7 @@ mod tests {
         }
     }
 
-    fn encoded(cell: &Cell<'_>) -> Vec<u8> {
+    fn encoded(cell: &Record<'_>) -> Vec<u8> {
         let mut out = Vec::new();
         put_cell(&mut out, cell);
         out
@@ -459,7 +465,7 @@ mod tests {
             Memtable::new(MemtableConfig { vnodes: 16, hash_seed: 1, chunk_bytes: 4096 })
         }
 
-        fn put(&mut self, place: &[u8], cell: Cell<'_>) {
+        fn put(&mut self, place: &[u8], cell: Record<'_>) {
             // What the floor has passed is refused (G3).
             if cell.newest() <= self.record.floor {
                 return;
@@ -478,23 +484,23 @@ mod tests {
             let is_expired = self.model.get(&head).is_some_and(|cell| parse_cell(cell).unwrap().is_expired(self.now_ms));
             let deadline_ms = self.now_ms + prng.below(100);
             match prng.below(8) {
-                0 | 1 => self.put(&head, Cell::tombstone(version)),
+                0 | 1 => self.put(&head, Record::tombstone(version)),
                 // Who executes an EXPIRE refuses it for what has expired already; nothing revives that.
                 2 if is_expired => {}
-                2 => self.put(&head, Cell::expire(version, if prng.one_in(4) { 0 } else { deadline_ms })),
-                3 => self.put(&head, Cell::value(version, &payload).with_deadline(deadline_ms)),
+                2 => self.put(&head, Record::expire(version, if prng.one_in(4) { 0 } else { deadline_ms })),
+                3 => self.put(&head, Record::value(version, &payload).with_deadline(deadline_ms)),
                 4 | 5 => {
-                    let chunked = Cell { body: Body::Chunked { len: 32 }, ..Cell::value(version, b"") };
+                    let chunked = Record { body: Body::Chunked { len: 32 }, ..Record::value(version, b"") };
                     let prefix = head.len() - 1;
                     for number in 0..2u32 {
                         let mut place = head[..prefix].to_vec();
                         place.push(Kind::Chunk as u8);
                         place.extend_from_slice(&number.to_be_bytes());
-                        self.put(&place, Cell::value(version, &payload));
+                        self.put(&place, Record::value(version, &payload));
                     }
                     self.put(&head, if prng.one_in(2) { chunked.with_deadline(deadline_ms) } else { chunked });
                 }
-                _ => self.put(&head, Cell::value(version, &payload)),
+                _ => self.put(&head, Record::value(version, &payload)),
             }
         }
 
@@ -621,7 +627,7 @@ mod tests {
         assert!((0..40).any(|seed| run(seed, true).is_err()));
     }
 
-    fn merged(world: &Store, cells: &[(Vec<u8>, Cell<'_>)], expired_ms: WallMs) -> Vec<(Vec<u8>, Vec<u8>)> {
+    fn merged(world: &Store, cells: &[(Vec<u8>, Record<'_>)], expired_ms: WallMs) -> Vec<(Vec<u8>, Vec<u8>)> {
         let sources = cells.iter().map(|(place, cell)| VecSource { entries: vec![(place.clone(), encoded(cell))].into(), at: 0, seq: 9 });
         let sources = sources.collect();
         now(async {
@@ -641,16 +647,16 @@ mod tests {
     #[test]
     fn tombstones_and_remnants_stay_until_the_floor_has_passed_them() {
         let (mut world, place) = (Store::new(false), place_of(1, Kind::Head, b""));
-        let expired = Cell::value(Version::put(7, 0), b"payload").with_deadline(50);
+        let expired = Record::value(Version::put(7, 0), b"payload").with_deadline(50);
         assert_eq!(merged(&world, &[(place.clone(), expired)], 49), [(place.clone(), encoded(&expired))]);
         assert_eq!(merged(&world, &[(place.clone(), expired)], 50), [(place.clone(), encoded(&expired.remnant()))]);
         world.record.floor = Version::put(6, 9);
         assert_eq!(merged(&world, &[(place.clone(), expired)], 50).len(), 1);
         world.record.floor = Version::put(7, 0);
         assert_eq!(merged(&world, &[(place.clone(), expired)], 50).len(), 0);
-        assert_eq!(merged(&world, &[(place.clone(), Cell::expire(Version::put(7, 0), 90))], 50).len(), 0);
-        assert_eq!(merged(&world, &[(place.clone(), Cell::expire(Version::put(8, 0), 90))], 50).len(), 1);
-        world.memtable.insert(&place, &Cell::value(Version::put(3, 0), b"older"), 1);
+        assert_eq!(merged(&world, &[(place.clone(), Record::expire(Version::put(7, 0), 90))], 50).len(), 0);
+        assert_eq!(merged(&world, &[(place.clone(), Record::expire(Version::put(8, 0), 90))], 50).len(), 1);
+        world.memtable.insert(&place, &Record::value(Version::put(3, 0), b"older"), 1);
         assert_eq!(merged(&world, &[(place, expired)], 50).len(), 1, "something older lies in the memtable");
     }
 
@@ -660,12 +666,12 @@ mod tests {
         let at = |ms: u64| Version::put(ms << HLC_COUNTER_BITS, 3);
         (world.record.floor, world.remnants) = (at(90), Some(Version::ZERO));
         let left = |world: &Store, cell| merged(world, &[(place.clone(), cell)], 1000).len();
-        let expired = Cell::value(at(7), b"payload").with_deadline(50);
-        let deleted = Cell::tombstone(at(7));
-        let revived = Cell { expiry: Expiry { version: at(60), deadline_ms: 70 }, ..Cell::value(at(7), b"payload") };
-        let kept = Cell { expiry: Expiry { version: at(60), deadline_ms: 0 }, ..expired.remnant() };
+        let expired = Record::value(at(7), b"payload").with_deadline(50);
+        let deleted = Record::tombstone(at(7));
+        let revived = Record { expiry: Expiry { version: at(60), deadline_ms: 70 }, ..Record::value(at(7), b"payload") };
+        let kept = Record { expiry: Expiry { version: at(60), deadline_ms: 0 }, ..expired.remnant() };
         assert_eq!((left(&world, deleted), left(&world, expired)), (0, 1));
-        assert_eq!(left(&world, Cell::expire(at(60), 70)), 0, "a deadline alone is no value's");
+        assert_eq!(left(&world, Record::expire(at(60), 70)), 0, "a deadline alone is no value's");
         for (floor, lefts) in [(50, [1, 1, 1]), (51, [0, 1, 1]), (61, [0, 1, 0]), (71, [0, 0, 0])] {
             world.remnants = Some(Version::put(floor << HLC_COUNTER_BITS, 0));
             assert_eq!([expired, revived, kept].map(|cell| left(&world, cell)), lefts, "{floor}");
@@ -678,18 +684,18 @@ mod tests {
     fn a_head_takes_its_dead_elements_with_it() {
         let world = Store::new(false);
         let head = place_of(1, Kind::Head, b"");
-        let body = |floor| Body::Collection { of: crate::base::record::CollectionType::Set, floor: Version::put(floor, 0), context: b"" };
-        let collection = Cell { body: body(5), ..Cell::value(Version::put(9, 0), b"") };
+        let body = |floor| Body::Collection { of: ringkv_base::record::CollectionType::Set, floor: Version::put(floor, 0), context: b"" };
+        let collection = Record { body: body(5), ..Record::value(Version::put(9, 0), b"") };
         let (old, new) = (place_of(1, Kind::Field, b"a"), place_of(1, Kind::Field, b"b"));
         let cells = [
             (head.clone(), collection),
-            (old.clone(), Cell::value(Version::put(4, 0), b"")),
-            (new.clone(), Cell::value(Version::put(5, 0), b"")),
-            (place_of(2, Kind::Field, b"a"), Cell::value(Version::put(4, 0), b"")),
+            (old.clone(), Record::value(Version::put(4, 0), b"")),
+            (new.clone(), Record::value(Version::put(5, 0), b"")),
+            (place_of(2, Kind::Field, b"a"), Record::value(Version::put(4, 0), b"")),
         ];
         let out = merged(&world, &cells, 0);
         assert!(out.iter().all(|(place, _)| *place != old) && out.len() == 3);
-        let deleted = [&cells[1..], &[(head.clone(), Cell::tombstone(Version::put(9, 0)))]].concat();
+        let deleted = [&cells[1..], &[(head.clone(), Record::tombstone(Version::put(9, 0)))]].concat();
         assert_eq!(merged(&world, &deleted, 0).len(), 2, "the tombstone and the other key's member");
     }
 }

@@ -20,7 +20,7 @@ use super::tables::{KEEPS_NONE, Output, TablesConfig, Workshop, or_full};
 use super::vnode_set::VnodeSet;
 use super::wal_replay::WalReader;
 use super::{EngineError, Seq};
-use crate::io::Io;
+use ringkv_io::Io;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

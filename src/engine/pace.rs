@@ -9,7 +9,7 @@
 //! way, or while it goes fast enough. During a long merge into the last level, to which level 0 need not wait (`pick`), writes may take
 //! as much of level 1 as they will have merged into it by then.
 
-use crate::base::time::Mono;
+use ringkv_base::time::Mono;
 use std::cell::Cell;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::format::manifest::{Level, MergeRecord};
 use super::pace::{Behind, MERGES_OVER, Meter};
 use super::pick::{Policy, RunShape, TreeShape, choose};
-use crate::base::time::Mono;
+use ringkv_base::time::Mono;
 use std::time::Duration;
 
 const FLUSH: u64 = 64 << 20;

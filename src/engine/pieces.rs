@@ -14,10 +14,10 @@ use super::format::wal::{BlockHead, GroupHead, SegmentSeed, block_payload, parse
 use super::format::{parse_cell, parse_place};
 use super::table::read_range;
 use super::wal_plan::Seen;
-use crate::base::codec::Malformed;
-use crate::io::op::OpenHow;
-use crate::io::{File, Io};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_io::op::OpenHow;
+use ringkv_io::{File, Io};
 use std::collections::VecDeque;
 use std::path::Path;
 

@@ -5,9 +5,9 @@
 //! 1980): one bucket after another is split in two, a few an insertion, and what is needed for that stands in the bucket. So no insertion
 //! ever moves all. What finds no place in its bucket lies in a small table beside, and the bucket remembers that there is something.
 
-use crate::base::prefetch::prefetch;
-use crate::io::pages::{HUGE_PAGE_BYTES, Pages};
 use hashbrown::HashTable;
+use ringkv_base::prefetch::prefetch;
+use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
 
 /// What a lookup gives: an address in the memtable's arena.
 pub type Addr = u32;
@@ -214,7 +214,7 @@ impl PlaceIndex {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
     use std::collections::BTreeMap;
 
     /// Few bits, so that some tags have several addresses.

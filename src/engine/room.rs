@@ -7,11 +7,11 @@
 
 use super::store::{Core, SEALED_MAX};
 use super::{EngineError, is_disk_full};
-use crate::base::time::Mono;
-use crate::io::op::OpenHow;
-use crate::io::signal::{Signal, race};
-use crate::io::{File, Io};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::time::Mono;
+use ringkv_io::op::OpenHow;
+use ringkv_io::signal::{Signal, race};
+use ringkv_io::{File, Io};
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
 use std::path::Path;

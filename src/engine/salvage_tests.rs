@@ -14,13 +14,13 @@ use super::test_core::on;
 use super::verify_folder::verify_folder;
 use super::verify_folder_tests::{CORES, DATA, IDENTITY, VNODES, config, files, flip, folder};
 use super::wal_replay::WalReader;
-use crate::base::prng::Prng;
-use crate::base::record::{core_of, join, token_of, vnode_of};
-use crate::engine::format::wal::{Record, parse_record};
-use crate::io::Io;
-use crate::io::op::OpenHow;
-use crate::io::sim::{MachineId, World};
-use crate::limits::BLOCK_BYTES;
+use crate::format::wal::{LogRecord, parse_record};
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{core_of, join, token_of, vnode_of};
+use ringkv_io::Io;
+use ringkv_io::op::OpenHow;
+use ringkv_io::sim::{MachineId, World};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -47,7 +47,7 @@ async fn view(io: Io, data: &'static str) -> Result<View, EngineError> {
         }
         let mut reader = WalReader::open_to_read(&io, &dir, IDENTITY, state.released).await?;
         let mut take = |_: u64, record: &[u8]| {
-            if let Ok(Record::Batch(mut batch)) = parse_record(record) {
+            if let Ok(LogRecord::Batch(mut batch)) = parse_record(record) {
                 while let Ok(Some(cell)) = batch.next_cell() {
                     let mut bytes = Vec::new();
                     put_cell(&mut bytes, &cell.cell);

@@ -20,11 +20,11 @@ use super::store_marks::RemnantFloors;
 use super::tables::Tables;
 use super::wal::{CEILING_AHEAD, DurableHook, WalStats};
 use super::{EngineError, Planted, Seq};
-use crate::base::record::{Cell as Stored, NamespaceId, Version, vnode_of};
-use crate::base::time::{HybridClock, Mono, WallMs, hlc_ms};
-use crate::io::Io;
-use crate::io::signal::Signal;
-use crate::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
+use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
+use ringkv_base::record::{NamespaceId, Record, Version, vnode_of};
+use ringkv_base::time::{HybridClock, Mono, WallMs, hlc_ms};
+use ringkv_io::Io;
+use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -240,7 +240,7 @@ impl Core {
     }
 
     /// Joins a cell into the memtable. `group`: as `Log::last_group`, or 0 where no place is busy.
-    fn put_into(&self, mems: &mut Mems, place: &[u8], cell: &Stored<'_>, (seq, group): (Seq, Seq)) {
+    fn put_into(&self, mems: &mut Mems, place: &[u8], cell: &Record<'_>, (seq, group): (Seq, Seq)) {
         let entries = mems.active.len();
         mems.active.insert(place, cell, seq);
         // Where the memtable had something, the cache has nothing.
@@ -259,7 +259,7 @@ impl Core {
     }
 
     /// The same for a record that others have written.
-    pub(super) fn put_into_memory(&self, place: &[u8], cell: &Stored<'_>, seq: Seq) {
+    pub(super) fn put_into_memory(&self, place: &[u8], cell: &Record<'_>, seq: Seq) {
         self.put_into(&mut self.mems.borrow_mut(), place, cell, (seq, 0));
     }
 

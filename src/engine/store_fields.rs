@@ -7,13 +7,13 @@ use super::store::Core;
 use super::store_repair::{ListMax, TokenRange};
 use super::store_scan::{Source, Walk};
 use super::{Batch, Engine, EngineError, KeyRef, Seq};
-use crate::base::record::{Body, Cell, Kind, NAMESPACE_SYSTEM, NamespaceId, Token, vnode_of};
+use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, vnode_of};
 
 /// Bytes of places that one page of keys looks at.
 const PAGE_BYTES: usize = 32 * 1024;
 
 /// Is told the key, element, cell and log sequence of each field that is stored.
-pub type FieldHook = Box<dyn Fn(KeyRef<'_>, &[u8], &Cell<'_>, Seq)>;
+pub type FieldHook = Box<dyn Fn(KeyRef<'_>, &[u8], &Record<'_>, Seq)>;
 
 /// Changes whenever a node drops what it has of a vnode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Engine {
     ///
     /// # Errors
     /// `Corrupt` naming file and offset; of the disk.
-    pub async fn read_fields(&self, key: KeyRef<'_>, mut show: impl FnMut(&[u8], &Cell<'_>)) -> Result<Seq, EngineError> {
+    pub async fn read_fields(&self, key: KeyRef<'_>, mut show: impl FnMut(&[u8], &Record<'_>)) -> Result<Seq, EngineError> {
         let (core, vnode, mut from) = (&self.core, self.vnode_of(key), Vec::new());
         put_key_prefix(&mut from, key.namespace, key.token, key.key);
         let to = behind_key(&from).expect("a key's prefix is one");

@@ -1,16 +1,16 @@
 //! An engine whose records somebody else keeps (`log::Journal`): opening it, and bringing it records that others have written.
 
 use super::batch::Batch;
-use super::format::wal::{Record, VoidRecord, parse_record};
+use super::format::wal::{LogRecord, VoidRecord, parse_record};
 use super::log::{Journal, Kept, Log};
 use super::manifest::{self, Manifest, State};
 use super::recover::NodeStore;
 use super::store::{Engine, EngineConfig};
 use super::store_open::{Replayed, assemble, ceiling, open_tables};
 use super::{EngineError, Seq, room};
-use crate::base::codec::Malformed;
-use crate::base::time::hlc_ms;
-use crate::io::Io;
+use ringkv_base::codec::Malformed;
+use ringkv_base::time::hlc_ms;
+use ringkv_io::Io;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ impl Engine {
             core.seal_with(Some(void));
             return Ok(());
         }
-        if let Record::Batch(mut cells) = parse_record(record).map_err(damaged)? {
+        if let LogRecord::Batch(mut cells) = parse_record(record).map_err(damaged)? {
             while let Some(cell) = cells.next_cell().map_err(damaged)? {
                 core.clock.borrow_mut().observe(cell.cell.newest().hlc());
                 core.put_into_memory(cell.place, &cell.cell, seq);

@@ -6,8 +6,8 @@ use super::format::{parse_cell, place_namespace_token};
 use super::levels::is_settled;
 use super::store::{Core, Engine};
 use super::tables::{Entry, FLUSHED_TOGETHER, Tables};
-use crate::base::record::{NamespaceId, vnode_of};
-use crate::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::record::{NamespaceId, vnode_of};
 use std::ops::Range;
 
 impl Engine {
@@ -53,7 +53,7 @@ mod tests {
     use super::super::store::EngineConfig;
     use super::super::test_core::{on, open_alone};
     use super::*;
-    use crate::io::sim::{Faults, World};
+    use ringkv_io::sim::{Faults, World};
 
     #[test]
     fn what_was_flushed_is_in_one_cache_and_what_nobody_reads_in_none() {

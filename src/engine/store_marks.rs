@@ -11,9 +11,9 @@ use super::EngineError;
 use super::format::manifest::{Edit, VnodeRecord};
 use super::merge::may_forget;
 use super::store::{Core, Engine};
-use crate::base::record::{Body, Cell, NamespaceId, Version};
-use crate::base::time::{WallMs, hlc_ms};
-use crate::limits::PARTITION_NAMESPACES;
+use ringkv_base::limits::PARTITION_NAMESPACES;
+use ringkv_base::record::{Body, NamespaceId, Record, Version};
+use ringkv_base::time::{WallMs, hlc_ms};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -97,7 +97,7 @@ impl Engine {
 
     /// Whether a merge may drop what is held at a place, or has just decided to while the table still shows it: nothing that comes in may
     /// be judged by it, nor build on it.
-    pub fn may_forget(&self, namespace: NamespaceId, vnode: u32, held: &Cell<'_>) -> bool {
+    pub fn may_forget(&self, namespace: NamespaceId, vnode: u32, held: &Record<'_>) -> bool {
         if !self.core.has_floors.get() {
             return false;
         }
@@ -171,7 +171,7 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::time::HLC_COUNTER_BITS;
+    use ringkv_base::time::HLC_COUNTER_BITS;
 
     #[test]
     fn what_expired_values_left_follows_the_floor_at_a_distance() {

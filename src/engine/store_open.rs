@@ -5,7 +5,7 @@ use super::busy::Busy;
 use super::cache::Cache;
 use super::cell_cache::CellCache;
 use super::format::manifest::Edit;
-use super::format::wal::{Record, VnodesRecord, parse_record};
+use super::format::wal::{LogRecord, VnodesRecord, parse_record};
 use super::log::Log;
 use super::manifest::{self, Manifest, State};
 use super::memtable::Memtable;
@@ -18,11 +18,11 @@ use super::tables::{Tables, TablesConfig};
 use super::wal::{Wal, WalConfig, WalReport};
 use super::wal_replay::WalReader;
 use super::{EngineError, Planted, Seq};
-use crate::base::record::{NamespaceId, Version};
-use crate::base::time::{HybridClock, hlc_ms};
-use crate::io::signal::Signal;
-use crate::io::{Class, Io};
-use crate::limits::PARTITION_NAMESPACES;
+use ringkv_base::limits::PARTITION_NAMESPACES;
+use ringkv_base::record::{NamespaceId, Version};
+use ringkv_base::time::{HybridClock, hlc_ms};
+use ringkv_io::signal::Signal;
+use ringkv_io::{Class, Io};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -59,15 +59,15 @@ impl Replayed {
     pub(super) fn take(&mut self, seq: Seq, record: &[u8]) -> Result<(), EngineError> {
         let damaged = |what| EngineError::corrupt("a record of the log", seq, what);
         match parse_record(record).map_err(damaged)? {
-            Record::Batch(mut batch) => {
+            LogRecord::Batch(mut batch) => {
                 while let Some(cell) = batch.next_cell().map_err(damaged)? {
                     self.newest = self.newest.max(cell.cell.newest());
                     self.active.insert(cell.place, &cell.cell, seq);
                     self.namespaces.insert(super::format::place_namespace_token(cell.place).0);
                 }
             }
-            Record::Vnodes(record) => self.vnodes.push(record),
-            Record::Ceiling(hlc) => {
+            LogRecord::Vnodes(record) => self.vnodes.push(record),
+            LogRecord::Ceiling(hlc) => {
                 self.newest = self.newest.max(Version::put(hlc, 0));
                 self.active.cover(seq);
             }

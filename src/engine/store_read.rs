@@ -10,12 +10,12 @@ use super::store::{Core, Engine, NeedsDisk, add};
 use super::table::{Peeked, Table};
 use super::tables::Tables;
 use super::{EngineError, Planted, Seq};
-use crate::base::checksum::hash64_seeded;
-use crate::base::codec::Malformed;
-use crate::base::record::{Body, Cell, Kind, NamespaceId, Version, join, vnode_of};
-use crate::base::time::WallMs;
-use crate::limits::CHUNK_BYTES;
-use std::cell::Cell as Flag;
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::record::{Body, Kind, NamespaceId, Record, Version, join, vnode_of};
+use ringkv_base::time::WallMs;
+use std::cell::Cell;
 use std::rc::Rc;
 
 /// How often a large string is begun anew that is overwritten while it is read.
@@ -38,7 +38,7 @@ pub struct ReadCell {
 
 impl ReadCell {
     /// The cell; `None` where nothing was ever stored, or nothing is left of it.
-    pub fn cell(&self) -> Option<Cell<'_>> {
+    pub fn cell(&self) -> Option<Record<'_>> {
         self.cell.as_ref().map(CellBuf::cell)
     }
 }
@@ -53,10 +53,10 @@ pub struct Whole {
 
 impl Whole {
     /// The cell, a large string in one piece.
-    pub fn cell(&self) -> Option<Cell<'_>> {
+    pub fn cell(&self) -> Option<Record<'_>> {
         let cell = self.head.cell()?;
         Some(match &self.chunks {
-            Some(bytes) => Cell { body: Body::Bytes(bytes), ..cell },
+            Some(bytes) => Record { body: Body::Bytes(bytes), ..cell },
             None => cell,
         })
     }
@@ -91,13 +91,13 @@ fn join_bufs(a: Option<CellBuf>, b: CellBuf) -> CellBuf {
     copied(&joined)
 }
 
-fn copied(cell: &Cell<'_>) -> CellBuf {
+fn copied(cell: &Record<'_>) -> CellBuf {
     let mut bytes = Vec::new();
     put_cell(&mut bytes, cell);
     CellBuf::copied(&bytes).expect("a cell that was encoded here")
 }
 
-fn join_some<'a>(a: Option<Cell<'a>>, b: Option<Cell<'a>>) -> Option<Cell<'a>> {
+fn join_some<'a>(a: Option<Record<'a>>, b: Option<Record<'a>>) -> Option<Record<'a>> {
     match (a, b) {
         (Some(a), Some(b)) => Some(join(a, b)),
         (a, b) => a.or(b),
@@ -107,7 +107,7 @@ fn join_some<'a>(a: Option<Cell<'a>>, b: Option<Cell<'a>>) -> Option<Cell<'a>> {
 impl Core {
     /// What the memtables hold of a place, handed to `f`, with the newest log record that put it there. Where that is not durable yet and
     /// `durable` is given, the last durable cell takes its place, if it is known: then `durable` is set.
-    pub(super) fn in_memory<R>(&self, place: &[u8], durable: Option<&Flag<bool>>, f: impl FnOnce(Option<Cell<'_>>, Seq) -> R) -> R {
+    pub(super) fn in_memory<R>(&self, place: &[u8], durable: Option<&Cell<bool>>, f: impl FnOnce(Option<Record<'_>>, Seq) -> R) -> R {
         let mems = self.mems.borrow();
         let (mut found, mut seq) = mems.active.get(place).map_or((None, 0), |(cell, seq)| (Some(cell), seq));
         let older;
@@ -139,12 +139,12 @@ impl Core {
     fn peek_place<R>(
         &self,
         place: &[u8],
-        durable: Option<&Flag<bool>>,
-        f: impl FnOnce(Option<&Cell<'_>>, Seq) -> R,
+        durable: Option<&Cell<bool>>,
+        f: impl FnOnce(Option<&Record<'_>>, Seq) -> R,
     ) -> Result<R, NeedsDisk> {
         // Handed on to whichever place knows the answer; only one does.
         let mut f = Some(f);
-        let mut answer = |cell: Option<&Cell<'_>>, seq| f.take().expect("called once")(cell, seq);
+        let mut answer = |cell: Option<&Record<'_>>, seq| f.take().expect("called once")(cell, seq);
         if let Some(given) = self.cells.with(place, |cell| answer(Some(cell), 0)) {
             return Ok(given);
         }
@@ -160,7 +160,7 @@ impl Core {
     }
 
     /// What tables say of a place, as far as memory knows, joined over `above`.
-    fn peek_tables(&self, place: &[u8], above: Option<Cell<'_>>) -> Result<Option<CellBuf>, NeedsDisk> {
+    fn peek_tables(&self, place: &[u8], above: Option<Record<'_>>) -> Result<Option<CellBuf>, NeedsDisk> {
         let tree = self.tables.tree();
         if tree.runs.is_empty() || above.is_some_and(|cell| is_settled(&cell, tree.newest_from(0, Tables::newest_of))) {
             return Ok(None);
@@ -257,7 +257,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Nothing in this run or an older one can change what was found.
-    fn is_settled(&self, run: usize, found: &Cell<'_>) -> bool {
+    fn is_settled(&self, run: usize, found: &Record<'_>) -> bool {
         is_settled(found, self.tree.newest_from(run, Tables::newest_of)) || {
             let newest = |table: &Table| Tables::newest_in(table, self.namespace, self.vnode);
             is_settled(found, self.tree.newest_of_vnode(run, self.place, self.vnode, self.drop_seq, newest))
@@ -338,7 +338,7 @@ impl Engine {
     ///
     /// # Errors
     /// A block must be read first: `read`.
-    pub fn peek<R>(&self, key: KeyRef<'_>, f: impl FnOnce(Option<&Cell<'_>>, Seq) -> R) -> Result<R, NeedsDisk> {
+    pub fn peek<R>(&self, key: KeyRef<'_>, f: impl FnOnce(Option<&Record<'_>>, Seq) -> R) -> Result<R, NeedsDisk> {
         self.peek_as(key, None, f)
     }
 
@@ -350,8 +350,8 @@ impl Engine {
     pub fn peek_as<R>(
         &self,
         key: KeyRef<'_>,
-        durable: Option<&Flag<bool>>,
-        f: impl FnOnce(Option<&Cell<'_>>, Seq) -> R,
+        durable: Option<&Cell<bool>>,
+        f: impl FnOnce(Option<&Record<'_>>, Seq) -> R,
     ) -> Result<R, NeedsDisk> {
         let core = &self.core;
         add(&core.counters.peeks, 1);
@@ -364,7 +364,7 @@ impl Engine {
     }
 
     /// Looks at a cell and the log record that put it there, as far as memory knows. What is only on disk is not looked for.
-    pub fn held<R>(&self, key: KeyRef<'_>, kind: Kind, element: &[u8], look: impl Fn(&Cell<'_>, Seq) -> R) -> Option<R> {
+    pub fn held<R>(&self, key: KeyRef<'_>, kind: Kind, element: &[u8], look: impl Fn(&Record<'_>, Seq) -> R) -> Option<R> {
         let core = &self.core;
         let mut place = core.scratch.take();
         place.clear();
@@ -431,7 +431,7 @@ impl Engine {
         let mut missing = Version::ZERO;
         for _ in 0..ATTEMPTS_MAX {
             let head = self.read(key).await?;
-            let Some(Cell { version, body: Body::Chunked { len }, .. }) = head.cell() else { return Ok(Whole { head, chunks: None }) };
+            let Some(Record { version, body: Body::Chunked { len }, .. }) = head.cell() else { return Ok(Whole { head, chunks: None }) };
             if let Some(bytes) = self.read_chunks(key, version, len as usize).await? {
                 return Ok(Whole { head, chunks: Some(bytes) });
             }
@@ -451,11 +451,11 @@ impl Engine {
 
     /// The chunks of one write; `None` if another one has come over them.
     async fn read_chunks(&self, key: KeyRef<'_>, version: Version, len: usize) -> Result<Option<Vec<u8>>, EngineError> {
-        let mut bytes = Vec::with_capacity(len.min(crate::limits::VALUE_BYTES_MAX));
+        let mut bytes = Vec::with_capacity(len.min(ringkv_base::limits::VALUE_BYTES_MAX));
         for number in 0..len.div_ceil(CHUNK_BYTES) as u32 {
             let chunk = self.read_element(key, Kind::Chunk, &number.to_be_bytes()).await?;
             match chunk.cell() {
-                Some(Cell { version: of, body: Body::Bytes(part), .. }) if of == version => bytes.extend_from_slice(part),
+                Some(Record { version: of, body: Body::Bytes(part), .. }) if of == version => bytes.extend_from_slice(part),
                 _ => return Ok(None),
             }
         }

@@ -13,10 +13,10 @@ use super::store::{Core, Engine};
 use super::store_read::ReadCell;
 use super::store_scan::{Source, Walk};
 use super::{EngineError, Seq};
-use crate::base::codec::Malformed;
-use crate::base::record::{Body, Cell, Kind, NamespaceId, Token, Version, token_of, vnode_of};
-use crate::base::time::WallMs;
-use crate::limits::{CHUNK_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token, Version, token_of, vnode_of};
+use ringkv_base::time::WallMs;
 use std::convert::identity;
 
 /// What a cell costs of a list beside its place: about what its versions take.
@@ -38,7 +38,7 @@ pub struct ListedCell {
     pub place: Vec<u8>,
     pub kind: Kind,
     /// Versions, deadline, and which body it has; without payload.
-    pub cell: Cell<'static>,
+    pub cell: Record<'static>,
 }
 
 /// How long a list may be.
@@ -79,7 +79,7 @@ pub struct FoundCell {
 }
 
 impl FoundCell {
-    pub fn cell(&self) -> Cell<'_> {
+    pub fn cell(&self) -> Record<'_> {
         parse_cell(&self.bytes).expect("encoded here")
     }
 }
@@ -88,7 +88,7 @@ impl FoundCell {
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn check_copy<'a>(place: &[u8], cell: &'a [u8]) -> Result<Cell<'a>, Malformed> {
+pub fn check_copy<'a>(place: &[u8], cell: &'a [u8]) -> Result<Record<'a>, Malformed> {
     let parsed = parse_place(place)?;
     let key = unescape(parsed.escaped_key);
     if parsed.kind == Kind::Chunk || parsed.kind == Kind::Head && !parsed.element.is_empty() {
@@ -129,7 +129,7 @@ impl TokenRange {
 }
 
 /// What is compared of a cell.
-fn without_payload(cell: &Cell<'_>) -> Cell<'static> {
+fn without_payload(cell: &Record<'_>) -> Record<'static> {
     let body = match cell.body {
         Body::Silent => Body::Silent,
         Body::Bytes(_) => Body::Bytes(b""),
@@ -137,7 +137,7 @@ fn without_payload(cell: &Cell<'_>) -> Cell<'static> {
         Body::Collection { of, floor, .. } => Body::Collection { of, floor, context: b"" },
         Body::Tombstone => Body::Tombstone,
     };
-    Cell { version: cell.version, body, expiry: cell.expiry }
+    Record { version: cell.version, body, expiry: cell.expiry }
 }
 
 fn kind_of(place: &[u8]) -> Result<Kind, EngineError> {
@@ -197,7 +197,7 @@ struct Key {
 }
 
 impl Key {
-    fn set_head(&mut self, head: Option<Cell<'_>>, now_ms: WallMs) {
+    fn set_head(&mut self, head: Option<Record<'_>>, now_ms: WallMs) {
         // As a merge does, which may have dropped them here and not at the other replica.
         self.dead = head.and_then(|head| {
             let is_expired = head.is_expired(now_ms);
@@ -205,7 +205,7 @@ impl Key {
         });
     }
 
-    fn is_dead(&self, cell: &Cell<'_>) -> bool {
+    fn is_dead(&self, cell: &Record<'_>) -> bool {
         self.dead.is_some_and(|(bound, inclusive)| cell.newest() < bound || inclusive && cell.newest() == bound)
     }
 }
@@ -265,7 +265,7 @@ impl Engine {
     }
 
     /// Makes the place's key the current one. A head that lies before the list's start is read. Gives the log sequence that decided.
-    async fn enter(&self, key: &mut Key, place: &[u8], kind: Kind, cell: &Cell<'_>, now_ms: WallMs) -> Result<Seq, EngineError> {
+    async fn enter(&self, key: &mut Key, place: &[u8], kind: Kind, cell: &Record<'_>, now_ms: WallMs) -> Result<Seq, EngineError> {
         let len = key_prefix_len(place).map_err(|what| EngineError::corrupt("a table", 0, what))?;
         let is_same = key.prefix == place[..len];
         if !is_same {
@@ -299,7 +299,7 @@ impl Engine {
     /// As `read`.
     pub async fn large_at(&self, place: &[u8]) -> Result<Option<usize>, EngineError> {
         match self.read_at(place).await?.cell() {
-            Some(Cell { body: Body::Chunked { len }, .. }) => Ok(Some(len as usize)),
+            Some(Record { body: Body::Chunked { len }, .. }) => Ok(Some(len as usize)),
             _ => Ok(None),
         }
     }
@@ -318,7 +318,7 @@ impl Engine {
                 self.core.io.yield_now().await;
             }
             let read = self.read_at(place).await?;
-            if matches!(read.cell(), Some(Cell { body: Body::Chunked { .. }, .. })) {
+            if matches!(read.cell(), Some(Record { body: Body::Chunked { .. }, .. })) {
                 if looked_at > 0 {
                     break;
                 }
@@ -368,7 +368,7 @@ impl Engine {
     ///
     /// # Errors
     /// As `write_admitted`. Panics if there are none.
-    pub fn store_copies(&self, copies: &[(&[u8], Cell<'_>)]) -> Result<Seq, EngineError> {
+    pub fn store_copies(&self, copies: &[(&[u8], Record<'_>)]) -> Result<Seq, EngineError> {
         let mut batch = Batch::new(true);
         for (place, cell) in copies {
             batch.push_copy(place, cell);

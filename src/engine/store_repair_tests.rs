@@ -9,11 +9,11 @@ use super::store_marks::VnodeMarks;
 use super::store_repair::{CellList, ListMax, TokenRange, check_copy};
 use super::test_core::on;
 use super::{EngineError, Seq};
-use crate::base::prng::Prng;
-use crate::base::record::{Body, Cell, CollectionType, Expiry, Kind, Version, join, token_of, vnode_of};
-use crate::base::time::WallMs;
-use crate::io::sim::{CrashSite, Faults, World};
-use crate::io::{Class, Io};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{Body, CollectionType, Expiry, Kind, Record, Version, join, token_of, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_io::sim::{CrashSite, Faults, World};
+use ringkv_io::{Class, Io};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -45,7 +45,7 @@ fn key_ref(key: &[u8]) -> KeyRef<'_> {
     KeyRef { namespace: 1, token: token_of(key), key }
 }
 
-async fn write(engine: &Engine, io: &Io, place: &[u8], cell: &Cell<'_>) -> Seq {
+async fn write(engine: &Engine, io: &Io, place: &[u8], cell: &Record<'_>) -> Seq {
     let mut batch = Batch::new(false);
     batch.push_at(place, cell);
     loop {
@@ -63,22 +63,22 @@ fn any_cell(prng: &mut Prng, version: Version, now_ms: WallMs) -> (Vec<u8>, Vec<
     let expiry = Expiry { version, deadline_ms };
     let value = vec![prng.below(256) as u8; prng.below(400) as usize];
     let element = [prng.below(4) as u8];
-    let of = |body| Cell { version, body, expiry };
+    let of = |body| Record { version, body, expiry };
     let set = Body::Collection { of: CollectionType::Set, floor: version, context: b"c" };
     let (kind, element, cell): (_, &[u8], _) = match prng.below(8) {
         0 | 1 => (Kind::Head, b"", of(Body::Bytes(&value))),
-        2 => (Kind::Head, b"", Cell::tombstone(version)),
-        3 => (Kind::Head, b"", Cell::expire(version, now_ms + 1 + prng.below(2000))),
+        2 => (Kind::Head, b"", Record::tombstone(version)),
+        3 => (Kind::Head, b"", Record::expire(version, now_ms + 1 + prng.below(2000))),
         4 => (Kind::Head, b"", of(set)),
-        5 | 6 => (Kind::Field, &element, Cell::value(version, &value)),
-        _ => (Kind::Field, &element, Cell::tombstone(version)),
+        5 | 6 => (Kind::Field, &element, Record::value(version, &value)),
+        _ => (Kind::Field, &element, Record::tombstone(version)),
     };
     let mut bytes = Vec::new();
     put_cell(&mut bytes, &cell);
     (key_ref(&key).place(kind, element), bytes)
 }
 
-async fn list_all(engine: &Engine, range: TokenRange, bytes_max: usize, now_ms: WallMs) -> Vec<(Vec<u8>, Cell<'static>)> {
+async fn list_all(engine: &Engine, range: TokenRange, bytes_max: usize, now_ms: WallMs) -> Vec<(Vec<u8>, Record<'static>)> {
     let (mut all, mut after) = (Vec::new(), None::<Vec<u8>>);
     loop {
         let max = ListMax { bytes: bytes_max, found: bytes_max.min(700), ends_with_found: all.len() % 2 == 1 };
@@ -98,7 +98,7 @@ async fn list_all(engine: &Engine, range: TokenRange, bytes_max: usize, now_ms: 
 }
 
 /// Value version and whether it is a tombstone (unless for its deadline), and the expiry part.
-fn facts(cell: &Cell<'_>, now_ms: WallMs) -> (Version, bool, Expiry) {
+fn facts(cell: &Record<'_>, now_ms: WallMs) -> (Version, bool, Expiry) {
     (cell.version, cell.body == Body::Tombstone && !cell.is_expired(now_ms), cell.expiry)
 }
 
@@ -127,7 +127,7 @@ impl Model {
 
     /// What a list of a range must show, for each place: facts and whether a merge may have dropped it.
     fn listed(&self, range: TokenRange, now_ms: WallMs) -> BTreeMap<Vec<u8>, (Version, bool, Expiry)> {
-        let (mut head, mut found) = (None::<(Vec<u8>, Cell<'_>)>, BTreeMap::new());
+        let (mut head, mut found) = (None::<(Vec<u8>, Record<'_>)>, BTreeMap::new());
         for (place, cell) in &self.0 {
             let (token, cell) = (place_namespace_token(place).1, parse_cell(cell).unwrap());
             let prefix = &place[..super::format::key_prefix_len(place).unwrap()];
@@ -259,7 +259,7 @@ fn a_large_string_is_read_and_stored_in_one_piece_and_one_that_lacks_chunks_keep
         let mut batch = Batch::new(true);
         batch.put_value(key_ref(b"large\0\0"), &value, version, 0);
         batch.put_value(key_ref(b"small"), b"v", version, 0);
-        let broken = Cell { body: Body::Chunked { len: 70_000 }, ..Cell::value(version, b"") };
+        let broken = Record { body: Body::Chunked { len: 70_000 }, ..Record::value(version, b"") };
         batch.push(key_ref(b"broken"), Kind::Head, b"", &broken);
         batch.push(key_ref(b"dead"), Kind::Head, b"", &broken.with_deadline(1));
         ours.wait_durable(ours.write(&batch).unwrap()).await.unwrap();
@@ -288,25 +288,25 @@ fn a_large_string_is_read_and_stored_in_one_piece_and_one_that_lacks_chunks_keep
 #[test]
 fn a_copy_that_no_node_wrote_is_seen() {
     let place = |key: &[u8], kind, element: &[u8]| key_ref(key).place(kind, element);
-    let encoded = |cell: &Cell<'_>| {
+    let encoded = |cell: &Record<'_>| {
         let mut out = Vec::new();
         put_cell(&mut out, cell);
         out
     };
-    let put = encoded(&Cell::value(Version::put(5, 0), b"v"));
+    let put = encoded(&Record::value(Version::put(5, 0), b"v"));
     assert!(check_copy(&place(b"k\0y", Kind::Field, b"f"), &put).is_ok());
-    assert!(check_copy(&place(b"k", Kind::Head, b""), &encoded(&Cell::expire(Version::put(5, 0), 9))).is_ok());
+    assert!(check_copy(&place(b"k", Kind::Head, b""), &encoded(&Record::expire(Version::put(5, 0), 9))).is_ok());
     let mut wrong = place(b"key", Kind::Head, b"");
     wrong[6] ^= 1;
     let chunk = place(b"key", Kind::Chunk, &[0; 4]);
-    let chunked = Cell { body: Body::Chunked { len: 70_000 }, ..Cell::value(Version::put(5, 0), b"") };
+    let chunked = Record { body: Body::Chunked { len: 70_000 }, ..Record::value(Version::put(5, 0), b"") };
     assert!(check_copy(&place(b"k", Kind::Head, b""), &encoded(&chunked)).is_err());
     for place in [wrong, chunk, place(b"key", Kind::Head, b"e"), b"short".to_vec(), place(&[7; 40_000], Kind::Head, b"")] {
         assert!(check_copy(&place, &put).is_err());
     }
     let place = place(b"key", Kind::Head, b"");
-    let nothing = encoded(&Cell::expire(Version::ZERO, 0));
-    let no_version = encoded(&Cell::value(Version::ZERO, b"v"));
+    let nothing = encoded(&Record::expire(Version::ZERO, 0));
+    let no_version = encoded(&Record::value(Version::ZERO, b"v"));
     for cell in [nothing, no_version, Vec::new(), b"\xFF".to_vec()] {
         assert!(check_copy(&place, &cell).is_err());
     }
@@ -327,11 +327,11 @@ fn each_part_of_a_write_is_held_against_the_floor() {
         let mut outcomes = Vec::new();
         let old_rmw = Version::rmw(old, 1, 1);
         for cell in [
-            Cell { expiry, ..Cell::value(old, b"back from the dead") },
-            Cell { expiry: Expiry { version: old, deadline_ms: 7 }, ..Cell::value(new, b"v") },
-            Cell::expire(new, 1 << 50),
-            Cell { expiry: Expiry::default(), ..Cell::value(new, b"v") },
-            Cell { expiry, ..Cell::value(old_rmw, b"v") },
+            Record { expiry, ..Record::value(old, b"back from the dead") },
+            Record { expiry: Expiry { version: old, deadline_ms: 7 }, ..Record::value(new, b"v") },
+            Record::expire(new, 1 << 50),
+            Record { expiry: Expiry::default(), ..Record::value(new, b"v") },
+            Record { expiry, ..Record::value(old_rmw, b"v") },
         ] {
             let mut batch = Batch::new(true);
             batch.push_at(&place, &cell);
@@ -341,7 +341,7 @@ fn each_part_of_a_write_is_held_against_the_floor() {
         }
         assert_eq!(outcomes, [false, false, true, true, false]);
         // Who knows what is held has judged parts one by one (`cluster::forget`): a value may complete what it left, an RMW what it read.
-        for cell in [Cell { expiry, ..Cell::value(old, b"with what it left") }, Cell { expiry, ..Cell::value(old_rmw, b"v") }] {
+        for cell in [Record { expiry, ..Record::value(old, b"with what it left") }, Record { expiry, ..Record::value(old_rmw, b"v") }] {
             engine.store_copies(&[(&place[..], cell)]).unwrap();
         }
     });
@@ -386,7 +386,7 @@ fn marks_only_rise_and_outlive_crashes_however_they_are_raised_at_once() {
 }
 
 /// Raises a mark of one of two vnodes in a task of its own, and notes it when it is said to be durable.
-fn raise(io: &Io, engine: &Engine, told: &Rc<RefCell<BTreeMap<u32, VnodeMarks>>>, prng: &mut Prng) -> crate::io::Task<()> {
+fn raise(io: &Io, engine: &Engine, told: &Rc<RefCell<BTreeMap<u32, VnodeMarks>>>, prng: &mut Prng) -> ringkv_io::Task<()> {
     let (vnode, version, is_fence) = (prng.below(2) as u32, Version::put(1 + prng.below(1000), 0), prng.one_in(2));
     let (engine, told) = (engine.clone(), told.clone());
     io.spawn(Class::Foreground, async move {

@@ -5,10 +5,10 @@ use super::format::{PLACE_HEADER_BYTES, behind_key, parse_cell, parse_place, pla
 use super::store::{Core, Engine};
 use super::table_iter::TableIter;
 use super::{EngineError, Seq};
-use crate::base::record::{Body, Cell, CollectionType, Kind, NamespaceId, Token, Version, join, token_of};
-use crate::base::time::WallMs;
-use crate::io::signal::all;
-use crate::limits::SCAN_ENTRIES_MAX;
+use ringkv_base::limits::SCAN_ENTRIES_MAX;
+use ringkv_base::record::{Body, CollectionType, Kind, NamespaceId, Record, Token, Version, join, token_of};
+use ringkv_base::time::WallMs;
+use ringkv_io::signal::all;
 
 /// A page ends when its values take so much.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -279,7 +279,7 @@ impl Engine {
         from: Token,
         limit: usize,
         now_ms: WallMs,
-        take: impl Fn(Head, &Cell<'_>) -> T,
+        take: impl Fn(Head, &Record<'_>) -> T,
     ) -> Result<(Vec<T>, Option<Token>), EngineError> {
         let core = &self.core;
         let keys_max = limit * KEYS_PER_ENTRY;
@@ -320,7 +320,7 @@ impl Engine {
         &self,
         namespace: NamespaceId,
         key: &[u8],
-        cell: &Cell<'_>,
+        cell: &Record<'_>,
         now_ms: WallMs,
     ) -> Result<Option<ScanEntry>, EngineError> {
         if !cell.is_live(now_ms) {

@@ -6,12 +6,12 @@ use super::recover::{NodeConfig, NodeStore};
 use super::store::{Engine, EngineConfig};
 use super::test_core::{lives_with_failing_syncs, on};
 use super::{EngineError, Planted, Seq};
-use crate::base::prng::{Prng, seeds};
-use crate::base::record::{Cell, Kind, Version, token_of, vnode_of};
-use crate::base::time::WallMs;
-use crate::io::Io;
-use crate::io::sim::{CrashSite, Faults, World};
-use crate::limits::CHUNK_BYTES;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::prng::{Prng, seeds};
+use ringkv_base::record::{Kind, Record, Version, token_of, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_io::Io;
+use ringkv_io::sim::{CrashSite, Faults, World};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -298,7 +298,7 @@ impl Model {
         let mut batch = Batch::new(!prng.one_in(3));
         let mut write = Write { version, value: None, deadline_ms: 0, acknowledged: false };
         if prng.one_in(4) {
-            batch.push(key_ref(&key), Kind::Head, b"", &Cell::tombstone(version));
+            batch.push(key_ref(&key), Kind::Head, b"", &Record::tombstone(version));
         } else {
             let len = if prng.one_in(40) { CHUNK_BYTES as u64 + prng.below(100_000) } else { prng.below(1500) };
             let mut value = vec![0; len as usize];
@@ -559,7 +559,7 @@ fn a_full_disk_refuses_writes_takes_deletes_and_recovers_without_a_restart() {
         assert!(full && engine.stopped().is_none());
         assert_eq!(engine.read_value(key_ref(b"key 7"), io.wall_ms()).await?.map(|v| v.bytes), Some(vec![1; 1000]));
         let mut delete = Batch::new(true);
-        delete.push(key_ref(b"key 7"), Kind::Head, b"", &Cell::tombstone(engine.stamp(io.wall_ms())));
+        delete.push(key_ref(b"key 7"), Kind::Head, b"", &Record::tombstone(engine.stamp(io.wall_ms())));
         engine.wait_durable(engine.write(&delete)?).await?;
         assert_eq!(engine.read_value(key_ref(b"key 7"), io.wall_ms()).await?, None);
         inside.set_capacity(machine, u64::MAX / 2);
@@ -588,7 +588,7 @@ fn fill_and_delete(faults: Faults) -> (u64, Duration) {
             let version = engine.stamp(io.wall_ms());
             match value {
                 Some(value) => batch.put_value(key_ref(&key), value, version, 0),
-                None => batch.push(key_ref(&key), Kind::Head, b"", &Cell::tombstone(version)),
+                None => batch.push(key_ref(&key), Kind::Head, b"", &Record::tombstone(version)),
             }
             loop {
                 match engine.write(&batch) {

@@ -6,7 +6,7 @@ use super::format::manifest::{Edit, VnodeRecord};
 use super::manifest::State;
 use super::store::Engine;
 use super::{EngineError, Seq};
-use crate::base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
+use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Engine {
@@ -134,9 +134,9 @@ mod tests {
     use super::super::store::EngineConfig;
     use super::super::test_core::{on, open_alone};
     use super::*;
-    use crate::base::record::{token_of, vnode_of};
-    use crate::io::Io;
-    use crate::io::sim::{Faults, World};
+    use ringkv_base::record::{token_of, vnode_of};
+    use ringkv_io::Io;
+    use ringkv_io::sim::{Faults, World};
 
     async fn open(io: &Io) -> Engine {
         open_alone(io, EngineConfig::new(0, 1 << 20, 7)).await

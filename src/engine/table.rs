@@ -13,12 +13,12 @@ use super::format::table::{Bad, FOOTER_BYTES, Footer, HEADER_BYTES, Header, Prop
 use super::format::table_index::{BlockRef, TableIndex};
 use super::table_front::{Front, Hold};
 use super::table_writer::TableInfo;
-use crate::base::codec::Malformed;
-use crate::base::record::{Body, NamespaceId, Version};
-use crate::io::buffer::Buf;
-use crate::io::op::OpenHow;
-use crate::io::{File, Io};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::record::{Body, NamespaceId, Version};
+use ringkv_io::buffer::Buf;
+use ringkv_io::op::OpenHow;
+use ringkv_io::{File, Io};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::path::Path;

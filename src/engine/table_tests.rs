@@ -11,13 +11,13 @@ use super::format::{key_prefix_len, parse_cell, parse_place, put_cell, put_key_p
 use super::table::{Peeked, Table, TableStats};
 use super::table_writer::{TableInfo, TableOptions, TableWriter, is_volatile};
 use super::verify::{verify_table, verify_table_from};
-use crate::base::checksum::hash64;
-use crate::base::prng::Prng;
-use crate::base::record::{Body, Cell, CollectionType, Expiry, Kind, Version, token_of, vnode_of};
-use crate::io::Io;
-use crate::io::op::OpenHow;
-use crate::io::sim::{Faults, World};
-use crate::limits::{BLOCK_BYTES, CHUNK_BYTES, KEY_BYTES_MAX};
+use ringkv_base::checksum::hash64;
+use ringkv_base::limits::{BLOCK_BYTES, CHUNK_BYTES, KEY_BYTES_MAX};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{Body, CollectionType, Expiry, Kind, Record, Version, token_of, vnode_of};
+use ringkv_io::Io;
+use ringkv_io::op::OpenHow;
+use ringkv_io::sim::{Faults, World};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::Path;
@@ -64,7 +64,7 @@ fn hash_of(place: &[u8]) -> u64 {
     prefix_hash(&place[..key_prefix_len(place).unwrap()])
 }
 
-fn encoded(cell: &Cell<'_>) -> Vec<u8> {
+fn encoded(cell: &Record<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     put_cell(&mut out, cell);
     out
@@ -78,7 +78,7 @@ fn any_cell(prng: &mut Prng, bytes_max: u64) -> Vec<u8> {
     let body = match prng.below(12) {
         0 | 1 => Body::Tombstone,
         2 => Body::Collection { of: CollectionType::Hash, floor, context: &value },
-        3 => return encoded(&Cell::expire(version, prng.below(5000))),
+        3 => return encoded(&Record::expire(version, prng.below(5000))),
         _ => Body::Bytes(&value),
     };
     let expiry = match prng.below(4) {
@@ -87,7 +87,7 @@ fn any_cell(prng: &mut Prng, bytes_max: u64) -> Vec<u8> {
         2 => Expiry::default(),
         _ => Expiry { version, deadline_ms: 0 },
     };
-    encoded(&Cell { version, body, expiry })
+    encoded(&Record { version, body, expiry })
 }
 
 /// Keys with several elements each, some empty, some with zeros, in two namespaces.
@@ -109,14 +109,14 @@ fn any_model(prng: &mut Prng, keys: u64, bytes_max: u64) -> Model {
 
 fn check_info(info: &TableInfo, model: &Model) {
     let cells: Vec<_> = model.values().map(|cell| parse_cell(cell).unwrap()).collect();
-    let count = |is: &dyn Fn(&Cell<'_>) -> bool| cells.iter().filter(|cell| is(cell)).count() as u64;
+    let count = |is: &dyn Fn(&Record<'_>) -> bool| cells.iter().filter(|cell| is(cell)).count() as u64;
     assert_eq!(info.counts.entries, model.len() as u64);
     assert_eq!(info.counts.tombstones, count(&|cell| cell.body == Body::Tombstone));
     assert_eq!(info.counts.volatile, count(&is_volatile));
     assert_eq!(info.counts.raw_bytes, model.iter().map(|(place, cell)| (place.len() + cell.len()) as u64).sum::<u64>());
     assert_eq!(Some(&info.first), model.keys().next());
     assert_eq!(Some(&info.last), model.keys().last());
-    assert_eq!(info.versions.1, cells.iter().map(Cell::newest).max().unwrap());
+    assert_eq!(info.versions.1, cells.iter().map(Record::newest).max().unwrap());
 }
 
 async fn collect(table: &Rc<Table>, from: &[u8], to: Option<&[u8]>) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -199,12 +199,12 @@ fn a_reader_of_keys_sees_all_of_them_and_reads_little_of_large_strings() {
             let (key, version) = (format!("large {number}").into_bytes(), Version::put(5, 0));
             // Of some only a part is left.
             let chunks = 1 + number % 20;
-            let head = Cell { body: Body::Chunked { len: 20 * CHUNK_BYTES as u32 }, ..Cell::value(version, b"") };
+            let head = Record { body: Body::Chunked { len: 20 * CHUNK_BYTES as u32 }, ..Record::value(version, b"") };
             model.insert(place(1, &key, Kind::Head, b""), encoded(&head));
             for chunk in 0..chunks {
                 let mut bytes = vec![0; if chunk % 7 == 6 { 100 } else { CHUNK_BYTES }];
                 prng.fill(&mut bytes);
-                model.insert(place(1, &key, Kind::Chunk, &chunk.to_be_bytes()), encoded(&Cell::value(version, &bytes)));
+                model.insert(place(1, &key, Kind::Chunk, &chunk.to_be_bytes()), encoded(&Record::value(version, &bytes)));
             }
         }
         write(&io, options(), &model).await;
@@ -283,7 +283,7 @@ fn text_model(keys: u64) -> Model {
             prng.fill(&mut value);
         }
         let key = format!("{:016x}", prng.next_u64());
-        let cell = encoded(&Cell::value(Version::put(1 << 56 | n, 2), &value));
+        let cell = encoded(&Record::value(Version::put(1 << 56 | n, 2), &value));
         model.insert(place(1 + n as u32 % 3, key.as_bytes(), Kind::Head, &[]), cell);
     }
     model
@@ -383,7 +383,7 @@ fn kib_model(keys: u64) -> Model {
         prng.fill(&mut value[..16]);
         model.insert(
             place(1, key.as_bytes(), Kind::Head, &[]),
-            encoded(&Cell::value(Version::put(1 << 56 | prng.below(1 << 40), 2), &value)),
+            encoded(&Record::value(Version::put(1 << 56 | prng.below(1 << 40), 2), &value)),
         );
     }
     model
@@ -437,7 +437,7 @@ fn lookups_of_one_block_share_a_read_and_a_dropped_one_harms_nobody() {
         let mut dropped = Box::pin(get());
         let once = std::future::poll_fn(|context| std::task::Poll::Ready(dropped.as_mut().poll(context).is_pending()));
         assert!(once.await);
-        let waiting: Vec<_> = (0..20).map(|_| io.spawn(crate::io::Class::Foreground, get())).collect();
+        let waiting: Vec<_> = (0..20).map(|_| io.spawn(ringkv_io::Class::Foreground, get())).collect();
         io.yield_now().await;
         drop(dropped);
         for task in waiting {
@@ -467,7 +467,7 @@ fn of_a_string_that_its_caller_keeps_no_block_is_cached_unless_others_wait_for_i
             let (table, cache, place) = (table.clone(), cache.clone(), place.clone());
             async move { table.get_kept(&place, &cache, longest).await.unwrap().unwrap().bytes().to_vec() }
         };
-        let waiting: Vec<_> = (0..20).map(|_| io.spawn(crate::io::Class::Foreground, get())).collect();
+        let waiting: Vec<_> = (0..20).map(|_| io.spawn(ringkv_io::Class::Foreground, get())).collect();
         for task in waiting {
             assert_eq!(task.await, *cell);
         }
@@ -488,7 +488,7 @@ fn the_largest_keys_and_chunks_fit_and_an_empty_table_is_a_table() {
             prng.fill(&mut key);
             let mut value = vec![0; if n % 3 == 0 { CHUNK_BYTES } else { 100 }];
             prng.fill(&mut value);
-            let cell = Cell::value(Version::put(5, 0), &value).with_deadline(u64::from(n) + 1);
+            let cell = Record::value(Version::put(5, 0), &value).with_deadline(u64::from(n) + 1);
             model.insert(place(1, &key, Kind::Chunk, &n.to_be_bytes()), encoded(&cell));
         }
         let info = write(&io, options(), &model).await;
@@ -646,12 +646,12 @@ fn the_bytes_of_a_table_are_frozen() {
         for n in 0..100u64 {
             let key = format!("key:{n:03}");
             let version = Version::put(0x0001_8BCF_E568_0000 + n, 1);
-            let mut cell = Cell::value(version, b"value");
+            let mut cell = Record::value(version, b"value");
             if n % 7 == 0 {
                 cell = cell.with_deadline(1_700_000_000_000 + n % 3);
             }
             if n % 11 == 0 {
-                cell = Cell::tombstone(version);
+                cell = Record::tombstone(version);
             }
             model.insert(place(1, key.as_bytes(), Kind::Head, &[]), encoded(&cell));
         }

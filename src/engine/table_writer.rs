@@ -13,13 +13,13 @@ use super::format::table::{
 use super::format::table_index::{IndexBuilder, separator};
 use super::format::{key_prefix_len, parse_cell, place_namespace_token};
 use super::table::breathe;
-use crate::base::codec::Malformed;
-use crate::base::record::{Body, Cell, NamespaceId, Version, vnode_of};
-use crate::base::time::WallMs;
-use crate::io::buffer::Buf;
-use crate::io::op::OpenHow;
-use crate::io::{File, Io};
-use crate::limits::{BLOCK_BYTES, VNODES_DEFAULT};
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::{BLOCK_BYTES, VNODES_DEFAULT};
+use ringkv_base::record::{Body, NamespaceId, Record, Version, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_io::buffer::Buf;
+use ringkv_io::op::OpenHow;
+use ringkv_io::{File, Io};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
@@ -75,13 +75,13 @@ pub struct TableInfo {
 }
 
 /// The oldest and newest version of any part that says something; None where nothing does.
-pub fn cell_versions(cell: &Cell<'_>) -> Option<(Version, Version)> {
+pub fn cell_versions(cell: &Record<'_>) -> Option<(Version, Version)> {
     let (low, high) = (cell.version.min(cell.expiry.version), cell.newest());
     (high != Version::ZERO).then_some((if low == Version::ZERO { high } else { low }, high))
 }
 
 /// Belongs into the list of cells that will expire.
-pub fn is_volatile(cell: &Cell<'_>) -> bool {
+pub fn is_volatile(cell: &Record<'_>) -> bool {
     cell.expiry.deadline_ms != 0 && cell.body != Body::Tombstone
 }
 
@@ -362,7 +362,7 @@ impl TableWriter {
         self.sink.push(&self.scratch).await
     }
 
-    fn count(&mut self, place: &[u8], cell: &Cell<'_>, raw_bytes: u64) {
+    fn count(&mut self, place: &[u8], cell: &Record<'_>, raw_bytes: u64) {
         let counts = &mut self.properties.counts;
         counts.entries += 1;
         counts.raw_bytes += raw_bytes;

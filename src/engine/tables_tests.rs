@@ -13,14 +13,14 @@ use super::pick::Policy;
 use super::table::{Table, TableStats};
 use super::tables::{Memory, Tables, TablesConfig, prefix_of};
 use super::test_core::on;
-use crate::base::prng::{Prng, seeds};
-use crate::base::record::{Body, Cell, Kind, NamespaceId, Version, join, token_of, vnode_of};
-use crate::base::time::WallMs;
-use crate::io::driver::{Backend, Driver};
-use crate::io::executor::Executor;
-use crate::io::sim::{CrashSite, Faults, World};
-use crate::io::wakers::Wakers;
-use crate::io::{Class, Io};
+use ringkv_base::prng::{Prng, seeds};
+use ringkv_base::record::{Body, Kind, NamespaceId, Record, Version, join, token_of, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_io::driver::{Backend, Driver};
+use ringkv_io::executor::Executor;
+use ringkv_io::sim::{CrashSite, Faults, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -78,7 +78,7 @@ impl Memory for Shard {
     fn expired(&self, _: &[u8]) {}
 }
 
-fn encoded(cell: &Cell<'_>) -> Vec<u8> {
+fn encoded(cell: &Record<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     put_cell(&mut out, cell);
     out
@@ -198,11 +198,11 @@ fn write(shard: &Shard, outside: &mut Outside, prng: &mut Prng, floor: Version) 
     let payload = vec![prng.below(256) as u8; prng.below(700) as usize];
     let deadline_ms = now_ms + prng.below(400);
     let cell = match prng.below(8) {
-        0 => Cell::tombstone(version),
+        0 => Record::tombstone(version),
         1 if old.as_ref().is_some_and(|cell| parse_cell(cell).unwrap().is_expired(now_ms)) => return,
-        1 => Cell::expire(version, deadline_ms),
-        2 | 3 => Cell::value(version, &payload).with_deadline(deadline_ms),
-        _ => Cell::value(version, &payload),
+        1 => Record::expire(version, deadline_ms),
+        2 | 3 => Record::value(version, &payload).with_deadline(deadline_ms),
+        _ => Record::value(version, &payload),
     };
     if cell.newest() <= floor {
         return;
@@ -338,7 +338,7 @@ async fn fill(shard: &Rc<Shard>, keys: std::ops::Range<u64>, cell: impl Fn(u64) 
     for key in keys {
         let (clock, deadline_ms) = cell(key);
         let payload = [key as u8; 400];
-        let cell = Cell::value(Version::put(clock, 0), &payload).with_deadline(deadline_ms);
+        let cell = Record::value(Version::put(clock, 0), &payload).with_deadline(deadline_ms);
         shard.active.borrow_mut().insert(&place_of(key), &cell, clock);
         if shard.active.borrow().live_bytes() > 400 << 10 {
             shard.flush(clock).await?;
@@ -391,12 +391,12 @@ fn each_expiry_is_counted_once_in_memory_or_on_disk_and_soon_after_its_deadline(
         // A third gets a later deadline or none, without a read.
         for key in (0..3000).step_by(3) {
             let deadline_ms = if key % 2 == 0 { 0 } else { start_ms + 6000 };
-            shard.active.borrow_mut().insert(&place_of(key), &Cell::expire(Version::put(10_000, 0), deadline_ms), 10_000);
+            shard.active.borrow_mut().insert(&place_of(key), &Record::expire(Version::put(10_000, 0), deadline_ms), 10_000);
         }
         shard.flush(10_000).await?;
         // And some live in memory.
         for key in 3000..3500u64 {
-            let cell = Cell::value(Version::put(20_000, 0), b"v").with_deadline(start_ms + key);
+            let cell = Record::value(Version::put(20_000, 0), b"v").with_deadline(start_ms + key);
             shard.active.borrow_mut().insert(&place_of(key), &cell, 20_000);
         }
         for round in 0..80 {
@@ -504,7 +504,7 @@ fn a_fill_in_random_order_writes_tables_at_most_four_times_and_never_takes_much_
         for key in 0..24_000u64 {
             let payload = [key as u8; 1024];
             let place = place_of(key);
-            shard.active.borrow_mut().insert(&place, &Cell::value(Version::put(key + 1, 0), &payload), key);
+            shard.active.borrow_mut().insert(&place, &Record::value(Version::put(key + 1, 0), &payload), key);
             live += (place.len() - 15 + payload.len()) as u64;
             if shard.active.borrow().live_bytes() < 380 << 10 {
                 continue;

@@ -3,9 +3,9 @@
 use super::EngineError;
 use super::recover::{NodeConfig, NodeStore};
 use super::store::{Engine, EngineConfig};
-use crate::io::sim::{Faults, MachineId, World};
-use crate::io::wakers::Wakers;
-use crate::io::{Class, Io};
+use ringkv_io::sim::{Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io};
 use std::cell::RefCell;
 use std::future::Future;
 use std::path::Path;

@@ -10,10 +10,10 @@ use super::format::{key_prefix_len, parse_cell, parse_place};
 use super::table::{Table, TableStats};
 use super::table_iter::TableIter;
 use super::table_writer::{TableInfo, cell_versions, is_volatile};
-use crate::base::checksum::hash64_seeded;
-use crate::base::codec::Malformed;
-use crate::base::record::{Body, Version, vnode_of};
-use crate::io::Io;
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::Malformed;
+use ringkv_base::record::{Body, Version, vnode_of};
+use ringkv_io::Io;
 use std::path::Path;
 use std::rc::Rc;
 

@@ -10,7 +10,7 @@ use super::format::Identity;
 use super::format::layout::{BadLayout, Layout, parse_layout};
 use super::format::manifest::TableId;
 use super::format::table::Header;
-use super::format::wal::{Record, parse_record};
+use super::format::wal::{LogRecord, parse_record};
 use super::manifest::{self, CURRENT, FileBytes, State, read_file};
 use super::recover::{LAYOUT, TABLES, shard_name};
 use super::room::RESERVE;
@@ -18,10 +18,10 @@ use super::tables::cache_id;
 use super::verify::verify_table_from;
 use super::wal_replay::WalReader;
 use super::wal_segments::segment_number;
-use crate::base::codec::Malformed;
-use crate::io::Io;
-use crate::io::op::Entry;
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_io::Io;
+use ringkv_io::op::Entry;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -359,7 +359,7 @@ fn file_name(path: &Path) -> String {
 }
 
 fn check_record(record: &[u8]) -> Result<(), Malformed> {
-    if let Record::Batch(mut batch) = parse_record(record)? {
+    if let LogRecord::Batch(mut batch) = parse_record(record)? {
         while batch.next_cell()?.is_some() {}
     }
     Ok(())

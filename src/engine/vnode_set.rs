@@ -3,7 +3,7 @@
 //! A bitmap from the first vnode on, rounded down to a whole byte. On disk: that first vnode, a length, the bytes, all vnodes of the
 //! cluster at most.
 
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 
 /// The longest bitmap that is read: 65,536 vnodes.
 const BYTES_MAX: usize = 65_536 / 8;
@@ -78,7 +78,7 @@ impl VnodeSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
     use std::collections::BTreeSet;
 
     #[test]

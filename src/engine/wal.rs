@@ -16,10 +16,10 @@ use super::format::wal::{
 use super::wal_replay::{Replay, WalReader};
 use super::wal_segments::{Ring, Segment, prepare};
 use super::{EngineError, Planted, Seq, is_disk_full};
-use crate::base::time::Mono;
-use crate::io::signal::{Signal, race};
-use crate::io::{Class, Io};
-use crate::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
+use ringkv_base::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
+use ringkv_base::time::Mono;
+use ringkv_io::signal::{Signal, race};
+use ringkv_io::{Class, Io};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,7 @@ const FULL_PART: f64 = 0.9;
 const SEGMENTS_AHEAD: usize = 1;
 /// The clock ceiling lies this far above what was last stamped, in hybrid clock units (100 ms): an announced
 /// write waits for a group only where none was written so long, and a restart waits at most so long until the wall clock is there.
-pub const CEILING_AHEAD: u64 = 100 << crate::base::time::HLC_COUNTER_BITS;
+pub const CEILING_AHEAD: u64 = 100 << ringkv_base::time::HLC_COUNTER_BITS;
 
 /// How a log is kept.
 #[derive(Clone, Debug)]

@@ -7,11 +7,11 @@ use super::format::wal::{
 use super::wal_plan::{Plan, PlannedGroup, Seen, SegmentScan};
 use super::wal_segments::{Segment, segment_number};
 use super::{EngineError, Planted};
-use crate::base::codec::Malformed;
-use crate::io::buffer::Buf;
-use crate::io::op::OpenHow;
-use crate::io::{File, Io};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_io::buffer::Buf;
+use ringkv_io::op::OpenHow;
+use ringkv_io::{File, Io};
 use std::path::Path;
 
 /// Bytes of one read.

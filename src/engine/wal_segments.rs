@@ -5,9 +5,9 @@
 
 use super::format::Identity;
 use super::format::wal::{SegmentSeed, put_segment_header};
-use crate::io::op::OpenHow;
-use crate::io::{File, Io};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_io::op::OpenHow;
+use ringkv_io::{File, Io};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 

@@ -26,8 +26,8 @@ impl BoundListener {
     }
 
     /// Closes the port when it is dropped.
-    pub fn door(&self) -> std::io::Result<Door> {
-        Door::of(&self.0)
+    pub fn listener_guard(&self) -> std::io::Result<ListenerGuard> {
+        ListenerGuard::of(&self.0)
     }
 
     /// Hands the socket to an executor's own type of listener.
@@ -40,15 +40,15 @@ impl BoundListener {
 /// A hold on a listening socket that another owns. Dropping it refuses all who come, at once: where io_uring waits for connections, the
 /// kernel lets go of the socket some time after its ring is gone, and listens until then.
 #[derive(Debug)]
-pub struct Door(OwnedFd);
+pub struct ListenerGuard(OwnedFd);
 
-impl Door {
-    pub(super) fn of(listener: &TcpListener) -> std::io::Result<Door> {
-        listener.try_clone().map(|listener| Door(listener.into()))
+impl ListenerGuard {
+    pub(super) fn of(listener: &TcpListener) -> std::io::Result<ListenerGuard> {
+        listener.try_clone().map(|listener| ListenerGuard(listener.into()))
     }
 }
 
-impl Drop for Door {
+impl Drop for ListenerGuard {
     fn drop(&mut self) {
         super::sys::shutdown_socket(&self.0);
     }

@@ -2,7 +2,7 @@
 
 use super::buffer_ring::BufferRing;
 use super::pool::{Blocks, Pool};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::limits::BLOCK_BYTES;
 use std::rc::Rc;
 
 /// A buffer whose address and length are multiples of `BLOCK_BYTES`. One of a pool goes back to it when dropped.

@@ -4,7 +4,7 @@ use super::buffer::{Buf, Chunk};
 use super::op::OpenHow;
 use super::signal::Signal;
 use super::{Class, Io, OnSent, Socket};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::limits::BLOCK_BYTES;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io::ErrorKind;
@@ -51,7 +51,7 @@ pub(super) const SCENARIOS: &[(&str, Scenario)] = &[
 ];
 
 fn pattern(bytes: usize, seed: u64) -> Vec<u8> {
-    let mut prng = crate::base::prng::Prng::new(seed);
+    let mut prng = ringkv_base::prng::Prng::new(seed);
     let mut content = vec![0; bytes];
     prng.fill(&mut content);
     content

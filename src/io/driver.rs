@@ -11,7 +11,7 @@ use super::sim::SimDriver;
 use super::uring::{UringConfig, UringDriver, UringError};
 use super::wakers::Wakers;
 use super::{host, sys};
-use crate::base::time::{Mono, WallMs};
+use ringkv_base::time::{Mono, WallMs};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ impl Driver {
     /// A driver for core `core`, on the thread that will use it. Also what this host takes away, a line each with what it costs and what
     /// mends it.
     pub fn open(backend: Backend, core: usize, wakers: &Wakers) -> Result<(Driver, Vec<String>), DriverError> {
-        crate::base::stopwatch::install(super::sys::mono);
+        ringkv_base::stopwatch::install(super::sys::mono);
         match backend {
             Backend::Uring => match open_ring(&UringConfig::default(), core, wakers) {
                 Ok(driver) => Ok(Driver::of_ring(driver)),

@@ -466,7 +466,7 @@ fn a_host_without_io_uring_is_named_and_gets_epoll_unless_io_uring_is_forced() {
 
 #[test]
 fn the_disk_buffers_are_registered_where_there_is_room() {
-    use crate::limits::POOL_SLAB_BYTES;
+    use ringkv_base::limits::POOL_SLAB_BYTES;
     assert!(slabs_fit(2, 4 * POOL_SLAB_BYTES as u64) && slabs_fit(256, u64::MAX));
     assert!(!slabs_fit(2, 4 * POOL_SLAB_BYTES as u64 - 1) && !slabs_fit(1, 0));
     let driver = UringDriver::new(small(), 0, &Wakers::new(1)).unwrap();

@@ -174,7 +174,7 @@ impl Drop for FilePool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::host::mono;
+    use crate::host::mono;
 
     /// Many more calls than may be handed over: all end, each once, and no more than the bound are ever away.
     #[test]

@@ -6,7 +6,7 @@
 use super::buffer::Buf;
 use super::op::{Entry, OpenHow};
 use super::sys::{self, checked};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::limits::BLOCK_BYTES;
 use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};

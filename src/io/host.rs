@@ -3,7 +3,7 @@
 
 use super::cgroup::GroupLimits;
 use super::sys::{checked, random_seed};
-use crate::tls::pem::PemFile;
+use ringkv_tls::pem::PemFile;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -266,12 +266,12 @@ pub fn give_memory_back() {
 }
 
 /// Wall time in ms since 1970, for threads without an `Io`.
-pub fn wall_ms() -> crate::base::time::WallMs {
+pub fn wall_ms() -> ringkv_base::time::WallMs {
     super::sys::wall_ms()
 }
 
 /// Monotonic time on the clock of every core, for threads without an `Io`.
-pub fn mono() -> crate::base::time::Mono {
+pub fn mono() -> ringkv_base::time::Mono {
     super::sys::mono()
 }
 
@@ -288,7 +288,7 @@ pub fn sleep(pause: Duration) {
 /// A whole small file as text, which may be UTF-16.
 pub fn read_to_string(path: &Path) -> io::Result<String> {
     let bytes = std::fs::read(path)?;
-    match crate::base::credential::utf16(&bytes) {
+    match ringkv_base::credential::utf16(&bytes) {
         Some(text) => Ok(text),
         None => String::from_utf8(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8 or UTF-16")),
     }

@@ -5,7 +5,7 @@
 //! other threads talk on the streams, which may block: until a deadline, and no longer.
 
 use super::SocketAddr;
-use super::admin::Door;
+use super::admin::ListenerGuard;
 use super::sys;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -51,8 +51,8 @@ impl Pair {
     }
 
     /// Closes the port for streams when it is dropped.
-    pub fn door(&self) -> io::Result<Door> {
-        Door::of(&self.listener)
+    pub fn listener_guard(&self) -> io::Result<ListenerGuard> {
+        ListenerGuard::of(&self.listener)
     }
 
     /// Hands both over to an executor's own types.

@@ -6,7 +6,7 @@
 //!
 //! All of this memory was written once, with zeros or by an earlier operation: it is stale at worst, never uninitialized.
 
-use crate::limits::{BLOCK_BYTES, POOL_BUFFER_BYTES_MAX, POOL_IDLE_BYTES_MAX, POOL_SLAB_BYTES};
+use ringkv_base::limits::{BLOCK_BYTES, POOL_BUFFER_BYTES_MAX, POOL_IDLE_BYTES_MAX, POOL_SLAB_BYTES};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::{Cell, RefCell};
 use std::ptr::NonNull;

@@ -1,7 +1,7 @@
 //! Thin faces of the system calls that are made outside the ring: none of them waits for a disk or a peer, but `epoll_wait`.
 
 use super::SocketAddr;
-use crate::base::time::{Mono, WallMs};
+use ringkv_base::time::{Mono, WallMs};
 use std::ffi::CString;
 use std::io;
 use std::mem::MaybeUninit;

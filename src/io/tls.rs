@@ -4,8 +4,8 @@
 //! The certificates are one set for the whole process, which every thread and port uses. Simulated nodes have none.
 
 use super::{Chunk, Io, IpAddr, Socket, SocketAddr};
-use crate::tls::node::Credentials;
-use crate::tls::session::Session;
+use ringkv_tls::node::Credentials;
+use ringkv_tls::session::Session;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -13,8 +13,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 pub const PLAIN_REFUSED: &str = "this node takes only connections with TLS; connect with TLS, or start it with --tls-plain anywhere";
 
 /// From where, and to where, connections may be without TLS.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Plain {
     Never,
     #[default]

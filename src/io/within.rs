@@ -1,7 +1,7 @@
 //! Waiting no longer than until some time.
 
 use super::Io;
-use crate::base::time::Mono;
+use ringkv_base::time::Mono;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;

@@ -9,26 +9,26 @@ mod names;
 mod newest;
 
 use super::{Failure, News};
-use crate::base::record::core_of;
-use crate::cluster::board::MemberBoard;
-use crate::cluster::gossip::member::{Address, Profile, Rack, Versions};
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::gossip::{Me, Timing};
-use crate::cluster::topology::Topology;
-use crate::cluster::words;
-use crate::config::{ClusterConfig, Config, HostPort, exit};
-use crate::control::gossip::{GossipFigures, GossipSetup, Warn, to_address};
-use crate::engine::format::Identity;
-use crate::engine::format::layout::{Layout, parse_layout};
-use crate::engine::recover::{NodeConfig, NodeStore};
-use crate::io::driver::{Backend, Driver};
-use crate::io::executor::Executor;
-use crate::io::wakers::Wakers;
-use crate::io::{Io, SocketAddr, host};
-use crate::limits::{CLUSTER_VERSION_MIN, SEEDS_MAX, cluster_version};
-use crate::shard::common::plan::ClusterPlan;
-use crate::shard::common::plan::ForgetTimes;
-use crate::shard::common::plan::StartFailure;
+use ringkv_base::limits::{CLUSTER_VERSION_MIN, SEEDS_MAX, cluster_version};
+use ringkv_base::record::core_of;
+use ringkv_cluster::gossip::member::{Address, Profile, Rack, Versions};
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::gossip::{Me, Timing};
+use ringkv_cluster::registry::MemberRegistry;
+use ringkv_cluster::topology::Topology;
+use ringkv_cluster::words;
+use ringkv_config::{ClusterConfig, Config, HostPort, exit};
+use ringkv_control::gossip::{GossipFigures, GossipSetup, Warn, to_address};
+use ringkv_engine::format::Identity;
+use ringkv_engine::format::layout::{Layout, parse_layout};
+use ringkv_engine::recover::{NodeConfig, NodeStore};
+use ringkv_io::driver::{Backend, Driver};
+use ringkv_io::executor::Executor;
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Io, SocketAddr, host};
+use ringkv_shard::common::plan::ClusterPlan;
+use ringkv_shard::common::plan::ForgetTimes;
+use ringkv_shard::common::plan::StartFailure;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -55,7 +55,7 @@ struct Settled {
 pub(super) struct Membership {
     settled: Settled,
     key: Key,
-    board: Arc<MemberBoard>,
+    registry: Arc<MemberRegistry>,
     pub figures: Arc<GossipFigures>,
     /// Who has yet to say whether the data folder is the newest.
     asking: Option<newest::Asking>,
@@ -80,7 +80,7 @@ impl Membership {
         };
         let (wakers, cores) = (wakers.clone(), config.cores.len());
         let wake = move || (0..cores).for_each(|core| wakers.wake_from_outside(core));
-        let board = Arc::new(MemberBoard::new(Box::new(wake)));
+        let registry = Arc::new(MemberRegistry::new(Box::new(wake)));
         let away = cluster.gossip_away(config.native);
         let names = cluster
             .seeds
@@ -88,9 +88,9 @@ impl Membership {
             .filter(|seed| seed.ip().is_none() && cluster.gossip.port() != 0)
             .filter_map(|seed| seed.away(away))
             .collect();
-        names::keep_looking(names, &board)
+        names::keep_looking(names, &registry)
             .map_err(|error| Failure::new(exit::FAILED, format!("the thread that looks up names: {error}")))?;
-        let mut membership = Membership { settled, key, board, figures: Arc::default(), asking: None };
+        let mut membership = Membership { settled, key, registry, figures: Arc::default(), asking: None };
         membership.asking = newest::check(&membership, config, cluster, backend, warn)?;
         Ok(Some(membership))
     }
@@ -99,7 +99,7 @@ impl Membership {
     pub fn plan(&self, is_restored: bool, say: Box<dyn Fn(&str) + Send + Sync>) -> ClusterPlan {
         let (node, founding, asks_in) = (self.settled.identity.node, self.settled.founding.clone(), self.settled.asks_in);
         let alone = self.settled.alone.clone();
-        let (key, boot, board) = (self.key.clone(), host::random_u64(), Some(self.board.clone()));
+        let (key, boot, registry) = (self.key.clone(), host::random_u64(), Some(self.registry.clone()));
         let (taken, forget) = (Arc::default(), ForgetTimes::default());
         ClusterPlan {
             node,
@@ -108,20 +108,20 @@ impl Membership {
             asks_in,
             key,
             boot,
-            board,
+            registry,
             warn: say,
             planted: None,
             taken,
             forget,
             late: None,
-            annex: Some(Arc::default()),
+            bridge: Some(Arc::default()),
             is_restored,
         }
     }
 
     /// Who could not say yet whether the data folder is the newest is asked on; `tell` hears if it is not.
     pub fn go_on_asking(&self, tell: &mpsc::Sender<News>) {
-        self.asking.clone().into_iter().for_each(|asking| asking.go_on(tell.clone(), self.board.clone()));
+        self.asking.clone().into_iter().for_each(|asking| asking.go_on(tell.clone(), self.registry.clone()));
     }
 
     /// This node as gossip names it.
@@ -149,7 +149,7 @@ impl Membership {
             me: self.me(cluster, cores, native),
             seeds: self.seeds(cluster, native),
             timing: Timing::default(),
-            board: self.board.clone(),
+            registry: self.registry.clone(),
             figures: self.figures.clone(),
             warn,
         }

@@ -2,17 +2,17 @@
 //! replica fails, the node goes on: it serves plain values, and relays Redis clients to the other replicas.
 
 use super::{FORGET_AFTER_MS, Failure};
-use crate::base::metrics::Report;
-use crate::config::{Config, MEMORY_BYTES_MIN_PER_CORE, exit};
-use crate::engine::EngineConfig;
-use crate::io::driver::{Backend, Driver};
-use crate::io::executor::Executor;
-use crate::io::host;
-use crate::limits::RECLAIM_AFTER_MS;
-use crate::shard::common::annex::{Annex, DATABASES_CORE, DATABASES_FOLDER};
-use crate::shard::common::dial::Published;
-use crate::shard::common::plan::Plan;
-use crate::strict::{Ended, Host, Setup, live};
+use ringkv_base::limits::RECLAIM_AFTER_MS;
+use ringkv_base::metrics::Report;
+use ringkv_config::{Config, MEMORY_BYTES_MIN_PER_CORE, exit};
+use ringkv_databases::{Ended, Host, Setup, live};
+use ringkv_engine::EngineConfig;
+use ringkv_io::driver::{Backend, Driver};
+use ringkv_io::executor::Executor;
+use ringkv_io::host;
+use ringkv_shard::common::bridge::{DATABASES_CORE, DATABASES_FOLDER, DatabasesBridge};
+use ringkv_shard::common::dial::Published;
+use ringkv_shard::common::plan::Plan;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,7 +31,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 pub(super) struct DatabasesThread {
     node: Arc<Plan>,
     me: u64,
-    annex: Arc<Annex>,
+    bridge: Arc<DatabasesBridge>,
     backend: Backend,
     /// It shares the CPU of the last core.
     cpu: Option<usize>,
@@ -47,7 +47,7 @@ impl DatabasesThread {
         Some(DatabasesThread {
             node: node.clone(),
             me: cluster.node,
-            annex: cluster.annex.clone()?,
+            bridge: cluster.bridge.clone()?,
             backend,
             cpu: config.cores.last().copied().filter(|_| config.is_pinned),
             memory_bytes: config.redis_memory_bytes.unwrap_or(borrowed) as usize,
@@ -62,17 +62,17 @@ impl DatabasesThread {
             let _ = host::pin_to_cpu(cpu);
         }
         // The cores may still be moving a lone node's databases here.
-        while self.node.port.load(Ordering::Acquire) == 0 && !self.annex.is_stopping() {
+        while self.node.port.load(Ordering::Acquire) == 0 && !self.bridge.is_stopping() {
             host::sleep(LOOK_EVERY);
         }
         let (thread, mut last) = (Rc::new(self), Ended::Again);
-        while !thread.annex.is_stopping() {
+        while !thread.bridge.is_stopping() {
             match thread.run_life(last) {
                 Ok(ended) => last = ended,
                 Err(Failure { text, .. }) => {
                     thread.warn(&format!("this node's replica of the databases has stopped: {text}"));
-                    thread.node.board.stopped(DATABASES_CORE, &text);
-                    thread.annex.stop();
+                    thread.node.registry.stopped(DATABASES_CORE, &text);
+                    thread.bridge.stop();
                 }
             }
             thread.publish(Report::new(), 0);
@@ -80,15 +80,16 @@ impl DatabasesThread {
     }
 
     fn run_life(self: &Rc<DatabasesThread>, last: Ended) -> Result<Ended, Failure> {
-        let (plan, annex) = (Arc::new(self.plan()), self.annex.clone());
+        let (plan, bridge) = (Arc::new(self.plan()), self.bridge.clone());
         // The cores may have taken all memory that io_uring may lock.
-        let opened = Driver::open(self.backend, 0, &annex.wakers).or_else(|_| Driver::open(Backend::Epoll, 0, &annex.wakers));
+        let opened = Driver::open(self.backend, 0, &bridge.wakers).or_else(|_| Driver::open(Backend::Epoll, 0, &bridge.wakers));
         let (driver, _) = opened.map_err(|error| Failure::new(exit::FAILED, error.to_string()))?;
-        let mut executor = Executor::new(driver, 0, annex.wakers.clone());
+        let mut executor = Executor::new(driver, 0, bridge.wakers.clone());
         executor.set_spin(Duration::ZERO);
         let io = executor.handle();
-        let nodes = Rc::new(Published { io: io.clone(), me: self.me, annex: annex.clone() });
-        let setup = Setup { plan: plan.clone(), nodes, host: self.clone(), annex, may_have_granted: last != Ended::Founded, planted: None };
+        let nodes = Rc::new(Published { io: io.clone(), me: self.me, bridge: bridge.clone() });
+        let setup =
+            Setup { plan: plan.clone(), nodes, host: self.clone(), bridge, may_have_granted: last != Ended::Founded, planted: None };
         executor.run(live(io, setup)).map_err(|failure| failure.about(&plan.data).into())
     }
 
@@ -114,11 +115,11 @@ impl DatabasesThread {
 
 impl Host for DatabasesThread {
     fn clock_trouble(&self) -> Option<String> {
-        self.node.cluster.as_ref()?.board.as_ref()?.clock_trouble(host::mono(), host::wall_ms())
+        self.node.cluster.as_ref()?.registry.as_ref()?.clock_trouble(host::mono(), host::wall_ms())
     }
 
     fn folder_trouble(&self) -> Option<String> {
-        self.node.board.lost()
+        self.node.registry.lost()
     }
 
     fn warn(&self, sentence: &str) {
@@ -126,9 +127,9 @@ impl Host for DatabasesThread {
     }
 
     fn publish(&self, report: Report, memory_bytes: usize) {
-        self.node.board.publish_databases(report);
+        self.node.registry.publish_databases(report);
         if self.is_memory_borrowed {
-            self.annex.borrowed_bytes.store(memory_bytes / BORROWED_STEP * BORROWED_STEP, Ordering::Relaxed);
+            self.bridge.borrowed_bytes.store(memory_bytes / BORROWED_STEP * BORROWED_STEP, Ordering::Relaxed);
         }
     }
 }

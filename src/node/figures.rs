@@ -1,19 +1,19 @@
 //! What the admin port shows of a node: its figures, their last minutes, and what an operator should know of them.
 
-use crate::base::metrics::{Buckets, Kind, Meaning, Report, gauge};
-use crate::base::time::Mono;
-use crate::cluster::gossip::member::State;
-use crate::config::AdminLogin;
-use crate::config::Config;
-use crate::control::Source;
-use crate::control::gossip::GossipFigures;
-use crate::control::overview::{Card, NodeRow, Overview, Trouble};
-use crate::io::SocketAddr;
-use crate::io::host;
-use crate::io::tls::NodeTls;
-use crate::shard::common::plan::Plan;
-use crate::shard::common::refusals::{REASONS, Reason, Row};
-use crate::tls::node::date;
+use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, gauge};
+use ringkv_base::time::Mono;
+use ringkv_cluster::gossip::member::State;
+use ringkv_config::AdminLogin;
+use ringkv_config::Config;
+use ringkv_control::Source;
+use ringkv_control::gossip::GossipFigures;
+use ringkv_control::overview::{Card, NodeRow, Overview, Trouble};
+use ringkv_io::SocketAddr;
+use ringkv_io::host;
+use ringkv_io::tls::NodeTls;
+use ringkv_shard::common::plan::Plan;
+use ringkv_shard::common::refusals::{REASONS, Reason, Row};
+use ringkv_tls::node::date;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -148,7 +148,7 @@ impl Figures {
     }
 
     fn report(&self) -> Report {
-        let mut report = self.plan.board.report();
+        let mut report = self.plan.registry.report();
         if let Some(gossip) = &self.gossip {
             gossip.report(&mut report);
         }
@@ -161,35 +161,35 @@ impl Figures {
             report.count(&DISK_FREE, &[], free.saturating_sub(report.total("disk_kept_free_bytes") as u64));
             report.count(&DISK_SIZE, &[], size);
         }
-        self.plan.board.used_bytes().iter().for_each(|bytes| report.count(&DISK_USED, &[], *bytes));
+        self.plan.registry.used_bytes().iter().for_each(|bytes| report.count(&DISK_USED, &[], *bytes));
         report
     }
 
     /// Looks at everything now and then, for the lines of the page.
     pub fn turn(&self, now: Mono) {
-        let board = &self.plan.board;
-        self.history.turn(now, || sample(&self.report(), board.vnodes(), board.take_longest()));
+        let registry = &self.plan.registry;
+        self.history.turn(now, || sample(&self.report(), registry.vnodes(), registry.take_longest()));
     }
 
     /// Shards that stopped, a full disk, or a clock that is wrong.
     fn trouble(&self) -> Option<String> {
-        let members = self.plan.cluster.as_ref().and_then(|cluster| cluster.board.as_ref());
+        let members = self.plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref());
         let clock = || members.and_then(|members| members.clock_trouble(host::mono(), host::wall_ms()));
         let room = || {
             let data = self.data.display();
-            let is_full = self.plan.board.is_full();
+            let is_full = self.plan.registry.is_full();
             is_full.then(|| {
                 format!("the disk of {data} is full: writes are refused, reads and deletes go on; make room there, or delete keys")
             })
         };
-        self.plan.board.trouble().or_else(room).or_else(clock)
+        self.plan.registry.trouble().or_else(room).or_else(clock)
     }
 
     fn nodes(&self) -> Vec<NodeRow> {
-        let Some(board) = self.plan.cluster.as_ref().and_then(|cluster| cluster.board.as_ref()) else { return Vec::new() };
-        let members = board.get();
+        let Some(registry) = self.plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref()) else { return Vec::new() };
+        let members = registry.get();
         let shown = members.list().iter().filter(|member| member.state != State::Left);
-        let row = |member: &crate::cluster::board::Member| NodeRow {
+        let row = |member: &ringkv_cluster::registry::Member| NodeRow {
             name: if member.node == members.me() { format!("{} (this one)", member.node) } else { member.node.to_string() },
             address: member.profile.native.to_string(),
             state: member.state.to_string(),
@@ -200,15 +200,15 @@ impl Figures {
 
     /// What this node refuses, or has refused within the last minute.
     fn refusals(&self, now: Mono, report: &Report) -> Vec<Trouble> {
-        let (data, board) = (self.data.display(), &self.plan.board);
+        let (data, registry) = (self.data.display(), &self.plan.registry);
         let before = self.history.all().into_iter().rfind(|sample| now.since(sample.at) >= REFUSED_FOR);
         let before = before.map_or([0.0; REASONS.len()], |sample| sample.refused);
         let lately = refused(report).into_iter().zip(before).map(|(count, before)| count - before);
         let told = |(row, count): (&Row, f64)| {
             let (what, remedy) = match row.reason {
                 // These are known before anybody is refused, and when they are over.
-                Reason::Stopped => (board.trouble()?, row.remedy.to_owned()),
-                Reason::DiskFull if board.is_full() => (row.what.to_owned(), format!("{} The data is in {data}.", row.remedy)),
+                Reason::Stopped => (registry.trouble()?, row.remedy.to_owned()),
+                Reason::DiskFull if registry.is_full() => (row.what.to_owned(), format!("{} The data is in {data}.", row.remedy)),
                 Reason::DiskFull => return None,
                 _ if count > 0.0 => (format!("{} {} in the last minute.", row.what, whole(count)), row.remedy.to_owned()),
                 _ => return None,
@@ -222,16 +222,16 @@ impl Figures {
     fn troubles(&self, now: Mono, report: &Report, nodes: &[NodeRow]) -> Vec<Trouble> {
         let mut all = self.refusals(now, report);
         let mut tell = |what: String, remedy: String| all.push(Trouble { what, remedy });
-        let (data, board) = (self.data.display(), &self.plan.board);
+        let (data, registry) = (self.data.display(), &self.plan.registry);
         if report.total("databases_leaderless") > 0.0 {
             tell("The databases of Redis clients have no leader.".into(), "Start the nodes that ringkv cluster databases names.".into());
         }
         let (free, size) = (report.total("disk_free_bytes"), report.total("disk_size_bytes"));
-        if !board.is_full() && size > 0.0 && free / size < FREE_SHARE_MIN {
+        if !registry.is_full() && size > 0.0 && free / size < FREE_SHARE_MIN {
             tell(format!("The disk has only {} left.", bytes(free)), format!("Make room beside {data}, or add a node."));
         }
-        if let Some(board) = self.plan.cluster.as_ref().and_then(|cluster| cluster.board.as_ref()) {
-            for trouble in board.clock_troubles(host::mono(), host::wall_ms()) {
+        if let Some(registry) = self.plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref()) {
+            for trouble in registry.clock_troubles(host::mono(), host::wall_ms()) {
                 tell(trouble, "Set the clock, as with chrony or systemd-timesyncd.".into());
             }
         }
@@ -419,7 +419,7 @@ fn age(time: Duration) -> String {
 mod tests {
     use super::*;
 
-    static REQUESTS: Meaning = crate::base::metrics::counter("requests_total", "");
+    static REQUESTS: Meaning = ringkv_base::metrics::counter("requests_total", "");
 
     #[test]
     fn amounts_are_short() {

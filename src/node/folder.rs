@@ -2,13 +2,13 @@
 //! the node has open would take them, and the next start would not find them.
 
 use super::{Failure, News};
-use crate::base::time::Mono;
-use crate::config::{Config, exit};
-use crate::engine::live_files::LiveFiles;
-use crate::engine::recover::lasting_parts;
-use crate::io::folder::{HeldFolder, Purpose, Watch, hold};
-use crate::io::{host, trouble};
-use crate::shard::common::plan::Plan;
+use ringkv_base::time::Mono;
+use ringkv_config::{Config, exit};
+use ringkv_engine::live_files::LiveFiles;
+use ringkv_engine::recover::lasting_parts;
+use ringkv_io::folder::{HeldFolder, Purpose, Watch, hold};
+use ringkv_io::{host, trouble};
+use ringkv_shard::common::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -53,7 +53,7 @@ pub(super) fn look_after(held: HeldFolder, plan: Arc<Plan>, tell: mpsc::Sender<N
             let lost = found.err().or_else(|| missing.look_at_all(&plan));
             if let Some(why) = lost.filter(|_| !plan.stop.load(Ordering::Acquire)) {
                 let why = format!("{why}; stop this node, bring the data folder back as it was, and start it again");
-                plan.board.lose(&why);
+                plan.registry.lose(&why);
                 let _ = tell.send(News::Said(format!("writes are refused: {why}")));
                 break;
             }
@@ -67,7 +67,7 @@ pub(super) fn look_after(held: HeldFolder, plan: Arc<Plan>, tell: mpsc::Sender<N
 fn measure(plan: &Plan) -> Mono {
     let began = host::mono();
     // A folder that cannot be read is told by the watch.
-    host::used_bytes(&plan.data).iter().for_each(|bytes| plan.board.set_used_bytes(*bytes));
+    host::used_bytes(&plan.data).iter().for_each(|bytes| plan.registry.set_used_bytes(*bytes));
     let now = host::mono();
     now.plus(MEASURE_EVERY.max(now.since(began) * MEASURE_REST))
 }
@@ -90,7 +90,7 @@ struct Missing {
 
 impl Missing {
     fn look_at_all(&mut self, plan: &Plan) -> Option<String> {
-        let gone = plan.board.files().into_iter().find_map(|(core, beat, files)| self.look(core, beat, &files));
+        let gone = plan.registry.files().into_iter().find_map(|(core, beat, files)| self.look(core, beat, &files));
         gone.map(|path| format!("{} was deleted", path.display()))
     }
 

@@ -2,26 +2,26 @@
 //! metric, and an alert with the same remedy.
 
 use super::figures::{Figures, History};
-use crate::base::time::Mono;
-use crate::control::Source;
-use crate::control::overview::Trouble;
-use crate::engine::EngineConfig;
-use crate::io::sim::{Faults, MachineId, World};
-use crate::io::wakers::Wakers;
-use crate::io::{Class, Io, Socket, SocketAddr};
-use crate::limits::{CORE_CONNECTIONS_MAX, FRAME_BYTES_MAX};
-use crate::shard::common::mailbox;
-use crate::shard::common::plan::Plan;
-use crate::shard::common::plan::RedisPlan;
-use crate::shard::common::refusals::{REASONS, Reason, Row};
-use crate::shard::common::stats::Board;
-use crate::shard::start;
-use crate::wire::command::{
+use ringkv_base::limits::{CORE_CONNECTIONS_MAX, FRAME_BYTES_MAX};
+use ringkv_base::time::Mono;
+use ringkv_control::Source;
+use ringkv_control::overview::Trouble;
+use ringkv_engine::EngineConfig;
+use ringkv_io::sim::{Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, Socket, SocketAddr};
+use ringkv_shard::common::mailbox;
+use ringkv_shard::common::plan::Plan;
+use ringkv_shard::common::plan::RedisPlan;
+use ringkv_shard::common::refusals::{REASONS, Reason, Row};
+use ringkv_shard::common::stats::StatsRegistry;
+use ringkv_shard::start;
+use ringkv_wire::command::{
     CORE_ANY, Command, Condition, Durability, Hello, HelloWants, Level, LevelsAsked, List, MultiPut, PROTOCOL_VERSION, Put, PutItem,
     Request, WriteOptions,
 };
-use crate::wire::frame::{HEADER_BYTES, header};
-use crate::wire::native::encode_request;
+use ringkv_wire::frame::{HEADER_BYTES, header};
+use ringkv_wire::native::encode_request;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -144,7 +144,7 @@ impl Stage {
     }
 }
 
-fn plan(ip: crate::io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
+fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
     let engine = EngineConfig {
         memtable_bytes: 128 * 1024,
         memtable_chunk_bytes: 4 * 1024,
@@ -165,7 +165,7 @@ fn plan(ip: crate::io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
         secret: None,
         memory_bytes: 4 << 20,
         engine,
-        board: Arc::new(Board::default()),
+        registry: Arc::new(StatsRegistry::default()),
         cluster: None,
         redis: RedisPlan { listen: Some(SocketAddr::new(ip, REDIS)), ..RedisPlan::off() },
         redis_port: 0.into(),

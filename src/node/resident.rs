@@ -3,8 +3,8 @@
 //! Caches, parts of collections and orders of sorted sets take turns with the same budget, but their pieces have different sizes. The
 //! allocators keep what one of them has freed. Near the bound, the main thread has them give it back.
 
-use crate::base::time::Mono;
-use crate::io::host;
+use ringkv_base::time::Mono;
+use ringkv_io::host;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);

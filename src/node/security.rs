@@ -1,17 +1,17 @@
 //! The main thread's part in TLS and logins: it reads certificates and the aclfile before anything listens, takes new certificates while
 //! the node runs, and writes refused logins into the log.
 
-use crate::acl::selector::Deed;
-use crate::acl::table::UserTable;
-use crate::base::time::Mono;
-use crate::config::{AdminLogin, Config};
-use crate::io::tls::NodeTls;
-use crate::io::{SocketAddr, host};
-use crate::limits::USERS_BYTES_MAX;
-use crate::shard::common::plan::Plan;
-use crate::shard::common::users::Users;
-use crate::tls::node::{Credentials, Files, date};
-use crate::wire::resp::OwnedArgs;
+use ringkv_acl::selector::AclRequest;
+use ringkv_acl::table::UserTable;
+use ringkv_base::limits::USERS_BYTES_MAX;
+use ringkv_base::time::Mono;
+use ringkv_config::{AdminLogin, Config};
+use ringkv_io::tls::NodeTls;
+use ringkv_io::{SocketAddr, host};
+use ringkv_shard::common::plan::Plan;
+use ringkv_shard::common::users::Users;
+use ringkv_tls::node::{Credentials, Files, date};
+use ringkv_wire::resp::OwnedArgs;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,9 +100,9 @@ pub fn admits(plan: &Plan, when: AdminLogin, from: SocketAddr, login: Option<(&[
     }
     let Some((name, password)) = login else { return false };
     let words: OwnedArgs = [&b"info"[..]].into_iter().collect();
-    let row = crate::acl::commands::all().find(|row| row.name == "info").expect("there is INFO");
+    let row = ringkv_acl::commands::all().find(|row| row.name == "info").expect("there is INFO");
     let user = users.log_in(plan.secret.as_deref(), name, password).and_then(|id| table.get(id));
-    let is_admitted = user.is_some_and(|user| user.check(Deed { row, args: words.args(), namespace: None }).is_ok());
+    let is_admitted = user.is_some_and(|user| user.check(AclRequest { row, args: words.args(), namespace: None }).is_ok());
     if !is_admitted {
         users.note_refused_login(name, from, ("page", &format!("addr={from}")), host::wall_ms());
     }

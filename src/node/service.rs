@@ -3,8 +3,8 @@
 //! The watchdog is fed only by cores that move: each publishes its figures about twice a second, so a core that hangs is a node that
 //! the manager restarts, even if the main thread is well.
 
-use crate::base::time::Mono;
-use crate::io::notify::{Notifier, Word};
+use ringkv_base::time::Mono;
+use ringkv_io::notify::{Notifier, Word};
 use std::time::Duration;
 
 /// Of the manager's patience: so that two words may be late before it is over.

@@ -4,9 +4,9 @@ use super::globals::{add_natives, add_texts};
 use super::register::register_function;
 use super::values::{push_answer, push_named, put_argument};
 use super::vm::{BYTES_PER_STEP, Error, Native, Outcome, Returned, Stack, Value};
-use crate::command::db::Stop;
-use crate::command::words::row_of;
-use crate::wire::resp::{Answer, OwnedArgs};
+use ringkv_command::db::Stop;
+use ringkv_command::words::row_of;
+use ringkv_wire::resp::{Answer, OwnedArgs};
 
 /// From this level on, lines of scripts are logged: that of `redis.LOG_NOTICE`.
 const LOGGED_LEVEL_MIN: f64 = 2.0;

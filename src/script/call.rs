@@ -3,10 +3,10 @@
 use super::flags::Flags;
 use super::host::{Host, Work};
 use super::machine::MEMORY_BYTES_MAX;
-use crate::command::db::{Db, Done, NOT_FOR_SCRIPTS, Stop};
-use crate::command::table::{How, Row};
-use crate::command::words::row_of;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use ringkv_command::db::{Db, Done, NOT_FOR_SCRIPTS, Stop};
+use ringkv_command::table::{CommandSpec, How};
+use ringkv_command::words::row_of;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 
 /// Lines that a script may write into the log.
 const LOGGED_MAX: usize = 100;
@@ -37,7 +37,7 @@ impl Rights {
         Ok(Rights { reads_only: reads_only || said.reads_only(), is_full, has_written: false })
     }
 
-    fn check(&mut self, row: &Row) -> Result<(), Stop> {
+    fn check(&mut self, row: &CommandSpec) -> Result<(), Stop> {
         // Commands that wait do not wait here.
         if row.is_noscript && !matches!(row.how, How::Wait(..) | How::WaitIf(_)) {
             return Err(NOT_FOR_SCRIPTS.into());
@@ -80,7 +80,7 @@ impl<'c, 'd> Commands<'c, 'd> {
         self.logged.iter().for_each(|line| self.db.log(line));
     }
 
-    fn note_reads(&mut self, row: &Row, args: Args<'_>) -> Done {
+    fn note_reads(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
         if self.noted_bytes > MEMORY_BYTES_MAX {
             return Err("ERR the script reads more keys than CLIENT TRACKING can note".into());
         }
@@ -117,12 +117,12 @@ impl Host for Commands<'_, '_> {
                 args.iter().enumerate().filter(|(at, _)| *at != place).for_each(|(_, word)| rest.push(word));
                 self.db.run(run, rest.args(), answer)
             }
-            How::Own(own) => crate::command::server::in_script(self.db, own, args, answer),
+            How::Own(own) => ringkv_command::server::in_script(self.db, own, args, answer),
             How::Eval => Err(NOT_FOR_SCRIPTS.into()),
         }
     }
 
-    fn allows(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+    fn allows(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         self.db.gate.as_ref().is_none_or(|gate| gate(row, args, false).is_ok())
     }
 

@@ -1,6 +1,6 @@
 //! What a script or a function says of itself: the words behind `flags=` in the first line, or those that it is registered with.
 
-use crate::wire::resp::{OwnedArgs, split_words};
+use ringkv_wire::resp::{OwnedArgs, split_words};
 
 /// All flags, in the order in which FUNCTION LIST has them.
 pub const NAMES: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];

@@ -9,8 +9,8 @@ use super::readonly::push_clone;
 use super::values::put_result;
 use super::vm::{Cause, Error, Reference, Stack, Vm};
 use super::{bits, msgpack, packed};
-use crate::command::db::Done;
-use crate::wire::resp::Answer;
+use ringkv_command::db::Done;
+use ringkv_wire::resp::Answer;
 
 const TARGETS: &str = include_str!("fuzz.lua");
 const MEMORY_BYTES_MAX: usize = 4 << 20;

@@ -3,9 +3,9 @@
 use super::json;
 use super::random::Random;
 use super::register::Registered;
-use crate::command::db::{Done, NOT_FOR_SCRIPTS};
-use crate::command::table::Row;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use ringkv_command::db::{Done, NOT_FOR_SCRIPTS};
+use ringkv_command::table::CommandSpec;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::Cell;
 
 /// Work that a script has done since it last paid.
@@ -34,7 +34,7 @@ pub trait Host {
     }
 
     /// Whether the script's user may run a command.
-    fn allows(&mut self, _row: &'static Row, _args: Args<'_>) -> bool {
+    fn allows(&mut self, _row: &'static CommandSpec, _args: Args<'_>) -> bool {
         false
     }
 

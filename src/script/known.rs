@@ -6,8 +6,8 @@
 use super::flags::{self, Flags};
 use super::machine::Compiled;
 use super::vm::Reference;
-use crate::base::checksum::hash64;
-use crate::command::db::Stop;
+use ringkv_base::checksum::hash64;
+use ringkv_command::db::Stop;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};

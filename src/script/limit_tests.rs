@@ -3,8 +3,8 @@
 use super::library::Change;
 use super::merge;
 use super::tests::{Host, name_of, words};
-use crate::base::stopwatch;
-use crate::base::time::Mono;
+use ringkv_base::stopwatch;
+use ringkv_base::time::Mono;
 use std::cell::Cell;
 
 /// Small enough that scripts reach it quickly.

@@ -2,7 +2,7 @@
 
 use super::host::{Host, Work};
 use super::register::Registered;
-use crate::command::db::Done;
+use ringkv_command::db::Done;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

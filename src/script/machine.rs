@@ -7,8 +7,8 @@ use super::random::Random;
 use super::readonly::redirect;
 use super::values::put_result;
 use super::vm::{Cause, Error, Failure, Outcome, Reference, Returned, Stack, Vm};
-use crate::command::db::{Db, Done, Stop};
-use crate::wire::resp::{Answer, Args};
+use ringkv_command::db::{Db, Done, Stop};
+use ringkv_wire::resp::{Answer, Args};
 use std::cell::Cell;
 
 /// What all scripts of a machine may hold.

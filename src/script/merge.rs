@@ -4,7 +4,7 @@
 use super::globals::{push_guarded, push_selection};
 use super::host::{Host, Work};
 use super::vm::{Error, Failure, Stack, Vm};
-use crate::command::db::Done;
+use ringkv_command::db::Done;
 
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 /// About ten milliseconds, in which the core does nothing else.

@@ -2,7 +2,7 @@
 
 use super::values::indices_of;
 use super::vm::{Buffer, Error, Native, Outcome, Returned, Stack, Value};
-use crate::base::codec::Reader;
+use ringkv_base::codec::Reader;
 
 /// Deeper tables are packed as nil, which also ends a cycle.
 const PACKED_DEPTH_MAX: usize = 16;

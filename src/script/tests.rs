@@ -3,9 +3,9 @@
 use super::Scripts;
 use super::known::EVALS_MAX;
 use super::library::Change;
-use crate::base::prng::Prng;
-use crate::command::db::{Content, Db, Done, Keyspace, New, Space, Stop, Stored, Writes};
-use crate::wire::resp::{Answer, OwnedArgs};
+use ringkv_base::prng::Prng;
+use ringkv_command::db::{Content, Db, Done, Keyspace, New, Space, Stop, Stored, Writes};
+use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 

@@ -3,9 +3,9 @@
 
 use super::arguments::integer_of;
 use super::vm::{BYTES_PER_STEP, Error, Stack, Value};
-use crate::command::db::{Done, Stop};
-use crate::wire::number::{parse_f64, parse_i64, put_double, put_i64};
-use crate::wire::resp::Answer;
+use ringkv_command::db::{Done, Stop};
+use ringkv_wire::number::{parse_f64, parse_i64, put_double, put_i64};
+use ringkv_wire::resp::Answer;
 
 /// Tables within tables.
 const DEPTH_MAX: usize = 200;

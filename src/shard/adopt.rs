@@ -3,13 +3,13 @@
 //! Nothing is copied. All cores put a snapshot into `databases.new`, then drop what they have of the databases, and the folder is renamed.
 //! The snapshot's `LAYOUT` says that the first step is complete, so a start after a crash goes on with the second.
 
-use super::common::annex::{ADOPTED_FOLDER, Annex, DATABASES_FOLDER};
+use super::common::bridge::{ADOPTED_FOLDER, DATABASES_FOLDER, DatabasesBridge};
 use super::common::plan::{Plan, StartFailure};
 use super::keyspace::places::{NAMESPACE_FIRST, volume_of};
 use super::replica::cluster::Cluster;
-use crate::engine::EngineError;
-use crate::engine::recover::{LAYOUT, exists, remove_all};
-use crate::limits::DATABASES;
+use ringkv_base::limits::DATABASES;
+use ringkv_engine::EngineError;
+use ringkv_engine::recover::{LAYOUT, exists, remove_all};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const NOT_ALONE: &str = "the data folder holds databases of a node by itself, an
 ///
 /// # Errors
 /// The cluster has other nodes or databases already; of the disk.
-pub async fn adopt_databases(cluster: &Cluster, annex: &Annex, plan: &Plan) -> Result<(), StartFailure> {
+pub async fn adopt_databases(cluster: &Cluster, bridge: &DatabasesBridge, plan: &Plan) -> Result<(), StartFailure> {
     let (io, engine, is_first) = (&cluster.io, &cluster.engine, cluster.core() == 0);
     let (staging, target) = (plan.data.join(STAGING_FOLDER), plan.data.join(DATABASES_FOLDER));
     let copy = staging.join(ADOPTED_FOLDER);
@@ -36,12 +36,12 @@ pub async fn adopt_databases(cluster: &Cluster, annex: &Annex, plan: &Plan) -> R
         return Ok(());
     }
     let is_copied = exists(io, &copy.join(LAYOUT)).await?;
-    annex.adopting.fetch_add(usize::from(is_copied || !namespaces.is_empty()), Ordering::AcqRel);
+    bridge.adopting.fetch_add(usize::from(is_copied || !namespaces.is_empty()), Ordering::AcqRel);
     let mut steps = 0;
     let mut all_cores = async || {
         steps += usize::from(plan.cores);
-        annex.adoption_steps.fetch_add(1, Ordering::AcqRel);
-        while annex.adoption_steps.load(Ordering::Acquire) < steps {
+        bridge.adoption_steps.fetch_add(1, Ordering::AcqRel);
+        while bridge.adoption_steps.load(Ordering::Acquire) < steps {
             if plan.stop.load(Ordering::Acquire) {
                 return Err(StartFailure::Stopped);
             }
@@ -50,7 +50,7 @@ pub async fn adopt_databases(cluster: &Cluster, annex: &Annex, plan: &Plan) -> R
         Ok(())
     };
     all_cores().await?;
-    if annex.adopting.load(Ordering::Acquire) == 0 {
+    if bridge.adopting.load(Ordering::Acquire) == 0 {
         return Ok(());
     }
     if !is_copied {

@@ -9,36 +9,36 @@ use super::flow::admit::Admit;
 use super::keyspace::databases::Databases;
 use super::keyspace::shared::Shared;
 use super::keyspace::upkeep;
-use crate::base::record::core_of;
-use crate::base::time::hlc_ms;
-use crate::cluster::topology::Topology;
-use crate::cluster::words;
-use crate::engine::format::Identity;
-use crate::engine::recover::{NodeConfig, NodeStore};
-use crate::engine::{Engine, EngineConfig, EngineError, Planted};
-use crate::io::{Class, Io};
-use crate::limits::{CORE_ANSWER_BYTES_MIN, VNODES_DEFAULT, cluster_version};
-use crate::shard::common::conn::Conn;
-use crate::shard::common::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
-use crate::shard::common::namespaces::{Durability, NamespaceTable};
-use crate::shard::common::node::NodeInfo;
-use crate::shard::common::plan::{Plan, StartFailure};
-use crate::shard::common::table_key;
-use crate::shard::front::census::Census;
-use crate::shard::front::redis::Redis;
-use crate::shard::front::redis::session::accept::{self, Moved};
-use crate::shard::front::redis::words::Word;
-use crate::shard::front::report::report;
-use crate::shard::front::route::carry_out_forwarded;
-use crate::shard::front::shard::Shard;
-use crate::shard::front::{session, welcome};
-use crate::shard::merging::Merging;
-use crate::shard::partitions::Partitions;
-use crate::shard::replica;
-use crate::shard::replica::cluster::Cluster;
-use crate::shard::replica::hints::Handoff;
-use crate::shard::replica::{decisions, past, replicate};
-use crate::wire::errand::Errand;
+use crate::common::conn::Conn;
+use crate::common::errand::Errand;
+use crate::common::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
+use crate::common::namespaces::{Durability, NamespaceTable};
+use crate::common::node::NodeInfo;
+use crate::common::plan::{Plan, StartFailure};
+use crate::common::table_key;
+use crate::front::census::Census;
+use crate::front::redis::Redis;
+use crate::front::redis::session::accept::{self, Moved};
+use crate::front::redis::words::Word;
+use crate::front::report::report;
+use crate::front::route::carry_out_forwarded;
+use crate::front::shard::Shard;
+use crate::front::{session, welcome};
+use crate::merging::Merging;
+use crate::partitions::Partitions;
+use crate::replica;
+use crate::replica::cluster::Cluster;
+use crate::replica::hints::Handoff;
+use crate::replica::{decisions, past, replicate};
+use ringkv_base::limits::{CORE_ANSWER_BYTES_MIN, VNODES_DEFAULT, cluster_version};
+use ringkv_base::record::core_of;
+use ringkv_base::time::hlc_ms;
+use ringkv_cluster::topology::Topology;
+use ringkv_cluster::words;
+use ringkv_engine::format::Identity;
+use ringkv_engine::recover::{NodeConfig, NodeStore};
+use ringkv_engine::{Engine, EngineConfig, EngineError, Planted};
+use ringkv_io::{Class, Io};
 use std::any::Any;
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
@@ -69,8 +69,8 @@ pub async fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Result<(), Start
     let seen = Rc::new(Cell::new(None));
     let looked = seen.clone();
     io.set_inbox(Box::new(move || {
-        let board = stop.cluster.as_ref().and_then(|cluster| cluster.board.as_ref());
-        let has_news = looked.get().zip(board).is_some_and(|(looked, board)| board.news() != looked);
+        let registry = stop.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref());
+        let has_news = looked.get().zip(registry).is_some_and(|(looked, registry)| registry.news() != looked);
         inbox.any_waiting() || has_news || (stop.stop.load(Ordering::Acquire) && !heard.get())
     }));
     let opened = open(&io, &mailbox, &plan).await;
@@ -101,7 +101,7 @@ pub async fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Result<(), Start
     read_mail(&shard, &plan, &told, &seen).await;
     drain(&shard, &plan).await;
     if let Err(error) = shard.engine.close().await {
-        plan.board.stopped(shard.core(), &error.to_string());
+        plan.registry.stopped(shard.core(), &error.to_string());
     }
     shard.take_end().map_or(Ok(()), Err)
 }
@@ -165,8 +165,8 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         }
     }
     mailbox.flush();
-    match shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.annex.as_ref()?))) {
-        Some((cluster, annex)) => adopt_databases(cluster, annex, plan).await?,
+    match shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.bridge.as_ref()?))) {
+        Some((cluster, bridge)) => adopt_databases(cluster, bridge, plan).await?,
         None => make_changes(&shard, plan).await?,
     }
     Ok(shard)
@@ -302,10 +302,10 @@ async fn assemble(
         cluster,
         redis,
         merging,
-        door: Default::default(),
+        tls_acceptor: Default::default(),
     });
-    let audience: Weak<Shard> = Rc::downgrade(&shard);
-    shared.set_audience(audience);
+    let observer: Weak<Shard> = Rc::downgrade(&shard);
+    shared.set_observer(observer);
     Ok(shard)
 }
 
@@ -379,10 +379,10 @@ async fn load_namespaces(shard: &Rc<Shard>, durability: Durability) -> Result<Na
 
 /// Everything a shard does beside answering: the log's news, deadlines, figures.
 fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
-    let (weak, board, core): (Weak<Shard>, _, _) = (Rc::downgrade(shard), plan.board.clone(), shard.core());
+    let (weak, registry, core): (Weak<Shard>, _, _) = (Rc::downgrade(shard), plan.registry.clone(), shard.core());
     shard.engine.on_durable(Box::new(move |outcome| {
         if let Err(why) = &outcome {
-            board.stopped(core, why);
+            registry.stopped(core, why);
         }
         if let Some(shard) = weak.upgrade() {
             shard.redis.clients.on_fulfilled(outcome.as_ref().err().map(String::as_str));
@@ -390,8 +390,8 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
             shard.partitions.on_durable();
         }
     }));
-    let board = plan.board.clone();
-    shard.engine.on_room(Box::new(move |is_full| board.full(core, is_full)));
+    let registry = plan.registry.clone();
+    shard.engine.on_room(Box::new(move |is_full| registry.full(core, is_full)));
     let io = &shard.io;
     if shard.cluster.is_none() {
         upkeep::begin(&shard.redis.databases);
@@ -427,19 +427,19 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         }
     }));
     drop(io.spawn(Class::Background, cut_connections(shard.clone())));
-    let (published, board, every) = (shard.clone(), plan.board.clone(), plan.publish_every);
+    let (published, registry, every) = (shard.clone(), plan.registry.clone(), plan.publish_every);
     drop(io.spawn(Class::Background, async move {
         while !published.is_closing() {
             published.redis.figures.note_memory(published.memory().total());
-            board.publish(published.core(), report(&published));
-            board.took(published.stats.take_longest());
-            board.publish_files(published.core(), published.engine.live_files());
-            if let Some(why) = board.lost() {
+            registry.publish(published.core(), report(&published));
+            registry.took(published.stats.take_longest());
+            registry.publish_files(published.core(), published.engine.live_files());
+            if let Some(why) = registry.lost() {
                 published.engine.give_up(&why);
             }
             // The log tells by itself when it fails; a flush or a merge that fails for good is seen here.
             if let Some(why) = published.engine.stopped() {
-                board.stopped(published.core(), &why);
+                registry.stopped(published.core(), &why);
             }
             published.io.sleep(every).await;
         }
@@ -530,12 +530,12 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
 
 /// Carries out what other cores send, until the node is stopped.
 async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cell<Option<u64>>) {
-    let board = plan.cluster.as_ref().and_then(|cluster| cluster.board.clone());
+    let registry = plan.cluster.as_ref().and_then(|cluster| cluster.registry.clone());
     seen.set(Some(0));
     loop {
         shard.io.inbox().await;
-        if let Some(board) = &board {
-            seen.set(Some(board.news()));
+        if let Some(registry) = &registry {
+            seen.set(Some(registry.news()));
             shard.cluster.iter().for_each(|cluster| cluster.look_at_members());
         }
         if plan.stop.load(Ordering::Acquire) {

@@ -2,12 +2,12 @@
 
 use super::final_look::Quiet;
 use super::workload::{Keyspace, key_name};
-use crate::base::record::{NamespaceId, Version, token_of, vnode_of};
-use crate::client::Answer;
-use crate::cluster::quorum::Level;
-use crate::cluster::topology::Topology;
-use crate::io::{Io, SocketAddr};
-use crate::wire::command::{Command, LevelsAsked};
+use ringkv_base::record::{NamespaceId, Version, token_of, vnode_of};
+use ringkv_client::Answer;
+use ringkv_cluster::quorum::Level;
+use ringkv_cluster::topology::Topology;
+use ringkv_io::{Io, SocketAddr};
+use ringkv_wire::command::{Command, LevelsAsked};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -4,17 +4,17 @@
 //! As in life a node's gossip ends with its process and knows nobody when that begins again.
 
 use super::cluster::{CLUSTER, GOSSIP_PORT, PORT, Run, VNODES, gossip_address, key};
-use crate::base::prng::Prng;
-use crate::base::time::Mono;
-use crate::cluster::board::MemberBoard;
-use crate::cluster::gossip::member::{Address, Profile, Rack, Versions};
-use crate::cluster::gossip::{Me, Now, Timing};
-use crate::cluster::topology::NodeSpec;
-use crate::control::gossip::{GossipSetup, Shell, Todo, to_address};
-use crate::io::sim::{MachineId, World};
-use crate::io::{Io, SocketAddr};
-use crate::limits::CLUSTER_VERSION_MIN;
-use crate::shard::common::plan::Plan;
+use ringkv_base::limits::CLUSTER_VERSION_MIN;
+use ringkv_base::prng::Prng;
+use ringkv_base::time::Mono;
+use ringkv_cluster::gossip::member::{Address, Profile, Rack, Versions};
+use ringkv_cluster::gossip::{Me, Now, Timing};
+use ringkv_cluster::registry::MemberRegistry;
+use ringkv_cluster::topology::NodeSpec;
+use ringkv_control::gossip::{GossipSetup, Shell, Todo, to_address};
+use ringkv_io::sim::{MachineId, World};
+use ringkv_io::{Io, SocketAddr};
+use ringkv_shard::common::plan::Plan;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -62,10 +62,10 @@ type Queued = (Mono, u64, SocketAddr, SocketAddr, Event);
 /// Gossip of one life of a node.
 struct Speaker {
     shell: Shell,
-    board: Arc<MemberBoard>,
+    registry: Arc<MemberRegistry>,
     machine: MachineId,
     cores: usize,
-    /// Of the board's news its cores were woken for.
+    /// Of the registry's news its cores were woken for.
     woken_for: u64,
 }
 
@@ -121,9 +121,9 @@ impl Air {
     /// A node's process begins.
     pub fn begin(&self, machine: MachineId, cores: usize, setup: GossipSetup) {
         let mut sky = self.0.borrow_mut();
-        let (local, board, seed) = (setup.listen, setup.board.clone(), sky.prng.next_u64());
+        let (local, registry, seed) = (setup.listen, setup.registry.clone(), sky.prng.next_u64());
         let shell = Shell::new(setup, local, sky.now(machine), seed);
-        sky.speakers.insert(local, Speaker { shell, board, machine, cores, woken_for: 0 });
+        sky.speakers.insert(local, Speaker { shell, registry, machine, cores, woken_for: 0 });
     }
 
     /// One asks another over a stream, whether or not its own gossip has begun; none where nobody answers.
@@ -191,7 +191,7 @@ impl Sky {
         let speaker = self.speakers.get_mut(&at)?;
         let (answer, Todo { sends, syncs }) = call(&mut speaker.shell, now);
         let questions: Vec<_> = syncs.into_iter().map(|with| (with, speaker.shell.sync_request(now))).collect();
-        let (news, machine, cores) = (speaker.board.news(), speaker.machine, speaker.cores);
+        let (news, machine, cores) = (speaker.registry.news(), speaker.machine, speaker.cores);
         if std::mem::replace(&mut speaker.woken_for, news) != news {
             (0..cores).for_each(|core| self.world.wake(machine, core));
         }
@@ -227,8 +227,8 @@ impl Sky {
 impl Run {
     /// As `node` does, before its shards have replayed their logs.
     pub(super) fn begin_gossip(&mut self, node: usize, plan: &Plan) {
-        let board = plan.cluster.as_ref().and_then(|cluster| cluster.board.clone());
-        let Some((air, board)) = self.air.as_ref().zip(board) else { return };
+        let registry = plan.cluster.as_ref().and_then(|cluster| cluster.registry.clone());
+        let Some((air, registry)) = self.air.as_ref().zip(registry) else { return };
         let (machine, said) = (self.nodes[node].machine, self.said.clone());
         let setup = GossipSetup {
             listen: gossip_address(machine),
@@ -238,7 +238,7 @@ impl Run {
             me: self.gossip_me(node),
             seeds: self.founding.nodes().iter().map(|node| at(&node.spec, GOSSIP_PORT)).collect(),
             timing: Timing::default(),
-            board,
+            registry,
             figures: Arc::default(),
             warn: Arc::new(move |what| said.lock().unwrap_or_else(PoisonError::into_inner).push(what.to_owned())),
         };

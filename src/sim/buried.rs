@@ -2,10 +2,10 @@
 
 use super::final_look::Quiet;
 use super::workload::{Keyspace, key_name};
-use crate::base::record::NamespaceId;
-use crate::client::Answer;
-use crate::io::{Io, SocketAddr};
-use crate::wire::command::{Command, Condition, Put, WriteOptions};
+use ringkv_base::record::NamespaceId;
+use ringkv_client::Answer;
+use ringkv_io::{Io, SocketAddr};
+use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 
 /// Values that go in a round, about as many bytes each as the smallest memtable has: few, so that not all nodes merge at a time.
 const VALUES: u32 = 6;

@@ -4,11 +4,11 @@
 use super::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, address};
 use super::conflicts::{make, until_true};
 use super::final_look::Quiet;
-use crate::client::{Answer, Data};
-use crate::cluster::forget::FORGET_LAG_MS;
-use crate::cluster::topology::Topology;
-use crate::limits::VNODES_DEFAULT;
-use crate::wire::command::Command;
+use ringkv_base::limits::VNODES_DEFAULT;
+use ringkv_client::{Answer, Data};
+use ringkv_cluster::forget::FORGET_LAG_MS;
+use ringkv_cluster::topology::Topology;
+use ringkv_wire::command::Command;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -13,9 +13,9 @@
 //!
 //! Writes whose outcome is unknown may take effect until the end, at any time, once.
 
-use crate::base::record::Version;
-use crate::base::time::{Mono, WallMs};
-use crate::limits::INTERVAL_MS_MAX;
+use ringkv_base::limits::INTERVAL_MS_MAX;
+use ringkv_base::record::Version;
+use ringkv_base::time::{Mono, WallMs};
 use std::collections::BTreeMap;
 
 /// How far a node's hybrid clock may run ahead of its wall clock after a restart: its ceiling is laid this far ahead.

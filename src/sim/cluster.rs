@@ -34,27 +34,27 @@ use super::revenants::{self, Dead, put_and_delete_all};
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
 use super::workload::{FIRST_NAMESPACE, Keyspace, REQUEST_PATIENCE, Shared, SimClient, key_name, reads_value};
-use crate::base::prng::Prng;
-use crate::base::record::{token_of, vnode_of};
-use crate::base::time::{Mono, WallMs, hlc_ms};
-use crate::client::Answer;
-use crate::cluster::board::MemberBoard;
-use crate::cluster::coordinator::Planted;
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::topology::{NodeSpec, Topology};
-use crate::engine::EngineError;
-use crate::io::sim::{CrashSite, Faults, MachineId, World};
-use crate::io::wakers::Wakers;
-use crate::io::{Class, Io, SocketAddr, Task};
-use crate::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_version};
-use crate::shard::common::mailbox;
-use crate::shard::common::plan::ClusterPlan;
-use crate::shard::common::plan::ForgetTimes;
-use crate::shard::common::plan::Late;
-use crate::shard::common::plan::{Plan, StartFailure};
-use crate::shard::common::stats::Board;
-use crate::shard::start;
-use crate::wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_version};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{token_of, vnode_of};
+use ringkv_base::time::{Mono, WallMs, hlc_ms};
+use ringkv_client::Answer;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::registry::MemberRegistry;
+use ringkv_cluster::topology::{NodeSpec, Topology};
+use ringkv_engine::EngineError;
+use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, SocketAddr, Task};
+use ringkv_shard::common::mailbox;
+use ringkv_shard::common::plan::ClusterPlan;
+use ringkv_shard::common::plan::ForgetTimes;
+use ringkv_shard::common::plan::Late;
+use ringkv_shard::common::plan::{Plan, StartFailure};
+use ringkv_shard::common::stats::StatsRegistry;
+use ringkv_shard::start;
+use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -520,7 +520,7 @@ impl Run {
         if let Some(conflict) = said.iter().find(|said| said.contains("holds another topology")) {
             return self.fail(conflict.as_str());
         }
-        if let Some(trouble) = self.nodes.iter().filter_map(|node| node.life.as_ref()?.plan.board.trouble()).next() {
+        if let Some(trouble) = self.nodes.iter().filter_map(|node| node.life.as_ref()?.plan.registry.trouble()).next() {
             self.fail(format!("a shard stopped: {trouble}"));
         }
     }
@@ -537,7 +537,7 @@ impl Run {
             (engine.policy.level0_runs, engine.policy.direct_share) = (1, 0.0);
         }
         let ready = ready.clone();
-        let board = self.air.is_some().then(|| Arc::new(MemberBoard::new(Box::new(|| {}))));
+        let registry = self.air.is_some().then(|| Arc::new(MemberRegistry::new(Box::new(|| {}))));
         let cluster = ClusterPlan {
             node: id,
             founding: self.founding.clone(),
@@ -545,13 +545,13 @@ impl Run {
             asks_in: false,
             key: key(),
             boot: self.prng.next_u64(),
-            board,
+            registry,
             warn: Box::new(|_| {}),
             planted: self.setup.planted,
             taken: Arc::default(),
             forget: ForgetTimes { lag_ms: self.pace.lag_ms, pause: FORGET_PAUSE, dwell: self.pace.dwell },
             late: Some(self.late.clone()),
-            annex: None,
+            bridge: None,
             is_restored: false,
         };
         Plan {
@@ -564,9 +564,9 @@ impl Run {
             secret: None,
             memory_bytes: 4 << 20,
             engine,
-            board: Arc::new(Board::default()),
+            registry: Arc::new(StatsRegistry::default()),
             cluster: Some(cluster),
-            redis: crate::shard::common::plan::RedisPlan::off(),
+            redis: ringkv_shard::common::plan::RedisPlan::off(),
             redis_port: 0.into(),
             publish_every: Duration::from_millis(200),
             port: 0.into(),
@@ -642,7 +642,7 @@ impl Run {
             if self.nodes[node].sick_until.is_some_and(|until| until <= now) {
                 self.cure(node);
             }
-            let trouble = self.nodes[node].life.as_ref().and_then(|life| life.plan.board.trouble());
+            let trouble = self.nodes[node].life.as_ref().and_then(|life| life.plan.registry.trouble());
             if let Some(why) = trouble {
                 if !self.nodes[node].had_errors && self.nodes[node].rotten_until.is_none() {
                     return self.fail(format!("a shard of node {} stopped, and its disk never failed: {why}", node + 1));
@@ -687,7 +687,7 @@ impl Run {
     }
 
     pub(super) fn figure(&self, node: usize, name: &str) -> u64 {
-        self.nodes[node].life.as_ref().map_or(0, |life| life.plan.board.report().total(name) as u64)
+        self.nodes[node].life.as_ref().map_or(0, |life| life.plan.registry.report().total(name) as u64)
     }
 
     /// What a life has done so far.
@@ -809,7 +809,7 @@ impl Run {
         let until = self.world.now().plus(AGREE_MAX);
         loop {
             let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
-            let differing: f64 = lives.map(|life| life.plan.board.report().total("repair_differing")).sum();
+            let differing: f64 = lives.map(|life| life.plan.registry.report().total("repair_differing")).sum();
             if differing == 0.0 {
                 return Ok(());
             }

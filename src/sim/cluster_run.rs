@@ -3,69 +3,8 @@
 use super::cluster::{FAULTS_WANTED, FLOORS, FORGOTTEN, FaultSet, RARE_FAULTS_WANTED, RARE_FROM_SEEDS, Setup, run};
 use super::programs;
 use super::seeds::{Kind, Outcome, Summary, Switch};
-use crate::cluster::coordinator::Planted;
-use crate::config::SimRun;
-
-impl Planted {
-    pub const ALL: &[Planted] = &[
-        Planted::PutRestamps,
-        Planted::DupIsSuperseded,
-        Planted::ClocksNotAsked,
-        Planted::ReadNoWriteback,
-        Planted::RetryNewStamp,
-        Planted::HintCountedToW,
-        Planted::AckBeforeSync,
-        Planted::OldEpochObeyed,
-        Planted::PendingNotInQuorum,
-        Planted::RepairOff,
-        Planted::FlipAfterOneSource,
-        Planted::DropWithoutFence,
-        Planted::FloorLocalOnly,
-        Planted::RepairCopyBelowFloor,
-        Planted::AbsentIsVersionZero,
-        Planted::FloorNotInherited,
-        Planted::RestoredReplicaVotes,
-        Planted::SilentLinkKept,
-        Planted::OlderFolderServes,
-        Planted::MajorityNotAsked,
-    ];
-
-    /// As docs/replication.md calls it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Planted::PutRestamps => "put_restamps",
-            Planted::DupIsSuperseded => "dup_is_superseded",
-            Planted::ClocksNotAsked => "clocks_not_asked",
-            Planted::ReadNoWriteback => "read_no_writeback",
-            Planted::RetryNewStamp => "retry_new_stamp",
-            Planted::HintCountedToW => "hint_counted_to_w",
-            Planted::AckBeforeSync => "ack_before_sync",
-            Planted::OldEpochObeyed => "old_epoch_served",
-            Planted::PendingNotInQuorum => "pending_not_in_quorum",
-            Planted::RepairOff => "repair_off",
-            Planted::FlipAfterOneSource => "flip_after_one_source",
-            Planted::DropWithoutFence => "drop_without_fence",
-            Planted::FloorLocalOnly => "floor_local_only",
-            Planted::RepairCopyBelowFloor => "repair_copy_below_floor",
-            Planted::AbsentIsVersionZero => "absent_is_version_zero",
-            Planted::FloorNotInherited => "floor_not_inherited",
-            Planted::RestoredReplicaVotes => "restored_replica_votes",
-            Planted::SilentLinkKept => "silent_link_kept",
-            Planted::OlderFolderServes => "older_folder_serves",
-            Planted::MajorityNotAsked => "majority_not_asked",
-            Planted::PlainVersionVectors => "plain_version_vectors",
-            Planted::DotUsedTwice => "dot_used_twice",
-            Planted::RemoveTakesUnseen => "remove_takes_unseen",
-            Planted::PartitionAcknowledgesEarly => "acknowledges_early",
-            Planted::PartitionIgnoresLease => "lease_ignored",
-            Planted::NoteBesideKey => "id_beside_key",
-            Planted::NoteDiesEarly => "id_dies_early",
-            Planted::PartitionStampFalls => "stamp_falls",
-            Planted::PartitionOwnClock => "own_clock",
-            Planted::CopyKeepsDeleted => "copy_keeps_deleted",
-        }
-    }
-}
+use ringkv_cluster::coordinator::Planted;
+use ringkv_config::SimRun;
 
 /// The switches of the kinds that run other clients on these clusters. One of them stands for all faults of disks.
 pub(super) const fn few_switches<K: AsMut<FaultSet>>() -> [Switch<K>; 6] {

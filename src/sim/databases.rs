@@ -6,11 +6,11 @@
 use super::final_look::converse;
 use super::scenario::{Run, Setup};
 use super::seeds::Outcome;
-use crate::base::prng::Prng;
-use crate::io::sim::{CrashSite, World};
-use crate::io::wakers::Wakers;
-use crate::io::{Class, Io, Socket, SocketAddr, within};
-use crate::wire::resp::Answer;
+use ringkv_base::prng::Prng;
+use ringkv_io::sim::{CrashSite, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, Socket, SocketAddr, within};
+use ringkv_wire::resp::Answer;
 use shapes::Shape;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -454,7 +454,7 @@ fn live(run: &mut Run, shape: Shape) -> Result<(), String> {
             break;
         }
         shared.is_over.set(false);
-        let client = run.world.add_machine(crate::io::sim::Faults::default());
+        let client = run.world.add_machine(ringkv_io::sim::Faults::default());
         let io = run.world.spawn_core(client, 0, &Wakers::new(1));
         drop(io.spawn(Class::Foreground, work(io.clone(), address, shared.clone(), run.prng.fork(), shape)));
         for _ in 0..2 {

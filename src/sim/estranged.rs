@@ -10,7 +10,7 @@
 //! Meanwhile little else befalls the nodes, and nothing else is ordered.
 
 use super::cluster::{Cut, Run};
-use crate::base::time::Mono;
+use ringkv_base::time::Mono;
 use std::time::Duration;
 
 /// A node that had missed writes met one that was joining, and nobody else.

@@ -6,8 +6,8 @@
 use super::cluster::{Cut, FaultSet, Run};
 use super::estranged::Estranged;
 use super::operator;
-use crate::base::prng::Prng;
-use crate::io::sim::{CrashSite, Faults};
+use ringkv_base::prng::Prng;
+use ringkv_io::sim::{CrashSite, Faults};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -3,17 +3,17 @@
 use super::checker::Span;
 use super::scenario::Run;
 use super::workload::{key_name, reads_value};
-use crate::base::map::{Map, Seeded};
-use crate::base::prng::Prng;
-use crate::base::record::{NamespaceId, Version, token_of, vnode_of};
-use crate::base::time::Mono;
-use crate::client::core::Core;
-use crate::client::{Answer, ClientError};
-use crate::io::sim::Faults;
-use crate::io::wakers::Wakers;
-use crate::io::{Io, SocketAddr, within};
-use crate::limits::RF_DEFAULT;
-use crate::wire::command::{
+use ringkv_base::limits::RF_DEFAULT;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{NamespaceId, Version, token_of, vnode_of};
+use ringkv_base::time::Mono;
+use ringkv_client::core::Core;
+use ringkv_client::{Answer, ClientError};
+use ringkv_io::sim::Faults;
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Io, SocketAddr, within};
+use ringkv_wire::command::{
     CORE_ANY, Command, Compression, Durability, Hello, HelloWants, LevelsAsked, NamespaceChange, NamespaceSpec, PROTOCOL_VERSION,
     PROTOCOL_VERSION_MIN, Scan,
 };
@@ -27,7 +27,7 @@ const TRIES: u32 = 30;
 /// A connection that asks one thing after the other.
 pub(super) struct Quiet {
     io: Io,
-    socket: crate::io::Socket,
+    socket: ringkv_io::Socket,
     core: Core,
 }
 
@@ -69,7 +69,7 @@ impl Quiet {
                 return Err("the connection ended".to_owned());
             }
             for chunk in chunks {
-                let take = |event: crate::client::core::Event<'_>| {
+                let take = |event: ringkv_client::core::Event<'_>| {
                     if event.id == id && event.last {
                         answer = Some(event.outcome.map(|reply| Answer::of(&reply).expect("a final answer")));
                     }

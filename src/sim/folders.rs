@@ -7,14 +7,14 @@
 
 use super::cluster::{CLUSTER, Run, STUCK, VNODES, address, gossip_address, key};
 use super::operator::Mistake;
-use crate::base::prng::Prng;
-use crate::base::time::{Mono, WallMs, hlc_ms};
-use crate::cluster::coordinator::Planted;
-use crate::cluster::gossip::past::{self, Judgement, judge};
-use crate::cluster::gossip::{Config, Now, Timing};
-use crate::engine::recover::clock_ceiling;
-use crate::io::sim::DiskImage;
-use crate::io::wakers::Wakers;
+use ringkv_base::prng::Prng;
+use ringkv_base::time::{Mono, WallMs, hlc_ms};
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::gossip::past::{self, Judgement, judge};
+use ringkv_cluster::gossip::{Config, Now, Timing};
+use ringkv_engine::recover::clock_ceiling;
+use ringkv_io::sim::DiskImage;
+use ringkv_io::wakers::Wakers;
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -185,8 +185,8 @@ impl Run {
             is_silent
         });
         let life = self.nodes[node].life.as_ref();
-        let board = life.and_then(|life| life.plan.cluster.as_ref()?.board.clone());
-        let own_ms = board.and_then(|board| board.first_mark()).unwrap_or(WallMs::MAX);
+        let registry = life.and_then(|life| life.plan.cluster.as_ref()?.registry.clone());
+        let own_ms = registry.and_then(|registry| registry.first_mark()).unwrap_or(WallMs::MAX);
         match judge(&memories, asking.ceiling_ms, own_ms) {
             Judgement::RunsAt(_) if self.nodes[node].life.is_some() => true,
             Judgement::Newest if self.nodes[node].is_set_back && self.folders.may_be_forgotten => {

@@ -6,12 +6,12 @@
 //! socket's buffer); when it goes on, it reads that first. A node that falls loses everything. Wall clocks differ by what a node is started
 //! with. The same seed gives the same run.
 
-use crate::base::checksum::hash64_seeded;
-use crate::base::prng::Prng;
-use crate::base::time::Mono;
-use crate::cluster::gossip::member::{Address, Profile, Rack, State, Versions};
-use crate::cluster::gossip::wire::{self, Key};
-use crate::cluster::gossip::{Change, Config, Effect, Gossip, Me, Now, Timing};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::prng::Prng;
+use ringkv_base::time::Mono;
+use ringkv_cluster::gossip::member::{Address, Profile, Rack, State, Versions};
+use ringkv_cluster::gossip::wire::{self, Key};
+use ringkv_cluster::gossip::{Change, Config, Effect, Gossip, Me, Now, Timing};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt::Write;

@@ -2,10 +2,10 @@
 //! (`gossip_golden.txt`). `bench/src/bin/gossip.rs` runs the same for 1,000 nodes.
 
 use super::gossip::{Network, Start, World};
-use crate::base::time::Mono;
-use crate::cluster::board::{Member, Members};
-use crate::cluster::gossip::member::{Address, State, Versions};
-use crate::cluster::gossip::{Change, Timing};
+use ringkv_base::time::Mono;
+use ringkv_cluster::gossip::member::{Address, State, Versions};
+use ringkv_cluster::gossip::{Change, Timing};
+use ringkv_cluster::registry::{Member, Members};
 use std::time::Duration;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -121,7 +121,7 @@ fn probes_fail_as_rarely_as_loss_alone_explains() {
     let mut world = World::cluster(14, 20, Network::losing(0), timing);
     (0..20).for_each(|machine| world.degrade(machine, 133_975));
     // Each datagram passes two such links: a quarter of all is lost.
-    let sum = |world: &World, of: fn(&crate::cluster::gossip::Counters) -> u64| -> u64 {
+    let sum = |world: &World, of: fn(&ringkv_cluster::gossip::Counters) -> u64| -> u64 {
         world.running().map(|machine| of(world.gossip(machine).counters())).sum()
     };
     let before = (sum(&world, |c| c.probes), sum(&world, |c| c.probes_failed));

@@ -5,9 +5,9 @@
 //! its hybrid clock may be ahead, and the others have known a later life of it.
 
 use super::cluster::Run;
-use crate::base::prng::Prng;
-use crate::base::time::Mono;
-use crate::io::sim::MachineId;
+use ringkv_base::prng::Prng;
+use ringkv_base::time::Mono;
+use ringkv_io::sim::MachineId;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

@@ -7,11 +7,11 @@
 use super::cluster::{Run, address};
 use super::final_look::Quiet;
 use super::workload::{FIRST_NAMESPACE, key_name};
-use crate::base::time::Mono;
-use crate::io::sim::Faults;
-use crate::io::wakers::Wakers;
-use crate::io::{Class, Io, SocketAddr};
-use crate::wire::command::{Command, Condition, Put, WriteOptions};
+use ringkv_base::time::Mono;
+use ringkv_io::sim::Faults;
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, SocketAddr};
+use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;

@@ -4,8 +4,8 @@
 //! What must hold: the cluster is never at a version that one of its nodes does not know, and once all know it, it comes to be.
 
 use super::cluster::{Run, STUCK};
-use crate::cluster::topology::Topology;
-use crate::limits::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, cluster_version};
+use ringkv_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, cluster_version};
+use ringkv_cluster::topology::Topology;
 use std::time::Duration;
 
 /// The cluster rose to a version.

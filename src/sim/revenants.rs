@@ -7,9 +7,9 @@
 use super::cluster::{Run, address};
 use super::final_look::Quiet;
 use super::workload::{Keyspace, key_name};
-use crate::base::record::{NamespaceId, Version};
-use crate::io::{Io, SocketAddr};
-use crate::wire::command::{Command, Condition, Delete, Put, WriteOptions};
+use ringkv_base::record::{NamespaceId, Version};
+use ringkv_io::{Io, SocketAddr};
+use ringkv_wire::command::{Command, Condition, Delete, Put, WriteOptions};
 use std::cell::RefCell;
 use std::rc::Rc;
 

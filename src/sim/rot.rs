@@ -3,10 +3,10 @@
 use super::final_look::{Quiet, converse};
 use super::scenario::Run;
 use super::workload::{key_name, write_of};
-use crate::client::Answer;
-use crate::engine::EngineError;
-use crate::shard::common::plan::StartFailure;
-use crate::wire::command::Command;
+use ringkv_client::Answer;
+use ringkv_engine::EngineError;
+use ringkv_shard::common::plan::StartFailure;
+use ringkv_wire::command::Command;
 use std::path::PathBuf;
 
 /// Flips a bit of a random file of the node, starts it, and reads every key.

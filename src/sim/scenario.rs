@@ -6,19 +6,19 @@ use super::databases;
 use super::seeds::{self, Outcome};
 use super::workload::{FIRST_NAMESPACE, INTERVAL_NAMESPACE, REQUEST_PATIENCE, Shared, SimClient, key_name};
 use super::{final_look, rot};
-use crate::base::prng::Prng;
-use crate::base::record::{core_of, token_of, vnode_of};
-use crate::engine::pick::Policy;
-use crate::engine::{EngineConfig, EngineError};
-use crate::io::sim::{CrashSite, Faults, MachineId, World};
-use crate::io::wakers::Wakers;
-use crate::io::{Class, SocketAddr, Task};
-use crate::shard::common::mailbox;
-use crate::shard::common::plan::RedisPlan;
-use crate::shard::common::plan::{Plan, StartFailure};
-use crate::shard::common::stats::Board;
-use crate::shard::start;
-use crate::wire::command::Durability;
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{core_of, token_of, vnode_of};
+use ringkv_engine::pick::Policy;
+use ringkv_engine::{EngineConfig, EngineError};
+use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, SocketAddr, Task};
+use ringkv_shard::common::mailbox;
+use ringkv_shard::common::plan::RedisPlan;
+use ringkv_shard::common::plan::{Plan, StartFailure};
+use ringkv_shard::common::stats::StatsRegistry;
+use ringkv_shard::start;
+use ringkv_wire::command::Durability;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -93,7 +93,7 @@ pub fn run(setup: &Setup) -> Outcome {
     let mut run = Run::new(setup);
     run.go();
     let mut outcome = run.finish();
-    if outcome.failures.is_empty() && setup.planted.is_none_or(|planted| planted == crate::engine::Planted::ChangesForgotten) {
+    if outcome.failures.is_empty() && setup.planted.is_none_or(|planted| planted == ringkv_engine::Planted::ChangesForgotten) {
         let of_databases = databases::run(setup);
         let answered = of_databases.counts.get(databases::ANSWERED).copied();
         outcome.counts.insert(databases::ANSWERED, answered.unwrap_or(0));
@@ -196,7 +196,7 @@ impl Run {
         }
         let Some(mut last) = life else { return };
         self.calm();
-        if !self.world.is_up(self.node) || last.plan.board.trouble().is_some() {
+        if !self.world.is_up(self.node) || last.plan.registry.trouble().is_some() {
             // It fell, or a shard stopped, between its ready line and the calm.
             self.world.crash(self.node);
             self.power_lost();
@@ -259,7 +259,7 @@ impl Run {
             secret: None,
             memory_bytes: 4 << 20,
             engine: small_engine(&mut self.prng, self.hash_seed),
-            board: Arc::new(Board::default()),
+            registry: Arc::new(StatsRegistry::default()),
             cluster: None,
             redis,
             redis_port: 0.into(),
@@ -338,15 +338,15 @@ impl Run {
         }
         let fate = if number < CRASHES_MIN { self.prng.below(3) } else { self.prng.below(5) };
         self.draw_crash(fate);
-        let (shared, world, node, board) = (self.shared.clone(), self.world.clone(), self.node, life.plan.board.clone());
-        let done = move || shared.answered.get() >= target || !world.is_up(node) || board.trouble().is_some();
+        let (shared, world, node, registry) = (self.shared.clone(), self.world.clone(), self.node, life.plan.registry.clone());
+        let done = move || shared.answered.get() >= target || !world.is_up(node) || registry.trouble().is_some();
         self.world.run_until(STUCK, done);
-        let stuck = self.shared.answered.get() < target && self.world.is_up(self.node) && life.plan.board.trouble().is_none();
+        let stuck = self.shared.answered.get() < target && self.world.is_up(self.node) && life.plan.registry.trouble().is_none();
         self.count(&life);
         if stuck {
             return self.fail("requests are not answered any more");
         }
-        if let Some(trouble) = life.plan.board.trouble() {
+        if let Some(trouble) = life.plan.registry.trouble() {
             self.note(format!("a shard stopped: {trouble}"));
         }
         self.world.set_capacity(self.node, u64::MAX);
@@ -356,7 +356,7 @@ impl Run {
                 self.note("the process is killed");
                 self.world.kill(self.node);
             }
-            4 if life.plan.board.trouble().is_none() => return self.shut_down(life),
+            4 if life.plan.registry.trouble().is_none() => return self.shut_down(life),
             _ => {
                 self.note("the power fails");
                 self.world.crash(self.node);
@@ -489,7 +489,7 @@ impl Run {
             self.power_lost();
         } else if self.world.cores(self.node) > 0 {
             self.fail("the node does not end");
-        } else if let Some(trouble) = life.plan.board.trouble() {
+        } else if let Some(trouble) = life.plan.registry.trouble() {
             // The log failed under the last writes: the node says so (exit code 6), and `interval` may lose what it may lose
             // in any failure.
             self.note(format!("a shard stopped while it shut down: {trouble}"));
@@ -500,7 +500,7 @@ impl Run {
 
     /// Adds up what the shards published.
     fn count(&mut self, life: &Life) {
-        let report = life.plan.board.report();
+        let report = life.plan.registry.report();
         for (what, figure) in [("flushes", "flushes_total"), ("compactions", "compactions_total"), (GAVE_WAY, "compactions_nested_total")] {
             *self.outcome.counts.entry(what).or_default() += report.total(figure) as u64;
         }

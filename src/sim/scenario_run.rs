@@ -3,8 +3,8 @@
 use super::databases;
 use super::scenario::{self, FaultSet, GAVE_WAY, Setup, run};
 use super::seeds::{Kind, Outcome, Summary, Switch};
-use crate::config::SimRun;
-use crate::engine::Planted;
+use ringkv_config::SimRun;
+use ringkv_engine::Planted;
 
 /// Faults that every run of many seeds must have seen.
 const FAULTS_WANTED: &[&str] = &[

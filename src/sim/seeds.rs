@@ -1,9 +1,9 @@
 //! Many seeds of one kind of run: what `ringkv sim` does with one node (`scenario`) and with clusters (`cluster`) alike. A failing seed is
 //! made smaller: fewer kinds of faults, fewer commands, as long as it still fails.
 
-use crate::config::{SimRun, exit};
-use crate::io::host;
-use crate::limits::{CLUSTER_VERSION, cluster_version};
+use ringkv_base::limits::{CLUSTER_VERSION, cluster_version};
+use ringkv_config::{SimRun, exit};
+use ringkv_io::host;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Mutex, mpsc};

@@ -10,12 +10,12 @@
 use super::conflicts::until_true;
 use super::final_look::Quiet;
 use super::workload::Shared;
-use crate::base::prng::Prng;
-use crate::base::record::{NamespaceId, Version};
-use crate::client::{Answer, ClientError, Data};
-use crate::cluster::linearize::{Did, Op, is_linearizable};
-use crate::io::{Io, SocketAddr};
-use crate::wire::command::{Command, Condition, Delete, Level, LevelsAsked, Put, WriteOptions};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{NamespaceId, Version};
+use ringkv_client::{Answer, ClientError, Data};
+use ringkv_cluster::linearize::{Did, Op, is_linearizable};
+use ringkv_io::{Io, SocketAddr};
+use ringkv_wire::command::{Command, Condition, Delete, Level, LevelsAsked, Put, WriteOptions};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -2,13 +2,13 @@
 
 use super::checker::{Checker, Effect, Shown, Span, WriteId};
 use super::scenario::VNODES;
-use crate::base::prng::Prng;
-use crate::base::record::{NAMESPACE_DEFAULT, NamespaceId, Version};
-use crate::base::time::{Mono, WallMs};
-use crate::client::ClientError;
-use crate::client::core::{Core, Event};
-use crate::io::{Io, Socket, SocketAddr, within};
-use crate::wire::command::{
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{NAMESPACE_DEFAULT, NamespaceId, Version};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_client::ClientError;
+use ringkv_client::core::{Core, Event};
+use ringkv_io::{Io, Socket, SocketAddr, within};
+use ringkv_wire::command::{
     CORE_ANY, Command, Condition, Delete, ErrorCode, Hello, HelloWants, List, MultiPut, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Page, Put,
     PutItem, Reply, Scan, WriteOptions,
 };

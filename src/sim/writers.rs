@@ -5,11 +5,11 @@
 
 use super::final_look::Quiet;
 use super::workload::Shared;
-use crate::base::prng::Prng;
-use crate::base::record::NamespaceId;
-use crate::client::{Answer, ClientError, Data};
-use crate::io::{Io, SocketAddr};
-use crate::wire::command::{Command, Level, LevelsAsked};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::NamespaceId;
+use ringkv_client::{Answer, ClientError, Data};
+use ringkv_io::{Io, SocketAddr};
+use ringkv_wire::command::{Command, Level, LevelsAsked};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! Makes a certificate authority and certificates of nodes, with keys of ECDSA P-256. All texts are PEM.
 
-use crate::base::checksum::hash64;
 use rcgen::{BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use ringkv_base::checksum::hash64;
 use std::ops::Range;
 use std::time::Duration;
 

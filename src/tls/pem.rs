@@ -1,6 +1,6 @@
 //! Certificates and keys as people keep them: PEM with any line ends, a byte order mark, indentation or text around it; or DER.
 
-use crate::base::credential::utf16;
+use ringkv_base::credential::utf16;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -6,7 +6,7 @@
 use super::command::{Call, ErrorCode, List, Reply};
 use super::native::{WireError, Writer, access, bad, encode_reply, encode_reply_part, frozen, too_large};
 use super::number::parse_i64;
-use crate::limits::{CALL_WORDS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CALL_WORDS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// The bodies as they lie on the wire.
 pub mod body {
@@ -272,9 +272,9 @@ fn error_text(line: &[u8]) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::frame::FrameReader;
-    use crate::wire::native::decode_reply;
-    use crate::wire::resp::Answer;
+    use crate::frame::FrameReader;
+    use crate::native::decode_reply;
+    use crate::resp::Answer;
 
     #[test]
     fn the_end_of_an_answer_is_found_when_its_last_byte_comes() {

@@ -5,8 +5,8 @@
 //! command needs.
 
 use super::call::Item;
-use crate::base::record::{NamespaceId, Version};
-use crate::limits;
+use ringkv_base::limits;
+use ringkv_base::record::{NamespaceId, Version};
 use std::fmt;
 
 /// The newest version of the native protocol that this build speaks.

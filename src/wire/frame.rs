@@ -8,7 +8,7 @@
 //! with what has arrived, never by an announced length. A stream that does not begin like ours (HTTP, Redis, TLS, typed text) is recognized
 //! by its length field, which would be absurd, and gets one human sentence.
 
-use crate::limits::HELLO_BYTES_MAX;
+use ringkv_base::limits::HELLO_BYTES_MAX;
 
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 16;

@@ -4,7 +4,7 @@
 use super::frame::{Frame, FrameReader, HEADER_BYTES};
 use super::native::{decode_reply, decode_request, encode_reply, encode_request};
 use super::{peer, peer_moves, peer_repair};
-use crate::limits::FRAME_BYTES_MAX;
+use ringkv_base::limits::FRAME_BYTES_MAX;
 
 /// A stream: however it is cut into chunks, the same frames and the same end come out.
 pub fn frame(bytes: &[u8]) {

@@ -7,11 +7,11 @@
 use super::call;
 use super::command::*;
 use super::frame::{FLAG_MORE, Frame, FrameError, HEADER_BYTES, header};
-use crate::base::record::{NAMESPACE_SYSTEM, Version};
-use crate::limits::{
+use ringkv_base::limits::{
     FRAME_BYTES_MAX, KEY_BYTES_MAX, MULTI_KEYS_MAX, NAMESPACE_NAME_BYTES_MAX, RF_DEFAULT, RF_MAX, SCAN_ENTRIES_MAX, TTL_MS_MAX,
     VALUE_BYTES_MAX, WORDS_BYTES_MAX,
 };
+use ringkv_base::record::{NAMESPACE_SYSTEM, Version};
 use rkyv::vec::ArchivedVec;
 
 /// The frozen structs: name = kind, fields; with the proof of alignment and size.

@@ -14,10 +14,10 @@ use super::frame::{Frame, HEADER_BYTES, header};
 use super::native::{WireError, Writer, access, bad, frozen, key_of, too_large};
 use super::peer_moves::{self, MoveMessage};
 use super::peer_repair::{self, RepairMessage};
-use crate::base::checksum::{checksum, hash64_seeded};
-use crate::base::record::{Body, Cell, CollectionType, Expiry, Kind, NamespaceId, Version, join};
-use crate::base::time::WallMs;
-use crate::limits::{CHUNK_BYTES, CLUSTER_VERSION, KEY_BYTES_MAX, PEER_FRAME_BYTES_MAX, VALUE_BYTES_MAX, cluster_version};
+use ringkv_base::checksum::{checksum, hash64_seeded};
+use ringkv_base::limits::{CHUNK_BYTES, CLUSTER_VERSION, KEY_BYTES_MAX, PEER_FRAME_BYTES_MAX, VALUE_BYTES_MAX, cluster_version};
+use ringkv_base::record::{Body, CollectionType, Expiry, Kind, NamespaceId, Record, Version, join};
+use ringkv_base::time::WallMs;
 
 /// The bodies as they lie on the wire.
 pub mod body {
@@ -165,7 +165,7 @@ pub enum Message<'a> {
     Store {
         place: Place<'a>,
         road: Road,
-        cell: Cell<'a>,
+        cell: Record<'a>,
     },
     Stored {
         holds: Holds,
@@ -177,7 +177,7 @@ pub enum Message<'a> {
     },
     /// `Err` is the floor of what is absent.
     ReadFull {
-        cell: Result<Cell<'a>, Version>,
+        cell: Result<Record<'a>, Version>,
     },
     ReadDigest {
         digest: Digest,
@@ -197,7 +197,7 @@ pub enum Message<'a> {
     Namespaces {
         bytes: &'a [u8],
     },
-    /// A question of `wire::errand`, or its answer.
+    /// A question of `shard::common::errand`, or its answer.
     Errand {
         bytes: &'a [u8],
     },
@@ -208,7 +208,7 @@ pub enum Message<'a> {
 }
 
 impl Digest {
-    pub fn of(cell: Result<&Cell<'_>, Version>, scratch: &mut Vec<u8>) -> Digest {
+    pub fn of(cell: Result<&Record<'_>, Version>, scratch: &mut Vec<u8>) -> Digest {
         let cell = match cell {
             Ok(cell) => cell,
             Err(floor) => return Digest { present: false, version: floor, expiry: floor, hash: 0 },
@@ -244,20 +244,20 @@ pub struct OwnedCell {
 }
 
 impl OwnedCell {
-    pub fn new(cell: &Cell<'_>) -> OwnedCell {
+    pub fn new(cell: &Record<'_>) -> OwnedCell {
         let mut scratch = Vec::new();
         let (tag, bytes) = flat(&cell.body, &mut scratch);
         let bytes = bytes.to_vec();
         OwnedCell { version: cell.version, expiry: cell.expiry, tag, bytes }
     }
 
-    pub fn as_cell(&self) -> Cell<'_> {
+    pub fn as_cell(&self) -> Record<'_> {
         let body = body_of(self.tag, &self.bytes).expect("flattened by ourselves");
-        Cell { version: self.version, body, expiry: self.expiry }
+        Record { version: self.version, body, expiry: self.expiry }
     }
 
     /// The join of both.
-    pub fn absorb(&mut self, cell: &Cell<'_>) {
+    pub fn absorb(&mut self, cell: &Record<'_>) {
         let joined = join(self.as_cell(), *cell);
         if joined != self.as_cell() {
             *self = OwnedCell::new(&joined);
@@ -394,10 +394,10 @@ fn encode_long(w: &mut Writer<'_>, head: Head, message: &Message<'_>) -> u16 {
             kind::READ
         }
         Message::ReadFull { cell } => {
-            let absent = Cell { version: Version::ZERO, body: Body::Silent, expiry: Expiry::default() };
+            let absent = Record { version: Version::ZERO, body: Body::Silent, expiry: Expiry::default() };
             let (present, cell) = match cell {
                 Ok(cell) => (1, *cell),
-                Err(floor) => (0, Cell { version: *floor, ..absent }),
+                Err(floor) => (0, Record { version: *floor, ..absent }),
             };
             let (tag, bytes) = flat(&cell.body, &mut scratch);
             w.out.reserve(bytes.len() + size_of::<body::ArchivedReadFull>() + 32);
@@ -556,12 +556,18 @@ fn place_of<'a>(namespace: NamespaceId, key: &'a [u8], kind: u8, element: &'a [u
     Ok(Place { namespace, key, kind, element })
 }
 
-fn cell_of<'a>(version: [u8; 16], expiry_version: [u8; 16], deadline_ms: WallMs, tag: u8, bytes: &'a [u8]) -> Result<Cell<'a>, WireError> {
+fn cell_of<'a>(
+    version: [u8; 16],
+    expiry_version: [u8; 16],
+    deadline_ms: WallMs,
+    tag: u8,
+    bytes: &'a [u8],
+) -> Result<Record<'a>, WireError> {
     if bytes.len() > VALUE_BYTES_MAX {
         return Err(too_large("the value is over 16 MiB"));
     }
     let expiry = Expiry { version: Version::from_bytes(expiry_version), deadline_ms };
-    Ok(Cell { version: Version::from_bytes(version), body: body_of(tag, bytes)?, expiry })
+    Ok(Record { version: Version::from_bytes(version), body: body_of(tag, bytes)?, expiry })
 }
 
 fn refusal_of(why: u8, detail: u64) -> Result<Refusal, WireError> {
@@ -591,7 +597,7 @@ pub fn examples() -> Vec<Message<'static>> {
         Body::Collection { of: CollectionType::List, floor: old, context: b"first last" },
         Body::Tombstone,
     ];
-    let cell = |body| Cell { version: new, body, expiry: Expiry { version: old, deadline_ms: 77 } };
+    let cell = |body| Record { version: new, body, expiry: Expiry { version: old, deadline_ms: 77 } };
     let whole = cell(bodies[1]);
     let refusals = (1..=10).map(|why| Message::Refused { why: refusal_of(why, 0).expect("all are known") });
     let mut all: Vec<Message<'static>> = bodies.map(|body| Message::Store { place, road: Road::WriteBack, cell: cell(body) }).into();

@@ -3,8 +3,8 @@
 
 use super::native::{WireError, bad, too_large};
 use super::peer::Head;
-use crate::base::codec::{Malformed, Reader};
-use crate::base::record::Version;
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::record::Version;
 
 /// A cursor over a body.
 pub(super) struct Cursor<'a>(pub Reader<'a>);
@@ -65,7 +65,7 @@ pub(super) fn no_changed_bit_gets_through(whole: &[u8], decode: impl Fn(&super::
     for bit in 32..whole.len() * 8 {
         let mut changed = whole.to_vec();
         changed[bit / 8] ^= 1 << (bit % 8);
-        let mut reader = super::frame::FrameReader::new(crate::limits::PEER_FRAME_BYTES_MAX);
+        let mut reader = super::frame::FrameReader::new(ringkv_base::limits::PEER_FRAME_BYTES_MAX);
         let frame = reader.feed(&changed).next().expect("a frame").expect("whole");
         assert!(!decode(&frame), "bit {bit}");
     }

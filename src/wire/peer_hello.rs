@@ -11,8 +11,8 @@
 
 use super::frame::Frame;
 use super::native::{WireError, Writer, access, bad, frozen};
-use crate::base::time::WallMs;
-use crate::limits::{CLUSTER_VERSION_MIN, cluster_version};
+use ringkv_base::limits::{CLUSTER_VERSION_MIN, cluster_version};
+use ringkv_base::time::WallMs;
 
 /// The newest version of the messages between nodes that this build speaks.
 pub fn peer_version() -> u16 {
@@ -159,8 +159,8 @@ fn of_kind<'a>(frame: &Frame<'a>, kind: u16) -> Result<&'a [u8], WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::HELLO_BYTES_MAX;
-    use crate::wire::frame::FrameReader;
+    use crate::frame::FrameReader;
+    use ringkv_base::limits::HELLO_BYTES_MAX;
 
     #[test]
     fn the_three_frames_come_back_and_each_transcript_is_another() {

@@ -28,9 +28,9 @@ use super::command::ErrorCode;
 use super::native::{WireError, bad, too_large};
 use super::peer::Head;
 use super::peer_body::{Cursor, malformed, take_apart};
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::{NamespaceId, Version};
-use crate::limits::{NAMESPACES_MAX, PEER_FRAME_BYTES_MAX, RFS, VNODES_MAX, WORDS_BYTES_MAX};
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::{NAMESPACES_MAX, PEER_FRAME_BYTES_MAX, RFS, VNODES_MAX, WORDS_BYTES_MAX};
+use ringkv_base::record::{NamespaceId, Version};
 
 /// Kinds of frames.
 pub mod kind {

@@ -28,12 +28,12 @@ use super::command::ErrorCode;
 use super::native::{WireError, bad, too_large};
 use super::peer::Head;
 use super::peer_body::{Cursor, malformed, take_apart};
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::{Body, Cell, NamespaceId, Token, Version};
-use crate::base::time::WallMs;
-use crate::limits::{
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::{
     KEY_BYTES_MAX, LEAVES_LOG2_MAX, LEVEL_NODES_MAX, PEER_FRAME_BYTES_MAX, REPAIR_PAGE_BYTES, VALUE_BYTES_MAX, VNODES_MAX,
 };
+use ringkv_base::record::{Body, NamespaceId, Record, Token, Version};
+use ringkv_base::time::WallMs;
 
 /// Kinds of frames.
 pub mod kind {
@@ -100,7 +100,7 @@ pub struct Digest {
 }
 
 impl Digest {
-    pub fn of(cell: &Cell<'_>, now_ms: WallMs) -> Digest {
+    pub fn of(cell: &Record<'_>, now_ms: WallMs) -> Digest {
         let is_gone = cell.body == Body::Tombstone && !cell.is_expired(now_ms);
         Digest { value: cell.version, is_gone, expiry: cell.expiry.version }
     }

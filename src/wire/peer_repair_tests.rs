@@ -6,9 +6,9 @@ use super::native::WireError;
 use super::peer::{AnyMessage, Head, Message, decode, decode_any, encode, encode_repair};
 use super::peer_body::no_changed_bit_gets_through;
 use super::peer_repair::*;
-use crate::base::prng::Prng;
-use crate::base::record::Version;
-use crate::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX, PEER_FRAME_BYTES_MAX, REPAIR_PAGE_BYTES};
+use ringkv_base::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX, PEER_FRAME_BYTES_MAX, REPAIR_PAGE_BYTES};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::Version;
 
 const HEAD: Head = Head { epoch: 3, deadline_ms: 900 };
 

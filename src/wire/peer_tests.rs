@@ -3,8 +3,8 @@
 use super::frame::{FrameReader, HEADER_BYTES};
 use super::peer::{Digest, Head, Message, OwnedCell, body, decode, encode, examples};
 use super::peer_body::no_changed_bit_gets_through;
-use crate::base::record::{Cell, Version};
-use crate::limits::PEER_FRAME_BYTES_MAX;
+use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
+use ringkv_base::record::{Record, Version};
 
 const HEAD: Head = Head { epoch: 3, deadline_ms: 900 };
 
@@ -67,16 +67,16 @@ fn the_bytes_are_what_rkyv_would_write() {
 fn a_digest_covers_what_is_not_newer() {
     let mut scratch = Vec::new();
     let (v1, v2) = (Version::put(1, 0), Version::put(2, 0));
-    let put = Cell::value(v1, b"a");
-    let expired = Cell { expiry: Cell::expire(v2, 9).expiry, ..put };
-    let mut of = |cell: &Cell<'_>| Digest::of(Ok(cell), &mut scratch);
-    let (old, new, later) = (of(&put), of(&Cell::value(v2, b"a")), of(&expired));
+    let put = Record::value(v1, b"a");
+    let expired = Record { expiry: Record::expire(v2, 9).expiry, ..put };
+    let mut of = |cell: &Record<'_>| Digest::of(Ok(cell), &mut scratch);
+    let (old, new, later) = (of(&put), of(&Record::value(v2, b"a")), of(&expired));
     assert!(new.covers(&old) && later.covers(&old) && old.covers(&old));
-    assert!(!old.covers(&later) && !later.covers(&new) && !of(&Cell::value(v1, b"b")).covers(&old), "content differs");
+    assert!(!old.covers(&later) && !later.covers(&new) && !of(&Record::value(v1, b"b")).covers(&old), "content differs");
     let absent = |floor| Digest::of(Err(floor), &mut Vec::new());
     assert!(old.covers(&absent(v1)) && !old.covers(&absent(v2)) && absent(v1).covers(&absent(v2)) && absent(v2).covers(&old));
-    let mut owned = OwnedCell::new(&Cell::value(v1, b"a"));
-    owned.absorb(&Cell::expire(v2, 9));
-    owned.absorb(&Cell::value(Version::ZERO, b"older"));
+    let mut owned = OwnedCell::new(&Record::value(v1, b"a"));
+    owned.absorb(&Record::expire(v2, 9));
+    owned.absorb(&Record::value(Version::ZERO, b"older"));
     assert_eq!(owned.as_cell(), expired);
 }

@@ -7,9 +7,9 @@
 //! A node *relays* a client to the leader in *rounds*. It sends one frame with what the client has said, and gets `Reply` frames up to an
 //! `End`. Only then does the next round begin. So at most one round is in doubt when the leader is lost.
 
-use crate::base::checksum::hash64;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::limits::DATABASES;
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::DATABASES;
 
 const HEADER_BYTES: usize = 12;
 /// The largest entry of the log fits, and so does the largest call.
@@ -269,7 +269,7 @@ impl Reply<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     fn body(put: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
         let mut out = Vec::new();

@@ -121,7 +121,7 @@ fn read_bulk(from: &mut impl BufRead, len: u64, bytes_max: u64) -> io::Result<Re
 mod tests {
     use super::super::resp::RequestReader;
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn requests_are_read_by_a_server_as_they_were_meant() {

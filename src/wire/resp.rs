@@ -4,7 +4,7 @@
 //! where it stopped: a large request that comes in many pieces is read once.
 
 use super::number::{parse_i64, put_double, put_i64};
-use crate::base::shorten::shorten;
+use ringkv_base::shorten::shorten;
 use std::ops::Index;
 
 /// The longest line: a count, a length, or an inline request.
@@ -665,7 +665,7 @@ impl<'a> FromIterator<&'a [u8]> for OwnedArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     fn words(reader: &mut RequestReader) -> Result<Vec<Vec<Vec<u8>>>, ProtocolError> {
         let mut all = Vec::new();

@@ -5,9 +5,9 @@ use super::command::*;
 use super::frame::*;
 use super::native::*;
 use super::{fuzz, native::body};
-use crate::base::prng::Prng;
-use crate::base::record::Version;
-use crate::limits::{CALL_WORDS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CALL_WORDS_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::Version;
 
 const V: Version = Version(0x0102_0304_0506_0708_090A_0B0C_0D0E_0F10);
 const W: Version = Version(77);
@@ -359,7 +359,7 @@ fn replies_are_written_as_rkyv_writes_them_and_come_back() {
 
 #[test]
 fn a_long_multi_get_answer_comes_in_frames_that_fit() {
-    let value = vec![3; crate::limits::VALUE_BYTES_MAX];
+    let value = vec![3; ringkv_base::limits::VALUE_BYTES_MAX];
     let big = Some(VersionedValue { version: V, value: &value });
     let small = Some(VersionedValue { version: W, value: b"small" });
     for values in [vec![], vec![None; 4096], vec![big, small, None, big], vec![small; 3000]] {

@@ -24,8 +24,8 @@ fn answers(node: &Node, dialogue: &[(&str, &str)]) {
 pub fn fill(node: &Node) {
     let members: String = (0..2_000).map(|at| format!(" {at} m{at}")).collect();
     let library = r##"function load replace "#!lua name=l\nredis.register_function('f', function() return 7 end)""##;
-    let board = format!("zadd board{members}");
-    answers(node, &[("set text kept", "+OK"), (library, "l"), ("select 1", "+OK"), (&board, ":"), ("zadd board -1 m900", ":0")]);
+    let registry = format!("zadd board{members}");
+    answers(node, &[("set text kept", "+OK"), (library, "l"), ("select 1", "+OK"), (&registry, ":"), ("zadd board -1 m900", ":0")]);
 }
 
 pub fn is_filled(node: &Node) {

@@ -3,8 +3,8 @@
 //! Whoever asks waits for the peer's next question, sent at the end of the turn. Its answer was given after the question was sent, so it
 //! also answers all earlier ones.
 
-use crate::base::map::{Map, Seeded};
-use crate::limits::CORE_REQUESTS_MAX;
+use ringkv_base::limits::CORE_REQUESTS_MAX;
+use ringkv_base::map::{Map, Seeded};
 use std::collections::VecDeque;
 
 /// Too many wait for the clock of one peer.

@@ -9,11 +9,11 @@
 //! nothing to write back.
 
 use super::{Behind, Effect, From, Levels, Outcome, PARTY_MAX, Planted, Roster, Set, Turn, look_at_epoch};
-use crate::base::record::{Cell, Version};
-use crate::base::time::Mono;
-use crate::cluster::quorum::{Access, Need};
-use crate::cluster::topology::Topology;
-use crate::wire::peer::{Digest, OwnedCell, Refusal, Road};
+use crate::quorum::{Access, Need};
+use crate::topology::Topology;
+use ringkv_base::record::{Record, Version};
+use ringkv_base::time::Mono;
+use ringkv_wire::peer::{Digest, OwnedCell, Refusal, Road};
 use std::time::Duration;
 
 /// Another replica is asked after this time where the first one's own p99 is not known.
@@ -105,7 +105,7 @@ impl Get {
 
     /// The newest cell of the replicas that answered; `None`: absent. The client's answer after `Outcome::Read`, and what `Store` and
     /// `Repair` send. Whether it is expired is the coordinator's clock's to say.
-    pub fn cell(&self) -> Option<Cell<'_>> {
+    pub fn cell(&self) -> Option<Record<'_>> {
         self.cell.as_ref().map(OwnedCell::as_cell).filter(|cell| cell.newest() > self.floor)
     }
 
@@ -192,7 +192,7 @@ impl Get {
     }
 
     /// A replica's cell, or the floor of an absent one.
-    pub fn on_full(&mut self, turn: &mut Turn<'_>, from: From, cell: Result<Cell<'_>, Version>) {
+    pub fn on_full(&mut self, turn: &mut Turn<'_>, from: From, cell: Result<Record<'_>, Version>) {
         let Some(at) = self.answer_of(turn, from) else { return };
         let digest = Digest::of(cell.as_ref().map_err(|floor| *floor), &mut self.scratch);
         if self.phase != Phase::Reading {

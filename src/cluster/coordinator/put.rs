@@ -5,11 +5,11 @@
 //! come: who has not said that it holds the version gets a hint.
 
 use super::{Behind, Effect, From, Levels, Outcome, Planted, Roster, Set, Turn, ahead_ms, look_at_epoch};
-use crate::base::record::Version;
-use crate::base::time::{HLC_COUNTER_BITS, Mono};
-use crate::cluster::quorum::{Access, Need};
-use crate::cluster::topology::Topology;
-use crate::wire::peer::{Holds, Refusal, Road};
+use crate::quorum::{Access, Need};
+use crate::topology::Topology;
+use ringkv_base::record::Version;
+use ringkv_base::time::{HLC_COUNTER_BITS, Mono};
+use ringkv_wire::peer::{Holds, Refusal, Road};
 
 /// What a put is made of, beside its cell.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@
 //! with the next answer.
 
 use super::Now;
-use crate::base::time::{Mono, WallMs};
+use ringkv_base::time::{Mono, WallMs};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -5,8 +5,8 @@ use super::member::{Address, Profile, Rack, Versions};
 use super::refusal::Reason;
 use super::wire::{Body, Key, seal_raw};
 use super::{Config, Effect, Gossip, Me, Now, Timing};
-use crate::base::time::Mono;
-use crate::limits::{GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_SYNC_BYTES_MAX, MEMBERS_MAX};
+use ringkv_base::limits::{GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_SYNC_BYTES_MAX, MEMBERS_MAX};
+use ringkv_base::time::Mono;
 
 const NOW: Now = Now { mono: Mono(5_000_000_000), wall_ms: 1_000_000 };
 
@@ -90,7 +90,7 @@ pub fn message(bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn random_and_damaged_messages_never_panic() {

@@ -4,8 +4,8 @@
 //! is a join, so that in whatever order, however often rumours arrive, all who heard the same hold the same. Only the member itself begins
 //! an incarnation: that is how it contradicts a suspicion.
 
-use crate::base::time::WallMs;
-use crate::limits::RACK_BYTES_MAX;
+use ringkv_base::limits::RACK_BYTES_MAX;
+use ringkv_base::time::WallMs;
 use std::fmt;
 
 /// Where a socket listens: an IPv6 address, IPv4 mapped into it (RFC 4291, 2.5.5.2), and a port.

@@ -11,8 +11,8 @@ use super::member::{Address, Digest, Record, State, Suspecters};
 use super::refusal::Reason;
 use super::wire::{self, Body, Draft, Head, Newest};
 use super::{Config, Gossip, Me, Now};
-use crate::base::time::WallMs;
-use crate::limits::MEMBERS_MAX;
+use ringkv_base::limits::MEMBERS_MAX;
+use ringkv_base::time::WallMs;
 use std::collections::BTreeMap;
 
 /// What one other node says.
@@ -124,7 +124,7 @@ mod tests {
     use super::super::wire::Key;
     use super::super::{Effect, Gossip, Timing};
     use super::*;
-    use crate::base::time::Mono;
+    use ringkv_base::time::Mono;
 
     const NOW: Now = Now { mono: Mono(1_000_000_000), wall_ms: 1_000_000 };
 

@@ -3,7 +3,7 @@
 use super::member::{Record, State, Suspecters};
 use super::wire::Body;
 use super::{Effect, Gossip, Now};
-use crate::base::time::Mono;
+use ringkv_base::time::Mono;
 
 /// One member that is being asked.
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,7 @@ use super::member::{Address, Record};
 use super::refusal::{Reason, Refusal, Side};
 use super::wire::{self, Body, GOSSIP_VERSION, Message, Newest, Unreadable};
 use super::{CLUSTER_UNKNOWN, Effect, Gossip, Now, past};
-use crate::limits::{GOSSIP_CLOCK_MS_MAX, GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_SYNC_BYTES_MAX};
+use ringkv_base::limits::{GOSSIP_CLOCK_MS_MAX, GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_SYNC_BYTES_MAX};
 
 impl Gossip {
     /// A datagram came in from `from`.
@@ -244,7 +244,7 @@ mod tests {
     use super::super::wire::Key;
     use super::super::{Config, Me, Timing};
     use super::*;
-    use crate::base::time::Mono;
+    use ringkv_base::time::Mono;
     use std::collections::VecDeque;
 
     fn address(node: u64) -> Address {

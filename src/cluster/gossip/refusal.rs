@@ -4,7 +4,7 @@
 //! in `AGAIN`, `RECENT_MAX` pairs at a time, and an answer is smaller than what was refused. The counts see everything.
 
 use super::member::{Address, Versions};
-use crate::base::time::Mono;
+use ringkv_base::time::Mono;
 use std::fmt;
 use std::time::Duration;
 

@@ -38,7 +38,7 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
     use std::collections::BTreeSet;
 
     #[test]

@@ -5,8 +5,8 @@ use super::refusal::{Reason, Refusal, Side};
 use super::replay::Window;
 use super::wire::INCARNATION_MAX;
 use super::{Change, Effect, Gossip, LIFE_MS, Member, Now, Suspicion, sequence_of};
-use crate::base::time::Mono;
-use crate::limits::GOSSIP_CLOCK_MS_MAX;
+use ringkv_base::limits::GOSSIP_CLOCK_MS_MAX;
+use ringkv_base::time::Mono;
 use std::time::Duration;
 
 /// Who still tells of a dead one as if it lived, after this time, has missed the news: it is told again.
@@ -224,11 +224,11 @@ fn suspicion_of(record: &Record, now: Mono) -> Option<Box<Suspicion>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::cluster::gossip::member::{Address, Profile, Rack, Versions};
-    use crate::cluster::gossip::wire::Key;
-    use crate::cluster::gossip::{Config, Me, Timing};
-    use crate::limits::MEMBERS_MAX;
+    use crate::gossip::member::{Address, Profile, Rack, Versions};
+    use crate::gossip::wire::Key;
+    use crate::gossip::{Config, Me, Timing};
+    use ringkv_base::limits::MEMBERS_MAX;
+    use ringkv_base::prng::Prng;
 
     const NOW: Now = Now { mono: Mono(1_000_000_000), wall_ms: 1000 };
 
@@ -344,7 +344,7 @@ mod tests {
             .filter(|node| *node != 5000)
             .for_each(|node| gossip.hear(NOW, &record(node, 1, State::Alive), &mut out));
         assert_eq!(gossip.members.len(), MEMBERS_MAX - 1);
-        assert!(gossip.sync_request(NOW).len() <= crate::limits::GOSSIP_SYNC_BYTES_MAX);
+        assert!(gossip.sync_request(NOW).len() <= ringkv_base::limits::GOSSIP_SYNC_BYTES_MAX);
         gossip.remove(NOW, 17, &mut out);
         gossip.hear(NOW, &record(60_000, 1, State::Alive), &mut out);
         assert_eq!((gossip.state_of(60_000), gossip.state_of(17)), (Some(State::Alive), None));

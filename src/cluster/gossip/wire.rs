@@ -11,9 +11,9 @@
 
 use super::member::{Address, Digest, Profile, Rack, Record, State, Suspecters, Versions};
 use super::refusal::Reason;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::credential::spellings;
-use crate::limits::{CORES_MAX, GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_SYNC_BYTES_MAX};
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::credential::spellings;
+use ringkv_base::limits::{CORES_MAX, GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_SYNC_BYTES_MAX};
 use std::fmt;
 use std::sync::Arc;
 
@@ -452,7 +452,7 @@ pub fn describe(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     /// A record with every field drawn, at the edges now and then.
     pub fn any_record(prng: &mut Prng) -> Record {

@@ -22,9 +22,9 @@ use super::message::{Body, Change, Data, EntryId, Ignored, Message, NodeId, Reco
 use super::recover::Start;
 use super::seal::{Durable, Output, Promise, Sealed, Seq};
 use super::{Group, Planted};
-use crate::base::prng::Prng;
-use crate::cluster::plant::Plant;
+use crate::plant::Plant;
 use early::Early;
+use ringkv_base::prng::Prng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use wipe::Wipes;

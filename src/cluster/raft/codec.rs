@@ -1,10 +1,10 @@
 //! The bytes of what replicas log and say. Numbers are varints (`base::codec`); `docs/format.md` has the records.
 
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::time::{Mono, WallMs};
-use crate::cluster::lease::{Ask, Era, Grant};
-use crate::cluster::raft::members::Members;
-use crate::cluster::raft::message::{Body, Change, Data, Entry, EntryId, Message, NodeId, Record};
+use crate::lease::{Ask, Era, Grant};
+use crate::raft::members::Members;
+use crate::raft::message::{Body, Change, Data, Entry, EntryId, Message, NodeId, Record};
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::time::{Mono, WallMs};
 use std::rc::Rc;
 
 /// What an entry of the log has: records of an engine, see `put_batch`.
@@ -277,7 +277,7 @@ fn read_message(reader: &mut Reader<'_>) -> Result<Message<Payload>, Malformed> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     fn members(epoch: u64) -> Rc<Members> {
         Rc::new(Members { epoch, voters: [1, 2, 3].into(), next: [3, u64::MAX].into(), learners: [9].into() })

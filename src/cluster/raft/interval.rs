@@ -28,7 +28,7 @@ use super::Group;
 use super::codec::{put_id, put_some, read_id, read_some};
 use super::message::{Change, Data, Entry, EntryId, NodeId, Record};
 use super::seal::{Durable, Output, Seq};
-use crate::base::codec::{Malformed, Reader, put_varint};
+use ringkv_base::codec::{Malformed, Reader, put_varint};
 use std::collections::BTreeMap;
 
 /// A leader takes no more batches while this many are undecided.
@@ -248,9 +248,9 @@ impl Interval {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::raft::codec::read_letter;
-    use crate::cluster::raft::members::Members;
-    use crate::cluster::raft::recover::Start;
+    use crate::raft::codec::read_letter;
+    use crate::raft::members::Members;
+    use crate::raft::recover::Start;
     use std::rc::Rc;
 
     fn id(term: u64, index: u64) -> EntryId {

@@ -5,7 +5,7 @@ use super::members::Members;
 use super::message::{Body, Data, Entry, EntryId, Ignored, NodeId, Refused};
 use super::seal::{Output, Own, OwnPart, Promise};
 use super::{Group, Message, Planted, Role, UNDECIDED_MAX};
-use crate::cluster::quorum::majority;
+use crate::quorum::majority;
 use std::rc::Rc;
 
 /// Entries that a peer is sent before it answers. More than can be undecided, so only one that catches up has to wait.

@@ -2,7 +2,7 @@
 //! majority of the old voters and one of the new (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", section 6).
 
 use super::message::NodeId;
-use crate::cluster::quorum;
+use crate::quorum;
 
 /// One configuration of a group. Groups with the same members can share one value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

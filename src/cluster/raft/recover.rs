@@ -5,7 +5,7 @@ use super::members::Members;
 use super::message::{Change, Corrupt, Data, Entry, EntryId, NodeId, Record};
 use super::seal::{Durable, Output};
 use super::{Group, Role};
-use crate::cluster::plant::Plant;
+use crate::plant::Plant;
 use std::collections::VecDeque;
 use std::rc::Rc;
 

@@ -8,7 +8,7 @@ use super::message::{Body, Change, Corrupt, Data, Entry, EntryId, Message, NodeI
 use super::recover::Start;
 use super::seal::{Durable, Output, Promise, Sealed, Seq};
 use super::{Group, INDEX_MAX, Planted, UNDECIDED_MAX};
-use crate::base::prng::{Prng, seeds};
+use ringkv_base::prng::{Prng, seeds};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

@@ -7,14 +7,14 @@
 //! their hashes, streams by id, and lists by an index that follows its values when they shift (`Anchor`).
 
 use super::piece::{GroupHash, Item, read_id};
-use crate::base::checksum::hash64;
-use crate::base::codec::{Malformed, Reader};
-use crate::base::record::CollectionType;
-use crate::command::collection::{List, Members, SortedSet};
-use crate::command::db::{Content, Db, Done, SYNTAX, Stop, Stored};
-use crate::command::stream::{Id, Pending, Stream, number};
-use crate::limits::VALUE_BYTES_MAX;
-use crate::wire::resp::{Answer, Args};
+use crate::collection::{List, Members, SortedSet};
+use crate::db::{Content, Db, Done, SYNTAX, Stop, Stored};
+use crate::stream::{Id, Pending, Stream, number};
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_base::record::CollectionType;
+use ringkv_wire::resp::{Answer, Args};
 use std::collections::VecDeque;
 
 /// The cursor before the first piece and behind the last one.

@@ -3,12 +3,12 @@
 //! A piece is a sequence of items. Each item stands for itself, so a piece can be cut between any two of them, and an item that is stored
 //! twice does no harm. Only the values of a list need their position: see `Progress`. docs/format.md, "Pieces", describes the bytes.
 
-use crate::base::checksum::hash64;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
-use crate::command::rdb::{Plain, PlainStream};
-use crate::command::stream::Id;
+use crate::rdb::{Plain, PlainStream};
+use crate::stream::Id;
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
 
 /// Items of one `RESTORE-PIECE`. Each may rewrite a few nodes of a tree, and together they must fit into one write of a cluster.
 pub const ITEMS_MAX: usize = 1024;

@@ -4,15 +4,15 @@
 //! without hash fields that have a deadline. Sending a piece twice changes nothing. `ttl` is as in `RESTORE`.
 
 use super::piece::{GroupHash, Item};
-use crate::base::codec::Reader;
-use crate::base::record::CollectionType;
-use crate::command::collection::{List, Members, SortedSet};
-use crate::command::db::{Class, Db, Done, SYNTAX, Stop};
-use crate::command::hashes::check_element;
-use crate::command::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
-use crate::command::strings::check_len;
-use crate::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX};
-use crate::wire::resp::{Answer, Args};
+use crate::collection::{List, Members, SortedSet};
+use crate::db::{Class, Db, Done, SYNTAX, Stop};
+use crate::hashes::check_element;
+use crate::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
+use crate::strings::check_len;
+use ringkv_base::codec::Reader;
+use ringkv_base::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX};
+use ringkv_base::record::CollectionType;
+use ringkv_wire::resp::{Answer, Args};
 
 const DAMAGED: &str = "ERR this is no piece that DUMP-PIECE gave";
 const LOST: &str = "ERR the key does not have the pieces before this one";

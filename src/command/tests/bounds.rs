@@ -2,11 +2,11 @@
 
 use super::ranked::{is_ranked, lifted};
 use super::{Memory, New};
-use crate::command::boards::Boards;
-use crate::command::collection::SortedSet;
-use crate::command::db::{Db, Space, Stop, Writes};
-use crate::command::table::{How, find};
-use crate::wire::resp::{Answer, OwnedArgs};
+use crate::collection::SortedSet;
+use crate::db::{Db, Space, Stop, Writes};
+use crate::rank_indexes::RankIndexes;
+use crate::table::{How, find};
+use ringkv_wire::resp::{Answer, OwnedArgs};
 
 /// Large collections of 300 elements with 1,000 bytes each, small ones, and a string of 1 MiB.
 fn filled() -> Memory {
@@ -30,7 +30,7 @@ fn filled() -> Memory {
 
 /// Runs a command whose writes are not stored.
 fn try_out(memory: &mut Memory, writes: &mut Writes, line: &str) -> Result<(), Stop> {
-    let (mut args, mut random) = (OwnedArgs::default(), crate::base::prng::Prng::new(1));
+    let (mut args, mut random) = (OwnedArgs::default(), ringkv_base::prng::Prng::new(1));
     line.split(' ').for_each(|word| args.push(word.as_bytes()));
     let (How::Run(run) | How::Between(run) | How::WaitIf(run)) = find(&args.args()[0]).unwrap().how else { panic!("{line} is not pure") };
     let done = Db::new(memory, writes, &mut random, 1_000).run(run, args.args(), &mut Answer { out: &mut Vec::new(), is_resp3: false });
@@ -143,9 +143,9 @@ fn an_order_leaves_memory_in_small_commits_and_a_failure_leaves_only_listed_node
 #[test]
 fn the_order_of_a_set_is_found_after_a_restart_by_a_copy_and_behind_a_rename() {
     let mut memory = lifted(1 << 24, 200, 3);
-    memory.boards = Some(Boards::new(1 << 24, 1).into());
+    memory.rank_indexes = Some(RankIndexes::new(1 << 24, 1).into());
     assert_eq!(memory.ask("copy a copy"), ":1");
-    memory.boards = Some(Boards::new(1 << 24, 1).into());
+    memory.rank_indexes = Some(RankIndexes::new(1 << 24, 1).into());
     let lines = ["rename a b", "rename b c", "zrange c 0 0"].map(str::to_owned);
     assert_eq!(memory.ask_together(&lines), "+OK +OK *1 $3 000");
 }

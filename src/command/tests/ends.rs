@@ -1,8 +1,8 @@
 //! Large collections that expire: whatever happens to them before, the background finds what they leave.
 
 use super::*;
-use crate::command::ends::{Roots, list_ended, remove_ended};
-use crate::command::table::Command;
+use crate::ends::{Roots, list_ended, remove_ended};
+use crate::table::Command;
 
 /// Deadline, key and highest nodes.
 type Listed = (u64, Vec<u8>, Roots);

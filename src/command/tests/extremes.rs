@@ -2,12 +2,12 @@
 //! types. Nothing panics, each command gives one whole answer, and neither that nor the work for it is larger than the data allows.
 
 use super::{Memory, New};
-use crate::base::prng::Prng;
-use crate::command::db::{Db, Stop, Writes};
-use crate::command::table::{How, Row, TABLE, find};
-use crate::command::words::row_of;
-use crate::limits::VALUE_BYTES_MAX;
-use crate::wire::resp::{Answer, OwnedArgs};
+use crate::db::{Db, Stop, Writes};
+use crate::table::{CommandSpec, How, TABLE, find};
+use crate::words::row_of;
+use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_base::prng::Prng;
+use ringkv_wire::resp::{Answer, OwnedArgs};
 
 /// A line for each form, and lines that make the keys behind `=`.
 const FORMS: &str = include_str!("../../../tests/vectors/redis.txt");
@@ -64,7 +64,7 @@ fn shown(line: &[Vec<u8>]) -> String {
 }
 
 /// The commands that need no node, as they are called: some without their time limit.
-fn pure(row: &Row) -> Option<(super::super::table::Command, Option<usize>)> {
+fn pure(row: &CommandSpec) -> Option<(super::super::table::Command, Option<usize>)> {
     match row.how {
         How::Run(run) | How::Between(run) | How::WaitIf(run) | How::Wait(run, 0) => Some((run, None)),
         How::Wait(run, at) => Some((run, Some(at))),

@@ -1,10 +1,10 @@
 //! Long lists that are changed where they lie in memory answer as those that are written anew.
 
 use super::Memory;
-use crate::base::prng::Prng;
-use crate::command::db::Db;
-use crate::command::lists::{lpop, rpop};
-use crate::wire::resp::{Answer, OwnedArgs};
+use crate::db::Db;
+use crate::lists::{lpop, rpop};
+use ringkv_base::prng::Prng;
+use ringkv_wire::resp::{Answer, OwnedArgs};
 
 fn command(prng: &mut Prng, at: u64) -> String {
     let value = format!("{}{at}", "v".repeat(prng.below(300) as usize));

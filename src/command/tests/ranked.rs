@@ -1,18 +1,18 @@
 //! Sorted sets whose order is in memory answer as those that store it, whatever happens to the order meanwhile.
 
 use super::Memory;
-use crate::base::prng::Prng;
-use crate::command::boards::{Boards, Work};
-use crate::command::db::{Db, Done};
-use crate::command::lift::{fill, has_board, lift, settle};
-use crate::command::scored::SortedSet;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use crate::db::{Db, Done};
+use crate::lift::{fill, has_rank_index, lift, settle};
+use crate::rank_indexes::{RankIndexes, Work};
+use crate::scored::SortedSet;
+use ringkv_base::prng::Prng;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::RefCell;
 
 type Run = fn(&mut Db<'_>, Args<'_>, &mut Answer<'_>) -> Done;
 
-fn with_boards(bytes_max: usize) -> Memory {
-    Memory { is_warm: true, boards: Some(RefCell::new(Boards::new(bytes_max, 1))), ..Memory::default() }
+fn with_rank_indexes(bytes_max: usize) -> Memory {
+    Memory { is_warm: true, rank_indexes: Some(RefCell::new(RankIndexes::new(bytes_max, 1))), ..Memory::default() }
 }
 
 /// Whether there is more to do.
@@ -21,9 +21,9 @@ fn step(memory: &mut Memory, run: Run, key: &str) -> bool {
 }
 
 /// The same for the order of this number.
-fn step_with(memory: &mut Memory, run: Run, key: &str, board: u64) -> bool {
+fn step_with(memory: &mut Memory, run: Run, key: &str, index_id: u64) -> bool {
     let (mut args, mut said) = (OwnedArgs::default(), Vec::new());
-    [b"ranks", key.as_bytes(), &board.to_be_bytes()].into_iter().for_each(|word| args.push(word));
+    [b"ranks", key.as_bytes(), &index_id.to_be_bytes()].into_iter().for_each(|word| args.push(word));
     memory
         .run(1, |db| {
             said.clear();
@@ -38,8 +38,8 @@ pub fn load(memory: &mut Memory, key: &[u8]) {
     while step(memory, fill, std::str::from_utf8(key).unwrap()) {}
 }
 
-fn board_of(memory: &mut Memory, key: &str) -> Option<u64> {
-    memory.run(1, |db| Ok(SortedSet::open(db, key.as_bytes())?.and_then(|(set, _)| set.board()))).ok()?
+fn rank_index_of(memory: &mut Memory, key: &str) -> Option<u64> {
+    memory.run(1, |db| Ok(SortedSet::open(db, key.as_bytes())?.and_then(|(set, _)| set.index_id()))).ok()?
 }
 
 pub fn is_ranked(memory: &mut Memory, key: &str) -> bool {
@@ -87,7 +87,7 @@ fn command(prng: &mut Prng, step: u64) -> String {
 
 #[test]
 fn an_order_in_memory_changes_no_answer() {
-    let (mut ranked, mut stored, mut prng) = (with_boards(1 << 24), Memory { is_warm: true, ..Memory::default() }, Prng::new(7));
+    let (mut ranked, mut stored, mut prng) = (with_rank_indexes(1 << 24), Memory { is_warm: true, ..Memory::default() }, Prng::new(7));
     let mut seen = 0;
     for at in 0..14_000u64 {
         let line = command(&mut prng, at);
@@ -96,9 +96,9 @@ fn an_order_in_memory_changes_no_answer() {
         match prng.below(300) {
             // The order goes into memory in steps, while others write.
             0..100 if step(&mut ranked, lift, key) => drop(step(&mut ranked, fill, key)),
-            100 => drop(board_of(&mut ranked, key).map(|board| step_with(&mut ranked, settle, key, board))),
+            100 => drop(rank_index_of(&mut ranked, key).map(|index_id| step_with(&mut ranked, settle, key, index_id))),
             // A restart.
-            101 => ranked.boards = Some(RefCell::new(Boards::new(1 << 24, 1))),
+            101 => ranked.rank_indexes = Some(RefCell::new(RankIndexes::new(1 << 24, 1))),
             _ => {}
         }
         seen += u64::from(at.is_multiple_of(50) && is_ranked(&mut ranked, key));
@@ -112,7 +112,7 @@ fn an_order_in_memory_changes_no_answer() {
 
 #[test]
 fn what_a_command_has_not_finished_is_undone() {
-    let mut memory = with_boards(1 << 24);
+    let mut memory = with_rank_indexes(1 << 24);
     (0..400).for_each(|at| drop(memory.ask(&format!("zadd a {} m{at}", at % 7))));
     while step(&mut memory, lift, "a") {
         while step(&mut memory, fill, "a") {}
@@ -135,8 +135,8 @@ fn what_a_command_has_not_finished_is_undone() {
 
 #[test]
 fn a_set_that_is_used_much_gets_an_order_and_gives_way_to_others() {
-    let mut memory = with_boards(1 << 17);
-    let next = |memory: &mut Memory| memory.boards.as_ref().and_then(|boards| boards.borrow_mut().next_work());
+    let mut memory = with_rank_indexes(1 << 17);
+    let next = |memory: &mut Memory| memory.rank_indexes.as_ref().and_then(|rank_indexes| rank_indexes.borrow_mut().next_work());
     let keys: Vec<String> = (0..10).map(|at| format!("set{at}")).collect();
     for key in &keys {
         (0..500).for_each(|at| drop(memory.ask(&format!("zadd {key} {at} m{at}"))));
@@ -157,7 +157,7 @@ fn a_set_that_is_used_much_gets_an_order_and_gives_way_to_others() {
 
 /// A set of members of so many bytes, whose order is in memory if there is room.
 pub fn lifted(bytes_max: usize, members: usize, bytes: usize) -> Memory {
-    let mut memory = with_boards(bytes_max);
+    let mut memory = with_rank_indexes(bytes_max);
     (0..members).for_each(|at| drop(memory.ask(&format!("zadd a {} {at:0bytes$}", at % 7))));
     memory.has_one_slice = true;
     while step(&mut memory, lift, "a") {
@@ -171,7 +171,7 @@ fn an_order_of_long_members_is_made_in_short_steps_of_few_waits() {
     let mut memory = lifted(1 << 24, 1_000, 600);
     assert!(is_ranked(&mut memory, "a"));
     // A restart.
-    (memory.boards, memory.is_warm, memory.loads) = (Some(RefCell::new(Boards::new(1 << 24, 1))), false, 0);
+    (memory.rank_indexes, memory.is_warm, memory.loads) = (Some(RefCell::new(RankIndexes::new(1 << 24, 1))), false, 0);
     assert_eq!(memory.ask(&format!("zrank a {:0600}", 7)), ":1");
     assert!(memory.loads < 150, "it waited {} times for 1,000 leaves", memory.loads);
 }
@@ -185,15 +185,16 @@ fn a_set_whose_members_would_not_fit_gets_no_order() {
 #[test]
 fn an_order_that_its_set_has_left_goes_and_spares_the_next_one() {
     let mut memory = lifted(1 << 24, 200, 10);
-    let (first, next) = (board_of(&mut memory, "a").unwrap(), |memory: &Memory| memory.boards.as_ref()?.borrow_mut().next_work());
+    let (first, next) =
+        (rank_index_of(&mut memory, "a").unwrap(), |memory: &Memory| memory.rank_indexes.as_ref()?.borrow_mut().next_work());
     while next(&memory).is_some() {}
-    assert!(step_with(&mut memory, has_board, "a", first));
+    assert!(step_with(&mut memory, has_rank_index, "a", first));
     step_with(&mut memory, settle, "a", first);
-    assert_eq!(next(&memory), Some(Work::Check { volume: 0, key: b"a".into(), board: first }));
+    assert_eq!(next(&memory), Some(Work::Check { volume: 0, key: b"a".into(), index_id: first }));
     while step(&mut memory, lift, "a") {
         load(&mut memory, b"a");
     }
-    assert!(!step_with(&mut memory, has_board, "a", first));
+    assert!(!step_with(&mut memory, has_rank_index, "a", first));
     step_with(&mut memory, settle, "a", first);
     assert!(is_ranked(&mut memory, "a"));
 }

@@ -1,11 +1,11 @@
 //! Trees hold what a `BTreeMap` holds, with items of any shape: long equal prefixes, lengths around each bound, empty and binary ones.
 
 use super::Memory;
-use crate::base::prng::Prng;
-use crate::command::collection::{HASH, LIST, SCORES, SET};
-use crate::command::db::{Db, Stop};
-use crate::command::stream::ENTRIES;
-use crate::command::tree::{Order, OwnedItem, Shape, Tree};
+use crate::collection::{HASH, LIST, SCORES, SET};
+use crate::db::{Db, Stop};
+use crate::stream::ENTRIES;
+use crate::tree::{Order, OwnedItem, Shape, Tree};
+use ringkv_base::prng::Prng;
 use std::collections::BTreeMap;
 
 /// The bounds of lengths in a varint, of leaves, branches and keys' cells, and of nodes that are changed in place or stored in one piece.

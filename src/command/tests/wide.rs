@@ -1,8 +1,8 @@
 //! Hashes that stay in their key's cell up to some KiB answer as those that get nodes early.
 
 use super::Memory;
-use crate::base::prng::Prng;
-use crate::command::db::{New, Space};
+use crate::db::{New, Space};
+use ringkv_base::prng::Prng;
 
 fn wide() -> Memory {
     Memory { is_warm: true, keeps_heads: true, ..Memory::default() }

@@ -7,7 +7,7 @@
 use super::super::db::Db;
 use super::super::nodes::EDITED_BYTES_MAX;
 use super::{Child, Order, Tree, put_child};
-use crate::base::codec::varint_len;
+use ringkv_base::codec::varint_len;
 use std::ops::Range;
 
 /// A branch that is larger is split. It is written only when a leaf was split.

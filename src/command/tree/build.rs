@@ -9,7 +9,7 @@ use super::super::db::{Db, Done, Stop};
 use super::super::nodes::Subtrees;
 use super::super::slices::{mapped, sorted};
 use super::{AHEAD, Child, Order, OwnedItem, ROOT_BYTES_MAX, Root, Shape, Tree, place_of, put_item};
-use crate::base::codec::varint_len;
+use ringkv_base::codec::varint_len;
 
 /// Finished nodes are stored ahead when they have so many bytes.
 const FINISHED_BYTES_MAX: usize = 1 << 20;

@@ -2,7 +2,7 @@
 
 use super::child_ids;
 use super::way::Way;
-use crate::command::db::{Db, Stop};
+use crate::db::{Db, Stop};
 
 /// Clients with pipelines take some fifty leaves in one turn of a core, and a read takes several turns.
 const AHEAD: usize = 256;

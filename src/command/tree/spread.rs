@@ -1,7 +1,7 @@
 //! Hashed trees by the places of their items: scans, and items drawn at random.
 
 use super::{AHEAD, Children, Item, Items, OwnedItem, PLACE_BITS, PLACES, Root, Seen, Tree, place_of};
-use crate::command::db::{Db, Stop, damaged};
+use crate::db::{Db, Stop, damaged};
 
 /// Items that a scan expects in a leaf, to know how many it will need.
 const LEAF_LEN_USUAL: u64 = 4;

@@ -3,9 +3,9 @@
 use super::super::db::{Db, Stop, damaged};
 use super::super::nodes::Spot;
 use super::{Child, Children, Order, Root, Seen, Target, Tree, place_of, put_child};
-use crate::base::bytes::replace;
-use crate::base::codec::put_varint;
-use crate::base::prefetch::prefetch_lines;
+use ringkv_base::bytes::replace;
+use ringkv_base::codec::put_varint;
+use ringkv_base::prefetch::prefetch_lines;
 use std::ops::Range;
 
 /// What stands for `Target::End` among places.
@@ -348,7 +348,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn a_guess_finds_what_a_search_of_all_borders_finds() {

@@ -4,14 +4,14 @@
 use super::super::admin::{ACCEPT_PAUSE, first};
 use super::super::signal::Signal;
 use super::{EXCHANGE_MAX, EXCHANGES_MAX, GossipSetup, LEAVE_MAX, ROOM_BYTES, Shell, Todo, now};
-use crate::base::time::Mono;
-use crate::io::paired::{self, LENGTH_BYTES, PART_BYTES, Pair, framed, message_length};
-use crate::io::signal::{self, race};
-use crate::io::{SocketAddr, host};
-use crate::limits::GOSSIP_SYNC_BYTES_MAX;
 use futures_io::{AsyncRead, AsyncWrite};
 use glommio::net::{TcpListener, TcpStream, UdpSocket};
 use glommio::timer::sleep;
+use ringkv_base::limits::GOSSIP_SYNC_BYTES_MAX;
+use ringkv_base::time::Mono;
+use ringkv_io::paired::{self, LENGTH_BYTES, PART_BYTES, Pair, framed, message_length};
+use ringkv_io::signal::{self, race};
+use ringkv_io::{SocketAddr, host};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -36,7 +36,7 @@ struct Core {
 }
 
 /// Gossips until `stop` is fired, then says goodbye, unless it is to end as if it had fallen.
-pub(in crate::control) async fn run(pair: Pair, setup: GossipSetup, stop: Arc<Signal>) {
+pub(crate) async fn run(pair: Pair, setup: GossipSetup, stop: Arc<Signal>) {
     // Bound sockets know their address.
     let local = pair.address().unwrap_or(setup.listen);
     let (datagrams, listener) = pair.into_sockets::<UdpSocket, TcpListener>();

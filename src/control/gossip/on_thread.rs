@@ -3,11 +3,11 @@
 
 use super::super::admin::ACCEPT_PAUSE;
 use super::{EXCHANGE_MAX, EXCHANGES_MAX, GossipSetup, LEAVE_MAX, ROOM_BYTES, Shell, Todo, now};
-use crate::base::time::Mono;
-use crate::io::host::{Thread, mono, spawn_thread};
-use crate::io::paired::{self, Bell, Pair, Stream, Watched};
-use crate::io::{SocketAddr, host};
-use crate::limits::GOSSIP_SYNC_BYTES_MAX;
+use ringkv_base::limits::GOSSIP_SYNC_BYTES_MAX;
+use ringkv_base::time::Mono;
+use ringkv_io::host::{Thread, mono, spawn_thread};
+use ringkv_io::paired::{self, Bell, Pair, Stream, Watched};
+use ringkv_io::{SocketAddr, host};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 const BATCH: usize = 512;
 
 /// A running gossip. Dropping it does not end it: `end` does.
-pub(in crate::control) struct GossipThread {
+pub(crate) struct GossipThread {
     told: Arc<Told>,
     bell: Bell,
     thread: Option<Thread<()>>,

@@ -7,7 +7,7 @@
 
 use super::lz4::Packer;
 use super::table::{TRAILER_BYTES, seal, seal_packed};
-use crate::base::codec::{Malformed, Reader, put_varint, varint_len};
+use ringkv_base::codec::{Malformed, Reader, put_varint, varint_len};
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -233,7 +233,7 @@ impl BlockCursor {
 mod tests {
     use super::super::table::unseal;
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
     use std::collections::BTreeMap;
 
     #[test]

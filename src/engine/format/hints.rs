@@ -5,9 +5,9 @@
 //! so a frame whose checksum fits is one that was written here; what does not fit is skipped up to the next block.
 
 use super::Identity;
-use crate::base::checksum::hash64_seeded;
-use crate::base::codec::{Malformed, Reader, is_zero};
-use crate::limits::BLOCK_BYTES;
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::{Malformed, Reader, is_zero};
+use ringkv_base::limits::BLOCK_BYTES;
 use std::ops::Range;
 
 const MAGIC: [u8; 8] = *b"RINGKVHL";

@@ -4,9 +4,9 @@
 //!   | cores u32 | vnodes u32 | checksum u64 of all before it | zeros up to a block
 
 use super::Identity;
-use crate::base::checksum::checksum;
-use crate::base::codec::{Malformed, Reader};
-use crate::limits::{BLOCK_BYTES, CLUSTER_VERSION_MIN, CORES_MAX, cluster_version};
+use ringkv_base::checksum::checksum;
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::limits::{BLOCK_BYTES, CLUSTER_VERSION_MIN, CORES_MAX, cluster_version};
 
 const MAGIC: [u8; 8] = *b"RINGKVLO";
 const BYTES: usize = 64;
@@ -110,7 +110,7 @@ fn parse(bytes: &[u8]) -> Result<Option<Layout>, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::CLUSTER_VERSION;
+    use ringkv_base::limits::CLUSTER_VERSION;
 
     #[test]
     fn the_bytes_of_the_layout_are_frozen_and_damage_is_noticed() {

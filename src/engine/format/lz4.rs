@@ -2,8 +2,8 @@
 //!
 //!   raw length u32 | LZ4 block
 
-use crate::base::codec::{Malformed, Reader};
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
+use ringkv_base::codec::{Malformed, Reader};
 
 /// Longer content stays raw: packing this takes about a slice (`SLICE_US`), and a core does nothing else meanwhile.
 pub const PACK_BYTES_MAX: usize = 128 * 1024;
@@ -66,7 +66,7 @@ pub fn unpack(stored: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     fn text(bytes: usize) -> Vec<u8> {
         (0..).flat_map(|n: u32| format!("{{\"user\":{n},\"name\":\"somebody\"}},").into_bytes()).take(bytes).collect()

@@ -6,11 +6,11 @@
 //! a good, later one behind it is rot.
 
 use super::Identity;
-use crate::base::checksum::hash64_seeded;
-use crate::base::codec::{Malformed, Reader, is_zero, put_bytes, put_varint};
-use crate::base::record::{NamespaceId, Version};
-use crate::engine::vnode_set::VnodeSet;
-use crate::limits::BLOCK_BYTES;
+use crate::vnode_set::VnodeSet;
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::{Malformed, Reader, is_zero, put_bytes, put_varint};
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::record::{NamespaceId, Version};
 
 /// Names a table for a node's life: the shard that wrote it and a number that this shard never uses again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -533,7 +533,7 @@ pub fn fuzz(bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     const IDENTITY: Identity = Identity { cluster: 7, node: 9 };
 

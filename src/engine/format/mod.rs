@@ -10,8 +10,8 @@ pub mod table;
 pub mod table_index;
 pub mod wal;
 
-use crate::base::codec::{Malformed, Reader};
-use crate::base::record::{Body, Cell, CollectionType, Expiry, Kind, NamespaceId, Token, Version};
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::record::{Body, CollectionType, Expiry, Kind, NamespaceId, Record, Token, Version};
 
 /// Whose a file is: in every header, and mixed into the checksums of what follows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -157,7 +157,7 @@ const BODY_TOMBSTONE: u8 = 6;
 pub const CELL_OVERHEAD_BYTES_MAX: usize = 1 + 16 + 8 + 16 + 17 + 16;
 
 /// Appends an encoded cell.
-pub fn put_cell(out: &mut Vec<u8>, cell: &Cell<'_>) {
+pub fn put_cell(out: &mut Vec<u8>, cell: &Record<'_>) {
     let body = match cell.body {
         Body::Silent => BODY_SILENT,
         Body::Bytes(_) => BODY_BYTES,
@@ -197,7 +197,7 @@ pub fn put_cell(out: &mut Vec<u8>, cell: &Cell<'_>) {
 
 /// Takes an encoded cell apart, without a copy. Inlined: a caller that copies what it gave through memory stalls the processor.
 #[inline(always)]
-pub fn parse_cell(bytes: &[u8]) -> Result<Cell<'_>, Malformed> {
+pub fn parse_cell(bytes: &[u8]) -> Result<Record<'_>, Malformed> {
     let mut reader = Reader::new(bytes);
     let flags = reader.u8()?;
     if flags & 0b1100_1000 != 0 {
@@ -231,14 +231,14 @@ pub fn parse_cell(bytes: &[u8]) -> Result<Cell<'_>, Malformed> {
         }
         _ => return Err(Malformed("unknown body of a cell")),
     };
-    Ok(Cell { version, body, expiry })
+    Ok(Record { version, body, expiry })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::base::record::token_of;
+    use ringkv_base::prng::Prng;
+    use ringkv_base::record::token_of;
 
     #[test]
     fn encoded_places_compare_as_places_do() {
@@ -279,7 +279,7 @@ mod tests {
         let v = Version::rmw(Version::put(0x0102_0304_0506_0708, 0x090A), 0xB_CDEF, 0x123_4567);
         let own = Expiry { version: Version::put(0x21, 0x22), deadline_ms: 0x3132 };
         let (none, late) = (Expiry { version: v, deadline_ms: 0 }, Expiry { version: v, deadline_ms: 0x3132 });
-        let cell = |body, expiry| Cell { version: v, body, expiry };
+        let cell = |body, expiry| Record { version: v, body, expiry };
         let of = CollectionType::List;
         let frozen = [
             (cell(Body::Bytes(b"hi"), Expiry::default()), "01 V 6869"),
@@ -287,7 +287,7 @@ mod tests {
             (cell(Body::Collection { of, floor: v, context: b"c" }, late), "23 V 3231000000000000 04 V 63"),
             (cell(Body::Bytes(b"z"), own), "31 V 3231000000000000 E 7a"),
             (cell(Body::Tombstone, none), "16 V"),
-            (Cell::expire(own.version, 5), "30 0500000000000000 E"),
+            (Record::expire(own.version, 5), "30 0500000000000000 E"),
         ];
         for (cell, expected) in frozen {
             let mut out = Vec::new();
@@ -313,15 +313,15 @@ mod tests {
             Body::Tombstone,
         ] {
             for expiry in [Expiry::default(), Expiry { version: v, deadline_ms: 0 }, Expiry { version: v, deadline_ms: 8 }, e] {
-                let cell = Cell { version: v, body, expiry };
+                let cell = Record { version: v, body, expiry };
                 let mut out = Vec::new();
                 put_cell(&mut out, &cell);
                 assert_eq!(parse_cell(&out), Ok(cell));
             }
         }
         let mut out = Vec::new();
-        put_cell(&mut out, &Cell::expire(v, 3));
-        assert_eq!(parse_cell(&out), Ok(Cell::expire(v, 3)));
+        put_cell(&mut out, &Record::expire(v, 3));
+        assert_eq!(parse_cell(&out), Ok(Record::expire(v, 3)));
         assert!(parse_cell(&[0xFF]).is_err() && parse_cell(&[]).is_err());
     }
 }

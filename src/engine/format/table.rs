@@ -10,12 +10,12 @@
 //! for this one. The footer ends the file, and the file is a whole number of `BLOCK_BYTES`.
 
 use super::Identity;
-use crate::base::checksum::{hash64, hash64_seeded};
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::{NamespaceId, Version};
-use crate::base::time::WallMs;
-use crate::engine::EngineError;
-use crate::limits::BLOCK_BYTES;
+use crate::EngineError;
+use ringkv_base::checksum::{hash64, hash64_seeded};
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::record::{NamespaceId, Version};
+use ringkv_base::time::WallMs;
 
 /// What is wrong with bytes of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@
 //! ```
 
 use super::block::{common_prefix, leading};
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use std::cmp::Ordering;
 
 /// Blocks a group: a walk costs some 3 ns a block, a group costs some 20 bytes.
@@ -350,7 +350,7 @@ impl TableIndex {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn a_place_leads_to_the_last_block_whose_separator_is_not_above_it() {

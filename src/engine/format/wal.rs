@@ -7,10 +7,10 @@
 
 use super::manifest::VnodeRecord;
 use super::{Identity, parse_cell, parse_place, put_cell};
-use crate::base::checksum::hash64_seeded;
-use crate::base::codec::{Malformed, Reader, is_zero, put_bytes, put_varint};
-use crate::base::record::{Cell, NamespaceId, Version};
-use crate::limits::{BLOCK_BYTES, VALUE_BYTES_MAX};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::{Malformed, Reader, is_zero, put_bytes, put_varint};
+use ringkv_base::limits::{BLOCK_BYTES, VALUE_BYTES_MAX};
+use ringkv_base::record::{NamespaceId, Record, Version};
 use std::borrow::Cow;
 
 // ---------------------------------------------------------------------------------------------------------------------------------
@@ -277,7 +277,7 @@ pub struct VnodesRecord {
 }
 
 /// A record, taken apart as far as its kind.
-pub enum Record<'a> {
+pub enum LogRecord<'a> {
     Batch(BatchReader<'a>),
     Vnodes(VnodesRecord),
     Ceiling(u64),
@@ -289,7 +289,7 @@ pub fn start_batch(out: &mut Vec<u8>) {
 }
 
 /// Appends a cell whose place shares its first `shared` bytes with the place before it.
-pub fn put_batch_cell(out: &mut Vec<u8>, shared: usize, rest: &[u8], scratch: &mut Vec<u8>, cell: &Cell<'_>) {
+pub fn put_batch_cell(out: &mut Vec<u8>, shared: usize, rest: &[u8], scratch: &mut Vec<u8>, cell: &Record<'_>) {
     put_varint(out, shared as u64);
     put_bytes(out, rest);
     scratch.clear();
@@ -341,10 +341,10 @@ impl VoidRecord {
 }
 
 /// Takes a record apart.
-pub fn parse_record(record: &[u8]) -> Result<Record<'_>, Malformed> {
+pub fn parse_record(record: &[u8]) -> Result<LogRecord<'_>, Malformed> {
     let mut reader = Reader::new(record);
     match reader.u8()? {
-        RECORD_BATCH => Ok(Record::Batch(BatchReader { reader, place: Cow::Borrowed(&[]) })),
+        RECORD_BATCH => Ok(LogRecord::Batch(BatchReader { reader, place: Cow::Borrowed(&[]) })),
         RECORD_VNODES => {
             let (namespace, first, last) = (reader.u32()?, reader.u32()?, reader.u32()?);
             let (incarnation, drop_seq) = (reader.u64()?, reader.u64()?);
@@ -355,12 +355,12 @@ pub fn parse_record(record: &[u8]) -> Result<Record<'_>, Malformed> {
                 return Err(Malformed("vnodes in the wrong order"));
             }
             let record = VnodeRecord { incarnation, drop_seq, fence, floor, term, lease_until_ms };
-            Ok(Record::Vnodes(VnodesRecord { namespace, first, last, record }))
+            Ok(LogRecord::Vnodes(VnodesRecord { namespace, first, last, record }))
         }
         RECORD_CEILING => {
             let hlc = reader.u64()?;
             reader.end()?;
-            Ok(Record::Ceiling(hlc))
+            Ok(LogRecord::Ceiling(hlc))
         }
         _ => Err(Malformed("unknown kind of WAL record")),
     }
@@ -381,7 +381,7 @@ pub struct BatchCell<'a> {
     pub prefix_len: usize,
     /// The encoded cell.
     pub bytes: &'a [u8],
-    pub cell: Cell<'a>,
+    pub cell: Record<'a>,
 }
 
 impl BatchReader<'_> {
@@ -414,7 +414,7 @@ impl BatchReader<'_> {
 mod tests {
     use super::super::{key_prefix_len, put_place};
     use super::*;
-    use crate::base::record::Kind;
+    use ringkv_base::record::Kind;
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|b| format!("{b:02x}")).collect()
@@ -424,9 +424,9 @@ mod tests {
         let (mut record, mut scratch, mut place) = (Vec::new(), Vec::new(), Vec::new());
         start_batch(&mut record);
         put_place(&mut place, 1, 0x0102_0304_0506_0708, b"key", Kind::Head, b"");
-        put_batch_cell(&mut record, 0, &place, &mut scratch, &Cell::value(Version::put(5, 6), b"value"));
+        put_batch_cell(&mut record, 0, &place, &mut scratch, &Record::value(Version::put(5, 6), b"value"));
         let shared = key_prefix_len(&place).unwrap();
-        put_batch_cell(&mut record, shared, b"\x02f", &mut scratch, &Cell::tombstone(Version::put(7, 6)));
+        put_batch_cell(&mut record, shared, b"\x02f", &mut scratch, &Record::tombstone(Version::put(7, 6)));
         record
     }
 
@@ -545,14 +545,14 @@ mod tests {
     #[test]
     fn a_batch_reads_back_and_damage_is_an_error() {
         let record = example_batch();
-        let Record::Batch(mut batch) = parse_record(&record).unwrap() else { panic!("a batch") };
+        let LogRecord::Batch(mut batch) = parse_record(&record).unwrap() else { panic!("a batch") };
         let first = batch.next_cell().unwrap().unwrap();
-        assert_eq!(first.cell, Cell::value(Version::put(5, 6), b"value"));
+        assert_eq!(first.cell, Record::value(Version::put(5, 6), b"value"));
         let second = batch.next_cell().unwrap().unwrap();
         assert_eq!(parse_place(second.place).unwrap().element, b"f");
         assert!(batch.next_cell().unwrap().is_none());
         for cut in 1..record.len() {
-            let Ok(Record::Batch(mut batch)) = parse_record(&record[..cut]) else { panic!("still a batch") };
+            let Ok(LogRecord::Batch(mut batch)) = parse_record(&record[..cut]) else { panic!("still a batch") };
             while let Ok(Some(_)) = batch.next_cell() {}
         }
         assert!(parse_record(&[]).is_err() && parse_record(&[9]).is_err() && parse_record(&[3, 1]).is_err());

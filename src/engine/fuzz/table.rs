@@ -1,11 +1,11 @@
 //! Whatever bytes a disk gives for a part of a table: an error or a value, never a panic, never a loop. Plain functions, for any fuzzer.
 
-use crate::engine::filter::Filter;
-use crate::engine::format::block::{BlockCursor, BlockView};
-use crate::engine::format::lz4;
-use crate::engine::format::table::{Footer, Header, Properties, VolatileAt, next_volatile, unseal, unseal_block};
-use crate::engine::format::table_index::TableIndex;
-use crate::engine::format::{parse_cell, parse_place};
+use crate::filter::Filter;
+use crate::format::block::{BlockCursor, BlockView};
+use crate::format::lz4;
+use crate::format::table::{Footer, Header, Properties, VolatileAt, next_volatile, unseal, unseal_block};
+use crate::format::table_index::TableIndex;
+use crate::format::{parse_cell, parse_place};
 
 /// A block's content: walks it, and looks for every place it finds and for some that are not there.
 pub fn block(content: &[u8]) {
@@ -64,11 +64,11 @@ pub fn table(bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
-    use crate::base::record::Version;
-    use crate::engine::format::block::BlockBuilder;
-    use crate::engine::format::table::{Bounds, PropertiesDraft, VolatileEntry, VolatilePage, put_volatile};
-    use crate::engine::format::table_index::IndexBuilder;
+    use crate::format::block::BlockBuilder;
+    use crate::format::table::{Bounds, PropertiesDraft, VolatileEntry, VolatilePage, put_volatile};
+    use crate::format::table_index::IndexBuilder;
+    use ringkv_base::prng::Prng;
+    use ringkv_base::record::Version;
 
     fn seeds() -> Vec<Vec<u8>> {
         let (mut block, mut index, mut draft) =

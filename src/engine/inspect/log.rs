@@ -1,16 +1,16 @@
 //! A segment of the log: its groups where they lie, newest lap or stale, and what their records are.
 
 use super::{Line, Telling, identity_facts, layout_near, version_text};
-use crate::base::record::NAMESPACE_SYSTEM;
-use crate::engine::EngineError;
-use crate::engine::format::wal::{Record, SegmentSeed, WAL_BLOCK_HEADER_BYTES, WAL_BLOCK_PAYLOAD_BYTES, parse_payload, parse_record};
-use crate::engine::format::wal::{peek_segment, segment_bytes};
-use crate::engine::pieces::{FoundGroup, group_payload, segment_blocks, whole_groups};
-use crate::engine::wal_plan::Seen;
-use crate::engine::wal_segments::segment_number;
-use crate::io::op::OpenHow;
-use crate::io::{File, Io};
-use crate::limits::BLOCK_BYTES;
+use crate::EngineError;
+use crate::format::wal::{LogRecord, SegmentSeed, WAL_BLOCK_HEADER_BYTES, WAL_BLOCK_PAYLOAD_BYTES, parse_payload, parse_record};
+use crate::format::wal::{peek_segment, segment_bytes};
+use crate::pieces::{FoundGroup, group_payload, segment_blocks, whole_groups};
+use crate::wal_plan::Seen;
+use crate::wal_segments::segment_number;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::record::NAMESPACE_SYSTEM;
+use ringkv_io::op::OpenHow;
+use ringkv_io::{File, Io};
 use std::path::Path;
 
 pub(super) async fn tell(io: &Io, path: &Path, telling: &mut Telling) -> Result<(), EngineError> {
@@ -83,7 +83,7 @@ fn offset_in_blocks(at: usize) -> u64 {
 
 fn tell_record(record: &[u8], offset: u64, telling: &mut Telling) {
     match parse_record(record) {
-        Ok(Record::Batch(mut batch)) => {
+        Ok(LogRecord::Batch(mut batch)) => {
             let (mut cells, mut system) = (0u64, 0u64);
             loop {
                 match batch.next_cell() {
@@ -92,7 +92,7 @@ fn tell_record(record: &[u8], offset: u64, telling: &mut Telling) {
                         system += u64::from(cell.place.starts_with(&NAMESPACE_SYSTEM.to_be_bytes()));
                         if telling.options.cells {
                             let mut bytes = Vec::new();
-                            crate::engine::format::put_cell(&mut bytes, &cell.cell);
+                            crate::format::put_cell(&mut bytes, &cell.cell);
                             let place = cell.place.to_vec();
                             telling.cell(&place, &bytes, |line| line);
                         }
@@ -103,11 +103,11 @@ fn tell_record(record: &[u8], offset: u64, telling: &mut Telling) {
             }
             telling.one(|| Line::new("  batch").with("cells", cells).with("of the system's namespace", system));
         }
-        Ok(Record::Vnodes(vnodes)) => telling.one(|| {
+        Ok(LogRecord::Vnodes(vnodes)) => telling.one(|| {
             let line = Line::new("  vnodes").with("namespace", vnodes.namespace).with("first", vnodes.first).with("last", vnodes.last);
             line.with("drop sequence", vnodes.record.drop_seq).with("floor", version_text(vnodes.record.floor))
         }),
-        Ok(Record::Ceiling(hlc)) => telling.one(|| Line::new("  clock ceiling").with("hlc", hlc)),
+        Ok(LogRecord::Ceiling(hlc)) => telling.one(|| Line::new("  clock ceiling").with("hlc", hlc)),
         Err(what) => telling.damaged(offset, what.0),
     }
 }

@@ -1,13 +1,13 @@
 //! A table: its header, what its footer leads to, what its properties say, and its blocks.
 
 use super::{Line, Telling, id_of, identity_facts, layout_near, place_text, version_text};
-use crate::base::record::Version;
-use crate::engine::EngineError;
-use crate::engine::format::block::{BlockCursor, BlockView};
-use crate::engine::format::table::{Header, Properties};
-use crate::engine::pieces::{FoundBlock, Piece, TablePieces};
-use crate::engine::tables::cache_id;
-use crate::io::Io;
+use crate::EngineError;
+use crate::format::block::{BlockCursor, BlockView};
+use crate::format::table::{Header, Properties};
+use crate::pieces::{FoundBlock, Piece, TablePieces};
+use crate::tables::cache_id;
+use ringkv_base::record::Version;
+use ringkv_io::Io;
 use std::path::Path;
 
 pub(super) async fn tell(io: &Io, path: &Path, telling: &mut Telling) -> Result<(), EngineError> {

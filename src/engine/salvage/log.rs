@@ -1,10 +1,10 @@
 //! The log: every whole group that no table holds, as tables.
 
 use super::*;
-use crate::engine::format::wal::{Record, SegmentSeed, VnodesRecord, parse_payload, parse_record};
-use crate::engine::pieces::{FoundGroup, group_payload, segment_blocks, whole_groups};
-use crate::engine::wal_plan::Seen;
-use crate::io::File;
+use crate::format::wal::{LogRecord, SegmentSeed, VnodesRecord, parse_payload, parse_record};
+use crate::pieces::{FoundGroup, group_payload, segment_blocks, whole_groups};
+use crate::wal_plan::Seen;
+use ringkv_io::File;
 
 /// What is sound of a shard's log.
 pub(super) struct FoundLog {
@@ -156,7 +156,7 @@ fn take_group(
     let mut records = Vec::new();
     let (mut newest, mut framed) = parse_payload(payload)?;
     while let Some(record) = framed.next_record()? {
-        if let Record::Batch(mut batch) = parse_record(record)? {
+        if let LogRecord::Batch(mut batch) = parse_record(record)? {
             while batch.next_cell()?.is_some() {}
         }
         records.push(record);
@@ -166,20 +166,20 @@ fn take_group(
     }
     for (seq, record) in (group.head.first..).zip(records).filter(|(seq, _)| *seq > after) {
         match parse_record(record)? {
-            Record::Batch(mut batch) => {
+            LogRecord::Batch(mut batch) => {
                 while let Some(cell) = batch.next_cell()? {
                     newest = newest.max(cell.cell.newest().hlc());
                     memtable.insert(cell.place, &cell.cell, seq);
                 }
             }
-            Record::Vnodes(record) => {
+            LogRecord::Vnodes(record) => {
                 // Cells of earlier records are void, also those that wait here.
                 for vnode in record.first..=record.last.min(vnodes_of_ring - 1) {
                     memtable.void_below(record.namespace, vnode, record.record.drop_seq);
                 }
                 vnodes.push(record);
             }
-            Record::Ceiling(hlc) => newest = newest.max(hlc),
+            LogRecord::Ceiling(hlc) => newest = newest.max(hlc),
         }
     }
     Ok(newest)

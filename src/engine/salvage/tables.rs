@@ -1,10 +1,10 @@
 //! The tables: whole, in part, or gone.
 
 use super::*;
-use crate::engine::format::block::{BlockCursor, BlockView};
-use crate::engine::pieces::{FoundBlock, Piece, TablePieces};
-use crate::engine::table_writer::{TableInfo, TableOptions, TableWriter};
-use crate::engine::verify::verify_table_from;
+use crate::format::block::{BlockCursor, BlockView};
+use crate::pieces::{FoundBlock, Piece, TablePieces};
+use crate::table_writer::{TableInfo, TableOptions, TableWriter};
+use crate::verify::verify_table_from;
 
 impl Salvage<'_> {
     /// Copies every table that a state names and makes the states follow.

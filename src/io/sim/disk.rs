@@ -11,9 +11,9 @@
 //! Blocks are shared between the two views (copy on write), so that a synced write costs one copy of its bytes.
 
 use super::faults::Stats;
-use crate::base::prng::Prng;
-use crate::io::op::{Entry, OpenHow};
-use crate::limits::BLOCK_BYTES;
+use crate::op::{Entry, OpenHow};
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::prng::Prng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Component, Path};

@@ -2,9 +2,9 @@
 
 use super::disk::{Disk, Ino, SECTOR_BYTES};
 use super::faults::Stats;
-use crate::base::prng::Prng;
-use crate::io::op::OpenHow;
-use crate::limits::BLOCK_BYTES;
+use crate::op::OpenHow;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::prng::Prng;
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -4,11 +4,11 @@
 use super::disk::{Ino, os_error};
 use super::faults::Faults;
 use super::world::{CrashSite, Doom, Event, State};
-use crate::base::prng::Prng;
-use crate::base::time::{Mono, WallMs};
-use crate::io::op::{Completion, Done, Fd, Op, OpId, OpenHow, cancelled};
-use crate::io::pool::Pool;
-use crate::limits::BLOCK_BYTES;
+use crate::op::{Completion, Done, Fd, Op, OpId, OpenHow, cancelled};
+use crate::pool::Pool;
+use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::prng::Prng;
+use ringkv_base::time::{Mono, WallMs};
 use std::cell::RefCell;
 use std::io;
 use std::path::Path;
@@ -72,7 +72,7 @@ impl SimDriver {
     }
 
     /// One for all cores of the world.
-    pub(in crate::io) fn pool(&self) -> Rc<Pool> {
+    pub(crate) fn pool(&self) -> Rc<Pool> {
         self.state.borrow().pool.clone()
     }
 

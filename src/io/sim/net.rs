@@ -8,8 +8,8 @@
 use super::disk::os_error;
 use super::driver::{Handle, InFlight};
 use super::world::{Doom, Event, MachineId, State, World};
-use crate::io::buffer::Chunk;
-use crate::io::op::{Done, Fd, OpId, Parcel, Parcelled, cancelled};
+use crate::buffer::Chunk;
+use crate::op::{Done, Fd, OpId, Parcel, Parcelled, cancelled};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -1,11 +1,11 @@
 //! Every fault of the model happens, and leaves what the model says; and the same seed gives the same world.
 
 use super::*;
-use crate::io::contract::SCENARIOS;
-use crate::io::op::OpenHow;
-use crate::io::wakers::Wakers;
-use crate::io::{Class, File, Io, SocketAddr};
-use crate::limits::BLOCK_BYTES;
+use crate::contract::SCENARIOS;
+use crate::op::OpenHow;
+use crate::wakers::Wakers;
+use crate::{Class, File, Io, SocketAddr};
+use ringkv_base::limits::BLOCK_BYTES;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;

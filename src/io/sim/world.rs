@@ -8,15 +8,15 @@ use super::disk::Disk;
 use super::driver::{Handle, InFlight, SimDriver};
 use super::faults::{Faults, Stats};
 use super::net::Net;
-use crate::base::map::{Map, Seeded};
-use crate::base::prng::Prng;
-use crate::base::time::{Mono, WallMs};
-use crate::io::driver::Driver;
-use crate::io::executor::{Executor, Turn};
-use crate::io::op::{Completion, Done, OpId};
-use crate::io::pool::Pool;
-use crate::io::wakers::Wakers;
-use crate::io::{Io, Task};
+use crate::driver::Driver;
+use crate::executor::{Executor, Turn};
+use crate::op::{Completion, Done, OpId};
+use crate::pool::Pool;
+use crate::wakers::Wakers;
+use crate::{Io, Task};
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::prng::Prng;
+use ringkv_base::time::{Mono, WallMs};
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -578,7 +578,7 @@ impl World {
 
     /// The disk takes this many bytes; what is there above it stays.
     pub fn set_capacity(&self, machine: MachineId, bytes: u64) {
-        self.with(|state| state.machines[machine.0].disk.capacity_blocks = bytes / crate::limits::BLOCK_BYTES as u64);
+        self.with(|state| state.machines[machine.0].disk.capacity_blocks = bytes / ringkv_base::limits::BLOCK_BYTES as u64);
     }
 
     /// The machine's disk as it is now, while nothing runs there.
@@ -641,7 +641,7 @@ impl World {
     pub fn file_bytes(&self, machine: MachineId, path: &Path) -> io::Result<Vec<u8>> {
         self.with(|state| {
             let disk = &mut state.machines[machine.0].disk;
-            let ino = disk.open(path, crate::io::op::OpenHow::Read)?;
+            let ino = disk.open(path, crate::op::OpenHow::Read)?;
             let mut bytes = vec![0; disk.size(ino) as usize];
             disk.read(ino, 0, &mut bytes);
             disk.close(ino);

@@ -4,17 +4,17 @@
 
 use super::join::{self, ask};
 use super::{ClusterConfig, Settled, layout_of, make_folder};
-use crate::cluster::founding::{self, founding_id};
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::topology::{NodeSpec, Topology};
-use crate::cluster::words;
-use crate::config::{Config, Founder, exit};
-use crate::control::gossip::to_address;
-use crate::engine::format::Identity;
-use crate::engine::format::layout::Layout;
-use crate::io::SocketAddr;
-use crate::io::driver::Backend;
-use crate::node::Failure;
+use crate::Failure;
+use ringkv_cluster::founding::{self, founding_id};
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::topology::{NodeSpec, Topology};
+use ringkv_cluster::words;
+use ringkv_config::{Config, Founder, exit};
+use ringkv_control::gossip::to_address;
+use ringkv_engine::format::Identity;
+use ringkv_engine::format::layout::Layout;
+use ringkv_io::SocketAddr;
+use ringkv_io::driver::Backend;
 
 /// Who this node is, and what it begins with.
 pub(super) fn settle(

@@ -2,16 +2,16 @@
 //! settles who it is. Its folder is made for that cluster, for good.
 
 use super::{ClusterConfig, Settled, layout_of, make_folder, run_briefly};
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::topology::Topology;
-use crate::config::{Config, HostPort, exit};
-use crate::engine::format::Identity;
-use crate::engine::format::layout::Layout;
-use crate::io::driver::Backend;
-use crate::io::{Class, Io, SocketAddr, host, within};
-use crate::node::Failure;
-use crate::shard::replica::visit;
-use crate::shard::replica::visit::VISIT_MAX;
+use crate::Failure;
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::topology::Topology;
+use ringkv_config::{Config, HostPort, exit};
+use ringkv_engine::format::Identity;
+use ringkv_engine::format::layout::Layout;
+use ringkv_io::driver::Backend;
+use ringkv_io::{Class, Io, SocketAddr, host, within};
+use ringkv_shard::replica::visit;
+use ringkv_shard::replica::visit::VISIT_MAX;
 use std::time::Duration;
 
 /// A new node asks so many times, with a pause between: members may be starting, too.

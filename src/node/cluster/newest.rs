@@ -6,17 +6,17 @@
 
 use super::super::News;
 use super::{ClusterConfig, Failure, Membership, run_briefly};
-use crate::base::time::{WallMs, hlc_ms};
-use crate::cluster::board::MemberBoard;
-use crate::cluster::gossip::member::Address;
-use crate::cluster::gossip::past::{self, Judgement, Memory, judge};
-use crate::cluster::gossip::{self, Me, Now, Timing};
-use crate::cluster::words;
-use crate::config::{Config, exit};
-use crate::engine::recover::clock_ceiling;
-use crate::io::driver::Backend;
-use crate::io::{SocketAddr, host, paired};
-use crate::limits::GOSSIP_SYNC_BYTES_MAX;
+use ringkv_base::limits::GOSSIP_SYNC_BYTES_MAX;
+use ringkv_base::time::{WallMs, hlc_ms};
+use ringkv_cluster::gossip::member::Address;
+use ringkv_cluster::gossip::past::{self, Judgement, Memory, judge};
+use ringkv_cluster::gossip::{self, Me, Now, Timing};
+use ringkv_cluster::registry::MemberRegistry;
+use ringkv_cluster::words;
+use ringkv_config::{Config, exit};
+use ringkv_engine::recover::clock_ceiling;
+use ringkv_io::driver::Backend;
+use ringkv_io::{SocketAddr, host, paired};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -83,14 +83,14 @@ pub(super) fn check(
 
 impl Asking {
     /// Goes on until everybody has answered once, on a thread of its own.
-    pub fn go_on(mut self, tell: mpsc::Sender<News>, board: Arc<MemberBoard>) {
+    pub fn go_on(mut self, tell: mpsc::Sender<News>, registry: Arc<MemberRegistry>) {
         let ask = move || {
             for round in 0u32.. {
                 if self.silent.is_empty() {
                     break;
                 }
                 host::sleep(if round < QUICK_ROUNDS { QUICK_PAUSE } else { SLOW_PAUSE });
-                let judgement = self.round(Some(&board));
+                let judgement = self.round(Some(&registry));
                 if let Judgement::Older { .. } = judgement {
                     let _ = tell.send(News::Failed(self.failure(&judgement)));
                     break;
@@ -101,8 +101,8 @@ impl Asking {
         drop(host::spawn_thread("ringkv-past", ask));
     }
 
-    /// Asks everybody who has not answered yet. `board`: of the node, once it runs.
-    fn round(&mut self, board: Option<&MemberBoard>) -> Judgement {
+    /// Asks everybody who has not answered yet. `registry`: of the node, once it runs.
+    fn round(&mut self, registry: Option<&MemberRegistry>) -> Judgement {
         let now = Now { mono: host::mono(), wall_ms: host::wall_ms() };
         let answers = ask(self.from, &self.silent, &past::question(&self.config, self.me, now));
         let mut memories = Vec::new();
@@ -118,8 +118,8 @@ impl Asking {
                 memories.push(memory);
             }
         }
-        // Looked at behind the answers: none shows a mark of this life that the board does not have.
-        let own_ms = board.and_then(MemberBoard::first_mark).unwrap_or(WallMs::MAX);
+        // Looked at behind the answers: none shows a mark of this life that the registry does not have.
+        let own_ms = registry.and_then(MemberRegistry::first_mark).unwrap_or(WallMs::MAX);
         judge(&memories, self.ceiling_ms, own_ms)
     }
 

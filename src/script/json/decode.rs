@@ -1,7 +1,7 @@
 //! `cjson.decode`.
 
 use super::Settings;
-use crate::script::vm::{Error, Outcome, Returned, Stack};
+use crate::vm::{Error, Outcome, Returned, Stack};
 use std::borrow::Cow;
 
 const BYTES_READ_PER_STEP: usize = 8;

@@ -1,8 +1,8 @@
 //! `cjson.encode`.
 
 use super::{Invalid, Settings};
-use crate::script::values::{Indices, indices_of, number_text};
-use crate::script::vm::{Buffer, Error, Outcome, Stack, Value};
+use crate::values::{Indices, indices_of, number_text};
+use crate::vm::{Buffer, Error, Outcome, Stack, Value};
 
 /// Steps for writing a number.
 const NUMBER_STEPS: usize = 16;

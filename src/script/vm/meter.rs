@@ -5,9 +5,9 @@
 //! often the meter is checked.
 
 use super::heap::LARGE_BYTES;
-use crate::base::stopwatch;
-use crate::base::time::Mono;
-use crate::script::host::Work;
+use crate::host::Work;
+use ringkv_base::stopwatch;
+use ringkv_base::time::Mono;
 use std::cell::Cell;
 
 /// Copying or allocating this many bytes is one step.

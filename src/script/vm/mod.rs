@@ -22,9 +22,9 @@ pub use meter::BYTES_PER_STEP;
 pub use stack::{Error, Native, Outcome, Returned, Stack, Value};
 
 use super::host::Host;
-use crate::command::db::Stop;
 use heap::Heap;
 use mlua_sys::{self as ffi, lua_State};
+use ringkv_command::db::Stop;
 use run::Run;
 use std::cell::{Cell, RefCell};
 use std::ffi::{c_int, c_void};

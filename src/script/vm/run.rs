@@ -3,9 +3,9 @@
 use super::heap::LARGE_BYTES;
 use super::meter::{BYTES_PER_STEP, Meter};
 use super::{Error, Shared};
-use crate::command::db::Stop;
-use crate::script::host::{Host, Locals};
+use crate::host::{Host, Locals};
 use mlua_sys::{self as ffi, lua_State};
+use ringkv_command::db::Stop;
 use std::cell::{Cell, RefCell};
 use std::ffi::c_int;
 use std::ptr::{NonNull, null, null_mut};

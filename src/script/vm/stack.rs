@@ -9,9 +9,9 @@
 use super::meter::BYTES_PER_STEP;
 use super::run::Run;
 use super::{Buffer, Cause, INDEX, RAW_SET, Reference};
-use crate::command::db::Stop;
-use crate::script::host::{Host, Locals, Work};
+use crate::host::{Host, Locals, Work};
 use mlua_sys::{self as ffi, lua_State};
+use ringkv_command::db::Stop;
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};

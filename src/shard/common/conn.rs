@@ -6,17 +6,17 @@
 //! says.
 
 use super::stats::Timed;
-use crate::acl::UserId;
-use crate::base::time::Mono;
-use crate::io::SocketAddr;
-use crate::io::signal::Signal;
-use crate::io::{Io, OnSent, Socket};
-use crate::limits::{
+use crate::flow::admit::Admit;
+use crate::flow::budget::{Budget, Reservation};
+use ringkv_acl::UserId;
+use ringkv_base::limits::{
     CONNECTION_BYTES_MAX, CONNECTION_OUT_BYTES_FREE, CONNECTION_OUT_BYTES_MAX, CONNECTION_REQUESTS_MAX, FRAME_BYTES_MAX, IDLE_MS_MAX,
     STALLED_MS_MAX,
 };
-use crate::shard::flow::admit::Admit;
-use crate::shard::flow::budget::{Budget, Lease};
+use ringkv_base::time::Mono;
+use ringkv_io::SocketAddr;
+use ringkv_io::signal::Signal;
+use ringkv_io::{Io, OnSent, Socket};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -381,9 +381,9 @@ fn count(budget: &Budget, counted: &Cell<usize>, now: usize) {
 /// Room for an answer that is being made, given back when dropped.
 pub struct Promise {
     conn: Rc<Conn>,
-    _own: Lease,
+    _own: Reservation,
     /// Its share of the core's budget, where it is not small.
-    _beyond: Option<Lease>,
+    _beyond: Option<Reservation>,
 }
 
 impl Drop for Promise {

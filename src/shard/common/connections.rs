@@ -2,7 +2,7 @@
 
 use super::Common;
 use super::conn::Conn;
-use crate::io::Socket;
+use ringkv_io::Socket;
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 

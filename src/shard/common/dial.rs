@@ -1,15 +1,15 @@
 //! Opens a link to another node: to one of its cores, or to its databases.
 
-use super::annex::{Annex, Caller, DATABASES_CORE};
+use super::bridge::{Caller, DATABASES_CORE, DatabasesBridge};
 use super::line::{Dialled, Line, Nodes, Unreached};
-use crate::base::drill;
-use crate::cluster::databases::Placement;
-use crate::io::{Io, Socket, SocketAddr};
-use crate::limits::{HELLO_BYTES_MAX, LINK_CONNECT_MS_MAX, PEER_FRAME_BYTES_MAX};
-use crate::wire::command::Reply;
-use crate::wire::frame::{FrameReader, HEADER_BYTES};
-use crate::wire::native::decode_reply;
-use crate::wire::peer_hello::{self, PEER_VERSION_MIN, PeerHello, peer_version, transcript};
+use ringkv_base::drill;
+use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_CONNECT_MS_MAX, PEER_FRAME_BYTES_MAX};
+use ringkv_cluster::databases::Placement;
+use ringkv_io::{Io, Socket, SocketAddr};
+use ringkv_wire::command::Reply;
+use ringkv_wire::frame::{FrameReader, HEADER_BYTES};
+use ringkv_wire::native::decode_reply;
+use ringkv_wire::peer_hello::{self, PEER_VERSION_MIN, PeerHello, peer_version, transcript};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
         let mut reader = FrameReader::new(HELLO_BYTES_MAX);
         let Some(frame) = reader.feed(&said).next() else { continue };
         let frame = frame.map_err(|_| Some("what answers there is no node of ringkv".to_owned()))?;
-        if frame.kind == crate::wire::native::kind::ERROR {
+        if frame.kind == ringkv_wire::native::kind::ERROR {
             let why = match decode_reply(frame.kind, frame.body) {
                 Ok(Reply::Error(error)) => error.message.to_owned(),
                 _ => "it refuses".to_owned(),
@@ -79,7 +79,7 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
 pub struct Published {
     pub io: Io,
     pub me: u64,
-    pub annex: Arc<Annex>,
+    pub bridge: Arc<DatabasesBridge>,
 }
 
 impl Nodes for Published {
@@ -88,16 +88,16 @@ impl Nodes for Published {
     }
 
     fn placement(&self) -> Option<Arc<Placement>> {
-        self.annex.directory()?.placement.clone()
+        self.bridge.directory()?.placement.clone()
     }
 
     fn wrong_clock(&self) -> Option<String> {
-        self.annex.directory()?.wrong_clock.clone()
+        self.bridge.directory()?.wrong_clock.clone()
     }
 
     fn dial(&self, node: u64) -> Dialled<'_> {
         Box::pin(async move {
-            let directory = self.annex.directory().ok_or(Unreached::Silent)?;
+            let directory = self.bridge.directory().ok_or(Unreached::Silent)?;
             let (_, address) = directory.addresses.iter().find(|(id, _)| *id == node).ok_or(Unreached::Silent)?;
             let called = call(&self.io, &directory.caller, *address, (node, DATABASES_CORE));
             match self.io.within(Duration::from_millis(LINK_CONNECT_MS_MAX), called).await {

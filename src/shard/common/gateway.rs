@@ -4,11 +4,11 @@
 //! highest term. This is only a hint: a leader that was deposed answers nothing.
 
 use super::line::{Line, Nodes, Unreached};
-use crate::base::time::Mono;
-use crate::cluster::databases::Placement;
-use crate::io::signal::Signal;
-use crate::io::{Class, Io};
-use crate::wire::relay::{Purpose, Status};
+use ringkv_base::time::Mono;
+use ringkv_cluster::databases::Placement;
+use ringkv_io::signal::Signal;
+use ringkv_io::{Class, Io};
+use ringkv_wire::relay::{Purpose, Status};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,9 +1,9 @@
 //! A connection to the databases of a node, in frames (`wire::relay`), and the seam through which such connections are made.
 
-use crate::base::drill;
-use crate::cluster::databases::Placement;
-use crate::io::{Io, Socket};
-use crate::wire::relay::{Frames, Purpose, put_frame};
+use ringkv_base::drill;
+use ringkv_cluster::databases::Placement;
+use ringkv_io::{Io, Socket};
+use ringkv_wire::relay::{Frames, Purpose, put_frame};
 use std::pin::Pin;
 use std::sync::Arc;
 

@@ -1,20 +1,22 @@
 //! Namespaces: what a name means. Kept as cells of the system's namespace by core 0, known to every core as an immutable table.
 
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, NamespaceId};
-use crate::conflict::merge::BUILT_IN;
-use crate::conflict::policy::Policy;
-use crate::limits::PARTITION_NAMESPACES;
-use crate::limits::{DATABASES, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, RF_DEFAULT, RFS};
-use crate::wire::command::{LevelsAsked, NamespaceChange, NamespaceSpec};
-use crate::wire::native::{level_flags, levels_of};
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::PARTITION_NAMESPACES;
+use ringkv_base::limits::{
+    DATABASES, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, RF_DEFAULT, RFS,
+};
+use ringkv_base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, NamespaceId};
+use ringkv_conflict::merge::BUILT_IN;
+use ringkv_conflict::policy::Policy;
+use ringkv_wire::command::{LevelsAsked, NamespaceChange, NamespaceSpec};
+use ringkv_wire::native::{level_flags, levels_of};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// How its tables are kept.
-pub use crate::wire::command::Compression;
+pub use ringkv_wire::command::Compression;
 /// When a write is acknowledged.
-pub use crate::wire::command::Durability;
+pub use ringkv_wire::command::Durability;
 
 /// One namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -324,7 +326,7 @@ fn is_name(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::command::Level;
+    use ringkv_wire::command::Level;
 
     #[test]
     fn the_table_round_trips_and_names_are_checked() {

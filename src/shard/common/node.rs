@@ -2,8 +2,8 @@
 
 use super::namespaces::Durability;
 use super::plan::{Plan, RedisPlan};
-use crate::base::metrics::Report;
-use crate::engine::recover::NodeStore;
+use ringkv_base::metrics::Report;
+use ringkv_engine::recover::NodeStore;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,15 +25,15 @@ pub struct NodeInfo {
 
 impl NodeInfo {
     pub fn new(plan: &Arc<Plan>, layout: &Arc<NodeStore>) -> NodeInfo {
-        let board = plan.board.clone();
-        board.set_vnodes(layout.vnodes());
+        let registry = plan.registry.clone();
+        registry.set_vnodes(layout.vnodes());
         let identity = layout.identity();
         let node_id = plan.cluster.as_ref().map_or(identity.node, |cluster| cluster.node);
         let head = format!("node_id:{node_id:016x}\nvnodes:{}\ncores:{}\n", layout.vnodes(), plan.cores);
         let info = move || {
-            let full = || board.is_full().then(|| "the disk is full, so writes are refused".to_owned());
-            let trouble = format!("state:{}\n", board.trouble().or_else(full).unwrap_or_else(|| "ok".to_owned()));
-            format!("{head}{trouble}{}", board.report().info())
+            let full = || registry.is_full().then(|| "the disk is full, so writes are refused".to_owned());
+            let trouble = format!("state:{}\n", registry.trouble().or_else(full).unwrap_or_else(|| "ok".to_owned()));
+            format!("{head}{trouble}{}", registry.report().info())
         };
         NodeInfo {
             vnodes: layout.vnodes(),
@@ -82,17 +82,17 @@ impl NodeInfo {
     }
 
     pub fn leaders(&self) -> &super::leaders::Leaders {
-        &self.plan.board.leaders
+        &self.plan.registry.leaders
     }
 
     /// All figures of the node, as they were published last.
     pub fn report(&self) -> Report {
-        self.plan.board.report()
+        self.plan.registry.report()
     }
 
     /// A figure of the whole node, as it was published last.
     pub fn figure(&self, name: &str) -> f64 {
-        self.plan.board.report().total(name)
+        self.plan.registry.report().total(name)
     }
 
     /// The node is to ask to be let into its cluster.

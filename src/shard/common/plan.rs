@@ -1,19 +1,19 @@
 //! What a node is to be, as its shards are told, and why one did not start.
 
-use super::annex::Annex;
+use super::bridge::DatabasesBridge;
 use super::namespaces::Durability;
-use super::stats::Board;
+use super::stats::StatsRegistry;
 use super::users::Users;
-use crate::cluster::board::MemberBoard;
-use crate::cluster::coordinator;
-use crate::cluster::forget::FORGET_LAG_MS;
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::takeover::TakenOver;
-use crate::cluster::topology::Topology;
-use crate::engine::{EngineConfig, EngineError, Planted};
-use crate::io::SocketAddr;
-use crate::io::trouble::at;
-use crate::limits::FORGET_PAUSE_MS;
+use ringkv_base::limits::FORGET_PAUSE_MS;
+use ringkv_cluster::coordinator;
+use ringkv_cluster::forget::FORGET_LAG_MS;
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::registry::MemberRegistry;
+use ringkv_cluster::takeover::TakenOver;
+use ringkv_cluster::topology::Topology;
+use ringkv_engine::{EngineConfig, EngineError, Planted};
+use ringkv_io::SocketAddr;
+use ringkv_io::trouble::at;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
@@ -34,7 +34,7 @@ pub struct Plan {
     pub memory_bytes: usize,
     /// Sizes of the engine: everything in it that is the same for all cores.
     pub engine: EngineConfig,
-    pub board: Arc<Board>,
+    pub registry: Arc<StatsRegistry>,
     /// None: the node is alone.
     pub cluster: Option<ClusterPlan>,
     pub redis: RedisPlan,
@@ -72,7 +72,7 @@ pub struct ClusterPlan {
     /// Drawn by this process: tells it from another that claims the same id.
     pub boot: u64,
     /// Where gossip says who is there; none in a world without gossip.
-    pub board: Option<Arc<MemberBoard>>,
+    pub registry: Option<Arc<MemberRegistry>>,
     /// Where sentences about peers go.
     pub warn: Box<dyn Fn(&str) + Send + Sync>,
     pub planted: Option<coordinator::Planted>,
@@ -81,7 +81,7 @@ pub struct ClusterPlan {
     /// When the dead are forgotten.
     pub forget: ForgetTimes,
     /// The thread beside the cores that has the databases.
-    pub annex: Option<Arc<Annex>>,
+    pub bridge: Option<Arc<DatabasesBridge>>,
     /// For the simulator: messages that come late.
     pub late: Option<Late>,
 }
@@ -167,7 +167,7 @@ impl Plan {
             secret: None,
             memory_bytes,
             engine,
-            board: Arc::default(),
+            registry: Arc::default(),
             cluster: None,
             redis: RedisPlan::off(),
             redis_port: 0.into(),

@@ -4,8 +4,8 @@
 //! `scripts/alerts.yml` has an alert for each, with the same remedy. What only the sender can mend, such as a key that is too long, is
 //! not among them.
 
-use crate::base::metrics::{Meaning, Report, counter};
-use crate::wire::command::ErrorCode;
+use ringkv_base::metrics::{Meaning, Report, counter};
+use ringkv_wire::command::ErrorCode;
 use std::cell::Cell;
 
 /// Its number is its place in `REASONS`.

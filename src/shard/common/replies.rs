@@ -1,15 +1,15 @@
 //! Replies of the native protocol, as they are made from stored cells.
 
 use super::namespaces::Namespace;
-use crate::base::record::{Body, Cell};
-use crate::base::time::WallMs;
-use crate::wire::command::{Namespace as WireNamespace, Reply, Value};
+use ringkv_base::record::{Body, Record};
+use ringkv_base::time::WallMs;
+use ringkv_wire::command::{Namespace as WireNamespace, Reply, Value};
 
 /// The reply to a get of a string that lies in one piece; None: chunks have to be read.
-pub fn value_reply<'a>(cell: Option<&Cell<'a>>, now_ms: WallMs) -> Option<Reply<'a>> {
+pub fn value_reply<'a>(cell: Option<&Record<'a>>, now_ms: WallMs) -> Option<Reply<'a>> {
     match cell.filter(|cell| cell.is_live(now_ms)) {
         None => Some(Reply::Absent),
-        Some(Cell { body: Body::Bytes(value), version, expiry, .. }) => {
+        Some(Record { body: Body::Bytes(value), version, expiry, .. }) => {
             Some(Reply::Value(Value { version: *version, remaining_ms: remaining(expiry.deadline_ms, now_ms), value }))
         }
         Some(_) => None,
@@ -27,7 +27,7 @@ pub fn remaining(deadline_ms: WallMs, now_ms: WallMs) -> Option<u64> {
 }
 
 /// The reply to a ttl.
-pub fn ttl_reply(cell: Option<&Cell<'_>>, now_ms: WallMs) -> Reply<'static> {
+pub fn ttl_reply(cell: Option<&Record<'_>>, now_ms: WallMs) -> Reply<'static> {
     match cell.filter(|cell| cell.is_live(now_ms)) {
         None => Reply::Absent,
         Some(cell) => Reply::Ttl { remaining_ms: remaining(cell.expiry.deadline_ms, now_ms) },

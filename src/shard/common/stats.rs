@@ -1,11 +1,11 @@
-//! What a shard counts, and the board on which all shards of a node publish it.
+//! What a shard counts, and the registry on which all shards of a node publish it.
 
-use super::annex::DATABASES_CORE;
+use super::bridge::DATABASES_CORE;
 use super::refusals::{Reason, Refusals};
-use crate::base::metrics::{Buckets, Kind, Meaning, Report, counter, gauge};
-use crate::base::time::Mono;
-use crate::engine::live_files::LiveFiles;
-use crate::wire::command::{COMMANDS, ErrorCode};
+use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, counter, gauge};
+use ringkv_base::time::Mono;
+use ringkv_engine::live_files::LiveFiles;
+use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -214,7 +214,7 @@ const _: () = {
 
 /// Where the shards of a node publish what they count, for the control core and `info`.
 #[derive(Default)]
-pub struct Board {
+pub struct StatsRegistry {
     rows: Mutex<Rows>,
     pub leaders: super::leaders::Leaders,
 }
@@ -240,7 +240,7 @@ struct Rows {
     vnodes: u32,
 }
 
-impl Board {
+impl StatsRegistry {
     fn rows(&self) -> std::sync::MutexGuard<'_, Rows> {
         // Rows are replaced whole, so a panic elsewhere leaves nothing half done.
         self.rows.lock().unwrap_or_else(std::sync::PoisonError::into_inner)

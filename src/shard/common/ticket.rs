@@ -1,11 +1,11 @@
 //! Whom an answer is for.
 
 use super::conn::{Conn, Kept};
-use crate::base::record::Token;
-use crate::base::time::Mono;
-use crate::shard::flow::locks::KeyGuard;
-use crate::shard::flow::pace::Later;
-use crate::wire::native::Form;
+use crate::flow::locks::KeyGuard;
+use crate::flow::pace::Later;
+use ringkv_base::record::Token;
+use ringkv_base::time::Mono;
+use ringkv_wire::native::Form;
 use std::rc::Rc;
 
 /// Whom an answer is for.

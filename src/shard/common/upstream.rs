@@ -8,10 +8,10 @@
 
 use super::gateway::{Gateway, Leader};
 use super::line::Line;
-use crate::base::time::Mono;
-use crate::io::signal::{Either, either};
-use crate::limits::{ROUND_BYTES_MAX, ROUND_NOTE_MS};
-use crate::wire::relay::{Introduction, Purpose, Reply, SessionState};
+use ringkv_base::limits::{ROUND_BYTES_MAX, ROUND_NOTE_MS};
+use ringkv_base::time::Mono;
+use ringkv_io::signal::{Either, either};
+use ringkv_wire::relay::{Introduction, Purpose, Reply, SessionState};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ impl Upstream {
         Upstream { gateway: gateway.clone(), client, line: None, term: 0, said: Vec::new(), has_gap: false, round: None }
     }
 
-    pub fn user(&self) -> crate::acl::UserId {
+    pub fn user(&self) -> ringkv_acl::UserId {
         self.client.state.user
     }
 

@@ -1,14 +1,14 @@
 //! The users of a node, which all its threads share. Any thread changes them; core 0 then stores them and tells the other nodes
 //! (`replica::users`). A core keeps the table that it saw last, so a request costs one look at a number that hardly ever changes.
 
-use crate::acl::files::file_hash;
-use crate::acl::log::{Log, Refused};
-use crate::acl::selector::{Deed, Denial};
-use crate::acl::table::UserTable;
-use crate::acl::{DEFAULT, UserId};
-use crate::base::credential::{plain, user_and_password};
-use crate::base::time::WallMs;
-use crate::io::SocketAddr;
+use ringkv_acl::files::file_hash;
+use ringkv_acl::log::{Log, Refused};
+use ringkv_acl::selector::{AclRequest, Denial};
+use ringkv_acl::table::UserTable;
+use ringkv_acl::{DEFAULT, UserId};
+use ringkv_base::credential::{plain, user_and_password};
+use ringkv_base::time::WallMs;
+use ringkv_io::SocketAddr;
 use std::cell::{Cell, Ref, RefCell};
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -190,8 +190,8 @@ impl CoreUsers {
 
     /// A deleted user may do nothing.
     #[inline]
-    pub fn check(&self, user: UserId, deed: Deed<'_>) -> Result<(), Denial> {
-        self.current().get(user).ok_or(Denial::Command)?.check(deed)
+    pub fn check(&self, user: UserId, acl_request: AclRequest<'_>) -> Result<(), Denial> {
+        self.current().get(user).ok_or(Denial::Command)?.check(acl_request)
     }
 
     pub fn name(&self, user: UserId) -> Vec<u8> {
@@ -199,9 +199,16 @@ impl CoreUsers {
     }
 
     /// Notes a refusal for ACL LOG, and gives its sentence.
-    pub fn deny(&self, user: UserId, deed: Deed<'_>, denial: Denial, (context, client): (&'static str, &str), now_ms: WallMs) -> String {
-        let ((reason, object), user) = (denial.object(deed), &self.name(user));
+    pub fn deny(
+        &self,
+        user: UserId,
+        acl_request: AclRequest<'_>,
+        denial: Denial,
+        (context, client): (&'static str, &str),
+        now_ms: WallMs,
+    ) -> String {
+        let ((reason, object), user) = (denial.object(acl_request), &self.name(user));
         self.known().log.add(&Refused { reason, context, object, user, client }, now_ms);
-        denial.sentence(user, deed, false)
+        denial.sentence(user, acl_request, false)
     }
 }

@@ -1,8 +1,8 @@
 //! What a core takes on at a time. Refusing early costs little and keeps what was taken on within its deadline.
 
-use super::budget::{Budget, Lease};
-use crate::io::signal::Signal;
-use crate::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX, ELEMENT_BYTES_MAX};
+use super::budget::{Budget, Reservation};
+use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX, ELEMENT_BYTES_MAX};
+use ringkv_io::signal::Signal;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -41,8 +41,8 @@ pub struct Admit {
 
 /// A place among the disk reads and its memory, given back when dropped.
 pub struct Permit {
-    _read: Lease,
-    _bytes: Lease,
+    _read: Reservation,
+    _bytes: Reservation,
 }
 
 impl Admit {

@@ -18,7 +18,7 @@ pub struct Budget {
 struct Place {
     bytes: usize,
     given: Cell<bool>,
-    /// Out of the line, and the bytes are a lease's.
+    /// Out of the line, and the bytes are a reservation's.
     taken: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
@@ -63,17 +63,17 @@ impl Budget {
     }
 
     /// Takes `bytes` if they are there and nobody waits.
-    pub fn try_take(self: &Rc<Budget>, bytes: usize) -> Option<Lease> {
+    pub fn try_take(self: &Rc<Budget>, bytes: usize) -> Option<Reservation> {
         (!self.has_waiters() && self.fits(bytes)).then(|| {
             self.charge(bytes);
-            Lease { budget: self.clone(), bytes }
+            Reservation { budget: self.clone(), bytes }
         })
     }
 
     /// Takes `bytes` when they are there and all who asked before have theirs. `None`: it was closed.
-    pub async fn take(self: &Rc<Budget>, bytes: usize) -> Option<Lease> {
-        if let Some(lease) = self.try_take(bytes) {
-            return Some(lease);
+    pub async fn take(self: &Rc<Budget>, bytes: usize) -> Option<Reservation> {
+        if let Some(reservation) = self.try_take(bytes) {
+            return Some(reservation);
         }
         let place = Rc::new(Place { bytes, given: Cell::new(false), taken: Cell::new(false), waker: RefCell::default() });
         self.line.borrow_mut().push_back(place.clone());
@@ -88,7 +88,7 @@ impl Budget {
         .await;
         let given = waiting.place.given.take();
         waiting.place.taken.set(given);
-        given.then(|| Lease { budget: self.clone(), bytes })
+        given.then(|| Reservation { budget: self.clone(), bytes })
     }
 
     /// Counts what is held already, whether it fits or not.
@@ -145,12 +145,12 @@ impl Drop for LeaseWait<'_> {
 }
 
 /// Bytes of a budget, given back when dropped.
-pub struct Lease {
+pub struct Reservation {
     budget: Rc<Budget>,
     bytes: usize,
 }
 
-impl Drop for Lease {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.release(self.bytes);
     }

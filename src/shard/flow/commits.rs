@@ -6,8 +6,8 @@
 
 use super::bundle::Bundle;
 use super::receipt::Receipt;
-use crate::base::record::Version;
-use crate::base::time::Mono;
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
 
 /// Bytes of answers whose memory is kept for the next group.
 const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024;

@@ -1,6 +1,6 @@
 //! Locks on keys, within one core.
 
-use crate::base::map::{Map, Seeded};
+use ringkv_base::map::{Map, Seeded};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;

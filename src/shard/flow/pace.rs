@@ -9,10 +9,10 @@
 //! lies in the line as its request's bytes (`Later`), with its key locked, and is carried out from there; no task waits for it. Several
 //! writes of one key lie in the line together.
 
-use crate::base::time::Mono;
-use crate::engine::Engine;
-use crate::io::Io;
-use crate::io::signal::Signal;
+use ringkv_base::time::Mono;
+use ringkv_engine::Engine;
+use ringkv_io::Io;
+use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -284,8 +284,8 @@ impl Drop for InLine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::record::Token;
-    use crate::shard::flow::locks::{KeyGuard, KeyLocks};
+    use crate::flow::locks::{KeyGuard, KeyLocks};
+    use ringkv_base::record::Token;
     use std::pin::pin;
     use std::task::Context;
 

@@ -4,7 +4,7 @@
 //! On a node by itself, a receipt is fulfilled when the log has the commit on disk. In a cluster a majority must have it, and this node
 //! must hold the leader's lease. Sequences of the log are compared here and in `commits` only.
 
-use crate::engine::{Engine, EngineError, Seq};
+use ringkv_engine::{Engine, EngineError, Seq};
 
 /// See the module. The later of two receipts stands for both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

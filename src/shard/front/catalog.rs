@@ -2,16 +2,16 @@
 
 use super::own::OwnRequest;
 use super::shard::Shard;
-use crate::base::drill;
-use crate::base::time::Mono;
-use crate::conflict::policy::Policy;
-use crate::shard::common::namespaces::{NamespaceError, NamespaceTable};
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::merging::failure::Failure;
-use crate::wire::call::{encode_called, items};
-use crate::wire::command::{Call, Command, Compression, Durability, ErrorCode, Level, LevelsAsked, NamespaceSpec, Request};
-use crate::wire::errand::Errand;
-use crate::wire::resp::Answer;
+use crate::common::errand::Errand;
+use crate::common::namespaces::{NamespaceError, NamespaceTable};
+use crate::common::ticket::{Origin, Ticket};
+use crate::merging::failure::Failure;
+use ringkv_base::drill;
+use ringkv_base::time::Mono;
+use ringkv_conflict::policy::Policy;
+use ringkv_wire::call::{encode_called, items};
+use ringkv_wire::command::{Call, Command, Compression, Durability, ErrorCode, Level, LevelsAsked, NamespaceSpec, Request};
+use ringkv_wire::resp::Answer;
 use std::rc::Rc;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -164,7 +164,7 @@ impl Shard {
             [b"function", _] | [b"function", _, _] => {
                 let change = |table: &NamespaceTable| table.with_function(name, words.get(2).copied());
                 change(&table).map_err(NamespaceError::sentence)?;
-                words.get(2).map_or(Ok(()), |text| crate::script::merge::check(text))?;
+                words.get(2).map_or(Ok(()), |text| ringkv_script::merge::check(text))?;
                 self.change_catalog(deadline, &change).await?;
             }
             [word @ (b"cut" | b"heal")] => {

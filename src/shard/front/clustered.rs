@@ -6,14 +6,14 @@
 use super::execute::{Progress, execute};
 use super::perform;
 use super::shard::Shard;
-use crate::base::record::Token;
-use crate::shard::common::answers::ANSWER_BYTES_GUESS;
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::flow::pace;
-use crate::shard::replica::cluster::Cluster;
-use crate::shard::replica::requests::Detail;
-use crate::wire::command::{Command, Condition, Delete, ErrorCode, Put, Request};
-use crate::wire::native::Form;
+use crate::common::answers::ANSWER_BYTES_GUESS;
+use crate::common::ticket::{Origin, Ticket};
+use crate::flow::pace;
+use crate::replica::cluster::Cluster;
+use crate::replica::requests::Detail;
+use ringkv_base::record::Token;
+use ringkv_wire::command::{Command, Condition, Delete, ErrorCode, Put, Request};
+use ringkv_wire::native::Form;
 use std::rc::Rc;
 
 /// A condition needs one leader, who judges it and writes.

@@ -2,20 +2,20 @@
 //! ceiling answers `Progress::Wait` and goes to `perform`.
 
 use super::shard::Shard;
-use crate::base::record::{Cell, Kind, Token, Version};
-use crate::base::time::{Mono, WallMs};
-use crate::engine::{Batch, EngineError, KeyRef};
-use crate::limits::{CHUNK_BYTES, RF_DEFAULT};
-use crate::shard::common::answers::shown_after;
-use crate::shard::common::namespaces::{Compression, Durability, Namespace};
-use crate::shard::common::replies::{ttl_reply, value_bytes, value_reply, wire_namespace};
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::flow::pace;
-use crate::shard::replica::replicate::BAD_VERSION;
-use crate::wire::command::{
+use crate::common::answers::shown_after;
+use crate::common::namespaces::{Compression, Durability, Namespace};
+use crate::common::replies::{ttl_reply, value_bytes, value_reply, wire_namespace};
+use crate::common::ticket::{Origin, Ticket};
+use crate::flow::pace;
+use crate::replica::replicate::BAD_VERSION;
+use ringkv_base::limits::{CHUNK_BYTES, RF_DEFAULT};
+use ringkv_base::record::{Kind, Record, Token, Version};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_engine::{Batch, EngineError, KeyRef};
+use ringkv_wire::command::{
     Command, Condition, ErrorCode, LevelsAsked, List, MultiPut, Namespace as WireNamespace, Put, Reply, Request, TTL_NEVER, WriteOptions,
 };
-use std::cell::Cell as Flag;
+use std::cell::Cell;
 use std::fmt::Write as _;
 
 /// A version from a client may lie below what is forgotten for good: nobody can say any more whether it was there (rule G1).
@@ -94,10 +94,10 @@ fn read_in_memory(
     ticket: &Ticket,
     request: &Request<'_>,
     key: KeyRef<'_>,
-    reply: impl for<'a> FnOnce(Option<&Cell<'a>>, WallMs) -> Option<Reply<'a>>,
+    reply: impl for<'a> FnOnce(Option<&Record<'a>>, WallMs) -> Option<Reply<'a>>,
 ) -> Progress {
     let Some(namespace) = shard.namespace_durability(request.namespace) else { return Progress::Wait };
-    let (now_ms, is_older) = (shard.now_ms(), Flag::new(false));
+    let (now_ms, is_older) = (shard.now_ms(), Cell::new(false));
     // The last durable value is as good as one that no answer has shown yet, but not to a client that waits for other answers: it may have
     // written the newer one. In a cluster its write may have been answered by others before it is durable here.
     let is_alone = matches!(&ticket.origin, Origin::Connection(conn) if conn.pending() == 1) && shard.cluster.is_none();
@@ -152,7 +152,7 @@ pub fn write_blindly(shard: &Shard, ticket: &Ticket, request: &Request<'_>, toke
 }
 
 fn multi_put(shard: &Shard, ticket: &Ticket, request: &Request<'_>, put: &MultiPut<'_>) -> Progress {
-    let held = |key: &[u8]| shard.locks.is_held(crate::base::record::token_of(key));
+    let held = |key: &[u8]| shard.locks.is_held(ringkv_base::record::token_of(key));
     let bytes = || put.items.iter().map(|item| pace::cost(item.key.len() + item.value.len(), 1)).sum();
     if put.write.announce || (!shard.locks.is_empty() && put.items.iter().any(|item| held(item.key))) || !shard.may_write(bytes()) {
         return Progress::Wait;
@@ -244,14 +244,14 @@ impl<'a> Write<'a> {
 
     pub fn delete(&self, key: KeyRef<'_>) {
         let mut batch = self.batch();
-        batch.push(key, Kind::Head, b"", &Cell::tombstone(self.version));
+        batch.push(key, Kind::Head, b"", &Record::tombstone(self.version));
         self.store(batch);
     }
 
     /// Only the deadline; 0 takes it away.
     pub fn expire(&self, key: KeyRef<'_>, deadline_ms: WallMs) {
         let mut batch = self.batch();
-        batch.push(key, Kind::Head, b"", &Cell::expire(self.version, deadline_ms));
+        batch.push(key, Kind::Head, b"", &Record::expire(self.version, deadline_ms));
         self.store(batch);
     }
 

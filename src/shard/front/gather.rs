@@ -2,16 +2,16 @@
 
 use super::perform::{MULTI_GET_ROUNDS, MULTI_GROWS, MULTI_TOO_LARGE, multi_value_bytes};
 use super::shard::Shard;
-use crate::base::record::Version;
-use crate::base::time::Mono;
-use crate::io::signal::Signal;
-use crate::limits::{FRAME_BYTES_MAX, MULTI_BYTES_MAX};
-use crate::shard::common::Common;
-use crate::shard::common::conn::{Kept, Promise};
-use crate::shard::common::ticket::{Collector, Origin, Ticket};
-use crate::wire::command::{ErrorCode, ErrorReply, List, Reply, VersionedValue};
-use crate::wire::frame::FrameReader;
-use crate::wire::native::{Form, decode_reply, encode_values};
+use crate::common::Common;
+use crate::common::conn::{Kept, Promise};
+use crate::common::ticket::{Collector, Origin, Ticket};
+use ringkv_base::limits::{FRAME_BYTES_MAX, MULTI_BYTES_MAX};
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
+use ringkv_io::signal::Signal;
+use ringkv_wire::command::{ErrorCode, ErrorReply, List, Reply, VersionedValue};
+use ringkv_wire::frame::FrameReader;
+use ringkv_wire::native::{Form, decode_reply, encode_values};
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 

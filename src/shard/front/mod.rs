@@ -3,7 +3,6 @@
 mod catalog;
 pub mod census;
 pub mod clustered;
-pub mod door;
 pub mod execute;
 pub mod gather;
 mod own;
@@ -16,4 +15,5 @@ pub mod session;
 mod several;
 pub mod shard;
 mod strict;
+pub mod tls_acceptor;
 pub mod welcome;

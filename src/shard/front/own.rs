@@ -1,14 +1,14 @@
 //! Requests that a node makes to itself. They take the same way as a client's, to the core and the node that have their key.
 
 use super::shard::Shard;
-use crate::io::signal::Signal;
-use crate::limits::FRAME_BYTES_MAX;
-use crate::shard::common::ticket::{Collector, Origin, Ticket};
-use crate::shard::merging::failure::Failure;
-use crate::wire::call::Item;
-use crate::wire::command::{Reply, Request};
-use crate::wire::frame::FrameReader;
-use crate::wire::native::decode_reply;
+use crate::common::ticket::{Collector, Origin, Ticket};
+use crate::merging::failure::Failure;
+use ringkv_base::limits::FRAME_BYTES_MAX;
+use ringkv_io::signal::Signal;
+use ringkv_wire::call::Item;
+use ringkv_wire::command::{Reply, Request};
+use ringkv_wire::frame::FrameReader;
+use ringkv_wire::native::decode_reply;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 

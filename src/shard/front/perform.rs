@@ -3,29 +3,29 @@
 use super::execute;
 use super::execute::Write;
 use super::shard::Shard;
-use crate::base::record::{Body, Cell, Version, token_of, vnode_of};
-use crate::base::time::Mono;
-use crate::cluster::coordinator::Levels;
-use crate::engine::{EngineError, KeyRef, Seq, Value as Found};
-use crate::io::{Class, within};
-use crate::limits::{CHUNK_BYTES, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX};
-use crate::shard::common::answers::{ANSWER_BYTES_GUESS, NO_ROOM, TOO_LATE, TOO_MANY_WAIT, shown_after};
-use crate::shard::common::conn::Promise;
-use crate::shard::common::mailbox::Mail;
-use crate::shard::common::namespaces::{NamespaceError, NamespaceTable};
-use crate::shard::common::replies::{remaining, ttl_reply, value_bytes, value_reply, wire_namespace};
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::flow::pace;
-use crate::shard::flow::pace::InLine;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::replica::quorum::Trouble;
-use crate::shard::replica::requests::Detail;
-use crate::wire::command::{
+use crate::common::answers::{ANSWER_BYTES_GUESS, NO_ROOM, TOO_LATE, TOO_MANY_WAIT, shown_after};
+use crate::common::conn::Promise;
+use crate::common::mailbox::Mail;
+use crate::common::namespaces::{NamespaceError, NamespaceTable};
+use crate::common::replies::{remaining, ttl_reply, value_bytes, value_reply, wire_namespace};
+use crate::common::ticket::{Origin, Ticket};
+use crate::flow::pace;
+use crate::flow::pace::InLine;
+use crate::flow::receipt::Receipt;
+use crate::replica::quorum::Trouble;
+use crate::replica::requests::Detail;
+use ringkv_base::limits::{CHUNK_BYTES, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX};
+use ringkv_base::record::{Body, Record, Version, token_of, vnode_of};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::Levels;
+use ringkv_engine::{EngineError, KeyRef, Seq, Value as Found};
+use ringkv_io::{Class, within};
+use ringkv_wire::command::{
     Access, Command, Compression, Condition, Durability, ErrorCode, LevelsAsked, MultiPut, NamespaceChange, NamespaceSpec, Page, Reply,
     Request, Scan, ScanEntry, Value, VersionedValue, WriteOptions, command_row,
 };
-use crate::wire::native::{Form, decode_request, encode_values};
-use crate::wire::peer::OwnedCell;
+use ringkv_wire::native::{Form, decode_request, encode_values};
+use ringkv_wire::peer::OwnedCell;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -256,7 +256,7 @@ impl Task<'_> {
             self.show(found.settled, &reply);
             return Ok(());
         }
-        let Some(Cell { body: Body::Chunked { len }, .. }) = cell else {
+        let Some(Record { body: Body::Chunked { len }, .. }) = cell else {
             shard.fail(self.ticket, ErrorCode::BadRequest, "that key holds no string");
             return Ok(());
         };
@@ -563,12 +563,12 @@ impl Task<'_> {
         match shard.ask_all(self.ticket, self.request).wait().await {
             Err((code, why)) => shard.fail(self.ticket, code, &why),
             Ok(()) => {
-                if let Some(annex) = shard.cluster.as_ref().and_then(|cluster| cluster.annex.as_ref()) {
-                    annex.snapshot(&shard.io, to.clone()).await?;
+                if let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref()) {
+                    bridge.snapshot(&shard.io, to.clone()).await?;
                 }
                 // Until the layout is there the folder is no data folder.
                 shard.node.store.snapshot_layout(&shard.io, &to).await?;
-                let text = format!("snapshot:{name}\nfolder:{}\ncores:{}\n", crate::io::host::absolute(&to).display(), shard.node.cores);
+                let text = format!("snapshot:{name}\nfolder:{}\ncores:{}\n", ringkv_io::host::absolute(&to).display(), shard.node.cores);
                 shard.answer(self.ticket, &Reply::Text(&text));
             }
         }
@@ -609,7 +609,7 @@ async fn all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
 }
 
 /// A live string as it came from its replicas.
-fn value_of(cell: &Cell<'_>, now_ms: u64) -> Option<Found> {
+fn value_of(cell: &Record<'_>, now_ms: u64) -> Option<Found> {
     match cell.body {
         Body::Bytes(bytes) if cell.is_live(now_ms) => {
             Some(Found { version: cell.version, bytes: bytes.to_vec(), deadline_ms: cell.expiry.deadline_ms, settled: 0 })

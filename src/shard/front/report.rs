@@ -1,12 +1,12 @@
 //! The figures that a core publishes, for metrics and the operator's page.
 
 use super::shard::Shard;
-use crate::base::metrics::peak;
-use crate::base::metrics::{Meaning, Report, counter};
-use crate::command::db::Space;
-use crate::io::tls::NodeTls;
-use crate::shard::common::{refusals, stats};
-use crate::shard::keyspace::figures::Count;
+use crate::common::{refusals, stats};
+use crate::keyspace::figures::Count;
+use ringkv_base::metrics::peak;
+use ringkv_base::metrics::{Meaning, Report, counter};
+use ringkv_command::db::Space;
+use ringkv_io::tls::NodeTls;
 
 static CERTIFICATE_END: Meaning =
     peak("tls_certificate_end_seconds", "When this node's certificate or its CA ends, in seconds since 1970.");

@@ -3,25 +3,25 @@
 use super::redis::client::{Client, Topic};
 use super::redis::wait::Waiter;
 use super::shard::Shard;
-use crate::acl::selector::Deed;
-use crate::command::table::{How, Row, find};
-use crate::command::words::row_of;
-use crate::limits::DATABASES;
-use crate::shard::common::conn::Conn;
-use crate::wire::command::{Command, Request};
-use crate::wire::native::WireError;
-use crate::wire::resp::{Args, OwnedArgs};
+use crate::common::conn::Conn;
+use ringkv_acl::selector::AclRequest;
+use ringkv_base::limits::DATABASES;
+use ringkv_command::table::{CommandSpec, How, find};
+use ringkv_command::words::row_of;
+use ringkv_wire::command::{Command, Request};
+use ringkv_wire::native::WireError;
+use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// Commands of namespaces with a conflict policy, and what they count as.
 const ALIKE: [(&str, &str); 5] = [("siblings", "get"), ("resolve", "set"), ("clock", "type"), ("export", "dump"), ("import", "restore")];
 
 /// The command whose rules hold for these words. None: there is no such command, and it is refused for that.
-pub fn row_for_rules(args: Args<'_>) -> Option<&'static Row> {
+pub fn row_for_rules(args: Args<'_>) -> Option<&'static CommandSpec> {
     row_of(args).or_else(|| find(ALIKE.iter().find(|(own, _)| args.is(0, own))?.1.as_bytes()))
 }
 
 /// A command that is queued or waits. BLMPOP and BZMPOP are kept without their time limit, which moves their keys.
-pub fn as_it_came(args: Args<'_>) -> Option<(&'static Row, OwnedArgs)> {
+pub fn as_it_came(args: Args<'_>) -> Option<(&'static CommandSpec, OwnedArgs)> {
     let row = row_of(args)?;
     let limit = matches!(row.how, How::Wait(_, 1..)).then_some(&b"0"[..]);
     Some((row, args.iter().take(1).chain(limit).chain(args.iter().skip(1)).collect()))
@@ -72,9 +72,9 @@ impl Shard {
         let Some(row) = row_for_rules(words.args()) else { return Ok(()) };
         let namespace =
             if let Command::Call(call) = &request.command { table.behind(call.database as u8) } else { table.get(request.namespace) };
-        let deed = Deed { row, args: words.args(), namespace: namespace.map(|row| row.name.as_str()) };
-        self.users.check(user, deed).map_err(|denial| {
-            format!("NOPERM {}", self.users.deny(user, deed, denial, ("native", &format!("addr={from}")), self.io.wall_ms()))
+        let acl_request = AclRequest { row, args: words.args(), namespace: namespace.map(|row| row.name.as_str()) };
+        self.users.check(user, acl_request).map_err(|denial| {
+            format!("NOPERM {}", self.users.deny(user, acl_request, denial, ("native", &format!("addr={from}")), self.io.wall_ms()))
         })
     }
 
@@ -92,7 +92,7 @@ impl Shard {
         }
         let is_forbidden = |waiter: &Waiter| {
             let Some((row, words)) = as_it_came(waiter.args.args()) else { return false };
-            self.users.check(waiter.client.about.borrow().user, Deed { row, args: words.args(), namespace: None }).is_err()
+            self.users.check(waiter.client.about.borrow().user, AclRequest { row, args: words.args(), namespace: None }).is_err()
         };
         (0..DATABASES).for_each(|volume| self.redis.waiters.send_away_if(volume, is_forbidden));
     }

@@ -6,22 +6,22 @@ use super::perform::multi_get_guess;
 use super::several;
 use super::shard::Shard;
 use super::{execute, perform};
-use crate::base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of};
-use crate::base::time::Mono;
-use crate::engine::{KeyRef, PREFETCH_MAX};
-use crate::io::Class;
-use crate::io::signal::Signal;
-use crate::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
-use crate::shard::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
-use crate::shard::common::conn::Kept;
-use crate::shard::common::mailbox::{Holds, RequestRow};
-use crate::shard::common::ticket::{Origin, PacedWrite, Ticket};
-use crate::shard::flow::bundle::Bundle;
-use crate::wire::call;
-use crate::wire::command::{
+use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
+use crate::common::conn::Kept;
+use crate::common::mailbox::{Holds, RequestRow};
+use crate::common::ticket::{Origin, PacedWrite, Ticket};
+use crate::flow::bundle::Bundle;
+use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
+use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of};
+use ringkv_base::time::Mono;
+use ringkv_engine::{KeyRef, PREFETCH_MAX};
+use ringkv_io::Class;
+use ringkv_io::signal::Signal;
+use ringkv_wire::call;
+use ringkv_wire::command::{
     Access, Call, Command, ErrorCode, ErrorReply, Level, LevelsAsked, MultiPut, Put, PutItem, Reply, Request, WriteOptions,
 };
-use crate::wire::native::{Form, WireError, decode_request, encode_request};
+use ringkv_wire::native::{Form, WireError, decode_request, encode_request};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -126,7 +126,7 @@ impl Shard {
     pub fn handle_own(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>) {
         let mut frame = Vec::new();
         encode_request(&mut frame, 0, request);
-        self.handle_asked(ticket, &RequestFrame::new(Form::from(request), &frame[crate::wire::frame::HEADER_BYTES..]));
+        self.handle_asked(ticket, &RequestFrame::new(Form::from(request), &frame[ringkv_wire::frame::HEADER_BYTES..]));
     }
 
     /// What is wrong with any request of this kind, whoever carries it out.
@@ -281,7 +281,7 @@ impl Shard {
         let ticket = Ticket { origin: Origin::Part(gather.clone()), id: part as u64 };
         let mut frame = Vec::new();
         encode_request(&mut frame, part as u64, request);
-        let body = &frame[crate::wire::frame::HEADER_BYTES..];
+        let body = &frame[ringkv_wire::frame::HEADER_BYTES..];
         let form = Form::from(request);
         if core == self.core() { self.run_here(ticket, request, 0, form, body) } else { self.pass_on(core, ticket, form, body) }
     }

@@ -1,35 +1,35 @@
 //! Connections: accepted on core 0, which reads the hello and hands the connection to the core it wants; then a task each, which reads, on
 //! that core.
 
-use super::door::Entered;
 use super::route::RequestFrame;
 use super::shard::Shard;
+use super::tls_acceptor::Entered;
 use super::welcome::welcome;
-use crate::acl::UserId;
-use crate::engine::{KeyRef, PREFETCH_MAX};
-use crate::io::SocketAddr;
-use crate::io::tls::PLAIN_REFUSED;
-use crate::io::{Class, Listener, Parcel, Socket, within};
-use crate::limits::{
+use crate::common::bridge::DATABASES_CORE;
+use crate::common::conn::{Conn, Upload};
+use crate::common::connections::Counted;
+use crate::common::mailbox::{Greeting, Mail, PeerConnection};
+use crate::common::refusals::Reason;
+use crate::common::stats::Timed;
+use crate::common::ticket::{Origin, Ticket};
+use crate::flow::budget::Reservation;
+use crate::replica::bridge;
+use crate::replica::replicate;
+use crate::replica::replicate::FirstFrame;
+use ringkv_acl::UserId;
+use ringkv_base::limits::{
     CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, CORE_UNFINISHED_WAIT_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, STALLED_MS_MAX,
     UNFINISHED_BYTES_FREE,
 };
-use crate::shard::common::annex::DATABASES_CORE;
-use crate::shard::common::conn::{Conn, Upload};
-use crate::shard::common::connections::Counted;
-use crate::shard::common::mailbox::{Greeting, Mail, PeerConnection};
-use crate::shard::common::refusals::Reason;
-use crate::shard::common::stats::Timed;
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::flow::budget::Lease;
-use crate::shard::replica::annex;
-use crate::shard::replica::replicate;
-use crate::shard::replica::replicate::FirstFrame;
-use crate::wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
-use crate::wire::frame::{FrameError, FrameReader, Frames};
-use crate::wire::native::{Form, decode_request, encode_reply, put_goodbye};
-use crate::wire::peer_hello;
-use crate::wire::peer_hello::PeerHello;
+use ringkv_engine::{KeyRef, PREFETCH_MAX};
+use ringkv_io::SocketAddr;
+use ringkv_io::tls::PLAIN_REFUSED;
+use ringkv_io::{Class, Listener, Parcel, Socket, within};
+use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
+use ringkv_wire::frame::{FrameError, FrameReader, Frames};
+use ringkv_wire::native::{Form, decode_request, encode_reply, put_goodbye};
+use ringkv_wire::peer_hello;
+use ringkv_wire::peer_hello::PeerHello;
 use std::cmp::Reverse;
 use std::rc::Rc;
 use std::time::Duration;
@@ -91,7 +91,7 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
             if hello.core == DATABASES_CORE
                 && let Some(cluster) = &shard.cluster
             {
-                annex::pass_link(cluster, socket, &hello, &nonce, rest).await;
+                bridge::pass_link(cluster, socket, &hello, &nonce, rest).await;
             } else if hello.core == shard.core()
                 && let Some(cluster) = &shard.cluster
             {
@@ -190,7 +190,7 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymo
         if is_anonymous {
             return refuse(ErrorCode::Unauthorized, "a node must show a certificate of the cluster's CA");
         }
-        let used = crate::wire::frame::HEADER_BYTES + frame.body.len();
+        let used = ringkv_wire::frame::HEADER_BYTES + frame.body.len();
         let Some(cluster) = &shard.cluster else { return refuse(ErrorCode::Unauthorized, "this node is in no cluster") };
         return Some(match cluster.greet_peer(&frame) {
             FirstFrame::Refuse(bytes) => Welcomed::Refuse(bytes),
@@ -209,7 +209,7 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymo
         Ok(user) => {
             let core = if hello.core == CORE_ANY { turn } else { hello.core };
             let greeting = Greeting { id: frame.id, wants: hello.wants, login: (user, from) };
-            Some(Welcomed::Welcome { core, greeting, used: crate::wire::frame::HEADER_BYTES + frame.body.len() })
+            Some(Welcomed::Welcome { core, greeting, used: ringkv_wire::frame::HEADER_BYTES + frame.body.len() })
         }
     }
 }
@@ -265,12 +265,12 @@ async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<
 struct Intake {
     reader: FrameReader,
     /// The share of the core's budget that the large request has whose end has not come.
-    lease: Option<Lease>,
+    reservation: Option<Reservation>,
 }
 
 /// Takes requests in until the stream ends (true) or cannot be read on (false).
 async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>) -> bool {
-    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), lease: None };
+    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), reservation: None };
     if !take_in(shard, conn, &mut intake, &rest).await {
         return false;
     }
@@ -298,7 +298,7 @@ async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk:
     }
     let mut frames = intake.reader.feed(chunk);
     loop {
-        match carry_out(shard, conn, &mut intake.lease, &mut frames) {
+        match carry_out(shard, conn, &mut intake.reservation, &mut frames) {
             ChunkEnd::End => break,
             ChunkEnd::Closed => return false,
             ChunkEnd::Lost(error) => {
@@ -327,7 +327,7 @@ enum ChunkEnd {
 }
 
 /// Carries out a chunk's requests, as many as there is room for.
-fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, lease: &mut Option<Lease>, frames: &mut Frames<'_>) -> ChunkEnd {
+fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reservation>, frames: &mut Frames<'_>) -> ChunkEnd {
     loop {
         let mut at = frames.clone();
         // What a lookup touches is loaded for some requests at a time: a miss costs as much as all else that a small request does.
@@ -352,7 +352,7 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, lease: &mut Option<Lease>, fram
                 return ChunkEnd::Full { bytes };
             }
             at.next();
-            (*lease, _) = (None, conn.incoming.take());
+            (*reservation, _) = (None, conn.incoming.take());
             conn.begin_request();
             if conn.timed.get().is_none() {
                 conn.timed.set(Some(Timed { id: *id, kind: asked.form.kind, since: shard.io.now() }));
@@ -375,16 +375,17 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, lease: &mut Option<Lease>, fram
 /// A large request has its share of the core's budget before more than its beginning is read, so that requests whose ends never come hold
 /// little together. Small ones are free. False: there was no room for it in time, and the client was told.
 async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake) -> bool {
-    let Some((id, bytes)) = intake.reader.unfinished().filter(|(_, bytes)| *bytes > UNFINISHED_BYTES_FREE && intake.lease.is_none()) else {
+    let Some((id, bytes)) = intake.reader.unfinished().filter(|(_, bytes)| *bytes > UNFINISHED_BYTES_FREE && intake.reservation.is_none())
+    else {
         return true;
     };
-    intake.lease = shard.admit.unfinished.try_take(bytes);
-    if intake.lease.is_none() && shard.admit.unfinished.waiters() < CORE_UNFINISHED_WAIT_MAX {
+    intake.reservation = shard.admit.unfinished.try_take(bytes);
+    if intake.reservation.is_none() && shard.admit.unfinished.waiters() < CORE_UNFINISHED_WAIT_MAX {
         // Longer than who holds it may stall.
         let until = shard.io.now().plus(Duration::from_millis(2 * STALLED_MS_MAX));
-        intake.lease = within(&shard.io, until, shard.admit.unfinished.take(bytes)).await.flatten();
+        intake.reservation = within(&shard.io, until, shard.admit.unfinished.take(bytes)).await.flatten();
     }
-    if intake.lease.is_none() {
+    if intake.reservation.is_none() {
         refuse_rest(shard, conn, id, "too many large requests are coming in").await;
         return false;
     }

@@ -3,19 +3,19 @@
 
 use super::own::OwnRequest;
 use super::shard::Shard;
-use crate::base::record::{NamespaceId, Token, Version, vnode_of};
-use crate::command::glob::{self, fits};
-use crate::command::scan::{self, ScanOptions};
-use crate::conflict::edit::Halt;
-use crate::io::Class;
-use crate::limits::VALUE_BYTES_MAX;
-use crate::shard::common::answers::TOO_MANY_WAIT;
-use crate::shard::common::ticket::Ticket;
-use crate::shard::merging::failure::Failure;
-use crate::wire::call::{Item, encode_called, items};
-use crate::wire::command::{Command, Condition, ErrorCode, Put, PutItem, Reply, Request, Scan, VersionedValue, WriteOptions};
-use crate::wire::native::{Form, decode_request, encode_reply, encode_values};
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use crate::common::answers::TOO_MANY_WAIT;
+use crate::common::ticket::Ticket;
+use crate::merging::failure::Failure;
+use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_base::record::{NamespaceId, Token, Version, vnode_of};
+use ringkv_command::glob::{self, fits};
+use ringkv_command::scan::{self, ScanOptions};
+use ringkv_conflict::edit::Halt;
+use ringkv_io::Class;
+use ringkv_wire::call::{Item, encode_called, items};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Put, PutItem, Reply, Request, Scan, VersionedValue, WriteOptions};
+use ringkv_wire::native::{Form, decode_request, encode_reply, encode_values};
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::rc::Rc;
 
 /// Keys that are asked at a time.
@@ -168,12 +168,12 @@ impl Several<'_> {
             (b"flushdb", 1) if !args.is(1, "sync") && !args.is(1, "async") => return Err("ERR syntax error".into()),
             (b"keys", 1) | (b"dbsize", 0) | (b"flushdb", 0 | 1) => self.walk(args, out).await?,
             (name @ (b"keys" | b"flushdb" | b"mget" | b"scan" | b"dbsize"), _) => {
-                return Err(crate::conflict::commands::wrong_number(name).into());
+                return Err(ringkv_conflict::commands::wrong_number(name).into());
             }
             _ => {
                 let table = self.shard.namespaces();
                 let policy = table.get(self.request.namespace).map(|row| row.policy.clone()).unwrap_or_default();
-                return Err(crate::conflict::commands::find(&policy, args).err().map_or("ERR a key is missing".into(), Failure::from));
+                return Err(ringkv_conflict::commands::find(&policy, args).err().map_or("ERR a key is missing".into(), Failure::from));
             }
         }
         Ok(())

@@ -1,14 +1,14 @@
 //! What one core owns, as the requests of its clients find it. Parts, not facts: each is a type of its own file.
 
 use super::census::Census;
-use super::door::Door;
 use super::redis::Redis;
-use crate::base::time::WallMs;
-use crate::shard::common::Common;
-use crate::shard::common::namespaces::NamespaceTable;
-use crate::shard::merging::Merging;
-use crate::shard::partitions::Partitions;
-use crate::shard::replica::cluster::Cluster;
+use super::tls_acceptor::TlsAcceptor;
+use crate::common::Common;
+use crate::common::namespaces::NamespaceTable;
+use crate::merging::Merging;
+use crate::partitions::Partitions;
+use crate::replica::cluster::Cluster;
+use ringkv_base::time::WallMs;
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct Shard {
     pub census: Rc<Census>,
     pub merging: Rc<Merging>,
     pub partitions: Rc<Partitions>,
-    pub door: Door,
+    pub tls_acceptor: TlsAcceptor,
 }
 
 impl Deref for Shard {

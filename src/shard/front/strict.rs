@@ -3,15 +3,15 @@
 use super::rights::row_for_rules;
 use super::several;
 use super::shard::Shard;
-use crate::acl::DEFAULT;
-use crate::base::record::{core_of, token_of};
-use crate::command::table::{How, Server};
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::partitions::job::{Program, carried, carrier, key_asked, key_of, only_reads};
-use crate::wire::command::{Command, ErrorCode, Request};
-use crate::wire::frame::HEADER_BYTES;
-use crate::wire::native::{Form, encode_request};
-use crate::wire::resp::OwnedArgs;
+use crate::common::ticket::{Origin, Ticket};
+use crate::partitions::job::{Program, carried, carrier, key_asked, key_of, only_reads};
+use ringkv_acl::DEFAULT;
+use ringkv_base::record::{core_of, token_of};
+use ringkv_command::table::{How, Server};
+use ringkv_wire::command::{Command, ErrorCode, Request};
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{Form, encode_request};
+use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 
 impl Shard {

@@ -1,17 +1,17 @@
 //! What a client is told of the cluster: with the answer to its hello, and again when the topology has changed, if it wants that.
 
 use super::shard::Shard;
-use crate::base::time::Mono;
-use crate::cluster::topology::Topology;
-use crate::io::{Class, Io};
-use crate::limits::{DEADLINE_MS_DEFAULT, RF_DEFAULT};
-use crate::shard::common::conn::Conn;
-use crate::shard::common::replies::wire_namespace;
-use crate::wire::command::{
+use crate::common::conn::Conn;
+use crate::common::replies::wire_namespace;
+use ringkv_base::limits::{DEADLINE_MS_DEFAULT, RF_DEFAULT};
+use ringkv_base::time::Mono;
+use ringkv_cluster::topology::Topology;
+use ringkv_io::{Class, Io};
+use ringkv_wire::command::{
     FEATURE_CALL, FEATURE_HELLO_WANTS, FEATURE_LEVELS, FEATURE_NAMESPACE_DETAILS, FEATURE_NAMESPACE_LEVELS, FEATURE_NAMESPACE_REPLICAS,
     FEATURE_POLICIES, FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node, PROTOCOL_VERSION, Reply,
 };
-use crate::wire::native::{encode_reply, encode_reply_part};
+use ringkv_wire::native::{encode_reply, encode_reply_part};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,7 +119,7 @@ pub fn start(shard: &Rc<Shard>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::topology::NodeSpec;
+    use ringkv_cluster::topology::NodeSpec;
 
     #[test]
     fn a_hello_names_every_node_and_the_first_owner_of_every_vnode() {

@@ -1,19 +1,19 @@
 //! Changes of collections' parts, which are stored instead of the parts.
 //!
-//! A score that changes on a board of 100,000 players changes some ten nodes by a few bytes each. To store all of them whole would take a
+//! A score that changes on a rank index of 100,000 players changes some ten nodes by a few bytes each. To store all of them whole would take a
 //! hundred times what has changed. So a commit stores its changes of parts that are kept in memory (`kept`) as rows, mostly one, and each
 //! part whole only now and then, for many changes.
 //!
 //! Before a row is written over, the parts are stored whole that still need it: `ring` says when. `replay` reads the rows after a restart.
 
+use super::database::Database;
 use super::kept::{Head, Kept, Name, Turn, Whole};
-use super::partition::Partition;
 use super::ring::{Bounds, Slot};
-use crate::base::record::{Body, Cell as Stored, CollectionType, Expiry, Kind, Version};
-use crate::base::time::WallMs;
-use crate::command::db::{New, Space, Write, Writes};
-use crate::command::small::KEPT_HASH_BYTES_MIN;
-use crate::engine::{Batch, EngineError, Seq};
+use ringkv_base::record::{Body, CollectionType, Expiry, Kind, Record, Version};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{New, Space, Write, Writes};
+use ringkv_command::small::KEPT_HASH_BYTES_MIN;
+use ringkv_engine::{Batch, EngineError, Seq};
 use std::ops::Range;
 
 /// Bytes of the key of a row.
@@ -26,7 +26,7 @@ const LENT_STEP: usize = 1 << 20;
 const ALONE: Bounds = Bounds { rows: 64 * 1024, parts: 96 * 1024 };
 const IN_CLUSTER: Bounds = Bounds { rows: 8 * 1024, parts: 8 * 1024 };
 
-impl Partition {
+impl Database {
     pub(super) fn bounds(&self) -> Bounds {
         let bounds = if self.engine().has_journal() { IN_CLUSTER } else { ALONE };
         Bounds { rows: if self.engine().has_changes() { bounds.rows.min(self.shared.change_rows) } else { 0 }, ..bounds }
@@ -69,7 +69,7 @@ impl Partition {
         let kept = self.shared.kept.borrow();
         writes.nodes().iter().for_each(|node| self.put_node(batch, node.id, node.bytes.as_deref(), version));
         let ring = self.ring.borrow();
-        ring.deleted().for_each(|slot| batch.push(self.key(Space::Changes, &key_of(slot)), Kind::Head, b"", &Stored::tombstone(version)));
+        ring.deleted().for_each(|slot| batch.push(self.key(Space::Changes, &key_of(slot)), Kind::Head, b"", &Record::tombstone(version)));
         for part in kept.leaving(ring.open(), self.turn()) {
             match part {
                 Whole::Node(id, bytes) if writes.nodes().iter().all(|node| node.id != id) => self.put_node(batch, id, Some(bytes), version),
@@ -85,21 +85,21 @@ impl Partition {
         let key = &id.to_be_bytes();
         match bytes {
             Some(bytes) => batch.put_value(self.key(Space::Nodes, key), bytes, version, 0),
-            None => batch.push(self.key(Space::Nodes, key), Kind::Head, b"", &Stored::tombstone(version)),
+            None => batch.push(self.key(Space::Nodes, key), Kind::Head, b"", &Record::tombstone(version)),
         }
     }
 
     pub(super) fn put_head(&self, batch: &mut Batch, head: &Head<'_>, version: Version) {
         let body = Body::Collection { of: head.of, floor: Version::ZERO, context: head.bytes };
         let expiry = Expiry { version, deadline_ms: head.deadline_ms };
-        batch.push(self.key(Space::Keys, head.key), Kind::Head, b"", &Stored { version, body, expiry });
+        batch.push(self.key(Space::Keys, head.key), Kind::Head, b"", &Record { version, body, expiry });
     }
 
     /// A key gets another deadline. Where the engine lacks the last changes of what it holds, that is stored with it.
     pub(super) fn put_deadline(&self, batch: &mut Batch, key: &[u8], version: Version, deadline_ms: WallMs) {
         match self.shared.kept.borrow().open_head(self.volume, key) {
             Some(head) => self.put_head(batch, &Head { deadline_ms, ..head }, version),
-            None => batch.push(self.key(Space::Keys, key), Kind::Head, b"", &Stored::expire(version, deadline_ms)),
+            None => batch.push(self.key(Space::Keys, key), Kind::Head, b"", &Record::expire(version, deadline_ms)),
         }
     }
 
@@ -140,7 +140,7 @@ impl Partition {
 
     /// Parts give way to orders of sorted sets, and the engine's cache to both.
     pub(super) fn lend(&self, kept: &mut Kept) {
-        let orders = self.shared.boards.borrow().bytes();
+        let orders = self.shared.rank_indexes.borrow().bytes();
         kept.set_bytes_max(self.shared.kept_bytes_max(orders));
         let lent = (kept.bytes() + orders).next_multiple_of(LENT_STEP);
         if self.shared.lent.replace(lent) != lent {

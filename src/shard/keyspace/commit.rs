@@ -1,17 +1,17 @@
-//! Committing: the only way in which a partition's data changes. All writes of a command or a transaction are one record of the log, or
+//! Committing: the only way in which a database's data changes. All writes of a command or a transaction are one record of the log, or
 //! none of them is stored.
 
 use super::computed::Computed;
-use super::partition::Partition;
+use super::database::Database;
 use super::places::time_of;
 use super::watchers::{number_of, number_of_node};
-use crate::base::record::{Body, Cell as Stored, Expiry, Kind, Version};
-use crate::base::time::{WallMs, hlc_ms};
-use crate::command::db::{New, Space, Write, Writes};
-use crate::command::nodes::{Subtrees, remains_key};
-use crate::engine::{Batch, EngineError, Seq};
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::command::Durability;
+use crate::flow::receipt::Receipt;
+use ringkv_base::record::{Body, Expiry, Kind, Record, Version};
+use ringkv_base::time::{WallMs, hlc_ms};
+use ringkv_command::db::{New, Space, Write, Writes};
+use ringkv_command::nodes::{Subtrees, remains_key};
+use ringkv_engine::{Batch, EngineError, Seq};
+use ringkv_wire::command::Durability;
 use std::collections::HashSet;
 use std::rc::Rc;
 
@@ -20,12 +20,12 @@ const ROWS_AT_ONCE: usize = 64;
 /// The same for nodes that are only forgotten.
 const NODES_AT_ONCE: usize = 4096;
 
-impl Partition {
+impl Database {
     /// Commits what commands came to, and tells whom it concerns. Once the receipt is fulfilled, their answers may be shown.
     ///
     /// # Errors
     /// Nothing was stored.
-    pub(super) fn commit(self: &Rc<Partition>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    pub(super) fn commit(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let durability = self.shared.durability();
         let stored = if computed.writes.is_empty() { None } else { self.store(&computed.writes, now_ms, durability)? };
         let receipt = if let Some(seq) = stored {
@@ -58,7 +58,7 @@ impl Partition {
         if writes.has_changes() || self.shared.kept.borrow().has_heads() {
             self.stored_parts(writes, stored.unwrap_or(0));
         }
-        if self.shared.boards.borrow_mut().store(stored.unwrap_or(0)) {
+        if self.shared.rank_indexes.borrow_mut().store(stored.unwrap_or(0)) {
             self.shared.has_ranking.raise();
         }
         self.note(writes.rows(), version, stored.is_some() && !engine.has_only_replaced());
@@ -67,11 +67,11 @@ impl Partition {
         Ok(stored)
     }
 
-    /// The same for more than one record holds. It is safe when this ends. Nobody else may write to the partition meanwhile.
+    /// The same for more than one record holds. It is safe when this ends. Nobody else may write to the database meanwhile.
     ///
     /// # Errors
     /// Nothing was stored.
-    pub(super) async fn commit_large(self: &Rc<Partition>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    pub(super) async fn commit_large(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let (io, writes, version) = (self.io(), &computed.writes, self.engine().stamp(now_ms));
         let (mut bulk, mut batch) = (self.engine().bulk()?, Batch::new(true));
         for rows in writes.rows().chunks(ROWS_AT_ONCE) {
@@ -158,8 +158,8 @@ impl Partition {
         if !computed.writes.is_empty() {
             self.room.wrote(computed.writes.bytes());
         }
-        if let Some(audience) = self.shared.audience() {
-            audience.committed(self.volume, computed, receipt);
+        if let Some(observer) = self.shared.observer() {
+            observer.committed(self.volume, computed, receipt);
         }
     }
 
@@ -188,12 +188,12 @@ impl Partition {
     fn put(&self, batch: &mut Batch, write: &Write, version: Version) {
         let (key, deadline_ms) = (self.key(write.space, &write.key), write.deadline_ms);
         match &write.new {
-            New::Absent => batch.push(key, Kind::Head, b"", &Stored::tombstone(version)),
+            New::Absent => batch.push(key, Kind::Head, b"", &Record::tombstone(version)),
             New::String(value) => batch.put_value(key, value, version, deadline_ms),
             New::Collection(of, context) => {
                 let body = Body::Collection { of: *of, floor: Version::ZERO, context };
                 let expiry = Expiry { version, deadline_ms };
-                batch.push(key, Kind::Head, b"", &Stored { version, body, expiry });
+                batch.push(key, Kind::Head, b"", &Record { version, body, expiry });
             }
             New::Parts => {}
             New::Deadline => self.put_deadline(batch, &write.key, version, deadline_ms),

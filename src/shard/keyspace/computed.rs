@@ -2,8 +2,8 @@
 
 use super::figures::RunCounts;
 use super::shared::Shared;
-use crate::command::db::Writes;
-use crate::shard::flow::receipt::Receipt;
+use crate::flow::receipt::Receipt;
+use ringkv_command::db::Writes;
 use std::rc::Rc;
 
 /// See the module.
@@ -27,7 +27,7 @@ impl Edits {
 
     fn undo(&self) {
         self.0.kept.borrow_mut().undo();
-        self.0.boards.borrow_mut().undo();
+        self.0.rank_indexes.borrow_mut().undo();
     }
 }
 

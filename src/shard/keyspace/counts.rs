@@ -12,13 +12,13 @@
 //! All writes to keys come by `wrote` when they are committed. What changes a database in another way says so: `emptied` and `forget`.
 
 use super::places::PLACES;
-use crate::base::checksum::hash64;
-use crate::base::map::{Map, Seeded};
-use crate::base::record::SLOT_BITS;
-use crate::base::time::WallMs;
-use crate::command::db::{New, Write};
-use crate::io::signal::Signal;
-use crate::limits::DATABASES;
+use ringkv_base::checksum::hash64;
+use ringkv_base::limits::DATABASES;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::record::SLOT_BITS;
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{New, Write};
+use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
 
 /// Entries of a core with little memory, and with much. A table of a power of two is full with seven eighths of that.
@@ -327,7 +327,7 @@ impl Counts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
     use std::collections::BTreeMap;
 
     const FEW: usize = 2_000;

@@ -1,12 +1,12 @@
 //! The databases of a core, and which core has the others.
 
-use super::partition::Partition;
+use super::database::Database;
 use super::places::vnode_of_volume;
 use super::shared::Shared;
 use super::volumes::Volumes;
-use crate::base::eviction::Limit;
-use crate::base::record::core_of;
-use crate::limits::DATABASES;
+use ringkv_base::eviction::Limit;
+use ringkv_base::limits::DATABASES;
+use ringkv_base::record::core_of;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -16,7 +16,7 @@ pub struct Databases {
     cores: u16,
     vnodes: u32,
     /// By volume; none: another core has it.
-    partitions: Vec<Option<Rc<Partition>>>,
+    databases: Vec<Option<Rc<Database>>>,
     volumes: Cell<Volumes>,
 }
 
@@ -24,24 +24,24 @@ impl Databases {
     /// Those of `core`. `seed` of the tables, see `base::map`.
     pub fn new(shared: &Rc<Shared>, (core, cores): (u16, u16), vnodes: u32, seed: u64, core_bytes: usize) -> Databases {
         let is_here = |volume: u8| core_of(vnode_of_volume(volume, vnodes), cores) == core;
-        let partition = |volume: u8| Rc::new(Partition::new(shared, volume, vnodes, seed, core_bytes));
-        let partitions = (0..DATABASES).map(|volume| is_here(volume).then(|| partition(volume))).collect();
-        Databases { shared: shared.clone(), cores, vnodes, partitions, volumes: Cell::default() }
+        let database = |volume: u8| Rc::new(Database::new(shared, volume, vnodes, seed, core_bytes));
+        let databases = (0..DATABASES).map(|volume| is_here(volume).then(|| database(volume))).collect();
+        Databases { shared: shared.clone(), cores, vnodes, databases, volumes: Cell::default() }
     }
 
     /// A database of this core, by the number that clients say.
-    pub fn get(&self, number: u8) -> Option<&Rc<Partition>> {
+    pub fn get(&self, number: u8) -> Option<&Rc<Database>> {
         self.volume(self.volumes.get().of(number)?)
     }
 
     /// The same by its volume.
-    pub fn volume(&self, volume: u8) -> Option<&Rc<Partition>> {
-        self.partitions.get(usize::from(volume))?.as_ref()
+    pub fn volume(&self, volume: u8) -> Option<&Rc<Database>> {
+        self.databases.get(usize::from(volume))?.as_ref()
     }
 
     /// All of this core.
-    pub fn all(&self) -> impl Iterator<Item = &Rc<Partition>> {
-        self.partitions.iter().flatten()
+    pub fn all(&self) -> impl Iterator<Item = &Rc<Database>> {
+        self.databases.iter().flatten()
     }
 
     /// The core that has a volume.
@@ -59,13 +59,13 @@ impl Databases {
     }
 
     /// The databases have these volumes from now on. Shows those of this core that have another number than before.
-    pub fn set_volumes(&self, volumes: Volumes, mut changed: impl FnMut(&Partition)) {
+    pub fn set_volumes(&self, volumes: Volumes, mut changed: impl FnMut(&Database)) {
         self.volumes.set(volumes);
-        for partition in self.all() {
-            let number = volumes.number_of(partition.volume);
-            if partition.number.replace(number) != number {
-                partition.watchers.touch_all();
-                changed(partition);
+        for database in self.all() {
+            let number = volumes.number_of(database.volume);
+            if database.number.replace(number) != number {
+                database.watchers.touch_all();
+                changed(database);
             }
         }
     }
@@ -73,6 +73,6 @@ impl Databases {
     /// What each database may take from now on.
     pub fn set_limit(&self, limit: Limit) {
         self.shared.limit.set(limit);
-        self.all().for_each(|partition| partition.room.limit_to(limit));
+        self.all().for_each(|database| database.room.limit_to(limit));
     }
 }

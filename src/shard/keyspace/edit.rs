@@ -3,9 +3,9 @@
 //! A row has, for each change: whose it is (`NODE` and its number, or `HEAD` and its key), how long the part was before, where the change
 //! begins, how many bytes go, and what comes in their place.
 
-use crate::base::bytes::replace;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::command::db::Space;
+use ringkv_base::bytes::replace;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_command::db::Space;
 use std::ops::Range;
 
 /// Changes that take more, or are more, are divided among several rows.

@@ -4,16 +4,16 @@
 //! of the keys. They are spread evenly over the database's tokens, so the whole is to that part as all tokens are to the part's. A
 //! database of a few thousand keys is looked at whole.
 
+use super::database::Database;
 use super::figures::Count;
-use super::partition::Partition;
 use super::places::PLACES;
 use super::room::LOOK_AGAIN;
-use crate::base::eviction::{Limit, Policy};
-use crate::command::db::Space;
-use crate::command::keys::evict;
-use crate::engine::EngineError;
-use crate::engine::store_scan::Head;
-use crate::wire::resp::OwnedArgs;
+use ringkv_base::eviction::{Limit, Policy};
+use ringkv_command::db::Space;
+use ringkv_command::keys::evict;
+use ringkv_engine::EngineError;
+use ringkv_engine::store_scan::Head;
+use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -42,12 +42,12 @@ struct Evicted {
     has_nodes: bool,
 }
 
-impl Partition {
+impl Database {
     /// Lets a write go on when there is room in its database, which it makes if it may. False: there is none.
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn make_room(self: &Rc<Partition>) -> Result<bool, EngineError> {
+    pub async fn make_room(self: &Rc<Database>) -> Result<bool, EngineError> {
         let (room, shared) = (&self.room, &self.shared);
         loop {
             let limit = shared.limit.get();
@@ -70,7 +70,7 @@ impl Partition {
         }
     }
 
-    async fn look_and_evict(self: &Rc<Partition>, limit: Limit) -> Result<bool, EngineError> {
+    async fn look_and_evict(self: &Rc<Database>, limit: Limit) -> Result<bool, EngineError> {
         let room = &self.room;
         loop {
             let written = room.written.get();
@@ -141,7 +141,7 @@ impl Partition {
     }
 
     /// Removes keys of about so many bytes in all, if so many may go, up to the first that has nodes: nobody knows their bytes.
-    async fn evict(self: &Rc<Partition>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
+    async fn evict(self: &Rc<Database>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
         let (mut evicted, mut vain) = (Evicted::default(), 0);
         while evicted.freed < wanted && !evicted.has_nodes {
             let heads = self.next_heads().await?;
@@ -194,12 +194,12 @@ impl Partition {
 }
 
 /// Somebody makes room; others wait for that.
-struct Making(Rc<Partition>);
+struct Making(Rc<Database>);
 
 impl Making {
-    fn begin(partition: &Rc<Partition>) -> Making {
-        partition.room.is_making.set(true);
-        Making(partition.clone())
+    fn begin(database: &Rc<Database>) -> Making {
+        database.room.is_making.set(true);
+        Making(database.clone())
     }
 }
 

@@ -4,16 +4,16 @@
 //! Both are listed under their deadlines (`Space::Times`, `Space::Ends`), in the order of time. So the first row tells whether anything is
 //! due, however many there are. A few hundred fields go at once, between the commands of clients.
 
-use super::partition::Partition;
+use super::database::Database;
 use super::places::time_of;
-use crate::base::time::WallMs;
-use crate::command::db::Space;
-use crate::command::ends::{list_ended, remove_ended};
-use crate::command::field_expiry::remove_expired;
-use crate::command::table::Command;
-use crate::engine::EngineError;
-use crate::io::signal::race;
-use crate::wire::resp::OwnedArgs;
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Space;
+use ringkv_command::ends::{list_ended, remove_ended};
+use ringkv_command::field_expiry::remove_expired;
+use ringkv_command::table::Command;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::race;
+use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -43,17 +43,17 @@ const LISTS: [List; 2] = [
 ];
 
 impl List {
-    /// Removes what is due in a partition.
-    async fn go_through(&self, partition: &Rc<Partition>) -> Result<(), EngineError> {
-        let due = partition.due(self.space);
+    /// Removes what is due in a database.
+    async fn go_through(&self, database: &Rc<Database>) -> Result<(), EngineError> {
+        let due = database.due(self.space);
         loop {
-            let (from_ms, now_ms) = (due.from_ms.get(), partition.io().wall_ms().saturating_sub(self.stay_ms));
+            let (from_ms, now_ms) = (due.from_ms.get(), database.io().wall_ms().saturating_sub(self.stay_ms));
             if from_ms > now_ms {
                 return Ok(());
             }
             // What is written from here on says anew from where to look.
             due.from_ms.set(WallMs::MAX);
-            let looked = self.look(partition, from_ms, now_ms).await;
+            let looked = self.look(database, from_ms, now_ms).await;
             if looked.is_err() {
                 due.at(from_ms);
                 return looked;
@@ -62,9 +62,9 @@ impl List {
     }
 
     /// Goes through a page of it.
-    async fn look(&self, partition: &Rc<Partition>, from_ms: WallMs, now_ms: WallMs) -> Result<(), EngineError> {
-        let due = partition.due(self.space);
-        let (rows, next) = partition.page(self.space, partition.token_at(from_ms), PAGE).await?;
+    async fn look(&self, database: &Rc<Database>, from_ms: WallMs, now_ms: WallMs) -> Result<(), EngineError> {
+        let due = database.due(self.space);
+        let (rows, next) = database.page(self.space, database.token_at(from_ms), PAGE).await?;
         for row in rows {
             let at_ms = time_of(&row.key);
             if at_ms > now_ms {
@@ -72,18 +72,18 @@ impl List {
                 return Ok(());
             }
             let key = row.key.get(8..).unwrap_or_default();
-            run(partition, self.remove, &[b"expired", key, at_ms.to_string().as_bytes()]).await?;
-            partition.io().sleep(PAUSE).await;
+            run(database, self.remove, &[b"expired", key, at_ms.to_string().as_bytes()]).await?;
+            database.io().sleep(PAUSE).await;
         }
-        next.inspect(|token| due.at(partition.place_at(*token)));
+        next.inspect(|token| due.at(database.place_at(*token)));
         Ok(())
     }
 
     /// Keeps removing what is due, as long as the core lives.
-    async fn keep_going(self, partition: Rc<Partition>) {
-        let (due, io) = (partition.due(self.space), partition.io());
-        while !partition.shared.common.is_ending() {
-            let outcome = self.go_through(&partition).await;
+    async fn keep_going(self, database: Rc<Database>) {
+        let (due, io) = (database.due(self.space), database.io());
+        while !database.shared.common.is_ending() {
+            let outcome = self.go_through(&database).await;
             // A disk that fails is told by those who ask for data.
             let least = if outcome.is_err() { AGAIN } else { Duration::ZERO };
             let left_ms = due.from_ms.get().saturating_add(self.stay_ms).saturating_sub(io.wall_ms());
@@ -93,39 +93,39 @@ impl List {
     }
 }
 
-async fn run(partition: &Rc<Partition>, command: Command, words: &[&[u8]]) -> Result<(), EngineError> {
+async fn run(database: &Rc<Database>, command: Command, words: &[&[u8]]) -> Result<(), EngineError> {
     let mut args = OwnedArgs::default();
     words.iter().for_each(|word| args.push(word));
-    partition.run_for_node(command, &args).await.map(drop)
+    database.run_for_node(command, &args).await.map(drop)
 }
 
 /// Lists the large collections that expire, in a database that an earlier release wrote.
-async fn list_all(partition: &Rc<Partition>) -> Result<(), EngineError> {
-    let mark = partition.key(Space::Ends, &ALL_LISTED);
-    if !partition.has(Space::Nodes) || partition.engine().read_value(mark, 0).await?.is_some() {
+async fn list_all(database: &Rc<Database>) -> Result<(), EngineError> {
+    let mark = database.key(Space::Ends, &ALL_LISTED);
+    if !database.has(Space::Nodes) || database.engine().read_value(mark, 0).await?.is_some() {
         return Ok(());
     }
-    let mut from = Some(partition.token_at(0));
+    let mut from = Some(database.token_at(0));
     while let Some(token) = from {
-        let (heads, next) = partition.page(Space::Keys, token, PAGE).await?;
+        let (heads, next) = database.page(Space::Keys, token, PAGE).await?;
         for head in heads.iter().filter(|head| head.collection.is_some() && head.deadline_ms != 0) {
-            run(partition, list_ended, &[b"list", &head.key]).await?;
+            run(database, list_ended, &[b"list", &head.key]).await?;
         }
-        partition.io().sleep(PAUSE).await;
+        database.io().sleep(PAUSE).await;
         from = next;
     }
-    partition.commit_rows(false, |batch, version| batch.put_value(mark, b"", version, 0)).map(drop)
+    database.commit_rows(false, |batch, version| batch.put_value(mark, b"", version, 0)).map(drop)
 }
 
 /// The same until it is done.
-pub async fn keep_listing(partition: Rc<Partition>) {
-    while !partition.shared.common.is_ending() && list_all(&partition).await.is_err() {
-        partition.io().sleep(AGAIN).await;
+pub async fn keep_listing(database: Rc<Database>) {
+    while !database.shared.common.is_ending() && list_all(&database).await.is_err() {
+        database.io().sleep(AGAIN).await;
     }
 }
 
-/// Keeps removing what expires in a partition, as long as its core lives.
-pub fn keep_expiring(partition: &Rc<Partition>) -> impl Iterator<Item = impl Future<Output = ()> + 'static> {
-    let partition = partition.clone();
-    LISTS.into_iter().map(move |list| list.keep_going(partition.clone()))
+/// Keeps removing what expires in a database, as long as its core lives.
+pub fn keep_expiring(database: &Rc<Database>) -> impl Iterator<Item = impl Future<Output = ()> + 'static> {
+    let database = database.clone();
+    LISTS.into_iter().map(move |list| list.keep_going(database.clone()))
 }

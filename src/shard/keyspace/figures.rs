@@ -1,11 +1,11 @@
 //! What a core counts of its databases and their clients. Counting is one addition to a plain cell.
 
-use crate::base::time::{Mono, WallMs};
-use crate::command::db::Writes;
-use crate::command::table::{How, Row, find};
-use crate::shard::common::refusals::{Reason, Refusals};
-use crate::wire::number::parse_i64;
-use crate::wire::resp::Args;
+use crate::common::refusals::{Reason, Refusals};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_command::db::Writes;
+use ringkv_command::table::{CommandSpec, How, find};
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::Args;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -57,7 +57,7 @@ pub struct Looks {
 #[derive(Default)]
 pub struct RunCounts {
     /// Of the last command that looked at keys.
-    row: Option<&'static Row>,
+    row: Option<&'static CommandSpec>,
     hits: u64,
     misses: u64,
     commands: usize,
@@ -68,7 +68,7 @@ impl RunCounts {
     /// Only reading commands count, and each key once, as in Redis. All keys of a command are looked at equally often.
     pub fn looked(&mut self, args: Args<'_>, looks: Looks) {
         self.commands += 1;
-        let reads = |row: &&Row| !row.is_write || matches!(row.name, "getdel" | "getex" | "getset");
+        let reads = |row: &&CommandSpec| !row.is_write || matches!(row.name, "getdel" | "getex" | "getset");
         if looks.all == 0 {
             return;
         }

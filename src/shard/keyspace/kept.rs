@@ -5,15 +5,15 @@
 //! Changes of a command that does not come to its end are undone. Nobody has seen them: a command runs within one turn of its core.
 
 use super::edit::{CHANGE_BYTES_MAX, HEAD, NODE, ROW_BYTES_MAX, ROW_CHANGES_MAX, put_change};
-use crate::base::bytes::{differ, replace};
-use crate::base::checksum::hash64_seeded;
-use crate::base::codec::put_bytes;
-use crate::base::prefetch::prefetch_lines;
-use crate::base::record::CollectionType;
-use crate::base::time::WallMs;
-use crate::command::nodes::EDITED_BYTES_MAX;
-use crate::engine::{PREFETCH_MAX, Seq};
 use hashbrown::HashTable;
+use ringkv_base::bytes::{differ, replace};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::put_bytes;
+use ringkv_base::prefetch::prefetch_lines;
+use ringkv_base::record::CollectionType;
+use ringkv_base::time::WallMs;
+use ringkv_command::nodes::EDITED_BYTES_MAX;
+use ringkv_engine::{PREFETCH_MAX, Seq};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -134,7 +134,7 @@ struct Undo {
     was_closed: bool,
 }
 
-/// Where the rows of changes of a partition stand: see `ring`. Rows are counted from the start.
+/// Where the rows of changes of a database stand: see `ring`. Rows are counted from the start.
 #[derive(Clone, Copy, Debug)]
 pub struct Turn {
     pub next: u64,

@@ -3,10 +3,10 @@
 use super::edit::Change;
 use super::kept::{Head, Kept, Name, Open, Turn, Whole};
 use super::ring::{Bounds, Ring, Slot};
-use crate::base::bytes::replace;
-use crate::base::codec::Reader;
-use crate::base::prng::Prng;
-use crate::base::record::CollectionType;
+use ringkv_base::bytes::replace;
+use ringkv_base::codec::Reader;
+use ringkv_base::prng::Prng;
+use ringkv_base::record::CollectionType;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -63,7 +63,7 @@ fn draw(prng: &mut Prng, truth: &BTreeMap<u64, Vec<u8>>) -> Vec<(u64, Range<usiz
     drawn.into_iter().map(|(id, (place, new))| (id, place, new)).collect()
 }
 
-/// Memory and disk of a partition, as `changes` has them.
+/// Memory and disk of a database, as `changes` has them.
 struct Core {
     kept: Kept,
     ring: Ring,

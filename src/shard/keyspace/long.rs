@@ -5,22 +5,22 @@
 //! before.
 
 use super::computed::Computed;
-use super::partition::Partition;
+use super::database::Database;
 use super::pins::Pins;
 use super::program::{Portion, Step, Work};
 use super::run::{Attempt, Hindrance};
 use super::scripting::Ended;
-use super::stage::{Stage, Want};
-use crate::base::time::WallMs;
-use crate::command::db::{Done, Space};
-use crate::command::nodes::Subtrees;
-use crate::command::table::Command;
-use crate::engine::EngineError;
-use crate::io::signal::race;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::resp::{Answer, OwnedArgs};
+use super::yielder::{Want, Yielder};
+use crate::flow::receipt::Receipt;
 use corosensei::stack::DefaultStack;
-use corosensei::{Coroutine, CoroutineResult, Yielder};
+use corosensei::{Coroutine, CoroutineResult};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{Done, Space};
+use ringkv_command::nodes::Subtrees;
+use ringkv_command::table::Command;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::race;
+use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,32 +32,32 @@ const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 /// A record of the log takes up to so many bytes of a long command, and up to so many keys; more become tables.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const RECORD_ROWS_MAX: usize = 8192;
-/// Somebody has a partition alone, who may be a script by then.
+/// Somebody has a database alone, who may be a script by then.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 type Finished = (Result<Computed, Hindrance>, Vec<u8>);
 
 /// A long command that is under way.
-struct Course {
+struct CommandCoroutine {
     coroutine: Coroutine<(), Want, Finished, DefaultStack>,
     /// Why it is to end.
     ended: Ended,
 }
 
-impl Course {
-    fn begin(partition: &Rc<Partition>, program: Portion, attempt: Rc<Attempt>, is_resp3: bool) -> std::io::Result<Course> {
+impl CommandCoroutine {
+    fn begin(database: &Rc<Database>, program: Portion, attempt: Rc<Attempt>, is_resp3: bool) -> std::io::Result<CommandCoroutine> {
         let ended = Ended::default();
-        let (partition, to_end) = (partition.clone(), ended.clone());
-        let coroutine = Coroutine::with_stack(DefaultStack::new(STACK_BYTES)?, move |yielder: &Yielder<(), Want>, ()| {
-            let (mut out, stage) = (Vec::new(), Stage { yielder, ended: &to_end });
-            let computed = partition.compute(program.steps(), &attempt, Some(&stage), &mut Answer { out: &mut out, is_resp3 });
+        let (database, to_end) = (database.clone(), ended.clone());
+        let coroutine = Coroutine::with_stack(DefaultStack::new(STACK_BYTES)?, move |inner: &corosensei::Yielder<(), Want>, ()| {
+            let (mut out, yielder) = (Vec::new(), Yielder { inner, ended: &to_end });
+            let computed = database.compute(program.steps(), &attempt, Some(&yielder), &mut Answer { out: &mut out, is_resp3 });
             (computed, out)
         });
-        Ok(Course { coroutine, ended })
+        Ok(CommandCoroutine { coroutine, ended })
     }
 }
 
-impl Drop for Course {
+impl Drop for CommandCoroutine {
     /// What lies on its stack must be dropped by its own code: it is told to end, and each further step fails.
     fn drop(&mut self) {
         self.ended.set(Some("ERR the command was given up"));
@@ -67,13 +67,13 @@ impl Drop for Course {
     }
 }
 
-/// While this lives, the sweep leaves all new nodes of a partition alone.
-struct Unfinished<'a>(&'a Partition);
+/// While this lives, the sweep leaves all new nodes of a database alone.
+struct Unfinished<'a>(&'a Database);
 
 impl<'a> Unfinished<'a> {
-    fn begin(partition: &'a Partition) -> Unfinished<'a> {
-        partition.unfinished_from.set(partition.engine().next_version().hlc());
-        Unfinished(partition)
+    fn begin(database: &'a Database) -> Unfinished<'a> {
+        database.unfinished_from.set(database.engine().next_version().hlc());
+        Unfinished(database)
     }
 }
 
@@ -83,14 +83,14 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-impl Partition {
+impl Database {
     /// Runs commands that take long, as one. Gives their receipt and their answers; none: `is_lost` says at its beginning that they are not
-    /// to run. `is_alone`: the caller has the partition alone.
+    /// to run. `is_alone`: the caller has the database alone.
     ///
     /// # Errors
     /// Nothing has happened.
     pub async fn run_long(
-        self: &Rc<Partition>,
+        self: &Rc<Database>,
         program: Portion,
         (is_alone, is_resp3): (bool, bool),
         is_lost: &dyn Fn() -> bool,
@@ -103,17 +103,17 @@ impl Partition {
         let (now_ms, _unfinished) = (attempt.now_ms, Unfinished::begin(self));
         let (script, is_only) = (program.steps().find(|step| matches!(step.run, Work::Script(_))), program.range.len() == 1);
         let words = script.map(|step| step.args.to_owned());
-        let mut course = Course::begin(self, program, attempt.clone(), is_resp3)?;
-        let _running = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &course.ended));
+        let mut running = CommandCoroutine::begin(self, program, attempt.clone(), is_resp3)?;
+        let _running = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
         let (computed, answers) = loop {
-            match course.coroutine.resume(()) {
+            match running.coroutine.resume(()) {
                 CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
                 CoroutineResult::Yield(Want::Load(missing)) => self.fetch_some(missing, &attempt.pins).await?,
                 CoroutineResult::Yield(Want::Store(subtrees)) => self.store_ahead(&subtrees).await?,
                 CoroutineResult::Return(finished) => break finished,
             }
         };
-        drop(course);
+        drop(running);
         let mut computed = match computed {
             Ok(computed) => computed,
             Err(Hindrance::Failed(error)) => return Err(error),
@@ -128,7 +128,7 @@ impl Partition {
 
     /// Loads the first of what is missing, and more while there is room. The command asks again for the rest. Nobody else writes, so it can
     /// also read again what it has let go.
-    async fn fetch_some(self: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
+    async fn fetch_some(self: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
         let bytes_max = self.shared.pinned_bytes_max();
         if pins.borrow().bytes() > bytes_max {
             pins.borrow_mut().clear();
@@ -149,7 +149,7 @@ impl Partition {
         Receipt::of_all(self.engine()).fulfilled(self.engine()).await
     }
 
-    async fn commit_when_possible(self: &Rc<Partition>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    async fn commit_when_possible(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let writes = &computed.writes;
         // In a cluster, everything goes through the log.
         let is_large = !self.engine().has_journal() && (writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);
@@ -166,7 +166,7 @@ impl Partition {
     ///
     /// # Errors
     /// Nothing has happened.
-    pub async fn run_for_node(self: &Rc<Partition>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
+    pub async fn run_for_node(self: &Rc<Database>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
         let (mut attempt, mut said) = (Attempt::new(self), Vec::new());
         loop {
             self.turns.admitted(true).await;
@@ -184,7 +184,7 @@ impl Partition {
         }
     }
 
-    /// Waits until the partition takes writes.
+    /// Waits until the database takes writes.
     ///
     /// # Errors
     /// A script has had it for as long as `busy-reply-threshold` says.

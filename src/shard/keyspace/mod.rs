@@ -1,16 +1,16 @@
 //! Databases: their data, without the clients.
 //!
-//! A `Partition` owns the data of one database. Commands run in it and see it by a `View`; what they came to is committed as one record,
-//! and the receipt says when their answers may be shown. The clients' side is told of each commit (`Audience`). It calls this room, never
+//! A `Database` owns the data of one database. Commands run in it and see it by a `View`; what they came to is committed as one record,
+//! and the receipt says when their answers may be shown. The clients' side is told of each commit (`Observer`). It calls this room, never
 //! the other way round.
 //!
 //! | files | what they have |
 //! | --- | --- |
 //! | `databases`, `volumes`, `places` | which databases this core has; where keys lie |
-//! | `partition`, `shared` | what belongs to one database; what those of a core share |
+//! | `database`, `shared` | what belongs to one database; what those of a core share |
 //! | `run`, `view`, `pins`, `program` | running commands, and what they see |
-//! | `long`, `stage`, `scripting` | those that take long; scripts |
-//! | `commit`, `computed`, `audience` | storing what commands came to, and telling of it |
+//! | `long`, `yielder`, `scripting` | those that take long; scripts |
+//! | `commit`, `computed`, `observer` | storing what commands came to, and telling of it |
 //! | `kept`, `edit`, `changes`, `ring`, `replay` | parts of collections in memory, and what is stored of their changes |
 //! | `ranking`, `read_ahead` | orders of sorted sets in memory; the next leaves of long queues |
 //! | `turns`, `watchers` | who has a database alone; who watches keys |
@@ -19,11 +19,11 @@
 //! | `due`, `expiry`, `sweep`, `upkeep` | removing what has expired and what large collections leave behind |
 //! | `figures`, `values` | what is counted; the settings that code reads |
 
-pub mod audience;
 pub mod changes;
 pub mod commit;
 pub mod computed;
 pub mod counts;
+pub mod database;
 pub mod databases;
 pub mod due;
 pub mod edit;
@@ -34,7 +34,7 @@ pub mod kept;
 #[cfg(test)]
 mod kept_tests;
 pub mod long;
-pub mod partition;
+pub mod observer;
 pub mod pins;
 pub mod places;
 pub mod program;
@@ -46,7 +46,6 @@ pub mod room;
 pub mod run;
 pub mod scripting;
 pub mod shared;
-pub mod stage;
 pub mod sweep;
 pub mod turns;
 pub mod upkeep;
@@ -56,3 +55,4 @@ pub mod view;
 pub mod volumes;
 pub mod watchers;
 pub mod whole;
+pub mod yielder;

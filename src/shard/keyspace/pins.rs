@@ -1,14 +1,14 @@
 //! Values that a command has had to wait for, because only the disk had them. A pin holds as long as nobody writes to its key.
 
+use super::database::Database;
 use super::kept::Name;
-use super::partition::Partition;
 use super::watchers::Touched;
-use crate::base::record::{Body, Cell as Stored};
-use crate::base::time::WallMs;
-use crate::command::db::{New, Page, Space};
-use crate::engine::EngineError;
-use crate::io::signal::all;
-use crate::shard::flow::receipt::Receipt;
+use crate::flow::receipt::Receipt;
+use ringkv_base::record::{Body, Record};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{New, Page, Space};
+use ringkv_engine::EngineError;
+use ringkv_io::signal::all;
 use std::collections::BTreeMap;
 
 /// What a pin takes beside key and value: its place in the map, and its flag among the watchers.
@@ -80,7 +80,7 @@ impl Pins {
     }
 }
 
-impl Partition {
+impl Database {
     /// A part that somebody else has taken up meanwhile: the engine may lack its last changes.
     fn kept_part(&self, space: Space, key: &[u8]) -> Option<Owned> {
         let kept = self.shared.kept.borrow();
@@ -102,7 +102,7 @@ pub struct Large {
     pub len: usize,
 }
 
-impl Partition {
+impl Database {
     /// Loads keys together, but for long strings: those come back, with their length.
     ///
     /// # Errors
@@ -142,7 +142,7 @@ impl Partition {
     }
 }
 
-fn own(cell: Option<&Stored<'_>>, receipt: Receipt) -> Owned {
+fn own(cell: Option<&Record<'_>>, receipt: Receipt) -> Owned {
     let new = match cell.map(|cell| cell.body) {
         Some(Body::Bytes(bytes)) => New::String(bytes.to_vec()),
         Some(Body::Collection { of, context, .. }) => New::Collection(of, context.to_vec()),

@@ -3,15 +3,15 @@
 //! A volume is all keys of a database. It has namespaces of its own, one for each `Space`, and shares one vnode, so one core has all of it.
 //! A key's token is that vnode, and below it the key's place: the upper bits of its hash. Lists of deadlines lie in the order of time.
 
-use crate::base::checksum::hash64;
-use crate::base::record::{NamespaceId, SLOT_BITS};
-use crate::base::time::WallMs;
-use crate::command::db::Space;
-use crate::limits::DATABASES;
+use ringkv_base::checksum::hash64;
+use ringkv_base::limits::DATABASES;
+use ringkv_base::record::{NamespaceId, SLOT_BITS};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Space;
 use std::ops::Range;
 
 /// Namespaces from here on are databases: four for each, as `Space` has them. Others have lower numbers (`NAMESPACES_MAX`).
-pub const NAMESPACE_FIRST: NamespaceId = crate::limits::DATABASE_NAMESPACE_FIRST;
+pub const NAMESPACE_FIRST: NamespaceId = ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 const SPACES: u32 = 4;
 
 /// The namespace of functions, behind all databases.

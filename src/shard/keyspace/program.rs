@@ -1,8 +1,8 @@
 //! Commands that run as one: a single one, a script, or all of a transaction.
 
-use crate::base::shorten::shorten;
-use crate::command::table::{Command, Row};
-use crate::wire::resp::{Args, OwnedArgs};
+use ringkv_base::shorten::shorten;
+use ringkv_command::table::{Command, CommandSpec};
+use ringkv_wire::resp::{Args, OwnedArgs};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -17,9 +17,9 @@ pub enum Work {
     Waiting(Command),
     /// Only shows what the answer would be.
     Trial(Command),
-    Script(crate::acl::UserId),
+    Script(ringkv_acl::UserId),
     /// The session, by itself: a command about the connection, the server or a whole database.
-    Own(&'static Row),
+    Own(&'static CommandSpec),
 }
 
 impl Work {

@@ -1,27 +1,27 @@
-//! Orders of sorted sets in memory: loading one that somebody needs, and what the background does for them. See `command/boards.rs`.
+//! Orders of sorted sets in memory: loading one that somebody needs, and what the background does for them. See `command/rank_indexes.rs`.
 
+use super::database::Database;
 use super::databases::Databases;
-use super::partition::Partition;
 use super::program::{Step, Work as Run};
 use super::run::{Attempt, Hindrance};
-use crate::command::boards::Work;
-use crate::command::lift::{fill, has_board, lift, settle};
-use crate::engine::EngineError;
-use crate::io::signal::race;
-use crate::wire::resp::{Answer, OwnedArgs};
+use ringkv_command::lift::{fill, has_rank_index, lift, settle};
+use ringkv_command::rank_indexes::Work;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::race;
+use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::rc::Rc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// What `lift` and `fill` answer while there is something left to do, and `has_board` for yes.
+/// What `lift` and `fill` answer while there is something left to do, and `has_rank_index` for yes.
 const MORE: &[u8] = b":1\r\n";
 
-impl Partition {
-    /// Makes the order of a set in memory. This writes nothing, so it does not matter who has the partition alone.
+impl Database {
+    /// Makes the order of a set in memory. This writes nothing, so it does not matter who has the database alone.
     ///
     /// # Errors
     /// Of the disk.
-    pub(super) async fn fill_ranks(self: &Rc<Partition>, key: &[u8]) -> Result<(), EngineError> {
+    pub(super) async fn fill_ranks(self: &Rc<Database>, key: &[u8]) -> Result<(), EngineError> {
         let (mut attempt, mut said, words) = (Attempt::new(self), Vec::new(), words_of(key));
         loop {
             said.clear();
@@ -45,7 +45,7 @@ impl Partition {
     }
 
     /// A set gets an order in memory, and what is stored of its order goes.
-    async fn lift(self: &Rc<Partition>, key: &[u8]) -> Result<(), EngineError> {
+    async fn lift(self: &Rc<Database>, key: &[u8]) -> Result<(), EngineError> {
         while self.run_for_node(lift, &words_of(key)).await? == MORE {
             self.fill_ranks(key).await?;
         }
@@ -53,8 +53,8 @@ impl Partition {
     }
 
     /// Gives the memory of an order back.
-    async fn drop_ranks(&self, board: u64) {
-        let mut ranks = self.shared.boards.borrow_mut().take(board);
+    async fn drop_ranks(&self, index_id: u64) {
+        let mut ranks = self.shared.rank_indexes.borrow_mut().take(index_id);
         while ranks.dismantle() {
             self.io().yield_now().await;
         }
@@ -63,9 +63,9 @@ impl Partition {
 
     /// The same for all of this database.
     pub(super) async fn drop_all_ranks(&self) {
-        let all = self.shared.boards.borrow().of(self.volume);
-        for board in all {
-            self.drop_ranks(board).await;
+        let all = self.shared.rank_indexes.borrow().of(self.volume);
+        for index_id in all {
+            self.drop_ranks(index_id).await;
         }
     }
 }
@@ -76,9 +76,9 @@ fn words_of(key: &[u8]) -> OwnedArgs {
     words
 }
 
-fn words_with(key: &[u8], board: u64) -> OwnedArgs {
+fn words_with(key: &[u8], index_id: u64) -> OwnedArgs {
     let mut words = words_of(key);
-    words.push(&board.to_be_bytes());
+    words.push(&index_id.to_be_bytes());
     words
 }
 
@@ -86,25 +86,25 @@ fn words_with(key: &[u8], board: u64) -> OwnedArgs {
 pub async fn keep_ranking(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
     while !common.is_ending() {
-        let work = shared.boards.borrow_mut().next_work();
+        let work = shared.rank_indexes.borrow_mut().next_work();
         // A disk that fails is told by those who ask for data.
         match work {
             Some(Work::Lift { volume, key }) => {
-                if let Some(partition) = databases.volume(volume) {
-                    let _ = partition.lift(&key).await;
+                if let Some(database) = databases.volume(volume) {
+                    let _ = database.lift(&key).await;
                 }
             }
-            Some(Work::Settle { volume, key, board }) => {
-                if let Some(partition) = databases.volume(volume) {
-                    let _ = partition.run_for_node(settle, &words_with(&key, board)).await;
-                    partition.drop_ranks(board).await;
+            Some(Work::Settle { volume, key, index_id }) => {
+                if let Some(database) = databases.volume(volume) {
+                    let _ = database.run_for_node(settle, &words_with(&key, index_id)).await;
+                    database.drop_ranks(index_id).await;
                 }
             }
-            Some(Work::Check { volume, key, board }) => {
-                if let Some(partition) = databases.volume(volume)
-                    && !partition.run_for_node(has_board, &words_with(&key, board)).await.is_ok_and(|said| said == MORE)
+            Some(Work::Check { volume, key, index_id }) => {
+                if let Some(database) = databases.volume(volume)
+                    && !database.run_for_node(has_rank_index, &words_with(&key, index_id)).await.is_ok_and(|said| said == MORE)
                 {
-                    partition.drop_ranks(board).await;
+                    database.drop_ranks(index_id).await;
                 }
             }
             None => race(common.io.sleep(LOOK_EVERY), shared.has_ranking.wait()).await,

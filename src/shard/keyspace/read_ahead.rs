@@ -1,18 +1,18 @@
 //! Reads the next leaves of a long queue from the disk while its clients take the items of the last one.
 
+use super::database::Database;
 use super::kept::Name;
-use super::partition::Partition;
-use crate::command::db::Space;
-use crate::io::Class;
-use crate::limits::CHUNK_BYTES;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_command::db::Space;
+use ringkv_io::Class;
 use std::rc::Rc;
 
-/// Leaves that a partition reads ahead at a time.
+/// Leaves that a database reads ahead at a time.
 const READS_MAX: usize = 128;
 /// It remembers up to 2 to the power of this.
 const REMEMBERED_BITS: u32 = 11;
 
-/// What a partition has read ahead. Pops name most leaves several times.
+/// What a database has read ahead. Pops name most leaves several times.
 #[derive(Debug, Default)]
 pub struct ReadAhead {
     reads: usize,
@@ -29,22 +29,22 @@ impl ReadAhead {
     }
 }
 
-impl Partition {
+impl Database {
     /// `ids`: the nearest first. Nothing depends on it: a command that needs a leaf reads it, and tells of a disk that fails.
-    pub(super) fn read_ahead(self: &Rc<Partition>, ids: &[u64]) {
+    pub(super) fn read_ahead(self: &Rc<Database>, ids: &[u64]) {
         for &id in ids {
             let mut ahead = self.ahead.borrow_mut();
             if !ahead.take_up(id) || self.has_node_in_memory(id) {
                 continue;
             }
             ahead.reads += 1;
-            let partition = self.clone();
+            let database = self.clone();
             drop(self.io().spawn(Class::Foreground, async move {
                 // Of a longer leaf this reads only the length.
-                let _permit = partition.shared.common.admit.read(CHUNK_BYTES).await;
+                let _permit = database.shared.common.admit.read(CHUNK_BYTES).await;
                 // The engine's cache keeps it.
-                let _ = partition.engine().read(partition.key(Space::Nodes, &id.to_be_bytes())).await;
-                partition.ahead.borrow_mut().reads -= 1;
+                let _ = database.engine().read(database.key(Space::Nodes, &id.to_be_bytes())).await;
+                database.ahead.borrow_mut().reads -= 1;
             }));
         }
     }

@@ -2,19 +2,19 @@
 //! part that it belongs to, so it does no harm to read the rows again.
 
 use super::changes::slot_of;
+use super::database::Database;
 use super::edit::Change;
 use super::kept::Head;
-use super::partition::Partition;
 use super::places::{PLACES, place_of};
 use super::ring::Ring;
-use crate::base::codec::{Malformed, Reader};
-use crate::base::record::{Body, Cell as Stored, CollectionType, Kind, Version};
-use crate::base::time::WallMs;
-use crate::command::db::Space;
-use crate::engine::store_scan::Head as Listed;
-use crate::engine::{Batch, EngineError};
-use crate::io::signal::all;
-use crate::limits::CORE_READS_MAX;
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::limits::CORE_READS_MAX;
+use ringkv_base::record::{Body, CollectionType, Kind, Record, Version};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Space;
+use ringkv_engine::store_scan::Head as Listed;
+use ringkv_engine::{Batch, EngineError};
+use ringkv_io::signal::all;
 use std::time::Duration;
 
 /// While flushes and merges do not keep up.
@@ -50,8 +50,8 @@ fn damaged(what: Malformed) -> EngineError {
     EngineError::corrupt("a row of changes", 0, what)
 }
 
-impl Partition {
-    /// Makes the changes that only rows have. Before anybody sees the partition.
+impl Database {
+    /// Makes the changes that only rows have. Before anybody sees the database.
     ///
     /// # Errors
     /// Of the disk; a row that makes no sense.
@@ -85,7 +85,7 @@ impl Partition {
         for some in keys.chunks(AT_ONCE) {
             self.wait_for_room().await;
             self.commit_rows(false, |batch, version| {
-                let gone = Stored::tombstone(version);
+                let gone = Record::tombstone(version);
                 some.iter().for_each(|key| batch.push(self.key(Space::Changes, key), Kind::Head, b"", &gone));
             })?;
             self.io().yield_now().await;
@@ -103,7 +103,7 @@ impl Partition {
     async fn rows_of_changes(&self) -> Result<(Rows, Vec<Vec<u8>>), EngineError> {
         let (mut rows, mut keys, mut from) = (Vec::new(), Vec::new(), Some(self.token_at(0)));
         let (here, now_ms) = ((self.namespace(Space::Changes), self.vnode), self.io().wall_ms());
-        let take = |head: Listed, cell: &Stored<'_>| (head, if let Body::Bytes(row) = cell.body { Some(row.to_vec()) } else { None });
+        let take = |head: Listed, cell: &Record<'_>| (head, if let Body::Bytes(row) = cell.body { Some(row.to_vec()) } else { None });
         while let Some(token) = from {
             let (found, next) = self.engine().scan_cells(here, token, LISTED_AT_ONCE, now_ms, take).await?;
             for (head, row) in found {

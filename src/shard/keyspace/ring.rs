@@ -1,11 +1,11 @@
-//! Which rows of changes (`changes`) a partition still needs, and in which slots they are stored.
+//! Which rows of changes (`changes`) a database still needs, and in which slots they are stored.
 //!
 //! A row is needed while some part lacks one of its changes in the engine. Rows are few while few parts are open, as in a queue: the same
 //! slots are then written over in the memtable, and hardly any row reaches a table. With many open parts they live longer, so that each
 //! part is stored whole once for many changes. A start reads all rows and the parts that they name, so both have a bound.
 
 use super::kept::{Kept, Open, Turn};
-use crate::engine::Seq;
+use ringkv_engine::Seq;
 use std::collections::{BTreeSet, VecDeque};
 
 /// A row lives until so many have come behind it for each open part, and at least `ROWS_MIN`.

@@ -1,12 +1,12 @@
-//! What is known of a partition's size, against the limit that caches have, and when its keys were used. `evict` makes room.
+//! What is known of a database's size, against the limit that caches have, and when its keys were used. `evict` makes room.
 
 use super::places::place_of;
 use super::uses::Uses;
-use crate::base::eviction::{Limit, Policy};
-use crate::base::time::{Mono, WallMs};
-use crate::command::db::{New, Write};
-use crate::engine::store_scan::Head;
-use crate::io::signal::Signal;
+use ringkv_base::eviction::{Limit, Policy};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_command::db::{New, Write};
+use ringkv_engine::store_scan::Head;
+use ringkv_io::signal::Signal;
 use std::cell::Cell;
 
 /// The estimate is made anew when so large a part of the limit was written since.

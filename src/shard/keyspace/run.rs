@@ -2,24 +2,24 @@
 //! takes longer than a turn may begins anew, see `long`.
 
 use super::computed::{Computed, Edits};
+use super::database::Database;
 use super::figures::{Looks, RunCounts};
-use super::partition::Partition;
 use super::pins::Pins;
 use super::program::{Step, Work};
 use super::scripting::gate_of;
-use super::stage::Stage;
-use super::view::{Sight, View};
-use crate::base::prng::Prng;
-use crate::base::time::WallMs;
-use crate::command::ahead::find_leaves;
-use crate::command::db::{Class, Db, Done, FIRST_SLICE, Space, Stop, TOO_MUCH, Writes};
-use crate::command::table::Row;
-use crate::command::words::row_of;
-use crate::engine::EngineError;
-use crate::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::shard::flow::budget::Lease;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::resp::{Answer, Args};
+use super::view::{View, Visibility};
+use super::yielder::Yielder;
+use crate::flow::budget::Reservation;
+use crate::flow::receipt::Receipt;
+use ringkv_base::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::prng::Prng;
+use ringkv_base::time::WallMs;
+use ringkv_command::ahead::find_leaves;
+use ringkv_command::db::{Class, Db, Done, FIRST_SLICE, Space, Stop, TOO_MUCH, Writes};
+use ringkv_command::table::CommandSpec;
+use ringkv_command::words::row_of;
+use ringkv_engine::EngineError;
+use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub struct Attempt {
     random: u64,
     pub pins: RefCell<Pins>,
     /// What the pins may hold, of that which all commands may.
-    lease: Option<(usize, Lease)>,
+    reservation: Option<(usize, Reservation)>,
     /// With more in its pins, it becomes a long command, which can let go of them.
     pub(super) bytes_max: usize,
     /// It reads for a client that may see the last durable value of a key to which others write now. Said before each run.
@@ -61,15 +61,15 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    pub fn new(partition: &Partition) -> Attempt {
-        let io = partition.io();
+    pub fn new(database: &Database) -> Attempt {
+        let io = database.io();
         let (now_ms, random) = (io.wall_ms(), io.random_u64());
         Attempt {
             now_ms,
             random,
             pins: RefCell::default(),
-            lease: None,
-            bytes_max: partition.shared.pinned_bytes_max() + 2 * VALUE_BYTES_MAX,
+            reservation: None,
+            bytes_max: database.shared.pinned_bytes_max() + 2 * VALUE_BYTES_MAX,
             may_be_older: Cell::new(false),
             bundle: None,
             has_elements: false,
@@ -77,61 +77,61 @@ impl Attempt {
         }
     }
 
-    pub fn of_bundle(partition: &Partition, bundle: Bundle, rows: &[&Row]) -> Attempt {
+    pub fn of_bundle(database: &Database, bundle: Bundle, rows: &[&CommandSpec]) -> Attempt {
         let has_elements = rows.iter().any(|row| row.element > 0);
-        Attempt { bundle: Some(bundle), has_elements, ..Attempt::new(partition) }
+        Attempt { bundle: Some(bundle), has_elements, ..Attempt::new(database) }
     }
 
     /// What its commands see.
-    fn view<'a>(&'a self, partition: &'a Partition, stage: Option<&'a Stage<'a>>) -> View<'a> {
+    fn view<'a>(&'a self, database: &'a Database, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
         View {
-            engine: &partition.shared.common.engine,
-            partition,
+            engine: &database.shared.common.engine,
+            database,
             pins: &self.pins,
-            stage,
+            yielder,
             is_long: false,
             missing: Vec::new(),
             seen: Receipt::FULFILLED,
             now_ms: self.now_ms,
             looks: Looks::default(),
-            sight: if self.may_be_older.get() { Sight::MayBeOlder } else { Sight::Newest },
+            visibility: if self.may_be_older.get() { Visibility::MayBeOlder } else { Visibility::Newest },
         }
     }
 
     /// The same for another command, without what was loaded, if that is much.
-    pub fn lightened(self, partition: &Partition) -> Attempt {
-        if self.pins.borrow().bytes() > LOADED_BYTES_FREE { Attempt::new(partition) } else { self }
+    pub fn lightened(self, database: &Database) -> Attempt {
+        if self.pins.borrow().bytes() > LOADED_BYTES_FREE { Attempt::new(database) } else { self }
     }
 
     /// Loads what a command missed. Where all commands hold too much, this one lets go of what it has, and begins anew when there is room.
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn load(&mut self, partition: &Rc<Partition>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
-        let admit = &partition.shared.common.admit;
+    pub async fn load(&mut self, database: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
+        let admit = &database.shared.common.admit;
         let (at_once, mut missing) = (admit.reads_at_once(read_bytes_max(&missing)), missing.into_iter());
         loop {
             let some: Vec<_> = missing.by_ref().take(at_once).collect();
             if some.is_empty() {
                 return Ok(());
             }
-            partition.fetch(some, &self.pins, self.bytes_max).await?;
+            database.fetch(some, &self.pins, self.bytes_max).await?;
             let held = self.pins.borrow().bytes();
             if held > self.bytes_max {
                 return Ok(());
             }
-            let leased = self.lease.as_ref().map_or(LOADED_BYTES_FREE, |(bytes, _)| *bytes);
-            if held <= leased {
+            let reserved = self.reservation.as_ref().map_or(LOADED_BYTES_FREE, |(bytes, _)| *bytes);
+            if held <= reserved {
                 continue;
             }
             // It may need more, and is not to begin anew for each piece.
             let bytes = 2 * held;
-            self.lease = None;
-            self.lease = admit.loaded.try_take(bytes).map(|lease| (bytes, lease));
-            if self.lease.is_none() {
+            self.reservation = None;
+            self.reservation = admit.loaded.try_take(bytes).map(|reservation| (bytes, reservation));
+            if self.reservation.is_none() {
                 self.pins.borrow_mut().clear();
-                let lease = admit.loaded.take(bytes).await.map(|lease| (bytes, lease));
-                *self = Attempt { lease, bytes_max: self.bytes_max, ..Attempt::new(partition) };
+                let reservation = admit.loaded.take(bytes).await.map(|reservation| (bytes, reservation));
+                *self = Attempt { reservation, bytes_max: self.bytes_max, ..Attempt::new(database) };
                 return Ok(());
             }
         }
@@ -148,7 +148,7 @@ fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
 pub enum Hindrance {
     /// This has to be loaded first.
     Missing(Vec<(Space, Vec<u8>)>),
-    /// It takes longer than others should wait: `Partition::run_long`.
+    /// It takes longer than others should wait: `Database::run_long`.
     Long,
     /// Flushes or merges do not keep up.
     Behind,
@@ -187,14 +187,14 @@ fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
     }
 }
 
-impl Partition {
+impl Database {
     /// Runs commands as one: all of their writes are one record. Answers are appended, and an error of one is its answer; then nothing of
     /// it is written, and the others go on. Once the receipt is fulfilled, the answers may be shown.
     ///
     /// # Errors
     /// Nothing has happened yet.
     pub fn run<'a>(
-        self: &Rc<Partition>,
+        self: &Rc<Database>,
         steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
         attempt: &Attempt,
         answer: &mut Answer<'_>,
@@ -220,7 +220,7 @@ impl Partition {
         &self,
         steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
         attempt: &Attempt,
-        stage: Option<&Stage<'_>>,
+        yielder: Option<&Yielder<'_>>,
         answer: &mut Answer<'_>,
     ) -> Result<Computed, Hindrance> {
         let (is_only, shared) = (steps.len() == 1, &self.shared);
@@ -228,7 +228,7 @@ impl Partition {
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         // Within one turn, nobody else sees what this changes in place.
         let edits = Edits(shared.clone());
-        let (mut view, mut scripts_began, begun) = (attempt.view(self, stage), None, answer.out.len());
+        let (mut view, mut scripts_began, begun) = (attempt.view(self, yielder), None, answer.out.len());
         self.look_ahead(attempt, &mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), steps.clone());
         for Step { run, args } in steps {
             let at = answer.out.len();
@@ -254,14 +254,14 @@ impl Partition {
                 Err(Stop::Error(_)) if attempt.bundle.is_some() => return Err(Hindrance::Long),
                 Err(Stop::Error(text)) => {
                     // Alone, it has changed nothing, whatever it had begun. What a script did before its error stays, as in Redis.
-                    if is_only && (!matches!(run, Work::Script(_)) || stage.is_some_and(Stage::is_ended)) {
+                    if is_only && (!matches!(run, Work::Script(_)) || yielder.is_some_and(Yielder::is_ended)) {
                         edits.forget(&mut writes);
                     }
                     answer.out.truncate(at);
                     answer.error(&text);
                     ran.failed(text);
                 }
-                Err(Stop::Missing) if view.sight == Sight::Mixed => return Err(Hindrance::Missing(Vec::new())),
+                Err(Stop::Missing) if view.visibility == Visibility::Mixed => return Err(Hindrance::Missing(Vec::new())),
                 Err(Stop::Missing) if view.is_long => return Err(Hindrance::Long),
                 Err(Stop::Missing) => return Err(Hindrance::Missing(view.missing)),
             }
@@ -275,13 +275,13 @@ impl Partition {
             if attempt.bundle.is_some() && answer.out.len() >= BUNDLE_ANSWERS_BYTES {
                 break;
             }
-            if stage.is_some() {
+            if yielder.is_some() {
                 // The next command has its own.
                 attempt.pins.borrow_mut().clear();
             }
         }
         // It begins anew, and then sees the newest of all keys.
-        if view.sight == Sight::Mixed || view.sight == Sight::Older && !writes.is_empty() {
+        if view.visibility == Visibility::Mixed || view.visibility == Visibility::Older && !writes.is_empty() {
             return Err(Hindrance::Missing(Vec::new()));
         }
         Ok(Computed { writes, seen: view.seen, ran, edits })
@@ -289,7 +289,7 @@ impl Partition {
 
     /// Finds the leaves that the commands of a bundle need, all together.
     fn look_ahead<'a>(&self, attempt: &Attempt, db: &mut Db<'_>, steps: impl Iterator<Item = Step<'a>>) {
-        let mut row: Option<&Row> = None;
+        let mut row: Option<&CommandSpec> = None;
         let key_and_element = |Step { args, .. }: Step<'a>| {
             row = row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
             args.get(1).zip(args.get(row.filter(|row| row.element > 0)?.element.into()))
@@ -318,7 +318,7 @@ impl Partition {
             Work::Script(user) => {
                 db.gate = (!self.shared.common.users.is_unbounded(user)).then(|| gate_of(self.shared.common.clone(), user, args));
                 if let Some(script) = self.shared.scripting.run(db, args, answer)? {
-                    self.shared.audience().iter().for_each(|audience| audience.learned(script.clone()));
+                    self.shared.observer().iter().for_each(|observer| observer.learned(script.clone()));
                 }
                 Ok(())
             }
@@ -328,7 +328,7 @@ impl Partition {
 
     /// Loads keys into `pins`, until those have more than `full_at` bytes.
     pub(super) async fn fetch(
-        self: &Rc<Partition>,
+        self: &Rc<Database>,
         missing: Vec<(Space, Vec<u8>)>,
         pins: &RefCell<Pins>,
         full_at: usize,
@@ -343,8 +343,8 @@ impl Partition {
                     pins.borrow_mut().add_page(name, page);
                 }
                 _ => {
-                    if let Some(audience) = self.shared.audience() {
-                        audience.fetch_functions().await?;
+                    if let Some(observer) = self.shared.observer() {
+                        observer.fetch_functions().await?;
                     }
                 }
             }

@@ -1,14 +1,14 @@
 //! The scripts of a core: the machine that runs them, one at a time, and those that take long.
 
-use crate::acl::UserId;
-use crate::acl::selector::Deed;
-use crate::base::time::Mono;
-use crate::command::REDIS_VERSION;
-use crate::command::db::{Db, Stop};
-use crate::command::table::Gate;
-use crate::script::{News, Scripts};
-use crate::shard::common::Common;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use crate::common::Common;
+use ringkv_acl::UserId;
+use ringkv_acl::selector::AclRequest;
+use ringkv_base::time::Mono;
+use ringkv_command::REDIS_VERSION;
+use ringkv_command::db::{Db, Stop};
+use ringkv_command::table::Gate;
+use ringkv_script::{News, Scripts};
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 
@@ -91,7 +91,7 @@ impl Scripting {
         Noted { scripting: self, running }
     }
 
-    /// The script that takes long in a partition.
+    /// The script that takes long in a database.
     pub fn running_in(&self, volume: u8) -> Option<Rc<RunningScript>> {
         self.long.borrow().iter().find(|running| running.volume == volume).cloned()
     }
@@ -134,9 +134,10 @@ impl Drop for Noted<'_> {
 pub(super) fn gate_of(common: Rc<Common>, user: UserId, script: Args<'_>) -> Gate {
     let client = format!("cmd={}", script[0].to_ascii_lowercase().escape_ascii());
     Rc::new(move |row, args, is_logged| {
-        let deed = Deed { row, args, namespace: None };
-        let say =
-            |denial| if is_logged { common.users.deny(user, deed, denial, ("lua", &client), common.io.wall_ms()) } else { String::new() };
-        common.users.check(user, deed).map_err(say)
+        let acl_request = AclRequest { row, args, namespace: None };
+        let say = |denial| {
+            if is_logged { common.users.deny(user, acl_request, denial, ("lua", &client), common.io.wall_ms()) } else { String::new() }
+        };
+        common.users.check(user, acl_request).map_err(say)
     })
 }

@@ -1,18 +1,18 @@
-//! What the partitions of a core share.
+//! What the databases of a core share.
 
-use super::audience::Audience;
 use super::counts::Counts;
 use super::figures::Figures;
 use super::kept::Kept;
+use super::observer::Observer;
 use super::places::ALL_CHANGES;
 use super::scripting::Scripting;
 use super::values::SettingValues;
-use crate::base::eviction::Limit;
-use crate::command::boards::Boards;
-use crate::io::signal::Signal;
-use crate::limits::REDIS_ANSWER_BYTES_MAX;
-use crate::shard::common::Common;
-use crate::wire::command::Durability;
+use crate::common::Common;
+use ringkv_base::eviction::Limit;
+use ringkv_base::limits::REDIS_ANSWER_BYTES_MAX;
+use ringkv_command::rank_indexes::RankIndexes;
+use ringkv_io::signal::Signal;
+use ringkv_wire::command::Durability;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 
@@ -46,14 +46,14 @@ pub struct Shared {
     pub lent: Cell<usize>,
     core_bytes: usize,
     /// Orders of sorted sets in memory, and a signal that something is to be done for them.
-    pub boards: Rc<RefCell<Boards>>,
+    pub rank_indexes: Rc<RefCell<RankIndexes>>,
     pub has_ranking: Signal,
     /// Raised when parts are kept, until rows of changes are allowed.
     pub has_parts: Signal,
     /// A start has memory for so many rows of changes of a database.
     pub change_rows: u64,
     pub scripting: Scripting,
-    audience: OnceCell<Weak<dyn Audience>>,
+    observer: OnceCell<Weak<dyn Observer>>,
 }
 
 impl Shared {
@@ -71,12 +71,12 @@ impl Shared {
             kept: Rc::new(RefCell::new(Kept::new(core_bytes / EACH_PART, seed))),
             lent: Cell::default(),
             core_bytes,
-            boards: Rc::new(RefCell::new(Boards::new(core_bytes / EACH_PART, seed))),
+            rank_indexes: Rc::new(RefCell::new(RankIndexes::new(core_bytes / EACH_PART, seed))),
             has_ranking: Signal::new(),
             has_parts: Signal::new(),
             change_rows: (core_bytes / CHANGE_ROW_PART).max(CHANGE_ROWS_MIN) as u64,
             scripting: Scripting::default(),
-            audience: OnceCell::new(),
+            observer: OnceCell::new(),
         }
     }
 
@@ -96,13 +96,13 @@ impl Shared {
     }
 
     /// Said once, before anything runs.
-    pub fn set_audience(&self, audience: Weak<dyn Audience>) {
-        assert!(self.audience.set(audience).is_ok(), "there is one audience");
+    pub fn set_observer(&self, observer: Weak<dyn Observer>) {
+        assert!(self.observer.set(observer).is_ok(), "there is one audience");
     }
 
     /// None: the core has ended, or nobody has clients.
-    pub fn audience(&self) -> Option<Rc<dyn Audience>> {
-        self.audience.get()?.upgrade()
+    pub fn observer(&self) -> Option<Rc<dyn Observer>> {
+        self.observer.get()?.upgrade()
     }
 
     /// When a write is acknowledged.

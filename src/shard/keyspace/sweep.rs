@@ -4,12 +4,12 @@
 //! A long command also lists the new nodes that it stores ahead (`command::tree::build`), and takes them off the list when it commits. Only
 //! what a finished command has left on the list is removed.
 
+use super::database::Database;
 use super::figures::Count;
-use super::partition::Partition;
-use crate::base::record::{Cell, Kind};
-use crate::command::db::Space;
-use crate::command::tree::child_ids;
-use crate::engine::EngineError;
+use ringkv_base::record::{Kind, Record};
+use ringkv_command::db::Space;
+use ringkv_command::tree::child_ids;
+use ringkv_engine::EngineError;
 use std::time::Duration;
 
 /// Nodes that one record of the log removes.
@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 
 /// Nodes that are to go.
 struct Gone<'a> {
-    partition: &'a Partition,
+    database: &'a Database,
     ids: Vec<u64>,
 }
 
@@ -31,30 +31,30 @@ impl Gone<'_> {
     async fn remove(&mut self) -> Result<(), EngineError> {
         let ids = std::mem::take(&mut self.ids);
         let keys = ids.iter().map(|id| id.to_be_bytes().to_vec()).collect();
-        delete(self.partition, Space::Nodes, keys, || self.partition.forget_nodes(ids.into_iter())).await
+        delete(self.database, Space::Nodes, keys, || self.database.forget_nodes(ids.into_iter())).await
     }
 }
 
 /// `gone` is called as soon as they are.
-async fn delete(partition: &Partition, space: Space, keys: Vec<Vec<u8>>, gone: impl FnOnce()) -> Result<(), EngineError> {
+async fn delete(database: &Database, space: Space, keys: Vec<Vec<u8>>, gone: impl FnOnce()) -> Result<(), EngineError> {
     if keys.is_empty() {
         return Ok(());
     }
-    while partition.engine().is_behind() {
-        partition.io().sleep(PAUSE).await;
+    while database.engine().is_behind() {
+        database.io().sleep(PAUSE).await;
     }
-    partition.commit_rows(false, |batch, version| {
-        keys.iter().for_each(|key| batch.push(partition.key(space, key), Kind::Head, b"", &Cell::tombstone(version)));
+    database.commit_rows(false, |batch, version| {
+        keys.iter().for_each(|key| batch.push(database.key(space, key), Kind::Head, b"", &Record::tombstone(version)));
     })?;
     gone();
-    partition.io().sleep(PAUSE).await;
+    database.io().sleep(PAUSE).await;
     Ok(())
 }
 
 /// Removes a node and all below it, the node last. One that is not there was removed before a restart.
 async fn take_apart(gone: &mut Gone<'_>, id: u64, height: u8) -> Result<(), EngineError> {
     if height > 1 {
-        let found = gone.partition.read_node(id).await?;
+        let found = gone.database.read_node(id).await?;
         for child in found.and_then(|node| child_ids(&node).ok()).unwrap_or_default() {
             if height == 2 {
                 gone.add(child).await?;
@@ -68,29 +68,29 @@ async fn take_apart(gone: &mut Gone<'_>, id: u64, height: u8) -> Result<(), Engi
     gone.add(id).await
 }
 
-/// Removes all that is left behind in a partition.
+/// Removes all that is left behind in a database.
 ///
 /// # Errors
 /// Of the disk.
-pub async fn sweep(partition: &Partition) -> Result<(), EngineError> {
-    if !partition.has(Space::Remains) {
+pub async fn sweep(database: &Database) -> Result<(), EngineError> {
+    if !database.has(Space::Remains) {
         return Ok(());
     }
-    let mut from = Some(partition.token_at(0));
+    let mut from = Some(database.token_at(0));
     while let Some(token) = from {
         // Before the page is read: a command may commit meanwhile, and then the page has rows that are gone.
-        let finished_below = partition.unfinished_from.get().min(partition.engine().next_version().hlc());
-        let (heads, next) = partition.page(Space::Remains, token, AT_ONCE).await?;
+        let finished_below = database.unfinished_from.get().min(database.engine().next_version().hlc());
+        let (heads, next) = database.page(Space::Remains, token, AT_ONCE).await?;
         for head in heads {
             let (Some(id), Some(height)) = (head.key.first_chunk(), head.key.get(8)) else { continue };
             if u64::from_be_bytes(*id) >= finished_below {
                 continue;
             }
-            let mut gone = Gone { partition, ids: Vec::new() };
+            let mut gone = Gone { database, ids: Vec::new() };
             take_apart(&mut gone, u64::from_be_bytes(*id), *height).await?;
             gone.remove().await?;
-            delete(partition, Space::Remains, vec![head.key], || ()).await?;
-            partition.shared.figures.add(Count::Freed, 1);
+            delete(database, Space::Remains, vec![head.key], || ()).await?;
+            database.shared.figures.add(Count::Freed, 1);
         }
         from = next;
     }

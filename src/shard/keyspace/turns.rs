@@ -1,13 +1,13 @@
-//! Who may use a partition now. Most commands take no time, so nobody has to ask for a turn; a few keep others away for a while.
+//! Who may use a database now. Most commands take no time, so nobody has to ask for a turn; a few keep others away for a while.
 
-use crate::io::signal::Signal;
+use ringkv_io::signal::Signal;
 use std::cell::Cell;
 use std::rc::Rc;
 
 /// See the module.
 #[derive(Default)]
 pub struct Turns {
-    /// Somebody has the partition alone; all others wait.
+    /// Somebody has the database alone; all others wait.
     is_taken: Cell<bool>,
     /// A long command goes through it: writes wait, and reads go on.
     is_quiet: Cell<bool>,
@@ -30,7 +30,7 @@ impl Turns {
         self.changed.wait().await;
     }
 
-    /// Waits until nobody writes, and has the partition alone from then on.
+    /// Waits until nobody writes, and has the database alone from then on.
     pub async fn take(self: &Rc<Turns>) -> Alone {
         self.admitted(true).await;
         self.interrupt()
@@ -49,7 +49,7 @@ impl Turns {
     }
 }
 
-/// Somebody has a partition alone, until this is dropped.
+/// Somebody has a database alone, until this is dropped.
 pub struct Alone {
     turns: Rc<Turns>,
     was_taken: bool,
@@ -62,7 +62,7 @@ impl Drop for Alone {
     }
 }
 
-/// Nobody else writes to a partition, until this is dropped.
+/// Nobody else writes to a database, until this is dropped.
 pub struct Quiet(Rc<Turns>);
 
 impl Drop for Quiet {

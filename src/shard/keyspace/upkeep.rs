@@ -1,17 +1,17 @@
 //! What goes on in the background in the databases of a core, as long as it lives.
 
+use super::database::Database;
 use super::databases::Databases;
 use super::expiry::{keep_expiring, keep_listing};
-use super::partition::Partition;
 use super::places::PLACES;
 use super::ranking::keep_ranking;
 use super::sweep::sweep;
-use crate::base::checksum::hash64;
-use crate::command::db::Space;
-use crate::engine::EngineError;
-use crate::io::signal::race;
-use crate::io::{Class, host};
-use crate::limits::DATABASES;
+use ringkv_base::checksum::hash64;
+use ringkv_base::limits::DATABASES;
+use ringkv_command::db::Space;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::race;
+use ringkv_io::{Class, host};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,16 +27,16 @@ pub fn begin(databases: &Rc<Databases>) {
     drop(io.spawn(Class::Background, allow_changes(databases.clone())));
     drop(io.spawn(Class::Background, keep_counting(databases.clone())));
     drop(io.spawn(Class::Background, keep_ranking(databases.clone())));
-    for partition in databases.all() {
-        keep_expiring(partition).for_each(|work| drop(io.spawn(Class::Background, work)));
-        drop(io.spawn(Class::Background, keep_listing(partition.clone())));
+    for database in databases.all() {
+        keep_expiring(database).for_each(|work| drop(io.spawn(Class::Background, work)));
+        drop(io.spawn(Class::Background, keep_listing(database.clone())));
     }
 }
 
 /// Allows rows of changes as soon as there is a large collection, or a long hash that changes: see `changes`.
 async fn allow_changes(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
-    let has_parts = || shared.kept.borrow().has_heads() || databases.all().any(|partition| partition.has(Space::Nodes));
+    let has_parts = || shared.kept.borrow().has_heads() || databases.all().any(|database| database.has(Space::Nodes));
     while !common.is_ending() && !has_parts() {
         race(common.io.sleep(LOOK_EVERY), shared.has_parts.wait()).await;
     }
@@ -50,10 +50,10 @@ async fn allow_changes(databases: Rc<Databases>) {
 async fn keep_sweeping(databases: Rc<Databases>) {
     let shared = &databases.shared;
     while !shared.common.is_ending() {
-        for partition in databases.all() {
+        for database in databases.all() {
             // A disk that fails is told by those who ask for data.
-            let _ = sweep(partition).await;
-            partition.watchers.tidy();
+            let _ = sweep(database).await;
+            database.watchers.tidy();
         }
         host::give_own_memory_back_if_short();
         shared.common.io.sleep(LOOK_EVERY).await;
@@ -64,14 +64,14 @@ async fn keep_sweeping(databases: Rc<Databases>) {
 async fn keep_counting(databases: Rc<Databases>) {
     let (counts, common) = (&databases.shared.counts, &databases.shared.common);
     for volume in 0..DATABASES {
-        if databases.volume(volume).is_none_or(|partition| !partition.has(Space::Keys)) {
+        if databases.volume(volume).is_none_or(|database| !database.has(Space::Keys)) {
             counts.emptied(volume);
         }
     }
     while !common.is_ending() {
-        let partition = counts.next(common.io.wall_ms()).and_then(|volume| databases.volume(volume));
-        let is_read = match partition {
-            Some(partition) => count_page(partition).await.is_ok(),
+        let database = counts.next(common.io.wall_ms()).and_then(|volume| databases.volume(volume));
+        let is_read = match database {
+            Some(database) => count_page(database).await.is_ok(),
             None => false,
         };
         if !is_read {
@@ -81,14 +81,14 @@ async fn keep_counting(databases: Rc<Databases>) {
     }
 }
 
-async fn count_page(partition: &Partition) -> Result<(), EngineError> {
-    let (counts, volume) = (&partition.shared.counts, partition.volume);
-    let from = partition.token_at(counts.begin(volume));
-    match partition.page(Space::Keys, from, PAGE_KEYS).await {
+async fn count_page(database: &Database) -> Result<(), EngineError> {
+    let (counts, volume) = (&database.shared.counts, database.volume);
+    let from = database.token_at(counts.begin(volume));
+    match database.page(Space::Keys, from, PAGE_KEYS).await {
         Ok((heads, next)) => {
-            let end = next.map_or(PLACES, |token| partition.place_at(token));
+            let end = next.map_or(PLACES, |token| database.place_at(token));
             let keys = heads.iter().map(|head| (hash64(&head.key), head.deadline_ms));
-            counts.end(volume, end, keys, partition.io().wall_ms());
+            counts.end(volume, end, keys, database.io().wall_ms());
             Ok(())
         }
         Err(error) => {

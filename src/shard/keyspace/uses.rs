@@ -6,9 +6,9 @@
 //!
 //! With a policy that goes by frequency, a slot holds Redis's logarithmic counter and when it was last lowered, as evict.c describes it.
 
-use crate::base::prefetch::prefetch;
-use crate::base::time::WallMs;
-use crate::command::db::Use;
+use ringkv_base::prefetch::prefetch;
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Use;
 use std::cell::{Cell, RefCell};
 
 /// Slots of a core with much memory, and of one with little.

@@ -1,7 +1,7 @@
 //! The settings that code reads, in plain cells. `front` has the table of all settings, with their names, bounds and defaults.
 
-use crate::command::db::Compact;
-use crate::wire::command::Durability;
+use ringkv_command::db::Compact;
+use ringkv_wire::command::Durability;
 use std::cell::Cell;
 
 /// What code of a core reads. A number is as the setting has it; `yes` is 1, and one of several words is its place among them.

@@ -1,26 +1,26 @@
 //! What a command sees of its database: what memory has, and what was loaded for it (`pins`). What is missing is noted.
 
+use super::database::Database;
 use super::figures::Looks;
 use super::kept::{Head, Name};
-use super::partition::Partition;
 use super::pins::{Owned, Pins};
 use super::places::place_of;
-use super::stage::Stage;
-use crate::base::record::{Body, CollectionType};
-use crate::base::time::WallMs;
-use crate::command::boards::Boards;
-use crate::command::db::{Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stop, Stored as Seen, Use};
-use crate::command::nodes::Subtrees;
-use crate::command::table::Server;
-use crate::engine::{Engine, Seq};
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::resp::{Answer, Args};
+use super::yielder::Yielder;
+use crate::flow::receipt::Receipt;
+use ringkv_base::record::{Body, CollectionType};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stop, Stored as Seen, Use};
+use ringkv_command::nodes::Subtrees;
+use ringkv_command::rank_indexes::RankIndexes;
+use ringkv_command::table::Server;
+use ringkv_engine::{Engine, Seq};
+use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Range;
 
 /// Which value of a key a command sees to which others write now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub enum Visibility {
     /// The newest. Its answer waits until that is durable.
     Newest,
     /// The last durable one, where it is known. There was none to tell apart yet.
@@ -34,10 +34,10 @@ pub enum Sight {
 /// See the module.
 pub struct View<'a> {
     pub engine: &'a Engine,
-    pub partition: &'a Partition,
+    pub database: &'a Database,
     pub pins: &'a RefCell<Pins>,
     /// Where the command can stop and go on later; none: it begins anew.
-    pub stage: Option<&'a Stage<'a>>,
+    pub yielder: Option<&'a Yielder<'a>>,
     /// It stopped because it takes long, not because something is missing.
     pub is_long: bool,
     /// What the command has to wait for.
@@ -47,7 +47,7 @@ pub struct View<'a> {
     pub now_ms: WallMs,
     /// Of the command that runs.
     pub looks: Looks,
-    pub sight: Sight,
+    pub visibility: Visibility,
 }
 
 impl View<'_> {
@@ -57,13 +57,13 @@ impl View<'_> {
     /// It does not go with what was seen before.
     fn saw(&mut self, receipt: Receipt, is_older: bool) -> Done {
         self.seen = self.seen.and(receipt);
-        if is_older && self.sight == Sight::MayBeOlder {
-            self.sight = Sight::Older;
+        if is_older && self.visibility == Visibility::MayBeOlder {
+            self.visibility = Visibility::Older;
         }
-        if self.sight == Sight::Older && self.seen != Receipt::FULFILLED {
-            self.sight = Sight::Mixed;
+        if self.visibility == Visibility::Older && self.seen != Receipt::FULFILLED {
+            self.visibility = Visibility::Mixed;
         }
-        if self.sight == Sight::Mixed { Err(Stop::Missing) } else { Ok(()) }
+        if self.visibility == Visibility::Mixed { Err(Stop::Missing) } else { Ok(()) }
     }
 
     /// Of what this record of the log has changed.
@@ -79,7 +79,7 @@ impl View<'_> {
         self.looks.all += 1;
         self.looks.found += u64::from(is_there);
         if !self.looks.are_silent {
-            self.partition.room.use_key(key, self.now_ms);
+            self.database.room.use_key(key, self.now_ms);
         }
     }
 
@@ -92,12 +92,12 @@ impl View<'_> {
             show(seen);
         };
         let is_older = Cell::new(false);
-        let durable = (self.sight != Sight::Newest).then_some(&is_older);
-        let kept = self.partition.shared.kept.borrow();
-        let peeked = self.engine.peek_as(self.partition.key(space, key), durable, |cell, settled| {
+        let durable = (self.visibility != Visibility::Newest).then_some(&is_older);
+        let kept = self.database.shared.kept.borrow();
+        let peeked = self.engine.peek_as(self.database.key(space, key), durable, |cell, settled| {
             // The engine may lack the last changes of a collection.
             if let (true, Some(Body::Collection { .. })) = (may_be_kept, cell.map(|cell| cell.body))
-                && let Some((Head { of, bytes, deadline_ms, .. }, seq)) = kept.head(self.partition.volume, key)
+                && let Some((Head { of, bytes, deadline_ms, .. }, seq)) = kept.head(self.database.volume, key)
             {
                 is_older.set(false);
                 show(Some(Seen { content: Content::Collection { of, bytes }, deadline_ms }));
@@ -150,13 +150,13 @@ impl Keyspace for View<'_> {
     }
 
     fn node(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Done {
-        let partition = self.partition;
-        if let Some((bytes, seq)) = partition.shared.kept.borrow().node(Name::node(partition.volume, id)) {
+        let database = self.database;
+        if let Some((bytes, seq)) = database.shared.kept.borrow().node(Name::node(database.volume, id)) {
             show(Some(bytes));
             return self.saw(self.receipt_of(seq), false);
         }
         let (key, mut found, mut is_long) = (id.to_be_bytes(), None, false);
-        let peeked = self.engine.peek(partition.key(Space::Nodes, &key), |cell, settled| {
+        let peeked = self.engine.peek(database.key(Space::Nodes, &key), |cell, settled| {
             match cell.map(|cell| cell.body) {
                 Some(Body::Bytes(bytes)) => found = Some(bytes.to_vec()),
                 // Its pieces are elsewhere.
@@ -168,7 +168,7 @@ impl Keyspace for View<'_> {
         if let (false, Ok(settled)) = (is_long, peeked) {
             show(found.as_deref());
             if let Some(bytes) = found {
-                partition.keep_node(id, bytes, settled);
+                database.keep_node(id, bytes, settled);
             }
             return self.saw(Receipt::of(settled), false);
         }
@@ -183,18 +183,18 @@ impl Keyspace for View<'_> {
     }
 
     fn prefetch_nodes(&self, ids: &[u64]) {
-        self.partition.shared.kept.borrow().prefetch_nodes(self.partition.volume, ids);
+        self.database.shared.kept.borrow().prefetch_nodes(self.database.volume, ids);
     }
 
     fn peek_head(&self, key: &[u8], show: &mut dyn FnMut(CollectionType, &[u8])) {
-        if let Some((head, _)) = self.partition.shared.kept.borrow().head(self.partition.volume, key) {
+        if let Some((head, _)) = self.database.shared.kept.borrow().head(self.database.volume, key) {
             show(head.of, head.bytes);
         }
     }
 
     fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Seen<'_>)) -> Result<bool, Stop> {
-        let kept = self.partition.shared.kept.borrow();
-        let Some((head, seq)) = kept.head(self.partition.volume, key) else { return Ok(false) };
+        let kept = self.database.shared.kept.borrow();
+        let Some((head, seq)) = kept.head(self.database.volume, key) else { return Ok(false) };
         show(Seen { content: Content::Collection { of: head.of, bytes: head.bytes }, deadline_ms: head.deadline_ms });
         let is_there = head.deadline_ms == 0 || head.deadline_ms > self.now_ms;
         let receipt = self.receipt_of(seq);
@@ -207,38 +207,38 @@ impl Keyspace for View<'_> {
     fn edit_head(&mut self, key: &[u8], new: &Seen<'_>) -> bool {
         let Content::Collection { of, bytes } = new.content else { return false };
         let head = Head { key, of, deadline_ms: new.deadline_ms, bytes };
-        self.stage.is_none() && self.partition.edit_head(&head)
+        self.yielder.is_none() && self.database.edit_head(&head)
     }
 
     fn edit_head_at(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
-        self.stage.is_none() && self.partition.edit_head_at(key, changes)
+        self.yielder.is_none() && self.database.edit_head_at(key, changes)
     }
 
     fn has_wide_hashes(&self) -> bool {
-        self.partition.has_wide_hashes()
+        self.database.has_wide_hashes()
     }
 
     fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
         // Others would see what a long command has not stored yet.
-        self.stage.is_none() && self.partition.edit_node(id, place, new)
+        self.yielder.is_none() && self.database.edit_node(id, place, new)
     }
 
     fn load(&mut self) -> Done {
-        let Some(stage) = self.stage else { return Err(Stop::Missing) };
-        stage.load(std::mem::take(&mut self.missing))
+        let Some(yielder) = self.yielder else { return Err(Stop::Missing) };
+        yielder.load(std::mem::take(&mut self.missing))
     }
 
     fn pause(&mut self) -> Result<u32, Stop> {
-        let Some(stage) = self.stage else {
+        let Some(yielder) = self.yielder else {
             self.is_long = true;
             return Err(Stop::Missing);
         };
-        stage.pause()
+        yielder.pause()
     }
 
     /// While others may write, one page would not fit the next: so this is for long commands.
     fn page(&mut self, from: u64, limit: usize) -> Result<Page, Stop> {
-        let Some(stage) = self.stage else {
+        let Some(yielder) = self.yielder else {
             self.is_long = true;
             return Err(Stop::Missing);
         };
@@ -247,7 +247,7 @@ impl Keyspace for View<'_> {
             if let Some(page) = self.pins.borrow_mut().take_page(&name) {
                 return Ok(page);
             }
-            stage.load(vec![(Space::Pages, name.clone())])?;
+            yielder.load(vec![(Space::Pages, name.clone())])?;
         }
     }
 
@@ -256,11 +256,11 @@ impl Keyspace for View<'_> {
     }
 
     fn store_ahead(&mut self, subtrees: Subtrees) -> Done {
-        let Some(stage) = self.stage else {
+        let Some(yielder) = self.yielder else {
             self.is_long = true;
             return Err(Stop::Missing);
         };
-        stage.store(subtrees)
+        yielder.store(subtrees)
     }
 
     fn new_id(&mut self) -> u64 {
@@ -268,19 +268,19 @@ impl Keyspace for View<'_> {
     }
 
     fn has_nodes(&self) -> bool {
-        self.partition.has(Space::Nodes)
+        self.database.has(Space::Nodes)
     }
 
     fn has_times(&self) -> bool {
-        self.partition.has(Space::Times)
+        self.database.has(Space::Times)
     }
 
     fn reads(&self) -> Option<RefMut<'_, Vec<Vec<u8>>>> {
-        RefMut::filter_map(self.partition.reads.borrow_mut(), Option::as_mut).ok()
+        RefMut::filter_map(self.database.reads.borrow_mut(), Option::as_mut).ok()
     }
 
     fn use_of(&self, key: &[u8]) -> Option<Use> {
-        Some(self.partition.room.uses.of(place_of(key), self.now_ms))
+        Some(self.database.room.uses.of(place_of(key), self.now_ms))
     }
 
     fn set_silent(&mut self, is_silent: bool) {
@@ -288,11 +288,11 @@ impl Keyspace for View<'_> {
     }
 
     fn compact(&self) -> Compact {
-        self.partition.shared.values.compact()
+        self.database.shared.values.compact()
     }
 
     fn is_full(&self) -> bool {
-        self.partition.room.is_full(self.partition.shared.limit.get())
+        self.database.room.is_full(self.database.shared.limit.get())
     }
 
     fn want(&mut self, space: Space, key: Vec<u8>) {
@@ -300,11 +300,11 @@ impl Keyspace for View<'_> {
     }
 
     fn is_long(&self) -> bool {
-        self.stage.is_some()
+        self.yielder.is_some()
     }
 
-    fn boards(&self) -> Option<(RefMut<'_, Boards>, u8)> {
-        Some((self.partition.shared.boards.borrow_mut(), self.partition.volume))
+    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u8)> {
+        Some((self.database.shared.rank_indexes.borrow_mut(), self.database.volume))
     }
 
     fn saw_change(&mut self, seq: Seq) -> Done {
@@ -312,15 +312,15 @@ impl Keyspace for View<'_> {
     }
 
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize {
-        self.partition.shared.audience().map_or(0, |audience| audience.listeners(channel, is_sharded))
+        self.database.shared.observer().map_or(0, |observer| observer.listeners(channel, is_sharded))
     }
 
     fn ask(&mut self, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
-        let audience = self.partition.shared.audience().ok_or(NOT_FOR_SCRIPTS)?;
-        audience.ask(self.partition.volume, what, args, answer)
+        let observer = self.database.shared.observer().ok_or(NOT_FOR_SCRIPTS)?;
+        observer.ask(self.database.volume, what, args, answer)
     }
 
     fn log(&mut self, line: &str) {
-        self.partition.shared.audience().iter().for_each(|audience| audience.log(line));
+        self.database.shared.observer().iter().for_each(|observer| observer.log(line));
     }
 }

@@ -4,8 +4,8 @@
 //! database 3 has volume 3. SWAPDB exchanges the volumes of two databases, and moves no key. Everything on disk, and all that a core keeps
 //! by database, goes by volumes; only what clients say and see goes by numbers.
 
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::limits::DATABASES;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::DATABASES;
 
 /// The first number of the stored form.
 const FORMAT: u64 = 1;

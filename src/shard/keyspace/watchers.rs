@@ -1,8 +1,8 @@
 //! Who wants to know whether a key is written to: transactions that watch it, and commands that have loaded its value.
 
-use crate::base::checksum::hash64;
-use crate::base::map::{Map, Seeded};
-use crate::command::db::{Space, Write};
+use ringkv_base::checksum::hash64;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_command::db::{Space, Write};
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
 use std::rc::{Rc, Weak};

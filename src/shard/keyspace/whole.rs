@@ -2,21 +2,21 @@
 //! served meanwhile.
 
 use super::counts::Size;
+use super::database::Database;
 use super::evict::NO_ROOM;
-use super::partition::Partition;
 use super::places::place_of;
-use crate::base::record::{Cell, Kind, Token};
-use crate::command::db::{Listed, Page, Space, Stop};
-use crate::command::dump::arrive;
-use crate::command::glob::{self, fits};
-use crate::command::quota::Quota;
-use crate::command::scan::{PAGE_KEYS, SCANNED_BYTES_MAX, ScanOptions, answer as put_scan};
-use crate::engine::EngineError;
-use crate::engine::format::wal::VoidRecord;
-use crate::engine::store_scan::Head;
-use crate::io::signal::race;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::resp::{Answer, OwnedArgs};
+use crate::flow::receipt::Receipt;
+use ringkv_base::record::{Kind, Record, Token};
+use ringkv_command::db::{Listed, Page, Space, Stop};
+use ringkv_command::dump::arrive;
+use ringkv_command::glob::{self, fits};
+use ringkv_command::quota::Quota;
+use ringkv_command::scan::{PAGE_KEYS, SCANNED_BYTES_MAX, ScanOptions, answer as put_scan};
+use ringkv_engine::EngineError;
+use ringkv_engine::format::wal::VoidRecord;
+use ringkv_engine::store_scan::Head;
+use ringkv_io::signal::race;
+use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const EMPTIED_BYTES_MAX: usize = 16 << 20;
 /// While too little is known of a size, as right after a start, an answer waits for so long at most.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-impl Partition {
+impl Database {
     /// Keys from a token on, and where the next ones begin.
     ///
     /// # Errors
@@ -134,7 +134,7 @@ impl Partition {
         counts.size(self.volume, self.io().wall_ms())
     }
 
-    /// Removes all keys, for whoever has the partition alone.
+    /// Removes all keys, for whoever has the database alone.
     ///
     /// # Errors
     /// Of the disk.
@@ -176,7 +176,7 @@ impl Partition {
         }
         self.commit_rows(true, |batch, version| {
             for head in &heads {
-                batch.push(self.key(Space::Keys, &head.key), Kind::Head, b"", &Cell::tombstone(version));
+                batch.push(self.key(Space::Keys, &head.key), Kind::Head, b"", &Record::tombstone(version));
             }
         })
     }
@@ -186,7 +186,7 @@ impl Partition {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn take_value(self: &Rc<Partition>, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
+    pub async fn take_value(self: &Rc<Database>, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
         if !self.room.is_enough(self.shared.limit.get()) && !self.make_room().await? {
             return Ok(format!("-{NO_ROOM}\r\n").into_bytes());
         }

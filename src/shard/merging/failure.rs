@@ -1,11 +1,11 @@
 //! Why a request to a namespace with a conflict policy has no answer, for clients of both protocols.
 
-use crate::conflict::edit::Halt;
-use crate::engine::EngineError;
-use crate::shard::common::Common;
-use crate::shard::common::answers::{TOO_LATE, code_of};
-use crate::shard::common::ticket::Ticket;
-use crate::wire::command::{ErrorCode, ErrorReply, Reply};
+use crate::common::Common;
+use crate::common::answers::{TOO_LATE, code_of};
+use crate::common::ticket::Ticket;
+use ringkv_conflict::edit::Halt;
+use ringkv_engine::EngineError;
+use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
 use std::borrow::Cow;
 
 /// See the module.

@@ -1,8 +1,8 @@
 //! Metrics that show the key with most siblings, the longest version vector and the largest size, and merge functions that fail.
 
-use crate::base::metrics::{Meaning, Report, counter, peak};
-use crate::base::time::Mono;
-use crate::conflict::edit::Found;
+use ringkv_base::metrics::{Meaning, Report, counter, peak};
+use ringkv_base::time::Mono;
+use ringkv_conflict::edit::Found;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 

@@ -11,12 +11,12 @@ mod serve;
 mod sweep;
 mod sync;
 
-use crate::base::time::WallMs;
-use crate::limits::MULTI_BYTES_MAX;
-use crate::shard::common::Common;
-use crate::shard::flow::budget::Budget;
-use crate::shard::flow::locks::KeyLocks;
-use crate::shard::replica::cluster::Cluster;
+use crate::common::Common;
+use crate::flow::budget::Budget;
+use crate::flow::locks::KeyLocks;
+use crate::replica::cluster::Cluster;
+use ringkv_base::limits::MULTI_BYTES_MAX;
+use ringkv_base::time::WallMs;
 use std::ops::Deref;
 use std::rc::Rc;
 

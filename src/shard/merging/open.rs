@@ -1,15 +1,15 @@
 //! Keys in memory. A key is read from the engine once, and then hears of every share that is stored, on whatever road. So it is always what
 //! the engine has, and can be dropped at any time. Keys that were not used since their last turn go first.
 
-use crate::base::codec::Malformed;
-use crate::base::map::{Map, Seeded};
-use crate::base::record::{Body, Cell as Record, NamespaceId, Token};
-use crate::conflict::state::State;
-use crate::engine::store_fields::Tenure;
-use crate::engine::{EngineError, KeyRef, Seq};
-use crate::limits::CHUNK_BYTES;
-use crate::shard::common::Common;
-use crate::shard::flow::locks::KeyLocks;
+use crate::common::Common;
+use crate::flow::locks::KeyLocks;
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::record::{Body, NamespaceId, Record, Token};
+use ringkv_conflict::state::State;
+use ringkv_engine::store_fields::Tenure;
+use ringkv_engine::{EngineError, KeyRef, Seq};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -3,24 +3,24 @@
 use super::Merging;
 use super::failure::Failure;
 use super::sync::Work;
-use crate::base::checksum::hash64_seeded;
-use crate::base::record::Version;
-use crate::base::time::Mono;
-use crate::cluster::coordinator::{self, Levels};
-use crate::conflict::commands::{Reads, Run, find};
-use crate::conflict::edit::{Edit, Found, Halt, Merger, Planted, Writer};
-use crate::conflict::merge::merge;
-use crate::conflict::policy::Policy;
-use crate::conflict::state::ShareCell;
-use crate::engine::KeyRef;
-use crate::io::signal::{Either, either};
-use crate::io::within;
-use crate::limits::CHUNK_BYTES;
-use crate::shard::common::namespaces::NamespaceTable;
-use crate::shard::flow::budget::Lease;
-use crate::shard::flow::pace;
-use crate::wire::command::{ErrorCode, Level};
-use crate::wire::resp::{Answer, Args};
+use crate::common::namespaces::NamespaceTable;
+use crate::flow::budget::Reservation;
+use crate::flow::pace;
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{self, Levels};
+use ringkv_conflict::commands::{Reads, Run, find};
+use ringkv_conflict::edit::{Edit, Found, Halt, Merger, Planted, Writer};
+use ringkv_conflict::merge::merge;
+use ringkv_conflict::policy::Policy;
+use ringkv_conflict::state::ShareCell;
+use ringkv_engine::KeyRef;
+use ringkv_io::signal::{Either, either};
+use ringkv_io::within;
+use ringkv_wire::command::{ErrorCode, Level};
+use ringkv_wire::resp::{Answer, Args};
 use std::pin::pin;
 
 /// What a command came to.
@@ -30,7 +30,7 @@ pub(super) struct Ran {
     pub found: Found,
     pub version: Version,
     /// For a large answer.
-    pub lease: Option<Lease>,
+    pub reservation: Option<Reservation>,
     cells: Vec<ShareCell>,
     is_over: bool,
 }
@@ -125,14 +125,14 @@ impl Merging {
         let is_over = done != Err(Halt::Again);
         done.or_else(|halt| if is_over { Err(halt) } else { Ok(()) })?;
         let busy = || Failure::new(ErrorCode::Overloaded, "too many large answers are under way");
-        let lease = (answer.len() > CHUNK_BYTES).then(|| self.large.try_take(answer.len()).ok_or_else(busy)).transpose()?;
+        let reservation = (answer.len() > CHUNK_BYTES).then(|| self.large.try_take(answer.len()).ok_or_else(busy)).transpose()?;
         let cells = match self.store(work, &cells) {
             Ok(()) => cells,
             // A read goes on without its write-back. Its dot is never given again, so a context may name it.
             Err(failure) if !is_write && failure.code == ErrorCode::DiskFull => Vec::new(),
             Err(failure) => return Err(failure),
         };
-        Ok(Ran { answer, found, version: Version::put(version.hlc(), 0), lease, cells, is_over })
+        Ok(Ran { answer, found, version: Version::put(version.hlc(), 0), reservation, cells, is_over })
     }
 
     fn planted(&self) -> Option<Planted> {

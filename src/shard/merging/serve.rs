@@ -3,29 +3,29 @@
 use super::Merging;
 use super::failure::Failure;
 use super::run::Ran;
-use crate::base::record::{Token, Version, core_of, token_of, vnode_of};
-use crate::base::time::Mono;
-use crate::cluster::coordinator::{BEHIND_RETRY, Levels};
-use crate::conflict::commands::needs_order;
-use crate::io::Class;
-use crate::limits::{CHUNK_BYTES, FRAME_BYTES_MAX, SCAN_ENTRIES_MAX};
-use crate::shard::common::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
-use crate::shard::common::mailbox::Mail;
-use crate::shard::common::replies::remaining;
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::flow::budget::Lease;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::replica::cluster::Cluster;
-use crate::wire::call::{Item, encode_called, items};
-use crate::wire::command::{Command, Condition, ErrorCode, Level, Page, Reply, Request, Scan, ScanEntry, TTL_NEVER, Value};
-use crate::wire::errand::Errand;
-use crate::wire::native::{Form, decode_request, encode_reply};
-use crate::wire::peer::{Head, Message, Refusal};
-use crate::wire::resp::OwnedArgs;
+use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
+use crate::common::errand::Errand;
+use crate::common::mailbox::Mail;
+use crate::common::replies::remaining;
+use crate::common::ticket::{Origin, Ticket};
+use crate::flow::budget::Reservation;
+use crate::flow::receipt::Receipt;
+use crate::replica::cluster::Cluster;
+use ringkv_base::limits::{CHUNK_BYTES, FRAME_BYTES_MAX, SCAN_ENTRIES_MAX};
+use ringkv_base::record::{Token, Version, core_of, token_of, vnode_of};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{BEHIND_RETRY, Levels};
+use ringkv_conflict::commands::needs_order;
+use ringkv_io::Class;
+use ringkv_wire::call::{Item, encode_called, items};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Level, Page, Reply, Request, Scan, ScanEntry, TTL_NEVER, Value};
+use ringkv_wire::native::{Form, decode_request, encode_reply};
+use ringkv_wire::peer::{Head, Message, Refusal};
+use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 
 /// The frames of an answer, and what a large one holds until it is sent.
-type Frames = (Vec<u8>, Option<Lease>);
+type Frames = (Vec<u8>, Option<Reservation>);
 
 /// A request in the words of a command.
 fn words_of(command: &Command<'_>) -> Result<OwnedArgs, Failure> {
@@ -74,7 +74,7 @@ impl Merging {
             }
             forwarded = Box::pin(self.forward(cluster, &request, Errand::Forward { form, id: ticket.id, body }, deadline)).await?;
         }
-        let (frames, _lease) = match forwarded {
+        let (frames, _reservation) = match forwarded {
             Some(frames) => (frames, None),
             None => self.carry_out(&request, ticket.id, deadline).await?,
         };
@@ -174,12 +174,12 @@ impl Merging {
             return Ok((Box::pin(self.scan(request.namespace, scan, id, deadline)).await?, None));
         }
         let (words, key) = (words_of(&request.command)?, self.key(request.namespace, request.command.key().unwrap_or_default()));
-        let Ran { answer, found, version, lease, .. } = self.run(key, words.args(), self.levels(request), deadline).await?;
+        let Ran { answer, found, version, reservation, .. } = self.run(key, words.args(), self.levels(request), deadline).await?;
         let (items, mut frames) = (items(&answer).map_err(|error| error.what)?, Vec::with_capacity(answer.len() + 64));
         let reply = match (&request.command, items[0]) {
             (Command::NamespaceCall { .. }, _) => {
                 encode_called(&mut frames, id, &items);
-                return Ok((frames, lease));
+                return Ok((frames, reservation));
             }
             (Command::Get { .. }, Item::Bytes(value)) => Reply::Value(Value {
                 version: Version::put(found.dot, 0),
@@ -192,7 +192,7 @@ impl Merging {
             _ => Reply::Absent,
         };
         encode_reply(&mut frames, id, &reply);
-        Ok((frames, lease))
+        Ok((frames, reservation))
     }
 
     /// A page of the keys that this replica has. The cursor is a token. Sets and hashes have no value here.

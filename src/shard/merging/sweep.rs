@@ -3,11 +3,11 @@
 
 use super::Merging;
 use super::sync::Work;
-use crate::base::record::{NamespaceId, core_of};
-use crate::cluster::forget::leads;
-use crate::conflict::tidy;
-use crate::engine::KeyRef;
-use crate::wire::command::Level;
+use ringkv_base::record::{NamespaceId, core_of};
+use ringkv_cluster::forget::leads;
+use ringkv_conflict::tidy;
+use ringkv_engine::KeyRef;
+use ringkv_wire::command::Level;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Merging {
             self.witnesses(namespace, vnode).filter(|_| !self.is_ending())?;
             let began = self.io.read_clock();
             let (keys, next) = self.engine.keys_with_fields(namespace, from).await.ok()?;
-            crate::io::signal::all(keys.chunks(8).map(|some| self.tidy_keys(namespace, some)).collect()).await;
+            ringkv_io::signal::all(keys.chunks(8).map(|some| self.tidy_keys(namespace, some)).collect()).await;
             self.io.sleep((self.io.read_clock().since(began) * REST_TIMES).min(rest_max / 8)).await;
             from = next?;
         }

@@ -4,8 +4,8 @@
 //! forgotten the key, or another node leads, the stand-in is the newest stamp again. That is the old one only if the partition has had no
 //! write since. So `EXEC` may fail without need, but it never misses a write.
 
-use crate::base::checksum::hash64_seeded;
-use crate::base::record::{NamespaceId, Version};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::record::{NamespaceId, Version};
 use std::collections::BTreeMap;
 
 /// A core remembers at least this many of the keys that were watched last, and at most twice as many.

@@ -5,15 +5,15 @@ use super::native;
 use super::row::NOTES;
 use super::steps::{self, ANSWER_TOO_LARGE, BUNDLE_TOO_LARGE, TOO_LARGE};
 use super::view::{Attempt, Basis, Rows, View};
-use crate::base::record::{Body, Cell, Version};
-use crate::base::time::{HLC_COUNTER_BITS, WallMs};
-use crate::cluster::coordinator::Planted;
-use crate::command::db::Stop;
-use crate::limits::{CLOCK_SKEW_MS_MAX, DEADLINE_MS_MAX, FRAME_BYTES_MAX, ROUND_ANSWER_BYTES_MAX};
-use crate::shard::keyspace::stage::Stage;
-use crate::shard::merging::failure::Failure;
-use crate::wire::command::ErrorCode;
-use crate::wire::native::encode_reply;
+use crate::keyspace::yielder::Yielder;
+use crate::merging::failure::Failure;
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, DEADLINE_MS_MAX, FRAME_BYTES_MAX, ROUND_ANSWER_BYTES_MAX};
+use ringkv_base::record::{Body, Record, Version};
+use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
+use ringkv_cluster::coordinator::Planted;
+use ringkv_command::db::Stop;
+use ringkv_wire::command::ErrorCode;
+use ringkv_wire::native::encode_reply;
 
 /// A note outlives every try of its write, whatever the clocks say.
 const NOTE_MS: u64 = 6 * DEADLINE_MS_MAX as u64;
@@ -37,8 +37,8 @@ pub struct Computed {
 }
 
 /// Runs a job up to what it writes.
-pub fn compute(attempt: &Attempt, stage: Option<&Stage<'_>>) -> Result<Computed, Hitch> {
-    let (mut view, mut computed) = (View::new(attempt, stage), Computed::default());
+pub fn compute(attempt: &Attempt, yielder: Option<&Yielder<'_>>) -> Result<Computed, Hitch> {
+    let (mut view, mut computed) = (View::new(attempt, yielder), Computed::default());
     match compute_once(&mut view, &mut computed) {
         Ok(()) => Ok(Computed { seen: view.seen, passed_ms: view.passed_ms, ..computed }),
         Err(Stop::Missing) => Err(if view.is_long { Hitch::Long } else { Hitch::Missing }),
@@ -80,7 +80,7 @@ fn compute_once(view: &mut View<'_>, Computed { frames, rows, ran, .. }: &mut Co
     if let Some(identity) = identity.filter(|identity| identity.is_repeated || !rows.cells.is_empty()) {
         let note = [&identity.number.to_le_bytes()[..], if frames.len() <= ROUND_ANSWER_BYTES_MAX { frames } else { &[] }].concat();
         let life_ms = if partitions.is_planted(Planted::NoteDiesEarly) { CLOCK_SKEW_MS_MAX } else { NOTE_MS };
-        rows.add(NOTES, &note_key(view, identity), &Cell::value(stamp(), &note).with_deadline(now_ms + life_ms));
+        rows.add(NOTES, &note_key(view, identity), &Record::value(stamp(), &note).with_deadline(now_ms + life_ms));
     }
     Ok(())
 }

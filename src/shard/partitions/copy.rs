@@ -7,19 +7,19 @@
 use super::Partitions;
 use super::question::COPY;
 use super::replica::Replica;
-use super::row::{Arc, Moment, is_replicated, put_row, read_row};
+use super::row::{Moment, TokenRange, is_replicated, put_row, read_row};
 use super::stored::Applied;
-use crate::base::checksum::hash64;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::{Cell, Kind, NamespaceId, Token, Version};
-use crate::cluster::coordinator::Planted;
-use crate::cluster::raft::codec::{put_id, put_members, put_some, read_id, read_members, read_some};
-use crate::cluster::raft::message::NodeId;
-use crate::engine::store_scan::Head;
-use crate::engine::{Batch, EngineError};
-use crate::io::Class;
-use crate::shard::flow::budget::Budget;
-use crate::shard::flow::pace;
+use crate::flow::budget::Budget;
+use crate::flow::pace;
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::record::{Kind, NamespaceId, Record, Token, Version};
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::raft::codec::{put_id, put_members, put_some, read_id, read_members, read_some};
+use ringkv_cluster::raft::message::NodeId;
+use ringkv_engine::store_scan::Head;
+use ringkv_engine::{Batch, EngineError};
+use ringkv_io::Class;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -82,14 +82,14 @@ impl Partitions {
     }
 
     /// Some cells from a place on, expired ones among them, and the place behind them.
-    async fn list(&self, arc: Arc, from: Cursor) -> Result<(Vec<(NamespaceId, Head)>, Cursor), EngineError> {
+    async fn list(&self, token_range: TokenRange, from: Cursor) -> Result<(Vec<(NamespaceId, Head)>, Cursor), EngineError> {
         let mut found = Vec::new();
         for namespace in self.engine.namespaces().into_iter().filter(|namespace| is_replicated(*namespace) && *namespace >= from.0) {
             if found.len() >= self.page_cells() {
                 return Ok((found, (namespace, 0)));
             }
             let token = if namespace == from.0 { from.1 } else { 0 };
-            let (heads, next) = self.engine.scan_heads(namespace, arc.vnode, token, self.page_cells(), 0).await?;
+            let (heads, next) = self.engine.scan_heads(namespace, token_range.vnode, token, self.page_cells(), 0).await?;
             found.extend(heads.into_iter().map(|head| (namespace, head)));
             if let Some(next) = next {
                 return Ok((found, (namespace, next)));
@@ -103,14 +103,14 @@ impl Partitions {
         let mut reader = Reader::new(question);
         let replica = self.replica(reader.u32().ok()?)?;
         if let Some(newcomer) = read_some(&mut reader).ok()? {
-            let (members, placement) = (replica.state.borrow().group.members().clone(), self.placement(replica.arc.vnode)?);
+            let (members, placement) = (replica.state.borrow().group.members().clone(), self.placement(replica.token_range.vnode)?);
             if replica.leader() == Some(self.me) && !placement.can_elect_without(&members, |node| node == newcomer) {
                 // The group has lost its majority with the newcomer's disk, and is founded anew.
                 self.step_down(&replica);
                 return None;
             }
             // A deposed leader may not know that the newcomer has been a voter.
-            let has_lease = self.has_lease(replica.arc.vnode, &replica.state.borrow());
+            let has_lease = self.has_lease(replica.token_range.vnode, &replica.state.borrow());
             if !has_lease {
                 self.drive(&replica, |group, out| group.confirm(out)).ok()?;
                 return None;
@@ -123,7 +123,7 @@ impl Partitions {
             state.held_until = self.io.now().plus(HELD);
             (state.applied.clone(), state.lead.as_ref().filter(|_| state.is_whole())?.term)
         };
-        let (cells, end) = self.list(replica.arc, from).await.ok()?;
+        let (cells, end) = self.list(replica.token_range, from).await.ok()?;
         let (mut next, mut last, mut same, mut rows) = (end.min(upto), None, Vec::new(), Vec::new());
         for (namespace, head) in &cells {
             let (at, digest) = ((*namespace, head.token), digest(*namespace, head));
@@ -133,7 +133,7 @@ impl Partitions {
             }
             if theirs.contains(&digest) {
                 same.extend(digest.to_le_bytes());
-            } else if let Some(cell) = self.engine.read_whole(replica.arc.key(*namespace, &head.key)).await.ok()?.cell() {
+            } else if let Some(cell) = self.engine.read_whole(replica.token_range.key(*namespace, &head.key)).await.ok()?.cell() {
                 put_row(&mut rows, *namespace, &head.key, &cell);
             }
         }
@@ -189,12 +189,12 @@ impl Partitions {
 
     /// Gives what the leader had applied before the page, and where the next one begins.
     async fn copy_page(&self, replica: &Rc<Replica>, leader: NodeId, from: Cursor) -> Option<(Applied, Cursor)> {
-        let (arc, (ours, upto)) = (replica.arc, self.list(replica.arc, from).await.ok()?);
-        let mut question = [&[COPY][..], &arc.vnode.to_le_bytes()].concat();
+        let (token_range, (ours, upto)) = (replica.token_range, self.list(replica.token_range, from).await.ok()?);
+        let mut question = [&[COPY][..], &token_range.vnode.to_le_bytes()].concat();
         put_some(&mut question, self.is_newcomer(replica).then_some(self.me));
         [from, upto].into_iter().for_each(|cursor| put_cursor(&mut question, cursor));
         put_bytes(&mut question, &ours.iter().flat_map(|(namespace, head)| digest(*namespace, head).to_le_bytes()).collect::<Vec<_>>());
-        let answer = self.ask(leader, arc.vnode, &question, self.io.now().plus(PAGE_MAX)).await.ok()?;
+        let answer = self.ask(leader, token_range.vnode, &question, self.io.now().plus(PAGE_MAX)).await.ok()?;
         let Page { before, after, next, same, mut rows } = Page::read(&answer).ok().filter(|page| page.next > from)?;
         let mut batch = Batch::new(false);
         for (namespace, head) in ours.iter().filter(|(namespace, head)| (*namespace, head.token) < next) {
@@ -203,11 +203,11 @@ impl Partitions {
                 && head.version <= before.moment.stamp
                 && !self.is_planted(Planted::CopyKeepsDeleted)
             {
-                batch.push(arc.key(*namespace, &head.key), Kind::Head, b"", &Cell::tombstone(Version(head.version.0 + 1)));
+                batch.push(token_range.key(*namespace, &head.key), Kind::Head, b"", &Record::tombstone(Version(head.version.0 + 1)));
             }
         }
         while !rows.is_empty() {
-            let (key, cell) = read_row(&mut rows, arc).ok()?;
+            let (key, cell) = read_row(&mut rows, token_range).ok()?;
             batch.put_copy(key, Kind::Head, b"", &cell);
         }
         if !batch.is_empty() {

@@ -1,8 +1,8 @@
 //! What the partitions of a core add to its metrics, and what operators are told of all partitions.
 
 use super::Partitions;
-use crate::base::metrics::{Meaning, Report, counter, gauge};
-use crate::io::signal::all;
+use ringkv_base::metrics::{Meaning, Report, counter, gauge};
+use ringkv_io::signal::all;
 
 static HELD: Meaning = gauge("partitions", "Partitions of strict namespaces that this node has a replica of.");
 static LEADING: Meaning = gauge("partitions_leading", "Partitions that this node leads.");

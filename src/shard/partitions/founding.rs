@@ -8,12 +8,12 @@ use super::row::is_replicated;
 use super::save::apply;
 use super::stored::Applied;
 use super::tend::preference;
-use crate::cluster::databases::Placement;
-use crate::cluster::raft::members::Members;
-use crate::cluster::raft::message::{EntryId, NodeId};
-use crate::engine::Batch;
-use crate::io::signal::all;
-use crate::wire::relay::Status;
+use ringkv_cluster::databases::Placement;
+use ringkv_cluster::raft::members::Members;
+use ringkv_cluster::raft::message::{EntryId, NodeId};
+use ringkv_engine::Batch;
+use ringkv_io::signal::all;
+use ringkv_wire::relay::Status;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -43,10 +43,11 @@ impl Partitions {
         let mut pause = LOOK_EVERY;
         while !self.is_ending() {
             self.io.sleep(pause).await;
-            let is_unsure = |replica: &Rc<Replica>| self.placement(replica.arc.vnode).is_some_and(|it| self.is_unsure(replica, &it));
+            let is_unsure =
+                |replica: &Rc<Replica>| self.placement(replica.token_range.vnode).is_some_and(|it| self.is_unsure(replica, &it));
             let unsure: Vec<_> = self.work.unsure.take().into_iter().filter_map(|vnode| self.replica(vnode)).filter(is_unsure).collect();
             pause = if unsure.is_empty() { LOOK_EVERY } else { (pause * 2).min(LOOK_EVERY_MAX) };
-            self.work.unsure.borrow_mut().extend(unsure.iter().map(|replica| replica.arc.vnode));
+            self.work.unsure.borrow_mut().extend(unsure.iter().map(|replica| replica.token_range.vnode));
             let (said, mut gone) = (self.ask_all(&unsure).await, Vec::new());
             for (replica, said) in unsure.into_iter().zip(said) {
                 if self.judge(&replica, &said) {
@@ -66,12 +67,12 @@ impl Partitions {
         let mut questions: BTreeMap<(NodeId, u16), Vec<usize>> = BTreeMap::new();
         for node in self.nodes().into_iter().filter(|node| *node != self.me) {
             for (at, replica) in replicas.iter().enumerate() {
-                questions.entry((node, self.core_at(node, replica.arc.vnode).core)).or_default().push(at);
+                questions.entry((node, self.core_at(node, replica.token_range.vnode).core)).or_default().push(at);
             }
         }
         for some in Vec::from_iter(questions).chunks(AT_ONCE) {
             let ask = async |((node, _), places): &((NodeId, u16), Vec<usize>)| {
-                self.statuses_of(*node, &places.iter().map(|at| replicas[*at].arc.vnode).collect::<Vec<_>>()).await
+                self.statuses_of(*node, &places.iter().map(|at| replicas[*at].token_range.vnode).collect::<Vec<_>>()).await
             };
             for (((node, _), places), statuses) in some.iter().zip(all(some.iter().map(ask).collect()).await) {
                 places.iter().zip(statuses.unwrap_or_default()).for_each(|(at, status)| _ = said[*at].insert(*node, status));
@@ -87,7 +88,7 @@ impl Partitions {
 
     /// Founds the group if that is this replica's task. True: the partition has moved away, and its data is to be dropped.
     fn judge(&self, replica: &Rc<Replica>, said: &Said) -> bool {
-        let (vnode, status) = (replica.arc.vnode, self.status(replica));
+        let (vnode, status) = (replica.token_range.vnode, self.status(replica));
         let Some(placement) = self.placement(vnode).filter(|_| said[&self.me] == status) else { return false };
         let state = replica.state.borrow();
         let (applied, is_free) = (state.applied.clone(), state.chore.is_none() && self.is_free_for(replica, self.me));
@@ -137,7 +138,7 @@ impl Partitions {
         for replica in replicas {
             self.save(replica);
             if !replica.state.borrow().journal.is_stuck {
-                by_incarnation.entry(self.engine.incarnation(replica.arc.vnode)).or_default().push(replica.arc.vnode);
+                by_incarnation.entry(self.engine.incarnation(replica.token_range.vnode)).or_default().push(replica.token_range.vnode);
             }
         }
         for (incarnation, vnodes) in by_incarnation {

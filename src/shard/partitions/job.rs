@@ -1,13 +1,13 @@
 //! What a partition is asked. A job is a native request. Commands of Redis travel in one, too: as a `NamespaceCall` with three words, which
 //! are `MARK`, a key of their slot, and their `Program`. Only nodes write these; a client's call is always put into one.
 
-use crate::acl::UserId;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::{NamespaceId, Version, slot_of};
-use crate::command::table::{How, Row};
-use crate::wire::command::{Command, Request};
-use crate::wire::native::{Form, decode_request};
-use crate::wire::resp::{Args, OwnedArgs};
+use ringkv_acl::UserId;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::record::{NamespaceId, Version, slot_of};
+use ringkv_command::table::{CommandSpec, How};
+use ringkv_wire::command::{Command, Request};
+use ringkv_wire::native::{Form, decode_request};
+use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// No command has this name.
 pub const MARK: &[u8] = b"\0";
@@ -45,7 +45,7 @@ pub struct Program {
 }
 
 /// Whether a command certainly writes nothing.
-pub fn only_reads(row: &Row) -> bool {
+pub fn only_reads(row: &CommandSpec) -> bool {
     !row.is_write && (!matches!(row.how, How::Eval) || row.name.ends_with("_ro"))
 }
 
@@ -60,7 +60,7 @@ pub fn common_key<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> Result<Option
 }
 
 /// The same for the keys of a command.
-pub fn key_of<'a>(row: &Row, args: Args<'a>) -> Result<Option<&'a [u8]>, &'static str> {
+pub fn key_of<'a>(row: &CommandSpec, args: Args<'a>) -> Result<Option<&'a [u8]>, &'static str> {
     common_key(row.key_places(args).into_iter().filter_map(|at| args.get(at)))
 }
 
@@ -191,7 +191,7 @@ impl Job {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
     #[test]
     fn a_program_comes_back_and_damage_is_no_panic() {

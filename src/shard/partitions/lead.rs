@@ -1,9 +1,9 @@
 //! What a leader has beside its group, for one term: the batches that are not applied yet, and their cells, which its commands see.
 
 use super::row::Moment;
-use crate::base::record::NamespaceId;
-use crate::base::time::{Mono, WallMs};
-use crate::cluster::lease::Vouchers;
+use ringkv_base::record::NamespaceId;
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_cluster::lease::Vouchers;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Encoded cells by namespace and key, each with the number of its batch; 0: it is applied.

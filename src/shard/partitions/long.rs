@@ -3,16 +3,16 @@
 
 use super::compute::{Computed, Hitch, compute};
 use super::view::Attempt;
-use crate::base::time::Mono;
-use crate::engine::format::put_cell;
-use crate::io::signal::all;
-use crate::limits::{CHUNK_BYTES, STRICT_RUN_MS_MAX, VALUE_BYTES_MAX};
-use crate::shard::keyspace::scripting::Ended;
-use crate::shard::keyspace::stage::{Stage, Want};
-use crate::shard::merging::failure::Failure;
-use crate::wire::command::ErrorCode;
+use crate::keyspace::scripting::Ended;
+use crate::keyspace::yielder::{Want, Yielder};
+use crate::merging::failure::Failure;
 use corosensei::stack::DefaultStack;
-use corosensei::{Coroutine, CoroutineResult, Yielder};
+use corosensei::{Coroutine, CoroutineResult};
+use ringkv_base::limits::{CHUNK_BYTES, STRICT_RUN_MS_MAX, VALUE_BYTES_MAX};
+use ringkv_base::time::Mono;
+use ringkv_engine::format::put_cell;
+use ringkv_io::signal::all;
+use ringkv_wire::command::ErrorCode;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,12 +24,12 @@ const LOADS_MAX: usize = 4;
 const LOADED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
 /// A job on its own stack.
-struct Course {
+struct CommandCoroutine {
     coroutine: Coroutine<(), Want, Result<Computed, Hitch>, DefaultStack>,
     ended: Ended,
 }
 
-impl Drop for Course {
+impl Drop for CommandCoroutine {
     /// What lies on its stack must be dropped by its own code: it is told to end, and each further step fails.
     fn drop(&mut self) {
         self.ended.set(Some("ERR the command was given up"));
@@ -57,10 +57,10 @@ async fn in_slices(attempt: Rc<Attempt>, deadline: Mono, mut loaded: usize) -> R
     let (io, ended) = (&attempt.partitions.io, Ended::default());
     let (ours, to_end, limit) = (attempt.clone(), ended.clone(), io.now().plus(Duration::from_millis(STRICT_RUN_MS_MAX)));
     let stack = DefaultStack::new(STACK_BYTES).map_err(|error| Failure::new(ErrorCode::Overloaded, error.to_string()))?;
-    let run = move |yielder: &Yielder<(), Want>, ()| compute(&ours, Some(&Stage { yielder, ended: &to_end }));
-    let mut course = Course { coroutine: Coroutine::with_stack(stack, run), ended };
+    let run = move |inner: &corosensei::Yielder<(), Want>, ()| compute(&ours, Some(&Yielder { inner, ended: &to_end }));
+    let mut running = CommandCoroutine { coroutine: Coroutine::with_stack(stack, run), ended };
     loop {
-        match course.coroutine.resume(()) {
+        match running.coroutine.resume(()) {
             CoroutineResult::Return(Err(Hitch::Failed(failure))) => return Err(failure),
             CoroutineResult::Return(computed) => return computed.map_err(|_| Failure::late()),
             CoroutineResult::Yield(_) if io.now() >= limit => {
@@ -81,7 +81,7 @@ async fn load(attempt: &Attempt, loaded: &mut usize) -> Result<(), Failure> {
     let (partitions, missing) = (&attempt.partitions, attempt.missing.take());
     for some in missing.chunks(partitions.admit.elements_at_once()) {
         let _permit = partitions.admit.read(CHUNK_BYTES * some.len()).await;
-        let reads = some.iter().map(|(namespace, key)| partitions.engine.read_whole(attempt.replica.arc.key(*namespace, key)));
+        let reads = some.iter().map(|(namespace, key)| partitions.engine.read_whole(attempt.replica.token_range.key(*namespace, key)));
         for ((namespace, key), whole) in some.iter().zip(all(reads.collect()).await) {
             let mut bytes = Vec::new();
             whole?.cell().iter().for_each(|cell| put_cell(&mut bytes, cell));

@@ -40,17 +40,17 @@ mod tend;
 mod upkeep;
 mod view;
 
-use crate::base::time::{Mono, WallMs};
-use crate::cluster::coordinator::Planted;
-use crate::cluster::databases::Placement;
-use crate::cluster::raft::message::NodeId;
-use crate::engine::Seq;
-use crate::io::signal::Signal;
-use crate::shard::common::Common;
-use crate::shard::flow::locks::KeyLocks;
-use crate::shard::keyspace::scripting::Scripting;
-use crate::shard::replica::cluster::Cluster;
+use crate::common::Common;
+use crate::flow::locks::KeyLocks;
+use crate::keyspace::scripting::Scripting;
+use crate::replica::cluster::Cluster;
 use replica::Replica;
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::databases::Placement;
+use ringkv_cluster::raft::message::NodeId;
+use ringkv_engine::Seq;
+use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Deref;
@@ -166,7 +166,7 @@ impl Partitions {
     fn add_replica(&self, replica: &Rc<Replica>) {
         let mut replicas = self.replicas.borrow_mut();
         replicas.resize(self.node.vnodes as usize, None);
-        replicas[replica.arc.vnode as usize] = Some(replica.clone());
+        replicas[replica.token_range.vnode as usize] = Some(replica.clone());
     }
 
     fn all_replicas(&self) -> Vec<Rc<Replica>> {

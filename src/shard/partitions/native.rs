@@ -5,15 +5,15 @@ use super::job::Job;
 use super::replica::Replica;
 use super::row::namespace_of;
 use super::view::{Rows, View};
-use crate::base::prng::Prng;
-use crate::base::record::{Body, Cell, Token, Version, vnode_of};
-use crate::base::time::WallMs;
-use crate::command::db::{Db, Done, Space, Stop, WRONG_TYPE, Writes};
-use crate::limits::{SCAN_ENTRIES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
-use crate::shard::common::replies::{remaining, ttl_reply, value_reply};
-use crate::shard::merging::failure::Failure;
-use crate::wire::command::{Command, Condition, ErrorCode, Page, Reply, Scan, ScanEntry, TTL_NEVER, VersionedValue};
-use crate::wire::native::{encode_reply, encode_values};
+use crate::common::replies::{remaining, ttl_reply, value_reply};
+use crate::merging::failure::Failure;
+use ringkv_base::limits::{SCAN_ENTRIES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{Body, Record, Token, Version, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{Db, Done, Space, Stop, WRONG_TYPE, Writes};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Page, Reply, Scan, ScanEntry, TTL_NEVER, VersionedValue};
+use ringkv_wire::native::{encode_reply, encode_values};
 
 /// A page of a scan takes no further key from this size on.
 const PAGE_BYTES: usize = 512 * 1024;
@@ -31,7 +31,8 @@ pub fn read(view: &mut View<'_>, command: &Command<'_>, frames: &mut Vec<u8>) ->
             let (mut values, mut bytes) = (Vec::new(), 0);
             for key in asked.iter() {
                 // Keys of other types are absent here, as in Redis.
-                let string = |cell: &Cell<'_>| if let Body::Bytes(value) = cell.body { Some((cell.version, value.to_vec())) } else { None };
+                let string =
+                    |cell: &Record<'_>| if let Body::Bytes(value) = cell.body { Some((cell.version, value.to_vec())) } else { None };
                 let found = view.live(keys, key, |cell| cell.and_then(string))?;
                 bytes += found.as_ref().map_or(0, |(_, value)| value.len());
                 if bytes > VALUE_BYTES_MAX {
@@ -89,12 +90,12 @@ pub fn write(
 impl Partitions {
     /// A page of the applied keys. The cursor is a token. Collections have no value here.
     pub(super) async fn scan(&self, replica: &Replica, job: &Job, scan: &Scan<'_>, now_ms: WallMs) -> Result<Vec<u8>, Failure> {
-        let (arc, namespace) = (replica.arc, namespace_of(job.namespace, Space::Keys));
-        let from = if scan.cursor.is_empty() { Some(arc.first()) } else { scan.cursor.try_into().ok().map(Token::from_be_bytes) };
-        let from = from.filter(|token| vnode_of(*token, arc.vnodes) == arc.vnode);
+        let (token_range, namespace) = (replica.token_range, namespace_of(job.namespace, Space::Keys));
+        let from = if scan.cursor.is_empty() { Some(token_range.first()) } else { scan.cursor.try_into().ok().map(Token::from_be_bytes) };
+        let from = from.filter(|token| vnode_of(*token, token_range.vnodes) == token_range.vnode);
         let from = from.ok_or_else(|| Failure::new(ErrorCode::BadRequest, "that cursor is of another vnode"))?;
         let limit = if scan.limit == 0 { SCAN_ENTRIES_MAX } else { SCAN_ENTRIES_MAX.min(scan.limit as usize) };
-        let (heads, mut next) = self.engine.scan_heads(namespace, arc.vnode, from, limit, now_ms).await?;
+        let (heads, mut next) = self.engine.scan_heads(namespace, token_range.vnode, from, limit, now_ms).await?;
         let (mut found, mut bytes, mut last) = (Vec::new(), 0, from);
         for head in &heads {
             if std::mem::replace(&mut last, head.token) != head.token && bytes > PAGE_BYTES {
@@ -105,7 +106,7 @@ impl Partitions {
                 ScanEntry { key: &head.key, version: head.version, remaining_ms: remaining(head.deadline_ms, now_ms), value: None };
             let mut value = None;
             if scan.with_values && head.collection.is_none() {
-                let Some(read) = self.engine.read_value(arc.key(namespace, &head.key), now_ms).await? else { continue };
+                let Some(read) = self.engine.read_value(token_range.key(namespace, &head.key), now_ms).await? else { continue };
                 (entry.version, entry.remaining_ms, value) = (read.version, remaining(read.deadline_ms, now_ms), Some(read.bytes));
             }
             bytes += head.key.len() + value.as_ref().map_or(0, Vec::len);

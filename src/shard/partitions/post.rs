@@ -5,17 +5,17 @@
 
 use super::Partitions;
 use super::question::{LETTERS, errand};
-use crate::base::codec::{Malformed, Reader, put_varint};
-use crate::base::record::core_of;
-use crate::base::time::Mono;
-use crate::cluster::coordinator::Planted;
-use crate::cluster::lease::{Era, GRANTED, Leases};
-use crate::cluster::raft::codec::{Letter, put_letter, read_letter};
-use crate::cluster::raft::message::NodeId;
-use crate::shard::replica::cluster::Cluster;
-use crate::shard::replica::links::At;
-use crate::shard::replica::requests::NOBODY;
-use crate::wire::peer::Message;
+use crate::replica::cluster::Cluster;
+use crate::replica::links::At;
+use crate::replica::requests::NOBODY;
+use ringkv_base::codec::{Malformed, Reader, put_varint};
+use ringkv_base::record::core_of;
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::lease::{Era, GRANTED, Leases};
+use ringkv_cluster::raft::codec::{Letter, put_letter, read_letter};
+use ringkv_cluster::raft::message::NodeId;
+use ringkv_wire::peer::Message;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -205,7 +205,7 @@ impl Partitions {
         let before = self.post.peers.borrow_mut().get_mut(&name_of(at)).map(|peer| std::mem::replace(&mut peer.start, start));
         if before.is_some_and(|before| before != start) {
             self.post.has_news.set(true);
-            for replica in self.all_replicas().iter().filter(|replica| self.core_at(at.node, replica.arc.vnode) == at) {
+            for replica in self.all_replicas().iter().filter(|replica| self.core_at(at.node, replica.token_range.vnode) == at) {
                 self.drive(replica, |group, _| group.on_silent(at.node));
             }
         }

@@ -1,16 +1,16 @@
 //! What cores of different nodes say to each other about partitions. It travels as `Errand::Partitions`; the first byte says what it is.
 
 use super::Partitions;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::time::Mono;
-use crate::cluster::raft::message::NodeId;
-use crate::io::Class;
-use crate::shard::common::leaders::Seat;
-use crate::shard::common::ticket::Ticket;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::errand::Errand;
-use crate::wire::peer::{Head, Message, Refusal};
-use crate::wire::relay::Status;
+use crate::common::errand::Errand;
+use crate::common::leaders::Seat;
+use crate::common::ticket::Ticket;
+use crate::flow::receipt::Receipt;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::time::Mono;
+use ringkv_cluster::raft::message::NodeId;
+use ringkv_io::Class;
+use ringkv_wire::peer::{Head, Message, Refusal};
+use ringkv_wire::relay::Status;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -3,18 +3,18 @@
 
 use super::Partitions;
 use super::lead::Lead;
-use super::row::{Arc, Moment};
+use super::row::{Moment, TokenRange};
 use super::stored::{Applied, Stored, outside};
-use crate::base::time::Mono;
-use crate::cluster::coordinator::Planted;
-use crate::cluster::lease::Era;
-use crate::cluster::raft::Group;
-use crate::cluster::raft::codec::{Letter, Payload};
-use crate::cluster::raft::message::{Body, Change, Corrupt, Entry, EntryId, Message, NodeId};
-use crate::cluster::raft::seal::{Durable, Output, Promise, Sealed};
-use crate::io::signal::Signal;
-use crate::shard::common::leaders::Seat;
-use crate::wire::relay::Status;
+use crate::common::leaders::Seat;
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::lease::Era;
+use ringkv_cluster::raft::Group;
+use ringkv_cluster::raft::codec::{Letter, Payload};
+use ringkv_cluster::raft::message::{Body, Change, Corrupt, Entry, EntryId, Message, NodeId};
+use ringkv_cluster::raft::seal::{Durable, Output, Promise, Sealed};
+use ringkv_io::signal::Signal;
+use ringkv_wire::relay::Status;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,7 +25,7 @@ const PROMISES_MAX: usize = 256;
 
 /// See the module.
 pub struct Replica {
-    pub arc: Arc,
+    pub token_range: TokenRange,
     pub state: RefCell<State>,
     /// Raised when the leader changes, entries are applied, or a round of confirmation ends.
     pub changed: Signal,
@@ -111,12 +111,12 @@ impl State {
 }
 
 impl Replica {
-    pub fn new(arc: Arc, me: NodeId, stored: Stored) -> Result<Rc<Replica>, Corrupt> {
+    pub fn new(token_range: TokenRange, me: NodeId, stored: Stored) -> Result<Rc<Replica>, Corrupt> {
         let group = stored.group(me)?;
         let journal = Journal { logged: stored.entries.len(), entries: stored.entries.into(), ..Journal::default() };
         let (out, promises, lead, chore, kept, held_until, due, tries) = Default::default();
         let state = State { group, out, applied: stored.applied, journal, promises, lead, chore, kept, held_until, due, tries };
-        Ok(Rc::new(Replica { arc, state: RefCell::new(state), changed: Signal::new() }))
+        Ok(Rc::new(Replica { token_range, state: RefCell::new(state), changed: Signal::new() }))
     }
 
     pub fn leader(&self) -> Option<NodeId> {
@@ -127,7 +127,7 @@ impl Replica {
 impl Partitions {
     /// What a replica tells those who may found its group. A leader speaks for itself, unless its node leaves and may be silent.
     pub(super) fn status(&self, replica: &Replica) -> Status {
-        let (state, leaving) = (replica.state.borrow(), self.placement(replica.arc.vnode).and_then(|placement| placement.leaving));
+        let (state, leaving) = (replica.state.borrow(), self.placement(replica.token_range.vnode).and_then(|placement| placement.leaving));
         let (group, last) = (&state.group, state.group.last());
         Status {
             epoch: self.epoch(),
@@ -143,7 +143,8 @@ impl Partitions {
     /// This core's replica of a vnode. A new one knows no group.
     pub(super) fn meet(&self, vnode: u32) -> Rc<Replica> {
         self.replica(vnode).unwrap_or_else(|| {
-            let new = Replica::new(Arc { vnode, vnodes: self.node.vnodes }, self.me, Stored::default()).expect("nothing can contradict");
+            let new =
+                Replica::new(TokenRange { vnode, vnodes: self.node.vnodes }, self.me, Stored::default()).expect("nothing can contradict");
             self.add_replica(&new);
             new
         })
@@ -155,7 +156,7 @@ impl Partitions {
         let facts = |group: &Group<Payload>| (group.leader(), group.term(), group.confirmed());
         let (before, last) = (facts(&state.group), state.group.last());
         let given = event(&mut state.group, &mut state.out);
-        self.carry_out(replica.arc.vnode, state);
+        self.carry_out(replica.token_range.vnode, state);
         let State { group, lead, journal, applied, .. } = state;
         if lead.as_ref().map(|lead| lead.term) != group.leads().then_some(group.term()) {
             *lead = group.leads().then(|| Box::new(Lead::new(group.term())));
@@ -171,11 +172,11 @@ impl Partitions {
         let settled_epoch = if group.is_settled() { group.members().epoch } else { 0 };
         self.node.leaders().set(
             self.node.vnodes,
-            replica.arc.vnode,
+            replica.token_range.vnode,
             Seat { leader: group.leader(), is_ready: group.is_ready(), settled_epoch },
         );
         if now.0 != before.0 || group.leads() && group.last() != last {
-            self.wake(replica.arc.vnode, state);
+            self.wake(replica.token_range.vnode, state);
         }
         given
     }
@@ -266,14 +267,14 @@ impl Partitions {
     /// It has no log, and its node does not own the vnode yet. Such a node may come back without its disk (M3 refuses only owners), and may
     /// have been a voter by then. So it says nothing until a leader has admitted it as a learner (`Group::admit_empty`) and it has a copy.
     pub(super) fn is_newcomer(&self, replica: &Replica) -> bool {
-        let is_owner = || self.placement(replica.arc.vnode).is_some_and(|placement| placement.owners.contains(&self.me));
+        let is_owner = || self.placement(replica.token_range.vnode).is_some_and(|placement| placement.owners.contains(&self.me));
         replica.state.borrow().group.last().index == 0 && !is_owner()
     }
 
     /// Whether a replica may vote for `candidate`. If a lease binds it, it asks the holder whether that still leads: heartbeats renew the
     /// lease either way. The holder answers as a leader, or with `Group::disclaim`.
     pub(super) fn is_free_for(&self, replica: &Replica, candidate: NodeId) -> bool {
-        let (vnode, group) = (replica.arc.vnode, &replica.state.borrow().group);
+        let (vnode, group) = (replica.token_range.vnode, &replica.state.borrow().group);
         let is_free = self.lets_vote(vnode, group.follows(), candidate);
         if let Some(holder) = group.follows().filter(|holder| !is_free && *holder != candidate && self.hears(*holder, vnode)) {
             let message = Message { term: group.term(), body: Body::AskPreVote { last: group.last() } };
@@ -310,7 +311,7 @@ impl Partitions {
             *group = Stored { ballot, applied, ..Stored::default() }.group(self.me).expect("there are no entries");
             group.relog(out);
         });
-        self.wake(replica.arc.vnode, &mut replica.state.borrow_mut());
+        self.wake(replica.token_range.vnode, &mut replica.state.borrow_mut());
         replica.changed.raise();
     }
 }

@@ -3,15 +3,15 @@
 //! They lie in hidden namespaces, which repair and moves of plain values leave alone. Every cell is written whole, under a version that
 //! rises with the log. So applying a row twice, or before an older one, changes nothing.
 
-use crate::base::checksum::hash64;
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::{Body, Cell, NamespaceId, Token, Version, token_of, vnode_of};
-use crate::base::time::WallMs;
-use crate::command::db::Space;
-use crate::engine::KeyRef;
-use crate::engine::format::{parse_cell, put_cell};
-use crate::limits::{KEY_BYTES_MAX, PARTITION_NAMESPACES, VALUE_BYTES_MAX};
-use crate::shard::common::namespaces::{PARTS, hidden_parts};
+use crate::common::namespaces::{PARTS, hidden_parts};
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::{KEY_BYTES_MAX, PARTITION_NAMESPACES, VALUE_BYTES_MAX};
+use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, token_of, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Space;
+use ringkv_engine::KeyRef;
+use ringkv_engine::format::{parse_cell, put_cell};
 
 /// The state and the log of groups.
 pub const GROUPS: NamespaceId = PARTITION_NAMESPACES.start;
@@ -40,12 +40,12 @@ pub fn is_replicated(namespace: NamespaceId) -> bool {
 
 /// One partition's arc of the ring.
 #[derive(Clone, Copy, Debug)]
-pub struct Arc {
+pub struct TokenRange {
     pub vnode: u32,
     pub vnodes: u32,
 }
 
-impl Arc {
+impl TokenRange {
     pub fn first(self) -> Token {
         Token::from(self.vnode) << (Token::BITS - self.vnodes.trailing_zeros())
     }
@@ -62,7 +62,7 @@ impl Arc {
 }
 
 /// Appends a row, and gives the bytes of its cell.
-pub fn put_row(out: &mut Vec<u8>, namespace: NamespaceId, key: &[u8], cell: &Cell<'_>) -> Vec<u8> {
+pub fn put_row(out: &mut Vec<u8>, namespace: NamespaceId, key: &[u8], cell: &Record<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_cell(&mut bytes, cell);
     put_varint(out, namespace.into());
@@ -72,15 +72,15 @@ pub fn put_row(out: &mut Vec<u8>, namespace: NamespaceId, key: &[u8], cell: &Cel
 }
 
 /// The next row, which must be one of this partition.
-pub fn read_row<'a>(reader: &mut Reader<'a>, arc: Arc) -> Result<(KeyRef<'a>, Cell<'a>), Malformed> {
+pub fn read_row<'a>(reader: &mut Reader<'a>, token_range: TokenRange) -> Result<(KeyRef<'a>, Record<'a>), Malformed> {
     let namespace = u32::try_from(reader.varint()?).ok().filter(|id| is_replicated(*id)).ok_or(Malformed("a row of another namespace"))?;
-    let (key, cell) = (arc.key(namespace, reader.bytes()?), parse_cell(reader.bytes()?)?);
+    let (key, cell) = (token_range.key(namespace, reader.bytes()?), parse_cell(reader.bytes()?)?);
     let is_whole = match cell.body {
         Body::Bytes(bytes) | Body::Collection { context: bytes, .. } => bytes.len() <= VALUE_BYTES_MAX,
         Body::Tombstone => true,
         Body::Silent | Body::Chunked { .. } => false,
     };
-    let fits = key.key.len() <= KEY_BYTES_MAX + KEY_PREFIX_BYTES && vnode_of(key.token, arc.vnodes) == arc.vnode;
+    let fits = key.key.len() <= KEY_BYTES_MAX + KEY_PREFIX_BYTES && vnode_of(key.token, token_range.vnodes) == token_range.vnode;
     if is_whole && fits { Ok((key, cell)) } else { Err(Malformed("a row that no partition has")) }
 }
 
@@ -117,9 +117,9 @@ impl Moment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::prng::Prng;
+    use ringkv_base::prng::Prng;
 
-    const ARC: Arc = Arc { vnode: 11, vnodes: 16 };
+    const ARC: TokenRange = TokenRange { vnode: 11, vnodes: 16 };
 
     #[test]
     fn parts_have_namespaces_of_their_own() {
@@ -131,10 +131,10 @@ mod tests {
 
     #[test]
     fn a_row_comes_back_only_in_its_partition_and_damage_is_no_panic() {
-        let (keys, cell, mut bytes) = (namespace_of(2, Space::Keys), Cell::value(Version(5), b"v").with_deadline(9), Vec::new());
+        let (keys, cell, mut bytes) = (namespace_of(2, Space::Keys), Record::value(Version(5), b"v").with_deadline(9), Vec::new());
         put_row(&mut bytes, keys, b"foo", &cell);
         assert_eq!(read_row(&mut Reader::new(&bytes), ARC), Ok((ARC.key(keys, b"foo"), cell)), "slot 12182");
-        assert!(read_row(&mut Reader::new(&bytes), Arc { vnode: 10, ..ARC }).is_err());
+        assert!(read_row(&mut Reader::new(&bytes), TokenRange { vnode: 10, ..ARC }).is_err());
         let mut foreign = Vec::new();
         put_row(&mut foreign, GROUPS, b"foo", &cell);
         assert!(read_row(&mut Reader::new(&foreign), ARC).is_err());

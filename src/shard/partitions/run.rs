@@ -9,15 +9,15 @@ use super::long;
 use super::replica::{Replica, State};
 use super::row::Moment;
 use super::view::{Attempt, Basis};
-use crate::base::time::{Mono, WallMs};
-use crate::cluster::coordinator::Planted;
-use crate::cluster::raft::message::NodeId;
-use crate::engine::EngineError;
-use crate::io::within;
-use crate::limits::CLOCK_SKEW_MS_MAX;
-use crate::shard::flow::pace;
-use crate::shard::merging::failure::Failure;
-use crate::wire::command::Command;
+use crate::flow::pace;
+use crate::merging::failure::Failure;
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::raft::message::NodeId;
+use ringkv_engine::EngineError;
+use ringkv_io::within;
+use ringkv_wire::command::Command;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -129,7 +129,8 @@ impl Partitions {
         let look = || {
             let state = replica.state.borrow();
             let Some(lead) = state.leads_in(term) else { return Some(false) };
-            let is_over = || lead.handing_since.is_some() && lead.applied == lead.newest() || !self.has_majority(replica.arc.vnode, &state);
+            let is_over =
+                || lead.handing_since.is_some() && lead.applied == lead.newest() || !self.has_majority(replica.token_range.vnode, &state);
             if holds(&state) { Some(true) } else { is_over().then_some(false) }
         };
         if look().is_none() {

@@ -7,11 +7,11 @@ use super::Partitions;
 use super::replica::{Journal, Replica, State};
 use super::row::{GROUPS, Moment, read_row};
 use super::stored::{Applied, STATE_KEY, Stored, batch_key, outside};
-use crate::base::codec::{Malformed, Reader};
-use crate::base::record::{Cell, Kind};
-use crate::cluster::raft::codec::Payload;
-use crate::cluster::raft::message::{Data, Entry, EntryId};
-use crate::engine::{Batch, EngineError};
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::record::{Kind, Record};
+use ringkv_cluster::raft::codec::Payload;
+use ringkv_cluster::raft::message::{Data, Entry, EntryId};
+use ringkv_engine::{Batch, EngineError};
 use std::rc::Rc;
 
 /// Entries under way. One is written while the next travels; more would only make them smaller.
@@ -35,7 +35,7 @@ pub(super) fn apply(batch: &mut Batch, replica: &Replica, applied: &mut Applied,
             let mut rows = Reader::new(payload);
             applied.moment = applied.moment.max(Moment::read(&mut rows)?);
             while !rows.is_empty() {
-                let (key, cell) = read_row(&mut rows, replica.arc)?;
+                let (key, cell) = read_row(&mut rows, replica.token_range)?;
                 batch.put_copy(key, Kind::Head, b"", &cell);
             }
         }
@@ -79,7 +79,7 @@ impl Partitions {
         }
         (state.journal.is_dirty, state.journal.is_stuck) = (false, saved.is_err());
         if let Err(error) = saved {
-            self.work.awake.borrow_mut().insert(replica.arc.vnode);
+            self.work.awake.borrow_mut().insert(replica.token_range.vnode);
             if !matches!(error, EngineError::Overloaded) && !self.is_ending() {
                 self.life.failed_at.set(Some(self.io.now()));
                 self.notice("partitions", || format!("a partition of the strict namespaces cannot store its log: {error}"));
@@ -108,7 +108,7 @@ impl Partitions {
         let mut logged = journal.logged.max(taken);
         while logged < journal.entries.len() && batch.bytes() < RECORD_BYTES {
             if let Some(payload) = outside(&journal.entries[logged]) {
-                batch.put_value(replica.arc.key(GROUPS, &batch_key(id_at(logged))), payload, version, 0);
+                batch.put_value(replica.token_range.key(GROUPS, &batch_key(id_at(logged))), payload, version, 0);
             }
             logged += 1;
         }
@@ -116,11 +116,11 @@ impl Partitions {
         // An entry may have been replaced, and have come back.
         let is_back = |id: &EntryId| (taken..logged).any(|at| id_at(at) == *id);
         for id in journal.garbage.iter().copied().filter(|id| !is_back(id)).chain(spent) {
-            batch.push(replica.arc.key(GROUPS, &batch_key(id)), Kind::Head, b"", &Cell::tombstone(version));
+            batch.push(replica.token_range.key(GROUPS, &batch_key(id)), Kind::Head, b"", &Record::tombstone(version));
         }
         let entries = journal.entries.range(taken..logged).cloned().collect();
         let stored = Stored { ballot: group.ballot(), commit: group.commit(), applied, entries };
-        batch.put_value(replica.arc.key(GROUPS, STATE_KEY), &stored.encode(), version, 0);
+        batch.put_value(replica.token_range.key(GROUPS, STATE_KEY), &stored.encode(), version, 0);
         let seq = self.engine.write_admitted(batch)?;
         for (index, entry) in (first..).zip(journal.entries.drain(..taken)) {
             let bytes = ENTRY_BYTES + if let Data::Batch(payload) = &entry.data { payload.len() } else { 0 };

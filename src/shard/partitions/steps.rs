@@ -2,21 +2,21 @@
 
 use super::job::{LAST_IDS, Program, Style};
 use super::view::{Rows, View};
-use crate::acl::selector::Deed;
-use crate::base::prng::Prng;
-use crate::base::record::{Body, Cell, Expiry, Version};
-use crate::base::time::WallMs;
-use crate::command::db::{Db, Done, Keyspace, New, Space, Stop, Write, Writes};
-use crate::command::ends::{remove_ended, take_apart};
-use crate::command::field_expiry::remove_expired;
-use crate::command::streams;
-use crate::command::table::{Command, Gate, How, Server};
-use crate::command::words::row_of;
-use crate::limits::{STRICT_WRITE_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::shard::keyspace::places::time_of;
-use crate::shard::keyspace::run::is_nothing;
-use crate::wire::call::{Item, encode_called, items};
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use crate::keyspace::places::time_of;
+use crate::keyspace::run::is_nothing;
+use ringkv_acl::selector::AclRequest;
+use ringkv_base::limits::{STRICT_WRITE_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{Body, Expiry, Record, Version};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{Db, Done, Keyspace, New, Space, Stop, Write, Writes};
+use ringkv_command::ends::{remove_ended, take_apart};
+use ringkv_command::field_expiry::remove_expired;
+use ringkv_command::streams;
+use ringkv_command::table::{Command, Gate, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_wire::call::{Item, encode_called, items};
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 
 /// The answers of a bundle.
 const BUNDLE_BYTES_MAX: usize = 64 * 1024;
@@ -108,9 +108,10 @@ fn gate_of(view: &View<'_>, program: &Program, script: Args<'_>) -> Option<Gate>
     let name = common.namespace(view.attempt.job.namespace).map(|row| row.name).unwrap_or_default();
     let client = format!("cmd={}", script[0].to_ascii_lowercase().escape_ascii());
     Some(std::rc::Rc::new(move |row, args, is_logged| {
-        let deed = Deed { row, args, namespace: Some(&name) };
-        let say = |why| if is_logged { common.users.deny(user, deed, why, ("lua", &client), common.io.wall_ms()) } else { String::new() };
-        common.users.check(user, deed).map_err(say)
+        let acl_request = AclRequest { row, args, namespace: Some(&name) };
+        let say =
+            |why| if is_logged { common.users.deny(user, acl_request, why, ("lua", &client), common.io.wall_ms()) } else { String::new() };
+        common.users.check(user, acl_request).map_err(say)
     }))
 }
 
@@ -153,7 +154,7 @@ pub fn make_rows(view: &mut View<'_>, writes: &Writes, version: Version, rows: &
             view.check_slot(key)?;
         }
         let (namespace, expiry) = (view.namespace(*space), Expiry { version, deadline_ms: *deadline_ms });
-        let mut add = |body: Body<'_>| rows.add(namespace, key, &Cell { version, body, expiry });
+        let mut add = |body: Body<'_>| rows.add(namespace, key, &Record { version, body, expiry });
         match new {
             New::Absent => add(Body::Tombstone),
             New::String(bytes) => add(Body::Bytes(bytes)),
@@ -163,7 +164,7 @@ pub fn make_rows(view: &mut View<'_>, writes: &Writes, version: Version, rows: &
         }
     }
     for (at, node) in writes.nodes().iter().enumerate() {
-        let cell = node.bytes.as_deref().map_or(Cell::tombstone(version), |bytes| Cell::value(version, bytes));
+        let cell = node.bytes.as_deref().map_or(Record::tombstone(version), |bytes| Record::value(version, bytes));
         rows.add(view.namespace(Space::Nodes), &node.id.to_be_bytes(), &cell);
         if at % 1024 == 1023 && view.is_long() {
             view.pause()?;

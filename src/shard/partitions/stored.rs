@@ -2,11 +2,11 @@
 //! so that it is written once. `docs/format.md` has the bytes.
 
 use super::row::Moment;
-use crate::base::codec::{Malformed, Reader, put_varint};
-use crate::cluster::raft::codec::{Payload, put_entry, put_id, put_members, put_some, read_entry, read_id, read_members, read_some};
-use crate::cluster::raft::members::Members;
-use crate::cluster::raft::message::{Change, Corrupt, Data, Entry, EntryId, NodeId, Record};
-use crate::cluster::raft::{Group, recover};
+use ringkv_base::codec::{Malformed, Reader, put_varint};
+use ringkv_cluster::raft::codec::{Payload, put_entry, put_id, put_members, put_some, read_entry, read_id, read_members, read_some};
+use ringkv_cluster::raft::members::Members;
+use ringkv_cluster::raft::message::{Change, Corrupt, Data, Entry, EntryId, NodeId, Record};
+use ringkv_cluster::raft::{Group, recover};
 use std::rc::Rc;
 
 const FORMAT: u8 = 1;
@@ -98,7 +98,7 @@ impl Stored {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::record::Version;
+    use ringkv_base::record::Version;
 
     fn example(batch_bytes: usize) -> Stored {
         let (id, dropped, members) = (EntryId { term: 2, index: 9 }, EntryId { term: 1, index: 5 }, Rc::new(Members::new(7, &[1, 2])));

@@ -7,14 +7,14 @@ use super::replica::Replica;
 use super::row::part_of;
 use super::run::Verdict;
 use super::steps::LISTS;
-use crate::base::record::NamespaceId;
-use crate::base::time::WallMs;
-use crate::command::db::Space;
-use crate::shard::keyspace::places::time_of;
-use crate::wire::command::{LevelsAsked, Request};
-use crate::wire::frame::HEADER_BYTES;
-use crate::wire::native::{Form, encode_request};
-use crate::wire::resp::OwnedArgs;
+use crate::keyspace::places::time_of;
+use ringkv_base::record::NamespaceId;
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Space;
+use ringkv_wire::command::{LevelsAsked, Request};
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{Form, encode_request};
+use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl Partitions {
         let (name, mut from, mut next_ms) = (LISTS.iter().find(|list| list.0 == space)?.1, Some(0), WallMs::MAX);
         while let Some(token) = from.filter(|_| !self.is_ending()) {
             let rows;
-            (rows, from) = self.engine.scan_heads(list, replica.arc.vnode, token, PAGE, 0).await.ok()?;
+            (rows, from) = self.engine.scan_heads(list, replica.token_range.vnode, token, PAGE, 0).await.ok()?;
             let mut steps: Vec<OwnedArgs> = Vec::new();
             for row in rows {
                 let (at_ms, stay_ms) = (time_of(&row.key), if space == Space::Ends { NODES_STAY_MS } else { 0 });
@@ -81,7 +81,7 @@ impl Partitions {
         let (program, mut frame) = (Program { style: Style::Resp2, steps, ..Program::default() }.encode(), Vec::new());
         let request = Request { deadline_ms: 0, namespace, levels: LevelsAsked::default(), command: carrier(b"", &program) };
         encode_request(&mut frame, 0, &request);
-        let (vnode, form, body) = (replica.arc.vnode, Form::from(&request), frame.split_off(HEADER_BYTES));
+        let (vnode, form, body) = (replica.token_range.vnode, Form::from(&request), frame.split_off(HEADER_BYTES));
         let job = Job { namespace, vnode, slot: None, id: 0, form, body, reads_anywhere: false, identity: None };
         matches!(self.run(&Rc::new(job), self.deadline(0)).await, Verdict::Answer { .. }).then_some(())
     }

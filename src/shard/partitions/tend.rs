@@ -5,10 +5,10 @@
 
 use super::Partitions;
 use super::replica::{Replica, State};
-use crate::base::time::Mono;
-use crate::cluster::databases::Placement;
-use crate::cluster::raft::leader::Progress;
-use crate::cluster::raft::message::{NodeId, Refused};
+use ringkv_base::time::Mono;
+use ringkv_cluster::databases::Placement;
+use ringkv_cluster::raft::leader::Progress;
+use ringkv_cluster::raft::message::{NodeId, Refused};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl Partitions {
         for replica in self.all_replicas() {
             let state = &mut *replica.state.borrow_mut();
             (state.due, state.tries) = (Mono::default(), 0);
-            self.work.awake.borrow_mut().insert(replica.arc.vnode);
+            self.work.awake.borrow_mut().insert(replica.token_range.vnode);
             // Requests may wait for a majority that is gone.
             replica.changed.raise();
         }
@@ -62,7 +62,7 @@ impl Partitions {
 
     /// False: the group may sleep.
     fn tend(&self, replica: &Rc<Replica>) -> bool {
-        let vnode = replica.arc.vnode;
+        let vnode = replica.token_range.vnode;
         let Some(placement) = self.placement(vnode) else { return false };
         // A group that has lost its majority for good is founded anew, once nobody leads it.
         let is_lost = !placement.can_elect(replica.state.borrow().group.members()) && replica.state.borrow().has_data();
@@ -89,7 +89,7 @@ impl Partitions {
 
     /// The pause until the next look; none: there is nothing to do.
     fn lead(&self, replica: &Rc<Replica>, placement: &Placement, tries: u32) -> Option<Duration> {
-        let vnode = replica.arc.vnode;
+        let vnode = replica.token_range.vnode;
         let is_handing = self.hand_over(replica);
         if is_handing && self.must_wait_to_hand_over(&replica.state.borrow()) {
             return Some(Duration::ZERO);
@@ -113,7 +113,7 @@ impl Partitions {
 
     /// Names a successor, if another replica should lead. False: none should, or none can.
     pub(super) fn hand_over(&self, replica: &Rc<Replica>) -> bool {
-        let vnode = replica.arc.vnode;
+        let vnode = replica.token_range.vnode;
         let Some(placement) = self.placement(vnode) else { return false };
         let mut state = replica.state.borrow_mut();
         let State { group, lead: Some(lead), .. } = &mut *state else { return false };
@@ -142,7 +142,7 @@ impl Partitions {
 
     /// A replica without a leader waits for its turn, and then stands for election again and again.
     fn campaign(&self, replica: &Rc<Replica>, placement: &Placement, tries: u32) -> Option<Duration> {
-        let vnode = replica.arc.vnode;
+        let vnode = replica.token_range.vnode;
         // A leader that has handed over says so until a newer term answers.
         let is_quiet = tries == 0 || self.drive(replica, |group, out| group.nudge(out));
         let state = replica.state.borrow();

@@ -3,17 +3,17 @@
 use super::Partitions;
 use super::post::BEAT_EVERY;
 use super::replica::Replica;
-use super::row::{Arc, GROUPS};
+use super::row::{GROUPS, TokenRange};
 use super::stored::{STATE_KEY, Stored, batch_key, outside};
-use crate::base::codec::Malformed;
-use crate::base::record::Version;
-use crate::base::time::{HLC_COUNTER_BITS, Mono, WallMs};
-use crate::cluster::lease::Leases;
-use crate::cluster::raft::message::{Data, EntryId};
-use crate::engine::{Batch, EngineError};
-use crate::io::Class;
-use crate::io::signal::all;
-use crate::limits::PARTITION_NAMESPACES;
+use ringkv_base::codec::Malformed;
+use ringkv_base::limits::PARTITION_NAMESPACES;
+use ringkv_base::record::Version;
+use ringkv_base::time::{HLC_COUNTER_BITS, Mono, WallMs};
+use ringkv_cluster::lease::Leases;
+use ringkv_cluster::raft::message::{Data, EntryId};
+use ringkv_engine::{Batch, EngineError};
+use ringkv_io::Class;
+use ringkv_io::signal::all;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -54,15 +54,15 @@ impl Partitions {
     }
 
     async fn read_group(&self, vnode: u32) -> Result<Option<Rc<Replica>>, EngineError> {
-        let (arc, file) = (Arc { vnode, vnodes: self.node.vnodes }, || format!("the log of partition {vnode}"));
-        let Some(value) = self.engine.read_value(arc.key(GROUPS, STATE_KEY), 0).await? else { return Ok(None) };
+        let (token_range, file) = (TokenRange { vnode, vnodes: self.node.vnodes }, || format!("the log of partition {vnode}"));
+        let Some(value) = self.engine.read_value(token_range.key(GROUPS, STATE_KEY), 0).await? else { return Ok(None) };
         let mut stored = Stored::decode(&value.bytes).map_err(|what| EngineError::corrupt(&file(), 0, what))?;
         for (index, entry) in (stored.applied.id.index + 1..).zip(&mut stored.entries).filter(|(_, entry)| outside(entry).is_some()) {
-            let batch = self.engine.read_value(arc.key(GROUPS, &batch_key(EntryId { term: entry.term, index })), 0).await?;
+            let batch = self.engine.read_value(token_range.key(GROUPS, &batch_key(EntryId { term: entry.term, index })), 0).await?;
             entry.data = Data::Batch(batch.ok_or_else(|| EngineError::corrupt(&file(), index, Malformed("a batch is gone")))?.bytes.into());
         }
         let contradiction = |what| EngineError::Corrupt { file: file(), offset: 0, what: format!("terms contradict each other: {what:?}") };
-        Replica::new(arc, self.me, stored).map(Some).map_err(contradiction)
+        Replica::new(token_range, self.me, stored).map(Some).map_err(contradiction)
     }
 
     /// Runs the groups as long as the core lives.
@@ -106,7 +106,7 @@ impl Partitions {
     /// Leases of this start must differ from all earlier ones.
     async fn count_start(&self) -> Result<(), EngineError> {
         let Some(vnode) = self.vnodes().next() else { return Ok(()) };
-        let key = Arc { vnode, vnodes: self.node.vnodes }.key(GROUPS, STARTS_KEY);
+        let key = TokenRange { vnode, vnodes: self.node.vnodes }.key(GROUPS, STARTS_KEY);
         let last = self.engine.read_value(key, 0).await?.and_then(|value| value.bytes.try_into().ok()).map(u32::from_le_bytes);
         let start =
             last.map_or(1, |last| last.saturating_add(1)).max((self.now_ms() / 1000).saturating_sub(YEAR_2020_S).min(1 << 31) as u32);

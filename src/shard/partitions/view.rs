@@ -5,13 +5,13 @@ use super::job::Job;
 use super::lead::Cells;
 use super::replica::{Replica, State};
 use super::row::{namespace_of, put_row};
-use crate::base::record::{Body, Cell, NamespaceId, Version, slot_of};
-use crate::base::time::WallMs;
-use crate::command::db::{Content, Done, Keyspace, Page, Space, Stop, Stored};
-use crate::command::members::due_of;
-use crate::engine::format::parse_cell;
-use crate::limits::STRICT_WRITE_BYTES_MAX;
-use crate::shard::keyspace::stage::Stage;
+use crate::keyspace::yielder::Yielder;
+use ringkv_base::limits::STRICT_WRITE_BYTES_MAX;
+use ringkv_base::record::{Body, NamespaceId, Record, Version, slot_of};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{Content, Done, Keyspace, Page, Space, Stop, Stored};
+use ringkv_command::members::due_of;
+use ringkv_engine::format::parse_cell;
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -61,7 +61,7 @@ pub struct Rows {
 }
 
 impl Rows {
-    pub fn add(&mut self, namespace: NamespaceId, key: &[u8], cell: &Cell<'_>) {
+    pub fn add(&mut self, namespace: NamespaceId, key: &[u8], cell: &Record<'_>) {
         let cell = put_row(&mut self.bytes, namespace, key, cell);
         self.weight += CELL_BYTES + 2 * key.len() + if cell.len() > CELL_BYTES { cell.len() } else { 0 };
         self.cells.push((namespace, key.to_vec(), cell));
@@ -76,7 +76,7 @@ impl Rows {
 pub struct View<'a> {
     pub attempt: &'a Attempt,
     /// Where the job can stop and go on later; none: it begins anew.
-    stage: Option<&'a Stage<'a>>,
+    yielder: Option<&'a Yielder<'a>>,
     /// It stopped because it takes long, not because something is missing.
     pub is_long: bool,
     /// The newest undecided batch that it has seen.
@@ -86,8 +86,8 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    pub fn new(attempt: &'a Attempt, stage: Option<&'a Stage<'a>>) -> View<'a> {
-        View { attempt, stage, is_long: false, seen: 0, passed_ms: 0 }
+    pub fn new(attempt: &'a Attempt, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
+        View { attempt, yielder, is_long: false, seen: 0, passed_ms: 0 }
     }
 
     pub fn namespace(&self, space: Space) -> NamespaceId {
@@ -100,13 +100,13 @@ impl<'a> View<'a> {
     }
 
     /// Shows a cell if memory has it, else notes it as missing.
-    fn try_cell(&mut self, namespace: NamespaceId, key: &[u8], show: &mut dyn FnMut(Option<&Cell<'_>>)) -> Done {
+    fn try_cell(&mut self, namespace: NamespaceId, key: &[u8], show: &mut dyn FnMut(Option<&Record<'_>>)) -> Done {
         let Attempt { partitions, replica, basis, now_ms, pins, missing, .. } = self.attempt;
         let (state, pins) = (replica.state.borrow(), pins.borrow());
         if !basis.holds(&state) {
             return Err("ERR the partition has changed".into());
         }
-        let mut show = |cell: Option<&Cell<'_>>| {
+        let mut show = |cell: Option<&Record<'_>>| {
             self.passed_ms = self.passed_ms.max(cell.map_or(0, |cell| passed_ms(cell, *now_ms)));
             show(cell);
         };
@@ -117,8 +117,9 @@ impl<'a> View<'a> {
             return Ok(());
         }
         // The pieces of a long string are elsewhere.
-        let is_whole = |cell: Option<&Cell<'_>>| !matches!(cell, Some(Cell { body: Body::Chunked { .. }, .. }));
-        if let Ok(Some(())) = partitions.engine.peek(replica.arc.key(namespace, key), |cell, _| is_whole(cell).then(|| show(cell))) {
+        let is_whole = |cell: Option<&Record<'_>>| !matches!(cell, Some(Record { body: Body::Chunked { .. }, .. }));
+        if let Ok(Some(())) = partitions.engine.peek(replica.token_range.key(namespace, key), |cell, _| is_whole(cell).then(|| show(cell)))
+        {
             return Ok(());
         }
         missing.borrow_mut().push((namespace, key.to_vec()));
@@ -126,7 +127,7 @@ impl<'a> View<'a> {
     }
 
     /// Shows a cell if it is live.
-    pub fn live<R>(&mut self, namespace: NamespaceId, key: &[u8], mut show: impl FnMut(Option<&Cell<'_>>) -> R) -> Result<R, Stop> {
+    pub fn live<R>(&mut self, namespace: NamespaceId, key: &[u8], mut show: impl FnMut(Option<&Record<'_>>) -> R) -> Result<R, Stop> {
         let (mut shown, now_ms) = (None, self.attempt.now_ms);
         loop {
             match self.try_cell(namespace, key, &mut |cell| shown = Some(show(cell.filter(|cell| cell.is_live(now_ms))))) {
@@ -171,7 +172,7 @@ impl<'a> View<'a> {
 }
 
 /// The latest deadline of a cell that is over at `now_ms`; 0: none is. Of the fields of a hash, any may be.
-fn passed_ms(cell: &Cell<'_>, now_ms: WallMs) -> WallMs {
+fn passed_ms(cell: &Record<'_>, now_ms: WallMs) -> WallMs {
     match cell.body {
         _ if cell.is_expired(now_ms) => cell.expiry.deadline_ms,
         Body::Collection { of, context, .. } if (1..=now_ms).contains(&due_of(of, context).1) => now_ms,
@@ -209,12 +210,12 @@ impl Keyspace for View<'_> {
     }
 
     fn load(&mut self) -> Done {
-        self.stage.ok_or(Stop::Missing)?.load(Vec::new())
+        self.yielder.ok_or(Stop::Missing)?.load(Vec::new())
     }
 
     fn pause(&mut self) -> Result<u32, Stop> {
-        self.is_long |= self.stage.is_none();
-        self.stage.ok_or(Stop::Missing)?.pause()
+        self.is_long |= self.yielder.is_none();
+        self.yielder.ok_or(Stop::Missing)?.pause()
     }
 
     fn page(&mut self, _: u64, _: usize) -> Result<Page, Stop> {
@@ -222,7 +223,7 @@ impl Keyspace for View<'_> {
     }
 
     fn is_long(&self) -> bool {
-        self.stage.is_some()
+        self.yielder.is_some()
     }
 
     fn log(&mut self, line: &str) {

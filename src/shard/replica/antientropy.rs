@@ -4,15 +4,15 @@
 //! A write marks a leaf dirty (`mark_dirty`), in the turn in which it becomes visible. `scan_step` looks at one page of dirty leaves; its
 //! caller sleeps in between, and so chooses what the scan costs. Memory: the trees within a bound, and one page.
 
-use crate::base::record::{Body, Cell, Expiry, NamespaceId, Token, Version, vnode_of};
-use crate::base::time::WallMs;
-use crate::cluster::forget::{Admit, Marks};
-use crate::cluster::merkle::{Digest, LeafScan, Tree, is_compared, leaves_log2_for};
-use crate::cluster::repair;
-use crate::cluster::repair::{CellCopy, Entry, Listing, Scope, Span};
-use crate::engine::store_repair::{CellList, FoundCell, ListMax, TokenRange, check_copy};
-use crate::engine::{Engine, EngineError};
-use crate::limits::REPAIR_PAGE_BYTES;
+use ringkv_base::limits::REPAIR_PAGE_BYTES;
+use ringkv_base::record::{Body, Expiry, NamespaceId, Record, Token, Version, vnode_of};
+use ringkv_base::time::WallMs;
+use ringkv_cluster::forget::{Admit, Marks};
+use ringkv_cluster::merkle::{Digest, LeafScan, Tree, is_compared, leaves_log2_for};
+use ringkv_cluster::repair;
+use ringkv_cluster::repair::{CellCopy, Entry, Listing, Scope, Span};
+use ringkv_engine::store_repair::{CellList, FoundCell, ListMax, TokenRange, check_copy};
+use ringkv_engine::{Engine, EngineError};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -316,12 +316,12 @@ pub async fn store(
 }
 
 /// What `forget::admits_cell` is asked with: a tombstone is one also where it is what an expired value left, which the value completes.
-pub fn parts(cell: &Cell<'_>) -> Digest {
+pub fn parts(cell: &Record<'_>) -> Digest {
     Digest { value: cell.version, is_gone: cell.body == Body::Tombstone, expiry: cell.expiry.version }
 }
 
 /// The copy says of its cell what the cell says.
-fn fits(cell: &Cell<'_>, copy: &CellCopy) -> bool {
+fn fits(cell: &Record<'_>, copy: &CellCopy) -> bool {
     (cell.version, cell.expiry.version) == (copy.digest.value, copy.digest.expiry)
 }
 
@@ -335,7 +335,7 @@ fn is_of(place: &[u8], scope: &Scope, vnodes: u32) -> bool {
 }
 
 /// The parts of a cell that are to be stored.
-pub fn parts_of(cell: Cell<'_>, (value, expiry): (Admit, Admit)) -> Option<Cell<'_>> {
+pub fn parts_of(cell: Record<'_>, (value, expiry): (Admit, Admit)) -> Option<Record<'_>> {
     let mut kept = cell;
     if value != Admit::Store {
         (kept.version, kept.body) = (Version::ZERO, Body::Silent);

@@ -1,17 +1,17 @@
 //! Two engines on a simulated disk whose cells drift apart and are compared: trees, lists, copies and the bytes of the messages together.
 
 use super::antientropy::{Trees, list, marks, read, store};
-use crate::base::prng::Prng;
-use crate::base::record::{Cell, Kind, Token, Version, token_of, vnode_of};
-use crate::cluster::forget::{Road, admits_cell};
-use crate::cluster::repair::{Answer, Ask, Effect, Exchange, Outcome, Scope, Serve, serve};
-use crate::engine::recover::{NodeConfig, NodeStore};
-use crate::engine::store_repair::{ListMax, TokenRange};
-use crate::engine::{Batch, Engine, EngineConfig, EngineError, KeyRef};
-use crate::io::Io;
-use crate::io::sim::{Faults, World};
-use crate::wire::peer::Head;
-use crate::wire::peer_repair::{RepairMessage, decode_body, encode_body};
+use ringkv_base::prng::Prng;
+use ringkv_base::record::{Kind, Record, Token, Version, token_of, vnode_of};
+use ringkv_cluster::forget::{Road, admits_cell};
+use ringkv_cluster::repair::{Answer, Ask, Effect, Exchange, Outcome, Scope, Serve, serve};
+use ringkv_engine::recover::{NodeConfig, NodeStore};
+use ringkv_engine::store_repair::{ListMax, TokenRange};
+use ringkv_engine::{Batch, Engine, EngineConfig, EngineError, KeyRef};
+use ringkv_io::Io;
+use ringkv_io::sim::{Faults, World};
+use ringkv_wire::peer::Head;
+use ringkv_wire::peer_repair::{RepairMessage, decode_body, encode_body};
 use std::path::Path;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ impl Side {
         Side { engine, trees }
     }
 
-    async fn write(&self, io: &Io, key: &[u8], cell: &Cell<'_>) {
+    async fn write(&self, io: &Io, key: &[u8], cell: &Record<'_>) {
         let mut batch = Batch::new(false);
         batch.push(KeyRef { namespace: 1, token: token_of(key), key }, Kind::Head, b"", cell);
         while let Err(error) = self.engine.write(&batch) {
@@ -80,7 +80,7 @@ impl Side {
         self.trees.with(1, VNODE, |tree| tree.hash(0, 0)).unwrap()
     }
 
-    async fn take(&self, cells: &[crate::cluster::repair::CellCopy]) -> u32 {
+    async fn take(&self, cells: &[ringkv_cluster::repair::CellCopy]) -> u32 {
         let judge = |cell, held| admits_cell(cell, Road::Copy, marks(&self.engine, 1, VNODE), None, held, None);
         store(&self.engine, &self.trees, &SCOPE, cells, judge).await.unwrap()
     }
@@ -159,7 +159,7 @@ async fn cells(side: &Side, io: &Io) -> Vec<(Vec<u8>, Version, Version, u64)> {
     let range = TokenRange { namespace: 1, first, last: first + ((1 << 62) - 1) };
     let list = side.engine.list_cells(range, None, ListMax::of(1 << 30), io.wall_ms()).await.unwrap();
     assert!(list.stopped_at.is_none());
-    let facts = |listed: crate::engine::store_repair::ListedCell| {
+    let facts = |listed: ringkv_engine::store_repair::ListedCell| {
         (listed.place, listed.cell.version, listed.cell.expiry.version, listed.cell.expiry.deadline_ms)
     };
     list.cells.into_iter().map(facts).collect()
@@ -174,8 +174,8 @@ fn what_drifted_apart_is_found_by_the_trees_and_made_equal() {
         let mut prng = Prng::new(1);
         for key in &keys {
             let (value, version) = (vec![7; prng.below(200) as usize], ours.engine.stamp(io.wall_ms()));
-            ours.write(&io, key, &Cell::value(version, &value)).await;
-            theirs.write(&io, key, &Cell::value(version, &value)).await;
+            ours.write(&io, key, &Record::value(version, &value)).await;
+            theirs.write(&io, key, &Record::value(version, &value)).await;
         }
         ours.scan(&io).await;
         theirs.scan(&io).await;
@@ -190,9 +190,9 @@ fn what_drifted_apart_is_found_by_the_trees_and_made_equal() {
                 let version = ours.engine.stamp(io.wall_ms()).max(theirs.engine.stamp(io.wall_ms()));
                 side.engine.observe(version);
                 let cell = match prng.below(3) {
-                    0 => Cell::tombstone(version),
-                    1 => Cell::expire(version, io.wall_ms() + 3_600_000),
-                    _ => Cell::value(version, b"newer"),
+                    0 => Record::tombstone(version),
+                    1 => Record::expire(version, io.wall_ms() + 3_600_000),
+                    _ => Record::value(version, b"newer"),
                 };
                 side.write(&io, key, &cell).await;
                 touched.insert(key);
@@ -222,7 +222,7 @@ fn what_a_new_replica_was_given_is_known_before_anything_else_and_needs_no_secon
         let (ours, theirs) = (Side::open(&io, "/ours").await, Side::open(&io, "/theirs").await);
         let keys = keys();
         for key in &keys {
-            theirs.write(&io, key, &Cell::value(theirs.engine.stamp(io.wall_ms()), b"v")).await;
+            theirs.write(&io, key, &Record::value(theirs.engine.stamp(io.wall_ms()), b"v")).await;
         }
         theirs.scan(&io).await;
         let Outcome::Compared { differing, refused: 0 } = compare(&io, &ours, &theirs).await else { panic!("it was cut off") };
@@ -289,7 +289,7 @@ fn copies_at_or_below_the_fence_and_those_that_no_node_wrote_are_refused() {
     world.run_task(machine, Duration::from_secs(600), |io| async move {
         let (ours, theirs, keys) = (Side::open(&io, "/ours").await, Side::open(&io, "/theirs").await, keys());
         for key in &keys[..20] {
-            ours.write(&io, key, &Cell::value(ours.engine.stamp(io.wall_ms()), b"v")).await;
+            ours.write(&io, key, &Record::value(ours.engine.stamp(io.wall_ms()), b"v")).await;
         }
         let listed = cells(&ours, &io).await;
         let places: Vec<Vec<u8>> = listed.iter().map(|(place, ..)| place.clone()).collect();
@@ -303,7 +303,7 @@ fn copies_at_or_below_the_fence_and_those_that_no_node_wrote_are_refused() {
         assert_eq!(theirs.take(&copies).await, 15, "what is held is no refusal");
         // A new deadline of an old value: only the deadline is stored.
         let key = &keys[0];
-        ours.write(&io, key, &Cell::expire(ours.engine.stamp(io.wall_ms()), io.wall_ms() + 3_600_000)).await;
+        ours.write(&io, key, &Record::expire(ours.engine.stamp(io.wall_ms()), io.wall_ms() + 3_600_000)).await;
         let place = vec![KeyRef { namespace: 1, token: token_of(key), key }.place(Kind::Head, b"")];
         let (_, expiring) = read(&ours.engine, &place, &[], io.wall_ms()).await.unwrap();
         assert_eq!(theirs.take(&expiring).await, 1);
@@ -326,14 +326,14 @@ fn below_the_floor_a_value_comes_back_only_to_what_it_left() {
     world.run_task(machine, Duration::from_secs(600), |io| async move {
         let (ours, theirs, keys) = (Side::open(&io, "/ours").await, Side::open(&io, "/theirs").await, keys());
         let old = ours.engine.stamp(io.wall_ms());
-        let expired = Cell::value(old, b"v").with_deadline(1);
+        let expired = Record::value(old, b"v").with_deadline(1);
         for key in &keys[..2] {
             ours.write(&io, key, &expired).await;
         }
         theirs.write(&io, &keys[0], &expired.remnant()).await;
         let later = ours.engine.stamp(io.wall_ms());
         for key in &keys[..2] {
-            ours.write(&io, key, &Cell::expire(later, 0)).await;
+            ours.write(&io, key, &Record::expire(later, 0)).await;
         }
         theirs.engine.set_floor(1, VNODE, old).await.unwrap();
         let places =

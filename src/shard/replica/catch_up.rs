@@ -7,11 +7,11 @@
 use super::cluster::Cluster;
 use super::repair::Comparison;
 use super::trees::{Events, PEER_COMPARISONS, Peer};
-use crate::base::record::{NamespaceId, core_of};
-use crate::cluster::catch_up::Due;
-use crate::cluster::coordinator::Planted;
-use crate::cluster::repair_plan::Pair;
-use crate::io::Class;
+use ringkv_base::record::{NamespaceId, core_of};
+use ringkv_cluster::catch_up::Due;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::repair_plan::Pair;
+use ringkv_io::Class;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;

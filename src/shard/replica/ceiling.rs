@@ -2,12 +2,12 @@
 //! twice, even if nothing was stored under it and the power failed.
 
 use super::cluster::Cluster;
-use crate::base::record::Version;
-use crate::base::time::{HLC_COUNTER_BITS, hlc_ms};
-use crate::engine::EngineError;
-use crate::io::Class;
-use crate::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX};
-use crate::shard::common::ticket::RequestId;
+use crate::common::ticket::RequestId;
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX};
+use ringkv_base::record::Version;
+use ringkv_base::time::{HLC_COUNTER_BITS, hlc_ms};
+use ringkv_engine::EngineError;
+use ringkv_io::Class;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ impl Cluster {
     /// The other nodes remember how far the ceiling of core 0 was: so a data folder that was set back is known when it starts.
     fn tell_mark(&self) {
         let ceiling_ms = hlc_ms(self.engine.ceiling()).min(self.io.wall_ms() + CEILING_MS);
-        let board = self.board.iter().filter(|_| self.core() == 0);
-        board.for_each(|board| board.set_mark(ceiling_ms.saturating_sub(MARK_BELOW_MS)));
+        let registry = self.registry.iter().filter(|_| self.core() == 0);
+        registry.for_each(|registry| registry.set_mark(ceiling_ms.saturating_sub(MARK_BELOW_MS)));
     }
 }

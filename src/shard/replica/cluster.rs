@@ -10,27 +10,27 @@ use super::reach::Reach;
 use super::requests::Requests;
 use super::takeovers::Moves;
 use super::trees::Repair;
-use crate::base::checksum::checksum;
-use crate::base::record::{NamespaceId, Token, vnode_of};
-use crate::base::time::{Mono, WallMs};
-use crate::cluster::board::{Member, MemberBoard, Members};
-use crate::cluster::coordinator::{Effect, Planted, Roster, Turn, View};
-use crate::cluster::detector::Detector;
-use crate::cluster::gossip::member::Profile;
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::takeover::TakenOver;
-use crate::cluster::topology::{Change, NodeSpec, Seating, Topology};
-use crate::cluster::{topology_codec, words};
-use crate::io::SocketAddr;
-use crate::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, GATHERED_SHARE, REPAIR_SHARE, RF_DEFAULT, cluster_version};
-use crate::shard::common::Common;
-use crate::shard::common::annex::Annex;
-use crate::shard::common::dial::Published;
-use crate::shard::common::gateway::Gateway;
-use crate::shard::common::namespaces::NamespaceTable;
-use crate::shard::common::plan::{ClusterPlan, Late};
-use crate::shard::common::ticket::Ticket;
-use crate::wire::peer::Head;
+use crate::common::Common;
+use crate::common::bridge::DatabasesBridge;
+use crate::common::dial::Published;
+use crate::common::gateway::Gateway;
+use crate::common::namespaces::NamespaceTable;
+use crate::common::plan::{ClusterPlan, Late};
+use crate::common::ticket::Ticket;
+use ringkv_base::checksum::checksum;
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, GATHERED_SHARE, REPAIR_SHARE, RF_DEFAULT, cluster_version};
+use ringkv_base::record::{NamespaceId, Token, vnode_of};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_cluster::coordinator::{Effect, Planted, Roster, Turn, View};
+use ringkv_cluster::detector::Detector;
+use ringkv_cluster::gossip::member::Profile;
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::registry::{Member, MemberRegistry, Members};
+use ringkv_cluster::takeover::TakenOver;
+use ringkv_cluster::topology::{Change, NodeSpec, Seating, Topology};
+use ringkv_cluster::{topology_codec, words};
+use ringkv_io::SocketAddr;
+use ringkv_wire::peer::Head;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::Deref;
 use std::pin::Pin;
@@ -61,7 +61,7 @@ pub struct Cluster {
     pub forget: Forgetting,
     pub late: Option<Late>,
     /// The thread of the databases, and the way to their leader. Simulated nodes for plain values have neither.
-    pub annex: Option<Arc<Annex>>,
+    pub bridge: Option<Arc<DatabasesBridge>>,
     pub gateway: Option<Rc<Gateway>>,
     /// Answers what other nodes ask in `Message::Errand`.
     pub on_errand: OnceCell<ErrandHook>,
@@ -77,7 +77,7 @@ pub struct Cluster {
     topology: RefCell<Arc<Topology>>,
     /// How many replicas each namespace has, by its id.
     factors: RefCell<Vec<u8>>,
-    pub board: Option<Arc<MemberBoard>>,
+    pub registry: Option<Arc<MemberRegistry>>,
     /// As gossip said last.
     members: RefCell<Arc<Members>>,
     /// Where the topology's nodes are, by both.
@@ -114,9 +114,9 @@ impl Cluster {
     pub fn new(common: Rc<Common>, plan: &ClusterPlan, topology: Arc<Topology>, memory_bytes: usize, handoff: Handoff) -> Cluster {
         let seed = common.io.random_u64();
         common.epoch.set(topology.epoch());
-        let nodes = |annex| Rc::new(Published { io: common.io.clone(), me: plan.node, annex });
+        let nodes = |bridge| Rc::new(Published { io: common.io.clone(), me: plan.node, bridge });
         Cluster {
-            gateway: plan.annex.clone().map(|annex| Gateway::new(&common.io, nodes(annex))),
+            gateway: plan.bridge.clone().map(|bridge| Gateway::new(&common.io, nodes(bridge))),
             common,
             me: plan.node,
             key: plan.key.clone(),
@@ -131,7 +131,7 @@ impl Cluster {
             moves: Moves::default(),
             forget: Forgetting::new(plan.forget, plan.planted),
             late: plan.late.clone(),
-            annex: plan.annex.clone(),
+            bridge: plan.bridge.clone(),
             on_errand: OnceCell::new(),
             may_flip: OnceCell::new(),
             detector: RefCell::new(Detector::new(seed)),
@@ -141,7 +141,7 @@ impl Cluster {
             clocks_due: Cell::default(),
             topology: RefCell::new(topology),
             factors: RefCell::default(),
-            board: plan.board.clone(),
+            registry: plan.registry.clone(),
             members: RefCell::default(),
             seen_members: Cell::new(0),
         }
@@ -174,11 +174,12 @@ impl Cluster {
 
     /// Gossip spreads that this node has the topology, and looks for nodes where that has them.
     pub fn tell_gossip(&self) {
-        if let Some(board) = &self.board {
+        if let Some(registry) = &self.registry {
             let (topology, mut bytes) = (self.topology(), Vec::new());
             topology_codec::encode(&topology, &mut bytes);
-            board.set_topology(topology.epoch(), checksum(&bytes));
-            board.set_homes(topology.nodes().iter().filter(|node| node.spec.id != self.me).map(|node| node.spec.gossip.clone()).collect());
+            registry.set_topology(topology.epoch(), checksum(&bytes));
+            registry
+                .set_homes(topology.nodes().iter().filter(|node| node.spec.id != self.me).map(|node| node.spec.gossip.clone()).collect());
         }
     }
 
@@ -205,7 +206,7 @@ impl Cluster {
 
     /// There is gossip, and it knows nothing of the node.
     pub fn is_unheard_of(&self, node: u64) -> bool {
-        self.board.is_some() && !self.is_known_to_gossip(node)
+        self.registry.is_some() && !self.is_known_to_gossip(node)
     }
 
     /// The newest version that all of these nodes know, as gossip says; the oldest there is where one is not known to it.
@@ -304,7 +305,7 @@ impl Cluster {
 
     /// How far this node's wall clock is ahead of those of most other nodes, at least; negative: behind them. 0: it may be right.
     fn clock_lead_ms(&self, now: Mono, wall_ms: WallMs) -> i64 {
-        let clocks = self.board.as_ref().and_then(|board| board.clocks());
+        let clocks = self.registry.as_ref().and_then(|registry| registry.clocks());
         clocks.map_or(0, |clocks| clocks.lead_ms(now, wall_ms))
     }
 
@@ -317,7 +318,7 @@ impl Cluster {
 
     /// This node has compared its clock with others, or there are none.
     pub fn knows_clocks(&self) -> bool {
-        self.board.as_ref().is_none_or(|board| board.clocks().is_some()) || self.topology.borrow().nodes().len() < 2
+        self.registry.as_ref().is_none_or(|registry| registry.clocks().is_some()) || self.topology.borrow().nodes().len() < 2
     }
 
     /// It has, or there is none that can be heard.
@@ -341,12 +342,12 @@ impl Cluster {
     /// Why other nodes refuse new links of this one, if its clock is that far off.
     pub fn clock_is_refused(&self, now: Mono, wall_ms: WallMs) -> Option<String> {
         let lead_ms = self.clock_lead_ms(now, wall_ms);
-        (lead_ms.unsigned_abs() > crate::limits::GOSSIP_CLOCK_MS_MAX).then(|| words::clock_off(lead_ms))
+        (lead_ms.unsigned_abs() > ringkv_base::limits::GOSSIP_CLOCK_MS_MAX).then(|| words::clock_off(lead_ms))
     }
 
     /// What is wrong with clocks, a sentence each.
     pub fn clock_troubles(&self, now: Mono, wall_ms: WallMs) -> Vec<String> {
-        self.board.as_ref().map_or(Vec::new(), |board| board.clock_troubles(now, wall_ms))
+        self.registry.as_ref().map_or(Vec::new(), |registry| registry.clock_troubles(now, wall_ms))
     }
 
     /// What a message begins with: of a question that is waited for until `deadline`, or of an answer.
@@ -391,17 +392,17 @@ impl View for Health<'_> {
 impl Cluster {
     /// Takes in what gossip has said since the last time.
     pub fn look_at_members(self: &Rc<Cluster>) {
-        let Some(board) = &self.board else { return };
+        let Some(registry) = &self.registry else { return };
         if self.core() == 0
-            && let Some(newer) = board.take_newer()
+            && let Some(newer) = registry.take_newer()
         {
             self.fetch_topology(newer.from);
         }
-        let generation = board.generation();
+        let generation = registry.generation();
         if self.seen_members.replace(generation) == generation {
             return;
         }
-        let members = board.get();
+        let members = registry.get();
         let before = self.members.replace(members.clone());
         self.find_all();
         for member in members.list().iter().filter(|member| member.node != self.me) {

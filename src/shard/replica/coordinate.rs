@@ -15,18 +15,18 @@ use super::requests::{
     ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, Gathered, HINT_BIT, Machine, NOBODY,
     RUNNING_MAX, Requests, Running, Stored, Then, What,
 };
-use crate::base::record::{Body, Cell as Record, Kind};
-use crate::base::time::Mono;
-use crate::cluster::coordinator::get::{Get, GetStart};
-use crate::cluster::coordinator::put::{Put, PutStart};
-use crate::cluster::coordinator::{Effect, From, Outcome, Turn};
-use crate::cluster::topology::Topology;
-use crate::io::within;
-use crate::limits::{CHUNK_BYTES, CORE_REQUESTS_MAX};
-use crate::shard::common::ticket::{Origin, RequestId, Ticket};
-use crate::wire::peer::{Head, Message, OwnedCell, Place, Refusal, Road, encode};
-use crate::wire::peer_moves::MoveMessage;
-use crate::wire::peer_repair::RepairMessage;
+use crate::common::ticket::{Origin, RequestId, Ticket};
+use ringkv_base::limits::{CHUNK_BYTES, CORE_REQUESTS_MAX};
+use ringkv_base::record::{Body, Kind, Record};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::get::{Get, GetStart};
+use ringkv_cluster::coordinator::put::{Put, PutStart};
+use ringkv_cluster::coordinator::{Effect, From, Outcome, Turn};
+use ringkv_cluster::topology::Topology;
+use ringkv_io::within;
+use ringkv_wire::peer::{Head, Message, OwnedCell, Place, Refusal, Road, encode};
+use ringkv_wire::peer_moves::MoveMessage;
+use ringkv_wire::peer_repair::RepairMessage;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -265,10 +265,10 @@ impl Requests {
             if full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
                 return false;
             }
-            let cell = crate::cluster::replica::Replica::shown(cell.copied(), now_ms, || cluster.absent(&place));
-            let receipt = crate::shard::common::answers::shown_after(durability, settled);
+            let cell = ringkv_cluster::replica::Replica::shown(cell.copied(), now_ms, || cluster.absent(&place));
+            let receipt = crate::common::answers::shown_after(durability, settled);
             let mut scratch = Vec::new();
-            let message = crate::cluster::replica::Replica::read_answer(full, cell, now_ms, &mut scratch);
+            let message = ringkv_cluster::replica::Replica::read_answer(full, cell, now_ms, &mut scratch);
             if !receipt.is_fulfilled(&cluster.engine) {
                 cluster.hold_local(id, attempt, deadline, receipt, &message);
             } else {

@@ -14,19 +14,19 @@ use super::cluster::Cluster;
 use super::forgetting::{Ours, add_one};
 use super::links::At;
 use super::repair::{CREDIT_EVERY, Comparison, credit};
-use crate::base::record::NamespaceId;
-use crate::cluster::coordinator;
-use crate::cluster::forget::{
+use crate::common::ticket::Ticket;
+use ringkv_base::limits::{REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES};
+use ringkv_base::record::NamespaceId;
+use ringkv_cluster::coordinator;
+use ringkv_cluster::forget::{
     Body as Says, FollowerEffect, Leader, LeaderEffect, Message, Plan, Refusal, Session, SessionId, Void, leads, up_to,
 };
-use crate::cluster::repair::{Effect, Scope};
-use crate::cluster::repair_plan::Pair as Compared;
-use crate::io::Class;
-use crate::limits::{REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES};
-use crate::shard::common::ticket::Ticket;
-use crate::wire::peer;
-use crate::wire::peer::{Head, encode_repair};
-use crate::wire::peer_repair::RepairMessage;
+use ringkv_cluster::repair::{Effect, Scope};
+use ringkv_cluster::repair_plan::Pair as Compared;
+use ringkv_io::Class;
+use ringkv_wire::peer;
+use ringkv_wire::peer::{Head, encode_repair};
+use ringkv_wire::peer_repair::RepairMessage;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

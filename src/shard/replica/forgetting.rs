@@ -1,17 +1,17 @@
 //! What a core knows of forgetting the dead (`cluster::forget`): up to where each vnode has forgotten. `forget` carries it on.
 
 use super::antientropy::{parts, parts_of};
-use crate::base::metrics::{Meaning, Report, counter, gauge, peak};
-use crate::base::record::{Cell as Record, NamespaceId, Version};
-use crate::base::time::{Mono, WallMs, hlc_ms};
-use crate::cluster::coordinator;
-use crate::cluster::forget::{Admit, Follower, Marks, Planted, Road, Session, SessionId, admits_cell};
-use crate::cluster::merkle::Digest;
-use crate::cluster::repair::Scope;
-use crate::cluster::replica::Held;
-use crate::engine::Engine;
-use crate::shard::common::plan::ForgetTimes;
-use crate::wire::peer;
+use crate::common::plan::ForgetTimes;
+use ringkv_base::metrics::{Meaning, Report, counter, gauge, peak};
+use ringkv_base::record::{NamespaceId, Record, Version};
+use ringkv_base::time::{Mono, WallMs, hlc_ms};
+use ringkv_cluster::coordinator;
+use ringkv_cluster::forget::{Admit, Follower, Marks, Planted, Road, Session, SessionId, admits_cell};
+use ringkv_cluster::merkle::Digest;
+use ringkv_cluster::repair::Scope;
+use ringkv_cluster::replica::Held;
+use ringkv_engine::Engine;
+use ringkv_wire::peer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -125,7 +125,7 @@ impl Forgetting {
 
     /// What is in force: it may not be durable yet, and what is durable may not have been told to the follower yet.
     pub(super) fn marks(&self, engine: &Engine, pair: Pair) -> (Marks, Option<SessionId>) {
-        let durable = crate::shard::replica::antientropy::marks(engine, pair.0, pair.1);
+        let durable = crate::replica::antientropy::marks(engine, pair.0, pair.1);
         match self.followers.borrow().get(&pair) {
             Some(follower) => (durable.inherit([follower.marks()], None), follower.session()),
             None => (durable, None),
@@ -134,7 +134,7 @@ impl Forgetting {
 
     /// The version of what is absent from a vnode (G4). To be looked at before the place is: what a session brings meanwhile is not absent.
     pub fn absent(&self, engine: &Engine, namespace: NamespaceId, vnode: u32) -> Version {
-        crate::shard::replica::antientropy::marks(engine, namespace, vnode).absent(self.planted)
+        crate::replica::antientropy::marks(engine, namespace, vnode).absent(self.planted)
     }
 
     /// Of a cell that a coordinator sends; `held`: what is known of its place, all of it where `is_all`. `told`: what the old owners of a
@@ -195,8 +195,7 @@ impl Forgetting {
     pub(super) fn with_follower<R>(&self, engine: &Engine, pair: Pair, step: impl FnOnce(&mut Follower) -> R) -> Option<R> {
         let ours = *self.pairs.borrow().get(&pair)?;
         let scope = Scope { namespace: ours.namespace, vnode: ours.vnode, epoch: ours.epoch };
-        let fresh =
-            || Follower::new(scope, crate::shard::replica::antientropy::marks(engine, pair.0, pair.1), self.times.lag_ms, self.planted);
+        let fresh = || Follower::new(scope, crate::replica::antientropy::marks(engine, pair.0, pair.1), self.times.lag_ms, self.planted);
         Some(step(self.followers.borrow_mut().entry(pair).or_insert_with(fresh)))
     }
 

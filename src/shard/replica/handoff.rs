@@ -8,12 +8,12 @@
 use super::cluster::Cluster;
 use super::hints::Handoff;
 use super::links::At;
-use crate::base::codec::Reader;
-use crate::base::record::{Cell, token_of, vnode_of};
-use crate::cluster::hints::Record;
-use crate::limits::PEER_FRAME_BYTES_MAX;
-use crate::wire::frame::FrameReader;
-use crate::wire::peer::{Head, Message, Place, Road, decode, encode};
+use ringkv_base::codec::Reader;
+use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
+use ringkv_base::record::{Record, token_of, vnode_of};
+use ringkv_cluster::hints::HintRecord;
+use ringkv_wire::frame::FrameReader;
+use ringkv_wire::peer::{Head, Message, Place, Road, decode, encode};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,14 +28,14 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 impl Handoff {
     /// Keeps a cell for a replica that has not said that it holds it.
-    pub fn keep(&self, cluster: &Cluster, to: u64, place: &Place<'_>, cell: &Cell<'_>) {
+    pub fn keep(&self, cluster: &Cluster, to: u64, place: &Place<'_>, cell: &Record<'_>) {
         let mut message = Vec::new();
         encode(&mut message, 0, Head { epoch: 0, deadline_ms: 0 }, &Message::Store { place: *place, road: Road::Hint, cell: *cell });
         let written_ms = cluster.io.wall_ms();
         let vnode = vnode_of(token_of(place.key), cluster.node.vnodes);
         let offered = self.hints.borrow_mut().offer(written_ms, to, message.len());
         let Ok(number) = offered else { return };
-        let record = Record { number, peer: to, written_ms, namespace: place.namespace, vnode, place: b"", cell: &message };
+        let record = HintRecord { number, peer: to, written_ms, namespace: place.namespace, vnode, place: b"", cell: &message };
         let mut bytes = Vec::with_capacity(message.len() + 64);
         record.encode(&mut bytes);
         if self.log.append(number, &bytes).is_err() {
@@ -63,14 +63,14 @@ impl Handoff {
     }
 
     fn send(&self, cluster: &Rc<Cluster>, node: u64, number: u64, bytes: &[u8]) {
-        let Ok(record) = Record::decode(&mut Reader::new(bytes)) else { return };
+        let Ok(record) = HintRecord::decode(&mut Reader::new(bytes)) else { return };
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         for frame in reader.feed(record.cell).flatten() {
             let Ok((_, message @ Message::Store { place, .. })) = decode(&frame) else { continue };
             let Some(core) = cluster.core_at(node, token_of(place.key)) else { continue };
             let Ok(link) = cluster.link(At { node, core }) else { continue };
             let head = cluster.head(cluster.io.now(), Some(cluster.io.now().plus(ANSWER_MAX)));
-            cluster.say(&link, crate::shard::replica::requests::hint_frame(number), head, &message);
+            cluster.say(&link, crate::replica::requests::hint_frame(number), head, &message);
         }
     }
 

@@ -1,15 +1,15 @@
 //! Writes that replicas have missed, as a core keeps them. `handoff` sends them.
 
 use super::links::Link;
-use crate::base::codec::Reader;
-use crate::base::time::Mono;
-use crate::cluster::hints::{Figures, Hints, Limits, Record};
-use crate::engine::EngineError;
-use crate::engine::format::Identity;
-use crate::engine::hint_log::{HintLog, HintLogConfig};
-use crate::io::Io;
-use crate::limits::{HINT_LOG_BYTES_MAX, HINT_SEGMENT_BYTES};
-use crate::wire::peer::{Message, Refusal};
+use ringkv_base::codec::Reader;
+use ringkv_base::limits::{HINT_LOG_BYTES_MAX, HINT_SEGMENT_BYTES};
+use ringkv_base::time::Mono;
+use ringkv_cluster::hints::{Figures, HintRecord, Hints, Limits};
+use ringkv_engine::EngineError;
+use ringkv_engine::format::Identity;
+use ringkv_engine::hint_log::{HintLog, HintLogConfig};
+use ringkv_io::Io;
+use ringkv_wire::peer::{Message, Refusal};
 use std::cell::RefCell;
 use std::path::Path;
 
@@ -27,7 +27,7 @@ impl Handoff {
     pub async fn open(io: &Io, dir: &Path, identity: Identity, seed: u64) -> Result<Handoff, EngineError> {
         let mut hints = Hints::new(Limits::default(), seed);
         let config = HintLogConfig { identity, segment_bytes: HINT_SEGMENT_BYTES, bytes_max: HINT_LOG_BYTES_MAX };
-        let mut found = |number, bytes: &[u8]| match Record::decode(&mut Reader::new(bytes)) {
+        let mut found = |number, bytes: &[u8]| match HintRecord::decode(&mut Reader::new(bytes)) {
             Ok(record) => record.number == number && hints.restore(record.peer, number, bytes.len(), record.written_ms).is_ok(),
             Err(_) => false,
         };

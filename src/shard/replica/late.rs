@@ -2,13 +2,13 @@
 //! neither, so the simulator has it done here, where a link's messages are taken in. A node never does.
 
 use super::cluster::Cluster;
-use crate::base::checksum::hash64;
-use crate::io::Class;
-use crate::limits::PEER_FRAME_BYTES_MAX;
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::wire::frame::FrameReader;
-use crate::wire::peer::{AnyMessage, Head, Message, Road, decode_any, encode, encode_repair};
-use crate::wire::peer_repair::{Ask, Question, RepairMessage};
+use crate::common::ticket::{Origin, Ticket};
+use ringkv_base::checksum::hash64;
+use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
+use ringkv_io::Class;
+use ringkv_wire::frame::FrameReader;
+use ringkv_wire::peer::{AnyMessage, Head, Message, Road, decode_any, encode, encode_repair};
+use ringkv_wire::peer_repair::{Ask, Question, RepairMessage};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Links to the cores of other nodes, as a core keeps them. `peers` dials and listens.
 
-use crate::base::map::{Map, Seeded};
-use crate::base::time::Mono;
-use crate::cluster::pulse::{Beat, Pulse};
-use crate::io::signal::Signal;
-use crate::io::{Io, OnSent, Socket};
-use crate::limits::LINKS_MAX;
+use ringkv_base::limits::LINKS_MAX;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::time::Mono;
+use ringkv_cluster::pulse::{Beat, Pulse};
+use ringkv_io::signal::Signal;
+use ringkv_io::{Io, OnSent, Socket};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;

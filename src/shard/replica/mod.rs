@@ -1,11 +1,11 @@
 //! This core among the replicas of its keys: links to other nodes, requests that it coordinates, what it answers as a replica, repair and
-//! moves. `crate::cluster` decides; here are the hands.
+//! moves. `ringkv_cluster` decides; here are the hands.
 
 pub mod admin;
-pub mod annex;
 pub mod antientropy;
 #[cfg(test)]
 mod antientropy_tests;
+pub mod bridge;
 pub mod catch_up;
 pub mod ceiling;
 pub mod cluster;

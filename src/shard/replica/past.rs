@@ -2,13 +2,13 @@
 //! back while the whole cluster stood still is known by that.
 
 use super::cluster::Cluster;
-use crate::base::codec::{Malformed, Reader};
-use crate::base::record::NAMESPACE_SYSTEM;
-use crate::base::time::WallMs;
-use crate::cluster::board::{Marks, MemberBoard};
-use crate::engine::{Batch, Engine, EngineError, KeyRef, Seq};
-use crate::io::Class;
-use crate::shard::common::plan::ClusterPlan;
+use crate::common::plan::ClusterPlan;
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::record::NAMESPACE_SYSTEM;
+use ringkv_base::time::WallMs;
+use ringkv_cluster::registry::{Marks, MemberRegistry};
+use ringkv_engine::{Batch, Engine, EngineError, KeyRef, Seq};
+use ringkv_io::Class;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,10 +35,10 @@ fn decode(bytes: &[u8]) -> Result<Marks, Malformed> {
 /// # Errors
 /// Of the disk; `Corrupt`.
 pub async fn load(engine: &Engine, plan: &ClusterPlan, now_ms: WallMs) -> Result<(), EngineError> {
-    let Some(board) = &plan.board else { return Ok(()) };
+    let Some(registry) = &plan.registry else { return Ok(()) };
     let stored = engine.read_value(KEY, now_ms).await?;
     let marks = stored.map_or_else(|| Ok(Marks::new()), |value| decode(&value.bytes));
-    board.remember(marks.map_err(|error| EngineError::corrupt("what is remembered of other nodes", 0, error))?);
+    registry.remember(marks.map_err(|error| EngineError::corrupt("what is remembered of other nodes", 0, error))?);
     Ok(())
 }
 
@@ -50,13 +50,13 @@ fn store(engine: &Engine, marks: &Marks) -> Result<Seq, EngineError> {
 }
 
 /// Stores it again and again, on core 0.
-pub fn start(cluster: &Rc<Cluster>, board: &Arc<MemberBoard>) {
-    let (cluster, board) = (cluster.clone(), board.clone());
+pub fn start(cluster: &Rc<Cluster>, registry: &Arc<MemberRegistry>) {
+    let (cluster, registry) = (cluster.clone(), registry.clone());
     drop(cluster.io.clone().spawn(Class::Background, async move {
         let mut stored = Marks::new();
         while !cluster.is_closing() {
             cluster.io.sleep(STORE_EVERY).await;
-            let marks = board.marks();
+            let marks = registry.marks();
             if marks == stored || cluster.is_closing() {
                 continue;
             }
@@ -71,10 +71,10 @@ pub fn start(cluster: &Rc<Cluster>, board: &Arc<MemberBoard>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::time::hlc_ms;
-    use crate::engine::EngineConfig;
-    use crate::engine::recover::{NodeConfig, NodeStore};
-    use crate::io::sim::{Faults, World};
+    use ringkv_base::time::hlc_ms;
+    use ringkv_engine::EngineConfig;
+    use ringkv_engine::recover::{NodeConfig, NodeStore};
+    use ringkv_io::sim::{Faults, World};
     use std::path::Path;
 
     #[test]

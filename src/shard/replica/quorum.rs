@@ -5,23 +5,23 @@
 
 use super::cluster::Cluster;
 use super::requests::{AsRead, Begin, BeginPut, Detail, Gathered, OnBehalf, Stored, Then, Waiting};
-use crate::base::record::{Body, Cell, NamespaceId, Token, Version, token_of, vnode_of};
-use crate::base::time::Mono;
-use crate::cluster::coordinator::{Levels, Outcome};
-use crate::cluster::quorum::Level;
-use crate::engine::EngineError;
-use crate::io::{Class, within};
-use crate::limits::CHUNK_BYTES;
-use crate::shard::common::answers::{TOO_LATE, TOO_MANY_WAIT};
-use crate::shard::common::conn::Promise;
-use crate::shard::common::mailbox::Mail;
-use crate::shard::common::replies::{ttl_reply, value_bytes, value_reply};
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::flow::pace;
-use crate::wire::command::{Command, ErrorCode, LevelsAsked, PutItem, Reply, Request, TTL_NEVER};
-use crate::wire::frame::HEADER_BYTES;
-use crate::wire::native::{Form, decode_request, encode_request};
-use crate::wire::peer::OwnedCell;
+use crate::common::answers::{TOO_LATE, TOO_MANY_WAIT};
+use crate::common::conn::Promise;
+use crate::common::mailbox::Mail;
+use crate::common::replies::{ttl_reply, value_bytes, value_reply};
+use crate::common::ticket::{Origin, Ticket};
+use crate::flow::pace;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, token_of, vnode_of};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{Levels, Outcome};
+use ringkv_cluster::quorum::Level;
+use ringkv_engine::EngineError;
+use ringkv_io::{Class, within};
+use ringkv_wire::command::{Command, ErrorCode, LevelsAsked, PutItem, Reply, Request, TTL_NEVER};
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{Form, decode_request, encode_request};
+use ringkv_wire::peer::OwnedCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Answers a get with what its replicas gave. A value that is larger than there is room for waits, or is asked for again.
-    pub fn show_gathered(self: &Rc<Cluster>, gathered: Gathered, asked: AsRead, key: &[u8], cell: Option<Cell<'_>>) {
+    pub fn show_gathered(self: &Rc<Cluster>, gathered: Gathered, asked: AsRead, key: &[u8], cell: Option<Record<'_>>) {
         let (Gathered { ticket, held, gathered }, now_ms) = (gathered, self.now_ms());
         let reply = match asked.told {
             Detail::Ttl => Some(ttl_reply(cell.as_ref(), now_ms)),
@@ -275,7 +275,7 @@ impl Cluster {
         ticket: &Ticket,
         request: &Request<'_>,
         (key, ttl_ms): (&[u8], u64),
-        cell: &Cell<'_>,
+        cell: &Record<'_>,
         deadline: Mono,
     ) {
         let Body::Bytes(bytes) = cell.body else { return self.fail(ticket, ErrorCode::BadRequest, "that key holds no string") };

@@ -2,10 +2,10 @@
 //! topology was told when it came, so it is found at a new address, or with another number of cores, before that is decided. The topology
 //! follows (`moves::keep_relocating`), for those who start later and for clients.
 
-use crate::base::record::core_of;
-use crate::cluster::board::Members;
-use crate::cluster::topology::Topology;
-use crate::io::SocketAddr;
+use ringkv_base::record::core_of;
+use ringkv_cluster::registry::Members;
+use ringkv_cluster::topology::Topology;
+use ringkv_io::SocketAddr;
 
 /// Where one node is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Reach {
 impl Reach {
     /// By what gossip says of those that are alive, and for the others by the topology.
     pub fn new(topology: &Topology, members: &Members) -> Reach {
-        let spot = |spec: &crate::cluster::topology::NodeSpec| match members.get(spec.id).filter(|member| member.state.is_live()) {
+        let spot = |spec: &ringkv_cluster::topology::NodeSpec| match members.get(spec.id).filter(|member| member.state.is_live()) {
             Some(member) => {
                 let native = member.profile.native.to_string().parse().ok();
                 Spot { node: spec.id, native, cores: member.profile.cores }
@@ -67,9 +67,9 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::board::Member;
-    use crate::cluster::gossip::member::{Address, Profile, Rack, State, Versions};
-    use crate::cluster::topology::NodeSpec;
+    use ringkv_cluster::gossip::member::{Address, Profile, Rack, State, Versions};
+    use ringkv_cluster::registry::Member;
+    use ringkv_cluster::topology::NodeSpec;
 
     fn topology() -> Topology {
         let spec = |id: u64, host: &str| NodeSpec {

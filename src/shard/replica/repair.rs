@@ -13,24 +13,24 @@ use super::cluster::Cluster;
 use super::links::At;
 use super::replicate::{PACE_MAX, refusal_of};
 use super::trees::add;
-use crate::base::record::{Token, core_of};
-use crate::base::time::Mono;
-use crate::cluster::coordinator::Planted;
-use crate::cluster::forget::{Admit, Session};
-use crate::cluster::merkle::{Digest, Tree};
-use crate::cluster::repair::{Answer, Ask, CellCopy, Effect, Exchange, Outcome, Place, Question, Reply, Scope, Serve, serve};
-use crate::cluster::repair_plan::{Pair, begins};
-use crate::engine::EngineError;
-use crate::engine::store_repair::FoundCell;
-use crate::io::{Class, within};
-use crate::limits::{
+use crate::common::ticket::{Origin, Ticket};
+use crate::flow::budget::Reservation;
+use crate::flow::pace;
+use ringkv_base::limits::{
     REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES, REPAIR_PAUSE_MS, REPAIR_SCAN_IDLE_MS, REPAIR_SCAN_MS, REPAIR_SCAN_REST,
 };
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::flow::budget::Lease;
-use crate::shard::flow::pace;
-use crate::wire::peer::{Head, Refusal, encode_repair};
-use crate::wire::peer_repair::RepairMessage;
+use ringkv_base::record::{Token, core_of};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::forget::{Admit, Session};
+use ringkv_cluster::merkle::{Digest, Tree};
+use ringkv_cluster::repair::{Answer, Ask, CellCopy, Effect, Exchange, Outcome, Place, Question, Reply, Scope, Serve, serve};
+use ringkv_cluster::repair_plan::{Pair, begins};
+use ringkv_engine::EngineError;
+use ringkv_engine::store_repair::FoundCell;
+use ringkv_io::{Class, within};
+use ringkv_wire::peer::{Head, Refusal, encode_repair};
+use ringkv_wire::peer_repair::RepairMessage;
 use std::cell::Cell;
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -237,7 +237,7 @@ fn comes_to(cluster: &Cluster, scope: &Scope, node: u64) -> bool {
 }
 
 /// A place among the disk reads, and how large a value is read in one piece, if one is.
-type ReadPermit = (crate::shard::flow::admit::Permit, Option<usize>);
+type ReadPermit = (crate::flow::admit::Permit, Option<usize>);
 
 impl Cluster {
     /// Stores what is admitted, durable when it returns: how many were refused.
@@ -288,13 +288,13 @@ impl Cluster {
         };
         let bytes =
             if let Serve::Store(cells, _) = &served { cells.iter().map(|copy| copy.place.len() + copy.cell.len()).sum() } else { 0 };
-        let Some(lease) = self.repair.room_for(bytes).filter(|_| self.admit.begin()) else {
+        let Some(reservation) = self.repair.room_for(bytes).filter(|_| self.admit.begin()) else {
             return self.refuse_peer(&ticket, Refusal::Overloaded);
         };
         let deadline = self.deadline(head.deadline_ms);
         let cluster = self.clone();
         drop(self.io.spawn(Class::Background, async move {
-            cluster.serve_repair((&ticket, from), (&scope, session), served, deadline, lease).await;
+            cluster.serve_repair((&ticket, from), (&scope, session), served, deadline, reservation).await;
             cluster.admit.end();
         }));
     }
@@ -305,7 +305,7 @@ impl Cluster {
         (scope, session): (&Scope, Option<Session>),
         served: Serve,
         deadline: Mono,
-        lease: Lease,
+        reservation: Reservation,
     ) {
         let answer = match served {
             Serve::Answer(answer) => Ok(answer),
@@ -327,7 +327,7 @@ impl Cluster {
                 }
             }
         };
-        drop(lease);
+        drop(reservation);
         match answer {
             Ok(answer) => self.answer_repair(ticket, answer),
             Err(why) => self.refuse_peer(ticket, why),
@@ -339,7 +339,7 @@ impl Cluster {
         &self,
         ticket: &Ticket,
         (places, listed): (&[Place], &[FoundCell]),
-        then: crate::cluster::repair::Reading,
+        then: ringkv_cluster::repair::Reading,
         deadline: Mono,
     ) {
         let (_permit, large) = match self.room_for_copies(places, listed).await {

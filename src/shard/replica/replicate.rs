@@ -7,32 +7,32 @@ use super::cluster::Cluster;
 use super::forgetting::Verdict;
 use super::late;
 use super::visit::ANY_NODE;
-use crate::base::drill;
-use crate::base::record::{Body, Cell, Kind, NAMESPACE_SYSTEM, NamespaceId, Version, token_of};
-use crate::base::time::{Mono, WallMs};
-use crate::cluster::coordinator::Outcome;
-use crate::cluster::gossip::CLUSTER_UNKNOWN;
-use crate::cluster::replica::{Act, Fence, Held, Replica, Side};
-use crate::cluster::topology_codec;
-use crate::engine::{EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
-use crate::io::{Class, Socket, within};
-use crate::limits::{
+use crate::common::bridge::DATABASES_CORE;
+use crate::common::conn::Conn;
+use crate::common::connections::Counted;
+use crate::common::mailbox::PeerConnection;
+use crate::common::ticket::{Origin, RequestId, Ticket};
+use crate::flow::budget::Reservation;
+use crate::flow::receipt::Receipt;
+use ringkv_base::drill;
+use ringkv_base::limits::{
     CHUNK_BYTES, CORE_CONNECTIONS_MAX, DEADLINE_MS_MAX, GOSSIP_CLOCK_MS_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX,
     PEER_FRAME_BYTES_MAX,
 };
-use crate::shard::common::annex::DATABASES_CORE;
-use crate::shard::common::conn::Conn;
-use crate::shard::common::connections::Counted;
-use crate::shard::common::mailbox::PeerConnection;
-use crate::shard::common::ticket::{Origin, RequestId, Ticket};
-use crate::shard::flow::budget::Lease;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::command::{Durability, ErrorCode, ErrorReply, Reply};
-use crate::wire::frame::{Frame, FrameReader, HEADER_BYTES};
-use crate::wire::peer::{AnyMessage, Head, Holds, Message, OwnedCell, Place, Refusal, Road, decode, decode_any, encode};
-use crate::wire::peer_hello;
-use crate::wire::peer_hello::{PeerHello, PeerWelcome, negotiate, transcript};
-use crate::wire::peer_repair::{ForgetBody, RepairMessage};
+use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Version, token_of};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_cluster::coordinator::Outcome;
+use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
+use ringkv_cluster::replica::{Act, Fence, Held, Replica, Side};
+use ringkv_cluster::topology_codec;
+use ringkv_engine::{EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
+use ringkv_io::{Class, Socket, within};
+use ringkv_wire::command::{Durability, ErrorCode, ErrorReply, Reply};
+use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};
+use ringkv_wire::peer::{AnyMessage, Head, Holds, Message, OwnedCell, Place, Refusal, Road, decode, decode_any, encode};
+use ringkv_wire::peer_hello;
+use ringkv_wire::peer_hello::{PeerHello, PeerWelcome, negotiate, transcript};
+use ringkv_wire::peer_repair::{ForgetBody, RepairMessage};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -57,18 +57,18 @@ pub struct Incoming<'a> {
     pub head: Head,
     pub place: &'a Place<'a>,
     pub road: Road,
-    pub cell: &'a Cell<'a>,
+    pub cell: &'a Record<'a>,
 }
 
 /// Why a version from a client is refused.
 pub const BAD_VERSION: &str = "this version was not issued by this cluster";
 
 /// What a cell holds, beside its versions.
-fn cell_bytes(cell: &Cell<'_>) -> usize {
+fn cell_bytes(cell: &Record<'_>) -> usize {
     if let Body::Bytes(value) = cell.body { value.len() } else { 0 }
 }
 
-fn held_of(cell: &Cell<'_>, seq: Seq) -> Held {
+fn held_of(cell: &Record<'_>, seq: Seq) -> Held {
     Held { version: cell.version, expiry: cell.expiry.version, is_gone: cell.body == Body::Tombstone, seq }
 }
 
@@ -91,7 +91,7 @@ impl Cluster {
     pub fn greet_peer(&self, frame: &Frame<'_>) -> FirstFrame {
         let refuse = |message: &str| {
             let mut bytes = Vec::new();
-            crate::wire::native::encode_reply(&mut bytes, frame.id, &Reply::Error(ErrorReply::new(ErrorCode::Unauthorized, message)));
+            ringkv_wire::native::encode_reply(&mut bytes, frame.id, &Reply::Error(ErrorReply::new(ErrorCode::Unauthorized, message)));
             FirstFrame::Refuse(bytes)
         };
         let hello = match peer_hello::decode_hello(frame) {
@@ -137,7 +137,7 @@ impl Cluster {
             }
             () if hello.to != me => Err(format!("this is node {me}, not {}: the address in the topology is another node's", hello.to)),
             () if hello.from == me && hello.boot != self.boot => Err(format!("node id {me} is taken: this node has it")),
-            () if hello.core == DATABASES_CORE && self.annex.is_some() => Ok(()),
+            () if hello.core == DATABASES_CORE && self.bridge.is_some() => Ok(()),
             () if hello.core >= self.node.cores => {
                 Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core))
             }
@@ -157,11 +157,12 @@ impl Cluster {
         match self.store_judged(incoming, held, false) {
             Some(answer) => Some(answer),
             None => {
-                let Some(lease) = self.repair.room_for(place.key.len() + cell_bytes(incoming.cell)).filter(|_| self.admit.begin()) else {
+                let Some(reservation) = self.repair.room_for(place.key.len() + cell_bytes(incoming.cell)).filter(|_| self.admit.begin())
+                else {
                     return Some((Message::Refused { why: Refusal::Overloaded }, Receipt::FULFILLED));
                 };
                 let (ticket, deadline) = later();
-                self.store_when_read(incoming, ticket, deadline, lease);
+                self.store_when_read(incoming, ticket, deadline, reservation);
                 None
             }
         }
@@ -170,7 +171,7 @@ impl Cluster {
     /// What memory knows of a place, but for what may be forgotten any moment.
     fn known_of(&self, key: KeyRef<'_>, kind: Kind, element: &[u8]) -> Option<Held> {
         let vnode = self.engine.vnode_of(key);
-        let kept = |cell: &Cell<'_>, seq| (!self.engine.may_forget(key.namespace, vnode, cell)).then(|| held_of(cell, seq));
+        let kept = |cell: &Record<'_>, seq| (!self.engine.may_forget(key.namespace, vnode, cell)).then(|| held_of(cell, seq));
         self.engine.held(key, kind, element, kept).flatten()
     }
 
@@ -207,7 +208,7 @@ impl Cluster {
         match act {
             Act::Refuse { why } => refused(why),
             Act::AnswerWhenDurable { seq, holds } => {
-                Some((Message::Stored { holds }, crate::shard::common::answers::shown_after(durability, seq)))
+                Some((Message::Stored { holds }, crate::common::answers::shown_after(durability, seq)))
             }
             Act::Append => {
                 let mut batch = self.engine.batch(durability == Durability::Sync);
@@ -217,7 +218,7 @@ impl Cluster {
                 match written {
                     Ok(seq) => {
                         self.repair.trees.mark_dirty(place.namespace, key.token);
-                        let early = self.planted == Some(crate::cluster::coordinator::Planted::AckBeforeSync);
+                        let early = self.planted == Some(ringkv_cluster::coordinator::Planted::AckBeforeSync);
                         let is_early = early && durability == Durability::Sync;
                         let receipt = if is_early { Receipt::FULFILLED } else { self.receipt(seq, durability) };
                         Some((Message::Stored { holds: Holds::Stored }, receipt))
@@ -229,12 +230,12 @@ impl Cluster {
     }
 
     /// Judges a cell by what the disk holds, too; and answers.
-    fn store_when_read(self: &Rc<Cluster>, incoming: &Incoming<'_>, ticket: Ticket, deadline: Mono, lease: Lease) {
+    fn store_when_read(self: &Rc<Cluster>, incoming: &Incoming<'_>, ticket: Ticket, deadline: Mono, reservation: Reservation) {
         let (cluster, &Incoming { head, place, road, cell }) = (self.clone(), incoming);
         let (namespace, kind, cell) = (place.namespace, place.kind, OwnedCell::new(cell));
         let (key, element) = (place.key.to_vec(), place.element.to_vec());
         drop(self.io.spawn(Class::Replication, async move {
-            let _lease = lease;
+            let _reservation = reservation;
             let place = Place { namespace, key: &key, kind, element: &element };
             let permit = cluster.admit.read(CHUNK_BYTES).await;
             let found = cluster.engine.read_element(cluster.key(namespace, &key), kind, &element).await;
@@ -242,7 +243,7 @@ impl Cluster {
             let (answer, receipt) = match found {
                 Ok(found) => {
                     let of = cluster.key(namespace, &key);
-                    let is_kept = |cell: &Cell<'_>| !cluster.engine.may_forget(namespace, cluster.engine.vnode_of(of), cell);
+                    let is_kept = |cell: &Record<'_>| !cluster.engine.may_forget(namespace, cluster.engine.vnode_of(of), cell);
                     let on_disk = found.cell().filter(is_kept).map(|cell| held_of(&cell, found.settled));
                     // What was stored meanwhile is in memory.
                     let held = on_disk.into_iter().chain(cluster.known_of(of, kind, &element)).reduce(Held::join);
@@ -273,9 +274,9 @@ impl Cluster {
 
     fn replica<'a>(
         &self,
-        topology: &'a crate::cluster::topology::Topology,
+        topology: &'a ringkv_cluster::topology::Topology,
         namespace: NamespaceId,
-        clock: &'a mut crate::base::time::HybridClock,
+        clock: &'a mut ringkv_base::time::HybridClock,
     ) -> Replica<'a> {
         Replica {
             me: self.me,
@@ -351,11 +352,11 @@ impl Cluster {
             Err(error) => return self.refuse_peer(ticket, refusal_of(&error)),
         };
         match found.cell() {
-            Some(cell @ Cell { body: Body::Chunked { len }, .. }) if asked.full && !cell.is_expired(asked.now_ms) => {
+            Some(cell @ Record { body: Body::Chunked { len }, .. }) if asked.full && !cell.is_expired(asked.now_ms) => {
                 drop(permit);
                 self.read_large(ticket, place, (len as usize, asked), deadline).await;
             }
-            cell => self.show_peer(ticket, asked, cell, crate::shard::common::answers::shown_after(durability, found.settled), deadline),
+            cell => self.show_peer(ticket, asked, cell, crate::common::answers::shown_after(durability, found.settled), deadline),
         }
     }
 
@@ -372,7 +373,7 @@ impl Cluster {
         match self.engine.read_whole(self.key(place.namespace, place.key)).await {
             Ok(whole) => {
                 let durability = self.namespace_durability(place.namespace).unwrap_or_default();
-                let receipt = crate::shard::common::answers::shown_after(durability, whole.settled());
+                let receipt = crate::common::answers::shown_after(durability, whole.settled());
                 self.show_peer(ticket, asked, whole.cell(), receipt, deadline);
             }
             Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
@@ -380,7 +381,7 @@ impl Cluster {
         drop(room);
     }
 
-    fn show_peer(&self, ticket: &Ticket, asked: AsAsked, cell: Option<Cell<'_>>, receipt: Receipt, deadline: Mono) {
+    fn show_peer(&self, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
         let mut scratch = Vec::new();
         let shown = Replica::shown(cell, asked.now_ms, || asked.absent);
         let message = Replica::read_answer(asked.full, shown, asked.now_ms, &mut scratch);
@@ -670,10 +671,10 @@ impl Cluster {
         if place.kind == Kind::Head {
             let durability = self.namespace_durability(place.namespace).unwrap_or_default();
             let peeked = self.engine.peek(self.key(place.namespace, place.key), |cell, settled| {
-                if asked.full && matches!(cell, Some(Cell { body: Body::Chunked { .. }, .. })) {
+                if asked.full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
                     return false;
                 }
-                let receipt = crate::shard::common::answers::shown_after(durability, settled);
+                let receipt = crate::common::answers::shown_after(durability, settled);
                 let is_live = cell.is_some_and(|cell| cell.is_live(asked.now_ms));
                 let asked = if is_live { asked } else { AsAsked { absent: self.absent(place), ..asked } };
                 self.show_peer(&ticket, asked, cell.copied(), receipt, deadline);

@@ -1,19 +1,19 @@
 //! The requests that a core coordinates, as it keeps them. `coordinate` drives them.
 
-use crate::base::record::{Cell as Record, Expiry, Kind, NamespaceId, Token, Version};
-use crate::base::time::Mono;
-use crate::cluster::coordinator::clocks::Clocks;
-use crate::cluster::coordinator::get::Get;
-use crate::cluster::coordinator::put::Put;
-use crate::cluster::coordinator::{Effect, Levels, Outcome};
-use crate::io::signal::Signal;
-use crate::limits::CORE_REQUESTS_MAX;
-use crate::shard::common::conn::{Kept, Promise};
-use crate::shard::common::ticket::{RequestId, Ticket};
-use crate::shard::flow::budget::{Budget, Lease};
-use crate::wire::peer::{Head, OwnedCell, Place};
-use crate::wire::peer_moves::MoveMessage;
-use crate::wire::peer_repair::RepairMessage;
+use crate::common::conn::{Kept, Promise};
+use crate::common::ticket::{RequestId, Ticket};
+use crate::flow::budget::{Budget, Reservation};
+use ringkv_base::limits::CORE_REQUESTS_MAX;
+use ringkv_base::record::{Expiry, Kind, NamespaceId, Record, Token, Version};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::clocks::Clocks;
+use ringkv_cluster::coordinator::get::Get;
+use ringkv_cluster::coordinator::put::Put;
+use ringkv_cluster::coordinator::{Effect, Levels, Outcome};
+use ringkv_io::signal::Signal;
+use ringkv_wire::peer::{Head, OwnedCell, Place};
+use ringkv_wire::peer_moves::MoveMessage;
+use ringkv_wire::peer_repair::RepairMessage;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -124,7 +124,7 @@ pub struct AsRead {
 pub struct Gathered {
     pub ticket: Ticket,
     pub held: OnBehalf,
-    pub gathered: Option<Lease>,
+    pub gathered: Option<Reservation>,
 }
 
 /// What is held on behalf of a client until its answer is made; given back when dropped.
@@ -140,7 +140,7 @@ pub struct Waiting {
     outcome: Cell<Option<Outcome>>,
     pub(super) cell: RefCell<Option<OwnedCell>>,
     /// Of a large one, for as long as this lives.
-    pub(super) gathered: Cell<Option<Lease>>,
+    pub(super) gathered: Cell<Option<Reservation>>,
     done: Signal,
 }
 
@@ -179,7 +179,7 @@ pub(super) struct Running {
     pub(super) deadline: Mono,
     pub(super) then: Then,
     /// For a large value that was gathered.
-    pub(super) gathered: Option<Lease>,
+    pub(super) gathered: Option<Reservation>,
 }
 
 impl Running {

@@ -4,17 +4,17 @@ use super::cluster::Cluster;
 use super::forgetting::Verdict;
 use super::links::At;
 use super::requests::{Begin, BeginPut, Stored, Then, Waiting};
-use crate::base::record::Version;
-use crate::base::time::Mono;
-use crate::cluster::coordinator::{Levels, Outcome};
-use crate::cluster::forget::Marks;
-use crate::conflict::state::ShareCell;
-use crate::engine::KeyRef;
-use crate::limits::PEER_FRAME_BYTES_MAX;
-use crate::wire::command::Level;
-use crate::wire::errand::Errand;
-use crate::wire::frame::FrameReader;
-use crate::wire::peer::{Message, Refusal, Road, decode};
+use crate::common::errand::Errand;
+use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{Levels, Outcome};
+use ringkv_cluster::forget::Marks;
+use ringkv_conflict::state::ShareCell;
+use ringkv_engine::KeyRef;
+use ringkv_wire::command::Level;
+use ringkv_wire::frame::FrameReader;
+use ringkv_wire::peer::{Message, Refusal, Road, decode};
 use std::rc::Rc;
 
 /// Shares of one command that are under way at a time.
@@ -28,7 +28,7 @@ impl Cluster {
 
     /// Whether a new cell of this version passes the fence (G1).
     pub fn passes_fence(&self, key: KeyRef<'_>, version: Version) -> bool {
-        let (pair, cell) = ((key.namespace, self.engine.vnode_of(key)), crate::base::record::Cell::value(version, b""));
+        let (pair, cell) = ((key.namespace, self.engine.vnode_of(key)), ringkv_base::record::Record::value(version, b""));
         matches!(self.forget.verdict(&self.engine, pair, Marks::default(), (Road::Put, &cell), None, true), Verdict::Take(_))
     }
 

@@ -1,10 +1,10 @@
 //! The vnodes that a core takes over, and what it has promised of the next topology. `moves` carries them on.
 
-use crate::base::record::NamespaceId;
-use crate::cluster::decide::{Accepted, Acceptor, Register};
-use crate::cluster::forget::Marks;
-use crate::cluster::takeover::{Part, Stage, TakeOver};
-use crate::wire::peer::Refusal;
+use ringkv_base::record::NamespaceId;
+use ringkv_cluster::decide::{Accepted, Acceptor, Register};
+use ringkv_cluster::forget::Marks;
+use ringkv_cluster::takeover::{Part, Stage, TakeOver};
+use ringkv_wire::peer::Refusal;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
 //! What a core keeps for repair: hash trees, the pairs of replicas that are compared, and what is counted. `repair` compares.
 
 use super::antientropy::Trees;
-use crate::base::metrics::{Meaning, Report, counter, gauge};
-use crate::cluster::catch_up::Backlog;
-use crate::cluster::repair_plan::RepairPlan;
-use crate::shard::flow::budget::{Budget, Lease};
+use crate::flow::budget::{Budget, Reservation};
+use ringkv_base::metrics::{Meaning, Report, counter, gauge};
+use ringkv_cluster::catch_up::Backlog;
+use ringkv_cluster::repair_plan::RepairPlan;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -85,7 +85,7 @@ impl Repair {
     }
 
     /// Room for cells of another node while they wait to be stored; none: not now.
-    pub fn room_for(&self, bytes: usize) -> Option<Lease> {
+    pub fn room_for(&self, bytes: usize) -> Option<Reservation> {
         self.taken.try_take(bytes)
     }
 

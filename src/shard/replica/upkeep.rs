@@ -1,8 +1,8 @@
 //! What a core of a cluster does beside answering, for as long as it lives.
 
 use super::cluster::Cluster;
-use super::{annex, catch_up, forget, moves, past, peers, repair};
-use crate::io::Class;
+use super::{bridge, catch_up, forget, moves, past, peers, repair};
+use ringkv_io::Class;
 use std::rc::Rc;
 
 /// Begins all of it.
@@ -21,11 +21,11 @@ pub fn begin(cluster: &Rc<Cluster>) {
     catch_up::start(cluster);
     moves::start(cluster);
     forget::start(cluster);
-    if let Some(annex) = &cluster.annex {
-        drop(io.spawn(Class::Foreground, annex::keep_serving(cluster.clone(), annex.clone())));
+    if let Some(bridge) = &cluster.bridge {
+        drop(io.spawn(Class::Foreground, bridge::keep_serving(cluster.clone(), bridge.clone())));
     }
     if cluster.core() == 0 {
-        cluster.board.iter().for_each(|board| past::start(cluster, board));
+        cluster.registry.iter().for_each(|registry| past::start(cluster, registry));
         let ours = cluster.clone();
         drop(io.spawn(Class::Background, async move { ours.compare_with_all().await }));
     }

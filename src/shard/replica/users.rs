@@ -5,21 +5,21 @@
 
 use super::cluster::Cluster;
 use super::decisions;
-use crate::acl::files::{FOUNDING_MS, file_hash};
-use crate::acl::table::UserTable;
-use crate::base::checksum::hash64;
-use crate::base::codec::Malformed;
-use crate::base::record::NAMESPACE_SYSTEM;
-use crate::base::time::Mono;
-use crate::engine::{Batch, EngineError, KeyRef};
-use crate::io::signal::all;
-use crate::io::{Class, host};
-use crate::shard::common::Common;
-use crate::shard::common::plan::ClusterPlan;
-use crate::shard::common::ticket::Ticket;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::errand::Errand;
-use crate::wire::peer::{Message, Refusal};
+use crate::common::Common;
+use crate::common::errand::Errand;
+use crate::common::plan::ClusterPlan;
+use crate::common::ticket::Ticket;
+use crate::flow::receipt::Receipt;
+use ringkv_acl::files::{FOUNDING_MS, file_hash};
+use ringkv_acl::table::UserTable;
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::Malformed;
+use ringkv_base::record::NAMESPACE_SYSTEM;
+use ringkv_base::time::Mono;
+use ringkv_engine::{Batch, EngineError, KeyRef};
+use ringkv_io::signal::all;
+use ringkv_io::{Class, host};
+use ringkv_wire::peer::{Message, Refusal};
 use std::rc::Rc;
 use std::time::Duration;
 

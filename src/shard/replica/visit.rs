@@ -1,20 +1,20 @@
 //! A node that is of no cluster yet asks one of a cluster for its topology: before it has shards, over a link like any other's. Both show
 //! that they have the cluster's key; the node does not know yet which cluster and which node it talks to, and says so with zeros.
 
-use crate::base::time::WallMs;
-use crate::cluster::gossip::CLUSTER_UNKNOWN;
-use crate::cluster::gossip::wire::Key;
-use crate::cluster::topology::Topology;
-use crate::cluster::topology_codec;
-use crate::io::{Io, Socket, SocketAddr};
-use crate::limits::{HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX};
-use crate::wire::command::Reply;
-use crate::wire::frame::{Frame, FrameReader, HEADER_BYTES};
-use crate::wire::native::decode_reply;
-use crate::wire::native::kind::ERROR;
-use crate::wire::peer::{Head, Message, decode, encode};
-use crate::wire::peer_hello;
-use crate::wire::peer_hello::{PEER_VERSION_MIN, PeerHello, peer_version, transcript};
+use ringkv_base::limits::{HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX};
+use ringkv_base::time::WallMs;
+use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::topology::Topology;
+use ringkv_cluster::topology_codec;
+use ringkv_io::{Io, Socket, SocketAddr};
+use ringkv_wire::command::Reply;
+use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};
+use ringkv_wire::native::decode_reply;
+use ringkv_wire::native::kind::ERROR;
+use ringkv_wire::peer::{Head, Message, decode, encode};
+use ringkv_wire::peer_hello;
+use ringkv_wire::peer_hello::{PEER_VERSION_MIN, PeerHello, peer_version, transcript};
 use std::time::Duration;
 
 /// In a hello: whoever answers is meant.

@@ -1,6 +1,6 @@
 //! Shapes of the data that a seed's clients write: long equal prefixes, equal scores, and transactions that go past the memtable.
 
-use crate::base::prng::Prng;
+use ringkv_base::prng::Prng;
 
 /// Lengths just below the bounds of leaves, branches and keys' cells in `command::tree`.
 const PREFIXES: [u64; 5] = [100, 420, 490, 620, 870];

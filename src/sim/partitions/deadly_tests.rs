@@ -4,19 +4,19 @@
 //! code for it.
 
 use super::Partitions;
-use crate::base::record::{NamespaceId, token_of, vnode_of};
-use crate::base::stopwatch;
-use crate::base::time::Mono;
-use crate::client::ClientError;
-use crate::io::Class;
-use crate::io::sim::{Faults, MachineId, World};
-use crate::io::wakers::Wakers;
-use crate::limits::RF_DEFAULT;
-use crate::sim::cluster::{COMPARED, Run, Setup, VNODES, address};
-use crate::sim::conflicts::{make, until_true};
-use crate::sim::final_look::Quiet;
-use crate::sim::seeds::Kind;
-use crate::wire::command::Command;
+use crate::cluster::{COMPARED, Run, Setup, VNODES, address};
+use crate::conflicts::{make, until_true};
+use crate::final_look::Quiet;
+use crate::seeds::Kind;
+use ringkv_base::limits::RF_DEFAULT;
+use ringkv_base::record::{NamespaceId, token_of, vnode_of};
+use ringkv_base::stopwatch;
+use ringkv_base::time::Mono;
+use ringkv_client::ClientError;
+use ringkv_io::Class;
+use ringkv_io::sim::{Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_wire::command::Command;
 use std::cell::Cell;
 use std::time::Duration;
 

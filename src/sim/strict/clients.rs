@@ -9,16 +9,16 @@
 //! | deadlines | a key that was made permanent stays |
 //! | a list through an outage | only its end is lost, and nothing that `WAIT`, `WAITAOF` or `SAVE` has covered |
 
-use crate::base::prng::Prng;
-use crate::base::time::Mono;
-use crate::cluster::linearize::{Did, Op, is_linearizable};
-use crate::io::sim::World;
-use crate::io::{Class, Task};
-use crate::shard::common::gateway::Gateway;
-use crate::shard::common::upstream::{Event, Upstream};
-use crate::sim::databases::shapes::Shape;
-use crate::sim::databases::{Model, apply, draw, encoded, lines, read_model, strings};
-use crate::wire::relay::{Introduction, SessionState};
+use crate::databases::shapes::Shape;
+use crate::databases::{Model, apply, draw, encoded, lines, read_model, strings};
+use ringkv_base::prng::Prng;
+use ringkv_base::time::Mono;
+use ringkv_cluster::linearize::{Did, Op, is_linearizable};
+use ringkv_io::sim::World;
+use ringkv_io::{Class, Task};
+use ringkv_shard::common::gateway::Gateway;
+use ringkv_shard::common::upstream::{Event, Upstream};
+use ringkv_wire::relay::{Introduction, SessionState};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;

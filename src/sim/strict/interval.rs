@@ -3,8 +3,8 @@
 
 use super::clients::{self, Outage};
 use super::{NODES, Run};
-use crate::io::Class;
-use crate::limits::INTERVAL_MS_MAX;
+use ringkv_base::limits::INTERVAL_MS_MAX;
+use ringkv_io::Class;
 use std::rc::Rc;
 
 /// What runs count: writes that were answered, and lost when most nodes lost power.

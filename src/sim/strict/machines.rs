@@ -1,20 +1,20 @@
 //! Simulated machines for replicas of the databases and their clients: what core 0 and the databases' thread do on a real node.
 
 use super::clients::History;
-use crate::base::metrics::Report;
-use crate::base::prng::Prng;
-use crate::cluster::databases::Placement;
-use crate::engine::EngineConfig;
-use crate::io::sim::{Faults, MachineId, World};
-use crate::io::wakers::Wakers;
-use crate::io::{Class, Io, Socket, SocketAddr, Task};
-use crate::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS};
-use crate::shard::common::annex::{Annex, Delivery};
-use crate::shard::common::gateway::Gateway;
-use crate::shard::common::line::{Dialled, Line, Nodes, Unreached};
-use crate::shard::common::plan::{Plan, StartFailure};
-use crate::sim::scenario::small_engine;
-use crate::strict::{Ended, Host, Planted, Setup, live};
+use crate::scenario::small_engine;
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS};
+use ringkv_base::metrics::Report;
+use ringkv_base::prng::Prng;
+use ringkv_cluster::databases::Placement;
+use ringkv_databases::{Ended, Host, Planted, Setup, live};
+use ringkv_engine::EngineConfig;
+use ringkv_io::sim::{Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, Socket, SocketAddr, Task};
+use ringkv_shard::common::bridge::{DatabasesBridge, Delivery};
+use ringkv_shard::common::gateway::Gateway;
+use ringkv_shard::common::line::{Dialled, Line, Nodes, Unreached};
+use ringkv_shard::common::plan::{Plan, StartFailure};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -99,17 +99,17 @@ impl Nodes for Dialler {
     }
 }
 
-async fn listen(io: Io, me: u64, annex: Arc<Annex>) {
-    let greet = async |io: Io, socket: Socket, annex: Arc<Annex>| {
+async fn listen(io: Io, me: u64, bridge: Arc<DatabasesBridge>) {
+    let greet = async |io: Io, socket: Socket, bridge: Arc<DatabasesBridge>| {
         let from = u64::from(io.receive_chunk(&socket).await.ok()??[0]);
         io.send(&socket, vec![0]).await.ok()?;
         let (parcel, rest) = io.detach(socket).await.ok()?;
-        annex.deliver(Delivery::Peer { from, parcel, rest });
+        bridge.deliver(Delivery::Peer { from, parcel, rest });
         Some(())
     };
     let Ok(listener) = io.listen(address_of(me)).await else { return };
     while let Ok((socket, _)) = io.accept(&listener).await {
-        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, annex.clone())));
+        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, bridge.clone())));
     }
 }
 
@@ -120,7 +120,7 @@ pub struct Node {
     pub is_wanted: bool,
     plan: Arc<Plan>,
     planted: Option<Planted>,
-    annex: Arc<Annex>,
+    bridge: Arc<DatabasesBridge>,
     life: Option<Task<Result<Ended, StartFailure>>>,
 }
 
@@ -129,7 +129,7 @@ impl Node {
         let (writer, forget_after_ms) = (machine.me as u16, Some(10_000));
         let engine = EngineConfig { writer, forget_after_ms, reclaim_after_ms: RECLAIM_AFTER_MS, ..small_engine(prng, 1) };
         let plan = Arc::new(Plan::of_replica("/databases".into(), address_of(machine.me), 4 << 20, engine));
-        Node { machine, is_wanted: true, plan, planted, annex: Arc::default(), life: None }
+        Node { machine, is_wanted: true, plan, planted, bridge: Arc::default(), life: None }
     }
 
     /// Begins the next life, if the last one is over.
@@ -148,12 +148,12 @@ impl Node {
         if self.is_wanted {
             machine.warn(&format!("begins, after {last:?}"));
             let Plan { data, listen: address, memory_bytes, engine, .. } = &*self.plan;
-            (self.plan, self.annex) = (Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone())), Arc::default());
-            let (plan, annex, planted) = (self.plan.clone(), self.annex.clone(), self.planted);
-            self.life = Some(world.start(machine.id, 0, &self.annex.wakers, |io| {
-                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, annex.clone())));
+            (self.plan, self.bridge) = (Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone())), Arc::default());
+            let (plan, bridge, planted) = (self.plan.clone(), self.bridge.clone(), self.planted);
+            self.life = Some(world.start(machine.id, 0, &self.bridge.wakers, |io| {
+                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, bridge.clone())));
                 let nodes = Rc::new(Dialler { io: io.clone(), machine: machine.clone() });
-                live(io, Setup { plan, nodes, host: machine, annex, may_have_granted: last != Some(Ended::Founded), planted })
+                live(io, Setup { plan, nodes, host: machine, bridge, may_have_granted: last != Some(Ended::Founded), planted })
             }));
         }
         Ok(())
@@ -179,7 +179,7 @@ impl Node {
     }
 
     pub fn stop(&mut self) {
-        self.annex.stop();
+        self.bridge.stop();
         self.is_wanted = false;
     }
 }

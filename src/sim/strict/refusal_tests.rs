@@ -1,11 +1,11 @@
 //! Clients that cannot be served are told why, and soon.
 
 use super::{Run, Setup};
-use crate::io::{Class, Task};
-use crate::shard::common::gateway::Gateway;
-use crate::shard::common::upstream::{Event, Stranded, Upstream};
-use crate::sim::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
-use crate::wire::relay::{Introduction, SessionState};
+use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
+use ringkv_io::{Class, Task};
+use ringkv_shard::common::gateway::Gateway;
+use ringkv_shard::common::upstream::{Event, Stranded, Upstream};
+use ringkv_wire::relay::{Introduction, SessionState};
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -4,11 +4,11 @@
 //! Checked beside all else: a leader has every entry that was answered in an earlier term, unless a majority has lost it in crashes.
 
 use super::{Batch, NET_MAX, NODES, Theme, World, id};
-use crate::cluster::raft::Planted;
-use crate::cluster::raft::interval::{Interval, Note};
-use crate::cluster::raft::members::Members;
-use crate::cluster::raft::message::{Change, EntryId, NodeId, Record};
-use crate::cluster::raft::seal::Durable;
+use crate::raft::Planted;
+use crate::raft::interval::{Interval, Note};
+use crate::raft::members::Members;
+use crate::raft::message::{Change, EntryId, NodeId, Record};
+use crate::raft::seal::Durable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -29,7 +29,7 @@ pub(super) struct Early {
 }
 
 impl World {
-    pub(in crate::cluster::raft) fn with_interval(seed: u64, theme: Theme, planted: Option<Planted>) -> World {
+    pub(in crate::raft) fn with_interval(seed: u64, theme: Theme, planted: Option<Planted>) -> World {
         let mut world = World::new(seed, theme, planted);
         world.early = Early { is_on: true, killed_one_in: [30, 100, 400][world.prng.below(3) as usize], ..Early::default() };
         // Logs are flushed less often.

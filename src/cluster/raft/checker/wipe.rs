@@ -2,12 +2,12 @@
 //! that holds the lease has admitted it (`Group::admit_empty`) and has given it a copy.
 
 use super::{NODES, Node, Theme, World, id, some_owners};
-use crate::base::prng::Prng;
-use crate::cluster::raft::Group;
-use crate::cluster::raft::members::Members;
-use crate::cluster::raft::message::NodeId;
-use crate::cluster::raft::recover::Start;
-use crate::cluster::raft::seal::Durable;
+use crate::raft::Group;
+use crate::raft::members::Members;
+use crate::raft::message::NodeId;
+use crate::raft::recover::Start;
+use crate::raft::seal::Durable;
+use ringkv_base::prng::Prng;
 
 /// The node that loses its disk.
 pub(super) const WIPED: usize = NODES - 1;
@@ -26,7 +26,7 @@ pub(super) fn enough_owners(prng: &mut Prng) -> Vec<NodeId> {
 }
 
 impl World {
-    pub(in crate::cluster::raft) fn with_wipes(seed: u64, is_heard: bool) -> World {
+    pub(in crate::raft) fn with_wipes(seed: u64, is_heard: bool) -> World {
         let mut world = World::among(Prng::new(seed), vec![1, 2, 3], Theme::Members, None);
         world.wipes = Wipes { is_on: true, is_heard };
         world.owners.push(vec![1, 2, id(WIPED)]);

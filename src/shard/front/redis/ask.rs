@@ -2,12 +2,12 @@
 
 use super::settings::Source;
 use super::words::{Question, Told, Word};
-use crate::engine::EngineError;
-use crate::io::Class;
-use crate::script::Scripts;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::run::storage_error;
+use crate::flow::receipt::Receipt;
+use crate::front::shard::Shard;
+use crate::keyspace::run::storage_error;
+use ringkv_engine::EngineError;
+use ringkv_io::Class;
+use ringkv_script::Scripts;
 use std::rc::Rc;
 
 impl Shard {

@@ -1,18 +1,18 @@
 //! Calls of native clients that this core carries out, as it keeps them: see `session::call`.
 
-use crate::base::record::Version;
-use crate::base::time::Mono;
-use crate::command::table::Row;
-use crate::command::words::row_of;
-use crate::io::signal::Signal;
-use crate::shard::common::conn::{Conn, Kept};
-use crate::shard::common::ticket::Ticket;
-use crate::shard::common::upstream::Upstream;
-use crate::shard::flow::budget::Lease;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::call::{encode_called, items};
-use crate::wire::native::encode_reply;
-use crate::wire::resp::OwnedArgs;
+use crate::common::conn::{Conn, Kept};
+use crate::common::ticket::Ticket;
+use crate::common::upstream::Upstream;
+use crate::flow::budget::Reservation;
+use crate::flow::receipt::Receipt;
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
+use ringkv_command::table::CommandSpec;
+use ringkv_command::words::row_of;
+use ringkv_io::signal::Signal;
+use ringkv_wire::call::{encode_called, items};
+use ringkv_wire::native::encode_reply;
+use ringkv_wire::resp::OwnedArgs;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Weak;
@@ -53,14 +53,14 @@ pub struct Calls {
 /// A call on its way.
 pub struct Job {
     pub ticket: Ticket,
-    pub user: crate::acl::UserId,
+    pub user: ringkv_acl::UserId,
     pub database: u8,
     pub args: OwnedArgs,
     pub deadline: Mono,
     /// Set once it has run.
     pub ran: Option<Ran>,
     /// What its answer takes while it waits.
-    pub lease: Option<Lease>,
+    pub reservation: Option<Reservation>,
     /// Bytes that its answer had for which there was no room; 0: it has not run, or there was.
     pub wanted: usize,
     pub _bytes: Option<Kept>,
@@ -73,7 +73,7 @@ pub struct Ran {
 }
 
 impl Job {
-    pub fn row(&self) -> Option<&'static Row> {
+    pub fn row(&self) -> Option<&'static CommandSpec> {
         row_of(self.args.args())
     }
 

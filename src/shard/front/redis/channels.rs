@@ -8,10 +8,10 @@
 
 use super::client::{Client, Topic};
 use super::words::Word;
-use crate::command::glob::fits;
-use crate::shard::common::Common;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::resp::Answer;
+use crate::common::Common;
+use crate::flow::receipt::Receipt;
+use ringkv_command::glob::fits;
+use ringkv_wire::resp::Answer;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -2,7 +2,7 @@
 
 use super::Redis;
 use super::facts::{Facts, Memory};
-use crate::shard::front::shard::Shard;
+use crate::front::shard::Shard;
 
 impl Redis {
     /// CONFIG RESETSTAT.

@@ -1,8 +1,8 @@
 //! What INFO adds up over the cores: the figures of one core at one moment, for whichever core was asked.
 
 use super::times::{Figure, add_times};
-use crate::shard::keyspace::counts::Size;
-use crate::shard::keyspace::figures::CoreCounters;
+use crate::keyspace::counts::Size;
+use crate::keyspace::figures::CoreCounters;
 
 /// Memory of a core, in bytes.
 #[derive(Clone, Copy, Debug, Default)]

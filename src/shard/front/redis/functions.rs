@@ -7,17 +7,17 @@ use super::server;
 use super::server::alone::Copies;
 use super::server::unknown_word;
 use super::words::{Question, Told, Word};
-use crate::base::record::{Cell as Stored, Kind};
-use crate::command::db::{Done, NOT_FOR_SCRIPTS, Space, Stop};
-use crate::command::glob::{self, fits};
-use crate::command::strings::integer;
-use crate::command::table::Server;
-use crate::engine::EngineError;
-use crate::script::library::{Change, Libraries, Library};
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::partition::Partition;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use crate::flow::receipt::Receipt;
+use crate::front::shard::Shard;
+use crate::keyspace::database::Database;
+use ringkv_base::record::{Kind, Record};
+use ringkv_command::db::{Done, NOT_FOR_SCRIPTS, Space, Stop};
+use ringkv_command::glob::{self, fits};
+use ringkv_command::strings::integer;
+use ringkv_command::table::Server;
+use ringkv_engine::EngineError;
+use ringkv_script::library::{Change, Libraries, Library};
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use std::sync::Arc;
 const HOME_CORE: u16 = 0;
 const HOME: u8 = 0;
 const PAGE_LIBRARIES: usize = 512;
-const DATABASES_END: i64 = crate::limits::DATABASES as i64;
+const DATABASES_END: i64 = ringkv_base::limits::DATABASES as i64;
 const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 
 impl Shard {
@@ -55,7 +55,7 @@ impl Shard {
                 answer.text(&text);
                 Ok(())
             }
-            Server::Command => crate::command::words::row_of(args).map_or(Ok(()), |row| server::command(row, args, answer)),
+            Server::Command => ringkv_command::words::row_of(args).map_or(Ok(()), |row| server::command(row, args, answer)),
             // Nobody waits inside a script.
             Server::Wait | Server::Waitaof => {
                 let receipt = Receipt::of_all(&self.engine);
@@ -197,11 +197,11 @@ impl Shard {
     }
 
     /// Stores what differs, as one record, and waits until it is durable: functions are never less so than that.
-    async fn store_functions(&self, database: &Partition, old: &Libraries, new: &Libraries) -> Result<(), EngineError> {
+    async fn store_functions(&self, database: &Database, old: &Libraries, new: &Libraries) -> Result<(), EngineError> {
         let is_new = |library: &&Rc<Library>| old.by_name.get(&library.name).is_none_or(|known| known.code != library.code);
         let stored = database.commit_rows(true, |batch, version| {
             for name in old.by_name.keys().filter(|name| !new.by_name.contains_key(*name)) {
-                batch.push(database.key(Space::Functions, name.as_bytes()), Kind::Head, b"", &Stored::tombstone(version));
+                batch.push(database.key(Space::Functions, name.as_bytes()), Kind::Head, b"", &Record::tombstone(version));
             }
             for library in new.by_name.values().filter(is_new) {
                 batch.put_value(database.key(Space::Functions, library.name.as_bytes()), &library.code, version, 0);

@@ -1,7 +1,7 @@
 //! LATENCY: the times of things that took longer than `latency-monitor-threshold`.
 
-use crate::command::db::{Done, SYNTAX};
-use crate::wire::resp::{Answer, Args};
+use ringkv_command::db::{Done, SYNTAX};
+use ringkv_wire::resp::{Answer, Args};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -148,7 +148,7 @@ fn age(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::resp::OwnedArgs;
+    use ringkv_wire::resp::OwnedArgs;
 
     #[test]
     fn the_longest_time_of_each_second_is_kept() {

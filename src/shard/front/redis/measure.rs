@@ -8,10 +8,10 @@ use super::client::Client;
 use super::latency::Span;
 use super::slowlog::Entry;
 use super::words::OperatorWord;
-use crate::command::table::{How, Row};
-use crate::shard::front::shard::Shard;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::Args;
+use crate::front::shard::Shard;
+use ringkv_command::table::{CommandSpec, How};
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::Args;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -27,7 +27,7 @@ const QUICK_ELEMENTS_MAX: u64 = 32;
 const SHARED_LIMIT_US: i64 = 1000;
 
 /// A page of a leaderboard or a list, by positions from its start.
-fn is_short_range(row: &Row, args: Args<'_>) -> bool {
+fn is_short_range(row: &CommandSpec, args: Args<'_>) -> bool {
     let position = |at| u64::try_from(parse_i64(args.get(at)?)?).ok();
     matches!(row.name, "lrange" | "zrange" | "zrevrange")
         && args.len() == 4 + usize::from(args.is(4, "withscores"))
@@ -39,7 +39,7 @@ impl Shard {
     pub(super) async fn measured(
         self: &Rc<Shard>,
         client: &Client,
-        row: &'static Row,
+        row: &'static CommandSpec,
         args: Args<'_>,
         mut run: Pin<&mut impl Future<Output = ()>>,
     ) {
@@ -82,12 +82,12 @@ impl Shard {
     }
 
     /// Whether a command may share a reading of the clock with others.
-    fn is_quick(&self, row: &Row, args: Args<'_>) -> bool {
+    fn is_quick(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         (row.is_quick || is_short_range(row, args)) && self.is_small(args)
     }
 
     /// Whether a command may run in a bundle. Scripts that take long there run again by themselves.
-    pub(super) fn may_be_quick(&self, row: &Row, args: Args<'_>) -> bool {
+    pub(super) fn may_be_quick(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         self.is_quick(row, args) || matches!(row.how, How::Eval) && self.is_small(args)
     }
 
@@ -96,7 +96,7 @@ impl Shard {
     }
 
     /// Quick commands of a client have run together.
-    pub(super) fn measured_together(&self, client: &Client, rows: &[&'static Row]) {
+    pub(super) fn measured_together(&self, client: &Client, rows: &[&'static CommandSpec]) {
         client.meter.shared.borrow_mut().extend_from_slice(rows);
         if client.meter.shared.borrow().len() >= SHARED_MAX {
             client.meter.settle(&self.io, &self.redis.times);
@@ -108,7 +108,7 @@ impl Shard {
         (0..SHARED_LIMIT_US).contains(&self.redis.settings.values.slowlog_slower_us.get()) || self.latency_threshold_ms() > 0
     }
 
-    fn note_slow(self: &Rc<Shard>, client: &Client, row: &Row, args: Args<'_>, us: u64) {
+    fn note_slow(self: &Rc<Shard>, client: &Client, row: &CommandSpec, args: Args<'_>, us: u64) {
         let settings = &self.redis.settings.values;
         let is_slow = u64::try_from(settings.slowlog_slower_us.get()).is_ok_and(|limit_us| us >= limit_us);
         if is_slow && settings.slowlog_len_max.get() > 0 {

@@ -5,10 +5,10 @@
 use super::client::Client;
 use super::secrets::{quote, without_secrets};
 use super::words::{OperatorWord, Word};
-use crate::command::table::Row;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::keyspace::shared::Shared;
-use crate::wire::resp::Args;
+use crate::flow::receipt::Receipt;
+use crate::keyspace::shared::Shared;
+use ringkv_command::table::CommandSpec;
+use ringkv_wire::resp::Args;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub enum Giver<'a> {
 
 impl Monitors {
     /// Shows a command to all monitors, those of other cores too. Only if `Monitors::is_on`.
-    pub fn show(&self, giver: Giver<'_>, database: u8, row: &Row, args: Args<'_>) {
+    pub fn show(&self, giver: Giver<'_>, database: u8, row: &CommandSpec, args: Args<'_>) {
         if row.has_flag("admin") {
             return;
         }

@@ -3,11 +3,11 @@
 //! Core 0 keeps the slow log and the events of LATENCY for the whole node, so they have one order.
 
 use super::words::{OperatorQuestion, OperatorWord, Question, Told, Word};
-use crate::command::db::Stop;
-use crate::engine::EngineError;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::shard::Shard;
-use crate::wire::resp::Answer;
+use crate::flow::receipt::Receipt;
+use crate::front::shard::Shard;
+use ringkv_command::db::Stop;
+use ringkv_engine::EngineError;
+use ringkv_wire::resp::Answer;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! CLIENT PAUSE: clients wait before their next command, or before their next write.
 
-use crate::base::time::Mono;
-use crate::command::table::Row;
-use crate::io::signal::Signal;
+use ringkv_base::time::Mono;
+use ringkv_command::table::CommandSpec;
+use ringkv_io::signal::Signal;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ impl Pause {
     }
 
     /// Until when this command has to wait. `has_writes`: it is an EXEC whose transaction writes.
-    pub fn holds(&self, row: &Row, has_writes: bool, now: Mono) -> Option<Mono> {
+    pub fn holds(&self, row: &CommandSpec, has_writes: bool, now: Mono) -> Option<Mono> {
         let until = self.until(now)?;
         (self.is_for_all.get() || row.is_write || has_writes || may_write(row)).then_some(until)
     }
@@ -65,14 +65,14 @@ impl Pause {
 }
 
 /// It is held back by a pause of writes, though it is not one itself.
-pub fn may_write(row: &Row) -> bool {
+pub fn may_write(row: &CommandSpec) -> bool {
     MAY_WRITE.contains(&row.name)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::table::find;
+    use ringkv_command::table::find;
 
     #[test]
     fn a_pause_holds_what_it_names_and_is_never_shortened() {

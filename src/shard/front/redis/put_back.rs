@@ -3,19 +3,19 @@
 //! An answer waits until the log has what it shows. Redis has no such moment between taking and sending, so nothing may be lost in it.
 
 use super::wait::Waiter;
-use crate::command::table::Command;
-use crate::command::{lists, sorted_sets};
-use crate::engine::EngineError;
-use crate::shard::keyspace::partition::Partition;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Args, OwnedArgs};
+use crate::keyspace::database::Database;
+use ringkv_command::table::Command;
+use ringkv_command::{lists, sorted_sets};
+use ringkv_engine::EngineError;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Args, OwnedArgs};
 use std::rc::Rc;
 
 /// Undoes a pop. What was moved, or given to a reader of a group, is not lost, and stays as it is.
 ///
 /// # Errors
 /// Of the disk.
-pub async fn put_back(database: &Rc<Partition>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
+pub async fn put_back(database: &Rc<Database>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
     if let Some((run, words)) = undo(waiter.name, waiter.args.args(), answer) {
         database.run_for_node(run, &words).await?;
     }

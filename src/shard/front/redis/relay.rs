@@ -2,17 +2,17 @@
 //! the leader, and stays connected when another node takes over (`common::upstream`).
 
 use super::client::{About, Client};
-use crate::io::Socket;
-use crate::io::host::{Nudge, nudge};
-use crate::io::signal::{Either, either};
-use crate::limits::ROUND_BYTES_MAX;
-use crate::shard::common::annex::Delivery;
-use crate::shard::common::conn::Conn;
-use crate::shard::common::gateway::Gateway;
-use crate::shard::common::upstream::{Event, Stranded, Upstream};
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::shard::Shard;
-use crate::wire::relay::Introduction;
+use crate::common::bridge::Delivery;
+use crate::common::conn::Conn;
+use crate::common::gateway::Gateway;
+use crate::common::upstream::{Event, Stranded, Upstream};
+use crate::flow::receipt::Receipt;
+use crate::front::shard::Shard;
+use ringkv_base::limits::ROUND_BYTES_MAX;
+use ringkv_io::Socket;
+use ringkv_io::host::{Nudge, nudge};
+use ringkv_io::signal::{Either, either};
+use ringkv_wire::relay::Introduction;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,10 +33,10 @@ pub async fn serve(
     if is_new
         && !shard.node.redis().has_merging()
         && gateway.find().await.is_some_and(|leader| leader.node == gateway.nodes.me())
-        && let Some(annex) = shard.cluster.as_ref().and_then(|cluster| cluster.annex.as_ref())
+        && let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref())
     {
         if let Ok((parcel, rest)) = io.detach(socket).await {
-            annex.deliver(Delivery::Client { parcel, address, rest: [said, rest].concat() });
+            bridge.deliver(Delivery::Client { parcel, address, rest: [said, rest].concat() });
         }
         return None;
     }

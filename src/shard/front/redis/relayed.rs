@@ -6,13 +6,13 @@
 //!
 //! A note can also say that the round is in doubt: a command has written and is not through, or the answers are too long to keep.
 
-use crate::base::codec::{Malformed, Reader, put_varint};
-use crate::base::record::token_of;
-use crate::base::time::WallMs;
-use crate::engine::{Engine, EngineError, KeyRef};
-use crate::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
-use crate::shard::keyspace::places::NOTES;
-use crate::wire::relay::{Introduction, Reply, SessionState, put_frame};
+use crate::keyspace::places::NOTES;
+use ringkv_base::codec::{Malformed, Reader, put_varint};
+use ringkv_base::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
+use ringkv_base::record::token_of;
+use ringkv_base::time::WallMs;
+use ringkv_engine::{Engine, EngineError, KeyRef};
+use ringkv_wire::relay::{Introduction, Reply, SessionState, put_frame};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 

@@ -1,12 +1,12 @@
 //! Commands as others may read them: without passwords, and with quotes around each word.
 
-use crate::command::table::Row;
-use crate::wire::resp::Args;
+use ringkv_command::table::CommandSpec;
+use ringkv_wire::resp::Args;
 
 const REDACTED: &[u8] = b"(redacted)";
 
 /// Places of arguments that nobody else may read.
-fn secrets(row: &Row, args: Args<'_>) -> Vec<usize> {
+fn secrets(row: &CommandSpec, args: Args<'_>) -> Vec<usize> {
     let behind = |word: &str, count: usize| {
         let at = (1..args.len()).find(|at| args.is(*at, word));
         at.map_or(0..0, |at| at + 1..args.len().min(at + 1 + count))
@@ -28,7 +28,7 @@ fn secrets(row: &Row, args: Args<'_>) -> Vec<usize> {
 }
 
 /// The words of a command without its secrets.
-pub fn without_secrets<'a>(row: &Row, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+pub fn without_secrets<'a>(row: &CommandSpec, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let secrets = secrets(row, args);
     (0..args.len()).filter_map(move |at| if secrets.contains(&at) { Some(REDACTED) } else { args.get(at) })
 }
@@ -54,8 +54,8 @@ pub fn quote(word: &[u8], line: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::words::row_of;
-    use crate::wire::resp::OwnedArgs;
+    use ringkv_command::words::row_of;
+    use ringkv_wire::resp::OwnedArgs;
 
     #[test]
     fn commands_are_shown_in_quotes_and_without_secrets() {

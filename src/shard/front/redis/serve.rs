@@ -5,16 +5,16 @@
 
 use super::put_back::put_back;
 use super::wait::{Waiter, Wish};
-use crate::command::db::{New, Space, Writes};
-use crate::command::keys::type_of;
-use crate::engine::EngineError;
-use crate::io::Class;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::partition::Partition;
-use crate::shard::keyspace::program::{Portion, Step, Work};
-use crate::shard::keyspace::run::{Attempt, Hindrance, is_nothing, storage_error};
-use crate::wire::resp::{Answer, OwnedArgs};
+use crate::flow::receipt::Receipt;
+use crate::front::shard::Shard;
+use crate::keyspace::database::Database;
+use crate::keyspace::program::{Portion, Step, Work};
+use crate::keyspace::run::{Attempt, Hindrance, is_nothing, storage_error};
+use ringkv_command::db::{New, Space, Writes};
+use ringkv_command::keys::type_of;
+use ringkv_engine::EngineError;
+use ringkv_io::Class;
+use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ enum Obstacle {
 
 impl Shard {
     /// Something was written: whoever waits for it takes it now.
-    pub(super) fn serve_waiters(self: &Rc<Shard>, database: &Rc<Partition>, writes: &Writes) {
+    pub(super) fn serve_waiters(self: &Rc<Shard>, database: &Rc<Database>, writes: &Writes) {
         let lines = self.redis.waiters.of(database.volume);
         if lines.is_empty() {
             return;
@@ -43,12 +43,12 @@ impl Shard {
     }
 
     /// The same after a change to a whole database.
-    pub(super) fn serve_all_waiters(self: &Rc<Shard>, database: &Rc<Partition>) {
+    pub(super) fn serve_all_waiters(self: &Rc<Shard>, database: &Rc<Database>) {
         self.redis.waiters.of(database.volume).all_changed();
         self.serve_ready(database);
     }
 
-    pub(super) fn serve_ready(self: &Rc<Shard>, database: &Rc<Partition>) {
+    pub(super) fn serve_ready(self: &Rc<Shard>, database: &Rc<Database>) {
         let lines = self.redis.waiters.of(database.volume);
         if lines.is_serving.replace(true) {
             return;
@@ -66,7 +66,7 @@ impl Shard {
     }
 
     /// Serves those who wait at a key once what is in the way is gone.
-    async fn serve_later(self: Rc<Shard>, database: Rc<Partition>, key: Vec<u8>, mut attempt: Attempt, mut obstacle: Obstacle) {
+    async fn serve_later(self: Rc<Shard>, database: Rc<Database>, key: Vec<u8>, mut attempt: Attempt, mut obstacle: Obstacle) {
         let waiters = &self.redis.waiters;
         let lines = waiters.of(database.volume);
         // There was nothing for these, which took long to find out. Should the key change meanwhile, it is looked at again.
@@ -102,7 +102,7 @@ impl Shard {
     }
 
     /// Serves those who wait at a key, as long as there is something for them. There is nothing for `passed`.
-    fn serve_key(self: &Rc<Shard>, database: &Rc<Partition>, key: &[u8], attempt: &Attempt, passed: &[Rc<Waiter>]) -> Result<(), Obstacle> {
+    fn serve_key(self: &Rc<Shard>, database: &Rc<Database>, key: &[u8], attempt: &Attempt, passed: &[Rc<Waiter>]) -> Result<(), Obstacle> {
         let lines = self.redis.waiters.of(database.volume);
         for wish in lines.wishes(key) {
             let mut turn = 0;
@@ -126,7 +126,7 @@ impl Shard {
     /// Runs a waiting client's command. False: there is nothing for those who want the same.
     fn serve(
         self: &Rc<Shard>,
-        database: &Rc<Partition>,
+        database: &Rc<Database>,
         (key, wish): (&[u8], &Wish),
         waiter: &Waiter,
         attempt: &Attempt,
@@ -168,7 +168,7 @@ impl Shard {
     }
 
     /// The same for a command that takes long. Its client may go meanwhile.
-    async fn serve_long(self: &Rc<Shard>, database: &Rc<Partition>, waiter: &Waiter) -> Result<bool, EngineError> {
+    async fn serve_long(self: &Rc<Shard>, database: &Rc<Database>, waiter: &Waiter) -> Result<bool, EngineError> {
         let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
         let is_resp3 = waiter.client.about.borrow().is_resp3;
         waiter.client.note_doubt();
@@ -190,7 +190,7 @@ impl Shard {
         Ok(true)
     }
 
-    fn give_error(&self, database: &Partition, waiter: &Waiter, error: &EngineError) {
+    fn give_error(&self, database: &Database, waiter: &Waiter, error: &EngineError) {
         // It may have given up meanwhile.
         if waiter.is_in_line.get() {
             self.redis.waiters.give(database.volume, waiter, Receipt::FULFILLED, format!("-{}\r\n", storage_error(error)).into_bytes());

@@ -10,10 +10,10 @@ mod info;
 pub mod lolwut;
 pub mod memory;
 
-use crate::command::db::{Done, SYNTAX, Stop};
-use crate::wire::resp::{Answer, Args};
 pub use clients::{KillWho, ListWho, in_order};
 pub use commands::command;
+use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_wire::resp::{Answer, Args};
 
 pub(super) fn unknown_word(args: Args<'_>) -> Stop {
     let (command, word) = (args[0].to_ascii_uppercase(), args[1].escape_ascii());

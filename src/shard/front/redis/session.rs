@@ -26,33 +26,33 @@ use super::monitor::Giver;
 use super::relayed::{Progress, Relayed};
 use super::server;
 use super::words::Question;
-use crate::base::time::{Mono, WallMs};
-use crate::command::db::{Done, SYNTAX, Stop};
-use crate::command::docs::help;
-use crate::command::scan::ScanOptions;
-use crate::command::streams;
-use crate::command::table::{How, Row, Server};
-use crate::command::words::row_of;
-use crate::io::Socket;
-use crate::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
-use crate::shard::common::line::Line;
-use crate::shard::flow::budget::Lease;
-use crate::shard::flow::pace;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::evict::NO_ROOM;
-use crate::shard::keyspace::figures::Count;
-use crate::shard::keyspace::partition::Partition;
-use crate::shard::keyspace::program::{Portion, Step, Work};
-use crate::shard::keyspace::run::{Attempt, Hindrance, storage_error};
-use crate::shard::keyspace::turns::Alone;
-use crate::shard::keyspace::watchers::Touched;
-use crate::wire::command::{Durability, ErrorCode, ErrorReply, Reply};
-use crate::wire::frame::hello_id;
-use crate::wire::native::encode_reply;
-use crate::wire::resp::{Ahead, Answer, Args, OwnedArgs, RequestReader};
+use crate::common::line::Line;
+use crate::flow::budget::Reservation;
+use crate::flow::pace;
+use crate::flow::receipt::Receipt;
+use crate::front::shard::Shard;
+use crate::keyspace::database::Database;
+use crate::keyspace::evict::NO_ROOM;
+use crate::keyspace::figures::Count;
+use crate::keyspace::program::{Portion, Step, Work};
+use crate::keyspace::run::{Attempt, Hindrance, storage_error};
+use crate::keyspace::turns::Alone;
+use crate::keyspace::watchers::Touched;
 use blocking::{Behind, wait_seconds};
 use moving::{Halt, Restart};
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_command::docs::help;
+use ringkv_command::scan::ScanOptions;
+use ringkv_command::streams;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_io::Socket;
+use ringkv_wire::command::{Durability, ErrorCode, ErrorReply, Reply};
+use ringkv_wire::frame::hello_id;
+use ringkv_wire::native::encode_reply;
+use ringkv_wire::resp::{Ahead, Answer, Args, OwnedArgs, RequestReader};
 use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
@@ -128,7 +128,7 @@ struct Watched {
 struct Session {
     shard: Rc<Shard>,
     client: Rc<Client>,
-    database: Rc<Partition>,
+    database: Rc<Database>,
     /// Answers that were not given out yet, and the receipt that holds them.
     out: Vec<u8>,
     needed: Receipt,
@@ -139,7 +139,7 @@ struct Session {
     /// Where the answer begins to the command that runs.
     begun: usize,
     /// The share of the core's budget that large ones take.
-    leases: Vec<Lease>,
+    reservations: Vec<Reservation>,
     queue: Option<Queue>,
     watched: Vec<Watched>,
     end: Option<End>,
@@ -147,7 +147,7 @@ struct Session {
     waits_until: Option<Mono>,
     behind: Behind,
     /// Of the last command.
-    row: Option<&'static Row>,
+    row: Option<&'static CommandSpec>,
     /// Requests that were looked at, to run together, and how many run one by one before others are looked at.
     ahead: Ahead,
     apart: usize,
@@ -172,14 +172,14 @@ struct Rounds {
 }
 
 impl Session {
-    fn new(shard: Rc<Shard>, client: Rc<Client>, database: Rc<Partition>) -> Session {
+    fn new(shard: Rc<Shard>, client: Rc<Client>, database: Rc<Database>) -> Session {
         let names = client.about.borrow().all_names();
         names.iter().for_each(|(kind, name)| shard.redis.channels.listen_to(&client, *kind, name));
         shard.redis.tracking.void_after_move(&client);
         let is_monitor = client.about.borrow().is_monitor;
         shard.redis.monitors.set(&client, is_monitor);
         let (out, watched) = (Vec::new(), Vec::new());
-        let (leases, behind) = (Vec::new(), Behind::default());
+        let (reservations, behind) = (Vec::new(), Behind::default());
         let (queue, end, waits_until, again, resumed) = (None, None, None, None, None);
         // The client may have written here before.
         let (seen, may_be_older) = (Receipt::of_all(&shard.engine), false);
@@ -194,7 +194,7 @@ impl Session {
             seen,
             may_be_older,
             begun: 0,
-            leases,
+            reservations,
             queue,
             watched,
             end,
@@ -210,7 +210,7 @@ impl Session {
 
     async fn read(&mut self, socket: &Socket, mut rounds: Option<&mut Rounds>, reader: &mut RequestReader) -> End {
         let (shard, conn) = (self.shard.clone(), self.client.conn.clone());
-        let (mut lease, mut prefetched) = (None::<Lease>, 0);
+        let (mut reservation, mut prefetched) = (None::<Reservation>, 0);
         loop {
             loop {
                 if (self.is_merging() || self.shows_slots())
@@ -236,7 +236,7 @@ impl Session {
                 self.client.tally.input_bytes.set(reader.rest().len());
                 match again.as_ref().map_or_else(|| reader.next_request(), |again| Ok(Some(again.words.args()))) {
                     Ok(Some(args)) => {
-                        lease = None;
+                        reservation = None;
                         if rounds.is_some() {
                             self.handle_relayed(args).await
                         } else {
@@ -266,8 +266,8 @@ impl Session {
             self.client.meter.settle(&shard.io, &shard.redis.times);
             self.give();
             // What a large request takes while it comes in counts against what the core has for these.
-            if reader.unfinished() > UNFINISHED_BYTES_FREE && lease.is_none() {
-                lease = shard.admit.unfinished.take(reader.unfinished()).await;
+            if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
+                reservation = shard.admit.unfinished.take(reader.unfinished()).await;
             }
             self.client.room().await;
             if conn.closed.get() {
@@ -334,10 +334,10 @@ impl Session {
         self.client.give(self.needed, &mut self.out);
         self.seen = self.seen.and(self.needed);
         (self.needed, self.begun) = (Receipt::FULFILLED, 0);
-        if !self.leases.is_empty() {
+        if !self.reservations.is_empty() {
             // From here on the connection counts them.
             self.client.conn.recount();
-            self.leases.clear();
+            self.reservations.clear();
         }
     }
 
@@ -408,7 +408,7 @@ impl Session {
     }
 
     /// Whether a client may say this now. If not, it was told why.
-    fn is_allowed(&mut self, row: &Row, args: Args<'_>) -> bool {
+    fn is_allowed(&mut self, row: &CommandSpec, args: Args<'_>) -> bool {
         if row.has_words && args.len() > 1 {
             let command = row.name.to_ascii_uppercase();
             self.refuse(&format!("ERR unknown subcommand '{}'. Try {command} HELP.", cut(&args[1])));
@@ -451,7 +451,7 @@ impl Session {
         true
     }
 
-    async fn carry_out(&mut self, row: &'static Row, args: Args<'_>) {
+    async fn carry_out(&mut self, row: &'static CommandSpec, args: Args<'_>) {
         self.client.tally.argument_bytes.set(args.span_bytes());
         if !self.is_allowed(row, args) || self.may_be_elsewhere() && Box::pin(self.went_elsewhere(row, args)).await {
             return;
@@ -527,7 +527,7 @@ impl Session {
     ///
     /// # Errors
     /// No key may go.
-    async fn find_room(&mut self, database: &Rc<Partition>, is_script: bool) -> Result<(), String> {
+    async fn find_room(&mut self, database: &Rc<Database>, is_script: bool) -> Result<(), String> {
         if database.room.is_enough(self.shard.redis.shared.limit.get()) {
             return Ok(());
         }
@@ -559,7 +559,7 @@ impl Session {
     }
 
     /// Tries to run steps with what memory has.
-    fn try_steps(&mut self, database: &Rc<Partition>, steps: Steps<'_>, attempt: &Attempt, loads: usize) -> Result<Receipt, Hindrance> {
+    fn try_steps(&mut self, database: &Rc<Database>, steps: Steps<'_>, attempt: &Attempt, loads: usize) -> Result<Receipt, Hindrance> {
         let shard = self.shard.clone();
         self.begin_reads(steps);
         attempt.may_be_older.set(self.may_be_older && loads == 0 && self.sees_durable());
@@ -593,7 +593,7 @@ impl Session {
         }
         // Who has the database alone waits for no client, and the answer to a call counts where it waits.
         let is_counted = !is_alone && self.waits_until.is_none();
-        let (mut attempt, mut lease, mut loads) = (Attempt::new(&database), None, 0);
+        let (mut attempt, mut reservation, mut loads) = (Attempt::new(&database), None, 0);
         loop {
             // Somebody may have taken the database while this waited for the disk, too.
             if !is_alone && !database.turns.admits(bytes.is_some()) {
@@ -612,20 +612,20 @@ impl Session {
             match self.try_steps(&database, steps, &attempt, loads) {
                 Ok(receipt) => {
                     let beyond = (self.out.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
-                    if beyond > 0 && is_counted && lease.is_none() {
-                        lease = shard.admit.answers.try_take(beyond);
-                        if lease.is_none() && bytes.is_none() {
+                    if beyond > 0 && is_counted && reservation.is_none() {
+                        reservation = shard.admit.answers.try_take(beyond);
+                        if reservation.is_none() && bytes.is_none() {
                             // A read takes no memory while it waits for some, and is done again.
                             self.out.truncate(at);
                             self.out.shrink_to(GATHERED_BYTES_MAX);
                             self.give();
                             drop(attempt);
-                            lease = Box::pin(shard.admit.answers.take(beyond)).await;
+                            reservation = Box::pin(shard.admit.answers.take(beyond)).await;
                             attempt = Attempt::new(&database);
                             continue;
                         }
                     }
-                    self.leases.extend(lease);
+                    self.reservations.extend(reservation);
                     self.needed = self.needed.and(receipt);
                     return Ok(Some(at));
                 }
@@ -673,7 +673,7 @@ impl Session {
 
     // Commands about the connection, the server and whole databases.
 
-    async fn own(&mut self, what: Server, row: &'static Row, args: Args<'_>) -> Carried {
+    async fn own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
         // Many of these are told to other cores.
         while (0..self.shard.mailbox.cores()).any(|core| self.shard.mailbox.is_far_behind(core)) {
             self.shard.io.sleep(Duration::from_millis(1)).await;
@@ -750,7 +750,7 @@ impl Session {
     }
 
     /// What needs neither keys nor others.
-    fn at_once(&mut self, what: Server, row: &Row, args: Args<'_>) -> Done {
+    fn at_once(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Done {
         let (shard, client) = (self.shard.clone(), self.client.clone());
         match what {
             Server::Ping => self.ping(args),

@@ -9,10 +9,10 @@
 mod table;
 
 use super::words::Pairs;
-use crate::shard::common::node::NodeInfo;
-use crate::shard::keyspace::databases::Databases;
-use crate::shard::keyspace::values::{OutputLimit, OutputLimits, SettingValues};
-use crate::wire::number::parse_i64;
+use crate::common::node::NodeInfo;
+use crate::keyspace::databases::Databases;
+use crate::keyspace::values::{OutputLimit, OutputLimits, SettingValues};
+use ringkv_wire::number::parse_i64;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

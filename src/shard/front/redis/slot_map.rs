@@ -1,11 +1,11 @@
 //! What CLUSTER tells the clients of Redis Cluster. A vnode is a run of slots, and its first owner that is alive is their master. Replicas
 //! are not named: every node is one for some slots and a master for others, which clients do not expect.
 
-use crate::base::record::{SLOT_BITS, slot_of};
-use crate::command::db::Done;
-use crate::command::table::Row;
-use crate::shard::front::shard::Shard;
-use crate::wire::resp::{Answer, Args};
+use crate::front::shard::Shard;
+use ringkv_base::record::{SLOT_BITS, slot_of};
+use ringkv_command::db::Done;
+use ringkv_command::table::CommandSpec;
+use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeMap;
 
 const SLOTS: u32 = 1 << SLOT_BITS;
@@ -46,7 +46,7 @@ impl Shard {
     }
 
     /// CLUSTER, on the port that shows slots.
-    pub(super) fn answer_cluster(&self, row: &Row, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    pub(super) fn answer_cluster(&self, row: &CommandSpec, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         let (me, epoch) = (self.partitions.me(), self.epoch.get());
         match row.name {
             "cluster|keyslot" => out.int(slot_of(&args[2]).into()),

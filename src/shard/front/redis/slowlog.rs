@@ -2,11 +2,11 @@
 
 use super::client::Client;
 use super::secrets::without_secrets;
-use crate::base::time::WallMs;
-use crate::command::db::Done;
-use crate::command::table::Row;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Done;
+use ringkv_command::table::CommandSpec;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
@@ -28,7 +28,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn new(client: &Client, row: &Row, args: Args<'_>, now_ms: WallMs, us: u64) -> Entry {
+    pub fn new(client: &Client, row: &CommandSpec, args: Args<'_>, now_ms: WallMs, us: u64) -> Entry {
         let shown = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
         let cut = |word: &[u8]| match word.len().checked_sub(ARGUMENT_BYTES_MAX) {
             Some(more @ 1..) => [&word[..ARGUMENT_BYTES_MAX], format!("... ({more} more bytes)").as_bytes()].concat(),

@@ -1,10 +1,10 @@
 //! In a cluster, scripts are stored with the data. A connection outlives its leader there, and libraries count on a script being known for
 //! as long as their connection lasts.
 
-use crate::base::record::{Cell as Stored, Kind};
-use crate::engine::{EngineError, KeyRef};
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::places::SCRIPTS;
+use crate::front::shard::Shard;
+use crate::keyspace::places::SCRIPTS;
+use ringkv_base::record::{Kind, Record};
+use ringkv_engine::{EngineError, KeyRef};
 
 const PAGE_SCRIPTS: usize = 256;
 
@@ -22,7 +22,7 @@ impl Shard {
             let (mut batch, version) = (self.engine.batch(true), self.engine.stamp(self.io.wall_ms()));
             match script {
                 Some((text, is_loaded)) => batch.put_value(key_of(hash), &[&[u8::from(is_loaded)], text].concat(), version, 0),
-                None => batch.push(key_of(hash), Kind::Head, b"", &Stored::tombstone(version)),
+                None => batch.push(key_of(hash), Kind::Head, b"", &Record::tombstone(version)),
             }
             self.engine.write(&batch).is_ok()
         });

@@ -11,11 +11,11 @@
 //! now (`Session::find_database`), and a command that has waited for the volume begins anew with the other one.
 
 use super::words::{Question, SwapQuestion, Told, Word};
-use crate::base::record::NAMESPACE_SYSTEM;
-use crate::engine::{EngineError, KeyRef};
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::partition::Partition;
-use crate::shard::keyspace::volumes::Volumes;
+use crate::front::shard::Shard;
+use crate::keyspace::database::Database;
+use crate::keyspace::volumes::Volumes;
+use ringkv_base::record::NAMESPACE_SYSTEM;
+use ringkv_engine::{EngineError, KeyRef};
 use std::rc::Rc;
 
 /// Where the table lies: token 0 belongs to core 0 whatever the number of cores.
@@ -23,7 +23,7 @@ const STORED: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, 
 
 impl Shard {
     /// A database of this core, or the core that has it. Waits for the end of a swap.
-    pub(super) async fn find_database(&self, number: u8) -> Result<Rc<Partition>, u16> {
+    pub(super) async fn find_database(&self, number: u8) -> Result<Rc<Database>, u16> {
         let swaps = &self.redis.swaps;
         swaps.over.until(|| swaps.held.borrow().is_empty()).await;
         self.redis.databases.get(number).cloned().ok_or_else(|| self.redis.databases.core_of(number))

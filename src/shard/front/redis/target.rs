@@ -1,7 +1,7 @@
 //! A connection to another server that speaks the protocol of Redis, to which MIGRATE sends keys.
 
-use crate::io::names::address_of;
-use crate::io::{Io, Socket, SocketAddr};
+use ringkv_io::names::address_of;
+use ringkv_io::{Io, Socket, SocketAddr};
 use std::time::Duration;
 
 /// The longest answer that is taken in. All that are expected are a line.

@@ -4,18 +4,18 @@
 use super::client::Topic;
 use super::monitor::Giver;
 use super::words::Word;
-use crate::base::time::Mono;
-use crate::command::db::{Class, Done, Event};
-use crate::command::table::Server;
-use crate::command::words::row_of;
-use crate::engine::EngineError;
-use crate::io::signal::race;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::audience::Audience;
-use crate::shard::keyspace::computed::Computed;
-use crate::shard::keyspace::partition::Partition;
-use crate::wire::resp::{Answer, Args};
+use crate::flow::receipt::Receipt;
+use crate::front::shard::Shard;
+use crate::keyspace::computed::Computed;
+use crate::keyspace::database::Database;
+use crate::keyspace::observer::Observer;
+use ringkv_base::time::Mono;
+use ringkv_command::db::{Class, Done, Event};
+use ringkv_command::table::Server;
+use ringkv_command::words::row_of;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::race;
+use ringkv_wire::resp::{Answer, Args};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// Expired keys of which clients are not told yet because of CLIENT PAUSE.
 const EXPIRED_MAX: usize = 100_000;
 
-impl Audience for Shard {
+impl Observer for Shard {
     fn committed(self: Rc<Shard>, volume: u8, Computed { writes, .. }: &Computed, receipt: Receipt) {
         let Some(database) = self.redis.databases.volume(volume) else { return };
         for shown in writes.shown.iter().flatten() {
@@ -87,7 +87,7 @@ impl Shard {
         }
     }
 
-    fn tell_events(&self, database: &Partition, events: &[Event], receipt: Receipt) {
+    fn tell_events(&self, database: &Database, events: &[Event], receipt: Receipt) {
         if events.is_empty() {
             return;
         }

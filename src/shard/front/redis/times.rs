@@ -1,9 +1,9 @@
 //! How long commands keep their core busy, as it is counted. `measure` reads the clock.
 
-use crate::base::time::Mono;
-use crate::command::table::Row;
-use crate::io::Io;
-use crate::wire::resp::Answer;
+use ringkv_base::time::Mono;
+use ringkv_command::table::CommandSpec;
+use ringkv_io::Io;
+use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl std::hash::Hasher for PlainHasher {
 }
 
 impl Times {
-    pub(super) fn change(&self, row: &Row, change: impl FnOnce(&mut Figure)) {
+    pub(super) fn change(&self, row: &CommandSpec, change: impl FnOnce(&mut Figure)) {
         let mut rows = self.rows.borrow_mut();
         change(&mut rows.entry(row.name.as_ptr() as usize).or_insert_with(|| (row.name, Figure::default())).1);
     }
@@ -104,7 +104,7 @@ impl Times {
     }
 
     /// The command has answered with an error.
-    pub fn failed(&self, row: &Row) {
+    pub fn failed(&self, row: &CommandSpec) {
         self.change(row, |figure| figure.failed += 1);
     }
 
@@ -122,7 +122,7 @@ pub struct Meter {
     pub(super) before_ns: Cell<u64>,
     pub(super) has_waited: Cell<bool>,
     /// Quick commands since the last reading.
-    pub(super) shared: RefCell<Vec<&'static Row>>,
+    pub(super) shared: RefCell<Vec<&'static CommandSpec>>,
 }
 
 impl Meter {

@@ -9,14 +9,14 @@
 use super::channels::Channels;
 use super::client::{Client, Clients};
 use super::words::{News, Word};
-use crate::base::checksum::hash64;
-use crate::command::db::{Space, Writes};
-use crate::command::table::find;
-use crate::io::Class;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::keyspace::partition::Partition;
-use crate::shard::keyspace::program::Step;
-use crate::wire::resp::Answer;
+use crate::flow::receipt::Receipt;
+use crate::keyspace::database::Database;
+use crate::keyspace::program::Step;
+use ringkv_base::checksum::hash64;
+use ringkv_command::db::{Space, Writes};
+use ringkv_command::table::find;
+use ringkv_io::Class;
+use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -128,7 +128,7 @@ impl Tracking {
     }
 
     /// A client's commands are about to run. Where it keeps copies of what they read, that is noted at the database.
-    pub fn begin<'a>(&self, client: &Client, database: &Partition, steps: impl Iterator<Item = Step<'a>>) {
+    pub fn begin<'a>(&self, client: &Client, database: &Database, steps: impl Iterator<Item = Step<'a>>) {
         self.acting.set(client.about.borrow().id);
         if !client.keeps_reads() {
             return;
@@ -145,7 +145,7 @@ impl Tracking {
     }
 
     /// They have run.
-    pub fn end(&self, database: &Partition) {
+    pub fn end(&self, database: &Database) {
         self.acting.set(0);
         if self.is_reading.take() {
             database.reads.take();
@@ -153,7 +153,7 @@ impl Tracking {
     }
 
     /// Commands have run: remembers what they read, and tells who keeps copies of what they wrote.
-    pub fn wrote(&self, database: &Partition, writes: &Writes, receipt: Receipt) {
+    pub fn wrote(&self, database: &Database, writes: &Writes, receipt: Receipt) {
         let by = self.acting.get();
         if self.is_reading.get()
             && let Some(reads) = database.reads.borrow_mut().as_mut()

@@ -4,8 +4,8 @@
 //! goes past its limit is disconnected, and so notices. Beside these limits, all clients of a core share its budgets
 //! (`shard::flow::admit`).
 
-use crate::base::time::Mono;
-use crate::shard::keyspace::values::OutputLimit;
+use crate::keyspace::values::OutputLimit;
+use ringkv_base::time::Mono;
 use std::time::Duration;
 
 /// Whether a client with `bytes` unread goes. `since`: since when it is past the soft limit.

@@ -3,12 +3,12 @@
 //! `serve` gives them what comes. A write finds those whom it serves by its keys, so it costs nothing however many others wait.
 
 use super::client::Client;
-use crate::command::streams::Reading;
-use crate::command::table::{Command, Row};
-use crate::io::signal::Signal;
-use crate::limits::DATABASES;
-use crate::shard::flow::receipt::Receipt;
-use crate::wire::resp::{Args, OwnedArgs};
+use crate::flow::receipt::Receipt;
+use ringkv_base::limits::DATABASES;
+use ringkv_command::streams::Reading;
+use ringkv_command::table::{Command, CommandSpec};
+use ringkv_io::signal::Signal;
+use ringkv_wire::resp::{Args, OwnedArgs};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -59,7 +59,7 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    pub fn new(client: Rc<Client>, row: &Row, run: Command, args: OwnedArgs, wishes: Vec<(Vec<u8>, Wish)>) -> Rc<Waiter> {
+    pub fn new(client: Rc<Client>, row: &CommandSpec, run: Command, args: OwnedArgs, wishes: Vec<(Vec<u8>, Wish)>) -> Rc<Waiter> {
         let (turn, is_in_line, is_sent_away) = (Cell::new(0), Cell::new(false), Cell::new(false));
         let (given, woken) = (RefCell::default(), Signal::default());
         let (empty_at, is_long) = (Cell::default(), Cell::default());
@@ -84,7 +84,7 @@ impl Waiter {
 }
 
 /// What a waiting command wants of which keys. `args` are its words as they came, `asked` those of the form that does not wait.
-pub fn wishes_of(row: &Row, args: Args<'_>, asked: Args<'_>) -> Vec<(Vec<u8>, Wish)> {
+pub fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> Vec<(Vec<u8>, Wish)> {
     let (mut wishes, mut known) = (Vec::new(), BTreeSet::new());
     if let "xread" | "xreadgroup" = row.name {
         let Ok(reading) = Reading::parse(asked) else { return wishes };
@@ -304,7 +304,7 @@ impl Lines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::table::find;
+    use ringkv_command::table::find;
 
     #[test]
     fn a_command_waits_at_the_keys_that_it_takes_from() {

@@ -1,8 +1,8 @@
 //! Commands about replicas, clusters and modules. A node by itself has none of them, and answers as a Redis server without them.
 
-use crate::command::db::{Done, NOT_INTEGER, SYNTAX, Stop};
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_command::db::{Done, NOT_INTEGER, SYNTAX, Stop};
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 
 const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
 const NO_REPLICATION: &str = "ERR a node by itself does not replicate to or from Redis servers. `ringkv import` copies a Redis server";

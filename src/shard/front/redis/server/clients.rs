@@ -1,15 +1,15 @@
 //! CLIENT: what clients say of themselves, and ask about others.
 
-use crate::command::db::{Done, SYNTAX};
-use crate::command::stream::number;
-use crate::shard::front::redis::client::{About, Client, Mode, Wants};
-use crate::shard::front::shard::Shard;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use crate::front::redis::client::{About, Client, Mode, Wants};
+use crate::front::shard::Shard;
+use ringkv_command::db::{Done, SYNTAX};
+use ringkv_command::stream::number;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
 
 impl Shard {
-    pub(in crate::shard::front::redis) fn client_word(&self, client: &Rc<Client>, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+    pub(in crate::front::redis) fn client_word(&self, client: &Rc<Client>, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
         let own = |change: &dyn Fn(&mut About)| change(&mut client.about.borrow_mut());
         let has_no_space = |text: &[u8]| text.iter().all(|byte| (b'!'..=b'~').contains(byte));
         match args.len() {
@@ -52,7 +52,7 @@ impl Shard {
     }
 
     /// The clients of this core whom CLIENT LIST means.
-    pub(in crate::shard::front::redis) fn client_lines(&self, args: Args<'_>) -> String {
+    pub(in crate::front::redis) fn client_lines(&self, args: Args<'_>) -> String {
         let Ok(who) = ListWho::parse(args) else { return String::new() };
         let is_meant = |client: &&Rc<Client>| {
             who.ids.as_ref().is_none_or(|ids| ids.contains(&client.about.borrow().id))
@@ -62,7 +62,7 @@ impl Shard {
     }
 
     /// Ends those of this core whom CLIENT KILL means, but not `but`: how many.
-    pub(in crate::shard::front::redis) fn kill_clients(&self, args: Args<'_>, but: u64) -> usize {
+    pub(in crate::front::redis) fn kill_clients(&self, args: Args<'_>, but: u64) -> usize {
         let Ok(who) = KillWho::parse(args, self) else { return 0 };
         let is_meant = |other: &Rc<Client>| other.about.borrow().id != but && who.means(other, self);
         let meant: Vec<Rc<Client>> = self.redis.clients.all().into_iter().filter(is_meant).collect();
@@ -146,7 +146,7 @@ impl ListWho {
 pub struct KillWho {
     address: Option<Vec<u8>>,
     own_address: Option<Vec<u8>>,
-    user: Option<crate::acl::UserId>,
+    user: Option<ringkv_acl::UserId>,
     id: Option<u64>,
     kind: Option<ClientType>,
     /// Only those that have been there for so many seconds.

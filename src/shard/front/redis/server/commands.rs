@@ -1,15 +1,15 @@
 //! COMMAND: the table as clients ask for it.
 
-use crate::command::db::{Done, SYNTAX};
-use crate::command::docs::{put_docs, tips};
-use crate::command::glob::{self, fits};
-use crate::command::key_groups::put_flags;
-use crate::command::table::{Row, TABLE};
-use crate::command::words::{WORDS, named, row_of, words_of};
-use crate::wire::resp::{Answer, Args};
+use ringkv_command::db::{Done, SYNTAX};
+use ringkv_command::docs::{put_docs, tips};
+use ringkv_command::glob::{self, fits};
+use ringkv_command::key_groups::put_flags;
+use ringkv_command::table::{CommandSpec, TABLE};
+use ringkv_command::words::{WORDS, named, row_of, words_of};
+use ringkv_wire::resp::{Answer, Args};
 
 /// COMMAND and its words.
-pub fn command(row: &Row, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+pub fn command(row: &CommandSpec, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     let asked = args.from(2);
     match row.name {
         "command|count" => answer.count(TABLE.len()),
@@ -23,13 +23,13 @@ pub fn command(row: &Row, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
             }
         }
         "command|docs" => {
-            let rows: Vec<&Row> = if asked.is_empty() { TABLE.iter().collect() } else { asked.iter().filter_map(named).collect() };
+            let rows: Vec<&CommandSpec> = if asked.is_empty() { TABLE.iter().collect() } else { asked.iter().filter_map(named).collect() };
             answer.map(rows.len());
             rows.into_iter().for_each(|row| put_docs(row, answer));
         }
         "command|list" => {
             let rows = TABLE.iter().chain(WORDS);
-            let rows: Vec<&Row> = match asked.len() {
+            let rows: Vec<&CommandSpec> = match asked.len() {
                 0 => rows.collect(),
                 3 if asked.is(0, "filterby") => {
                     let fits = filter(asked)?;
@@ -49,7 +49,7 @@ pub fn command(row: &Row, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-type Filter<'a> = Box<dyn Fn(&Row) -> bool + 'a>;
+type Filter<'a> = Box<dyn Fn(&CommandSpec) -> bool + 'a>;
 
 /// What `FILTERBY` lets through. There are no modules.
 fn filter(asked: Args<'_>) -> Result<Filter<'_>, &'static str> {
@@ -90,7 +90,7 @@ fn keys(asked: Args<'_>, with_flags: bool, answer: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-fn put_row(row: &Row, answer: &mut Answer<'_>) {
+fn put_row(row: &CommandSpec, answer: &mut Answer<'_>) {
     let (categories, tips, words) = (row.categories(), tips(row), words_of(row));
     answer.array(10);
     answer.bulk(row.name.as_bytes());

@@ -1,15 +1,15 @@
 //! CONFIG. Core 0 decides about changes and tells them to the other cores, so that all have them in one order. It also keeps what is to
 //! hold after a restart.
 
-use crate::base::codec::{Malformed, Reader, put_bytes, put_varint};
-use crate::base::record::NAMESPACE_SYSTEM;
-use crate::command::db::SYNTAX;
-use crate::command::glob::{self, fits};
-use crate::engine::{EngineError, KeyRef};
-use crate::shard::front::redis::settings::Source;
-use crate::shard::front::redis::words::{Pairs, Question, Word};
-use crate::shard::front::shard::Shard;
-use crate::wire::resp::{Answer, Args};
+use crate::front::redis::settings::Source;
+use crate::front::redis::words::{Pairs, Question, Word};
+use crate::front::shard::Shard;
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::record::NAMESPACE_SYSTEM;
+use ringkv_command::db::SYNTAX;
+use ringkv_command::glob::{self, fits};
+use ringkv_engine::{EngineError, KeyRef};
+use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -41,11 +41,7 @@ fn decode(bytes: &[u8]) -> Result<Pairs, Malformed> {
 impl Shard {
     /// # Errors
     /// Of the disk.
-    pub(in crate::shard::front::redis) async fn config(
-        self: &Rc<Shard>,
-        args: Args<'_>,
-        answer: &mut Answer<'_>,
-    ) -> Result<(), EngineError> {
+    pub(in crate::front::redis) async fn config(self: &Rc<Shard>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
         let refused = match () {
             () if args.is(1, "get") => {
                 // All patterns together are bounded as one is.
@@ -100,7 +96,7 @@ impl Shard {
     }
 
     /// The same: the error, if there is one. When it is through, all cores have the settings.
-    pub(in crate::shard::front::redis) async fn change_settings(&self, pairs: &Arc<Pairs>) -> Vec<u8> {
+    pub(in crate::front::redis) async fn change_settings(&self, pairs: &Arc<Pairs>) -> Vec<u8> {
         if let Err(text) = self.tell_settings(pairs) {
             return text.into_bytes();
         }
@@ -111,7 +107,7 @@ impl Shard {
     }
 
     /// Core 0 keeps what clients have changed: the error, if there is one.
-    pub(in crate::shard::front::redis) async fn keep_settings(&self) -> Result<Vec<u8>, EngineError> {
+    pub(in crate::front::redis) async fn keep_settings(&self) -> Result<Vec<u8>, EngineError> {
         let (kept, lost) = self.redis.settings.changed();
         let mut batch = self.engine.batch(true);
         batch.put_value(KEPT, &encode(&kept), self.engine.stamp(self.io.wall_ms()), 0);

@@ -1,9 +1,9 @@
 //! DEBUG: what test suites of clients use, and what harms nobody.
 
-use crate::command::db::Done;
-use crate::command::glob::{self, fits};
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_command::db::Done;
+use ringkv_command::glob::{self, fits};
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 
 const HELP: [&str; 17] = [
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

@@ -1,19 +1,19 @@
 //! INFO: the figures of all cores together, under the names that dashboards and exporters look for. What a node does not have, such as
 //! replicas or forks, is 0 there, as it is on a Redis server without them.
 
-use crate::command::REDIS_VERSION;
-use crate::io::usage::{machine_bytes, usage};
-use crate::limits::CORE_CONNECTIONS_MAX;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::redis::client::Topic;
-use crate::shard::front::redis::facts::Facts;
-use crate::shard::front::redis::times::Figure;
-use crate::shard::front::redis::words::Question;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::counts::Size;
-use crate::shard::keyspace::figures::Count;
-use crate::wire::command::Durability;
-use crate::wire::resp::Args;
+use crate::flow::receipt::Receipt;
+use crate::front::redis::client::Topic;
+use crate::front::redis::facts::Facts;
+use crate::front::redis::times::Figure;
+use crate::front::redis::words::Question;
+use crate::front::shard::Shard;
+use crate::keyspace::counts::Size;
+use crate::keyspace::figures::Count;
+use ringkv_base::limits::CORE_CONNECTIONS_MAX;
+use ringkv_command::REDIS_VERSION;
+use ringkv_io::usage::{machine_bytes, usage};
+use ringkv_wire::command::Durability;
+use ringkv_wire::resp::Args;
 use std::fmt::Write as _;
 
 type Section = fn(&Shard, &Facts, &mut String);
@@ -56,7 +56,7 @@ fn is_wanted(sections: Args<'_>, name: &str) -> bool {
 
 impl Shard {
     /// What this core can say, with the facts of the others.
-    pub(in crate::shard::front::redis) fn info(&self, sections: Args<'_>, others: &[Facts]) -> String {
+    pub(in crate::front::redis) fn info(&self, sections: Args<'_>, others: &[Facts]) -> String {
         let mut facts = self.facts();
         others.iter().for_each(|other| facts.add(other));
         let mut text = String::new();
@@ -68,7 +68,7 @@ impl Shard {
     }
 
     /// The same once all have answered.
-    pub(in crate::shard::front::redis) async fn ask_info(&self, sections: Args<'_>) -> String {
+    pub(in crate::front::redis) async fn ask_info(&self, sections: Args<'_>) -> String {
         let others: Vec<usize> = self.other_cores().collect();
         let ticket = self.ask(&others, &Question::Facts);
         self.good_facts().await;
@@ -304,7 +304,7 @@ fn latency_stats(shard: &Shard, facts: &Facts, text: &mut String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::resp::OwnedArgs;
+    use ringkv_wire::resp::OwnedArgs;
 
     #[test]
     fn sections_are_chosen_as_in_redis_and_sizes_are_readable() {

@@ -1,10 +1,10 @@
 //! LOLWUT: a ring with keys on it. Each time others.
 
-use crate::base::prng::Prng;
-use crate::command::REDIS_VERSION;
-use crate::command::db::{Done, NOT_INTEGER};
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::prng::Prng;
+use ringkv_command::REDIS_VERSION;
+use ringkv_command::db::{Done, NOT_INTEGER};
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
 use std::f64::consts::TAU;
 
 const COLUMNS: i64 = 66;

@@ -1,9 +1,9 @@
 //! MEMORY: what the node's memory is used for. MEMORY USAGE, which is about one key, is with the other commands about keys.
 
-use crate::base::metrics::Report;
-use crate::command::db::{Done, SYNTAX};
-use crate::io::host;
-use crate::wire::resp::{Answer, Args};
+use ringkv_base::metrics::Report;
+use ringkv_command::db::{Done, SYNTAX};
+use ringkv_io::host;
+use ringkv_wire::resp::{Answer, Args};
 
 /// A node that has used more than this part of its memory has little room for peaks.
 const FULL: f64 = 0.95;

@@ -1,21 +1,21 @@
 //! How a connection gets its session: from the port, from another core, or in a cluster from the node that has taken it in.
 
-use super::moving::Luggage;
+use super::moving::SessionState;
 use super::{End, Rounds, Session};
-use crate::io::tls::{NodeTls, PLAIN_REFUSED};
-use crate::io::{Class, Listener, Parcel, Socket, SocketAddr, within};
-use crate::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
-use crate::shard::common::conn::Conn;
-use crate::shard::common::connections::Counted;
-use crate::shard::common::line::Line;
-use crate::shard::common::mailbox::{Letter, Mail};
-use crate::shard::common::refusals::Reason;
-use crate::shard::front::redis::client::{About, Client};
-use crate::shard::front::redis::relay;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::figures::Count;
-use crate::wire::relay::{Introduction, Reply};
-use crate::wire::resp::RequestReader;
+use crate::common::conn::Conn;
+use crate::common::connections::Counted;
+use crate::common::line::Line;
+use crate::common::mailbox::{Letter, Mail};
+use crate::common::refusals::Reason;
+use crate::front::redis::client::{About, Client};
+use crate::front::redis::relay;
+use crate::front::shard::Shard;
+use crate::keyspace::figures::Count;
+use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
+use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
+use ringkv_wire::relay::{Introduction, Reply};
+use ringkv_wire::resp::RequestReader;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
 pub struct Moved {
     pub parcel: Parcel,
     pub about: About,
-    luggage: Luggage,
+    session_state: SessionState,
     pub rest: Vec<u8>,
 }
 
@@ -100,7 +100,7 @@ fn begin(shard: &Rc<Shard>, socket: Socket, (address, shows_slots): (SocketAddr,
     if !shows_slots && shard.has_databases_elsewhere() && !shard.node.redis().has_merging() {
         return send_to_leader(shard.clone(), counted, socket, (about, true), rest);
     }
-    drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, Luggage::none(), rest), None)));
+    drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));
 }
 
 /// Relays a client until it goes or comes back. `about` also says whether it is new.
@@ -111,7 +111,7 @@ fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: (Ab
             if !shard.node.redis().is_merging(about.database) {
                 shard.io.sleep(NEWS_PAUSE).await;
             }
-            serve(shard, counted, socket, (about, Luggage::none(), unread), None).await;
+            serve(shard, counted, socket, (about, SessionState::none(), unread), None).await;
         }
     }));
 }
@@ -121,7 +121,7 @@ pub async fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, t
     let counted = Counted::new(&shard.common);
     let Some((about, rounds)) = Rounds::welcome(&shard, line, client, term).await else { return };
     if shard.connections.count() <= CORE_CONNECTIONS_MAX {
-        return serve(shard, counted, rounds.line.socket.clone(), (about, Luggage::none(), Vec::new()), Some(Box::new(rounds))).await;
+        return serve(shard, counted, rounds.line.socket.clone(), (about, SessionState::none(), Vec::new()), Some(Box::new(rounds))).await;
     }
     shard.stats.refusals.add(Reason::Connections);
     for reply in [Reply::Answers(TOO_MANY_CLIENTS.as_bytes()), Reply::Bye] {
@@ -134,7 +134,7 @@ pub async fn adopt(shard: Rc<Shard>, moved: Moved) {
     let counted = Counted::new(&shard.common);
     match shard.io.attach(moved.parcel).await {
         Ok(socket) if shard.connections.count() <= CORE_CONNECTIONS_MAX => {
-            serve(shard, counted, socket, (moved.about, moved.luggage, moved.rest), None).await;
+            serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest), None).await;
         }
         Ok(socket) => deny(shard, socket, Reason::Connections).await,
         Err(_) => {}
@@ -145,7 +145,7 @@ async fn serve(
     shard: Rc<Shard>,
     counted: Counted,
     socket: Socket,
-    (about, luggage, rest): (About, Luggage, Vec<u8>),
+    (about, session_state, rest): (About, SessionState, Vec<u8>),
     mut rounds: Option<Box<Rounds>>,
 ) {
     let conn = Rc::new(Conn::new(&shard.admit, Some((shard.io.clone(), socket.clone()))));
@@ -159,16 +159,16 @@ async fn serve(
     reader.feed(&rest);
     drop(rest);
     let number = client.about.borrow().database;
-    let (end, luggage) = match shard.find_database(number).await {
+    let (end, session_state) = match shard.find_database(number).await {
         Ok(database) => {
             let mut session = Session::new(shard.clone(), client.clone(), database);
-            session.unpack(luggage);
+            session.unpack(session_state);
             let end = session.read(&socket, rounds.as_deref_mut(), &mut reader).await;
             session.stop_listening();
             (end, session.pack(&client))
         }
         // SWAPDB has moved it since the connection came or left for here.
-        Err(core) => (End::Moves(usize::from(core)), luggage),
+        Err(core) => (End::Moves(usize::from(core)), session_state),
     };
     let (id, is_target) = (client.about.borrow().id, client.about.borrow().is_target);
     if is_target && !matches!(end, End::Moves(_)) {
@@ -181,7 +181,7 @@ async fn serve(
     if end == End::Relayed && !conn.closed.get() {
         conn.drained.until(|| conn.closed.get() || !conn.is_sending()).await;
         conn.close();
-        let (about, said) = (client.about.borrow().clone(), [&luggage.request(), reader.rest()].concat());
+        let (about, said) = (client.about.borrow().clone(), [&session_state.request(), reader.rest()].concat());
         return send_to_leader(shard, counted, socket, (about, false), said);
     }
     if let End::Moves(core) = end
@@ -190,7 +190,7 @@ async fn serve(
         let about = client.about.borrow().clone();
         if let Ok((parcel, unread)) = shard.io.detach(socket).await {
             let rest = [reader.rest(), &unread].concat();
-            shard.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, luggage, rest })));
+            shard.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state, rest })));
         }
         return conn.close();
     }

@@ -1,21 +1,21 @@
 //! Commands that wait for data: BLPOP and its kin, XREAD and XREADGROUP with BLOCK.
 
 use super::{Carried, End, Halt, Restart, Session, Step, Steps, Work};
-use crate::base::time::Mono;
-use crate::command::streams;
-use crate::command::table::{Command, How, Row};
-use crate::io::signal::race;
-use crate::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
-use crate::shard::common::conn::Conn;
-use crate::shard::flow::budget::Lease;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::redis::put_back::{can_go_back, put_back};
-use crate::shard::front::redis::wait::{Waiter, wishes_of};
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::run::{is_nothing, storage_error};
-use crate::wire::number::parse_f64;
-use crate::wire::relay::Reply;
-use crate::wire::resp::{Args, OwnedArgs, RequestReader};
+use crate::common::conn::Conn;
+use crate::flow::budget::Reservation;
+use crate::flow::receipt::Receipt;
+use crate::front::redis::put_back::{can_go_back, put_back};
+use crate::front::redis::wait::{Waiter, wishes_of};
+use crate::front::shard::Shard;
+use crate::keyspace::run::{is_nothing, storage_error};
+use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
+use ringkv_base::time::Mono;
+use ringkv_command::streams;
+use ringkv_command::table::{Command, CommandSpec, How};
+use ringkv_io::signal::race;
+use ringkv_wire::number::parse_f64;
+use ringkv_wire::relay::Reply;
+use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ impl Session {
     /// `args` are the words as they came, `asked` those of the form that does not wait.
     pub(super) async fn run_or_wait(
         &mut self,
-        row: &Row,
+        row: &CommandSpec,
         run: Command,
         seconds: Result<Option<f64>, &'static str>,
         (args, asked): (Args<'_>, OwnedArgs),
@@ -214,19 +214,22 @@ enum WaitEnd {
 pub(super) struct Behind {
     pub bytes: Vec<u8>,
     /// The share of the core's budget that it takes, if it is much.
-    lease: Option<Lease>,
+    reservation: Option<Reservation>,
 }
 
 impl Behind {
     /// Takes it in, as far as there is room, until the client's stream ends.
     pub(super) async fn take_in(&mut self, shard: &Shard, conn: &Conn) {
-        if self.bytes.len() < UNFINISHED_BYTES_FREE && self.lease.is_none() && conn.take_in(&mut self.bytes, UNFINISHED_BYTES_FREE).await {
+        if self.bytes.len() < UNFINISHED_BYTES_FREE
+            && self.reservation.is_none()
+            && conn.take_in(&mut self.bytes, UNFINISHED_BYTES_FREE).await
+        {
             return;
         }
-        if self.lease.is_none() {
-            self.lease = shard.admit.unfinished.try_take(BEHIND_BYTES_MAX);
+        if self.reservation.is_none() {
+            self.reservation = shard.admit.unfinished.try_take(BEHIND_BYTES_MAX);
         }
-        let room = if self.lease.is_some() { BEHIND_BYTES_MAX } else { 0 };
+        let room = if self.reservation.is_some() { BEHIND_BYTES_MAX } else { 0 };
         if !conn.take_in(&mut self.bytes, room).await {
             conn.ended().await;
         }

@@ -3,17 +3,17 @@
 //! something, none of them has happened, and they run one by one; reads run up to that place. Scripts count as writes.
 
 use super::{Session, Steps};
-use crate::command::table::{How, Row};
-use crate::command::tree::is_same;
-use crate::command::words::row_of;
-use crate::engine::PREFETCH_MAX;
-use crate::limits::CONNECTION_OUT_BYTES_FREE;
-use crate::shard::flow::pace;
-use crate::shard::front::redis::client::Wants;
-use crate::shard::keyspace::figures::Count;
-use crate::shard::keyspace::program::{Step, Work};
-use crate::shard::keyspace::run::{Attempt, Bundle};
-use crate::wire::resp::{Ahead, RequestReader};
+use crate::flow::pace;
+use crate::front::redis::client::Wants;
+use crate::keyspace::figures::Count;
+use crate::keyspace::program::{Step, Work};
+use crate::keyspace::run::{Attempt, Bundle};
+use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
+use ringkv_command::table::{CommandSpec, How};
+use ringkv_command::tree::is_same;
+use ringkv_command::words::row_of;
+use ringkv_engine::PREFETCH_MAX;
+use ringkv_wire::resp::{Ahead, RequestReader};
 
 /// Commands that run together at most, and bytes of their requests.
 const COMMANDS_MAX: usize = 16;
@@ -22,7 +22,7 @@ const BYTES_MAX: usize = 16 * 1024;
 const APART: usize = 16;
 
 /// With which others a command may run. None: it always runs by itself.
-fn kind_of(row: &Row) -> Option<Bundle> {
+fn kind_of(row: &CommandSpec) -> Option<Bundle> {
     match row.how {
         How::Run(_) if !row.is_write => Some(Bundle::Reads),
         How::Run(_) | How::Eval => Some(Bundle::Writes),
@@ -41,7 +41,7 @@ impl Session {
         while self.ahead.count() < PREFETCH_MAX && reader.look_ahead(&mut self.ahead, BYTES_MAX) {}
         let (mut keys, count) = ([&[][..]; PREFETCH_MAX], self.ahead.count());
         (0..count).for_each(|at| keys[at] = reader.args_ahead(&self.ahead, at).likely_key());
-        // Of a queue or a board, memory has what the request before has used.
+        // Of a queue or a rank index, memory has what the request before has used.
         let other = |at: &usize| !is_same(keys[*at], keys[at.wrapping_sub(1) % PREFETCH_MAX]);
         if (1..count).any(|at| other(&at)) {
             let is_written = self.row.is_some_and(|row| row.is_write || matches!(row.how, How::Eval));
@@ -88,12 +88,12 @@ impl Session {
     }
 
     /// The commands of the next requests, as long as they are small ones of the same kind.
-    fn look_ahead(&self, reader: &RequestReader, ahead: &mut Ahead, count: usize) -> Vec<&'static Row> {
-        let mut rows: Vec<&'static Row> = Vec::with_capacity(count);
+    fn look_ahead(&self, reader: &RequestReader, ahead: &mut Ahead, count: usize) -> Vec<&'static CommandSpec> {
+        let mut rows: Vec<&'static CommandSpec> = Vec::with_capacity(count);
         while rows.len() < count && (rows.len() < ahead.count() || reader.look_ahead(ahead, BYTES_MAX)) {
             let args = reader.args_ahead(ahead, rows.len());
             let last = rows.last().copied().or(self.row);
-            let is_like = |row: &Row| kind_of(row).is_some() && rows.first().is_none_or(|first| kind_of(first) == kind_of(row));
+            let is_like = |row: &CommandSpec| kind_of(row).is_some() && rows.first().is_none_or(|first| kind_of(first) == kind_of(row));
             match last.filter(|row| row.is_named(args)).or_else(|| row_of(args)) {
                 Some(row) if is_like(row) && row.takes(args.len()) && self.shard.may_be_quick(row, args) && self.has_rights(row, args) => {
                     rows.push(row);
@@ -105,8 +105,8 @@ impl Session {
     }
 
     /// Gives how many have run.
-    fn run_these(&mut self, reader: &RequestReader, ahead: &Ahead, rows: &[&'static Row], kind: Bundle) -> usize {
-        let work = |row: &Row| if let How::Run(run) = row.how { Work::Pure(run) } else { Work::Script(self.user()) };
+    fn run_these(&mut self, reader: &RequestReader, ahead: &Ahead, rows: &[&'static CommandSpec], kind: Bundle) -> usize {
+        let work = |row: &CommandSpec| if let How::Run(run) = row.how { Work::Pure(run) } else { Work::Script(self.user()) };
         let steps: Vec<Step<'_>> =
             rows.iter().enumerate().map(|(at, row)| Step { run: work(row), args: reader.args_ahead(ahead, at) }).collect();
         let (shard, database, at) = (self.shard.clone(), self.database.clone(), self.out.len());
@@ -121,13 +121,13 @@ impl Session {
         let Ok(receipt) = done else { return 0 };
         let beyond = (self.out.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
         if beyond > 0 {
-            let lease = shard.admit.answers.try_take(beyond);
-            if lease.is_none() && kind == Bundle::Reads {
+            let reservation = shard.admit.answers.try_take(beyond);
+            if reservation.is_none() && kind == Bundle::Reads {
                 // One by one they wait for memory.
                 self.out.truncate(at);
                 return 0;
             }
-            self.leases.extend(lease);
+            self.reservations.extend(reservation);
         }
         self.needed = self.needed.and(receipt);
         let rows = &rows[..attempt.ran.get()];

@@ -1,12 +1,12 @@
 //! CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
 
 use super::{Carried, Session, Steps};
-use crate::command::db::{Done, SYNTAX, Stop};
-use crate::command::strings::integer;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::redis::client::{Keeps, Mode, Topic};
-use crate::shard::front::redis::words::Question;
-use crate::wire::resp::Args;
+use crate::flow::receipt::Receipt;
+use crate::front::redis::client::{Keeps, Mode, Topic};
+use crate::front::redis::words::Question;
+use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_command::strings::integer;
+use ringkv_wire::resp::Args;
 
 /// Of one client. They are compared with each other, and with every key that is written.
 const PREFIXES_MAX: usize = 1024;

@@ -8,30 +8,30 @@
 //! lies on another core, that core fetches the answer when there is room.
 
 use super::{Client, Session};
-use crate::acl::{DEFAULT, NODE, UserId};
-use crate::base::record::Version;
-use crate::base::time::Mono;
-use crate::command::table::{How, Row, Server};
-use crate::io::{Class, SocketAddr, within};
-use crate::limits::{CHUNK_BYTES, DATABASES};
-use crate::shard::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
-use crate::shard::common::conn::Conn;
-use crate::shard::common::mailbox::{Holds, Mail};
-use crate::shard::common::ticket::{Origin, Ticket};
-use crate::shard::flow::commits::Pending;
-use crate::shard::flow::pace;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::redis::calls::{Job, Lane, Ran};
-use crate::shard::front::redis::client::About;
-use crate::shard::front::redis::words::Word;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::figures::Count;
-use crate::shard::keyspace::program::{Step, Work};
-use crate::shard::keyspace::run::Attempt;
-use crate::wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Request};
-use crate::wire::frame::HEADER_BYTES;
-use crate::wire::native::{Form, encode_request};
-use crate::wire::resp::{Answer, OwnedArgs};
+use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
+use crate::common::conn::Conn;
+use crate::common::mailbox::{Holds, Mail};
+use crate::common::ticket::{Origin, Ticket};
+use crate::flow::commits::Pending;
+use crate::flow::pace;
+use crate::flow::receipt::Receipt;
+use crate::front::redis::calls::{Job, Lane, Ran};
+use crate::front::redis::client::About;
+use crate::front::redis::words::Word;
+use crate::front::shard::Shard;
+use crate::keyspace::figures::Count;
+use crate::keyspace::program::{Step, Work};
+use crate::keyspace::run::Attempt;
+use ringkv_acl::{DEFAULT, NODE, UserId};
+use ringkv_base::limits::{CHUNK_BYTES, DATABASES};
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_io::{Class, SocketAddr, within};
+use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Request};
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{Form, encode_request};
+use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -54,7 +54,7 @@ const FETCH: u8 = u8::MAX;
 const _: () = assert!(DATABASES < FETCH);
 
 /// It asks about a connection of the Redis port, or changes it.
-fn wants_connection(row: &Row) -> bool {
+fn wants_connection(row: &CommandSpec) -> bool {
     use Server::*;
     matches!(row.how, How::Own(Auth | Client | Hello | Monitor | Quit | Reset | Select))
         || matches!(row.how, How::Own(Multi | Exec | Discard | Watch | Unwatch))
@@ -94,7 +94,17 @@ impl Shard {
         let args = words.iter().copied().collect();
         self.begin_call(
             lane,
-            Job { ticket, user, database, args, deadline: self.deadline(deadline_ms), ran: None, lease: None, wanted: 0, _bytes: None },
+            Job {
+                ticket,
+                user,
+                database,
+                args,
+                deadline: self.deadline(deadline_ms),
+                ran: None,
+                reservation: None,
+                wanted: 0,
+                _bytes: None,
+            },
         );
     }
 
@@ -252,19 +262,19 @@ impl Shard {
     /// Counts an answer that has to wait. Where there is no room for it, a read takes none, and is done again when there is.
     fn keep_answer(&self, job: &mut Job) {
         let Some(bytes) = job.ran.as_ref().map(|ran| ran.frames.len()) else { return };
-        if job.lease.is_none() {
-            job.lease = self.admit.called.try_take(bytes);
+        if job.reservation.is_none() {
+            job.reservation = self.admit.called.try_take(bytes);
         }
-        if job.lease.is_none() && job.stamp().is_none() {
+        if job.reservation.is_none() && job.stamp().is_none() {
             (job.ran, job.wanted) = (None, bytes);
         }
     }
 
     /// Waits for the room that an answer lacked. False: there was none in time, and the client was told.
     async fn room_for_answer(&self, job: &mut Job) -> bool {
-        if job.wanted > 0 && job.lease.is_none() {
-            job.lease = within(&self.io, job.deadline, self.admit.called.take(job.wanted)).await.flatten();
-            if job.lease.is_none() {
+        if job.wanted > 0 && job.reservation.is_none() {
+            job.reservation = within(&self.io, job.deadline, self.admit.called.take(job.wanted)).await.flatten();
+            if job.reservation.is_none() {
                 self.fail(&job.ticket, ErrorCode::Overloaded, NO_ROOM);
                 return false;
             }

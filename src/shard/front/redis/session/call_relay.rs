@@ -1,20 +1,20 @@
 //! Calls of native clients in a cluster. The core relays them to the leader as a Redis client would send them, those of a lane together.
 
-use crate::base::time::Mono;
-use crate::command::table::How;
-use crate::io::signal::{Either, either};
-use crate::io::within;
-use crate::limits::ROUND_BYTES_MAX;
-use crate::shard::common::gateway::Gateway;
-use crate::shard::common::upstream::{Event, Upstream};
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::redis::calls::{Job, Lane};
-use crate::shard::front::redis::client::Client;
-use crate::shard::front::shard::Shard;
-use crate::wire::call::AnswerEnds;
-use crate::wire::command::ErrorCode;
-use crate::wire::relay::{Introduction, SessionState};
-use crate::wire::resp::Answer;
+use crate::common::gateway::Gateway;
+use crate::common::upstream::{Event, Upstream};
+use crate::flow::receipt::Receipt;
+use crate::front::redis::calls::{Job, Lane};
+use crate::front::redis::client::Client;
+use crate::front::shard::Shard;
+use ringkv_base::limits::ROUND_BYTES_MAX;
+use ringkv_base::time::Mono;
+use ringkv_command::table::How;
+use ringkv_io::signal::{Either, either};
+use ringkv_io::within;
+use ringkv_wire::call::AnswerEnds;
+use ringkv_wire::command::ErrorCode;
+use ringkv_wire::relay::{Introduction, SessionState};
+use ringkv_wire::resp::Answer;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -100,8 +100,8 @@ impl Shard {
             let mut at = 0;
             while let Some(len) = ends.next(&answers[at..]) {
                 // With its room, an answer is never made a second time.
-                let lease = within(&self.io, until, self.admit.called.take(len)).await??;
-                let mut job = Job { lease: Some(lease), ..jobs.pop_front()? };
+                let reservation = within(&self.io, until, self.admit.called.take(len)).await??;
+                let mut job = Job { reservation: Some(reservation), ..jobs.pop_front()? };
                 job.ran(Receipt::FULFILLED, &answers[at..at + len]);
                 self.show(job).await;
                 at += len;

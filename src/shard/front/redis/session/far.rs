@@ -1,14 +1,14 @@
 //! Commands that other cores take part in: MOVE, COPY to another database, CLIENT LIST and CLIENT KILL.
 
 use super::{Carried, End, Session, Step, Steps, Work};
-use crate::command::db::{NOT_INTEGER, SYNTAX, Stop};
-use crate::command::dump::{leave, send};
-use crate::command::table::Command;
-use crate::limits::{DATABASES, REDIS_REQUEST_BYTES_MAX};
-use crate::shard::front::redis::server::{KillWho, ListWho, in_order};
-use crate::shard::front::redis::words::Question;
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Args, OwnedArgs, RequestReader};
+use crate::front::redis::server::{KillWho, ListWho, in_order};
+use crate::front::redis::words::Question;
+use ringkv_base::limits::{DATABASES, REDIS_REQUEST_BYTES_MAX};
+use ringkv_command::db::{NOT_INTEGER, SYNTAX, Stop};
+use ringkv_command::dump::{leave, send};
+use ringkv_command::table::Command;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! What a client says about itself before it works: AUTH, HELLO, RESET.
 
 use super::{Session, Wants};
-use crate::acl::{DEFAULT, UserId};
-use crate::command::REDIS_VERSION;
-use crate::command::db::{Done, SYNTAX};
-use crate::command::strings::integer;
-use crate::wire::resp::Args;
+use ringkv_acl::{DEFAULT, UserId};
+use ringkv_command::REDIS_VERSION;
+use ringkv_command::db::{Done, SYNTAX};
+use ringkv_command::strings::integer;
+use ringkv_wire::resp::Args;
 
 impl Session {
     pub(super) fn ping(&mut self, args: Args<'_>) -> Done {

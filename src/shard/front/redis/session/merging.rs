@@ -4,18 +4,18 @@
 //! when it selects this one again.
 
 use super::{End, Session};
-use crate::command::table::{How, Row, Server};
-use crate::command::words::row_of;
-use crate::conflict::commands::{self, needs_order};
-use crate::shard::front::own::OwnRequest;
-use crate::shard::front::redis::client::Wants;
-use crate::shard::front::rights::row_for_rules;
-use crate::shard::keyspace::figures::Count;
-use crate::wire::call::Item;
-use crate::wire::command::{Command, LevelsAsked, Request};
-use crate::wire::number::parse_i64;
-use crate::wire::relay::{Reply, SessionState};
-use crate::wire::resp::{Ahead, Args, RequestReader};
+use crate::front::own::OwnRequest;
+use crate::front::redis::client::Wants;
+use crate::front::rights::row_for_rules;
+use crate::keyspace::figures::Count;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_conflict::commands::{self, needs_order};
+use ringkv_wire::call::Item;
+use ringkv_wire::command::{Command, LevelsAsked, Request};
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::relay::{Reply, SessionState};
+use ringkv_wire::resp::{Ahead, Args, RequestReader};
 use std::rc::Rc;
 
 /// Commands of a pipeline that are under way together, and the bytes of their requests.
@@ -133,7 +133,7 @@ impl Session {
     }
 
     /// True: a namespace has answered the command, or the leader will, or it was refused.
-    pub(super) async fn went_elsewhere(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+    pub(super) async fn went_elsewhere(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         if self.shows_slots() {
             return self.answer_for_slots(row, args).await;
         }
@@ -166,7 +166,7 @@ impl Session {
     }
 
     /// A transaction, a swap or a copy would reach the strict database that a namespace hides.
-    fn names_merging_database(&self, row: &Row, args: Args<'_>) -> bool {
+    fn names_merging_database(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         let is_one = |at: usize| {
             let number = args.get(at).and_then(parse_i64).and_then(|number| u8::try_from(number).ok());
             number.is_some_and(|number| self.shard.node.redis().is_merging(number))

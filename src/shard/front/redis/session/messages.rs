@@ -1,11 +1,11 @@
 //! SUBSCRIBE and its kin.
 
 use super::Session;
-use crate::command::db::Done;
-use crate::command::glob;
-use crate::shard::front::redis::client::Topic;
-use crate::shard::front::redis::words::Question;
-use crate::wire::resp::Args;
+use crate::front::redis::client::Topic;
+use crate::front::redis::words::Question;
+use ringkv_command::db::Done;
+use ringkv_command::glob;
+use ringkv_wire::resp::Args;
 
 /// A command with more names lets other clients go on in between.
 const NAMES_AT_ONCE: usize = 1024;

@@ -4,11 +4,11 @@
 //! Reads go on. Should the connection break, the target may have keys that stay here, too; none is lost.
 
 use super::{Carried, Halt, Session, Step, Steps, Work};
-use crate::command::db::Stop;
-use crate::command::keys::{del, exists};
-use crate::command::migrate::{Migrate, depart};
-use crate::shard::front::redis::target::{Lost, Target};
-use crate::wire::resp::{Args, OwnedArgs};
+use crate::front::redis::target::{Lost, Target};
+use ringkv_command::db::Stop;
+use ringkv_command::keys::{del, exists};
+use ringkv_command::migrate::{Migrate, depart};
+use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// Keys are sent until they have so many bytes, or are so many. Then their answers are read.
 const TOGETHER_BYTES: usize = 256 * 1024;
@@ -24,7 +24,7 @@ fn words<'a>(first: &'a [u8], more: impl IntoIterator<Item = &'a [u8]>) -> Owned
 /// The same as it is sent.
 fn request(words: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut answer = crate::wire::resp::Answer { out: &mut out, is_resp3: false };
+    let mut answer = ringkv_wire::resp::Answer { out: &mut out, is_resp3: false };
     answer.array(words.len());
     words.iter().for_each(|word| answer.bulk(word));
     out

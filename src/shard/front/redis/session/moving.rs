@@ -4,16 +4,16 @@
 use super::blocking::FOREVER;
 use super::transaction::{Queue, Queued};
 use super::{Carried, End, Session, Wants};
-use crate::base::time::Mono;
-use crate::command::db::NOT_INTEGER;
-use crate::command::strings::integer;
-use crate::command::table::{How, Row, Server};
-use crate::engine::EngineError;
-use crate::limits::DATABASES;
-use crate::shard::front::redis::client::Client;
-use crate::shard::front::redis::words::{Question, SwapQuestion};
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Args, OwnedArgs};
+use crate::front::redis::client::Client;
+use crate::front::redis::words::{Question, SwapQuestion};
+use ringkv_base::limits::DATABASES;
+use ringkv_base::time::Mono;
+use ringkv_command::db::NOT_INTEGER;
+use ringkv_command::strings::integer;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_engine::EngineError;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// Why a command was not carried out. Nothing of it has happened.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(super) struct Restart {
 }
 
 /// What goes along with a connection beside `About`.
-pub(super) struct Luggage {
+pub(super) struct SessionState {
     again: Option<Restart>,
     queue: Option<Queued>,
     wants: Wants,
@@ -45,12 +45,12 @@ pub(super) struct Luggage {
     is_no_touch: bool,
 }
 
-impl Luggage {
+impl SessionState {
     /// The command that comes next, as a client sends it.
     pub fn request(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Some(Restart { words, .. }) = &self.again {
-            let mut out = crate::wire::resp::Answer { out: &mut bytes, is_resp3: false };
+            let mut out = ringkv_wire::resp::Answer { out: &mut bytes, is_resp3: false };
             out.array(words.len());
             words.args().iter().for_each(|word| out.bulk(word));
         }
@@ -58,21 +58,21 @@ impl Luggage {
     }
 
     /// Of a client that has said nothing yet.
-    pub fn none() -> Luggage {
-        Luggage { again: None, queue: None, wants: Wants::All, is_no_evict: false, is_no_touch: false }
+    pub fn none() -> SessionState {
+        SessionState { again: None, queue: None, wants: Wants::All, is_no_evict: false, is_no_touch: false }
     }
 }
 
 /// Whether a command is about the client's database. A connection does not move for others: a subscriber would miss messages.
-pub(super) fn needs_database(row: &Row) -> bool {
+pub(super) fn needs_database(row: &CommandSpec) -> bool {
     use Server::{Dbsize, Debug, Exec, Flushdb, Keys, Migrate, Randomkey, Scan, Watch};
     let How::Own(what) = row.how else { return true };
     matches!(what, Dbsize | Debug | Exec | Flushdb | Keys | Migrate | Randomkey | Scan | Watch)
 }
 
 impl Session {
-    pub(super) fn pack(self, client: &Client) -> Luggage {
-        Luggage {
+    pub(super) fn pack(self, client: &Client) -> SessionState {
+        SessionState {
             again: self.again,
             queue: self.queue.map(|queue| queue.queued),
             wants: client.wants.get(),
@@ -81,15 +81,15 @@ impl Session {
         }
     }
 
-    pub(super) fn unpack(&mut self, luggage: Luggage) {
-        self.again = luggage.again;
-        self.queue = luggage.queue.map(|queued| Queue::of(queued, &self.shard.admit));
+    pub(super) fn unpack(&mut self, session_state: SessionState) {
+        self.again = session_state.again;
+        self.queue = session_state.queue.map(|queued| Queue::of(queued, &self.shard.admit));
         let (client, queue) = (&self.client, self.queue.as_ref());
         client.queued.set(queue.map(Queue::len));
         client.tally.queue_bytes.set(queue.map_or(0, Queue::bytes));
-        client.wants.set(luggage.wants);
-        client.tally.is_no_evict.set(luggage.is_no_evict);
-        client.tally.is_no_touch.set(luggage.is_no_touch);
+        client.wants.set(session_state.wants);
+        client.tally.is_no_evict.set(session_state.is_no_evict);
+        client.tally.is_no_touch.set(session_state.is_no_touch);
     }
 
     /// SWAPDB has given the client's number to another database than this session has.

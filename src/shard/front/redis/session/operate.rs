@@ -1,22 +1,22 @@
 //! Commands by which operators look at the node and steer it: those that wait for other cores or for the disk.
 
 use super::{End, Halt, Session, Step, Work};
-use crate::command::db::{Done, SYNTAX, Stop};
-use crate::command::describe::describe;
-use crate::command::table::{Row, Server};
-use crate::io::host::{Nudge, nudge};
-use crate::io::signal::race;
-use crate::io::within;
-use crate::shard::flow::receipt::Receipt;
-use crate::shard::front::redis::operate::KEEPER;
-use crate::shard::front::redis::server::alone::{Copies, timeout_of};
-use crate::shard::front::redis::server::memory::memory;
-use crate::shard::front::redis::server::{debug, lolwut};
-use crate::shard::front::redis::times::add_times;
-use crate::shard::front::redis::words::{OperatorQuestion, OperatorWord, Question};
-use crate::wire::number::parse_f64;
-use crate::wire::relay::Reply;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use crate::flow::receipt::Receipt;
+use crate::front::redis::operate::KEEPER;
+use crate::front::redis::server::alone::{Copies, timeout_of};
+use crate::front::redis::server::memory::memory;
+use crate::front::redis::server::{debug, lolwut};
+use crate::front::redis::times::add_times;
+use crate::front::redis::words::{OperatorQuestion, OperatorWord, Question};
+use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_command::describe::describe;
+use ringkv_command::table::{CommandSpec, Server};
+use ringkv_io::host::{Nudge, nudge};
+use ringkv_io::signal::race;
+use ringkv_io::within;
+use ringkv_wire::number::parse_f64;
+use ringkv_wire::relay::Reply;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const COPIES_EVERY: Duration = Duration::from_millis(1);
 
 impl Session {
     /// Carries out commands of this file. False: it is another one.
-    pub(super) async fn operate(&mut self, what: Server, row: &Row, args: Args<'_>) -> Result<bool, Halt> {
+    pub(super) async fn operate(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, Halt> {
         let done = match what {
             Server::Monitor => self.monitor().await?,
             Server::Slowlog => self.ask_log(args).await?,
@@ -122,7 +122,7 @@ impl Session {
     }
 
     /// Waits while CLIENT PAUSE holds this command back. If its client leaves meanwhile, the session ends.
-    pub(super) async fn wait_out_pause(&mut self, row: &Row) {
+    pub(super) async fn wait_out_pause(&mut self, row: &CommandSpec) {
         let (shard, client) = (self.shard.clone(), self.client.clone());
         let has_writes = row.name == "exec" && self.queue.as_ref().is_some_and(|queue| queue.queued.may_write);
         let held = || shard.redis.pause.holds(row, has_writes, shard.io.now());

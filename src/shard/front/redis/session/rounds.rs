@@ -2,13 +2,13 @@
 //! leader (`relayed`).
 
 use super::{End, Rounds, Session};
-use crate::io::SocketAddr;
-use crate::shard::common::line::Line;
-use crate::shard::front::redis::client::About;
-use crate::shard::front::redis::relayed::{Progress, Relayed, progress_of};
-use crate::shard::front::shard::Shard;
-use crate::wire::relay::{Introduction, Reply};
-use crate::wire::resp::{Args, RequestReader};
+use crate::common::line::Line;
+use crate::front::redis::client::About;
+use crate::front::redis::relayed::{Progress, Relayed, progress_of};
+use crate::front::shard::Shard;
+use ringkv_io::SocketAddr;
+use ringkv_wire::relay::{Introduction, Reply};
+use ringkv_wire::resp::{Args, RequestReader};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;

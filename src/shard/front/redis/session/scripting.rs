@@ -1,14 +1,14 @@
 //! Commands about scripts and functions that other cores take part in.
 
 use super::{Carried, Session};
-use crate::command::db::Stop;
-use crate::command::table::{How, Row, Server};
-use crate::wire::resp::Args;
+use ringkv_command::db::Stop;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_wire::resp::Args;
 
 impl Session {
     /// Lets others work if a command runs or compiles Lua and the slice is over. Each such command may take milliseconds without a pause,
     /// and a pipeline or a transaction may have thousands.
-    pub(super) async fn yield_between_scripts(&self, row: Option<&Row>) {
+    pub(super) async fn yield_between_scripts(&self, row: Option<&CommandSpec>) {
         let is_lua = row.is_some_and(|row| matches!(row.how, How::Eval | How::Own(Server::Script | Server::Function)));
         if is_lua && self.shard.io.slice_is_over() {
             self.shard.io.yield_now().await;

@@ -3,24 +3,24 @@
 
 use super::blocking::wait_seconds;
 use super::{End, Session};
-use crate::base::record::{NamespaceId, Version, slot_of, token_of, vnode_of};
-use crate::cluster::quorum::majority;
-use crate::command::db::{Done, SYNTAX, Stop};
-use crate::command::streams;
-use crate::command::table::{How, Row, Server};
-use crate::command::words::row_of;
-use crate::limits::{REDIS_REQUEST_BYTES_MAX, RF_DEFAULT, STRICT_WRITE_BYTES_MAX};
-use crate::script::NO_SCRIPT;
-use crate::shard::front::own::OwnRequest;
-use crate::shard::front::redis::client::Wants;
-use crate::shard::front::several;
-use crate::shard::keyspace::figures::Count;
-use crate::shard::keyspace::run::is_nothing;
-use crate::shard::merging::failure::Failure;
-use crate::shard::partitions::job::{CROSS_SLOT, LAST_IDS, Program, Style, carrier, key_of, only_reads};
-use crate::wire::call::Item;
-use crate::wire::command::{ErrorCode, Level, LevelsAsked, Request};
-use crate::wire::resp::{Ahead, Args, OwnedArgs, RequestReader};
+use crate::front::own::OwnRequest;
+use crate::front::redis::client::Wants;
+use crate::front::several;
+use crate::keyspace::figures::Count;
+use crate::keyspace::run::is_nothing;
+use crate::merging::failure::Failure;
+use crate::partitions::job::{CROSS_SLOT, LAST_IDS, Program, Style, carrier, key_of, only_reads};
+use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, RF_DEFAULT, STRICT_WRITE_BYTES_MAX};
+use ringkv_base::record::{NamespaceId, Version, slot_of, token_of, vnode_of};
+use ringkv_cluster::quorum::majority;
+use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_command::streams;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_script::NO_SCRIPT;
+use ringkv_wire::call::Item;
+use ringkv_wire::command::{ErrorCode, Level, LevelsAsked, Request};
+use ringkv_wire::resp::{Ahead, Args, OwnedArgs, RequestReader};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -179,7 +179,7 @@ impl Session {
     }
 
     /// True: the command was answered here. False: it is about the connection or the node.
-    pub(super) async fn answer_for_slots(&mut self, row: &'static Row, args: Args<'_>) -> bool {
+    pub(super) async fn answer_for_slots(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         let is_about_connection = row.group == "connection" && !["select", "client|tracking"].contains(&row.name);
         let is_usual =
             is_about_connection || matches!(row.how, How::Own(Server::Help)) || ABOUT_NODE.iter().any(|name| row.name.starts_with(name));
@@ -197,7 +197,7 @@ impl Session {
         true
     }
 
-    async fn command_for_slots(&mut self, row: &'static Row, args: Args<'_>) -> Done {
+    async fn command_for_slots(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Done {
         match row.how {
             How::Own(Server::Exec) => return self.exec_for_slots().await,
             How::Own(Server::Unwatch | Server::Ping | Server::Echo) if self.queue.is_some() => {}
@@ -231,7 +231,7 @@ impl Session {
     }
 
     /// The words of EVAL for any script: the partition's leader may not know its name.
-    fn with_script(&self, row: &Row, args: Args<'_>) -> Result<OwnedArgs, Stop> {
+    fn with_script(&self, row: &CommandSpec, args: Args<'_>) -> Result<OwnedArgs, Stop> {
         let scripts = self.shard.redis.scripts()?;
         if row.name.starts_with("fcall") {
             return Err("ERR a strict namespace has no functions; use EVAL".into());
@@ -248,7 +248,7 @@ impl Session {
         if slot_of(self.slots().key.get_or_insert_with(|| key.to_vec())) == slot_of(key) { Ok(()) } else { Err(CROSS_SLOT.into()) }
     }
 
-    async fn watch_for_slots(&mut self, row: &Row, args: Args<'_>) -> Done {
+    async fn watch_for_slots(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
         let key = key_of(row, args)?.unwrap_or_default();
         self.check_slot(key, false)?;
         self.bind_slot(key)?;
@@ -313,7 +313,7 @@ impl Session {
         }
     }
 
-    async fn own_for_slots(&mut self, what: Server, row: &Row, args: Args<'_>) -> Done {
+    async fn own_for_slots(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Done {
         let shard = self.shard.clone();
         match (what, row.name) {
             (_, "readonly" | "readwrite") => self.slots().reads_anywhere = row.name == "readonly",

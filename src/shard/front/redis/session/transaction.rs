@@ -1,33 +1,33 @@
 //! WATCH and EXEC. The commands of a transaction run in one turn, or have the database alone until all are through.
 
 use super::{Alone, Carried, Halt, Session, Step, Steps, Watched, Work};
-use crate::command::db::{Space, Stop};
-use crate::command::expiry::pexpiretime;
-use crate::command::strings::integer;
-use crate::command::table::{How, Row, Server};
-use crate::command::words::row_of;
-use crate::io::Class;
-use crate::limits::DATABASES;
-use crate::shard::flow::admit::Admit;
-use crate::shard::flow::budget::Lease;
-use crate::shard::front::redis::monitor::Giver;
-use crate::shard::front::redis::pause::may_write;
-use crate::shard::front::rights::as_it_came;
-use crate::shard::front::shard::Shard;
-use crate::shard::keyspace::program::{Portion, Program};
-use crate::wire::number::parse_i64;
-use crate::wire::resp::{Args, OwnedArgs};
+use crate::flow::admit::Admit;
+use crate::flow::budget::Reservation;
+use crate::front::redis::monitor::Giver;
+use crate::front::redis::pause::may_write;
+use crate::front::rights::as_it_came;
+use crate::front::shard::Shard;
+use crate::keyspace::program::{Portion, Program};
+use ringkv_base::limits::DATABASES;
+use ringkv_command::db::{Space, Stop};
+use ringkv_command::expiry::pexpiretime;
+use ringkv_command::strings::integer;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_io::Class;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Args, OwnedArgs};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Memory that a transaction asks for at a time. The first of it is free.
-const LEASED_AT_ONCE: usize = 256 * 1024;
+const RESERVED_AT_ONCE: usize = 256 * 1024;
 /// The memory of a larger transaction is given back in pieces.
 const LARGE_BYTES: usize = 4 * 1024 * 1024;
 const SELECTS_SWAPPED: &str = "EXECABORT Transaction discarded: it selects a database that SWAPDB has brought to another core meanwhile.";
 
 impl Session {
-    pub(super) fn enqueue(&mut self, row: &'static Row, args: Args<'_>) {
+    pub(super) fn enqueue(&mut self, row: &'static CommandSpec, args: Args<'_>) {
         if row.has_flag("no_multi") {
             return self.refuse("ERR Command not allowed inside a transaction");
         }
@@ -48,7 +48,7 @@ impl Session {
     }
 
     /// Why a transaction cannot have this command: it would happen by itself, before or after the others.
-    fn cannot_join(&self, row: &Row, args: Args<'_>) -> Option<&'static str> {
+    fn cannot_join(&self, row: &CommandSpec, args: Args<'_>) -> Option<&'static str> {
         let is_other = |at: usize| args.get(at).is_some_and(|text| parse_i64(text) != Some(i64::from(self.client.about.borrow().database)));
         match row.how {
             How::Own(Server::Select) if !is_same_core(&self.shard, args) => {
@@ -235,7 +235,7 @@ impl Session {
         }
     }
 
-    async fn own_queued(&mut self, row: &'static Row, args: Args<'_>) -> Carried {
+    async fn own_queued(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
         match row.how {
             How::Own(Server::Flushdb) => {
                 let (shard, database) = (self.shard.clone(), self.database.clone());
@@ -276,9 +276,9 @@ pub(super) struct Queued {
 #[derive(Default)]
 pub(super) struct Queue {
     pub queued: Queued,
-    leases: Vec<Lease>,
-    /// The memory that the leases cover.
-    leased: usize,
+    reservations: Vec<Reservation>,
+    /// The memory that the reservations cover.
+    reserved: usize,
 }
 
 impl Queue {
@@ -307,19 +307,19 @@ impl Queue {
 
     /// Covers the memory that it takes. False: there is none.
     fn is_covered(&mut self, admit: &Admit) -> bool {
-        while self.bytes() > self.leased {
-            if self.leased > 0 {
-                let Some(lease) = admit.queued.try_take(LEASED_AT_ONCE) else { return false };
-                self.leases.push(lease);
+        while self.bytes() > self.reserved {
+            if self.reserved > 0 {
+                let Some(reservation) = admit.queued.try_take(RESERVED_AT_ONCE) else { return false };
+                self.reservations.push(reservation);
             }
-            self.leased += LEASED_AT_ONCE;
+            self.reserved += RESERVED_AT_ONCE;
         }
         true
     }
 }
 
 impl Queued {
-    fn add(&mut self, row: &'static Row, args: Args<'_>, user: crate::acl::UserId) {
+    fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId) {
         self.is_write |= row.is_write || matches!(row.how, How::Eval);
         self.may_add |= row.may_add && !matches!(row.how, How::Eval);
         self.may_write |= row.is_write || may_write(row);

@@ -1,23 +1,23 @@
 //! The rights of a Redis client, and the command ACL. A change is answered when it is on disk, in a cluster at most nodes.
 
 use super::{End, Session};
-use crate::acl::UserId;
-use crate::acl::commands::{self, CATEGORIES};
-use crate::acl::files::file_hash;
-use crate::acl::selector::{Deed, Denial, Selector};
-use crate::acl::table::UserTable;
-use crate::acl::user::{User, hash_of};
-use crate::command::db::{Done, Stop};
-use crate::command::strings::integer;
-use crate::command::table::Row;
-use crate::command::words::row_of;
-use crate::io::host;
-use crate::limits::USERS_BYTES_MAX;
-use crate::shard::common::users::Known;
-use crate::shard::front::redis::server::clients::line_of;
-use crate::shard::front::rights::as_it_came;
-use crate::wire::resp::{Answer, Args, OwnedArgs};
+use crate::common::users::Known;
+use crate::front::redis::server::clients::line_of;
+use crate::front::rights::as_it_came;
 use ring::rand::SecureRandom;
+use ringkv_acl::UserId;
+use ringkv_acl::commands::{self, CATEGORIES};
+use ringkv_acl::files::file_hash;
+use ringkv_acl::selector::{AclRequest, Denial, Selector};
+use ringkv_acl::table::UserTable;
+use ringkv_acl::user::{User, hash_of};
+use ringkv_base::limits::USERS_BYTES_MAX;
+use ringkv_command::db::{Done, Stop};
+use ringkv_command::strings::integer;
+use ringkv_command::table::CommandSpec;
+use ringkv_command::words::row_of;
+use ringkv_io::host;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::time::Duration;
 
 /// How long a change may take to be stored, and how often that is looked at.
@@ -79,18 +79,18 @@ impl Session {
 
     /// Shows a command as rules see it in the client's database.
     #[inline]
-    fn with_deed<R>(&self, row: &Row, args: Args<'_>, look: impl FnOnce(Deed<'_>) -> R) -> R {
+    fn with_acl_request<R>(&self, row: &CommandSpec, args: Args<'_>, look: impl FnOnce(AclRequest<'_>) -> R) -> R {
         let table = (self.is_merging() || self.shows_slots()).then(|| self.shard.namespaces());
         let (database, strict) = (self.client.about.borrow().database, self.shard.node.redis().slots.namespace.as_deref());
         let found = table.as_ref().map(|table| if self.shows_slots() { table.strict(strict) } else { table.behind(database) });
         let namespace = found.map(|found| found.map_or("", |row| &row.name));
-        look(Deed { row, args, namespace })
+        look(AclRequest { row, args, namespace })
     }
 
     #[inline]
-    pub(super) fn has_rights(&self, row: &Row, args: Args<'_>) -> bool {
+    pub(super) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         let (users, user) = (&self.shard.users, self.user());
-        users.is_unbounded(user) || self.with_deed(row, args, |deed| users.check(user, deed).is_ok())
+        users.is_unbounded(user) || self.with_acl_request(row, args, |acl_request| users.check(user, acl_request).is_ok())
     }
 
     /// The client as ACL LOG shows it. The log also learns how long it may be.
@@ -100,16 +100,16 @@ impl Session {
     }
 
     /// Logs why a command is not allowed, and gives the error.
-    pub(super) fn denial(&self, row: &Row, args: Args<'_>) -> String {
+    pub(super) fn denial(&self, row: &CommandSpec, args: Args<'_>) -> String {
         let (users, context) = (&self.shard.users, if self.queue.is_some() { "multi" } else { "toplevel" });
-        self.with_deed(row, args, |deed| {
-            let denial = users.check(self.user(), deed).err().unwrap_or(Denial::Command);
-            let why = users.deny(self.user(), deed, denial, (context, &self.line_for_log()), self.shard.io.wall_ms());
+        self.with_acl_request(row, args, |acl_request| {
+            let denial = users.check(self.user(), acl_request).err().unwrap_or(Denial::Command);
+            let why = users.deny(self.user(), acl_request, denial, (context, &self.line_for_log()), self.shard.io.wall_ms());
             format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
         })
     }
 
-    pub(super) fn refuse_for_rights(&mut self, row: &Row, args: Args<'_>) {
+    pub(super) fn refuse_for_rights(&mut self, row: &CommandSpec, args: Args<'_>) {
         if self.shard.users.table().get(self.user()).is_none() {
             self.end = Some(End::Broken);
         }
@@ -127,7 +127,7 @@ impl Session {
         (!self.has_rights(row, words.args())).then(|| self.denial(row, words.args()))
     }
 
-    pub(super) async fn acl(&mut self, row: &Row, args: Args<'_>) {
+    pub(super) async fn acl(&mut self, row: &CommandSpec, args: Args<'_>) {
         let done = match row.name {
             "acl|setuser" | "acl|deluser" | "acl|load" | "acl|save" => self.change_users(row, args).await,
             _ => self.show_users(row, args),
@@ -148,7 +148,7 @@ impl Session {
         self.acl(row_of(words.args()).expect("there is ACL SETUSER"), words.args()).await;
     }
 
-    fn show_users(&mut self, row: &Row, args: Args<'_>) -> Done {
+    fn show_users(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
         let (shard, table, text) = (self.shard.clone(), self.shard.users.table(), |at| super::cut(&args[at]));
         // The password of the port's file is one of the user `default`.
         let shown = |user: &User| {
@@ -191,8 +191,9 @@ impl Session {
                 if !tried.takes(args.len() - 3) {
                     return Err(format!("ERR wrong number of arguments for '{}' command", tried.name).into());
                 }
-                match self.with_deed(tried, args.from(3), |deed| user.check(deed).map_err(|denial| denial.sentence(&user.name, deed, true)))
-                {
+                match self.with_acl_request(tried, args.from(3), |acl_request| {
+                    user.check(acl_request).map_err(|denial| denial.sentence(&user.name, acl_request, true))
+                }) {
                     Ok(()) => self.answer().ok(),
                     Err(why) => self.answer().bulk(why.as_bytes()),
                 }
@@ -224,7 +225,7 @@ impl Session {
         Err("ERR most nodes do not answer, so the aclfile may be out of date. Nothing has changed".into())
     }
 
-    async fn change_users(&mut self, row: &Row, args: Args<'_>) -> Done {
+    async fn change_users(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
         if row.name == "acl|load" && self.shard.users.file.is_some() {
             self.fetch_users().await?;
         }
@@ -252,7 +253,7 @@ impl Session {
     }
 
     /// Gives how many users it has deleted.
-    fn changed_users(&self, row: &Row, args: Args<'_>) -> Result<usize, String> {
+    fn changed_users(&self, row: &CommandSpec, args: Args<'_>) -> Result<usize, String> {
         let (users, now_ms) = (&self.shard.users, self.shard.io.host_wall_ms());
         let has_all_channels = self.shard.redis.settings.text_of("acl-pubsub-default") == "allchannels";
         let file = users.file.as_ref().map(|(path, _)| path).ok_or(NO_FILE);

@@ -3,11 +3,11 @@
 use super::Allowed::{Bytes, Checked, Number, OneOf, Text, YesNo};
 use super::Home::{Cell, Fact, Fixed, Nowhere, Told};
 use super::{OutputLimit, OutputLimits, Refusal, Setting, bytes_of, setting};
-use crate::acl::DEFAULT;
-use crate::base::events;
-use crate::base::eviction::{Limit, Policy};
-use crate::limits::{CORE_CONNECTIONS_MAX, DATABASES, VALUE_BYTES_MAX};
-use crate::shard::common::node::NodeInfo;
+use crate::common::node::NodeInfo;
+use ringkv_acl::DEFAULT;
+use ringkv_base::events;
+use ringkv_base::eviction::{Limit, Policy};
+use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES, VALUE_BYTES_MAX};
 
 const MAX: i64 = i64::MAX;
 const INT: i64 = i32::MAX as i64;
@@ -165,7 +165,7 @@ pub static SETTINGS: &[Setting] = &[
     setting("tcp-backlog", Text, "511", Fixed),
     setting("tcp-keepalive", Number(0, INT), "300", Nowhere),
     setting("timeout", Number(0, INT), "0", Cell(|values| &values.idle_seconds)),
-    setting("tls-port", Text, "0", Fact(|node| crate::io::tls::NodeTls::current().map_or(0, |_| node.redis_port()).to_string())),
+    setting("tls-port", Text, "0", Fact(|node| ringkv_io::tls::NodeTls::current().map_or(0, |_| node.redis_port()).to_string())),
     setting("tracking-table-max-keys", Number(0, MAX), "1000000", Cell(|values| &values.tracking_keys_max)),
     setting("unixsocket", Text, "", Fixed),
     setting("zset-max-listpack-entries", Number(0, MAX), "128", Cell(|values| &values.zset_entries_max)),

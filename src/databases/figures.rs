@@ -1,0 +1,32 @@
+//! What a replica adds to its node's metrics.
+
+use super::replica::Replica;
+use ringkv_base::metrics::{Meaning, Report, gauge};
+use ringkv_shard::front::report::report;
+use ringkv_shard::front::shard::Shard;
+
+static LEADS: Meaning = gauge("databases_leading", "1 if this node leads the databases of its cluster.");
+static LEADERLESS: Meaning = gauge("databases_leaderless", "1 if this node has a replica of the databases and hears no leader.");
+static IN_DOUBT: Meaning = gauge("databases_in_doubt", "1 if this replica was killed under durability interval and has not caught up.");
+static TERM: Meaning = gauge("databases_term", "The Raft term of the databases. It rises with each election.");
+static INDEX: Meaning = gauge("databases_log_index", "The last entry in this node's log of the databases.");
+static TABLES: Meaning = gauge("databases_table_bytes", "Bytes of the tables of this node's replica of the databases.");
+static MEMORY: Meaning = gauge("databases_memory_bytes", "Memory that this node's replica of the databases uses.");
+
+/// `shard`: if this node leads.
+pub fn publish(replica: &Replica, shard: Option<&Shard>) {
+    let (status, stats) = (replica.status(), replica.engine().stats());
+    let mut figures = shard.map_or_else(Report::new, report);
+    figures.retain(|name| name.starts_with("redis_") || ["refused_total", "request_duration_seconds", "connections"].contains(&name));
+    let of_engine = stats.memtable_bytes + stats.table_memory_bytes + stats.cache.bytes + stats.cells.bytes;
+    let memory_bytes = of_engine + shard.map_or(0, |shard| shard.redis.shared.lent.get());
+    let is_owner = replica.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&replica.me));
+    figures.count(&LEADS, &[], u64::from(shard.is_some()));
+    figures.count(&LEADERLESS, &[], u64::from(is_owner && status.has_data() && !status.has_leader));
+    figures.count(&IN_DOUBT, &[], u64::from(status.is_in_doubt));
+    figures.count(&TERM, &[], status.term);
+    figures.count(&INDEX, &[], status.last.1);
+    figures.count(&TABLES, &[], stats.table_bytes);
+    figures.count(&MEMORY, &[], memory_bytes as u64);
+    replica.setup.host.publish(figures, memory_bytes);
+}

@@ -1,0 +1,265 @@
+//! The folder of a replica. `data-N` has an engine's tables, and `log` what the group has logged since. `START` names the data that counts
+//! and says where the log begins. It is replaced in one step, and with it the data.
+
+use super::replica::Replica;
+use ringkv_base::checksum::hash64;
+use ringkv_base::codec::{Malformed, Reader, put_varint};
+use ringkv_base::limits::{BLOCK_BYTES, DATABASE_NAMESPACE_FIRST, VNODES_DEFAULT};
+use ringkv_base::record::core_of;
+use ringkv_cluster::raft::codec::{Payload, put_id, put_members, put_some, read_id, read_members, read_record, read_some};
+use ringkv_cluster::raft::members::Members;
+use ringkv_cluster::raft::message::{Change, EntryId, NodeId};
+use ringkv_cluster::raft::{Group, recover};
+use ringkv_engine::format::Identity;
+use ringkv_engine::recover::{NodeConfig, NodeStore, exists, remove_all};
+use ringkv_engine::verify_folder::{Damage, FolderReport, verify_folder};
+use ringkv_engine::wal_replay::WalReader;
+use ringkv_engine::wal_segments::segment_number;
+use ringkv_engine::{Engine, EngineConfig, EngineError, Seq};
+use ringkv_io::Io;
+use ringkv_io::op::OpenHow;
+use ringkv_shard::common::bridge::{ADOPTED_FOLDER, DATABASES_FOLDER};
+use std::collections::VecDeque;
+use std::path::Path;
+use std::rc::Rc;
+
+const START: &str = "START";
+const START_NEW: &str = "START.new";
+pub const LOG: &str = "log";
+const MAGIC: &[u8; 8] = b"RKSTART1";
+/// The same with the mark of `interval`. An older program must refuse it: it would vote as if it had lost nothing.
+const MAGIC_MARKED: &[u8; 8] = b"RKSTART2";
+/// How a replica's data is laid out.
+pub const LAYOUT: NodeConfig = NodeConfig { cores: 1, vnodes: VNODES_DEFAULT, identity: None, core_of };
+
+/// Where a replica begins.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Start {
+    pub node: NodeId,
+    /// How often this replica has begun.
+    pub lives: u32,
+    /// The number of its data.
+    pub data: u64,
+    /// Records of the log up to here are not needed.
+    pub released: Seq,
+    /// The term, and the vote in it. Records of the log may have newer ones.
+    pub ballot: (u64, Option<NodeId>),
+    /// Tables have all up to this entry, and perhaps more.
+    pub applied: EntryId,
+    /// The last entry that it had when it dropped its data. It votes for nobody with an older log, as if it still had that.
+    pub dropped: EntryId,
+    /// As of `applied`. None: the replica knows no group.
+    pub members: Members,
+    /// The log may lack entries that the replica has sent receipts for (`cluster::raft::interval`).
+    pub is_marked: bool,
+}
+
+impl Start {
+    pub fn data_name(&self) -> String {
+        format!("data-{}", self.data)
+    }
+
+    /// Whose the log is.
+    pub fn identity(&self) -> Identity {
+        Identity { cluster: 0, node: self.node }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = if self.is_marked { MAGIC_MARKED } else { MAGIC }.to_vec();
+        for number in [self.node, u64::from(self.lives), self.data, self.released, self.ballot.0] {
+            put_varint(&mut out, number);
+        }
+        put_some(&mut out, self.ballot.1);
+        put_id(&mut out, self.applied);
+        put_id(&mut out, self.dropped);
+        put_members(&mut out, &self.members);
+        let sum = hash64(&out);
+        out.extend_from_slice(&sum.to_le_bytes());
+        out
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Start, Malformed> {
+        let reader = &mut Reader::new(bytes);
+        let is_marked = match &reader.array()? {
+            MAGIC => false,
+            MAGIC_MARKED => true,
+            _ => return Err(Malformed("another magic, or a later format")),
+        };
+        let (node, lives) = (reader.varint()?, u32::try_from(reader.varint()?).map_err(|_| Malformed("an impossible number of lives"))?);
+        let (data, released, ballot) = (reader.varint()?, reader.varint()?, (reader.varint()?, read_some(reader)?));
+        let (applied, dropped, members) = (read_id(reader)?, read_id(reader)?, read_members(reader)?);
+        let covered = bytes.len() - reader.rest().len();
+        if reader.u64()? != hash64(&bytes[..covered]) {
+            return Err(Malformed("checksum"));
+        }
+        Ok(Start { node, lives, data, released, ballot, applied, dropped, members, is_marked })
+    }
+
+    /// From here on the replica in `root` begins there. Durable when it returns.
+    pub async fn write(&self, io: &Io, root: &Path) -> Result<(), EngineError> {
+        let (new, bytes, mut block) = (root.join(START_NEW), self.encode(), io.buf(BLOCK_BYTES));
+        remove_all(io, &new).await?;
+        let file = io.open(&new, OpenHow::Create).await?;
+        block[..bytes.len()].copy_from_slice(&bytes);
+        io.write(&file, 0, block, true).await?;
+        io.rename(&new, &root.join(START)).await?;
+        Ok(io.sync_dir(root).await?)
+    }
+
+    /// None: no replica has begun there.
+    async fn read(io: &Io, root: &Path) -> Result<Option<Start>, EngineError> {
+        let path = root.join(START);
+        let damaged = |what| EngineError::corrupt(&path.display().to_string(), 0, what);
+        if !exists(io, &path).await? {
+            return if exists(io, &root.join(LOG)).await? { Err(damaged(Malformed("the file is gone"))) } else { Ok(None) };
+        }
+        let start = Start::decode(&io.read(&io.open(&path, OpenHow::Read).await?, 0, BLOCK_BYTES).await?).map_err(damaged)?;
+        let has_parts = exists(io, &root.join(start.data_name())).await? && (start.released == 0 || exists(io, &root.join(LOG)).await?);
+        if start.applied.index > 0 && !has_parts { Err(damaged(Malformed("its data or its log is gone"))) } else { Ok(Some(start)) }
+    }
+}
+
+/// Begins a life of node `me` in `root`, and removes what earlier ones have left over.
+///
+/// # Errors
+/// Damage; of the disk.
+pub async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, EngineError> {
+    io.make_durable_dir(root).await?;
+    let mut start = match Start::read(io, root).await? {
+        Some(start) if start.node != me => {
+            return Err(EngineError::corrupt(&root.display().to_string(), 0, Malformed("it belongs to another node")));
+        }
+        Some(start) => start,
+        None => Start { node: me, data: 1, ..Start::default() },
+    };
+    // A `START` that the last process only renamed must be durable before the data goes that the one before it names.
+    io.sync_dir(root).await?;
+    for entry in io.list(root).await? {
+        if ![START, LOG, &start.data_name()].contains(&entry.name.as_str()) {
+            remove_all(io, &root.join(&entry.name)).await?;
+        }
+    }
+    start.lives += 1;
+    start.write(io, root).await?;
+    io.make_durable_dir(&root.join(LOG)).await?;
+    Ok(start)
+}
+
+/// Makes the snapshot of a node that was alone into the data of a replica: one shard, no plain values, and no log of its own.
+/// False: there is none. Else this life must end, since the engine's tasks end only with their executor.
+///
+/// # Errors
+/// Damage; of the disk.
+pub async fn adopt(io: &Io, root: &Path, me: NodeId, config: &EngineConfig) -> Result<bool, EngineError> {
+    if !exists(io, &root.join(ADOPTED_FOLDER)).await? || Start::read(io, root).await?.is_some() {
+        return Ok(false);
+    }
+    let store = NodeStore::open(io, &root.join(ADOPTED_FOLDER), LAYOUT).await?;
+    Engine::read_old_logs(io, &store, config).await?;
+    let (engine, _) = Engine::open(io, &store, config.clone()).await?;
+    store.commit(io).await?;
+    engine.void_vnodes(&Vec::from_iter(0..store.vnodes()), |namespace, _| namespace < DATABASE_NAMESPACE_FIRST, 0).await?;
+    engine.close().await?;
+    for entry in io.list(&store.shard_dir(0)).await?.iter().filter(|entry| segment_number(&entry.name).is_some()) {
+        io.remove(&store.shard_dir(0).join(&entry.name)).await?;
+    }
+    Start { node: me, applied: EntryId { term: 0, index: 1 }, ..Start::default() }.write(io, root).await?;
+    Ok(true)
+}
+
+/// What the log has.
+pub struct Recovered {
+    pub group: Group<Payload>,
+    /// Indexes of entries, each with the sequence of its record.
+    pub places: VecDeque<(u64, Seq)>,
+    pub reader: WalReader,
+}
+
+/// Reads the log; changes nothing.
+///
+/// # Errors
+/// Damage, and records that contradict each other; of the disk.
+pub async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Recovered, EngineError> {
+    let (dir, mut records, mut places) = (root.join(LOG), Vec::new(), VecDeque::new());
+    let file = dir.display().to_string();
+    let mut reader = WalReader::open(io, &dir, start.identity(), start.released, None).await?;
+    let mut take = |seq, bytes: &[u8]| {
+        let record = read_record(bytes).map_err(|what| EngineError::corrupt(&file, seq, what))?;
+        if let Change::Entry { index, .. } = record.change {
+            places.push_back((index, seq));
+        }
+        records.push(record);
+        Ok(())
+    };
+    while reader.next_group(&mut take).await? {}
+    let from = recover::Start { applied: start.applied, members: Rc::new(start.members.clone()) };
+    let contradiction = |what| EngineError::Corrupt { file, offset: 0, what: format!("records contradict each other: {what:?}") };
+    let mut group = Group::recover(start.node, from, records).map_err(contradiction)?;
+    group.remember(start.ballot);
+    Ok(Recovered { group, places, reader })
+}
+
+/// Puts the replica's data into the snapshot `to`. It names no members there, so a restored cluster founds its group anew.
+///
+/// # Errors
+/// Of the disk.
+pub async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineError> {
+    let (io, root) = (&replica.io, to.join(DATABASES_FOLDER));
+    let start = Start { released: 0, members: Members::default(), is_marked: false, ..replica.start() };
+    io.make_durable_dir(&root).await?;
+    replica.link_data(&root.join(start.data_name())).await?;
+    start.write(io, &root).await
+}
+
+/// Reads all that a node's data folder has of a cluster's databases, and adds what it finds to `report`.
+///
+/// # Errors
+/// Of the disk.
+pub async fn verify(io: &Io, data: &Path, report: &mut FolderReport) -> Result<(), EngineError> {
+    let root = data.join(DATABASES_FOLDER);
+    let read = async {
+        let Some(start) = Start::read(io, &root).await? else { return Ok(()) };
+        let name = format!("{DATABASES_FOLDER}/{}", start.data_name());
+        if exists(io, &data.join(&name)).await? {
+            let FolderReport { lines, damage, unread } = verify_folder(io, &data.join(&name)).await?;
+            report.lines.extend(lines.iter().map(|line| format!("{name}: {line}")));
+            report.unread.extend(unread.iter().map(|line| format!("{name}/{line}")));
+            report.damage.extend(damage.into_iter().map(|damage| Damage { file: format!("{name}/{}", damage.file), ..damage }));
+        }
+        if exists(io, &root.join(LOG)).await? {
+            let last = read_log(io, &root, &start).await?.group.last();
+            report.lines.push(format!("{DATABASES_FOLDER}/{LOG}: up to entry {} of term {}", last.index, last.term));
+        }
+        Ok(())
+    };
+    match read.await {
+        Err(EngineError::Corrupt { file, offset, what }) => report.damage.push(Damage { file, offset, what }),
+        other => other?,
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_comes_back_and_damage_is_seen() {
+        let (applied, dropped, members) = (EntryId { term: 2, index: 9 }, EntryId { term: 1, index: 5 }, Members::new(7, &[1, 2]));
+        let start = Start { node: 1, lives: 3, data: 6, released: 8, ballot: (4, Some(2)), applied, dropped, members, is_marked: false };
+        let marked = Start { is_marked: true, ..start.clone() };
+        assert!(start.encode().starts_with(b"RKSTART1") && marked.encode().starts_with(b"RKSTART2"));
+        assert_eq!(Start::decode(&marked.encode()), Ok(marked));
+        let mut bytes = start.encode();
+        let len = bytes.len();
+        assert_eq!(bytes[MAGIC.len()..len - 8], [1, 3, 6, 8, 4, 1, 2, 2, 9, 1, 5, 7, 2, 1, 2, 0, 0], "as later versions read it");
+        bytes.resize(BLOCK_BYTES, 0);
+        assert_eq!(Start::decode(&bytes), Ok(start));
+        for at in 0..len {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert!(Start::decode(&changed).is_err(), "byte {at}");
+        }
+        assert_eq!(Start::default().data_name(), ADOPTED_FOLDER);
+    }
+}

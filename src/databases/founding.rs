@@ -1,0 +1,79 @@
+//! What a replica without a leader finds out by asking other nodes: that it is to found the group (`cluster::databases`), or that the
+//! databases have moved away from it.
+
+use super::folder::Start;
+use super::replica::{Over, Replica};
+use ringkv_cluster::databases::Placement;
+use ringkv_cluster::raft::members::Members;
+use ringkv_cluster::raft::message::{EntryId, NodeId};
+use ringkv_io::signal::all;
+use ringkv_shard::common::line::Line;
+use ringkv_wire::relay::{Purpose, Status};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The pause doubles while asking leads to nothing.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Nodes that are asked at a time.
+const AT_ONCE: usize = 32;
+
+pub async fn keep_looking(replica: Rc<Replica>) {
+    let mut pause = LOOK_EVERY;
+    while !replica.is_over() {
+        replica.io.sleep(pause).await;
+        let is_concerned =
+            |it: &Placement| it.owners.contains(&replica.me) || it.nodes.contains(&replica.me) && replica.status().has_data();
+        let Some(placement) = replica.setup.nodes.placement().filter(|placement| replica.is_free() && is_concerned(placement)) else {
+            pause = LOOK_EVERY;
+            continue;
+        };
+        if !placement.can_elect_without(&replica.members(), |_| true) || !placement.holders().contains(&replica.me) {
+            look(&replica, &placement).await;
+            pause = (pause * 2).min(LOOK_EVERY_MAX);
+        }
+    }
+}
+
+async fn look(replica: &Replica, placement: &Placement) {
+    let before = replica.status();
+    let mut said = BTreeMap::from([(replica.me, before.clone())]);
+    for some in placement.nodes.chunks(AT_ONCE) {
+        let asked = some.iter().filter(|node| **node != replica.me).map(|node| ask(replica, *node));
+        said.extend(all(asked.collect()).await.into_iter().flatten());
+    }
+    // From here to the end of its life, the replica says nothing to anybody.
+    if replica.status() != before || !replica.is_free() {
+        return;
+    }
+    let (start, host) = (replica.start(), &replica.setup.host);
+    let is_settled = |status: &Status| status.serves && status.epoch == placement.epoch && status.settled_epoch >= placement.since;
+    if let Some((applied, members)) = placement.founding(replica.me, &replica.members(), &said) {
+        if before.has_data() {
+            host.warn("the databases go on with this node's data, which is the newest that any node has");
+        }
+        replica.end(Over::Founds(Start { applied, members, ..start }));
+    } else if !placement.holders().contains(&replica.me) && said.values().any(is_settled) {
+        host.warn("the databases have moved to other nodes, so this node drops its copy");
+        let dropped = start.dropped.max(EntryId { term: before.last.0, index: before.last.1 });
+        // The next number may have a part of a copy.
+        replica.end(Over::Replaced(Start {
+            data: start.data + 2,
+            applied: EntryId::default(),
+            members: Members::default(),
+            dropped,
+            ..start
+        }));
+    }
+}
+
+/// What a node says of its replica, if it answers in time.
+pub async fn ask(replica: &Replica, node: NodeId) -> Option<(NodeId, Status)> {
+    let asked = async {
+        let mut line = Line::open(&*replica.setup.nodes, node, &Purpose::Status).await.ok()?;
+        Some((node, Status::read(line.receive().await?).ok()?))
+    };
+    replica.io.within(ANSWER_MAX, asked).await.flatten()
+}

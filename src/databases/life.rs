@@ -1,0 +1,197 @@
+//! One life of a replica, on an executor of its own.
+//!
+//! A leader's engine has its writes before they are decided. So its life ends when it is deposed, and the next one begins with what is on
+//! disk, as after a restart. Tables never hold what is undecided. A life also ends when the replica goes on with other data.
+
+use super::folder::Start;
+use super::lines::keep_pulsing;
+use super::replica::{Over, Replica};
+use super::{Planted, Setup, copy, figures, folder, founding};
+use ringkv_base::limits::HELLO_MS_MAX;
+use ringkv_cluster::raft::codec::read_letter;
+use ringkv_cluster::raft::interval::Note;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::{Either, either, race};
+use ringkv_io::{Class, Io};
+use ringkv_shard::common::bridge::Delivery;
+use ringkv_shard::common::gateway::STATUS_EVERY;
+use ringkv_shard::common::line::Line;
+use ringkv_shard::common::plan::StartFailure;
+use ringkv_shard::front::redis::session::accept;
+use ringkv_shard::front::shard::Shard;
+use ringkv_shard::start;
+use ringkv_wire::command::Durability;
+use ringkv_wire::relay::{Purpose, Status};
+use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time for the last answers and letters to leave.
+const LAST_WORDS: Duration = Duration::from_millis(10);
+/// Before a replica without room on its disk begins anew.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
+
+/// How a life has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    Stopped,
+    /// Another one is to begin.
+    Again,
+    /// The same, as the first member of a new group.
+    Founded,
+}
+
+struct Life {
+    replica: Rc<Replica>,
+    /// Once this node leads.
+    shard: OnceCell<Rc<Shard>>,
+}
+
+/// Runs a replica until its life ends.
+///
+/// # Errors
+/// Damage; of the disk, unless it is only full.
+pub async fn live(io: Io, setup: Setup) -> Result<Ended, StartFailure> {
+    match run(&io, &setup).await {
+        Err(StartFailure::Engine(error)) if error.is_disk_full() || matches!(error, EngineError::Overloaded) => {
+            while setup.bridge.take().is_some() {}
+            io.sleep(FULL_PAUSE).await;
+        }
+        Ok(_) if setup.bridge.is_stopping() => {}
+        ended => return ended,
+    }
+    Ok(if setup.bridge.is_stopping() { Ended::Stopped } else { Ended::Again })
+}
+
+async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
+    if folder::adopt(io, &setup.plan.data, setup.nodes.me(), &setup.plan.engine).await? {
+        return Ok(Ended::Again);
+    }
+    let replica = Replica::open(io, setup).await?;
+    let life = Rc::new(Life { replica: replica.clone(), shard: OnceCell::new() });
+    let noting = io.spawn(Class::Replication, replica.clone().keep_noting_start());
+    drop(io.spawn(Class::Foreground, replica.clone().keep_time()));
+    drop(io.spawn(Class::Foreground, life.clone().keep_taking_in()));
+    drop(io.spawn(Class::Replication, copy::keep_fetching(replica.clone())));
+    drop(io.spawn(Class::Replication, founding::keep_looking(replica.clone())));
+    drop(io.spawn(Class::Background, life.clone().keep_publishing()));
+    let is_over = || replica.changed.until(|| replica.is_over());
+    if let Either::Other(served) = either(is_over(), life.serve()).await {
+        served?;
+    }
+    is_over().await;
+    io.sleep(LAST_WORDS).await;
+    life.shard.get().iter().for_each(|shard| start::disconnect(shard));
+    // Only one task at a time writes `START`.
+    noting.await;
+    replica.close_log().await?;
+    let unmarked = replica.remove_mark().await;
+    match replica.take_reason() {
+        Over::Resigned => Ok(unmarked.map(|()| Ended::Again)?),
+        Over::Failed(error) => Err(error.into()),
+        Over::Replaced(start) => {
+            replica.begin_anew_at(Start { is_marked: replica.is_in_doubt(), ..start }).await?;
+            Ok(Ended::Again)
+        }
+        Over::Founds(start) => {
+            replica.store_whole_log().await?;
+            // All nodes have answered, and none has a newer log.
+            replica.begin_anew_at(Start { is_marked: false, ..start }).await?;
+            Ok(Ended::Founded)
+        }
+    }
+}
+
+impl Life {
+    /// Waits until this node leads, and opens the databases for clients.
+    async fn serve(&self) -> Result<(), StartFailure> {
+        let replica = &self.replica;
+        replica.changed.until(|| replica.may_serve()).await;
+        replica.begin_serving();
+        let shard = start::serve_alone(&replica.io, &replica.setup.plan, replica.engine().clone(), &replica.store).await?;
+        let values = shard.redis.shared.values.clone();
+        replica.follow_setting(move || values.durability() == Durability::Interval);
+        self.shard.get_or_init(|| shard);
+        replica.setup.host.warn(&format!("node {} leads the databases, in term {}", replica.setup.nodes.me(), replica.status().term));
+        replica.changed.raise();
+        Ok(())
+    }
+
+    /// The shard, while it takes new clients.
+    fn serving(&self) -> Option<&Rc<Shard>> {
+        self.shard.get().filter(|_| !self.replica.is_resigning())
+    }
+
+    async fn keep_publishing(self: Rc<Life>) {
+        loop {
+            figures::publish(&self.replica, self.serving().map(|shard| &**shard));
+            self.replica.io.sleep(self.replica.setup.plan.publish_every).await;
+        }
+    }
+
+    async fn keep_taking_in(self: Rc<Life>) {
+        let (io, bridge, is_told) = (&self.replica.io, &self.replica.setup.bridge, Rc::new(Cell::new(false)));
+        let (inbox, told) = (bridge.clone(), is_told.clone());
+        io.set_inbox(Box::new(move || !told.get() && (inbox.is_stopping() || inbox.has_deliveries())));
+        // What comes after the end waits for the next life.
+        while !bridge.is_stopping() && !self.replica.is_over() {
+            match bridge.take() {
+                Some(delivery) => drop(io.spawn(Class::Foreground, self.clone().take_in(delivery))),
+                None => io.inbox().await,
+            }
+        }
+        is_told.set(true);
+        self.replica.resign();
+    }
+
+    async fn take_in(self: Rc<Life>, delivery: Delivery) {
+        let io = &self.replica.io;
+        match delivery {
+            Delivery::Peer { from, parcel, rest } => {
+                if let Ok(socket) = io.attach(parcel).await {
+                    self.serve_line(from, Line::new(io, socket, &rest)).await;
+                }
+            }
+            Delivery::Client { parcel, address, rest } => {
+                if let (Ok(socket), Some(shard)) = (io.attach(parcel).await, self.serving()) {
+                    accept::take_in(shard, socket, address, rest);
+                }
+            }
+            Delivery::Snapshot { to, done } => drop(done.send(folder::snapshot(&self.replica, &to).await)),
+        }
+    }
+
+    async fn serve_line(&self, from: u64, mut line: Line) -> Option<()> {
+        let (replica, io) = (&self.replica, &self.replica.io);
+        match Purpose::read(io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??).ok()? {
+            Purpose::Letters => {
+                drop(io.spawn(Class::Foreground, keep_pulsing(io.clone(), line.socket.clone())));
+                loop {
+                    let frame = line.receive().await?;
+                    match Note::read(frame).ok()? {
+                        Some(note) => replica.hear_note(from, note),
+                        None => replica.hear(from, read_letter(frame).ok()?),
+                    }
+                }
+            }
+            Purpose::Status => {
+                let serves_now = || self.serving().is_some() && !replica.is_alone();
+                while !replica.is_over() {
+                    let serves = serves_now();
+                    line.send(|out| Status { serves, ..replica.status() }.put(out)).await?;
+                    race(replica.changed.until(|| serves_now() != serves), io.sleep(STATUS_EVERY)).await;
+                }
+            }
+            Purpose::Copy => {
+                if let Err(error) = copy::send(replica, from, &line).await {
+                    replica.setup.host.warn(&format!("a copy of the databases for node {from} failed: {error}"));
+                }
+            }
+            Purpose::Client(mut client) => {
+                client.is_repeated &= replica.setup.planted != Some(Planted::NoteIgnored);
+                accept::take_relayed(self.serving()?.clone(), line, &client, replica.status().term).await;
+            }
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,382 @@
+//! One replica. `cluster::raft` and `cluster::lease` decide; this gives them a log, connections and clocks.
+//!
+//! Every event goes through `drive`, which logs and sends what the group wants and applies what it has decided. `journal` makes entries of
+//! the leader's writes, `apply` brings entries to the engine, `timers` has all that depends on time, and `early` answers
+//! before the disk.
+
+mod apply;
+mod early;
+mod journal;
+mod timers;
+
+use super::folder::{self, LAYOUT, LOG, Recovered, Start};
+use super::lines::Lines;
+use super::{Planted, Setup};
+use apply::Applied;
+use early::Early;
+use ringkv_base::time::Mono;
+use ringkv_cluster::databases::Placement;
+use ringkv_cluster::lease::{Era, Leases, Vouchers};
+use ringkv_cluster::raft::Group;
+use ringkv_cluster::raft::codec::{Letter, Payload, put_record};
+use ringkv_cluster::raft::interval::Interval;
+use ringkv_cluster::raft::members::Members;
+use ringkv_cluster::raft::message::{Body, Change, EntryId, Message, NodeId};
+use ringkv_cluster::raft::seal::{Durable, Output, Promise, Sealed};
+use ringkv_engine::log::Journal;
+use ringkv_engine::recover::NodeStore;
+use ringkv_engine::wal::{Wal, WalConfig};
+use ringkv_engine::{Engine, EngineError, Seq};
+use ringkv_io::Io;
+use ringkv_io::signal::Signal;
+use ringkv_wire::relay::Status;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use timers::Timers;
+
+/// Why a life is over.
+#[derive(Debug)]
+pub enum Over {
+    /// The node stops, or leads no more.
+    Resigned,
+    /// The next life begins there, with other data.
+    Replaced(Start),
+    /// The next life begins there, with all that this one has logged.
+    Founds(Start),
+    Failed(EngineError),
+}
+
+struct State {
+    group: Group<Payload>,
+    out: Output<Payload>,
+    interval: Interval,
+    leases: Leases,
+    vouchers: Vouchers,
+    /// They wait for the log.
+    promises: VecDeque<Sealed<Payload>>,
+    /// Indexes of entries, each with the sequence of its record in the log.
+    places: VecDeque<(u64, Seq)>,
+    /// The engine's records that no entry has yet.
+    pending: Vec<u8>,
+    /// When each node was last heard.
+    heard: BTreeMap<NodeId, Mono>,
+}
+
+/// See the module.
+pub struct Replica {
+    pub io: Io,
+    pub me: NodeId,
+    pub setup: Setup,
+    pub store: Arc<NodeStore>,
+    /// Where this life began.
+    begun: Start,
+    /// What `START` has now.
+    written: RefCell<Start>,
+    log: Wal,
+    lines: Rc<Lines>,
+    engine: OnceCell<Engine>,
+    state: RefCell<State>,
+    applied: Applied,
+    timers: Timers,
+    early: Early,
+    /// This node leads, and the engine takes its writes.
+    is_serving: Cell<bool>,
+    over: RefCell<Option<Over>>,
+    /// The replica lacks too much of the log, and is to copy this node's data.
+    pub copy_from: Cell<Option<NodeId>>,
+    /// Raised when the leader changes, a copy is needed, the mark is to change, the replica may serve, or its life is over.
+    pub changed: Signal,
+}
+
+impl Replica {
+    /// Reads the folder, and applies what is known to be decided.
+    ///
+    /// # Errors
+    /// Damage, with file and offset; of the disk.
+    pub async fn open(io: &Io, setup: &Setup) -> Result<Rc<Replica>, EngineError> {
+        let (me, root, config) = (setup.nodes.me(), &setup.plan.data, &setup.plan.engine);
+        if setup.planted != Some(Planted::OwnClock) {
+            io.bound_wall(0, 0);
+        }
+        let begun = folder::open(io, root, me).await?;
+        let store = NodeStore::open(io, &root.join(begun.data_name()), LAYOUT).await?;
+        store.commit(io).await?;
+        store.allow_changes(io).await?;
+        let Recovered { group, places, reader } = folder::read_log(io, root, &begun).await?;
+        let log_config = WalConfig {
+            identity: begun.identity(),
+            segment_bytes: config.wal_segment_bytes,
+            segments_max: config.wal_segments_max,
+            pending_bytes_max: config.wal_pending_bytes_max,
+            released: begun.released,
+            planted: None,
+        };
+        let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
+        let leases = Leases::new(io.read_clock(), begun.lives, setup.may_have_granted && begun.lives > 1);
+        let interval = Interval::new(&group, begun.lives, begun.is_marked);
+        let (out, vouchers, promises, pending, heard) = Default::default();
+        let replica = Rc::new(Replica {
+            io: io.clone(),
+            me,
+            setup: setup.clone(),
+            store,
+            log,
+            lines: Lines::new(io, setup.nodes.clone()),
+            engine: OnceCell::new(),
+            state: RefCell::new(State { group, out, interval, leases, vouchers, promises, places, pending, heard }),
+            applied: Applied::new(&begun),
+            timers: Timers::default(),
+            early: Early::default(),
+            is_serving: Cell::new(false),
+            over: RefCell::default(),
+            copy_from: Cell::new(None),
+            changed: Signal::new(),
+            written: RefCell::new(begun.clone()),
+            begun,
+        });
+        let weak = Rc::downgrade(&replica);
+        let engine = Engine::open_with(io, &replica.store, config.clone(), weak.clone() as Weak<dyn Journal>).await?;
+        // The last life may have ended between a flush and the note of it.
+        replica.release(replica.engine.get_or_init(|| engine).last());
+        replica.log.on_durable(Box::new(move |outcome| match (weak.upgrade(), outcome) {
+            (Some(replica), Ok(_)) => replica.drive(|_, _| ()),
+            (Some(replica), Err(why)) => replica.end(Over::Failed(EngineError::Stopped(why))),
+            (None, _) => {}
+        }));
+        replica.apply();
+        Ok(replica)
+    }
+
+    pub fn engine(&self) -> &Engine {
+        self.engine.get().expect("`open` sets it")
+    }
+
+    /// Who leads, as far as this replica knows.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.state.borrow().group.leader()
+    }
+
+    /// The newest in its log.
+    pub fn members(&self) -> Rc<Members> {
+        self.state.borrow().group.members().clone()
+    }
+
+    /// Whether its log does not reach this decided entry.
+    pub fn lacks(&self, entry: EntryId) -> bool {
+        self.state.borrow().group.lacks(entry)
+    }
+
+    /// Whether it can send all entries behind this one.
+    pub fn has_entries_behind(&self, entry: EntryId) -> bool {
+        self.state.borrow().group.base() <= entry.index
+    }
+
+    /// It hears no leader, and has granted no lease that is still in force.
+    pub fn is_free(&self) -> bool {
+        let State { group, leases, .. } = &*self.state.borrow();
+        group.leader().is_none() && leases.lets_vote(self.io.now(), group.follows(), self.me)
+    }
+
+    /// All but `serves`, which the replica's life knows.
+    pub fn status(&self) -> Status {
+        let group = &self.state.borrow().group;
+        Status {
+            epoch: self.setup.nodes.placement().map_or(0, |placement| placement.epoch),
+            term: group.term(),
+            last: (group.last().term, group.last().index),
+            serves: false,
+            has_leader: group.leader().is_some(),
+            settled_epoch: if group.is_settled() { group.members().epoch } else { 0 },
+            is_in_doubt: self.is_in_doubt(),
+        }
+    }
+
+    /// This node leads with a lease, and its engine has everything that was decided before.
+    pub fn may_serve(&self) -> bool {
+        let has_all = self.state.borrow().group.has_applied_all() && !self.engine().is_voiding();
+        has_all && self.has_lease() && !self.is_resigning() && self.setup.host.clock_trouble().is_none()
+    }
+
+    fn has_lease(&self) -> bool {
+        let State { group, leases, vouchers, .. } = &*self.state.borrow();
+        !self.is_over() && vouchers.may_read(self.io.read_clock(), leases, group)
+    }
+
+    /// Ends this life. From here on the replica logs nothing and says nothing. The first reason counts.
+    pub fn end(&self, why: Over) {
+        self.over.borrow_mut().get_or_insert(why);
+        self.changed.raise();
+    }
+
+    pub fn is_over(&self) -> bool {
+        self.over.borrow().is_some()
+    }
+
+    /// Why the life is over. It stays so.
+    pub fn take_reason(&self) -> Over {
+        self.over.replace(Some(Over::Resigned)).unwrap_or(Over::Resigned)
+    }
+
+    /// Waits until the log has all records, and ends it.
+    pub async fn close_log(&self) -> Result<(), EngineError> {
+        self.log.close().await
+    }
+
+    /// One event of the group, and all that follows from it. Nothing happens once the life is over.
+    fn drive(&self, event: impl FnOnce(&mut Group<Payload>, &mut Output<Payload>)) {
+        self.drive_all(|state| event(&mut state.group, &mut state.out));
+    }
+
+    /// The same for an event that needs more of the state.
+    fn drive_all(&self, event: impl FnOnce(&mut State)) {
+        if self.is_over() {
+            return;
+        }
+        let before = self.leader();
+        let carried_out = {
+            let state = &mut *self.state.borrow_mut();
+            event(state);
+            self.carry_out(state)
+        };
+        let (leader, leads) = (self.leader(), self.leader() == Some(self.me));
+        if let Err(error) = carried_out {
+            return self.end(Over::Failed(error));
+        }
+        // The entries of another leader must not be taken for the writes that the engine has.
+        if self.is_serving.get() && !leads {
+            return self.end(Over::Resigned);
+        }
+        self.apply();
+        self.go_ahead();
+        if leader != before || leads && !self.is_serving.get() {
+            self.changed.raise();
+        }
+        if leader != before && leads {
+            self.ask_for_leases();
+        }
+    }
+
+    /// Logs and sends what the group wants, and what becomes possible by that.
+    fn carry_out(&self, state: &mut State) -> Result<(), EngineError> {
+        let is_early = self.setup.planted == Some(Planted::AcknowledgesEarly);
+        loop {
+            state.promises.extend(state.group.persist(&mut state.out, |record| {
+                let mut bytes = Vec::new();
+                put_record(&mut bytes, &record);
+                let seq = state.interval.log(&record, |is_urgent| self.log.append(&bytes, is_urgent))?;
+                if let Change::Entry { index, .. } = record.change {
+                    state.places.push_back((index, seq));
+                }
+                Ok::<Seq, EngineError>(seq)
+            })?);
+            for (to, message) in std::mem::take(&mut state.out.messages) {
+                self.say(state, to, message);
+            }
+            let durable = Durable::up_to(if is_early { self.log.last() } else { self.log.durable() });
+            match state.promises.pop_front().map(|sealed| sealed.open(durable)) {
+                None => return Ok(()),
+                Some(Err(sealed)) => {
+                    state.promises.push_front(sealed);
+                    return Ok(());
+                }
+                Some(Ok(Promise::Send { to, message })) => self.say(state, to, message),
+                Some(Ok(Promise::Own(own))) => state.group.on_durable(own, &mut state.out),
+            }
+        }
+    }
+
+    fn say(&self, state: &State, to: NodeId, message: Message<Payload>) {
+        let follows = state.group.follows() == Some(to) && message.term == state.group.term();
+        let era = if follows { state.leases.vouches(self.io.read_clock(), to) } else { None };
+        self.lines.say(to, &Letter::Raft { era, message });
+    }
+
+    /// A letter from another replica.
+    pub fn hear(&self, from: NodeId, letter: Letter) {
+        let now = self.io.read_clock();
+        self.state.borrow_mut().heard.insert(from, now);
+        // An entry without room is as if it were lost: it comes again.
+        if self.is_over() || letter.entry_bytes().is_some_and(|bytes| self.log_takes(bytes).is_err()) {
+            return;
+        }
+        let had_lease = self.has_lease();
+        match letter {
+            Letter::Ask { ask, wall_ms } => {
+                if self.leader() == Some(from) {
+                    self.timers.leader_clock.set(Some((now, wall_ms)));
+                }
+                let grant = self.state.borrow_mut().leases.on_ask(now, from, ask);
+                self.lines.say(from, &Letter::Grant(grant));
+            }
+            Letter::Grant(grant) => self.state.borrow_mut().leases.on_grant(now, from, grant),
+            Letter::Raft { era, message } => self.hear_of_group(from, era, message, now),
+        }
+        if !had_lease && self.has_lease() {
+            // Answers have waited for it.
+            self.set_clock();
+            self.engine().decide(0);
+            self.changed.raise();
+        }
+    }
+
+    /// The node has no log, and does not own the databases yet. It may have lost its disk as a voter, so it is silent until it has a copy.
+    pub fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
+        let is_owner = || self.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&node));
+        !has_data && !is_owner() && self.setup.planted != Some(Planted::NewcomerVotes)
+    }
+
+    /// Whether a newcomer may have a copy now. Without a lease, this node may not know that it has been a voter.
+    pub fn admits(&self, newcomer: NodeId) -> bool {
+        let mut is_admitted = false;
+        let is_lost = |placement: Arc<Placement>| !placement.can_elect_without(&self.members(), |node| node == newcomer);
+        if self.leader() == Some(self.me) && self.setup.nodes.placement().is_some_and(is_lost) {
+            // The group has lost its majority with the newcomer's disk, and is founded anew.
+            self.end(Over::Resigned);
+        } else if self.has_lease() {
+            self.drive(|group, out| is_admitted = group.admit_empty(newcomer, out));
+        }
+        is_admitted
+    }
+
+    fn hear_of_group(&self, from: NodeId, era: Option<Era>, message: Message<Payload>, now: Mono) {
+        let has_data = self.state.borrow().group.last().index > 0;
+        if self.is_newcomer(self.me, has_data) {
+            if matches!(message.body, Body::Append { .. } | Body::Install { .. }) {
+                self.drive(|group, out| self.want_copy(group, from, message.term, out));
+            }
+            return;
+        }
+        if matches!(message.body, Body::AskPreVote { last } | Body::AskVote { last, .. } if !self.may_vote_for(last)) {
+            return;
+        }
+        {
+            let State { group, leases, vouchers, .. } = &mut *self.state.borrow_mut();
+            if let Body::AskPreVote { last } | Body::AskVote { last, .. } = message.body {
+                // A successor was named by the leader that holds the lease.
+                let is_successor = matches!(message.body, Body::AskVote { is_successor: true, .. });
+                if last < self.begun.dropped || !is_successor && !leases.lets_vote(now, group.follows(), from) {
+                    return;
+                }
+            }
+            if group.leads() && message.term == group.term() {
+                vouchers.told(message.term, from, era);
+            }
+        }
+        self.drive(|group, out| match message.body {
+            Body::Install { base, .. } if message.term >= group.term() && group.lacks(base) => {
+                self.want_copy(group, from, message.term, out)
+            }
+            // An error says that the sender is broken. What is decided here stays as it is.
+            _ => drop(group.on_message(from, message, out)),
+        });
+    }
+
+    fn want_copy(&self, group: &mut Group<Payload>, leader: NodeId, term: u64, out: &mut Output<Payload>) {
+        if group.meet(leader, term, out) {
+            self.copy_from.set(Some(leader));
+            self.changed.raise();
+        }
+    }
+}

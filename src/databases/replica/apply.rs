@@ -1,0 +1,198 @@
+//! Decided entries go to the engine, and leave the log once tables have them.
+
+use super::{Over, Replica};
+use crate::folder::Start;
+use ringkv_base::time::Mono;
+use ringkv_cluster::raft::codec::{Payload, read_batch};
+use ringkv_cluster::raft::members::Members;
+use ringkv_cluster::raft::message::{Data, EntryId};
+use ringkv_engine::{EngineError, Seq};
+use ringkv_io::signal::race;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// While a copy is sent, and so long after it, so many times more entries are kept in memory.
+const HELD: Duration = Duration::from_secs(30);
+const HELD_FACTOR: usize = 4;
+/// What an entry takes in memory beside its records.
+const ENTRY_BYTES: usize = 64;
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// An entry that the engine has.
+#[derive(Clone)]
+struct Covered {
+    id: EntryId,
+    /// The engine's last record up to there.
+    last: Seq,
+    members: Rc<Members>,
+}
+
+/// What the engine has of the log.
+pub(super) struct Applied {
+    /// From the entry that `START` names on. Never empty.
+    covered: RefCell<VecDeque<Covered>>,
+    /// Tables have the engine's records up to here.
+    pub flushed: Cell<Seq>,
+    /// Indexes and sizes of the entries that are kept in memory for replicas that lag.
+    kept: RefCell<VecDeque<(u64, usize)>>,
+    kept_bytes: Cell<usize>,
+    held_until: Cell<Mono>,
+}
+
+impl Applied {
+    pub fn new(start: &Start) -> Applied {
+        let first = Covered { id: start.applied, last: 0, members: Rc::new(start.members.clone()) };
+        let (flushed, kept, kept_bytes, held_until) = Default::default();
+        Applied { covered: RefCell::new([first].into()), flushed, kept, kept_bytes, held_until }
+    }
+
+    fn newest(&self) -> Covered {
+        self.covered.borrow().back().expect("never empty").clone()
+    }
+
+    /// The index of an entry up to which the log has the engine's record `seq`. None: that is not decided.
+    pub fn index_of(&self, seq: Seq) -> Option<u64> {
+        let covered = self.covered.borrow();
+        let found = covered.get(covered.partition_point(|covered| covered.last < seq));
+        found.or(covered.back().filter(|_| seq <= self.flushed.get())).map(|covered| covered.id.index)
+    }
+
+    /// The last entry of which tables have everything, if it is a new one.
+    fn take_flushed(&self) -> Option<Covered> {
+        let mut covered = self.covered.borrow_mut();
+        let at = covered.partition_point(|covered| covered.last <= self.flushed.get()).checked_sub(1).filter(|at| *at > 0)?;
+        covered.drain(..at);
+        covered.front().cloned()
+    }
+}
+
+impl Replica {
+    /// Brings what is decided to the engine, as far as it has room. The timer brings the rest.
+    pub(super) fn apply(&self) {
+        let (engine, mut upto) = (self.engine(), None);
+        while self.is_serving.get() || engine.has_memory() {
+            let next = self.state.borrow_mut().group.next_decided().map(|(id, data)| (id, data.clone()));
+            let Some((id, data)) = next else { break };
+            let mut covered = Covered { id, ..self.applied.newest() };
+            let mut bytes = ENTRY_BYTES;
+            match data {
+                Data::Empty => {}
+                Data::Members(members) => covered.members = members,
+                Data::Batch(payload) => match self.take_batch(&payload) {
+                    Ok(last) => (covered.last, bytes) = (last, bytes + payload.len()),
+                    Err(error) => return self.end(Over::Failed(error)),
+                },
+            }
+            upto = Some(covered.last);
+            self.applied.covered.borrow_mut().push_back(covered);
+            self.keep(id.index, bytes);
+        }
+        upto.iter().for_each(|upto| engine.decide(*upto));
+    }
+
+    /// Gives the engine the records that it lacks. Returns the sequence of the batch's last one.
+    fn take_batch(&self, payload: &Payload) -> Result<Seq, EngineError> {
+        let (engine, mut taken) = (self.engine(), Ok(0));
+        let has = engine.last();
+        let read = read_batch(payload, |seq, record| {
+            if taken.is_ok() {
+                taken = if seq > has { engine.take_record(seq, record).map(|()| seq) } else { Ok(seq) };
+            }
+        });
+        read.map_err(|what| EngineError::corrupt("an entry of the databases' log", 0, what)).and(taken)
+    }
+
+    /// Keeps an applied entry for others, and forgets the oldest beyond the bound.
+    fn keep(&self, index: u64, bytes: usize) {
+        let (Applied { kept, kept_bytes, held_until, .. }, config) = (&self.applied, &self.setup.plan.engine);
+        let most = config.memtable_bytes.max(config.wal_segment_bytes / 8) * if self.io.now() < held_until.get() { HELD_FACTOR } else { 1 };
+        // The newest always stays: the slower follower may not have been sent it yet.
+        while kept_bytes.get() > most
+            && let Some((index, bytes)) = kept.borrow_mut().pop_front()
+        {
+            kept_bytes.set(kept_bytes.get() - bytes);
+            self.state.borrow_mut().group.forget_upto(index);
+        }
+        kept.borrow_mut().push_back((index, bytes));
+        kept_bytes.set(kept_bytes.get() + bytes);
+    }
+
+    /// A replica copies the data, and will need the entries behind it.
+    pub fn hold_entries(&self) {
+        self.applied.held_until.set(self.io.now().plus(HELD));
+    }
+
+    /// Where a replica would begin whose tables have all that this engine has.
+    pub fn start(&self) -> Start {
+        self.start_at(&self.applied.newest())
+    }
+
+    fn start_at(&self, entry: &Covered) -> Start {
+        let (ballot, is_marked) = (self.state.borrow().group.ballot(), self.written.borrow().is_marked);
+        Start { ballot, is_marked, applied: entry.id, members: (*entry.members).clone(), ..self.begun.clone() }
+    }
+
+    /// Only one task at a time writes `START`.
+    pub(super) async fn write_start(&self, start: Start) -> Result<(), EngineError> {
+        start.write(&self.io, &self.setup.plan.data).await?;
+        self.written.replace(start);
+        Ok(())
+    }
+
+    /// Flushes the engine, and makes `to` a data folder with links to its tables.
+    pub async fn link_data(&self, to: &Path) -> Result<(), EngineError> {
+        self.engine().snapshot(to).await?;
+        self.store.replica_layout(&self.io, to).await
+    }
+
+    /// Writes `START` whenever tables have more, and releases the log up to there. Also writes and removes the mark of `interval`.
+    pub async fn keep_noting_start(self: Rc<Replica>) {
+        let is_mark_due = || self.wants_mark() != self.written.borrow().is_marked;
+        while !self.is_over() {
+            if is_mark_due() {
+                self.change_mark().await.unwrap_or_else(|error| self.end(Over::Failed(error)));
+                continue;
+            }
+            match self.applied.take_flushed() {
+                Some(entry) => self.note_start(&entry).await.unwrap_or_else(|error| self.end(Over::Failed(error))),
+                None => race(self.io.sleep(LOOK_EVERY), self.changed.until(|| self.is_over() || is_mark_due())).await,
+            }
+        }
+    }
+
+    async fn note_start(&self, entry: &Covered) -> Result<(), EngineError> {
+        // Others may have decided the entry first. Until the log has it, entries that it replaces could come back after a crash.
+        self.log.wait(self.log.last()).await?;
+        let released = {
+            let places = &mut self.state.borrow_mut().places;
+            let flushed = places.iter().rposition(|(index, _)| *index <= entry.id.index);
+            places.drain(..flushed.map_or(0, |at| at + 1));
+            places.front().map_or(Seq::MAX, |(_, seq)| seq - 1).min(self.log.durable())
+        };
+        self.write_start(Start { released, ..self.start_at(entry) }).await?;
+        self.log.release(released);
+        Ok(())
+    }
+
+    /// Puts all entries into tables, also those that it does not know to be decided: a leader that is lost may have answered them.
+    pub async fn store_whole_log(&self) -> Result<(), EngineError> {
+        let (engine, entries): (_, Vec<_>) = (self.engine(), self.state.borrow().group.unapplied().cloned().collect());
+        for data in entries {
+            if let Data::Batch(payload) = data {
+                engine.decide(self.take_batch(&payload)?);
+            }
+            if !engine.has_memory() {
+                engine.flush().await?;
+            }
+        }
+        engine.flush().await
+    }
+
+    /// The next life begins there, with an empty log. This one's log is closed.
+    pub async fn begin_anew_at(&self, start: Start) -> Result<(), EngineError> {
+        self.write_start(Start { released: self.log.last(), ballot: self.start().ballot, ..start }).await
+    }
+}

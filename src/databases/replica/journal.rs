@@ -1,0 +1,102 @@
+//! The leader's side of the log. Its engine has its own writes at once; those of one or more turns become one entry.
+
+use super::{Over, Replica};
+use crate::Planted;
+use ringkv_cluster::raft::codec::{begin_batch, put_batch};
+use ringkv_engine::format::wal::RECORD_BYTES_MAX;
+use ringkv_engine::log::Journal;
+use ringkv_engine::{EngineError, Seq};
+
+/// Writers wait while so many bytes wait for an entry.
+const PENDING_BYTES_MAX: usize = 2 << 20;
+/// Entries that are not answered. One is written while the next travels; more would only make them smaller.
+const UNDECIDED_MAX: u64 = 2;
+/// What an entry takes in the log beside its records, and room for a vote behind it.
+const ENTRY_BYTES: usize = 1024;
+/// The log takes no more entries at this share of its room.
+const FULL: f64 = 0.95;
+
+impl Replica {
+    /// Whether the log has room for an entry of this size.
+    pub(super) fn log_takes(&self, bytes: usize) -> Result<(), EngineError> {
+        match self.log.fullness() > FULL {
+            true if self.log.is_disk_full() => Err(EngineError::DiskFull),
+            true => Err(EngineError::Overloaded),
+            false => self.log.may_append(bytes + ENTRY_BYTES),
+        }
+    }
+
+    fn entry_bytes_max(&self) -> usize {
+        RECORD_BYTES_MAX.min(self.setup.plan.engine.wal_segment_bytes / 8 * 7) - ENTRY_BYTES
+    }
+}
+
+impl Journal for Replica {
+    fn admits(&self, bytes: usize) -> Result<(), EngineError> {
+        // The rest is for what is written beside the records.
+        let (pending, most) = (self.state.borrow().pending.len(), self.entry_bytes_max() / 32 * 31);
+        if bytes > most {
+            return Err(EngineError::TooLarge);
+        }
+        // Writers of a leader that resigns wait until their connections end.
+        if self.is_resigning() || pending > PENDING_BYTES_MAX || pending + bytes > most {
+            return Err(EngineError::Overloaded);
+        }
+        self.log_takes(pending + bytes)
+    }
+
+    fn append(&self, seq: Seq, record: &[u8]) {
+        let pending = &mut self.state.borrow_mut().pending;
+        if pending.is_empty() {
+            begin_batch(pending, seq);
+        }
+        put_batch(pending, record);
+    }
+
+    fn room_bytes(&self) -> usize {
+        self.entry_bytes_max().saturating_sub(self.state.borrow().pending.len())
+    }
+
+    fn release(&self, upto: Seq) {
+        self.applied.flushed.set(upto);
+    }
+
+    fn fullness(&self) -> f64 {
+        self.log.fullness()
+    }
+
+    fn is_newest(&self) -> bool {
+        self.has_lease() || self.setup.planted == Some(Planted::LeaseIgnored)
+    }
+
+    fn copies(&self, seq: Seq) -> (usize, usize) {
+        let (state, index) = (self.state.borrow(), self.applied.index_of(seq));
+        let has_it = |(_, durable): &(u64, u64)| index.is_some_and(|index| *durable >= index);
+        (state.group.followers().filter(has_it).count(), state.group.followers().count())
+    }
+
+    fn end_turn(&self) {
+        let mut state = self.state.borrow_mut();
+        if state.pending.is_empty() {
+            return;
+        }
+        let (group, is_early) = (&state.group, self.is_early(&state));
+        let (last, answered) = (group.last().index, group.commit().max(self.early.answered.get()));
+        if last - answered >= UNDECIDED_MAX || !if is_early { group.has_room_ahead() } else { group.has_room() } {
+            return;
+        }
+        match self.log.may_append(state.pending.len() + ENTRY_BYTES) {
+            Ok(()) => {
+                let payload = state.pending[..].into();
+                state.pending.clear();
+                state.pending.shrink_to(PENDING_BYTES_MAX);
+                drop(state);
+                self.note_proposed(last + 1);
+                self.drive(|group, out| _ = group.propose_ahead(payload, out).expect("the group has room"));
+            }
+            Err(EngineError::Overloaded) => {}
+            // The engine has writes that can never be decided.
+            Err(_) => self.end(Over::Resigned),
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! What a replica does by the clock: leases, elections, changes of members, hand-over, and the time by which keys expire.
+//!
+//! **The group's clock.** An engine reclaims values that have expired, but an entry that it has yet to get may give them another deadline.
+//! So a follower's wall clock is held at the newest stamp that it has applied. A leader's goes on only while it has its lease. A new leader
+//! begins no earlier than the last one can have got, so an expired key does not come back.
+
+use super::{Over, Replica};
+use crate::Planted;
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::time::{Mono, WallMs, hlc_ms};
+use ringkv_cluster::lease::GRANTED;
+use ringkv_cluster::raft::codec::Letter;
+use ringkv_cluster::raft::message::NodeId;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::race;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_millis(20);
+/// While a hand-over or the engine is waited for.
+const QUICK_TICK: Duration = Duration::from_millis(1);
+/// How often a leader asks for leases.
+const ASK_EVERY: Duration = Duration::from_millis(GRANTED.as_millis() as u64 / 4);
+/// How often it repeats what may be lost, and looks whether the members are to change.
+const NUDGE_EVERY: Duration = Duration::from_millis(400);
+/// Between two attempts to be elected, and up to as much again. It grows with each attempt: a slow disk needs time for its vote.
+const CAMPAIGN_MS: u64 = 100;
+const CAMPAIGN_MS_MAX: u64 = 1000;
+/// A leader that hears no majority for this long gives up. Where their connections are broken, it waits only as long as a lease lasts.
+const ALONE_MAX: Duration = Duration::from_secs(3);
+/// A leader that resigns waits so long for a successor.
+const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+/// How far a leader's clock may go on until it is looked at again.
+const AHEAD_MS: u64 = 250;
+
+#[derive(Default)]
+pub(super) struct Timers {
+    ask_at: Cell<Mono>,
+    nudge_at: Cell<Mono>,
+    /// None while it follows a leader.
+    campaign_at: Cell<Option<Mono>>,
+    /// The term in which it last had a leader.
+    led_term: Cell<Option<u64>>,
+    /// It resigns, and its life ends by then.
+    resigns_by: Cell<Option<Mono>>,
+    /// It leads, and has no connections to a majority.
+    is_alone: Cell<bool>,
+    /// When the last leader was heard, and what its clock showed.
+    pub leader_clock: Cell<Option<(Mono, WallMs)>>,
+}
+
+impl Replica {
+    pub async fn keep_time(self: Rc<Replica>) {
+        while !self.is_over() {
+            let now = self.io.read_clock();
+            if let Some(why) = self.engine().stopped().or_else(|| self.setup.host.folder_trouble()) {
+                return self.end(Over::Failed(EngineError::Stopped(why)));
+            }
+            // A full log takes nothing, and then nothing else leads to a flush.
+            self.engine().flush_if_due();
+            self.drive(|_, _| ());
+            self.set_clock();
+            self.keep_early_time(now);
+            if self.leader() == Some(self.me) {
+                self.lead(now)
+            } else {
+                self.follow(now)
+            }
+            if self.is_resigning() || !self.state.borrow().group.has_applied_all() {
+                self.io.sleep(QUICK_TICK).await;
+            } else {
+                race(self.io.sleep(TICK), self.changed.until(|| self.is_resigning())).await;
+            }
+        }
+    }
+
+    /// From here on the engine takes this node's writes.
+    pub fn begin_serving(&self) {
+        let last = self.timers.leader_clock.get();
+        let reached = last.map_or(0, |(heard, wall_ms)| wall_ms.saturating_add(self.io.now().since(heard).min(GRANTED).as_millis() as u64));
+        let reached = reached.max(hlc_ms(self.engine().clock())).min(self.io.host_wall_ms() + 2 * CLOCK_SKEW_MS_MAX);
+        self.io.bound_wall(reached, reached);
+        self.is_serving.set(true);
+        self.set_clock();
+    }
+
+    /// See the module.
+    pub(super) fn set_clock(&self) {
+        if self.is_serving.get() {
+            if self.has_lease() && self.setup.host.clock_trouble().is_none() {
+                self.io.bound_wall(self.io.wall_ms(), self.io.host_wall_ms() + AHEAD_MS);
+            }
+        } else if self.setup.planted != Some(Planted::OwnClock) {
+            self.io.bound_wall(0, hlc_ms(self.engine().clock()));
+        }
+    }
+
+    /// Ends this life soon. A leader takes no more writes, finishes those under way, and names a successor.
+    pub fn resign(&self) {
+        self.timers.resigns_by.set(self.timers.resigns_by.get().or(Some(self.io.now().plus(HAND_OVER_MAX))));
+        self.changed.raise();
+    }
+
+    pub fn is_resigning(&self) -> bool {
+        self.timers.resigns_by.get().is_some() || self.is_over()
+    }
+
+    /// This leader could answer nothing now, so new clients are better told which nodes are missing.
+    pub fn is_alone(&self) -> bool {
+        self.timers.is_alone.get()
+    }
+
+    fn has_heard(&self, node: NodeId, within: Duration) -> bool {
+        node == self.me || self.state.borrow().heard.get(&node).is_some_and(|heard| self.io.now().since(*heard) <= within)
+    }
+
+    pub(super) fn ask_for_leases(&self) {
+        let now = self.io.read_clock();
+        self.timers.ask_at.set(now.plus(ASK_EVERY));
+        let wall_ms = self.io.wall_ms().max(self.io.host_wall_ms());
+        let ask = Letter::Ask { ask: self.state.borrow().leases.ask(now), wall_ms };
+        self.members().all().filter(|node| *node != self.me).for_each(|node| self.lines.say(node, &ask));
+    }
+
+    fn lead(&self, now: Mono) {
+        let is_alone = !self.members().agree(|node| node == self.me || self.lines.is_up(node));
+        if self.timers.is_alone.replace(is_alone) != is_alone {
+            self.changed.raise();
+        }
+        if !self.members().agree(|node| self.has_heard(node, if is_alone { GRANTED } else { ALONE_MAX })) {
+            self.setup.host.warn("this node no longer leads the databases: it hears no majority of their nodes");
+            return self.end(Over::Resigned);
+        }
+        if let Some(why) = self.setup.host.clock_trouble().filter(|_| !self.is_resigning()) {
+            self.setup.host.warn(&format!("this node no longer leads the databases: {why}"));
+            self.resign();
+        }
+        let is_renewed = self.lines.is_renewed.take();
+        if is_renewed || now >= self.timers.ask_at.get() {
+            self.ask_for_leases();
+        }
+        if !self.has_lease() {
+            self.drive(|group, out| _ = group.confirm(out));
+        }
+        if is_renewed || now >= self.timers.nudge_at.get() {
+            self.timers.nudge_at.set(now.plus(NUDGE_EVERY));
+            self.drive(|group, out| _ = group.nudge(out));
+        }
+        match (self.timers.resigns_by.get(), self.setup.nodes.placement()) {
+            (Some(by), _) if now >= by => self.end(Over::Resigned),
+            (Some(_), _) => self.hand_over(),
+            (None, Some(it)) if self.log_takes(0).is_ok() => self.drive(|group, out| _ = group.reconfigure(it.since, &it.destination, out)),
+            (None, _) => {}
+        }
+    }
+
+    /// Names the follower with the longest log, once all writes are decided and answered.
+    fn hand_over(&self) {
+        let heard = self.state.borrow().group.followers().filter(|(node, _)| self.has_heard(*node, 2 * ASK_EVERY)).max_by_key(|it| it.1);
+        match heard {
+            _ if self.engine().durable() < self.engine().last() => {}
+            Some((successor, _)) => self.drive(|group, out| _ = group.hand_over(successor, out)),
+            None => self.end(Over::Resigned),
+        }
+    }
+
+    fn follow(&self, now: Mono) {
+        if self.is_resigning() {
+            return self.end(Over::Resigned);
+        }
+        if let Some(leader) = self.leader().filter(|leader| !self.has_heard(*leader, GRANTED)) {
+            self.drive(|group, _| _ = group.on_silent(leader));
+        }
+        let (Timers { campaign_at, led_term, .. }, term) = (&self.timers, self.state.borrow().group.term());
+        let last = self.state.borrow().group.last();
+        if !self.is_free() || !self.may_vote_for(last) || self.setup.host.clock_trouble().is_some() {
+            led_term.set(None);
+            return campaign_at.set(None);
+        }
+        led_term.set(led_term.get().or(Some(term)));
+        let pause_ms = CAMPAIGN_MS.saturating_mul(1 + term - led_term.get().unwrap_or(term)).min(CAMPAIGN_MS_MAX);
+        let is_due = campaign_at.get().is_some_and(|at| now >= at);
+        if is_due || campaign_at.get().is_none() {
+            campaign_at.set(Some(now.plus(Duration::from_millis(pause_ms + self.io.random_u64() % pause_ms))));
+        }
+        if is_due {
+            self.drive(|group, out| _ = group.campaign(out));
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The databases of a cluster have a thread of their own beside the cores (`strict`). This is what the two sides share. Core 0 says where
+//! the other nodes are, and passes on the connections that are for the databases.
+
+use ringkv_cluster::databases::Placement;
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_engine::EngineError;
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Io, Parcel, SocketAddr};
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+/// The core that a link names when it is for a node's databases. No node has so many.
+pub const DATABASES_CORE: u16 = u16::MAX;
+/// The databases' folder in a data folder.
+pub const DATABASES_FOLDER: &str = "databases";
+/// In that folder: the data that the node had when it was alone.
+pub const ADOPTED_FOLDER: &str = "data-0";
+/// Deliveries that wait. Further ones are dropped, which ends their connections.
+const WAITING_MAX: usize = 4096;
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// What a node says of itself when it calls another.
+#[derive(Clone)]
+pub struct Caller {
+    pub me: u64,
+    /// Tells this process from another that claims the same id.
+    pub boot: u64,
+    pub key: Key,
+    pub cluster: u64,
+    pub vnodes: u32,
+    pub epoch: u64,
+}
+
+/// What core 0 knows of the cluster.
+pub struct Directory {
+    pub caller: Caller,
+    pub addresses: Vec<(u64, SocketAddr)>,
+    pub placement: Option<Arc<Placement>>,
+    /// See `Nodes::wrong_clock`.
+    pub wrong_clock: Option<String>,
+}
+
+/// Work for the databases. `rest` is what came over a connection already.
+pub enum Delivery {
+    /// A link from a node that has shown the cluster's key.
+    Peer { from: u64, parcel: Parcel, rest: Vec<u8> },
+    /// A Redis client of the node that leads.
+    Client { parcel: Parcel, address: SocketAddr, rest: Vec<u8> },
+    /// The databases' part of a snapshot is to be put into this data folder.
+    Snapshot { to: PathBuf, done: mpsc::Sender<Result<(), EngineError>> },
+}
+
+/// See the module.
+pub struct DatabasesBridge {
+    directory: Mutex<Option<Arc<Directory>>>,
+    deliveries: Mutex<VecDeque<Delivery>>,
+    is_stopping: AtomicBool,
+    /// Of the databases' thread.
+    pub wakers: Wakers,
+    /// Memory that the databases take from the caches of the cores.
+    pub borrowed_bytes: AtomicUsize,
+    /// For `shard::adopt`: cores that hold data of databases, and how often a core has ended a step.
+    pub adopting: AtomicUsize,
+    pub adoption_steps: AtomicUsize,
+}
+
+impl Default for DatabasesBridge {
+    fn default() -> DatabasesBridge {
+        let (directory, deliveries, is_stopping, borrowed_bytes, adopting, adoption_steps) = Default::default();
+        DatabasesBridge { directory, deliveries, is_stopping, wakers: Wakers::new(1), borrowed_bytes, adopting, adoption_steps }
+    }
+}
+
+impl DatabasesBridge {
+    pub fn publish(&self, directory: Directory) {
+        *self.directory.lock().expect("nobody panics with it") = Some(Arc::new(directory));
+    }
+
+    /// None until the cores have opened the data folder.
+    pub fn directory(&self) -> Option<Arc<Directory>> {
+        self.directory.lock().expect("nobody panics with it").clone()
+    }
+
+    pub fn deliver(&self, delivery: Delivery) {
+        let mut waiting = self.deliveries.lock().expect("nobody panics with it");
+        if waiting.len() < WAITING_MAX && !self.is_stopping() {
+            waiting.push_back(delivery);
+        }
+        drop(waiting);
+        self.wakers.wake_from_outside(0);
+    }
+
+    pub fn take(&self) -> Option<Delivery> {
+        self.deliveries.lock().expect("nobody panics with it").pop_front()
+    }
+
+    pub fn has_deliveries(&self) -> bool {
+        !self.deliveries.lock().expect("nobody panics with it").is_empty()
+    }
+
+    /// The databases' thread is to end, or has.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.deliveries.lock().expect("nobody panics with it").clear();
+        self.wakers.wake_from_outside(0);
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Adds the databases to the snapshot in `to`.
+    ///
+    /// # Errors
+    /// Of the disk; `Stopped` if the replica ended meanwhile.
+    pub async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
+        let (done, outcome) = mpsc::channel();
+        self.deliver(Delivery::Snapshot { to, done });
+        loop {
+            match outcome.try_recv() {
+                Ok(outcome) => return outcome,
+                Err(mpsc::TryRecvError::Empty) => io.sleep(LOOK_EVERY).await,
+                Err(mpsc::TryRecvError::Disconnected) => return Err(EngineError::Stopped("this node's databases are not open".into())),
+            }
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Questions between nodes that are about more than one cell. They travel in `peer::Message::Errand`, and so do their answers.
+
+use ringkv_base::codec::{Malformed, Reader, put_bytes};
+use ringkv_base::record::NamespaceId;
+use ringkv_wire::native::Form;
+
+/// See the module.
+#[derive(Clone, Copy, Debug)]
+pub enum Errand<'a> {
+    /// Does the node know conflict policies? An older program ends the link.
+    Probe,
+    /// Compare the shares of a key (`conflict::compare`), and stamp above `above` from now on (C5).
+    Compare { namespace: NamespaceId, key: &'a [u8], above: u64, question: &'a [u8] },
+    /// Carry out a client's request as a replica of its key. The answer is the client's frames.
+    Forward { form: Form, id: u64, body: &'a [u8] },
+    /// Take in these users, if there are any. The answer is the hash of all that the node has on disk.
+    Users { table: &'a [u8] },
+    /// Tell the node's users. The answer is empty if they have this hash.
+    FetchUsers { hash: u64 },
+    /// About the partitions of strict namespaces: see `shard::partitions`.
+    Partitions { bytes: &'a [u8] },
+}
+
+impl Errand<'_> {
+    pub fn encode(&self) -> Vec<u8> {
+        match *self {
+            Errand::Probe => vec![0],
+            Errand::Users { table } => [&[3], table].concat(),
+            Errand::FetchUsers { hash } => [&[5][..], &hash.to_le_bytes()].concat(),
+            Errand::Partitions { bytes } => [&[4], bytes].concat(),
+            Errand::Compare { namespace, key, above, question } => {
+                let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
+                put_bytes(&mut out, key);
+                out.extend_from_slice(question);
+                out
+            }
+            Errand::Forward { form, id, body } => {
+                [&[2][..], &form.kind.to_le_bytes(), &form.flags.to_le_bytes(), &id.to_le_bytes(), body].concat()
+            }
+        }
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Errand<'_>, Malformed> {
+        let mut reader = Reader::new(bytes);
+        Ok(match reader.u8()? {
+            0 => Errand::Probe,
+            3 => Errand::Users { table: reader.rest() },
+            4 => Errand::Partitions { bytes: reader.rest() },
+            5 => Errand::FetchUsers { hash: reader.u64()? },
+            1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
+            2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
+            _ => return Err(Malformed("an unknown errand")),
+        })
+    }
+}

@@ -1,0 +1,77 @@
+//! The catalog of a cluster in a backup: its namespaces with their options and policies, and its merge functions.
+
+use super::calls::is_transient;
+use super::file::Writer;
+use super::{Job, cannot_write, nodes, say, show};
+use ringkv_client::{Client, ClientConfig, ClientError, NamespaceChanges, NamespaceOptions, PolicyInfo};
+use ringkv_wire::command::FEATURE_POLICIES;
+
+/// Writes all merge functions, also those that no namespace uses.
+pub(super) fn save_functions(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
+    if client.server().features & FEATURE_POLICIES == 0 {
+        return Ok(());
+    }
+    match client.merge_functions() {
+        Ok(functions) => {
+            job.tally.merge_functions = functions.len() as u64;
+            functions.iter().try_for_each(|(name, lua)| writer.merge_function(name, lua)).map_err(cannot_write)
+        }
+        Err(error) if is_transient(&error) => Err(format!("the merge functions: {}", say(error))),
+        Err(error) => {
+            job.leave_out("every merge function", say(error));
+            Ok(())
+        }
+    }
+}
+
+/// Stores a merge function in place of one with the same name.
+pub(super) fn restore_function(job: &mut Job<'_>, client: &mut Client, name: &str, lua: &[u8]) {
+    let is_stored = client.merge_functions().is_ok_and(|all| all.iter().any(|(known, text)| known == name.as_bytes() && text == lua));
+    let stored = if is_stored { Ok(()) } else { change(job.config, client, &|node| node.set_merge_function(name, Some(lua))) };
+    match stored {
+        Ok(()) => job.tally.merge_functions += 1,
+        Err(why) => job.fail(&format!("the merge function {}", show(name.as_bytes())), why),
+    }
+}
+
+/// Makes a namespace unless it is there. Errors: why its keys cannot be restored.
+pub(super) fn make_namespace(
+    config: &ClientConfig,
+    client: &mut Client,
+    name: &str,
+    options: NamespaceOptions,
+    policy: Option<&PolicyInfo>,
+) -> Result<(), String> {
+    if client.namespaces().map_err(say)?.iter().any(|row| row.name == name) {
+        let policies = client.policies().map_err(say)?;
+        let has = policies.iter().find(|found| found.namespace == name).map_or("newest", |found| &found.policy);
+        let needs = policy.map_or(has, |policy| &policy.policy);
+        return if has == needs { Ok(()) } else { Err(format!("it has the policy {has}, and its backup {}", show(needs.as_bytes()))) };
+    }
+    change(config, client, &|node| match policy {
+        Some(policy) => node.namespace_create_merging(policy, options),
+        None => node.namespace_create_with(name, options).map(drop),
+    })
+}
+
+/// Gives a namespace that was there before the options of its backup.
+pub(super) fn restore_options(job: &mut Job<'_>, client: &mut Client, name: &str, options: NamespaceOptions) {
+    let NamespaceOptions { default_ttl, durability, compression, levels, .. } = options;
+    let wanted = (default_ttl, durability, compression, levels);
+    let is_same =
+        |row: &ringkv_client::NamespaceInfo| row.name == name && (row.default_ttl, row.durability, row.compression, row.levels) == wanted;
+    if client.namespaces().is_ok_and(|rows| rows.iter().any(is_same)) {
+        return;
+    }
+    let changes = NamespaceChanges { default_ttl: Some(default_ttl), durability: Some(durability), compression: Some(compression), levels };
+    match change(job.config, client, &|node| node.namespace_alter_with(name, changes).map(drop)) {
+        Ok(()) => job.tally.settings += 1,
+        Err(why) => job.fail(&format!("the set of options of namespace {}", show(name.as_bytes())), why),
+    }
+}
+
+/// Only the first node of a cluster changes the catalog, so all are asked.
+fn change(config: &ClientConfig, client: &mut Client, change: &dyn Fn(&mut Client) -> Result<(), ClientError>) -> Result<(), String> {
+    let Err(refused) = change(client) else { return Ok(()) };
+    if nodes(config, client, "default").any(|mut node| change(&mut node).is_ok()) { Ok(()) } else { Err(say(refused)) }
+}

@@ -1,0 +1,214 @@
+//! Puts keys back into a database or a strict namespace.
+//!
+//! Strings and small collections are written in one step, many at a time. A larger collection grows under a temporary name, in writes that
+//! are small enough for any cluster, and takes its own name when it is complete. So clients never see a part of it, and a failure leaves
+//! the old value in place.
+
+use super::calls::{Home, Outcome, ask, data, is_transient, run, says};
+use super::file::{Part, Row};
+use super::{Job, TOGETHER_MAX, say};
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::codec::Reader;
+use ringkv_base::limits::GOSSIP_CLOCK_MS_MAX;
+use ringkv_base::record::slot_of;
+use ringkv_client::{Client, Data};
+use ringkv_command::migrate::piece::{self, Cut, ITEMS_MAX, Item, Progress};
+use ringkv_command::rdb::decode;
+use ringkv_wire::command::Command;
+
+/// A temporary key expires so long after its last piece, in case nobody completes it.
+const TEMPORARY_MS: u64 = 3_600_000;
+const DAMAGED: &str = "its value in the backup is damaged";
+
+/// A collection that is being put back.
+struct Growing {
+    key: Vec<u8>,
+    temporary: Vec<u8>,
+    progress: Progress,
+    /// Of the next write. It shrinks when the node refuses one.
+    items_max: usize,
+    /// Why it cannot be restored. Its other pieces are skipped.
+    failure: Option<String>,
+}
+
+pub(super) struct Loader {
+    client: Client,
+    home: Home,
+    growing: Option<Growing>,
+}
+
+impl Loader {
+    pub(super) fn new(client: Client, home: Home) -> Loader {
+        Loader { client, home, growing: None }
+    }
+
+    /// Takes rows of an earlier program's backup, whose values are as `DUMP` gives them.
+    pub(super) fn add_dumps(&mut self, job: &mut Job<'_>, rows: &[Row<'_>]) -> Result<(), String> {
+        let mut pieces = Vec::new();
+        for row in rows {
+            match decode(row.value) {
+                Ok(value) => pieces.push((row, piece::of_plain(&value))),
+                Err(_) => job.fail(&self.home.name(row.key), DAMAGED),
+            }
+        }
+        self.add(job, &pieces.iter().map(|(row, value)| (Part::Whole, Row { value, ..**row })).collect::<Vec<_>>())
+    }
+
+    pub(super) fn add(&mut self, job: &mut Job<'_>, rows: &[(Part, Row<'_>)]) -> Result<(), String> {
+        let mut small = Vec::new();
+        for &(part, row) in rows {
+            let begins = matches!(part, Part::Whole | Part::First);
+            if self.growing.as_ref().map(|growing| &growing.key[..]) != (!begins).then_some(row.key) {
+                return Err("the backup is damaged: the pieces of a key do not follow each other".to_owned());
+            }
+            match part {
+                Part::Whole if row.has_expired((job.now_ms)()) => job.tally.expired += 1,
+                Part::Whole if Cut::of(row.value, ITEMS_MAX).is_ok_and(|cut| cut.bytes.len() == row.value.len()) => small.push(row),
+                Part::Dropped => self.abandon(),
+                _ => {
+                    let mut growing = self.growing.take().unwrap_or_else(|| self.begin(row.key, (job.now_ms)()));
+                    let grown = self.grow(&mut growing, row.value);
+                    self.growing = Some(growing);
+                    grown?;
+                    if matches!(part, Part::Whole | Part::Last) {
+                        self.finish(job, &row)?;
+                    }
+                }
+            }
+        }
+        small.chunks(TOGETHER_MAX).try_for_each(|rows| self.put_small(job, rows))
+    }
+
+    /// Whether a key still lacks its last piece.
+    pub(super) fn is_growing(&self) -> bool {
+        self.growing.is_some()
+    }
+
+    /// Removes the key that is growing. If the node does not answer, the key expires.
+    pub(super) fn abandon(&mut self) {
+        if let Some(growing) = self.growing.take() {
+            let _ = self.client.command(self.home.call(&[b"unlink", &growing.temporary]));
+        }
+    }
+
+    fn put_small(&mut self, job: &mut Job<'_>, rows: &[Row<'_>]) -> Result<(), String> {
+        let deadlines: Vec<String> = rows.iter().map(|row| row.deadline_ms.to_string()).collect();
+        let calls: Vec<_> = rows.iter().zip(&deadlines).map(|(row, deadline)| self.put(row, deadline.as_bytes())).collect();
+        for (row, outcome) in rows.iter().zip(run(&mut self.client, &calls, data)?) {
+            match outcome {
+                Ok(_) => job.tally.keys += 1,
+                Err(error) => job.fail(&self.home.name(row.key), explain(error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// The command that writes a whole key. A string goes by `SET`, since the piece of the longest one is too long for an argument.
+    fn put<'a>(&self, row: &Row<'a>, deadline: &'a [u8]) -> Command<'a> {
+        match Item::read(&mut Reader::new(row.value)) {
+            Ok(Item::String(text)) if row.deadline_ms == 0 => self.home.call(&[b"set", row.key, text]),
+            Ok(Item::String(text)) => self.home.call(&[b"set", row.key, text, b"pxat", deadline]),
+            _ => self.home.call(&[b"restore-piece", row.key, deadline, row.value, b"absttl"]),
+        }
+    }
+
+    fn begin(&self, key: &[u8], now_ms: u64) -> Growing {
+        let stem = format!("ringkv-restore:{:016x}", hash64_seeded(key, now_ms));
+        // A strict namespace renames only within a slot. One tag in 16,384 has the key's slot.
+        let slot = matches!(self.home, Home::Namespace(_)).then(|| slot_of(key));
+        let fits = |tag: &u32| slot.is_none_or(|slot| slot_of(tag.to_string().as_bytes()) == slot);
+        let tag = (0..u32::MAX).find(fits).expect("small numbers reach every slot");
+        let temporary = format!("{stem}{{{tag}}}").into_bytes();
+        Growing { key: key.to_vec(), temporary, progress: Progress::default(), items_max: ITEMS_MAX, failure: None }
+    }
+
+    fn grow(&mut self, growing: &mut Growing, mut piece: &[u8]) -> Result<(), String> {
+        while !piece.is_empty() && growing.failure.is_none() {
+            let Ok(cut) = Cut::of(piece, growing.items_max) else {
+                growing.failure = Some(DAMAGED.to_owned());
+                break;
+            };
+            let mut outcome = self.send(growing, &cut)?;
+            // A new entry of a stream is written together with the entry before it, and two large ones exceed a cluster's bound. So an
+            // empty entry takes the place first, and the real one replaces it.
+            if outcome.is_err()
+                && let (1, Ok(Item::Entry { id, .. })) = (cut.items, Item::read(&mut Reader::new(cut.bytes)))
+            {
+                let mut empty = Vec::new();
+                Item::Entry { id, fields: &piece::entry_fields(&[b"", b""]) }.put(&mut empty);
+                if self.send(growing, &Cut::of(&empty, 1).expect("it is one item"))?.is_ok() {
+                    outcome = self.send(growing, &cut)?;
+                }
+            }
+            match outcome {
+                Ok(_) => {
+                    growing.progress.add(&cut);
+                    growing.items_max = ITEMS_MAX.min(growing.items_max + growing.items_max / 8 + 1);
+                    piece = &piece[cut.bytes.len()..];
+                }
+                // What a write costs depends on the nodes of the trees that it touches, so only the node knows whether it is too large.
+                Err(error) if cut.items > 1 && !is_transient(&error) => growing.items_max = cut.items / 2,
+                Err(error) => growing.failure = Some(explain(error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, growing: &Growing, cut: &Cut<'_>) -> Result<Outcome, String> {
+        let words = growing.progress.command(&growing.temporary, TEMPORARY_MS, cut);
+        ask(&mut self.client, &self.home, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    }
+
+    /// Gives the growing key its deadline and its name. `row` has its last piece.
+    fn finish(&mut self, job: &mut Job<'_>, row: &Row<'_>) -> Result<(), String> {
+        let Some(growing) = &self.growing else { return Ok(()) };
+        let (temporary, may_have_expired) = (growing.temporary.clone(), growing.progress.may_have_expired());
+        let published = match growing.failure.clone() {
+            Some(why) => Err(why),
+            None => self.publish(&temporary, row)?,
+        };
+        match published {
+            Ok(true) => job.tally.keys += 1,
+            // The node's clock may be a little ahead.
+            Ok(false) if may_have_expired || row.has_expired((job.now_ms)() + GOSSIP_CLOCK_MS_MAX) => job.tally.expired += 1,
+            Ok(false) => job.fail(&self.home.name(row.key), "its temporary key was deleted or evicted"),
+            Err(ref why) => job.fail(&self.home.name(row.key), why),
+        }
+        if published.is_err() {
+            self.abandon();
+        }
+        self.growing = None;
+        Ok(())
+    }
+
+    /// False: the temporary key is gone.
+    fn publish(&mut self, temporary: &[u8], row: &Row<'_>) -> Result<Result<bool, String>, String> {
+        let (client, home) = (&mut self.client, &self.home);
+        let timed = match row.deadline_ms {
+            0 => ask(client, home, &[b"persist", temporary])?,
+            deadline_ms => ask(client, home, &[b"pexpireat", temporary, deadline_ms.to_string().as_bytes()])?,
+        };
+        if let Err(error) = timed {
+            return Ok(Err(say(error)));
+        }
+        let rename: [&[u8]; 3] = [b"rename", temporary, row.key];
+        let is_gone = |error: &_| says(error, "ERR no such key");
+        let renamed = match client.command(home.call(&rename)).and_then(data) {
+            // The first try may have happened. Then the second one finds no temporary key.
+            Err(error) if is_transient(&error) => match ask(client, home, &rename)? {
+                Err(error) if is_gone(&error) => ask(client, home, &[b"exists", row.key])?,
+                other => other,
+            },
+            other => other,
+        };
+        Ok(match renamed {
+            Ok(answer) => Ok(answer != Data::Number(0)),
+            Err(error) if is_gone(&error) => Ok(false),
+            Err(error) => Err(say(error)),
+        })
+    }
+}
+
+fn explain(error: ringkv_client::ClientError) -> String {
+    if says(&error, "ERR unknown command") { "the node runs an earlier program; upgrade it".to_owned() } else { say(error) }
+}

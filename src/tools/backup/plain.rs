@@ -1,0 +1,143 @@
+//! Ordinary namespaces in a backup: each key with its value and deadline.
+//!
+//! Keys are found by scanning each vnode on all nodes, because a single replica may lack a key. Each value is read at a quorum, because a
+//! single replica may still hold a deleted one.
+
+use super::calls::{Home, data, is_transient, run};
+use super::file::{Row, Writer};
+use super::{Job, Pace, TOGETHER_MAX, cannot_write, connect, nodes, say};
+use ringkv_base::limits::SCAN_ENTRIES_MAX;
+use ringkv_client::{Answer, Client, ClientConfig, ClientError, NamespaceInfo};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Put, Scan, TTL_NEVER, WriteOptions};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// Takes some keys, and a client of their namespace.
+type ShowKeys<'a> = dyn FnMut(&mut Client, &[Vec<u8>]) -> Result<(), String> + 'a;
+
+/// Shows all keys of a namespace that is not strict.
+pub(super) fn each_key(config: &ClientConfig, row: &NamespaceInfo, show: &mut ShowKeys<'_>) -> Result<(), String> {
+    let mut namespace = Namespace::open(config, row)?;
+    let (mut pace, mut next, vnodes) = (Pace::default(), 0, namespace.client.server().vnodes);
+    while next < vnodes {
+        let some = next..vnodes.min(next + pace.count as u32);
+        next = some.end;
+        let keys = namespace.keys(some.clone())?;
+        pace.saw(some.len(), keys.iter().map(Vec::len).sum());
+        show(&mut namespace.client, &keys)?;
+    }
+    Ok(())
+}
+
+pub(super) fn save(job: &mut Job<'_>, row: &NamespaceInfo, writer: &mut Writer<'_>) -> Result<(), String> {
+    let (home, mut pace) = (Home::Namespace(row.name.clone()), Pace::default());
+    each_key(job.config, row, &mut |client, mut keys| {
+        while !keys.is_empty() {
+            let some;
+            (some, keys) = keys.split_at(pace.count.min(keys.len()));
+            let gets: Vec<_> = some.iter().map(|key| Command::Get { key }).collect();
+            let mut bytes = 0;
+            for (key, outcome) in some.iter().zip(run(client, &gets, Ok)?) {
+                match outcome {
+                    Ok(Answer::Value(found)) => {
+                        let deadline_ms = found.remaining.map_or(0, |left| (job.now_ms)().saturating_add(left.as_millis() as u64));
+                        writer.key(Row { key, value: &found.value, deadline_ms }).map_err(cannot_write)?;
+                        bytes += found.value.len();
+                        job.tally.keys += 1;
+                    }
+                    Ok(_) => {}
+                    Err(error) if is_transient(&error) => return Err(format!("{}: {}", home.name(key), say(error))),
+                    Err(error) => job.leave_out(&home.name(key), say(error)),
+                }
+            }
+            pace.saw(some.len(), bytes);
+        }
+        Ok(())
+    })
+}
+
+pub(super) fn restore(job: &mut Job<'_>, client: &mut Client, home: &Home, rows: &[Row<'_>]) -> Result<(), String> {
+    for some in rows.chunks(TOGETHER_MAX) {
+        let now_ms = (job.now_ms)();
+        let live: Vec<&Row<'_>> = some.iter().filter(|row| !row.has_expired(now_ms)).collect();
+        job.tally.expired += (some.len() - live.len()) as u64;
+        let puts = live.iter().map(|row| {
+            let ttl_ms = if row.deadline_ms == 0 { TTL_NEVER } else { row.deadline_ms - now_ms };
+            Command::Put(Put { key: row.key, value: row.value, ttl_ms, condition: Condition::Always, write: WriteOptions::default() })
+        });
+        for (row, outcome) in live.iter().zip(run(client, &puts.collect::<Vec<_>>(), data)?) {
+            match outcome {
+                Ok(_) => job.tally.keys += 1,
+                Err(error) => job.fail(&home.name(row.key), say(error)),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A namespace that is read.
+struct Namespace {
+    name: String,
+    /// Of a majority, where each key has so many replicas.
+    majority: usize,
+    client: Client,
+    /// Those that answer, each by itself.
+    nodes: Vec<Client>,
+}
+
+impl Namespace {
+    fn open(config: &ClientConfig, row: &NamespaceInfo) -> Result<Namespace, String> {
+        let client = connect(config, &row.name)?;
+        let all = client.server().nodes.len().max(1);
+        let nodes: Vec<Client> = nodes(config, &client, &row.name).collect();
+        // A node that is alone may know itself by an address that does not lead to it from here.
+        let nodes = if all == 1 { vec![connect(config, &row.name)?] } else { nodes };
+        Ok(Namespace { name: row.name.clone(), majority: usize::from(row.replicas).min(all) / 2 + 1, client, nodes })
+    }
+
+    /// The keys that any replica of these vnodes has, vnode by vnode. A node is asked for all of them at once: most vnodes of a small
+    /// cluster are empty, and waiting for each would take longer than all else.
+    fn keys(&mut self, vnodes: Range<u32>) -> Result<Vec<Vec<u8>>, String> {
+        let mut found: Vec<(BTreeSet<Vec<u8>>, usize)> = vnodes.clone().map(|_| Default::default()).collect();
+        let mut last = String::new();
+        for node in &mut self.nodes {
+            let mut pipeline = node.pipeline();
+            vnodes.clone().for_each(|vnode| _ = pipeline.add(scan_of(vnode, b"")));
+            let pages = pipeline.run();
+            for ((vnode, page), (keys, answered)) in vnodes.clone().zip(pages).zip(&mut found) {
+                match scan(node, vnode, page, keys) {
+                    Ok(()) => *answered += 1,
+                    Err(error) => last = error.to_string(),
+                }
+            }
+        }
+        if let Some((vnode, (_, answered))) = vnodes.zip(&found).find(|(_, (_, answered))| *answered < self.majority) {
+            let (name, majority) = (&self.name, self.majority);
+            return Err(format!(
+                "vnode {vnode} of {name} needs {majority} replicas that answer, and has {answered}; the last error: {last}"
+            ));
+        }
+        Ok(found.into_iter().flat_map(|(keys, _)| keys).collect())
+    }
+}
+
+fn scan_of(vnode: u32, cursor: &[u8]) -> Command<'_> {
+    Command::Scan(Scan { vnode, cursor, limit: SCAN_ENTRIES_MAX as u32, with_values: false })
+}
+
+/// Adds the keys of a vnode that this node has, of which it was asked for the first page already.
+fn scan(node: &mut Client, vnode: u32, mut page: Result<Answer, ClientError>, keys: &mut BTreeSet<Vec<u8>>) -> Result<(), ClientError> {
+    let mut cursor = Vec::new();
+    loop {
+        if let Err(ClientError::Failed { code: ErrorCode::Overloaded | ErrorCode::DeadlinePassed, .. } | ClientError::TimedOut) = page {
+            page = node.command(scan_of(vnode, &cursor));
+        }
+        let Answer::Page(found) = page? else { return Err(ClientError::Protocol("an answer of another kind than asked")) };
+        keys.extend(found.entries.into_iter().map(|entry| entry.key));
+        cursor = found.cursor;
+        if cursor.is_empty() {
+            return Ok(());
+        }
+        page = node.command(scan_of(vnode, &cursor));
+    }
+}

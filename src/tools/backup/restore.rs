@@ -1,0 +1,148 @@
+//! Reads a backup record by record, and hands each to the part that puts it back.
+
+use super::calls::Home;
+use super::file::{Opened, Record};
+use super::loader::Loader;
+use super::merging::Importer;
+use super::{Extras, Job, Tally, catalog, connect, plain, say, server};
+use ringkv_base::codec::Malformed;
+use ringkv_client::{Client, ClientConfig, Field, NamespaceOptions, PolicyInfo};
+use std::io::Read;
+
+/// Where the keys of the next record go.
+enum Target {
+    /// No record has named a namespace or database yet.
+    None,
+    /// Its namespace cannot be restored, which was said once.
+    Skipped,
+    Plain(Client, Home),
+    Merging(Importer),
+    Types(Loader),
+}
+
+struct Restore<'a> {
+    job: Job<'a>,
+    extras: Extras,
+    /// For what belongs to no namespace.
+    client: Client,
+    target: Target,
+    /// Of the next namespace.
+    policy: Option<PolicyInfo>,
+    /// These two wait for the end: a memory limit or the loss of a right would keep keys out.
+    settings: Option<Vec<Field>>,
+    users: Option<Vec<Vec<u8>>>,
+}
+
+/// Puts back what a backup has, over what is there. Missing namespaces are made, and what the backup does not have stays. `fail` gets a
+/// sentence for each thing that cannot be restored; the rest goes on.
+///
+/// Errors: a sentence, if the file is damaged or the cluster is gone. What was put until then stays, and the whole can be done again.
+pub fn restore(
+    config: &ClientConfig,
+    extras: Extras,
+    now_ms: &dyn Fn() -> u64,
+    from: &mut dyn Read,
+    fail: &mut dyn FnMut(String),
+) -> Result<Tally, String> {
+    let mut file = Opened::new(from)?;
+    let (job, client) = (Job { config, now_ms, miss: fail, tally: Tally::default() }, connect(config, "default")?);
+    let mut restore = Restore { job, extras, client, target: Target::None, policy: None, settings: None, users: None };
+    let read = restore.read(&mut file);
+    if let Target::Types(loader) = &mut restore.target {
+        loader.abandon();
+    }
+    read?;
+    restore.finish()
+}
+
+fn damaged(Malformed(what): Malformed) -> String {
+    format!("the backup is damaged: {what}")
+}
+
+impl Restore<'_> {
+    fn read(&mut self, file: &mut Opened<'_>) -> Result<(), String> {
+        let mut rows_read = 0;
+        loop {
+            let record = file.read()?;
+            if !matches!(record, Record::Pieces(_)) && matches!(&self.target, Target::Types(loader) if loader.is_growing()) {
+                return Err(damaged(Malformed("a key lacks its last piece")));
+            }
+            match record {
+                Record::MergeFunction { name, lua } => catalog::restore_function(&mut self.job, &mut self.client, &name, &lua),
+                Record::Libraries(dump) => server::restore_libraries(&mut self.job, &mut self.client, &dump)?,
+                Record::Users(lines) => self.users = Some(lines),
+                Record::Settings(settings) => self.settings = Some(settings),
+                Record::Policy { policy, lua } => {
+                    if let Some(name) = policy.policy.strip_prefix("merge:").filter(|_| !lua.is_empty()) {
+                        catalog::restore_function(&mut self.job, &mut self.client, name, &lua);
+                    }
+                    self.policy = Some(policy);
+                }
+                Record::Namespace { name, options } => self.target = self.namespace(name, options)?,
+                Record::Database { number } => {
+                    self.job.tally.databases += 1;
+                    self.target = Target::Types(Loader::new(connect(self.job.config, "default")?, Home::Database(number)));
+                }
+                Record::Keys(keys) => {
+                    let rows = keys.rows().map_err(damaged)?;
+                    rows_read += rows.len() as u64;
+                    match &mut self.target {
+                        Target::None => return Err(damaged(Malformed("keys of no namespace"))),
+                        Target::Skipped => {}
+                        Target::Plain(client, home) => plain::restore(&mut self.job, client, home, &rows)?,
+                        Target::Merging(importer) => importer.add(&mut self.job, &rows)?,
+                        Target::Types(loader) => loader.add_dumps(&mut self.job, &rows)?,
+                    }
+                }
+                Record::Pieces(pieces) => {
+                    let rows = pieces.rows().map_err(damaged)?;
+                    rows_read += rows.len() as u64;
+                    match &mut self.target {
+                        Target::Skipped => {}
+                        Target::Types(loader) => loader.add(&mut self.job, &rows)?,
+                        _ => return Err(damaged(Malformed("pieces of no database"))),
+                    }
+                }
+                Record::End { rows } if rows == rows_read => return Ok(()),
+                Record::End { .. } => return Err(damaged(Malformed("keys are missing"))),
+            }
+        }
+    }
+
+    fn namespace(&mut self, name: String, options: NamespaceOptions) -> Result<Target, String> {
+        let (config, home) = (self.job.config, Home::Namespace(name.clone()));
+        let policy = self.policy.take().filter(|policy| policy.namespace == name);
+        let made = catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref());
+        let client = match made.and_then(|()| connect(config, &name)) {
+            Ok(client) => client,
+            Err(why) => {
+                self.client.ping().map_err(say)?;
+                self.job.fail(&format!("{home}, with all its keys,"), why);
+                return Ok(Target::Skipped);
+            }
+        };
+        self.job.tally.namespaces += 1;
+        if self.extras.settings {
+            catalog::restore_options(&mut self.job, &mut self.client, &name, options);
+        }
+        Ok(match policy {
+            None => Target::Plain(client, home),
+            Some(policy) if policy.is_strict() => Target::Types(Loader::new(client, home)),
+            Some(_) => Target::Merging(Importer::new(client, home)),
+        })
+    }
+
+    fn finish(mut self) -> Result<Tally, String> {
+        match (self.extras.settings, &self.settings) {
+            (true, Some(settings)) => server::restore_settings(&mut self.job, &mut self.client, settings)?,
+            (true, None) => (self.job.miss)("the backup has no settings".to_owned()),
+            (false, _) => {}
+        }
+        match (self.extras.users, &self.users) {
+            (true, Some(lines)) => server::restore_users(&mut self.job, &mut self.client, lines)?,
+            (true, None) => (self.job.miss)("the backup has no users".to_owned()),
+            (false, lines) => self.job.tally.users_not_asked = lines.as_deref().map_or(0, server::count_named),
+        }
+        Ok(self.job.tally)
+    }
+}

@@ -1,0 +1,461 @@
+//! `ringkv import`: copies the databases of a running Redis server into a running node, through the Redis port of both.
+//!
+//! It reads with ordinary commands. Keys of about a megabyte and less are read whole, many in one transaction, so that value and deadline
+//! belong together, and each is written in one step (`plan`). Larger collections, and streams, are read page by page (`large`, `streams`)
+//! into a temporary key of the node, as the pieces that a restore uses, too. That key takes the real name when it is complete. So neither
+//! server is busy for long with one key, memory holds a few megabytes, and clients of the node never see a part of a value.
+//!
+//! A key that the node already has is compared first, and written only if it differs.
+
+mod address;
+mod facts;
+mod group;
+mod large;
+mod link;
+mod plan;
+mod rights;
+mod streams;
+mod tally;
+
+use crate::local::Screen;
+use address::Source;
+use facts::Database;
+use link::{Link, Server, find};
+use plan::{Kind, PIECE_BYTES, PIECE_ELEMENTS};
+use rights::{FORBIDDEN, Rights, forbids, forbids_command};
+use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_client::secure::TlsFiles;
+use ringkv_command::migrate::piece::Progress;
+use ringkv_config::{ImportRun, exit};
+use ringkv_io::dial::IsOver;
+use ringkv_io::host;
+use ringkv_wire::reply::{Batch, Reply};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+use tally::Tally;
+
+/// How temporary keys begin.
+const TEMPORARY: &str = "ringkv-import:";
+/// Keys of one page of a scan.
+const SCAN_KEYS: &[u8] = b"1000";
+/// Keys that are read together.
+const TOGETHER_MAX: usize = 512;
+/// A collection whose size the source does not tell counts so much for each element.
+const ELEMENT_BYTES_GUESSED: u64 = 4096;
+/// How often a key is read again that changes meanwhile.
+const ATTEMPTS: usize = 3;
+/// Why it was not copied then.
+const CHANGES: &str = "it changed each time it was read; import again when its writers rest";
+/// Bytes of a text of others that are shown.
+const SHOWN_BYTES: usize = 200;
+
+/// Passwords that came in files; empty: there is none.
+pub struct Passwords {
+    pub source: Vec<u8>,
+    pub node: Vec<u8>,
+}
+
+/// Copies, and says how it went; the exit code.
+pub fn run(run: &ImportRun, passwords: Passwords, screen: Screen, is_terminal: bool) -> i32 {
+    let given = |password: Vec<u8>| Some(password).filter(|password| !password.is_empty());
+    let source = address::parse(&run.source).and_then(|mut source| {
+        source.server.password = given(passwords.source).or(source.server.password);
+        let files = TlsFiles { ca: run.source_tls_ca.clone(), own: run.source_tls_cert.clone().zip(run.source_tls_key.clone()) };
+        if source.server.tls.is_none() && files != TlsFiles::default() {
+            return Err("a source with TLS begins with rediss://".to_owned());
+        }
+        source.server.tls = source.server.tls.and(Some(files));
+        match source.server {
+            Server { user: Some(_), password: None, .. } => {
+                Err("a user name needs a password, as in redis://USER:PASSWORD@HOST, or in --source-secret-file".to_owned())
+            }
+            _ => Ok(source),
+        }
+    });
+    let source = match source {
+        Ok(source) => source,
+        Err(why) => {
+            (screen.warn)(&why);
+            return exit::CONFIG;
+        }
+    };
+    let host = run.host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    let tls = run.access.tls.then(|| TlsFiles { ca: run.access.tls_ca.clone(), own: None });
+    let node = Server { host, port: run.port, tls, user: run.access.user.clone().map(String::into_bytes), password: given(passwords.node) };
+    let mut tally = Tally::new(screen, is_terminal);
+    let outcome = copy(&source, &node, run.delete, &mut tally);
+    tally.finish(outcome.is_ok());
+    match outcome {
+        Ok(()) if tally.skipped == 0 => exit::CLEAN,
+        Ok(()) => exit::FAILED,
+        Err(why) => {
+            let rest = if tally.done() > 0 { "; what was copied stays, and the same command goes on from there" } else { "" };
+            (screen.warn)(&format!("{why}{rest}"));
+            exit::FAILED
+        }
+    }
+}
+
+/// Bytes of a user, escaped and not too many.
+fn show(bytes: &[u8]) -> String {
+    match bytes.get(..SHOWN_BYTES) {
+        Some(head) if bytes.len() > SHOWN_BYTES => format!("{}... ({} bytes)", head.escape_ascii(), bytes.len()),
+        _ => bytes.escape_ascii().to_string(),
+    }
+}
+
+/// Becomes true with SIGINT or SIGTERM, and stays so.
+fn until_signal() -> IsOver {
+    let is_over = Cell::new(false);
+    Rc::new(move || {
+        is_over.set(is_over.get() || host::wait_for_signal(Some(Duration::ZERO)).is_some());
+        is_over.get()
+    })
+}
+
+fn copy(source: &Source, node: &Server, deletes: bool, tally: &mut Tally) -> Result<(), String> {
+    host::block_signals().map_err(|error| format!("signals: {error}"))?;
+    let is_over = until_signal();
+    let mut import = Import {
+        source: Link::connect(&source.server, is_over.clone())?,
+        node: Link::connect(node, is_over.clone()).map_err(|why| format!("the node: {why}"))?,
+        temporary: format!("{TEMPORARY}{:016x}", host::random_u64()).into_bytes(),
+        is_temporary_there: false,
+        progress: Progress::default(),
+        tells_deadlines: true,
+        knows_field_times: false,
+        has_field_times: false,
+        rights: Rights::default(),
+        is_of_cluster: false,
+        database: source.database.unwrap_or(0),
+        is_over,
+        tally,
+    };
+    let outcome = import.all(source, node, deletes);
+    if import.is_temporary_there {
+        // In vain if the node is gone: then the key expires.
+        let _ = remove(node, import.database, &import.temporary);
+    }
+    outcome
+}
+
+/// Removes a temporary key over a connection of its own: the other one may have ended in the middle of an answer.
+fn remove(node: &Server, database: u8, key: &[u8]) -> Result<(), String> {
+    let mut link = Link::connect(node, until_signal())?;
+    link.must(&[b"SELECT", database.to_string().as_bytes()])?;
+    link.must(&[b"UNLINK", key]).map(drop)
+}
+
+/// A key that is to be copied.
+#[derive(Clone, Debug)]
+struct Item {
+    key: Vec<u8>,
+    kind: Kind,
+    /// The node has a key of that name and type.
+    is_there: bool,
+    /// About what it takes.
+    bytes: u64,
+    len: u64,
+}
+
+/// What became of a key.
+enum Fate {
+    Copied,
+    /// The node had the same.
+    Same,
+    /// The source has it no more.
+    Gone,
+    /// It changed while it was read.
+    Changed,
+    Skipped(String),
+}
+
+struct Import<'a> {
+    source: Link,
+    node: Link,
+    /// The name under which a large collection grows.
+    temporary: Vec<u8>,
+    is_temporary_there: bool,
+    /// What was sent to the temporary key.
+    progress: Progress,
+    /// The source knows PEXPIRETIME.
+    tells_deadlines: bool,
+    /// The source knows HPEXPIRETIME.
+    knows_field_times: bool,
+    /// Hashes of the database may have fields that expire.
+    has_field_times: bool,
+    /// What the source's user may do.
+    rights: Rights,
+    /// The source is one of a Redis Cluster.
+    is_of_cluster: bool,
+    /// The one that is being copied.
+    database: u8,
+    is_over: IsOver,
+    tally: &'a mut Tally,
+}
+
+impl Import<'_> {
+    fn all(&mut self, source: &Source, node: &Server, deletes: bool) -> Result<(), String> {
+        self.check_ends(source, node)?;
+        let info = match self.source.one(&[b"INFO"])? {
+            Reply::Bulk(text) => Some(String::from_utf8_lossy(&text).into_owned()),
+            reply if forbids_command(&reply) => None,
+            Reply::Error(why) => return Err(self.source.refused(&why)),
+            _ => return Err(format!("{} does not tell what it has", source.server.address())),
+        };
+        let databases = match &info {
+            Some(info) => facts::databases(info),
+            None => self.find_databases(source)?,
+        };
+        let info = info.unwrap_or_default();
+        self.is_of_cluster = facts::is_of_cluster(&info);
+        if self.is_of_cluster {
+            if deletes {
+                return Err("--delete cannot be used: the source is one node of a cluster and has only a part of the keys".to_owned());
+            }
+            self.tally.say("the source is one node of a Redis Cluster and has a part of the keys; import each of its masters");
+        }
+        let wanted = |database: &&Database| source.database.is_none_or(|number| u64::from(number) == database.number);
+        for database in databases.iter().filter(wanted) {
+            if database.number >= u64::from(DATABASES) {
+                self.tally.skip_database(database);
+            }
+        }
+        let fitting = databases.iter().filter(wanted).filter(|database| database.number < u64::from(DATABASES));
+        // A node does not count them.
+        let is_uncounted = info.contains("ringkv_version:");
+        let numbers: Vec<(u8, bool)> =
+            fitting.clone().map(|database| (database.number as u8, is_uncounted || database.hashes_with_deadlines != Some(0))).collect();
+        self.tally.begin(fitting.map(|database| database.keys).sum());
+        for (number, has_field_times) in numbers {
+            self.has_field_times = self.knows_field_times && has_field_times;
+            self.select(number)?;
+            self.copy_database()?;
+        }
+        if deletes {
+            for number in source.database.map_or(0..DATABASES, |number| number..number + 1) {
+                self.select(number)?;
+                self.delete_vanished()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks for databases with keys, where the user may not ask for a list.
+    fn find_databases(&mut self, source: &Source) -> Result<Vec<Database>, String> {
+        let numbers = source.database.map_or(0..DATABASES, |number| number..number + 1);
+        let mut found = Vec::new();
+        for number in numbers {
+            let selected = self.source.one(&[b"SELECT", number.to_string().as_bytes()])?;
+            if let Reply::Error(why) = selected {
+                if number == 0 && !forbids_command(&Reply::Error(why.clone())) {
+                    return Err(self.source.refused(&why));
+                }
+                if forbids_command(&Reply::Error(why)) {
+                    self.tally.say("the source's user may not run SELECT; only database 0 is copied");
+                    return Ok(vec![Database { number: 0, keys: 0, hashes_with_deadlines: None }]);
+                }
+                // There are no more.
+                break;
+            }
+            // Who may not ask for the size finds out by looking.
+            let keys = if let Reply::Int(keys) = self.source.one(&[b"DBSIZE"])? { u64::try_from(keys).unwrap_or(0) } else { 1 };
+            found.extend((keys > 0).then_some(Database { number: u64::from(number), keys, hashes_with_deadlines: None }));
+        }
+        Ok(found)
+    }
+
+    /// Makes sure that the node is one that takes keys in, and not the source itself.
+    fn check_ends(&mut self, source: &Source, node: &Server) -> Result<(), String> {
+        let address = node.address();
+        let is_known = match self.node.one(&[b"EXISTS", &self.temporary])? {
+            Reply::Error(why) if find(&why, b"one of a cluster") => {
+                return Err(format!("{address} is a node of a cluster that serves no Redis programs; upgrade its nodes"));
+            }
+            Reply::Error(why) => return Err(self.node.refused(&why)),
+            _ => matches!(self.node.one(&[b"INFO", b"server"])?, Reply::Bulk(text) if find(&text, b"ringkv_version:")),
+        };
+        if !is_known {
+            return Err(format!("{address} is not a ringkv node; --host and --port name the Redis port of one"));
+        }
+        self.rights = Rights::look(&mut self.source, &self.temporary)?;
+        self.select(self.database)?;
+        // A key that appears at both ends tells more than addresses.
+        self.is_temporary_there = true;
+        self.node.must(&[b"SET", &self.temporary, b"", b"PX", b"60000"])?;
+        let is_same = self.source.one(&[b"EXISTS", &self.temporary])? == Reply::Int(1);
+        self.node.must(&[b"DEL", &self.temporary])?;
+        self.is_temporary_there = false;
+        if is_same {
+            return Err(format!("{} and {address} are the same server", source.server.address()));
+        }
+        let asked = self.source.one(&[b"PEXPIRETIME", &self.temporary])?;
+        self.tells_deadlines = !matches!(asked, Reply::Error(why) if find(&why, b"unknown command"));
+        let asked = self.source.one(&[b"HPEXPIRETIME", &self.temporary, b"FIELDS", b"1", b"field"])?;
+        self.knows_field_times = !matches!(&asked, Reply::Error(why) if find(why, b"unknown command"));
+        if self.knows_field_times && (forbids_command(&asked) || forbids_command(&self.source.one(&[b"DUMP", &self.temporary])?)) {
+            self.knows_field_times = false;
+            self.tally.say("the source's user may not run HPEXPIRETIME and DUMP; fields of hashes that expire are copied as lasting ones");
+        }
+        Ok(())
+    }
+
+    fn select(&mut self, number: u8) -> Result<(), String> {
+        self.database = number;
+        self.tally.database = number;
+        let number = number.to_string();
+        match self.source.one(&[b"SELECT", number.as_bytes()])? {
+            // It is in that database from the start.
+            reply if self.database == 0 && forbids_command(&reply) => {}
+            Reply::Error(why) => return Err(self.source.refused(&why)),
+            _ => {}
+        }
+        self.node.must(&[b"SELECT", number.as_bytes()]).map(drop)
+    }
+
+    /// Fails after a signal.
+    fn go_on(&mut self) -> Result<(), String> {
+        self.tally.show();
+        if (self.is_over)() { Err("interrupted".to_owned()) } else { Ok(()) }
+    }
+
+    fn copy_database(&mut self) -> Result<(), String> {
+        let mut cursor = b"0".to_vec();
+        loop {
+            self.source.bytes_max = KEY_BYTES_MAX;
+            let keys;
+            (cursor, keys) = facts::scanned(self.source.must(&[b"SCAN", &cursor, b"COUNT", SCAN_KEYS])?)?;
+            // A scan may tell a key twice.
+            let mut distinct = BTreeSet::new();
+            for key in keys {
+                match key {
+                    Reply::Bulk(key) => _ = distinct.insert(key),
+                    Reply::Long { head, len } => {
+                        self.tally.skip(&head, &format!("its name has {len} bytes, and a node takes {KEY_BYTES_MAX}"));
+                    }
+                    _ => return Err("the source gave no sense".to_owned()),
+                }
+            }
+            let mut keys: Vec<Vec<u8>> = distinct.into_iter().collect();
+            for _ in 0..ATTEMPTS {
+                if !keys.is_empty() {
+                    keys = self.copy_keys(keys)?;
+                }
+            }
+            for key in keys {
+                self.tally.skip(&key, CHANGES);
+            }
+            if cursor == b"0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Copies these keys; gives those that changed meanwhile.
+    fn copy_keys(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, String> {
+        let items = self.look_at(keys)?;
+        let (mut again, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for item in items {
+            let is_large = item.kind != Kind::String && (item.bytes > PIECE_BYTES as u64 || item.len > PIECE_ELEMENTS as u64);
+            if item.kind == Kind::String && item.len > VALUE_BYTES_MAX as u64 {
+                self.tally.skip(&item.key, &plan::too_long(Kind::String, item.len));
+            } else if is_large || item.kind == Kind::Stream {
+                let fate = self.copy_large(&item)?;
+                self.settle(item, fate, &mut again);
+            } else {
+                if !group.is_empty() && (bytes + item.bytes > PIECE_BYTES as u64 || group.len() == TOGETHER_MAX) {
+                    self.copy_group(std::mem::take(&mut group), &mut again)?;
+                    bytes = 0;
+                }
+                bytes += item.bytes;
+                group.push(item);
+            }
+        }
+        if !group.is_empty() {
+            self.copy_group(group, &mut again)?;
+        }
+        Ok(again)
+    }
+
+    fn settle(&mut self, item: Item, fate: Fate, again: &mut Vec<Vec<u8>>) {
+        match fate {
+            Fate::Copied => self.tally.copied(item.kind),
+            Fate::Same => self.tally.same += 1,
+            Fate::Gone => self.tally.gone += 1,
+            Fate::Changed => again.push(item.key),
+            Fate::Skipped(why) => self.tally.skip(&item.key, &why),
+        }
+    }
+
+    /// Type and size of keys; without those that are there no more and those of types that a node does not have.
+    fn look_at(&mut self, keys: Vec<Vec<u8>>) -> Result<Vec<Item>, String> {
+        let mut batch = Batch::default();
+        keys.iter().for_each(|key| batch.add(&[b"TYPE", key]));
+        let (types, there) = (self.source.ask(&batch)?, self.node.ask(&batch)?);
+        self.node.check(&there)?;
+        let (mut items, mut sizes) = (Vec::new(), Batch::default());
+        for (key, (of, had)) in keys.into_iter().zip(types.into_iter().zip(there)) {
+            if forbids(&of) {
+                self.tally.skip(&key, FORBIDDEN);
+                continue;
+            }
+            self.source.check(std::slice::from_ref(&of))?;
+            let Reply::Status(name) = &of else { return Err(format!("the source does not tell the type of {}", show(&key))) };
+            let kind = Kind::of(name);
+            if let Some(why) = kind.and_then(|kind| self.rights.hindrance(kind)) {
+                self.tally.skip(&key, &why);
+                continue;
+            }
+            match kind {
+                Some(kind) => {
+                    sizes.add(&[kind.length(), &key]);
+                    if kind != Kind::String {
+                        sizes.add(&[b"MEMORY", b"USAGE", &key]);
+                    }
+                    items.push(Item { key, kind, is_there: of == had, bytes: 0, len: 0 });
+                }
+                None if name == b"none" => self.tally.gone += 1,
+                None => self.tally.skip(&key, &format!("a node has no type {}", show(name))),
+            }
+        }
+        let mut sizes = self.source.ask(&sizes)?.into_iter();
+        let mut next = || match sizes.next() {
+            Some(Reply::Int(size)) => u64::try_from(size).ok(),
+            _ => None,
+        };
+        for item in &mut items {
+            item.len = next().unwrap_or(0);
+            let guessed = item.len.saturating_mul(ELEMENT_BYTES_GUESSED);
+            item.bytes = if item.kind == Kind::String { item.len } else { next().unwrap_or(guessed) };
+        }
+        Ok(items)
+    }
+
+    /// Deletes keys of the node that the source does not have.
+    fn delete_vanished(&mut self) -> Result<(), String> {
+        let mut cursor = b"0".to_vec();
+        loop {
+            self.go_on()?;
+            let keys;
+            self.node.bytes_max = KEY_BYTES_MAX;
+            (cursor, keys) = facts::scanned(self.node.must(&[b"SCAN", &cursor, b"COUNT", SCAN_KEYS])?)?;
+            let keys: Vec<Vec<u8>> = keys.into_iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None }).collect();
+            let (mut questions, mut gone) = (Batch::default(), Batch::default());
+            keys.iter().for_each(|key| questions.add(&[b"EXISTS", key]));
+            let answers = self.source.ask(&questions)?;
+            self.source.check(&answers)?;
+            // Another import may be at work.
+            let is_temporary = |key: &Vec<u8>| key.starts_with(TEMPORARY.as_bytes());
+            let vanished = keys.iter().zip(answers).filter(|(key, answer)| *answer == Reply::Int(0) && !is_temporary(key));
+            vanished.for_each(|(key, _)| gone.add(&[b"UNLINK", key]));
+            let answers = self.node.ask(&gone)?;
+            self.node.check(&answers)?;
+            self.tally.deleted += answers.iter().filter(|answer| **answer == Reply::Int(1)).count() as u64;
+            if cursor == b"0" {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,429 @@
+//! The shell client: one word of the command line carried to a node by the blocking client, and its answer as text.
+//!
+//! What a script reads goes to `out`: a value byte by byte; else one thing a line: a key, a version as 32 hexadecimal digits (which
+//! `--if-version` takes back), a time to live as `duration` is written. What went wrong comes back as one sentence.
+
+mod certs;
+mod conflicts;
+mod database;
+
+pub use certs::make_certs;
+pub use conflicts::test_merge;
+
+use ringkv_base::json::quote;
+use ringkv_base::limits::{RF_DEFAULT, VALUE_BYTES_MAX};
+use ringkv_base::record::Version;
+use ringkv_client::{
+    Client, ClientConfig, ClientError, NamespaceChanges, NamespaceInfo, NamespaceOptions, OwnedPage, PutOptions, ServerInfo, TimeToLive,
+};
+use ringkv_config::{self as config, Input, KeyForm, Namespaces, Target, Word};
+use ringkv_io::draft::read_through;
+use ringkv_io::trouble::explain_at;
+use ringkv_wire::command::{Compression, ErrorCode, LevelsAsked};
+use std::io::{Read, Write};
+use std::time::Duration;
+
+/// Keys of one page of a scan.
+const PAGE_KEYS: u32 = 512;
+
+/// Why a word failed, for standard error; the exit code is `exit::FAILED`.
+pub type Failure = String;
+
+/// Carries out one request. `credential` is the content of the target's secret file, without its last newline.
+///
+/// Errors: the sentence to show; also where the key is absent or a condition is not met.
+pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) -> Result<(), Failure> {
+    // Before the node is asked: it does not wait for who types a value.
+    let input = if let Word::Put { value, .. } = &request.word { value_of(value)? } else { Vec::new() };
+    let mut client = connect(&request.target, &credential)?;
+    if let Some(number) = request.database {
+        return database::run(&mut client, number, &request.word, &input, out);
+    }
+    let text = match &request.word {
+        Word::Get { key } => {
+            let Some(found) = client.get(key).map_err(say)? else { return Err(database::absent_in_namespace(&mut client, key)) };
+            let mut value = found.value;
+            if out.is_terminal {
+                value.push(b'\n');
+            }
+            return write(out.out, &value);
+        }
+        Word::Scan { vnode, limit, prefix, form } => {
+            let nodes = &mut Visits::new(client, &request.target, &credential);
+            return scan(nodes, *vnode, &mut Listing { left: *limit, prefix, form: *form, is_odd: false }, out);
+        }
+        Word::Put { key, ttl, condition, .. } => {
+            let options = PutOptions { ttl: *ttl, condition: *condition, version: None };
+            version(client.put_with(key, &input, options).map_err(say)?)
+        }
+        Word::Del { key } => version(client.delete(key).map_err(say)?),
+        Word::Ttl { key } => match client.ttl(key).map_err(say)? {
+            TimeToLive::Absent => return Err(database::absent_in_namespace(&mut client, key)),
+            TimeToLive::Never => "never".to_owned(),
+            TimeToLive::Remaining(left) => duration(left),
+        },
+        Word::Call { words } => return database::call(&mut client.types(), words, out),
+        Word::Conflicts(word) => conflicts::run(&mut client, word)?,
+        Word::Expire { key, after } => version(client.expire(key, *after).map_err(say)?.ok_or_else(absent)?),
+        Word::Persist { key } => version(client.persist(key).map_err(say)?.ok_or_else(absent)?),
+        Word::Info => client.info().map_err(say)?,
+        Word::Namespaces(word) => namespaces(&mut client, word)?,
+        Word::Snapshot { name } => client.snapshot(name).map_err(say)?,
+        Word::Cluster { words } => client.cluster(words).map_err(say)?,
+    };
+    write(out.out, format!("{}\n", text.trim_end()).as_bytes())
+}
+
+/// Where answers go.
+pub struct Screen<'a> {
+    pub out: &'a mut dyn Write,
+    /// Somebody looks at it.
+    pub is_terminal: bool,
+    /// Takes what is said beside the answer.
+    pub warn: &'a dyn Fn(&str),
+}
+
+fn value_of(input: &Input) -> Result<Vec<u8>, Failure> {
+    let mut value = Vec::new();
+    let most = VALUE_BYTES_MAX as u64 + 1;
+    match input {
+        Input::Bytes(bytes) => return Ok(bytes.clone()),
+        Input::Standard => {
+            std::io::stdin().lock().take(most).read_to_end(&mut value).map_err(|why| format!("standard input cannot be read: {why}"))?;
+        }
+        Input::File(path) => {
+            let read = read_through(path).and_then(|file| file.take(most).read_to_end(&mut value));
+            let hint = "--literal stores what begins with @ as it is";
+            read.map_err(|error| format!("the value cannot be read: {}; {hint}", explain_at(path, error)))?;
+        }
+    }
+    if value.len() > VALUE_BYTES_MAX {
+        return Err(format!("the value has more than {} MiB, the most that a key holds", VALUE_BYTES_MAX >> 20));
+    }
+    Ok(value)
+}
+
+/// A client's settings with what the command line says about TLS and the user.
+pub fn with_access(config: ClientConfig, access: &config::Access) -> ClientConfig {
+    let config = if access.tls { config.with_tls(access.tls_ca.as_deref()) } else { config };
+    let password = config.credential.clone();
+    access.user.iter().fold(config, |config, user| config.with_user(user, &password))
+}
+
+fn connect(target: &Target, credential: &[u8]) -> Result<Client, Failure> {
+    let host = if target.host.contains(':') && !target.host.starts_with('[') { format!("[{}]", target.host) } else { target.host.clone() };
+    let address = format!("{host}:{}", target.port);
+    let config = ClientConfig {
+        addresses: vec![address.clone()],
+        credential: credential.to_vec(),
+        client_name: "ringkv-shell".to_owned(),
+        namespace: target.namespace.clone(),
+        levels: target.level.unwrap_or_default(),
+        announce: true,
+        single_connection: true,
+        ..ClientConfig::default()
+    };
+    Client::connect(with_access(config, &target.access)).map_err(|error| match error {
+        ClientError::Disconnected(why) if why.contains("TLS") => format!("{address}: {why}"),
+        ClientError::Failed { message, .. } if message.contains("TLS") => format!("{address}: {message}; --tls-ca names its CA"),
+        ClientError::Failed { code: ErrorCode::Unauthorized, .. } if target.access.user.is_some() => {
+            format!("the node at {address} refuses this user or its password, which --secret-file or $RINGKV_SECRET gives")
+        }
+        ClientError::Disconnected(why) => format!("no node answers at {address} ({why}); --host and --port name another"),
+        ClientError::Failed { code: ErrorCode::Unauthorized, .. } if credential.is_empty() => {
+            format!("the node at {address} wants a secret: --secret-file names the file that holds it")
+        }
+        ClientError::Failed { code: ErrorCode::Unauthorized, .. } => format!("the node at {address} has another secret"),
+        error => say(error),
+    })
+}
+
+/// The nodes that a scan asks, each over one connection: with more nodes than replicas none has all vnodes.
+struct Visits<'a> {
+    target: &'a Target,
+    credential: &'a [u8],
+    server: ServerInfo,
+    /// As in the server's list; the connection, or why there is none, once it was needed.
+    nodes: Vec<Option<Result<Client, Failure>>>,
+    /// The index of the node that was named.
+    home: usize,
+}
+
+impl<'a> Visits<'a> {
+    /// `client` is connected to the target.
+    fn new(client: Client, target: &'a Target, credential: &'a [u8]) -> Visits<'a> {
+        let server = client.server().clone();
+        let home = server.nodes.iter().position(|node| node.id == server.node_id);
+        let mut nodes: Vec<_> = server.nodes.iter().filter(|_| home.is_some()).map(|_| None).collect();
+        let home = home.unwrap_or(0);
+        nodes.resize_with(nodes.len().max(1), || None);
+        nodes[home] = Some(Ok(client));
+        Visits { target, credential, server, nodes, home }
+    }
+
+    /// A page of a vnode from its first owner; without that one from any node that has it. Errors: what the first of them said.
+    fn page(&mut self, vnode: u32, cursor: &[u8], limit: u32) -> Result<OwnedPage, Failure> {
+        let owner = self.server.owners.get(vnode as usize).map_or(self.home, |owner| usize::from(*owner)).min(self.nodes.len() - 1);
+        let mut refused = None;
+        for at in std::iter::once(owner).chain((0..self.nodes.len()).filter(|at| *at != owner)) {
+            let page = match self.node(at) {
+                Ok(client) => client.scan(vnode, cursor, limit, false).map_err(say),
+                Err(why) => Err(why.clone()),
+            };
+            match page {
+                Ok(page) => return Ok(page),
+                Err(why) => _ = refused.get_or_insert(why),
+            }
+        }
+        Err(refused.expect("there is a node"))
+    }
+
+    fn node(&mut self, at: usize) -> &mut Result<Client, Failure> {
+        self.nodes[at].get_or_insert_with(|| {
+            let node = &self.server.nodes[at];
+            connect(&Target { host: node.host.clone(), port: node.port, ..self.target.clone() }, self.credential)
+        })
+    }
+}
+
+/// Which keys a scan prints, and how.
+struct Listing<'a> {
+    /// So many more.
+    left: u64,
+    prefix: &'a [u8],
+    form: KeyForm,
+    /// A key was escaped.
+    is_odd: bool,
+}
+
+impl Listing<'_> {
+    /// A key in a line of its own.
+    fn put(&mut self, key: &[u8], lines: &mut Vec<u8>) {
+        // What other commands take as it is.
+        let plain = std::str::from_utf8(key).ok().filter(|text| !text.contains(char::is_control));
+        match (self.form, plain) {
+            (KeyForm::Text, Some(text)) => lines.extend_from_slice(text.as_bytes()),
+            (KeyForm::Text, None) => {
+                lines.extend(key.escape_ascii());
+                self.is_odd = true;
+            }
+            (KeyForm::Hexadecimal, _) => lines.extend_from_slice(hexadecimal(key).as_bytes()),
+            (KeyForm::Json, _) => {
+                let (name, text) = match std::str::from_utf8(key) {
+                    Ok(text) => ("key", quote(text)),
+                    Err(_) => ("hex", quote(&hexadecimal(key))),
+                };
+                lines.extend_from_slice(format!("{{\"{name}\":{text}}}").as_bytes());
+            }
+        }
+        lines.push(b'\n');
+        self.left -= 1;
+    }
+
+    /// Says what was shown otherwise than it is.
+    fn warn(&self, out: &Screen<'_>) {
+        if self.is_odd {
+            (out.warn)("keys that are no plain text are shown with escapes; with --hex, scan prints them so that other commands take them");
+        }
+    }
+}
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn scan(nodes: &mut Visits<'_>, vnode: Option<u32>, listing: &mut Listing<'_>, out: &mut Screen<'_>) -> Result<(), Failure> {
+    let all = nodes.server.vnodes;
+    let vnodes = vnode.map_or(0..all, |vnode| vnode..vnode.saturating_add(1));
+    for vnode in vnodes {
+        let mut cursor = Vec::new();
+        while listing.left > 0 {
+            let asked = if listing.prefix.is_empty() { u32::try_from(listing.left).unwrap_or(PAGE_KEYS) } else { PAGE_KEYS };
+            let page = nodes.page(vnode, &cursor, PAGE_KEYS.min(asked))?;
+            let (mut lines, left) = (Vec::new(), usize::try_from(listing.left).unwrap_or(usize::MAX));
+            let wanted = page.entries.iter().filter(|entry| entry.key.starts_with(listing.prefix));
+            wanted.take(left).for_each(|entry| listing.put(&entry.key, &mut lines));
+            write(out.out, &lines)?;
+            cursor = page.cursor;
+            if cursor.is_empty() {
+                break;
+            }
+        }
+    }
+    listing.warn(out);
+    Ok(())
+}
+
+fn namespaces(client: &mut Client, word: &Namespaces) -> Result<String, Failure> {
+    let rows = match word {
+        Namespaces::List => client.namespaces(),
+        &Namespaces::Create { ref name, ttl, durability, compression, levels, replicas } => {
+            let default_ttl = ttl.unwrap_or_default();
+            let made = match (compression, levels, replicas) {
+                (Compression::None, LevelsAsked { read: None, write: None }, None) => {
+                    client.namespace_create(name, default_ttl, durability)
+                }
+                _ => client.namespace_create_with(name, NamespaceOptions { default_ttl, durability, compression, levels, replicas }),
+            };
+            made.map(|row| vec![row])
+        }
+        &Namespaces::Alter { ref name, ttl, durability, compression, levels } => {
+            let default_ttl = ttl.map(Option::unwrap_or_default);
+            let changed = match (compression, levels) {
+                (None, LevelsAsked { read: None, write: None }) => client.namespace_alter(name, default_ttl, durability),
+                _ => client.namespace_alter_with(name, NamespaceChanges { default_ttl, durability, compression, levels }),
+            };
+            changed.and_then(|row| Ok(vec![whole(row, &client.namespaces()?, compression, levels)]))
+        }
+    };
+    namespace_lines(client, &rows.map_err(say)?)
+}
+
+/// A line for each namespace, with its conflict policy.
+fn namespace_lines(client: &mut Client, rows: &[NamespaceInfo]) -> Result<String, Failure> {
+    let (nodes, policies) = (client.server().nodes.len().max(1), client.policies().map_err(say)?);
+    let line = |row: &NamespaceInfo| {
+        let found = policies.iter().find(|found| found.namespace == row.name);
+        let policy = found.map(|found| if found.is_strict() { " strict".to_owned() } else { format!(" on-conflict={}", found.policy) });
+        let database = found.and_then(|found| found.redis_database).map(|number| format!(" redis-database={number}"));
+        namespace(row, nodes) + &policy.unwrap_or_default() + &database.unwrap_or_default()
+    };
+    Ok(rows.iter().map(line).collect::<Vec<_>>().join("\n"))
+}
+
+/// The answer to a change tells what was changed, and little else. What was not changed is as the list of all namespaces says.
+fn whole(changed: NamespaceInfo, all: &[NamespaceInfo], compression: Option<Compression>, levels: LevelsAsked) -> NamespaceInfo {
+    match all.iter().find(|row| row.id == changed.id) {
+        Some(row) => NamespaceInfo {
+            compression: compression.unwrap_or(row.compression),
+            levels: levels.or(row.levels),
+            replicas: row.replicas,
+            ..changed
+        },
+        None => changed,
+    }
+}
+
+/// A namespace as one line; in a cluster of so many nodes.
+fn namespace(row: &NamespaceInfo, nodes: usize) -> String {
+    let ttl = if row.default_ttl.is_zero() { "none".to_owned() } else { duration(row.default_ttl) };
+    let compression = match row.compression {
+        Compression::None => "",
+        Compression::Lz4 => " compression=lz4",
+    };
+    let levels = if row.levels == LevelsAsked::default() { String::new() } else { format!(" level={}", row.levels) };
+    let replicas = match usize::from(row.replicas) {
+        RF_DEFAULT => String::new(),
+        replicas if replicas > nodes => format!(" replicas={replicas} ({nodes} until the cluster has {replicas} nodes)"),
+        replicas => format!(" replicas={replicas}"),
+    };
+    format!("{} id={} ttl={ttl} durability={}{compression}{levels}{replicas}", row.name, row.id, row.durability)
+}
+
+fn write(out: &mut dyn Write, bytes: &[u8]) -> Result<(), Failure> {
+    match out.write_all(bytes).and_then(|()| out.flush()) {
+        // Whoever read has enough (`ringkv scan | head`).
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(format!("the answer cannot be written: {error}")),
+        _ => Ok(()),
+    }
+}
+
+fn version(version: Version) -> String {
+    format!("{:032x}", version.0)
+}
+
+/// As `config::parse::duration` reads it: whole milliseconds below a second, else seconds.
+fn duration(time: Duration) -> String {
+    let ms = time.as_millis();
+    match (ms / 1000, ms % 1000) {
+        (0, ms) => format!("{ms}ms"),
+        (seconds, 0) => format!("{seconds}s"),
+        (seconds, ms) => format!("{seconds}.{ms:03}s"),
+    }
+}
+
+fn absent() -> Failure {
+    "no such key".to_owned()
+}
+
+fn say(error: ClientError) -> Failure {
+    match error {
+        ClientError::NotMet { present: Some(found) } => format!("the condition is not met: the key has version {}", version(found)),
+        ClientError::Unknown { version: Some(stamped) } => {
+            format!("the write may or may not have taken effect; its version is {}", version(stamped))
+        }
+        error => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkv_config::Durability;
+    use ringkv_config::parse;
+
+    #[test]
+    fn what_is_printed_can_be_given_back() {
+        assert_eq!(parse::version(&version(Version(77))), Ok(Version(77)));
+        for ms in [1, 999, 1_000, 9_873, 3_600_000] {
+            let time = Duration::from_millis(ms);
+            assert_eq!(parse::duration(&duration(time)), Ok(time));
+        }
+        assert_eq!([Duration::from_millis(9_073), Duration::from_secs(10)].map(duration), ["9.073s", "10s"]);
+    }
+
+    #[test]
+    fn a_namespace_is_one_line() {
+        let (default_ttl, durability, compression) = (Duration::from_secs(60), Durability::Interval, Compression::None);
+        let levels = LevelsAsked::default();
+        let row = NamespaceInfo { id: 3, name: "cache".into(), default_ttl, durability, compression, levels, replicas: 3 };
+        let five = NamespaceInfo { replicas: 5, ..row.clone() };
+        assert!(namespace(&five, 5).ends_with(" replicas=5"));
+        assert!(namespace(&five, 3).ends_with(" replicas=5 (3 until the cluster has 5 nodes)"));
+        assert_eq!(namespace(&row, 1), "cache id=3 ttl=60s durability=interval");
+        for levels in ["one", "quorum,all", "2", "one,3"] {
+            assert!(namespace(&NamespaceInfo { levels: levels.parse().unwrap(), ..row.clone() }, 3).ends_with(&format!(" level={levels}")));
+        }
+        assert!(namespace(&NamespaceInfo { compression: Compression::Lz4, ..row }, 3).ends_with(" compression=lz4"));
+    }
+
+    #[test]
+    fn what_a_change_does_not_name_is_shown_as_it_stays() {
+        let level = |text: &str| text.parse::<LevelsAsked>().unwrap();
+        let (default_ttl, durability, compression) = (Duration::ZERO, Durability::Sync, Compression::None);
+        let told = NamespaceInfo {
+            id: 3,
+            name: "cache".into(),
+            default_ttl,
+            durability,
+            compression,
+            levels: LevelsAsked::default(),
+            replicas: 3,
+        };
+        let before = NamespaceInfo { default_ttl: Duration::from_secs(9), levels: level("one,all"), replicas: 5, ..told.clone() };
+        let all = [before];
+        assert_eq!(
+            namespace(&whole(told.clone(), &all, None, LevelsAsked::default()), 5),
+            "cache id=3 ttl=none durability=sync level=one,all replicas=5"
+        );
+        let shown = whole(told, &all, Some(Compression::Lz4), level("quorum"));
+        assert_eq!((shown.compression, shown.levels), (Compression::Lz4, level("quorum")));
+    }
+
+    #[test]
+    fn a_node_that_is_not_there_is_told_with_its_address() {
+        // Port 1 on loopback: nothing listens there.
+        let target = Target {
+            host: "127.0.0.1".into(),
+            access: Default::default(),
+            port: 1,
+            secret_file: None,
+            namespace: "default".into(),
+            level: None,
+        };
+        let request = config::Client { target, word: Word::Info, database: None };
+        let mut screen = Screen { out: &mut Vec::new(), is_terminal: false, warn: &|_| () };
+        let said = run(&request, Vec::new(), &mut screen).expect_err("nobody is there");
+        assert!(said.contains("127.0.0.1:1") && said.contains("--port"), "{said}");
+    }
+}
