@@ -1,5 +1,5 @@
-//! How the code may look, held by a plain scan of the sources: the arrows between rooms, names that only one room may know,
-//! marks of unfinished work, and sizes. A finding names file, line and rule.
+//! How the code may look, held by a plain scan of the sources: the layers of the shard, names that only one crate may use,
+//! marks of unfinished work, and sizes. A finding names file, line and rule. The compiler checks which crate imports which.
 //!
 //! The scan knows no types. It blanks comments and literals, cuts the rest into words and signs, and looks at those.
 
@@ -9,37 +9,8 @@ const LINE_CHARS_MAX: usize = 140;
 const FILE_LINES_MAX: usize = 1000;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Every room and the rooms it sees. What is not a room here (lib, main) sees all.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("base", &[]),
-    ("limits", &["base"]),
-    ("wire", &["base", "limits"]),
-    ("client", &["base", "tls", "limits", "wire"]),
-    ("io", &["base", "tls", "limits"]),
-    ("cluster", &["base", "limits", "wire"]),
-    ("engine", &["base", "limits", "io"]),
-    ("command", &["base", "limits", "wire"]),
-    ("script", &["base", "limits", "wire", "command"]),
-    ("tls", &["base"]),
-    ("acl", &["base", "limits", "wire", "command"]),
-    ("conflict", &["base", "limits", "wire", "command", "script"]),
-    ("shard", &["base", "tls", "limits", "wire", "io", "cluster", "engine", "command", "script", "conflict", "acl"]),
-    // Of io: its thread, its listening socket and its addresses.
-    ("control", &["base", "tls", "limits", "wire", "cluster", "io"]),
-    ("config", &["base", "tls", "limits", "wire", "io"]),
-    ("shell", &["base", "tls", "limits", "wire", "io", "client", "config", "conflict"]),
-    ("backup", &["base", "limits", "wire", "client", "command", "conflict"]),
-    ("import", &["base", "client", "tls", "limits", "wire", "io", "command", "config", "local"]),
-    ("verify", &["strict", "base", "io", "engine", "config"]),
-    ("probe", &["io", "config"]),
-    ("local", &["base", "wire", "io", "config", "client"]),
-    ("strict", &["base", "limits", "wire", "io", "cluster", "engine", "shard"]),
-    ("node", &["base", "acl", "tls", "limits", "wire", "io", "cluster", "engine", "shard", "strict", "control", "config"]),
-    ("sim", &["base", "limits", "wire", "io", "cluster", "engine", "shard", "strict", "control", "config", "node", "client"]),
-];
-
-/// The same within `src/shard/`.
-const SHARD_ARROWS: &[(&str, &[&str])] = &[
+/// The layers of `src/shard/`, each with the layers that it may import.
+const SHARD_LAYERS: &[(&str, &[&str])] = &[
     ("flow", &[]),
     ("common", &["flow"]),
     ("replica", &["flow", "common"]),
@@ -51,27 +22,14 @@ const SHARD_ARROWS: &[(&str, &[&str])] = &[
     ("start", &["flow", "common", "replica", "keyspace", "merging", "partitions", "front", "adopt"]),
 ];
 
-/// Rooms that lie in one folder.
-struct Rooms {
-    folder: &'static str,
-    /// What paths to them begin with.
-    path: &'static [&'static str],
-    arrows: &'static [(&'static str, &'static [&'static str])],
-}
-
-const ROOMS: [Rooms; 2] = [
-    Rooms { folder: "src/", path: &["crate"], arrows: ARROWS },
-    Rooms { folder: "src/shard/", path: &["crate", "shard"], arrows: SHARD_ARROWS },
-];
-
 /// Where unsafe may stand: the seam, the load generator's own poller, the prefetch instruction and the interface to Lua,
 /// which measurements earn, and a host for tests that forbids system calls.
 const UNSAFE_HOMES: &[&str] = &["src/io/", "src/base/prefetch.rs", "src/script/vm/", "loadgen/src/poll.rs", "tests/common/seccomp.rs"];
 
 /// The faces of the client, which link no seam: they name net, thread and the clock themselves.
-const CLIENT_FACES: &[&str] = &["src/client/blocking.rs", "src/client/blocking/", "src/client/tokio/"];
+const CLIENT_FACES: &[&str] = &["client/src/blocking.rs", "client/src/blocking/", "client/src/tokio/"];
 /// The client is built without `io`.
-const READS_CERTIFICATES: &str = "src/client/secure.rs";
+const READS_CERTIFICATES: &str = "client/src/secure.rs";
 
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
@@ -227,17 +185,21 @@ fn check(path: &str, text: &str) -> Vec<String> {
     functions(&source, &mut found);
     marks(&source, &mut found);
     unsafety(&source, &mut found);
-    if path.starts_with("src/") {
+    if is_product(path) {
         names(&source, &mut found);
-        ROOMS.iter().for_each(|rooms| arrows(&source, rooms, &mut found));
+        layers(&source, &mut found);
     }
     found.sort();
     found.dedup();
     found.into_iter().map(|(line, rule)| format!("{path}:{}: {rule}", line + 1)).collect()
 }
 
+fn is_product(path: &str) -> bool {
+    path.starts_with("src/") || path.starts_with("client/src/")
+}
+
 fn sizes(source: &Source, found: &mut Vec<(usize, String)>) {
-    if !source.text.starts_with("//!") {
+    if !source.text.starts_with("//!") && !source.text.starts_with("#![doc") {
         found.push((0, "a file opens with a //! essay of its subject".to_owned()));
     }
     for (number, line) in source.text.lines().enumerate() {
@@ -282,7 +244,7 @@ fn marks(source: &Source, found: &mut Vec<(usize, String)>) {
             found.push((number, format!("{mark}: finish it or leave it out")));
         }
     }
-    let speaks = !source.path.starts_with("src/") || source.path == "src/main.rs" || source.path.starts_with("src/bin/");
+    let speaks = !is_product(source.path) || source.path == "src/main.rs";
     for at in 0..source.tokens.len() {
         let (Some(name), true) = (source.word(at), source.is(at + 1, '!')) else { continue };
         let banned = match name {
@@ -365,18 +327,18 @@ fn names(source: &Source, found: &mut Vec<(usize, String)>) {
     }
 }
 
-fn arrows(source: &Source, rooms: &Rooms, found: &mut Vec<(usize, String)>) {
-    let Some(room) = room_of(source.path, rooms.folder) else { return };
-    let Some((_, seen)) = rooms.arrows.iter().find(|(name, _)| *name == room) else {
-        return found.push((0, format!("{room} is no room that this test knows")));
+fn layers(source: &Source, found: &mut Vec<(usize, String)>) {
+    let Some(layer) = layer_of(source.path) else { return };
+    let Some((_, seen)) = SHARD_LAYERS.iter().find(|(name, _)| *name == layer) else {
+        return found.push((0, format!("{layer} is no layer that this test knows")));
     };
     let mut look = |line: usize, head: &str| {
-        let is_room = rooms.arrows.iter().any(|(name, _)| *name == head);
-        if is_room && head != room && !seen.contains(&head) {
-            found.push((line, format!("{room} does not see {head}")));
+        let is_layer = SHARD_LAYERS.iter().any(|(name, _)| *name == head);
+        if is_layer && head != layer && !seen.contains(&head) {
+            found.push((line, format!("{layer} does not see {head}")));
         }
     };
-    let depth = depth_of(source.path) + 1 - rooms.path.len();
+    let depth = module_of(source.path).len();
     // Braces that are open around inline modules.
     let (mut braces, mut inline): (usize, Vec<usize>) = (0, Vec::new());
     for at in 0..source.tokens.len() {
@@ -389,10 +351,8 @@ fn arrows(source: &Source, rooms: &Rooms, found: &mut Vec<(usize, String)>) {
             inline.pop_if(|level| *level == braces);
             braces = braces.saturating_sub(1);
         }
-        // Each word of a path is followed by two signs.
-        let leads_there = |(nth, word): (usize, &&str)| source.word(at + 3 * nth) == Some(word) && source.path_sign(at + 3 * nth + 1);
-        if rooms.path.iter().enumerate().all(leads_there) {
-            source.heads(at + 3 * rooms.path.len()).into_iter().for_each(|(line, head)| look(line, head));
+        if source.word(at) == Some("crate") && source.path_sign(at + 1) {
+            source.heads(at + 3).into_iter().for_each(|(line, head)| look(line, head));
         }
         if source.word(at) == Some("super") && !(at >= 3 && source.word(at - 3) == Some("super")) {
             let (mut up, mut next) = (0, at);
@@ -406,17 +366,9 @@ fn arrows(source: &Source, rooms: &Rooms, found: &mut Vec<(usize, String)>) {
     }
 }
 
-/// `src/wire/frame.rs` and `src/wire/mod.rs` belong to wire, `src/limits.rs` to limits; what stands above all rooms of a folder to none.
-fn room_of<'a>(path: &'a str, folder: &str) -> Option<&'a str> {
-    let inner = path.strip_prefix(folder)?;
-    let first = inner.split('/').next()?;
-    let room = first.strip_suffix(".rs").unwrap_or(first);
-    (!matches!(room, "lib" | "main" | "bin" | "mod")).then_some(room)
-}
-
-/// How many `super` lead from the file's module to the crate's root.
-fn depth_of(path: &str) -> usize {
-    path.matches('/').count() - usize::from(path.ends_with("/mod.rs"))
+/// The layer of a file of the shard.
+fn layer_of(path: &str) -> Option<&str> {
+    path.starts_with("src/shard/").then(|| module_of(path)[0]).filter(|layer| *layer != "lib")
 }
 
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
@@ -435,7 +387,7 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
 fn the_code_keeps_to_its_style() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
-    for folder in ["src", "bench/src", "bench/benches", "loadgen/src", "tests"] {
+    for folder in ["src", "client/src", "bench/src", "bench/benches", "loadgen/src", "tests"] {
         sources(&root.join(folder), &mut files);
     }
     assert!(files.len() > 20, "the sources should lie around {}", root.display());
@@ -480,9 +432,9 @@ fn paths<'a>(source: &'a Source<'_>, mut at: usize, before: &[&'a str], found: &
     at + 1
 }
 
-/// The module of a file, by its words below `src/`.
+/// The module of a file, by its words below `src/shard/`.
 fn module_of(path: &str) -> Vec<&str> {
-    let inner = path.strip_prefix("src/").and_then(|path| path.strip_suffix(".rs")).unwrap_or(path);
+    let inner = path.strip_prefix("src/shard/").and_then(|path| path.strip_suffix(".rs")).unwrap_or(path);
     let words = inner.strip_suffix("/mod").unwrap_or(inner).split('/');
     words.collect()
 }
@@ -542,23 +494,18 @@ fn few_files_of_the_shard_import_each_other_in_a_circle() {
 fn planted_violations_are_found_where_they_are() {
     let mark = concat!("// TO", "DO later");
     let planted = [
-        ("src/engine/wal.rs", "use crate::shard::x;", "2: engine does not see shard"),
-        ("src/engine/wal.rs", "use crate::{base::time, wire::{frame, io}};", "2: engine does not see wire"),
-        ("src/engine/wal.rs", "use super::super::cluster::ring;", "2: engine does not see cluster"),
-        ("src/engine/mod.rs", "use super::control;", "2: engine does not see control"),
-        ("src/limits.rs", "#[cfg(test)]\nmod tests {\n    use super::super::wire;\n}", "4: limits does not see wire"),
-        ("src/base/time.rs", "fn f() { crate::limits::X; }", "2: base does not see limits"),
-        ("src/shard/mod.rs", "use crate::sim::x;", "2: shard does not see sim"),
-        ("src/shard/flow/pace.rs", "use crate::shard::{flow::locks, common::conn::Conn};", "2: flow does not see common"),
+        ("src/shard/flow/pace.rs", "use crate::{flow::locks, common::conn::Conn};", "2: flow does not see common"),
         ("src/shard/flow/pace.rs", "use super::super::front::shard;", "2: flow does not see front"),
-        ("src/attic/mod.rs", "", "1: attic is no room that this test knows"),
+        ("src/shard/flow/mod.rs", "use super::replica;", "2: flow does not see replica"),
+        ("src/shard/adopt.rs", "#[cfg(test)]\nmod tests {\n    use super::super::front;\n}", "4: adopt does not see front"),
+        ("src/shard/attic/mod.rs", "", "1: attic is no layer that this test knows"),
         ("src/engine/wal.rs", "fn f() { std::fs::read(x); }", "2: only src/io names std::fs"),
         ("src/main.rs", "use std::{\n    collections::BTreeMap,\n    net::TcpStream,\n};", "4: only src/io names std::net"),
-        ("src/sim/mod.rs", "use std::time::{Duration, Instant};", "2: only src/io reads a clock, so it alone names Instant"),
-        ("src/client/core.rs", "use std::net::TcpStream;", "2: only src/io names std::net"),
-        ("src/shard/mod.rs", "use libc::c_int;", "2: only src/io names libc"),
-        ("src/shard/mod.rs", "use glommio::Task;", "2: only src/control names glommio"),
-        ("src/shard/mod.rs", "fn f() { println!(\"x\") }", "2: println! has no place here"),
+        ("src/sim/lib.rs", "use std::time::{Duration, Instant};", "2: only src/io reads a clock, so it alone names Instant"),
+        ("client/src/core.rs", "use std::net::TcpStream;", "2: only src/io names std::net"),
+        ("src/shard/lib.rs", "use libc::c_int;", "2: only src/io names libc"),
+        ("src/shard/lib.rs", "use glommio::Task;", "2: only src/control names glommio"),
+        ("src/shard/lib.rs", "fn f() { println!(\"x\") }", "2: println! has no place here"),
         ("loadgen/src/main.rs", "fn f() { todo!() }", "2: todo! has no place here"),
         ("tests/cli.rs", mark, concat!("2: TO", "DO: finish it or leave it out")),
         ("src/wire/frame.rs", "fn f() { unsafe { x() } }", "2: unsafe outside src/io"),
@@ -589,17 +536,16 @@ fn what_only_looks_like_a_violation_is_let_be() {
             "const A: &str = r#\"dbg!(\"libc\")\"#; const B: &[u8] = b\"libc\"; const C: char = '\"'; const D: char = '\\'';",
         ),
         ("src/engine/wal.rs", "/* libc /* unsafe */ libc */ fn f<'a>(x: &'a str) -> &'a str { x }"),
-        ("src/engine/wal.rs", "use super::format;\nuse crate::{base::wire_like, io::sim::Disk};"),
-        ("src/engine/format/mod.rs", "use super::super::io;\n#[cfg(test)]\nmod tests {\n    use super::super::wal;\n}"),
-        ("src/client/blocking.rs", "use std::{net::TcpStream, thread};\nuse std::time::Instant;"),
-        ("src/shard/mod.rs", "use std::time::Duration;\n#![deny(unsafe_op_in_unsafe_fn)]\npub(crate) fn sim() {}"),
+        ("src/shard/common/conn.rs", "use super::front;\nuse crate::{flow::front_like, flow::replica::Disk};"),
+        ("src/shard/common/mod.rs", "use super::flow;\n#[cfg(test)]\nmod tests {\n    use super::front;\n}"),
+        ("client/src/blocking.rs", "use std::{net::TcpStream, thread};\nuse std::time::Instant;"),
+        ("src/shard/lib.rs", "use std::time::Duration;\n#![deny(unsafe_op_in_unsafe_fn)]\npub(crate) fn sim() {}"),
         (
             "src/io/uring.rs",
             "fn f() {\n    // SAFETY: the ring outlives it,\n    // as the type says.\n    let a =\n        unsafe { x() };\n}",
         ),
         ("src/io/sys.rs", "type Call = unsafe extern \"C\" fn(i32) -> i32;"),
         ("src/main.rs", "fn main() { println!(\"x\") }"),
-        ("src/sim/mod.rs", "use crate::{shard, client};"),
     ];
     for (path, body) in fine {
         assert_eq!(said(path, body), [""; 0], "{path}: {body}");

@@ -5,8 +5,8 @@ use ringkv_command::words::WORDS;
 use std::sync::LazyLock;
 
 /// What a command does to a key, as bits. A command may need neither, as STRLEN does: then any pattern of the key will do.
-pub const READ: u8 = 1;
-pub const WRITE: u8 = 2;
+pub(crate) const READ: u8 = 1;
+pub(crate) const WRITE: u8 = 2;
 
 /// In the order of Redis.
 pub const CATEGORIES: &str = "keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast slow \

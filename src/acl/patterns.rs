@@ -15,7 +15,7 @@ struct Node {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct Patterns {
+pub(crate) struct Patterns {
     /// Each with what it allows, in the order in which they were given.
     pub list: Vec<(Vec<u8>, u8)>,
     nodes: Vec<Node>,
@@ -28,7 +28,7 @@ impl Default for Patterns {
 }
 
 impl Patterns {
-    pub fn add(&mut self, pattern: &[u8], access: u8) {
+    pub(crate) fn add(&mut self, pattern: &[u8], access: u8) {
         let (mut plain, wild) = pattern.split_at(pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len()));
         let mut at = 0;
         while let Some(&first) = plain.first() {
@@ -58,7 +58,7 @@ impl Patterns {
 
     /// Whether one pattern fits the key and allows all of `access`.
     #[inline]
-    pub fn allow(&self, key: &[u8], access: u8) -> bool {
+    pub(crate) fn allow(&self, key: &[u8], access: u8) -> bool {
         let (mut node, mut rest) = (&self.nodes[0], key);
         let allows = |(at, takes_any): &(usize, bool)| self.list[*at].1 & access == access && (*takes_any || fits(&self.list[*at].0, key));
         while !node.patterns.iter().any(allows) {
@@ -73,11 +73,11 @@ impl Patterns {
     }
 
     /// The same for every key.
-    pub fn allow_all(&self, access: u8) -> bool {
+    pub(crate) fn allow_all(&self, access: u8) -> bool {
         self.nodes[0].patterns.iter().any(|(at, takes_any)| *takes_any && self.list[*at].1 & access == access)
     }
 
-    pub fn rules(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn rules(&self) -> Vec<Vec<u8>> {
         let rule = |(pattern, access): &(Vec<u8>, u8)| match *access {
             READ => [b"%R~", &pattern[..]].concat(),
             WRITE => [b"%W~", &pattern[..]].concat(),

@@ -59,7 +59,7 @@ pub(super) fn has_blank(text: &[u8]) -> bool {
 
 impl Selector {
     /// It allows no command and no key.
-    pub fn new(has_all_channels: bool) -> Selector {
+    pub(crate) fn new(has_all_channels: bool) -> Selector {
         let (first_words, keys, places) = Default::default();
         let channels = if has_all_channels { vec![b"*".to_vec()] } else { Vec::new() };
         Selector { allowed: vec![false; FACTS.len()], first_words, commands: vec![b"-@all".to_vec()], keys, channels, places }
@@ -67,7 +67,7 @@ impl Selector {
 
     /// # Errors
     /// In the words of Redis.
-    pub fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
+    pub(crate) fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
         match &rule.to_ascii_lowercase()[..] {
             _ if has_blank(rule) => return Err(SYNTAX),
             b"allkeys" | b"~*" => self.keys.add(b"*", READ | WRITE),
@@ -156,7 +156,7 @@ impl Selector {
     }
 
     /// The rules that make it.
-    pub fn text(&self) -> Vec<u8> {
+    pub(crate) fn text(&self) -> Vec<u8> {
         let reset = if self.has_all_channels() { Vec::new() } else { vec![b"resetchannels".to_vec()] };
         [self.places.clone(), self.key_rules(), reset, self.channel_rules(), self.commands.clone()].concat().join(&b' ')
     }
@@ -167,7 +167,7 @@ impl Selector {
     }
 
     #[inline]
-    pub fn check(&self, AclRequest { row, args, namespace }: AclRequest<'_>) -> Result<(), Denial> {
+    pub(crate) fn check(&self, AclRequest { row, args, namespace }: AclRequest<'_>) -> Result<(), Denial> {
         let number = number_of(row);
         let is_first = |(at, word): &(usize, Vec<u8>)| *at == number && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(word));
         if !self.allowed[number] && !row.is_open && !self.first_words.iter().any(is_first) {

@@ -16,7 +16,7 @@ pub fn hash_of(password: &[u8]) -> Vec<u8> {
 #[derive(Clone, Debug)]
 pub struct User {
     pub name: Vec<u8>,
-    pub is_on: bool,
+    pub(crate) is_on: bool,
     pub takes_any_password: bool,
     pub hashes: Vec<Vec<u8>>,
     /// Only kept: what RESTORE gets is always checked.
@@ -104,7 +104,7 @@ impl User {
     }
 
     /// The rules that make it, as in an aclfile.
-    pub fn text(&self) -> Vec<u8> {
+    pub(crate) fn text(&self) -> Vec<u8> {
         let mut words: Vec<Vec<u8>> = self.flags().into_iter().map(Vec::from).collect();
         words.extend(self.hashes.iter().map(|hash| [b"#", &hash[..]].concat()));
         words.push(self.selectors[0].text());

@@ -103,7 +103,7 @@ pub(super) struct Balance<'a> {
 }
 
 impl<'a> Balance<'a> {
-    pub fn new(seats: &'a [Seat], targets: &'a Targets, lists: Vec<Owners>) -> Balance<'a> {
+    pub(crate) fn new(seats: &'a [Seat], targets: &'a Targets, lists: Vec<Owners>) -> Balance<'a> {
         let (mut first_bin, mut seat_of_bin) = (Vec::with_capacity(seats.len()), Vec::new());
         for (index, seat) in seats.iter().enumerate() {
             first_bin.push(seat_of_bin.len());
@@ -127,7 +127,7 @@ impl<'a> Balance<'a> {
     }
 
     /// Where every seat is in every list, who is gone can be replaced by nobody: the others move up.
-    pub fn close_gaps(&mut self) {
+    pub(crate) fn close_gaps(&mut self) {
         for list in &mut self.lists {
             let mut kept = 0;
             for at in 0..list.len() {
@@ -141,7 +141,7 @@ impl<'a> Balance<'a> {
     }
 
     /// Goes to a position: computes its bounds, and takes the seats out of it that may not be there.
-    pub fn begin(&mut self, position: usize) {
+    pub(crate) fn begin(&mut self, position: usize) {
         self.position = position;
         let vnodes = self.lists.len() as u32;
         self.vnodes_of_bin.iter_mut().for_each(Vec::clear);
@@ -166,7 +166,7 @@ impl<'a> Balance<'a> {
     }
 
     /// Gives every hole an owner: by the walk, else by a path, else whoever is least above its share.
-    pub fn fill(&mut self, ring: &Ring) {
+    pub(crate) fn fill(&mut self, ring: &Ring) {
         let vnodes = self.lists.len() as u32;
         let arc_bits = Token::BITS - vnodes.trailing_zeros();
         for vnode in 0..vnodes {
@@ -219,7 +219,7 @@ impl<'a> Balance<'a> {
     }
 
     /// Mends what is over or under its share, as far as there are paths.
-    pub fn mend(&mut self) {
+    pub(crate) fn mend(&mut self) {
         for seat in 0..self.seats.len() as u16 {
             while self.seat_loads[usize::from(seat)].is_over() {
                 let by_excess = |bin: &usize| i64::from(self.bin_loads[*bin].high) - i64::from(self.bin_loads[*bin].held);
@@ -252,7 +252,7 @@ impl<'a> Balance<'a> {
     }
 
     /// The lists, without what lies behind the last position.
-    pub fn finish(mut self, replicas: usize) -> Vec<Owners> {
+    pub(crate) fn finish(mut self, replicas: usize) -> Vec<Owners> {
         self.lists.iter_mut().for_each(|list| list[replicas..].fill(NOBODY));
         self.lists
     }

@@ -27,7 +27,7 @@ use ringkv_wire::peer::{Refusal, Road};
 use std::time::Duration;
 
 /// The most nodes of one request: owners, and as many pending ones.
-pub const PARTY_MAX: usize = 2 * RF_MAX;
+const PARTY_MAX: usize = 2 * RF_MAX;
 /// A replica that has yet to learn the topology is asked again after this time.
 pub const BEHIND_RETRY: Duration = Duration::from_millis(5);
 
@@ -260,24 +260,24 @@ pub(super) struct Behind {
 }
 
 impl Behind {
-    pub fn add(&mut self, now: Mono, at: usize) {
+    fn add(&mut self, now: Mono, at: usize) {
         if self.who.is_empty() {
             self.retry_at = now.plus(BEHIND_RETRY);
         }
         self.who.add(at);
     }
 
-    pub fn remove(&mut self, at: usize) {
+    fn remove(&mut self, at: usize) {
         self.who.remove(at);
     }
 
     /// When somebody is to be asked again.
-    pub fn next(&self) -> Option<Mono> {
+    fn next(&self) -> Option<Mono> {
         (!self.who.is_empty()).then_some(self.retry_at)
     }
 
     /// Those that are to be asked again now; they are behind no more.
-    pub fn due(&mut self, now: Mono) -> Set {
+    fn due(&mut self, now: Mono) -> Set {
         let is_due = self.next().is_some_and(|at| now >= at);
         if is_due { std::mem::take(&mut self.who) } else { Set::default() }
     }
@@ -288,45 +288,45 @@ impl Behind {
 pub(super) struct Set(u16);
 
 impl Set {
-    pub fn has(self, at: usize) -> bool {
+    fn has(self, at: usize) -> bool {
         self.0 >> at & 1 == 1
     }
 
-    pub fn add(&mut self, at: usize) {
+    fn add(&mut self, at: usize) {
         self.0 |= 1 << at;
     }
 
-    pub fn remove(&mut self, at: usize) {
+    fn remove(&mut self, at: usize) {
         self.0 &= !(1 << at);
     }
 
-    pub fn and(self, other: Set) -> Set {
+    fn and(self, other: Set) -> Set {
         Set(self.0 & other.0)
     }
 
-    pub fn or(self, other: Set) -> Set {
+    fn or(self, other: Set) -> Set {
         Set(self.0 | other.0)
     }
 
-    pub fn without(self, other: Set) -> Set {
+    fn without(self, other: Set) -> Set {
         Set(self.0 & !other.0)
     }
 
-    pub fn len(self) -> usize {
+    fn len(self) -> usize {
         self.0.count_ones() as usize
     }
 
-    pub fn is_empty(self) -> bool {
+    fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    pub fn filter(self, keep: impl Fn(usize) -> bool) -> Set {
+    fn filter(self, keep: impl Fn(usize) -> bool) -> Set {
         let mut kept = Set::default();
         self.iter().filter(|at| keep(*at)).for_each(|at| kept.add(at));
         kept
     }
 
-    pub fn iter(self) -> impl Iterator<Item = usize> {
+    fn iter(self) -> impl Iterator<Item = usize> {
         (0..PARTY_MAX).filter(move |at| self.has(*at))
     }
 }

@@ -35,14 +35,14 @@ pub fn acceptors(topology: &Topology) -> Vec<u64> {
 /// What an acceptor keeps, durable, of the decision about what follows an epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Register {
-    pub epoch: u64,
-    pub promised: Ballot,
-    pub accepted: Option<Accepted>,
+    pub(crate) epoch: u64,
+    pub(crate) promised: Ballot,
+    pub(crate) accepted: Option<Accepted>,
 }
 
 impl Register {
     /// Version (1), epoch (8), promised ballot (24), whether something was accepted (1), its ballot (24), the topology behind its length.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![REGISTER_VERSION];
         out.extend_from_slice(&self.epoch.to_le_bytes());
         put_ballot(&mut out, self.promised);

@@ -99,13 +99,15 @@ impl Detector {
     }
 
     /// `peer` left.
-    pub fn forget(&mut self, peer: u64) {
+    #[cfg(test)]
+    fn forget(&mut self, peer: u64) {
         self.peers.remove(&peer);
     }
 
     /// How surprising `peer`'s silence is: -log10 of how often it was longer without progress. 0 while nothing is owed; 2 is where a
     /// hundredth of its answers lie.
-    pub fn suspicion(&self, now: Mono, peer: u64) -> f64 {
+    #[cfg(test)]
+    fn suspicion(&self, now: Mono, peer: u64) -> f64 {
         match self.peers.get(&peer) {
             Some(peer) if peer.owed > 0 => peer.suspicion(now.since(peer.progress)),
             _ => 0.0,
@@ -150,6 +152,7 @@ impl Peer {
         self.counts.iter().position(reached).unwrap_or(BUCKETS - 1) as u16
     }
 
+    #[cfg(test)]
     fn suspicion(&self, waited: Duration) -> f64 {
         let Some(highest) = self.counts.iter().rposition(|count| *count > 0) else { return 0.0 };
         let longer: u32 = self.counts[bucket(waited)..].iter().sum();

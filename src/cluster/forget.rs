@@ -129,7 +129,14 @@ pub enum Admit {
 /// The one function that every road asks (G1, G1a, G3), after the leader's term was asked (L4). `session` is the one that the replica has
 /// fenced for; `held` the version of the same part at the place, `Version::ZERO` where it is absent: below the floor, absence is no reason
 /// to acknowledge.
-pub fn admits(version: Version, road: Road, marks: Marks, session: Option<SessionId>, held: Version, planted: Option<Planted>) -> Admit {
+pub(crate) fn admits(
+    version: Version,
+    road: Road,
+    marks: Marks,
+    session: Option<SessionId>,
+    held: Version,
+    planted: Option<Planted>,
+) -> Admit {
     if held >= version {
         return Admit::AckHeld;
     }
@@ -399,12 +406,14 @@ impl Leader {
         leader
     }
 
-    pub fn session(&self) -> Session {
+    #[cfg(test)]
+    pub(crate) fn session(&self) -> Session {
         self.plan.session
     }
 
     /// It is done, or void.
-    pub fn is_over(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_over(&self) -> bool {
         matches!(self.phase, Phase::Over)
     }
 

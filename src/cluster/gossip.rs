@@ -25,7 +25,7 @@ mod news;
 pub mod past;
 mod probe;
 mod receive;
-pub mod refusal;
+pub(crate) mod refusal;
 mod replay;
 mod table;
 pub mod wire;
@@ -423,11 +423,6 @@ impl Gossip {
         }
     }
 
-    /// What others are to know of this node's condition. `load` and `disk` in percent.
-    pub fn set_condition(&mut self, now: Now, load: u8, disk: u8, shards_failed: u8) {
-        self.say(now, Digest { load, disk, shards_failed, ..self.me.digest });
-    }
-
     fn say(&mut self, now: Now, digest: Digest) {
         let at_ms = if self.is_marked { 0 } else { now.wall_ms };
         self.me.digest = Digest { at_ms: at_ms.max(self.me.digest.at_ms + 1), ..digest };
@@ -447,7 +442,8 @@ impl Gossip {
     }
 
     /// An operator removed `node` from the cluster: it will not come back under this incarnation.
-    pub fn remove(&mut self, now: Now, node: u64, out: &mut Vec<Effect>) {
+    #[cfg(test)]
+    fn remove(&mut self, now: Now, node: u64, out: &mut Vec<Effect>) {
         if let Some(member) = self.members.get(&node) {
             let gone = Record { state: State::Left, ..member.record(node, now.mono) };
             self.hear(now, &gone, out);

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 const HINT_VERSION: u8 = 1;
 /// A hint costs at least so many bytes, so that the bound on bytes bounds what is remembered of them too.
-pub const HINT_BYTES_MIN: usize = 64;
+const HINT_BYTES_MIN: usize = 64;
 /// Hints of one peer that may be under way.
 const WINDOW: usize = 1024;
 const WINDOW_BYTES: usize = 1 << 20;
@@ -45,9 +45,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How much may be kept.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    pub bytes_max: usize,
-    pub peer_bytes_max: usize,
-    pub age_ms_max: u64,
+    pub(crate) bytes_max: usize,
+    pub(crate) peer_bytes_max: usize,
+    pub(crate) age_ms_max: u64,
 }
 
 impl Default for Limits {
@@ -82,7 +82,7 @@ impl std::error::Error for NotKept {}
 pub struct Figures {
     pub hints: usize,
     pub bytes: usize,
-    pub kept: u64,
+    pub(crate) kept: u64,
     pub not_kept: u64,
     pub expired: u64,
     pub replayed: u64,

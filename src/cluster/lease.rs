@@ -29,7 +29,7 @@ pub const GRANTED: Duration = Duration::from_millis(1000);
 /// How fast or slow a clock may run. Those of computers are off by 0.1 at most.
 const DRIFT_PER_MILLE: u64 = 10;
 /// The length by the clock of whoever holds it.
-pub const HELD: Duration = Duration::from_nanos(GRANTED.as_nanos() as u64 / (1000 + DRIFT_PER_MILLE) * (1000 - DRIFT_PER_MILLE));
+const HELD: Duration = Duration::from_nanos(GRANTED.as_nanos() as u64 / (1000 + DRIFT_PER_MILLE) * (1000 - DRIFT_PER_MILLE));
 
 const _: () = assert!(
     HELD.as_nanos() * (1000 + DRIFT_PER_MILLE) as u128 <= GRANTED.as_nanos() * (1000 - DRIFT_PER_MILLE) as u128,
@@ -54,14 +54,14 @@ pub struct Era(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ask {
     pub start: u32,
-    pub sent: Mono,
+    pub(crate) sent: Mono,
 }
 
 /// "I promise."
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    pub ask: Ask,
-    pub era: Era,
+    pub(crate) ask: Ask,
+    pub(crate) era: Era,
 }
 
 /// What this core has promised to another, and the other way round.

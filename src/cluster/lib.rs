@@ -25,10 +25,10 @@ pub mod lease;
 #[cfg(test)]
 mod lease_sim;
 pub mod linearize;
-pub mod lost;
+mod lost;
 pub mod majorities;
 pub mod merkle;
-pub mod placement;
+mod placement;
 #[cfg(test)]
 mod placement_tests;
 pub mod plan;
@@ -44,10 +44,10 @@ mod repair_tests;
 #[cfg(test)]
 mod repair_world;
 pub mod replica;
-pub mod ring;
+mod ring;
 pub mod ring_table;
 pub mod takeover;
-pub mod targets;
+mod targets;
 pub mod topology;
 pub mod topology_codec;
 #[cfg(test)]

@@ -17,20 +17,20 @@ use std::fmt;
 const ERA_EPOCHS: u64 = 1_000_000_000;
 
 /// The era of an epoch: how often the cluster has gone on without nodes that were lost.
-pub fn era(epoch: u64) -> u64 {
+pub(crate) fn era(epoch: u64) -> u64 {
     epoch / ERA_EPOCHS
 }
 
 /// What the survivors lack.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Damage {
-    pub vnodes: u32,
+    pub(crate) vnodes: u32,
     /// Vnodes of which a majority of the replicas is lost, but not all.
-    pub uncertain: u32,
+    pub(crate) uncertain: u32,
     /// Vnodes of which all replicas are lost.
-    pub gone: u32,
+    pub(crate) gone: u32,
     /// There may be namespaces of 1 replica, of which more is lost.
-    pub has_singles: bool,
+    pub(crate) has_singles: bool,
 }
 
 impl fmt::Display for Damage {

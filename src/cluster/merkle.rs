@@ -24,7 +24,7 @@ pub use ringkv_wire::peer_repair::{Digest, Level};
 /// A leaf holds about so many cells before the tree deepens.
 const LEAF_CELLS_LOG2: u8 = 6;
 /// A comparison goes down so many levels at a time: 16 hashes for each node that differs.
-pub const STEP_LOG2: u8 = 4;
+pub(crate) const STEP_LOG2: u8 = 4;
 
 /// Whether a cell is hashed and listed. The caller leaves out what its key's head makes dead, which a merge may have dropped.
 pub fn is_compared(kind: Kind, cell: &Record<'_>, floor: Version, now_ms: WallMs) -> bool {
@@ -161,12 +161,12 @@ impl Tree {
     }
 
     /// The hashes of these nodes, to be sent.
-    pub fn level(&self, log2: u8, indexes: impl IntoIterator<Item = u32>) -> Level {
+    pub(crate) fn level(&self, log2: u8, indexes: impl IntoIterator<Item = u32>) -> Level {
         Level { log2, nodes: indexes.into_iter().map(|index| (index, self.hash(log2, index))).collect() }
     }
 
     /// Which nodes of another replica's level differ from ours, or may.
-    pub fn differing(&self, theirs: &Level) -> Vec<u32> {
+    pub(crate) fn differing(&self, theirs: &Level) -> Vec<u32> {
         let differs = |(index, hash): &&(u32, Option<u128>)| hash.is_none() || *hash != self.hash(theirs.log2, *index);
         theirs.nodes.iter().filter(differs).map(|(index, _)| *index).collect()
     }

@@ -19,7 +19,7 @@ use ringkv_base::limits::RF_MAX;
 
 /// What placement has to know of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub(crate) struct Seat {
     /// Its tokens are hashes of this.
     pub id: u64,
     /// At least 1.
@@ -30,19 +30,19 @@ pub struct Seat {
 }
 
 /// No seat.
-pub const NOBODY: u16 = u16::MAX;
+pub(crate) const NOBODY: u16 = u16::MAX;
 
 /// A vnode's preference list: indexes of seats, then `NOBODY`. Any prefix is the list of a smaller replication factor.
-pub type Owners = [u16; RF_MAX];
+pub(crate) type Owners = [u16; RF_MAX];
 
 /// Nobody holds it.
-pub const UNOWNED: Owners = [NOBODY; RF_MAX];
+pub(crate) const UNOWNED: Owners = [NOBODY; RF_MAX];
 
 /// The owners of every vnode. `seats` in a fixed order, for ties; `previous` speaks of the same indexes, with `NOBODY` for seats that
 /// are gone, and one list a vnode (`UNOWNED` before there were any).
 ///
 /// Every list has as many distinct owners as there are seats with weight, at most `RF_MAX`, and begins with as many racks as there are.
-pub fn place(seats: &[Seat], previous: &[Owners]) -> Vec<Owners> {
+pub(crate) fn place(seats: &[Seat], previous: &[Owners]) -> Vec<Owners> {
     debug_assert!(seats.len() < usize::from(NOBODY) && seats.iter().all(|seat| seat.cores > 0));
     let targets = Targets::new(seats, previous.len() as u32);
     let ring = Ring::new(seats);

@@ -4,7 +4,7 @@ use super::topology::{Proposal, Refused, Topology};
 
 /// A node's part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodePlan {
+pub(crate) struct NodePlan {
     pub id: u64,
     /// Replicas it has before and after; 0 before it joined and after it left.
     pub before: u32,
@@ -18,12 +18,12 @@ pub struct NodePlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The epoch that the change would make.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// In the order of their ids.
-    pub nodes: Vec<NodePlan>,
+    pub(crate) nodes: Vec<NodePlan>,
     /// Replicas of vnodes that come to a node which lacks them, and replicas of all vnodes.
-    pub moved: u32,
-    pub whole: u32,
+    pub(crate) moved: u32,
+    pub(crate) whole: u32,
 }
 
 impl Topology {

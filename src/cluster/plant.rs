@@ -4,14 +4,14 @@ use std::marker::PhantomData;
 
 /// A planted bug, if there is one.
 #[derive(Clone, Copy, Debug)]
-pub struct Plant<B> {
+pub(crate) struct Plant<B> {
     #[cfg(test)]
     bug: Option<B>,
     kind: PhantomData<B>,
 }
 
 impl<B: PartialEq> Plant<B> {
-    pub const fn none() -> Plant<B> {
+    pub(crate) const fn none() -> Plant<B> {
         Plant {
             #[cfg(test)]
             bug: None,
@@ -20,17 +20,17 @@ impl<B: PartialEq> Plant<B> {
     }
 
     #[cfg(test)]
-    pub fn of(bug: impl Into<Option<B>>) -> Plant<B> {
+    pub(crate) fn of(bug: impl Into<Option<B>>) -> Plant<B> {
         Plant { bug: bug.into(), kind: PhantomData }
     }
 
     #[cfg(test)]
-    pub fn has(&self, bug: B) -> bool {
+    pub(crate) fn has(&self, bug: B) -> bool {
         self.bug == Some(bug)
     }
 
     #[cfg(not(test))]
-    pub const fn has(&self, _bug: B) -> bool
+    pub(crate) const fn has(&self, _bug: B) -> bool
     where
         B: Copy,
     {

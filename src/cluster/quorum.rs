@@ -9,7 +9,7 @@ pub use ringkv_wire::command::Level;
 
 /// What the level is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub(crate) enum Access {
     Read,
     Write,
 }
@@ -24,7 +24,7 @@ pub struct Replicas<'a> {
 
 /// Answers that complete a request. More than there are replicas of a group means that the level cannot be met.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Need {
+pub(crate) struct Need {
     /// From the owners.
     pub owners: usize,
     /// From the pending owners; a node that is in both groups counts in both.
@@ -38,7 +38,7 @@ pub fn majority(replicas: usize) -> usize {
 
 impl Need {
     /// Whether so many answers do.
-    pub fn is_met(self, owners: usize, pending: usize) -> bool {
+    pub(crate) fn is_met(self, owners: usize, pending: usize) -> bool {
         owners >= self.owners && pending >= self.pending
     }
 }
@@ -46,7 +46,7 @@ impl Need {
 impl Replicas<'_> {
     /// What `level` needs of each group. A read at ONE promises nothing about later reads, so it needs no pending owner; unless the one
     /// is all there are, and so a quorum.
-    pub fn need(&self, level: Level, access: Access) -> Need {
+    pub(crate) fn need(&self, level: Level, access: Access) -> Need {
         let of = |group: &[u16]| match level {
             Level::One => 1,
             Level::Quorum => majority(group.len()),

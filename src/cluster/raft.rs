@@ -56,9 +56,9 @@ use std::rc::Rc;
 use std::vec::Drain;
 
 /// A leader takes no more batches while this many are undecided: enough to fill the time of a flush and a round trip.
-pub const UNDECIDED_MAX: u64 = 8;
+const UNDECIDED_MAX: u64 = 8;
 /// Applied entries that are kept for replicas that lack them. The node bounds their bytes (`Group::forget_upto`).
-pub const KEPT_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
+const KEPT_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
 /// No elections lead to a term this far ahead of one that is known. A peer that claims it is broken.
 const TERM_STEP_MAX: u64 = 1 << 32;
 /// No log is this long.
@@ -126,7 +126,7 @@ pub struct Group<P> {
 const _: () = assert!(size_of::<Group<Rc<[u8]>>>() <= 200, "a node has thousands of idle groups");
 
 impl<P: Clone> Group<P> {
-    pub fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         self.me
     }
 
@@ -188,7 +188,8 @@ impl<P: Clone> Group<P> {
 
     /// If set, data of entries up to this index may be missing. Compare the partition with a replica that lacks nothing and has applied
     /// this index, then call `on_copied`. Meanwhile new batches are only copies for this comparison to join.
-    pub fn missing(&self) -> Option<u64> {
+    #[cfg(test)]
+    pub(crate) fn missing(&self) -> Option<u64> {
         (self.missing > 0).then_some(self.missing)
     }
 
@@ -244,7 +245,8 @@ impl<P: Clone> Group<P> {
     }
 
     /// The data up to `upto`, as `missing` had it when the comparison began, is here and durable.
-    pub fn on_copied(&mut self, upto: u64, out: &mut Output<P>) {
+    #[cfg(test)]
+    pub(crate) fn on_copied(&mut self, upto: u64, out: &mut Output<P>) {
         if self.missing == upto && upto > 0 {
             self.missing = 0;
             out.records.push(self.record(Change::None));
@@ -444,7 +446,8 @@ impl<P: Clone> Group<P> {
 
     /// Forgets applied entries even if other replicas lack them, because the node is short of memory. Those replicas then have to copy
     /// data.
-    pub fn forget_applied(&mut self) {
+    #[cfg(test)]
+    fn forget_applied(&mut self) {
         self.release_down_to(0);
     }
 

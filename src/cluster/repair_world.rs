@@ -37,16 +37,16 @@ impl Held {
 }
 
 impl Node {
-    pub fn may_compare(&self) -> bool {
+    pub(crate) fn may_compare(&self) -> bool {
         self.is_up && self.exchange.is_none()
     }
 
-    pub fn may_lead(&self) -> bool {
+    pub(crate) fn may_lead(&self) -> bool {
         self.is_up && self.leader.is_none()
     }
 
     /// Nothing is under way that it began, or makes durable.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.exchange.is_none() && self.leader.is_none() && self.persisting.is_empty()
     }
 }
@@ -133,7 +133,7 @@ fn token(place: &[u8]) -> Token {
 }
 
 impl World {
-    pub fn new(seed: u64, planted: Option<Planted>) -> World {
+    pub(crate) fn new(seed: u64, planted: Option<Planted>) -> World {
         let mut world = World {
             prng: Prng::new(seed),
             now_ms: 1_000_000,
@@ -158,15 +158,15 @@ impl World {
         world
     }
 
-    pub fn now(&self) -> Mono {
+    fn now(&self) -> Mono {
         Mono(self.now_ms * 1_000_000)
     }
 
-    pub fn scope(&self) -> Scope {
+    fn scope(&self) -> Scope {
         Scope { namespace: 1, vnode: 0, epoch: self.epoch }
     }
 
-    pub fn add_node(&mut self) {
+    fn add_node(&mut self) {
         let follower = Follower::new(self.scope(), Marks::default(), LAG_MS, self.planted);
         let id = self.nodes.len() as u64 + 1;
         let tree = Tree::new(0, VNODES, LEAVES_LOG2);
@@ -175,11 +175,11 @@ impl World {
     }
 
     /// All replicas, the pending owner included.
-    pub fn everybody(&self) -> Vec<usize> {
+    pub(crate) fn everybody(&self) -> Vec<usize> {
         self.owners.iter().copied().chain(self.moving.map(|(_, new)| new)).collect()
     }
 
-    pub fn send(&mut self, from: usize, to: usize, body: Body) {
+    pub(crate) fn send(&mut self, from: usize, to: usize, body: Body) {
         self.net.push(Packet { from, to, body });
     }
 
@@ -235,7 +235,7 @@ impl World {
     }
 
     /// The paced scan, `leaves` at a time.
-    pub fn rescan(&mut self, at: usize, leaves: usize) {
+    pub(crate) fn rescan(&mut self, at: usize, leaves: usize) {
         let node = &mut self.nodes[at];
         let floor = node.follower.marks().floor;
         for _ in 0..leaves {
@@ -253,7 +253,7 @@ impl World {
 
     // Messages.
 
-    pub fn deliver(&mut self, packet: Packet) {
+    pub(crate) fn deliver(&mut self, packet: Packet) {
         let Packet { from, to, body } = packet;
         let is_cut = self.cut == Some((from, to)) || self.cut == Some((to, from));
         if !self.nodes[to].is_up || is_cut {
@@ -337,7 +337,7 @@ impl World {
     }
 
     /// What was being made durable is.
-    pub fn persisted(&mut self, at: usize) {
+    pub(crate) fn persisted(&mut self, at: usize) {
         for (leader, effect) in std::mem::take(&mut self.nodes[at].persisting) {
             let node = &mut self.nodes[at];
             let then = match effect {
@@ -418,7 +418,7 @@ impl World {
 
     // What may happen.
 
-    pub fn tick(&mut self, at: usize) {
+    pub(crate) fn tick(&mut self, at: usize) {
         let now = self.now();
         if let Some(mut leader) = self.nodes[at].leader.take() {
             let mut out = Vec::new();
@@ -433,13 +433,13 @@ impl World {
         }
     }
 
-    pub fn start_repair(&mut self, at: usize, with: usize) {
+    pub(crate) fn start_repair(&mut self, at: usize, with: usize) {
         let (mut effects, number) = (Vec::new(), self.prng.next_u64());
         let exchange = Exchange::new(self.now(), number, self.scope(), None, LEAVES_LOG2, None, &mut effects);
         self.exchange_on(at, with, exchange, effects);
     }
 
-    pub fn start_forgetting(&mut self, at: usize) {
+    pub(crate) fn start_forgetting(&mut self, at: usize) {
         let id = SessionId { number: self.now_ms << HLC_COUNTER_BITS | self.prng.below(1 << HLC_COUNTER_BITS), leader: at as u64 + 1 };
         let session = Session { id, up_to: up_to(self.now_ms, LAG_MS) };
         let replicas = self.everybody().iter().map(|node| *node as u64 + 1).collect();
@@ -451,7 +451,7 @@ impl World {
     }
 
     /// A write in two rounds (P1); the first is answered at once by a majority that is up. `kind`: 0 deletes, 1 tells a deadline.
-    pub fn write(&mut self, coordinator: usize, key: u64, kind: u64) {
+    pub(crate) fn write(&mut self, coordinator: usize, key: u64, kind: u64) {
         let place = place(key);
         let Some(majority) = self.some_majority() else { return };
         let newest = majority.iter().map(|at| self.answer(*at, &place).0.max(self.nodes[*at].follower.marks().absent(self.planted)));
@@ -491,7 +491,7 @@ impl World {
     }
 
     /// A read at QUORUM: what is wrong with it, if anything.
-    pub fn read_checked(&mut self, key: u64) -> Result<(), String> {
+    pub(crate) fn read_checked(&mut self, key: u64) -> Result<(), String> {
         let place = place(key);
         let Some(majority) = self.some_majority() else { return Ok(()) };
         let (version, is_live) = majority.iter().map(|at| self.answer(*at, &place)).max().unwrap_or_default();
@@ -510,7 +510,7 @@ impl World {
         Ok(())
     }
 
-    pub fn crash(&mut self, at: usize) {
+    pub(crate) fn crash(&mut self, at: usize) {
         let follower = Follower::new(self.scope(), self.nodes[at].marks, LAG_MS, self.planted);
         let node = &mut self.nodes[at];
         (node.is_up, node.follower, node.tree) = (false, follower, Tree::new(0, VNODES, LEAVES_LOG2));
@@ -519,7 +519,7 @@ impl World {
         self.say(&format!("{} crashes", name(at)));
     }
 
-    pub fn restart(&mut self, at: usize) {
+    pub(crate) fn restart(&mut self, at: usize) {
         let epoch = self.epoch;
         let node = &mut self.nodes[at];
         node.is_up = true;
@@ -527,7 +527,7 @@ impl World {
     }
 
     /// Drops what is dead at or below the floor (G3).
-    pub fn drop_dead(&mut self, at: usize) {
+    pub(crate) fn drop_dead(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let floor = node.marks.floor;
         let before = node.cells.len();
@@ -553,14 +553,14 @@ impl World {
     }
 
     /// A new node becomes the pending owner in the place of `old`.
-    pub fn start_move(&mut self, old: usize) {
+    pub(crate) fn start_move(&mut self, old: usize) {
         self.add_node();
         self.moving = Some((old, self.nodes.len() - 1));
         self.next_epoch();
     }
 
     /// The pending owner has joined a majority of the old owners, and takes over (M2).
-    pub fn finish_move(&mut self) {
+    pub(crate) fn finish_move(&mut self) {
         let Some((old, new)) = self.moving else { return };
         let Some(majority) = self.some_majority() else { return };
         let joined = majority.iter().chain([&new]);
@@ -597,7 +597,7 @@ impl World {
 
     // Text.
 
-    pub fn say(&mut self, line: &str) {
+    pub(crate) fn say(&mut self, line: &str) {
         if let Some(trace) = &mut self.trace {
             writeln!(trace, "{line}").expect("a string takes it");
         }

@@ -15,7 +15,7 @@ use ringkv_base::time::{HybridClock, WallMs};
 use ringkv_wire::peer::{Digest, Head, Holds, Message, Place, Refusal, Road};
 
 /// A sequence of the node's log: what it carries is durable once the log is, up to there. 0 is durable already.
-pub type Seq = u64;
+pub(crate) type Seq = u64;
 
 /// What the fences say of a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,8 @@ impl Replica<'_> {
     }
 
     /// A peer says that this node is behind.
-    pub fn on_correct(&self, head: Head) -> Option<Side> {
+    #[cfg(test)]
+    pub(crate) fn on_correct(&self, head: Head) -> Option<Side> {
         self.learns(head.epoch)
     }
 

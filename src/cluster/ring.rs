@@ -2,7 +2,7 @@
 //! trees", 1997; virtual servers as in Dynamo, section 4.2). Which core of a node owns a vnode is the same pure function everywhere, so
 //! that a client finds the core by itself.
 
-pub use ringkv_base::record::core_of;
+pub(crate) use ringkv_base::record::core_of;
 
 use super::placement::Seat;
 use ringkv_base::checksum::hash64;
@@ -12,14 +12,14 @@ use ringkv_base::record::Token;
 const TOKENS_PER_NODE: u64 = 64;
 
 /// The tokens of all seats in the order of the ring.
-pub struct Ring {
+pub(crate) struct Ring {
     tokens: Vec<(Token, u16)>,
 }
 
 impl Ring {
     /// Each seat has tokens in proportion to its weight, at least one unless its weight is 0. A seat's tokens are hash(id, 0), hash(id, 1),
     /// …: where others come or go their number may change by a few, their places never.
-    pub fn new(seats: &[Seat]) -> Ring {
+    pub(crate) fn new(seats: &[Seat]) -> Ring {
         let live = seats.iter().filter(|seat| seat.weight > 0).count() as u64;
         let whole: u64 = seats.iter().map(|seat| u64::from(seat.weight)).sum();
         let mut tokens = Vec::with_capacity(seats.len() * TOKENS_PER_NODE as usize);
@@ -32,7 +32,7 @@ impl Ring {
     }
 
     /// The seats from `from` on clockwise, once around; a seat comes as often as it has tokens.
-    pub fn walk(&self, from: Token) -> impl Iterator<Item = u16> + '_ {
+    pub(crate) fn walk(&self, from: Token) -> impl Iterator<Item = u16> + '_ {
         let start = self.tokens.partition_point(|(token, _)| *token < from);
         let (before, after) = self.tokens.split_at(start);
         after.iter().chain(before).map(|(_, seat)| *seat)

@@ -27,7 +27,7 @@ pub struct Sketch {
 
 /// Loads of nodes or cores, in vnodes.
 #[derive(Clone, Copy, Debug)]
-pub struct LoadRow {
+pub(crate) struct LoadRow {
     pub what: &'static str,
     pub key: &'static str,
     pub min: u32,
@@ -42,7 +42,7 @@ pub struct LoadRow {
 
 /// What a change moves, in replicas of vnodes.
 #[derive(Clone, Copy, Debug)]
-pub struct MoveRow {
+pub(crate) struct MoveRow {
     pub is_join: bool,
     /// Of the node that comes or goes.
     pub cores: u16,
@@ -55,8 +55,8 @@ pub struct MoveRow {
 #[derive(Clone, Debug)]
 pub struct RingTable {
     sketch: Sketch,
-    pub loads: Vec<LoadRow>,
-    pub moves: Vec<MoveRow>,
+    pub(crate) loads: Vec<LoadRow>,
+    pub(crate) moves: Vec<MoveRow>,
 }
 
 impl RingTable {
@@ -182,7 +182,7 @@ pub(super) struct Held {
 
 impl Held {
     /// Against the share; nothing where nothing is held, though the share be nothing too.
-    pub fn against_share(&self) -> f64 {
+    fn against_share(&self) -> f64 {
         if self.vnodes == 0 { 0.0 } else { f64::from(self.vnodes) / self.share.as_f64() }
     }
 }

@@ -223,7 +223,7 @@ pub fn all_takers(topology: &Topology, vnode: u32) -> BTreeSet<u64> {
 }
 
 /// Who takes a vnode over for namespaces with `rf` replicas: its pending owners that do not own it.
-pub fn takers(topology: &Topology, vnode: u32, rf: usize) -> Vec<u64> {
+fn takers(topology: &Topology, vnode: u32, rf: usize) -> Vec<u64> {
     let replicas = topology.replicas(vnode, rf);
     let new = replicas.pending.unwrap_or_default().iter().filter(|index| !replicas.owners.contains(index));
     new.map(|index| topology.nodes()[usize::from(*index)].spec.id).collect()

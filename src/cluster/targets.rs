@@ -16,43 +16,43 @@ const LEVEL_POINT: u32 = 32;
 
 /// A share of the ring: vnodes as a fixed-point number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Share(u64);
+pub(crate) struct Share(u64);
 
 impl Share {
-    pub fn of_vnodes(vnodes: u32) -> Share {
+    fn of_vnodes(vnodes: u32) -> Share {
         Share(u64::from(vnodes) << POINT)
     }
 
     /// The whole vnodes below it.
-    pub fn floor(self) -> u32 {
+    pub(crate) fn floor(self) -> u32 {
         ((self.0 + ERROR) >> POINT) as u32
     }
 
     /// The whole vnodes above it.
-    pub fn ceil(self) -> u32 {
+    pub(crate) fn ceil(self) -> u32 {
         ((self.0.saturating_sub(ERROR) + (1 << POINT) - 1) >> POINT) as u32
     }
 
     /// `part` of `whole` of it.
-    pub fn part(self, part: u64, whole: u64) -> Share {
+    pub(crate) fn part(self, part: u64, whole: u64) -> Share {
         Share((u128::from(self.0) * u128::from(part) / u128::from(whole.max(1))) as u64)
     }
 
     /// For figures that people read.
-    pub fn as_f64(self) -> f64 {
+    pub(crate) fn as_f64(self) -> f64 {
         self.0 as f64 / f64::from(1u32 << POINT)
     }
 }
 
 /// The fair shares of all seats.
-pub struct Targets {
+pub(crate) struct Targets {
     /// Of each seat among the first 1, 2, … replicas.
     prefixes: Vec<Vec<Share>>,
     racks: usize,
 }
 
 impl Targets {
-    pub fn new(seats: &[Seat], vnodes: u32) -> Targets {
+    pub(crate) fn new(seats: &[Seat], vnodes: u32) -> Targets {
         let (rack_weights, rack_of) = racks(seats);
         let racks = rack_weights.iter().filter(|weight| **weight > 0).count();
         let live = seats.iter().filter(|seat| seat.weight > 0).count();
@@ -78,17 +78,17 @@ impl Targets {
     }
 
     /// How many replicas a vnode has: every live seat, at most `RF_MAX`.
-    pub fn replicas(&self) -> usize {
+    pub(crate) fn replicas(&self) -> usize {
         self.prefixes.len()
     }
 
     /// How many of the first replicas lie in racks of their own.
-    pub fn racks(&self) -> usize {
+    pub(crate) fn racks(&self) -> usize {
         self.racks.min(self.replicas())
     }
 
     /// What `seat` should hold among the first `len` replicas.
-    pub fn of(&self, seat: usize, len: usize) -> Share {
+    pub(crate) fn of(&self, seat: usize, len: usize) -> Share {
         match len.min(self.replicas()) {
             0 => Share(0),
             len => self.prefixes[len - 1][seat],

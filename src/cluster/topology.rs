@@ -22,13 +22,12 @@ use ringkv_base::limits::{
     ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, CORES_MAX, NODES_MAX, RACK_BYTES_MAX, RF_DEFAULT, RF_MAX, RFS, VNODES_MAX, WEIGHT_MAX,
     cluster_version,
 };
-use ringkv_base::record::core_of;
 
 /// The replication factors of a topology, a bit each; that of namespaces that say nothing is always among them.
 pub(super) const FACTORS_DEFAULT: u8 = 1 << RF_DEFAULT;
 
 /// That of the founders' list.
-pub const FOUNDING_EPOCH: u64 = 1;
+pub(crate) const FOUNDING_EPOCH: u64 = 1;
 
 /// What a node says of itself when it joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +61,7 @@ pub struct Node {
     pub spec: NodeSpec,
     pub state: NodeState,
     /// Whose tokens it has: its own id, or that of the node whose place it took.
-    pub token_id: u64,
+    pub(crate) token_id: u64,
 }
 
 /// What counts of a node when vnodes are placed; None: as it is.
@@ -221,7 +220,7 @@ impl std::error::Error for Refused {}
 
 /// How a coordinator's epoch stands to a vnode (rule M1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub(crate) enum Standing {
     /// It knows the vnode's replicas.
     Knows,
     /// It missed a change of this vnode: refused, and told of the newer topology.
@@ -296,7 +295,7 @@ impl Topology {
     }
 
     /// What follows the founders' list when all of them are there.
-    pub fn founded(&self) -> Result<Topology, Refused> {
+    pub(crate) fn founded(&self) -> Result<Topology, Refused> {
         let Topology { cluster, epoch, .. } = *self;
         self.apply(&Proposal { cluster, vnodes: self.vnodes(), epoch, change: Change::Found })
     }
@@ -376,11 +375,6 @@ impl Topology {
         self.index_of(node).map(|index| &self.nodes[usize::from(index)].spec).map(|spec| (spec.weight, spec.rack.as_str()))
     }
 
-    /// Which core of a node has a vnode, if the node is there.
-    pub fn core_at(&self, node: u64, vnode: u32) -> Option<u16> {
-        self.index_of(node).map(|index| core_of(vnode, self.nodes[usize::from(index)].spec.cores))
-    }
-
     /// The node owns a copy of a vnode, for a namespace with `rf` replicas, and has no other owner to wait for.
     pub fn owns(&self, node: u64, vnode: u32, rf: usize) -> bool {
         self.replicas(vnode, rf).owners.iter().any(|&index| self.nodes[usize::from(index)].spec.id == node)
@@ -401,7 +395,7 @@ impl Topology {
     }
 
     /// Who will own a vnode when everything has moved; its owners where it does not move.
-    pub fn destination(&self, vnode: u32) -> &[u16] {
+    pub(crate) fn destination(&self, vnode: u32) -> &[u16] {
         prefix(self.pending_of(vnode).unwrap_or(&self.owners[vnode as usize]), RF_MAX)
     }
 
@@ -419,7 +413,7 @@ impl Topology {
     }
 
     /// Whether a coordinator of `epoch` may be served on a vnode (M1).
-    pub fn standing(&self, vnode: u32, epoch: u64) -> Standing {
+    pub(crate) fn standing(&self, vnode: u32, epoch: u64) -> Standing {
         match epoch {
             epoch if epoch > self.epoch => Standing::Ahead,
             epoch if epoch < self.since[vnode as usize] => Standing::Stale,

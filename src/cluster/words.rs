@@ -177,7 +177,7 @@ impl Asked {
 
 /// How many vnodes the change under way has moved, and how many it moves in all; None where nothing moves. Whatever has flipped has an
 /// epoch above that of what still moves, which is the change's.
-pub fn progress(topology: &Topology) -> Option<(usize, usize)> {
+fn progress(topology: &Topology) -> Option<(usize, usize)> {
     let began = topology.moving().map(|vnode| topology.epoch_of(vnode)).min()?;
     let done = (0..topology.vnodes()).filter(|vnode| topology.epoch_of(*vnode) > began).count();
     Some((done, done + topology.moving().len()))
@@ -237,7 +237,7 @@ pub fn clock_off(lead_ms: i64) -> String {
 }
 
 /// The same, of a node that another one tells about.
-pub fn clock_of(node: u64, lead_ms: i64) -> String {
+pub(crate) fn clock_of(node: u64, lead_ms: i64) -> String {
     let way = if lead_ms > 0 { "ahead of" } else { "behind" };
     format!("the clock of node {node} is {} {way} this node's", seconds(lead_ms))
 }

@@ -1,6 +1,6 @@
 //! Strings as rows of bits. The first bit is the highest of the first byte.
 
-use super::db::{Class, Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
+use super::db::{Class, CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
 use super::strings::integer;
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_wire::number::parse_i64;
@@ -10,13 +10,13 @@ const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 /// To combine so many bytes costs as much as a lookup.
 const BYTES_OF_LOOKUP: usize = 1024;
 
-fn offset(text: &[u8]) -> Result<usize, Stop> {
+fn offset(text: &[u8]) -> Result<usize, CommandError> {
     let offset = parse_i64(text).and_then(|offset| usize::try_from(offset).ok());
     offset.filter(|offset| offset / 8 < VALUE_BYTES_MAX).ok_or_else(|| BAD_OFFSET.into())
 }
 
 /// Shows a string without copying it; none: there is no such key.
-fn look<R>(db: &mut Db<'_>, key: &[u8], show: impl FnOnce(Option<&[u8]>) -> R) -> Result<R, Stop> {
+fn look<R>(db: &mut Db<'_>, key: &[u8], show: impl FnOnce(Option<&[u8]>) -> R) -> Result<R, CommandError> {
     db.look(key, |stored| match stored {
         None => Ok(show(None)),
         Some(Stored { content: Content::String(value), .. }) => Ok(show(Some(value))),
@@ -33,7 +33,7 @@ fn set_bit(bytes: &mut [u8], at: usize, is_set: bool) {
     if is_set { bytes[at / 8] |= mask } else { bytes[at / 8] &= !mask }
 }
 
-pub fn setbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn setbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let at = offset(&args[2])?;
     let is_set = match parse_i64(&args[3]) {
         Some(bit @ (0 | 1)) => bit == 1,
@@ -51,14 +51,14 @@ pub fn setbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn getbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn getbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let at = offset(&args[2])?;
     out.int(look(db, &args[1], |value| i64::from(bit(value.unwrap_or_default(), at)))?);
     Ok(())
 }
 
 /// The bits that `start`, `end` and BYTE or BIT mean, from the argument at `at` on; the second: whether an end is said.
-fn bits(args: Args<'_>, at: usize, len: usize) -> Result<(std::ops::Range<usize>, bool), Stop> {
+fn bits(args: Args<'_>, at: usize, len: usize) -> Result<(std::ops::Range<usize>, bool), CommandError> {
     let unit = match args.get(at + 2) {
         None => 8,
         Some(_) if args.is(at + 2, "byte") => 8,
@@ -83,14 +83,14 @@ fn bytes_of(value: &[u8], range: std::ops::Range<usize>) -> impl Iterator<Item =
     })
 }
 
-pub fn bitcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn bitcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() == 3 || args.len() > 5 {
         return Err(SYNTAX.into());
     }
     // Wrong words are an error without a value, too.
     bits(args, 2, 0)?;
     let count = look(db, &args[1], |value| {
-        let Some(value) = value else { return Ok::<_, Stop>(0) };
+        let Some(value) = value else { return Ok::<_, CommandError>(0) };
         let (range, _) = bits(args, 2, value.len())?;
         let index = |at: usize| args.get(at).and_then(parse_i64).unwrap_or(0);
         // Two places that count from the end and are reversed mean nothing here, also where both lie before the first bit.
@@ -103,7 +103,7 @@ pub fn bitcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let wanted = match integer(&args[2])? {
         bit @ (0 | 1) => bit == 1,
         _ => return Err("ERR The bit argument must be 1 or 0.".into()),
@@ -113,7 +113,7 @@ pub fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     }
     bits(args, 3, 0)?;
     let at = look(db, &args[1], |value| {
-        let Some(value) = value else { return Ok::<_, Stop>(if wanted { -1 } else { 0 }) };
+        let Some(value) = value else { return Ok::<_, CommandError>(if wanted { -1 } else { 0 }) };
         let (range, has_end) = bits(args, 3, value.len())?;
         // Without an end, the string goes on with zeros for ever.
         let behind = if wanted || has_end || range.is_empty() { -1 } else { range.end as i64 };
@@ -127,7 +127,7 @@ pub fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn bitop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn bitop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let word = ["and", "or", "xor", "not"].into_iter().find(|word| args.is(1, word)).ok_or(SYNTAX)?;
     if word == "not" && args.len() != 4 {
         return Err("ERR BITOP NOT must be called with a single source key.".into());
@@ -192,7 +192,7 @@ struct Field {
 
 impl Field {
     /// The type and the place of a field, as `i16 #2`.
-    fn parse(kind: &[u8], at: &[u8], overflow: Overflow) -> Result<Field, Stop> {
+    fn parse(kind: &[u8], at: &[u8], overflow: Overflow) -> Result<Field, CommandError> {
         let width = kind.get(1..).and_then(parse_i64).unwrap_or(0);
         let (is_signed, most) = match kind.first() {
             Some(b'i') => (true, 64),
@@ -249,7 +249,7 @@ impl Field {
     }
 }
 
-fn fields(args: Args<'_>, only_reads: bool) -> Result<Vec<Field>, Stop> {
+fn fields(args: Args<'_>, only_reads: bool) -> Result<Vec<Field>, CommandError> {
     let (mut fields, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
     while at < args.len() {
         let has = |words: usize| at + words < args.len();
@@ -306,10 +306,10 @@ fn run_fields(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads:
     Ok(())
 }
 
-pub fn bitfield(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn bitfield(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run_fields(db, args, out, false)
 }
 
-pub fn bitfield_ro(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn bitfield_ro(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run_fields(db, args, out, true)
 }

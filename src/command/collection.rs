@@ -9,9 +9,9 @@
 //! | stream | see `stream` |
 //! | list | its first items and its last ones, each with count and length, and between them a listed tree |
 
-use super::db::{Db, Stop, damaged};
-pub use super::members::Members;
-pub use super::scored::SortedSet;
+use super::db::{CommandError, Db, damaged};
+pub(crate) use super::members::Members;
+pub(crate) use super::scored::SortedSet;
 use super::stream::Stream;
 use super::tree::{Builder, Items, Order, Shape, Tree, put_item};
 use ringkv_base::bytes::replace;
@@ -19,40 +19,40 @@ use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 
-pub const LAYOUT: u8 = 1;
+pub(crate) const LAYOUT: u8 = 1;
 /// Of a hash with fields that expire.
-pub const TIMED_LAYOUT: u8 = 2;
+pub(crate) const TIMED_LAYOUT: u8 = 2;
 /// As `LAYOUT`, and the last child of a branch may have any count. Programs that do not know this refuse the key.
 const COUNTED_LAYOUT: u8 = 3;
 /// Of a sorted set with an order in memory: the number of that (8 bytes) is next.
-pub const RANKED_LAYOUT: u8 = 4;
+pub(crate) const RANKED_LAYOUT: u8 = 4;
 /// What the head of a list takes beside its items, at most.
 const HEAD_BYTES: usize = 48;
 /// The ends of a list hold so much before they become nodes. Of one that has nodes only changes are written, so there it is more.
 const END_BYTES_MAX: usize = 512;
-pub const LONG_END_BYTES_MAX: usize = 2048;
+pub(crate) const LONG_END_BYTES_MAX: usize = 2048;
 
-pub const HASH: Shape = Shape { order: Order::Hashed, has_second: true };
-pub const SET: Shape = Shape { order: Order::Hashed, has_second: false };
-pub const SCORES: Shape = Shape { order: Order::Sorted, has_second: false };
-pub const LIST: Shape = Shape { order: Order::Listed, has_second: false };
+pub(crate) const HASH: Shape = Shape { order: Order::Hashed, has_second: true };
+pub(crate) const SET: Shape = Shape { order: Order::Hashed, has_second: false };
+pub(crate) const SCORES: Shape = Shape { order: Order::Sorted, has_second: false };
+pub(crate) const LIST: Shape = Shape { order: Order::Listed, has_second: false };
 /// A score's bytes, which are in the order of the numbers.
-pub const SCORE_BYTES: usize = 8;
+pub(crate) const SCORE_BYTES: usize = 8;
 
 /// The beginning of the bytes of a collection with these counted trees.
-pub fn start_body<'t>(mut trees: impl Iterator<Item = &'t Tree>) -> Vec<u8> {
+pub(crate) fn start_body<'t>(mut trees: impl Iterator<Item = &'t Tree>) -> Vec<u8> {
     let has_branches = trees.any(|tree| tree.root().is_some_and(|(_, height)| height > 1));
     vec![if has_branches { COUNTED_LAYOUT } else { LAYOUT }]
 }
 
 /// What stands behind the layout.
-pub fn body(bytes: &[u8]) -> Result<Reader<'_>, Stop> {
+pub(crate) fn body(bytes: &[u8]) -> Result<Reader<'_>, CommandError> {
     let mut reader = Reader::new(bytes);
     if matches!(reader.u8(), Ok(LAYOUT | COUNTED_LAYOUT)) { Ok(reader) } else { Err(damaged()) }
 }
 
 /// The trees of a collection that have nodes: the highest node of each, and its height.
-pub fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, Stop> {
+pub(crate) fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, CommandError> {
     let trees = match of {
         CollectionType::Hash | CollectionType::Set => return Ok(Members::decode(of, bytes)?.roots()),
         CollectionType::SortedSet => return Ok(SortedSet::decode(bytes)?.roots()),
@@ -63,7 +63,7 @@ pub fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, Stop
 }
 
 /// A copy of what a key holds, whose nodes are its own.
-pub fn copied(db: &mut Db<'_>, key: &[u8], of: CollectionType, bytes: &[u8]) -> Result<Vec<u8>, Stop> {
+pub(crate) fn copied(db: &mut Db<'_>, key: &[u8], of: CollectionType, bytes: &[u8]) -> Result<Vec<u8>, CommandError> {
     Ok(match of {
         CollectionType::Hash | CollectionType::Set => Members::decode(of, bytes)?.copied(db)?,
         CollectionType::SortedSet => SortedSet::decode(bytes)?.of_key(key).copied(db)?.encode(),
@@ -83,21 +83,21 @@ pub fn copied(db: &mut Db<'_>, key: &[u8], of: CollectionType, bytes: &[u8]) -> 
 }
 
 /// A score as bytes that sort as the numbers do. Both zeros are the same score.
-pub fn score_bytes(score: f64) -> [u8; SCORE_BYTES] {
+pub(crate) fn score_bytes(score: f64) -> [u8; SCORE_BYTES] {
     let bits = if score == 0.0 { 0 } else { score.to_bits() };
     let sign = 1 << 63;
     (if bits & sign == 0 { bits | sign } else { !bits }).to_be_bytes()
 }
 
 /// And back.
-pub fn score_of(bytes: &[u8]) -> f64 {
+pub(crate) fn score_of(bytes: &[u8]) -> f64 {
     let bits = bytes.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     let sign = 1 << 63;
     f64::from_bits(if bits & sign == 0 { !bits } else { bits ^ sign })
 }
 
 /// The place of a member among those of its score.
-pub fn scored(score: f64, member: &[u8]) -> Vec<u8> {
+pub(crate) fn scored(score: f64, member: &[u8]) -> Vec<u8> {
     [&score_bytes(score)[..], member].concat()
 }
 
@@ -111,7 +111,7 @@ struct End {
 /// A list. What is pushed lies in the key's cell, and goes into a node when some have gathered there: so a push writes little however long
 /// the list is.
 #[derive(Debug)]
-pub struct List {
+pub(crate) struct List {
     front: End,
     middle: Tree,
     back: End,
@@ -119,18 +119,18 @@ pub struct List {
 
 impl List {
     /// One that no key has yet.
-    pub fn empty() -> List {
+    pub(crate) fn empty() -> List {
         List { front: End::default(), middle: Tree::new(LIST), back: End::default() }
     }
 
     /// One that no key has yet, of these values.
-    pub fn build(db: &mut Db<'_>, values: Vec<Vec<u8>>) -> Result<List, Stop> {
+    pub(crate) fn build(db: &mut Db<'_>, values: Vec<Vec<u8>>) -> Result<List, CommandError> {
         let mut builder = Builder::new(LIST, values.len() as u64);
         values.into_iter().try_for_each(|value| builder.push(db, (value, Vec::new())))?;
         Ok(List { middle: builder.finish(db)?, ..List::empty() })
     }
 
-    fn decode(bytes: &[u8]) -> Result<List, Stop> {
+    fn decode(bytes: &[u8]) -> Result<List, CommandError> {
         let mut reader = body(bytes)?;
         let mut end = || Ok(End { len: reader.varint()?, leaf: reader.bytes()?.to_vec() });
         let (front, back) = (end(), end());
@@ -154,16 +154,16 @@ impl List {
     ///
     /// # Errors
     /// `Missing`; the key holds something else.
-    pub fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(List, WallMs)>, Stop> {
+    pub(crate) fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(List, WallMs)>, CommandError> {
         let found = db.collection(key, CollectionType::List)?;
         found.map(|(bytes, deadline_ms)| Ok((List::decode(&bytes)?, deadline_ms))).transpose()
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.front.len + self.middle.len() + self.back.len
     }
 
-    pub fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
@@ -172,7 +172,7 @@ impl List {
         if self.middle.root().is_some() { LONG_END_BYTES_MAX } else { END_BYTES_MAX }
     }
 
-    pub fn push(&mut self, db: &mut Db<'_>, is_front: bool, value: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn push(&mut self, db: &mut Db<'_>, is_front: bool, value: &[u8]) -> Result<(), CommandError> {
         let bytes_max = self.end_bytes_max();
         let end = if is_front { &mut self.front } else { &mut self.back };
         let mut item = Vec::with_capacity(value.len() + 4);
@@ -193,7 +193,7 @@ impl List {
         Ok(())
     }
 
-    pub fn pop(&mut self, db: &mut Db<'_>, is_front: bool) -> Result<Option<Vec<u8>>, Stop> {
+    pub(crate) fn pop(&mut self, db: &mut Db<'_>, is_front: bool) -> Result<Option<Vec<u8>>, CommandError> {
         let (near, far) = if is_front { (&mut self.front, &mut self.back) } else { (&mut self.back, &mut self.front) };
         if near.len == 0 && !self.middle.is_empty() {
             (near.leaf, near.len) = self.middle.pop_leaf(db, is_front)?;
@@ -220,7 +220,7 @@ impl List {
     }
 
     /// All lie in the middle: for changes there.
-    fn gather(&mut self, db: &mut Db<'_>) -> Result<(), Stop> {
+    fn gather(&mut self, db: &mut Db<'_>) -> Result<(), CommandError> {
         if let Some(middle) = self.middle.leaf_bytes() {
             let all = [&self.front.leaf, middle, &self.back.leaf].concat();
             if let Some(tree) = Tree::of_leaf(LIST, all, self.len()) {
@@ -237,23 +237,23 @@ impl List {
         Ok(())
     }
 
-    pub fn set_at(&mut self, db: &mut Db<'_>, position: u64, value: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn set_at(&mut self, db: &mut Db<'_>, position: u64, value: &[u8]) -> Result<(), CommandError> {
         self.gather(db)?;
         self.middle.set_at(db, position, value)
     }
 
-    pub fn insert_at(&mut self, db: &mut Db<'_>, position: u64, value: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn insert_at(&mut self, db: &mut Db<'_>, position: u64, value: &[u8]) -> Result<(), CommandError> {
         self.gather(db)?;
         self.middle.insert_at(db, position, value)
     }
 
-    pub fn remove_at(&mut self, db: &mut Db<'_>, position: u64) -> Result<(), Stop> {
+    pub(crate) fn remove_at(&mut self, db: &mut Db<'_>, position: u64) -> Result<(), CommandError> {
         self.gather(db)?;
         self.middle.remove_at(db, position)
     }
 
     /// Drops so many values at the front and at the back: whole nodes at a time, where it can.
-    pub fn drop_ends(&mut self, db: &mut Db<'_>, front: u64, back: u64) -> Result<(), Stop> {
+    pub(crate) fn drop_ends(&mut self, db: &mut Db<'_>, front: u64, back: u64) -> Result<(), CommandError> {
         for (is_front, mut count) in [(true, front), (false, back)] {
             while count > 0 {
                 let near = if is_front { &mut self.front } else { &mut self.back };
@@ -272,7 +272,13 @@ impl List {
     }
 
     /// Shows values from a position on, until `show` says false.
-    pub fn walk(&self, db: &mut Db<'_>, from: u64, is_back: bool, show: &mut dyn FnMut(&[u8]) -> Result<bool, Stop>) -> Result<(), Stop> {
+    pub(crate) fn walk(
+        &self,
+        db: &mut Db<'_>,
+        from: u64,
+        is_back: bool,
+        show: &mut dyn FnMut(&[u8]) -> Result<bool, CommandError>,
+    ) -> Result<(), CommandError> {
         // Positions count from the end where it goes.
         let mut skip = if is_back { (self.len() - 1).saturating_sub(from) } else { from };
         let (first, last) = if is_back { (&self.back, &self.front) } else { (&self.front, &self.back) };
@@ -297,7 +303,7 @@ impl List {
     }
 
     /// Up to `count` values from a position on.
-    pub fn range(&self, db: &mut Db<'_>, from: u64, count: u64) -> Result<Vec<Vec<u8>>, Stop> {
+    pub(crate) fn range(&self, db: &mut Db<'_>, from: u64, count: u64) -> Result<Vec<Vec<u8>>, CommandError> {
         let (mut found, mut quota) = (Vec::new(), db.quota());
         if count > 0 && from < self.len() {
             self.walk(db, from, false, &mut |value| {
@@ -313,7 +319,7 @@ impl List {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<bool, Stop> {
+    pub(crate) fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<bool, CommandError> {
         if self.is_empty() {
             db.forget(key);
             return Ok(true);
@@ -326,14 +332,14 @@ impl List {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Result<(), CommandError> {
         if self.is_empty() { db.remove(key).map(|_| ()) } else { db.set_collection(key, CollectionType::List, self.encode(), 0) }
     }
 }
 
 impl End {
     /// False: no more is wanted.
-    fn walk(&self, skip: &mut u64, is_back: bool, show: &mut dyn FnMut(&[u8]) -> Result<bool, Stop>) -> Result<bool, Stop> {
+    fn walk(&self, skip: &mut u64, is_back: bool, show: &mut dyn FnMut(&[u8]) -> Result<bool, CommandError>) -> Result<bool, CommandError> {
         if *skip >= self.len {
             *skip -= self.len;
             return Ok(true);

@@ -1,6 +1,6 @@
 //! What a command sees of its database, and what it writes there.
 //!
-//! A command looks at keys, and may find that one is only on disk: then it stops (`Stop::Missing`) and runs again from its start once the
+//! A command looks at keys, and may find that one is only on disk: then it stops (`CommandError::Retry`) and runs again from its start once the
 //! key was loaded. Nothing has happened until then, since writes are only gathered here (`Writes`) and stored at once when the command, or
 //! the whole transaction, is through. Later commands of a transaction see what earlier ones wrote. A command finds a client's mistakes
 //! before its first write. If it runs into a bound after that, nothing of its transaction or script is stored (`Db::run`).
@@ -24,35 +24,35 @@ use std::ops::Range;
 /// What a command may do in its first slice, in lookups: some milliseconds. One that needs more begins anew as a long command.
 pub const FIRST_SLICE: u32 = 4096;
 
-/// Why a command did not come to its end.
+/// Why a command did not finish.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop {
-    /// It cannot go on here, and nothing has happened yet: it needs what only the disk has, or more time. The keyspace has noted which.
-    Missing,
-    /// The client's mistake, in the words that Redis has for it.
-    Error(Cow<'static, str>),
+pub enum CommandError {
+    /// It needs data from disk or more time, and has changed nothing. The keyspace has noted which, and runs it again.
+    Retry,
+    /// The error reply for the client, in the words of Redis.
+    Reply(Cow<'static, str>),
 }
 
-impl From<&'static str> for Stop {
-    fn from(text: &'static str) -> Stop {
-        Stop::Error(text.into())
+impl From<&'static str> for CommandError {
+    fn from(text: &'static str) -> CommandError {
+        CommandError::Reply(text.into())
     }
 }
 
-impl From<String> for Stop {
-    fn from(text: String) -> Stop {
-        Stop::Error(text.into())
+impl From<String> for CommandError {
+    fn from(text: String) -> CommandError {
+        CommandError::Reply(text.into())
     }
 }
 
-pub type Done = Result<(), Stop>;
+pub type Done = Result<(), CommandError>;
 
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub const SYNTAX: &str = "ERR syntax error";
 pub const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
-pub const NOT_FLOAT: &str = "ERR value is not a valid float";
+pub(crate) const NOT_FLOAT: &str = "ERR value is not a valid float";
 pub const NOT_FOR_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
-pub const NO_SUCH_KEY: &str = "ERR no such key";
+pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
 pub const TOO_MUCH: &str = "ERR the command or transaction writes more than this node can take at once";
 const SHOWN_ONCE: &str = "a value is shown once";
 const DAMAGED: &str = "ERR what is stored under that key cannot be read";
@@ -147,7 +147,7 @@ pub trait Keyspace {
     ///
     /// # Errors
     /// `Missing`.
-    fn look_at_head(&mut self, _key: &[u8], _show: &mut dyn FnMut(Stored<'_>)) -> Result<bool, Stop> {
+    fn look_at_head(&mut self, _key: &[u8], _show: &mut dyn FnMut(Stored<'_>)) -> Result<bool, CommandError> {
         Ok(false)
     }
 
@@ -206,14 +206,14 @@ pub trait Keyspace {
     /// # Errors
     /// `Missing`: it has to begin anew.
     fn load(&mut self) -> Done {
-        Err(Stop::Missing)
+        Err(CommandError::Retry)
     }
 
     /// A slice of a command's work is over. Gives what it may do in the next one.
     ///
     /// # Errors
     /// `Missing`: it has to begin anew, as a long command. An error: somebody ended it.
-    fn pause(&mut self) -> Result<u32, Stop> {
+    fn pause(&mut self) -> Result<u32, CommandError> {
         Ok(u32::MAX)
     }
 
@@ -239,7 +239,7 @@ pub trait Keyspace {
     ///
     /// # Errors
     /// `Missing`.
-    fn page(&mut self, _from: u64, _limit: usize) -> Result<Page, Stop> {
+    fn page(&mut self, _from: u64, _limit: usize) -> Result<Page, CommandError> {
         Ok(Page::default())
     }
 
@@ -339,7 +339,7 @@ pub struct Db<'a> {
     pub(super) writes: &'a mut Writes,
     pub random: &'a mut Prng,
     /// The same for the whole command, however often it begins anew.
-    pub now_ms: WallMs,
+    pub(crate) now_ms: WallMs,
 }
 
 pub(super) fn live(stored: Option<Stored<'_>>, now_ms: WallMs) -> Option<Stored<'_>> {
@@ -364,14 +364,14 @@ impl<'a> Db<'a> {
     pub fn run(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         let revision = self.writes.revision;
         let done = command(self, args, out);
-        if matches!(done, Err(Stop::Error(_))) && self.writes.revision != revision {
+        if matches!(done, Err(CommandError::Reply(_))) && self.writes.revision != revision {
             self.writes.abort();
         }
         done
     }
 
     /// Memory for an answer, or for elements that a command gathers.
-    pub fn quota(&self) -> Quota {
+    pub(crate) fn quota(&self) -> Quota {
         Quota::new(self.writes.quota_bytes)
     }
 
@@ -379,30 +379,35 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// `Missing`, and a key that is too long.
-    pub fn look<R>(&mut self, key: &[u8], show: impl FnOnce(Option<Stored<'_>>) -> R) -> Result<R, Stop> {
+    pub(crate) fn look<R>(&mut self, key: &[u8], show: impl FnOnce(Option<Stored<'_>>) -> R) -> Result<R, CommandError> {
         let now_ms = self.now_ms;
         self.look_at_all(key, |stored| show(stored.filter(|stored| !has_gone(stored, now_ms))))
     }
 
     /// The same, and a hash whose fields have all expired is shown, too: its parts may still be there.
-    pub(super) fn look_at_all<R>(&mut self, key: &[u8], show: impl FnOnce(Option<Stored<'_>>) -> R) -> Result<R, Stop> {
+    pub(super) fn look_at_all<R>(&mut self, key: &[u8], show: impl FnOnce(Option<Stored<'_>>) -> R) -> Result<R, CommandError> {
         check_key(key)?;
         self.work(1)?;
         self.look_in(Space::Keys, key, show)
     }
 
-    pub(super) fn look_in<R>(&mut self, space: Space, key: &[u8], show: impl FnOnce(Option<Stored<'_>>) -> R) -> Result<R, Stop> {
+    pub(super) fn look_in<R>(&mut self, space: Space, key: &[u8], show: impl FnOnce(Option<Stored<'_>>) -> R) -> Result<R, CommandError> {
         let mut show = Some(show);
         loop {
             match self.try_look(space, key, &mut show) {
-                Err(Stop::Missing) if show.is_some() => self.load()?,
+                Err(CommandError::Retry) if show.is_some() => self.load()?,
                 other => return other,
             }
         }
     }
 
     /// The same, and what is missing is not loaded yet. Then `show` is still there.
-    fn try_look<R>(&mut self, space: Space, key: &[u8], show: &mut Option<impl FnOnce(Option<Stored<'_>>) -> R>) -> Result<R, Stop> {
+    fn try_look<R>(
+        &mut self,
+        space: Space,
+        key: &[u8],
+        show: &mut Option<impl FnOnce(Option<Stored<'_>>) -> R>,
+    ) -> Result<R, CommandError> {
         let (now_ms, mut deadline_ms) = (self.now_ms, None);
         match self.writes.find(space, key) {
             Some(Write { new: New::Deadline, deadline_ms: later, .. }) => deadline_ms = Some(*later),
@@ -426,7 +431,7 @@ impl<'a> Db<'a> {
     }
 
     /// When a key was last used, or how often.
-    pub fn use_of(&self, key: &[u8]) -> Option<Use> {
+    pub(crate) fn use_of(&self, key: &[u8]) -> Option<Use> {
         self.keys.use_of(key)
     }
 
@@ -436,7 +441,7 @@ impl<'a> Db<'a> {
     }
 
     /// Up to where collections count as small.
-    pub fn compact(&self) -> Compact {
+    pub(crate) fn compact(&self) -> Compact {
         self.keys.compact()
     }
 
@@ -444,13 +449,13 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// `Missing`, once all were asked for.
-    pub fn want<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Done {
+    pub(crate) fn want<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Done {
         let mut is_missing = false;
         for key in keys {
             self.work(1)?;
             check_key(key)?;
             match self.try_look(Space::Keys, key, &mut Some(|_: Option<Stored<'_>>| ())) {
-                Err(Stop::Missing) => is_missing = true,
+                Err(CommandError::Retry) => is_missing = true,
                 other => other?,
             }
         }
@@ -491,12 +496,12 @@ impl<'a> Db<'a> {
         self.keys.load()
     }
 
-    pub fn exists(&mut self, key: &[u8]) -> Result<bool, Stop> {
+    pub fn exists(&mut self, key: &[u8]) -> Result<bool, CommandError> {
         self.look(key, |stored| stored.is_some())
     }
 
     /// When a key expires (0: never); none where there is none.
-    pub fn deadline(&mut self, key: &[u8]) -> Result<Option<WallMs>, Stop> {
+    pub(crate) fn deadline(&mut self, key: &[u8]) -> Result<Option<WallMs>, CommandError> {
         self.look(key, |stored| stored.map(|stored| stored.deadline_ms))
     }
 
@@ -504,7 +509,7 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// The key holds something else.
-    pub fn string(&mut self, key: &[u8]) -> Result<Option<(Vec<u8>, WallMs)>, Stop> {
+    pub(crate) fn string(&mut self, key: &[u8]) -> Result<Option<(Vec<u8>, WallMs)>, CommandError> {
         self.look(key, |stored| match stored {
             None => Ok(None),
             Some(Stored { content: Content::String(bytes), deadline_ms }) => Ok(Some((bytes.to_vec(), deadline_ms))),
@@ -516,7 +521,7 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// The key holds something else.
-    pub fn collection(&mut self, key: &[u8], wanted: CollectionType) -> Result<Option<(Vec<u8>, WallMs)>, Stop> {
+    pub(crate) fn collection(&mut self, key: &[u8], wanted: CollectionType) -> Result<Option<(Vec<u8>, WallMs)>, CommandError> {
         self.see_collection(key, wanted, |bytes, deadline_ms| (bytes.to_vec(), deadline_ms))
     }
 
@@ -524,12 +529,12 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// As `collection`.
-    pub fn see_collection<R>(
+    pub(crate) fn see_collection<R>(
         &mut self,
         key: &[u8],
         wanted: CollectionType,
         mut see: impl FnMut(&[u8], WallMs) -> R,
-    ) -> Result<Option<R>, Stop> {
+    ) -> Result<Option<R>, CommandError> {
         let now_ms = self.now_ms;
         let mut show = |stored: Option<Stored<'_>>| match stored {
             None => Ok(None),
@@ -541,7 +546,7 @@ impl<'a> Db<'a> {
             check_key(key)?;
             self.work(1)?;
             while let Err(stop) = self.keys.look_at_collection(key, &mut |stored| found = Some(show(live(stored, now_ms)))) {
-                if stop != Stop::Missing || found.is_some() {
+                if stop != CommandError::Retry || found.is_some() {
                     return Err(stop);
                 }
                 self.load()?;
@@ -567,8 +572,8 @@ impl<'a> Db<'a> {
         &mut self,
         key: &[u8],
         wanted: CollectionType,
-        show: impl Fn(&[u8]) -> Result<Option<R>, Stop>,
-    ) -> Result<Option<(R, WallMs)>, Stop> {
+        show: impl Fn(&[u8]) -> Result<Option<R>, CommandError>,
+    ) -> Result<Option<(R, WallMs)>, CommandError> {
         self.work(1)?;
         let (mut found, now_ms) = (Ok(None), self.now_ms);
         let mut see = |stored: Stored<'_>| {
@@ -597,11 +602,11 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// The key holds something else; what `change` gives.
-    pub fn change_string(&mut self, key: &[u8], change: impl FnOnce(Option<&[u8]>) -> Result<Vec<u8>, Stop>) -> Done {
+    pub(crate) fn change_string(&mut self, key: &[u8], change: impl FnOnce(Option<&[u8]>) -> Result<Vec<u8>, CommandError>) -> Done {
         let (now_ms, mut has_parts) = (self.now_ms, false);
         let (value, deadline_ms) = self.look_at_all(key, |stored| match stored {
             Some(Stored { content: Content::String(had), deadline_ms }) => Ok((change(Some(had))?, deadline_ms)),
-            Some(stored) if !has_gone(&stored, now_ms) => Err(Stop::from(WRONG_TYPE)),
+            Some(stored) if !has_gone(&stored, now_ms) => Err(CommandError::from(WRONG_TYPE)),
             gone => {
                 has_parts = gone.is_some();
                 Ok((change(None)?, 0))
@@ -615,7 +620,7 @@ impl<'a> Db<'a> {
     }
 
     /// As `set_string` for a collection that was made anew, or moved here.
-    pub fn set_collection(&mut self, key: &[u8], of: CollectionType, bytes: Vec<u8>, deadline_ms: WallMs) -> Done {
+    pub(crate) fn set_collection(&mut self, key: &[u8], of: CollectionType, bytes: Vec<u8>, deadline_ms: WallMs) -> Done {
         self.look_for_new(key)?;
         self.let_go(key)?;
         self.list_times(key, 0, due_of(of, &bytes).1);
@@ -630,7 +635,7 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn save(&mut self, key: &[u8], of: CollectionType, bytes: Vec<u8>, deadline_ms: WallMs) -> Done {
+    pub(crate) fn save(&mut self, key: &[u8], of: CollectionType, bytes: Vec<u8>, deadline_ms: WallMs) -> Done {
         if deadline_ms != 0 && self.may_have_nodes() {
             let roots = roots_of(of, &bytes)?;
             if !roots.is_empty() && self.roots(key)?.0 != roots {
@@ -662,7 +667,7 @@ impl<'a> Db<'a> {
     }
 
     /// The same where only nodes have changed: what the key's own cell says is as it was.
-    pub fn save_parts(&mut self, key: &[u8], deadline_ms: WallMs) {
+    pub(crate) fn save_parts(&mut self, key: &[u8], deadline_ms: WallMs) {
         self.write(Space::Keys, key, New::Parts, deadline_ms);
     }
 
@@ -681,7 +686,7 @@ impl<'a> Db<'a> {
     }
 
     /// Whether there was something.
-    pub fn remove(&mut self, key: &[u8]) -> Result<bool, Stop> {
+    pub fn remove(&mut self, key: &[u8]) -> Result<bool, CommandError> {
         let is_there = self.exists(key)?;
         if is_there {
             self.let_go(key)?;
@@ -691,7 +696,7 @@ impl<'a> Db<'a> {
     }
 
     /// The key goes, and the parts of its collection stay: they have gone elsewhere, or there are none.
-    pub fn forget(&mut self, key: &[u8]) {
+    pub(crate) fn forget(&mut self, key: &[u8]) {
         self.write(Space::Keys, key, New::Absent, 0);
     }
 
@@ -703,7 +708,7 @@ impl<'a> Db<'a> {
         }
         let (roots, due_ms, deadline_ms) = self.look_at_all(key, |stored| match stored {
             Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => {
-                Ok::<_, Stop>((roots_of(of, bytes)?, due_of(of, bytes).1, deadline_ms))
+                Ok::<_, CommandError>((roots_of(of, bytes)?, due_of(of, bytes).1, deadline_ms))
             }
             _ => Ok((Vec::new(), 0, 0)),
         })??;
@@ -721,7 +726,7 @@ impl<'a> Db<'a> {
     }
 
     /// The first field of a hash expires at another time now (0: never), by which the background finds it.
-    pub fn list_times(&mut self, key: &[u8], had_ms: WallMs, now_ms: WallMs) {
+    pub(crate) fn list_times(&mut self, key: &[u8], had_ms: WallMs, now_ms: WallMs) {
         let row = |at_ms: WallMs| [&at_ms.to_be_bytes()[..], key].concat();
         if had_ms != now_ms && had_ms != 0 {
             self.write(Space::Times, &row(had_ms), New::Absent, 0);
@@ -732,7 +737,7 @@ impl<'a> Db<'a> {
     }
 
     /// The nodes from this one down are removed later, in the background.
-    pub fn drop_tree(&mut self, id: u64, height: u8) {
+    pub(crate) fn drop_tree(&mut self, id: u64, height: u8) {
         self.write(Space::Remains, &remains_key(id, height), New::String(Vec::new()), 0);
     }
 
@@ -765,7 +770,7 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn page(&mut self, from: u64, limit: usize) -> Result<Page, Stop> {
+    pub(crate) fn page(&mut self, from: u64, limit: usize) -> Result<Page, CommandError> {
         let (mut page, now_ms) = (self.keys.page(from, limit)?, self.now_ms);
         page.keys.retain_mut(|listed| {
             match self.writes.find(Space::Keys, &listed.key) {
@@ -780,7 +785,7 @@ impl<'a> Db<'a> {
     }
 
     /// Keys that the command has written, as far as they are there.
-    pub fn written(&self) -> Vec<Listed> {
+    pub(crate) fn written(&self) -> Vec<Listed> {
         let listed = |write: &Write| {
             let collection = match &write.new {
                 New::String(_) => None,
@@ -808,12 +813,12 @@ impl<'a> Db<'a> {
 
     /// # Errors
     /// See `Keyspace::ask`.
-    pub fn ask(&mut self, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+    pub(crate) fn ask(&mut self, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
         self.keys.ask(what, args, answer)
     }
 
     /// Publishes a message once the command is through: how many will hear it.
-    pub fn publish(&mut self, channel: &[u8], text: &[u8], is_sharded: bool) -> usize {
+    pub(crate) fn publish(&mut self, channel: &[u8], text: &[u8], is_sharded: bool) -> usize {
         self.writes.memory += channel.len() + text.len() + size_of::<(Vec<u8>, Vec<u8>, bool)>();
         self.writes.messages.push((channel.to_vec(), text.to_vec(), is_sharded));
         self.keys.listeners(channel, is_sharded)
@@ -847,6 +852,6 @@ fn check_key(key: &[u8]) -> Done {
 }
 
 /// Stored bytes that make no sense: a bug, since the disk's own faults are found by checksums.
-pub fn damaged() -> Stop {
+pub(crate) fn damaged() -> CommandError {
     DAMAGED.into()
 }

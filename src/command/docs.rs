@@ -52,7 +52,8 @@ fn entries() -> &'static BTreeMap<&'static str, Entry> {
 }
 
 /// The names of all commands and words of Redis 7.4.
-pub fn names() -> impl Iterator<Item = &'static str> {
+#[cfg(test)]
+fn names() -> impl Iterator<Item = &'static str> {
     entries().keys().copied()
 }
 

@@ -1,7 +1,7 @@
 //! Elements drawn at random from hashes, sets and sorted sets: some different ones, or a number of them of which each may come again.
 
 use super::collection::{Members, SortedSet};
-use super::db::{Db, SYNTAX, Stop};
+use super::db::{CommandError, Db, SYNTAX};
 use super::quota::{HELD_BYTES, Quota};
 use super::slices::{each, mapped};
 use super::sorted_sets::Scored;
@@ -19,7 +19,7 @@ const OUT_OF_RANGE: &str = "ERR value is out of range";
 ///
 /// # Errors
 /// In the words of Redis.
-pub fn wanted(args: Args<'_>, pair_word: &str) -> Result<(Option<i64>, bool), Stop> {
+pub(crate) fn wanted(args: Args<'_>, pair_word: &str) -> Result<(Option<i64>, bool), CommandError> {
     let Some(text) = args.get(2) else { return Ok((None, false)) };
     let count = integer(text)?;
     if count == i64::MIN {
@@ -36,7 +36,7 @@ pub fn wanted(args: Args<'_>, pair_word: &str) -> Result<(Option<i64>, bool), St
 }
 
 /// Places among `len` elements: up to `count` different ones, or as many as a negative count says, each drawn anew.
-fn places(db: &mut Db<'_>, len: u64, count: i64) -> Result<Vec<u64>, Stop> {
+fn places(db: &mut Db<'_>, len: u64, count: i64) -> Result<Vec<u64>, CommandError> {
     if len == 0 {
         return Ok(Vec::new());
     }
@@ -69,7 +69,7 @@ impl Room {
         if count < 0 { Room::Again(AGAIN_BYTES_MAX) } else { Room::Different(db.quota()) }
     }
 
-    fn take(&mut self, bytes: usize) -> Result<(), Stop> {
+    fn take(&mut self, bytes: usize) -> Result<(), CommandError> {
         match self {
             Room::Again(left) => *left = left.checked_sub(bytes).ok_or(OUT_OF_RANGE)?,
             Room::Different(quota) => quota.hold(bytes)?,
@@ -82,12 +82,12 @@ impl Room {
 ///
 /// # Errors
 /// `Missing`; more are wanted than anybody is given.
-pub fn members(db: &mut Db<'_>, members: &Members, count: i64) -> Result<Vec<OwnedItem>, Stop> {
+pub(crate) fn members(db: &mut Db<'_>, members: &Members, count: i64) -> Result<Vec<OwnedItem>, CommandError> {
     let (len, mut room) = (members.len(), Room::new(db, count));
     let mut add = |drawn: &mut Vec<OwnedItem>, item: OwnedItem| {
         room.take(item.0.len() + item.1.len())?;
         drawn.push(item);
-        Ok::<_, Stop>(())
+        Ok::<_, CommandError>(())
     };
     let places = places(db, len, count)?;
     let mut drawn = Vec::new();
@@ -114,7 +114,7 @@ pub fn members(db: &mut Db<'_>, members: &Members, count: i64) -> Result<Vec<Own
 ///
 /// # Errors
 /// As `members`.
-pub fn scored(db: &mut Db<'_>, set: &SortedSet, count: i64) -> Result<Vec<Scored>, Stop> {
+pub(crate) fn scored(db: &mut Db<'_>, set: &SortedSet, count: i64) -> Result<Vec<Scored>, CommandError> {
     let (places, mut room) = (places(db, set.len(), count)?, Room::new(db, count));
     let all = if places.len() as u64 > set.len() / 3 { set.range(db, 0, set.len(), false)? } else { Vec::new() };
     let mut drawn = Vec::with_capacity(places.len());

@@ -1,7 +1,7 @@
 //! A whole value on its way: DUMP and RESTORE, and MOVE and COPY to another database.
 
 use super::collection::{List, Members, SCORE_BYTES, SortedSet};
-use super::db::{Class, Content, Db, Done, NOT_INTEGER, SYNTAX, Stop, Stored, damaged};
+use super::db::{Class, CommandError, Content, Db, Done, NOT_INTEGER, SYNTAX, Stored, damaged};
 use super::hashes::check_element;
 use super::quota::{Quota, needs_too_much};
 use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices, encode_in_slices};
@@ -31,14 +31,17 @@ struct Room(usize, Quota);
 impl Room {
     fn take(&mut self, bytes: usize) -> Done {
         self.0 = self.0.checked_sub(bytes + ELEMENT_BYTES).ok_or_else(|| {
-            Stop::from(format!("ERR the value has more than {} MiB, which is the most that is given out at once", VALUE_BYTES_MAX >> 20))
+            CommandError::from(format!(
+                "ERR the value has more than {} MiB, which is the most that is given out at once",
+                VALUE_BYTES_MAX >> 20
+            ))
         })?;
         self.1.hold(0)
     }
 }
 
 /// A key's value with all that it has, and when it expires.
-fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Stop> {
+fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, CommandError> {
     let kind = db.look(key, |stored| {
         stored.map(|Stored { content, deadline_ms }| match content {
             Content::String(text) => (Err(text.to_vec()), deadline_ms),
@@ -94,7 +97,7 @@ fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Stop> 
     Ok(Some((value, deadline_ms)))
 }
 
-fn gather_stream(db: &mut Db<'_>, stream: &Stream, room: &mut Room) -> Result<PlainStream, Stop> {
+fn gather_stream(db: &mut Db<'_>, stream: &Stream, room: &mut Room) -> Result<PlainStream, CommandError> {
     let (mut entries, mut groups) = (Vec::new(), Vec::new());
     stream.each(db, (Id::default(), Id::MAX), false, &mut |id, entry| {
         room.take(entry.len())?;
@@ -120,7 +123,7 @@ fn gather_stream(db: &mut Db<'_>, stream: &Stream, room: &mut Room) -> Result<Pl
 }
 
 /// Some names are the same. They are sorted, since a hash table of a million would touch another page of memory with each name.
-fn has_doubles<'a>(db: &mut Db<'_>, names: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<bool, Stop> {
+fn has_doubles<'a>(db: &mut Db<'_>, names: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<bool, CommandError> {
     let mut hashed = Vec::with_capacity(names.len());
     each(db, names, |name| hashed.push((xxh3_64(name), name)))?;
     let (hashed, mut last, mut has_doubles) = (sorted(db, hashed, Ord::cmp)?, None, false);
@@ -200,7 +203,7 @@ fn spread(db: &mut Db<'_>, key: &[u8], value: Plain, deadline_ms: WallMs) -> Don
     Ok(())
 }
 
-fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, Stop> {
+fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, CommandError> {
     let PlainStream { last, max_deleted, added, entries, groups } = given;
     let mut stream = Stream { last, max_deleted, added, ..Stream::empty() };
     let mut builder = Builder::new(ENTRIES, entries.len() as u64);
@@ -220,12 +223,12 @@ fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, Stop> {
 }
 
 /// A key's value as DUMP has it, and when it expires.
-pub fn pack(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Vec<u8>, WallMs)>, Stop> {
+pub(crate) fn pack(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Vec<u8>, WallMs)>, CommandError> {
     let Some((value, deadline_ms)) = gather(db, key)? else { return Ok(None) };
     Ok(Some((encoded(db, value)?, deadline_ms)))
 }
 
-pub fn dump(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn dump(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     match pack(db, &args[1])? {
         Some((value, _)) => out.bulk(&value),
         None => out.null(),
@@ -234,7 +237,7 @@ pub fn dump(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// A value as DUMP gives it.
-fn encoded(db: &mut Db<'_>, value: Plain) -> Result<Vec<u8>, Stop> {
+fn encoded(db: &mut Db<'_>, value: Plain) -> Result<Vec<u8>, CommandError> {
     let payload = in_slices(db, |pause| encode_in_slices(&value, pause))?;
     match value {
         Plain::List(texts) | Plain::Set(texts) => each(db, texts, drop)?,
@@ -245,7 +248,7 @@ fn encoded(db: &mut Db<'_>, value: Plain) -> Result<Vec<u8>, Stop> {
     Ok(payload)
 }
 
-fn decoded(db: &mut Db<'_>, payload: &[u8]) -> Result<Plain, Stop> {
+fn decoded(db: &mut Db<'_>, payload: &[u8]) -> Result<Plain, CommandError> {
     match in_slices(db, |pause| decode_in_slices(payload, pause))? {
         Ok(Some(value)) => Ok(value),
         Ok(None) => Err(needs_too_much(REDIS_ANSWER_BYTES_MAX)),
@@ -254,7 +257,7 @@ fn decoded(db: &mut Db<'_>, payload: &[u8]) -> Result<Plain, Stop> {
     }
 }
 
-pub fn restore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn restore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut replaces, mut is_absolute, mut at) = (false, false, 4);
     // A key has one or the other.
     let (mut has_idle, mut has_frequency) = (false, false);
@@ -334,6 +337,6 @@ pub fn leave(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// MOVE where nothing may be waited for.
-pub fn move_at_once(_: &mut Db<'_>, _: Args<'_>, _: &mut Answer<'_>) -> Done {
+pub(crate) fn move_at_once(_: &mut Db<'_>, _: Args<'_>, _: &mut Answer<'_>) -> Done {
     Err("ERR MOVE is not supported inside a transaction or a script".into())
 }

@@ -6,7 +6,7 @@
 //! numbers of their own, so removing them twice harms nobody.
 
 use super::collection::roots_of;
-use super::db::{Content, Db, Done, New, Space, Stop, Stored, damaged};
+use super::db::{CommandError, Content, Db, Done, New, Space, Stored, damaged};
 use super::strings::integer;
 use super::tree::child_ids;
 use ringkv_base::codec::Reader;
@@ -14,13 +14,13 @@ use ringkv_base::time::WallMs;
 use ringkv_wire::resp::{Answer, Args};
 
 /// Highest nodes of trees, with their heights.
-pub type Roots = Vec<(u64, u8)>;
+pub(crate) type Roots = Vec<(u64, u8)>;
 
 fn row_of(key: &[u8], deadline_ms: WallMs) -> Vec<u8> {
     [&deadline_ms.to_be_bytes()[..], key].concat()
 }
 
-fn decode(bytes: &[u8]) -> Result<Roots, Stop> {
+fn decode(bytes: &[u8]) -> Result<Roots, CommandError> {
     let (mut reader, mut roots) = (Reader::new(bytes), Vec::new());
     while !reader.is_empty() {
         let id = reader.array().map_err(|_| damaged())?;
@@ -34,7 +34,7 @@ impl Db<'_> {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn roots(&mut self, key: &[u8]) -> Result<(Roots, WallMs), Stop> {
+    pub(crate) fn roots(&mut self, key: &[u8]) -> Result<(Roots, WallMs), CommandError> {
         self.look_at_all(key, |stored| match stored {
             Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => Ok((roots_of(of, bytes)?, deadline_ms)),
             _ => Ok((Vec::new(), 0)),
@@ -42,7 +42,7 @@ impl Db<'_> {
     }
 
     /// A collection expires at this time (0: never).
-    pub fn list_end(&mut self, key: &[u8], deadline_ms: WallMs, roots: &[(u64, u8)]) {
+    pub(crate) fn list_end(&mut self, key: &[u8], deadline_ms: WallMs, roots: &[(u64, u8)]) {
         if deadline_ms != 0 && !roots.is_empty() {
             let bytes = roots.iter().flat_map(|(id, height)| id.to_be_bytes().into_iter().chain([*height])).collect();
             self.write(Space::Ends, &row_of(key, deadline_ms), New::String(bytes), 0);
@@ -50,7 +50,7 @@ impl Db<'_> {
     }
 
     /// It does not any more, or its nodes have gone elsewhere.
-    pub fn unlist_end(&mut self, key: &[u8], deadline_ms: WallMs, roots: &[(u64, u8)]) {
+    pub(crate) fn unlist_end(&mut self, key: &[u8], deadline_ms: WallMs, roots: &[(u64, u8)]) {
         if deadline_ms != 0 && !roots.is_empty() {
             self.write(Space::Ends, &row_of(key, deadline_ms), New::Absent, 0);
         }

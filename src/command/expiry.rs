@@ -1,13 +1,13 @@
 //! When keys expire, as commands say it.
 
-use super::db::{Class, Db, Done, Stop};
+use super::db::{Class, CommandError, Db, Done};
 use super::strings::integer;
 use ringkv_base::time::WallMs;
 use ringkv_wire::resp::{Answer, Args};
 
 /// How a time is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
+pub(crate) enum Unit {
     Seconds,
     Millis,
     /// Since 1970.
@@ -16,9 +16,9 @@ pub enum Unit {
 }
 
 impl Unit {
-    pub const ALL: [Unit; 4] = [Unit::Seconds, Unit::Millis, Unit::AtSeconds, Unit::AtMillis];
+    pub(crate) const ALL: [Unit; 4] = [Unit::Seconds, Unit::Millis, Unit::AtSeconds, Unit::AtMillis];
 
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Unit::Seconds => "ex",
             Unit::Millis => "px",
@@ -28,7 +28,7 @@ impl Unit {
     }
 
     /// In milliseconds since 1970; none where a number does not hold it.
-    pub fn at(self, now_ms: WallMs, time: i64) -> Option<i64> {
+    pub(crate) fn at(self, now_ms: WallMs, time: i64) -> Option<i64> {
         let now_ms = i64::try_from(now_ms).ok()?;
         match self {
             Unit::Seconds => time.checked_mul(1000)?.checked_add(now_ms),
@@ -39,12 +39,12 @@ impl Unit {
     }
 }
 
-pub fn invalid(name: &str) -> Stop {
+pub(crate) fn invalid(name: &str) -> CommandError {
     format!("ERR invalid expire time in '{name}' command").into()
 }
 
 /// The deadline of a value that is being set: a time above 0.
-pub fn deadline_of(now_ms: WallMs, unit: Unit, text: &[u8], name: &str) -> Result<WallMs, Stop> {
+pub(crate) fn deadline_of(now_ms: WallMs, unit: Unit, text: &[u8], name: &str) -> Result<WallMs, CommandError> {
     let time = integer(text)?;
     let at = unit.at(now_ms, time).filter(|at| time > 0 && *at > 0).ok_or_else(|| invalid(name))?;
     Ok(at as WallMs)
@@ -59,7 +59,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(args: Args<'_>) -> Result<Conditions, Stop> {
+    fn parse(args: Args<'_>) -> Result<Conditions, CommandError> {
         let mut asked = Conditions::default();
         for at in 3..args.len() {
             match () {
@@ -106,19 +106,19 @@ fn expire_by(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, unit: Unit, 
     Ok(())
 }
 
-pub fn expire(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn expire(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expire_by(db, args, out, Unit::Seconds, "expire")
 }
 
-pub fn pexpire(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn pexpire(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expire_by(db, args, out, Unit::Millis, "pexpire")
 }
 
-pub fn expireat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn expireat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expire_by(db, args, out, Unit::AtSeconds, "expireat")
 }
 
-pub fn pexpireat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn pexpireat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expire_by(db, args, out, Unit::AtMillis, "pexpireat")
 }
 
@@ -132,15 +132,15 @@ fn tell(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, say: impl Fn(Wall
     Ok(())
 }
 
-pub fn ttl(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn ttl(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     tell(db, args, out, |deadline_ms, now_ms| (deadline_ms - now_ms + 500) / 1000)
 }
 
-pub fn pttl(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn pttl(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     tell(db, args, out, |deadline_ms, now_ms| deadline_ms - now_ms)
 }
 
-pub fn expiretime(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn expiretime(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     tell(db, args, out, |deadline_ms, _| (deadline_ms + 500) / 1000)
 }
 
@@ -148,7 +148,7 @@ pub fn pexpiretime(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     tell(db, args, out, |deadline_ms, _| deadline_ms)
 }
 
-pub fn persist(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn persist(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let has_one = db.deadline(&args[1])?.is_some_and(|deadline_ms| deadline_ms != 0);
     if has_one {
         db.set_deadline(&args[1], 0)?;

@@ -1,6 +1,6 @@
 //! When fields of a hash expire, as commands say it: HEXPIRE, HTTL, HPERSIST and their kin.
 
-use super::db::{Class, Db, Done, NOT_INTEGER, Stop};
+use super::db::{Class, CommandError, Db, Done, NOT_INTEGER};
 use super::expiry::{Unit, invalid};
 use super::members::Members;
 use super::strings::integer;
@@ -20,7 +20,7 @@ const DELETED: i64 = 2;
 const REMOVED_AT_ONCE: u64 = 256;
 
 /// The fields that a command names behind FIELDS, which stands at `at`.
-pub fn fields<'a>(args: Args<'a>, at: usize, too_few: &'static str) -> Result<Args<'a>, Stop> {
+pub(crate) fn fields<'a>(args: Args<'a>, at: usize, too_few: &'static str) -> Result<Args<'a>, CommandError> {
     if !args.is(at, "fields") {
         return Err("ERR Mandatory argument FIELDS is missing or not at the right position".into());
     }
@@ -43,7 +43,7 @@ fn is_met(condition: &str, had_ms: WallMs, at_ms: WallMs) -> bool {
 }
 
 /// The time at which a field is to expire; it may have passed.
-pub fn deadline_of(db: &Db<'_>, text: &[u8], unit: Unit, name: &str) -> Result<WallMs, Stop> {
+pub(crate) fn deadline_of(db: &Db<'_>, text: &[u8], unit: Unit, name: &str) -> Result<WallMs, CommandError> {
     let time = parse_i64(text).ok_or(NOT_INTEGER)?;
     if time < 0 {
         return Err("ERR invalid expire time, must be >= 0".into());
@@ -85,23 +85,23 @@ fn expire_by(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, unit: Unit, 
     Ok(())
 }
 
-pub fn hexpire(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hexpire(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expire_by(db, args, out, Unit::Seconds, "hexpire")
 }
 
-pub fn hpexpire(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hpexpire(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expire_by(db, args, out, Unit::Millis, "hpexpire")
 }
 
-pub fn hexpireat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hexpireat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expire_by(db, args, out, Unit::AtSeconds, "hexpireat")
 }
 
-pub fn hpexpireat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hpexpireat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expire_by(db, args, out, Unit::AtMillis, "hpexpireat")
 }
 
-pub const TOO_FEW: &str = "ERR Number of fields must be a positive integer";
+pub(crate) const TOO_FEW: &str = "ERR Number of fields must be a positive integer";
 
 fn tell(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, say: impl Fn(WallMs, WallMs) -> u64) -> Done {
     let hash = Members::hash(db, &args[1])?;
@@ -117,23 +117,23 @@ fn tell(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, say: impl Fn(Wall
     Ok(())
 }
 
-pub fn httl(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn httl(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     tell(db, args, out, |at_ms, now_ms| (at_ms - now_ms).div_ceil(1000))
 }
 
-pub fn hpttl(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hpttl(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     tell(db, args, out, |at_ms, now_ms| at_ms - now_ms)
 }
 
-pub fn hexpiretime(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hexpiretime(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     tell(db, args, out, |at_ms, _| at_ms.div_ceil(1000))
 }
 
-pub fn hpexpiretime(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hpexpiretime(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     tell(db, args, out, |at_ms, _| at_ms)
 }
 
-pub fn hpersist(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hpersist(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut hash = Members::hash(db, &args[1])?;
     let (fields, mut changed) = (fields(args, 2, TOO_FEW)?, 0);
     out.array(fields.len());
@@ -162,8 +162,8 @@ pub fn remove_expired(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
         Ok(mut hash) if hash.is_listed(listed_ms) => {
             Some(hash.remove_expired(db, REMOVED_AT_ONCE)?).filter(|count| *count > 0).map(|count| (hash, count))
         }
-        Ok(_) | Err(Stop::Error(_)) => None,
-        Err(Stop::Missing) => return Err(Stop::Missing),
+        Ok(_) | Err(CommandError::Reply(_)) => None,
+        Err(CommandError::Retry) => return Err(CommandError::Retry),
     };
     let Some((hash, count)) = found else {
         // The key has something else since.

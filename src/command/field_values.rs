@@ -1,6 +1,6 @@
 //! Fields of a hash together with their deadlines, as Redis 8 has them: HGETEX, HSETEX and HGETDEL.
 
-use super::db::{Class, Db, Done, Stop};
+use super::db::{Class, CommandError, Db, Done};
 use super::expiry::Unit;
 use super::field_expiry::{TOO_FEW, deadline_of, fields};
 use super::hashes::check_element;
@@ -30,7 +30,7 @@ struct Asked<'a> {
 
 impl<'a> Asked<'a> {
     /// `step`: words of each field.
-    fn parse(db: &Db<'_>, args: Args<'a>, (name, word, step): (&str, &str, usize)) -> Result<Asked<'a>, Stop> {
+    fn parse(db: &Db<'_>, args: Args<'a>, (name, word, step): (&str, &str, usize)) -> Result<Asked<'a>, CommandError> {
         let (mut time, mut are_there, mut found, mut at) = (Time::Usual, None, None, 2);
         while at < args.len() {
             let unit = Unit::ALL.into_iter().find(|unit| args.is(at, unit.word()));
@@ -72,7 +72,7 @@ fn save(db: &mut Db<'_>, key: &[u8], hash: &Members, event: &'static str) -> Don
     Ok(())
 }
 
-pub fn hgetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hgetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut hash = Members::hash(db, &args[1])?;
     let asked = Asked::parse(db, args, ("hgetex", "persist", 1))?;
     out.array(asked.fields.len());
@@ -101,7 +101,7 @@ pub fn hgetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     event.map_or(Ok(()), |event| save(db, &args[1], &hash, event))
 }
 
-pub fn hsetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hsetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut hash = Members::hash(db, &args[1])?;
     let asked = Asked::parse(db, args, ("hsetex", "keepttl", 2))?;
     asked.fields.iter().try_for_each(check_element)?;
@@ -140,7 +140,7 @@ pub fn hsetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn hgetdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hgetdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut hash = Members::hash(db, &args[1])?;
     let (fields, mut gone) = (fields(args, 2, TOO_FEW)?, 0);
     out.array(fields.len());

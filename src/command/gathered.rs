@@ -1,13 +1,13 @@
 //! Different members that a command gathers from several sets, each with a score.
 
-use super::db::{Db, Stop};
+use super::db::{CommandError, Db};
 use super::quota::Quota;
 use super::sorted_sets::Scored;
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Members in the order in which they were first added.
-pub struct Gathered {
+pub(crate) struct Gathered {
     members: Vec<Scored>,
     /// Half of each member's hash, so that the table grows without a look at the members, and its place.
     index: HashTable<(u32, u32)>,
@@ -21,15 +21,15 @@ fn widened(half: u32) -> u64 {
 }
 
 impl Gathered {
-    pub fn new(db: &Db<'_>) -> Gathered {
+    pub(crate) fn new(db: &Db<'_>) -> Gathered {
         Gathered { members: Vec::new(), index: HashTable::new(), seed: db.writes.seed, quota: db.quota() }
     }
 
-    pub fn members(&self) -> &[Scored] {
+    pub(crate) fn members(&self) -> &[Scored] {
         &self.members
     }
 
-    pub fn into_members(self) -> Vec<Scored> {
+    pub(crate) fn into_members(self) -> Vec<Scored> {
         self.members
     }
 
@@ -38,7 +38,7 @@ impl Gathered {
     }
 
     /// Where a member stands in `members`.
-    pub fn place(&self, member: &[u8]) -> Option<usize> {
+    pub(crate) fn place(&self, member: &[u8]) -> Option<usize> {
         let half = self.hash(member);
         let is_it = |(other, at): &(u32, u32)| *other == half && self.members[*at as usize].0 == member;
         self.index.find(widened(half), is_it).map(|(_, at)| *at as usize)
@@ -48,7 +48,7 @@ impl Gathered {
     ///
     /// # Errors
     /// The members take too much memory.
-    pub fn add(&mut self, member: &[u8], score: f64) -> Result<Option<&mut f64>, Stop> {
+    pub(crate) fn add(&mut self, member: &[u8], score: f64) -> Result<Option<&mut f64>, CommandError> {
         if let Some(at) = self.place(member) {
             return Ok(Some(&mut self.members[at].1));
         }

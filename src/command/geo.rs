@@ -1,7 +1,7 @@
 //! Places: members of a sorted set whose scores say where they are.
 
 use super::collection::SortedSet;
-use super::db::{Db, Done, SYNTAX, Stop};
+use super::db::{CommandError, Db, Done, SYNTAX};
 use super::geohash::{Area, LATITUDE_MAX, LONGITUDE_MAX, Place, Shape, distance_m, place_of, score_of, text_of};
 use super::slices::{each, mapped, sorted};
 use super::sorted_sets::{Rules, add_scored, float, store};
@@ -11,7 +11,7 @@ use ringkv_wire::resp::{Answer, Args};
 
 const NOT_DECODED: &str = "ERR could not decode requested zset member";
 
-fn place(longitude: &[u8], latitude: &[u8]) -> Result<Place, Stop> {
+fn place(longitude: &[u8], latitude: &[u8]) -> Result<Place, CommandError> {
     let (longitude, latitude) = (float(longitude)?, float(latitude)?);
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
         return Err(format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}").into());
@@ -20,13 +20,13 @@ fn place(longitude: &[u8], latitude: &[u8]) -> Result<Place, Stop> {
 }
 
 /// Metres of a unit.
-fn unit_m(text: &[u8]) -> Result<f64, Stop> {
+fn unit_m(text: &[u8]) -> Result<f64, CommandError> {
     let all = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
     let named = all.into_iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
     named.map(|(_, metres)| metres).ok_or_else(|| "ERR unsupported unit provided. please use M, KM, FT, MI".into())
 }
 
-pub fn geoadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn geoadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut rules, mut first) = (Rules::default(), 2);
     loop {
         match () {
@@ -74,12 +74,12 @@ fn each_score(db: &mut Db<'_>, args: Args<'_>, mut show: impl FnMut(Option<f64>)
     Ok(())
 }
 
-pub fn geohash(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn geohash(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.array(args.len() - 2);
     each_score(db, args, |score| out.bulk_or_null(score.map(|score| text_of(place_of(score))).as_deref()))
 }
 
-pub fn geopos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn geopos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.array(args.len() - 2);
     each_score(db, args, |score| match score {
         Some(score) => put_place(out, place_of(score)),
@@ -87,7 +87,7 @@ pub fn geopos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     })
 }
 
-pub fn geodist(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn geodist(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 5 {
         return Err(SYNTAX.into());
     }
@@ -132,17 +132,17 @@ struct Question<'a> {
 }
 
 /// The place of a member; none: there is no set.
-fn center(db: &mut Db<'_>, set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Place>, Stop> {
+fn center(db: &mut Db<'_>, set: Option<&SortedSet>, member: &[u8]) -> Result<Option<Place>, CommandError> {
     let Some(set) = set else { return Ok(None) };
     let score = set.score(db, member)?.ok_or(NOT_DECODED)?;
     Ok(Some(place_of(score)))
 }
 
-fn size(text: &[u8], why: &'static str) -> Result<f64, Stop> {
+fn size(text: &[u8], why: &'static str) -> Result<f64, CommandError> {
     parse_f64(text).ok_or_else(|| why.into())
 }
 
-fn circle(args: Args<'_>, at: usize) -> Result<(Shape, f64), Stop> {
+fn circle(args: Args<'_>, at: usize) -> Result<(Shape, f64), CommandError> {
     let radius = size(&args[at], "ERR need numeric radius")?;
     if radius < 0.0 {
         return Err("ERR radius cannot be negative".into());
@@ -150,7 +150,7 @@ fn circle(args: Args<'_>, at: usize) -> Result<(Shape, f64), Stop> {
     Ok((Shape::Circle { radius }, unit_m(&args[at + 1])?))
 }
 
-fn rectangle(args: Args<'_>, at: usize) -> Result<(Shape, f64), Stop> {
+fn rectangle(args: Args<'_>, at: usize) -> Result<(Shape, f64), CommandError> {
     let (width, height) = (size(&args[at], "ERR need numeric width")?, size(&args[at + 1], "ERR need numeric height")?);
     if width < 0.0 || height < 0.0 {
         return Err("ERR height or width cannot be negative".into());
@@ -159,7 +159,7 @@ fn rectangle(args: Args<'_>, at: usize) -> Result<(Shape, f64), Stop> {
 }
 
 impl<'a> Question<'a> {
-    fn parse(db: &mut Db<'_>, set: Option<&SortedSet>, args: Args<'a>, form: Form, only_reads: bool) -> Result<Question<'a>, Stop> {
+    fn parse(db: &mut Db<'_>, set: Option<&SortedSet>, args: Args<'a>, form: Form, only_reads: bool) -> Result<Question<'a>, CommandError> {
         let mut asked = Question::default();
         let mut at = match form {
             Form::Radius => {
@@ -191,7 +191,7 @@ impl<'a> Question<'a> {
     }
 
     /// An option of all forms, and where the next one stands.
-    fn option(&mut self, args: Args<'a>, at: usize) -> Result<Option<usize>, Stop> {
+    fn option(&mut self, args: Args<'a>, at: usize) -> Result<Option<usize>, CommandError> {
         match () {
             () if args.is(at, "withdist") => self.with_distance = true,
             () if args.is(at, "withhash") => self.with_hash = true,
@@ -209,7 +209,14 @@ impl<'a> Question<'a> {
         Ok(Some(at + 1))
     }
 
-    fn search_option(&mut self, db: &mut Db<'_>, set: Option<&SortedSet>, args: Args<'a>, at: usize, form: Form) -> Result<usize, Stop> {
+    fn search_option(
+        &mut self,
+        db: &mut Db<'_>,
+        set: Option<&SortedSet>,
+        args: Args<'a>,
+        at: usize,
+        form: Form,
+    ) -> Result<usize, CommandError> {
         let has = |words: usize| at + words < args.len();
         let is_around = self.center.is_some() && !self.has_member;
         match () {
@@ -237,7 +244,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    fn store_option(&mut self, args: Args<'a>, at: usize, only_reads: bool) -> Result<usize, Stop> {
+    fn store_option(&mut self, args: Args<'a>, at: usize, only_reads: bool) -> Result<usize, CommandError> {
         let stores_distance = args.is(at, "storedist");
         if only_reads || !(stores_distance || args.is(at, "store")) || at + 1 == args.len() {
             return Err(SYNTAX.into());
@@ -276,7 +283,7 @@ struct Found {
 }
 
 /// Members within an area, up to `most`.
-fn search(db: &mut Db<'_>, set: &SortedSet, area: &Area, most: u64) -> Result<Vec<Found>, Stop> {
+fn search(db: &mut Db<'_>, set: &SortedSet, area: &Area, most: u64) -> Result<Vec<Found>, CommandError> {
     let (mut found, mut quota) = (Vec::new(), db.quota());
     for (from, to) in area.scores() {
         if found.len() as u64 >= most {
@@ -340,26 +347,26 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, form: Form, only_r
     })
 }
 
-pub fn georadius(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn georadius(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run(db, args, out, Form::Radius, false)
 }
 
-pub fn georadius_ro(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn georadius_ro(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run(db, args, out, Form::Radius, true)
 }
 
-pub fn georadiusbymember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn georadiusbymember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run(db, args, out, Form::ByMember, false)
 }
 
-pub fn georadiusbymember_ro(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn georadiusbymember_ro(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run(db, args, out, Form::ByMember, true)
 }
 
-pub fn geosearch(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn geosearch(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run(db, args, out, Form::Search, true)
 }
 
-pub fn geosearchstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn geosearchstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run(db, args, out, Form::SearchStore, false)
 }

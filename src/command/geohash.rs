@@ -3,8 +3,8 @@
 //!
 //! All is computed in the order in which Redis does it, so that answers are the same to the last digit.
 
-pub const LONGITUDE_MAX: f64 = 180.0;
-pub const LATITUDE_MAX: f64 = 85.051_128_78;
+pub(crate) const LONGITUDE_MAX: f64 = 180.0;
+pub(crate) const LATITUDE_MAX: f64 = 85.051_128_78;
 /// Of a coordinate in a score.
 const BITS: u32 = 26;
 /// The mean radius of WGS-84, and half the width of its Mercator map.
@@ -13,7 +13,7 @@ const MERCATOR_MAX_M: f64 = 20_037_726.37;
 const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Place {
+pub(crate) struct Place {
     pub longitude: f64,
     pub latitude: f64,
 }
@@ -83,7 +83,7 @@ impl Cell {
     }
 }
 
-pub fn score_of(place: Place) -> f64 {
+pub(crate) fn score_of(place: Place) -> f64 {
     Cell::of(place, BITS, LATITUDE_MAX).bits as f64
 }
 
@@ -95,7 +95,7 @@ fn bits_of(score: f64) -> u64 {
 }
 
 /// The middle of the cell that a score means.
-pub fn place_of(score: f64) -> Place {
+pub(crate) fn place_of(score: f64) -> Place {
     let Borders { west, east, south, north } = Cell { bits: bits_of(score), step: BITS }.borders();
     Place {
         longitude: ((west + east) / 2.0).clamp(-LONGITUDE_MAX, LONGITUDE_MAX),
@@ -104,7 +104,7 @@ pub fn place_of(score: f64) -> Place {
 }
 
 /// The usual geohash of 11 characters, whose latitudes go to the poles. The last one has no bits of its own.
-pub fn text_of(place: Place) -> Vec<u8> {
+pub(crate) fn text_of(place: Place) -> Vec<u8> {
     let bits = Cell::of(place, BITS, 90.0).bits;
     let letter = |at: u32| ALPHABET[(bits >> (2 * BITS - 5 * (at + 1)) & 31) as usize];
     (0..10).map(letter).chain([ALPHABET[0]]).collect()
@@ -123,7 +123,7 @@ fn latitude_distance_m(one: f64, other: f64) -> f64 {
 }
 
 /// The way along a great circle, by the haversine formula.
-pub fn distance_m(one: Place, other: Place) -> f64 {
+pub(crate) fn distance_m(one: Place, other: Place) -> f64 {
     let across = ((radians(other.longitude) - radians(one.longitude)) / 2.0).sin();
     if across == 0.0 {
         return latitude_distance_m(one.latitude, other.latitude);
@@ -136,13 +136,13 @@ pub fn distance_m(one: Place, other: Place) -> f64 {
 
 /// What is searched, in a unit of so many metres.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Shape {
+pub(crate) enum Shape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Area {
+pub(crate) struct Area {
     pub center: Place,
     pub shape: Shape,
     pub unit_m: f64,
@@ -150,7 +150,7 @@ pub struct Area {
 
 impl Area {
     /// How far a place is from the centre; none: it lies outside.
-    pub fn distance_m(&self, place: Place) -> Option<f64> {
+    pub(crate) fn distance_m(&self, place: Place) -> Option<f64> {
         match self.shape {
             Shape::Circle { radius } => {
                 let distance = distance_m(self.center, place);
@@ -199,7 +199,7 @@ impl Area {
     }
 
     /// The ranges of scores that hold all of it: the cell of the centre and those around it.
-    pub fn scores(&self) -> Vec<(f64, f64)> {
+    pub(crate) fn scores(&self) -> Vec<(f64, f64)> {
         let (around, mut step) = (self.borders(), self.step());
         let mut middle = Cell::of(self.center, step, LATITUDE_MAX);
         let is_too_small = middle.beside(0, 1).borders().north < around.north

@@ -1,6 +1,6 @@
 //! Patterns for names as in `user:*`: `*`, `?`, `[a-z]`, `[^a]`, and a backslash before a sign that is to stand for itself.
 
-use super::db::{Db, Stop};
+use super::db::{CommandError, Db};
 
 /// The longest pattern, and the longest part of it between two stars. They bound the time of one match.
 const PATTERN_BYTES_MAX: usize = 128 * 1024;
@@ -34,7 +34,7 @@ pub fn fits(pattern: &[u8], name: &[u8]) -> bool {
 ///
 /// # Errors
 /// As `Db::work`.
-pub fn matches(db: &mut Db<'_>, pattern: &[u8], name: &[u8]) -> Result<bool, Stop> {
+pub(crate) fn matches(db: &mut Db<'_>, pattern: &[u8], name: &[u8]) -> Result<bool, CommandError> {
     let mut steps = 0;
     let fits = fits_counting(pattern, name, &mut steps);
     db.work(u32::try_from(steps / STEPS_OF_LOOKUP).unwrap_or(u32::MAX))?;

@@ -1,6 +1,6 @@
 //! Groups of readers: each entry of a stream goes to one of them, who acknowledges it when it is done.
 
-use super::db::{Class, Db, Done, SYNTAX, Stop};
+use super::db::{Class, CommandError, Db, Done, SYNTAX};
 use super::quota::Quota;
 use super::stream::{Consumer, Group, Id, Pending, Stream, TOO_MANY_NAMES, number};
 use super::streams::{Reading, border, finish, id, name_stream, put_entry};
@@ -10,27 +10,27 @@ use ringkv_base::time::WallMs;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeMap;
 
-fn no_group(key: &[u8], group: &[u8]) -> Stop {
+fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     format!("NOGROUP No such key '{}' or consumer group '{}'", key.escape_ascii(), group.escape_ascii()).into()
 }
 
 /// A stream with such a group.
-fn open(db: &mut Db<'_>, key: &[u8], group: &[u8]) -> Result<(Stream, WallMs), Stop> {
+fn open(db: &mut Db<'_>, key: &[u8], group: &[u8]) -> Result<(Stream, WallMs), CommandError> {
     let found = Stream::open(db, key)?;
     found.filter(|(stream, _)| stream.groups.iter().any(|known| known.name == group)).ok_or_else(|| no_group(key, group))
 }
 
-fn group_of<'s>(stream: &'s mut Stream, key: &[u8], name: &[u8]) -> Result<&'s mut Group, Stop> {
+fn group_of<'s>(stream: &'s mut Stream, key: &[u8], name: &[u8]) -> Result<&'s mut Group, CommandError> {
     stream.group(name).ok_or_else(|| no_group(key, name))
 }
 
-fn wrong_options(args: Args<'_>) -> Stop {
+fn wrong_options(args: Args<'_>) -> CommandError {
     let name = args[0].to_ascii_uppercase();
     format!("ERR unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.", args[1].escape_ascii(), name.escape_ascii())
         .into()
 }
 
-pub fn xgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let is = |word: &str, words: std::ops::RangeInclusive<usize>| args.is(1, word) && words.contains(&args.len());
     if is("create", 5..=8) {
         return create(db, args, out);
@@ -94,7 +94,7 @@ pub fn xgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// A consumer asks for something, and is made if need be; true if so.
-fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) -> Result<bool, Stop> {
+fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) -> Result<bool, CommandError> {
     if name.len() >= CHUNK_BYTES {
         return Err(TOO_MANY_NAMES.into());
     }
@@ -107,7 +107,7 @@ fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) -> Result<b
 }
 
 /// Forgets a consumer with what it has not acknowledged; how many entries those were.
-fn delete_consumer(db: &mut Db<'_>, group: &mut Group, name: &[u8]) -> Result<usize, Stop> {
+fn delete_consumer(db: &mut Db<'_>, group: &mut Group, name: &[u8]) -> Result<usize, CommandError> {
     let (mut theirs, mut quota) = (Vec::new(), db.quota());
     group.each_pending(db, Id::default(), &mut |id, pending| {
         if pending.consumer == name {
@@ -124,7 +124,7 @@ fn delete_consumer(db: &mut Db<'_>, group: &mut Group, name: &[u8]) -> Result<us
 }
 
 /// How many entries a group was given; none: nobody knows.
-fn entries_read(text: &[u8]) -> Result<Option<u64>, Stop> {
+fn entries_read(text: &[u8]) -> Result<Option<u64>, CommandError> {
     match integer(text)? {
         -1 => Ok(None),
         count => u64::try_from(count).map(Some).map_err(|_| "ERR value for ENTRIESREAD must be positive or -1".into()),
@@ -168,7 +168,7 @@ fn create(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 const NO_LAST_ID: &str = "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
                           specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.";
 
-pub fn xreadgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xreadgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let reading = Reading::parse(args)?;
     let (name, consumer) = reading.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     db.want(reading.keys.iter())?;
@@ -176,7 +176,9 @@ pub fn xreadgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     let mut starts = Vec::with_capacity(reading.keys.len());
     for (key, after) in reading.keys.iter().zip(reading.ids.iter()) {
         open(db, key, name).map_err(|stop| match stop {
-            Stop::Error(text) if text.starts_with("NOGROUP") => Stop::from(format!("{text} in XREADGROUP with GROUP option")),
+            CommandError::Reply(text) if text.starts_with("NOGROUP") => {
+                CommandError::from(format!("{text} in XREADGROUP with GROUP option"))
+            }
             other => other,
         })?;
         starts.push(match after {
@@ -213,7 +215,7 @@ fn give_new(
     reading: &Reading<'_>,
     out: &mut Answer<'_>,
     quota: &mut Quota,
-) -> Result<Option<usize>, Stop> {
+) -> Result<Option<usize>, CommandError> {
     let now_ms = db.now_ms;
     let last = group_of(stream, key, name)?.last;
     let mut given = Vec::new();
@@ -255,7 +257,7 @@ fn give_again(
     most: u64,
     out: &mut Answer<'_>,
     quota: &mut Quota,
-) -> Result<usize, Stop> {
+) -> Result<usize, CommandError> {
     let now_ms = db.now_ms;
     let group = group_of(stream, key, name)?;
     join(db, group, key, consumer)?;
@@ -290,12 +292,12 @@ fn put_or_null(db: &mut Db<'_>, stream: &Stream, id: Id, out: &mut Answer<'_>, q
     }
 }
 
-pub fn xack(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xack(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut done = 0;
     if let Some((mut stream, deadline_ms)) = Stream::open(db, &args[1])?
         && let Some(group) = stream.group(&args[2])
     {
-        let ids: Result<Vec<Id>, Stop> = args.from(3).iter().map(|text| id(text, 0)).collect();
+        let ids: Result<Vec<Id>, CommandError> = args.from(3).iter().map(|text| id(text, 0)).collect();
         for id in ids? {
             done += i64::from(group.pending.remove(db, &id.bytes())?.is_some());
         }
@@ -307,7 +309,7 @@ pub fn xack(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn xpending(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xpending(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 3 {
         return list_pending(db, args, out);
     }
@@ -383,7 +385,7 @@ fn claim(
     (key, name, consumer): (&[u8], &[u8], &[u8]),
     (id, idle_ms): (Id, u64),
     how: &Claim,
-) -> Result<bool, Stop> {
+) -> Result<bool, CommandError> {
     let (now_ms, exists) = (db.now_ms, stream.entries.get(db, &id.bytes())?.is_some());
     let group = group_of(stream, key, name)?;
     let had = group.pending.get(db, &id.bytes())?.map(|bytes| Pending::decode(&bytes)).transpose()?;
@@ -405,7 +407,7 @@ fn claim(
     Ok(true)
 }
 
-pub fn xclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut stream, deadline_ms) = open(db, &args[1], &args[2])?;
     let idle_ms = integer(&args[4]).map_err(|_| "ERR Invalid min-idle-time argument for XCLAIM")?.max(0) as u64;
     let ids: Vec<Id> = args.from(5).iter().map_while(|text| Id::parse(text, 0)).collect();
@@ -414,7 +416,7 @@ pub fn xclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         let value = || args.get(at + 1).ok_or(SYNTAX);
         let count = || {
             let wrong = || format!("ERR Invalid {} option argument for XCLAIM", args[at].to_ascii_uppercase().escape_ascii());
-            value().map_err(Stop::from).and_then(|text| number(text).ok_or_else(|| wrong().into()))
+            value().map_err(CommandError::from).and_then(|text| number(text).ok_or_else(|| wrong().into()))
         };
         let step = match () {
             () if args.is(at, "force") => {
@@ -467,7 +469,7 @@ pub fn xclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 /// The largest COUNT of XAUTOCLAIM, as in Redis.
 const CLAIMED_MAX: u64 = i64::MAX as u64 / 16;
 
-pub fn xautoclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xautoclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let idle_ms = integer(&args[4]).map_err(|_| "ERR Invalid min-idle-time argument for XAUTOCLAIM")?.max(0) as u64;
     let (from, mut most, mut only_ids, mut at) = (border(&args[5], true)?, 100, false, 6);
     while at < args.len() {
@@ -661,7 +663,7 @@ fn put_pending(pending: &[(Id, Pending)], with_names: bool, out: &mut Answer<'_>
 }
 
 /// What follows XINFO STREAM and its key: how many of each FULL shows; none: it is not FULL.
-fn most_of(args: Args<'_>) -> Result<Option<usize>, Stop> {
+fn most_of(args: Args<'_>) -> Result<Option<usize>, CommandError> {
     match args.len() {
         3 => Ok(None),
         4 if args.is(3, "full") => Ok(Some(FULL_ENTRIES)),
@@ -676,7 +678,7 @@ fn most_of(args: Args<'_>) -> Result<Option<usize>, Stop> {
     }
 }
 
-pub fn xinfo(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xinfo(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let word = ["stream", "groups", "consumers"].into_iter().find(|word| args.is(1, word));
     let (Some(word), Some(key)) = (word, args.get(2)) else {
         return Err(match word {

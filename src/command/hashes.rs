@@ -1,7 +1,7 @@
 //! Hashes: fields with values under one key.
 
 use super::collection::Members;
-use super::db::{Class, Db, Done, NOT_FLOAT, Stop};
+use super::db::{Class, CommandError, Db, Done, NOT_FLOAT};
 use super::scan::{cursor_of, scan_members};
 use super::small;
 use super::strings::{float_sum, integer};
@@ -15,7 +15,7 @@ use std::cell::Cell;
 const NUMBER_BYTES_MAX: usize = 20;
 
 /// Members, fields and list elements are bounded.
-pub fn check_element(bytes: &[u8]) -> Done {
+pub(crate) fn check_element(bytes: &[u8]) -> Done {
     if bytes.len() <= ELEMENT_BYTES_MAX {
         return Ok(());
     }
@@ -25,7 +25,7 @@ pub fn check_element(bytes: &[u8]) -> Done {
 /// A field and its value.
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
-fn pairs<'a>(args: Args<'a>, name: &str) -> Result<Vec<Pair<'a>>, Stop> {
+fn pairs<'a>(args: Args<'a>, name: &str) -> Result<Vec<Pair<'a>>, CommandError> {
     if !args.len().is_multiple_of(2) {
         return Err(format!("ERR wrong number of arguments for '{name}' command").into());
     }
@@ -34,7 +34,7 @@ fn pairs<'a>(args: Args<'a>, name: &str) -> Result<Vec<Pair<'a>>, Stop> {
     Ok(words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())
 }
 
-fn set(db: &mut Db<'_>, args: Args<'_>, name: &str) -> Result<i64, Stop> {
+fn set(db: &mut Db<'_>, args: Args<'_>, name: &str) -> Result<i64, CommandError> {
     let new = if args.len() == 4 {
         let (field, value) = (&args[2], &args[3]);
         [field, value].into_iter().try_for_each(check_element)?;
@@ -52,18 +52,18 @@ fn set(db: &mut Db<'_>, args: Args<'_>, name: &str) -> Result<i64, Stop> {
     Ok(new)
 }
 
-pub fn hset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.int(set(db, args, "hset")?);
     Ok(())
 }
 
-pub fn hmset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hmset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     set(db, args, "hmset")?;
     out.ok();
     Ok(())
 }
 
-pub fn hsetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hsetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     args.from(2).iter().try_for_each(check_element)?;
     let mut hash = Members::hash(db, &args[1])?;
     let is_new = hash.get(db, &args[2])?.is_none();
@@ -76,11 +76,11 @@ pub fn hsetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn hget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     small::get(db, (&args[1], Hash), &args[2], |value| out.bulk_or_null(value))
 }
 
-pub fn hmget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hmget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let hash = Members::hash(db, &args[1])?;
     let mut quota = db.quota();
     out.array(args.len() - 2);
@@ -92,33 +92,33 @@ pub fn hmget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn hgetall(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hgetall(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let show = |out: &mut Answer<'_>, field: &[u8], value: &[u8]| [field, value].into_iter().for_each(|text| out.bulk(text));
     small::all(db, (&args[1], Hash), out, |out, len| out.map(len), show)
 }
 
-pub fn hkeys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hkeys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     small::all(db, (&args[1], Hash), out, |out, len| out.array(len), |out, field, _| out.bulk(field))
 }
 
-pub fn hvals(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hvals(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     small::all(db, (&args[1], Hash), out, |out, len| out.array(len), |out, _, value| out.bulk(value))
 }
 
-pub fn hlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.int(Members::hash(db, &args[1])?.len() as i64);
     Ok(())
 }
 
-pub fn hexists(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hexists(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     small::get(db, (&args[1], Hash), &args[2], |value| out.int(i64::from(value.is_some())))
 }
 
-pub fn hstrlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hstrlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     small::get(db, (&args[1], Hash), &args[2], |value| out.count(value.map_or(0, <[u8]>::len)))
 }
 
-pub fn hdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut hash = Members::hash(db, &args[1])?;
     let mut gone = 0;
     for field in args.from(2).iter() {
@@ -135,7 +135,7 @@ pub fn hdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn hincrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hincrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let more = integer(&args[3])?;
     check_element(&args[2])?;
     let (field, sum) = (&args[2], Cell::new(0));
@@ -155,7 +155,7 @@ pub fn hincrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn hincrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hincrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let more = parse_f64(&args[3]).ok_or(NOT_FLOAT)?;
     if more.is_infinite() {
         return Err("ERR value is NaN or Infinity".into());
@@ -171,7 +171,7 @@ pub fn hincrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     Ok(())
 }
 
-pub fn hrandfield(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hrandfield(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (count, with_values) = super::draw::wanted(args, "withvalues")?;
     let hash = Members::hash(db, &args[1])?;
     let Some(count) = count else {
@@ -194,7 +194,7 @@ pub fn hrandfield(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     Ok(())
 }
 
-pub fn hscan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hscan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     cursor_of(&args[2])?;
     let hash = Members::hash(db, &args[1])?;
     scan_members(db, &hash, args, out, true)

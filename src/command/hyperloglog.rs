@@ -11,7 +11,7 @@
 //! | `01xxxxxx yyyyyyyy` | xy + 1 zeros |
 //! | `1vvvvvxx` | x + 1 times v + 1 |
 
-use super::db::Stop;
+use super::db::CommandError;
 
 const REGISTERS: usize = 1 << INDEX_BITS;
 const INDEX_BITS: u32 = 14;
@@ -93,7 +93,7 @@ impl Run {
 
 /// One as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HyperLogLog(Vec<u8>);
+pub(crate) struct HyperLogLog(Vec<u8>);
 
 impl Default for HyperLogLog {
     /// One that has counted nothing.
@@ -108,7 +108,7 @@ impl Default for HyperLogLog {
 impl HyperLogLog {
     /// # Errors
     /// These bytes are something else.
-    pub fn of(bytes: Vec<u8>) -> Result<HyperLogLog, Stop> {
+    pub(crate) fn of(bytes: Vec<u8>) -> Result<HyperLogLog, CommandError> {
         let is_right = bytes.len() >= HEADER_BYTES && bytes.starts_with(b"HYLL") && bytes[4] <= SPARSE;
         if !is_right || bytes[4] == DENSE && bytes.len() != DENSE_BYTES {
             return Err(NOT_ONE.into());
@@ -118,15 +118,15 @@ impl HyperLogLog {
     }
 
     /// Bytes that `add` may have to go through.
-    pub fn searched_bytes(&self) -> usize {
+    pub(crate) fn searched_bytes(&self) -> usize {
         if self.is_dense() { 0 } else { self.0.len() }
     }
 
-    pub fn into_bytes(self) -> Vec<u8> {
+    pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.0
     }
 
-    pub fn is_dense(&self) -> bool {
+    pub(crate) fn is_dense(&self) -> bool {
         self.0[4] == DENSE
     }
 
@@ -140,7 +140,7 @@ impl HyperLogLog {
     }
 
     /// The runs of the sparse form, for people.
-    pub fn runs_text(&self) -> String {
+    pub(crate) fn runs_text(&self) -> String {
         let text = |run: Run| match run {
             Run { value: 0, len, size: 1 } => format!("z:{len}"),
             Run { value: 0, len, .. } => format!("Z:{len}"),
@@ -172,7 +172,7 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// The runs do not make up as many.
-    pub fn registers(&self) -> Result<Vec<u8>, Stop> {
+    pub(crate) fn registers(&self) -> Result<Vec<u8>, CommandError> {
         if self.is_dense() {
             return Ok((0..REGISTERS).map(|index| self.dense(index)).collect());
         }
@@ -190,7 +190,7 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// As `registers`.
-    pub fn make_dense(&mut self) -> Result<bool, Stop> {
+    pub(crate) fn make_dense(&mut self) -> Result<bool, CommandError> {
         if self.is_dense() {
             return Ok(false);
         }
@@ -206,7 +206,7 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// The runs end before it.
-    pub fn raise(&mut self, index: usize, value: u8) -> Result<bool, Stop> {
+    pub(crate) fn raise(&mut self, index: usize, value: u8) -> Result<bool, CommandError> {
         let mut place = START;
         self.raise_behind(&mut place, index, value)
     }
@@ -215,7 +215,7 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// As `raise`.
-    pub fn raise_all(&mut self, registers: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn raise_all(&mut self, registers: &[u8]) -> Result<(), CommandError> {
         let mut place = START;
         for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
             self.raise_behind(&mut place, index, *value)?;
@@ -224,7 +224,7 @@ impl HyperLogLog {
     }
 
     /// `place`: where a run begins that lies before the register, and its first register. It gets the run before the one that has changed.
-    fn raise_behind(&mut self, place: &mut (usize, usize), index: usize, value: u8) -> Result<bool, Stop> {
+    fn raise_behind(&mut self, place: &mut (usize, usize), index: usize, value: u8) -> Result<bool, CommandError> {
         if self.is_dense() {
             return Ok(self.set_dense(index, value));
         }
@@ -287,13 +287,13 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// As `raise`.
-    pub fn add(&mut self, element: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn add(&mut self, element: &[u8]) -> Result<bool, CommandError> {
         let (index, value) = place_of(element);
         self.raise(index, value)
     }
 
     /// The estimate has to be made anew.
-    pub fn outdate(&mut self) {
+    pub(crate) fn outdate(&mut self) {
         self.0[HEADER_BYTES - 1] |= IS_OUTDATED;
     }
 
@@ -301,7 +301,7 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// As `registers`.
-    pub fn count(&mut self) -> Result<(u64, bool), Stop> {
+    pub(crate) fn count(&mut self) -> Result<(u64, bool), CommandError> {
         let kept = u64::from_le_bytes(*self.0[HEADER_BYTES - 8..].first_chunk().expect("of() has looked"));
         if kept >> 63 == 0 {
             return Ok((kept, false));
@@ -313,7 +313,7 @@ impl HyperLogLog {
 }
 
 /// How many elements make registers like these: Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", algorithm 6.
-pub fn estimate(registers: &[u8]) -> u64 {
+pub(crate) fn estimate(registers: &[u8]) -> u64 {
     let mut counts = [0_u32; 64];
     registers.iter().for_each(|value| counts[usize::from(value & 63)] += 1);
     let all = REGISTERS as f64;

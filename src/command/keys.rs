@@ -1,7 +1,7 @@
 //! Commands for keys of any type.
 
 use super::collection::{List, Members, SCORE_BYTES, SortedSet, copied, roots_of};
-use super::db::{Class, Content, Db, Done, NO_SUCH_KEY, SYNTAX, Stop, Stored, Use};
+use super::db::{Class, CommandError, Content, Db, Done, NO_SUCH_KEY, SYNTAX, Stored, Use};
 use super::members::due_of;
 use super::stream::{Id, Stream, number};
 use ringkv_base::record::CollectionType;
@@ -58,7 +58,7 @@ pub fn exists(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// Counts the keys that are there, as EXISTS does, and each counts as used.
-pub fn touch(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn touch(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     db.want(args.from(1).iter())?;
     let mut found = 0;
     for key in args.from(1).iter() {
@@ -69,7 +69,7 @@ pub fn touch(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// As TYPE says it.
-pub fn type_name(content: &Content<'_>) -> &'static str {
+fn type_name(content: &Content<'_>) -> &'static str {
     match content {
         Content::String(_) => "string",
         Content::Collection { of, .. } => match of {
@@ -94,7 +94,7 @@ enum Taken {
     Collection(CollectionType, Vec<u8>),
 }
 
-fn take(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Taken, WallMs)>, Stop> {
+fn take(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Taken, WallMs)>, CommandError> {
     db.look(key, |stored| {
         stored.map(|Stored { content, deadline_ms }| match content {
             Content::String(value) => (Taken::String(value.to_vec()), deadline_ms),
@@ -131,13 +131,13 @@ fn move_key(db: &mut Db<'_>, from: &[u8], to: &[u8]) -> Done {
     Ok(())
 }
 
-pub fn rename(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn rename(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     move_key(db, &args[1], &args[2])?;
     out.ok();
     Ok(())
 }
 
-pub fn renamenx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn renamenx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if !db.exists(&args[1])? {
         return Err(NO_SUCH_KEY.into());
     }
@@ -149,7 +149,7 @@ pub fn renamenx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn copy(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn copy(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut replaces, mut at) = (false, 3);
     while at < args.len() {
         if args.is(at, "replace") {
@@ -182,7 +182,7 @@ pub fn copy(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// OBJECT: what Redis would say of a key that is not kept as Redis keeps it.
-pub fn object(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn object(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let word = ["encoding", "refcount", "idletime", "freq"].into_iter().find(|word| args.is(1, word));
     let (Some(word), 3) = (word, args.len()) else {
         return Err(
@@ -221,7 +221,7 @@ const NODE_BYTES: f64 = 1.4;
 const SAMPLES: u64 = 5;
 
 /// MEMORY USAGE: what a key takes, mostly on disk, estimated from some of its elements.
-pub fn memory(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn memory(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     match args.len() {
         3 | 5 if args.is(1, "usage") => {
             let samples = match args.get(4) {
@@ -239,7 +239,7 @@ pub fn memory(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-fn usage(db: &mut Db<'_>, key: &[u8], samples: u64) -> Result<Option<u64>, Stop> {
+fn usage(db: &mut Db<'_>, key: &[u8], samples: u64) -> Result<Option<u64>, CommandError> {
     let Some((value, _)) = take(db, key)? else { return Ok(None) };
     let (of, bytes) = match value {
         Taken::String(value) => return Ok(Some(KEY_BYTES + (key.len() + value.len()) as u64)),
@@ -281,7 +281,7 @@ fn usage(db: &mut Db<'_>, key: &[u8], samples: u64) -> Result<Option<u64>, Stop>
 }
 
 /// The name that Redis 7.4 has for the form in which it would keep the value.
-pub(super) fn encoding(db: &mut Db<'_>, key: &[u8]) -> Result<&'static str, Stop> {
+pub(super) fn encoding(db: &mut Db<'_>, key: &[u8]) -> Result<&'static str, CommandError> {
     let Some((value, _)) = take(db, key)? else { return Ok("raw") };
     let compact = db.compact();
     let is_few = |len: u64, (len_max, _): (u64, usize)| len <= len_max.min(COMPACT_LEN_MAX);
@@ -328,7 +328,7 @@ pub(super) fn encoding(db: &mut Db<'_>, key: &[u8]) -> Result<&'static str, Stop
     })
 }
 
-fn are_all(db: &mut Db<'_>, members: &Members, is_so: impl Fn(&[u8], &[u8]) -> bool) -> Result<bool, Stop> {
+fn are_all(db: &mut Db<'_>, members: &Members, is_so: impl Fn(&[u8], &[u8]) -> bool) -> Result<bool, CommandError> {
     let mut are_all = true;
     members.walk(db, &mut |first, second| {
         are_all = is_so(first, second);
@@ -338,7 +338,7 @@ fn are_all(db: &mut Db<'_>, members: &Members, is_so: impl Fn(&[u8], &[u8]) -> b
 }
 
 /// Whether Redis would keep a list in one piece: up to a number of elements, or up to a number of bytes in the form of a listpack.
-fn is_small_list(db: &mut Db<'_>, list: &List, most: i64) -> Result<bool, Stop> {
+fn is_small_list(db: &mut Db<'_>, list: &List, most: i64) -> Result<bool, CommandError> {
     if most >= 0 {
         return Ok(list.len() <= most as u64);
     }

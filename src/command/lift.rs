@@ -1,6 +1,6 @@
 //! What the background does for large sorted sets: their order goes into memory, and back. See `rank_indexes`.
 
-use super::db::{Db, Done, Stop};
+use super::db::{CommandError, Db, Done};
 use super::rank_indexes::MEMBERS_MIN;
 use super::ranks::Name;
 use super::scored::SortedSet;
@@ -76,7 +76,7 @@ pub fn fill(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// The set of a key, if it has the order whose number follows the key.
-fn with_rank_index(db: &mut Db<'_>, args: Args<'_>) -> Result<Option<(SortedSet, WallMs)>, Stop> {
+fn with_rank_index(db: &mut Db<'_>, args: Args<'_>) -> Result<Option<(SortedSet, WallMs)>, CommandError> {
     let is_it = |index_id: u64| args.get(2).is_some_and(|number| number == index_id.to_be_bytes());
     Ok(SortedSet::open(db, &args[1])?.filter(|(set, _)| set.index_id().is_some_and(is_it)))
 }

@@ -1,7 +1,7 @@
 //! Lists: values in the order in which they were pushed, taken from either end.
 
 use super::collection::List;
-use super::db::{Class, Db, Done, NO_SUCH_KEY, SYNTAX, Stop};
+use super::db::{Class, CommandError, Db, Done, NO_SUCH_KEY, SYNTAX};
 use super::hashes::check_element;
 use super::queue;
 use super::sets::numkeys;
@@ -41,16 +41,16 @@ pub fn rpush(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     push(db, args, out, false, false)
 }
 
-pub fn lpushx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lpushx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     push(db, args, out, true, true)
 }
 
-pub fn rpushx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn rpushx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     push(db, args, out, false, true)
 }
 
 /// Takes up to `count` values from an end of a key's list; none: there is no list.
-fn take(db: &mut Db<'_>, key: &[u8], is_front: bool, count: u64) -> Result<Option<Vec<Vec<u8>>>, Stop> {
+fn take(db: &mut Db<'_>, key: &[u8], is_front: bool, count: u64) -> Result<Option<Vec<Vec<u8>>>, CommandError> {
     if count == 1
         && let Some(value) = queue::pop(db, key, is_front)?
     {
@@ -98,20 +98,20 @@ fn put_all(out: &mut Answer<'_>, values: &[Vec<u8>]) {
     values.iter().for_each(|value| out.bulk(value));
 }
 
-pub fn lpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     pop(db, args, out, true)
 }
 
-pub fn rpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn rpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     pop(db, args, out, false)
 }
 
-pub fn llen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn llen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.int(List::open(db, &args[1])?.map_or(0, |(list, _)| list.len() as i64));
     Ok(())
 }
 
-pub fn lrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
     let Some((list, _)) = List::open(db, &args[1])? else {
         out.array(0);
@@ -138,7 +138,7 @@ fn position(len: u64, index: i64) -> Option<u64> {
     u64::try_from(at).ok().filter(|at| *at < len)
 }
 
-pub fn lindex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lindex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut value = None;
     if let Some((list, _)) = List::open(db, &args[1])?
         && let Some(at) = position(list.len(), integer(&args[2])?)
@@ -149,7 +149,7 @@ pub fn lindex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn lset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let found = List::open(db, &args[1])?;
     let (mut list, deadline_ms) = found.ok_or(NO_SUCH_KEY)?;
     let at = position(list.len(), integer(&args[2])?).ok_or("ERR index out of range")?;
@@ -161,7 +161,7 @@ pub fn lset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn linsert(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn linsert(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let behind = match () {
         () if args.is(2, "before") => 0,
         () if args.is(2, "after") => 1,
@@ -189,7 +189,7 @@ pub fn linsert(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn lrem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lrem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let count = integer(&args[2])?;
     let Some((mut list, deadline_ms)) = List::open(db, &args[1])? else {
         out.int(0);
@@ -224,7 +224,7 @@ pub fn lrem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn ltrim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn ltrim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
     out.ok();
     let Some((mut list, deadline_ms)) = List::open(db, &args[1])? else { return Ok(()) };
@@ -244,11 +244,11 @@ pub fn ltrim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// 0 or more.
-pub fn positive(text: &[u8], why: &'static str) -> Result<u64, Stop> {
+pub(crate) fn positive(text: &[u8], why: &'static str) -> Result<u64, CommandError> {
     integer(text).ok().and_then(|number| u64::try_from(number).ok()).ok_or_else(|| why.into())
 }
 
-pub fn lpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut rank, mut count, mut most, mut at) = (1, None, 0, 3);
     while at < args.len() {
         let Some(text) = args.get(at + 1) else { return Err(SYNTAX.into()) };
@@ -299,7 +299,7 @@ pub fn lpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// Which end a word names.
-pub fn is_front(args: Args<'_>, at: usize) -> Result<bool, Stop> {
+fn is_front(args: Args<'_>, at: usize) -> Result<bool, CommandError> {
     match () {
         () if args.is(at, "left") => Ok(true),
         () if args.is(at, "right") => Ok(false),
@@ -322,17 +322,17 @@ fn move_one(db: &mut Db<'_>, from: (&[u8], bool), to: (&[u8], bool), out: &mut A
     Ok(())
 }
 
-pub fn lmove(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lmove(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (from, to) = (is_front(args, 3)?, is_front(args, 4)?);
     move_one(db, (&args[1], from), (&args[2], to), out)
 }
 
-pub fn rpoplpush(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn rpoplpush(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     move_one(db, (&args[1], false), (&args[2], true), out)
 }
 
 /// LMPOP, and BLMPOP from its second argument on.
-pub fn lmpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lmpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let keys = numkeys(args, 1)?;
     let at = keys.saturating_add(2);
     if at >= args.len() {
@@ -353,7 +353,7 @@ pub fn lmpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// `COUNT n` at the end of a command, or 1.
-pub fn count_option(args: Args<'_>, at: usize) -> Result<u64, Stop> {
+pub(crate) fn count_option(args: Args<'_>, at: usize) -> Result<u64, CommandError> {
     if at == args.len() {
         return Ok(1);
     }
@@ -367,11 +367,11 @@ pub fn count_option(args: Args<'_>, at: usize) -> Result<u64, Stop> {
 }
 
 /// BLPOP as it is once one of its lists has something.
-pub fn blpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn blpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     pop_any(db, args, out, true)
 }
 
-pub fn brpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn brpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     pop_any(db, args, out, false)
 }
 

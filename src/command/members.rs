@@ -1,7 +1,7 @@
 //! Hashes and sets as their commands have them: elements by name, their order (`order`), and when fields expire (`field_times`).
 
 use super::collection::{HASH, LAYOUT, SET, TIMED_LAYOUT};
-use super::db::{Db, Done, Stop, damaged};
+use super::db::{CommandError, Db, Done, damaged};
 use super::field_times::{FieldTimes, ends_of};
 use super::order::{NUMBERS_LEN_MAX, ORDERED_LEN_MAX, Row, is_short, place_of_number};
 use super::tree::{Items, OwnedItem, Shape, Tree, mark_of, put_item};
@@ -12,7 +12,7 @@ use ringkv_wire::number::parse_i64;
 use std::collections::HashSet;
 
 /// Shows an element, a member without a value; false: no more are wanted.
-type Show<'s> = dyn FnMut(&[u8], &[u8]) -> Result<bool, Stop> + 's;
+type Show<'s> = dyn FnMut(&[u8], &[u8]) -> Result<bool, CommandError> + 's;
 
 /// So many expired fields are looked at one by one before all that are left are shown.
 const DRAWS_MAX: usize = 64;
@@ -40,7 +40,7 @@ impl Members {
     }
 
     /// From what a key holds.
-    pub fn decode(of: CollectionType, bytes: &[u8]) -> Result<Members, Stop> {
+    pub(crate) fn decode(of: CollectionType, bytes: &[u8]) -> Result<Members, CommandError> {
         let (mut reader, mut members) = (Reader::new(bytes), Members::empty(of));
         match reader.u8() {
             Ok(LAYOUT) => {}
@@ -55,7 +55,7 @@ impl Members {
         Ok(members)
     }
 
-    fn encode(&self, db: &mut Db<'_>) -> Result<Vec<u8>, Stop> {
+    fn encode(&self, db: &mut Db<'_>) -> Result<Vec<u8>, CommandError> {
         let mut out = Vec::with_capacity(self.tree.leaf_bytes().map_or(self.stored.len(), <[u8]>::len) + 16);
         out.push(if self.times.is_empty() { LAYOUT } else { TIMED_LAYOUT });
         if !self.times.is_empty() {
@@ -68,13 +68,13 @@ impl Members {
         Ok(out)
     }
 
-    fn open(db: &mut Db<'_>, key: &[u8], of: CollectionType) -> Result<Members, Stop> {
+    fn open(db: &mut Db<'_>, key: &[u8], of: CollectionType) -> Result<Members, CommandError> {
         let stored = db.collection(key, of)?;
         Members::of_stored(db, of, stored)
     }
 
     /// From what `Db::collection` gives.
-    pub(super) fn of_stored(db: &mut Db<'_>, of: CollectionType, stored: Option<(Vec<u8>, WallMs)>) -> Result<Members, Stop> {
+    pub(super) fn of_stored(db: &mut Db<'_>, of: CollectionType, stored: Option<(Vec<u8>, WallMs)>) -> Result<Members, CommandError> {
         let mut members = stored.as_ref().map_or(Ok(Members::empty(of)), |(bytes, _)| Members::decode(of, bytes))?;
         if of == CollectionType::Hash && db.keys.has_wide_hashes() {
             members.tree.widen();
@@ -93,7 +93,7 @@ impl Members {
     ///
     /// # Errors
     /// `Missing`; the key holds something else.
-    pub fn hash(db: &mut Db<'_>, key: &[u8]) -> Result<Members, Stop> {
+    pub(crate) fn hash(db: &mut Db<'_>, key: &[u8]) -> Result<Members, CommandError> {
         Members::open(db, key, CollectionType::Hash)
     }
 
@@ -101,17 +101,12 @@ impl Members {
     ///
     /// # Errors
     /// As `hash`.
-    pub fn set(db: &mut Db<'_>, key: &[u8]) -> Result<Members, Stop> {
+    pub(crate) fn set(db: &mut Db<'_>, key: &[u8]) -> Result<Members, CommandError> {
         Members::open(db, key, CollectionType::Set)
     }
 
-    /// One that no key has yet.
-    pub fn new_set() -> Members {
-        Members::empty(CollectionType::Set)
-    }
-
     /// One that no key has yet, of different elements.
-    pub fn build(db: &mut Db<'_>, of: CollectionType, elements: Vec<OwnedItem>) -> Result<Members, Stop> {
+    pub(crate) fn build(db: &mut Db<'_>, of: CollectionType, elements: Vec<OwnedItem>) -> Result<Members, CommandError> {
         let (mut members, (row, elements)) = (Members::empty(of), ordered(of, elements));
         members.row = row;
         members.tree = Tree::build(db, members.tree.shape(), elements)?;
@@ -119,25 +114,25 @@ impl Members {
     }
 
     /// Memory that it takes while it is open, about.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         size_of::<Members>() + 2 * self.stored.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.tree.len().saturating_sub(self.times.due())
     }
 
     /// The highest nodes of its trees, and their heights.
-    pub fn roots(&self) -> Vec<(u64, u8)> {
+    pub(crate) fn roots(&self) -> Vec<(u64, u8)> {
         self.tree.root().into_iter().chain(self.times.roots()).collect()
     }
 
     /// The same with nodes of its own, as bytes.
-    pub fn copied(self, db: &mut Db<'_>) -> Result<Vec<u8>, Stop> {
+    pub(crate) fn copied(self, db: &mut Db<'_>) -> Result<Vec<u8>, CommandError> {
         let (tree, times) = (self.tree.copied(db)?, self.times.copied(db)?);
         Members { tree, times, ..self }.encode(db)
     }
@@ -145,12 +140,12 @@ impl Members {
     // Elements.
 
     /// The value of a field; of a member, nothing.
-    pub fn get(&self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    pub(crate) fn get(&self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         if self.times.is_due(db, first)? { Ok(None) } else { self.tree.get(db, first) }
     }
 
     /// Adds an element, or gives a field another value and takes its deadline away; the value before.
-    pub fn put(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    pub(crate) fn put(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let had = self.change(db, first, second)?;
         if had.is_some() && !self.times.is_empty() {
             self.times.set(db, first, 0)?;
@@ -159,7 +154,7 @@ impl Members {
     }
 
     /// The same, and a field keeps its deadline.
-    pub fn change(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    pub(crate) fn change(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         if self.times.is_due(db, first)? {
             self.take(db, first)?;
         }
@@ -195,7 +190,7 @@ impl Members {
     }
 
     /// Keeps the order of a collection that has nodes after an element was put.
-    fn note(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8], is_new: bool) -> Result<(), Stop> {
+    fn note(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8], is_new: bool) -> Result<(), CommandError> {
         let is_small = self.tree.len() <= ORDERED_LEN_MAX && is_short(first, second);
         match &mut self.row {
             Row::Free => {}
@@ -213,7 +208,7 @@ impl Members {
     }
 
     /// What had nodes and lies in its key's cell again gets its order there.
-    fn settle(&mut self) -> Result<(), Stop> {
+    fn settle(&mut self) -> Result<(), CommandError> {
         if self.row == Row::Free {
             return Ok(());
         }
@@ -230,12 +225,12 @@ impl Members {
     }
 
     /// Takes an element away; its value.
-    pub fn remove(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    pub(crate) fn remove(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         if self.times.is_due(db, first)? { Ok(None) } else { self.take(db, first) }
     }
 
     /// The same, whether it has expired or not.
-    fn take(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    fn take(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let had_nodes = self.tree.root().is_some();
         let twins = if had_nodes && self.row.has_twins(first) { self.tree.twins_before(db, first)? } else { 0 };
         let Some(second) = self.tree.remove(db, first)? else { return Ok(None) };
@@ -252,7 +247,7 @@ impl Members {
     // Many.
 
     /// All elements as they are stored, the expired ones too.
-    fn stored(&self, db: &mut Db<'_>) -> Result<Vec<OwnedItem>, Stop> {
+    fn stored(&self, db: &mut Db<'_>) -> Result<Vec<OwnedItem>, CommandError> {
         let mut all = Vec::new();
         self.tree.walk(db, 0, false, &mut |item| {
             all.push((item.first.to_vec(), item.second.to_vec()));
@@ -267,7 +262,7 @@ impl Members {
     }
 
     /// Shows all elements in their order.
-    pub fn walk(&self, db: &mut Db<'_>, show: &mut Show<'_>) -> Done {
+    pub(crate) fn walk(&self, db: &mut Db<'_>, show: &mut Show<'_>) -> Done {
         let expired: HashSet<Vec<u8>> = self.times.expired(db, u64::MAX)?.into_iter().collect();
         let mut show = |first: &[u8], second: &[u8]| if expired.contains(first) { Ok(true) } else { show(first, second) };
         if self.row == Row::Free || self.tree.root().is_none() {
@@ -285,7 +280,7 @@ impl Members {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn all(&self, db: &mut Db<'_>) -> Result<Vec<OwnedItem>, Stop> {
+    pub(crate) fn all(&self, db: &mut Db<'_>) -> Result<Vec<OwnedItem>, CommandError> {
         let (mut all, mut quota) = (Vec::new(), db.quota());
         self.walk(db, &mut |first, second| {
             quota.hold(first.len() + second.len())?;
@@ -296,7 +291,7 @@ impl Members {
     }
 
     /// Shows a page of elements, of a small collection all; where to go on, 0 at the end.
-    pub fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], &[u8])) -> Result<u64, Stop> {
+    pub(crate) fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], &[u8])) -> Result<u64, CommandError> {
         if self.is_small() {
             self.walk(db, &mut |first, second| {
                 show(first, second);
@@ -322,7 +317,7 @@ impl Members {
     }
 
     /// An element drawn at random. There is one.
-    pub fn any(&self, db: &mut Db<'_>) -> Result<OwnedItem, Stop> {
+    pub(crate) fn any(&self, db: &mut Db<'_>) -> Result<OwnedItem, CommandError> {
         for _ in 0..DRAWS_MAX {
             let drawn = self.tree.any(db)?;
             if !self.times.is_due(db, &drawn.0)? {
@@ -337,29 +332,29 @@ impl Members {
     // Deadlines of fields.
 
     /// When a field expires (0: never); none: there is no such field.
-    pub fn time(&self, db: &mut Db<'_>, field: &[u8]) -> Result<Option<WallMs>, Stop> {
+    pub(crate) fn time(&self, db: &mut Db<'_>, field: &[u8]) -> Result<Option<WallMs>, CommandError> {
         let is_there = self.get(db, field)?.is_some();
         if is_there { self.times.get(db, field).map(Some) } else { Ok(None) }
     }
 
     /// Gives a field that is there a deadline ahead; 0: none.
-    pub fn set_time(&mut self, db: &mut Db<'_>, field: &[u8], at_ms: WallMs) -> Done {
+    pub(crate) fn set_time(&mut self, db: &mut Db<'_>, field: &[u8], at_ms: WallMs) -> Done {
         self.times.set(db, field, at_ms)
     }
 
     /// Some field has a deadline.
-    pub fn has_times(&self) -> bool {
+    pub(crate) fn has_times(&self) -> bool {
         !self.times.is_empty()
     }
 
     /// All deadlines that lie ahead.
-    pub fn times(&self, db: &mut Db<'_>) -> Result<Vec<(Vec<u8>, WallMs)>, Stop> {
+    pub(crate) fn times(&self, db: &mut Db<'_>) -> Result<Vec<(Vec<u8>, WallMs)>, CommandError> {
         let times = self.times.all(db)?.into_iter().map(|(field, ms)| (field, ms as WallMs));
         Ok(times.filter(|(_, ms)| *ms > db.now_ms).collect())
     }
 
     /// Gives the fields of a new hash their deadlines.
-    pub fn set_times(&mut self, db: &mut Db<'_>, times: Vec<(Vec<u8>, WallMs)>) -> Done {
+    pub(crate) fn set_times(&mut self, db: &mut Db<'_>, times: Vec<(Vec<u8>, WallMs)>) -> Done {
         if !times.is_empty() {
             self.times = FieldTimes::build(db, times.into_iter().map(|(field, ms)| (field, ms as f64)).collect())?;
         }
@@ -367,12 +362,12 @@ impl Members {
     }
 
     /// The background finds it under this deadline.
-    pub fn is_listed(&self, at_ms: WallMs) -> bool {
+    pub(crate) fn is_listed(&self, at_ms: WallMs) -> bool {
         self.is_there && self.listed_ms == at_ms
     }
 
     /// Removes up to `count` fields that have expired; how many they were.
-    pub fn remove_expired(&mut self, db: &mut Db<'_>, count: u64) -> Result<usize, Stop> {
+    pub(crate) fn remove_expired(&mut self, db: &mut Db<'_>, count: u64) -> Result<usize, CommandError> {
         let expired = self.times.expired(db, count)?;
         for field in &expired {
             self.take(db, field)?;
@@ -386,7 +381,7 @@ impl Members {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn save(&self, db: &mut Db<'_>, key: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn save(&self, db: &mut Db<'_>, key: &[u8]) -> Result<bool, CommandError> {
         if self.is_empty() {
             if self.is_there {
                 self.roots().into_iter().for_each(|(id, height)| db.drop_tree(id, height));
@@ -410,7 +405,7 @@ impl Members {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Done {
+    pub(crate) fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Done {
         if self.is_empty() {
             return db.remove(key).map(|_| ());
         }
@@ -427,7 +422,7 @@ pub fn due_of(of: CollectionType, bytes: &[u8]) -> (WallMs, WallMs) {
     }
 }
 
-fn elements_of(leaf: &[u8], shape: Shape) -> Result<Vec<OwnedItem>, Stop> {
+fn elements_of(leaf: &[u8], shape: Shape) -> Result<Vec<OwnedItem>, CommandError> {
     let (mut items, mut elements) = (Items::new(leaf, shape), Vec::new());
     while let Some(item) = items.next_item()? {
         elements.push((item.first.to_vec(), item.second.to_vec()));

@@ -2,9 +2,9 @@
 
 pub mod dump_piece;
 pub mod piece;
-pub mod restore_piece;
+pub(crate) mod restore_piece;
 
-use super::db::{Db, Done, NOT_INTEGER, SYNTAX, Stop};
+use super::db::{CommandError, Db, Done, NOT_INTEGER, SYNTAX};
 use super::dump::pack;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
@@ -32,7 +32,7 @@ pub struct Migrate<'a> {
 impl<'a> Migrate<'a> {
     /// # Errors
     /// The words make no sense.
-    pub fn parse(args: Args<'a>) -> Result<Migrate<'a>, Stop> {
+    pub fn parse(args: Args<'a>) -> Result<Migrate<'a>, CommandError> {
         let word = |at: usize| args.get(at).unwrap_or_default();
         let (mut keys, mut copies, mut replaces, mut login) = (args.from(3).first(1), false, false, None);
         let mut at = 6;
@@ -96,8 +96,8 @@ mod tests {
                 let (flags, ms) = ((u8::from(asked.copies), u8::from(asked.replaces)), asked.patience.as_millis());
                 Ok(format!("{} {} {ms} {flags:?} {}", keys.join(","), asked.database, login.unwrap_or_default()))
             }
-            Err(Stop::Error(text)) => Err(text.into_owned()),
-            Err(Stop::Missing) => Err("missing".to_owned()),
+            Err(CommandError::Reply(text)) => Err(text.into_owned()),
+            Err(CommandError::Retry) => Err("missing".to_owned()),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Nodes of large collections, as commands read and write them: each under a number of its own.
 
-use super::db::{Db, Done, Stop, damaged};
+use super::db::{CommandError, Db, Done, damaged};
 use hashbrown::HashTable;
 use ringkv_base::bytes::replace;
 use ringkv_base::limits::VALUE_BYTES_MAX;
@@ -48,7 +48,7 @@ pub(super) type Spot = (u64, u64);
 
 /// The nodes that a command has written, in the order in which they were first written.
 #[derive(Debug, Default)]
-pub struct NodeWrites {
+pub(crate) struct NodeWrites {
     rows: Vec<NodeWrite>,
     /// By their numbers: the place of each row.
     index: HashTable<u32>,
@@ -65,7 +65,7 @@ fn hash(id: u64) -> u64 {
 }
 
 impl NodeWrites {
-    pub fn rows(&self) -> &[NodeWrite] {
+    pub(crate) fn rows(&self) -> &[NodeWrite] {
         &self.rows
     }
 
@@ -122,7 +122,7 @@ impl Db<'_> {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn node(&mut self, id: u64) -> Result<Vec<u8>, Stop> {
+    pub(crate) fn node(&mut self, id: u64) -> Result<Vec<u8>, CommandError> {
         self.see_node(id, |bytes| Ok(with_room(bytes)))
     }
 
@@ -130,12 +130,12 @@ impl Db<'_> {
     ///
     /// # Errors
     /// As `node`, and what `show` gives.
-    pub fn see_node<R>(&mut self, id: u64, show: impl FnOnce(&[u8]) -> Result<R, Stop>) -> Result<R, Stop> {
+    pub(crate) fn see_node<R>(&mut self, id: u64, show: impl FnOnce(&[u8]) -> Result<R, CommandError>) -> Result<R, CommandError> {
         self.work(NODE_COST)?;
         let mut show = Some(show);
         loop {
             match self.try_node(id, &mut show) {
-                Err(Stop::Missing) if show.is_some() => self.load()?,
+                Err(CommandError::Retry) if show.is_some() => self.load()?,
                 other => return other,
             }
         }
@@ -145,7 +145,7 @@ impl Db<'_> {
     ///
     /// # Errors
     /// `Missing`: it is loaded by `load`.
-    pub fn node_here(&mut self, id: u64) -> Result<Vec<u8>, Stop> {
+    pub(crate) fn node_here(&mut self, id: u64) -> Result<Vec<u8>, CommandError> {
         self.work(NODE_COST)?;
         self.try_node(id, &mut Some(|bytes: &[u8]| Ok(with_room(bytes))))
     }
@@ -164,7 +164,7 @@ impl Db<'_> {
         let mut is_missing = false;
         for id in ids {
             match self.has_node(id) {
-                Err(Stop::Missing) => is_missing = true,
+                Err(CommandError::Retry) => is_missing = true,
                 other => other?,
             }
         }
@@ -178,7 +178,7 @@ impl Db<'_> {
     }
 
     /// While a node is missing, `show` is still there.
-    fn try_node<R>(&mut self, id: u64, show: &mut Option<impl FnOnce(&[u8]) -> Result<R, Stop>>) -> Result<R, Stop> {
+    fn try_node<R>(&mut self, id: u64, show: &mut Option<impl FnOnce(&[u8]) -> Result<R, CommandError>>) -> Result<R, CommandError> {
         let (mut shown, mut len) = (None, 0);
         let mut take = |bytes: Option<&[u8]>| {
             len = bytes.map_or(0, <[u8]>::len);
@@ -196,7 +196,7 @@ impl Db<'_> {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> Done {
+    pub(crate) fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> Done {
         if let Some(at) = self.writes.nodes.place(id) {
             let bytes = self.writes.nodes.rows[at].bytes.as_mut().filter(|bytes| place.end <= bytes.len()).ok_or_else(damaged)?;
             let had = bytes.len();
@@ -219,7 +219,7 @@ impl Db<'_> {
         Ok(())
     }
 
-    pub fn put_node(&mut self, id: u64, bytes: Vec<u8>) {
+    pub(crate) fn put_node(&mut self, id: u64, bytes: Vec<u8>) {
         self.write_node(NodeWrite { id, bytes: Some(bytes), is_full: false });
     }
 
@@ -242,13 +242,13 @@ impl Db<'_> {
         leaves.push((spot, leaf));
     }
 
-    pub fn add_node(&mut self, bytes: Vec<u8>) -> u64 {
+    pub(crate) fn add_node(&mut self, bytes: Vec<u8>) -> u64 {
         let id = self.keys.new_id();
         self.put_node(id, bytes);
         id
     }
 
-    pub fn drop_node(&mut self, id: u64) {
+    pub(crate) fn drop_node(&mut self, id: u64) {
         self.write_node(NodeWrite { id, bytes: None, is_full: false });
     }
 
@@ -264,7 +264,7 @@ impl Db<'_> {
 }
 
 /// A copy of a node that is to be changed.
-pub fn with_room(node: &[u8]) -> Vec<u8> {
+fn with_room(node: &[u8]) -> Vec<u8> {
     let mut copy = Vec::with_capacity(node.len() + CHANGE_BYTES);
     copy.extend_from_slice(node);
     copy

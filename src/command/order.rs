@@ -8,16 +8,16 @@ use super::tree::{OwnedItem, mark_of};
 use ringkv_wire::number::parse_i64;
 
 /// Redis keeps the order of so many elements, none of them longer than this, and of so many whole numbers.
-pub const ORDERED_LEN_MAX: u64 = 128;
-pub const ORDERED_BYTES_MAX: usize = 64;
-pub const NUMBERS_LEN_MAX: u64 = 512;
+pub(crate) const ORDERED_LEN_MAX: u64 = 128;
+const ORDERED_BYTES_MAX: usize = 64;
+pub(crate) const NUMBERS_LEN_MAX: u64 = 512;
 
 const LISTED: u8 = 1;
 const NUMBERS: u8 = 2;
 
 /// The order of a collection that has nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Row {
+pub(crate) enum Row {
     /// As their hashes say.
     #[default]
     Free,
@@ -28,13 +28,13 @@ pub enum Row {
 }
 
 /// Whether an element is one of a small collection.
-pub fn is_short(first: &[u8], second: &[u8]) -> bool {
+pub(crate) fn is_short(first: &[u8], second: &[u8]) -> bool {
     first.len() <= ORDERED_BYTES_MAX && second.len() <= ORDERED_BYTES_MAX
 }
 
 impl Row {
     /// The order in which these elements are now, if it is to be kept.
-    pub fn of<'a>(is_set: bool, elements: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Row {
+    pub(crate) fn of<'a>(is_set: bool, elements: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Row {
         if elements.clone().nth(NUMBERS_LEN_MAX.max(ORDERED_LEN_MAX) as usize).is_some() {
             return Row::Free;
         }
@@ -48,7 +48,7 @@ impl Row {
     }
 
     /// From what stands behind a tree. A program that knows no order has left it out.
-    pub fn decode(bytes: &[u8]) -> Row {
+    pub(crate) fn decode(bytes: &[u8]) -> Row {
         match bytes.split_first() {
             Some((&LISTED, marks)) => Row::Listed(marks.chunks_exact(2).map(|mark| u16::from_le_bytes([mark[0], mark[1]])).collect()),
             Some((&NUMBERS, _)) => Row::Numbers,
@@ -56,7 +56,7 @@ impl Row {
         }
     }
 
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Row::Free => {}
             Row::Numbers => out.push(NUMBERS),
@@ -68,13 +68,13 @@ impl Row {
     }
 
     /// Other elements have the same mark as this one.
-    pub fn has_twins(&self, first: &[u8]) -> bool {
+    pub(crate) fn has_twins(&self, first: &[u8]) -> bool {
         let mark = mark_of(first);
         matches!(self, Row::Listed(marks) if marks.iter().filter(|other| **other == mark).count() > 1)
     }
 
     /// An element has gone, which was added behind so many others with its mark.
-    pub fn remove(&mut self, first: &[u8], twins_before: usize) {
+    pub(crate) fn remove(&mut self, first: &[u8], twins_before: usize) {
         if let Row::Listed(marks) = self {
             let mark = mark_of(first);
             let at = marks.iter().enumerate().filter(|(_, other)| **other == mark).map(|(at, _)| at).nth(twins_before);
@@ -83,7 +83,7 @@ impl Row {
     }
 
     /// Puts all elements of a collection, as they lie in its leaves, into their order.
-    pub fn arrange(&self, mut elements: Vec<OwnedItem>) -> Vec<OwnedItem> {
+    pub(crate) fn arrange(&self, mut elements: Vec<OwnedItem>) -> Vec<OwnedItem> {
         match self {
             Row::Free => {}
             Row::Numbers => elements.sort_by_cached_key(|(first, _)| parse_i64(first)),
@@ -104,7 +104,7 @@ impl Row {
 
 /// Where a new member lies among those of a packed set, if all are whole numbers: before the first larger one. `leaf` shows members and the
 /// places where they begin.
-pub fn place_of_number<'a>(member: &[u8], leaf: impl Iterator<Item = (&'a [u8], usize)>) -> Option<usize> {
+pub(crate) fn place_of_number<'a>(member: &[u8], leaf: impl Iterator<Item = (&'a [u8], usize)>) -> Option<usize> {
     let (number, mut place, mut last) = (parse_i64(member)?, None, None);
     for (other, start) in leaf {
         let other = parse_i64(other)?;

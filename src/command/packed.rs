@@ -8,21 +8,21 @@ const END: u8 = 0xFF;
 const WORDS_MAX: usize = 1 << 20;
 const TOO_MANY: Malformed = Malformed("too many entries in one piece");
 
-pub type Words<'a> = Vec<Cow<'a, [u8]>>;
+pub(crate) type Words<'a> = Vec<Cow<'a, [u8]>>;
 
 /// A whole number of so many bytes, the lowest first, with its sign.
-pub fn signed(bytes: &[u8]) -> i64 {
+pub(crate) fn signed(bytes: &[u8]) -> i64 {
     let value = bytes.iter().rev().fold(0u64, |value, byte| value << 8 | u64::from(*byte));
     let unused = 64 - 8 * bytes.len() as u32;
     (value << unused) as i64 >> unused
 }
 
-pub fn number(value: i64) -> Cow<'static, [u8]> {
+pub(crate) fn number(value: i64) -> Cow<'static, [u8]> {
     value.to_string().into_bytes().into()
 }
 
 /// Of a listpack.
-pub fn listpack(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
+pub(crate) fn listpack(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
     let (mut reader, mut words) = (Reader::new(bytes), Vec::new());
     reader.take(6)?;
     loop {
@@ -78,7 +78,7 @@ fn back_len_bytes(len: usize) -> usize {
 }
 
 /// Of a ziplist.
-pub fn ziplist(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
+pub(crate) fn ziplist(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
     let (mut reader, mut words) = (Reader::new(bytes), Vec::new());
     reader.take(10)?;
     loop {
@@ -113,7 +113,7 @@ pub fn ziplist(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
 }
 
 /// Of a set of whole numbers.
-pub fn intset(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
+pub(crate) fn intset(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
     let mut reader = Reader::new(bytes);
     let (width, len) = (reader.u32()? as usize, reader.u32()? as usize);
     if !matches!(width, 2 | 4 | 8) || reader.rest().len() != width.saturating_mul(len) {
@@ -126,7 +126,7 @@ pub fn intset(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
 }
 
 /// A compressed string (LZF), which is `len` bytes long.
-pub fn expanded(bytes: &[u8], len: usize) -> Result<Vec<u8>, Malformed> {
+pub(crate) fn expanded(bytes: &[u8], len: usize) -> Result<Vec<u8>, Malformed> {
     let (mut reader, mut out) = (Reader::new(bytes), Vec::with_capacity(len));
     while !reader.is_empty() {
         let first = usize::from(reader.u8()?);
@@ -150,25 +150,25 @@ pub fn expanded(bytes: &[u8], len: usize) -> Result<Vec<u8>, Malformed> {
 
 /// A listpack that is being written.
 #[derive(Default)]
-pub struct Listpack {
+pub(crate) struct Listpack {
     entries: Vec<u8>,
     count: u16,
 }
 
 impl Listpack {
     /// Of its entries.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.entries.len()
     }
 
-    pub fn number(&mut self, value: u64) {
+    pub(crate) fn number(&mut self, value: u64) {
         match u8::try_from(value) {
             Ok(small) if small < 0x80 => self.entry(&[small], b""),
             _ => self.entry(&[0xF4], &value.to_le_bytes()),
         }
     }
 
-    pub fn text(&mut self, text: &[u8]) {
+    pub(crate) fn text(&mut self, text: &[u8]) {
         match text.len() {
             len @ ..0x40 => self.entry(&[0x80 | len as u8], text),
             len @ 0x40..0x1000 => self.entry(&[0xE0 | (len >> 8) as u8, len as u8], text),
@@ -189,13 +189,13 @@ impl Listpack {
     }
 
     /// Puts the entries of another one behind those of this one.
-    pub fn append(&mut self, other: Listpack) {
+    pub(crate) fn append(&mut self, other: Listpack) {
         self.entries.extend(other.entries);
         self.count = self.count.saturating_add(other.count);
     }
 
     /// The whole listpack.
-    pub fn finish(self) -> Vec<u8> {
+    pub(crate) fn finish(self) -> Vec<u8> {
         let len = self.entries.len() as u32 + 7;
         [&len.to_le_bytes()[..], &self.count.to_le_bytes(), &self.entries, &[END]].concat()
     }

@@ -1,6 +1,6 @@
 //! Counting different elements: PFADD and its kin. See `hyperloglog` for what is counted with.
 
-use super::db::{Class, Db, Done, Stop};
+use super::db::{Class, CommandError, Db, Done};
 use super::hyperloglog::{HyperLogLog, estimate};
 use ringkv_base::time::WallMs;
 use ringkv_wire::resp::{Answer, Args};
@@ -15,7 +15,7 @@ const TEST_ROUNDS: u8 = 4;
 const TEST_ELEMENTS: u64 = 2_000;
 
 /// With when it expires; none: there is no such key.
-fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(HyperLogLog, WallMs)>, Stop> {
+fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(HyperLogLog, WallMs)>, CommandError> {
     let found = db.string(key)?;
     found.map(|(bytes, deadline_ms)| Ok((HyperLogLog::of(bytes)?, deadline_ms))).transpose()
 }
@@ -27,7 +27,7 @@ fn save(db: &mut Db<'_>, key: &[u8], mut counter: HyperLogLog, deadline_ms: Wall
     Ok(())
 }
 
-pub fn pfadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn pfadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let found = open(db, &args[1])?;
     let mut is_changed = found.is_none();
     let (mut counter, deadline_ms) = found.unwrap_or_else(|| (HyperLogLog::default(), 0));
@@ -43,7 +43,7 @@ pub fn pfadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// The highest registers of all these keys; the second: whether one of them is dense.
-fn highest(db: &mut Db<'_>, keys: Args<'_>) -> Result<(Vec<u8>, bool), Stop> {
+fn highest(db: &mut Db<'_>, keys: Args<'_>) -> Result<(Vec<u8>, bool), CommandError> {
     db.want(keys.iter())?;
     let (mut highest, mut is_dense) = (HyperLogLog::default().registers()?, false);
     for key in keys.iter() {
@@ -57,7 +57,7 @@ fn highest(db: &mut Db<'_>, keys: Args<'_>) -> Result<(Vec<u8>, bool), Stop> {
     Ok((highest, is_dense))
 }
 
-pub fn pfcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn pfcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 2 {
         let (registers, _) = highest(db, args.from(1))?;
         out.int(estimate(&registers) as i64);
@@ -76,7 +76,7 @@ pub fn pfcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn pfmerge(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn pfmerge(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (registers, is_dense) = highest(db, args.from(1))?;
     let (mut counter, deadline_ms) = open(db, &args[1])?.unwrap_or_else(|| (HyperLogLog::default(), 0));
     if is_dense {
@@ -88,7 +88,7 @@ pub fn pfmerge(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn pfdebug(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn pfdebug(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut counter, deadline_ms) = open(db, &args[2])?.ok_or("ERR The specified key does not exist")?;
     let mut is_changed = false;
     match () {
@@ -114,7 +114,7 @@ pub fn pfdebug(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// Tries whether registers keep what they are given, and whether both forms count right.
-pub fn pfselftest(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn pfselftest(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut counter = HyperLogLog::default();
     counter.make_dense()?;
     let mut expected = counter.registers()?;

@@ -2,7 +2,7 @@
 //! only the bytes change that say how long an end is, and those of the value.
 
 use super::collection::{LIST, LONG_END_BYTES_MAX, body};
-use super::db::{Db, New, Space, Stop, damaged};
+use super::db::{CommandError, Db, New, Space, damaged};
 use super::tree::{Items, put_item};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::record::CollectionType;
@@ -41,7 +41,7 @@ impl End {
 }
 
 /// Both ends, the front first, and how many values the list has. None: it has no nodes, and is written whole.
-fn read(bytes: &[u8]) -> Result<Option<([End; 2], u64)>, Stop> {
+fn read(bytes: &[u8]) -> Result<Option<([End; 2], u64)>, CommandError> {
     let mut reader = body(bytes)?;
     let mut ends = || {
         let ends = [End::read(bytes, &mut reader)?, End::read(bytes, &mut reader)?];
@@ -53,7 +53,7 @@ fn read(bytes: &[u8]) -> Result<Option<([End; 2], u64)>, Stop> {
 }
 
 /// Pushes a value; how many the list has then. None: it is not a long one in memory, or its end is full.
-pub fn push(db: &mut Db<'_>, key: &[u8], is_front: bool, value: &[u8]) -> Result<Option<u64>, Stop> {
+pub(crate) fn push(db: &mut Db<'_>, key: &[u8], is_front: bool, value: &[u8]) -> Result<Option<u64>, CommandError> {
     if db.writes.edits >= CHANGES_MAX * db.writes.keys()
         && db.writes.find(Space::Keys, key).is_some_and(|write| write.new == New::Parts)
         && let Some((bytes, deadline_ms)) = db.collection(key, CollectionType::List)?
@@ -79,7 +79,7 @@ pub fn push(db: &mut Db<'_>, key: &[u8], is_front: bool, value: &[u8]) -> Result
 }
 
 /// Takes a value. None: the list is not a long one in memory, or that end is empty.
-pub fn pop(db: &mut Db<'_>, key: &[u8], is_front: bool) -> Result<Option<Vec<u8>>, Stop> {
+pub(crate) fn pop(db: &mut Db<'_>, key: &[u8], is_front: bool) -> Result<Option<Vec<u8>>, CommandError> {
     let see = |bytes: &[u8]| {
         let Some(([front, back], _)) = read(bytes)? else { return Ok(None) };
         let end = if is_front { front } else { back };

@@ -1,12 +1,12 @@
 //! Bounds the memory that one command takes for its answer, or for the elements that it gathers. A collection can be larger than memory,
 //! and a command can name it many times. `Writes` bounds what a command writes.
 
-use super::db::{Done, Stop};
+use super::db::{CommandError, Done};
 
 /// What an element takes in an answer beside its own bytes, about.
 const ANSWER_BYTES: usize = 8;
 /// The same in memory: its place in a list that may be half full, and the allocator's rounding.
-pub const HELD_BYTES: usize = 64;
+pub(crate) const HELD_BYTES: usize = 64;
 
 /// Memory that is left for one purpose. `Db::quota` gives one.
 #[derive(Debug)]
@@ -35,18 +35,18 @@ impl Quota {
     /// # Errors
     /// The command has gathered too much.
     #[inline]
-    pub fn hold(&mut self, bytes: usize) -> Done {
+    pub(crate) fn hold(&mut self, bytes: usize) -> Done {
         self.left = self.left.checked_sub(bytes + HELD_BYTES).ok_or_else(|| needs_too_much(self.max))?;
         Ok(())
     }
 }
 
 #[cold]
-pub fn answer_too_large(max: usize) -> Stop {
+fn answer_too_large(max: usize) -> CommandError {
     format!("ERR the answer would have more than {} MiB", max >> 20).into()
 }
 
 #[cold]
-pub fn needs_too_much(max: usize) -> Stop {
+pub(crate) fn needs_too_much(max: usize) -> CommandError {
     format!("ERR the command would need more than {} MiB of memory", max >> 20).into()
 }

@@ -15,8 +15,8 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 /// Sets with fewer members store their order. The second is for one that has become smaller.
-pub const MEMBERS_MIN: u64 = 64;
-pub const MEMBERS_LEAST: u64 = 32;
+pub(crate) const MEMBERS_MIN: u64 = 64;
+pub(crate) const MEMBERS_LEAST: u64 = 32;
 /// An order is made when a set was used for so large a part of its members, and so often.
 const USED_PART: u64 = 8;
 const USES_MIN: u64 = 32;
@@ -92,7 +92,7 @@ fn number(score: f64) -> Score {
 }
 
 /// And back.
-pub fn score_at(score: Score) -> f64 {
+pub(crate) fn score_at(score: Score) -> f64 {
     score_of(&score.to_be_bytes())
 }
 
@@ -106,11 +106,6 @@ impl RankIndexes {
     /// Memory that all orders take.
     pub fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    /// Nothing has changed since the last command.
-    pub fn is_settled(&self) -> bool {
-        self.undo.is_empty()
     }
 
     /// An order that has all members, and the log record that changed it last.
@@ -178,7 +173,7 @@ impl RankIndexes {
 
     /// Whether a set of so many members may have an order here, if each has so much memory of its own. If not, one that was not used for
     /// long goes.
-    pub fn admits(&mut self, (members, name_bytes): (u64, usize), now_ms: WallMs) -> bool {
+    pub(crate) fn admits(&mut self, (members, name_bytes): (u64, usize), now_ms: WallMs) -> bool {
         let bytes = Ranks::bytes_of(members).saturating_add(name_bytes.saturating_mul(members as usize));
         let bytes_max = self.bytes_max - self.bytes_max / FREE_PART;
         if Ranks::bytes_of(members) > self.bytes_max / SET_PART || bytes > bytes_max {
@@ -220,7 +215,7 @@ impl RankIndexes {
     }
 
     /// Begins an order, where there is none.
-    pub fn begin(&mut self, index_id: u64, (volume, key): (u8, &[u8]), now_ms: WallMs) {
+    pub(crate) fn begin(&mut self, index_id: u64, (volume, key): (u8, &[u8]), now_ms: WallMs) {
         if self.all.contains_key(&index_id) {
             return;
         }
@@ -235,12 +230,12 @@ impl RankIndexes {
     }
 
     /// Up to where an order has the members; `PLACES`: all. None: there is none.
-    pub fn covered(&self, index_id: u64) -> Option<u64> {
+    pub(crate) fn covered(&self, index_id: u64) -> Option<u64> {
         self.all.get(&index_id).map(|found| found.covered)
     }
 
     /// Adds all members from where an order ends up to the place `next`.
-    pub fn add(&mut self, index_id: u64, members: Vec<(Vec<u8>, f64)>, next: u64) {
+    pub(crate) fn add(&mut self, index_id: u64, members: Vec<(Vec<u8>, f64)>, next: u64) {
         let Some(found) = self.all.get_mut(&index_id) else { return };
         let before = found.ranks.bytes();
         members.into_iter().for_each(|(name, score)| found.ranks.insert(number(score), Name::new(&name)));

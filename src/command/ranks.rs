@@ -15,13 +15,13 @@ const SHORT_BYTES: usize = 22;
 
 /// The bytes of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Name {
+pub(crate) enum Name {
     Short(u8, [u8; SHORT_BYTES]),
     Long(Box<[u8]>),
 }
 
 impl Name {
-    pub fn new(bytes: &[u8]) -> Name {
+    pub(crate) fn new(bytes: &[u8]) -> Name {
         if bytes.len() > SHORT_BYTES {
             return Name::Long(bytes.into());
         }
@@ -30,7 +30,7 @@ impl Name {
         Name::Short(bytes.len() as u8, short)
     }
 
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Name::Short(len, bytes) => &bytes[..usize::from(*len)],
             Name::Long(bytes) => bytes,
@@ -38,7 +38,7 @@ impl Name {
     }
 
     /// Memory that a member takes beside its place in a row.
-    pub fn own_bytes_of(bytes: &[u8]) -> usize {
+    pub(crate) fn own_bytes_of(bytes: &[u8]) -> usize {
         if bytes.len() > SHORT_BYTES { bytes.len() } else { 0 }
     }
 
@@ -48,7 +48,7 @@ impl Name {
 }
 
 /// A score as a number that sorts as the scores do: see `score_bytes`.
-pub type Score = u64;
+pub(crate) type Score = u64;
 
 /// What a member takes in its row.
 const MEMBER_BYTES: usize = size_of::<Score>() + size_of::<Name>();
@@ -120,21 +120,22 @@ pub struct Ranks {
 }
 
 impl Ranks {
-    pub fn len(&self) -> u64 {
+    fn len(&self) -> u64 {
         self.groups.iter().map(|group| group.len as u64).sum()
     }
 
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
     /// Memory that it takes, at most.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.rows * (size_of::<Row>() + ROW_MAX * MEMBER_BYTES) + self.own_bytes
     }
 
     /// About what so many short members take.
-    pub fn bytes_of(members: u64) -> usize {
+    pub(crate) fn bytes_of(members: u64) -> usize {
         (members as usize + ROW_MAX).saturating_mul(3 * MEMBER_BYTES / 2)
     }
 
@@ -147,14 +148,14 @@ impl Ranks {
     }
 
     /// How many members are before this one, which need not be there.
-    pub fn rank(&self, score: Score, name: &[u8]) -> u64 {
+    pub(crate) fn rank(&self, score: Score, name: &[u8]) -> u64 {
         let Some((group, row, at)) = self.find(score, name) else { return self.len() };
         let before: usize = self.groups[..group].iter().map(|group| group.len).sum();
         let beside: usize = self.groups[group].rows[..row].iter().map(Row::len).sum();
         (before + beside + at) as u64
     }
 
-    pub fn insert(&mut self, score: Score, name: Name) {
+    pub(crate) fn insert(&mut self, score: Score, name: Name) {
         self.own_bytes += name.own_bytes();
         let Some((group, at_row, at)) = self.find(score, name.bytes()) else { return self.push(score, name) };
         let rows = &mut self.groups[group].rows;
@@ -203,7 +204,7 @@ impl Ranks {
     }
 
     /// None: it is not there.
-    pub fn remove(&mut self, score: Score, name: &[u8]) -> Option<Name> {
+    fn remove(&mut self, score: Score, name: &[u8]) -> Option<Name> {
         let (group, at_row, at) = self.find(score, name)?;
         let rows = &mut self.groups[group].rows;
         let row = &mut rows[at_row];
@@ -244,7 +245,7 @@ impl Ranks {
     }
 
     /// Shows members from a rank on, backwards if so said, until `show` says false.
-    pub fn walk(&self, from: u64, is_back: bool, mut show: impl FnMut(Score, &[u8]) -> bool) {
+    pub(crate) fn walk(&self, from: u64, is_back: bool, mut show: impl FnMut(Score, &[u8]) -> bool) {
         let Some((mut group, mut row, mut at)) = self.at(from) else { return };
         loop {
             let Row { scores, names, .. } = &self.groups[group].rows[row];
@@ -283,7 +284,7 @@ impl Ranks {
     }
 
     /// A member gets another score, is new, or goes. False: it is not where it should be.
-    pub fn change(&mut self, name: &[u8], had: Option<Score>, new: Option<Score>) -> bool {
+    pub(crate) fn change(&mut self, name: &[u8], had: Option<Score>, new: Option<Score>) -> bool {
         let known = match had {
             Some(had) => match self.remove(had, name) {
                 Some(known) => Some(known),

@@ -56,16 +56,16 @@ pub enum Plain {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlainStream {
-    pub last: Id,
-    pub max_deleted: Id,
-    pub added: u64,
+    pub(crate) last: Id,
+    pub(crate) max_deleted: Id,
+    pub(crate) added: u64,
     /// Each with its fields and values, one after the other.
-    pub entries: Vec<(Id, Vec<Text>)>,
-    pub groups: Vec<PlainGroup>,
+    pub(crate) entries: Vec<(Id, Vec<Text>)>,
+    pub(crate) groups: Vec<PlainGroup>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct PlainGroup {
+pub(crate) struct PlainGroup {
     pub name: Text,
     pub last: Id,
     pub read: Option<u64>,
@@ -114,12 +114,13 @@ fn put_id(out: &mut Vec<u8>, id: Id) {
 }
 
 /// What DUMP answers.
-pub fn encode(value: &Plain) -> Vec<u8> {
+#[cfg(test)]
+fn encode(value: &Plain) -> Vec<u8> {
     encode_in_slices(value, &mut || true)
 }
 
 /// The same for a large value: `pause` is called before each element, and says whether to go on.
-pub fn encode_in_slices(value: &Plain, pause: &mut dyn FnMut() -> bool) -> Vec<u8> {
+pub(crate) fn encode_in_slices(value: &Plain, pause: &mut dyn FnMut() -> bool) -> Vec<u8> {
     let (mut out, mut version) = (Vec::new(), VERSION);
     let mut texts = |out: &mut Vec<u8>, kind: u8, texts: &[Text]| {
         out.push(kind);
@@ -288,7 +289,7 @@ pub fn decode(bytes: &[u8]) -> Result<Plain, Refused> {
 ///
 /// # Errors
 /// As `decode`, and where it was stopped.
-pub fn decode_in_slices(bytes: &[u8], pause: &mut dyn FnMut() -> bool) -> Result<Option<Plain>, Refused> {
+pub(crate) fn decode_in_slices(bytes: &[u8], pause: &mut dyn FnMut() -> bool) -> Result<Option<Plain>, Refused> {
     let (body, version) = without_foot(bytes)?;
     let mut payload = Payload {
         reader: Reader::new(body),

@@ -3,7 +3,7 @@
 //! A cursor is a hash value, not an index, so a scan returns every element that exists throughout.
 
 use super::collection::Members;
-use super::db::{Db, Done, SYNTAX, Stop};
+use super::db::{CommandError, Db, Done, SYNTAX};
 use super::glob::{self, fits};
 use super::strings::integer;
 use super::tree::OwnedItem;
@@ -13,7 +13,7 @@ use ringkv_wire::resp::{Answer, Args};
 
 const COUNT_DEFAULT: u64 = 10;
 /// Elements that are copied at a time. Each may have 2 MiB.
-pub const PAGE_ELEMENTS: u64 = 64;
+pub(crate) const PAGE_ELEMENTS: u64 = 64;
 /// The same for keys, which have up to 32 KiB.
 pub const PAGE_KEYS: usize = 512;
 /// One SCAN ends after so many keys, or when it has found so many bytes, whatever its COUNT says.
@@ -25,7 +25,7 @@ pub const SCANNED_BYTES_MAX: usize = 16 << 20;
 pub struct ScanOptions {
     pub cursor: u64,
     pub count: u64,
-    pub pattern: Option<Vec<u8>>,
+    pub(crate) pattern: Option<Vec<u8>>,
     /// Only of keys: their type, in small letters.
     pub of_type: Option<Vec<u8>>,
     /// Only of hashes: the fields alone.
@@ -37,7 +37,7 @@ impl ScanOptions {
     ///
     /// # Errors
     /// In the words of Redis.
-    pub fn parse(args: Args<'_>, cursor_at: usize) -> Result<ScanOptions, Stop> {
+    pub fn parse(args: Args<'_>, cursor_at: usize) -> Result<ScanOptions, CommandError> {
         let cursor = cursor_of(&args[cursor_at])?;
         let mut options = ScanOptions { cursor, count: COUNT_DEFAULT, pattern: None, of_type: None, only_fields: false };
         let mut at = cursor_at + 1;
@@ -67,7 +67,7 @@ impl ScanOptions {
     ///
     /// # Errors
     /// As `parse`.
-    pub fn of_collection(args: Args<'_>, is_empty: bool) -> Result<ScanOptions, Stop> {
+    pub(crate) fn of_collection(args: Args<'_>, is_empty: bool) -> Result<ScanOptions, CommandError> {
         ScanOptions::parse(if is_empty { args.first(3) } else { args }, 2)
     }
 
@@ -90,7 +90,7 @@ impl ScanOptions {
     ///
     /// # Errors
     /// As `Db::work`.
-    pub fn matches(&self, db: &mut Db<'_>, name: &[u8]) -> Result<bool, Stop> {
+    pub(crate) fn matches(&self, db: &mut Db<'_>, name: &[u8]) -> Result<bool, CommandError> {
         self.pattern.as_ref().map_or(Ok(true), |pattern| glob::matches(db, pattern, name))
     }
 
@@ -98,12 +98,12 @@ impl ScanOptions {
     ///
     /// # Errors
     /// Of `read`; the answer is too large.
-    pub fn answer_pages(
+    pub(crate) fn answer_pages(
         &self,
         db: &mut Db<'_>,
         with_values: bool,
         out: &mut Answer<'_>,
-        mut read: impl FnMut(&mut Db<'_>, u64, u64, &mut Vec<OwnedItem>) -> Result<u64, Stop>,
+        mut read: impl FnMut(&mut Db<'_>, u64, u64, &mut Vec<OwnedItem>) -> Result<u64, CommandError>,
     ) -> Done {
         let (mut items, mut page, mut quota) = (Vec::new(), Vec::new(), db.quota());
         let mut part = Answer { out: &mut items, is_resp3: out.is_resp3 };
@@ -130,7 +130,7 @@ impl ScanOptions {
 ///
 /// # Errors
 /// It is no number.
-pub fn cursor_of(text: &[u8]) -> Result<u64, Stop> {
+pub fn cursor_of(text: &[u8]) -> Result<u64, CommandError> {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or_else(|| "ERR invalid cursor".into())
 }
 
@@ -143,7 +143,7 @@ pub fn answer(out: &mut Answer<'_>, next: u64, found: usize, items: &[u8]) {
 }
 
 /// HSCAN, with values, and SSCAN.
-pub fn scan_members(db: &mut Db<'_>, members: &Members, args: Args<'_>, out: &mut Answer<'_>, with_values: bool) -> Done {
+pub(crate) fn scan_members(db: &mut Db<'_>, members: &Members, args: Args<'_>, out: &mut Answer<'_>, with_values: bool) -> Done {
     let options = ScanOptions::of_collection(args, members.is_empty())?;
     options.answer_pages(db, with_values && !options.only_fields, out, |db, from, count, page| {
         members.scan(db, from, count, &mut |first, second| page.push((first.to_vec(), second.to_vec())))

@@ -1,7 +1,7 @@
 //! Which members of a sorted set a command means: by rank, by score, or by bytes among equal scores. Each range becomes one of ranks.
 
 use super::collection::{SortedSet, score_bytes};
-use super::db::{Db, Done, SYNTAX, Stop, damaged};
+use super::db::{CommandError, Db, Done, SYNTAX, damaged};
 use super::sorted_sets::{Scored, begin_members, put_member};
 use super::strings::{integer, part};
 use ringkv_wire::number::parse_f64;
@@ -12,7 +12,7 @@ use std::ops::Range;
 const SCORE_TEXT_BYTES: usize = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub(crate) enum Order {
     Rank,
     Score,
     Bytes,
@@ -37,7 +37,7 @@ enum Border {
 
 impl Border {
     /// The place of `text` as a lower bound (`is_low`) or an upper one.
-    fn parse(order: Order, text: &[u8], is_low: bool) -> Result<Border, Stop> {
+    fn parse(order: Order, text: &[u8], is_low: bool) -> Result<Border, CommandError> {
         let (sign, rest) = text.split_first().map_or((0, text), |(sign, rest)| (*sign, rest));
         if order == Order::Score {
             let (is_open, number) = if sign == b'(' { (true, rest) } else { (false, text) };
@@ -55,7 +55,7 @@ impl Border {
         }
     }
 
-    fn rank(&self, db: &mut Db<'_>, set: &SortedSet) -> Result<u64, Stop> {
+    fn rank(&self, db: &mut Db<'_>, set: &SortedSet) -> Result<u64, CommandError> {
         match self {
             Border::Start => Ok(0),
             Border::End => Ok(set.len()),
@@ -78,12 +78,12 @@ impl Border {
     }
 }
 
-fn score_at(db: &mut Db<'_>, set: &SortedSet, rank: u64) -> Result<f64, Stop> {
+fn score_at(db: &mut Db<'_>, set: &SortedSet, rank: u64) -> Result<f64, CommandError> {
     Ok(set.range(db, rank, 1, false)?.first().map_or(0.0, |(_, score)| *score))
 }
 
 /// The rank of a member among members of different scores. As in Redis, this makes sense where the order by bytes is that by score.
-fn rank_by_bytes(db: &mut Db<'_>, set: &SortedSet, member: &[u8], behind: bool) -> Result<u64, Stop> {
+fn rank_by_bytes(db: &mut Db<'_>, set: &SortedSet, member: &[u8], behind: bool) -> Result<u64, CommandError> {
     let (mut from, mut to) = (0, set.len());
     while from < to {
         let middle = from + (to - from) / 2;
@@ -96,17 +96,17 @@ fn rank_by_bytes(db: &mut Db<'_>, set: &SortedSet, member: &[u8], behind: bool) 
 
 /// A range as it was asked for.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ranks {
+pub(crate) enum Ranks {
     ByRank(i64, i64),
     Between(BorderPair),
 }
 
 /// From and to.
 #[derive(Clone, Debug, PartialEq)]
-pub struct BorderPair(Border, Border);
+pub(crate) struct BorderPair(Border, Border);
 
 impl Ranks {
-    pub fn parse(order: Order, min: &[u8], max: &[u8]) -> Result<Ranks, Stop> {
+    pub(crate) fn parse(order: Order, min: &[u8], max: &[u8]) -> Result<Ranks, CommandError> {
         if order == Order::Rank {
             return Ok(Ranks::ByRank(integer(min)?, integer(max)?));
         }
@@ -114,7 +114,7 @@ impl Ranks {
     }
 
     /// The ranks as they are in a set.
-    pub fn of(&self, db: &mut Db<'_>, set: &SortedSet) -> Result<Range<u64>, Stop> {
+    pub(crate) fn of(&self, db: &mut Db<'_>, set: &SortedSet) -> Result<Range<u64>, CommandError> {
         match self {
             Ranks::ByRank(start, end) => {
                 let part = part(set.len() as usize, *start, *end);
@@ -130,7 +130,7 @@ impl Ranks {
 
 /// ZRANGE and its kin.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Asked {
+pub(crate) struct Asked {
     ranks: Ranks,
     is_back: bool,
     /// So many are left out, and at most so many shown; all where it is negative.
@@ -140,7 +140,7 @@ pub struct Asked {
 
 impl Asked {
     /// `at`: the place of the lower bound. `fixed`: what the command's name says already.
-    pub fn parse(args: Args<'_>, at: usize, fixed: (Option<Order>, Option<bool>), is_stored: bool) -> Result<Asked, Stop> {
+    pub(crate) fn parse(args: Args<'_>, at: usize, fixed: (Option<Order>, Option<bool>), is_stored: bool) -> Result<Asked, CommandError> {
         let ((mut order, mut is_back), mut limit, mut with_scores, mut next) = (fixed, None, false, at + 2);
         while next < args.len() {
             match () {
@@ -173,14 +173,14 @@ impl Asked {
     }
 
     /// In the order that was asked for.
-    pub fn members(&self, db: &mut Db<'_>, key: &[u8]) -> Result<Vec<Scored>, Stop> {
+    pub(crate) fn members(&self, db: &mut Db<'_>, key: &[u8]) -> Result<Vec<Scored>, CommandError> {
         let Some((set, _)) = SortedSet::open(db, key)? else { return Ok(Vec::new()) };
         let (from, count) = self.span(db, &set)?;
         set.range(db, from, count, self.is_back)
     }
 
     /// Answers with the same members, without copying them first.
-    pub fn answer(&self, db: &mut Db<'_>, key: &[u8], out: &mut Answer<'_>) -> Done {
+    pub(crate) fn answer(&self, db: &mut Db<'_>, key: &[u8], out: &mut Answer<'_>) -> Done {
         let Some((set, _)) = SortedSet::open(db, key)? else {
             out.array(0);
             return Ok(());
@@ -200,7 +200,7 @@ impl Asked {
     }
 
     /// The rank of the first member, and how many there are.
-    fn span(&self, db: &mut Db<'_>, set: &SortedSet) -> Result<(u64, u64), Stop> {
+    fn span(&self, db: &mut Db<'_>, set: &SortedSet) -> Result<(u64, u64), CommandError> {
         let mut found = self.ranks.of(db, set)?;
         if self.is_back && matches!(self.ranks, Ranks::ByRank(..)) {
             // Ranks count from the other end.

@@ -5,7 +5,7 @@
 //! made, it has all three.
 
 use super::collection::{HASH, RANKED_LAYOUT, SCORE_BYTES, SCORES, body, score_bytes, score_of, scored, start_body};
-use super::db::{Db, Done, Stop, damaged};
+use super::db::{CommandError, Db, Done, damaged};
 use super::order::{ORDERED_LEN_MAX, is_short};
 use super::rank_indexes::{MEMBERS_LEAST, score_at};
 use super::slices::{mapped, sorted};
@@ -25,11 +25,11 @@ const PAGE_LEAVES_MAX: usize = 64;
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// Is shown a member and its score, and says whether it wants more.
-pub type Show<'s> = dyn FnMut(&[u8], f64) -> Result<bool, Stop> + 's;
+pub(crate) type Show<'s> = dyn FnMut(&[u8], f64) -> Result<bool, CommandError> + 's;
 
 /// See the head of this file.
 #[derive(Debug)]
-pub struct SortedSet {
+pub(crate) struct SortedSet {
     /// Empty where only memory has the order.
     by_score: Tree,
     /// Only where the set is large: a small one is looked through.
@@ -49,7 +49,7 @@ type Outline = (u64, Option<u64>, [Option<(u64, u8)>; 2]);
 
 impl SortedSet {
     /// One that no key has yet.
-    pub fn empty() -> SortedSet {
+    pub(crate) fn empty() -> SortedSet {
         SortedSet {
             by_score: Tree::new(SCORES),
             by_member: None,
@@ -61,7 +61,7 @@ impl SortedSet {
     }
 
     /// One that no key has yet, of different members.
-    pub fn build(db: &mut Db<'_>, members: Vec<(Vec<u8>, f64)>) -> Result<SortedSet, Stop> {
+    pub(crate) fn build(db: &mut Db<'_>, members: Vec<(Vec<u8>, f64)>) -> Result<SortedSet, CommandError> {
         let members = sorted(db, members, by_score)?;
         let mut builder = Builder::new(SCORES, members.len() as u64);
         members.iter().try_for_each(|(member, score)| builder.push(db, (scored(*score, member), Vec::new())))?;
@@ -74,7 +74,7 @@ impl SortedSet {
     }
 
     /// The highest nodes of its trees, and their heights.
-    pub fn roots(&self) -> Vec<(u64, u8)> {
+    pub(crate) fn roots(&self) -> Vec<(u64, u8)> {
         [Some(&self.by_score), self.by_member.as_ref()].into_iter().flatten().filter_map(Tree::root).collect()
     }
 
@@ -84,13 +84,13 @@ impl SortedSet {
     }
 
     /// The same with nodes of its own.
-    pub fn copied(mut self, db: &mut Db<'_>) -> Result<SortedSet, Stop> {
+    pub(crate) fn copied(mut self, db: &mut Db<'_>) -> Result<SortedSet, CommandError> {
         let by_score = if self.stores_order() { self.by_score.copied(db)? } else { self.ordered(db)? };
         let by_member = self.by_member.take().map(|tree| tree.copied(db)).transpose()?;
         Ok(SortedSet { by_score, by_member, ..SortedSet::empty() })
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<SortedSet, Stop> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<SortedSet, CommandError> {
         let ranked = bytes.strip_prefix(&[RANKED_LAYOUT]).and_then(|rest| rest.split_first_chunk());
         let (index_id, mut reader) = match ranked {
             Some((index_id, rest)) => (Some(u64::from_be_bytes(*index_id)), Reader::new(rest)),
@@ -101,7 +101,7 @@ impl SortedSet {
         Ok(SortedSet { by_score, by_member, index_id, ..SortedSet::empty() })
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = match self.index_id {
             Some(index_id) => [&[RANKED_LAYOUT][..], &index_id.to_be_bytes()].concat(),
             None => start_body(std::iter::once(&self.by_score)),
@@ -119,7 +119,7 @@ impl SortedSet {
     ///
     /// # Errors
     /// `Missing`; the key holds something else.
-    pub fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(SortedSet, WallMs)>, Stop> {
+    pub(crate) fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(SortedSet, WallMs)>, CommandError> {
         let found = db.collection(key, CollectionType::SortedSet)?;
         let Some((bytes, deadline_ms)) = found else { return Ok(None) };
         let set = SortedSet::decode(&bytes)?;
@@ -127,18 +127,18 @@ impl SortedSet {
     }
 
     /// A large set needs its key to load its order into memory.
-    pub fn of_key(mut self, key: &[u8]) -> SortedSet {
+    pub(crate) fn of_key(mut self, key: &[u8]) -> SortedSet {
         if self.by_member.is_some() {
             self.key = key.to_vec();
         }
         self
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.by_member.as_ref().map_or(self.by_score.len(), Tree::len)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
@@ -155,22 +155,22 @@ impl SortedSet {
     // Its order in memory.
 
     /// The number of its order in memory, which may not be there yet.
-    pub fn index_id(&self) -> Option<u64> {
+    pub(crate) fn index_id(&self) -> Option<u64> {
         self.index_id
     }
 
     /// The order is stored, too. It always is where there is no number.
-    pub fn stores_order(&self) -> bool {
+    pub(crate) fn stores_order(&self) -> bool {
         self.index_id.is_none() || !self.by_score.is_empty()
     }
 
     /// Gives a large set a number for its order in memory.
-    pub fn set_rank_index(&mut self, index_id: u64) {
+    pub(crate) fn set_rank_index(&mut self, index_id: u64) {
         self.index_id = self.by_member.is_some().then_some(index_id);
     }
 
     /// The order is whole in memory, and need not be stored any more.
-    pub fn drop_order(&mut self, db: &mut Db<'_>) {
+    pub(crate) fn drop_order(&mut self, db: &mut Db<'_>) {
         if let Some((id, height)) = self.by_score.root().filter(|_| self.index_id.is_some()) {
             db.drop_tree(id, height);
             self.by_score = Tree::new(SCORES);
@@ -178,7 +178,7 @@ impl SortedSet {
     }
 
     /// Stores the order, and needs none in memory.
-    pub fn settle(&mut self, db: &mut Db<'_>) -> Done {
+    pub(crate) fn settle(&mut self, db: &mut Db<'_>) -> Done {
         if !self.stores_order() {
             self.by_score = self.ordered(db)?;
         }
@@ -195,7 +195,7 @@ impl SortedSet {
     }
 
     /// Shows the members of a large set from a place on, a page of them; the place where the next ones begin.
-    pub fn members_from(&self, db: &mut Db<'_>, from: u64, count: u64, page: &mut Vec<(Vec<u8>, f64)>) -> Result<u64, Stop> {
+    pub(crate) fn members_from(&self, db: &mut Db<'_>, from: u64, count: u64, page: &mut Vec<(Vec<u8>, f64)>) -> Result<u64, CommandError> {
         let Some(tree) = &self.by_member else { return Ok(PLACES) };
         let next = tree.scan_leaves(db, from, (count, PAGE_LEAVES_MAX), &mut |item| {
             if place_of(item.first) >= from {
@@ -207,7 +207,7 @@ impl SortedSet {
     }
 
     /// Makes a tree of the order that only memory has.
-    fn ordered(&self, db: &mut Db<'_>) -> Result<Tree, Stop> {
+    fn ordered(&self, db: &mut Db<'_>) -> Result<Tree, CommandError> {
         let (mut builder, mut from, mut page) = (Builder::new(SCORES, self.len()), 0, Vec::new());
         while from < self.len() {
             let mut bytes = 0;
@@ -227,7 +227,7 @@ impl SortedSet {
 
     // Members.
 
-    pub fn score(&self, db: &mut Db<'_>, member: &[u8]) -> Result<Option<f64>, Stop> {
+    pub(crate) fn score(&self, db: &mut Db<'_>, member: &[u8]) -> Result<Option<f64>, CommandError> {
         if let Some(tree) = &self.by_member {
             return Ok(tree.get(db, member)?.map(|score| score_of(&score)));
         }
@@ -240,7 +240,7 @@ impl SortedSet {
     }
 
     /// Gives a member a score; `had` is the one that it has.
-    pub fn put(&mut self, db: &mut Db<'_>, member: &[u8], score: f64, had: Option<f64>) -> Result<(), Stop> {
+    pub(crate) fn put(&mut self, db: &mut Db<'_>, member: &[u8], score: f64, had: Option<f64>) -> Result<(), CommandError> {
         self.begin_change(db)?;
         if self.stores_order() {
             self.note_use(db);
@@ -264,7 +264,7 @@ impl SortedSet {
         Ok(())
     }
 
-    pub fn remove(&mut self, db: &mut Db<'_>, member: &[u8], score: f64) -> Result<(), Stop> {
+    pub(crate) fn remove(&mut self, db: &mut Db<'_>, member: &[u8], score: f64) -> Result<(), CommandError> {
         self.begin_change(db)?;
         if self.stores_order() {
             self.by_score.remove(db, &scored(score, member))?;
@@ -302,12 +302,12 @@ impl SortedSet {
     }
 
     /// How many members lie before this one, which need not be there.
-    pub fn rank(&self, db: &mut Db<'_>, score: f64, member: &[u8]) -> Result<u64, Stop> {
+    pub(crate) fn rank(&self, db: &mut Db<'_>, score: f64, member: &[u8]) -> Result<u64, CommandError> {
         self.rank_of(db, u64::from_be_bytes(score_bytes(score)), member)
     }
 
     /// The same of a score as a number, which need not be one.
-    pub fn rank_of(&self, db: &mut Db<'_>, score: u64, member: &[u8]) -> Result<u64, Stop> {
+    pub(crate) fn rank_of(&self, db: &mut Db<'_>, score: u64, member: &[u8]) -> Result<u64, CommandError> {
         let Some(index_id) = self.index_id.filter(|_| !self.stores_order()) else {
             self.note_use(db);
             return self.by_score.rank(db, &[&score.to_be_bytes()[..], member].concat());
@@ -318,7 +318,7 @@ impl SortedSet {
     }
 
     /// Shows members from a rank on, backwards if so said, until `show` says false.
-    pub fn walk(&self, db: &mut Db<'_>, from: u64, is_back: bool, show: &mut Show<'_>) -> Done {
+    pub(crate) fn walk(&self, db: &mut Db<'_>, from: u64, is_back: bool, show: &mut Show<'_>) -> Done {
         let Some(index_id) = self.index_id.filter(|_| !self.stores_order()) else {
             self.note_use(db);
             return self.by_score.walk(db, from, is_back, &mut |item| {
@@ -350,7 +350,7 @@ impl SortedSet {
     }
 
     /// Up to `count` members with their scores, from a rank on.
-    pub fn range(&self, db: &mut Db<'_>, from: u64, count: u64, is_back: bool) -> Result<Vec<(Vec<u8>, f64)>, Stop> {
+    pub(crate) fn range(&self, db: &mut Db<'_>, from: u64, count: u64, is_back: bool) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
         let mut found = Vec::new();
         if count == 0 {
             return Ok(found);
@@ -365,7 +365,7 @@ impl SortedSet {
     }
 
     /// As `Tree::scan`. A small one is shown whole, in its order.
-    pub fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], f64)) -> Result<u64, Stop> {
+    pub(crate) fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], f64)) -> Result<u64, CommandError> {
         if let Some(tree) = &self.by_member {
             if let Some(all) = self.few_and_short(db)? {
                 all.iter().for_each(|(member, score)| show(member, *score));
@@ -381,7 +381,7 @@ impl SortedSet {
     }
 
     /// All members, if Redis would keep them in one piece.
-    fn few_and_short(&self, db: &mut Db<'_>) -> Result<Option<Vec<Scored>>, Stop> {
+    fn few_and_short(&self, db: &mut Db<'_>) -> Result<Option<Vec<Scored>>, CommandError> {
         let mut all = Vec::new();
         if self.len() <= ORDERED_LEN_MAX {
             self.walk(db, 0, false, &mut |member, score| {
@@ -398,7 +398,7 @@ impl SortedSet {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<bool, Stop> {
+    pub(crate) fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<bool, CommandError> {
         if self.is_empty() {
             db.forget(key);
             return Ok(true);
@@ -420,12 +420,12 @@ impl SortedSet {
     ///
     /// # Errors
     /// `Missing`.
-    pub fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Result<(), CommandError> {
         if self.is_empty() { db.remove(key).map(|_| ()) } else { db.set_collection(key, CollectionType::SortedSet, self.encode(), 0) }
     }
 }
 
 /// The order of a sorted set. Both zeros are the same score.
-pub fn by_score(one: &Scored, other: &Scored) -> std::cmp::Ordering {
+pub(crate) fn by_score(one: &Scored, other: &Scored) -> std::cmp::Ordering {
     (score_bytes(one.1), &one.0).cmp(&(score_bytes(other.1), &other.0))
 }

@@ -1,7 +1,7 @@
 //! What sorted sets, and plain ones among them, have in common: ZUNION, ZINTER, ZDIFF and the forms that store or only count it.
 
 use super::collection::{Members, SortedSet};
-use super::db::{Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
+use super::db::{CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
 use super::gathered::Gathered;
 use super::lists::positive;
 use super::scored::{Show, by_score};
@@ -61,7 +61,7 @@ enum Form {
 }
 
 impl<'a> Question<'a> {
-    fn parse(db: &mut Db<'_>, args: Args<'a>, at: usize, (how, form): (How, Form), name: &str) -> Result<Question<'a>, Stop> {
+    fn parse(db: &mut Db<'_>, args: Args<'a>, at: usize, (how, form): (How, Form), name: &str) -> Result<Question<'a>, CommandError> {
         let count = integer(&args[at])?;
         if count < 1 {
             return Err(format!("ERR at least 1 input key is needed for '{name}' command").into());
@@ -105,7 +105,7 @@ impl<'a> Question<'a> {
     }
 
     /// The members of the result, in no order.
-    fn answer(&self, db: &mut Db<'_>, how: How) -> Result<Vec<Scored>, Stop> {
+    fn answer(&self, db: &mut Db<'_>, how: How) -> Result<Vec<Scored>, CommandError> {
         let mut inputs = Vec::with_capacity(self.keys.len());
         for (at, key) in self.keys.iter().enumerate() {
             inputs.push((Input::open(db, key)?.len(), at));
@@ -149,7 +149,7 @@ enum Input {
 }
 
 impl Input {
-    fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Input, Stop> {
+    fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Input, CommandError> {
         if type_of(db, key)? == Some(CollectionType::Set) {
             return Members::set(db, key).map(Input::Plain);
         }
@@ -171,7 +171,7 @@ impl Input {
     }
 
     /// The score that each of these members has here.
-    fn scores_of(&self, db: &mut Db<'_>, wanted: &Gathered) -> Result<Vec<Option<f64>>, Stop> {
+    fn scores_of(&self, db: &mut Db<'_>, wanted: &Gathered) -> Result<Vec<Option<f64>>, CommandError> {
         let mut scores = vec![None; wanted.members().len()];
         if self.len() <= WALKED_A_LOOKUP * scores.len() as u64 {
             self.walk(db, &mut |member, score| {
@@ -193,13 +193,13 @@ impl Input {
 }
 
 /// Whether a key has a set or a sorted set; none: it has nothing.
-fn type_of(db: &mut Db<'_>, key: &[u8]) -> Result<Option<CollectionType>, Stop> {
+fn type_of(db: &mut Db<'_>, key: &[u8]) -> Result<Option<CollectionType>, CommandError> {
     db.look(key, |stored| match stored {
         None => Ok(None),
         Some(Stored { content: Content::Collection { of: of @ (CollectionType::Set | CollectionType::SortedSet), .. }, .. }) => {
             Ok(Some(of))
         }
-        Some(_) => Err(Stop::from(WRONG_TYPE)),
+        Some(_) => Err(CommandError::from(WRONG_TYPE)),
     })?
 }
 
@@ -217,31 +217,31 @@ fn keep(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, how: How, name: &
     store(db, &args[1], found, name)
 }
 
-pub fn zunion(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zunion(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     show(db, args, out, How::Union, "zunion")
 }
 
-pub fn zinter(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zinter(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     show(db, args, out, How::Inter, "zinter")
 }
 
-pub fn zdiff(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zdiff(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     show(db, args, out, How::Diff, "zdiff")
 }
 
-pub fn zunionstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zunionstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     keep(db, args, out, How::Union, "zunionstore")
 }
 
-pub fn zinterstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zinterstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     keep(db, args, out, How::Inter, "zinterstore")
 }
 
-pub fn zdiffstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zdiffstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     keep(db, args, out, How::Diff, "zdiffstore")
 }
 
-pub fn zintercard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zintercard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let question = Question::parse(db, args, 1, (How::Inter, Form::Counted), "zintercard")?;
     let found = question.answer(db, How::Inter)?.len();
     out.count(if question.limit > 0 { found.min(question.limit) } else { found });

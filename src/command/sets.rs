@@ -2,7 +2,7 @@
 
 use super::ahead::tree_of;
 use super::collection::Members;
-use super::db::{Class, Db, Done, SYNTAX, Stop};
+use super::db::{Class, CommandError, Db, Done, SYNTAX};
 use super::draw;
 use super::gathered::Gathered;
 use super::hashes::check_element;
@@ -17,12 +17,12 @@ use std::collections::HashSet;
 
 /// Programs add the same members again and again, and a lookup costs less than a put. False: it is new, or the set is no large one in
 /// memory.
-fn is_in_kept_set(db: &mut Db<'_>, key: &[u8], member: &[u8]) -> Result<bool, Stop> {
+fn is_in_kept_set(db: &mut Db<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     let tree = db.see_head(key, CollectionType::Set, |bytes| Ok(tree_of(CollectionType::Set, bytes)))?;
     tree.map_or(Ok(false), |(tree, _)| tree.see(db, member, |found| found.is_some()))
 }
 
-pub fn sadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     args.from(2).iter().try_for_each(check_element)?;
     if args.len() == 3 && is_in_kept_set(db, &args[1], &args[2])? {
         out.int(0);
@@ -50,7 +50,7 @@ fn save_smaller(db: &mut Db<'_>, set: &Members, key: &[u8], name: &'static str) 
     Ok(())
 }
 
-pub fn srem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn srem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut set = Members::set(db, &args[1])?;
     let mut gone = 0;
     for member in args.from(2).iter() {
@@ -63,11 +63,11 @@ pub fn srem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn sismember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sismember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     small::get(db, (&args[1], CollectionType::Set), &args[2], |found| out.int(i64::from(found.is_some())))
 }
 
-pub fn smismember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn smismember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let set = Members::set(db, &args[1])?;
     out.array(args.len() - 2);
     for member in args.from(2).iter() {
@@ -77,16 +77,16 @@ pub fn smismember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     Ok(())
 }
 
-pub fn scard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn scard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.int(Members::set(db, &args[1])?.len() as i64);
     Ok(())
 }
 
-pub fn smembers(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn smembers(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     small::all(db, (&args[1], CollectionType::Set), out, |out, len| out.set(len), |out, member, _| out.bulk(member))
 }
 
-pub fn smove(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn smove(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (from, to, member) = (&args[1], &args[2], &args[3]);
     let mut source = Members::set(db, from)?;
     if source.is_empty() {
@@ -111,7 +111,7 @@ pub fn smove(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn srandmember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn srandmember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 3 {
         return Err(SYNTAX.into());
     }
@@ -128,7 +128,7 @@ pub fn srandmember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     Ok(())
 }
 
-pub fn spop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn spop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 3 {
         return Err(SYNTAX.into());
     }
@@ -153,7 +153,7 @@ pub fn spop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn sscan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sscan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     cursor_of(&args[2])?;
     let set = Members::set(db, &args[1])?;
     scan_members(db, &set, args, out, false)
@@ -167,7 +167,7 @@ enum Algebra {
 }
 
 /// Opens the different sets of some keys. A key that is named again changes no result.
-fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Members>, Stop> {
+fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Members>, CommandError> {
     let (mut sets, mut named, mut quota) = (Vec::new(), HashSet::new(), db.quota());
     for key in keys.iter() {
         db.work(1)?;
@@ -181,7 +181,7 @@ fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Members>, Stop> {
 }
 
 /// Shows the members of an intersection or a difference, until `show` says false.
-fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(Vec<u8>) -> Result<bool, Stop>) -> Done {
+fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(Vec<u8>) -> Result<bool, CommandError>) -> Done {
     db.want(keys.iter())?;
     let (mut first, mut others) = (Members::set(db, &keys[0])?, open_sets(db, keys.from(1))?);
     if how == Algebra::Inter {
@@ -209,7 +209,7 @@ fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(Ve
 }
 
 /// The members that several sets give.
-fn combine(db: &mut Db<'_>, keys: Args<'_>, how: Algebra) -> Result<Vec<Vec<u8>>, Stop> {
+fn combine(db: &mut Db<'_>, keys: Args<'_>, how: Algebra) -> Result<Vec<Vec<u8>>, CommandError> {
     if how == Algebra::Union {
         db.want(keys.iter())?;
         let mut all = Gathered::new(db);
@@ -247,37 +247,37 @@ fn store(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, how: Algebra, na
     Ok(())
 }
 
-pub fn sinter(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sinter(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     show(db, args, out, Algebra::Inter)
 }
 
-pub fn sunion(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sunion(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     show(db, args, out, Algebra::Union)
 }
 
-pub fn sdiff(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sdiff(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     show(db, args, out, Algebra::Diff)
 }
 
-pub fn sinterstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sinterstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     store(db, args, out, Algebra::Inter, "sinterstore")
 }
 
-pub fn sunionstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sunionstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     store(db, args, out, Algebra::Union, "sunionstore")
 }
 
-pub fn sdiffstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sdiffstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     store(db, args, out, Algebra::Diff, "sdiffstore")
 }
 
 /// How many keys a command names.
-pub fn numkeys(args: Args<'_>, at: usize) -> Result<usize, Stop> {
+pub(crate) fn numkeys(args: Args<'_>, at: usize) -> Result<usize, CommandError> {
     let count = integer(&args[at]).ok().and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
     count.ok_or_else(|| "ERR numkeys should be greater than 0".into())
 }
 
-pub fn sintercard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sintercard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let count = numkeys(args, 1)?;
     if count > args.len() - 2 {
         return Err("ERR Number of keys can't be greater than number of args".into());

@@ -1,6 +1,6 @@
 //! Going through very many things within one command, so that others are served meanwhile: see `Db::work`.
 
-use super::db::{Db, Done, Stop};
+use super::db::{CommandError, Db, Done};
 use std::cmp::Ordering;
 
 /// To go through so many takes about as long as a lookup.
@@ -12,7 +12,7 @@ const SORTED_AT_ONCE: usize = 4096;
 ///
 /// # Errors
 /// As `Db::work`.
-pub fn in_slices<T>(db: &mut Db<'_>, run: impl FnOnce(&mut dyn FnMut() -> bool) -> T) -> Result<T, Stop> {
+pub(crate) fn in_slices<T>(db: &mut Db<'_>, run: impl FnOnce(&mut dyn FnMut() -> bool) -> T) -> Result<T, CommandError> {
     let (mut stopped, mut passed) = (None, 0);
     let given = run(&mut || {
         passed += 1;
@@ -28,7 +28,7 @@ pub fn in_slices<T>(db: &mut Db<'_>, run: impl FnOnce(&mut dyn FnMut() -> bool) 
 ///
 /// # Errors
 /// As `Db::work`.
-pub fn each<T>(db: &mut Db<'_>, things: impl IntoIterator<Item = T>, mut take: impl FnMut(T)) -> Done {
+pub(crate) fn each<T>(db: &mut Db<'_>, things: impl IntoIterator<Item = T>, mut take: impl FnMut(T)) -> Done {
     in_slices(db, |pause| things.into_iter().take_while(|_| pause()).for_each(&mut take))
 }
 
@@ -36,7 +36,11 @@ pub fn each<T>(db: &mut Db<'_>, things: impl IntoIterator<Item = T>, mut take: i
 ///
 /// # Errors
 /// As `Db::work`.
-pub fn mapped<T, U>(db: &mut Db<'_>, things: impl IntoIterator<Item = T>, mut make: impl FnMut(T) -> U) -> Result<Vec<U>, Stop> {
+pub(crate) fn mapped<T, U>(
+    db: &mut Db<'_>,
+    things: impl IntoIterator<Item = T>,
+    mut make: impl FnMut(T) -> U,
+) -> Result<Vec<U>, CommandError> {
     let things = things.into_iter();
     let mut made = Vec::with_capacity(things.size_hint().0);
     each(db, things, |thing| made.push(make(thing)))?;
@@ -47,7 +51,7 @@ pub fn mapped<T, U>(db: &mut Db<'_>, things: impl IntoIterator<Item = T>, mut ma
 ///
 /// # Errors
 /// As `Db::work`.
-pub fn sorted<T>(db: &mut Db<'_>, mut things: Vec<T>, compare: impl Fn(&T, &T) -> Ordering) -> Result<Vec<T>, Stop> {
+pub(crate) fn sorted<T>(db: &mut Db<'_>, mut things: Vec<T>, compare: impl Fn(&T, &T) -> Ordering) -> Result<Vec<T>, CommandError> {
     if things.len() <= SORTED_AT_ONCE {
         things.sort_unstable_by(compare);
         return Ok(things);
@@ -74,7 +78,7 @@ pub fn sorted<T>(db: &mut Db<'_>, mut things: Vec<T>, compare: impl Fn(&T, &T) -
     Ok(rows.pop_front().unwrap_or_default())
 }
 
-fn merged<T>(db: &mut Db<'_>, one: Vec<T>, other: Vec<T>, compare: impl Fn(&T, &T) -> Ordering) -> Result<Vec<T>, Stop> {
+fn merged<T>(db: &mut Db<'_>, one: Vec<T>, other: Vec<T>, compare: impl Fn(&T, &T) -> Ordering) -> Result<Vec<T>, CommandError> {
     let mut all = Vec::with_capacity(one.len() + other.len());
     let (mut one, mut other) = (one.into_iter().peekable(), other.into_iter().peekable());
     let next = std::iter::from_fn(|| match (one.peek(), other.peek()) {

@@ -3,7 +3,7 @@
 
 use super::ahead::tree_of;
 use super::collection::{HASH, LAYOUT, SET};
-use super::db::{Db, Done, Stop, damaged};
+use super::db::{CommandError, Db, Done, damaged};
 use super::members::Members;
 use super::tree::{Item, Items, Shape, is_same, put_item, root_bytes_max};
 use ringkv_base::codec::{Reader, put_varint};
@@ -33,7 +33,7 @@ impl<'a> Small<'a> {
         Some(Small { shape: if of == CollectionType::Hash { HASH } else { SET }, len, bytes, leaf: reader.rest() })
     }
 
-    fn find(&self, first: &[u8]) -> Result<Option<Item<'a>>, Stop> {
+    fn find(&self, first: &[u8]) -> Result<Option<Item<'a>>, CommandError> {
         Items::new(self.leaf, self.shape).find(|item| is_same(item.first, first))
     }
 
@@ -105,8 +105,8 @@ enum Opened<R> {
 fn open<R>(
     db: &mut Db<'_>,
     (key, of): (&[u8], CollectionType),
-    mut show: impl FnMut(&Small<'_>) -> Result<Option<R>, Stop>,
-) -> Result<Opened<R>, Stop> {
+    mut show: impl FnMut(&Small<'_>) -> Result<Option<R>, CommandError>,
+) -> Result<Opened<R>, CommandError> {
     let seen = db.see_collection(key, of, |bytes, deadline_ms| {
         let shown = Small::of(of, bytes).map_or(Ok(None), |small| show(&small));
         shown.map(|shown| (shown.ok_or_else(|| bytes.to_vec()), deadline_ms))
@@ -119,7 +119,7 @@ fn open<R>(
 }
 
 /// Shows the value of a field; of a member, nothing. None: there is no such element.
-pub fn get(db: &mut Db<'_>, (key, of): (&[u8], CollectionType), first: &[u8], mut show: impl FnMut(Option<&[u8]>)) -> Done {
+pub(crate) fn get(db: &mut Db<'_>, (key, of): (&[u8], CollectionType), first: &[u8], mut show: impl FnMut(Option<&[u8]>)) -> Done {
     let seen = db.see_collection(key, of, |bytes, deadline_ms| match Small::of(of, bytes) {
         Some(small) => small.find(first).map(|item| show(item.map(|item| item.second))).map(|()| None),
         None => Ok(Some(tree_of(of, bytes).ok_or_else(|| (bytes.to_vec(), deadline_ms)))),
@@ -134,7 +134,7 @@ pub fn get(db: &mut Db<'_>, (key, of): (&[u8], CollectionType), first: &[u8], mu
 }
 
 /// Answers with all elements: `begin` gets their number.
-pub fn all(
+pub(crate) fn all(
     db: &mut Db<'_>,
     (key, of): (&[u8], CollectionType),
     out: &mut Answer<'_>,
@@ -161,12 +161,12 @@ pub fn all(
 
 /// Gives a field the value that `value_of` makes of the one that it has. `otherwise` does the same to any other hash.
 /// True: the field is new.
-pub fn change<V: AsRef<[u8]>>(
+pub(crate) fn change<V: AsRef<[u8]>>(
     db: &mut Db<'_>,
     (key, field): (&[u8], &[u8]),
-    mut value_of: impl FnMut(Option<&[u8]>) -> Result<V, Stop>,
-    otherwise: impl FnOnce(&mut Db<'_>, &mut Members) -> Result<bool, Stop>,
-) -> Result<bool, Stop> {
+    mut value_of: impl FnMut(Option<&[u8]>) -> Result<V, CommandError>,
+    otherwise: impl FnOnce(&mut Db<'_>, &mut Members) -> Result<bool, CommandError>,
+) -> Result<bool, CommandError> {
     let is_wide = db.keys.has_wide_hashes();
     // A long command changes nothing in place, and its key may expire between two looks.
     let may_edit = is_wide && !db.keys.is_long();

@@ -1,7 +1,7 @@
 //! SORT: the elements of a collection by their own value, or by what keys named after them have.
 
 use super::collection::{List, Members, SortedSet, score_bytes};
-use super::db::{Class, Content, Db, Done, SYNTAX, Stop, Stored, WRONG_TYPE};
+use super::db::{Class, CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
 use super::hashes::check_element;
 use super::slices::{each, mapped, sorted};
 use super::strings::integer;
@@ -47,7 +47,7 @@ impl<'a> Pattern<'a> {
         db.want(keys.iter().map(|key| &key[..]))
     }
 
-    fn value(&self, db: &mut Db<'_>, element: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    fn value(&self, db: &mut Db<'_>, element: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let Some(key) = self.key(element) else { return Ok(None) };
         let (string, is_hash) = db.look(&key, |stored| match stored {
             Some(Stored { content: Content::String(value), .. }) => (Some(value.to_vec()), false),
@@ -85,7 +85,7 @@ struct Question<'a> {
 }
 
 impl<'a> Question<'a> {
-    fn parse(args: Args<'a>, only_reads: bool) -> Result<Question<'a>, Stop> {
+    fn parse(args: Args<'a>, only_reads: bool) -> Result<Question<'a>, CommandError> {
         let mut question = Question { is_back: false, is_text: false, limit: None, by: By::Element, gets: Vec::new(), store: None };
         let mut at = 2;
         while at < args.len() {
@@ -122,11 +122,11 @@ impl<'a> Question<'a> {
 }
 
 /// The elements of a list, a set or a sorted set, in its order.
-fn elements(db: &mut Db<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, Option<CollectionType>), Stop> {
+fn elements(db: &mut Db<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, Option<CollectionType>), CommandError> {
     let of = db.look(key, |stored| match stored {
         None => Ok(None),
         Some(Stored { content: Content::Collection { of, .. }, .. }) => Ok(Some(of)),
-        Some(_) => Err(Stop::from(WRONG_TYPE)),
+        Some(_) => Err(CommandError::from(WRONG_TYPE)),
     })??;
     let elements = match of {
         None => Vec::new(),
@@ -151,7 +151,7 @@ fn elements(db: &mut Db<'_>, key: &[u8]) -> Result<(Vec<Vec<u8>>, Option<Collect
 }
 
 /// A word as a number, as strtod reads it: none is zero, blanks may stand before it, and a zero byte ends it.
-fn weight(text: &[u8]) -> Result<f64, Stop> {
+fn weight(text: &[u8]) -> Result<f64, CommandError> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default().trim_ascii_start();
     if text.is_empty() {
         return Ok(0.0);
@@ -160,7 +160,7 @@ fn weight(text: &[u8]) -> Result<f64, Stop> {
     parse_f64(text).map(|number| number + 0.0).ok_or_else(|| "ERR One or more scores can't be converted into double".into())
 }
 
-fn arrange(db: &mut Db<'_>, mut elements: Vec<Vec<u8>>, question: &Question<'_>) -> Result<Vec<Vec<u8>>, Stop> {
+fn arrange(db: &mut Db<'_>, mut elements: Vec<Vec<u8>>, question: &Question<'_>) -> Result<Vec<Vec<u8>>, CommandError> {
     // For each element its number, the text of its key, and its place.
     let (mut rows, mut quota) = (Vec::with_capacity(elements.len()), db.quota());
     for (at, element) in elements.iter().enumerate() {
@@ -224,7 +224,7 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads: bool) 
     Ok(())
 }
 
-fn gather(db: &mut Db<'_>, elements: Vec<Vec<u8>>, gets: &[Get<'_>]) -> Result<Vec<Option<Vec<u8>>>, Stop> {
+fn gather(db: &mut Db<'_>, elements: Vec<Vec<u8>>, gets: &[Get<'_>]) -> Result<Vec<Option<Vec<u8>>>, CommandError> {
     if gets.is_empty() {
         return Ok(elements.into_iter().map(Some).collect());
     }
@@ -249,10 +249,10 @@ fn gather(db: &mut Db<'_>, elements: Vec<Vec<u8>>, gets: &[Get<'_>]) -> Result<V
     Ok(found)
 }
 
-pub fn sort(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sort(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run(db, args, out, false)
 }
 
-pub fn sort_ro(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn sort_ro(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     run(db, args, out, true)
 }

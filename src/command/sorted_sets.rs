@@ -1,7 +1,7 @@
 //! Sorted sets: members by score.
 
 use super::collection::SortedSet;
-use super::db::{Class, Db, Done, NOT_FLOAT, SYNTAX, Stop};
+use super::db::{Class, CommandError, Db, Done, NOT_FLOAT, SYNTAX};
 use super::draw;
 use super::hashes::check_element;
 use super::lists::count_option;
@@ -12,18 +12,18 @@ use super::strings::integer;
 use ringkv_wire::number::{parse_f64, put_double};
 use ringkv_wire::resp::{Answer, Args};
 
-pub type Scored = (Vec<u8>, f64);
+pub(crate) type Scored = (Vec<u8>, f64);
 
 /// Members of a range that are read before they are removed.
 const REMOVED_AT_ONCE: usize = 64;
 
-pub fn float(text: &[u8]) -> Result<f64, Stop> {
+pub(crate) fn float(text: &[u8]) -> Result<f64, CommandError> {
     parse_f64(text).ok_or_else(|| NOT_FLOAT.into())
 }
 
 /// Which members get the scores that are given for them.
 #[derive(Default)]
-pub struct Rules {
+pub(crate) struct Rules {
     pub only_new: bool,
     pub only_old: bool,
     greater: bool,
@@ -35,7 +35,7 @@ pub struct Rules {
 
 impl Rules {
     /// With the place of the first score.
-    fn parse(args: Args<'_>) -> Result<(Rules, usize), Stop> {
+    fn parse(args: Args<'_>) -> Result<(Rules, usize), CommandError> {
         let (mut rules, mut at) = (Rules::default(), 2);
         loop {
             match () {
@@ -65,7 +65,7 @@ impl Rules {
     }
 
     /// The score that a member gets; none: it stays as it is.
-    fn score(&self, had: Option<f64>, score: f64) -> Result<Option<f64>, Stop> {
+    fn score(&self, had: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
         let Some(had) = had else { return Ok(Some(score).filter(|_| !self.only_old)) };
         if self.only_new {
             return Ok(None);
@@ -90,7 +90,7 @@ fn add(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, rules: &Rules, fir
 ///
 /// # Errors
 /// In the words of Redis.
-pub fn add_scored(db: &mut Db<'_>, key: &[u8], pairs: &[(f64, &[u8])], out: &mut Answer<'_>, rules: &Rules) -> Done {
+pub(crate) fn add_scored(db: &mut Db<'_>, key: &[u8], pairs: &[(f64, &[u8])], out: &mut Answer<'_>, rules: &Rules) -> Done {
     pairs.iter().try_for_each(|(_, member)| check_element(member))?;
     let (mut set, deadline_ms) = SortedSet::open(db, key)?.unwrap_or_else(|| (SortedSet::empty(), 0));
     let (mut added, mut changed, mut last) = (0, 0, None);
@@ -121,7 +121,7 @@ pub fn zadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     add(db, args, out, &rules, first)
 }
 
-pub fn zincrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zincrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     add(db, args, out, &Rules { adds: true, ..Rules::default() }, 2)
 }
 
@@ -135,7 +135,7 @@ fn save_smaller(db: &mut Db<'_>, set: &SortedSet, key: &[u8], deadline_ms: u64, 
     Ok(())
 }
 
-pub fn zrem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let Some((mut set, deadline_ms)) = SortedSet::open(db, &args[1])? else {
         out.int(0);
         return Ok(());
@@ -166,16 +166,16 @@ fn scores(db: &mut Db<'_>, key: &[u8], members: Args<'_>, out: &mut Answer<'_>) 
     Ok(())
 }
 
-pub fn zscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     scores(db, &args[1], args.from(2), out)
 }
 
-pub fn zmscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zmscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.array(args.len() - 2);
     scores(db, &args[1], args.from(2), out)
 }
 
-pub fn zcard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zcard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.int(SortedSet::open(db, &args[1])?.map_or(0, |(set, _)| set.len() as i64));
     Ok(())
 }
@@ -210,11 +210,11 @@ fn rank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool) ->
     Ok(())
 }
 
-pub fn zrank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     rank(db, args, out, false)
 }
 
-pub fn zrevrank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrevrank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     rank(db, args, out, true)
 }
 
@@ -225,27 +225,27 @@ fn count(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, order: Order) ->
     Ok(())
 }
 
-pub fn zcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     count(db, args, out, Order::Score)
 }
 
-pub fn zlexcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zlexcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     count(db, args, out, Order::Bytes)
 }
 
 /// Members with or without scores. RESP3 has a pair for each.
-pub fn put_members(out: &mut Answer<'_>, members: &[Scored], with_scores: bool) {
+fn put_members(out: &mut Answer<'_>, members: &[Scored], with_scores: bool) {
     begin_members(out, members.len(), with_scores);
     members.iter().for_each(|(member, score)| put_member(out, member, with_scores.then_some(*score)));
 }
 
 /// Begins an answer of so many members.
-pub fn begin_members(out: &mut Answer<'_>, count: usize, with_scores: bool) {
+pub(crate) fn begin_members(out: &mut Answer<'_>, count: usize, with_scores: bool) {
     out.array(if with_scores && !out.is_resp3 { count.saturating_mul(2) } else { count });
 }
 
 /// One of them. RESP3 has a member and its score as a pair.
-pub fn put_member(out: &mut Answer<'_>, member: &[u8], score: Option<f64>) {
+pub(crate) fn put_member(out: &mut Answer<'_>, member: &[u8], score: Option<f64>) {
     if score.is_some() && out.is_resp3 {
         out.array(2);
     }
@@ -257,32 +257,32 @@ fn range(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, fixed: (Option<O
     Asked::parse(args, 2, fixed, false)?.answer(db, &args[1], out)
 }
 
-pub fn zrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     range(db, args, out, (None, None))
 }
 
-pub fn zrevrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrevrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     range(db, args, out, (Some(Order::Rank), Some(true)))
 }
 
-pub fn zrangebyscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrangebyscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     range(db, args, out, (Some(Order::Score), Some(false)))
 }
 
-pub fn zrevrangebyscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrevrangebyscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     range(db, args, out, (Some(Order::Score), Some(true)))
 }
 
-pub fn zrangebylex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrangebylex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     range(db, args, out, (Some(Order::Bytes), Some(false)))
 }
 
-pub fn zrevrangebylex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrevrangebylex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     range(db, args, out, (Some(Order::Bytes), Some(true)))
 }
 
 /// Stores members as a set of their own, in place of what the key has.
-pub fn store(db: &mut Db<'_>, key: &[u8], members: Vec<Scored>, name: &'static str) -> Done {
+pub(crate) fn store(db: &mut Db<'_>, key: &[u8], members: Vec<Scored>, name: &'static str) -> Done {
     let (was_there, is_empty) = (db.exists(key)?, members.is_empty());
     SortedSet::build(db, members)?.replace(db, key)?;
     if !is_empty {
@@ -293,7 +293,7 @@ pub fn store(db: &mut Db<'_>, key: &[u8], members: Vec<Scored>, name: &'static s
     Ok(())
 }
 
-pub fn zrangestore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrangestore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let members = Asked::parse(args, 3, (None, None), true)?.members(db, &args[2])?;
     out.count(members.len());
     store(db, &args[1], members, "zrangestore")
@@ -318,20 +318,20 @@ fn remove_range(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, order: Or
     Ok(())
 }
 
-pub fn zremrangebyrank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zremrangebyrank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     remove_range(db, args, out, Order::Rank, "zremrangebyrank")
 }
 
-pub fn zremrangebyscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zremrangebyscore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     remove_range(db, args, out, Order::Score, "zremrangebyscore")
 }
 
-pub fn zremrangebylex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zremrangebylex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     remove_range(db, args, out, Order::Bytes, "zremrangebylex")
 }
 
 /// Takes up to `count` members from an end; none: there is no such set.
-fn take(db: &mut Db<'_>, key: &[u8], is_back: bool, count: u64) -> Result<Option<Vec<Scored>>, Stop> {
+fn take(db: &mut Db<'_>, key: &[u8], is_back: bool, count: u64) -> Result<Option<Vec<Scored>>, CommandError> {
     let Some((mut set, deadline_ms)) = SortedSet::open(db, key)? else { return Ok(None) };
     let taken = set.range(db, if is_back { set.len() - 1 } else { 0 }, count, is_back)?;
     for (member, score) in &taken {
@@ -365,16 +365,16 @@ fn pop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool) -> 
     Ok(())
 }
 
-pub fn zpopmin(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zpopmin(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     pop(db, args, out, false)
 }
 
-pub fn zpopmax(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zpopmax(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     pop(db, args, out, true)
 }
 
 /// ZMPOP, and BZMPOP from its second argument on.
-pub fn zmpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zmpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let keys = numkeys(args, 1)?;
     let at = keys.saturating_add(2);
     let is_back = match () {
@@ -414,15 +414,15 @@ fn pop_any(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool)
     Ok(())
 }
 
-pub fn bzpopmin(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn bzpopmin(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     pop_any(db, args, out, false)
 }
 
-pub fn bzpopmax(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn bzpopmax(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     pop_any(db, args, out, true)
 }
 
-pub fn zrandmember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zrandmember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (count, with_scores) = draw::wanted(args, "withscores")?;
     let set = SortedSet::open(db, &args[1])?.map_or_else(SortedSet::empty, |(set, _)| set);
     let drawn = draw::scored(db, &set, count.unwrap_or(1))?;
@@ -433,7 +433,7 @@ pub fn zrandmember(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     Ok(())
 }
 
-pub fn zscan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn zscan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     cursor_of(&args[2])?;
     let set = SortedSet::open(db, &args[1])?.map_or_else(SortedSet::empty, |(set, _)| set);
     let options = ScanOptions::of_collection(args, set.is_empty())?;

@@ -1,7 +1,7 @@
 //! Streams as they are stored: entries by their ids in a sorted tree, and groups of readers with what each has read and not acknowledged.
 
 use super::collection::{body, start_body};
-use super::db::{Db, Stop, damaged};
+use super::db::{CommandError, Db, damaged};
 use super::hashes::check_element;
 use super::tree::{Item, Order, Shape, Tree};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
@@ -10,7 +10,7 @@ use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::{parse_i64, put_i64};
 
-pub const ENTRIES: Shape = Shape { order: Order::Sorted, has_second: true };
+pub(crate) const ENTRIES: Shape = Shape { order: Order::Sorted, has_second: true };
 /// What a stream without groups takes, about.
 const HEAD_BYTES: usize = 64;
 /// Bytes of an id, in the order of the ids.
@@ -18,8 +18,8 @@ const ID_BYTES: usize = 16;
 /// To decode so many bytes of groups and consumers costs as much as a lookup.
 const BYTES_OF_LOOKUP: usize = 256;
 /// The largest entry as it is stored. Its leaf is one value of the engine, and has its id and some lengths, too.
-pub const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 4096;
-pub const TOO_MANY_NAMES: &str = "ERR the stream has too many groups and consumers";
+pub(crate) const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 4096;
+pub(crate) const TOO_MANY_NAMES: &str = "ERR the stream has too many groups and consumers";
 
 /// Milliseconds since 1970, and a number among those of the same millisecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +40,7 @@ impl Id {
     }
 
     /// One of the two numbers of an id, each of which may take all of its 64 bits.
-    pub fn part(text: &[u8]) -> Option<u64> {
+    pub(crate) fn part(text: &[u8]) -> Option<u64> {
         let is_number = text.iter().all(u8::is_ascii_digit);
         std::str::from_utf8(text).ok().filter(|_| is_number)?.parse().ok()
     }
@@ -54,11 +54,11 @@ impl Id {
         String::from_utf8(text).expect("digits")
     }
 
-    pub fn bytes(self) -> [u8; ID_BYTES] {
+    pub(crate) fn bytes(self) -> [u8; ID_BYTES] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
-    pub fn of(bytes: &[u8]) -> Result<Id, Stop> {
+    fn of(bytes: &[u8]) -> Result<Id, CommandError> {
         let both = u128::from_be_bytes(*bytes.first_chunk().ok_or_else(damaged)?);
         Ok(Id { ms: (both >> 64) as u64, seq: both as u64 })
     }
@@ -70,7 +70,7 @@ impl Id {
         }
     }
 
-    pub fn before(self) -> Option<Id> {
+    pub(crate) fn before(self) -> Option<Id> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(Id { seq, ..self }),
             None => self.ms.checked_sub(1).map(|ms| Id { ms, seq: u64::MAX }),
@@ -80,20 +80,20 @@ impl Id {
 
 /// What a reader was given and has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pending {
+pub(crate) struct Pending {
     pub consumer: Vec<u8>,
     pub given_ms: WallMs,
     pub times: u64,
 }
 
 impl Pending {
-    pub fn decode(bytes: &[u8]) -> Result<Pending, Stop> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Pending, CommandError> {
         let mut reader = Reader::new(bytes);
         let mut read = || Ok(Pending { given_ms: reader.varint()?, times: reader.varint()?, consumer: reader.rest().to_vec() });
         read().map_err(|_: Malformed| damaged())
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, self.given_ms);
         put_varint(&mut out, self.times);
@@ -103,7 +103,7 @@ impl Pending {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Consumer {
+pub(crate) struct Consumer {
     pub name: Vec<u8>,
     /// When it asked last, and when it was given something last.
     pub seen_ms: WallMs,
@@ -112,7 +112,7 @@ pub struct Consumer {
 
 /// Readers who share the entries of a stream.
 #[derive(Clone, Debug)]
-pub struct Group {
+pub(crate) struct Group {
     pub name: Vec<u8>,
     /// What lies behind it was given to nobody yet.
     pub last: Id,
@@ -124,12 +124,12 @@ pub struct Group {
 }
 
 impl Group {
-    pub fn new(name: &[u8], last: Id, read: Option<u64>) -> Group {
+    pub(crate) fn new(name: &[u8], last: Id, read: Option<u64>) -> Group {
         Group { name: name.to_vec(), last, read, consumers: Vec::new(), pending: Tree::new(ENTRIES) }
     }
 
     /// The consumer of that name, who is made if need be; true if so.
-    pub fn consumer(&mut self, name: &[u8], now_ms: WallMs) -> (&mut Consumer, bool) {
+    pub(crate) fn consumer(&mut self, name: &[u8], now_ms: WallMs) -> (&mut Consumer, bool) {
         let known = self.consumers.iter().position(|consumer| consumer.name == name);
         let at = known.unwrap_or_else(|| {
             self.consumers.push(Consumer { name: name.to_vec(), seen_ms: now_ms, active_ms: 0 });
@@ -139,17 +139,22 @@ impl Group {
     }
 
     /// Shows what was not acknowledged, from an id on, until `show` says false.
-    pub fn each_pending(&self, db: &mut Db<'_>, from: Id, show: &mut dyn FnMut(Id, Pending) -> Result<bool, Stop>) -> Result<(), Stop> {
+    pub(crate) fn each_pending(
+        &self,
+        db: &mut Db<'_>,
+        from: Id,
+        show: &mut dyn FnMut(Id, Pending) -> Result<bool, CommandError>,
+    ) -> Result<(), CommandError> {
         let rank = self.pending.rank(db, &from.bytes())?;
         self.pending.walk(db, rank, false, &mut |item| show(Id::of(item.first)?, Pending::decode(item.second)?))
     }
 }
 
 /// Takes an entry; false: that was enough.
-pub type ShowEntry<'a> = dyn FnMut(Id, &[u8]) -> Result<bool, Stop> + 'a;
+type ShowEntry<'a> = dyn FnMut(Id, &[u8]) -> Result<bool, CommandError> + 'a;
 
 #[derive(Clone, Debug)]
-pub struct Stream {
+pub(crate) struct Stream {
     pub last: Id,
     pub max_deleted: Id,
     /// Entries that it ever got.
@@ -159,18 +164,18 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub fn empty() -> Stream {
+    pub(crate) fn empty() -> Stream {
         Stream { last: Id::default(), max_deleted: Id::default(), added: 0, entries: Tree::new(ENTRIES), groups: Vec::new() }
     }
 
-    pub fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Stream, WallMs)>, Stop> {
+    pub(crate) fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Stream, WallMs)>, CommandError> {
         let found = db.collection(key, CollectionType::Stream)?;
         let Some((bytes, deadline_ms)) = found else { return Ok(None) };
         db.work((bytes.len() / BYTES_OF_LOOKUP) as u32)?;
         Ok(Some((Stream::decode(&bytes)?, deadline_ms)))
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Stream, Stop> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Stream, CommandError> {
         let mut reader = body(bytes)?;
         let wrong = |_: Malformed| damaged();
         let last = Id::of(reader.take(ID_BYTES).map_err(wrong)?)?;
@@ -193,7 +198,7 @@ impl Stream {
         Ok(Stream { last, max_deleted, added, entries, groups })
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let put_tree = |out: &mut Vec<u8>, tree: &Tree| {
             let mut bytes = Vec::with_capacity(HEAD_BYTES);
             tree.encode(&mut bytes);
@@ -221,13 +226,13 @@ impl Stream {
     }
 
     /// All trees of it.
-    pub fn trees(&self) -> impl Iterator<Item = &Tree> {
+    pub(crate) fn trees(&self) -> impl Iterator<Item = &Tree> {
         std::iter::once(&self.entries).chain(self.groups.iter().map(|group| &group.pending))
     }
 
     /// # Errors
     /// Its groups do not fit into the key's cell.
-    pub fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<(), Stop> {
+    pub(crate) fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<(), CommandError> {
         let bytes = self.encode();
         if bytes.len() > CHUNK_BYTES {
             return Err(TOO_MANY_NAMES.into());
@@ -235,11 +240,11 @@ impl Stream {
         db.save(key, CollectionType::Stream, bytes, deadline_ms)
     }
 
-    pub fn group(&mut self, name: &[u8]) -> Option<&mut Group> {
+    pub(crate) fn group(&mut self, name: &[u8]) -> Option<&mut Group> {
         self.groups.iter_mut().find(|group| group.name == name)
     }
 
-    pub fn first(&self, db: &mut Db<'_>) -> Result<Option<Id>, Stop> {
+    pub(crate) fn first(&self, db: &mut Db<'_>) -> Result<Option<Id>, CommandError> {
         let mut first = None;
         self.entries.walk(db, 0, false, &mut |item| {
             first = Some(Id::of(item.first)?);
@@ -249,12 +254,12 @@ impl Stream {
     }
 
     /// True if an entry at `id` or behind it was deleted: what lies there cannot be counted.
-    pub fn has_gap_from(&self, id: Id) -> bool {
+    pub(crate) fn has_gap_from(&self, id: Id) -> bool {
         !self.entries.is_empty() && self.max_deleted != Id::default() && id <= self.max_deleted
     }
 
     /// Entries that were ever added up to `id`, itself included; none: deleted ones hide that.
-    pub fn count_to(&self, db: &mut Db<'_>, id: Id) -> Result<Option<u64>, Stop> {
+    pub(crate) fn count_to(&self, db: &mut Db<'_>, id: Id) -> Result<Option<u64>, CommandError> {
         if id < self.last && self.has_gap_from(id) && self.first(db)?.is_none_or(|first| first <= self.max_deleted) {
             return Ok(None);
         }
@@ -265,7 +270,7 @@ impl Stream {
     /// Entries that a group has not been given yet; none: deleted ones hide that.
     ///
     /// As in Redis it is negative where XGROUP SETID named more entries than there ever were.
-    pub fn unread(&self, db: &mut Db<'_>, group: &Group) -> Result<Option<i64>, Stop> {
+    pub(crate) fn unread(&self, db: &mut Db<'_>, group: &Group) -> Result<Option<i64>, CommandError> {
         let read = match group.read {
             Some(read) if !self.has_gap_from(group.last) => Some(read),
             _ => self.count_to(db, group.last)?,
@@ -274,7 +279,7 @@ impl Stream {
     }
 
     /// Shows entries between two ids, both included, until `show` says false.
-    pub fn each(&self, db: &mut Db<'_>, (from, to): (Id, Id), is_back: bool, show: &mut ShowEntry<'_>) -> Result<(), Stop> {
+    pub(crate) fn each(&self, db: &mut Db<'_>, (from, to): (Id, Id), is_back: bool, show: &mut ShowEntry<'_>) -> Result<(), CommandError> {
         let start = if is_back {
             let behind = to.next().map_or(Ok(self.entries.len()), |next| self.entries.rank(db, &next.bytes()))?;
             let Some(start) = behind.checked_sub(1) else { return Ok(()) };
@@ -293,7 +298,7 @@ impl Stream {
 ///
 /// # Errors
 /// They are too large.
-pub fn entry_of<'w, W: Iterator<Item = &'w [u8]>>(words: impl Fn() -> W) -> Result<Vec<u8>, Stop> {
+pub(crate) fn entry_of<'w, W: Iterator<Item = &'w [u8]>>(words: impl Fn() -> W) -> Result<Vec<u8>, CommandError> {
     words().try_for_each(check_element)?;
     let bytes: usize = words().map(|word| varint_len(word.len() as u64) + word.len()).sum();
     if bytes > ENTRY_BYTES_MAX {
@@ -305,7 +310,7 @@ pub fn entry_of<'w, W: Iterator<Item = &'w [u8]>>(words: impl Fn() -> W) -> Resu
 }
 
 /// Fields and values of an entry, as it is stored.
-pub fn fields_of(mut entry: &[u8]) -> Result<Vec<&[u8]>, Stop> {
+pub(crate) fn fields_of(mut entry: &[u8]) -> Result<Vec<&[u8]>, CommandError> {
     let mut words = Vec::new();
     while !entry.is_empty() {
         let mut reader = Reader::new(entry);

@@ -1,14 +1,14 @@
 //! Streams: entries that many readers read at their own pace.
 
-use super::db::{Class, Db, Done, SYNTAX, Stop};
+use super::db::{Class, CommandError, Db, Done, SYNTAX};
 use super::quota::Quota;
 use super::stream::{Id, Stream, entry_of, fields_of};
 use super::strings::integer;
 use ringkv_wire::resp::{Answer, Args};
 
-pub const BAD_ID: &str = "ERR Invalid stream ID specified as stream command argument";
+const BAD_ID: &str = "ERR Invalid stream ID specified as stream command argument";
 
-pub fn id(text: &[u8], seq: u64) -> Result<Id, Stop> {
+pub(crate) fn id(text: &[u8], seq: u64) -> Result<Id, CommandError> {
     Id::parse(text, seq).ok_or_else(|| BAD_ID.into())
 }
 
@@ -23,7 +23,7 @@ struct Trim {
 
 impl Trim {
     /// Reads `MAXLEN|MINID [=|~] threshold [LIMIT count]` at `at`, if it stands there: the place behind it.
-    fn parse(&mut self, args: Args<'_>, at: usize) -> Result<Option<usize>, Stop> {
+    fn parse(&mut self, args: Args<'_>, at: usize) -> Result<Option<usize>, CommandError> {
         let is_len = args.is(at, "maxlen");
         if !is_len && !args.is(at, "minid") {
             return Ok(None);
@@ -55,7 +55,7 @@ impl Trim {
         Ok(Some(at + 3))
     }
 
-    fn apply(&self, db: &mut Db<'_>, stream: &mut Stream) -> Result<u64, Stop> {
+    fn apply(&self, db: &mut Db<'_>, stream: &mut Stream) -> Result<u64, CommandError> {
         let mut count = self.len_max.map_or(0, |most| stream.entries.len().saturating_sub(most));
         if let Some(id) = self.id_min {
             count = stream.entries.rank(db, &id.bytes())?;
@@ -70,7 +70,7 @@ impl Trim {
 
 const ZERO_ID: &str = "ERR The ID specified in XADD must be greater than 0-0";
 
-pub fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut trim, mut at, mut makes) = (Trim::default(), 2, true);
     loop {
         if args.is(at, "nomkstream") {
@@ -131,12 +131,12 @@ pub fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn xlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.int(Stream::open(db, &args[1])?.map_or(0, |(stream, _)| stream.entries.len() as i64));
     Ok(())
 }
 
-pub fn put_entry(out: &mut Answer<'_>, quota: &mut Quota, id: Id, entry: &[u8]) -> Done {
+pub(crate) fn put_entry(out: &mut Answer<'_>, quota: &mut Quota, id: Id, entry: &[u8]) -> Done {
     let (words, before) = (fields_of(entry)?, out.out.len());
     out.array(2);
     out.bulk(id.text().as_bytes());
@@ -146,7 +146,7 @@ pub fn put_entry(out: &mut Answer<'_>, quota: &mut Quota, id: Id, entry: &[u8]) 
 }
 
 /// An end of a range: `-`, `+`, an id, or `(` before one that is left out.
-pub fn border(text: &[u8], is_low: bool) -> Result<Id, Stop> {
+pub(crate) fn border(text: &[u8], is_low: bool) -> Result<Id, CommandError> {
     match text {
         b"-" => Ok(Id::default()),
         b"+" => Ok(Id::MAX),
@@ -185,20 +185,20 @@ fn range(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool) -
     Ok(())
 }
 
-pub fn xrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     range(db, args, out, false)
 }
 
-pub fn xrevrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xrevrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     range(db, args, out, true)
 }
 
-pub fn xdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let Some((mut stream, deadline_ms)) = Stream::open(db, &args[1])? else {
         out.int(0);
         return Ok(());
     };
-    let ids: Result<Vec<Id>, Stop> = args.from(2).iter().map(|text| id(text, 0)).collect();
+    let ids: Result<Vec<Id>, CommandError> = args.from(2).iter().map(|text| id(text, 0)).collect();
     let ids = ids?;
     let mut gone = 0;
     for id in ids {
@@ -215,7 +215,7 @@ pub fn xdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn xtrim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xtrim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut trim = Trim::default();
     if trim.parse(args, 2)? != Some(args.len()) {
         return Err(SYNTAX.into());
@@ -233,7 +233,7 @@ pub fn xtrim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn xsetid(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xsetid(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let last = id(&args[2], 0)?;
     let (mut added, mut max_deleted, mut at) = (None, None, 3);
     while at < args.len() {
@@ -276,16 +276,16 @@ pub fn xsetid(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 
 /// What XREAD and XREADGROUP say before their streams.
 pub struct Reading<'a> {
-    pub count: u64,
+    pub(crate) count: u64,
     /// Group and consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
-    pub keeps_none: bool,
+    pub(crate) keeps_none: bool,
     pub keys: Args<'a>,
     pub ids: Args<'a>,
 }
 
 impl<'a> Reading<'a> {
-    pub fn parse(args: Args<'a>) -> Result<Reading<'a>, Stop> {
+    pub fn parse(args: Args<'a>) -> Result<Reading<'a>, CommandError> {
         let none = args.first(0);
         let mut reading = Reading { count: u64::MAX, group: None, keeps_none: false, keys: none, ids: none };
         let mut at = 1;
@@ -324,7 +324,7 @@ impl<'a> Reading<'a> {
 }
 
 /// What XREAD is to read lies behind this id: the one that was given, or the stream's last one for `$`, or the one before that for `+`.
-fn start(db: &mut Db<'_>, stream: Option<&Stream>, after: &[u8]) -> Result<Id, Stop> {
+fn start(db: &mut Db<'_>, stream: Option<&Stream>, after: &[u8]) -> Result<Id, CommandError> {
     match (after, stream) {
         (b"$" | b"+", None) => Ok(Id::default()),
         (b"$", Some(stream)) => Ok(stream.last),
@@ -341,7 +341,7 @@ fn start(db: &mut Db<'_>, stream: Option<&Stream>, after: &[u8]) -> Result<Id, S
     }
 }
 
-pub fn xread(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn xread(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let reading = Reading::parse(args)?;
     db.want(reading.keys.iter())?;
     let (at, mut streams, mut quota) = (out.out.len(), 0, db.quota());
@@ -369,7 +369,7 @@ pub fn xread(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// Puts a stream's key before what was written of it: as a pair in RESP2, as a key of a map in RESP3.
-pub fn name_stream(out: &mut Answer<'_>, at: usize, key: &[u8]) {
+pub(crate) fn name_stream(out: &mut Answer<'_>, at: usize, key: &[u8]) {
     let mut head = Vec::new();
     let mut before = Answer { out: &mut head, is_resp3: out.is_resp3 };
     if !before.is_resp3 {
@@ -379,7 +379,7 @@ pub fn name_stream(out: &mut Answer<'_>, at: usize, key: &[u8]) {
     out.out.splice(at..at, head);
 }
 
-pub fn finish(out: &mut Answer<'_>, at: usize, streams: usize) {
+pub(crate) fn finish(out: &mut Answer<'_>, at: usize, streams: usize) {
     match (streams, out.is_resp3) {
         (0, _) => out.null_array(),
         (_, true) => out.map_from(at, streams),

@@ -1,6 +1,6 @@
 //! Strings and counters.
 
-use super::db::{Class, Db, Done, NOT_FLOAT, NOT_INTEGER, SYNTAX, Stop};
+use super::db::{Class, CommandError, Db, Done, NOT_FLOAT, NOT_INTEGER, SYNTAX};
 use super::expiry::{Unit, deadline_of};
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_base::time::WallMs;
@@ -12,20 +12,20 @@ const LCS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// To fill so many cells of it costs as much as a lookup.
 const LCS_CELLS_OF_LOOKUP: usize = 512;
 
-pub fn integer(text: &[u8]) -> Result<i64, Stop> {
+pub fn integer(text: &[u8]) -> Result<i64, CommandError> {
     parse_i64(text).ok_or_else(|| NOT_INTEGER.into())
 }
 
 /// CONFIG GET tells the size under that name.
-fn too_long() -> Stop {
+fn too_long() -> CommandError {
     "ERR string exceeds maximum allowed size (proto-max-bulk-len)".into()
 }
 
-pub fn check_len(len: usize) -> Done {
+pub(crate) fn check_len(len: usize) -> Done {
     if len > VALUE_BYTES_MAX { Err(too_long()) } else { Ok(()) }
 }
 
-pub fn get(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn get(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     use super::db::{Content, Stored, WRONG_TYPE};
     db.look(&args[1], |stored| match stored {
         None => {
@@ -52,7 +52,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: Args<'_>, first: usize, is_set: bool) -> Result<Options, Stop> {
+    fn parse(args: Args<'_>, first: usize, is_set: bool) -> Result<Options, CommandError> {
         let (mut options, mut at) = (Options::default(), first);
         while at < args.len() {
             let has_time = options.expires.is_some() || options.keep_ttl || options.persist;
@@ -77,12 +77,12 @@ impl Options {
         Ok(options)
     }
 
-    fn deadline(&self, db: &Db<'_>, args: Args<'_>, name: &str) -> Result<Option<WallMs>, Stop> {
+    fn deadline(&self, db: &Db<'_>, args: Args<'_>, name: &str) -> Result<Option<WallMs>, CommandError> {
         self.expires.map(|(unit, at)| deadline_of(db.now_ms, unit, &args[at], name)).transpose()
     }
 }
 
-pub fn set(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn set(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let options = Options::parse(args, 3, true)?;
     let deadline_ms = options.deadline(db, args, "set")?;
     check_len(args[2].len())?;
@@ -115,7 +115,7 @@ fn store(db: &mut Db<'_>, key: &[u8], value: &[u8], options: &Options, deadline_
     Ok(())
 }
 
-pub fn setnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn setnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let is_new = !db.exists(&args[1])?;
     if is_new {
         check_len(args[2].len())?;
@@ -133,15 +133,15 @@ fn set_until(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, unit: Unit, 
     Ok(())
 }
 
-pub fn setex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn setex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     set_until(db, args, out, Unit::Seconds, "setex")
 }
 
-pub fn psetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn psetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     set_until(db, args, out, Unit::Millis, "psetex")
 }
 
-pub fn getset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn getset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let before = db.string(&args[1])?;
     check_len(args[2].len())?;
     store(db, &args[1], &args[2], &Options::default(), None)?;
@@ -149,7 +149,7 @@ pub fn getset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn getdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn getdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let before = db.string(&args[1])?;
     if before.is_some() {
         db.remove(&args[1])?;
@@ -159,7 +159,7 @@ pub fn getdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn getex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn getex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let options = Options::parse(args, 2, false)?;
     let key = &args[1];
     let Some((value, had_ms)) = db.string(key)? else {
@@ -185,7 +185,7 @@ pub fn getex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn mget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn mget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     use super::db::{Content, Stored};
     db.want(args.from(1).iter())?;
     let mut quota = db.quota();
@@ -199,7 +199,7 @@ pub fn mget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-fn pairs<'a>(args: Args<'a>, name: &str) -> Result<impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, Stop> {
+fn pairs<'a>(args: Args<'a>, name: &str) -> Result<impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, CommandError> {
     if args.len().is_multiple_of(2) {
         return Err(format!("ERR wrong number of arguments for '{name}' command").into());
     }
@@ -208,7 +208,7 @@ fn pairs<'a>(args: Args<'a>, name: &str) -> Result<impl Iterator<Item = (&'a [u8
     Ok((1..args.len()).step_by(2).map(pair))
 }
 
-pub fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     for (key, value) in pairs(args, "mset")? {
         db.work(0)?;
         store(db, key, value, &Options::default(), None)?;
@@ -217,7 +217,7 @@ pub fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn msetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn msetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let pairs = pairs(args, "msetnx")?;
     db.want(pairs.clone().map(|(key, _)| key))?;
     for (key, _) in pairs.clone() {
@@ -234,7 +234,7 @@ pub fn msetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn append(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn append(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
     check_len(value.len() + args[2].len())?;
     value.extend_from_slice(&args[2]);
@@ -244,7 +244,7 @@ pub fn append(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn strlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn strlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let value = db.string(&args[1])?;
     out.count(value.map_or(0, |(value, _)| value.len()));
     Ok(())
@@ -263,31 +263,31 @@ fn add(db: &mut Db<'_>, key: &[u8], more: i64, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn incr(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn incr(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     add(db, &args[1], 1, out)
 }
 
-pub fn decr(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn decr(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     add(db, &args[1], -1, out)
 }
 
-pub fn incrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn incrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     add(db, &args[1], integer(&args[2])?, out)
 }
 
-pub fn decrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn decrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let less = integer(&args[2])?.checked_neg().ok_or("ERR decrement would overflow")?;
     add(db, &args[1], less, out)
 }
 
 /// The sum of two numbers in words.
-pub fn float_sum(had: &[u8], more: &[u8], why: &'static str) -> Result<Vec<u8>, Stop> {
+pub(crate) fn float_sum(had: &[u8], more: &[u8], why: &'static str) -> Result<Vec<u8>, CommandError> {
     parse_f64(had).ok_or(why)?;
     parse_f64(more).ok_or(NOT_FLOAT)?;
     add_decimals(had, more).ok_or_else(|| "ERR increment would produce NaN or Infinity".into())
 }
 
-pub fn incrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn incrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (value, deadline_ms) = db.string(&args[1])?.unwrap_or_else(|| (b"0".to_vec(), 0));
     let sum = float_sum(&value, &args[2], NOT_FLOAT)?;
     out.bulk(&sum);
@@ -297,14 +297,14 @@ pub fn incrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
 }
 
 /// The part that two indexes mean, which may count from the end.
-pub fn part(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
+pub(crate) fn part(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
     let len = len as i64;
     let from_end = |index: i64| if index < 0 { len.saturating_add(index) } else { index };
     let (start, end) = (from_end(start).max(0), from_end(end).min(len - 1));
     if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
-pub fn getrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn getrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
     let (value, _) = db.string(&args[1])?.unwrap_or_default();
     // An end before the first byte means the first byte here.
@@ -314,7 +314,7 @@ pub fn getrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn setrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn setrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let Ok(offset) = usize::try_from(integer(&args[2])?) else { return Err("ERR offset is out of range".into()) };
     let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
     let new = &args[3];
@@ -338,11 +338,11 @@ struct Match {
     other: std::ops::Range<usize>,
 }
 
-pub fn lcs(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn lcs(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     db.want([&args[1], &args[2]].into_iter())?;
     let mut string = |at: usize| match db.string(&args[at]) {
-        Err(Stop::Error(_)) => Err("ERR The specified keys must contain string values".into()),
-        found => Ok::<_, Stop>(found?.unwrap_or_default().0),
+        Err(CommandError::Reply(_)) => Err("ERR The specified keys must contain string values".into()),
+        found => Ok::<_, CommandError>(found?.unwrap_or_default().0),
     };
     let (one, other) = (string(1)?, string(2)?);
     let (mut wants_len, mut wants_places, mut with_len, mut len_min, mut at) = (false, false, false, 0, 3);
@@ -391,7 +391,7 @@ pub fn lcs(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// The longest common subsequence by the usual table (Cormen et al., 15.4): its length, and its stretches from the end.
-fn common(db: &mut Db<'_>, one: &[u8], other: &[u8]) -> Result<(usize, Vec<Match>), Stop> {
+fn common(db: &mut Db<'_>, one: &[u8], other: &[u8]) -> Result<(usize, Vec<Match>), CommandError> {
     let width = other.len() + 1;
     let cells = (one.len() + 1).checked_mul(width).filter(|cells| cells.saturating_mul(4) <= LCS_BYTES_MAX);
     let cells = cells.ok_or("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB")?;

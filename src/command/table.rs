@@ -100,7 +100,7 @@ pub struct CommandSpec {
     /// Groups of keys, see `super::key_groups`.
     pub key_groups: &'static str,
     pub group: &'static str,
-    pub since: &'static str,
+    pub(crate) since: &'static str,
     pub how: How,
     /// Whether it writes; whether it may add to a database; whether clients may say it before their password; whether scripts may not.
     pub is_write: bool,

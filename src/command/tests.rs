@@ -1,7 +1,7 @@
 //! Commands on a keyspace in memory, of which a part is "on disk" at first: so every command is begun anew again and again.
 
 use super::collection::{List, Members, SortedSet, roots_of};
-use super::db::{Content, Db, Done, Keyspace, New, Space, Stop, Stored, Writes};
+use super::db::{CommandError, Content, Db, Done, Keyspace, New, Space, Stored, Writes};
 use super::nodes::{Subtrees, remains_key};
 use super::rank_indexes::RankIndexes;
 use super::table::{How, find};
@@ -62,7 +62,7 @@ impl Keyspace for Memory {
         let place = (space as u8, key.to_vec());
         if !self.is_warm && !self.loaded.contains(&place) {
             self.wanted.push(place);
-            return Err(Stop::Missing);
+            return Err(CommandError::Retry);
         }
         show(self.rows.get(&place).map(|(new, deadline_ms)| match new {
             New::String(bytes) => Stored { content: Content::String(bytes), deadline_ms: *deadline_ms },
@@ -86,7 +86,7 @@ impl Keyspace for Memory {
         true
     }
 
-    fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Stored<'_>)) -> Result<bool, Stop> {
+    fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Stored<'_>)) -> Result<bool, CommandError> {
         let found = self.rows.get(&(Space::Keys as u8, key.to_vec())).filter(|_| self.keeps_heads);
         let Some((New::Collection(of, bytes), deadline_ms)) = found else { return Ok(false) };
         show(Stored { content: Content::Collection { of: *of, bytes }, deadline_ms: *deadline_ms });
@@ -97,7 +97,7 @@ impl Keyspace for Memory {
         self.keeps_heads
     }
 
-    fn pause(&mut self) -> Result<u32, Stop> {
+    fn pause(&mut self) -> Result<u32, CommandError> {
         assert!(!self.has_one_slice, "it takes more than one slice");
         self.pauses += 1;
         Ok(u32::MAX)
@@ -172,7 +172,7 @@ impl Memory {
     }
 
     /// Runs something to its end, loading what it misses.
-    fn run<T>(&mut self, seed: u64, mut what: impl FnMut(&mut Db<'_>) -> Result<T, Stop>) -> Result<T, Stop> {
+    fn run<T>(&mut self, seed: u64, mut what: impl FnMut(&mut Db<'_>) -> Result<T, CommandError>) -> Result<T, CommandError> {
         self.loaded.clear();
         loop {
             let (mut writes, mut random, now_ms) = (Writes::new(false, seed), Prng::new(seed), 1_000 + self.passed_ms);
@@ -182,7 +182,7 @@ impl Memory {
             }
             self.edited.clear();
             match done {
-                Err(Stop::Missing) => {
+                Err(CommandError::Retry) => {
                     assert!(!self.wanted.is_empty());
                     self.loads += 1;
                     let wanted = std::mem::take(&mut self.wanted);
@@ -221,8 +221,8 @@ impl Memory {
         });
         match done {
             Ok(()) => String::from_utf8_lossy(&out).replace("\r\n", " ").trim_end().to_owned(),
-            Err(Stop::Error(text)) => text.into_owned(),
-            Err(Stop::Missing) => unreachable!(),
+            Err(CommandError::Reply(text)) => text.into_owned(),
+            Err(CommandError::Retry) => unreachable!(),
         }
     }
 
@@ -422,7 +422,7 @@ fn sorted_sets_know_scores_and_ranks_at_any_size() {
                 let set = SortedSet::open(db, b"z")?.map_or_else(SortedSet::empty, |(set, _)| set);
                 let all = set.range(db, 0, set.len(), false)?;
                 let rank = |(member, score): &(Vec<u8>, f64)| set.rank(db, *score, member);
-                let ranks: Result<Vec<u64>, Stop> = all.clone().iter().map(rank).collect();
+                let ranks: Result<Vec<u64>, CommandError> = all.clone().iter().map(rank).collect();
                 Ok((all, ranks?))
             })
             .unwrap();

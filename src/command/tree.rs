@@ -12,7 +12,7 @@
 //! In other trees the last child of a branch has what its sisters leave of the whole; the count beside it is that of an earlier time. So
 //! what is added at the end writes one leaf, too.
 
-use super::db::{Db, Stop, damaged};
+use super::db::{CommandError, Db, damaged};
 use super::nodes::EDITED_BYTES_MAX;
 use super::order::ORDERED_LEN_MAX;
 pub(super) use build::Builder;
@@ -31,7 +31,7 @@ mod spread;
 mod way;
 
 /// What a key's own cell holds before there are nodes. With what a change adds it stays within what allocators give out quickly, a KiB.
-pub const ROOT_BYTES_MAX: usize = 896;
+const ROOT_BYTES_MAX: usize = 896;
 /// The same for a wide tree, of few items: about a block of a table, which one read of the disk gives.
 const WIDE_BYTES_MAX: usize = 4096;
 const WIDE_LEN_MAX: u64 = 64;
@@ -45,10 +45,10 @@ const SPARSE_PART: usize = 4;
 const AHEAD: usize = 64;
 const PLACE_BITS: u32 = 52;
 /// How many places items of a hashed tree may have.
-pub const PLACES: u64 = 1 << PLACE_BITS;
+pub(crate) const PLACES: u64 = 1 << PLACE_BITS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub(crate) enum Order {
     Hashed,
     Sorted,
     Listed,
@@ -56,7 +56,7 @@ pub enum Order {
 
 /// What a collection is made of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub(crate) struct Shape {
     pub order: Order,
     /// Items have a second string, a field's value.
     pub has_second: bool,
@@ -72,7 +72,7 @@ enum Root {
 
 /// See the head of this file.
 #[derive(Clone, Debug)]
-pub struct Tree {
+pub(crate) struct Tree {
     shape: Shape,
     len: u64,
     height: u8,
@@ -82,16 +82,16 @@ pub struct Tree {
 }
 
 /// Bytes that so many items may take in their key's own cell.
-pub fn root_bytes_max(len: u64, is_wide: bool) -> usize {
+pub(crate) fn root_bytes_max(len: u64, is_wide: bool) -> usize {
     if is_wide && len <= WIDE_LEN_MAX { WIDE_BYTES_MAX } else { ROOT_BYTES_MAX }
 }
 
 /// Both strings of an item.
-pub type OwnedItem = (Vec<u8>, Vec<u8>);
+pub(crate) type OwnedItem = (Vec<u8>, Vec<u8>);
 
 /// An item of a leaf, and where it lies there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Item<'a> {
+pub(crate) struct Item<'a> {
     pub first: &'a [u8],
     pub second: &'a [u8],
     start: usize,
@@ -100,25 +100,25 @@ pub struct Item<'a> {
 
 impl Item<'_> {
     /// Where it lies in its leaf.
-    pub fn range(&self) -> Range<usize> {
+    pub(crate) fn range(&self) -> Range<usize> {
         self.start..self.end
     }
 }
 
 /// The items of a leaf, one behind another.
-pub struct Items<'a> {
+pub(crate) struct Items<'a> {
     reader: Reader<'a>,
     len: usize,
     has_second: bool,
 }
 
 impl<'a> Items<'a> {
-    pub fn new(leaf: &'a [u8], shape: Shape) -> Items<'a> {
+    pub(crate) fn new(leaf: &'a [u8], shape: Shape) -> Items<'a> {
         Items { reader: Reader::new(leaf), len: leaf.len(), has_second: shape.has_second }
     }
 
     #[inline(always)]
-    pub fn next_item(&mut self) -> Result<Option<Item<'a>>, Stop> {
+    pub(crate) fn next_item(&mut self) -> Result<Option<Item<'a>>, CommandError> {
         if self.reader.is_empty() {
             return Ok(None);
         }
@@ -128,7 +128,7 @@ impl<'a> Items<'a> {
         Ok(Some(Item { first, second, start, end: self.len - self.reader.rest().len() }))
     }
 
-    fn all(mut self) -> Result<Vec<Item<'a>>, Stop> {
+    fn all(mut self) -> Result<Vec<Item<'a>>, CommandError> {
         let mut all = Vec::new();
         while let Some(item) = self.next_item()? {
             all.push(item);
@@ -136,7 +136,7 @@ impl<'a> Items<'a> {
         Ok(all)
     }
 
-    pub fn find(mut self, is_it: impl Fn(&Item<'a>) -> bool) -> Result<Option<Item<'a>>, Stop> {
+    pub(crate) fn find(mut self, is_it: impl Fn(&Item<'a>) -> bool) -> Result<Option<Item<'a>>, CommandError> {
         while let Some(item) = self.next_item()? {
             if is_it(&item) {
                 return Ok(Some(item));
@@ -153,7 +153,7 @@ pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.last_chunk::<8>() == other.last_chunk::<8>() && (one.is_empty() || one == other)
 }
 
-pub fn put_item(out: &mut Vec<u8>, shape: Shape, first: &[u8], second: &[u8]) {
+pub(crate) fn put_item(out: &mut Vec<u8>, shape: Shape, first: &[u8], second: &[u8]) {
     put_bytes(out, first);
     if shape.has_second {
         put_bytes(out, second);
@@ -161,12 +161,12 @@ pub fn put_item(out: &mut Vec<u8>, shape: Shape, first: &[u8], second: &[u8]) {
 }
 
 /// Where an item of a hashed tree lies. SCAN tells it to clients, of which some keep no more than 53 bits.
-pub fn place_of(first: &[u8]) -> u64 {
+pub(crate) fn place_of(first: &[u8]) -> u64 {
     hash64(first) >> (64 - PLACE_BITS)
 }
 
 /// The highest bits of an item's place, which tell the elements of a small collection apart: see `order`.
-pub fn mark_of(first: &[u8]) -> u16 {
+pub(crate) fn mark_of(first: &[u8]) -> u16 {
     (place_of(first) >> (PLACE_BITS - 16)) as u16
 }
 
@@ -231,7 +231,7 @@ impl<'a> Children<'a> {
     }
 
     #[inline(always)]
-    fn next_child(&mut self) -> Result<Option<Seen<'a>>, Stop> {
+    fn next_child(&mut self) -> Result<Option<Seen<'a>>, CommandError> {
         if self.reader.is_empty() {
             return Ok(None);
         }
@@ -250,7 +250,7 @@ impl<'a> Children<'a> {
         Ok(Some(Seen { id, len, from, start, count_end: self.len - count_left, end: self.len - self.reader.rest().len() }))
     }
 
-    fn all(mut self) -> Result<Vec<Seen<'a>>, Stop> {
+    fn all(mut self) -> Result<Vec<Seen<'a>>, CommandError> {
         let mut all = Vec::with_capacity(self.len / 16 + 1);
         while let Some(child) = self.next_child()? {
             all.push(child);
@@ -260,7 +260,7 @@ impl<'a> Children<'a> {
 }
 
 /// The numbers of a branch's children.
-pub fn child_ids(branch: &[u8]) -> Result<Vec<u64>, Stop> {
+pub fn child_ids(branch: &[u8]) -> Result<Vec<u64>, CommandError> {
     let (mut children, mut ids) = (Children::new(branch), Vec::with_capacity(branch.len() / size_of::<u64>()));
     while let Some(child) = children.next_child()? {
         ids.push(child.id);
@@ -280,21 +280,21 @@ enum Target<'a> {
 }
 
 impl Tree {
-    pub fn new(shape: Shape) -> Tree {
+    pub(crate) fn new(shape: Shape) -> Tree {
         Tree { shape, len: 0, height: 0, root: Root::Leaf(Vec::new()), is_wide: false }
     }
 
     /// From now on it gets nodes later.
-    pub fn widen(&mut self) {
+    pub(crate) fn widen(&mut self) {
         self.is_wide = true;
     }
 
-    pub fn decode(shape: Shape, bytes: &[u8]) -> Result<Tree, Stop> {
+    pub(crate) fn decode(shape: Shape, bytes: &[u8]) -> Result<Tree, CommandError> {
         Tree::read(shape, &mut Reader::new(bytes))
     }
 
     /// The same where something may stand behind a tree with nodes.
-    pub fn read(shape: Shape, reader: &mut Reader<'_>) -> Result<Tree, Stop> {
+    pub(crate) fn read(shape: Shape, reader: &mut Reader<'_>) -> Result<Tree, CommandError> {
         let (Ok(height), Ok(len)) = (reader.u8(), reader.varint()) else { return Err(damaged()) };
         let root = match height {
             0 => Root::Leaf(reader.take(reader.rest().len()).map_err(|_| damaged())?.to_vec()),
@@ -303,7 +303,7 @@ impl Tree {
         Ok(Tree { shape, len, height, root, is_wide: false })
     }
 
-    pub fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.push(self.height);
         put_varint(out, self.len);
         match &self.root {
@@ -312,20 +312,20 @@ impl Tree {
         }
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub fn shape(&self) -> Shape {
+    pub(crate) fn shape(&self) -> Shape {
         self.shape
     }
 
     /// All items, where they lie in the key's own cell.
-    pub fn leaf(&self) -> Option<Items<'_>> {
+    pub(crate) fn leaf(&self) -> Option<Items<'_>> {
         match &self.root {
             Root::Leaf(leaf) => Some(Items::new(leaf, self.shape)),
             Root::Node(_) => None,
@@ -333,17 +333,17 @@ impl Tree {
     }
 
     /// The same as bytes.
-    pub fn leaf_bytes(&self) -> Option<&[u8]> {
+    pub(crate) fn leaf_bytes(&self) -> Option<&[u8]> {
         if let Root::Leaf(leaf) = &self.root { Some(leaf) } else { None }
     }
 
     /// A small tree of these items; none where they are too many.
-    pub fn of_leaf(shape: Shape, leaf: Vec<u8>, len: u64) -> Option<Tree> {
+    pub(crate) fn of_leaf(shape: Shape, leaf: Vec<u8>, len: u64) -> Option<Tree> {
         (leaf.len() <= ROOT_BYTES_MAX).then_some(Tree { len, root: Root::Leaf(leaf), ..Tree::new(shape) })
     }
 
     /// The highest node and its height, where there are nodes.
-    pub fn root(&self) -> Option<(u64, u8)> {
+    pub(crate) fn root(&self) -> Option<(u64, u8)> {
         match self.root {
             Root::Leaf(_) => None,
             Root::Node(id) => Some((id, self.height)),
@@ -362,7 +362,7 @@ impl Tree {
 
     /// A leaf has changed, and has so many items more or fewer: it is stored, divided, joined with its neighbour or dropped, and so are the
     /// branches above it.
-    fn store(&mut self, db: &mut Db<'_>, mut way: Way, leaf: Vec<u8>, more: i64) -> Result<(), Stop> {
+    fn store(&mut self, db: &mut Db<'_>, mut way: Way, leaf: Vec<u8>, more: i64) -> Result<(), CommandError> {
         self.len = self.len.wrapping_add_signed(more);
         let Some(id) = way.id else {
             // One that was wide stays whole when it loses an item, wherever it is now.
@@ -390,13 +390,13 @@ impl Tree {
             db.put_node(id, leaf);
             Change::Count(len)
         } else {
-            let from = way.steps.last_mut().map_or(Ok(Vec::new()), |step| Ok::<_, Stop>(step.taken(db)?.from))?;
+            let from = way.steps.last_mut().map_or(Ok(Vec::new()), |step| Ok::<_, CommandError>(step.taken(db)?.from))?;
             Change::Children(self.divide_leaf(db, Child { id, len, from }, leaf, is_last)?)
         };
         self.replace(db, way.steps, change)
     }
 
-    fn store_root_leaf(&mut self, db: &mut Db<'_>, leaf: Vec<u8>) -> Result<(), Stop> {
+    fn store_root_leaf(&mut self, db: &mut Db<'_>, leaf: Vec<u8>) -> Result<(), CommandError> {
         if leaf.len() <= root_bytes_max(self.len, self.is_wide) {
             self.root = Root::Leaf(leaf);
             return Ok(());
@@ -409,7 +409,7 @@ impl Tree {
     }
 
     /// The leaf and its right neighbour of the same branch, or the left one, as one node.
-    fn join(&mut self, db: &mut Db<'_>, way: &mut Way, leaf: &[u8], len: u64) -> Result<Option<Child>, Stop> {
+    fn join(&mut self, db: &mut Db<'_>, way: &mut Way, leaf: &[u8], len: u64) -> Result<Option<Child>, CommandError> {
         let Some(step) = way.steps.last_mut() else { return Ok(None) };
         let (total, start) = (step.total, step.child.start);
         let children = self.children(step.bytes(db)?, total)?;
@@ -432,7 +432,7 @@ impl Tree {
     }
 
     /// As many leaves as it takes, the first under the number that it had.
-    fn divide_leaf(&self, db: &mut Db<'_>, child: Child, leaf: Vec<u8>, is_last: bool) -> Result<Vec<Child>, Stop> {
+    fn divide_leaf(&self, db: &mut Db<'_>, child: Child, leaf: Vec<u8>, is_last: bool) -> Result<Vec<Child>, CommandError> {
         if leaf.len() <= self.leaf_bytes_max() {
             db.put_node(child.id, leaf);
             return Ok(vec![child]);
@@ -494,7 +494,7 @@ impl Tree {
     }
 
     /// A branch with one child is not worth its read.
-    fn lower(&mut self, db: &mut Db<'_>) -> Result<(), Stop> {
+    fn lower(&mut self, db: &mut Db<'_>) -> Result<(), CommandError> {
         while let (Root::Node(id), 2..) = (&self.root, self.height) {
             let id = *id;
             let branch = db.node(id)?;
@@ -508,19 +508,19 @@ impl Tree {
     // By key.
 
     /// An item's second string.
-    pub fn get(&self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    pub(crate) fn get(&self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         self.see(db, first, |second| second.map(<[u8]>::to_vec))
     }
 
     /// Shows the same where it lies.
-    pub fn see<R>(&self, db: &mut Db<'_>, first: &[u8], show: impl FnOnce(Option<&[u8]>) -> R) -> Result<R, Stop> {
+    pub(crate) fn see<R>(&self, db: &mut Db<'_>, first: &[u8], show: impl FnOnce(Option<&[u8]>) -> R) -> Result<R, CommandError> {
         self.look(db, Target::Key(first), |leaf, _| {
             Ok(show(Items::new(leaf, self.shape).find(|item| is_same(item.first, first))?.map(|item| item.second)))
         })
     }
 
     /// Adds an item, or gives it another second string; what that was before.
-    pub fn put(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    pub(crate) fn put(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let way = self.way(db, Target::Key(first))?;
         let (place, before, len) = self.see_leaf(db, &way, |leaf| {
             let (mut place, mut before, mut items) = (leaf.len()..leaf.len(), None, Items::new(leaf, self.shape));
@@ -545,7 +545,7 @@ impl Tree {
     }
 
     /// Adds an item to a sorted tree in which all others lie before it. Nothing is searched.
-    pub fn append(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn append(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<(), CommandError> {
         let way = self.way(db, Target::End)?;
         let len = match (way.id, self.leaf_bytes()) {
             (Some(id), _) => db.see_node(id, |leaf| Ok(leaf.len()))?,
@@ -562,7 +562,7 @@ impl Tree {
         (place, len): (Range<usize>, usize),
         (first, second): (&[u8], &[u8]),
         is_new: bool,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), CommandError> {
         let mut item = Vec::with_capacity(first.len() + second.len() + 4);
         put_item(&mut item, self.shape, first, second);
         let is_at_end = self.shape.order == Order::Sorted && place == (len..len) && way.is_last();
@@ -574,7 +574,7 @@ impl Tree {
     }
 
     /// The last leaf of a sorted tree is full. The next item, which begins with `first`, gets one of its own.
-    fn begin_leaf(&mut self, db: &mut Db<'_>, way: Way, first: &[u8], item: Vec<u8>) -> Result<(), Stop> {
+    fn begin_leaf(&mut self, db: &mut Db<'_>, way: Way, first: &[u8], item: Vec<u8>) -> Result<(), CommandError> {
         let mut way = self.with_steps(db, way)?;
         let (from, bytes) = self.see_leaf(db, &way, |leaf| {
             let (mut items, mut last) = (Items::new(leaf, self.shape), None);
@@ -584,7 +584,8 @@ impl Tree {
             Ok((self.border(last.ok_or_else(damaged)?, first), leaf.len()))
         })?;
         let (id, len) = (way.id.ok_or_else(damaged)?, way.steps.last().map_or(self.len, |step| step.len));
-        let here = Child { id, len, from: way.steps.last_mut().map_or(Ok(Vec::new()), |step| Ok::<_, Stop>(step.taken(db)?.from))? };
+        let here =
+            Child { id, len, from: way.steps.last_mut().map_or(Ok(Vec::new()), |step| Ok::<_, CommandError>(step.taken(db)?.from))? };
         // A long leaf was stored whole, and would only make this write larger.
         if self.leaf_bytes_max() == ROW_LEAF_BYTES_MAX && bytes <= EDITED_BYTES_MAX {
             db.close_leaf(id)?;
@@ -595,7 +596,7 @@ impl Tree {
     }
 
     /// Puts a new item of a packed tree where it is told.
-    pub fn put_in_leaf(&mut self, db: &mut Db<'_>, at: usize, first: &[u8], second: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn put_in_leaf(&mut self, db: &mut Db<'_>, at: usize, first: &[u8], second: &[u8]) -> Result<(), CommandError> {
         let mut item = Vec::with_capacity(first.len() + second.len() + 4);
         put_item(&mut item, self.shape, first, second);
         let mut leaf = self.leaf_bytes().ok_or_else(damaged)?.to_vec();
@@ -605,13 +606,13 @@ impl Tree {
     }
 
     /// Whether a packed tree may get nodes by an item of so many bytes.
-    pub fn may_divide(&self, bytes: usize) -> bool {
+    pub(crate) fn may_divide(&self, bytes: usize) -> bool {
         const LENGTHS_BYTES: usize = 8;
         self.leaf_bytes().is_some_and(|leaf| leaf.len() + bytes + LENGTHS_BYTES > root_bytes_max(self.len + 1, self.is_wide))
     }
 
     /// Takes an item away; its second string.
-    pub fn remove(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
+    pub(crate) fn remove(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let way = self.way(db, Target::Key(first))?;
         let found = self.see_leaf(db, &way, |leaf| {
             let item = Items::new(leaf, self.shape).find(|item| is_same(item.first, first))?;
@@ -623,7 +624,7 @@ impl Tree {
     }
 
     /// Shows the leaf at the end of a way.
-    fn see_leaf<R>(&self, db: &mut Db<'_>, way: &Way, show: impl FnOnce(&[u8]) -> Result<R, Stop>) -> Result<R, Stop> {
+    fn see_leaf<R>(&self, db: &mut Db<'_>, way: &Way, show: impl FnOnce(&[u8]) -> Result<R, CommandError>) -> Result<R, CommandError> {
         match (way.id, &self.root) {
             (Some(id), _) => db.see_node(id, |leaf| {
                 prefetch_lines(leaf);
@@ -635,7 +636,14 @@ impl Tree {
     }
 
     /// `new` takes the place of some bytes of a leaf, which has so many. With that it has `more` items, or fewer.
-    fn splice(&mut self, db: &mut Db<'_>, way: Way, (place, len): (Range<usize>, usize), new: &[u8], more: i64) -> Result<(), Stop> {
+    fn splice(
+        &mut self,
+        db: &mut Db<'_>,
+        way: Way,
+        (place, len): (Range<usize>, usize),
+        new: &[u8],
+        more: i64,
+    ) -> Result<(), CommandError> {
         let len = len - place.len() + new.len();
         let least =
             if way.steps.is_empty() && way.skipped.is_none() { ROOT_BYTES_MAX / 2 + 1 } else { self.leaf_bytes_max() / SPARSE_PART };
@@ -659,7 +667,7 @@ impl Tree {
     }
 
     /// How many items of a sorted tree lie before `key`.
-    pub fn rank(&self, db: &mut Db<'_>, key: &[u8]) -> Result<u64, Stop> {
+    pub(crate) fn rank(&self, db: &mut Db<'_>, key: &[u8]) -> Result<u64, CommandError> {
         self.look(db, Target::Key(key), |leaf, before| {
             let (mut items, mut rank, head) = (Items::new(leaf, self.shape), before, head_of(key));
             while items.next_item()?.is_some_and(|item| !is_same(item.first, key) && !is_above(item.first, key, head)) {
@@ -672,7 +680,7 @@ impl Tree {
     // By position.
 
     /// Where the item at a position lies in its leaf, and how long that is.
-    fn at(&self, db: &mut Db<'_>, way: &Way, position: u64) -> Result<(Range<usize>, usize), Stop> {
+    fn at(&self, db: &mut Db<'_>, way: &Way, position: u64) -> Result<(Range<usize>, usize), CommandError> {
         self.see_leaf(db, way, |leaf| {
             let mut items = Items::new(leaf, self.shape);
             for _ in way.before..position {
@@ -683,16 +691,16 @@ impl Tree {
     }
 
     /// Puts an item of a listed tree in the place of another.
-    pub fn set_at(&mut self, db: &mut Db<'_>, position: u64, first: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn set_at(&mut self, db: &mut Db<'_>, position: u64, first: &[u8]) -> Result<(), CommandError> {
         self.splice_at(db, position, first, 0)
     }
 
     /// Puts an item of a listed tree before the one at `position`, or at the end.
-    pub fn insert_at(&mut self, db: &mut Db<'_>, position: u64, first: &[u8]) -> Result<(), Stop> {
+    pub(crate) fn insert_at(&mut self, db: &mut Db<'_>, position: u64, first: &[u8]) -> Result<(), CommandError> {
         self.splice_at(db, position, first, 1)
     }
 
-    fn splice_at(&mut self, db: &mut Db<'_>, position: u64, first: &[u8], more: i64) -> Result<(), Stop> {
+    fn splice_at(&mut self, db: &mut Db<'_>, position: u64, first: &[u8], more: i64) -> Result<(), CommandError> {
         let way = self.way(db, Target::Position(position))?;
         let (place, len) = self.at(db, &way, position)?;
         let mut item = Vec::with_capacity(first.len() + 4);
@@ -700,14 +708,14 @@ impl Tree {
         self.splice(db, way, (if more == 0 { place } else { place.start..place.start }, len), &item, more)
     }
 
-    pub fn remove_at(&mut self, db: &mut Db<'_>, position: u64) -> Result<(), Stop> {
+    pub(crate) fn remove_at(&mut self, db: &mut Db<'_>, position: u64) -> Result<(), CommandError> {
         let way = self.way(db, Target::Position(position))?;
         let place = self.at(db, &way, position)?;
         self.splice(db, way, place, &[], -1)
     }
 
     /// Puts a whole leaf of a listed tree before all others, or behind them.
-    pub fn push_leaf(&mut self, db: &mut Db<'_>, is_front: bool, leaf: Vec<u8>, len: u64) -> Result<(), Stop> {
+    pub(crate) fn push_leaf(&mut self, db: &mut Db<'_>, is_front: bool, leaf: Vec<u8>, len: u64) -> Result<(), CommandError> {
         if self.is_empty() {
             *self = Tree { len, height: 1, root: Root::Node(db.add_node(leaf)), ..self.clone() };
             return Ok(());
@@ -725,7 +733,7 @@ impl Tree {
     }
 
     /// Takes the first leaf of a listed tree away, or the last: its items and how many they are.
-    pub fn pop_leaf(&mut self, db: &mut Db<'_>, is_front: bool) -> Result<(Vec<u8>, u64), Stop> {
+    pub(crate) fn pop_leaf(&mut self, db: &mut Db<'_>, is_front: bool) -> Result<(Vec<u8>, u64), CommandError> {
         let way = self.way(db, Target::Position(if is_front { 0 } else { self.len }))?;
         let len = way.steps.last().map_or(self.len, |step| step.len);
         let leaf = match (way.id, &mut self.root) {
@@ -746,13 +754,13 @@ impl Tree {
     // Many.
 
     /// Shows items from a position on, backwards if so said, until `show` says false. Hashed trees are shown from their start.
-    pub fn walk(
+    pub(crate) fn walk(
         &self,
         db: &mut Db<'_>,
         from: u64,
         is_back: bool,
-        show: &mut dyn FnMut(&Item<'_>) -> Result<bool, Stop>,
-    ) -> Result<(), Stop> {
+        show: &mut dyn FnMut(&Item<'_>) -> Result<bool, CommandError>,
+    ) -> Result<(), CommandError> {
         if from >= self.len {
             return Ok(());
         }
@@ -764,7 +772,7 @@ impl Tree {
             }
             Root::Node(id) => loop {
                 match self.walk_node(db, (*id, self.height, self.len), (&mut skip, is_back), show) {
-                    Err(Stop::Missing) => db.load()?,
+                    Err(CommandError::Retry) => db.load()?,
                     other => break other.map(|_| ()),
                 }
             },
@@ -776,8 +784,8 @@ impl Tree {
         db: &mut Db<'_>,
         (id, height, total): (u64, u8, u64),
         (skip, is_back): (&mut u64, bool),
-        show: &mut dyn FnMut(&Item<'_>) -> Result<bool, Stop>,
-    ) -> Result<bool, Stop> {
+        show: &mut dyn FnMut(&Item<'_>) -> Result<bool, CommandError>,
+    ) -> Result<bool, CommandError> {
         let branch = db.node_here(id)?;
         if height == 1 {
             return show_leaf(&branch, self.shape, (skip, is_back), show);
@@ -795,7 +803,7 @@ impl Tree {
             }
             match self.walk_node(db, (children[at].id, height - 1, children[at].len), (skip, is_back), show) {
                 Ok(true) => at += 1,
-                Err(Stop::Missing) => {
+                Err(CommandError::Retry) => {
                     // Those behind it will be wanted, too: they are loaded together.
                     children[at..].iter().take(AHEAD).for_each(|child| drop(db.has_node(child.id)));
                     db.load()?;
@@ -807,7 +815,7 @@ impl Tree {
     }
 
     /// How many items with the mark of this one lie before it in its leaf.
-    pub fn twins_before(&self, db: &mut Db<'_>, first: &[u8]) -> Result<usize, Stop> {
+    pub(crate) fn twins_before(&self, db: &mut Db<'_>, first: &[u8]) -> Result<usize, CommandError> {
         self.look(db, Target::Key(first), |leaf, _| {
             let items = Items::new(leaf, self.shape).all()?;
             Ok(items.iter().take_while(|item| item.first != first).filter(|item| mark_of(item.first) == mark_of(first)).count())
@@ -820,8 +828,8 @@ fn show_leaf(
     leaf: &[u8],
     shape: Shape,
     (skip, is_back): (&mut u64, bool),
-    show: &mut dyn FnMut(&Item<'_>) -> Result<bool, Stop>,
-) -> Result<bool, Stop> {
+    show: &mut dyn FnMut(&Item<'_>) -> Result<bool, CommandError>,
+) -> Result<bool, CommandError> {
     if is_back {
         for item in Items::new(leaf, shape).all()?.iter().rev().skip(std::mem::take(skip) as usize) {
             if !show(item)? {

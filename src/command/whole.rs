@@ -7,7 +7,7 @@ use ringkv_base::record::{CollectionType, SLOT_BITS};
 use ringkv_wire::resp::{Answer, Args};
 
 /// The word of a key's type.
-pub fn type_word(collection: Option<CollectionType>) -> &'static [u8] {
+pub(crate) fn type_word(collection: Option<CollectionType>) -> &'static [u8] {
     match collection {
         None => b"string",
         Some(CollectionType::Hash) => b"hash",
@@ -28,7 +28,7 @@ fn each(db: &mut Db<'_>, show: &mut dyn FnMut(&mut Db<'_>, Listed) -> Done) -> D
     db.written().into_iter().try_for_each(|listed| show(db, listed))
 }
 
-pub fn keys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn keys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     glob::check(&args[1])?;
     let (at, mut count, mut quota) = (out.out.len(), 0, db.quota());
     each(db, &mut |db, listed| {
@@ -44,7 +44,7 @@ pub fn keys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// What the script has written comes with the first page.
-pub fn scan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn scan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let options = ScanOptions::parse(args, 1)?;
     let mut written = if options.cursor == 0 { db.written() } else { Vec::new() };
     let (mut items, mut found, mut quota) = (Vec::new(), 0, db.quota());
@@ -66,7 +66,7 @@ pub fn scan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn dbsize(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn dbsize(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut count = 0;
     each(db, &mut |_, _| {
         count += 1;
@@ -76,7 +76,7 @@ pub fn dbsize(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn randomkey(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn randomkey(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     let drawn = db.random.next_u64() >> SLOT_BITS;
     let mut found = db.written();
     for first in [drawn, 0] {
@@ -95,7 +95,7 @@ pub fn randomkey(db: &mut Db<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn flushdb(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn flushdb(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 2 || args.len() == 2 && !args.is(1, "sync") && !args.is(1, "async") {
         return Err(SYNTAX.into());
     }

@@ -14,7 +14,7 @@ const QUOTES: [char; 4] = ['"', '\'', '“', '”'];
 ///
 /// # Errors
 /// The number of a line, from 0, and what is wrong with it.
-pub fn plain(text: &str, names: &[String]) -> Result<String, (usize, String)> {
+pub(crate) fn plain(text: &str, names: &[String]) -> Result<String, (usize, String)> {
     let mut out = String::with_capacity(text.len());
     for (number, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         out.push_str(&setting(line, names).map_err(|why| (number, why))?);

@@ -28,19 +28,19 @@ const SETTINGS_ELSEWHERE: &[(&[&str], &str)] = &[
 ];
 
 /// The setting that is most like one of that name elsewhere.
-pub fn setting_elsewhere(name: &str) -> Option<&'static str> {
+pub(crate) fn setting_elsewhere(name: &str) -> Option<&'static str> {
     SETTINGS_ELSEWHERE.iter().find(|(names, _)| names.contains(&name)).map(|(_, ours)| *ours)
 }
 
 /// What does here what a command of that name does elsewhere, or the command that is written almost so.
-pub fn command<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
+pub(crate) fn command<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     let word = word.to_ascii_lowercase();
     let same = ELSEWHERE.iter().find(|(words, _)| words.contains(&word.as_str())).map(|(_, does)| (*does).to_owned());
     same.or_else(|| nearest(&word, known).map(|name| format!("did you mean `ringkv {name}`?")))
 }
 
 /// The name that differs from a word by the fewest letters, if these are few.
-pub fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let far = 1 + word.len() / 5;
     known.map(|name| (distance(word.as_bytes(), name.as_bytes()), name)).filter(|(steps, _)| *steps <= far).min().map(|(_, name)| name)
 }

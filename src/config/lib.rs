@@ -54,27 +54,27 @@ pub mod exit {
 /// The native port unless another is named.
 pub const PORT_DEFAULT: u16 = 7400;
 /// The admin port unless another is named.
-pub const ADMIN_PORT_DEFAULT: u16 = 7480;
+const ADMIN_PORT_DEFAULT: u16 = 7480;
 /// The Redis port unless another is named.
-pub const REDIS_PORT_DEFAULT: u16 = 7379;
+const REDIS_PORT_DEFAULT: u16 = 7379;
 /// Gossip's port unless another is named.
-pub const GOSSIP_PORT_DEFAULT: u16 = 7490;
+const GOSSIP_PORT_DEFAULT: u16 = 7490;
 /// The address unless another is named.
-pub const HOST_DEFAULT: &str = "127.0.0.1";
+const HOST_DEFAULT: &str = "127.0.0.1";
 /// The data folder unless another is named.
 /// `--spin-us` unless said.
-pub const SPIN_US_DEFAULT: u64 = 20;
+const SPIN_US_DEFAULT: u64 = 20;
 /// Beyond a second nobody would call it spinning.
 const SPIN_US_MAX: u64 = 1_000_000;
-pub const DATA_DEFAULT: &str = "./ringkv-data";
+const DATA_DEFAULT: &str = "./ringkv-data";
 /// The share of the host's memory that a node takes unless told otherwise, in percent.
-pub const MEMORY_PERCENT_DEFAULT: u64 = 25;
+const MEMORY_PERCENT_DEFAULT: u64 = 25;
 /// The least memory a core can work with: a memtable that fills while another is flushed, and a cache.
 pub const MEMORY_BYTES_MIN_PER_CORE: u64 = 16 << 20;
 pub use ringkv_base::limits::VNODES_MAX;
 
 /// Gives the text of a file; the seam's, or a test's.
-pub type Read<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
+type Read<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
 
 /// Why the process ends before it has begun: text for the operator and the exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub struct Refusal {
 
 impl Refusal {
     /// A refusal of the configuration.
-    pub fn config(text: impl Into<String>) -> Refusal {
+    fn config(text: impl Into<String>) -> Refusal {
         Refusal { text: text.into(), code: exit::CONFIG }
     }
 }
@@ -151,7 +151,7 @@ impl Config {
 /// The keys of the configuration file, and with dashes before them the flags. The file's spelling is the flag's.
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
-pub struct Settings {
+struct Settings {
     /// Folder of the node's data
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
@@ -277,7 +277,7 @@ pub struct Settings {
 
 impl Settings {
     /// Reads a configuration file's text. `file` is its name, for the refusal.
-    pub fn from_toml(text: &str, file: &Path) -> Result<Settings, Refusal> {
+    fn from_toml(text: &str, file: &Path) -> Result<Settings, Refusal> {
         let text = &text.replace("\r\n", "\n").replace('\r', "\n");
         let refused = |number: usize, what: &str| {
             let line = text.lines().nth(number).unwrap_or("").trim_start_matches('\u{feff}').trim();
@@ -291,7 +291,7 @@ impl Settings {
     }
 
     /// These settings, and where they say nothing, `under`'s.
-    pub fn over(self, under: Settings) -> Settings {
+    fn over(self, under: Settings) -> Settings {
         Settings {
             data: self.data.or(under.data),
             host: self.host.or(under.host),
@@ -337,7 +337,7 @@ impl Settings {
     }
 
     /// The configuration these settings and defaults give on `host`.
-    pub fn resolve(mut self, host: &Host) -> Result<Config, Refusal> {
+    fn resolve(mut self, host: &Host) -> Result<Config, Refusal> {
         self.resolve_paths()?;
         let named = self.host.as_deref().unwrap_or(HOST_DEFAULT);
         let ip = address(named, host.lookup)?;
@@ -506,7 +506,7 @@ pub fn in_shell(text: &str) -> String {
 }
 
 /// Where a name leads now; None: nobody knows it.
-pub type Lookup = fn(&str) -> Option<IpAddr>;
+type Lookup = fn(&str) -> Option<IpAddr>;
 
 /// What the host says about itself (the seam's `host` asks it).
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// A port that may be left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "PortText")]
-pub enum Port {
+pub(crate) enum Port {
     Off,
     Number(u16),
 }
@@ -50,14 +50,14 @@ impl std::str::FromStr for Port {
 
 /// An amount of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
+pub(crate) enum Size {
     Bytes(u64),
     /// Of what the host has; 1 to 100.
     Percent(u64),
 }
 
 /// `4096`, `256MiB`, `2G`, `1.5GiB`, `25%`. Units are powers of 1024, with or without `iB` or `B`, in either case.
-pub fn size(text: &str) -> Result<Size, String> {
+pub(crate) fn size(text: &str) -> Result<Size, String> {
     let (number, unit) = split(text)?;
     let shift = match unit.to_ascii_lowercase().as_str() {
         "%" if number > 0.0 && number <= 100.0 && number.fract() == 0.0 => return Ok(Size::Percent(number as u64)),
@@ -75,7 +75,7 @@ pub fn size(text: &str) -> Result<Size, String> {
 ///
 /// # Errors
 /// `~name`, which only a shell knows; no `HOME`.
-pub fn path(text: impl Into<PathBuf>) -> Result<PathBuf, String> {
+pub(crate) fn path(text: impl Into<PathBuf>) -> Result<PathBuf, String> {
     in_home(text.into(), std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from))
 }
 
@@ -141,7 +141,7 @@ pub fn cores(text: &str) -> Result<Vec<usize>, String> {
 }
 
 /// `10.0.0.1:7400,[::1]:7400,db1.example.net:7400`: IP addresses or names with ports, none 0, none twice.
-pub fn addresses(text: &str) -> Result<Vec<HostPort>, String> {
+pub(crate) fn addresses(text: &str) -> Result<Vec<HostPort>, String> {
     let mut all = Vec::new();
     for part in text.split(',').map(str::trim) {
         let address = address(part)?;
@@ -169,7 +169,7 @@ fn address(text: &str) -> Result<HostPort, String> {
 
 /// A name that a name service may know (RFC 1123, 2.1): letters, digits, dashes, in parts of at most 63. Numbers alone are a mistyped IP
 /// address.
-pub fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     let is_part = |part: &str| {
         let plain = part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_');
         plain && (1..=63).contains(&part.len()) && !part.starts_with('-') && !part.ends_with('-')
@@ -181,7 +181,7 @@ pub fn is_name(text: &str) -> bool {
 }
 
 /// `1=10.0.0.1:7400,2=10.0.0.2:7400`: ids, none 0, with addresses, neither twice.
-pub fn founders(text: &str) -> Result<Vec<Founder>, String> {
+pub(crate) fn founders(text: &str) -> Result<Vec<Founder>, String> {
     let mut all: Vec<Founder> = Vec::new();
     for part in text.split(',').map(str::trim) {
         let (id, at) = part.split_once('=').ok_or_else(|| format!("`{part}` is no founder; write 1=10.0.0.1:7400"))?;
@@ -199,7 +199,7 @@ pub fn founders(text: &str) -> Result<Vec<Founder>, String> {
 }
 
 /// `sync` or `interval`.
-pub fn durability(text: &str) -> Result<Durability, String> {
+pub(crate) fn durability(text: &str) -> Result<Durability, String> {
     match text.to_ascii_lowercase().as_str() {
         "sync" => Ok(Durability::Sync),
         "interval" => Ok(Durability::Interval),
@@ -208,7 +208,7 @@ pub fn durability(text: &str) -> Result<Durability, String> {
 }
 
 /// `none` or `lz4`.
-pub fn compression(text: &str) -> Result<Compression, String> {
+pub(crate) fn compression(text: &str) -> Result<Compression, String> {
     match text.to_ascii_lowercase().as_str() {
         "none" => Ok(Compression::None),
         "lz4" => Ok(Compression::Lz4),
@@ -217,7 +217,7 @@ pub fn compression(text: &str) -> Result<Compression, String> {
 }
 
 /// 1, 3 or 5.
-pub fn replicas(text: &str) -> Result<u8, String> {
+pub(crate) fn replicas(text: &str) -> Result<u8, String> {
     match text.parse::<u8>() {
         Ok(replicas) if RFS.contains(&usize::from(replicas)) => Ok(replicas),
         _ => Err(format!("`{text}` is no number of replicas: 1, 3 or 5")),
@@ -225,7 +225,7 @@ pub fn replicas(text: &str) -> Result<u8, String> {
 }
 
 /// `uring`, `epoll`, or `auto`, which is none of them.
-pub fn backend(text: &str) -> Result<Option<Backend>, String> {
+pub(crate) fn backend(text: &str) -> Result<Option<Backend>, String> {
     let named = [Backend::Uring, Backend::Epoll].into_iter().find(|backend| backend.name().eq_ignore_ascii_case(text));
     if named.is_none() && !text.eq_ignore_ascii_case("auto") {
         return Err(format!("`{text}` is neither auto nor uring nor epoll"));
@@ -243,7 +243,7 @@ pub fn version(text: &str) -> Result<Version, String> {
 }
 
 /// Bytes written as two hexadecimal digits each.
-pub fn hexadecimal(text: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn hexadecimal(text: &[u8]) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let pairs = text.chunks(2).map(|pair| Some((digit(pair[0])? * 16 + digit(*pair.get(1)?)?) as u8));
     pairs.collect()

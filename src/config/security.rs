@@ -19,7 +19,7 @@ pub enum AdminLogin {
 /// The values of `--tls-plain`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum TlsPlain {
+pub(crate) enum TlsPlain {
     Never,
     Local,
     Anywhere,

@@ -64,7 +64,7 @@ const FLAGS: [&str; 8] = ["--user", "--tls-ca", "--host", "--port", "--secret-fi
 
 impl NodeFlags {
     /// `variable` looks into the environment.
-    pub fn resolve(self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Whole, Refusal> {
+    pub(crate) fn resolve(self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Whole, Refusal> {
         let set = |name: &str| variable(name).filter(|text| !text.is_empty());
         let (text, named_by) = match (self.host, set(ADDRESS_VARIABLE)) {
             (Some(host), _) => (host, "host"),
@@ -88,11 +88,11 @@ impl NodeFlags {
 }
 
 impl TargetFlags {
-    pub fn is_default_namespace(&self) -> bool {
+    pub(crate) fn is_default_namespace(&self) -> bool {
         self.namespace == "default"
     }
 
-    pub fn resolve(self) -> Result<Target, Refusal> {
+    pub(crate) fn resolve(self) -> Result<Target, Refusal> {
         let Whole { host, port, secret_file, access } = self.node.resolve(|name| std::env::var_os(name))?;
         Ok(Target { host, port, secret_file, access, namespace: self.namespace, level: self.level })
     }

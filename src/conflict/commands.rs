@@ -1,6 +1,6 @@
 //! The commands of namespaces with a conflict policy. Each is a function of one key, and answers in RESP3.
 
-use super::edit::{Edit, Halt};
+use super::edit::{Edit, EditError};
 use super::policy::Policy;
 use super::state::{State, WHOLE, hash_of};
 use super::{export, siblings, types};
@@ -10,7 +10,7 @@ use ringkv_command::strings::integer;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::ops::RangeInclusive;
 
-pub type Done = Result<(), Halt>;
+pub(crate) type Done = Result<(), EditError>;
 pub type Run = fn(&mut Edit<'_>, Args<'_>, &mut Answer<'_>) -> Done;
 
 /// A key of so few items is compared whole, and so is one of which a command names more.
@@ -47,7 +47,7 @@ const fn row(name: &'static str, arity: i8, is_write: bool, reads: Reads, run: [
 }
 
 /// All commands of one key.
-pub static ROWS: &[Row] = &[
+static ROWS: &[Row] = &[
     row("incrby", 3, WRITE, Nothing, [None, Some(types::incr)]),
     row("decrby", 3, WRITE, Nothing, [None, Some(types::incr)]),
     row("incr", 2, WRITE, Nothing, [None, Some(types::incr)]),
@@ -118,19 +118,19 @@ pub fn needs_order(what: &[u8]) -> String {
     )
 }
 
-pub fn wrong_number(name: &[u8]) -> Halt {
-    Halt::Refused(format!("ERR wrong number of arguments for '{}' command", name.to_ascii_lowercase().escape_ascii()).into())
+pub fn wrong_number(name: &[u8]) -> EditError {
+    EditError::Refused(format!("ERR wrong number of arguments for '{}' command", name.to_ascii_lowercase().escape_ascii()).into())
 }
 
 /// The command that these words name under a policy.
 ///
 /// # Errors
 /// There is none, or it takes other arguments.
-pub fn find(policy: &Policy, args: Args<'_>) -> Result<(&'static Row, Run), Halt> {
-    let row = named(&args[0]).ok_or_else(|| Halt::Refused(needs_order(&args[0]).into()))?;
+pub fn find(policy: &Policy, args: Args<'_>) -> Result<(&'static Row, Run), EditError> {
+    let row = named(&args[0]).ok_or_else(|| EditError::Refused(needs_order(&args[0]).into()))?;
     let Some(run) = row.run[usize::from(*policy == Policy::Crdt)] else {
         let (name, other) = (row.name.to_ascii_uppercase(), if *policy == Policy::Crdt { "siblings" } else { "crdt" });
-        return Err(Halt::Refused(format!("ERR {name} needs a namespace with the policy {other}, and this one has {policy}").into()));
+        return Err(EditError::Refused(format!("ERR {name} needs a namespace with the policy {other}, and this one has {policy}").into()));
     };
     if row.takes(args.len()) { Ok((row, run)) } else { Err(wrong_number(&args[0])) }
 }
@@ -160,9 +160,9 @@ pub(super) enum Lifetime {
 
 impl Lifetime {
     /// The options of `SET`, and `PERSIST`, which goes before the namespace's default.
-    pub fn parse(edit: &Edit<'_>, options: Args<'_>) -> Result<Lifetime, Halt> {
+    pub(crate) fn parse(edit: &Edit<'_>, options: Args<'_>) -> Result<Lifetime, EditError> {
         if let Some(at) = (0..options.len()).find(|at| ["nx", "xx", "get"].iter().any(|word| options.is(*at, word))) {
-            return Err(Halt::Refused(needs_order(&[b"SET ", &options[at]].concat()).into()));
+            return Err(EditError::Refused(needs_order(&[b"SET ", &options[at]].concat()).into()));
         }
         let unit = ["ex", "px", "exat", "pxat"].into_iter().find(|unit| options.is(0, unit));
         match (options.len(), unit) {
@@ -185,12 +185,12 @@ fn instant(edit: &Edit<'_>, word: &[u8], time: i64) -> Option<WallMs> {
 }
 
 /// The deadline that `EXPIRE` and its kin name; 0 for `PERSIST`.
-pub(super) fn deadline_of(edit: &Edit<'_>, args: Args<'_>) -> Result<WallMs, Halt> {
+pub(super) fn deadline_of(edit: &Edit<'_>, args: Args<'_>) -> Result<WallMs, EditError> {
     let (name, Some(time)) = (args[0].to_ascii_lowercase(), args.get(2)) else { return Ok(0) };
     if let Some(condition) = args.get(3) {
-        return Err(Halt::Refused(needs_order(&[&name[..], b" ", condition].concat()).into()));
+        return Err(EditError::Refused(needs_order(&[&name[..], b" ", condition].concat()).into()));
     }
-    let invalid = || Halt::Refused(format!("ERR invalid expire time in '{}' command", name.escape_ascii()).into());
+    let invalid = || EditError::Refused(format!("ERR invalid expire time in '{}' command", name.escape_ascii()).into());
     instant(edit, &name, integer(time)?).ok_or_else(invalid)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A checksum binds it to its key and namespace. The context of another key would replace writes that nobody has read.
 
-use super::edit::{Halt, Writer};
+use super::edit::{EditError, Writer};
 use super::share::Replaced;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::{CONTEXT_REPLICAS_MAX, GOSSIP_CLOCK_MS_MAX};
@@ -16,20 +16,20 @@ fn checksum(vector: &[u8], writer: &Writer<'_>) -> String {
     format!("{:016x}", hash64_seeded(vector, hash64_seeded(writer.key, writer.realm)))
 }
 
-pub fn encode(seen: &[Replaced], writer: &Writer<'_>) -> String {
+pub(crate) fn encode(seen: &[Replaced], writer: &Writer<'_>) -> String {
     let vector: String = seen.iter().map(|seen| format!("{:016x}{:016x}", seen.replica, seen.up_to)).collect();
     checksum(vector.as_bytes(), writer) + &vector
 }
 
 /// An empty text has read nothing.
-pub fn decode(text: &[u8], writer: &Writer<'_>) -> Result<Vec<Replaced>, Halt> {
+pub(crate) fn decode(text: &[u8], writer: &Writer<'_>) -> Result<Vec<Replaced>, EditError> {
     let text = text.trim_ascii();
     if text.is_empty() {
         return Ok(Vec::new());
     }
     let (sum, vector) = text.split_at_checked(DIGITS).ok_or(FOREIGN)?;
     if vector.len() > CONTEXT_REPLICAS_MAX * 2 * DIGITS {
-        return Err(Halt::TooLarge("a context names at most 64 replicas"));
+        return Err(EditError::TooLarge("a context names at most 64 replicas"));
     }
     if sum != checksum(vector, writer).as_bytes() || !vector.len().is_multiple_of(2 * DIGITS) {
         return Err(FOREIGN.into());

@@ -7,7 +7,7 @@ use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::{CHUNK_BYTES, MERGING_KEY_BYTES_MAX, MERGING_MEMBER_BYTES_MAX, MERGING_WRITE_BYTES_MAX};
 use ringkv_base::record::Version;
 use ringkv_base::time::WallMs;
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub enum Planted {
 
 /// Why a command has no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Halt {
+pub enum EditError {
     /// The client's mistake, in the words of Redis. Nothing is stored.
     Refused(Cow<'static, str>),
     /// A bound is reached. Nothing is stored.
@@ -36,17 +36,17 @@ pub enum Halt {
     Again,
 }
 
-impl From<&'static str> for Halt {
-    fn from(text: &'static str) -> Halt {
-        Halt::Refused(text.into())
+impl From<&'static str> for EditError {
+    fn from(text: &'static str) -> EditError {
+        EditError::Refused(text.into())
     }
 }
 
-impl From<Stop> for Halt {
-    fn from(stop: Stop) -> Halt {
+impl From<CommandError> for EditError {
+    fn from(stop: CommandError) -> EditError {
         match stop {
-            Stop::Error(text) => Halt::Refused(text),
-            Stop::Missing => Halt::Again,
+            CommandError::Reply(text) => EditError::Refused(text),
+            CommandError::Retry => EditError::Again,
         }
     }
 }
@@ -127,7 +127,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Adds entries in place of the writes that `read` covers. Others stay beside them.
-    pub(super) fn write(&mut self, name: ItemName, read: &[Replaced], entries: &[Entry<'_>]) -> Result<(), Halt> {
+    pub(super) fn write(&mut self, name: ItemName, read: &[Replaced], entries: &[Entry<'_>]) -> Result<(), EditError> {
         let mut share = self.state.item(&name).kept(self.writer.replica, self.horizon());
         let reused = share.entries.last().map(|last| last.dot).filter(|_| self.writer.planted == Some(Planted::DotUsedTwice));
         for replaced in read {
@@ -146,14 +146,14 @@ impl<'a> Edit<'a> {
     }
 
     /// Replaces all that is known of an item.
-    pub(super) fn set(&mut self, name: ItemName, payload: Payload<'_>) -> Result<(), Halt> {
+    pub(super) fn set(&mut self, name: ItemName, payload: Payload<'_>) -> Result<(), EditError> {
         let seen = self.state.item(&name).seen();
         self.write(name, &seen, &[self.entry(payload)])
     }
 
     /// Replaces all siblings with these. They may have come from several replicas and not fit into one share. Then each of the others
     /// gets a name that never writes again.
-    pub(super) fn set_siblings(&mut self, entries: &[Entry<'_>]) -> Result<(), Halt> {
+    pub(super) fn set_siblings(&mut self, entries: &[Entry<'_>]) -> Result<(), EditError> {
         let seen = self.state.item(&ItemName::value()).seen();
         let (mut shares, mut share) = (Vec::new(), Share::default());
         let Err(too_large) = self.write(ItemName::value(), &seen, entries) else { return Ok(()) };
@@ -173,7 +173,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Removes all that is known of an item. It does so again where that is removed already, since other replicas may not know.
-    pub(super) fn remove(&mut self, name: ItemName) -> Result<(), Halt> {
+    pub(super) fn remove(&mut self, name: ItemName) -> Result<(), EditError> {
         let mut seen = self.state.item(&name).seen();
         if self.writer.planted == Some(Planted::RemoveTakesUnseen) {
             let all = self.state.range(&WHOLE).flat_map(|(_, packed)| &packed.shares);
@@ -183,7 +183,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Adds to this replica's count.
-    pub(super) fn add(&mut self, name: ItemName, by: i128) -> Result<(), Halt> {
+    pub(super) fn add(&mut self, name: ItemName, by: i128) -> Result<(), EditError> {
         let mut share = self.state.item(&name).kept(self.writer.replica, self.horizon());
         let mut count = Payload::Count { since: self.writer.version.hlc(), total: by };
         share.entries.retain(|entry| {
@@ -196,10 +196,10 @@ impl<'a> Edit<'a> {
     }
 
     /// Removes all members and fields.
-    pub(super) fn clear_members(&mut self) -> Result<(), Halt> {
+    pub(super) fn clear_members(&mut self) -> Result<(), EditError> {
         for (name, _) in self.state.live_from(1) {
             if self.bytes > CLEARED_BYTES {
-                return Err(Halt::Again);
+                return Err(EditError::Again);
             }
             self.remove(name.clone())?;
         }
@@ -207,7 +207,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Gives the whole key a deadline; 0: it never expires, whatever concurrent deadlines say.
-    pub(super) fn set_deadline(&mut self, at_ms: WallMs) -> Result<(), Halt> {
+    pub(super) fn set_deadline(&mut self, at_ms: WallMs) -> Result<(), EditError> {
         // What was written by a clock that is ahead expires, too.
         let earliest_ms = self.written_ms().saturating_add(1);
         self.write_deadline(if at_ms == 0 { 0 } else { at_ms.max(earliest_ms) })
@@ -215,19 +215,19 @@ impl<'a> Edit<'a> {
 
     /// The key's content is replaced or deleted. The new content gets this deadline. With 0 it has none, also if another replica has an
     /// older one that is not known here.
-    pub(super) fn reset_deadline(&mut self, at_ms: WallMs) -> Result<(), Halt> {
+    pub(super) fn reset_deadline(&mut self, at_ms: WallMs) -> Result<(), EditError> {
         if at_ms == 0 { self.write_deadline(RESET) } else { self.set_deadline(at_ms) }
     }
 
     /// Prepares a write that keeps the key's deadline. An absent key gets `new_ms` instead of the deadline of its last life.
-    pub(super) fn keep_deadline(&mut self, new_ms: WallMs) -> Result<(), Halt> {
+    pub(super) fn keep_deadline(&mut self, new_ms: WallMs) -> Result<(), EditError> {
         if self.state.sort().is_some() {
             return self.state.older_deadline_ms().map_or(Ok(()), |at_ms| self.set_deadline(at_ms));
         }
         if new_ms == 0 && self.state.deadline_ms() == 0 { Ok(()) } else { self.reset_deadline(new_ms) }
     }
 
-    fn write_deadline(&mut self, at_ms: WallMs) -> Result<(), Halt> {
+    fn write_deadline(&mut self, at_ms: WallMs) -> Result<(), EditError> {
         self.set(ItemName::deadline(), Payload::Deadline { at_ms, past_ms: self.horizon().expired_ms })
     }
 
@@ -236,11 +236,11 @@ impl<'a> Edit<'a> {
         if self.writer.default_ttl_ms == 0 { 0 } else { self.writer.now_ms.saturating_add(self.writer.default_ttl_ms) }
     }
 
-    fn store(&mut self, name: ItemName, share: &Share<'_>) -> Result<(), Halt> {
+    fn store(&mut self, name: ItemName, share: &Share<'_>) -> Result<(), EditError> {
         let bytes = share.encode();
         self.bytes += ITEM_BYTES + SHARE_BYTES + self.writer.key.len() + name.bytes.len() + bytes.len();
         let may_grow = name.hash != 0 && !share.entries.is_empty();
-        Err(Halt::TooLarge(match () {
+        Err(EditError::TooLarge(match () {
             () if name.bytes.len() > MERGING_MEMBER_BYTES_MAX => "a member or field of this namespace has at most 16 KiB",
             () if bytes.len() > CHUNK_BYTES => "a value of this namespace, with its siblings from the same replica, is below 64 KiB",
             () if self.bytes > MERGING_WRITE_BYTES_MAX => "one command of this namespace stores at most 4 MiB, some 20,000 members",

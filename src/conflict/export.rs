@@ -1,7 +1,7 @@
 //! A key as a backup keeps it: its siblings, members and fields, in pieces, without the names of replicas. Also facts about a key.
 
 use super::commands::Done;
-use super::edit::{Edit, Halt};
+use super::edit::{Edit, EditError};
 use super::share::Payload;
 use super::siblings::beyond;
 use super::state::{ITEM_BYTES, ItemName, SHARE_BYTES, Sort, WHOLE};
@@ -31,7 +31,7 @@ fn put_row(piece: &mut Vec<u8>, name: &ItemName, value: &[u8], deadline_ms: Wall
 type Row<'a> = (ItemName, &'a [u8], WallMs);
 
 /// Whether a piece is the first one, and its rows.
-fn rows(piece: &[u8]) -> Result<(bool, Vec<Row<'_>>), Halt> {
+fn rows(piece: &[u8]) -> Result<(bool, Vec<Row<'_>>), EditError> {
     let (mut reader, mut rows) = (Reader::new(piece), Vec::new());
     let mark =
         reader.u8().ok().filter(|mark| [FIRST_PIECE, LATER_PIECE].contains(mark) && piece.len() <= 4 * PIECE_BYTES).ok_or(DAMAGED)?;
@@ -50,7 +50,7 @@ fn answer(out: &mut Answer<'_>, next: u64, piece: &[u8]) -> Done {
 }
 
 /// `EXPORT key cursor`: the next cursor, and a piece unless there is nothing.
-pub fn export_types(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn export_types(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (cursor, deadline_ms) = (cursor_of(&args[2])?, edit.state.deadline_ms());
     let (mut piece, mut last) = (vec![if cursor == 0 { FIRST_PIECE } else { LATER_PIECE }], 0);
     for (rows, (name, packed)) in edit.state.live_from(cursor).enumerate() {
@@ -64,7 +64,7 @@ pub fn export_types(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -
 }
 
 /// `IMPORT key piece`.
-pub fn import_types(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn import_types(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (is_first, mut rows) = rows(&args[2])?;
     rows.retain(|(.., deadline_ms)| !(1..=edit.writer.now_ms).contains(deadline_ms));
     if let Some((.., deadline_ms)) = rows.first().filter(|_| is_first) {
@@ -77,14 +77,14 @@ pub fn import_types(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -
 }
 
 /// As `export_types`, in one piece.
-pub fn export_siblings(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn export_siblings(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut piece = vec![FIRST_PIECE];
     beyond(edit, &[]).iter().for_each(|sibling| put_row(&mut piece, &ItemName::value(), &sibling.bytes, sibling.deadline_ms));
     answer(out, 0, &piece)
 }
 
 /// As `import_types`. The siblings keep their order.
-pub fn import_siblings(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn import_siblings(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut entries = Vec::new();
     for (name, bytes, deadline_ms) in rows(&args[2])?.1 {
         let mut entry = edit.entry(Payload::Value { bytes, deadline_ms });
@@ -99,7 +99,7 @@ pub fn import_siblings(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>
 }
 
 /// `CLOCK key`: how many replicas its version vectors name, how many cells and tombstones it has, its size, and a hash of its cells.
-pub fn clock(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn clock(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (mut replicas, mut cells, mut tombstones, mut digest) = (BTreeSet::new(), 0, 0, 0);
     for (name, packed) in edit.state.range(&WHOLE) {
         replicas.extend(packed.item().seen().iter().map(|seen| seen.replica));

@@ -7,14 +7,14 @@ use std::borrow::Cow;
 
 /// Which writes have expired.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Horizon {
+pub(crate) struct Horizon {
     pub now_ms: WallMs,
     /// The key last expired then, with all that was written before.
     pub expired_ms: WallMs,
 }
 
 impl Horizon {
-    pub fn shows(self, entry: &Entry<'_>) -> bool {
+    pub(crate) fn shows(self, entry: &Entry<'_>) -> bool {
         match entry.payload {
             Payload::Deadline { .. } => true,
             Payload::Value { deadline_ms, .. } if (1..=self.now_ms).contains(&deadline_ms) => false,
@@ -25,19 +25,19 @@ impl Horizon {
 
 /// See the module.
 #[derive(Default)]
-pub struct Item<'a> {
+pub(crate) struct Item<'a> {
     pub shares: Vec<(ReplicaName, Version, Share<'a>)>,
 }
 
 impl<'a> Item<'a> {
     /// How far others have replaced a replica's writes.
-    pub fn replaced(&self, replica: ReplicaName) -> Replaced {
+    fn replaced(&self, replica: ReplicaName) -> Replaced {
         let all = self.shares.iter().flat_map(|(.., share)| &share.replaced).filter(|replaced| replaced.replica == replica);
         all.max_by_key(|replaced| replaced.up_to).copied().unwrap_or_default()
     }
 
     /// The writes that nobody has replaced. A count is without the part that was reset.
-    pub fn entries(&self) -> impl Iterator<Item = Entry<'a>> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<'a>> {
         self.shares.iter().flat_map(|(replica, _, share)| {
             let replaced = self.replaced(*replica);
             share.entries.iter().filter(move |entry| entry.dot > replaced.up_to).map(move |entry| match entry.payload {
@@ -50,7 +50,7 @@ impl<'a> Item<'a> {
     }
 
     /// A replica's share without the writes that are replaced or expired.
-    pub fn kept(&self, replica: ReplicaName, horizon: Horizon) -> Share<'a> {
+    pub(crate) fn kept(&self, replica: ReplicaName, horizon: Horizon) -> Share<'a> {
         let mut share = self.shares.iter().find(|(name, ..)| *name == replica).map(|(.., share)| share.clone()).unwrap_or_default();
         let up_to = self.replaced(replica).up_to;
         share.entries.retain(|entry| entry.dot > up_to && horizon.shows(entry));
@@ -58,7 +58,7 @@ impl<'a> Item<'a> {
     }
 
     /// The version vector of all that is known of the item: what a write replaces that has read it.
-    pub fn seen(&self) -> Vec<Replaced> {
+    pub(crate) fn seen(&self) -> Vec<Replaced> {
         let mut all = Share::default();
         for (replica, version, share) in &self.shares {
             let count = |entry: &Entry<'_>| if let Payload::Count { total, .. } = entry.payload { Some(total) } else { None };
@@ -69,7 +69,7 @@ impl<'a> Item<'a> {
     }
 
     /// As a register and counter: the newest value, plus the increments that it has not replaced. Text goes before increments.
-    pub fn value(&self, horizon: Horizon) -> Option<Cow<'a, [u8]>> {
+    pub(crate) fn value(&self, horizon: Horizon) -> Option<Cow<'a, [u8]>> {
         let (mut newest, mut count) = (None, None::<i128>);
         for entry in self.entries().filter(|entry| horizon.shows(entry)) {
             match entry.payload {
@@ -87,7 +87,7 @@ impl<'a> Item<'a> {
 }
 
 /// An integer as Redis writes it. Concurrent increments can add up to more than 64 bits.
-pub fn number_of(text: &[u8]) -> Option<i128> {
+pub(crate) fn number_of(text: &[u8]) -> Option<i128> {
     let wide = || std::str::from_utf8(text).ok()?.parse::<i128>().ok().filter(|number| number.to_string().as_bytes() == text);
     ringkv_wire::number::parse_i64(text).map(i128::from).or_else(wide)
 }

@@ -28,7 +28,7 @@ pub mod export;
 mod item;
 pub mod merge;
 pub mod policy;
-pub mod share;
+mod share;
 mod siblings;
 pub mod state;
 #[cfg(test)]

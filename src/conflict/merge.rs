@@ -74,7 +74,7 @@ fn patched(document: Value, patch: Value) -> Value {
 }
 
 /// A law, and the first examples that break it.
-pub type Verdict = (&'static str, Option<String>);
+type Verdict = (&'static str, Option<String>);
 
 /// Tries a function on all pairs and triples of examples. Replicas merge in any grouping, and may merge a value again.
 ///

@@ -4,20 +4,20 @@ use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::time::WallMs;
 
 /// The name under which a replica writes. It changes when the replica has lost or dropped its data (C2).
-pub type ReplicaName = u64;
+pub(crate) type ReplicaName = u64;
 /// With a replica's name it names one write. It is a stamp of the replica's hybrid clock, so it is not given again when a key was
 /// forgotten and begins anew.
-pub type Dot = u64;
+pub(crate) type Dot = u64;
 
 const FORMAT: u8 = 1;
 
 /// The `at_ms` of a *reset*: the key's content was replaced or deleted, so older deadlines do not hold for what is written from then on.
 /// Older programs read it as a deadline that passed before any write.
-pub const RESET: WallMs = 1;
+pub(crate) const RESET: WallMs = 1;
 
 /// What a write has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Payload<'a> {
+pub(crate) enum Payload<'a> {
     /// A sibling, a string, a field's value, or nothing for a member. Only siblings have deadlines of their own; 0 is none.
     Value { bytes: &'a [u8], deadline_ms: WallMs },
     /// The sum of this replica's increments from the dot `since` on.
@@ -28,7 +28,7 @@ pub enum Payload<'a> {
 
 /// A write that its replica has not replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry<'a> {
+pub(crate) struct Entry<'a> {
     pub dot: Dot,
     pub written_ms: WallMs,
     pub payload: Payload<'a>,
@@ -36,23 +36,23 @@ pub struct Entry<'a> {
 
 impl Entry<'_> {
     /// Orders concurrent writes: the newer one is greater.
-    pub fn order(&self) -> (WallMs, Dot) {
+    pub(crate) fn order(&self) -> (WallMs, Dot) {
         (self.written_ms, self.dot)
     }
 
-    pub fn is_reset(&self) -> bool {
+    pub(crate) fn is_reset(&self) -> bool {
         matches!(self.payload, Payload::Deadline { at_ms: RESET, .. })
     }
 
     /// The oldest write that it stands for.
-    pub fn first_dot(&self) -> Dot {
+    pub(crate) fn first_dot(&self) -> Dot {
         if let Payload::Count { since, .. } = self.payload { since } else { self.dot }
     }
 }
 
 /// Says that all writes of another replica up to a dot are replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Replaced {
+pub(crate) struct Replaced {
     pub replica: ReplicaName,
     pub up_to: Dot,
     /// That replica's count at this dot. Later increments count from there.
@@ -61,14 +61,14 @@ pub struct Replaced {
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Share<'a> {
+pub(crate) struct Share<'a> {
     pub entries: Vec<Entry<'a>>,
     pub replaced: Vec<Replaced>,
 }
 
 impl<'a> Share<'a> {
     /// Notes what is replaced, unless more of that replica is replaced already.
-    pub fn replace(&mut self, more: Replaced) {
+    pub(crate) fn replace(&mut self, more: Replaced) {
         match self.replaced.iter_mut().find(|known| known.replica == more.replica) {
             Some(known) if known.up_to < more.up_to => *known = more,
             Some(_) => {}
@@ -77,7 +77,7 @@ impl<'a> Share<'a> {
     }
 
     /// An empty share has no bytes, and is stored as a tombstone.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         if *self == Share::default() {
             return Vec::new();
         }
@@ -113,7 +113,7 @@ impl<'a> Share<'a> {
         out
     }
 
-    pub fn decode(bytes: &'a [u8]) -> Result<Share<'a>, Malformed> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Result<Share<'a>, Malformed> {
         let (mut reader, mut share) = (Reader::new(bytes), Share::default());
         if bytes.is_empty() {
             return Ok(share);

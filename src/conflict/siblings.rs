@@ -2,7 +2,7 @@
 
 use super::commands::{Done, Lifetime, answer_ttl, deadline_of};
 use super::context;
-use super::edit::{Edit, Halt};
+use super::edit::{Edit, EditError};
 use super::share::{Dot, Entry, Payload, Replaced};
 use super::state::ItemName;
 use ringkv_base::limits::SIBLINGS_MAX;
@@ -92,14 +92,14 @@ fn put(edit: &mut Edit<'_>, read: &[Replaced], bytes: &[u8], options: Args<'_>) 
         return Ok(());
     }
     if siblings.len() > SIBLINGS_MAX {
-        return Err(Halt::TooLarge(TOO_MANY));
+        return Err(EditError::TooLarge(TOO_MANY));
     }
     edit.found.siblings = siblings.len();
     edit.write(ItemName::value(), read, &[entry])
 }
 
 /// `GET key`: the newest sibling.
-pub fn get(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn get(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     let newest = current(edit).pop();
     newest.iter().for_each(|newest| (edit.found.dot, edit.found.deadline_ms) = (newest.dot, newest.deadline_ms));
     out.bulk_or_null(newest.as_ref().map(|newest| &*newest.bytes));
@@ -107,7 +107,7 @@ pub fn get(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// `SIBLINGS key`: a context, then the values.
-pub fn siblings(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn siblings(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (siblings, mut seen) = (current(edit), edit.state.item(&ItemName::value()).seen());
     if edit.has_changed(&ItemName::value()) {
         seen.retain(|seen| seen.replica != edit.writer.replica);
@@ -120,12 +120,12 @@ pub fn siblings(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done 
 }
 
 /// `SET key value [lifetime]` has read nothing.
-pub fn set(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn set(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     put(edit, &[], &args[2], args.from(3)).map(|()| out.ok())
 }
 
 /// `RESOLVE key context [value [lifetime]]` replaces what was read; without a value it deletes that.
-pub fn resolve(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn resolve(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let read = context::decode(&args[2], &edit.writer)?;
     match args.get(3) {
         Some(bytes) => put(edit, &read, bytes, args.from(4))?,
@@ -135,28 +135,28 @@ pub fn resolve(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     Ok(())
 }
 
-pub fn exists(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn exists(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.count(beyond(edit, &[]).len().min(1));
     Ok(())
 }
 
-pub fn type_of(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn type_of(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.status(if beyond(edit, &[]).is_empty() { "none" } else { "string" });
     Ok(())
 }
 
-pub fn del(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn del(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     exists(edit, args, out)?;
     edit.remove(ItemName::value())
 }
 
-pub fn ttl(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn ttl(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let siblings = beyond(edit, &[]);
     answer_ttl(edit, args, (!siblings.is_empty()).then(|| last_deadline_ms(&siblings)), out)
 }
 
 /// `EXPIRE` and `PERSIST` write the values that they see again.
-pub fn expire(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn expire(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (at_ms, mut siblings) = (deadline_of(edit, args)?, beyond(edit, &[]));
     let changes = siblings.iter().any(|sibling| at_ms != 0 || sibling.deadline_ms != 0);
     edit.found.dot = siblings.last().map_or(0, |newest| newest.dot);

@@ -15,7 +15,7 @@ pub(super) const SHARE_BYTES: usize = 56;
 
 /// What an item is. The numbers are stored. Where replicas have given a key several types, the highest shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sort {
+pub(crate) enum Sort {
     Deadline = 0,
     Value = 1,
     Member = 2,
@@ -26,7 +26,7 @@ const SORTS: [Sort; 4] = [Sort::Deadline, Sort::Value, Sort::Member, Sort::Field
 
 /// Names an item. Items lie in the order of their hashes, so that ranges of hashes divide a key evenly.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ItemName {
+pub(crate) struct ItemName {
     /// 0 for the value and the deadline.
     pub hash: u64,
     pub sort: Sort,
@@ -34,26 +34,26 @@ pub struct ItemName {
 }
 
 impl ItemName {
-    pub fn new(sort: Sort, bytes: &[u8]) -> ItemName {
+    pub(crate) fn new(sort: Sort, bytes: &[u8]) -> ItemName {
         ItemName { hash: if sort >= Sort::Member { hash_of(bytes) } else { 0 }, sort, bytes: bytes.into() }
     }
 
-    pub fn value() -> ItemName {
+    pub(crate) fn value() -> ItemName {
         ItemName::new(Sort::Value, b"")
     }
 
-    pub fn deadline() -> ItemName {
+    pub(crate) fn deadline() -> ItemName {
         ItemName::new(Sort::Deadline, b"")
     }
 
     /// From the stored number of its sort.
-    pub fn decode(sort: u8, bytes: &[u8]) -> Result<ItemName, Malformed> {
+    pub(crate) fn decode(sort: u8, bytes: &[u8]) -> Result<ItemName, Malformed> {
         let sort = SORTS.get(usize::from(sort)).filter(|sort| **sort >= Sort::Member || bytes.is_empty());
         Ok(ItemName::new(*sort.ok_or(Malformed("unknown sort of item"))?, bytes))
     }
 
     /// The element of the cell that has a replica's share.
-    pub fn element(&self, replica: ReplicaName) -> Vec<u8> {
+    pub(crate) fn element(&self, replica: ReplicaName) -> Vec<u8> {
         [&[self.sort as u8][..], &self.bytes, &replica.to_be_bytes()].concat()
     }
 
@@ -66,12 +66,12 @@ impl ItemName {
 }
 
 /// Of a member or field. It is also the cursor of a scan, so it fits the numbers of any language.
-pub fn hash_of(member: &[u8]) -> u64 {
+pub(crate) fn hash_of(member: &[u8]) -> u64 {
     (hash64(member) >> 11).max(1)
 }
 
 /// All hashes.
-pub const WHOLE: RangeInclusive<u64> = 0..=u64::MAX >> 11;
+pub(crate) const WHOLE: RangeInclusive<u64> = 0..=u64::MAX >> 11;
 
 /// A share as it is stored and sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub(super) struct Packed {
 }
 
 impl Packed {
-    pub fn item(&self) -> Item<'_> {
+    pub(crate) fn item(&self) -> Item<'_> {
         let shares =
             self.shares.iter().map(|(replica, version, bytes)| (*replica, *version, Share::decode(bytes).expect("checked by join")));
         Item { shares: shares.collect() }
@@ -224,7 +224,7 @@ impl State {
     }
 
     /// Lets time pass.
-    pub fn settle(&mut self, now_ms: WallMs) {
+    pub(crate) fn settle(&mut self, now_ms: WallMs) {
         let before_ms = self.expiry.expired_ms;
         self.expiry = self.expiry(now_ms);
         if self.expiry.expired_ms != before_ms {
@@ -265,7 +265,7 @@ impl State {
     }
 
     /// Items, the removed ones among them.
-    pub fn items(&self) -> usize {
+    pub(crate) fn items(&self) -> usize {
         self.items.len()
     }
 
@@ -302,7 +302,7 @@ impl State {
     }
 
     /// The shares in a range.
-    pub fn cells(&self, hashes: &RangeInclusive<u64>) -> impl Iterator<Item = ShareCell> + use<'_> {
+    pub(crate) fn cells(&self, hashes: &RangeInclusive<u64>) -> impl Iterator<Item = ShareCell> + use<'_> {
         self.range(hashes).flat_map(|(name, packed)| {
             let shares = packed.shares.iter();
             shares.map(|(replica, version, bytes)| ShareCell { element: name.element(*replica), version: *version, bytes: bytes.to_vec() })
@@ -310,7 +310,7 @@ impl State {
     }
 
     /// Whether another replica's share is newer than what is here. Below the floor nothing is (G4).
-    pub fn lacks(&self, cell: &ShareCell) -> bool {
+    pub(crate) fn lacks(&self, cell: &ShareCell) -> bool {
         let Ok((name, replica)) = ItemName::of_element(&cell.element) else { return false };
         let held = self.items.get(&name).and_then(|packed| packed.shares.iter().find(|(name, ..)| *name == replica));
         cell.version > self.floor && held.is_none_or(|(_, version, _)| *version < cell.version)

@@ -1,7 +1,7 @@
 //! Replicas without a network: their answers, the laws of the join, and random histories against a model that keeps every write.
 
 use super::commands::find;
-use super::edit::{Edit, Halt, Merger, Writer};
+use super::edit::{Edit, EditError, Merger, Writer};
 use super::merge::{merge, try_laws};
 use super::policy::Policy;
 use super::share::Share;
@@ -37,7 +37,7 @@ impl Three {
         Version::put(self.now_ms << 16, 0)
     }
 
-    fn run(&mut self, at: usize, words: &[&[u8]]) -> Result<Vec<Vec<u8>>, Halt> {
+    fn run(&mut self, at: usize, words: &[&[u8]]) -> Result<Vec<Vec<u8>>, EditError> {
         let (args, version): (OwnedArgs, _) = (words.iter().copied().collect(), self.stamp());
         let name = if let Policy::Merge(name) = &self.policy { name.clone() } else { String::new() };
         let lua = self.lua;
@@ -47,7 +47,7 @@ impl Three {
         let writer = Writer { key, realm: 7, replica, version, now_ms, default_ttl_ms: 0, merger, planted: None };
         let (mut edit, mut out) = (Edit::new(&mut self.states[at], writer), Vec::new());
         let done = find(&self.policy, args.args())?.1(&mut edit, args.args(), &mut Answer { out: &mut out, is_resp3: true });
-        if done != Err(Halt::Again) {
+        if done != Err(EditError::Again) {
             done.clone()?;
         }
         let cells = edit.cells();
@@ -68,7 +68,7 @@ impl Three {
     fn ask(&mut self, at: usize, line: &str) -> String {
         match self.run(at, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>()) {
             Ok(words) => String::from_utf8(words.join(&b' ')).unwrap(),
-            Err(halt) => format!("{halt:?}"),
+            Err(error) => format!("{error:?}"),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Commands of `crdt` namespaces: strings, counters, sets and hashes. A removal takes what its replica has seen, and no more.
 
 use super::commands::{Done, Lifetime, answer_ttl, deadline_of};
-use super::edit::{Edit, Halt};
+use super::edit::{Edit, EditError};
 use super::item::number_of;
 use super::share::Payload;
 use super::state::{ItemName, Sort};
@@ -23,16 +23,16 @@ fn expect_to_add(edit: &mut Edit<'_>, sort: Sort) -> Done {
 }
 
 /// Commands of hashes begin with an H.
-fn sort_of(edit: &Edit<'_>, args: Args<'_>) -> Result<Sort, Halt> {
+fn sort_of(edit: &Edit<'_>, args: Args<'_>) -> Result<Sort, EditError> {
     let sort = if args[0][0].eq_ignore_ascii_case(&b'h') { Sort::Field } else { Sort::Member };
     expect(edit, sort).map(|()| sort)
 }
 
 fn fits(out: &Answer<'_>) -> Done {
-    if out.out.len() > VALUE_BYTES_MAX { Err(Halt::TooLarge("the answer is over 16 MiB; use SSCAN or HSCAN")) } else { Ok(()) }
+    if out.out.len() > VALUE_BYTES_MAX { Err(EditError::TooLarge("the answer is over 16 MiB; use SSCAN or HSCAN")) } else { Ok(()) }
 }
 
-pub fn get(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn get(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     expect(edit, Sort::Value)?;
     let item = edit.state.item(&ItemName::value());
     edit.found.dot = item.entries().map(|entry| entry.dot).max().unwrap_or(0);
@@ -41,7 +41,7 @@ pub fn get(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn set(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn set(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (lifetime, payload) = (Lifetime::parse(edit, args.from(3))?, Payload::Value { bytes: &args[2], deadline_ms: 0 });
     // First, so that a value that is too large removes nothing.
     edit.set(ItemName::value(), payload)?;
@@ -62,18 +62,18 @@ fn add(edit: &mut Edit<'_>, name: ItemName, by: i128, no_number: &'static str, o
 }
 
 /// `INCR`, `INCRBY`, `DECR` and `DECRBY`.
-pub fn incr(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn incr(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let by = i128::from(args.get(2).map_or(Ok(1), integer)?);
     let by = if args[0][0].eq_ignore_ascii_case(&b'd') { -by } else { by };
     add(edit, ItemName::value(), by, "ERR value is not an integer or out of range", out)
 }
 
-pub fn hincrby(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hincrby(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     add(edit, ItemName::new(Sort::Field, &args[2]), integer(&args[3])?.into(), "ERR hash value is not an integer", out)
 }
 
 /// `SADD`, `HSET` and `HMSET`. A member that is there is added again, so that it outlives a concurrent removal.
-pub fn insert(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn insert(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if !args.is(0, "sadd") && args.len() % 2 == 1 {
         return Err(super::commands::wrong_number(&args[0]));
     }
@@ -93,7 +93,7 @@ pub fn insert(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
 }
 
 /// `SREM` and `HDEL`.
-pub fn remove(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn remove(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (sort, mut removed) = (sort_of(edit, args)?, 0);
     for name in args.from(2).iter().map(|member| ItemName::new(sort, member)) {
         removed += usize::from(edit.state.has(&name) && !edit.has_changed(&name));
@@ -104,7 +104,7 @@ pub fn remove(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
 }
 
 /// `SISMEMBER`, `SMISMEMBER` and `HEXISTS`.
-pub fn contains(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn contains(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let sort = sort_of(edit, args)?;
     if args.is(0, "smismember") {
         out.array(args.len() - 2);
@@ -114,7 +114,7 @@ pub fn contains(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 }
 
 /// `HGET` and `HMGET`.
-pub fn hget(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn hget(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     expect(edit, Sort::Field)?;
     if args.is(0, "hmget") {
         out.array(args.len() - 2);
@@ -126,12 +126,12 @@ pub fn hget(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// `SCARD` and `HLEN`.
-pub fn count(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn count(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     sort_of(edit, args).map(|sort| out.count(edit.state.count(sort)))
 }
 
 /// `SMEMBERS`, `HKEYS`, `HVALS` and `HGETALL`.
-pub fn all(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn all(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (sort, has_both, has_values) = (sort_of(edit, args)?, args.is(0, "hgetall"), args.is(0, "hvals"));
     if has_both {
         out.map(edit.state.count(sort))
@@ -150,7 +150,7 @@ pub fn all(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// `SSCAN` and `HSCAN`. The cursor is a hash, so it holds at every replica.
-pub fn scan(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn scan(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (sort, options) = (sort_of(edit, args)?, ScanOptions::parse(args, 2)?);
     let mut page = Answer { out: &mut Vec::new(), is_resp3: true };
     let (mut next, mut last, mut found) = (0, 0, 0);
@@ -172,12 +172,12 @@ pub fn scan(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn exists(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn exists(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.count(usize::from(edit.state.sort().is_some()));
     Ok(())
 }
 
-pub fn type_of(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn type_of(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.status(match edit.state.sort() {
         Some(Sort::Field) => "hash",
         Some(Sort::Member) => "set",
@@ -187,19 +187,19 @@ pub fn type_of(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-pub fn del(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn del(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     edit.clear_members()?;
     edit.remove(ItemName::value())?;
     edit.reset_deadline(0)?;
     exists(edit, args, out)
 }
 
-pub fn ttl(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn ttl(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     answer_ttl(edit, args, edit.state.sort().map(|_| edit.state.deadline_ms()), out)
 }
 
 /// `EXPIRE` and `PERSIST`.
-pub fn expire(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn expire(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (at_ms, is_there) = (deadline_of(edit, args)?, edit.state.sort().is_some());
     edit.found.dot = if is_there { edit.writer.version.hlc() } else { 0 };
     if (1..=edit.writer.now_ms).contains(&at_ms) {

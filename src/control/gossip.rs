@@ -161,7 +161,7 @@ impl Shell {
     }
 
     /// Where the sockets are.
-    pub fn local(&self) -> SocketAddr {
+    fn local(&self) -> SocketAddr {
         self.local
     }
 
@@ -170,7 +170,7 @@ impl Shell {
     }
 
     /// How long until `tick`; zero: it is due.
-    pub fn pause(&self, now: Now) -> Duration {
+    fn pause(&self, now: Now) -> Duration {
         self.wakes_at().since(now.mono)
     }
 
@@ -213,11 +213,11 @@ impl Shell {
     }
 
     /// Says goodbye; the carrier goes on while it is not told, `LEAVE_MAX` at most.
-    pub fn leave(&mut self, now: Now) {
+    fn leave(&mut self, now: Now) {
         self.gossip.leave(now);
     }
 
-    pub fn is_told(&self) -> bool {
+    fn is_told(&self) -> bool {
         self.gossip.live() == 0 || !self.gossip.has_news()
     }
 

@@ -47,7 +47,7 @@ pub struct Card {
 
 impl Overview {
     /// Of a source that has nothing but these.
-    pub fn of_info(health: Result<(), String>, info: &str) -> Overview {
+    pub(crate) fn of_info(health: Result<(), String>, info: &str) -> Overview {
         Overview {
             troubles: health.err().into_iter().map(|what| Trouble { what, remedy: String::new() }).collect(),
             rows: pairs(info).map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),

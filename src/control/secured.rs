@@ -45,7 +45,7 @@ pub(super) struct Secured<S: rt::Write + Unpin> {
 }
 
 impl<S: rt::Read + rt::Write + Unpin> Secured<S> {
-    pub async fn accept(mut raw: S, tls: Option<&NodeTls>) -> io::Result<Secured<S>> {
+    pub(crate) async fn accept(mut raw: S, tls: Option<&NodeTls>) -> io::Result<Secured<S>> {
         let (mut first, mut bytes) = ([0; 3], 0);
         while tls.is_some() && is_hello(&first[..bytes]).is_none() {
             let more = poll_fn(|context| pending(Polled(&mut raw, context).read(&mut first[bytes..]))).await?;

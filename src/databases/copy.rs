@@ -84,7 +84,7 @@ fn is_inside(name: &str) -> bool {
 ///
 /// # Errors
 /// Of the disk, or of the connection.
-pub async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(), EngineError> {
+pub(crate) async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(), EngineError> {
     // If it gets none, it asks again when it hears the leader.
     if founding::ask(replica, to).await.is_none_or(|(_, status)| replica.is_newcomer(to, status.has_data()) && !replica.admits(to)) {
         return Ok(());
@@ -128,7 +128,7 @@ async fn send_snapshot(replica: &Replica, line: &Line, snapshot: &Path, tables: 
 }
 
 /// Fetches a copy whenever the replica needs one. Its next life begins with it.
-pub async fn keep_fetching(replica: Rc<Replica>) {
+pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
     while !replica.is_over() {
         replica.changed.until(|| replica.copy_from.get().is_some()).await;
         let Some(from) = replica.copy_from.get() else { continue };

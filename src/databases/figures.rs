@@ -14,7 +14,7 @@ static TABLES: Meaning = gauge("databases_table_bytes", "Bytes of the tables of 
 static MEMORY: Meaning = gauge("databases_memory_bytes", "Memory that this node's replica of the databases uses.");
 
 /// `shard`: if this node leads.
-pub fn publish(replica: &Replica, shard: Option<&Shard>) {
+pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     let (status, stats) = (replica.status(), replica.engine().stats());
     let mut figures = shard.map_or_else(Report::new, report);
     figures.retain(|name| name.starts_with("redis_") || ["refused_total", "request_duration_seconds", "connections"].contains(&name));

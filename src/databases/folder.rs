@@ -25,16 +25,16 @@ use std::rc::Rc;
 
 const START: &str = "START";
 const START_NEW: &str = "START.new";
-pub const LOG: &str = "log";
+pub(crate) const LOG: &str = "log";
 const MAGIC: &[u8; 8] = b"RKSTART1";
 /// The same with the mark of `interval`. An older program must refuse it: it would vote as if it had lost nothing.
 const MAGIC_MARKED: &[u8; 8] = b"RKSTART2";
 /// How a replica's data is laid out.
-pub const LAYOUT: NodeConfig = NodeConfig { cores: 1, vnodes: VNODES_DEFAULT, identity: None, core_of };
+pub(crate) const LAYOUT: NodeConfig = NodeConfig { cores: 1, vnodes: VNODES_DEFAULT, identity: None, core_of };
 
 /// Where a replica begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Start {
+pub(crate) struct Start {
     pub node: NodeId,
     /// How often this replica has begun.
     pub lives: u32,
@@ -55,12 +55,12 @@ pub struct Start {
 }
 
 impl Start {
-    pub fn data_name(&self) -> String {
+    pub(crate) fn data_name(&self) -> String {
         format!("data-{}", self.data)
     }
 
     /// Whose the log is.
-    pub fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> Identity {
         Identity { cluster: 0, node: self.node }
     }
 
@@ -96,7 +96,7 @@ impl Start {
     }
 
     /// From here on the replica in `root` begins there. Durable when it returns.
-    pub async fn write(&self, io: &Io, root: &Path) -> Result<(), EngineError> {
+    pub(crate) async fn write(&self, io: &Io, root: &Path) -> Result<(), EngineError> {
         let (new, bytes, mut block) = (root.join(START_NEW), self.encode(), io.buf(BLOCK_BYTES));
         remove_all(io, &new).await?;
         let file = io.open(&new, OpenHow::Create).await?;
@@ -123,7 +123,7 @@ impl Start {
 ///
 /// # Errors
 /// Damage; of the disk.
-pub async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, EngineError> {
+pub(crate) async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, EngineError> {
     io.make_durable_dir(root).await?;
     let mut start = match Start::read(io, root).await? {
         Some(start) if start.node != me => {
@@ -150,7 +150,7 @@ pub async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, EngineError
 ///
 /// # Errors
 /// Damage; of the disk.
-pub async fn adopt(io: &Io, root: &Path, me: NodeId, config: &EngineConfig) -> Result<bool, EngineError> {
+pub(crate) async fn adopt(io: &Io, root: &Path, me: NodeId, config: &EngineConfig) -> Result<bool, EngineError> {
     if !exists(io, &root.join(ADOPTED_FOLDER)).await? || Start::read(io, root).await?.is_some() {
         return Ok(false);
     }
@@ -168,7 +168,7 @@ pub async fn adopt(io: &Io, root: &Path, me: NodeId, config: &EngineConfig) -> R
 }
 
 /// What the log has.
-pub struct Recovered {
+pub(crate) struct Recovered {
     pub group: Group<Payload>,
     /// Indexes of entries, each with the sequence of its record.
     pub places: VecDeque<(u64, Seq)>,
@@ -179,7 +179,7 @@ pub struct Recovered {
 ///
 /// # Errors
 /// Damage, and records that contradict each other; of the disk.
-pub async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Recovered, EngineError> {
+pub(crate) async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Recovered, EngineError> {
     let (dir, mut records, mut places) = (root.join(LOG), Vec::new(), VecDeque::new());
     let file = dir.display().to_string();
     let mut reader = WalReader::open(io, &dir, start.identity(), start.released, None).await?;
@@ -203,7 +203,7 @@ pub async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Recovered, 
 ///
 /// # Errors
 /// Of the disk.
-pub async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineError> {
+pub(crate) async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineError> {
     let (io, root) = (&replica.io, to.join(DATABASES_FOLDER));
     let start = Start { released: 0, members: Members::default(), is_marked: false, ..replica.start() };
     io.make_durable_dir(&root).await?;

@@ -20,7 +20,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Nodes that are asked at a time.
 const AT_ONCE: usize = 32;
 
-pub async fn keep_looking(replica: Rc<Replica>) {
+pub(crate) async fn keep_looking(replica: Rc<Replica>) {
     let mut pause = LOOK_EVERY;
     while !replica.is_over() {
         replica.io.sleep(pause).await;
@@ -70,7 +70,7 @@ async fn look(replica: &Replica, placement: &Placement) {
 }
 
 /// What a node says of its replica, if it answers in time.
-pub async fn ask(replica: &Replica, node: NodeId) -> Option<(NodeId, Status)> {
+pub(crate) async fn ask(replica: &Replica, node: NodeId) -> Option<(NodeId, Status)> {
     let asked = async {
         let mut line = Line::open(&*replica.setup.nodes, node, &Purpose::Status).await.ok()?;
         Some((node, Status::read(line.receive().await?).ok()?))

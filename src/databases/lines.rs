@@ -36,7 +36,7 @@ struct Outbox {
 }
 
 /// The lines to all others.
-pub struct Lines {
+pub(crate) struct Lines {
     io: Io,
     nodes: Rc<dyn Nodes>,
     outboxes: RefCell<BTreeMap<NodeId, Rc<Outbox>>>,
@@ -45,7 +45,7 @@ pub struct Lines {
 }
 
 impl Lines {
-    pub fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Lines> {
+    pub(crate) fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Lines> {
         Rc::new(Lines { io: io.clone(), nodes, outboxes: RefCell::default(), is_renewed: Cell::new(false) })
     }
 
@@ -60,7 +60,7 @@ impl Lines {
     }
 
     /// Sends a letter as soon as there is a connection.
-    pub fn say(self: &Rc<Lines>, to: NodeId, letter: &Letter) {
+    pub(crate) fn say(self: &Rc<Lines>, to: NodeId, letter: &Letter) {
         let outbox = self.outbox(to);
         if outbox.frames.borrow().len() < if letter.entry_bytes().is_some() { ENTRIES_BYTES_MAX } else { WAITING_BYTES_MAX } {
             put_frame(&mut outbox.frames.borrow_mut(), |out| put_letter(out, letter));
@@ -69,7 +69,7 @@ impl Lines {
     }
 
     /// Sends a note if the receiver is known to read it. Else the note is lost, but the node is dialled.
-    pub fn tell(self: &Rc<Lines>, to: NodeId, note: &Note) {
+    pub(crate) fn tell(self: &Rc<Lines>, to: NodeId, note: &Note) {
         let outbox = self.outbox(to);
         if outbox.reads_notes.get() == Some(true) && outbox.frames.borrow().len() < WAITING_BYTES_MAX {
             put_frame(&mut outbox.frames.borrow_mut(), |out| note.put(out));
@@ -83,12 +83,12 @@ impl Lines {
     }
 
     /// Whether there is a connection to a node, over which it sends pulses.
-    pub fn is_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.reads_notes(node).is_some()
     }
 
     /// Whether the program at the other end of that connection knows no `interval`.
-    pub fn is_older(&self, node: NodeId) -> bool {
+    pub(crate) fn is_older(&self, node: NodeId) -> bool {
         self.reads_notes(node) == Some(false)
     }
 
@@ -121,7 +121,7 @@ impl Lines {
 }
 
 /// Sends pulses over a line that brings letters, until it ends.
-pub async fn keep_pulsing(io: Io, socket: Socket) {
+pub(crate) async fn keep_pulsing(io: Io, socket: Socket) {
     let mut pulse = Vec::new();
     put_frame(&mut pulse, |out| out.push(READS_NOTES));
     while io.send(&socket, pulse.clone()).await.is_ok() {

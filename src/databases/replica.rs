@@ -38,7 +38,7 @@ use timers::Timers;
 
 /// Why a life is over.
 #[derive(Debug)]
-pub enum Over {
+pub(crate) enum Over {
     /// The node stops, or leads no more.
     Resigned,
     /// The next life begins there, with other data.
@@ -65,7 +65,7 @@ struct State {
 }
 
 /// See the module.
-pub struct Replica {
+pub(crate) struct Replica {
     pub io: Io,
     pub me: NodeId,
     pub setup: Setup,
@@ -95,7 +95,7 @@ impl Replica {
     ///
     /// # Errors
     /// Damage, with file and offset; of the disk.
-    pub async fn open(io: &Io, setup: &Setup) -> Result<Rc<Replica>, EngineError> {
+    pub(crate) async fn open(io: &Io, setup: &Setup) -> Result<Rc<Replica>, EngineError> {
         let (me, root, config) = (setup.nodes.me(), &setup.plan.data, &setup.plan.engine);
         if setup.planted != Some(Planted::OwnClock) {
             io.bound_wall(0, 0);
@@ -149,38 +149,38 @@ impl Replica {
         Ok(replica)
     }
 
-    pub fn engine(&self) -> &Engine {
+    pub(crate) fn engine(&self) -> &Engine {
         self.engine.get().expect("`open` sets it")
     }
 
     /// Who leads, as far as this replica knows.
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.state.borrow().group.leader()
     }
 
     /// The newest in its log.
-    pub fn members(&self) -> Rc<Members> {
+    pub(crate) fn members(&self) -> Rc<Members> {
         self.state.borrow().group.members().clone()
     }
 
     /// Whether its log does not reach this decided entry.
-    pub fn lacks(&self, entry: EntryId) -> bool {
+    pub(crate) fn lacks(&self, entry: EntryId) -> bool {
         self.state.borrow().group.lacks(entry)
     }
 
     /// Whether it can send all entries behind this one.
-    pub fn has_entries_behind(&self, entry: EntryId) -> bool {
+    pub(crate) fn has_entries_behind(&self, entry: EntryId) -> bool {
         self.state.borrow().group.base() <= entry.index
     }
 
     /// It hears no leader, and has granted no lease that is still in force.
-    pub fn is_free(&self) -> bool {
+    pub(crate) fn is_free(&self) -> bool {
         let State { group, leases, .. } = &*self.state.borrow();
         group.leader().is_none() && leases.lets_vote(self.io.now(), group.follows(), self.me)
     }
 
     /// All but `serves`, which the replica's life knows.
-    pub fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let group = &self.state.borrow().group;
         Status {
             epoch: self.setup.nodes.placement().map_or(0, |placement| placement.epoch),
@@ -194,7 +194,7 @@ impl Replica {
     }
 
     /// This node leads with a lease, and its engine has everything that was decided before.
-    pub fn may_serve(&self) -> bool {
+    pub(crate) fn may_serve(&self) -> bool {
         let has_all = self.state.borrow().group.has_applied_all() && !self.engine().is_voiding();
         has_all && self.has_lease() && !self.is_resigning() && self.setup.host.clock_trouble().is_none()
     }
@@ -205,22 +205,22 @@ impl Replica {
     }
 
     /// Ends this life. From here on the replica logs nothing and says nothing. The first reason counts.
-    pub fn end(&self, why: Over) {
+    pub(crate) fn end(&self, why: Over) {
         self.over.borrow_mut().get_or_insert(why);
         self.changed.raise();
     }
 
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.over.borrow().is_some()
     }
 
     /// Why the life is over. It stays so.
-    pub fn take_reason(&self) -> Over {
+    pub(crate) fn take_reason(&self) -> Over {
         self.over.replace(Some(Over::Resigned)).unwrap_or(Over::Resigned)
     }
 
     /// Waits until the log has all records, and ends it.
-    pub async fn close_log(&self) -> Result<(), EngineError> {
+    pub(crate) async fn close_log(&self) -> Result<(), EngineError> {
         self.log.close().await
     }
 
@@ -294,7 +294,7 @@ impl Replica {
     }
 
     /// A letter from another replica.
-    pub fn hear(&self, from: NodeId, letter: Letter) {
+    pub(crate) fn hear(&self, from: NodeId, letter: Letter) {
         let now = self.io.read_clock();
         self.state.borrow_mut().heard.insert(from, now);
         // An entry without room is as if it were lost: it comes again.
@@ -322,13 +322,13 @@ impl Replica {
     }
 
     /// The node has no log, and does not own the databases yet. It may have lost its disk as a voter, so it is silent until it has a copy.
-    pub fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
+    pub(crate) fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
         let is_owner = || self.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&node));
         !has_data && !is_owner() && self.setup.planted != Some(Planted::NewcomerVotes)
     }
 
     /// Whether a newcomer may have a copy now. Without a lease, this node may not know that it has been a voter.
-    pub fn admits(&self, newcomer: NodeId) -> bool {
+    pub(crate) fn admits(&self, newcomer: NodeId) -> bool {
         let mut is_admitted = false;
         let is_lost = |placement: Arc<Placement>| !placement.can_elect_without(&self.members(), |node| node == newcomer);
         if self.leader() == Some(self.me) && self.setup.nodes.placement().is_some_and(is_lost) {

@@ -10,22 +10,22 @@ use std::rc::Rc;
 /// A block's content, its trailer checked and cut off, unpacked: a hit in the cache gives a cell where it lies, without a copy and without
 /// the time that unpacking takes. Also a lone cell's bytes.
 #[derive(Debug)]
-pub struct Block {
+pub(crate) struct Block {
     bytes: Box<[u8]>,
 }
 
 impl Block {
     /// Takes a copy that is exactly as large as needed.
-    pub fn copied(content: &[u8]) -> Rc<Block> {
+    pub(crate) fn copied(content: &[u8]) -> Rc<Block> {
         Rc::new(Block { bytes: content.into() })
     }
 
     /// Takes the content over.
-    pub fn of(content: Vec<u8>) -> Rc<Block> {
+    pub(crate) fn of(content: Vec<u8>) -> Rc<Block> {
         Rc::new(Block { bytes: content.into() })
     }
 
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 }
@@ -51,11 +51,11 @@ impl CacheKey for BlockKey {
 }
 
 /// A core's cache of blocks.
-pub type BlockCache = Cache<BlockKey, Rc<Block>>;
+pub(crate) type BlockCache = Cache<BlockKey, Rc<Block>>;
 
 /// An encoded cell that keeps the bytes it lies in alive. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct CellBuf {
+pub(crate) struct CellBuf {
     block: Rc<Block>,
     start: u32,
     end: u32,
@@ -66,7 +66,7 @@ impl CellBuf {
     ///
     /// # Errors
     /// There is no well-formed cell.
-    pub fn new(block: Rc<Block>, range: Range<usize>) -> Result<CellBuf, Malformed> {
+    pub(crate) fn new(block: Rc<Block>, range: Range<usize>) -> Result<CellBuf, Malformed> {
         parse_cell(block.bytes.get(range.clone()).ok_or(Malformed("cell beyond its block"))?)?;
         let word = |at: usize| u32::try_from(at).map_err(|_| Malformed("block too large"));
         Ok(CellBuf { start: word(range.start)?, end: word(range.end)?, block })
@@ -76,17 +76,17 @@ impl CellBuf {
     ///
     /// # Errors
     /// It is not well-formed.
-    pub fn copied(cell: &[u8]) -> Result<CellBuf, Malformed> {
+    pub(crate) fn copied(cell: &[u8]) -> Result<CellBuf, Malformed> {
         CellBuf::new(Block::copied(cell), 0..cell.len())
     }
 
     /// The encoded cell.
-    pub fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.block.bytes[self.start as usize..self.end as usize]
     }
 
     /// The cell, taken apart.
-    pub fn cell(&self) -> Record<'_> {
+    pub(crate) fn cell(&self) -> Record<'_> {
         parse_cell(self.bytes()).expect("checked when it was made")
     }
 }

@@ -39,16 +39,16 @@ pub(super) struct Busy {
 }
 
 impl Busy {
-    pub fn new(seed: u64) -> Busy {
+    pub(crate) fn new(seed: u64) -> Busy {
         Busy { places: RefCell::new(Map::with_hasher(Seeded(seed))), len: Cell::new(0), waited: RefCell::default() }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len.get() == 0
     }
 
     /// Somebody has to wait for what `seq` put into a place. From the second time on, the place's cells are kept.
-    pub fn waits(&self, place: &[u8], hash: u64, cell: &Record<'_>, seq: Seq) {
+    pub(crate) fn waits(&self, place: &[u8], hash: u64, cell: &Record<'_>, seq: Seq) {
         let mut waited = self.waited.borrow_mut();
         waited.resize(WAITED_SLOTS, 0);
         let slot = &mut waited[hash as usize % WAITED_SLOTS];
@@ -66,7 +66,7 @@ impl Busy {
     }
 
     /// A place has this cell now. `group`: the first record of the group that `seq` goes to the log with.
-    pub fn wrote(&self, place: &[u8], cell: &Record<'_>, (seq, group): (Seq, Seq), durable: Seq) {
+    pub(crate) fn wrote(&self, place: &[u8], cell: &Record<'_>, (seq, group): (Seq, Seq), durable: Seq) {
         let mut places = self.places.borrow_mut();
         let Some(Versions { cells, unread }) = places.get_mut(place) else { return };
         let mut spare = Vec::new();
@@ -87,7 +87,7 @@ impl Busy {
     }
 
     /// The last durable cell of a place, encoded; none: it is not known.
-    pub fn durable_cell(&self, place: &[u8], durable: Seq) -> Option<Ref<'_, [u8]>> {
+    pub(crate) fn durable_cell(&self, place: &[u8], durable: Seq) -> Option<Ref<'_, [u8]>> {
         Ref::filter_map(self.places.borrow(), |places| {
             let versions = places.get(place)?;
             versions.unread.set(0);
@@ -97,7 +97,7 @@ impl Busy {
     }
 
     /// Another memtable is written to from now on.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.places.borrow_mut().clear();
         self.len.set(0);
     }

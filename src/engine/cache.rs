@@ -38,13 +38,13 @@ pub trait CacheValue: Clone {
 /// Counters since the start, and the state now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheStats {
-    pub hits: u64,
-    pub misses: u64,
-    pub insertions: u64,
-    pub evictions: u64,
-    pub entries: usize,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) insertions: u64,
+    pub(crate) evictions: u64,
+    pub(crate) entries: usize,
     pub bytes: usize,
-    pub budget_bytes: usize,
+    pub(crate) budget_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +98,7 @@ pub struct Cache<K, V> {
 
 impl<K: CacheKey, V: CacheValue> Cache<K, V> {
     /// Bytes counted for an entry beside key and value: its slot (vectors grow twofold), places in queue, free list, hash table and ghost.
-    pub const ENTRY_BYTES: usize = 2 * size_of::<Slot<K, V>>() + 2 * 4 + 2 * 4 + 12 + 2 * 8 + 21;
+    const ENTRY_BYTES: usize = 2 * size_of::<Slot<K, V>>() + 2 * 4 + 2 * 4 + 12 + 2 * 8 + 21;
 
     /// An empty cache of at most `budget_bytes`.
     pub fn new(budget_bytes: usize, hash_seed: u64) -> Cache<K, V> {
@@ -159,19 +159,21 @@ impl<K: CacheKey, V: CacheValue> Cache<K, V> {
     }
 
     /// Newcomers of so many bytes find room beside each other: the first is there still when the last has come.
-    pub fn has_room_for(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
         bytes <= self.state.borrow().budget / SMALL_SHARE
     }
 
     /// Takes one entry out.
-    pub fn remove<Q: Hash + Equivalent<K> + ?Sized>(&self, key: &Q) -> Option<V> {
+    #[cfg(test)]
+    fn remove<Q: Hash + Equivalent<K> + ?Sized>(&self, key: &Q) -> Option<V> {
         let mut state = self.state.borrow_mut();
         let slot = state.find(self.hasher.hash_one(key), |node| key.equivalent(node))?;
         state.take(slot, &self.hasher).map(|node| node.value)
     }
 
     /// Every entry of a group is gone at once for readers; the memory comes back over the following insertions. Groups are not reused.
-    pub fn remove_group(&self, group: u64) {
+    #[cfg(test)]
+    fn remove_group(&self, group: u64) {
         let mut state = self.state.borrow_mut();
         let slots = state.slots.len();
         if slots > 0 {
@@ -181,13 +183,13 @@ impl<K: CacheKey, V: CacheValue> Cache<K, V> {
     }
 
     /// A new budget; a smaller one takes effect at once.
-    pub fn set_budget(&self, bytes: usize) {
+    pub(crate) fn set_budget(&self, bytes: usize) {
         let mut state = self.state.borrow_mut();
         state.budget = bytes;
         self.make_room(&mut state, 0);
     }
 
-    pub fn stats(&self) -> CacheStats {
+    pub(crate) fn stats(&self) -> CacheStats {
         let state = self.state.borrow();
         CacheStats {
             hits: self.hits.get(),

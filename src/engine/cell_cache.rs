@@ -207,26 +207,26 @@ impl CellCache {
     }
 
     /// Encoded cells of `place` up to this length are taken; 0 where none is.
-    pub fn cell_bytes_max(&self, place: &[u8]) -> usize {
+    pub(crate) fn cell_bytes_max(&self, place: &[u8]) -> usize {
         Tail::of(place).map_or(0, |tail| self.state.borrow().cell_bytes_max(tail))
     }
 
     /// Nothing has to leave for another cell yet, save where buckets of the index are full.
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         let state = self.state.borrow();
         state.small.bytes + state.main.bytes + state.chunk_bytes <= state.log_bytes_max
     }
 
     /// Takes one entry out.
     #[inline]
-    pub fn remove(&self, place: &[u8]) {
+    pub(crate) fn remove(&self, place: &[u8]) {
         if let Some(tail) = Tail::of(place) {
             self.state.borrow_mut().remove(self.hash_of(place), tail);
         }
     }
 
     /// Takes everything out.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let mut state = self.state.borrow_mut();
         let fresh = State::new(state.stats.budget_bytes);
         let stats = CacheStats { bytes: fresh.stats.bytes, ..state.stats };
@@ -234,7 +234,7 @@ impl CellCache {
     }
 
     /// Counters since the start, and the state now.
-    pub fn stats(&self) -> CacheStats {
+    pub(crate) fn stats(&self) -> CacheStats {
         let state = self.state.borrow();
         let chunks = state.chunks as usize * state.chunk_bytes;
         CacheStats { entries: state.entries, bytes: state.stats.bytes + chunks, ..state.stats }

@@ -28,7 +28,7 @@ struct Block {
 const _: () = assert!(std::mem::size_of::<Block>() == 64, "one line");
 
 /// A vnode of a namespace, and which part of it: databases lie in one vnode each, whose parts are sorted one at a time.
-pub type ChainKey = (NamespaceId, u32, u8);
+pub(crate) type ChainKey = (NamespaceId, u32, u8);
 
 #[derive(Clone, Copy, Debug)]
 struct Chain {
@@ -50,7 +50,7 @@ type Bounds = (Version, Version);
 
 /// See the module.
 #[derive(Debug)]
-pub struct Chains {
+pub(crate) struct Chains {
     chains: Map<ChainKey, Chain>,
     /// The versions of each database as a whole: merges ask for them at every tombstone, and it has many parts. They are few.
     databases: Vec<((NamespaceId, u32), Bounds)>,
@@ -59,12 +59,12 @@ pub struct Chains {
 
 impl Chains {
     /// `seed` of the table, see `base::map`.
-    pub fn new(seed: u64) -> Chains {
+    pub(crate) fn new(seed: u64) -> Chains {
         Chains { chains: Map::with_hasher(Seeded(seed)), databases: Vec::new(), segments: Vec::new() }
     }
 
     /// A cell with parts of these versions was put there; `added`: under a new address.
-    pub fn touch(&mut self, key: ChainKey, (oldest, newest): (Version, Version), added: Option<Addr>) {
+    pub(crate) fn touch(&mut self, key: ChainKey, (oldest, newest): (Version, Version), added: Option<Addr>) {
         if key.0 >= DATABASE_NAMESPACE_FIRST {
             self.touch_database((key.0, key.1), (oldest, newest));
             // Nobody asks for the versions of one part.
@@ -88,7 +88,7 @@ impl Chains {
     }
 
     /// All addresses of a vnode, the dead among them.
-    pub fn addrs(&self, key: ChainKey) -> Vec<Addr> {
+    pub(crate) fn addrs(&self, key: ChainKey) -> Vec<Addr> {
         let mut all = Vec::new();
         let Some(mut chain) = self.chains.get(&key).copied() else { return all };
         while chain.last != NONE {
@@ -100,7 +100,7 @@ impl Chains {
     }
 
     /// The parts of vnodes that something was put into, each once for every namespace.
-    pub fn keys(&self) -> impl Iterator<Item = ChainKey> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = ChainKey> {
         self.chains.keys().copied()
     }
 
@@ -112,7 +112,7 @@ impl Chains {
     }
 
     /// The oldest and newest version ever put into a vnode of a namespace, into any of its parts.
-    pub fn version_bounds(&self, namespace: NamespaceId, vnode: u32) -> Option<Bounds> {
+    pub(crate) fn version_bounds(&self, namespace: NamespaceId, vnode: u32) -> Option<Bounds> {
         if namespace >= DATABASE_NAMESPACE_FIRST {
             return self.databases.iter().find(|(known, _)| *known == (namespace, vnode)).map(|(_, bounds)| *bounds);
         }
@@ -120,13 +120,13 @@ impl Chains {
     }
 
     /// Gives back some of the memory; false: there is none left. Nothing may be asked any more.
-    pub fn dismantle(&mut self) -> bool {
+    pub(crate) fn dismantle(&mut self) -> bool {
         self.segments.truncate(self.segments.len().saturating_sub(DISMANTLED_TOGETHER));
         !self.segments.is_empty()
     }
 
     /// All memory that it holds.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.chains.len() * CHAIN_BYTES + self.segments.len() * SEGMENT * std::mem::size_of::<Block>()
     }
 }

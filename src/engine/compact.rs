@@ -38,7 +38,7 @@ const WHOLE_TABLE_PART: u64 = 4;
 
 /// What a merge has done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Merged {
+pub(crate) struct Merged {
     pub level: Level,
     pub tally: Tally,
     /// Bytes of tables that were written.
@@ -58,7 +58,7 @@ pub(super) struct MergeBytes {
 }
 
 impl MergeBytes {
-    pub fn left(self) -> u64 {
+    pub(crate) fn left(self) -> u64 {
         self.above + self.last
     }
 }
@@ -156,7 +156,7 @@ impl Tables {
     ///
     /// # Errors
     /// `DiskFull`: what is done stays done; call again when there may be room. Others: damage, or as `Manifest::commit`.
-    pub async fn compact(&self, memory: &impl Memory) -> Result<Option<Merged>, EngineError> {
+    pub(crate) async fn compact(&self, memory: &impl Memory) -> Result<Option<Merged>, EngineError> {
         let shape = self.shape();
         let everything = || self.is_all_due.take().then(|| choose_everything(&shape)).flatten();
         let Some(choice) = choose(&shape, &self.config.policy).or_else(everything) else { return Ok(None) };

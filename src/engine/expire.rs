@@ -33,7 +33,7 @@ const LATE_MS: u64 = 50;
 
 /// How late expiries were counted.
 #[derive(Debug)]
-pub struct Lags {
+pub(crate) struct Lags {
     histogram: Histogram<u64>,
     /// Payload bytes that were freed.
     pub freed_bytes: u64,
@@ -48,30 +48,26 @@ impl Default for Lags {
 
 impl Lags {
     /// One expiry, counted at `now_ms`.
-    pub fn record(&mut self, deadline_ms: WallMs, now_ms: WallMs) {
+    fn record(&mut self, deadline_ms: WallMs, now_ms: WallMs) {
         self.histogram.saturating_record(now_ms.saturating_sub(deadline_ms));
     }
 
     /// Expiries counted.
-    pub fn count(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn count(&self) -> u64 {
         self.histogram.len()
     }
 
     /// The lag, in ms, that this share (0 to 1) of expiries did not exceed.
-    pub fn quantile_ms(&self, share: f64) -> u64 {
+    pub(crate) fn quantile_ms(&self, share: f64) -> u64 {
         // Asked of an empty one, it would count all of its buckets.
         if self.histogram.is_empty() { 0 } else { self.histogram.value_at_quantile(share) }
-    }
-
-    /// The whole histogram, in ms.
-    pub fn histogram(&self) -> &Histogram<u64> {
-        &self.histogram
     }
 }
 
 /// Reclaims up to `batch_max` expired cells of a memtable; true if more are due. `is_newest` (place, version of the deadline) says whether
 /// no table can know a newer deadline; each is reported to `expired` once it is counted.
-pub fn expire_memory(
+pub(crate) fn expire_memory(
     memtable: &mut Memtable,
     now_ms: WallMs,
     batch_max: usize,
@@ -95,7 +91,7 @@ struct Count {
 }
 
 /// The cursors of a shard's tables.
-pub struct DiskExpiry {
+pub(crate) struct DiskExpiry {
     counts: RefCell<BTreeMap<TableId, Count>>,
     /// Tables that are not known otherwise are counted from here on.
     pub(super) opened_ms: Cell<WallMs>,
@@ -126,13 +122,8 @@ impl DiskExpiry {
     }
 
     /// Expiries on disk and their lags.
-    pub fn lags(&self) -> Ref<'_, Lags> {
+    pub(crate) fn lags(&self) -> Ref<'_, Lags> {
         self.lags.borrow()
-    }
-
-    /// Deadlines that passed but whose value had been replaced, or given another deadline, before.
-    pub fn superseded(&self) -> u64 {
-        self.superseded.get()
     }
 
     /// Deadlines are counted late at this moment: other background work should give way.
@@ -160,7 +151,7 @@ impl DiskExpiry {
 
 impl Tables {
     /// No table can hold a newer cell of the place than `version`: for `expire_memory`.
-    pub fn is_newest_in_memory(&self, place: &[u8], version: Version) -> bool {
+    pub(crate) fn is_newest_in_memory(&self, place: &[u8], version: Version) -> bool {
         let vnode = vnode_of(place_namespace_token(place).1, self.config.vnodes);
         !self.may_hold_elsewhere(prefix_of(place), vnode, &Default::default(), |(_, greatest)| greatest > version)
     }
@@ -169,7 +160,7 @@ impl Tables {
     ///
     /// # Errors
     /// Of reading tables.
-    pub async fn expire(&self, memory: &impl Memory) -> Result<(), EngineError> {
+    pub(crate) async fn expire(&self, memory: &impl Memory) -> Result<(), EngineError> {
         if self.reclaim_ms() < self.expiry.due_ms.get() {
             return Ok(());
         }

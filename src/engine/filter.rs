@@ -24,14 +24,14 @@ pub struct Filter {
 
 /// A filter that is being filled. That takes a while for many keys, so they come in parts.
 #[derive(Debug)]
-pub struct FilterDraft {
+pub(crate) struct FilterDraft {
     content: Vec<u8>,
     probes: u32,
 }
 
 impl FilterDraft {
     /// For so many keys, with `bits_per_key` bits each.
-    pub fn new(keys: usize, bits_per_key: f32) -> FilterDraft {
+    pub(crate) fn new(keys: usize, bits_per_key: f32) -> FilterDraft {
         let bits = (keys as f64 * f64::from(bits_per_key)).ceil().max(64.0) as usize;
         let probes = ((f64::from(bits_per_key) * std::f64::consts::LN_2).round() as u32).clamp(1, PROBES_MAX);
         let mut content = vec![0; 1 + bits.div_ceil(8)];
@@ -39,7 +39,7 @@ impl FilterDraft {
         FilterDraft { content, probes }
     }
 
-    pub fn add(&mut self, hashes: &[u64]) {
+    pub(crate) fn add(&mut self, hashes: &[u64]) {
         let bits = (self.content.len() as u64 - 1) * 8;
         for &hash in hashes {
             for at in probe(hash, self.probes, bits) {
@@ -49,7 +49,7 @@ impl FilterDraft {
     }
 
     /// The filter's content.
-    pub fn finish(self) -> Vec<u8> {
+    pub(crate) fn finish(self) -> Vec<u8> {
         self.content
     }
 }
@@ -78,7 +78,7 @@ impl Filter {
     }
 
     /// Bytes in memory.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.content.len()
     }
 }
@@ -91,32 +91,37 @@ fn probe(hash: u64, probes: u32, bits: u64) -> impl Iterator<Item = usize> {
 }
 
 /// The share of false positives of a filter, by theory.
-pub fn false_positives(bits_per_key: f32) -> f64 {
+#[cfg(test)]
+fn false_positives(bits_per_key: f32) -> f64 {
     let probes = (f64::from(bits_per_key) * std::f64::consts::LN_2).round().clamp(1.0, f64::from(PROBES_MAX));
     (1.0 - (-probes / f64::from(bits_per_key)).exp()).powf(probes)
 }
 
 /// Bits a key for a wanted share of false positives.
-pub fn bits_for_false_positives(share: f64) -> f32 {
+pub(crate) fn bits_for_false_positives(share: f64) -> f32 {
     (-share.clamp(1e-9, 0.5).ln() / (std::f64::consts::LN_2 * std::f64::consts::LN_2)) as f32
 }
 
 /// What a level of a tree looks like, for `bits_for_level`.
 #[derive(Clone, Copy, Debug)]
-pub struct LevelShape {
+#[cfg(test)]
+struct LevelShape {
     pub keys: u64,
     /// Sorted runs that a read of a missing key asks one by one.
     pub runs: u32,
 }
 
 /// The sum of false positives that a tree's filters may have for a missing key.
-pub const FALSE_POSITIVES_MAX: f64 = 0.01;
+#[cfg(test)]
+const FALSE_POSITIVES_MAX: f64 = 0.01;
 /// Filters above this would cost more memory than the reads they save.
+#[cfg(test)]
 const BITS_MAX: f32 = 20.0;
 
 /// Bits a key of one level, so that the filters of all runs together stay within `FALSE_POSITIVES_MAX` with the least memory: a run's
 /// share is proportional to its keys (Monkey, section 4).
-pub fn bits_for_level(levels: &[LevelShape], level: usize) -> f32 {
+#[cfg(test)]
+fn bits_for_level(levels: &[LevelShape], level: usize) -> f32 {
     let total: u64 = levels.iter().map(|level| level.keys).sum();
     let keys = levels[level].keys.max(1) as f64 / f64::from(levels[level].runs.max(1));
     // A twentieth is kept back: the number of probes is whole, which costs a little against the theory.

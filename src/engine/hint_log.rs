@@ -45,7 +45,7 @@ pub struct HintLogFull;
 
 /// What is kept, and what happened since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HintLogFigures {
+pub(crate) struct HintLogFigures {
     pub hints: usize,
     /// Of the files.
     pub bytes: u64,
@@ -223,7 +223,7 @@ impl HintLog {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn read(&self, number: u64) -> Result<Option<Vec<u8>>, EngineError> {
+    pub(crate) async fn read(&self, number: u64) -> Result<Option<Vec<u8>>, EngineError> {
         let mut read = None;
         self.read_each(&[number], &mut |_, bytes| read = bytes.map(<[u8]>::to_vec)).await?;
         Ok(read)
@@ -290,13 +290,9 @@ impl HintLog {
         state.drop_index(number);
     }
 
-    /// Whether something waits for `flush`.
-    pub fn has_fresh(&self) -> bool {
-        !self.state.borrow().fresh.is_empty()
-    }
-
     /// What is kept.
-    pub fn figures(&self) -> HintLogFigures {
+    #[cfg(test)]
+    pub(crate) fn figures(&self) -> HintLogFigures {
         let state = self.state.borrow();
         let anew = state.fresh.keys().filter(|number| state.index.contains_key(number)).count();
         HintLogFigures {
@@ -321,7 +317,7 @@ impl HintLog {
     ///
     /// # Errors
     /// Of the disk (`DiskFull` apart): hints that could not be written are lost and counted; the log goes on in another file.
-    pub async fn flush(&self) -> Result<(), EngineError> {
+    pub(crate) async fn flush(&self) -> Result<(), EngineError> {
         let _turn = self.turns.take().await;
         loop {
             let group = self.state.borrow().next_group();

@@ -36,7 +36,7 @@ pub struct Options {
 
 /// A fact.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fact {
+pub(crate) enum Fact {
     Number(u64),
     Text(String),
 }
@@ -68,8 +68,8 @@ impl From<&str> for Fact {
 /// One thing that a file holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    pub what: &'static str,
-    pub facts: Vec<(&'static str, Fact)>,
+    pub(crate) what: &'static str,
+    pub(crate) facts: Vec<(&'static str, Fact)>,
 }
 
 impl Line {

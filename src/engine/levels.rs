@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A table's file, held by every shard whose tree shows it.
 #[derive(Debug)]
-pub struct TableFile {
+pub(crate) struct TableFile {
     pub id: TableId,
     pub path: PathBuf,
     /// A shard has ended whose manifest names it: it stays.
@@ -30,19 +30,19 @@ pub struct TableFile {
 
 impl TableFile {
     /// The file of a table in the folder of tables.
-    pub fn new(dir: &Path, id: TableId) -> Arc<TableFile> {
+    pub(crate) fn new(dir: &Path, id: TableId) -> Arc<TableFile> {
         Arc::new(TableFile { id, path: dir.join(id.file_name()), is_named: AtomicBool::new(false) })
     }
 
     /// Lets go of it. Who lets go last gets the path of the file, to remove it.
-    pub fn let_go(file: Arc<TableFile>) -> Option<PathBuf> {
+    pub(crate) fn let_go(file: Arc<TableFile>) -> Option<PathBuf> {
         Arc::into_inner(file).filter(|file| !file.is_named.load(Ordering::Acquire)).map(|file| file.path)
     }
 }
 
 /// A table as one tree shows it. `T` is the open table (`()` in tests of the order alone).
 #[derive(Debug)]
-pub struct TableRef<T> {
+pub(crate) struct TableRef<T> {
     pub record: TableRecord,
     pub table: Rc<T>,
     pub file: Arc<TableFile>,
@@ -56,7 +56,7 @@ impl<T> TableRef<T> {
     }
 
     /// The share of the table that is valid here, counted in vnodes. `vnodes` gives those that it holds, once for each namespace.
-    pub fn share(&self, vnodes: impl FnOnce(&T) -> Vec<u32>) -> f64 {
+    pub(crate) fn share(&self, vnodes: impl FnOnce(&T) -> Vec<u32>) -> f64 {
         *self.share.get_or_init(|| {
             if self.record.parts.is_empty() {
                 return 1.0;
@@ -68,17 +68,17 @@ impl<T> TableRef<T> {
     }
 
     /// The first place that is valid in it, or below it.
-    pub fn start(&self) -> &[u8] {
+    pub(crate) fn start(&self) -> &[u8] {
         (&self.record.first[..]).max(&self.record.from[..])
     }
 
     /// It may hold this place.
-    pub fn covers(&self, place: &[u8]) -> bool {
+    fn covers(&self, place: &[u8]) -> bool {
         self.start() <= place && place <= &self.record.last[..]
     }
 
     /// All that it holds of a vnode is void, since the vnode was dropped after it was written.
-    pub fn is_void(&self, drop_seq: u64) -> bool {
+    pub(crate) fn is_void(&self, drop_seq: u64) -> bool {
         self.record.seqs.1 < drop_seq
     }
 }
@@ -86,7 +86,7 @@ impl<T> TableRef<T> {
 /// Tables that do not overlap, in order of places. Several of one number where the tables come from several shards: each shard's places
 /// lie between the others'.
 #[derive(Debug)]
-pub struct Run<T> {
+pub(crate) struct Run<T> {
     pub id: u64,
     pub level: Level,
     pub tables: Vec<Rc<TableRef<T>>>,
@@ -107,7 +107,7 @@ impl<T> Run<T> {
     }
 
     /// The table that may hold a place.
-    pub fn find(&self, place: &[u8]) -> Option<&Rc<TableRef<T>>> {
+    pub(crate) fn find(&self, place: &[u8]) -> Option<&Rc<TableRef<T>>> {
         let head = head(place);
         let mut after = self.heads.partition_point(|&(start, _)| start <= head);
         // Of equal heads the rest decides.
@@ -121,7 +121,7 @@ impl<T> Run<T> {
     }
 
     /// The tables that may hold places in `from..to` (no `to`: to the end).
-    pub fn overlapping(&self, from: &[u8], to: Option<&[u8]>) -> &[Rc<TableRef<T>>] {
+    pub(crate) fn overlapping(&self, from: &[u8], to: Option<&[u8]>) -> &[Rc<TableRef<T>>] {
         let first = self.tables.partition_point(|table| &table.record.last[..] < from);
         let end = self.tables.partition_point(|table| to.is_none_or(|to| table.start() < to));
         &self.tables[first.min(end)..end]
@@ -130,7 +130,7 @@ impl<T> Run<T> {
 
 /// An immutable tree.
 #[derive(Debug)]
-pub struct Tree<T> {
+pub(crate) struct Tree<T> {
     /// Newest first: level 0, level 1, last.
     pub runs: Vec<Run<T>>,
     /// For each run the greatest version in it and all older ones. See `newest_from`.
@@ -138,7 +138,7 @@ pub struct Tree<T> {
 }
 
 /// What was found is newer than anything of this version or an older one, in its value and in its expiry: nothing there can change it.
-pub fn is_settled(found: &Record<'_>, newest_elsewhere: Version) -> bool {
+pub(crate) fn is_settled(found: &Record<'_>, newest_elsewhere: Version) -> bool {
     found.version.min(found.expiry.version) > newest_elsewhere
 }
 
@@ -148,7 +148,7 @@ fn greatest(versions: impl Iterator<Item = Version>) -> Version {
 
 impl<T> Tree<T> {
     /// A tree without tables.
-    pub fn empty() -> Tree<T> {
+    fn empty() -> Tree<T> {
         Tree { runs: Vec::new(), newest: OnceCell::new() }
     }
 
@@ -167,7 +167,13 @@ impl<T> Tree<T> {
     /// The tables that may hold `place`, which is one of `vnode`, in the order in which to look, each with the number of its run. Tables
     /// void by `drop_seq` are left out. A read stops before a run when what it found `is_settled` against what is still to be expected:
     /// `newest_from`, and where that does not decide, `newest_of_vnode`.
-    pub fn lookup(&self, place: &[u8], vnode: u32, drop_seq: u64, first_run: usize) -> impl Iterator<Item = (usize, &Rc<TableRef<T>>)> {
+    pub(crate) fn lookup(
+        &self,
+        place: &[u8],
+        vnode: u32,
+        drop_seq: u64,
+        first_run: usize,
+    ) -> impl Iterator<Item = (usize, &Rc<TableRef<T>>)> {
         let tables = self.runs.iter().enumerate().skip(first_run).filter_map(move |(at, run)| Some((at, run.find(place)?)));
         tables.filter(move |(_, table)| !table.is_void(drop_seq) && table.record.is_valid(place, vnode))
     }
@@ -175,7 +181,7 @@ impl<T> Tree<T> {
     /// The greatest version in this run and all older ones. Runs are in order of age, so this is nearly always enough. `newest` gives the
     /// greatest version of any cell in a table.
     #[inline]
-    pub fn newest_from(&self, run: usize, newest: impl Fn(&T) -> Version) -> Version {
+    pub(crate) fn newest_from(&self, run: usize, newest: impl Fn(&T) -> Version) -> Version {
         let of_runs = self.newest.get_or_init(|| {
             let mut of_runs: Vec<_> = self.runs.iter().map(|run| greatest(run.tables.iter().map(|table| newest(&table.table)))).collect();
             for at in (1..of_runs.len()).rev() {
@@ -188,29 +194,41 @@ impl<T> Tree<T> {
 
     /// The greatest version of the place's vnode in this run and all older ones, where the place may lie. `newest` gives the greatest of
     /// that vnode in a table, None where it holds nothing of it.
-    pub fn newest_of_vnode(&self, run: usize, place: &[u8], vnode: u32, drop_seq: u64, newest: impl Fn(&T) -> Option<Version>) -> Version {
+    pub(crate) fn newest_of_vnode(
+        &self,
+        run: usize,
+        place: &[u8],
+        vnode: u32,
+        drop_seq: u64,
+        newest: impl Fn(&T) -> Option<Version>,
+    ) -> Version {
         greatest(self.lookup(place, vnode, drop_seq, run).filter_map(|(_, table)| newest(&table.table)))
     }
 
     /// Every table, newest run first.
-    pub fn tables(&self) -> impl Iterator<Item = &Rc<TableRef<T>>> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Rc<TableRef<T>>> {
         self.runs.iter().flat_map(|run| &run.tables)
     }
 
     /// Flushes that no merge has taken yet.
-    pub fn level0_runs(&self) -> usize {
+    pub(crate) fn level0_runs(&self) -> usize {
         self.level0_runs_where(|_| true)
     }
 
     /// Those whose number is meant.
-    pub fn level0_runs_where(&self, is_meant: impl Fn(u64) -> bool) -> usize {
+    pub(crate) fn level0_runs_where(&self, is_meant: impl Fn(u64) -> bool) -> usize {
         let level0 = || self.runs.iter().filter(|run| run.level == Level::Zero && is_meant(run.id));
         // Those of one number stand beside each other.
         level0().zip(level0().skip(1)).filter(|(a, b)| a.id != b.id).count() + level0().count().min(1)
     }
 
     /// What the picker wants to know. `bytes` gives a table's bytes from its start on and those of them known to be dead.
-    pub fn shape(&self, state: &State, (overwritten_share, left): (f64, u64), bytes: impl Fn(&TableRef<T>) -> (u64, u64)) -> TreeShape {
+    pub(crate) fn shape(
+        &self,
+        state: &State,
+        (overwritten_share, left): (f64, u64),
+        bytes: impl Fn(&TableRef<T>) -> (u64, u64),
+    ) -> TreeShape {
         let runs = self.runs.chunk_by(|a, b| (a.level, a.id) == (b.level, b.id)).map(|lanes| {
             let tables = lanes.iter().flat_map(|run| &run.tables);
             let sums = tables.map(|table| bytes(table)).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
@@ -223,7 +241,7 @@ impl<T> Tree<T> {
     ///
     /// # Errors
     /// Two tables of one run overlap: the manifest does not fit to a tree.
-    pub fn check(&self) -> Result<(), EngineError> {
+    fn check(&self) -> Result<(), EngineError> {
         let runs = self.runs.chunk_by(|a, b| (a.level, a.id) == (b.level, b.id));
         // A single lane has no overlap by its making.
         for lanes in runs.filter(|lanes| lanes.len() > 1) {
@@ -266,7 +284,7 @@ struct Retired<T> {
 
 /// What may be done to a file now, because no tree shows it any more.
 #[derive(Debug)]
-pub enum Release<T> {
+pub(crate) enum Release<T> {
     /// This shard does not need the file. Remove it if nobody else holds it (`TableFile::let_go`).
     Remove(Arc<TableFile>),
     /// Everything below the start of this table can be given back.
@@ -275,7 +293,7 @@ pub enum Release<T> {
 
 /// The current tree of a shard and what older ones still need.
 #[derive(Debug)]
-pub struct Levels<T> {
+pub(crate) struct Levels<T> {
     current: RefCell<Rc<Tree<T>>>,
     tables: RefCell<BTreeMap<TableId, Rc<TableRef<T>>>>,
     retired: RefCell<VecDeque<Retired<T>>>,
@@ -289,7 +307,7 @@ impl<T> Default for Levels<T> {
 
 impl<T> Levels<T> {
     /// The tree as it is now; a read keeps it for as long as it looks.
-    pub fn current(&self) -> Rc<Tree<T>> {
+    pub(crate) fn current(&self) -> Rc<Tree<T>> {
         self.current.borrow().clone()
     }
 
@@ -297,7 +315,7 @@ impl<T> Levels<T> {
     ///
     /// # Errors
     /// Tables of one run overlap. Panics if a table of the state is neither known nor in `opened`.
-    pub fn adopt(&self, state: &State, opened: Vec<(TableId, Rc<T>, Arc<TableFile>)>) -> Result<(), EngineError> {
+    pub(crate) fn adopt(&self, state: &State, opened: Vec<(TableId, Rc<T>, Arc<TableFile>)>) -> Result<(), EngineError> {
         let mut opened: BTreeMap<_, _> = opened.into_iter().map(|(id, table, file)| (id, (table, file))).collect();
         let mut tables = self.tables.borrow_mut();
         let mut retired = self.retired.borrow_mut();
@@ -326,7 +344,7 @@ impl<T> Levels<T> {
 
     /// What no tree shows any more, in order. Call it after a commit and whenever reads have ended. `is_front_read` tells whether somebody
     /// still reads a table's file below the start that the table has now.
-    pub fn release(&self, is_front_read: impl Fn(&TableRef<T>) -> bool) -> Vec<Release<T>> {
+    pub(crate) fn release(&self, is_front_read: impl Fn(&TableRef<T>) -> bool) -> Vec<Release<T>> {
         let retired = self.retired.take();
         let mut versions: BTreeMap<TableId, usize> = BTreeMap::new();
         retired.iter().for_each(|one| *versions.entry(one.table.record.id).or_default() += 1);
@@ -349,13 +367,9 @@ impl<T> Levels<T> {
         released
     }
 
-    /// Ends it before the shard begins: another one of the same shard holds the files.
-    pub fn forget(&self) {
-        self.tables.take();
-    }
-
     /// Tables that wait for older trees to go.
-    pub fn retired(&self) -> usize {
+    #[cfg(test)]
+    fn retired(&self) -> usize {
         self.retired.borrow().len()
     }
 }

@@ -1,8 +1,8 @@
 //! The storage engine of one core.
 
-pub mod batch;
+mod batch;
 pub mod block;
-pub mod bulk;
+mod bulk;
 #[cfg(test)]
 mod bulk_tests;
 mod busy;
@@ -13,9 +13,9 @@ pub mod cell_cache;
 mod chains;
 #[cfg(test)]
 mod churn_tests;
-pub mod compact;
-pub mod expire;
-pub mod figures;
+mod compact;
+mod expire;
+mod figures;
 pub mod filter;
 pub mod format;
 pub mod fuzz;
@@ -25,18 +25,18 @@ mod hint_log_tests;
 pub mod inspect;
 #[cfg(test)]
 mod inspect_tests;
-pub mod levels;
+mod levels;
 pub mod live_files;
 pub mod log;
-pub mod manifest;
+mod manifest;
 #[cfg(test)]
 mod manifest_tests;
 pub mod memtable;
-pub mod merge;
+mod merge;
 mod moving;
 #[cfg(test)]
 mod moving_tests;
-pub mod pace;
+mod pace;
 #[cfg(test)]
 mod pace_tests;
 pub mod pick;
@@ -47,8 +47,8 @@ mod room;
 pub mod salvage;
 #[cfg(test)]
 mod salvage_tests;
-pub mod snapshot;
-pub mod store;
+mod snapshot;
+mod store;
 pub mod store_fields;
 mod store_journal;
 mod store_keep;
@@ -61,24 +61,24 @@ mod store_repair_tests;
 pub mod store_scan;
 #[cfg(test)]
 mod store_tests;
-pub mod store_void;
+mod store_void;
 mod store_work;
-pub mod table;
+mod table;
 mod table_front;
-pub mod table_iter;
+mod table_iter;
 #[cfg(test)]
 mod table_tests;
-pub mod table_writer;
-pub mod tables;
+mod table_writer;
+mod tables;
 #[cfg(test)]
 mod tables_tests;
 #[cfg(test)]
 mod test_core;
-pub mod verify;
+mod verify;
 pub mod verify_folder;
 #[cfg(test)]
 mod verify_folder_tests;
-pub mod vnode_set;
+mod vnode_set;
 pub mod wal;
 mod wal_plan;
 pub mod wal_replay;
@@ -145,7 +145,7 @@ pub enum EngineError {
 }
 
 /// The disk, or the quota, has no room.
-pub fn is_disk_full(error: &std::io::Error) -> bool {
+fn is_disk_full(error: &std::io::Error) -> bool {
     matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }
 

@@ -60,7 +60,7 @@ pub(super) struct Kept {
 
 impl Kept {
     /// Tables hold everything up to `released`.
-    pub fn new(journal: Weak<dyn Journal>, released: Seq) -> Kept {
+    pub(crate) fn new(journal: Weak<dyn Journal>, released: Seq) -> Kept {
         let state = KeptState { last: released, decided: released, answered: released, ..KeptState::default() };
         Kept { journal, state: RefCell::new(state), progress: Signal::new() }
     }
@@ -71,7 +71,7 @@ impl Kept {
         Ok(self.append_admitted(&*journal, record))
     }
 
-    pub fn append_admitted(&self, journal: &dyn Journal, record: &[u8]) -> Seq {
+    pub(crate) fn append_admitted(&self, journal: &dyn Journal, record: &[u8]) -> Seq {
         let seq = self.state.borrow().last + 1;
         journal.append(seq, record);
         self.took(seq, record.len());
@@ -79,7 +79,7 @@ impl Kept {
     }
 
     /// A record is here.
-    pub fn took(&self, seq: Seq, bytes: usize) {
+    pub(crate) fn took(&self, seq: Seq, bytes: usize) {
         let mut state = self.state.borrow_mut();
         state.last = seq;
         state.stats.records += 1;
@@ -87,14 +87,14 @@ impl Kept {
     }
 
     /// Everything up to `upto` is decided.
-    pub fn decide(&self, upto: Seq) {
+    pub(crate) fn decide(&self, upto: Seq) {
         let decided = self.state.borrow().decided.max(upto);
         self.state.borrow_mut().decided = decided;
         self.answer(upto);
     }
 
     /// Everything up to `upto` counts as durable, but for tables.
-    pub fn answer(&self, upto: Seq) {
+    pub(crate) fn answer(&self, upto: Seq) {
         let hook = {
             let mut state = self.state.borrow_mut();
             state.answered = state.answered.max(upto);
@@ -123,7 +123,7 @@ impl Kept {
     }
 
     /// Nothing is taken or decided any more.
-    pub fn stop(&self, why: &str) {
+    fn stop(&self, why: &str) {
         self.state.borrow_mut().stopped.get_or_insert_with(|| why.to_owned());
         self.progress.raise();
     }
@@ -137,7 +137,7 @@ pub(super) enum Log {
 
 impl Log {
     /// As `Wal::append`; `Journal::append`, where every record is urgent.
-    pub fn append(&self, record: &[u8], urgent: bool) -> Result<Seq, EngineError> {
+    pub(crate) fn append(&self, record: &[u8], urgent: bool) -> Result<Seq, EngineError> {
         match self {
             Log::Own(wal) => wal.append(record, urgent),
             Log::Kept(kept) => kept.append(record),
@@ -146,7 +146,7 @@ impl Log {
 
     /// Nothing up to here can be lost or undone, unless most replicas of a journal are killed under `interval`.
     #[inline]
-    pub fn durable(&self) -> Seq {
+    pub(crate) fn durable(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.durable(),
             Log::Kept(kept) => kept.state.borrow().answered,
@@ -154,7 +154,7 @@ impl Log {
     }
 
     /// Everything up to here is on disk; for a journal, on those of most replicas.
-    pub fn synced(&self) -> Seq {
+    pub(crate) fn synced(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.durable(),
             Log::Kept(kept) => kept.state.borrow().decided,
@@ -162,7 +162,7 @@ impl Log {
     }
 
     /// The sequence of the last record.
-    pub fn last(&self) -> Seq {
+    pub(crate) fn last(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.last(),
             Log::Kept(kept) => kept.state.borrow().last,
@@ -170,7 +170,7 @@ impl Log {
     }
 
     /// As `Wal::last_group`. Records of a journal are decided one by one.
-    pub fn last_group(&self) -> Seq {
+    pub(crate) fn last_group(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.last_group(),
             Log::Kept(kept) => kept.state.borrow().last,
@@ -181,7 +181,7 @@ impl Log {
     ///
     /// # Errors
     /// `Stopped` when it never will be.
-    pub async fn wait(&self, seq: Seq) -> Result<(), EngineError> {
+    pub(crate) async fn wait(&self, seq: Seq) -> Result<(), EngineError> {
         match self {
             Log::Own(wal) => wal.wait(seq).await,
             Log::Kept(kept) => kept.wait(|| self.durable() >= seq && self.is_newest()).await,
@@ -192,7 +192,7 @@ impl Log {
     ///
     /// # Errors
     /// `Stopped` when that will never be.
-    pub async fn settled(&self, seq: Seq) -> Result<(), EngineError> {
+    pub(crate) async fn settled(&self, seq: Seq) -> Result<(), EngineError> {
         match self {
             Log::Own(_) => Ok(()),
             Log::Kept(kept) => kept.wait(|| self.synced() >= seq).await,
@@ -200,65 +200,65 @@ impl Log {
     }
 
     /// As `Wal::raise_clock`. A journal's next leader finds the clock in its records.
-    pub fn raise_clock(&self, hlc: u64) {
+    pub(crate) fn raise_clock(&self, hlc: u64) {
         if let Log::Own(wal) = self {
             wal.raise_clock(hlc);
         }
     }
 
-    pub fn release(&self, upto: Seq) {
+    pub(crate) fn release(&self, upto: Seq) {
         match self {
             Log::Own(wal) => wal.release(upto),
             Log::Kept(kept) => kept.journal.upgrade().iter().for_each(|journal| journal.release(upto)),
         }
     }
 
-    pub fn on_durable(&self, hook: DurableHook) {
+    pub(crate) fn on_durable(&self, hook: DurableHook) {
         match self {
             Log::Own(wal) => wal.on_durable(hook),
             Log::Kept(kept) => kept.state.borrow_mut().hook = Some(Rc::from(hook)),
         }
     }
 
-    pub fn on_full(&self, hook: FullHook) {
+    pub(crate) fn on_full(&self, hook: FullHook) {
         if let Log::Own(wal) = self {
             wal.on_full(hook);
         }
     }
 
-    pub fn hold(&self, held: bool) {
+    pub(crate) fn hold(&self, held: bool) {
         if let Log::Own(wal) = self {
             wal.hold(held);
         }
     }
 
-    pub fn wanted_bytes(&self) -> u64 {
+    pub(crate) fn wanted_bytes(&self) -> u64 {
         if let Log::Own(wal) = self { wal.wanted_bytes() } else { 0 }
     }
 
-    pub fn is_disk_full(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         matches!(self, Log::Own(wal) if wal.is_disk_full())
     }
 
-    pub fn stopped(&self) -> Option<String> {
+    pub(crate) fn stopped(&self) -> Option<String> {
         match self {
             Log::Own(wal) => wal.stopped(),
             Log::Kept(kept) => kept.stopped(),
         }
     }
 
-    pub fn fullness(&self) -> f64 {
+    pub(crate) fn fullness(&self) -> f64 {
         match self {
             Log::Own(wal) => wal.fullness(),
             Log::Kept(kept) => kept.journal.upgrade().map_or(0.0, |journal| journal.fullness()),
         }
     }
 
-    pub fn segment_numbers(&self) -> Vec<u64> {
+    pub(crate) fn segment_numbers(&self) -> Vec<u64> {
         if let Log::Own(wal) = self { wal.segment_numbers() } else { Vec::new() }
     }
 
-    pub fn stats(&self) -> WalStats {
+    pub(crate) fn stats(&self) -> WalStats {
         match self {
             Log::Own(wal) => wal.stats(),
             Log::Kept(kept) => kept.state.borrow().stats,
@@ -269,7 +269,7 @@ impl Log {
     ///
     /// # Errors
     /// `Stopped` where something never became durable.
-    pub async fn close(&self) -> Result<(), EngineError> {
+    pub(crate) async fn close(&self) -> Result<(), EngineError> {
         match self {
             Log::Own(wal) => wal.close().await,
             Log::Kept(kept) => {
@@ -280,12 +280,12 @@ impl Log {
     }
 
     /// The engine's side of its journal, if it has one.
-    pub fn kept(&self) -> Option<&Kept> {
+    pub(crate) fn kept(&self) -> Option<&Kept> {
         if let Log::Kept(kept) = self { Some(kept) } else { None }
     }
 
     #[inline]
-    pub fn is_newest(&self) -> bool {
+    pub(crate) fn is_newest(&self) -> bool {
         match self {
             Log::Own(_) => true,
             Log::Kept(kept) => kept.journal.upgrade().is_some_and(|journal| journal.is_newest()),
@@ -293,7 +293,7 @@ impl Log {
     }
 
     #[inline]
-    pub fn journal(&self) -> Option<Rc<dyn Journal>> {
+    pub(crate) fn journal(&self) -> Option<Rc<dyn Journal>> {
         self.kept()?.journal.upgrade()
     }
 }

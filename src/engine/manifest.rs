@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::task::{Poll, Waker};
 
 /// The name of the file that names the manifest in force.
-pub const CURRENT: &str = "CURRENT";
+pub(crate) const CURRENT: &str = "CURRENT";
 const CURRENT_NEW: &str = "CURRENT.new";
 const PREFIX: &str = "MANIFEST-";
 /// A manifest file is at least this long.
@@ -36,20 +36,20 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// Records of vnodes, kept as ranges of equal ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VnodeRecords {
+pub(crate) struct VnodeRecords {
     /// (namespace, first vnode) → last vnode and the record. Ranges do not overlap.
     ranges: BTreeMap<(NamespaceId, u32), (u32, VnodeRecord)>,
 }
 
 impl VnodeRecords {
     /// The record of a vnode; all zero where none was ever set.
-    pub fn get(&self, namespace: NamespaceId, vnode: u32) -> VnodeRecord {
+    pub(crate) fn get(&self, namespace: NamespaceId, vnode: u32) -> VnodeRecord {
         let below = self.ranges.range((namespace, 0)..=(namespace, vnode)).next_back();
         below.filter(|(_, (last, _))| *last >= vnode).map_or_else(VnodeRecord::default, |(_, (_, record))| *record)
     }
 
     /// Replaces the records of the vnodes `first..=last`.
-    pub fn set(&mut self, namespace: NamespaceId, first: u32, last: u32, record: VnodeRecord) {
+    pub(crate) fn set(&mut self, namespace: NamespaceId, first: u32, last: u32, record: VnodeRecord) {
         assert!(first <= last);
         let overlapping: Vec<_> = self.ranges.range((namespace, 0)..=(namespace, last)).filter(|(_, (end, _))| *end >= first).collect();
         let overlapping: Vec<_> = overlapping.into_iter().map(|(&(_, start), &(end, old))| (start, end, old)).collect();
@@ -78,7 +78,7 @@ impl VnodeRecords {
     }
 
     /// All `vnodes` of a namespace in ranges of one record each: first and last vnode, record. It costs as much as there are ranges.
-    pub fn ranges(&self, namespace: NamespaceId, vnodes: u32) -> impl Iterator<Item = (u32, u32, VnodeRecord)> {
+    pub(crate) fn ranges(&self, namespace: NamespaceId, vnodes: u32) -> impl Iterator<Item = (u32, u32, VnodeRecord)> {
         let mut next = 0;
         let mut known = self.ranges.range((namespace, 0)..=(namespace, u32::MAX)).peekable();
         std::iter::from_fn(move || {
@@ -101,7 +101,7 @@ impl VnodeRecords {
     }
 
     /// All ranges: namespace, first and last vnode, record.
-    pub fn iter(&self) -> impl Iterator<Item = (NamespaceId, u32, u32, VnodeRecord)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NamespaceId, u32, u32, VnodeRecord)> {
         self.ranges.iter().map(|(&(namespace, first), &(last, record))| (namespace, first, last, record))
     }
 }
@@ -111,7 +111,7 @@ const MERGES_MAX: usize = 2;
 
 /// What a manifest says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub(crate) struct State {
     pub tables: BTreeMap<TableId, TableRecord>,
     pub vnodes: VnodeRecords,
     /// The log may reuse what lies below.
@@ -130,7 +130,7 @@ impl State {
     ///
     /// # Errors
     /// The edit does not fit to what was said before.
-    pub fn apply(&mut self, edit: &Edit) -> Result<(), Malformed> {
+    pub(crate) fn apply(&mut self, edit: &Edit) -> Result<(), Malformed> {
         const UNKNOWN: Malformed = Malformed("edit of a table that is not there");
         match edit {
             Edit::AddTable(record) => {
@@ -167,7 +167,7 @@ impl State {
     }
 
     /// The edits that make this state from nothing.
-    pub fn edits(&self) -> Vec<Edit> {
+    fn edits(&self) -> Vec<Edit> {
         let mut edits = vec![Edit::Released(self.released), Edit::ClockCeiling(self.clock_ceiling)];
         edits.push(Edit::Numbers { table: self.next_table, run: self.next_run });
         edits.extend(self.vnodes.iter().map(|(namespace, first, last, record)| Edit::Vnodes { namespace, first, last, record }));
@@ -219,7 +219,7 @@ struct Log {
 }
 
 /// A shard's manifest, open.
-pub struct Manifest {
+pub(crate) struct Manifest {
     io: Io,
     dir: PathBuf,
     identity: Identity,
@@ -245,7 +245,7 @@ fn to_buf(io: &Io, bytes: &[u8]) -> Buf {
 ///
 /// # Errors
 /// Of the reads, and a file above `FILE_BYTES_MAX`.
-pub async fn read_file(io: &Io, path: &Path) -> Result<FileBytes, EngineError> {
+pub(crate) async fn read_file(io: &Io, path: &Path) -> Result<FileBytes, EngineError> {
     let file = io.open(path, OpenHow::Read).await?;
     let bytes = io.size(&file).await?;
     if bytes > FILE_BYTES_MAX {
@@ -256,7 +256,7 @@ pub async fn read_file(io: &Io, path: &Path) -> Result<FileBytes, EngineError> {
 }
 
 /// What `read_file` gives.
-pub struct FileBytes {
+pub(crate) struct FileBytes {
     buf: Buf,
     bytes: usize,
 }
@@ -322,7 +322,7 @@ async fn sweep(io: &Io, dir: &Path, in_force: Option<u64>) -> std::io::Result<()
 ///
 /// # Errors
 /// Of the writes.
-pub async fn write_new(io: &Io, dir: &Path, identity: Identity, state: &State) -> Result<(), EngineError> {
+pub(crate) async fn write_new(io: &Io, dir: &Path, identity: Identity, state: &State) -> Result<(), EngineError> {
     sweep(io, dir, None).await?;
     drop(write_whole(io, dir, identity, 1, state).await?);
     switch(io, dir, 1).await?;
@@ -330,7 +330,7 @@ pub async fn write_new(io: &Io, dir: &Path, identity: Identity, state: &State) -
 }
 
 /// A folder has a manifest.
-pub async fn exists(io: &Io, dir: &Path) -> std::io::Result<bool> {
+pub(crate) async fn exists(io: &Io, dir: &Path) -> std::io::Result<bool> {
     Ok(io.list(dir).await?.iter().any(|entry| entry.name == CURRENT))
 }
 
@@ -340,7 +340,7 @@ pub async fn exists(io: &Io, dir: &Path) -> std::io::Result<bool> {
 ///
 /// # Errors
 /// Damage, with file and offset; a format of the future; of the writes.
-pub async fn settle(io: &Io, dir: &Path, identity: Identity) -> Result<(), EngineError> {
+pub(crate) async fn settle(io: &Io, dir: &Path, identity: Identity) -> Result<(), EngineError> {
     let (state, number, _) = load(io, dir, identity).await?;
     remove_left(io, dir, number + 1).await?;
     match supersede(io, dir, identity, number, &state).await {
@@ -399,7 +399,7 @@ async fn current(io: &Io, dir: &Path) -> Result<(String, u64), EngineError> {
 ///
 /// # Errors
 /// Damage, with file and offset; a format of the future.
-pub async fn load(io: &Io, dir: &Path, identity: Identity) -> Result<(State, u64, Replay), EngineError> {
+pub(crate) async fn load(io: &Io, dir: &Path, identity: Identity) -> Result<(State, u64, Replay), EngineError> {
     let (name, number) = current(io, dir).await?;
     let damaged = |file: &str, offset, what| EngineError::corrupt(&dir.join(file).display().to_string(), offset, what);
     let bytes = read_file(io, &dir.join(&name)).await?;
@@ -419,7 +419,8 @@ impl Manifest {
     ///
     /// # Errors
     /// Of the writes.
-    pub async fn create(io: &Io, dir: &Path, identity: Identity, state: &State) -> Result<Manifest, EngineError> {
+    #[cfg(test)]
+    pub(crate) async fn create(io: &Io, dir: &Path, identity: Identity, state: &State) -> Result<Manifest, EngineError> {
         write_new(io, dir, identity, state).await?;
         Manifest::open_settled(io, dir, identity).await
     }
@@ -428,7 +429,8 @@ impl Manifest {
     ///
     /// # Errors
     /// Damage, with file and offset; a format of the future; of the writes that make it durable.
-    pub async fn open(io: &Io, dir: &Path, identity: Identity) -> Result<Manifest, EngineError> {
+    #[cfg(test)]
+    pub(crate) async fn open(io: &Io, dir: &Path, identity: Identity) -> Result<Manifest, EngineError> {
         settle(io, dir, identity).await?;
         Manifest::open_settled(io, dir, identity).await
     }
@@ -437,7 +439,7 @@ impl Manifest {
     ///
     /// # Errors
     /// As `open`.
-    pub async fn open_settled(io: &Io, dir: &Path, identity: Identity) -> Result<Manifest, EngineError> {
+    pub(crate) async fn open_settled(io: &Io, dir: &Path, identity: Identity) -> Result<Manifest, EngineError> {
         let (state, number, found) = load(io, dir, identity).await?;
         sweep(io, dir, Some(number)).await?;
         let file = io.open(&dir.join(file_name(number)), OpenHow::ReadWrite).await?;
@@ -459,12 +461,12 @@ impl Manifest {
     }
 
     /// What holds now.
-    pub fn state(&self) -> Ref<'_, State> {
+    pub(crate) fn state(&self) -> Ref<'_, State> {
         self.state.borrow()
     }
 
     /// The folder.
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
@@ -474,19 +476,19 @@ impl Manifest {
     }
 
     /// Whose it is.
-    pub fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> Identity {
         self.identity
     }
 
     /// Draws a number for a table. Only a number that a committed edit names is remembered; a file of another one is an orphan.
-    pub fn draw_table(&self) -> u64 {
+    pub(crate) fn draw_table(&self) -> u64 {
         let mut state = self.state.borrow_mut();
         state.next_table += 1;
         state.next_table - 1
     }
 
     /// Draws a number for a run.
-    pub fn draw_run(&self) -> u64 {
+    pub(crate) fn draw_run(&self) -> u64 {
         let mut state = self.state.borrow_mut();
         state.next_run += 1;
         state.next_run - 1
@@ -496,7 +498,7 @@ impl Manifest {
     ///
     /// # Errors
     /// `DiskFull`: nothing has changed, try again. `Stopped`: a write failed and it is not known what is on disk; no later commit works.
-    pub async fn commit(&self, edits: Vec<Edit>, then: impl FnOnce(&State)) -> Result<(), EngineError> {
+    pub(crate) async fn commit(&self, edits: Vec<Edit>, then: impl FnOnce(&State)) -> Result<(), EngineError> {
         let _turn = self.turns.take().await;
         self.commit_in_turn(edits, then).await
     }
@@ -506,7 +508,7 @@ impl Manifest {
     ///
     /// # Errors
     /// As `commit`.
-    pub async fn update(&self, edits: impl FnOnce(&State) -> Vec<Edit>) -> Result<(), EngineError> {
+    pub(crate) async fn update(&self, edits: impl FnOnce(&State) -> Vec<Edit>) -> Result<(), EngineError> {
         let _turn = self.turns.take().await;
         let edits = edits(&self.state.borrow());
         if edits.is_empty() { Ok(()) } else { self.commit_in_turn(edits, |_| ()).await }
@@ -558,7 +560,7 @@ impl Manifest {
     ///
     /// # Errors
     /// As `commit`.
-    pub async fn raise_ceiling(&self, hlc: u64) -> Result<(), EngineError> {
+    pub(crate) async fn raise_ceiling(&self, hlc: u64) -> Result<(), EngineError> {
         if hlc <= self.state().clock_ceiling {
             return Ok(());
         }
@@ -569,7 +571,7 @@ impl Manifest {
     ///
     /// # Errors
     /// As `commit`.
-    pub async fn rewrite(&self) -> Result<(), EngineError> {
+    pub(crate) async fn rewrite(&self) -> Result<(), EngineError> {
         let state = self.state.borrow().clone();
         self.replace(state).await
     }

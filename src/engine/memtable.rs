@@ -166,6 +166,7 @@ impl Arena {
         parse_cell(self.cell_bytes(addr)).expect("a cell that was encoded here")
     }
 
+    #[cfg(test)]
     fn entry_bytes(&self, addr: Addr) -> usize {
         (HEADER_BYTES + self.place_len(addr) + self.cell_room(addr)).next_multiple_of(UNIT_BYTES)
     }
@@ -208,7 +209,7 @@ fn is_lasting(cell: &Record<'_>) -> bool {
 
 /// A cell that `pop_expired` turned into its remnant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expired {
+pub(crate) struct Expired {
     pub place: Vec<u8>,
     pub deadline_ms: WallMs,
     /// Of payload that nobody can read any more.
@@ -217,7 +218,7 @@ pub struct Expired {
 
 /// A place's hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tag(u32);
+pub(crate) struct Tag(u32);
 
 /// The memtable of one shard. Bounded by its owner, which rotates it when `bytes` reaches a bound.
 #[derive(Debug)]
@@ -256,7 +257,7 @@ impl Memtable {
 
     /// The place's hash, for `prefetch_index` and `prefetch_entry`.
     #[inline]
-    pub fn tag(&self, place: &[u8]) -> Tag {
+    pub(crate) fn tag(&self, place: &[u8]) -> Tag {
         Tag(hash64_seeded(place, self.config.hash_seed) as u32)
     }
 
@@ -266,13 +267,13 @@ impl Memtable {
 
     /// Begins to load the index's line.
     #[inline]
-    pub fn prefetch_index(&self, tag: Tag) {
+    pub(crate) fn prefetch_index(&self, tag: Tag) {
         self.index.prefetch(tag.0);
     }
 
     /// Begins to load the start of the entry, if there is one, once the index's line is there.
     #[inline]
-    pub fn prefetch_entry(&self, tag: Tag) -> Option<&[u8]> {
+    pub(crate) fn prefetch_entry(&self, tag: Tag) -> Option<&[u8]> {
         let entry = self.arena.at(self.index.likely(tag.0)?);
         prefetch_lines(&entry[..entry.len().min(FIRST_BYTES)]);
         Some(entry)
@@ -280,7 +281,7 @@ impl Memtable {
 
     /// Begins to load the rest of what `prefetch_entry` gave, once its start is there.
     #[inline]
-    pub fn prefetch_rest(entry: &[u8]) {
+    pub(crate) fn prefetch_rest(entry: &[u8]) {
         let len = |at: usize| entry[at..].first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
         // One line more, since the entry need not begin with one.
         let end = HEADER_BYTES + len(PLACE_LEN_AT) + len(CELL_LEN_AT) + LINE_BYTES - UNIT_BYTES;
@@ -388,46 +389,47 @@ impl Memtable {
     }
 
     /// All memory it holds, garbage and indexes included.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.arena.reserved_bytes + self.index.bytes() + self.deadlines.len() * DEADLINE_BYTES + self.chains.bytes()
     }
 
     /// Bytes of places and cells that a flush would write.
-    pub fn live_bytes(&self) -> usize {
+    pub(crate) fn live_bytes(&self) -> usize {
         self.live_bytes
     }
 
     /// Entries that a flush would write.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries == 0
     }
 
     /// Since the last call: how often a value without a deadline took the place of another one, and the oldest of those.
-    pub fn take_replaced(&mut self) -> (usize, Version) {
+    pub(crate) fn take_replaced(&mut self) -> (usize, Version) {
         std::mem::replace(&mut self.replaced, (0, Version::MAX))
     }
 
     /// Counts a log record among its own, even one without cells: a flush releases the log up to there.
-    pub fn cover(&mut self, seq: Seq) {
+    pub(crate) fn cover(&mut self, seq: Seq) {
         self.seqs = Some(self.seqs.map_or((seq, seq), |(first, last)| (first.min(seq), last.max(seq))));
     }
 
     /// The first and last log record that it covers.
-    pub fn seqs(&self) -> Option<(Seq, Seq)> {
+    pub(crate) fn seqs(&self) -> Option<(Seq, Seq)> {
         self.seqs
     }
 
     /// The oldest and newest version ever put into a vnode of a namespace. Merges ask this for each tombstone.
-    pub fn version_bounds(&self, namespace: NamespaceId, vnode: u32) -> Option<(Version, Version)> {
+    pub(crate) fn version_bounds(&self, namespace: NamespaceId, vnode: u32) -> Option<(Version, Version)> {
         self.chains.version_bounds(namespace, vnode)
     }
 
     /// The oldest and newest version ever put into a vnode, over all namespaces.
-    pub fn vnode_version_bounds(&self, vnode: u32) -> Option<(Version, Version)> {
+    #[cfg(test)]
+    fn vnode_version_bounds(&self, vnode: u32) -> Option<(Version, Version)> {
         let of_vnode = self.chains.keys().filter(|(_, other, _)| *other == vnode);
         let of_vnode = of_vnode.filter_map(|(namespace, ..)| self.chains.version_bounds(namespace, vnode));
         of_vnode.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
@@ -435,12 +437,12 @@ impl Memtable {
 
     /// The entries of one vnode of a namespace from the encoded place `from` on, in order of places.
     /// Touches that vnode's entries only.
-    pub fn vnode_entries(&self, namespace: NamespaceId, vnode: u32, from: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(crate) fn vnode_entries(&self, namespace: NamespaceId, vnode: u32, from: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.entries_between(namespace, vnode, from, None).map(|(place, cell, _)| (place, cell))
     }
 
     /// The same up to `to` (excluded) if given, each with the newest log record that touched it.
-    pub fn entries_between(
+    pub(crate) fn entries_between(
         &self,
         namespace: NamespaceId,
         vnode: u32,
@@ -471,14 +473,8 @@ impl Memtable {
         start
     }
 
-    /// The entries of one key (all kinds and elements), in order of places. `prefix` is the part of a place that names the key.
-    pub fn key_entries(&self, prefix: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let (namespace, vnode, _) = self.chain_key(prefix);
-        self.vnode_entries(namespace, vnode, prefix).take_while(move |(place, _)| place.starts_with(prefix))
-    }
-
     /// The vnodes that something was put into, each once for every namespace.
-    pub fn vnodes(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn vnodes(&self) -> impl Iterator<Item = u32> {
         let mut all: Vec<(NamespaceId, u32)> = self.chains.keys().map(|(namespace, vnode, _)| (namespace, vnode)).collect();
         all.sort_unstable();
         all.dedup();
@@ -491,7 +487,7 @@ impl Memtable {
     }
 
     /// The same, of some vnodes only.
-    pub fn sorted_of(&self, wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(crate) fn sorted_of(&self, wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut keys: Vec<_> =
             self.chains.keys().map(|(namespace, vnode, _)| (namespace, vnode)).filter(|&(_, vnode)| wanted(vnode)).collect();
         keys.sort_unstable();
@@ -500,7 +496,8 @@ impl Memtable {
     }
 
     /// Everything, in any order, with the newest log record that touched it.
-    pub fn entries(&self) -> impl Iterator<Item = (&[u8], &[u8], Seq)> {
+    #[cfg(test)]
+    fn entries(&self) -> impl Iterator<Item = (&[u8], &[u8], Seq)> {
         let addrs = self.chains.keys().flat_map(|key| self.living(key));
         addrs.map(|addr| (self.arena.place(addr), self.arena.cell_bytes(addr), self.arena.seq(addr)))
     }
@@ -516,13 +513,14 @@ impl Memtable {
     }
 
     /// The next deadline of a cell here.
-    pub fn next_deadline_ms(&self) -> Option<WallMs> {
+    #[cfg(test)]
+    fn next_deadline_ms(&self) -> Option<WallMs> {
         self.deadlines.first().map(|&(deadline_ms, _)| deadline_ms)
     }
 
     /// Takes the deadline that passed first, up to `now_ms`, and turns its cell into its remnant, unless `is_newest` (place, version of the
     /// deadline) says that a table may know a newer one. None when no deadline up to `now_ms` is left.
-    pub fn pop_expired(&mut self, now_ms: WallMs, is_newest: impl FnOnce(&[u8], Version) -> bool) -> Option<Expired> {
+    pub(crate) fn pop_expired(&mut self, now_ms: WallMs, is_newest: impl FnOnce(&[u8], Version) -> bool) -> Option<Expired> {
         let Some(&(deadline_ms, addr)) = self.deadlines.first().filter(|(deadline_ms, _)| *deadline_ms <= now_ms) else {
             self.counted_ms = self.counted_ms.max(now_ms);
             return None;
@@ -544,35 +542,35 @@ impl Memtable {
     }
 
     /// Every deadline up to here was taken by `pop_expired`.
-    pub fn counted_ms(&self) -> WallMs {
+    pub(crate) fn counted_ms(&self) -> WallMs {
         self.counted_ms
     }
 
     /// Takes the chunks of a flushed memtable for later writes, if they are huge pages. It holds no more of them than one memtable had.
-    pub fn inherit(&mut self, flushed: &mut Memtable) {
+    pub(crate) fn inherit(&mut self, flushed: &mut Memtable) {
         let (bytes, chunks) = (self.config.chunk_bytes, &mut flushed.arena.chunks);
         let wanted = if bytes < HUGE_PAGE_BYTES { 0 } else { chunks.len().saturating_sub(self.arena.spare.len()) };
         self.arena.spare.extend(chunks.extract_if(.., |chunk| chunk.pages.len() == bytes).take(wanted).map(|chunk| chunk.pages));
     }
 
     /// An empty memtable that has this one's spare chunks.
-    pub fn successor(&mut self) -> Memtable {
+    pub(crate) fn successor(&mut self) -> Memtable {
         let mut next = Memtable::new(self.config);
         next.arena.spare = std::mem::take(&mut self.arena.spare);
         next
     }
 
-    pub fn spare_chunks(&self) -> usize {
+    pub(crate) fn spare_chunks(&self) -> usize {
         self.arena.spare.len()
     }
 
     /// Gives a spare chunk back. False: there was none.
-    pub fn free_spare_chunk(&mut self) -> bool {
+    pub(crate) fn free_spare_chunk(&mut self) -> bool {
         self.arena.spare.pop().is_some()
     }
 
     /// Gives its memory back piece by piece: all at once would take milliseconds. False: nothing is left.
-    pub fn dismantle(&mut self) -> bool {
+    pub(crate) fn dismantle(&mut self) -> bool {
         for _ in 0..DISMANTLED_TOGETHER {
             if self.deadlines.pop_first().is_none() {
                 return self.arena.chunks.pop().is_some() || self.chains.dismantle();
@@ -582,7 +580,7 @@ impl Memtable {
     }
 
     /// Forgets the entries of a vnode of a namespace whose log record is below `seq`: they are void.
-    pub fn void_below(&mut self, namespace: NamespaceId, vnode: u32, seq: Seq) {
+    pub(crate) fn void_below(&mut self, namespace: NamespaceId, vnode: u32, seq: Seq) {
         let all = Memtable::parts(namespace).flat_map(|part| self.living((namespace, vnode, part)));
         let void: Vec<Addr> = all.filter(|&addr| self.arena.seq(addr) < seq).collect();
         for addr in void {
@@ -591,7 +589,8 @@ impl Memtable {
     }
 
     /// Bytes of the arena that no living entry uses.
-    pub fn garbage_bytes(&self) -> usize {
+    #[cfg(test)]
+    fn garbage_bytes(&self) -> usize {
         let used: usize = self.chains.keys().flat_map(|key| self.living(key)).map(|addr| self.arena.entry_bytes(addr)).sum();
         self.arena.chunks.iter().map(|chunk| chunk.used).sum::<usize>() - used
     }
@@ -603,7 +602,7 @@ fn indexed_deadline(cell: &Record<'_>) -> WallMs {
 }
 
 /// What an expired cell becomes: its remnant. A cell that only told a deadline stays, since the value that it hides lies elsewhere.
-pub fn expired_form(cell: Record<'_>) -> Record<'_> {
+pub(crate) fn expired_form(cell: Record<'_>) -> Record<'_> {
     if cell.body == Body::Silent { cell } else { cell.remnant() }
 }
 
@@ -613,7 +612,7 @@ fn versions(cell: &Record<'_>) -> (Version, Version) {
 }
 
 /// The oldest version of any part that says something.
-pub fn oldest_part(cell: &Record<'_>) -> Version {
+pub(crate) fn oldest_part(cell: &Record<'_>) -> Version {
     match (cell.version, cell.expiry.version) {
         (Version::ZERO, version) | (version, Version::ZERO) => version,
         (a, b) => a.min(b),

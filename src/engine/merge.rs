@@ -22,7 +22,7 @@ use ringkv_base::record::{Body, Expiry, Kind, NamespaceId, Record, Version, join
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
 
 /// What a merge must know about the shard around it. Asked at the moment of each decision, not at the merge's start.
-pub trait World {
+pub(crate) trait World {
     /// Equal arcs of the ring.
     fn vnodes(&self) -> u32;
     /// This shard owns the vnode.
@@ -39,7 +39,7 @@ pub trait World {
 }
 
 /// A sorted source, standing on an entry or at its end.
-pub trait Source {
+pub(crate) trait Source {
     /// Goes to the next entry (the first, at the first call); false at the end.
     fn advance(&mut self) -> impl Future<Output = Result<bool, EngineError>>;
     /// The encoded place it stands on.
@@ -54,7 +54,7 @@ pub trait Source {
 
 /// What a merge is told before it starts.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub(crate) struct Rules {
     /// Cells whose deadline is at or before it become remnants.
     pub expired_ms: WallMs,
     pub level: Level,
@@ -64,7 +64,7 @@ pub struct Rules {
 
 /// What has gone in and come out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub(crate) struct Tally {
     pub entries_in: u64,
     pub bytes_in: u64,
     pub entries_out: u64,
@@ -183,7 +183,7 @@ pub(super) fn elements_dead_below(head: &Record<'_>, is_expired: bool) -> Option
 
 /// What a step of a merge gave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MergeStep {
+pub(crate) enum MergeStep {
     /// An entry: `place` and `cell` hold it.
     Entry,
     /// Something passed by that is not kept.
@@ -194,7 +194,7 @@ pub enum MergeStep {
 
 /// A merge of sorted sources. A step handles one place.
 #[derive(Debug)]
-pub struct Merge<S> {
+pub(crate) struct Merge<S> {
     sources: Vec<S>,
     /// A binary heap of sources that stand on an entry, the least place first.
     heap: Vec<usize>,
@@ -209,7 +209,7 @@ impl<S: Source> Merge<S> {
     ///
     /// # Errors
     /// Of reading them.
-    pub async fn start(sources: Vec<S>, rules: Rules) -> Result<Merge<S>, EngineError> {
+    pub(crate) async fn start(sources: Vec<S>, rules: Rules) -> Result<Merge<S>, EngineError> {
         let judge = Judge { rules, key: Key::default() };
         let mut merge = Merge { sources, heap: Vec::new(), judge, place: Vec::new(), cell: Vec::new(), tally: Tally::default() };
         for index in 0..merge.sources.len() {
@@ -250,27 +250,27 @@ impl<S: Source> Merge<S> {
     }
 
     /// The place that comes next: everything below it has been handled. None at the end.
-    pub fn next_place(&self) -> Option<&[u8]> {
+    pub(crate) fn next_place(&self) -> Option<&[u8]> {
         self.heap.first().map(|&source| self.sources[source].place())
     }
 
     /// The encoded place of the entry that `step` gave.
-    pub fn place(&self) -> &[u8] {
+    pub(crate) fn place(&self) -> &[u8] {
         &self.place
     }
 
     /// The encoded cell of the entry that `step` gave.
-    pub fn cell(&self) -> &[u8] {
+    pub(crate) fn cell(&self) -> &[u8] {
         &self.cell
     }
 
     /// From here on cells whose deadline is at or before this become remnants.
-    pub fn set_expired_ms(&mut self, expired_ms: WallMs) {
+    pub(crate) fn set_expired_ms(&mut self, expired_ms: WallMs) {
         self.judge.rules.expired_ms = expired_ms;
     }
 
     /// What has gone in and come out so far.
-    pub fn tally(&self) -> Tally {
+    pub(crate) fn tally(&self) -> Tally {
         self.tally
     }
 
@@ -278,7 +278,7 @@ impl<S: Source> Merge<S> {
     ///
     /// # Errors
     /// Of reading the sources; bytes in them that are no places or cells.
-    pub async fn step(&mut self, world: &impl World) -> Result<MergeStep, EngineError> {
+    pub(crate) async fn step(&mut self, world: &impl World) -> Result<MergeStep, EngineError> {
         let Some(&first) = self.heap.first() else { return Ok(MergeStep::End) };
         let corrupt = |source: &S, what| {
             let (file, offset) = source.position();

@@ -14,9 +14,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 /// The speed of flushes is what it was over this long: memory has room for so much of them.
-pub const FLUSHES_OVER: Duration = Duration::from_secs(1);
+pub(crate) const FLUSHES_OVER: Duration = Duration::from_secs(1);
 /// And that of merges: each flush slows them down and each pause of the disk stops them, which is nothing to what level 0 has room for.
-pub const MERGES_OVER: Duration = Duration::from_secs(10);
+pub(crate) const MERGES_OVER: Duration = Duration::from_secs(10);
 /// No shorter time says anything of a speed.
 const SPEED_LOOK: Duration = Duration::from_millis(20);
 /// Before anything was measured, bytes a second.
@@ -27,11 +27,11 @@ const END_PART: u64 = 16;
 const LEVEL1_COST: u64 = 2;
 /// A piece of work that seems not to go on, or to have no room left, leaves writers this much: nobody waits for ever, and what they add
 /// meanwhile is little against the room that is kept back.
-pub const RATE_MIN: f64 = 1024.0 * 1024.0;
+const RATE_MIN: f64 = 1024.0 * 1024.0;
 
 /// How far a piece of background work is, and how fast such work goes.
 #[derive(Debug)]
-pub struct Meter {
+pub(crate) struct Meter {
     state: Cell<State>,
     /// Speeds are told apart from noise over this long.
     over: Duration,
@@ -49,42 +49,42 @@ struct State {
 }
 
 impl Meter {
-    pub fn new(over: Duration) -> Meter {
+    pub(crate) fn new(over: Duration) -> Meter {
         Meter { state: Cell::new(State { total: 0, left: 0, mark: None, done: 0, per_second: SPEED_FIRST }), over }
     }
 
     /// A piece of work of about `total` bytes begins, or goes on with `left` of them to go through.
-    pub fn begin(&self, now: Mono, total: u64, left: u64) {
+    pub(crate) fn begin(&self, now: Mono, total: u64, left: u64) {
         self.state.set(State { total, left, mark: Some(now), done: 0, ..self.state.get() });
     }
 
     /// It has gone through so many bytes more.
-    pub fn advance(&self, now: Mono, bytes: u64) {
+    pub(crate) fn advance(&self, now: Mono, bytes: u64) {
         let state = self.state.get();
         self.state.set(State { left: state.left.saturating_sub(bytes), done: state.done + bytes, ..state });
         self.look(now);
     }
 
     /// It has ended, well or not.
-    pub fn end(&self, now: Mono) {
+    pub(crate) fn end(&self, now: Mono) {
         self.look(now);
         self.state.set(State { left: 0, mark: None, done: 0, ..self.state.get() });
     }
 
     /// Bytes still to go through, its end counted; None: nothing is under way.
-    pub fn left(&self) -> Option<u64> {
+    pub(crate) fn left(&self) -> Option<u64> {
         let state = self.state.get();
         state.mark.map(|_| state.left.max(state.total / END_PART))
     }
 
     /// The part of the whole that is still to go through, of 1; None: nothing is under way.
-    pub fn part_left(&self) -> Option<f64> {
+    pub(crate) fn part_left(&self) -> Option<f64> {
         let state = self.state.get();
         state.mark.map(|_| (state.left as f64 / state.total.max(1) as f64).min(1.0))
     }
 
     /// Bytes a second while such work is under way.
-    pub fn speed(&self, now: Mono) -> f64 {
+    pub(crate) fn speed(&self, now: Mono) -> f64 {
         self.look(now);
         self.state.get().per_second
     }
@@ -101,7 +101,7 @@ impl Meter {
 
 /// What stands between writes and more room below them, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Behind {
+pub(crate) struct Behind {
     /// In memtables and in runs of level 0 that no merge takes in.
     pub waiting: u64,
     /// Of level 0, in inputs of a merge that waits for the one under way.
@@ -118,7 +118,7 @@ pub struct Behind {
 impl Behind {
     /// Bytes a second that may be written at merges' speed, so that level 0 never holds more than `level0_max`, and what was written during
     /// a merge into the last level takes no more than `above_max` of level 1 when that ends.
-    pub fn rate(&self, level0_max: u64, above_max: u64, speed: f64) -> f64 {
+    pub(crate) fn rate(&self, level0_max: u64, above_max: u64, speed: f64) -> f64 {
         let by_level0 = rate(level0_max.saturating_sub(self.waiting + self.held), self.left, speed);
         if !self.gives_way && self.left_behind == 0 {
             return by_level0;
@@ -132,7 +132,7 @@ impl Behind {
 
 /// Bytes a second that may be written where there is room for `room` bytes, what comes back by and by until work on `left` bytes ends
 /// counted, and that work goes at `speed` bytes a second.
-pub fn rate(room: u64, left: u64, speed: f64) -> f64 {
+pub(crate) fn rate(room: u64, left: u64, speed: f64) -> f64 {
     (room as f64 * speed / left.max(1) as f64).max(RATE_MIN)
 }
 

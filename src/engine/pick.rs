@@ -12,7 +12,7 @@ use super::format::manifest::{Level, MergeRecord};
 
 /// One run, as the picker sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RunShape {
+pub(crate) struct RunShape {
     pub id: u64,
     pub level: Level,
     /// Of what is not carried elsewhere yet.
@@ -23,7 +23,7 @@ pub struct RunShape {
 
 /// The tree, as the picker sees it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct TreeShape {
+pub(crate) struct TreeShape {
     /// Newest first.
     pub runs: Vec<RunShape>,
     /// Merges that were begun, each within the one before it.
@@ -72,25 +72,25 @@ impl Default for Policy {
 
 impl Policy {
     /// For memtables of so many bytes. Going first costs a level 0 to be written once more, so it has to spare it a long wait.
-    pub fn new(memtable_bytes: u64) -> Policy {
+    pub(crate) fn new(memtable_bytes: u64) -> Policy {
         let policy = Policy::default();
         Policy { nest_bytes: 10 * policy.level0_runs as u64 * memtable_bytes, ..policy }
     }
 
     /// Flushes that level 0 may hold, of those that are consumed in part the rest: writes are slowed so that it never holds more.
-    pub fn pace_runs(&self) -> usize {
+    pub(crate) fn pace_runs(&self) -> usize {
         self.level0_runs * 3
     }
 
     /// Flushes in level 0 from which on writes are refused: the pace did not hold.
-    pub fn stall_runs(&self) -> usize {
+    pub(crate) fn stall_runs(&self) -> usize {
         self.level0_runs * 4
     }
 
     /// The share of false positives that the filters of a new run may have, so that all of a tree's filters together stay below 1 % with
     /// the least memory: above the last level in proportion to the run's size (Dayan, Athanassoulis and Idreos, "Monkey", 2017, section 4).
     /// `run` and `last` are entries of the run and of the last level, 0 where there is none.
-    pub fn false_positives(&self, level: Level, run: u64, last: u64) -> f64 {
+    pub(crate) fn false_positives(&self, level: Level, run: u64, last: u64) -> f64 {
         if level == Level::Last {
             return 0.0055;
         }
@@ -101,14 +101,14 @@ impl Policy {
 
 /// What to merge, and where to. `run` is None where a new run begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub(crate) struct Choice {
     pub inputs: Vec<u64>,
     pub level: Level,
     pub run: Option<u64>,
 }
 
 /// The next merge, if one is due.
-pub fn choose(shape: &TreeShape, policy: &Policy) -> Option<Choice> {
+pub(crate) fn choose(shape: &TreeShape, policy: &Policy) -> Option<Choice> {
     let is_input = |run: &RunShape| shape.merges.iter().any(|merge| merge.inputs.contains(&run.id));
     let free: Vec<&RunShape> = shape.runs.iter().filter(|run| !is_input(run)).collect();
     let of = |level| free.iter().filter(move |run| run.level == level);
@@ -138,7 +138,7 @@ pub fn choose(shape: &TreeShape, policy: &Policy) -> Option<Choice> {
 }
 
 /// One merge of all runs, for the room that it gives back; none where a merge was begun, which goes on first, or where there is no run.
-pub fn choose_everything(shape: &TreeShape) -> Option<Choice> {
+pub(crate) fn choose_everything(shape: &TreeShape) -> Option<Choice> {
     if shape.merges.is_empty() { into_last(shape, |_| true) } else { None }
 }
 

@@ -32,7 +32,7 @@ const SEARCH_BYTES_MAX: u64 = 1 << 30;
 
 /// A group of the log of which every block is whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FoundGroup {
+pub(crate) struct FoundGroup {
     pub head: GroupHead,
     /// Its first block.
     pub start: u32,
@@ -40,7 +40,7 @@ pub struct FoundGroup {
 
 impl FoundGroup {
     /// Where it begins in its segment.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         u64::from(self.start) * BLOCK_BYTES as u64
     }
 }
@@ -49,7 +49,7 @@ impl FoundGroup {
 ///
 /// # Errors
 /// The file cannot be opened.
-pub async fn segment_blocks(io: &Io, path: &Path, seed: SegmentSeed) -> Result<(File, Vec<Seen>), EngineError> {
+pub(crate) async fn segment_blocks(io: &Io, path: &Path, seed: SegmentSeed) -> Result<(File, Vec<Seen>), EngineError> {
     let file = io.open(path, OpenHow::Read).await?;
     let blocks = (io.size(&file).await? / BLOCK_BYTES as u64) as u32;
     let mut seen = Vec::with_capacity(blocks as usize);
@@ -81,7 +81,7 @@ pub async fn segment_blocks(io: &Io, path: &Path, seed: SegmentSeed) -> Result<(
 }
 
 /// The whole groups among a segment's blocks, in order of their places.
-pub fn whole_groups(seen: &[Seen]) -> Vec<FoundGroup> {
+pub(crate) fn whole_groups(seen: &[Seen]) -> Vec<FoundGroup> {
     let (mut found, mut at) = (Vec::new(), 1);
     while at < seen.len() {
         match group_at(seen, at) {
@@ -103,7 +103,7 @@ fn group_at(seen: &[Seen], at: usize) -> Option<BlockHead> {
 }
 
 /// The payload of a whole group; None where it cannot be read a second time.
-pub async fn group_payload(io: &Io, file: &File, seed: SegmentSeed, group: &FoundGroup) -> Option<Vec<u8>> {
+pub(crate) async fn group_payload(io: &Io, file: &File, seed: SegmentSeed, group: &FoundGroup) -> Option<Vec<u8>> {
     let mut payload = Vec::new();
     for index in 0..group.head.blocks {
         let number = group.start + index;
@@ -118,7 +118,7 @@ pub async fn group_payload(io: &Io, file: &File, seed: SegmentSeed, group: &Foun
 // Tables.
 
 /// A table of which any part may be damaged.
-pub struct TablePieces {
+pub(crate) struct TablePieces {
     pub name: String,
     pub bytes: u64,
     pub header: Result<Header, EngineError>,
@@ -135,7 +135,7 @@ impl TablePieces {
     ///
     /// # Errors
     /// The file cannot be opened.
-    pub async fn read(io: &Io, path: &Path, salt: Option<u64>) -> Result<TablePieces, EngineError> {
+    pub(crate) async fn read(io: &Io, path: &Path, salt: Option<u64>) -> Result<TablePieces, EngineError> {
         let name = path.display().to_string();
         let file = io.open(path, OpenHow::Read).await?;
         let bytes = io.size(&file).await?;
@@ -170,7 +170,7 @@ impl TablePieces {
     }
 
     /// Of the header, else of the footer, else the one given.
-    pub fn salt(&self, given: Option<u64>) -> Option<u64> {
+    pub(crate) fn salt(&self, given: Option<u64>) -> Option<u64> {
         let header = self.header.as_ref().ok().map(|header| header.salt);
         header.or(self.footer.as_ref().ok().map(|footer| footer.salt)).or(given)
     }
@@ -182,7 +182,7 @@ impl TablePieces {
     }
 
     /// Where the volatile pages are, and whether each is sound; None without the properties, which say where.
-    pub async fn volatile_pages(&self, salt: u64) -> Option<Vec<(u64, Result<Vec<u8>, EngineError>)>> {
+    pub(crate) async fn volatile_pages(&self, salt: u64) -> Option<Vec<(u64, Result<Vec<u8>, EngineError>)>> {
         let (Ok(footer), Ok(properties)) = (&self.footer, &self.properties) else { return None };
         let (mut at, mut pages) = (footer.volatile, Vec::new());
         for page in &properties.pages {
@@ -194,7 +194,7 @@ impl TablePieces {
     }
 
     /// Its blocks, in order: through the index, or without it by their trailers.
-    pub fn blocks(&self, salt: u64) -> BlockWalk<'_> {
+    pub(crate) fn blocks(&self, salt: u64) -> BlockWalk<'_> {
         let end = self.footer.as_ref().map_or(self.bytes, |footer| footer.volatile);
         BlockWalk { pieces: self, salt, next: HEADER_BYTES as u64, end, number: 0, refs: VecDeque::new(), window: (0, Vec::new()) }
     }
@@ -202,7 +202,7 @@ impl TablePieces {
 
 /// A block that is what was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FoundBlock {
+pub(crate) struct FoundBlock {
     pub offset: u64,
     /// On disk, trailer included.
     pub bytes: u64,
@@ -214,7 +214,7 @@ pub struct FoundBlock {
 }
 
 /// One step through a table.
-pub enum Piece {
+pub(crate) enum Piece {
     Block(FoundBlock),
     /// From here up to there nothing can be told.
     Lost {
@@ -225,7 +225,7 @@ pub enum Piece {
 }
 
 /// Goes through a table's blocks.
-pub struct BlockWalk<'a> {
+pub(crate) struct BlockWalk<'a> {
     pieces: &'a TablePieces,
     salt: u64,
     next: u64,
@@ -239,7 +239,7 @@ pub struct BlockWalk<'a> {
 
 impl BlockWalk<'_> {
     /// The next piece; None at the end.
-    pub async fn next(&mut self) -> Option<Piece> {
+    pub(crate) async fn next(&mut self) -> Option<Piece> {
         self.pieces.io.yield_now().await;
         if self.next >= self.end {
             return None;

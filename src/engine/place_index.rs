@@ -10,7 +10,7 @@ use ringkv_base::prefetch::prefetch;
 use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
 
 /// What a lookup gives: an address in the memtable's arena.
-pub type Addr = u32;
+pub(crate) type Addr = u32;
 
 /// One line: hashes, their addresses, how many there are, and a mark for each of its entries that lies, or lay, beside.
 type Bucket = [u32; BUCKET_WORDS];
@@ -62,7 +62,7 @@ fn take_out(bucket: &mut Bucket, slot: usize) {
 
 /// The index of one memtable.
 #[derive(Debug)]
-pub struct PlaceIndex {
+pub(crate) struct PlaceIndex {
     /// Memory of the host as far as there are buckets.
     segments: Vec<Pages>,
     /// In use: from `round` to twice as many, of which the first `buckets - round` are split already.
@@ -117,7 +117,7 @@ impl PlaceIndex {
 
     /// The address under `tag` that `is_it`.
     #[inline]
-    pub fn find(&self, tag: u32, is_it: impl Fn(Addr) -> bool) -> Option<Addr> {
+    pub(crate) fn find(&self, tag: u32, is_it: impl Fn(Addr) -> bool) -> Option<Addr> {
         let bucket = self.bucket(self.home(tag));
         let mut matching = matching(bucket, tag);
         while matching != 0 {
@@ -140,20 +140,20 @@ impl PlaceIndex {
 
     /// Begins to load what `find` looks at first.
     #[inline]
-    pub fn prefetch(&self, tag: u32) {
+    pub(crate) fn prefetch(&self, tag: u32) {
         prefetch(self.bucket(self.home(tag)));
     }
 
     /// The address that a lookup is likely to read, once the bucket is there.
     #[inline]
-    pub fn likely(&self, tag: u32) -> Option<Addr> {
+    pub(crate) fn likely(&self, tag: u32) -> Option<Addr> {
         let bucket = self.bucket(self.home(tag));
         let matching = matching(bucket, tag);
         if matching == 0 { self.find_beside(bucket, tag, |_| true) } else { Some(bucket[ADDRS + matching.trailing_zeros() as usize]) }
     }
 
     /// Adds an address that is not there.
-    pub fn insert(&mut self, tag: u32, addr: Addr) {
+    pub(crate) fn insert(&mut self, tag: u32, addr: Addr) {
         self.entries += 1;
         if self.entries > LOAD_MAX * self.buckets || self.buckets > self.round {
             (0..SPLITS).for_each(|_| self.split());
@@ -191,7 +191,7 @@ impl PlaceIndex {
     }
 
     /// Takes an address out that is there.
-    pub fn remove(&mut self, tag: u32, addr: Addr) {
+    pub(crate) fn remove(&mut self, tag: u32, addr: Addr) {
         self.entries -= 1;
         let home = self.home(tag);
         let bucket = self.bucket_mut(home);
@@ -203,7 +203,7 @@ impl PlaceIndex {
     }
 
     /// All memory that it holds.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let reserved = self.segments.iter().map(|segment| segment.len()).sum::<usize>();
         // Of the last segment, which may be large, only what has buckets.
         let touched = (self.buckets * size_of::<Bucket>()).next_multiple_of(HUGE_PAGE_BYTES);

@@ -37,7 +37,7 @@ const LAYOUT_NEW: &str = "LAYOUT.new";
 pub const TABLES: &str = "tables";
 
 /// Which core owns a vnode: (vnode, cores) → core. The cluster's rule, handed in.
-pub type CoreOf = fn(u32, u16) -> u16;
+type CoreOf = fn(u32, u16) -> u16;
 
 /// How a node's folder is opened.
 #[derive(Clone, Copy)]
@@ -221,7 +221,7 @@ impl NodeStore {
     }
 
     /// The new order is in force: shards may take writes.
-    pub fn is_committed(&self) -> bool {
+    pub(crate) fn is_committed(&self) -> bool {
         self.committed.load(Ordering::Acquire)
     }
 
@@ -250,10 +250,6 @@ impl NodeStore {
 
     pub fn cores(&self) -> u16 {
         self.layout.cores
-    }
-
-    pub fn generation(&self) -> u64 {
-        self.layout.generation
     }
 
     /// The core count that the data was ordered by, if it is another one.
@@ -297,7 +293,7 @@ impl NodeStore {
     }
 
     /// The version of what may be written into the folder.
-    pub fn format(&self) -> u16 {
+    pub(crate) fn format(&self) -> u16 {
         self.format.load(Ordering::Acquire)
     }
 
@@ -316,12 +312,12 @@ impl NodeStore {
     }
 
     /// It may lack what its node has acknowledged: see `Layout::is_copy`.
-    pub fn is_copy(&self) -> bool {
+    pub(crate) fn is_copy(&self) -> bool {
         self.layout.is_copy
     }
 
     /// Rows of changes may be written: see `Layout::has_changes`.
-    pub fn has_changes(&self) -> bool {
+    pub(crate) fn has_changes(&self) -> bool {
         self.has_changes.load(Ordering::Acquire)
     }
 
@@ -351,7 +347,7 @@ impl NodeStore {
         (0..cores).map(|core| shard_dir(&self.data, generation, core)).collect()
     }
 
-    pub fn tables_dir(&self) -> PathBuf {
+    pub(crate) fn tables_dir(&self) -> PathBuf {
         self.data.join(TABLES)
     }
 

@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The file that holds the reserve, in the shard's folder.
-pub const RESERVE: &str = "reserve";
+pub(crate) const RESERVE: &str = "reserve";
 /// The reserve takes in the memtables that wait for their flush, the one that is written, and then a slice of a merge, without which
 /// nothing would be given back.
 const RESERVE_HALF_MEMTABLES: u64 = 2 * (SEALED_MAX as u64 + 1) + 1;
@@ -37,7 +37,7 @@ const WORTH_PART: u64 = 20;
 const EXPIRED_PART: u64 = 100;
 
 /// Told when the disk is found full (true), and when writes are taken again (false).
-pub type RoomHook = Box<dyn Fn(bool)>;
+pub(crate) type RoomHook = Box<dyn Fn(bool)>;
 
 /// Whether the disk has room, as far as this shard knows.
 pub(super) struct Room {
@@ -53,7 +53,7 @@ pub(super) struct Room {
 }
 
 impl Room {
-    pub fn new(memtable_bytes: usize) -> Room {
+    pub(crate) fn new(memtable_bytes: usize) -> Room {
         let reserve_bytes = (memtable_bytes as u64 * RESERVE_HALF_MEMTABLES / 2).next_multiple_of(BLOCK_BYTES as u64);
         Room {
             reserve_bytes,
@@ -66,28 +66,28 @@ impl Room {
     }
 
     /// Somebody found the disk full, and nobody has found room since.
-    pub fn is_lacking(&self) -> bool {
+    pub(crate) fn is_lacking(&self) -> bool {
         self.is_lacking.get()
     }
 
     /// Not even a flush finds room: waiting for one does not help.
-    pub fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         self.is_lacking.get() && self.is_stuck.get()
     }
 
     /// Free bytes of the disk that users' data does not get: before writes are taken again, the reserve must fit once more, with as much
     /// beyond it. While a file holds the reserve, the disk does not show it as free.
-    pub fn kept_free_bytes(&self, wanted_by_log: u64) -> u64 {
+    pub(crate) fn kept_free_bytes(&self, wanted_by_log: u64) -> u64 {
         if self.is_lacking() { 2 * self.reserve_bytes + wanted_by_log } else { 0 }
     }
 
     /// The disk is full.
-    pub fn lack(&self) {
+    pub(crate) fn lack(&self) {
         self.set(true);
     }
 
     /// How the last flush went.
-    pub fn flushed(&self, found_room: bool) {
+    pub(crate) fn flushed(&self, found_room: bool) {
         self.is_stuck.set(!found_room);
         if !found_room {
             self.lack();
@@ -101,18 +101,18 @@ impl Room {
         }
     }
 
-    pub fn on_change(&self, hook: RoomHook) {
+    pub(crate) fn on_change(&self, hook: RoomHook) {
         hook(self.is_lacking.get());
         *self.hook.borrow_mut() = Some(hook);
     }
 
     /// A merge of everything has ended.
-    pub fn merged(&self, began: Mono, now: Mono) {
+    pub(crate) fn merged(&self, began: Mono, now: Mono) {
         self.merged.set((now.plus(REST_MIN), now.plus(REST_MIN.max(now.since(began) * REST_TIMES))));
     }
 
     /// Everything is to be merged now, for the room that this may give back.
-    pub fn is_merge_due(&self, now: Mono, gain: Gain) -> bool {
+    fn is_merge_due(&self, now: Mono, gain: Gain) -> bool {
         let (soon, rested) = self.merged.get();
         now >= soon && gain.is_large() || now >= rested && gain.is_any()
     }

@@ -46,16 +46,16 @@ const MEMTABLE_BYTES: usize = 32 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
     /// Below the data folder.
-    pub file: String,
-    pub offset: u64,
+    pub(crate) file: String,
+    pub(crate) offset: u64,
     /// 0: to the file's end, or all of it.
-    pub bytes: u64,
-    pub why: String,
+    pub(crate) bytes: u64,
+    pub(crate) why: String,
     /// What may have been in it: places above the first and below the second (each empty: without a bound), or all of a shard.
-    pub range: Option<(Vec<u8>, Vec<u8>)>,
-    pub vnodes: Option<(u32, u32)>,
+    pub(crate) range: Option<(Vec<u8>, Vec<u8>)>,
+    pub(crate) vnodes: Option<(u32, u32)>,
     /// Any key of this core may have been in it.
-    pub core: Option<u16>,
+    pub(crate) core: Option<u16>,
     /// The new folder holds something of that range: it may be older than what was lost.
     pub is_suspect: bool,
 }

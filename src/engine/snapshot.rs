@@ -14,7 +14,7 @@ impl Tables {
     ///
     /// # Errors
     /// Of the operations. What was linked until then stays for the caller to remove.
-    pub async fn snapshot(&self, tables_dir: &Path, manifest_dir: &Path) -> Result<Vec<TableId>, EngineError> {
+    pub(crate) async fn snapshot(&self, tables_dir: &Path, manifest_dir: &Path) -> Result<Vec<TableId>, EngineError> {
         // Nothing changes the tree between the edit that protects the files and the copy of the state, which has one instant.
         let turn = self.expiry.turn().await;
         let edits: Vec<Edit> = self.manifest.state().tables.keys().copied().map(Edit::LinkTable).collect();

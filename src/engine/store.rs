@@ -103,7 +103,7 @@ impl EngineConfig {
 pub struct NeedsDisk;
 
 /// Gets the namespace and the key.
-pub type ExpiredHook = Box<dyn Fn(NamespaceId, &[u8])>;
+type ExpiredHook = Box<dyn Fn(NamespaceId, &[u8])>;
 
 /// One core's engine. Cheap to clone; belongs to one thread.
 #[derive(Clone)]
@@ -598,7 +598,7 @@ impl Engine {
     }
 
     /// Below a vnode's floor the dead may have been forgotten: writes at or below it are refused.
-    pub fn floor_of(&self, namespace: NamespaceId, vnode: u32) -> Version {
+    fn floor_of(&self, namespace: NamespaceId, vnode: u32) -> Version {
         self.core.tables.manifest().state().vnodes.get(namespace, vnode).floor
     }
 

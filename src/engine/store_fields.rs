@@ -13,7 +13,7 @@ use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Tok
 const PAGE_BYTES: usize = 32 * 1024;
 
 /// Is told the key, element, cell and log sequence of each field that is stored.
-pub type FieldHook = Box<dyn Fn(KeyRef<'_>, &[u8], &Record<'_>, Seq)>;
+pub(crate) type FieldHook = Box<dyn Fn(KeyRef<'_>, &[u8], &Record<'_>, Seq)>;
 
 /// Changes whenever a node drops what it has of a vnode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

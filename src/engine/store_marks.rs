@@ -150,7 +150,7 @@ impl Engine {
     ///
     /// # Errors
     /// As `Manifest::commit`: `DiskFull` (nothing has changed), `Stopped`.
-    pub async fn raise_marks(&self, namespace: NamespaceId, vnode: u32, marks: VnodeMarks) -> Result<(), EngineError> {
+    async fn raise_marks(&self, namespace: NamespaceId, vnode: u32, marks: VnodeMarks) -> Result<(), EngineError> {
         let core = &self.core;
         core.has_floors.set(true);
         core.clock.borrow_mut().observe(marks.fence.max(marks.floor).hlc());

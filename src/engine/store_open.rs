@@ -32,12 +32,12 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default)]
 pub struct OpenReport {
     /// This shard's log; from `read_old_logs` what it read of the old shards' logs.
-    pub wal: WalReport,
-    pub tables: usize,
+    pub(crate) wal: WalReport,
+    pub(crate) tables: usize,
     /// Tables that were written while the log was replayed.
     pub flushes: u64,
     /// The data came from another list of cores.
-    pub moved: bool,
+    pub(crate) moved: bool,
 }
 
 /// What replaying fills.

@@ -4,7 +4,6 @@ use super::cache::CacheStats;
 use super::expire::expire_memory;
 use super::format::manifest::{Edit, VnodeRecord};
 use super::manifest::State;
-use super::pick::choose;
 use super::room::merge_everything;
 use super::store::{Core, Engine, Mems, add};
 use super::table::{Table, breathe};
@@ -270,11 +269,12 @@ impl Engine {
     ///
     /// # Errors
     /// As `flush`; of the disk.
-    pub async fn compact_all(&self) -> Result<(), EngineError> {
+    #[cfg(test)]
+    pub(crate) async fn compact_all(&self) -> Result<(), EngineError> {
         self.flush().await?;
         loop {
             let shape = self.core.tables.shape();
-            if shape.merges.is_empty() && choose(&shape, &self.core.config.policy).is_none() {
+            if shape.merges.is_empty() && super::pick::choose(&shape, &self.core.config.policy).is_none() {
                 return Ok(());
             }
             if let Some(why) = self.stopped() {
@@ -353,41 +353,41 @@ impl Engine {
 /// What an engine has done and what it holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct EngineStats {
-    pub peeks: u64,
+    pub(crate) peeks: u64,
     /// Lookups that went through `read` (they may still have found everything in memory).
-    pub reads: u64,
+    pub(crate) reads: u64,
     /// Reads of blocks for lookups.
-    pub disk_reads: u64,
-    pub disk_read_bytes: u64,
-    pub flushes: u64,
-    pub flushed_bytes: u64,
-    pub merges: u64,
+    pub(crate) disk_reads: u64,
+    pub(crate) disk_read_bytes: u64,
+    pub(crate) flushes: u64,
+    pub(crate) flushed_bytes: u64,
+    pub(crate) merges: u64,
     /// Times that one gave way to another.
-    pub merges_nested: u64,
-    pub merged_bytes: u64,
-    pub expired: u64,
+    pub(crate) merges_nested: u64,
+    pub(crate) merged_bytes: u64,
+    pub(crate) expired: u64,
     /// Tombstones, what expired values left, and deadlines that merges dropped.
-    pub forgotten: u64,
+    pub(crate) forgotten: u64,
     /// From deadline to reclaim.
-    pub lag_memory_p50_ms: u64,
-    pub lag_memory_p99_ms: u64,
-    pub lag_disk_p50_ms: u64,
-    pub lag_disk_p99_ms: u64,
+    pub(crate) lag_memory_p50_ms: u64,
+    pub(crate) lag_memory_p99_ms: u64,
+    pub(crate) lag_disk_p50_ms: u64,
+    pub(crate) lag_disk_p99_ms: u64,
     pub memtable_bytes: usize,
-    pub memtable_entries: usize,
-    pub tables: usize,
+    pub(crate) memtable_entries: usize,
+    pub(crate) tables: usize,
     pub table_bytes: u64,
     /// Of places and cells before any coding.
-    pub table_raw_bytes: u64,
-    pub table_entries: u64,
-    pub level0_runs: usize,
-    pub filter_and_index_bytes: usize,
+    pub(crate) table_raw_bytes: u64,
+    pub(crate) table_entries: u64,
+    pub(crate) level0_runs: usize,
+    pub(crate) filter_and_index_bytes: usize,
     pub table_memory_bytes: usize,
     /// Of blocks.
     pub cache: CacheStats,
     pub cells: CacheStats,
-    pub wal: WalStats,
-    pub disk_full: bool,
+    pub(crate) wal: WalStats,
+    pub(crate) disk_full: bool,
     /// Free bytes of a full disk that flushes and merges need.
-    pub kept_free_bytes: u64,
+    pub(crate) kept_free_bytes: u64,
 }

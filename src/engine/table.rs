@@ -30,7 +30,7 @@ const OPEN_READ_BYTES: u64 = 256 * 1024;
 
 /// Counters that all tables of a core share.
 #[derive(Debug, Default)]
-pub struct TableStats {
+pub(crate) struct TableStats {
     /// Reads of blocks for lookups.
     pub reads: Cell<u64>,
     /// Bytes of those reads.
@@ -57,7 +57,7 @@ pub(super) async fn breathe(io: &Io) {
 
 /// What a table can say without I/O.
 #[derive(Clone, Debug)]
-pub enum Peeked {
+pub(crate) enum Peeked {
     Hit(CellBuf),
     Absent,
     NeedsRead,
@@ -73,7 +73,7 @@ struct Flight {
 }
 
 /// An open table.
-pub struct Table {
+pub(crate) struct Table {
     pub(super) io: Io,
     pub(super) file: File,
     pub(super) path: String,
@@ -100,7 +100,13 @@ impl Table {
     ///
     /// # Errors
     /// `Corrupt` with the offset, `Unsupported` naming the feature, I/O errors.
-    pub async fn open(io: &Io, path: &Path, identity: Identity, table_id: u64, stats: &Rc<TableStats>) -> Result<Rc<Table>, EngineError> {
+    pub(crate) async fn open(
+        io: &Io,
+        path: &Path,
+        identity: Identity,
+        table_id: u64,
+        stats: &Rc<TableStats>,
+    ) -> Result<Rc<Table>, EngineError> {
         // For writing, because the front of a table that a merge has consumed is given back through it.
         let table = Table::open_how(io, path, table_id, stats, OpenHow::ReadWrite).await?;
         if table.header.identity != identity {
@@ -161,45 +167,40 @@ impl Table {
         bad.at(&self.path, offset)
     }
 
-    /// The id it was opened with.
-    pub fn id(&self) -> u64 {
-        self.id
-    }
-
     /// Whose table it is.
-    pub fn identity(&self) -> Identity {
+    pub(crate) fn identity(&self) -> Identity {
         self.header.identity
     }
 
     /// The same that the writer gave.
-    pub fn info(&self) -> &TableInfo {
+    pub(crate) fn info(&self) -> &TableInfo {
         &self.info
     }
 
     /// Counts, first and last place, bounds.
-    pub fn properties(&self) -> &Properties {
+    pub(crate) fn properties(&self) -> &Properties {
         &self.properties
     }
 
     /// False: no cell of the key with this `filter::prefix_hash` is here.
     #[inline]
-    pub fn may_hold(&self, prefix_hash: u64) -> bool {
+    pub(crate) fn may_hold(&self, prefix_hash: u64) -> bool {
         bump(&self.stats.filter_checks, 1);
         self.filter.may_hold(prefix_hash)
     }
 
     /// Least and greatest version of any part of a cell in a vnode of a namespace; None where the table holds nothing of it.
-    pub fn version_bounds(&self, namespace: NamespaceId, vnode: u32) -> Option<(Version, Version)> {
+    pub(crate) fn version_bounds(&self, namespace: NamespaceId, vnode: u32) -> Option<(Version, Version)> {
         self.properties.bounds.get(namespace, vnode)
     }
 
     /// Bytes of filter, index, bounds and directory in memory.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.filter.memory_bytes() + self.index.memory_bytes() + self.properties.memory_bytes()
     }
 
     /// Bytes of filter and index in memory.
-    pub fn filter_and_index_bytes(&self) -> usize {
+    pub(crate) fn filter_and_index_bytes(&self) -> usize {
         self.filter.memory_bytes() + self.index.memory_bytes()
     }
 
@@ -208,7 +209,7 @@ impl Table {
     ///
     /// # Errors
     /// The index is damaged (it was checked when the table was opened).
-    pub fn offset_of(&self, place: &[u8]) -> Result<u64, EngineError> {
+    pub(crate) fn offset_of(&self, place: &[u8]) -> Result<u64, EngineError> {
         Ok(self.locate(place)?.map_or(self.footer.volatile, |block| block.offset))
     }
 
@@ -237,7 +238,7 @@ impl Table {
     ///
     /// # Errors
     /// A cached block or the index is not well-formed.
-    pub fn peek(&self, place: &[u8], cache: &BlockCache) -> Result<Peeked, EngineError> {
+    pub(crate) fn peek(&self, place: &[u8], cache: &BlockCache) -> Result<Peeked, EngineError> {
         if self.is_outside(place) {
             return Ok(Peeked::Absent);
         }
@@ -250,7 +251,7 @@ impl Table {
     ///
     /// # Errors
     /// `Corrupt` naming file and offset, I/O errors.
-    pub async fn get(&self, place: &[u8], cache: &BlockCache) -> Result<Option<CellBuf>, EngineError> {
+    pub(crate) async fn get(&self, place: &[u8], cache: &BlockCache) -> Result<Option<CellBuf>, EngineError> {
         self.get_kept(place, cache, 0).await
     }
 
@@ -259,7 +260,7 @@ impl Table {
     ///
     /// # Errors
     /// As `get`.
-    pub async fn get_kept(&self, place: &[u8], cache: &BlockCache, kept_bytes_max: usize) -> Result<Option<CellBuf>, EngineError> {
+    pub(crate) async fn get_kept(&self, place: &[u8], cache: &BlockCache, kept_bytes_max: usize) -> Result<Option<CellBuf>, EngineError> {
         if self.is_outside(place) {
             return Ok(None);
         }

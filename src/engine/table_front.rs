@@ -17,7 +17,7 @@ pub(super) struct Front {
 
 impl Front {
     /// Somebody needs blocks below this offset.
-    pub fn is_read_below(&self, offset: u64) -> bool {
+    pub(crate) fn is_read_below(&self, offset: u64) -> bool {
         self.readers.borrow().first_key_value().is_some_and(|(&first, _)| first < offset)
     }
 
@@ -43,13 +43,13 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    pub fn new(front: &Rc<Front>, offset: u64) -> Hold {
+    pub(crate) fn new(front: &Rc<Front>, offset: u64) -> Hold {
         front.add(offset);
         Hold { front: front.clone(), offset }
     }
 
     /// Blocks below this offset are needed no longer.
-    pub fn raise(&mut self, offset: u64) {
+    pub(crate) fn raise(&mut self, offset: u64) {
         if offset > self.offset {
             self.front.add(offset);
             self.front.remove(self.offset);

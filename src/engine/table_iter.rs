@@ -42,7 +42,7 @@ struct Read {
 }
 
 /// A walk through a part of a table, in order of places.
-pub struct TableIter {
+pub(crate) struct TableIter {
     table: Rc<Table>,
     /// Of the blocks that it has not read yet.
     hold: Hold,
@@ -73,7 +73,7 @@ pub struct TableIter {
 
 impl Table {
     /// Entries from place `from` on, up to `to` (excluded) if given.
-    pub fn iter(self: &Rc<Self>, from: &[u8], to: Option<&[u8]>) -> TableIter {
+    pub(crate) fn iter(self: &Rc<Self>, from: &[u8], to: Option<&[u8]>) -> TableIter {
         TableIter {
             table: self.clone(),
             hold: Hold::new(&self.front, 0),
@@ -99,7 +99,7 @@ impl Table {
     }
 
     /// Cells that will expire, from deadline `from_ms` on, in order of deadlines.
-    pub fn expiring(self: &Rc<Self>, from_ms: WallMs) -> Expiring {
+    pub(crate) fn expiring(self: &Rc<Self>, from_ms: WallMs) -> Expiring {
         // The page before the first that begins at `from_ms` may hold the first ones.
         let page = self.properties.pages.partition_point(|page| page.first_deadline_ms < from_ms).saturating_sub(1);
         let offset = self.footer.volatile + self.properties.pages[..page].iter().map(|page| u64::from(page.bytes)).sum::<u64>();
@@ -110,12 +110,12 @@ impl Table {
 impl TableIter {
     /// For a reader that will read on to the end, and of which there are few: it may have more reads under way where it has to wait for
     /// them.
-    pub fn reading_ahead(self) -> TableIter {
+    pub(crate) fn reading_ahead(self) -> TableIter {
         TableIter { depth_max: READS_AHEAD_MAX, ..self }
     }
 
     /// For a reader of keys: of large strings it mostly reads the first chunk and the last one, and not those between.
-    pub fn without_chunks(self) -> TableIter {
+    pub(crate) fn without_chunks(self) -> TableIter {
         TableIter { is_without_chunks: true, ..self }
     }
 
@@ -123,7 +123,8 @@ impl TableIter {
     ///
     /// # Errors
     /// `Corrupt` naming file and offset, I/O errors. After an error it is over.
-    pub async fn next(&mut self) -> Result<Option<(&[u8], &[u8])>, EngineError> {
+    #[cfg(test)]
+    pub(crate) async fn next(&mut self) -> Result<Option<(&[u8], &[u8])>, EngineError> {
         if !self.advance().await? {
             return Ok(None);
         }
@@ -134,7 +135,7 @@ impl TableIter {
     ///
     /// # Errors
     /// As `next`.
-    pub async fn advance(&mut self) -> Result<bool, EngineError> {
+    pub(crate) async fn advance(&mut self) -> Result<bool, EngineError> {
         if self.is_over {
             return Ok(false);
         }
@@ -152,12 +153,12 @@ impl TableIter {
     }
 
     /// The encoded place it stands on.
-    pub fn place(&self) -> &[u8] {
+    pub(crate) fn place(&self) -> &[u8] {
         &self.cursor.place
     }
 
     /// The encoded cell it stands on.
-    pub fn cell(&self) -> &[u8] {
+    pub(crate) fn cell(&self) -> &[u8] {
         self.content().map_or(&[], |content| &content[self.cell.clone()])
     }
 
@@ -168,7 +169,7 @@ impl TableIter {
     }
 
     /// The file, and where in it the current block begins.
-    pub fn position(&self) -> (String, u64) {
+    pub(crate) fn position(&self) -> (String, u64) {
         (self.table.path.clone(), self.block.map_or(0, |block| block.offset))
     }
 
@@ -348,7 +349,7 @@ fn start_of(block: &BlockRef) -> u64 {
 }
 
 /// Reads the cells that will expire, forward. Holds one page while inside it.
-pub struct Expiring {
+pub(crate) struct Expiring {
     table: Rc<Table>,
     from_ms: WallMs,
     /// The page that is read next, and where it lies.
@@ -359,7 +360,7 @@ pub struct Expiring {
 
 impl Expiring {
     /// A deadline that no entry still to come lies below; None when none is to come. No I/O.
-    pub fn next_deadline_ms(&self) -> Option<WallMs> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<WallMs> {
         if let Some((content, at)) = &self.loaded
             && let Ok(Some(entry)) = next_volatile(content, &mut at.clone())
         {
@@ -372,7 +373,7 @@ impl Expiring {
     ///
     /// # Errors
     /// `Corrupt` naming file and offset, I/O errors.
-    pub async fn next_until(&mut self, until_ms: WallMs) -> Result<Option<VolatileEntry<'_>>, EngineError> {
+    pub(crate) async fn next_until(&mut self, until_ms: WallMs) -> Result<Option<VolatileEntry<'_>>, EngineError> {
         loop {
             if self.loaded.is_none() {
                 // No page is read before its first deadline has come.

@@ -37,7 +37,7 @@ const HASHED_TOGETHER: usize = 4096;
 
 /// How a table is written.
 #[derive(Clone, Debug)]
-pub struct TableOptions {
+pub(crate) struct TableOptions {
     pub identity: Identity,
     /// Different for every table of a node: seeds its checksums.
     pub table_id: u64,
@@ -61,7 +61,7 @@ impl Default for TableOptions {
 
 /// What a finished table is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TableInfo {
+pub(crate) struct TableInfo {
     /// Of the whole file.
     pub bytes: u64,
     pub counts: Counts,
@@ -75,13 +75,13 @@ pub struct TableInfo {
 }
 
 /// The oldest and newest version of any part that says something; None where nothing does.
-pub fn cell_versions(cell: &Record<'_>) -> Option<(Version, Version)> {
+pub(crate) fn cell_versions(cell: &Record<'_>) -> Option<(Version, Version)> {
     let (low, high) = (cell.version.min(cell.expiry.version), cell.newest());
     (high != Version::ZERO).then_some((if low == Version::ZERO { high } else { low }, high))
 }
 
 /// Belongs into the list of cells that will expire.
-pub fn is_volatile(cell: &Record<'_>) -> bool {
+pub(crate) fn is_volatile(cell: &Record<'_>) -> bool {
     cell.expiry.deadline_ms != 0 && cell.body != Body::Tombstone
 }
 
@@ -222,7 +222,7 @@ impl Volatile {
 }
 
 /// Writes one table. Dropped before `finish`, it leaves a file that is no table: the caller removes it.
-pub struct TableWriter {
+pub(crate) struct TableWriter {
     sink: Sink,
     options: TableOptions,
     header: Header,
@@ -249,7 +249,7 @@ impl TableWriter {
     ///
     /// # Errors
     /// The file cannot be created or written; `DiskFull`.
-    pub async fn create(io: &Io, path: &Path, options: TableOptions) -> Result<TableWriter, EngineError> {
+    pub(crate) async fn create(io: &Io, path: &Path, options: TableOptions) -> Result<TableWriter, EngineError> {
         assert!(options.vnodes.is_power_of_two() && options.vnodes > 1);
         assert!((64..=BLOCK_TARGET_MAX).contains(&options.block_bytes), "block of {}", options.block_bytes);
         let file = io.open(path, OpenHow::Create).await.map_err(write_error)?;
@@ -280,27 +280,22 @@ impl TableWriter {
     }
 
     /// Has the block with the last entry put into `cache` as well, where whoever opens the table finds it.
-    pub fn cache_block(&mut self, cache: &Rc<BlockCache>) {
+    pub(crate) fn cache_block(&mut self, cache: &Rc<BlockCache>) {
         self.cache.get_or_insert_with(|| cache.clone());
     }
 
     /// About what the finished file will take.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let filter = (self.hashes.len() as f32 * self.options.filter_bits_per_key / 8.0) as u64;
         let volatile = self.volatile.arena.len();
         self.sink.position() + (self.block.len() + self.index.coded_bytes() + volatile + self.properties.bounds.len() * 16) as u64 + filter
-    }
-
-    /// How many entries came.
-    pub fn entries(&self) -> u64 {
-        self.properties.counts.entries
     }
 
     /// The next entry. Places rise.
     ///
     /// # Errors
     /// Place or cell are not well-formed (they came from a disk or a peer); a write fails.
-    pub async fn add(&mut self, place: &[u8], cell: &[u8]) -> Result<(), EngineError> {
+    pub(crate) async fn add(&mut self, place: &[u8], cell: &[u8]) -> Result<(), EngineError> {
         let parsed = parse_cell(cell).map_err(|what| self.refused(what))?;
         let last = &self.properties.last;
         let is_first = self.properties.counts.entries == 0;
@@ -427,7 +422,7 @@ impl TableWriter {
     ///
     /// # Errors
     /// A write or the sync fails; `DiskFull`.
-    pub async fn finish(mut self) -> Result<TableInfo, EngineError> {
+    pub(crate) async fn finish(mut self) -> Result<TableInfo, EngineError> {
         if !self.block.is_empty() {
             self.close_block().await?;
         }

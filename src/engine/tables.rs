@@ -41,7 +41,7 @@ pub(super) const KEEPS_NONE: Keeper<'static> = &|_| [false; FLUSHED_TOGETHER];
 
 /// How a shard's tables are kept.
 #[derive(Clone, Debug)]
-pub struct TablesConfig {
+pub(crate) struct TablesConfig {
     /// The folder of all tables of the node.
     pub dir: PathBuf,
     pub shard: u16,
@@ -60,7 +60,7 @@ pub struct TablesConfig {
 }
 
 /// What a shard's memtables hold, for work that runs beside them. Asked again and again, never remembered.
-pub trait Memory {
+pub(crate) trait Memory {
     /// This shard owns the vnode.
     fn owns(&self, vnode: u32) -> bool;
     /// The least version in any memtable of a vnode, the one being flushed included.
@@ -80,7 +80,7 @@ pub trait Memory {
 }
 
 /// The tables of one shard.
-pub struct Tables {
+pub(crate) struct Tables {
     pub(super) io: Io,
     pub(super) config: TablesConfig,
     pub(super) manifest: Manifest,
@@ -133,7 +133,7 @@ impl Tables {
     ///
     /// # Errors
     /// A table is missing or damaged.
-    pub async fn open(
+    pub(crate) async fn open(
         io: &Io,
         config: TablesConfig,
         manifest: Manifest,
@@ -176,47 +176,47 @@ impl Tables {
     }
 
     /// The tree as it is now, for a read.
-    pub fn tree(&self) -> Rc<Tree<Table>> {
+    pub(crate) fn tree(&self) -> Rc<Tree<Table>> {
         self.levels.current()
     }
 
     /// Counters of reads and filters.
-    pub fn stats(&self) -> &TableStats {
+    pub(crate) fn stats(&self) -> &TableStats {
         &self.stats
     }
 
     /// The namespaces whose blocks are packed from now on. What is in tables stays as it is until a merge rewrites it.
-    pub fn set_packed(&self, namespaces: &[NamespaceId]) {
+    pub(crate) fn set_packed(&self, namespaces: &[NamespaceId]) {
         *self.packed.borrow_mut() = namespaces.into();
     }
 
-    pub fn manifest(&self) -> &Manifest {
+    pub(crate) fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    pub fn config(&self) -> &TablesConfig {
+    pub(crate) fn config(&self) -> &TablesConfig {
         &self.config
     }
 
-    pub fn expiry(&self) -> &DiskExpiry {
+    pub(crate) fn expiry(&self) -> &DiskExpiry {
         &self.expiry
     }
 
     /// Level 0 is so full that writes must wait for compaction. With writes at the pace that merges allow it never is.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.level0().iter().sum::<f64>() >= self.config.policy.stall_runs() as f64
     }
 
     /// Level 0 in flushes: runs that no merge takes in, those that the merge under way does, and those of one that waits for it. Of a run
     /// that is consumed in part the rest counts, which is what lies on the disk and what reads look at.
-    pub fn level0(&self) -> [f64; 3] {
+    fn level0(&self) -> [f64; 3] {
         let Underway { level0, held, held_flushes, .. } = self.underway.get();
         let free = self.tree().level0_runs().saturating_sub(level0 + held);
         [free as f64, level0 as f64 * self.merging.part_left().unwrap_or(1.0), held_flushes]
     }
 
     /// How far merges are behind, where `in_memory` bytes wait above them; None: no merge is due.
-    pub fn behind(&self, memtable_bytes: u64, in_memory: u64) -> Option<Behind> {
+    pub(crate) fn behind(&self, memtable_bytes: u64, in_memory: u64) -> Option<Behind> {
         let (left, policy, underway) = (self.merging.left(), &self.config.policy, self.underway.get());
         let bytes = self.level0().map(|runs| (runs * memtable_bytes as f64) as u64);
         let [free, inputs, held] = bytes;
@@ -239,17 +239,17 @@ impl Tables {
     }
 
     /// Has the next merge take in everything, where no other is due.
-    pub fn merge_everything(&self) {
+    pub(crate) fn merge_everything(&self) {
         self.is_all_due.set(true);
     }
 
     /// The greatest version of any cell in a table, for `Tree::newest_from`.
-    pub fn newest_of(table: &Table) -> Version {
+    pub(crate) fn newest_of(table: &Table) -> Version {
         table.info().versions.1
     }
 
     /// The greatest version of a vnode in a table, for `Tree::newest_of_vnode`.
-    pub fn newest_in(table: &Table, namespace: NamespaceId, vnode: u32) -> Option<Version> {
+    pub(crate) fn newest_in(table: &Table, namespace: NamespaceId, vnode: u32) -> Option<Version> {
         table.version_bounds(namespace, vnode).map(|(_, greatest)| greatest)
     }
 
@@ -257,7 +257,7 @@ impl Tables {
     ///
     /// # Errors
     /// `DiskFull`: nothing has changed, try again later. Others as `Manifest::commit`.
-    pub async fn flush(&self, memtable: &Memtable, released: Seq) -> Result<(), EngineError> {
+    pub(crate) async fn flush(&self, memtable: &Memtable, released: Seq) -> Result<(), EngineError> {
         self.flush_keeping(memtable, released, KEEPS_NONE).await
     }
 
@@ -334,7 +334,7 @@ impl Tables {
     /// # Errors
     /// Of the operations; what was not reached is removed when the node starts again. It is no error where the disk is too full even for
     /// this (btrfs): the next call tries again.
-    pub async fn reap(&self) -> Result<(), EngineError> {
+    pub(crate) async fn reap(&self) -> Result<(), EngineError> {
         let mut outcome = self.remove_files().await;
         let is_careless = self.config.planted == Some(Planted::FrontGivenBackEarly);
         // A place that is not found holds everything.
@@ -391,7 +391,7 @@ impl Tables {
     ///
     /// # Errors
     /// As `Manifest::commit`.
-    pub async fn drop_void(&self) -> Result<usize, EngineError> {
+    pub(crate) async fn drop_void(&self) -> Result<usize, EngineError> {
         let turn = self.expiry.turn().await;
         let newest = self.manifest.state().vnodes.iter().map(|(.., record)| record.drop_seq).max().unwrap_or(0);
         let mut void = Vec::new();
@@ -417,7 +417,7 @@ impl Tables {
     }
 
     /// The tree as the picker sees it.
-    pub fn shape(&self) -> TreeShape {
+    pub(crate) fn shape(&self) -> TreeShape {
         let now_ms = self.reclaim_ms();
         let state = self.manifest.state();
         let left = state.merges.first().map_or(0, |merge| self.bytes_of(merge).left());
@@ -474,7 +474,7 @@ pub(super) fn sizes(table: &TableRef<Table>, now_ms: WallMs) -> (u64, u64) {
 }
 
 /// The id that names a table in caches and seeds its checksums: no two tables of a node share it.
-pub fn cache_id(id: TableId) -> u64 {
+pub(crate) fn cache_id(id: TableId) -> u64 {
     assert!(id.number < 1 << 48, "numbers of tables have run out");
     u64::from(id.shard) << 48 | id.number
 }
@@ -526,7 +526,7 @@ pub(super) struct Output<'a> {
 
 impl<'a> Output<'a> {
     /// `entries` is about how many the whole run will have, `last_entries` how many the last level has.
-    pub fn new(shop: Workshop<'a>, (level, run): (Level, u64), seqs: (Seq, Seq), entries: u64, last_entries: u64) -> Output<'a> {
+    pub(crate) fn new(shop: Workshop<'a>, (level, run): (Level, u64), seqs: (Seq, Seq), entries: u64, last_entries: u64) -> Output<'a> {
         let false_positives = shop.config.policy.false_positives(level, entries, last_entries);
         let filter_bits_per_key = bits_for_false_positives(false_positives);
         Output { shop, level, run, seqs, filter_bits_per_key, writer: None, done: Vec::new(), cache: None }
@@ -538,12 +538,12 @@ impl<'a> Output<'a> {
     }
 
     /// The table under way has so many bytes.
-    pub fn is_above(&self, bytes: u64) -> bool {
+    pub(crate) fn is_above(&self, bytes: u64) -> bool {
         self.writer.as_ref().is_some_and(|(writer, ..)| writer.bytes() >= bytes)
     }
 
     /// Adds an entry; places rise.
-    pub async fn add(&mut self, place: &[u8], cell: &[u8]) -> Result<(), EngineError> {
+    pub(crate) async fn add(&mut self, place: &[u8], cell: &[u8]) -> Result<(), EngineError> {
         if self.writer.is_none() {
             let Workshop { io, config, identity, numbers, packed, .. } = self.shop;
             let id = TableId { shard: config.shard, number: numbers.draw_table() };
@@ -569,7 +569,7 @@ impl<'a> Output<'a> {
     }
 
     /// Writes the entries of a memtable, or some of them, in their order. `progress` is told of bytes that are done.
-    pub async fn write_entries(
+    pub(crate) async fn write_entries(
         &mut self,
         mut entries: impl Iterator<Item = Entry<'_>>,
         keeper: Keeper<'_>,
@@ -601,7 +601,7 @@ impl<'a> Output<'a> {
     }
 
     /// Ends the table under way, and what all tables hold is durable under their names when this returns.
-    pub async fn finish(&mut self) -> Result<(), EngineError> {
+    pub(crate) async fn finish(&mut self) -> Result<(), EngineError> {
         self.cut().await?;
         if self.done.is_empty() {
             return Ok(());
@@ -629,12 +629,12 @@ impl<'a> Output<'a> {
     }
 
     /// The tables that were ended.
-    pub fn take(&mut self) -> Vec<NewTable> {
+    pub(crate) fn take(&mut self) -> Vec<NewTable> {
         std::mem::take(&mut self.done)
     }
 
     /// Something went wrong: the files that no edit names go at once, as far as that works.
-    pub async fn abandon(mut self) {
+    pub(crate) async fn abandon(mut self) {
         let under_way = self.writer.take().map(|(writer, _, file)| {
             drop(writer);
             file

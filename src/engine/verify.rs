@@ -19,7 +19,7 @@ use std::rc::Rc;
 
 /// What a table that holds together is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TableReport {
+pub(crate) struct TableReport {
     pub identity: Identity,
     /// Of this table alone.
     pub salt: u64,
@@ -32,7 +32,8 @@ pub struct TableReport {
 ///
 /// # Errors
 /// `Corrupt` naming file and offset, `Unsupported`, I/O errors.
-pub async fn verify_table(io: &Io, path: &Path) -> Result<TableReport, EngineError> {
+#[cfg(test)]
+pub(crate) async fn verify_table(io: &Io, path: &Path) -> Result<TableReport, EngineError> {
     verify_table_from(io, path, &[]).await
 }
 
@@ -40,7 +41,7 @@ pub async fn verify_table(io: &Io, path: &Path) -> Result<TableReport, EngineErr
 ///
 /// # Errors
 /// As `verify_table`.
-pub async fn verify_table_from(io: &Io, path: &Path, from: &[u8]) -> Result<TableReport, EngineError> {
+pub(crate) async fn verify_table_from(io: &Io, path: &Path, from: &[u8]) -> Result<TableReport, EngineError> {
     let table = Table::open_any(io, path, 0, &Rc::new(TableStats::default())).await?;
     let mut seen = Seen::default();
     let mut iter = table.iter(from, None);

@@ -10,7 +10,7 @@ const BYTES_MAX: usize = 65_536 / 8;
 
 /// Vnodes, in a bitmap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VnodeSet {
+pub(crate) struct VnodeSet {
     /// Of the first bit.
     base: u32,
     /// The lowest bit of a byte is its first vnode.
@@ -19,7 +19,7 @@ pub struct VnodeSet {
 
 impl VnodeSet {
     /// The set of some vnodes, given in rising order.
-    pub fn of(rising: impl Iterator<Item = u32>) -> VnodeSet {
+    pub(crate) fn of(rising: impl Iterator<Item = u32>) -> VnodeSet {
         let mut set = VnodeSet::default();
         for vnode in rising {
             if set.bits.is_empty() {
@@ -34,29 +34,29 @@ impl VnodeSet {
 
     /// The vnode is in it.
     #[inline]
-    pub fn contains(&self, vnode: u32) -> bool {
+    pub(crate) fn contains(&self, vnode: u32) -> bool {
         let at = vnode.wrapping_sub(self.base) as usize;
         self.bits.get(at / 8).is_some_and(|byte| byte & 1 << (at % 8) != 0)
     }
 
     /// Nothing is in it.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bits.iter().all(|&byte| byte == 0)
     }
 
     /// All of them, rising.
-    pub fn iter(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u32> {
         (0..self.bits.len() as u32 * 8).map(|at| self.base + at).filter(|&vnode| self.contains(vnode))
     }
 
     /// What is in either.
-    pub fn union(&self, other: &VnodeSet) -> VnodeSet {
+    pub(crate) fn union(&self, other: &VnodeSet) -> VnodeSet {
         let all: std::collections::BTreeSet<u32> = self.iter().chain(other.iter()).collect();
         VnodeSet::of(all.into_iter())
     }
 
     /// Appends it.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, u64::from(self.base));
         put_bytes(out, &self.bits);
     }
@@ -65,7 +65,7 @@ impl VnodeSet {
     ///
     /// # Errors
     /// Longer, or of higher vnodes, than any cluster has.
-    pub fn parse(reader: &mut Reader<'_>) -> Result<VnodeSet, Malformed> {
+    pub(crate) fn parse(reader: &mut Reader<'_>) -> Result<VnodeSet, Malformed> {
         let base = u32::try_from(reader.varint()?).map_err(|_| Malformed("number too large"))?;
         let bits = reader.bytes()?.to_vec();
         if base as usize / 8 + bits.len() > BYTES_MAX {

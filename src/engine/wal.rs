@@ -13,7 +13,7 @@ use super::format::Identity;
 use super::format::wal::{
     GROUP_HEADER_BYTES, GroupHead, RECORD_BYTES_MAX, WAL_BLOCK_PAYLOAD_BYTES, blocks_of, fill_group, put_framed, set_ceiling, start_payload,
 };
-use super::wal_replay::{Replay, WalReader};
+use super::wal_replay::WalReader;
 use super::wal_segments::{Ring, Segment, prepare};
 use super::{EngineError, Planted, Seq, is_disk_full};
 use ringkv_base::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
@@ -46,7 +46,7 @@ const FULL_PART: f64 = 0.9;
 const SEGMENTS_AHEAD: usize = 1;
 /// The clock ceiling lies this far above what was last stamped, in hybrid clock units (100 ms): an announced
 /// write waits for a group only where none was written so long, and a restart waits at most so long until the wall clock is there.
-pub const CEILING_AHEAD: u64 = 100 << ringkv_base::time::HLC_COUNTER_BITS;
+pub(crate) const CEILING_AHEAD: u64 = 100 << ringkv_base::time::HLC_COUNTER_BITS;
 
 /// How a log is kept.
 #[derive(Clone, Debug)]
@@ -65,39 +65,39 @@ pub struct WalConfig {
 /// What opening a log found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WalReport {
-    pub records: u64,
-    pub bytes: u64,
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
     /// The highest sequence.
-    pub last: Seq,
+    pub(crate) last: Seq,
     /// No version above this clock was ever given out.
-    pub ceiling: u64,
+    pub(crate) ceiling: u64,
     /// Groups cut as a torn tail (0 or 1), and the blocks of it that were there.
-    pub torn_groups: u32,
-    pub torn_blocks: u32,
-    pub segments: usize,
+    pub(crate) torn_groups: u32,
+    pub(crate) torn_blocks: u32,
+    pub(crate) segments: usize,
 }
 
 /// Counters since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalStats {
-    pub groups: u64,
-    pub records: u64,
+    pub(crate) groups: u64,
+    pub(crate) records: u64,
     /// Of records, without anything around them.
-    pub record_bytes: u64,
+    pub(crate) record_bytes: u64,
     /// As written to the disk, segments' preparation apart.
-    pub written_bytes: u64,
-    pub prepared_bytes: u64,
-    pub segments: usize,
+    pub(crate) written_bytes: u64,
+    pub(crate) prepared_bytes: u64,
+    pub(crate) segments: usize,
     pub live_bytes: u64,
-    pub pending_bytes: usize,
-    pub disk_full: bool,
+    pub(crate) pending_bytes: usize,
+    pub(crate) disk_full: bool,
 }
 
 /// Called after each group with the durable sequence, or with why the log stopped.
-pub type DurableHook = Box<dyn Fn(Result<Seq, String>)>;
+pub(crate) type DurableHook = Box<dyn Fn(Result<Seq, String>)>;
 
 /// Called when a group finds no room on the disk.
-pub type FullHook = Box<dyn Fn()>;
+pub(crate) type FullHook = Box<dyn Fn()>;
 
 type SharedHook = Rc<dyn Fn(Result<Seq, String>)>;
 
@@ -166,7 +166,13 @@ impl Wal {
     ///
     /// # Errors
     /// `Corrupt` with file and offset where something acknowledged is damaged; whatever `replay` says; I/O errors.
-    pub async fn open(io: &Io, dir: &Path, config: WalConfig, replay: &mut Replay<'_>) -> Result<(Wal, WalReport), EngineError> {
+    #[cfg(test)]
+    pub(crate) async fn open(
+        io: &Io,
+        dir: &Path,
+        config: WalConfig,
+        replay: &mut super::wal_replay::Replay<'_>,
+    ) -> Result<(Wal, WalReport), EngineError> {
         let mut reader = WalReader::open(io, dir, config.identity, config.released, config.planted).await?;
         while reader.next_group(replay).await? {}
         Wal::start(io, dir, config, reader).await
@@ -245,7 +251,7 @@ impl Wal {
     }
 
     /// The first record of the group that the last one goes out with; a group becomes durable as a whole. None waits: the next one.
-    pub fn last_group(&self) -> Seq {
+    pub(crate) fn last_group(&self) -> Seq {
         let state = self.inner.state.borrow();
         state.pending.back().map_or(state.next, |group| group.first)
     }
@@ -271,7 +277,7 @@ impl Wal {
     }
 
     /// The highest clock that was stamped; the ceiling in the next group lies above it.
-    pub fn raise_clock(&self, hlc: u64) {
+    pub(crate) fn raise_clock(&self, hlc: u64) {
         let mut state = self.inner.state.borrow_mut();
         if hlc > state.ceiling {
             state.ceiling = hlc.saturating_add(CEILING_AHEAD);
@@ -279,7 +285,8 @@ impl Wal {
     }
 
     /// After a restart the clock starts above this.
-    pub fn ceiling_durable(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn ceiling_durable(&self) -> u64 {
         self.inner.state.borrow().ceiling_durable
     }
 
@@ -297,12 +304,12 @@ impl Wal {
     }
 
     /// Has `hook` called whenever a group finds no room on the disk; it is tried again until it does.
-    pub fn on_full(&self, hook: FullHook) {
+    pub(crate) fn on_full(&self, hook: FullHook) {
         self.inner.state.borrow_mut().full_hook = Some(Rc::from(hook));
     }
 
     /// While it is held, the log makes no segments: what room there is belongs to flushes and merges.
-    pub fn hold(&self, held: bool) {
+    pub(crate) fn hold(&self, held: bool) {
         let mut state = self.inner.state.borrow_mut();
         if std::mem::replace(&mut state.held, held) != held {
             // Who lets go has seen that there is room for a segment.
@@ -313,7 +320,7 @@ impl Wal {
     }
 
     /// What the next segment will take that it still lacks.
-    pub fn wanted_bytes(&self) -> u64 {
+    pub(crate) fn wanted_bytes(&self) -> u64 {
         let state = self.inner.state.borrow();
         if state.is_short(&self.inner.config) { self.inner.config.segment_bytes as u64 } else { 0 }
     }
@@ -324,7 +331,7 @@ impl Wal {
     }
 
     /// Why it stopped for good.
-    pub fn stopped(&self) -> Option<String> {
+    pub(crate) fn stopped(&self) -> Option<String> {
         self.inner.state.borrow().stopped.clone()
     }
 
@@ -343,7 +350,7 @@ impl Wal {
         self.inner.state.borrow().ring.segments.iter().map(|segment| segment.number).collect()
     }
 
-    pub fn stats(&self) -> WalStats {
+    pub(crate) fn stats(&self) -> WalStats {
         let state = self.inner.state.borrow();
         let (segments, live_bytes) = (state.ring.segments.len(), state.ring.live_bytes());
         WalStats { segments, live_bytes, pending_bytes: state.pending_bytes, disk_full: state.disk_full, ..state.stats }

@@ -10,7 +10,7 @@ use super::format::wal::BlockHead;
 
 /// One block as the first pass saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub(crate) enum Seen {
     /// Never written.
     Zero,
     /// Neither zeros nor a block of this place.
@@ -19,13 +19,13 @@ pub enum Seen {
 }
 
 /// One segment as the first pass saw it. `blocks[0]` stands for the segment's header.
-pub struct SegmentScan {
+pub(crate) struct SegmentScan {
     pub blocks: Vec<Seen>,
 }
 
 impl SegmentScan {
     /// The newest lap that any whole block names; 0 if there is none.
-    pub fn lap(&self) -> u64 {
+    pub(crate) fn lap(&self) -> u64 {
         let lap = |seen: &Seen| if let Seen::Whole(head) = seen { head.group.lap } else { 0 };
         self.blocks[1..].iter().map(lap).max().unwrap_or(0)
     }
@@ -52,7 +52,7 @@ impl SegmentScan {
 
 /// A group to replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PlannedGroup {
+pub(crate) struct PlannedGroup {
     /// Index of its segment.
     pub segment: usize,
     pub start: u32,
@@ -65,14 +65,14 @@ pub struct PlannedGroup {
 
 /// Where damage is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct At {
+pub(crate) struct At {
     pub segment: usize,
     pub block: u32,
 }
 
 /// What to do with a log.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// In order of sequence.
     pub groups: Vec<PlannedGroup>,
     /// The highest sequence there is (at least `released`).
@@ -89,14 +89,14 @@ pub struct Plan {
 
 /// The log does not hold what it must: something acknowledged is gone.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Gap {
+pub(crate) struct Gap {
     pub at: At,
     pub expected: u64,
     pub found: u64,
 }
 
 /// Decides. Everything up to `released` is in tables, so that it may be missing. `accept_torn` is the planted bug.
-pub fn plan(segments: &[SegmentScan], released: u64, accept_torn: bool) -> Result<Plan, Gap> {
+pub(crate) fn plan(segments: &[SegmentScan], released: u64, accept_torn: bool) -> Result<Plan, Gap> {
     let mut plan = Plan { last: released, last_of: vec![0; segments.len()], ..Plan::default() };
     let mut order: Vec<(u64, usize)> = segments.iter().map(SegmentScan::lap).zip(0..).filter(|&(lap, _)| lap > 0).collect();
     order.sort_unstable();

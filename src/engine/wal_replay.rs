@@ -18,17 +18,17 @@ use std::path::Path;
 const READ_BYTES: usize = 1024 * 1024;
 
 /// Takes a record at its sequence.
-pub type Replay<'a> = dyn FnMut(u64, &[u8]) -> Result<(), EngineError> + 'a;
+pub(crate) type Replay<'a> = dyn FnMut(u64, &[u8]) -> Result<(), EngineError> + 'a;
 
 /// A log that is being replayed, group by group, so that what takes the records can make room in between.
 pub struct WalReader {
     io: Io,
-    pub segments: Vec<Segment>,
-    pub plan: Plan,
+    pub(crate) segments: Vec<Segment>,
+    pub(crate) plan: Plan,
     /// The highest clock ceiling that any replayed group says.
-    pub ceiling: u64,
-    pub records: u64,
-    pub bytes: u64,
+    pub(crate) ceiling: u64,
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
     released: u64,
     next: usize,
     payload: Vec<u8>,
@@ -49,7 +49,7 @@ impl WalReader {
     ///
     /// # Errors
     /// As `open`.
-    pub async fn open_to_read(io: &Io, dir: &Path, identity: Identity, released: u64) -> Result<WalReader, EngineError> {
+    pub(crate) async fn open_to_read(io: &Io, dir: &Path, identity: Identity, released: u64) -> Result<WalReader, EngineError> {
         WalReader::open_how(io, dir, (identity, released), None, OpenHow::Read).await
     }
 
@@ -85,7 +85,7 @@ impl WalReader {
     }
 
     /// Of so many parts of the groups, of about equal length, only one is read.
-    pub fn keep_part(&mut self, part: u32, parts: u32) {
+    pub(crate) fn keep_part(&mut self, part: u32, parts: u32) {
         let (part, parts) = (u64::from(part), u64::from(parts));
         let blocks: u64 = self.plan.groups.iter().map(|group| u64::from(group.blocks)).sum();
         let mut before = 0;
@@ -128,7 +128,7 @@ impl WalReader {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn settle(&self, dir: &Path) -> Result<(), EngineError> {
+    pub(crate) async fn settle(&self, dir: &Path) -> Result<(), EngineError> {
         for entry in self.io.list(dir).await? {
             if entry.name.starts_with("wal-") && entry.name.ends_with(".new") {
                 self.io.remove(&dir.join(&entry.name)).await?;

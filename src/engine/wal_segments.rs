@@ -16,7 +16,7 @@ const PREPARE_BYTES: usize = 1024 * 1024;
 
 /// One segment file, open.
 #[derive(Clone)]
-pub struct Segment {
+pub(crate) struct Segment {
     pub file: File,
     pub path: PathBuf,
     pub number: u64,
@@ -29,14 +29,14 @@ pub struct Segment {
 }
 
 impl Segment {
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         u64::from(self.blocks) * BLOCK_BYTES as u64
     }
 }
 
 /// All segments of a log.
 #[derive(Default)]
-pub struct Ring {
+pub(crate) struct Ring {
     pub segments: Vec<Segment>,
     pub free: VecDeque<usize>,
     /// The one being written, and its next block.
@@ -47,13 +47,13 @@ pub struct Ring {
 
 impl Ring {
     /// Blocks that can still be written without another segment being prepared or released.
-    pub fn room_blocks(&self) -> u64 {
+    pub(crate) fn room_blocks(&self) -> u64 {
         let free: u64 = self.free.iter().map(|&index| u64::from(self.segments[index].blocks) - 1).sum();
         free + u64::from(self.left_blocks())
     }
 
     /// Blocks that the current segment has for the next groups.
-    pub fn left_blocks(&self) -> u32 {
+    pub(crate) fn left_blocks(&self) -> u32 {
         self.current.map_or(0, |(index, at)| self.segments[index].blocks - if self.begins_anew() { 1 } else { at })
     }
 
@@ -64,14 +64,14 @@ impl Ring {
     }
 
     /// The part of its blocks that hold what is not in tables, from 0 to 1.
-    pub fn fullness(&self) -> f64 {
+    pub(crate) fn fullness(&self) -> f64 {
         let all: u64 = self.segments.iter().map(|segment| u64::from(segment.blocks) - 1).sum();
         1.0 - self.room_blocks() as f64 / all.max(1) as f64
     }
 
     /// Takes room for a group of `blocks`: in the current segment, or in a free one, which becomes the current one under `lap`.
     /// `None`: there is no room. True: a new lap was begun.
-    pub fn place(&mut self, blocks: u32, lap: u64) -> Option<(usize, u32, bool)> {
+    pub(crate) fn place(&mut self, blocks: u32, lap: u64) -> Option<(usize, u32, bool)> {
         if self.begins_anew()
             && let Some((index, _)) = self.current.filter(|&(index, _)| self.segments[index].blocks > blocks)
         {
@@ -98,7 +98,7 @@ impl Ring {
     }
 
     /// Everything up to `upto` is in tables: segments that hold nothing else are free again. How many.
-    pub fn release(&mut self, upto: u64) -> usize {
+    pub(crate) fn release(&mut self, upto: u64) -> usize {
         let mut freed = 0;
         self.released = self.released.max(upto);
         for index in 0..self.segments.len() {
@@ -112,14 +112,14 @@ impl Ring {
     }
 
     /// Bytes of the segments that hold something that is not released.
-    pub fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         let all: u64 = self.segments.iter().map(Segment::bytes).sum();
         all - self.free.iter().map(|&index| self.segments[index].bytes()).sum::<u64>()
     }
 }
 
 /// A segment's file.
-pub fn segment_path(dir: &Path, number: u64) -> PathBuf {
+pub(crate) fn segment_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("wal-{number}.seg"))
 }
 
@@ -129,7 +129,7 @@ pub fn segment_number(name: &str) -> Option<u64> {
 }
 
 /// Makes a segment file, zero-filled and durable, name included. What it left behind after an error is removed when the log is opened.
-pub async fn prepare(io: &Io, dir: &Path, number: u64, bytes: usize, identity: Identity) -> std::io::Result<Segment> {
+pub(crate) async fn prepare(io: &Io, dir: &Path, number: u64, bytes: usize, identity: Identity) -> std::io::Result<Segment> {
     let temporary = dir.join(format!("wal-{number}.new"));
     let _ = io.remove(&temporary).await;
     let file = io.open(&temporary, OpenHow::Create).await?;

@@ -57,7 +57,7 @@ thread_local! {
 }
 
 /// This thread keeps freed pieces from now on. For threads that live long: what they hold at their end is not given back.
-pub fn keep_spare_pieces() {
+pub(crate) fn keep_spare_pieces() {
     if !KEEPS_SPARE.replace(true) {
         SPARE.with(|classes| classes.iter().for_each(|spare| spare.room.set(SPARE_MAX)));
     }

@@ -15,7 +15,7 @@ pub struct Buf {
 
 impl Buf {
     /// Zeroed, of `bytes` rounded up to blocks, of no pool.
-    pub fn new(bytes: usize) -> Buf {
+    pub(crate) fn new(bytes: usize) -> Buf {
         let len = bytes.next_multiple_of(BLOCK_BYTES);
         Buf { memory: Blocks::zeroed(len), len, home: None }
     }

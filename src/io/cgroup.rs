@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 /// `None` where no group sets a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct GroupLimits {
+pub(crate) struct GroupLimits {
     pub memory_bytes: Option<u64>,
     /// CPU time, in thousandths of a CPU.
     pub cpu_millis: Option<u64>,
 }
 
 /// The limits of the calling process. `read` gives the text of a file, if there is one.
-pub fn limits(read: &dyn Fn(&Path) -> Option<String>) -> GroupLimits {
+pub(crate) fn limits(read: &dyn Fn(&Path) -> Option<String>) -> GroupLimits {
     let mut least = GroupLimits::default();
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
         let mut fields = line.splitn(3, ':').skip(1);

@@ -158,7 +158,7 @@ impl Driver {
     }
 
     /// Takes an operation; its completions come from `poll` under `id`.
-    pub fn submit(&mut self, id: OpId, op: Op) {
+    pub(crate) fn submit(&mut self, id: OpId, op: Op) {
         match self {
             Driver::Uring(driver) => driver.submit(id, op),
             Driver::Epoll(driver) => driver.submit(id, op),
@@ -167,7 +167,7 @@ impl Driver {
     }
 
     /// Asks for an early end of an operation; unknown and ended ids are ignored. Its final completion still comes.
-    pub fn cancel(&mut self, id: OpId) {
+    pub(crate) fn cancel(&mut self, id: OpId) {
         match self {
             Driver::Uring(driver) => driver.cancel(id),
             Driver::Epoll(driver) => driver.cancel(id),
@@ -176,7 +176,7 @@ impl Driver {
     }
 
     /// Hands the submitted operations over and appends what has completed. Never waits.
-    pub fn poll(&mut self, out: &mut Vec<Completion>) {
+    pub(crate) fn poll(&mut self, out: &mut Vec<Completion>) {
         match self {
             Driver::Uring(driver) => driver.poll(out),
             Driver::Epoll(driver) => driver.poll(out),
@@ -185,7 +185,7 @@ impl Driver {
     }
 
     /// Waits until something completes, another core wakes this one, or `until` has come. May return early.
-    pub fn park(&mut self, until: Option<Mono>) {
+    pub(crate) fn park(&mut self, until: Option<Mono>) {
         match self {
             Driver::Uring(driver) => driver.park(until),
             Driver::Epoll(driver) => driver.park(until),
@@ -194,7 +194,7 @@ impl Driver {
     }
 
     /// The monotonic clock.
-    pub fn now(&self) -> Mono {
+    pub(crate) fn now(&self) -> Mono {
         match self {
             Driver::Uring(driver) => driver.now(),
             Driver::Epoll(driver) => driver.now(),
@@ -203,7 +203,7 @@ impl Driver {
     }
 
     /// The wall clock, milliseconds since 1970.
-    pub fn wall_ms(&self) -> WallMs {
+    pub(crate) fn wall_ms(&self) -> WallMs {
         match self {
             Driver::Uring(driver) => driver.wall_ms(),
             Driver::Epoll(driver) => driver.wall_ms(),
@@ -212,7 +212,7 @@ impl Driver {
     }
 
     /// Random bits; on the simulated driver from its seed.
-    pub fn random_u64(&mut self) -> u64 {
+    pub(crate) fn random_u64(&mut self) -> u64 {
         match self {
             Driver::Uring(driver) => driver.random_u64(),
             Driver::Epoll(driver) => driver.random_u64(),
@@ -230,7 +230,7 @@ impl Driver {
     }
 
     /// Operations whose final completion has not been given by `poll` yet.
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         match self {
             Driver::Uring(driver) => driver.in_flight(),
             Driver::Epoll(driver) => driver.in_flight(),

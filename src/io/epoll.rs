@@ -148,7 +148,7 @@ impl EpollDriver {
     }
 
     /// From now on, what is written, flushed and named goes into `recording` too.
-    pub fn record(&mut self, recording: super::recording::Recording) {
+    pub(crate) fn record(&mut self, recording: super::recording::Recording) {
         self.recording = Some(recording);
     }
 

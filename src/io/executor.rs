@@ -34,7 +34,7 @@ const OPERATIONS_MAX: usize = 1 << 24;
 
 /// What a turn left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub(crate) enum Turn {
     /// Something is ready: turn again.
     Busy,
     /// Nothing to do before `until` (for ever, if `None`) unless a completion or a wake comes. The core counts as asleep.
@@ -463,7 +463,7 @@ impl Executor {
     }
 
     /// Spawns `main` for who calls `turn`: `shutdown` does not drop it, and its end is a shutdown.
-    pub fn start<T: 'static>(&mut self, main: impl Future<Output = T> + 'static) -> Task<T> {
+    pub(crate) fn start<T: 'static>(&mut self, main: impl Future<Output = T> + 'static) -> Task<T> {
         let inner = Rc::downgrade(&self.inner);
         self.inner.tasks.spawn_main(async move {
             let result = main.await;
@@ -475,7 +475,7 @@ impl Executor {
     }
 
     /// One round. On `Idle` the core counts as asleep until the next turn: a `wake` reaches its driver as `Op::Wake`.
-    pub fn turn(&mut self) -> Turn {
+    pub(crate) fn turn(&mut self) -> Turn {
         match self.inner.round() {
             Turn::Idle { .. } if !self.inner.lie_down() => Turn::Busy,
             turn => turn,
@@ -483,7 +483,7 @@ impl Executor {
     }
 
     /// After a shutdown: no task is left and nothing is in flight.
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.inner.stopped.get() && self.inner.tasks.count() == 0 && self.inner.driver.borrow().in_flight() == 0
     }
 

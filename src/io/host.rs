@@ -5,7 +5,6 @@ use super::cgroup::GroupLimits;
 use super::sys::{checked, random_seed};
 use ringkv_tls::pem::PemFile;
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
@@ -113,7 +112,7 @@ fn group_limits() -> GroupLimits {
 }
 
 /// How many descriptors this process may open now.
-pub fn nofile() -> u64 {
+pub(crate) fn nofile() -> u64 {
     limits(libc::RLIMIT_NOFILE).map_or(1024, |limits| limits.rlim_cur)
 }
 
@@ -127,7 +126,7 @@ pub fn raise_nofile() -> io::Result<u64> {
 }
 
 /// How much memory this process may lock, in bytes.
-pub fn memlock_bytes() -> u64 {
+pub(crate) fn memlock_bytes() -> u64 {
     let read = |name: &str| std::fs::read_to_string(name).unwrap_or_default();
     if may_lock_all(&read("/proc/self/status"), &read("/proc/self/uid_map")) {
         return u64::MAX;
@@ -314,21 +313,8 @@ pub fn absolute(path: &Path) -> PathBuf {
     std::fs::canonicalize(path).or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Writes a small file so that after a crash it is the old or the new one, whole, and the new one when this has returned.
-pub fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_os_string();
-    name.push(".new");
-    let fresh = folder.join(name);
-    let mut file = File::create(&fresh)?;
-    io::Write::write_all(&mut file, bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&fresh, path)?;
-    File::open(folder)?.sync_all()
-}
-
 /// Bytes free for this process on the file system of `path`.
-pub fn disk_free_bytes(path: &Path) -> io::Result<u64> {
+pub(crate) fn disk_free_bytes(path: &Path) -> io::Result<u64> {
     disk_room(path).map(|(free, _)| free)
 }
 
@@ -443,13 +429,8 @@ mod tests {
     }
 
     #[test]
-    fn a_small_file_is_replaced_whole() {
+    fn a_disk_has_free_space() {
         let folder = folder();
-        let path = folder.join("file");
-        write_file(&path, b"one, long").unwrap();
-        write_file(&path, b"two").unwrap();
-        assert_eq!(read_to_string(&path).unwrap(), "two");
-        assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 2);
         assert!(disk_free_bytes(&folder).unwrap() > 0);
         std::fs::remove_dir_all(folder).unwrap();
     }
@@ -460,7 +441,7 @@ mod tests {
         let file = folder.join("below/file");
         let before = used_bytes(&folder).unwrap();
         std::fs::write(&file, vec![1; 100_000]).unwrap();
-        File::open(&file).unwrap().sync_all().unwrap();
+        std::fs::File::open(&file).unwrap().sync_all().unwrap();
         let with_file = used_bytes(&folder).unwrap();
         std::fs::hard_link(&file, folder.join("other")).unwrap();
         let with_both = used_bytes(&folder).unwrap();

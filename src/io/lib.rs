@@ -36,7 +36,7 @@ mod sys;
 mod tasks;
 pub mod tls;
 pub mod trouble;
-pub mod uring;
+mod uring;
 mod uring_ops;
 pub mod usage;
 pub mod wakers;

@@ -9,11 +9,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// Names an operation in flight; drawn by the executor, never reused within a process.
-pub type OpId = u64;
+pub(crate) type OpId = u64;
 
 /// An open file, listener or socket of a driver: an index into its table (a direct descriptor on io_uring), not a process-wide fd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Fd(pub u32);
+pub(crate) struct Fd(pub u32);
 
 /// How to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct Entry {
 
 /// What a driver can be asked for.
 #[derive(Debug)]
-pub enum Op {
+pub(crate) enum Op {
     /// Files are O_DIRECT where the file system allows: offsets and lengths are multiples of `BLOCK_BYTES`. → `Opened`
     Open {
         path: PathBuf,
@@ -152,7 +152,7 @@ pub enum Op {
 
 /// What an operation gave.
 #[derive(Debug)]
-pub enum Done {
+pub(crate) enum Done {
     Unit,
     Opened(Fd),
     Bound(Fd, SocketAddr),
@@ -170,7 +170,7 @@ pub enum Done {
 
 /// The answer to an operation.
 #[derive(Debug)]
-pub struct Completion {
+pub(crate) struct Completion {
     pub id: OpId,
     pub result: std::io::Result<Done>,
     /// A multishot operation goes on.
@@ -178,18 +178,18 @@ pub struct Completion {
 }
 
 /// How a cancelled operation ends.
-pub fn cancelled() -> std::io::Error {
+pub(crate) fn cancelled() -> std::io::Error {
     std::io::Error::from_raw_os_error(libc::ECANCELED)
 }
 
 /// Whether an operation ended because it was cancelled.
-pub fn is_cancelled(error: &std::io::Error) -> bool {
+pub(crate) fn is_cancelled(error: &std::io::Error) -> bool {
     error.raw_os_error() == Some(libc::ECANCELED)
 }
 
 /// A connection between two cores of one node: taken out of one core's table, not yet in another's. Dropping it closes it.
 #[derive(Debug)]
-pub struct Parcel(pub(super) Parcelled);
+pub(crate) struct Parcel(pub(super) Parcelled);
 
 #[derive(Debug)]
 pub(super) enum Parcelled {

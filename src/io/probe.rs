@@ -15,7 +15,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// A name in snake case, units last, and what was found.
-pub type Fact = (&'static str, String);
+type Fact = (&'static str, String);
 
 /// The operations that a node asks of its rings, by the kernel's names. Of `send_zc` only the presence counts: it tells multishot receive.
 const OPERATIONS: &[(u8, &str)] = &[

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// An entry. `covers` is how many entries there were when the flush was asked for: it makes no later one durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Recorded {
+pub(crate) enum Recorded {
     Create { path: PathBuf, file: u64 },
     Write { file: u64, offset: u64, bytes: Vec<u8>, sync: bool },
     Sync { file: u64, covers: usize },
@@ -54,16 +54,6 @@ impl Recording {
     /// How many entries there are.
     pub fn len(&self) -> usize {
         self.log().entries.len()
-    }
-
-    /// Nothing was recorded yet.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// All entries, copied.
-    pub fn entries(&self) -> Vec<Recorded> {
-        self.log().entries.clone()
     }
 
     /// A file was opened: its number.

@@ -150,6 +150,7 @@ mod tests {
     use super::channel;
     use std::sync::Arc;
 
+    #[allow(unreachable_pub, dead_code, reason = "the same code as the real queue")]
     mod modelled {
         use super::super::Padded;
         use loom::cell::UnsafeCell;

@@ -14,13 +14,13 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 /// Received and not taken: above this many bytes a socket's receive pauses.
-pub const UNREAD_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const UNREAD_BYTES_MAX: usize = 256 * 1024;
 /// A core's sockets together: above this, one chunk pauses a socket's receive, so that many unread ones hold little.
-pub const CORE_UNREAD_BYTES_MAX: usize = 16 * 1024 * 1024;
+const CORE_UNREAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The same in chunks, which hold whole buffers of the ring.
-pub const UNREAD_CHUNKS_MAX: usize = 64;
+const UNREAD_CHUNKS_MAX: usize = 64;
 /// Accepted and not taken: above this many connections a listener's accept pauses.
-pub const UNTAKEN_CONNECTIONS_MAX: usize = 256;
+const UNTAKEN_CONNECTIONS_MAX: usize = 256;
 
 /// An arriving queue of a descriptor, fed by one multishot operation.
 pub(super) struct Arrivals<T> {

@@ -48,7 +48,7 @@ pub(super) const SLAB_BUFFER: u16 = 0;
 
 /// Sizes of a ring. The defaults serve a data core.
 #[derive(Clone, Debug)]
-pub struct UringConfig {
+pub(crate) struct UringConfig {
     /// Entries of the submission queue (a power of two).
     pub submissions: u32,
     /// Entries of the completion queue (a power of two).
@@ -87,7 +87,7 @@ impl Default for UringConfig {
 impl UringConfig {
     /// Short queues and no registered buffers: a fifth of the locked memory. What overflows the completion queue is kept by the kernel, and
     /// costs it an allocation each.
-    pub fn small() -> UringConfig {
+    pub(crate) fn small() -> UringConfig {
         UringConfig { submissions: 256, completions: 2048, fixed_buffers: false, ..UringConfig::default() }
     }
 }
@@ -182,7 +182,7 @@ pub struct UringDriver {
 
 impl UringDriver {
     /// A ring for core `core`, on the thread that will use it.
-    pub fn new(config: UringConfig, core: usize, wakers: &Wakers) -> Result<UringDriver, UringError> {
+    pub(crate) fn new(config: UringConfig, core: usize, wakers: &Wakers) -> Result<UringDriver, UringError> {
         let mut degraded = Vec::new();
         let ring = set_up(&config, &mut degraded)?;
         if !ring.params().is_feature_nodrop() || !ring.params().is_feature_ext_arg() {
@@ -246,12 +246,12 @@ impl UringDriver {
     }
 
     /// From now on, what is written, flushed and named goes into `recording` too.
-    pub fn record(&mut self, recording: super::recording::Recording) {
+    pub(crate) fn record(&mut self, recording: super::recording::Recording) {
         self.recording = Some(recording);
     }
 
     /// What this host takes away, one line each with what it costs and what mends it.
-    pub fn degraded(&self) -> Vec<String> {
+    pub(crate) fn degraded(&self) -> Vec<String> {
         self.degraded.clone()
     }
 

@@ -65,7 +65,7 @@ impl Wakers {
     }
 
     /// How many cores there are.
-    pub fn cores(&self) -> usize {
+    pub(crate) fn cores(&self) -> usize {
         self.cores.len()
     }
 

@@ -63,7 +63,7 @@ pub(super) struct Membership {
 
 impl Membership {
     /// Reads the key and settles the identity; a data folder that is not there yet is made. `wakers` are the shards'.
-    pub fn prepare(config: &Config, backend: Backend, wakers: &Wakers, warn: &dyn Fn(&str)) -> Result<Option<Membership>, Failure> {
+    pub(crate) fn prepare(config: &Config, backend: Backend, wakers: &Wakers, warn: &dyn Fn(&str)) -> Result<Option<Membership>, Failure> {
         let Some(cluster) = &config.cluster else { return Ok(None) };
         let key = match &cluster.key_file {
             Some(path) => Key::new(&super::read_credential("cluster-key", path)?),
@@ -96,7 +96,7 @@ impl Membership {
     }
 
     /// What the shards are told. `say` gets sentences for the operator.
-    pub fn plan(&self, is_restored: bool, say: Box<dyn Fn(&str) + Send + Sync>) -> ClusterPlan {
+    pub(crate) fn plan(&self, is_restored: bool, say: Box<dyn Fn(&str) + Send + Sync>) -> ClusterPlan {
         let (node, founding, asks_in) = (self.settled.identity.node, self.settled.founding.clone(), self.settled.asks_in);
         let alone = self.settled.alone.clone();
         let (key, boot, registry) = (self.key.clone(), host::random_u64(), Some(self.registry.clone()));
@@ -120,7 +120,7 @@ impl Membership {
     }
 
     /// Who could not say yet whether the data folder is the newest is asked on; `tell` hears if it is not.
-    pub fn go_on_asking(&self, tell: &mpsc::Sender<News>) {
+    pub(crate) fn go_on_asking(&self, tell: &mpsc::Sender<News>) {
         self.asking.clone().into_iter().for_each(|asking| asking.go_on(tell.clone(), self.registry.clone()));
     }
 
@@ -140,7 +140,7 @@ impl Membership {
     }
 
     /// Gossip of a node whose native port is that of `native`.
-    pub fn setup(&self, cluster: &ClusterConfig, cores: u16, native: SocketAddr, warn: Warn) -> GossipSetup {
+    pub(crate) fn setup(&self, cluster: &ClusterConfig, cores: u16, native: SocketAddr, warn: Warn) -> GossipSetup {
         GossipSetup {
             listen: cluster.gossip,
             cluster: self.settled.identity.cluster,

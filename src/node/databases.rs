@@ -41,7 +41,7 @@ pub(super) struct DatabasesThread {
 
 impl DatabasesThread {
     /// None on a node by itself.
-    pub fn new(config: &Config, node: &Arc<Plan>, backend: Backend) -> Option<DatabasesThread> {
+    pub(crate) fn new(config: &Config, node: &Arc<Plan>, backend: Backend) -> Option<DatabasesThread> {
         let cluster = node.cluster.as_ref()?;
         let borrowed = (config.memory_bytes / BORROWED_PART).max(MEMORY_BYTES_MIN_PER_CORE);
         Some(DatabasesThread {
@@ -56,7 +56,7 @@ impl DatabasesThread {
     }
 
     /// Runs until the node stops, or the replica fails.
-    pub fn run(self) {
+    pub(crate) fn run(self) {
         if let Some(cpu) = self.cpu {
             // The cores say so if pinning does not work.
             let _ = host::pin_to_cpu(cpu);

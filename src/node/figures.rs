@@ -59,7 +59,7 @@ struct Sample {
 
 /// The last minutes.
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     samples: Mutex<VecDeque<Sample>>,
 }
 
@@ -121,7 +121,7 @@ fn slowest(times: &Buckets, longest: f64) -> Option<f64> {
 }
 
 /// What the control core shows.
-pub struct Figures {
+pub(crate) struct Figures {
     pub plan: Arc<Plan>,
     /// In a cluster.
     pub gossip: Option<Arc<GossipFigures>>,
@@ -134,7 +134,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    pub fn new(config: &Config, plan: &Arc<Plan>, gossip: Option<Arc<GossipFigures>>, native: SocketAddr) -> Figures {
+    pub(crate) fn new(config: &Config, plan: &Arc<Plan>, gossip: Option<Arc<GossipFigures>>, native: SocketAddr) -> Figures {
         Figures {
             plan: plan.clone(),
             gossip,
@@ -166,7 +166,7 @@ impl Figures {
     }
 
     /// Looks at everything now and then, for the lines of the page.
-    pub fn turn(&self, now: Mono) {
+    pub(crate) fn turn(&self, now: Mono) {
         let registry = &self.plan.registry;
         self.history.turn(now, || sample(&self.report(), registry.vnodes(), registry.take_longest()));
     }
@@ -285,7 +285,7 @@ impl Source for Figures {
 
 impl Figures {
     /// The page as it is at that time.
-    pub fn overview_at(&self, now: Mono) -> Overview {
+    pub(crate) fn overview_at(&self, now: Mono) -> Overview {
         let (report, nodes) = (self.report(), self.nodes());
         let uptime = age(now.since(self.since));
         Overview {

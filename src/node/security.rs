@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const WRONG_LOOKS: u32 = 2;
 
 /// See the module.
-pub struct Guard<'a> {
+pub(crate) struct Guard<'a> {
     config: &'a Config,
     pub users: Arc<Users>,
     in_use: Option<Files>,
@@ -38,7 +38,7 @@ pub struct Guard<'a> {
 impl Guard<'_> {
     /// # Errors
     /// A sentence that names the file and the cause.
-    pub fn new(config: &Config) -> Result<Guard<'_>, String> {
+    pub(crate) fn new(config: &Config) -> Result<Guard<'_>, String> {
         let mut file = None;
         if let Some(path) = &config.security.aclfile {
             let text = host::read_text(path, 2 * USERS_BYTES_MAX).map_err(|why| format!("aclfile cannot be read: {why}"))?;
@@ -73,7 +73,7 @@ impl Guard<'_> {
     }
 
     /// Call it often.
-    pub fn turn(&mut self, now: Mono, warn: &dyn Fn(&str)) {
+    pub(crate) fn turn(&mut self, now: Mono, warn: &dyn Fn(&str)) {
         let is_due = now >= self.due;
         self.users.take_lines(is_due && self.looks.is_multiple_of(60)).iter().for_each(|line| warn(line));
         if !is_due {
@@ -91,7 +91,7 @@ impl Guard<'_> {
 }
 
 /// Whether somebody may look at the admin port: a user who may run INFO, where a login is asked for.
-pub fn admits(plan: &Plan, when: AdminLogin, from: SocketAddr, login: Option<(&[u8], &[u8])>) -> bool {
+pub(crate) fn admits(plan: &Plan, when: AdminLogin, from: SocketAddr, login: Option<(&[u8], &[u8])>) -> bool {
     let users = &plan.redis.users;
     let table = users.known().table.clone();
     let is_local = from.ip().to_canonical().is_loopback() || from.ip() == plan.listen.ip();

@@ -4,7 +4,7 @@ use super::globals::{add_natives, add_texts};
 use super::register::register_function;
 use super::values::{push_answer, push_named, put_argument};
 use super::vm::{BYTES_PER_STEP, Error, Native, Outcome, Returned, Stack, Value};
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 
@@ -38,7 +38,7 @@ const ONLY_IN_SCRIPTS: &[(&str, Native)] = &[
 
 /// The kinds of code, each of which has its own table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Script,
     Function,
     /// A library while it is loaded.
@@ -46,7 +46,7 @@ pub enum Kind {
 }
 
 /// `version`: of Redis, as scripts see it.
-pub fn push_library(stack: &mut Stack<'_>, kind: Kind, version: &str) -> Result<(), Error> {
+pub(crate) fn push_library(stack: &mut Stack<'_>, kind: Kind, version: &str) -> Result<(), Error> {
     let redis = stack.push_table(0, 0)?;
     let version_number = version.split('.').fold(0, |number, part| number << 8 | part.parse::<u32>().unwrap_or(0));
     let replication = if kind == Kind::Loading { &[] } else { REPLICATION };
@@ -72,7 +72,7 @@ fn push_error(stack: &mut Stack<'_>, text: &[u8]) -> Result<(), Error> {
 }
 
 /// Raises an error in the form of a failed command.
-pub fn refusal(stack: &mut Stack<'_>, text: &str) -> Error {
+pub(crate) fn refusal(stack: &mut Stack<'_>, text: &str) -> Error {
     push_error(stack, format!("ERR {text}").as_bytes()).err().unwrap_or(Error::Thrown)
 }
 
@@ -116,8 +116,8 @@ fn run_command(stack: &mut Stack<'_>) -> Result<bool, Error> {
     let is_done = match (done, out.strip_prefix(b"-")) {
         (Ok(()), None) => push_answer(stack, &mut &out[..]).map(|()| true),
         (Ok(()), Some(error)) => push_error(stack, error.split(|byte| *byte == b'\r').next().unwrap_or_default()).map(|()| false),
-        (Err(Stop::Error(text)), _) => push_error(stack, text.as_bytes()).map(|()| false),
-        (Err(Stop::Missing), _) => Err(stack.stop(Stop::Missing)),
+        (Err(CommandError::Reply(text)), _) => push_error(stack, text.as_bytes()).map(|()| false),
+        (Err(CommandError::Retry), _) => Err(stack.stop(CommandError::Retry)),
     };
     stack.locals().scratch.set((words, out));
     is_done

@@ -7,7 +7,7 @@ use super::readonly::{check_writable, push_clone, push_real};
 use super::vm::{Error, Outcome, Returned, Stack, Value};
 
 /// Changes the functions in Lua's table of globals.
-pub fn install(stack: &mut Stack<'_>, globals: usize) -> Result<(), Error> {
+pub(crate) fn install(stack: &mut Stack<'_>, globals: usize) -> Result<(), Error> {
     add_natives(stack, globals, &[("pcall", pcall), ("xpcall", xpcall), ("unpack", unpack), ("loadstring", loadstring), ("load", load)])?;
     wrap_builtins(stack, globals, &[("rawget", rawget), ("rawset", write), ("setmetatable", write), ("getmetatable", getmetatable)])?;
     wrap_builtins(stack, globals, &[("setfenv", setfenv), ("collectgarbage", collectgarbage)])?;

@@ -5,7 +5,7 @@ use super::vm::{Error, Native, Outcome, Stack};
 /// Added to a number, it moves the number's lowest 32 bits to the end of the mantissa, rounded.
 const SHIFT: f64 = 6_755_399_441_055_744.0;
 
-pub const FUNCTIONS: &[(&str, Native)] = &[
+pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
     ("tobit", |stack| change(stack, |bits| bits)),
     ("bnot", |stack| change(stack, |bits| !bits)),
     ("bswap", |stack| change(stack, u32::swap_bytes)),

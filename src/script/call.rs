@@ -3,7 +3,7 @@
 use super::flags::Flags;
 use super::host::{Host, Work};
 use super::machine::MEMORY_BYTES_MAX;
-use ringkv_command::db::{Db, Done, NOT_FOR_SCRIPTS, Stop};
+use ringkv_command::db::{CommandError, Db, Done, NOT_FOR_SCRIPTS};
 use ringkv_command::table::{CommandSpec, How};
 use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -11,10 +11,10 @@ use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 /// Lines that a script may write into the log.
 const LOGGED_MAX: usize = 100;
 
-pub const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// What the commands of a script may do.
-pub struct Rights {
+pub(crate) struct Rights {
     reads_only: bool,
     /// The database has reached its limit, and the script may not go past it.
     is_full: bool,
@@ -25,7 +25,7 @@ pub struct Rights {
 impl Rights {
     /// # Errors
     /// The script may not run at all.
-    pub fn new(flags: Option<Flags>, reads_only: bool, is_full: bool) -> Result<Rights, Stop> {
+    pub(crate) fn new(flags: Option<Flags>, reads_only: bool, is_full: bool) -> Result<Rights, CommandError> {
         let said = flags.unwrap_or_default();
         if flags.is_some() && reads_only && !said.reads_only() {
             return Err("ERR Can not execute a script with write flag using *_ro command.".into());
@@ -37,7 +37,7 @@ impl Rights {
         Ok(Rights { reads_only: reads_only || said.reads_only(), is_full, has_written: false })
     }
 
-    fn check(&mut self, row: &CommandSpec) -> Result<(), Stop> {
+    fn check(&mut self, row: &CommandSpec) -> Result<(), CommandError> {
         // Commands that wait do not wait here.
         if row.is_noscript && !matches!(row.how, How::Wait(..) | How::WaitIf(_)) {
             return Err(NOT_FOR_SCRIPTS.into());
@@ -62,7 +62,7 @@ impl Host for Db<'_> {
 }
 
 /// See the module.
-pub struct Commands<'c, 'd> {
+pub(crate) struct Commands<'c, 'd> {
     db: &'c mut Db<'d>,
     rights: Rights,
     logged: Vec<String>,
@@ -71,12 +71,12 @@ pub struct Commands<'c, 'd> {
 }
 
 impl<'c, 'd> Commands<'c, 'd> {
-    pub fn new(db: &'c mut Db<'d>, rights: Rights) -> Commands<'c, 'd> {
+    pub(crate) fn new(db: &'c mut Db<'d>, rights: Rights) -> Commands<'c, 'd> {
         Commands { db, rights, logged: Vec::new(), noted_bytes: 0 }
     }
 
     /// Call this once it is clear that the script does not begin anew.
-    pub fn write_log(self) {
+    pub(crate) fn write_log(self) {
         self.logged.iter().for_each(|line| self.db.log(line));
     }
 

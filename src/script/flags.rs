@@ -3,7 +3,7 @@
 use ringkv_wire::resp::{OwnedArgs, split_words};
 
 /// All flags, in the order in which FUNCTION LIST has them.
-pub const NAMES: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+const NAMES: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// A bit for each of `NAMES`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -11,11 +11,11 @@ pub struct Flags(u8);
 
 impl Flags {
     /// The flag of a name in small letters.
-    pub fn of(name: &str) -> Option<Flags> {
+    pub(crate) fn of(name: &str) -> Option<Flags> {
         NAMES.iter().position(|known| *known == name).map(|at| Flags(1 << at))
     }
 
-    pub fn with(self, other: Flags) -> Flags {
+    pub(crate) fn with(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
 
@@ -23,18 +23,18 @@ impl Flags {
         NAMES.into_iter().enumerate().filter(move |(at, _)| self.0 & 1 << at != 0).map(|(_, name)| name)
     }
 
-    pub fn reads_only(self) -> bool {
+    pub(crate) fn reads_only(self) -> bool {
         self.0 & 1 != 0
     }
 
     /// It may run though there is no room, and add to the database.
-    pub fn allows_oom(self) -> bool {
+    pub(crate) fn allows_oom(self) -> bool {
         self.0 & 2 != 0
     }
 }
 
 /// A first line that begins with `#!`.
-pub struct Shebang {
+pub(crate) struct Shebang {
     pub words: OwnedArgs,
     /// Bytes of the line without its end, which stays so that errors name the right lines.
     pub len: usize,
@@ -45,7 +45,7 @@ impl Shebang {
     ///
     /// # Errors
     /// The line has no end, or its quotes have none: which of them.
-    pub fn of(text: &[u8]) -> Result<Option<Shebang>, Unreadable> {
+    pub(crate) fn of(text: &[u8]) -> Result<Option<Shebang>, Unreadable> {
         if !text.starts_with(b"#!") {
             return Ok(None);
         }
@@ -56,7 +56,7 @@ impl Shebang {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unreadable {
+pub(crate) enum Unreadable {
     Line,
     Words,
 }
@@ -65,7 +65,7 @@ pub enum Unreadable {
 ///
 /// # Errors
 /// In the words of Redis.
-pub fn of_script(text: &[u8]) -> Result<(Option<Flags>, usize), String> {
+pub(crate) fn of_script(text: &[u8]) -> Result<(Option<Flags>, usize), String> {
     let shebang = Shebang::of(text).map_err(|unreadable| match unreadable {
         Unreadable::Line => "ERR Invalid script shebang",
         Unreadable::Words => "ERR Invalid engine in script shebang",

@@ -10,7 +10,7 @@ const BASE: &str = "_VERSION assert collectgarbage error gcinfo getfenv getmetat
 const LIBRARIES: &str = "bit cjson cmsgpack coroutine math os string struct table";
 
 /// Puts natives into a table.
-pub fn add_natives(stack: &mut Stack<'_>, table: usize, natives: &[(&str, Native)]) -> Result<(), Error> {
+pub(crate) fn add_natives(stack: &mut Stack<'_>, table: usize, natives: &[(&str, Native)]) -> Result<(), Error> {
     natives.iter().try_for_each(|(name, native)| {
         stack.push_native(*native, 0)?;
         stack.set_field(table, name)
@@ -18,7 +18,7 @@ pub fn add_natives(stack: &mut Stack<'_>, table: usize, natives: &[(&str, Native
 }
 
 /// Replaces functions in a table with natives that have the original as their upvalue.
-pub fn wrap_builtins(stack: &mut Stack<'_>, table: usize, natives: &[(&str, Native)]) -> Result<(), Error> {
+pub(crate) fn wrap_builtins(stack: &mut Stack<'_>, table: usize, natives: &[(&str, Native)]) -> Result<(), Error> {
     natives.iter().try_for_each(|(name, native)| {
         stack.get_field(table, name)?;
         stack.push_native(*native, 1)?;
@@ -26,7 +26,7 @@ pub fn wrap_builtins(stack: &mut Stack<'_>, table: usize, natives: &[(&str, Nati
     })
 }
 
-pub fn add_texts(stack: &mut Stack<'_>, table: usize, texts: &[(&str, &str)]) -> Result<(), Error> {
+pub(crate) fn add_texts(stack: &mut Stack<'_>, table: usize, texts: &[(&str, &str)]) -> Result<(), Error> {
     texts.iter().try_for_each(|(name, text)| {
         stack.push_bytes(text.as_bytes())?;
         stack.set_field(table, name)
@@ -34,7 +34,7 @@ pub fn add_texts(stack: &mut Stack<'_>, table: usize, texts: &[(&str, &str)]) ->
 }
 
 /// Pushes a new table with some fields of another. `names` are separated by spaces. Returns its slot.
-pub fn push_selection(stack: &mut Stack<'_>, table: usize, names: &str) -> Result<usize, Error> {
+pub(crate) fn push_selection(stack: &mut Stack<'_>, table: usize, names: &str) -> Result<usize, Error> {
     let selection = stack.push_table(0, 0)?;
     for name in names.split(' ') {
         stack.get_field(table, name)?;
@@ -44,7 +44,7 @@ pub fn push_selection(stack: &mut Stack<'_>, table: usize, names: &str) -> Resul
 }
 
 /// Changes Lua's own globals: functions that could take long or do harm are replaced, and `cjson` is added. Returns their slot.
-pub fn push_guarded(stack: &mut Stack<'_>) -> Result<usize, Error> {
+pub(crate) fn push_guarded(stack: &mut Stack<'_>) -> Result<usize, Error> {
     let globals = stack.push_globals()?;
     basics::install(stack, globals)?;
     stack.get_field(globals, "string")?;
@@ -61,14 +61,14 @@ pub fn push_guarded(stack: &mut Stack<'_>) -> Result<usize, Error> {
 }
 
 /// The globals of one kind of code.
-pub struct Environment {
+pub(crate) struct Environment {
     /// What the code sees as `_G`.
     pub proxy: Reference,
     pub real: Reference,
 }
 
 /// See the module.
-pub struct Globals {
+pub(crate) struct Globals {
     pub of_scripts: Environment,
     pub of_functions: Environment,
     /// The real table of what a library sees while it is loaded.
@@ -77,7 +77,7 @@ pub struct Globals {
 
 impl Globals {
     /// `version`: of Redis, as scripts see it.
-    pub fn new(stack: &mut Stack<'_>, version: &str) -> Result<Globals, Error> {
+    pub(crate) fn new(stack: &mut Stack<'_>, version: &str) -> Result<Globals, Error> {
         let common = push_common(stack)?;
         let mut environment = |kind| -> Result<Environment, Error> {
             let real = push_clone(stack, common)?;
@@ -149,7 +149,7 @@ fn refuse_unknown_names(stack: &mut Stack<'_>, table: usize) -> Result<(), Error
 }
 
 /// Pushes a read-only proxy for a table of globals. Returns its slot.
-pub fn push_proxy_of_globals(stack: &mut Stack<'_>, real: usize) -> Result<usize, Error> {
+pub(crate) fn push_proxy_of_globals(stack: &mut Stack<'_>, real: usize) -> Result<usize, Error> {
     push_strict_metatable(stack)?;
     protect(stack, None)?;
     let shown = stack.top();

@@ -10,7 +10,7 @@ use std::cell::Cell;
 
 /// Work that a script has done since it last paid.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Work {
+pub(crate) struct Work {
     /// In the unit of `Db::work`, about a microsecond. It includes the instructions.
     pub cost: u32,
     /// Instructions of Lua.
@@ -18,7 +18,7 @@ pub struct Work {
 }
 
 /// The owner of one run: a command, the loader of a library, or a merge.
-pub trait Host {
+pub(crate) trait Host {
     /// Takes the payment for work. The script may be suspended in here.
     ///
     /// # Errors
@@ -50,7 +50,7 @@ pub trait Host {
 }
 
 /// The host of work that is known to end, such as setting up the globals.
-pub struct Unlimited;
+pub(crate) struct Unlimited;
 
 impl Host for Unlimited {
     fn pay(&mut self, _: Work) -> Done {
@@ -60,7 +60,7 @@ impl Host for Unlimited {
 
 /// What library functions remember between calls. Each run has its own, so no script finds the settings of another.
 #[derive(Default)]
-pub struct Locals {
+pub(crate) struct Locals {
     pub json: Cell<json::Settings>,
     pub random: Cell<Random>,
     /// Set by `redis.setresp`.

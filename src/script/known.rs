@@ -7,14 +7,14 @@ use super::flags::{self, Flags};
 use super::machine::Compiled;
 use super::vm::Reference;
 use ringkv_base::checksum::hash64;
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 /// Scripts that EVAL has brought and that are kept, as in Redis. A client that names an older one gets an error, and sends the text again.
-pub const EVALS_MAX: usize = 500;
+pub(crate) const EVALS_MAX: usize = 500;
 /// All scripts together, each with `ENTRY_BYTES`.
 const BYTES_MAX: usize = 48 * 1024 * 1024;
 /// The memory of a script beside its text.
@@ -27,7 +27,7 @@ const HASH_BYTES: usize = 20;
 /// The SHA-1 of a script's text.
 type Hash = [u8; HASH_BYTES];
 
-pub struct Script {
+pub(crate) struct Script {
     hash: Hash,
     pub name: String,
     pub text: Arc<[u8]>,
@@ -47,7 +47,7 @@ pub struct Script {
 impl Script {
     /// # Errors
     /// It is too long, or its first line is wrong.
-    pub fn new(text: &[u8]) -> Result<Rc<Script>, Stop> {
+    pub(crate) fn new(text: &[u8]) -> Result<Rc<Script>, CommandError> {
         if text.len() > SCRIPT_BYTES_MAX {
             return Err(format!("ERR a script has at most {SCRIPT_BYTES_MAX} bytes").into());
         }
@@ -66,19 +66,19 @@ impl Script {
     }
 
     /// The text without the line of flags.
-    pub fn code(&self) -> &[u8] {
+    pub(crate) fn code(&self) -> &[u8] {
         &self.text[self.skipped..]
     }
 
     /// None: it has to be compiled.
-    pub fn function(&self) -> Option<Rc<Reference>> {
+    pub(crate) fn function(&self) -> Option<Rc<Reference>> {
         self.function.borrow().clone()
     }
 }
 
 /// See the module.
 #[derive(Default)]
-pub struct Known {
+pub(crate) struct Known {
     by_hash: BTreeMap<Hash, Rc<Script>>,
     /// By a quicker hash, for EVAL.
     by_text: BTreeMap<u64, Rc<Script>>,
@@ -95,11 +95,11 @@ pub struct Known {
 }
 
 impl Known {
-    pub fn by_name(&self, name: &[u8]) -> Option<Rc<Script>> {
+    pub(crate) fn by_name(&self, name: &[u8]) -> Option<Rc<Script>> {
         self.by_hash.get(&hash_of(name)?).cloned()
     }
 
-    pub fn by_text(&self, text: &[u8]) -> Option<Rc<Script>> {
+    pub(crate) fn by_text(&self, text: &[u8]) -> Option<Rc<Script>> {
         self.by_text.get(&hash64(text)).filter(|script| script.text[..] == *text).cloned()
     }
 
@@ -107,7 +107,7 @@ impl Known {
     ///
     /// # Errors
     /// Loaded scripts take all the room.
-    pub fn add(&mut self, script: Rc<Script>, is_loaded: bool) -> Result<Rc<Script>, Stop> {
+    pub(crate) fn add(&mut self, script: Rc<Script>, is_loaded: bool) -> Result<Rc<Script>, CommandError> {
         let script = match self.by_hash.get(&script.hash) {
             Some(known) => known.clone(),
             None => {
@@ -129,7 +129,7 @@ impl Known {
     }
 
     /// Forgets the scripts of EVAL that were not used for longest.
-    fn make_room(&mut self, bytes: usize) -> Result<(), Stop> {
+    fn make_room(&mut self, bytes: usize) -> Result<(), CommandError> {
         while self.evals.len() >= EVALS_MAX || self.bytes + bytes > BYTES_MAX {
             let Some(oldest) = (0..self.evals.len()).min_by_key(|at| self.evals[*at].last.get()) else {
                 return Err(format!("ERR all scripts together have at most {} MiB: SCRIPT FLUSH forgets them", BYTES_MAX >> 20).into());
@@ -145,7 +145,7 @@ impl Known {
     }
 
     /// Keeps the function of a script, and drops the oldest ones if there are too many.
-    pub fn keep_compiled(&mut self, script: &Rc<Script>, compiled: Compiled) -> Rc<Reference> {
+    pub(crate) fn keep_compiled(&mut self, script: &Rc<Script>, compiled: Compiled) -> Rc<Reference> {
         while self.compiled_bytes > COMPILED_BYTES_MAX
             && let Some((oldest, bytes)) = self.compiled.pop_front()
         {
@@ -161,12 +161,12 @@ impl Known {
         function
     }
 
-    pub fn count_run(&mut self, script: &Script) {
+    pub(crate) fn count_run(&mut self, script: &Script) {
         self.runs += 1;
         script.last.set(self.runs);
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         let mut changed = self.changed.take();
         if let Some(changed) = &mut changed {
             changed.extend(self.by_hash.keys());
@@ -175,7 +175,8 @@ impl Known {
     }
 
     /// Scripts that are known, and those that had to go.
-    pub fn counts(&self) -> (usize, u64) {
+    #[cfg(test)]
+    pub(crate) fn counts(&self) -> (usize, u64) {
         (self.by_hash.len(), self.evicted)
     }
 
@@ -186,12 +187,12 @@ impl Known {
     }
 
     /// From now on `take_changes` tells of changes.
-    pub fn note_changes(&mut self) {
+    pub(crate) fn note_changes(&mut self) {
         self.changed.get_or_insert_default();
     }
 
     /// See `Scripts::take_changes`.
-    pub fn take_changes(&mut self, mut take: impl FnMut(&[u8], Option<(&[u8], bool)>) -> bool) {
+    pub(crate) fn take_changes(&mut self, mut take: impl FnMut(&[u8], Option<(&[u8], bool)>) -> bool) {
         let Known { by_hash, changed: Some(changed), .. } = self else { return };
         while changed.first().is_some_and(|hash| take(hash, by_hash.get(hash).map(|script| (&*script.text, script.is_loaded.get())))) {
             changed.pop_first();

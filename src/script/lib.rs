@@ -51,7 +51,7 @@ use known::{Known, Script};
 use library::{Change, Libraries};
 use loader::Loader;
 use machine::{Call, Compiled, MEMORY_BYTES_MAX, Machine};
-use ringkv_command::db::{Db, Done, Stop};
+use ringkv_command::db::{CommandError, Db, Done};
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -77,11 +77,11 @@ impl Scripts {
     ///
     /// # Errors
     /// There is no memory for it.
-    pub fn new(version: &str) -> Result<Scripts, Stop> {
+    pub fn new(version: &str) -> Result<Scripts, CommandError> {
         Scripts::with_memory(version, MEMORY_BYTES_MAX)
     }
 
-    fn with_memory(version: &str, memory_bytes_max: usize) -> Result<Scripts, Stop> {
+    fn with_memory(version: &str, memory_bytes_max: usize) -> Result<Scripts, CommandError> {
         let machine = Machine::new(version, memory_bytes_max).map_err(|failure| failure.reply())?;
         Ok(Scripts { machine, known: RefCell::default(), libraries: RefCell::default() })
     }
@@ -90,7 +90,7 @@ impl Scripts {
     ///
     /// # Errors
     /// It is no Lua, or there are too many.
-    pub fn load(&self, text: &[u8]) -> Result<String, Stop> {
+    pub fn load(&self, text: &[u8]) -> Result<String, CommandError> {
         self.learn(text, true)
     }
 
@@ -98,7 +98,7 @@ impl Scripts {
     ///
     /// # Errors
     /// As `load`.
-    pub fn learn(&self, text: &[u8], is_loaded: bool) -> Result<String, Stop> {
+    pub fn learn(&self, text: &[u8], is_loaded: bool) -> Result<String, CommandError> {
         let known = self.known.borrow().by_text(text);
         let script = match known {
             Some(script) => script,
@@ -116,7 +116,7 @@ impl Scripts {
     }
 
     /// Compiles a script and keeps it.
-    fn add_new(&self, host: &mut dyn Host, text: &[u8]) -> Result<Rc<Script>, Stop> {
+    fn add_new(&self, host: &mut dyn Host, text: &[u8]) -> Result<Rc<Script>, CommandError> {
         let script = Script::new(text)?;
         let compiled = self.compile(host, &script)?;
         let mut known = self.known.borrow_mut();
@@ -126,7 +126,7 @@ impl Scripts {
     }
 
     /// The host may pause, and other commands may change the known scripts meanwhile.
-    fn compile(&self, host: &mut dyn Host, script: &Script) -> Result<Compiled, Stop> {
+    fn compile(&self, host: &mut dyn Host, script: &Script) -> Result<Compiled, CommandError> {
         self.machine.compile(host, script.code()).map_err(|failure| match failure.cause {
             Cause::Stopped(stop) => stop,
             _ => format!("ERR Error compiling script (new function): {}", failure.text()).into(),
@@ -157,7 +157,8 @@ impl Scripts {
     }
 
     /// Scripts that are known, and those that had to go.
-    pub fn counts(&self) -> (usize, u64) {
+    #[cfg(test)]
+    fn counts(&self) -> (usize, u64) {
         self.known.borrow().counts()
     }
 
@@ -165,7 +166,7 @@ impl Scripts {
     ///
     /// # Errors
     /// As any command.
-    pub fn run(&self, db: &mut Db<'_>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<News, Stop> {
+    pub fn run(&self, db: &mut Db<'_>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<News, CommandError> {
         let word = args[0].to_ascii_lowercase();
         let (reads_only, word) = word.strip_suffix(b"_ro").map_or((false, &word[..]), |word| (true, word));
         if word == b"fcall" {
@@ -189,7 +190,7 @@ impl Scripts {
     }
 
     /// The script of an EVAL.
-    fn of_text(&self, db: &mut Db<'_>, text: &[u8]) -> Result<Rc<Script>, Stop> {
+    fn of_text(&self, db: &mut Db<'_>, text: &[u8]) -> Result<Rc<Script>, CommandError> {
         if let Some(script) = self.known.borrow().by_text(text) {
             return Ok(script);
         }
@@ -245,7 +246,7 @@ impl Scripts {
     }
 }
 
-fn count_of_keys(args: Args<'_>, count: i64) -> Result<usize, Stop> {
+fn count_of_keys(args: Args<'_>, count: i64) -> Result<usize, CommandError> {
     if count > (args.len() - 3) as i64 {
         return Err("ERR Number of keys can't be greater than number of args".into());
     }

@@ -133,7 +133,7 @@ fn name_of(code: &[u8]) -> Result<(String, usize), String> {
 }
 
 impl Libraries {
-    pub fn function(&self, name: &str) -> Option<&Rc<Registered>> {
+    pub(crate) fn function(&self, name: &str) -> Option<&Rc<Registered>> {
         self.functions.get(name).or_else(|| self.functions.get(&name.to_ascii_lowercase()))
     }
 
@@ -153,7 +153,7 @@ impl Libraries {
     ///
     /// # Errors
     /// In the words of Redis; then all is as before.
-    pub fn with(&self, machine: &Machine, change: &Change<'_>) -> Result<(Libraries, Option<String>), String> {
+    pub(crate) fn with(&self, machine: &Machine, change: &Change<'_>) -> Result<(Libraries, Option<String>), String> {
         let mut changed = self.clone();
         match *change {
             Change::Load { code, replaces } => {
@@ -192,7 +192,7 @@ impl Libraries {
     }
 
     /// Those of the core that has them. What is the same stays.
-    pub fn adopt(&self, machine: &Machine, codes: &[Arc<[u8]>]) -> Libraries {
+    pub(crate) fn adopt(&self, machine: &Machine, codes: &[Arc<[u8]>]) -> Libraries {
         let mut adopted = Libraries::default();
         for code in codes {
             match name_of(code).ok().and_then(|(name, _)| self.by_name.get(&name)).filter(|library| library.code == *code) {

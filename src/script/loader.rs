@@ -13,12 +13,12 @@ const BYTES_PER_COST: u64 = 8;
 /// No payment counts for more, so a single stall of the machine fails no load.
 const PAYMENT_MAX: u32 = 200_000;
 /// What the registered functions of all libraries may take outside Lua.
-pub const REGISTERED_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const REGISTERED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The entries of one function in the maps of its library and of the core.
 const FUNCTION_BYTES: usize = 200;
 
 /// See the module.
-pub struct Loader {
+pub(crate) struct Loader {
     cost_left: u64,
     timeout: &'static str,
     /// The functions of the library that is being loaded, and the memory that they take.
@@ -28,12 +28,12 @@ pub struct Loader {
 
 impl Loader {
     /// A loader for `text_bytes` of code. `timeout` is its error at the limit.
-    pub fn new(text_bytes: usize, timeout: &'static str) -> Loader {
+    pub(crate) fn new(text_bytes: usize, timeout: &'static str) -> Loader {
         Loader { cost_left: COST_MAX + text_bytes as u64 / BYTES_PER_COST, timeout, functions: BTreeMap::new(), registered_bytes: 0 }
     }
 
     /// A loader for libraries that were accepted before. Their code sees no clock and no data, so it ends as it did then.
-    pub fn unlimited() -> Loader {
+    pub(crate) fn unlimited() -> Loader {
         Loader { cost_left: u64::MAX, ..Loader::new(0, "") }
     }
 }

@@ -7,18 +7,18 @@ use super::random::Random;
 use super::readonly::redirect;
 use super::values::put_result;
 use super::vm::{Cause, Error, Failure, Outcome, Reference, Returned, Stack, Vm};
-use ringkv_command::db::{Db, Done, Stop};
+use ringkv_command::db::{CommandError, Db, Done};
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::Cell;
 
 /// What all scripts of a machine may hold.
-pub const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// `KEYS` and `ARGV` with more bytes are let go when their script ends. Smaller ones stay until the next script replaces them.
 const KEPT_ARGUMENT_BYTES_MAX: usize = 64 * 1024;
 /// More than a slice of a long command, and less than the first slice of any command.
 const DEBT_MAX: u32 = 2048;
 
-pub struct Machine {
+pub(crate) struct Machine {
     vm: Vm,
     globals: Globals,
     /// The strings `KEYS` and `ARGV`.
@@ -30,7 +30,7 @@ pub struct Machine {
 }
 
 /// What a script or a function is given.
-pub struct Call<'a> {
+pub(crate) struct Call<'a> {
     pub function: &'a Reference,
     /// As errors name it: a script's SHA-1, or a function's name.
     pub name: &'a str,
@@ -40,13 +40,13 @@ pub struct Call<'a> {
 }
 
 /// A compiled script, and about how much memory it takes.
-pub struct Compiled {
+pub(crate) struct Compiled {
     pub function: Reference,
     pub bytes: usize,
 }
 
 /// Why a library was not loaded.
-pub enum LoadFailure {
+pub(crate) enum LoadFailure {
     Compiling(Failure),
     Running(Failure),
 }
@@ -61,7 +61,7 @@ impl Machine {
     ///
     /// # Errors
     /// There is no memory for it.
-    pub fn new(version: &str, memory_bytes_max: usize) -> Result<Machine, Failure> {
+    pub(crate) fn new(version: &str, memory_bytes_max: usize) -> Result<Machine, Failure> {
         let vm = Vm::new(memory_bytes_max);
         let (globals, argument_names, error_handler) = vm.enter(&mut Unlimited, |stack| {
             stack.push_bytes(b"KEYS")?;
@@ -74,7 +74,7 @@ impl Machine {
 
     /// # Errors
     /// It is no Lua, or the host has stopped the parser.
-    pub fn compile(&self, host: &mut dyn Host, code: &[u8]) -> Result<Compiled, Failure> {
+    pub(crate) fn compile(&self, host: &mut dyn Host, code: &[u8]) -> Result<Compiled, Failure> {
         self.vm.enter(host, |stack| {
             let before = stack.memory_bytes();
             stack.compile(code, b"@user_script")?;
@@ -86,7 +86,7 @@ impl Machine {
     ///
     /// # Errors
     /// It is no Lua, or it has failed.
-    pub fn load_library(&self, host: &mut dyn Host, code: &[u8]) -> Result<(), LoadFailure> {
+    pub(crate) fn load_library(&self, host: &mut dyn Host, code: &[u8]) -> Result<(), LoadFailure> {
         let mut is_compiled = false;
         let loaded = self.vm.enter(host, |stack| {
             // Each library has its own proxy for the globals. It shows the full set only after the library's code has ended.
@@ -107,7 +107,7 @@ impl Machine {
     ///
     /// # Errors
     /// As any command.
-    pub fn run(&self, db: &mut Db<'_>, call: &Call<'_>, rights: Rights, answer: &mut Answer<'_>) -> Done {
+    pub(crate) fn run(&self, db: &mut Db<'_>, call: &Call<'_>, rights: Rights, answer: &mut Answer<'_>) -> Done {
         db.work(self.debt.take())?;
         let (seed, begun) = (db.random.next_u64() as u32, answer.out.len());
         let mut commands = Commands::new(db, rights);
@@ -124,8 +124,8 @@ impl Machine {
         if outcome.is_err() {
             answer.out.truncate(begun);
         }
-        if matches!(outcome, Err(Failure { cause: Cause::Stopped(Stop::Missing), .. })) {
-            return Err(Stop::Missing);
+        if matches!(outcome, Err(Failure { cause: Cause::Stopped(CommandError::Retry), .. })) {
+            return Err(CommandError::Retry);
         }
         commands.write_log();
         outcome.unwrap_or_else(|failure| {

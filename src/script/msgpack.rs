@@ -10,14 +10,14 @@ const UNPACKED_DEPTH_MAX: usize = 100;
 /// Slots that one value needs while it is unpacked.
 const VALUE_SLOTS: usize = 6;
 
-pub const FUNCTIONS: &[(&str, Native)] = &[
+pub(crate) const FUNCTIONS: &[(&str, Native)] = &[
     ("pack", pack_all),
     ("unpack", |stack| unpack_some(stack, 0, 0)),
     ("unpack_one", |stack| unpack_some(stack, 1, stack.integer_argument_or(2, 0)?)),
     ("unpack_limit", |stack| unpack_some(stack, stack.integer_argument(2)?, stack.integer_argument_or(3, 0)?)),
 ];
 
-pub const TEXTS: &[(&str, &str)] =
+pub(crate) const TEXTS: &[(&str, &str)] =
     &[("_NAME", "cmsgpack"), ("_VERSION", "lua-cmsgpack 0.4.0"), ("_COPYRIGHT", "ringkv"), ("_DESCRIPTION", "MessagePack for Lua")];
 
 fn pack_all(stack: &mut Stack<'_>) -> Outcome {

@@ -7,7 +7,7 @@ const WHOLE_BYTES_MAX: usize = 32;
 /// The alignment that `!` stands for.
 const ALIGNMENT: usize = 8;
 
-pub const FUNCTIONS: &[(&str, Native)] = &[("pack", pack), ("unpack", unpack), ("size", size)];
+pub(crate) const FUNCTIONS: &[(&str, Native)] = &[("pack", pack), ("unpack", unpack), ("size", size)];
 
 /// One thing of a format: its letter, its bytes, and how many go before it so that it is aligned.
 struct Field {

@@ -8,14 +8,14 @@ use std::ops::Range;
 
 const CAPTURES_MAX: usize = 32;
 /// Repetitions that one match may have open. Each takes 24 bytes.
-pub const CHOICES_MAX: usize = 100_000;
+const CHOICES_MAX: usize = 100_000;
 /// A scan pays after this many bytes.
 const SCAN_BYTES: usize = 256;
 /// A matcher keeps room for this many choices between two matches.
 const CHOICES_KEPT: usize = 64;
 
 /// What a pair of parentheses has captured.
-pub enum Capture {
+pub(crate) enum Capture {
     Text(Range<usize>),
     /// `()`: an offset, counted from 0.
     Position(usize),
@@ -56,7 +56,7 @@ struct Cursor {
 }
 
 /// Matches one pattern against one subject, at any number of places.
-pub struct Matcher<'m> {
+pub(crate) struct Matcher<'m> {
     subject: &'m [u8],
     pattern: &'m [u8],
     groups: Groups,
@@ -67,7 +67,7 @@ pub struct Matcher<'m> {
 }
 
 /// The part of a pattern that counts.
-pub fn before_zero(pattern: &[u8]) -> &[u8] {
+pub(crate) fn before_zero(pattern: &[u8]) -> &[u8] {
     &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())]
 }
 
@@ -141,7 +141,7 @@ fn first_class(pattern: &[u8]) -> Result<&[u8], Error> {
 
 impl<'m> Matcher<'m> {
     /// `pattern` has no zero byte, and no `^` that anchors it.
-    pub fn new(subject: &'m [u8], pattern: &'m [u8]) -> Matcher<'m> {
+    pub(crate) fn new(subject: &'m [u8], pattern: &'m [u8]) -> Matcher<'m> {
         Matcher { subject, pattern, groups: Groups::default(), bounds: [(0, 0); CAPTURES_MAX], positions: 0, choices: Vec::new() }
     }
 
@@ -149,7 +149,7 @@ impl<'m> Matcher<'m> {
     ///
     /// # Errors
     /// The pattern is malformed or too complex, or the run was stopped.
-    pub fn find(&mut self, stack: &Stack<'_>, starts: Range<usize>) -> Result<Option<Range<usize>>, Error> {
+    pub(crate) fn find(&mut self, stack: &Stack<'_>, starts: Range<usize>) -> Result<Option<Range<usize>>, Error> {
         let (required, mut start) = (self.required_class(), starts.start);
         while start < starts.end {
             if let Some(class) = required {
@@ -179,7 +179,7 @@ impl<'m> Matcher<'m> {
     }
 
     /// How many captures the last match has.
-    pub fn captures(&self) -> usize {
+    pub(crate) fn captures(&self) -> usize {
         self.groups.count.into()
     }
 
@@ -187,7 +187,7 @@ impl<'m> Matcher<'m> {
     ///
     /// # Errors
     /// There is no such capture, or it was not closed.
-    pub fn capture(&self, index: usize, whole: &Range<usize>) -> Result<Capture, Error> {
+    pub(crate) fn capture(&self, index: usize, whole: &Range<usize>) -> Result<Capture, Error> {
         if index >= self.captures() {
             return if index == 0 { Ok(Capture::Text(whole.clone())) } else { Err("invalid capture index".into()) };
         }

@@ -10,10 +10,10 @@ const SEED_TAIL: u64 = 0x330E;
 const DRAWN_MAX: u64 = i32::MAX as u64;
 
 #[derive(Clone, Copy, Default)]
-pub struct Random(u64);
+pub(crate) struct Random(u64);
 
 impl Random {
-    pub fn new(seed: u32) -> Random {
+    pub(crate) fn new(seed: u32) -> Random {
         Random(u64::from(seed) << 16 | SEED_TAIL)
     }
 
@@ -24,7 +24,7 @@ impl Random {
     }
 }
 
-pub fn random(stack: &mut Stack<'_>) -> Outcome {
+pub(crate) fn random(stack: &mut Stack<'_>) -> Outcome {
     let mut random = stack.locals().random.get();
     let drawn = random.draw();
     stack.locals().random.set(random);
@@ -40,7 +40,7 @@ pub fn random(stack: &mut Stack<'_>) -> Outcome {
     stack.return_number((drawn * (high - low + 1.0)).floor() + low)
 }
 
-pub fn randomseed(stack: &mut Stack<'_>) -> Outcome {
+pub(crate) fn randomseed(stack: &mut Stack<'_>) -> Outcome {
     stack.locals().random.set(Random::new(stack.integer_argument(1)? as u32));
     Ok(Returned::Values(0))
 }

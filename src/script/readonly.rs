@@ -13,7 +13,7 @@ fn refuse(_: &mut Stack<'_>) -> Outcome {
 }
 
 /// Replaces the table on top with its proxy. `shown` is the slot of what `getmetatable` returns for it; without one, that is nil.
-pub fn protect(stack: &mut Stack<'_>, shown: Option<usize>) -> Result<(), Error> {
+pub(crate) fn protect(stack: &mut Stack<'_>, shown: Option<usize>) -> Result<(), Error> {
     let (real, proxy, meta) = (stack.top(), stack.push_table(0, 0)?, stack.push_table(0, 4)?);
     stack.push_native(refuse, 0)?;
     stack.set_field(meta, "__newindex")?;
@@ -29,7 +29,7 @@ pub fn protect(stack: &mut Stack<'_>, shown: Option<usize>) -> Result<(), Error>
 }
 
 /// Lets a proxy show another table.
-pub fn redirect(stack: &mut Stack<'_>, proxy: usize, real: usize) -> Result<(), Error> {
+pub(crate) fn redirect(stack: &mut Stack<'_>, proxy: usize, real: usize) -> Result<(), Error> {
     assert!(stack.push_metatable(proxy)?, "a proxy has a metatable");
     let meta = stack.top();
     stack.push_copy(real)?;
@@ -43,7 +43,7 @@ pub fn redirect(stack: &mut Stack<'_>, proxy: usize, real: usize) -> Result<(), 
 
 /// Pushes the real table, if the value in a slot is a proxy. It must never reach a script.
 #[inline]
-pub fn push_real(stack: &mut Stack<'_>, at: usize) -> Result<bool, Error> {
+pub(crate) fn push_real(stack: &mut Stack<'_>, at: usize) -> Result<bool, Error> {
     if stack.value(at) != Value::Table || !stack.push_metatable(at)? {
         return Ok(false);
     }
@@ -60,7 +60,7 @@ pub fn push_real(stack: &mut Stack<'_>, at: usize) -> Result<bool, Error> {
 /// # Errors
 /// The value in the slot is a read-only table.
 #[inline]
-pub fn check_writable(stack: &mut Stack<'_>, at: usize) -> Result<(), Error> {
+pub(crate) fn check_writable(stack: &mut Stack<'_>, at: usize) -> Result<(), Error> {
     if !push_real(stack, at)? {
         return Ok(());
     }
@@ -70,7 +70,7 @@ pub fn check_writable(stack: &mut Stack<'_>, at: usize) -> Result<(), Error> {
 }
 
 /// Pushes a new table with the entries of another. Returns its slot.
-pub fn push_clone(stack: &mut Stack<'_>, table: usize) -> Result<usize, Error> {
+pub(crate) fn push_clone(stack: &mut Stack<'_>, table: usize) -> Result<usize, Error> {
     let clone = stack.push_table(0, 0)?;
     stack.push_nil()?;
     while stack.next_entry(table)? {

@@ -5,7 +5,8 @@ use super::flags::Flags;
 use super::readonly::push_real;
 use super::vm::{Error, Outcome, Reference, Returned, Stack, Value};
 
-pub const WRONG_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
+pub(crate) const WRONG_NAME: &str =
+    "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 /// No name of a flag or of an argument is this long.
 const WORD_BYTES_MAX: usize = 32;
 
@@ -14,10 +15,10 @@ pub struct Registered {
     pub name: String,
     pub description: Option<String>,
     pub flags: Flags,
-    pub function: Reference,
+    pub(crate) function: Reference,
 }
 
-pub fn is_valid_name(name: &[u8]) -> bool {
+pub(crate) fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
@@ -30,7 +31,7 @@ struct Draft {
     function: Option<Reference>,
 }
 
-pub fn register_function(stack: &mut Stack<'_>) -> Outcome {
+pub(crate) fn register_function(stack: &mut Stack<'_>) -> Outcome {
     let draft = match stack.arguments() {
         1 => read_named(stack)?,
         2 => read_positional(stack)?,

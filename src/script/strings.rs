@@ -12,14 +12,14 @@ use std::ops::Range;
 const ARGUMENT_STEPS: usize = 16;
 
 /// Changes the functions in Lua's table `string`.
-pub fn install(stack: &mut Stack<'_>, string: usize) -> Result<(), Error> {
+pub(crate) fn install(stack: &mut Stack<'_>, string: usize) -> Result<(), Error> {
     add_natives(stack, string, &[("find", find), ("match", first_match), ("gmatch", gmatch), ("gfind", gmatch), ("gsub", gsub)])?;
     add_natives(stack, string, &[("rep", rep)])?;
     wrap_builtins(stack, string, &[("format", count_arguments), ("char", count_arguments)])
 }
 
 /// Guards a built-in function that reads any number of arguments. They could all be the same long string, so their total is bounded.
-pub fn count_arguments(stack: &mut Stack<'_>) -> Outcome {
+pub(crate) fn count_arguments(stack: &mut Stack<'_>) -> Outcome {
     let length = |at| if let Value::String(text) = stack.value(at) { text.len() } else { 0 };
     let bytes: usize = (1..=stack.arguments()).map(length).sum();
     if bytes > stack.memory_bytes_max() {

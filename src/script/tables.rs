@@ -12,7 +12,7 @@ const SHORT_LIST_MAX: i32 = 1024;
 const SHORT_STRING_BYTES_MAX: usize = 128;
 
 /// Changes the functions in Lua's table `table`.
-pub fn install(stack: &mut Stack<'_>, table: usize) -> Result<(), Error> {
+pub(crate) fn install(stack: &mut Stack<'_>, table: usize) -> Result<(), Error> {
     add_natives(stack, table, &[("concat", concat)])?;
     wrap_builtins(stack, table, &[("insert", insert), ("remove", remove), ("foreach", foreach), ("foreachi", foreach)])?;
     stack.get_field(table, "sort")?;

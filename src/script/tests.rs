@@ -4,13 +4,13 @@ use super::Scripts;
 use super::known::EVALS_MAX;
 use super::library::Change;
 use ringkv_base::prng::Prng;
-use ringkv_command::db::{Content, Db, Done, Keyspace, New, Space, Stop, Stored, Writes};
+use ringkv_command::db::{CommandError, Content, Db, Done, Keyspace, New, Space, Stored, Writes};
 use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 #[derive(Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     rows: BTreeMap<(u8, Vec<u8>), (New, u64)>,
     /// Keys that have to be loaded first, and those that a script has asked for.
     cold: BTreeSet<Vec<u8>>,
@@ -26,7 +26,7 @@ pub struct Memory {
 impl Keyspace for Memory {
     fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
         if self.cold.remove(key) {
-            return Err(Stop::Missing);
+            return Err(CommandError::Retry);
         }
         show(self.rows.get(&(space as u8, key.to_vec())).map(|(new, deadline_ms)| match new {
             New::String(bytes) => Stored { content: Content::String(bytes), deadline_ms: *deadline_ms },
@@ -48,7 +48,7 @@ impl Keyspace for Memory {
         false
     }
 
-    fn pause(&mut self) -> Result<u32, Stop> {
+    fn pause(&mut self) -> Result<u32, CommandError> {
         self.pauses += 1;
         if let Some(meanwhile) = &mut self.meanwhile {
             meanwhile();
@@ -69,7 +69,7 @@ fn run(scripts: &Scripts, memory: &mut Memory, args: &OwnedArgs) -> String {
     let (mut writes, mut random, mut out) = (Writes::new(false, 1), Prng::new(1), Vec::new());
     let mut answer = Answer { out: &mut out, is_resp3: false };
     let done = scripts.run(&mut Db::new(memory, &mut writes, &mut random, 1_000), args.args(), &mut answer);
-    if done == Err(Stop::Missing) {
+    if done == Err(CommandError::Retry) {
         assert!(writes.messages.is_empty());
         return run(scripts, memory, args);
     }
@@ -84,50 +84,50 @@ fn run(scripts: &Scripts, memory: &mut Memory, args: &OwnedArgs) -> String {
     }
     match done {
         Ok(_) => String::from_utf8_lossy(&out).replace("\r\n", " ").trim_end().to_owned(),
-        Err(Stop::Error(text)) => format!("-{text}"),
-        Err(Stop::Missing) => unreachable!(),
+        Err(CommandError::Reply(text)) => format!("-{text}"),
+        Err(CommandError::Retry) => unreachable!(),
     }
 }
 
-pub fn name_of(text: &[u8]) -> String {
+pub(crate) fn name_of(text: &[u8]) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }
 
-pub fn words(all: &[&str]) -> OwnedArgs {
+pub(crate) fn words(all: &[&str]) -> OwnedArgs {
     let mut args = OwnedArgs::default();
     all.iter().for_each(|word| args.push(word.as_bytes()));
     args
 }
 
-pub struct Host {
+pub(crate) struct Host {
     pub scripts: Rc<Scripts>,
     pub memory: Memory,
 }
 
 impl Host {
-    pub fn new() -> Host {
+    pub(crate) fn new() -> Host {
         Host::with_memory(super::MEMORY_BYTES_MAX)
     }
 
-    pub fn with_memory(bytes: usize) -> Host {
+    pub(crate) fn with_memory(bytes: usize) -> Host {
         Host { scripts: Rc::new(Scripts::with_memory("7.4.1", bytes).unwrap()), memory: Memory::default() }
     }
 
-    pub fn ask(&mut self, all: &[&str]) -> String {
+    pub(crate) fn ask(&mut self, all: &[&str]) -> String {
         run(&self.scripts, &mut self.memory, &words(all))
     }
 
     /// Runs a script. Its own name in errors is left out.
-    pub fn eval(&mut self, text: &str) -> String {
+    pub(crate) fn eval(&mut self, text: &str) -> String {
         let said = self.ask(&["eval", text, "0"]);
         said.replace(&name_of(text.as_bytes()), "SHA")
     }
 
-    pub fn check(&mut self, cases: &[(&str, &str)]) {
+    pub(crate) fn check(&mut self, cases: &[(&str, &str)]) {
         cases.iter().for_each(|(text, answer)| assert_eq!(self.eval(text), *answer, "{text}"));
     }
 
-    pub fn function(&self, args: &[&str]) -> Result<Option<String>, String> {
+    pub(crate) fn function(&self, args: &[&str]) -> Result<Option<String>, String> {
         let args = words(args);
         let (libraries, name) = self.scripts.changed(&Change::of(args.args())?.expect("a change"))?;
         self.scripts.set_libraries(libraries);
@@ -394,7 +394,7 @@ fn a_script_gathers_no_more_than_it_may() {
     };
     for text in ["redis.call('set', n, string.rep('x', 1000))", "redis.call('publish', 'c', string.rep('x', 1000))"] {
         let done = run(&format!("for n = 1, 5000 do {text} end"));
-        assert!(matches!(&done, Err(Stop::Error(why)) if why.contains("more than this node can take")), "{done:?}");
+        assert!(matches!(&done, Err(CommandError::Reply(why)) if why.contains("more than this node can take")), "{done:?}");
     }
     assert_eq!(run("for n = 1, 50000 do redis.call('incr', 'n') end"), Ok(()), "one key, however often it is written");
 }

@@ -3,7 +3,7 @@
 
 use super::arguments::integer_of;
 use super::vm::{BYTES_PER_STEP, Error, Stack, Value};
-use ringkv_command::db::{Done, Stop};
+use ringkv_command::db::{CommandError, Done};
 use ringkv_wire::number::{parse_f64, parse_i64, put_double, put_i64};
 use ringkv_wire::resp::Answer;
 
@@ -16,7 +16,7 @@ const WHOLE_MAX: f64 = 4_611_686_018_427_387_904.0;
 ///
 /// # Errors
 /// The answer is larger than the memory of scripts, which shared tables and strings allow. Or the run was stopped.
-pub fn put_result(stack: &mut Stack<'_>, answer: &mut Answer<'_>) -> Result<Done, Error> {
+pub(crate) fn put_result(stack: &mut Stack<'_>, answer: &mut Answer<'_>) -> Result<Done, Error> {
     let (end_max, has_booleans) = (answer.out.len() + stack.memory_bytes_max(), stack.locals().is_resp3.get());
     Reply { answer, end_max, has_booleans }.put(stack, 0)
 }
@@ -61,7 +61,7 @@ impl Reply<'_, '_> {
 
     /// An error within a table is one of its elements.
     fn put_inner(&mut self, stack: &mut Stack<'_>, depth: usize) -> Result<(), Error> {
-        if let Err(Stop::Error(text)) = self.put(stack, depth + 1)? {
+        if let Err(CommandError::Reply(text)) = self.put(stack, depth + 1)? {
             self.answer.error(&text);
         }
         Ok(())
@@ -175,7 +175,7 @@ fn put_verbatim(format: &[u8], text: &[u8], answer: &mut Answer<'_>) {
 }
 
 /// Replaces the value on top of the stack with a table that has it under `name`.
-pub fn push_named(stack: &mut Stack<'_>, name: &str) -> Result<(), Error> {
+pub(crate) fn push_named(stack: &mut Stack<'_>, name: &str) -> Result<(), Error> {
     let value = stack.top();
     stack.push_table(0, 1)?;
     stack.insert(value);
@@ -183,7 +183,7 @@ pub fn push_named(stack: &mut Stack<'_>, name: &str) -> Result<(), Error> {
 }
 
 /// Pushes the first answer in `bytes`, and moves them behind it.
-pub fn push_answer(stack: &mut Stack<'_>, bytes: &mut &[u8]) -> Result<(), Error> {
+pub(crate) fn push_answer(stack: &mut Stack<'_>, bytes: &mut &[u8]) -> Result<(), Error> {
     let end = bytes.iter().position(|byte| *byte == b'\r').unwrap_or(bytes.len());
     let line = &bytes[..end];
     *bytes = bytes.get(end + 2..).unwrap_or_default();
@@ -232,7 +232,7 @@ pub fn push_answer(stack: &mut Stack<'_>, bytes: &mut &[u8]) -> Result<(), Error
 }
 
 /// A number as the argument of a command.
-pub fn put_argument(number: f64, out: &mut Vec<u8>) {
+pub(crate) fn put_argument(number: f64, out: &mut Vec<u8>) {
     if number.fract() == 0.0 && number.abs() <= WHOLE_MAX {
         return put_i64(out, number as i64);
     }
@@ -243,7 +243,7 @@ pub fn put_argument(number: f64, out: &mut Vec<u8>) {
 }
 
 /// A number as C's `%.14g` writes it, with so many digits.
-pub fn number_text(value: f64, digits: usize) -> String {
+pub(crate) fn number_text(value: f64, digits: usize) -> String {
     if value == 0.0 || !value.is_finite() {
         return match value {
             _ if value.is_nan() => "nan".to_owned(),
@@ -267,13 +267,13 @@ pub fn number_text(value: f64, digits: usize) -> String {
 }
 
 /// The keys of a table that could be a list.
-pub struct Indices {
+pub(crate) struct Indices {
     pub count: usize,
     pub highest: usize,
 }
 
 /// None: the table has a key that is not a whole number from 1 on.
-pub fn indices_of(stack: &mut Stack<'_>, table: usize) -> Result<Option<Indices>, Error> {
+pub(crate) fn indices_of(stack: &mut Stack<'_>, table: usize) -> Result<Option<Indices>, Error> {
     let mut indices = Indices { count: 0, highest: 0 };
     stack.push_nil()?;
     while stack.next_entry(table)? {

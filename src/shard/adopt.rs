@@ -21,7 +21,7 @@ const NOT_ALONE: &str = "the data folder holds databases of a node by itself, an
 ///
 /// # Errors
 /// The cluster has other nodes or databases already; of the disk.
-pub async fn adopt_databases(cluster: &Cluster, bridge: &DatabasesBridge, plan: &Plan) -> Result<(), StartFailure> {
+pub(crate) async fn adopt_databases(cluster: &Cluster, bridge: &DatabasesBridge, plan: &Plan) -> Result<(), StartFailure> {
     let (io, engine, is_first) = (&cluster.io, &cluster.engine, cluster.core() == 0);
     let (staging, target) = (plan.data.join(STAGING_FOLDER), plan.data.join(DATABASES_FOLDER));
     let copy = staging.join(ADOPTED_FOLDER);

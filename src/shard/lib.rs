@@ -16,10 +16,10 @@
 
 mod adopt;
 pub mod common;
-pub mod flow;
+mod flow;
 pub mod front;
-pub mod keyspace;
-pub mod merging;
-pub mod partitions;
+mod keyspace;
+mod merging;
+mod partitions;
 pub mod replica;
 pub mod start;

@@ -86,7 +86,7 @@ struct Sky {
 pub(super) struct Air(Rc<RefCell<Sky>>);
 
 impl Air {
-    pub fn draw(world: &World, prng: &mut Prng, is_rough: bool) -> Air {
+    pub(crate) fn draw(world: &World, prng: &mut Prng, is_rough: bool) -> Air {
         let (weather, prng) = (Weather::draw(prng, is_rough), prng.fork());
         let (world, speakers, queue) = (world.clone(), BTreeMap::new(), BinaryHeap::new());
         Air(Rc::new(RefCell::new(Sky {
@@ -103,23 +103,23 @@ impl Air {
     }
 
     /// From here on nothing is lost or comes twice.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.0.borrow_mut().weather = Weather::default();
     }
 
     /// Until the weather cleared nothing came through.
-    pub fn was_blocked(&self) -> bool {
+    pub(crate) fn was_blocked(&self) -> bool {
         self.0.borrow().was_blocked
     }
 
     /// Datagrams that arrived, and that were lost.
-    pub fn counts(&self) -> (u64, u64) {
+    pub(crate) fn counts(&self) -> (u64, u64) {
         let sky = self.0.borrow();
         (sky.carried, sky.lost)
     }
 
     /// A node's process begins.
-    pub fn begin(&self, machine: MachineId, cores: usize, setup: GossipSetup) {
+    fn begin(&self, machine: MachineId, cores: usize, setup: GossipSetup) {
         let mut sky = self.0.borrow_mut();
         let (local, registry, seed) = (setup.listen, setup.registry.clone(), sky.prng.next_u64());
         let shell = Shell::new(setup, local, sky.now(machine), seed);
@@ -127,7 +127,7 @@ impl Air {
     }
 
     /// One asks another over a stream, whether or not its own gossip has begun; none where nobody answers.
-    pub fn ask(&self, machine: MachineId, to: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn ask(&self, machine: MachineId, to: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
         let sky = &mut *self.0.borrow_mut();
         let speaker = sky.speakers.get(&to)?;
         let is_there = sky.world.is_up(speaker.machine) && sky.world.cores(speaker.machine) > 0;
@@ -137,7 +137,7 @@ impl Air {
     }
 
     /// Carries on until the world ends; on a machine of its own.
-    pub async fn run(self, io: Io) {
+    pub(crate) async fn run(self, io: Io) {
         loop {
             let at = self.0.borrow_mut().step();
             io.sleep(at.since(io.now()).clamp(Duration::from_micros(50), LOOK_EVERY)).await;

@@ -22,11 +22,11 @@ use std::collections::BTreeMap;
 const CLOCK_LEAD_MS: u64 = 60_000;
 
 /// Numbers a write; every value holds the number of its write.
-pub type WriteId = u64;
+pub(crate) type WriteId = u64;
 
 /// What a write does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// A value, and how long it lives (0: for ever).
     Put {
         ttl_ms: u64,
@@ -86,7 +86,7 @@ struct Key {
 
 /// What a read showed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub(crate) enum Shown {
     Value {
         write: WriteId,
         version: Version,
@@ -99,7 +99,7 @@ pub enum Shown {
 
 /// When a request was asked and answered, by the world's clock and by the node's wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub(crate) struct Span {
     pub asked: Mono,
     pub asked_ms: WallMs,
     pub answered_ms: WallMs,
@@ -107,7 +107,7 @@ pub struct Span {
 
 /// The history of one namespace of one node.
 #[derive(Debug, Default)]
-pub struct Checker {
+pub(crate) struct Checker {
     keys: BTreeMap<u32, Key>,
     next: WriteId,
     batches: BTreeMap<u64, Vec<(u32, WriteId)>>,
@@ -125,12 +125,12 @@ pub struct Checker {
 
 impl Checker {
     /// For a namespace that acknowledges what is on disk, or (`interval`) in memory.
-    pub fn new(interval: bool) -> Checker {
+    pub(crate) fn new(interval: bool) -> Checker {
         Checker { loses_ms: if interval { INTERVAL_MS_MAX } else { 0 }, ..Checker::default() }
     }
 
     /// A write is about to be asked for.
-    pub fn begin(&mut self, key: u32, effect: Effect, begun_ms: WallMs, batch: Option<u64>) -> WriteId {
+    pub(crate) fn begin(&mut self, key: u32, effect: Effect, begun_ms: WallMs, batch: Option<u64>) -> WriteId {
         self.next += 1;
         let entry = self.keys.entry(key).or_default();
         let marks = entry.marks.iter().chain(&entry.expiry_marks).map(|mark| mark.version);
@@ -144,7 +144,7 @@ impl Checker {
     }
 
     /// The node told a write's version (announced, unknown, done).
-    pub fn stamped(&mut self, key: u32, write: WriteId, version: Version) {
+    pub(crate) fn stamped(&mut self, key: u32, write: WriteId, version: Version) {
         let clash = self.writes(key).any(|(id, other)| id != write && other.version == Some(version));
         let known = self.write(key, write).version.replace(version);
         if known.is_some_and(|known| known != version) {
@@ -160,7 +160,7 @@ impl Checker {
     }
 
     /// The write was acknowledged.
-    pub fn acknowledged(&mut self, key: u32, write: WriteId, version: Version, asked: Mono, now: Mono) {
+    pub(crate) fn acknowledged(&mut self, key: u32, write: WriteId, version: Version, asked: Mono, now: Mono) {
         self.stamped(key, write, version);
         self.acknowledged += 1;
         let entry = self.write(key, write);
@@ -175,13 +175,13 @@ impl Checker {
     }
 
     /// The write was refused: it must not take effect.
-    pub fn refused(&mut self, key: u32, write: WriteId) {
+    pub(crate) fn refused(&mut self, key: u32, write: WriteId) {
         self.write(key, write).outcome = Outcome::Refused;
     }
 
     /// The power failed: under `interval`, what a core acknowledged in its last 100 ms of acknowledging binds nobody any more. (While a
     /// disk does not answer, a core stops acknowledging, so the last 100 ms may lie further back than the failure.)
-    pub fn power_lost(&mut self, now: Mono, owner: impl Fn(u32) -> u16) {
+    pub(crate) fn power_lost(&mut self, now: Mono, owner: impl Fn(u32) -> u16) {
         self.lost_at = now;
         if self.loses_ms == 0 {
             return;
@@ -205,12 +205,12 @@ impl Checker {
     }
 
     /// The node's wall clock shows this.
-    pub fn clock_shows(&mut self, wall_ms: WallMs) {
+    pub(crate) fn clock_shows(&mut self, wall_ms: WallMs) {
         self.highest_ms = self.highest_ms.max(wall_ms);
     }
 
     /// A value in an answer that does not tell how long it lives.
-    pub fn read_timeless(&mut self, key: u32, write: WriteId, version: Version, span: Span, now: Mono) {
+    pub(crate) fn read_timeless(&mut self, key: u32, write: WriteId, version: Version, span: Span, now: Mono) {
         let left = |ends: &Ends| if ends.first == 0 { None } else { Some(ends.first.saturating_sub(span.asked_ms).max(1)) };
         if let Some(found) = self.keys.get_mut(&key).and_then(|key| key.writes.get_mut(&write)) {
             found.version.get_or_insert(version);
@@ -223,7 +223,7 @@ impl Checker {
     }
 
     /// A read's answer.
-    pub fn read(&mut self, key: u32, shown: Shown, span: Span, now: Mono) {
+    pub(crate) fn read(&mut self, key: u32, shown: Shown, span: Span, now: Mono) {
         let verdict = match shown {
             Shown::Garbage => Err("shows bytes that nobody wrote".to_owned()),
             Shown::Value { write, version, remaining_ms } => self.value(key, write, version, remaining_ms, span),
@@ -315,7 +315,7 @@ impl Checker {
     }
 
     /// Everything that was written to a key and what binds its reads, for a person to look at.
-    pub fn history(&self, key: u32) -> Vec<String> {
+    pub(crate) fn history(&self, key: u32) -> Vec<String> {
         let Some(entry) = self.keys.get(&key) else { return Vec::new() };
         let writes = entry.writes.iter().map(|(id, write)| {
             let Write { effect, version, outcome, begun_ms, .. } = write;
@@ -334,7 +334,7 @@ impl Checker {
 
     /// At rest, after every key was read: batches that show in part. `newest` gives the version that a key shows, or None where it is
     /// absent.
-    pub fn check_batches(&mut self, newest: impl Fn(u32) -> Option<Version>) {
+    pub(crate) fn check_batches(&mut self, newest: impl Fn(u32) -> Option<Version>) {
         let mut failures = Vec::new();
         for writes in self.batches.values() {
             let version = writes.iter().find_map(|(key, id)| self.keys[key].writes[id].version);
@@ -351,7 +351,7 @@ impl Checker {
     }
 
     /// A conditional write was refused because the key has this version: it counts as shown.
-    pub fn version_shown(&mut self, key: u32, version: Version, span: Span, now: Mono) {
+    pub(crate) fn version_shown(&mut self, key: u32, version: Version, span: Span, now: Mono) {
         let bound = self.bound(key, span.asked);
         if version < bound {
             self.failures.push(format!("key {key}: is said to have {version:?}, though {bound:?} was acknowledged or shown before"));

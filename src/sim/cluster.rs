@@ -76,7 +76,7 @@ const FORGOTTEN_MAX: Duration = Duration::from_secs(60);
 pub(super) const STUCK: Duration = Duration::from_secs(60);
 
 /// Faults that every run of many seeds must have seen.
-pub const FAULTS_WANTED: &[&str] = &[
+pub(crate) const FAULTS_WANTED: &[&str] = &[
     "crash",
     "kill",
     "crash before",
@@ -115,7 +115,7 @@ pub const FAULTS_WANTED: &[&str] = &[
 ];
 
 /// Those that one seed in ten to thirty has. Fewer seeds than these need not have them.
-pub const RARE_FAULTS_WANTED: &[&str] = &[
+pub(crate) const RARE_FAULTS_WANTED: &[&str] = &[
     "EIO durable write",
     "EIO read",
     operator::REJOIN,
@@ -125,14 +125,14 @@ pub const RARE_FAULTS_WANTED: &[&str] = &[
     folders::SET_BACK,
     folders::MOVED,
 ];
-pub const RARE_FROM_SEEDS: u64 = 100;
+pub(crate) const RARE_FROM_SEEDS: u64 = 100;
 
 /// Gossip lost one.
 const LOST_DATAGRAM: &str = "datagram lost";
 /// In a seed none came through until the faults ended.
 const NO_GOSSIP: &str = "gossip blocked";
 /// What runs count: datagrams of gossip that arrived.
-pub const DATAGRAMS: &str = "datagrams";
+const DATAGRAMS: &str = "datagrams";
 
 /// A node whose disk was lost was started on an empty one, and ended by itself.
 const REFUSED: &str = "node without its data refused";
@@ -145,8 +145,8 @@ const FIVE_REPLICAS: &str = "namespace of five replicas";
 const SHARD_STOPPED: &str = "shard stopped by its disk";
 
 /// What runs count while things fail: floors raised, and cells dropped below them.
-pub const FLOORS: &str = "floors raised";
-pub const FORGOTTEN: &str = "cells forgotten";
+pub(crate) const FLOORS: &str = "floors raised";
+pub(crate) const FORGOTTEN: &str = "cells forgotten";
 
 /// What is asked of a run.
 pub type Setup = seeds::Setup<FaultSet>;
@@ -253,16 +253,16 @@ impl Node {
     }
 
     /// It may come to hold data: it is not gone for good, and has lost nothing that it could lack again.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         !self.is_dead && !self.has_lost()
     }
 
     /// It may lack what it has acknowledged.
-    pub fn has_lost(&self) -> bool {
+    pub(crate) fn has_lost(&self) -> bool {
         self.disks_lost > 0 || self.is_set_back || self.rotten_until.is_some()
     }
 
-    pub fn data(&self) -> String {
+    pub(crate) fn data(&self) -> String {
         format!("/data{}", self.disks_lost)
     }
 }

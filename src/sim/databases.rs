@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-pub mod shapes;
+pub(crate) mod shapes;
 
-pub const REDIS_PORT: u16 = 7379;
+pub(crate) const REDIS_PORT: u16 = 7379;
 const LIVES: u64 = 4;
 const KEYS: u64 = 8;
 /// Entries of a stream that a trim leaves.
@@ -29,7 +29,7 @@ const SWEPT_AFTER: Duration = Duration::from_secs(20);
 const SWAP_EVERY: Duration = Duration::from_millis(5);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// What runs count.
-pub const ANSWERED: &str = "redis commands";
+pub(crate) const ANSWERED: &str = "redis commands";
 
 /// A value as the model has it: pairs in the order in which the node shows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -416,7 +416,7 @@ async fn expire_large(io: Io, address: SocketAddr) -> Result<(), String> {
 }
 
 /// Runs the seed's databases; what went wrong is among the outcome's failures.
-pub fn run(setup: &Setup) -> Outcome {
+pub(crate) fn run(setup: &Setup) -> Outcome {
     let mut run = Run::with_databases(setup);
     if let Err(why) = live(&mut run, Shape::of(setup.seed)) {
         run.fail(format!("databases: {why}"));

@@ -21,10 +21,10 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub struct Network {
     /// Lost of a million.
-    pub lost_ppm: u64,
-    pub duplicated_ppm: u64,
-    pub delay_min: Duration,
-    pub delay_max: Duration,
+    pub(crate) lost_ppm: u64,
+    pub(crate) duplicated_ppm: u64,
+    pub(crate) delay_min: Duration,
+    pub(crate) delay_max: Duration,
 }
 
 impl Network {
@@ -37,21 +37,21 @@ impl Network {
 const BACKLOG_MAX: usize = 256;
 /// The wall clock when the world begins.
 const WALL_MS: u64 = 1000;
-pub const VERSIONS: Versions = Versions { min: 1, max: 1 };
+const VERSIONS: Versions = Versions { min: 1, max: 1 };
 
 /// How a node is started: what may differ from its fellows.
 #[derive(Clone, Debug)]
 pub struct Start {
-    pub node: u64,
-    pub key: &'static [u8],
-    pub cluster: u64,
-    pub vnodes: u32,
-    pub protocol: Versions,
-    pub format: Versions,
+    pub(crate) node: u64,
+    pub(crate) key: &'static [u8],
+    pub(crate) cluster: u64,
+    pub(crate) vnodes: u32,
+    pub(crate) protocol: Versions,
+    pub(crate) format: Versions,
     /// Ahead of true time; negative: behind.
-    pub wall_offset_ms: i64,
+    pub(crate) wall_offset_ms: i64,
     /// What it says its address is; `None`: the truth.
-    pub claims: Option<Address>,
+    pub(crate) claims: Option<Address>,
 }
 
 impl Start {
@@ -108,10 +108,10 @@ pub struct World {
     pub wrong_suspicions: u64,
     pub wrong_deaths: u64,
     /// What was refused, as sentences: (machine, sentence).
-    pub sentences: Vec<(usize, String)>,
+    pub(crate) sentences: Vec<(usize, String)>,
     /// Datagrams delivered, and a hash over all of them.
-    pub delivered: u64,
-    pub trace: u64,
+    pub(crate) delivered: u64,
+    pub(crate) trace: u64,
     dialogue: Option<String>,
 }
 
@@ -126,7 +126,7 @@ fn machine_of(address: Address) -> Option<usize> {
 }
 
 impl World {
-    pub fn new(seed: u64, machines: usize, network: Network, timing: Timing) -> World {
+    pub(crate) fn new(seed: u64, machines: usize, network: Network, timing: Timing) -> World {
         World {
             machines: (0..machines).map(|_| Machine::default()).collect(),
             queue: BinaryHeap::new(),
@@ -171,11 +171,13 @@ impl World {
     }
 
     /// From here on what is said is written down: everything but pings and acknowledgements of nodes that have nothing to tell.
-    pub fn listen(&mut self) {
+    #[cfg(test)]
+    pub(crate) fn listen(&mut self) {
         self.dialogue = Some(String::new());
     }
 
-    pub fn dialogue(&self) -> &str {
+    #[cfg(test)]
+    pub(crate) fn dialogue(&self) -> &str {
         self.dialogue.as_deref().unwrap_or_default()
     }
 
@@ -202,7 +204,8 @@ impl World {
     }
 
     /// All changes of a kind.
-    pub fn count(&self, change: Change) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn count(&self, change: Change) -> u64 {
         self.seen.iter().filter(|((_, kind), _)| *kind == change).map(|(_, seen)| seen.times).sum()
     }
 
@@ -234,14 +237,16 @@ impl World {
         self.machines[machine].backlog.clear();
     }
 
-    pub fn pause(&mut self, machine: usize) {
+    #[cfg(test)]
+    pub(crate) fn pause(&mut self, machine: usize) {
         let node = self.machines[machine].node;
         self.say(format_args!("node {node} pauses"));
         self.machines[machine].paused = true;
     }
 
     /// It goes on: what came in meanwhile is read first.
-    pub fn resume(&mut self, machine: usize) {
+    #[cfg(test)]
+    pub(crate) fn resume(&mut self, machine: usize) {
         let node = self.machines[machine].node;
         self.say(format_args!("node {node} goes on"));
         self.machines[machine].paused = false;
@@ -252,20 +257,23 @@ impl World {
     }
 
     /// Nothing goes between the two any more.
-    pub fn cut(&mut self, one: usize, other: usize) {
+    #[cfg(test)]
+    pub(crate) fn cut(&mut self, one: usize, other: usize) {
         let (a, b) = (self.machines[one].node, self.machines[other].node);
         self.say(format_args!("the link of nodes {a} and {b} is cut"));
         self.cut.insert((one.min(other), one.max(other)));
     }
 
     /// Machines before `machine` and those from it on are apart.
-    pub fn split(&mut self, machine: usize) {
+    #[cfg(test)]
+    pub(crate) fn split(&mut self, machine: usize) {
         self.say(format_args!("the network splits"));
         self.machines.iter_mut().enumerate().for_each(|(at, one)| one.side = u8::from(at >= machine));
     }
 
     /// No cut, no split.
-    pub fn heal(&mut self) {
+    #[cfg(test)]
+    pub(crate) fn heal(&mut self) {
         self.say(format_args!("the network heals"));
         self.cut.clear();
         self.machines.iter_mut().for_each(|machine| machine.side = 0);

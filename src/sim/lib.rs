@@ -11,7 +11,7 @@ mod air;
 mod buried;
 #[cfg(test)]
 mod catch_up_tests;
-pub mod checker;
+mod checker;
 pub mod cluster;
 mod cluster_run;
 pub mod conflicts;
@@ -35,7 +35,7 @@ mod scenario_run;
 pub mod seeds;
 pub mod strict;
 mod tellers;
-pub mod workload;
+mod workload;
 mod writers;
 
 use ringkv_base::limits::know_next_version;

@@ -97,7 +97,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub fn new(founding: Topology) -> Operator {
+    pub(crate) fn new(founding: Topology) -> Operator {
         let addresses = founding.nodes().iter().map(|node| node.spec.native.parse().expect("an address"));
         Operator {
             unaware: RefCell::new(addresses.collect()),
@@ -112,18 +112,18 @@ impl Operator {
         }
     }
 
-    pub fn known(&self) -> Topology {
+    pub(crate) fn known(&self) -> Topology {
         self.known.borrow().clone()
     }
 
     /// Nothing is ordered, and nothing moves as far as the operator has seen.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let known = self.known.borrow();
         self.order.borrow().is_none() && known.moving().len() == 0 && known.epoch() >= self.made.get()
     }
 
     /// Until then a founder that is lost takes the founding with it, and there is nothing to be ordered.
-    pub fn all_know_founding(&self) -> bool {
+    pub(crate) fn all_know_founding(&self) -> bool {
         self.unaware.borrow().is_empty()
     }
 

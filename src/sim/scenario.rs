@@ -38,14 +38,14 @@ pub(super) const VNODES: u32 = 16;
 
 /// What a run counts beside the faults of its world: a node served with another list of cores; it fell before it did; another list was
 /// given before the move had ended; the move found no room.
-pub const CORES_CHANGED: &str = "core list changed";
-pub const CRASH_WHILE_MOVING: &str = "crash while data moves";
-pub const CORES_CHANGED_AGAIN: &str = "core list changed while data moves";
-pub const FULL_WHILE_MOVING: &str = "ENOSPC while data moves";
+const CORES_CHANGED: &str = "core list changed";
+const CRASH_WHILE_MOVING: &str = "crash while data moves";
+const CORES_CHANGED_AGAIN: &str = "core list changed while data moves";
+const FULL_WHILE_MOVING: &str = "ENOSPC while data moves";
 /// All of these.
-pub const MOVES: &[&str] = &[CORES_CHANGED, CRASH_WHILE_MOVING, CORES_CHANGED_AGAIN, FULL_WHILE_MOVING];
+pub(crate) const MOVES: &[&str] = &[CORES_CHANGED, CRASH_WHILE_MOVING, CORES_CHANGED_AGAIN, FULL_WHILE_MOVING];
 /// What runs count: merges into the last level that gave way to level 0. In many seeds none does.
-pub const GAVE_WAY: &str = "merges that gave way";
+pub(crate) const GAVE_WAY: &str = "merges that gave way";
 
 /// What is asked of a run.
 pub type Setup = seeds::Setup<FaultSet>;

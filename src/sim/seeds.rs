@@ -21,17 +21,17 @@ const TELL_EVERY: Duration = Duration::from_secs(30);
 /// What came of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    pub seed: u64,
+    pub(crate) seed: u64,
     pub commands: u64,
     pub acknowledged: u64,
     pub crashes: u64,
     /// What else a kind of run counts.
     pub counts: BTreeMap<&'static str, u64>,
     /// Fault kinds that happened, and how often.
-    pub faults: BTreeMap<String, u64>,
-    pub crash_sites: BTreeMap<String, u64>,
+    pub(crate) faults: BTreeMap<String, u64>,
+    pub(crate) crash_sites: BTreeMap<String, u64>,
     /// Errors that clients were answered with.
-    pub errors: BTreeMap<String, u64>,
+    pub(crate) errors: BTreeMap<String, u64>,
     pub fingerprint: u64,
     pub failures: Vec<String>,
     /// What was done, in order.
@@ -39,7 +39,7 @@ pub struct Outcome {
 }
 
 /// What a group of faults is called, and what switches it off.
-pub type Switch<K> = (&'static str, fn(&mut K));
+pub(crate) type Switch<K> = (&'static str, fn(&mut K));
 
 /// A kind of run, by the groups of faults that it has.
 pub trait Kind: Copy + PartialEq + fmt::Debug + Send + 'static {
@@ -136,20 +136,20 @@ impl<K: Kind> Setup<K> {
 /// What happened over many seeds.
 #[derive(Default)]
 pub struct Summary {
-    pub seeds: u64,
-    pub commands: u64,
-    pub acknowledged: u64,
-    pub crashes: u64,
+    pub(crate) seeds: u64,
+    pub(crate) commands: u64,
+    pub(crate) acknowledged: u64,
+    pub(crate) crashes: u64,
     /// Of each of `Kind::COUNTS`: how often, and in how many seeds.
-    pub counts: BTreeMap<&'static str, (u64, u64)>,
-    pub faults: BTreeMap<String, u64>,
-    pub crash_sites: BTreeMap<String, u64>,
-    pub errors: BTreeMap<String, u64>,
+    pub(crate) counts: BTreeMap<&'static str, (u64, u64)>,
+    pub(crate) faults: BTreeMap<String, u64>,
+    pub(crate) crash_sites: BTreeMap<String, u64>,
+    pub(crate) errors: BTreeMap<String, u64>,
     thin: Vec<String>,
 }
 
 /// Runs what the command line asks for; the exit code.
-pub fn run<K: Kind>(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
+pub(crate) fn run<K: Kind>(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     let (first, count) = match asked.seed {
         Some(seed) => (seed, 1),
         None => (asked.first.unwrap_or(1), asked.seeds.unwrap_or(K::SEEDS)),
@@ -339,7 +339,7 @@ impl Summary {
     }
 
     /// Those of the wanted kinds of faults that never happened.
-    pub fn missing<'w>(&self, wanted: impl IntoIterator<Item = &'w &'static str>) -> Vec<String> {
+    pub(crate) fn missing<'w>(&self, wanted: impl IntoIterator<Item = &'w &'static str>) -> Vec<String> {
         let happened = |name: &str| self.faults.iter().any(|(what, count)| *count > 0 && what.trim_end() == name);
         wanted.into_iter().filter(|name| !happened(name)).map(|name| format!("never happened: {name}")).collect()
     }

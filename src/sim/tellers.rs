@@ -102,7 +102,7 @@ pub(super) struct Teller {
 }
 
 impl Teller {
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let shared = self.shared.clone();
         shared.at_work.update(|count| count + 1);
         while !shared.stop.get() {

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Keys of one batch share a hash tag, so a vnode holds them all.
-pub const BATCH_KEYS: u32 = 4;
+const BATCH_KEYS: u32 = 4;
 /// Of many nodes a client asks another one after about so many turns.
 const LEAVES_ONE_IN: u64 = 60;
 /// Of a hundred drawn commands, which are deletes.
@@ -27,10 +27,10 @@ const DELETES: std::ops::Range<u64> = 82..90;
 const DAMAGE: [&str; 2] = ["checksum does not match", "a chunk of a string is missing"];
 /// Writes that a client keeps to try again.
 const RETRIES_MAX: usize = 64;
-pub const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
 
 /// What all clients of a run share.
-pub struct Shared {
+pub(crate) struct Shared {
     /// The namespaces under test: the default one (sync), and one under `interval`.
     pub checkers: [RefCell<Checker>; 2],
     pub namespaces: [Cell<NamespaceId>; 2],
@@ -70,7 +70,7 @@ const RUSH_NS: u64 = 2_000_000;
 
 /// The name of a key: batch keys share a tag, some keys hold zeros. Tags are far apart: the slots of small numbers differ in few bits, and
 /// all lie in a quarter of the vnodes.
-pub fn key_name(key: u32) -> Vec<u8> {
+pub(crate) fn key_name(key: u32) -> Vec<u8> {
     let tag = (key / BATCH_KEYS).wrapping_mul(0x9E37_79B1);
     let mut name = format!("{{{tag}}}:{}", key % BATCH_KEYS).into_bytes();
     if key.is_multiple_of(7) {
@@ -80,7 +80,7 @@ pub fn key_name(key: u32) -> Vec<u8> {
 }
 
 /// The value of a write: its number and its key, and bytes that follow from them.
-pub fn value_of(key: u32, write: WriteId, bytes: usize) -> Vec<u8> {
+fn value_of(key: u32, write: WriteId, bytes: usize) -> Vec<u8> {
     let mut value = Vec::with_capacity(16 + bytes);
     value.extend_from_slice(&write.to_le_bytes());
     value.extend_from_slice(&key.to_le_bytes());
@@ -94,7 +94,7 @@ fn pattern(write: WriteId, at: usize) -> u8 {
 }
 
 /// Which write a value is of.
-pub fn write_of(key: u32, value: &[u8]) -> Option<WriteId> {
+pub(crate) fn write_of(key: u32, value: &[u8]) -> Option<WriteId> {
     let write = WriteId::from_le_bytes(value.get(..8)?.try_into().ok()?);
     let (of, bytes) = (value.get(8..12)?, u32::from_le_bytes(value.get(12..16)?.try_into().ok()?) as usize);
     let content = &value[16..];
@@ -145,7 +145,7 @@ enum Step {
 }
 
 /// One client.
-pub struct SimClient {
+pub(crate) struct SimClient {
     io: Io,
     servers: Vec<SocketAddr>,
     shared: Rc<Shared>,
@@ -160,13 +160,13 @@ pub struct SimClient {
 }
 
 impl SimClient {
-    pub fn new(io: Io, servers: Vec<SocketAddr>, shared: Rc<Shared>, mut prng: Prng, pipeline: usize) -> SimClient {
+    pub(crate) fn new(io: Io, servers: Vec<SocketAddr>, shared: Rc<Shared>, mut prng: Prng, pipeline: usize) -> SimClient {
         let thinks_one_in = if shared.in_cluster { prng.between(1, 8) } else { prng.between(4, 40) };
         SimClient { io, servers, shared, prng, pipeline, thinks_one_in, retries: Vec::new(), is_cut_off: false }
     }
 
     /// Works until the run stops, over as many connections as it takes.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         self.shared.at_work.set(self.shared.at_work.get() + 1);
         while !self.shared.stop.get() {
             let until = self.io.now().plus(Duration::from_millis(500));
@@ -504,9 +504,9 @@ fn wrote(checker: &mut Checker, writes: &[(u32, WriteId)], outcome: &Outcome<'_>
 }
 
 /// The namespaces that a run uses.
-pub const INTERVAL_NAMESPACE: &str = "soft";
+pub(crate) const INTERVAL_NAMESPACE: &str = "soft";
 /// The default one comes first.
-pub const FIRST_NAMESPACE: NamespaceId = NAMESPACE_DEFAULT;
+pub(crate) const FIRST_NAMESPACE: NamespaceId = NAMESPACE_DEFAULT;
 
 /// The keys of a cluster's clients, and how many replicas each has.
 #[derive(Clone, Copy)]

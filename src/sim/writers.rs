@@ -50,7 +50,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub fn keys(&self) -> Vec<Key> {
+    pub(crate) fn keys(&self) -> Vec<Key> {
         self.writes.keys().copied().collect()
     }
 
@@ -72,13 +72,13 @@ impl Ledger {
     }
 
     /// A key is deleted with these writes in it.
-    pub fn delete(&mut self, key: Key, shown: &[usize]) {
+    pub(crate) fn delete(&mut self, key: Key, shown: &[usize]) {
         let writes = self.writes.entry(key).or_default().iter_mut().enumerate();
         writes.filter(|(number, _)| shown.contains(number)).for_each(|(_, (_, removed))| *removed = Fate::AtQuorum);
     }
 
     /// The same when all replicas agree.
-    pub fn judge_at_rest(&mut self, key: Key, shown: &[usize]) {
+    pub(crate) fn judge_at_rest(&mut self, key: Key, shown: &[usize]) {
         self.judge(key, shown, &self.writes[&key].clone(), Fate::Done);
     }
 }
@@ -124,7 +124,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         self.shared.at_work.update(|count| count + 1);
         let mut contexts = BTreeMap::new();
         while !self.shared.stop.get() {

@@ -26,7 +26,7 @@ fn time(der: &[u8]) -> Option<i64> {
 
 impl Certificate {
     /// None: it is no certificate. The signature is not checked.
-    pub fn read(der: &[u8]) -> Option<Certificate> {
+    pub(crate) fn read(der: &[u8]) -> Option<Certificate> {
         let fields = parts(parts(der)?.first()?)?;
         let is_version_1 = !fields.first()?.starts_with(&[VERSION_TAG]);
         let [_serial, _algorithm, issuer, validity, subject, public_key, ..] = &fields[usize::from(!is_version_1)..] else { return None };

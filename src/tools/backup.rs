@@ -15,7 +15,7 @@
 mod calls;
 mod catalog;
 mod databases;
-pub mod file;
+pub(crate) mod file;
 mod loader;
 mod merging;
 mod plain;

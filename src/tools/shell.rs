@@ -27,7 +27,7 @@ use std::time::Duration;
 const PAGE_KEYS: u32 = 512;
 
 /// Why a word failed, for standard error; the exit code is `exit::FAILED`.
-pub type Failure = String;
+type Failure = String;
 
 /// Carries out one request. `credential` is the content of the target's secret file, without its last newline.
 ///

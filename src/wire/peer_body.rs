@@ -28,32 +28,32 @@ pub(super) fn take_apart<'a, M>(
 }
 
 impl<'a> Cursor<'a> {
-    pub fn u8(&mut self) -> Result<u8, WireError> {
+    pub(crate) fn u8(&mut self) -> Result<u8, WireError> {
         self.0.u8().map_err(malformed)
     }
 
-    pub fn u32(&mut self) -> Result<u32, WireError> {
+    pub(crate) fn u32(&mut self) -> Result<u32, WireError> {
         self.0.u32().map_err(malformed)
     }
 
-    pub fn u64(&mut self) -> Result<u64, WireError> {
+    pub(crate) fn u64(&mut self) -> Result<u64, WireError> {
         self.0.u64().map_err(malformed)
     }
 
-    pub fn varint(&mut self) -> Result<u64, WireError> {
+    pub(crate) fn varint(&mut self) -> Result<u64, WireError> {
         self.0.varint().map_err(malformed)
     }
 
-    pub fn version(&mut self) -> Result<Version, WireError> {
+    pub(crate) fn version(&mut self) -> Result<Version, WireError> {
         self.0.array().map(Version::from_bytes).map_err(malformed)
     }
 
-    pub fn flag(&mut self) -> Result<bool, WireError> {
+    pub(crate) fn flag(&mut self) -> Result<bool, WireError> {
         let flag = self.u8()?;
         if flag > 1 { Err(bad("neither yes nor no")) } else { Ok(flag == 1) }
     }
 
-    pub fn bytes(&mut self, max: usize, what: &'static str) -> Result<&'a [u8], WireError> {
+    pub(crate) fn bytes(&mut self, max: usize, what: &'static str) -> Result<&'a [u8], WireError> {
         let bytes = self.0.bytes().map_err(malformed)?;
         if bytes.len() > max { Err(too_large(what)) } else { Ok(bytes) }
     }

@@ -1,7 +1,7 @@
 //! What a container takes from a process: a system call that fails, or a capability, in the calling thread and in what this thread starts.
 
 /// Makes the system call with this number fail with `errno`.
-pub fn forbid(call: libc::c_long, errno: i32) {
+pub(crate) fn forbid(call: libc::c_long, errno: i32) {
     const LOAD_WORD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const JUMP_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
@@ -22,7 +22,7 @@ pub fn forbid(call: libc::c_long, errno: i32) {
 
 /// Takes a capability from what this thread starts. Whoever may not do this does not have the capability either.
 #[allow(dead_code, reason = "each test file uses its part of this")]
-pub fn renounce(capability: libc::c_ulong) {
+pub(crate) fn renounce(capability: libc::c_ulong) {
     // SAFETY: no pointers.
     unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
 }

@@ -32,19 +32,19 @@ pub(super) struct Stream {
 
 impl Stream {
     /// Does the handshake, if the pipe has TLS.
-    pub async fn new(socket: TcpStream, pipe: Pipe) -> io::Result<Stream> {
+    pub(crate) async fn new(socket: TcpStream, pipe: Pipe) -> io::Result<Stream> {
         let stream = Stream { socket, pipe: Mutex::new(pipe) };
         stream.wait(|pipe, raw| pipe.handshake(raw)).await?;
         Ok(stream)
     }
 
     /// One try.
-    pub fn now<T>(&self, step: impl FnOnce(&mut Pipe, &mut Raw<'_>) -> T) -> T {
+    pub(crate) fn now<T>(&self, step: impl FnOnce(&mut Pipe, &mut Raw<'_>) -> T) -> T {
         step(&mut self.pipe.lock().unwrap_or_else(PoisonError::into_inner), &mut Raw(&self.socket, false))
     }
 
     /// Tries until the socket lets it through.
-    pub async fn wait<T>(&self, mut step: impl FnMut(&mut Pipe, &mut Raw<'_>) -> io::Result<T>) -> io::Result<T> {
+    pub(crate) async fn wait<T>(&self, mut step: impl FnMut(&mut Pipe, &mut Raw<'_>) -> io::Result<T>) -> io::Result<T> {
         loop {
             match self.now(|pipe, raw| (step(pipe, raw), raw.1)) {
                 (Err(error), true) if error.kind() == ErrorKind::WouldBlock => self.socket.writable().await?,

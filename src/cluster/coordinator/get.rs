@@ -17,10 +17,10 @@ use ringkv_wire::peer::{Digest, OwnedCell, Refusal, Road};
 use std::time::Duration;
 
 /// Another replica is asked after this time where the first one's own p99 is not known.
-pub const HEDGE_DEFAULT: Duration = Duration::from_millis(10);
+const HEDGE_DEFAULT: Duration = Duration::from_millis(10);
 
 /// And after this time however slow the first one was before, so that no single replica keeps a client waiting.
-pub const HEDGE_MAX: Duration = Duration::from_millis(100);
+const HEDGE_MAX: Duration = Duration::from_millis(100);
 
 /// What a get is made of.
 #[derive(Clone, Copy, Debug)]
@@ -110,7 +110,8 @@ impl Get {
     }
 
     /// Of the cell, or the floor of an absent one.
-    pub fn version(&self) -> Version {
+    #[cfg(test)]
+    pub(crate) fn version(&self) -> Version {
         self.have.version
     }
 

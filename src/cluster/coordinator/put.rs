@@ -309,7 +309,8 @@ impl Put {
     }
 
     /// The client was answered.
-    pub fn is_answered(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_answered(&self) -> bool {
         self.answered
     }
 

@@ -20,8 +20,8 @@ const READING_COUNTS: Duration = Duration::from_secs(600);
 /// Bounds of a wall clock, less this process's monotonic clock, in ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    pub least: i64,
-    pub most: i64,
+    pub(crate) least: i64,
+    pub(crate) most: i64,
 }
 
 impl Bounds {
@@ -38,7 +38,7 @@ fn less(wall_ms: WallMs, mono: Mono) -> i64 {
 
 /// What the clock of one node showed last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reading {
+pub(crate) struct Reading {
     pub node: u64,
     pub bounds: Bounds,
     at: Mono,
@@ -74,7 +74,7 @@ impl PeerClocks {
     }
 
     /// `node` says `wall_ms` unasked. For clocks so far off that the time under way does not matter.
-    pub fn told(&mut self, now: Now, node: u64, wall_ms: WallMs) {
+    pub(crate) fn told(&mut self, now: Now, node: u64, wall_ms: WallMs) {
         let shown = less(wall_ms, now.mono);
         self.keep(Reading { node, bounds: Bounds { least: shown, most: shown }, at: now.mono });
     }
@@ -92,12 +92,12 @@ impl PeerClocks {
         self.generation
     }
 
-    pub fn readings(&self) -> impl Iterator<Item = Reading> + '_ {
+    pub(crate) fn readings(&self) -> impl Iterator<Item = Reading> + '_ {
         self.readings.iter().copied()
     }
 
     /// A clock beyond `most` is ahead of more than half of the others, one below `least` behind more than half. None: no clock is known.
-    pub fn majority(&self) -> Option<Bounds> {
+    pub(crate) fn majority(&self) -> Option<Bounds> {
         let mut least: Vec<i64> = self.readings.iter().map(|reading| reading.bounds.least).collect();
         let mut most: Vec<i64> = self.readings.iter().map(|reading| reading.bounds.most).collect();
         least.sort_unstable_by(|one, other| other.cmp(one));

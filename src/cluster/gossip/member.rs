@@ -77,7 +77,7 @@ pub struct Versions {
 
 impl Versions {
     /// The newest version that both have.
-    pub fn common(self, other: Versions) -> Option<u16> {
+    pub(crate) fn common(self, other: Versions) -> Option<u16> {
         let max = self.max.min(other.max);
         (max >= self.min.max(other.min)).then_some(max)
     }
@@ -107,7 +107,7 @@ pub struct Profile {
 
 /// What a node says of itself now and then. The newest by the node's own clock counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Digest {
+pub(crate) struct Digest {
     /// When it was said, by the wall clock of the node that it is about.
     pub at_ms: WallMs,
     /// The newest topology epoch that the node knows.
@@ -155,22 +155,22 @@ impl fmt::Display for State {
 }
 
 /// How many who saw a member fail by themselves are told apart. More would make nobody surer.
-pub const SUSPECTERS_MAX: usize = 3;
+pub(crate) const SUSPECTERS_MAX: usize = 3;
 
 /// Those who suspect a member of their own experience.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Suspecters {
+pub(crate) struct Suspecters {
     nodes: [u64; SUSPECTERS_MAX],
     len: u8,
 }
 
 impl Suspecters {
-    pub fn as_slice(&self) -> &[u64] {
+    pub(crate) fn as_slice(&self) -> &[u64] {
         &self.nodes[..usize::from(self.len)]
     }
 
     /// Whether `node` was new, and there was room.
-    pub fn add(&mut self, node: u64) -> bool {
+    pub(crate) fn add(&mut self, node: u64) -> bool {
         if self.as_slice().contains(&node) {
             return false;
         }
@@ -185,19 +185,19 @@ impl Suspecters {
 pub struct Record {
     /// Not 0.
     pub node: u64,
-    pub incarnation: u64,
+    pub(crate) incarnation: u64,
     pub state: State,
-    pub profile: Profile,
-    pub digest: Digest,
+    pub(crate) profile: Profile,
+    pub(crate) digest: Digest,
     /// Of a suspect: how long the suspicion has lasted, in milliseconds, so that it ends everywhere at about one time, whatever the clocks
     /// say.
-    pub suspect_ms: u32,
-    pub suspecters: Suspecters,
+    pub(crate) suspect_ms: u32,
+    pub(crate) suspecters: Suspecters,
 }
 
 impl Record {
     /// The place in the chain of statements about this member.
-    pub fn rank(&self) -> (u64, State) {
+    pub(crate) fn rank(&self) -> (u64, State) {
         (self.incarnation, self.state)
     }
 }

@@ -13,28 +13,28 @@ pub(super) struct News {
 }
 
 impl News {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
     /// Nothing is news but this member, if that is.
-    pub fn is_only(&self, node: u64) -> bool {
+    pub(crate) fn is_only(&self, node: u64) -> bool {
         self.queue.iter().all(|(_, other)| *other == node)
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
 
     /// The member changed: it is told from the beginning.
-    pub fn add(&mut self, node: u64) {
+    pub(crate) fn add(&mut self, node: u64) {
         if let Some(told) = self.told.insert(node, 0) {
             self.queue.remove(&(told, node));
         }
         self.queue.insert((0, node));
     }
 
-    pub fn remove(&mut self, node: u64) {
+    pub(crate) fn remove(&mut self, node: u64) {
         if let Some(told) = self.told.remove(&node) {
             self.queue.remove(&(told, node));
         }
@@ -42,7 +42,7 @@ impl News {
 
     /// Offers what was told least to `push`, until that has no room; but nothing of `but`, who listens. What has been told `limit` times is
     /// news no more.
-    pub fn tell(&mut self, limit: u32, but: u64, mut push: impl FnMut(u64) -> bool) {
+    pub(crate) fn tell(&mut self, limit: u32, but: u64, mut push: impl FnMut(u64) -> bool) {
         let told: Vec<(u32, u64)> =
             self.queue.iter().copied().filter(|(_, node)| *node != but).take_while(|(_, node)| push(*node)).collect();
         for (count, node) in told {

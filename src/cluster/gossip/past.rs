@@ -80,14 +80,14 @@ pub(super) struct Past {
 }
 
 impl Past {
-    pub fn note(&mut self, node: u64, mark: WallMs) {
+    pub(crate) fn note(&mut self, node: u64, mark: WallMs) {
         if mark > 0 && (self.marks.len() < MEMBERS_MAX || self.marks.contains_key(&node)) {
             let known = self.marks.entry(node).or_default();
             *known = mark.max(*known);
         }
     }
 
-    pub fn of(&self, node: u64) -> Option<WallMs> {
+    pub(crate) fn of(&self, node: u64) -> Option<WallMs> {
         self.marks.get(&node).copied()
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// Why. Fields are of the two nodes: `theirs` of the refused one, `ours` of the one that refuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     WrongKey,
     /// The version of gossip's own encoding.
     GossipVersion {
@@ -51,7 +51,7 @@ pub enum Reason {
 }
 
 /// Names of the reasons, in the order of `Reason::kind`: for metrics.
-pub const REASONS: [&str; 10] = [
+pub(crate) const REASONS: [&str; 10] = [
     "wrong_key",
     "gossip_version",
     "other_cluster",
@@ -66,7 +66,7 @@ pub const REASONS: [&str; 10] = [
 
 impl Reason {
     /// Index into `REASONS`; also the reason's code on the wire.
-    pub fn kind(&self) -> usize {
+    pub(crate) fn kind(&self) -> usize {
         match self {
             Reason::WrongKey => 0,
             Reason::GossipVersion { .. } => 1,
@@ -84,7 +84,7 @@ impl Reason {
 
 /// Who refuses whom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub(crate) enum Side {
     /// This node refuses the peer.
     Ours,
     /// The peer refuses this node.
@@ -94,11 +94,11 @@ pub enum Side {
 /// One refusal. `Display` is the sentence for an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    pub side: Side,
-    pub peer: Address,
+    pub(crate) side: Side,
+    pub(crate) peer: Address,
     /// What the peer calls itself; unknown where nothing it says can be believed.
-    pub node: Option<u64>,
-    pub reason: Reason,
+    pub(crate) node: Option<u64>,
+    pub(crate) reason: Reason,
 }
 
 impl fmt::Display for Refusal {
@@ -152,12 +152,12 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    pub fn counts(&self) -> &[u64; REASONS.len()] {
+    pub(crate) fn counts(&self) -> &[u64; REASONS.len()] {
         &self.counts
     }
 
     /// Counts one; whether it is to be told.
-    pub fn count(&mut self, now: Mono, peer: Address, reason: &Reason) -> bool {
+    pub(crate) fn count(&mut self, now: Mono, peer: Address, reason: &Reason) -> bool {
         let kind = reason.kind();
         self.counts[kind] += 1;
         self.recent.retain(|(_, _, at)| now.since(*at) < AGAIN);

@@ -17,7 +17,7 @@ pub(super) struct Window {
 
 impl Window {
     /// Whether `sequence` is taken, now and never again.
-    pub fn take(&mut self, sequence: u64) -> bool {
+    pub(crate) fn take(&mut self, sequence: u64) -> bool {
         let seen = u128::from(self.seen[1]) << 64 | u128::from(self.seen[0]);
         let seen = if sequence > self.highest {
             let step = sequence - self.highest;

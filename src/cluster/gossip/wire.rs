@@ -66,7 +66,7 @@ impl fmt::Debug for Key {
 
 /// What a message is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Body {
+pub(crate) enum Body {
     /// "Are you there?" To `target`, or to whoever gets it (0). `origin` is the node that a relay asks for, or 0.
     Ping {
         nonce: u32,
@@ -127,7 +127,7 @@ pub struct Newest {
 
 /// What stands before the body, but for the sender's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head {
+pub(crate) struct Head {
     pub cluster: u64,
     pub vnodes_log2: u8,
     pub wall_ms: u64,
@@ -139,7 +139,7 @@ pub struct Head {
 
 /// A message, taken apart.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
+pub(crate) struct Message {
     pub head: Head,
     pub sender: Record,
     pub body: Body,
@@ -168,7 +168,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    pub fn new(head: &Head, sender: &Record, body: &Body) -> Draft {
+    pub(crate) fn new(head: &Head, sender: &Record, body: &Body) -> Draft {
         let bytes_max = if body.is_sync() { GOSSIP_SYNC_BYTES_MAX } else { GOSSIP_DATAGRAM_BYTES_MAX };
         let mut bytes = Vec::with_capacity(if body.is_sync() { 4096 } else { 320 });
         bytes.extend_from_slice(&MAGIC);
@@ -184,7 +184,7 @@ impl Draft {
     }
 
     /// Whether `record` still fitted.
-    pub fn push(&mut self, record: &Record) -> bool {
+    pub(crate) fn push(&mut self, record: &Record) -> bool {
         let before = self.bytes.len();
         put_record(&mut self.bytes, record);
         let fits = self.bytes.len() + MAC_BYTES <= self.bytes_max;
@@ -195,11 +195,11 @@ impl Draft {
     }
 
     /// Whether any record fits for sure.
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.bytes.len() + RECORD_BYTES_MAX + MAC_BYTES <= self.bytes_max
     }
 
-    pub fn seal(mut self, key: &Key) -> Vec<u8> {
+    pub(crate) fn seal(mut self, key: &Key) -> Vec<u8> {
         debug_assert!(self.bytes.len() + MAC_BYTES <= self.bytes_max);
         let mac = key.mac(&self.bytes);
         self.bytes.extend_from_slice(mac.as_bytes());
@@ -455,7 +455,7 @@ pub(super) mod tests {
     use ringkv_base::prng::Prng;
 
     /// A record with every field drawn, at the edges now and then.
-    pub fn any_record(prng: &mut Prng) -> Record {
+    fn any_record(prng: &mut Prng) -> Record {
         let mut address = || {
             let mut ip = [0; 16];
             prng.fill(&mut ip);
@@ -478,7 +478,7 @@ pub(super) mod tests {
         Record { node: 1 + prng.below(u64::MAX), incarnation, state, profile, digest, suspect_ms, suspecters }
     }
 
-    pub fn any_body(prng: &mut Prng) -> Body {
+    fn any_body(prng: &mut Prng) -> Body {
         let (nonce, target, origin) = (prng.next_u64() as u32, prng.next_u64(), prng.next_u64());
         let versions = |max| Versions { min: 1, max };
         let address = Address::v4([1, 2, 3, 4], 5);

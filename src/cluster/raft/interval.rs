@@ -32,7 +32,7 @@ use ringkv_base::codec::{Malformed, Reader, put_varint};
 use std::collections::BTreeMap;
 
 /// A leader takes no more batches while this many are undecided.
-pub const AHEAD_MAX: u64 = 1024;
+pub(crate) const AHEAD_MAX: u64 = 1024;
 /// One of so many batches is synced at once. A follower applies all that a sync decides in one go, and sends no receipts meanwhile.
 const SYNC_EVERY: u64 = 64;
 const _: () = assert!(4 * SYNC_EVERY <= AHEAD_MAX, "a leader goes on while a sync is under way");

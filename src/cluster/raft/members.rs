@@ -9,11 +9,11 @@ use crate::quorum;
 pub struct Members {
     /// The epoch of the topology that named the newest voters.
     pub epoch: u64,
-    pub voters: Box<[NodeId]>,
+    pub(crate) voters: Box<[NodeId]>,
     /// The voters that are to follow; empty unless the configuration is joint.
-    pub next: Box<[NodeId]>,
+    pub(crate) next: Box<[NodeId]>,
     /// Get all entries, but have no vote and count for nothing.
-    pub learners: Box<[NodeId]>,
+    pub(crate) learners: Box<[NodeId]>,
 }
 
 impl Members {
@@ -22,7 +22,7 @@ impl Members {
         Members { epoch, voters: voters.into(), ..Members::default() }
     }
 
-    pub fn is_joint(&self) -> bool {
+    pub(crate) fn is_joint(&self) -> bool {
         !self.next.is_empty()
     }
 
@@ -43,7 +43,7 @@ impl Members {
     }
 
     /// The highest value that a majority has reached; in a joint configuration both majorities.
-    pub fn reached(&self, value: impl Fn(NodeId) -> u64) -> u64 {
+    pub(crate) fn reached(&self, value: impl Fn(NodeId) -> u64) -> u64 {
         let voters = reached(&self.voters, &value);
         if self.is_joint() { voters.min(reached(&self.next, &value)) } else { voters }
     }

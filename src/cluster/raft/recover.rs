@@ -3,7 +3,9 @@
 use super::log::Log;
 use super::members::Members;
 use super::message::{Change, Corrupt, Data, Entry, EntryId, NodeId, Record};
-use super::seal::{Durable, Output};
+#[cfg(test)]
+use super::seal::Durable;
+use super::seal::Output;
 use super::{Group, Role};
 use crate::plant::Plant;
 use std::collections::VecDeque;
@@ -62,7 +64,7 @@ impl<P> Replay<P> {
 
 impl<P: Clone> Group<P> {
     /// A group that has never logged anything.
-    pub fn new(me: NodeId, start: Start) -> Group<P> {
+    pub(crate) fn new(me: NodeId, start: Start) -> Group<P> {
         let Start { applied, members } = start;
         Group {
             me,
@@ -131,7 +133,8 @@ impl<P: Clone> Group<P> {
 
     /// What to store with the data once it includes everything that `next_decided` returned. `None` while the log is behind the group:
     /// data on disk must not be ahead of it.
-    pub fn start(&self, durable: Durable) -> Option<Start> {
+    #[cfg(test)]
+    pub(crate) fn start(&self, durable: Durable) -> Option<Start> {
         if durable < Durable::up_to(self.logged) {
             return None;
         }

@@ -7,7 +7,7 @@ use super::message::{Message, NodeId, Record};
 use std::vec::Drain;
 
 /// A place in the log of a core, as the engine counts.
-pub type Seq = u64;
+pub(crate) type Seq = u64;
 
 /// The proof that the log of this core is durable up to a place. Make it from what the log says, and nowhere else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +29,8 @@ pub struct Sealed<P> {
 
 impl<P> Sealed<P> {
     /// The log has to be durable up to here.
-    pub fn after(&self) -> Seq {
+    #[cfg(test)]
+    pub(crate) fn after(&self) -> Seq {
         self.after
     }
 

@@ -8,7 +8,7 @@
 
 use super::piece::{GroupHash, Item, read_id};
 use crate::collection::{List, Members, SortedSet};
-use crate::db::{Content, Db, Done, SYNTAX, Stop, Stored};
+use crate::db::{CommandError, Content, Db, Done, SYNTAX, Stored};
 use crate::stream::{Id, Pending, Stream, number};
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader};
@@ -112,7 +112,11 @@ impl Piece {
 
     /// Fills it from a hashed tree. `step` adds about so many elements from a place on, and gives the next place, or 0 at the end. The
     /// steps grow from one element, so that large elements take the piece only a little past its bound.
-    fn scan(&mut self, mut place: u64, mut step: impl FnMut(u64, u64, &mut Vec<u8>) -> Result<u64, Stop>) -> Result<Option<u64>, Stop> {
+    fn scan(
+        &mut self,
+        mut place: u64,
+        mut step: impl FnMut(u64, u64, &mut Vec<u8>) -> Result<u64, CommandError>,
+    ) -> Result<Option<u64>, CommandError> {
         let (mut count, mut asked) = (1, 0);
         loop {
             place = step(place, count as u64, &mut self.bytes)?;
@@ -126,7 +130,7 @@ impl Piece {
     }
 }
 
-pub fn dump_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn dump_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (key, is_whole) = (&args[1], args.is(4, "whole"));
     if args.len() > 4 + usize::from(is_whole) {
         return Err(SYNTAX.into());
@@ -172,13 +176,13 @@ pub fn dump_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     Ok(())
 }
 
-fn set(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Option<Cursor>, Stop> {
+fn set(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
     let members = Members::set(db, key)?;
     let next = piece.scan(place, |place, count, bytes| members.scan(db, place, count, &mut |member, _| Item::SetMember(member).put(bytes)));
     Ok(next?.map(Cursor::Set))
 }
 
-fn hash(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Option<Cursor>, Stop> {
+fn hash(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
     let members = Members::hash(db, key)?;
     let next = piece.scan(place, |place, count, bytes| {
         if !members.has_times() {
@@ -194,7 +198,7 @@ fn hash(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Op
     Ok(next?.map(Cursor::Hash))
 }
 
-fn sorted_set(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Option<Cursor>, Stop> {
+fn sorted_set(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
     let (set, _) = SortedSet::open(db, key)?.ok_or(CHANGED)?;
     let next =
         piece.scan(place, |place, count, bytes| set.scan(db, place, count, &mut |member, score| Item::Scored { member, score }.put(bytes)));
@@ -202,7 +206,7 @@ fn sorted_set(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Res
 }
 
 /// The groups come first and the entries last. So a group never claims to have read an entry that the pieces lack.
-fn stream(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, Stop> {
+fn stream(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
     let (stream, _) = Stream::open(db, key)?.ok_or(CHANGED)?;
     let (from, to) = match cursor {
         Cursor::Entries { to, .. } if stream.last < to => return Err(CHANGED.into()),
@@ -225,7 +229,7 @@ fn stream(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Res
     Ok(next)
 }
 
-fn groups(db: &mut Db<'_>, stream: &Stream, cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, Stop> {
+fn groups(db: &mut Db<'_>, stream: &Stream, cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
     let (first, mut resumed) = match cursor {
         Cursor::Pending { group, from } => {
             (stream.groups.iter().position(|known| GroupHash::of(&known.name) == group).ok_or(CHANGED)?, Some(from))
@@ -254,7 +258,7 @@ fn groups(db: &mut Db<'_>, stream: &Stream, cursor: Cursor, piece: &mut Piece) -
     Ok(None)
 }
 
-fn list(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, Stop> {
+fn list(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
     let (list, _) = List::open(db, key)?.ok_or(CHANGED)?;
     let (mut end, mut left) = match cursor {
         Cursor::List { anchor, left } => (anchor.find(db, &list)?, left),
@@ -297,7 +301,7 @@ impl Anchor {
     }
 
     /// The index behind the values now. Of several places with the same values, it takes the one nearest to where they were.
-    fn find(&self, db: &mut Db<'_>, list: &List) -> Result<u64, Stop> {
+    fn find(&self, db: &mut Db<'_>, list: &List) -> Result<u64, CommandError> {
         let (center, mut reach, mut searched) = (self.end.min(list.len()), 0_u64, 0);
         let oldest_weight = FACTOR.wrapping_pow(self.len as u32);
         loop {

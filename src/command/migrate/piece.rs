@@ -59,7 +59,7 @@ pub(super) fn read_id(reader: &mut Reader<'_>) -> Result<Id, Malformed> {
 
 impl<'a> Item<'a> {
     /// The type of key that it belongs to. None: a string.
-    pub fn collection(&self) -> Option<CollectionType> {
+    pub(crate) fn collection(&self) -> Option<CollectionType> {
         match self {
             Item::String(_) => None,
             Item::ListValue(_) => Some(CollectionType::List),

@@ -5,7 +5,7 @@
 
 use super::piece::{GroupHash, Item};
 use crate::collection::{List, Members, SortedSet};
-use crate::db::{Class, Db, Done, SYNTAX, Stop};
+use crate::db::{Class, CommandError, Db, Done, SYNTAX};
 use crate::hashes::check_element;
 use crate::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
 use crate::strings::check_len;
@@ -22,7 +22,7 @@ const ITEMS_MAX: usize = 65_536;
 const BYTES_OF_LOOKUP: usize = 256;
 const NAMES_OF_LOOKUP: usize = 64;
 
-pub fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(crate) fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (key, is_absolute) = (&args[1], args.is(4, "absttl"));
     let options = args.from(4 + usize::from(is_absolute));
     let after = match options.len() {
@@ -63,7 +63,7 @@ pub fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 }
 
 /// The items of a piece: at least one, all of one type, and all within a node's bounds.
-fn checked(piece: &[u8]) -> Result<Vec<Item<'_>>, Stop> {
+fn checked(piece: &[u8]) -> Result<Vec<Item<'_>>, CommandError> {
     let (mut reader, mut items) = (Reader::new(piece), Vec::<Item<'_>>::new());
     while items.is_empty() || !reader.is_empty() {
         let item = Item::read(&mut reader).map_err(|_| DAMAGED)?;

@@ -3,7 +3,7 @@
 use super::ranked::{is_ranked, lifted};
 use super::{Memory, New};
 use crate::collection::SortedSet;
-use crate::db::{Db, Space, Stop, Writes};
+use crate::db::{CommandError, Db, Space, Writes};
 use crate::rank_indexes::RankIndexes;
 use crate::table::{How, find};
 use ringkv_wire::resp::{Answer, OwnedArgs};
@@ -29,7 +29,7 @@ fn filled() -> Memory {
 }
 
 /// Runs a command whose writes are not stored.
-fn try_out(memory: &mut Memory, writes: &mut Writes, line: &str) -> Result<(), Stop> {
+fn try_out(memory: &mut Memory, writes: &mut Writes, line: &str) -> Result<(), CommandError> {
     let (mut args, mut random) = (OwnedArgs::default(), ringkv_base::prng::Prng::new(1));
     line.split(' ').for_each(|word| args.push(word.as_bytes()));
     let (How::Run(run) | How::Between(run) | How::WaitIf(run)) = find(&args.args()[0]).unwrap().how else { panic!("{line} is not pure") };
@@ -54,7 +54,7 @@ fn an_answer_or_a_result_beyond_the_quota_is_an_error() {
         assert_eq!(try_out(&mut memory, &mut Writes::new(false, 1), line), Ok(()), "{name}");
         let mut writes = Writes::new(false, 1);
         writes.quota_bytes = 200_000;
-        let Err(Stop::Error(why)) = try_out(&mut memory, &mut writes, line) else { panic!("{name} is not bounded") };
+        let Err(CommandError::Reply(why)) = try_out(&mut memory, &mut writes, line) else { panic!("{name} is not bounded") };
         assert!(why.contains("more than 0 MiB"), "{name}: {why}");
         assert!(writes.is_empty() || writes.memory() > writes.memory_max, "{name} has left a part of its writes");
     }
@@ -111,7 +111,7 @@ fn an_entry_that_fits_no_node_is_refused() {
 }
 
 /// Stores the order of the set `a`: how many bytes the command's own writes have.
-fn settle(memory: &mut Memory) -> Result<usize, Stop> {
+fn settle(memory: &mut Memory) -> Result<usize, CommandError> {
     memory.run(1, |db| {
         let (mut set, _) = SortedSet::open(db, b"a")?.ok_or("no set")?;
         set.settle(db)?;

@@ -8,7 +8,7 @@ use crate::table::Command;
 type Listed = (u64, Vec<u8>, Roots);
 
 /// The rows that the background goes through.
-pub fn listed(memory: &Memory) -> Vec<Listed> {
+pub(crate) fn listed(memory: &Memory) -> Vec<Listed> {
     let rows = memory.rows.iter().filter(|((space, _), _)| *space == Space::Ends as u8);
     let row = |((_, row), (new, _)): (&(u8, Vec<u8>), &(New, u64))| {
         let New::String(bytes) = new else { panic!("a row holds a string") };

@@ -2,7 +2,7 @@
 //! types. Nothing panics, each command gives one whole answer, and neither that nor the work for it is larger than the data allows.
 
 use super::{Memory, New};
-use crate::db::{Db, Stop, Writes};
+use crate::db::{CommandError, Db, Writes};
 use crate::table::{CommandSpec, How, TABLE, find};
 use crate::words::row_of;
 use ringkv_base::limits::VALUE_BYTES_MAX;
@@ -89,14 +89,14 @@ fn try_out(memory: &mut Memory, line: &[Vec<u8>], is_resp3: bool, keeps: bool) {
     let done = run(&mut Db::new(memory, &mut writes, &mut random, 1_000_000), args.args(), &mut Answer { out: &mut out, is_resp3 });
     match done {
         Ok(()) => assert_eq!(end_of(&out, is_resp3), Some(out.len()), "{}: {}", shown(line), out[..out.len().min(200)].escape_ascii()),
-        Err(Stop::Error(text)) => {
+        Err(CommandError::Reply(text)) => {
             let is_code = text.split(' ').next().is_some_and(|word| word.bytes().all(|byte| byte.is_ascii_uppercase()));
             // It may repeat words of the request.
             let said: usize = line.iter().map(Vec::len).sum();
             assert!(is_code && text.len() <= 4 * said + 1000, "{}: {text}", shown(line));
             return;
         }
-        Err(Stop::Missing) => unreachable!("all is in memory"),
+        Err(CommandError::Retry) => unreachable!("all is in memory"),
     }
     assert!(out.len() <= ANSWER_BYTES_MAX, "{} answers {} bytes", shown(line), out.len());
     assert!(memory.looks <= LOOKS_MAX, "{} looks {} times", shown(line), memory.looks);
@@ -184,7 +184,9 @@ fn every_form_is_answered_as_redis_does() {
         for (is_resp3, expected) in [(false, in_both), (true, in_resp3)] {
             let (mut out, mut writes, mut random) = (Vec::new(), Writes::new(true, 1), Prng::new(1));
             let mut answer = Answer { out: &mut out, is_resp3 };
-            if let Err(Stop::Error(text)) = run(&mut Db::new(&mut memory, &mut writes, &mut random, 1_000_000), args.args(), &mut answer) {
+            if let Err(CommandError::Reply(text)) =
+                run(&mut Db::new(&mut memory, &mut writes, &mut random, 1_000_000), args.args(), &mut answer)
+            {
                 answer.out.clear();
                 answer.error(&text);
             }

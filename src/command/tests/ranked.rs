@@ -34,7 +34,7 @@ fn step_with(memory: &mut Memory, run: Run, key: &str, index_id: u64) -> bool {
 }
 
 /// Loads an order that a command has missed.
-pub fn load(memory: &mut Memory, key: &[u8]) {
+pub(crate) fn load(memory: &mut Memory, key: &[u8]) {
     while step(memory, fill, std::str::from_utf8(key).unwrap()) {}
 }
 
@@ -42,7 +42,7 @@ fn rank_index_of(memory: &mut Memory, key: &str) -> Option<u64> {
     memory.run(1, |db| Ok(SortedSet::open(db, key.as_bytes())?.and_then(|(set, _)| set.index_id()))).ok()?
 }
 
-pub fn is_ranked(memory: &mut Memory, key: &str) -> bool {
+pub(crate) fn is_ranked(memory: &mut Memory, key: &str) -> bool {
     memory.run(1, |db| Ok(SortedSet::open(db, key.as_bytes())?.is_some_and(|(set, _)| !set.stores_order()))).unwrap_or(false)
 }
 
@@ -156,7 +156,7 @@ fn a_set_that_is_used_much_gets_an_order_and_gives_way_to_others() {
 }
 
 /// A set of members of so many bytes, whose order is in memory if there is room.
-pub fn lifted(bytes_max: usize, members: usize, bytes: usize) -> Memory {
+pub(crate) fn lifted(bytes_max: usize, members: usize, bytes: usize) -> Memory {
     let mut memory = with_rank_indexes(bytes_max);
     (0..members).for_each(|at| drop(memory.ask(&format!("zadd a {} {at:0bytes$}", at % 7))));
     memory.has_one_slice = true;

@@ -2,7 +2,7 @@
 
 use super::Memory;
 use crate::collection::{HASH, LIST, SCORES, SET};
-use crate::db::{Db, Stop};
+use crate::db::{CommandError, Db};
 use crate::stream::ENTRIES;
 use crate::tree::{Order, OwnedItem, Shape, Tree};
 use ringkv_base::prng::Prng;
@@ -47,7 +47,7 @@ fn near(prng: &mut Prng, bounds: &[usize]) -> usize {
 }
 
 /// Changes a tree as a command does, which may begin anew.
-fn change<T>(memory: &mut Memory, tree: &mut Tree, edit: impl Fn(&mut Db<'_>, &mut Tree) -> Result<T, Stop>) -> T {
+fn change<T>(memory: &mut Memory, tree: &mut Tree, edit: impl Fn(&mut Db<'_>, &mut Tree) -> Result<T, CommandError>) -> T {
     let changed = memory.run(1, |db| {
         let mut tree = tree.clone();
         Ok((edit(db, &mut tree)?, tree))

@@ -5,7 +5,7 @@
 //! yet. Their highest ones are listed in `Space::Remains`, and the command's own writes take them off that list. So if the command fails
 //! or the node crashes, the sweep removes them.
 
-use super::super::db::{Db, Done, Stop};
+use super::super::db::{CommandError, Db, Done};
 use super::super::nodes::Subtrees;
 use super::super::slices::{mapped, sorted};
 use super::{AHEAD, Child, Order, OwnedItem, ROOT_BYTES_MAX, Root, Shape, Tree, place_of, put_item};
@@ -40,7 +40,7 @@ struct Level {
 }
 
 /// Call `push` for each item, then `finish`.
-pub struct Builder {
+pub(crate) struct Builder {
     tree: Tree,
     pushed: usize,
     /// Items that are in no leaf yet, their bytes, and the border before them.
@@ -57,7 +57,7 @@ pub struct Builder {
 
 impl Builder {
     /// For a tree of `len` items.
-    pub fn new(shape: Shape, len: u64) -> Builder {
+    pub(crate) fn new(shape: Shape, len: u64) -> Builder {
         Builder {
             tree: Tree { len, ..Tree::new(shape) },
             pushed: 0,
@@ -75,7 +75,7 @@ impl Builder {
     ///
     /// # Errors
     /// As `Db::work`.
-    pub fn push(&mut self, db: &mut Db<'_>, item: OwnedItem) -> Done {
+    pub(crate) fn push(&mut self, db: &mut Db<'_>, item: OwnedItem) -> Done {
         self.push_row(db, Row { at: self.pushed, item })
     }
 
@@ -166,7 +166,7 @@ impl Builder {
     ///
     /// # Errors
     /// As `Db::work`.
-    pub fn finish(mut self, db: &mut Db<'_>) -> Result<Tree, Stop> {
+    pub(crate) fn finish(mut self, db: &mut Db<'_>) -> Result<Tree, CommandError> {
         assert_eq!(self.pushed as u64, self.tree.len, "a builder gets as many items as it was told");
         if self.is_small() {
             self.tree.root = Root::Leaf(self.take_leaf(self.rows.len()));
@@ -210,7 +210,7 @@ impl Tree {
     ///
     /// # Errors
     /// As `Db::work`.
-    pub fn build(db: &mut Db<'_>, shape: Shape, mut items: Vec<OwnedItem>) -> Result<Tree, Stop> {
+    pub(crate) fn build(db: &mut Db<'_>, shape: Shape, mut items: Vec<OwnedItem>) -> Result<Tree, CommandError> {
         let mut builder = Builder::new(shape, items.len() as u64);
         if shape.order == Order::Hashed {
             let places = mapped(db, items.iter().enumerate(), |(at, item)| (place_of(&item.0), at))?;
@@ -230,7 +230,7 @@ impl Tree {
     ///
     /// # Errors
     /// As `Db::work`.
-    pub fn copied(&self, db: &mut Db<'_>) -> Result<Tree, Stop> {
+    pub(crate) fn copied(&self, db: &mut Db<'_>) -> Result<Tree, CommandError> {
         let Root::Node(id) = self.root else { return Ok(self.clone()) };
         let mut builder = Builder::new(self.shape, self.len);
         builder.copy(db, self, Child { id, len: self.len, from: Vec::new() }, self.height)?;

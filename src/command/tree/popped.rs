@@ -2,7 +2,7 @@
 
 use super::child_ids;
 use super::way::Way;
-use crate::db::{Db, Stop};
+use crate::db::{CommandError, Db};
 
 /// Clients with pipelines take some fifty leaves in one turn of a core, and a read takes several turns.
 const AHEAD: usize = 256;
@@ -10,7 +10,7 @@ const AHEAD: usize = 256;
 const EVERY: usize = 16;
 
 /// The nodes that pops need after the leaf at one end of a listed tree, the nearest first. Mostly none: they were named before.
-pub(super) fn next(db: &mut Db<'_>, way: &Way, is_front: bool) -> Result<Vec<u64>, Stop> {
+pub(super) fn next(db: &mut Db<'_>, way: &Way, is_front: bool) -> Result<Vec<u64>, CommandError> {
     let from_end = |branch: &[u8]| child_ids(branch).map(|ids| if is_front { ids } else { ids.into_iter().rev().collect() });
     let mut above = way.steps.iter().rev();
     let Some(parent) = above.next() else { return Ok(Vec::new()) };

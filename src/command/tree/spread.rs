@@ -1,7 +1,7 @@
 //! Hashed trees by the places of their items: scans, and items drawn at random.
 
 use super::{AHEAD, Children, Item, Items, OwnedItem, PLACE_BITS, PLACES, Root, Seen, Tree, place_of};
-use crate::db::{Db, Stop, damaged};
+use crate::db::{CommandError, Db, damaged};
 
 /// Items that a scan expects in a leaf, to know how many it will need.
 const LEAF_LEN_USUAL: u64 = 4;
@@ -17,18 +17,24 @@ struct Spread {
 
 impl Tree {
     /// Shows the items of a hashed tree from a place on, whole leaves, until `show` has had `count`: where to go on, 0 at the end.
-    pub fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&Item<'_>) -> Result<(), Stop>) -> Result<u64, Stop> {
+    pub(crate) fn scan(
+        &self,
+        db: &mut Db<'_>,
+        from: u64,
+        count: u64,
+        show: &mut dyn FnMut(&Item<'_>) -> Result<(), CommandError>,
+    ) -> Result<u64, CommandError> {
         self.scan_leaves(db, from, (count, usize::MAX), show)
     }
 
     /// The same, of so many leaves at most.
-    pub fn scan_leaves(
+    pub(crate) fn scan_leaves(
         &self,
         db: &mut Db<'_>,
         from: u64,
         (count, mut leaves): (u64, usize),
-        show: &mut dyn FnMut(&Item<'_>) -> Result<(), Stop>,
-    ) -> Result<u64, Stop> {
+        show: &mut dyn FnMut(&Item<'_>) -> Result<(), CommandError>,
+    ) -> Result<u64, CommandError> {
         let mut show = |item: &Item<'_>| show(item).map(|()| true);
         let Root::Node(root) = self.root else {
             self.walk(db, 0, false, &mut show)?;
@@ -59,7 +65,7 @@ impl Tree {
 
     /// The leaf of a hashed tree that has a place, and the places that are its own. If only the disk has it, so many behind it are loaded
     /// with it.
-    fn leaf_at(&self, db: &mut Db<'_>, root: u64, place: u64, ahead: usize) -> Result<Spread, Stop> {
+    fn leaf_at(&self, db: &mut Db<'_>, root: u64, place: u64, ahead: usize) -> Result<Spread, CommandError> {
         let (mut id, mut start, mut end) = (root, 0, PLACES);
         for below in (1..self.height).rev() {
             let branch = db.node(id)?;
@@ -73,7 +79,7 @@ impl Tree {
             id = children.get(at).ok_or_else(damaged)?.id;
             if below == 1 && ahead > 0 {
                 match db.node_here(id) {
-                    Err(Stop::Missing) => children[at + 1..].iter().take(ahead).for_each(|child| drop(db.has_node(child.id))),
+                    Err(CommandError::Retry) => children[at + 1..].iter().take(ahead).for_each(|child| drop(db.has_node(child.id))),
                     leaf => return Ok(Spread { leaf: leaf?, start, end }),
                 }
                 db.load()?;
@@ -83,7 +89,7 @@ impl Tree {
     }
 
     /// An item of a hashed tree, drawn at random, each as likely as any other.
-    pub fn any(&self, db: &mut Db<'_>) -> Result<OwnedItem, Stop> {
+    pub(crate) fn any(&self, db: &mut Db<'_>) -> Result<OwnedItem, CommandError> {
         let mut draws = 0;
         loop {
             let (leaf, share) = match &self.root {

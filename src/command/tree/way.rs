@@ -1,6 +1,6 @@
 //! The way through a tree to a leaf, and back up with a change.
 
-use super::super::db::{Db, Stop, damaged};
+use super::super::db::{CommandError, Db, damaged};
 use super::super::nodes::Spot;
 use super::{Child, Children, Order, Root, Seen, Target, Tree, place_of, put_child};
 use ringkv_base::bytes::replace;
@@ -40,14 +40,14 @@ pub(super) struct Step {
 }
 
 impl Step {
-    pub(super) fn bytes(&mut self, db: &mut Db<'_>) -> Result<&mut Vec<u8>, Stop> {
+    pub(super) fn bytes(&mut self, db: &mut Db<'_>) -> Result<&mut Vec<u8>, CommandError> {
         if self.copy.is_none() {
             self.copy = Some(db.node(self.id)?);
         }
         self.copy.as_mut().ok_or_else(damaged)
     }
 
-    pub(super) fn taken(&mut self, db: &mut Db<'_>) -> Result<Child, Stop> {
+    pub(super) fn taken(&mut self, db: &mut Db<'_>) -> Result<Child, CommandError> {
         let place = self.child.clone();
         Children::new(&self.bytes(db)?[place]).next_child()?.map(Seen::to_child).ok_or_else(damaged)
     }
@@ -133,7 +133,7 @@ pub(super) struct Way {
 }
 
 /// A lookup in a hashed tree that goes down one node at a time.
-pub struct Descent {
+pub(crate) struct Descent {
     spot: Spot,
     node: u64,
     height: u8,
@@ -141,17 +141,17 @@ pub struct Descent {
 
 impl Descent {
     /// None: the tree has no nodes.
-    pub fn begin(tree: &Tree, first: &[u8]) -> Option<Descent> {
+    pub(crate) fn begin(tree: &Tree, first: &[u8]) -> Option<Descent> {
         tree.root().map(|(root, height)| Descent { spot: (root, place_of(first)), node: root, height })
     }
 
     /// The node at which it is.
-    pub fn node(&self) -> u64 {
+    pub(crate) fn node(&self) -> u64 {
         self.node
     }
 
     /// False: it has ended. If it was at its leaf, that is remembered.
-    pub fn step(&mut self, db: &mut Db<'_>) -> bool {
+    pub(crate) fn step(&mut self, db: &mut Db<'_>) -> bool {
         if self.height <= 1 {
             db.remember_leaf(self.spot, self.node);
             return false;
@@ -175,7 +175,7 @@ impl Way {
 
 impl Tree {
     /// The child of a branch with `total` items that has the target, or would have it; `before` lie before the branch.
-    fn choose(&self, branch: &[u8], target: Target<'_>, (before, total): (u64, u64)) -> Result<Taken, Stop> {
+    fn choose(&self, branch: &[u8], target: Target<'_>, (before, total): (u64, u64)) -> Result<Taken, CommandError> {
         if let (Order::Hashed, Target::Key(key)) = (self.shape.order, target)
             && let Some(start) = hashed_child(branch, key)
         {
@@ -212,7 +212,12 @@ impl Tree {
     }
 
     /// Shows the leaf that has the target, or would have it, and how many items lie before.
-    pub(super) fn look<R>(&self, db: &mut Db<'_>, target: Target<'_>, show: impl FnOnce(&[u8], u64) -> Result<R, Stop>) -> Result<R, Stop> {
+    pub(super) fn look<R>(
+        &self,
+        db: &mut Db<'_>,
+        target: Target<'_>,
+        show: impl FnOnce(&[u8], u64) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
         let root = match &self.root {
             Root::Leaf(leaf) => return db.work(1).and_then(|()| show(leaf, 0)),
             Root::Node(id) => *id,
@@ -246,7 +251,7 @@ impl Tree {
     }
 
     /// The way to that leaf: for a change. It may lack its steps where a change of the leaf changes no count above it.
-    pub(super) fn way(&self, db: &mut Db<'_>, target: Target<'_>) -> Result<Way, Stop> {
+    pub(super) fn way(&self, db: &mut Db<'_>, target: Target<'_>) -> Result<Way, CommandError> {
         let Root::Node(root) = self.root else {
             db.work(1)?;
             return Ok(Way { steps: Vec::new(), id: None, before: 0, skipped: None });
@@ -262,14 +267,14 @@ impl Tree {
     }
 
     /// The same way with all of its steps.
-    pub(super) fn with_steps(&self, db: &mut Db<'_>, way: Way) -> Result<Way, Stop> {
+    pub(super) fn with_steps(&self, db: &mut Db<'_>, way: Way) -> Result<Way, CommandError> {
         match (way.skipped, &self.root) {
             (Some(place), Root::Node(root)) => self.descend(db, *root, target_at(place)),
             _ => Ok(way),
         }
     }
 
-    fn descend(&self, db: &mut Db<'_>, mut id: u64, target: Target<'_>) -> Result<Way, Stop> {
+    fn descend(&self, db: &mut Db<'_>, mut id: u64, target: Target<'_>) -> Result<Way, CommandError> {
         let key = self.place_in(target).map(u64::to_be_bytes);
         let target = key.as_ref().map_or(target, |key| Target::Key(key));
         let (mut steps, mut before, mut total) = (Vec::with_capacity(usize::from(self.height)), 0, self.len);
@@ -283,7 +288,7 @@ impl Tree {
     }
 
     /// The children of a branch with `total` items.
-    pub(super) fn children<'a>(&self, branch: &'a [u8], total: u64) -> Result<Vec<Seen<'a>>, Stop> {
+    pub(super) fn children<'a>(&self, branch: &'a [u8], total: u64) -> Result<Vec<Seen<'a>>, CommandError> {
         let mut all = Children::new(branch).all()?;
         if let Some((last, others)) = all.split_last_mut() {
             let others = others.iter().fold(0u64, |sum, child| sum.saturating_add(child.len));
@@ -293,7 +298,7 @@ impl Tree {
     }
 
     /// What the way took last has changed, and so do the branches above it.
-    pub(super) fn replace(&mut self, db: &mut Db<'_>, mut steps: Vec<Step>, mut change: Change) -> Result<(), Stop> {
+    pub(super) fn replace(&mut self, db: &mut Db<'_>, mut steps: Vec<Step>, mut change: Change) -> Result<(), CommandError> {
         while let Some(mut step) = steps.pop() {
             let (place, row) = match &change {
                 Change::Count(len) if *len == step.len => return Ok(()),
@@ -335,7 +340,7 @@ impl Tree {
                 continue;
             }
             let is_last = step.is_last && steps.iter().all(|above| above.is_last);
-            let from = steps.last_mut().map_or(Ok(Vec::new()), |above| Ok::<_, Stop>(above.taken(db)?.from))?;
+            let from = steps.last_mut().map_or(Ok(Vec::new()), |above| Ok::<_, CommandError>(above.taken(db)?.from))?;
             let children = self.children(&bytes, total)?.into_iter().map(Seen::to_child).collect();
             change = Change::Children(self.divide_branch(db, id, from, children, is_last));
         }

@@ -29,7 +29,7 @@ struct Told {
 
 impl GossipThread {
     /// Starts it; `prepare` runs first, on the new thread.
-    pub fn start(pair: Pair, setup: GossipSetup, prepare: impl FnOnce() + Send + 'static) -> std::io::Result<GossipThread> {
+    pub(crate) fn start(pair: Pair, setup: GossipSetup, prepare: impl FnOnce() + Send + 'static) -> std::io::Result<GossipThread> {
         let local = pair.address()?;
         let (sockets, bell) = pair.watch()?;
         let told = Arc::new(Told::default());
@@ -50,7 +50,7 @@ impl GossipThread {
     }
 
     /// Says goodbye, unless `abruptly`, and waits for the thread's end.
-    pub fn end(&mut self, abruptly: bool) {
+    pub(crate) fn end(&mut self, abruptly: bool) {
         self.told.abruptly.store(abruptly, Ordering::Relaxed);
         self.told.stop.store(true, Ordering::Release);
         self.bell.ring();

@@ -43,7 +43,7 @@ pub(super) struct Applied {
 }
 
 impl Applied {
-    pub fn new(start: &Start) -> Applied {
+    pub(crate) fn new(start: &Start) -> Applied {
         let first = Covered { id: start.applied, last: 0, members: Rc::new(start.members.clone()) };
         let (flushed, kept, kept_bytes, held_until) = Default::default();
         Applied { covered: RefCell::new([first].into()), flushed, kept, kept_bytes, held_until }
@@ -54,7 +54,7 @@ impl Applied {
     }
 
     /// The index of an entry up to which the log has the engine's record `seq`. None: that is not decided.
-    pub fn index_of(&self, seq: Seq) -> Option<u64> {
+    pub(crate) fn index_of(&self, seq: Seq) -> Option<u64> {
         let covered = self.covered.borrow();
         let found = covered.get(covered.partition_point(|covered| covered.last < seq));
         found.or(covered.back().filter(|_| seq <= self.flushed.get())).map(|covered| covered.id.index)
@@ -121,12 +121,12 @@ impl Replica {
     }
 
     /// A replica copies the data, and will need the entries behind it.
-    pub fn hold_entries(&self) {
+    pub(crate) fn hold_entries(&self) {
         self.applied.held_until.set(self.io.now().plus(HELD));
     }
 
     /// Where a replica would begin whose tables have all that this engine has.
-    pub fn start(&self) -> Start {
+    pub(crate) fn start(&self) -> Start {
         self.start_at(&self.applied.newest())
     }
 
@@ -143,13 +143,13 @@ impl Replica {
     }
 
     /// Flushes the engine, and makes `to` a data folder with links to its tables.
-    pub async fn link_data(&self, to: &Path) -> Result<(), EngineError> {
+    pub(crate) async fn link_data(&self, to: &Path) -> Result<(), EngineError> {
         self.engine().snapshot(to).await?;
         self.store.replica_layout(&self.io, to).await
     }
 
     /// Writes `START` whenever tables have more, and releases the log up to there. Also writes and removes the mark of `interval`.
-    pub async fn keep_noting_start(self: Rc<Replica>) {
+    pub(crate) async fn keep_noting_start(self: Rc<Replica>) {
         let is_mark_due = || self.wants_mark() != self.written.borrow().is_marked;
         while !self.is_over() {
             if is_mark_due() {
@@ -178,7 +178,7 @@ impl Replica {
     }
 
     /// Puts all entries into tables, also those that it does not know to be decided: a leader that is lost may have answered them.
-    pub async fn store_whole_log(&self) -> Result<(), EngineError> {
+    pub(crate) async fn store_whole_log(&self) -> Result<(), EngineError> {
         let (engine, entries): (_, Vec<_>) = (self.engine(), self.state.borrow().group.unapplied().cloned().collect());
         for data in entries {
             if let Data::Batch(payload) = data {
@@ -192,7 +192,7 @@ impl Replica {
     }
 
     /// The next life begins there, with an empty log. This one's log is closed.
-    pub async fn begin_anew_at(&self, start: Start) -> Result<(), EngineError> {
+    pub(crate) async fn begin_anew_at(&self, start: Start) -> Result<(), EngineError> {
         self.write_start(Start { released: self.log.last(), ballot: self.start().ballot, ..start }).await
     }
 }

@@ -52,7 +52,7 @@ pub(super) struct Early {
 
 impl Replica {
     /// From here on `is_asked` says whether clients are to be answered before the disk.
-    pub fn follow_setting(&self, is_asked: impl Fn() -> bool + 'static) {
+    pub(crate) fn follow_setting(&self, is_asked: impl Fn() -> bool + 'static) {
         self.early.is_asked.get_or_init(|| Box::new(is_asked));
     }
 
@@ -66,7 +66,7 @@ impl Replica {
     }
 
     /// Whether it may have lost entries that were answered.
-    pub fn is_in_doubt(&self) -> bool {
+    pub(crate) fn is_in_doubt(&self) -> bool {
         self.state.borrow().interval.is_in_doubt()
     }
 
@@ -104,7 +104,7 @@ impl Replica {
     }
 
     /// A note from another replica.
-    pub fn hear_note(&self, from: NodeId, note: Note) {
+    pub(crate) fn hear_note(&self, from: NodeId, note: Note) {
         if self.is_over() {
             return;
         }
@@ -200,7 +200,7 @@ impl Replica {
     }
 
     /// The log is closed, so this life has lost nothing. The mark stays only for what an earlier one may have lost.
-    pub async fn remove_mark(&self) -> Result<(), EngineError> {
+    pub(crate) async fn remove_mark(&self) -> Result<(), EngineError> {
         if self.written.borrow().is_marked && !self.is_in_doubt() { self.change_mark().await } else { Ok(()) }
     }
 }

@@ -51,7 +51,7 @@ pub(super) struct Timers {
 }
 
 impl Replica {
-    pub async fn keep_time(self: Rc<Replica>) {
+    pub(crate) async fn keep_time(self: Rc<Replica>) {
         while !self.is_over() {
             let now = self.io.read_clock();
             if let Some(why) = self.engine().stopped().or_else(|| self.setup.host.folder_trouble()) {
@@ -76,7 +76,7 @@ impl Replica {
     }
 
     /// From here on the engine takes this node's writes.
-    pub fn begin_serving(&self) {
+    pub(crate) fn begin_serving(&self) {
         let last = self.timers.leader_clock.get();
         let reached = last.map_or(0, |(heard, wall_ms)| wall_ms.saturating_add(self.io.now().since(heard).min(GRANTED).as_millis() as u64));
         let reached = reached.max(hlc_ms(self.engine().clock())).min(self.io.host_wall_ms() + 2 * CLOCK_SKEW_MS_MAX);
@@ -97,17 +97,17 @@ impl Replica {
     }
 
     /// Ends this life soon. A leader takes no more writes, finishes those under way, and names a successor.
-    pub fn resign(&self) {
+    pub(crate) fn resign(&self) {
         self.timers.resigns_by.set(self.timers.resigns_by.get().or(Some(self.io.now().plus(HAND_OVER_MAX))));
         self.changed.raise();
     }
 
-    pub fn is_resigning(&self) -> bool {
+    pub(crate) fn is_resigning(&self) -> bool {
         self.timers.resigns_by.get().is_some() || self.is_over()
     }
 
     /// This leader could answer nothing now, so new clients are better told which nodes are missing.
-    pub fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.timers.is_alone.get()
     }
 

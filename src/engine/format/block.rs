@@ -14,16 +14,16 @@ use std::ops::Range;
 /// Every so many entries a place is whole.
 const RESTART: usize = 16;
 /// The largest block that holds more than one entry: offsets of restarts are u16.
-pub const BLOCK_TARGET_MAX: usize = 32 * 1024;
+pub(crate) const BLOCK_TARGET_MAX: usize = 32 * 1024;
 
 /// How many leading bytes are equal.
-pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 /// The first bytes, zeros behind the end: a big-endian number of them compares as the strings do, as far as it reaches.
 #[inline]
-pub fn leading<const N: usize>(bytes: &[u8]) -> [u8; N] {
+pub(crate) fn leading<const N: usize>(bytes: &[u8]) -> [u8; N] {
     if let Some(whole) = bytes.first_chunk::<N>() {
         return *whole;
     }
@@ -42,17 +42,17 @@ pub struct BlockBuilder {
 }
 
 impl BlockBuilder {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// What it would take on disk now.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len() + self.restarts.len() * 2 + 2 + TRAILER_BYTES
     }
 
     /// What it would take on disk with one more entry (at most; a restart counted).
-    pub fn len_with(&self, place: &[u8], cell: &[u8]) -> usize {
+    pub(crate) fn len_with(&self, place: &[u8], cell: &[u8]) -> usize {
         let restart = self.count.is_multiple_of(RESTART);
         let shared = if restart { 0 } else { common_prefix(&self.last, place) };
         let unshared = place.len() - shared;
@@ -79,7 +79,7 @@ impl BlockBuilder {
     }
 
     /// The block's content, as `BlockView` reads it.
-    pub fn content(&self) -> Vec<u8> {
+    pub(crate) fn content(&self) -> Vec<u8> {
         let mut content = Vec::with_capacity(self.len() - TRAILER_BYTES);
         self.copy_content(&mut content);
         content
@@ -99,7 +99,7 @@ impl BlockBuilder {
     }
 
     /// As `finish`, packed where that is worth it: true if it is.
-    pub fn finish_packed(&mut self, packer: &mut Packer, salt: u64, offset: u64, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn finish_packed(&mut self, packer: &mut Packer, salt: u64, offset: u64, out: &mut Vec<u8>) -> bool {
         let start = out.len();
         self.put_content(out);
         let Some(packed) = packer.pack(&out[start..]) else {
@@ -203,12 +203,12 @@ impl<'a> BlockView<'a> {
 pub struct BlockCursor {
     at: usize,
     /// The place of the entry at which it stands.
-    pub place: Vec<u8>,
+    pub(crate) place: Vec<u8>,
 }
 
 impl BlockCursor {
     /// To the beginning of a block.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.at = 0;
         self.place.clear();
     }

@@ -14,15 +14,15 @@ const MAGIC: [u8; 8] = *b"RINGKVHL";
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 56;
 /// Before the bytes of a frame.
-pub const FRAME_BYTES: usize = 20;
+pub(crate) const FRAME_BYTES: usize = 20;
 
 /// A segment's file.
-pub fn file_name(segment: u64) -> String {
+pub(crate) fn file_name(segment: u64) -> String {
     format!("hints-{segment}.log")
 }
 
 /// The number in a segment's file name.
-pub fn segment_of(name: &str) -> Option<u64> {
+pub(crate) fn segment_of(name: &str) -> Option<u64> {
     let number = name.strip_prefix("hints-")?.strip_suffix(".log")?.parse().ok()?;
     (file_name(number) == name).then_some(number)
 }
@@ -36,7 +36,7 @@ pub fn segment_of(name: &str) -> Option<u64> {
 // Frame: checksum u64 of the rest, seeded with identity, segment and offset | number u64 | length u32 | bytes. A group ends with zeros.
 
 /// The header's block.
-pub fn header_block(identity: Identity, segment: u64) -> Vec<u8> {
+pub(crate) fn header_block(identity: Identity, segment: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(BLOCK_BYTES);
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&VERSION.to_le_bytes());
@@ -55,7 +55,7 @@ fn seed(identity: Identity, segment: u64, offset: u64) -> u64 {
 }
 
 /// Appends a frame to a group that begins at `start` of its file.
-pub fn put_frame(group: &mut Vec<u8>, identity: Identity, segment: u64, start: u64, number: u64, bytes: &[u8]) {
+pub(crate) fn put_frame(group: &mut Vec<u8>, identity: Identity, segment: u64, start: u64, number: u64, bytes: &[u8]) {
     let at = group.len();
     group.extend_from_slice(&[0; 8]);
     group.extend_from_slice(&number.to_le_bytes());
@@ -69,7 +69,7 @@ pub fn put_frame(group: &mut Vec<u8>, identity: Identity, segment: u64, start: u
 ///
 /// # Errors
 /// It was not written there.
-pub fn parse_frame(bytes: &[u8], identity: Identity, segment: u64, offset: u64) -> Result<(u64, &[u8]), Malformed> {
+pub(crate) fn parse_frame(bytes: &[u8], identity: Identity, segment: u64, offset: u64) -> Result<(u64, &[u8]), Malformed> {
     let mut reader = Reader::new(bytes);
     let (sum, number, len) = (reader.u64()?, reader.u64()?, reader.u32()? as usize);
     let content = reader.take(len)?;
@@ -81,7 +81,7 @@ pub fn parse_frame(bytes: &[u8], identity: Identity, segment: u64, offset: u64) 
 
 /// What a segment holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Frames {
+pub(crate) struct Frames {
     /// Number and where its bytes lie in the file.
     pub found: Vec<(u64, Range<usize>)>,
     /// Blocks with something in them that is no frame: a torn tail, or rot.
@@ -92,7 +92,7 @@ pub struct Frames {
 ///
 /// # Errors
 /// It has no header of this node, or one of a later format.
-pub fn read_segment(file: &[u8], identity: Identity, segment: u64) -> Result<Frames, Malformed> {
+pub(crate) fn read_segment(file: &[u8], identity: Identity, segment: u64) -> Result<Frames, Malformed> {
     let header = header_block(identity, segment);
     if file.get(..BLOCK_BYTES) != Some(&header[..]) {
         return Err(Malformed("no header of this log of hints"));

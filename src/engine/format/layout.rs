@@ -34,7 +34,7 @@ const CHANGES: u64 = 1;
 const COPY: u64 = 1;
 
 /// The file's only block.
-pub fn layout_block(layout: &Layout) -> Vec<u8> {
+pub(crate) fn layout_block(layout: &Layout) -> Vec<u8> {
     let mut out = Vec::with_capacity(BLOCK_BYTES);
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&u32::from(layout.format).to_le_bytes());

@@ -6,9 +6,9 @@ use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, 
 use ringkv_base::codec::{Malformed, Reader};
 
 /// Longer content stays raw: packing this takes about a slice (`SLICE_US`), and a core does nothing else meanwhile.
-pub const PACK_BYTES_MAX: usize = 128 * 1024;
+const PACK_BYTES_MAX: usize = 128 * 1024;
 /// No reader takes more for a block's content, so that a forged length costs no memory. Above what is written, for later writers.
-pub const RAW_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const RAW_BYTES_MAX: usize = 1024 * 1024;
 /// What one byte of an LZ4 block can stand for, at most (a length byte of a match).
 const EXPANSION_MAX: usize = 255;
 /// Packed bytes are kept only if they are this share (of 8) of the content at most: less is not worth unpacking it at every read.

@@ -21,12 +21,12 @@ pub struct TableId {
 
 impl TableId {
     /// The file's name in the folder of tables.
-    pub fn file_name(self) -> String {
+    pub(crate) fn file_name(self) -> String {
         format!("{:03}-{:010}.table", self.shard, self.number)
     }
 
     /// The reverse of `file_name`.
-    pub fn from_file_name(name: &str) -> Option<TableId> {
+    pub(crate) fn from_file_name(name: &str) -> Option<TableId> {
         let (shard, number) = name.strip_suffix(".table")?.split_once('-')?;
         let id = TableId { shard: shard.parse().ok()?, number: number.parse().ok()? };
         (id.file_name() == name).then_some(id)
@@ -49,9 +49,9 @@ pub enum Level {
 /// What a reference to a table is valid for, of what the table holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part {
-    pub vnodes: VnodeSet,
+    pub(crate) vnodes: VnodeSet,
     /// Of these vnodes everything below this place is void.
-    pub from: Vec<u8>,
+    pub(crate) from: Vec<u8>,
 }
 
 /// One table of the tree.
@@ -85,7 +85,7 @@ pub struct TableRecord {
 impl TableRecord {
     /// The first place of a vnode that is valid here, or one below it; None where nothing of the vnode is.
     #[inline]
-    pub fn start_of(&self, vnode: u32) -> Option<&[u8]> {
+    pub(crate) fn start_of(&self, vnode: u32) -> Option<&[u8]> {
         let start = (&self.first[..]).max(&self.from[..]);
         if self.parts.is_empty() {
             return Some(start);
@@ -95,7 +95,7 @@ impl TableRecord {
 
     /// What is stored here at this place of the vnode is valid.
     #[inline]
-    pub fn is_valid(&self, place: &[u8], vnode: u32) -> bool {
+    pub(crate) fn is_valid(&self, place: &[u8], vnode: u32) -> bool {
         self.start_of(vnode).is_some_and(|start| start <= place)
     }
 }
@@ -163,7 +163,7 @@ const HEADER_BYTES: usize = 56;
 const GROUP_MAGIC: u32 = u32::from_le_bytes(*b"RKMG");
 const GROUP_HEADER_BYTES: usize = 48;
 /// The largest group's payload.
-pub const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;
 const INPUTS_MAX: u64 = 4096;
 /// Most parts of a reference: one for each shard that a table comes from.
 const PARTS_MAX: u64 = 65_536;
@@ -192,7 +192,7 @@ pub fn header_block(identity: Identity, number: u64) -> Vec<u8> {
 
 /// What is wrong with a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bad {
+pub(crate) enum Bad {
     /// Bytes at this offset are not what was written.
     Damaged(u64, Malformed),
     /// A format version or feature that this build does not know.
@@ -220,7 +220,7 @@ fn check_header(file: &[u8], identity: Identity, number: u64) -> Result<(), Bad>
 }
 
 /// Whose manifest this is and its number, for a tool that does not know.
-pub fn peek_header(file: &[u8]) -> Result<(Identity, u64), Malformed> {
+pub(crate) fn peek_header(file: &[u8]) -> Result<(Identity, u64), Malformed> {
     let mut reader = Reader::new(file);
     reader.take(32)?;
     let (identity, number) = (Identity { cluster: reader.u64()?, node: reader.u64()? }, reader.u64()?);
@@ -285,7 +285,7 @@ fn check_group(bytes: &[u8], seed: u64) -> Result<(u64, &[u8], usize), Malformed
 
 /// A manifest, read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Replay {
+pub(crate) struct Replay {
     pub edits: Vec<Edit>,
     /// The next group's number, and where it goes.
     pub next_group: u64,
@@ -296,7 +296,7 @@ pub struct Replay {
 
 /// A group where it lies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoundGroup {
+pub(crate) struct FoundGroup {
     pub number: u64,
     pub edits: Vec<Edit>,
     /// With the zeros behind it.
@@ -304,7 +304,7 @@ pub struct FoundGroup {
 }
 
 /// Every group with its offset, and every block that is neither of one nor zero: for a tool that goes on behind damage.
-pub fn groups(file: &[u8], identity: Identity, number: u64) -> Vec<(u64, Result<FoundGroup, Malformed>)> {
+pub(crate) fn groups(file: &[u8], identity: Identity, number: u64) -> Vec<(u64, Result<FoundGroup, Malformed>)> {
     let (seed, mut at, mut found) = (seed(identity, number), BLOCK_BYTES, Vec::new());
     while let Some(rest) = file.get(at..).filter(|rest| !rest.is_empty()) {
         let mut step = BLOCK_BYTES;
@@ -328,7 +328,7 @@ pub fn groups(file: &[u8], identity: Identity, number: u64) -> Vec<(u64, Result<
 ///
 /// # Errors
 /// Damage that is not a torn tail, with its offset.
-pub fn replay(file: &[u8], identity: Identity, number: u64) -> Result<Replay, Bad> {
+pub(crate) fn replay(file: &[u8], identity: Identity, number: u64) -> Result<Replay, Bad> {
     check_header(file, identity, number)?;
     let seed = seed(identity, number);
     let mut found = Replay { end_bytes: BLOCK_BYTES as u64, ..Replay::default() };
@@ -482,7 +482,7 @@ fn record_of(reader: &mut Reader<'_>) -> Result<TableRecord, Malformed> {
 }
 
 /// Takes one edit.
-pub fn parse_edit(reader: &mut Reader<'_>) -> Result<Edit, Malformed> {
+fn parse_edit(reader: &mut Reader<'_>) -> Result<Edit, Malformed> {
     Ok(match reader.u8()? {
         1 => Edit::AddTable(record_of(reader)?),
         2 => Edit::RemoveTable(table_of(reader)?),

@@ -2,7 +2,7 @@
 //! `docs/format.md` is this folder in prose.
 
 pub mod block;
-pub mod hints;
+pub(crate) mod hints;
 pub mod layout;
 pub mod lz4;
 pub mod manifest;
@@ -28,13 +28,13 @@ pub struct Identity {
 // The prefix up to and with `00 01` names the key: filters hash it, and all cells of a key follow each other.
 
 /// Bytes before the key in an encoded place.
-pub const PLACE_HEADER_BYTES: usize = 12;
+pub(crate) const PLACE_HEADER_BYTES: usize = 12;
 /// Before the body of a cell that has every field: flags, version, expiry (deadline and version), request id.
 const CELL_HEADER_BYTES_MAX: usize = 1 + 16 + 8 + 16 + 16;
 
 /// A place, taken apart. The key is still escaped where it holds zeros (`unescape`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place<'a> {
+pub(crate) struct Place<'a> {
     pub namespace: NamespaceId,
     pub token: Token,
     pub escaped_key: &'a [u8],
@@ -60,7 +60,7 @@ fn has_zero(bytes: &[u8]) -> bool {
 
 /// Appends the part of a place that names the key.
 #[inline]
-pub fn put_key_prefix(out: &mut Vec<u8>, namespace: NamespaceId, token: Token, key: &[u8]) {
+pub(crate) fn put_key_prefix(out: &mut Vec<u8>, namespace: NamespaceId, token: Token, key: &[u8]) {
     out.reserve(PLACE_HEADER_BYTES + key.len() + 3);
     let header = (u128::from(namespace) << Token::BITS | u128::from(token)).to_be_bytes();
     out.extend_from_slice(&header[header.len() - PLACE_HEADER_BYTES..]);
@@ -90,7 +90,7 @@ pub fn put_place(out: &mut Vec<u8>, namespace: NamespaceId, token: Token, key: &
 }
 
 /// The length of the prefix that names the key.
-pub fn key_prefix_len(place: &[u8]) -> Result<usize, Malformed> {
+pub(crate) fn key_prefix_len(place: &[u8]) -> Result<usize, Malformed> {
     let mut at = PLACE_HEADER_BYTES;
     loop {
         let zero = place.get(at..).and_then(|rest| rest.iter().position(|&b| b == 0)).ok_or(Malformed("place without end of key"))?;
@@ -104,14 +104,14 @@ pub fn key_prefix_len(place: &[u8]) -> Result<usize, Malformed> {
 }
 
 /// Behind all places of the key whose place this is, and before those of any other.
-pub fn behind_key(place: &[u8]) -> Result<Vec<u8>, Malformed> {
+pub(crate) fn behind_key(place: &[u8]) -> Result<Vec<u8>, Malformed> {
     let end = key_prefix_len(place)?;
     // A key's prefix ends with 1.
     Ok([&place[..end - 1], &[2]].concat())
 }
 
 /// Takes an encoded place apart.
-pub fn parse_place(place: &[u8]) -> Result<Place<'_>, Malformed> {
+pub(crate) fn parse_place(place: &[u8]) -> Result<Place<'_>, Malformed> {
     let prefix = key_prefix_len(place)?;
     let mut reader = Reader::new(place);
     let namespace = NamespaceId::from_be_bytes(reader.array()?);
@@ -128,7 +128,7 @@ pub fn place_namespace_token(place: &[u8]) -> (NamespaceId, Token) {
 }
 
 /// The key itself.
-pub fn unescape(escaped: &[u8]) -> Vec<u8> {
+pub(crate) fn unescape(escaped: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(escaped.len());
     let mut zero = false;
     for &byte in escaped {
@@ -152,9 +152,6 @@ const BODY_BYTES: u8 = 1;
 const BODY_CHUNKED: u8 = 2;
 const BODY_COLLECTION: u8 = 3;
 const BODY_TOMBSTONE: u8 = 6;
-
-/// The most bytes that a cell takes beside its payload.
-pub const CELL_OVERHEAD_BYTES_MAX: usize = 1 + 16 + 8 + 16 + 17 + 16;
 
 /// Appends an encoded cell.
 pub fn put_cell(out: &mut Vec<u8>, cell: &Record<'_>) {

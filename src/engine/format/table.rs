@@ -28,7 +28,7 @@ pub enum Bad {
 
 impl Bad {
     /// The error that names where it was found.
-    pub fn at(self, file: &str, offset: u64) -> EngineError {
+    pub(crate) fn at(self, file: &str, offset: u64) -> EngineError {
         match self {
             Bad::Malformed(what) => EngineError::corrupt(file, offset, what),
             Bad::Unsupported(what) => EngineError::Unsupported { file: file.to_owned(), what: what.to_owned() },
@@ -48,7 +48,7 @@ impl From<Malformed> for Bad {
 //   tag (tag length) | codec u8 | tag length u8 | key id u32 | checksum u64 of all before it, seeded with salt and offset
 
 /// Bytes of a trailer without an encryption tag.
-pub const TRAILER_BYTES: usize = 14;
+pub(crate) const TRAILER_BYTES: usize = 14;
 const CODEC_NONE: u8 = 0;
 /// Of blocks alone: `format::lz4`.
 const CODEC_LZ4: u8 = 1;
@@ -63,7 +63,7 @@ pub fn seal(out: &mut Vec<u8>, start: usize, salt: u64, offset: u64) {
 }
 
 /// As `seal`, of a block that was packed.
-pub fn seal_packed(out: &mut Vec<u8>, start: usize, salt: u64, offset: u64) {
+pub(crate) fn seal_packed(out: &mut Vec<u8>, start: usize, salt: u64, offset: u64) {
     seal_as(CODEC_LZ4, out, start, salt, offset);
 }
 
@@ -76,7 +76,7 @@ fn seal_as(codec: u8, out: &mut Vec<u8>, start: usize, salt: u64, offset: u64) {
 
 /// A block as it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stored<'a> {
+pub(crate) enum Stored<'a> {
     /// The content itself.
     Raw(&'a [u8]),
     /// For `lz4::unpack`.
@@ -92,7 +92,7 @@ pub fn unseal(sealed: &[u8], salt: u64, offset: u64) -> Result<&[u8], Bad> {
 }
 
 /// As `unseal`, of a block, which may be packed.
-pub fn unseal_block(sealed: &[u8], salt: u64, offset: u64) -> Result<Stored<'_>, Bad> {
+pub(crate) fn unseal_block(sealed: &[u8], salt: u64, offset: u64) -> Result<Stored<'_>, Bad> {
     let (checked, checksum) = sealed.split_last_chunk::<8>().ok_or(Malformed("ends too early"))?;
     if hash64_seeded(checked, seed(salt, offset)) != u64::from_le_bytes(*checksum) {
         return Err(Malformed("checksum does not match").into());
@@ -120,18 +120,18 @@ const REQUIRED_LZ4: u64 = 1;
 /// Features that a reader must know.
 const REQUIRED_KNOWN: u64 = REQUIRED_LZ4;
 /// The first block begins here.
-pub const HEADER_BYTES: usize = 64;
+pub(crate) const HEADER_BYTES: usize = 64;
 /// The last bytes of the file.
-pub const FOOTER_BYTES: usize = 80;
+pub(crate) const FOOTER_BYTES: usize = 80;
 
 /// The beginning of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    pub identity: Identity,
+    pub(crate) identity: Identity,
     /// Of this table alone; seeds its checksums.
-    pub salt: u64,
+    pub(crate) salt: u64,
     /// Some block is packed.
-    pub has_packed: bool,
+    pub(crate) has_packed: bool,
 }
 
 impl Header {
@@ -155,7 +155,7 @@ impl Header {
         out.extend_from_slice(&checksum.to_le_bytes());
     }
 
-    pub fn parse(bytes: &[u8]) -> Result<Header, Bad> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Header, Bad> {
         let head = bytes.get(..HEADER_BYTES).ok_or(Malformed("ends too early"))?;
         let (checked, checksum) = head.split_last_chunk::<8>().ok_or(Malformed("ends too early"))?;
         let mut reader = Reader::new(checked);
@@ -212,7 +212,7 @@ impl Footer {
     }
 
     /// The footer in the last bytes of a file of `bytes` bytes.
-    pub fn parse(tail: &[u8], bytes: u64) -> Result<Footer, Bad> {
+    pub(crate) fn parse(tail: &[u8], bytes: u64) -> Result<Footer, Bad> {
         let (checked, checksum) =
             tail.last_chunk::<FOOTER_BYTES>().and_then(|f| f.split_last_chunk::<8>()).ok_or(Malformed("too short"))?;
         if checked[FOOTER_BYTES - 16..] != END_MAGIC {
@@ -254,7 +254,7 @@ fn read_version(reader: &mut Reader<'_>, hlc: u64) -> Result<Version, Malformed>
 //   (deadline since the one before varint | clock minus the clock before, zigzag varint | low varint | place with length) …
 
 /// Pages are closed at this size.
-pub const VOLATILE_PAGE_BYTES: usize = 16 * 1024;
+pub(crate) const VOLATILE_PAGE_BYTES: usize = 16 * 1024;
 
 /// A cell that will expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -268,9 +268,9 @@ pub struct VolatileEntry<'a> {
 /// Where a reader of a volatile page is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VolatileAt {
-    pub at: usize,
-    pub deadline_ms: WallMs,
-    pub hlc: u64,
+    pub(crate) at: usize,
+    pub(crate) deadline_ms: WallMs,
+    pub(crate) hlc: u64,
 }
 
 fn zigzag(from: u64, to: u64) -> u64 {
@@ -293,7 +293,7 @@ pub fn put_volatile(out: &mut Vec<u8>, at: &mut VolatileAt, entry: &VolatileEntr
 }
 
 /// The next entry of a page's content; None at its end.
-pub fn next_volatile<'a>(content: &'a [u8], at: &mut VolatileAt) -> Result<Option<VolatileEntry<'a>>, Malformed> {
+pub(crate) fn next_volatile<'a>(content: &'a [u8], at: &mut VolatileAt) -> Result<Option<VolatileEntry<'a>>, Malformed> {
     let mut reader = Reader::new(content.get(at.at..).ok_or(Malformed("ends too early"))?);
     if reader.is_empty() {
         return Ok(None);
@@ -336,7 +336,7 @@ fn bounds_key(namespace: NamespaceId, vnode: u32) -> u64 {
 
 /// The version bounds of a table as they lie on disk, searchable.
 #[derive(Debug, Default)]
-pub struct VersionBounds {
+pub(crate) struct VersionBounds {
     bytes: Box<[u8]>,
     restarts: Box<[u32]>,
     base_hlc: u64,
@@ -396,7 +396,7 @@ impl VersionBounds {
     }
 
     /// All of them, in order of namespace and vnode.
-    pub fn iter(&self) -> impl Iterator<Item = Bounds> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Bounds> + '_ {
         let (mut reader, mut key) = (Reader::new(&self.bytes), 0);
         (0..self.count).map_while(move |n| {
             let bound = self.read(&mut reader, if n.is_multiple_of(BOUNDS_RESTART) { 0 } else { key }).ok()?;
@@ -406,7 +406,7 @@ impl VersionBounds {
     }
 
     /// Least and greatest version of any part of a cell in a vnode; None where the table holds nothing of it.
-    pub fn get(&self, namespace: NamespaceId, vnode: u32) -> Option<(Version, Version)> {
+    pub(crate) fn get(&self, namespace: NamespaceId, vnode: u32) -> Option<(Version, Version)> {
         let wanted = bounds_key(namespace, vnode);
         let at = |restart: u32| Reader::new(&self.bytes[restart as usize..]);
         let after = self.restarts.partition_point(|&restart| at(restart).varint().is_ok_and(|key| key <= wanted));
@@ -423,7 +423,7 @@ impl VersionBounds {
     }
 
     /// Bytes in memory.
-    pub fn memory_bytes(&self) -> usize {
+    fn memory_bytes(&self) -> usize {
         self.bytes.len() + self.restarts.len() * 4
     }
 }
@@ -437,15 +437,15 @@ impl VersionBounds {
 /// What a table counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    pub entries: u64,
+    pub(crate) entries: u64,
     /// Distinct keys: what the filter holds.
-    pub keys: u64,
-    pub blocks: u64,
+    pub(crate) keys: u64,
+    pub(crate) blocks: u64,
     /// Places and cells before any coding.
-    pub raw_bytes: u64,
-    pub tombstones: u64,
+    pub(crate) raw_bytes: u64,
+    pub(crate) tombstones: u64,
     /// Cells with a deadline that are not tombstones.
-    pub volatile: u64,
+    pub(crate) volatile: u64,
 }
 
 impl Counts {
@@ -493,7 +493,7 @@ impl PropertiesDraft {
 
 /// The properties of an open table.
 #[derive(Debug, Default)]
-pub struct Properties {
+pub(crate) struct Properties {
     pub counts: Counts,
     pub vnodes: u32,
     pub first: Vec<u8>,
@@ -504,7 +504,7 @@ pub struct Properties {
 
 impl Properties {
     /// `volatile_bytes` is what the pages must add up to.
-    pub fn parse(content: &[u8], volatile_bytes: u64) -> Result<Properties, Malformed> {
+    pub(crate) fn parse(content: &[u8], volatile_bytes: u64) -> Result<Properties, Malformed> {
         let mut r = Reader::new(content);
         let mut counts = Counts { entries: r.varint()?, keys: r.varint()?, blocks: r.varint()?, ..Counts::default() };
         (counts.raw_bytes, counts.tombstones, counts.volatile) = (r.varint()?, r.varint()?, r.varint()?);
@@ -537,7 +537,7 @@ impl Properties {
     }
 
     /// Bytes in memory.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bounds.memory_bytes() + self.first.len() + self.last.len() + self.pages.len() * size_of::<VolatilePage>()
     }
 }

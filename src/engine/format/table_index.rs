@@ -33,15 +33,15 @@ pub fn separator<'a>(below: &[u8], first: &'a [u8]) -> &'a [u8] {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockRef {
     /// Its number in the table.
-    pub number: u32,
-    pub offset: u64,
+    pub(crate) number: u32,
+    pub(crate) offset: u64,
     /// With its trailer.
-    pub bytes: u32,
+    pub(crate) bytes: u32,
 }
 
 impl BlockRef {
     /// Where the block after it begins.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.offset + u64::from(self.bytes)
     }
 }
@@ -74,7 +74,7 @@ impl IndexBuilder {
     }
 
     /// What it takes so far, about.
-    pub fn coded_bytes(&self) -> usize {
+    pub(crate) fn coded_bytes(&self) -> usize {
         self.bytes.len() + self.groups.len() * 4 + self.pending.len() * 8 + 8
     }
 
@@ -282,7 +282,7 @@ impl TableIndex {
     }
 
     /// How many blocks there are.
-    pub fn blocks(&self) -> u32 {
+    pub(crate) fn blocks(&self) -> u32 {
         self.blocks
     }
 
@@ -324,7 +324,7 @@ impl TableIndex {
     }
 
     /// Appends the blocks from `number` to the end of its group.
-    pub fn blocks_from(&self, number: u32, out: &mut impl Extend<BlockRef>) -> Result<(), Malformed> {
+    pub(crate) fn blocks_from(&self, number: u32, out: &mut impl Extend<BlockRef>) -> Result<(), Malformed> {
         if number >= self.blocks {
             return Ok(());
         }
@@ -342,7 +342,7 @@ impl TableIndex {
     }
 
     /// Bytes in memory.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.len() + size_of_val(&*self.guide.words) + self.guide.common.len()
     }
 }

@@ -38,14 +38,14 @@ pub fn put_segment_header(out: &mut Vec<u8>, identity: Identity, number: u64, se
 
 /// Why a segment's header is not one of ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BadSegment {
+pub(crate) enum BadSegment {
     Damaged(Malformed),
     /// A format version or feature that this build does not know.
     TooNew,
 }
 
 /// Checks a segment's header.
-pub fn check_segment_header(block: &[u8], identity: Identity, number: u64) -> Result<(), BadSegment> {
+pub(crate) fn check_segment_header(block: &[u8], identity: Identity, number: u64) -> Result<(), BadSegment> {
     let damaged = |what| BadSegment::Damaged(Malformed(what));
     let mut reader = Reader::new(block);
     let covered = reader.take(SEGMENT_HEADER_BYTES).map_err(BadSegment::Damaged)?;
@@ -67,7 +67,7 @@ pub fn check_segment_header(block: &[u8], identity: Identity, number: u64) -> Re
 }
 
 /// Whose segment this is and its number, for a tool that does not know.
-pub fn peek_segment(block: &[u8]) -> Result<(Identity, u64), Malformed> {
+pub(crate) fn peek_segment(block: &[u8]) -> Result<(Identity, u64), Malformed> {
     let word = |at: usize| block.get(at..at + 8).map(|word| u64::from_le_bytes(word.try_into().expect("8 bytes")));
     let (cluster, node, number) = (word(32), word(40), word(48));
     let found = cluster.zip(node).zip(number).map(|((cluster, node), number)| (Identity { cluster, node }, number));
@@ -80,7 +80,7 @@ pub fn peek_segment(block: &[u8]) -> Result<(Identity, u64), Malformed> {
 }
 
 /// The length that a header which was checked says its segment has.
-pub fn segment_bytes(header: &[u8]) -> u64 {
+pub(crate) fn segment_bytes(header: &[u8]) -> u64 {
     u64::from_le_bytes(header[56..64].try_into().expect("8 bytes"))
 }
 
@@ -94,11 +94,11 @@ pub fn segment_bytes(header: &[u8]) -> u64 {
 const BLOCK_MAGIC: u32 = u32::from_le_bytes(*b"RKWB");
 const BLOCK_VERSION: u8 = 1;
 /// Bytes of a block before its payload.
-pub const WAL_BLOCK_HEADER_BYTES: usize = 72;
+pub(crate) const WAL_BLOCK_HEADER_BYTES: usize = 72;
 /// Payload bytes of a block.
-pub const WAL_BLOCK_PAYLOAD_BYTES: usize = BLOCK_BYTES - WAL_BLOCK_HEADER_BYTES;
+pub(crate) const WAL_BLOCK_PAYLOAD_BYTES: usize = BLOCK_BYTES - WAL_BLOCK_HEADER_BYTES;
 /// Bytes of a group's payload before its first record: the clock ceiling.
-pub const GROUP_HEADER_BYTES: usize = 8;
+pub(crate) const GROUP_HEADER_BYTES: usize = 8;
 /// The largest record: a value of the largest size, its key, and what its chunks need around them.
 pub const RECORD_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
 const _: () = assert!(WAL_BLOCK_PAYLOAD_BYTES <= u16::MAX as usize);
@@ -136,7 +136,7 @@ pub struct GroupHead {
 
 impl GroupHead {
     /// Sequence of the group's last record.
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.first + u64::from(self.records) - 1
     }
 }
@@ -144,10 +144,10 @@ impl GroupHead {
 /// A whole block's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockHead {
-    pub group: GroupHead,
-    pub index: u32,
+    pub(crate) group: GroupHead,
+    pub(crate) index: u32,
     /// Payload bytes.
-    pub used: u16,
+    pub(crate) used: u16,
 }
 
 /// How many blocks a group's payload takes.
@@ -223,7 +223,7 @@ pub fn start_payload(out: &mut Vec<u8>) {
 }
 
 /// Sets the clock ceiling of a group's payload: this node stamps nothing above it before another group says a higher one.
-pub fn set_ceiling(payload: &mut [u8], ceiling: u64) {
+pub(crate) fn set_ceiling(payload: &mut [u8], ceiling: u64) {
     payload[..GROUP_HEADER_BYTES].copy_from_slice(&ceiling.to_le_bytes());
 }
 
@@ -245,7 +245,7 @@ pub struct Framed<'a> {
 
 impl<'a> Framed<'a> {
     /// Bytes that are not read yet.
-    pub fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.reader.rest().len()
     }
 
@@ -328,13 +328,13 @@ pub struct VoidRecord {
 impl VoidRecord {
     const KIND: u8 = 0x80;
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let words = [&self.vnode].into_iter().chain(&self.namespaces).flat_map(|word| word.to_le_bytes());
         [Self::KIND].into_iter().chain(words).collect()
     }
 
     /// None: it is another record.
-    pub fn decode(record: &[u8]) -> Option<VoidRecord> {
+    pub(crate) fn decode(record: &[u8]) -> Option<VoidRecord> {
         let ([vnode, namespaces @ ..], []) = record.strip_prefix(&[Self::KIND])?.as_chunks() else { return None };
         Some(VoidRecord { vnode: u32::from_le_bytes(*vnode), namespaces: namespaces.iter().copied().map(u32::from_le_bytes).collect() })
     }
@@ -376,12 +376,10 @@ pub struct BatchReader<'a> {
 /// A cell of a batch, checked.
 pub struct BatchCell<'a> {
     /// The encoded place.
-    pub place: &'a [u8],
+    pub(crate) place: &'a [u8],
     /// How much of it names the key.
-    pub prefix_len: usize,
-    /// The encoded cell.
-    pub bytes: &'a [u8],
-    pub cell: Record<'a>,
+    pub(crate) prefix_len: usize,
+    pub(crate) cell: Record<'a>,
 }
 
 impl BatchReader<'_> {
@@ -406,7 +404,7 @@ impl BatchReader<'_> {
         let place = &*self.place;
         let parsed = parse_place(place)?;
         let prefix_len = place.len() - parsed.element.len() - 1;
-        Ok(Some(BatchCell { place, prefix_len, bytes, cell: parse_cell(bytes)? }))
+        Ok(Some(BatchCell { place, prefix_len, cell: parse_cell(bytes)? }))
     }
 }
 

@@ -19,14 +19,14 @@ pub fn block(content: &[u8]) {
 }
 
 /// An index's content.
-pub fn index(content: &[u8]) {
+fn index(content: &[u8]) {
     let Ok(parsed) = TableIndex::parse(content, 64, content.len() as u64 * 1000) else { return };
     let mut blocks = Vec::new();
     let _ = (parsed.find(b""), parsed.find(content), parsed.find(&[0xFF; 40]), parsed.blocks_from(0, &mut blocks));
 }
 
 /// The contents of properties, filters and volatile pages.
-pub fn sections(content: &[u8]) {
+fn sections(content: &[u8]) {
     if let Ok(properties) = Properties::parse(content, 0) {
         properties.bounds.iter().for_each(|bound| assert!(properties.bounds.get(bound.namespace, bound.vnode).is_some()));
     }
@@ -38,12 +38,12 @@ pub fn sections(content: &[u8]) {
 }
 
 /// Header, footer and trailer.
-pub fn frame(bytes: &[u8]) {
+fn frame(bytes: &[u8]) {
     let _ = (Header::parse(bytes), Footer::parse(bytes, bytes.len() as u64), unseal(bytes, 1, 2), unseal_block(bytes, 1, 2));
 }
 
 /// A block as it is packed.
-pub fn packed(stored: &[u8]) {
+fn packed(stored: &[u8]) {
     let mut content = Vec::new();
     if lz4::unpack(stored, &mut content).is_ok() {
         assert!(content.len() <= lz4::RAW_BYTES_MAX);

@@ -56,15 +56,15 @@ impl SimDriver {
         SimDriver { state, slot, rng }
     }
 
-    pub fn submit(&mut self, id: OpId, op: Op) {
+    pub(crate) fn submit(&mut self, id: OpId, op: Op) {
         self.state.borrow_mut().submit(self.slot, id, op);
     }
 
-    pub fn cancel(&mut self, id: OpId) {
+    pub(crate) fn cancel(&mut self, id: OpId) {
         self.state.borrow_mut().cancel(self.slot, id);
     }
 
-    pub fn poll(&mut self, out: &mut Vec<Completion>) {
+    pub(crate) fn poll(&mut self, out: &mut Vec<Completion>) {
         let mut state = self.state.borrow_mut();
         let core = &mut state.cores[self.slot];
         core.in_flight -= core.ready.iter().filter(|completion| !completion.more).count();
@@ -77,20 +77,20 @@ impl SimDriver {
     }
 
     /// The world's time, or the core's own where it was held up.
-    pub fn now(&self) -> Mono {
+    pub(crate) fn now(&self) -> Mono {
         self.state.borrow_mut().look(self.slot)
     }
 
-    pub fn wall_ms(&self) -> WallMs {
+    pub(crate) fn wall_ms(&self) -> WallMs {
         let state = self.state.borrow();
         state.wall_ms(state.cores[self.slot].machine)
     }
 
-    pub fn random_u64(&mut self) -> u64 {
+    pub(crate) fn random_u64(&mut self) -> u64 {
         self.rng.next_u64()
     }
 
-    pub fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.state.borrow().cores[self.slot].in_flight
     }
 }

@@ -83,7 +83,7 @@ pub(super) fn check(
 
 impl Asking {
     /// Goes on until everybody has answered once, on a thread of its own.
-    pub fn go_on(mut self, tell: mpsc::Sender<News>, registry: Arc<MemberRegistry>) {
+    pub(crate) fn go_on(mut self, tell: mpsc::Sender<News>, registry: Arc<MemberRegistry>) {
         let ask = move || {
             for round in 0u32.. {
                 if self.silent.is_empty() {

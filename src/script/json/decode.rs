@@ -232,7 +232,7 @@ struct Open {
 }
 
 /// Decodes the only argument.
-pub fn decode(stack: &mut Stack<'_>) -> Outcome {
+pub(crate) fn decode(stack: &mut Stack<'_>) -> Outcome {
     let (text, settings) = (stack.text_argument(1)?, stack.locals().json.get());
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return Err("JSON parser does not support UTF-16 or UTF-32".into());

@@ -18,7 +18,7 @@ struct Open {
 }
 
 /// Encodes the only argument.
-pub fn encode(stack: &mut Stack<'_>) -> Outcome {
+pub(crate) fn encode(stack: &mut Stack<'_>) -> Outcome {
     let (settings, mut out, mut open) = (stack.locals().json.get(), stack.buffer(), Vec::new());
     loop {
         if stack.last() == Value::Table {

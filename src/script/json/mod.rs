@@ -17,7 +17,7 @@ enum Invalid {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub(crate) struct Settings {
     sparse_convert: bool,
     sparse_ratio: i32,
     sparse_safe: i32,
@@ -59,7 +59,7 @@ const FUNCTIONS: &[(&str, Native)] = &[
     ("encode_invalid_numbers", encode_invalid_numbers),
 ];
 
-pub fn push_library(stack: &mut Stack<'_>) -> Result<(), Error> {
+pub(crate) fn push_library(stack: &mut Stack<'_>) -> Result<(), Error> {
     let library = stack.push_table(0, 0)?;
     add_natives(stack, library, FUNCTIONS)?;
     add_texts(stack, library, &[("_NAME", "cjson"), ("_VERSION", "2.1.0")])?;

@@ -7,7 +7,7 @@ use super::run::Run;
 const CAPACITY_MIN: usize = 64;
 
 /// See the module.
-pub struct Buffer<'a> {
+pub(crate) struct Buffer<'a> {
     run: &'a Run,
     bytes: Vec<u8>,
 }
@@ -20,7 +20,7 @@ impl<'a> Buffer<'a> {
     /// # Errors
     /// There is no memory for it, or the run was stopped.
     #[inline]
-    pub fn extend(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    pub(crate) fn extend(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.reserve(bytes.len())?;
         self.bytes.extend_from_slice(bytes);
         Ok(())
@@ -30,7 +30,7 @@ impl<'a> Buffer<'a> {
     ///
     /// # Errors
     /// As `extend`.
-    pub fn repeat(&mut self, bytes: &[u8], times: usize) -> Result<(), Error> {
+    pub(crate) fn repeat(&mut self, bytes: &[u8], times: usize) -> Result<(), Error> {
         let (start, total) = (self.bytes.len(), bytes.len().saturating_mul(times));
         self.reserve(total)?;
         self.bytes.extend_from_slice(&bytes[..total.min(bytes.len())]);

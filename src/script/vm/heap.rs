@@ -11,13 +11,13 @@ use std::ffi::c_void;
 use std::ptr::null_mut;
 
 /// Blocks from this size on are tracked, because one instruction on such a string or table may take long.
-pub const LARGE_BYTES: usize = 128 * 1024;
+pub(crate) const LARGE_BYTES: usize = 128 * 1024;
 /// The least growth between two full collections.
 const GROWTH_BYTES_MIN: usize = 256 * 1024;
 const ALIGNMENT: usize = 16;
 
 /// See the module.
-pub struct Heap {
+pub(crate) struct Heap {
     pub limit: usize,
     pub used: Cell<usize>,
     /// Bytes in `Buffer`s. They have a limit of the same size.
@@ -33,7 +33,7 @@ pub struct Heap {
 }
 
 impl Heap {
-    pub fn new(limit: usize) -> Heap {
+    pub(crate) fn new(limit: usize) -> Heap {
         Heap {
             limit,
             used: Cell::new(0),
@@ -45,28 +45,28 @@ impl Heap {
         }
     }
 
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.used.get().saturating_add(bytes) <= self.limit
     }
 
     /// The largest block has less than twice this size, which is at least `LARGE_BYTES`.
-    pub fn largest_bytes(&self) -> usize {
+    pub(crate) fn largest_bytes(&self) -> usize {
         1 << (self.large_sizes.get() | LARGE_BYTES).ilog2()
     }
 
-    pub fn is_collection_due(&self) -> bool {
+    pub(crate) fn is_collection_due(&self) -> bool {
         self.used.get() > self.collect_at.get()
     }
 
     /// Plans the next full collection, after one has ended.
-    pub fn plan_collection(&self) {
+    pub(crate) fn plan_collection(&self) {
         let live = self.used.get();
         let half_of_the_room = self.limit.saturating_sub(live) / 2;
         self.collect_at.set((live + live.min(half_of_the_room).max(GROWTH_BYTES_MIN)).max(self.limit / 4));
     }
 
     /// Much of what was alive at the last collection may be garbage now.
-    pub fn expect_garbage(&self) {
+    pub(crate) fn expect_garbage(&self) {
         self.collect_at.set(self.limit / 4);
     }
 
@@ -84,7 +84,7 @@ impl Heap {
 ///
 /// # Safety
 /// `data` is the state's `Shared`. `block` is null, or this function has returned it for `old_bytes`.
-pub unsafe extern "C" fn allocate(data: *mut c_void, block: *mut c_void, old_bytes: usize, new_bytes: usize) -> *mut c_void {
+pub(crate) unsafe extern "C" fn allocate(data: *mut c_void, block: *mut c_void, old_bytes: usize, new_bytes: usize) -> *mut c_void {
     // SAFETY: see above.
     let shared = unsafe { &*data.cast::<Shared>() };
     let heap = &shared.heap;

@@ -11,7 +11,7 @@ use ringkv_base::time::Mono;
 use std::cell::Cell;
 
 /// Copying or allocating this many bytes is one step.
-pub const BYTES_PER_STEP: usize = 32;
+pub(crate) const BYTES_PER_STEP: usize = 32;
 /// Steps in one unit of `Work::cost`, which is about a microsecond.
 const STEPS_PER_COST: usize = 100;
 /// The most steps between two checks.
@@ -22,7 +22,7 @@ const PAYMENT_MIN: u32 = 100;
 const PAYMENT_LATE: u32 = 2_000;
 
 /// See the module.
-pub struct Meter {
+pub(crate) struct Meter {
     /// Steps that may pass before the next check.
     left: Cell<isize>,
     steps: Cell<usize>,
@@ -33,7 +33,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    pub fn new() -> Meter {
+    pub(crate) fn new() -> Meter {
         Meter {
             left: Cell::new(CHECK_STEPS as isize),
             steps: Cell::new(0),
@@ -45,29 +45,29 @@ impl Meter {
 
     /// Counts steps, which may have taken as long as `steps_max`. Returns whether a check is due.
     #[inline]
-    pub fn count(&self, steps: usize, steps_max: usize) -> bool {
+    pub(crate) fn count(&self, steps: usize, steps_max: usize) -> bool {
         self.steps.set(self.steps.get() + steps);
         self.left.set(self.left.get() - steps_max as isize);
         self.left.get() < 0
     }
 
-    pub fn count_instructions(&self, count: usize) {
+    pub(crate) fn count_instructions(&self, count: usize) {
         self.instructions.set(self.instructions.get() + count);
     }
 
     /// How many instructions may run until the next check.
-    pub fn interval(&self, largest_bytes: usize) -> usize {
+    pub(crate) fn interval(&self, largest_bytes: usize) -> usize {
         self.interval.get().min(CHECK_STEPS * LARGE_BYTES / largest_bytes).max(1)
     }
 
-    pub fn unpaid(&self) -> Work {
+    pub(crate) fn unpaid(&self) -> Work {
         let counted = (self.steps.get() + self.instructions.get()) / STEPS_PER_COST;
         let measured = stopwatch::read().0.saturating_sub(self.paid_at.get().0) / 1_000;
         Work { cost: u32::try_from(measured.max(counted as u64)).unwrap_or(u32::MAX), instructions: self.instructions.get() as u32 }
     }
 
     /// Returns the work that has to be paid now. Call `paid` afterwards.
-    pub fn check(&self) -> Option<Work> {
+    pub(crate) fn check(&self) -> Option<Work> {
         self.left.set(CHECK_STEPS as isize);
         let work = self.unpaid();
         if work.cost < PAYMENT_MIN {
@@ -78,14 +78,14 @@ impl Meter {
     }
 
     /// The time that the host has taken does not count.
-    pub fn paid(&self) {
+    pub(crate) fn paid(&self) {
         self.steps.set(0);
         self.instructions.set(0);
         self.paid_at.set(stopwatch::read());
     }
 
     /// The next step leads to a check.
-    pub fn exhaust(&self) {
+    pub(crate) fn exhaust(&self) {
         self.left.set(-1);
     }
 }

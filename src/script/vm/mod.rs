@@ -17,14 +17,14 @@ mod meter;
 mod run;
 mod stack;
 
-pub use buffer::Buffer;
-pub use meter::BYTES_PER_STEP;
-pub use stack::{Error, Native, Outcome, Returned, Stack, Value};
+pub(crate) use buffer::Buffer;
+pub(crate) use meter::BYTES_PER_STEP;
+pub(crate) use stack::{Error, Native, Outcome, Returned, Stack, Value};
 
 use super::host::Host;
 use heap::Heap;
 use mlua_sys::{self as ffi, lua_State};
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use run::Run;
 use std::cell::{Cell, RefCell};
 use std::ffi::{c_int, c_void};
@@ -62,7 +62,7 @@ struct Places {
 }
 
 /// Keeps a value alive between runs.
-pub struct Reference {
+pub(crate) struct Reference {
     shared: Rc<Shared>,
     place: c_int,
 }
@@ -75,9 +75,9 @@ impl Drop for Reference {
 
 /// Why a run has no result.
 #[derive(Debug)]
-pub enum Cause {
+pub(crate) enum Cause {
     /// The host has ended it.
-    Stopped(Stop),
+    Stopped(CommandError),
     /// An error of Lua, as text.
     Message(String),
     /// The field `err` of a table that was raised. It begins with an error code.
@@ -86,7 +86,7 @@ pub enum Cause {
 
 /// A run has failed.
 #[derive(Debug)]
-pub struct Failure {
+pub(crate) struct Failure {
     pub cause: Cause,
     /// The source and line, if `Stack::note_place` has found them.
     pub place: Option<String>,
@@ -94,22 +94,22 @@ pub struct Failure {
 
 impl Failure {
     /// The text without an error code of its own.
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         match &self.cause {
-            Cause::Stopped(Stop::Missing) => "the script has to begin anew",
-            Cause::Stopped(Stop::Error(text)) => text,
+            Cause::Stopped(CommandError::Retry) => "the script has to begin anew",
+            Cause::Stopped(CommandError::Reply(text)) => text,
             Cause::Message(text) | Cause::Reply(text) => text,
         }
     }
 
     /// The text as an error reply.
-    pub fn reply(&self) -> String {
+    pub(crate) fn reply(&self) -> String {
         if matches!(self.cause, Cause::Message(_)) { format!("ERR {}", self.text()) } else { self.text().to_owned() }
     }
 }
 
 /// See the module.
-pub struct Vm {
+pub(crate) struct Vm {
     shared: Rc<Shared>,
     /// The main thread, and one on which code is loaded while a script is suspended. Each comes with whether it is in use.
     threads: [(*mut lua_State, Cell<bool>); 2],
@@ -117,7 +117,7 @@ pub struct Vm {
 
 impl Vm {
     /// A state whose globals have Lua's own base, table, string, math and os libraries.
-    pub fn new(memory_bytes_max: usize) -> Vm {
+    pub(crate) fn new(memory_bytes_max: usize) -> Vm {
         let shared = Rc::new(Shared {
             heap: Heap::new(memory_bytes_max),
             is_in_lua: Cell::new(false),
@@ -151,7 +151,7 @@ impl Vm {
     ///
     /// # Errors
     /// Those of `body`, or the host has ended the run.
-    pub fn enter<R>(&self, host: &mut dyn Host, body: impl FnOnce(&mut Stack<'_>) -> Result<R, Error>) -> Result<R, Failure> {
+    pub(crate) fn enter<R>(&self, host: &mut dyn Host, body: impl FnOnce(&mut Stack<'_>) -> Result<R, Error>) -> Result<R, Failure> {
         let Some((thread, is_used)) = self.threads.iter().find(|(_, is_used)| !is_used.get()) else {
             return Err(Failure { cause: Cause::Message("Lua is busy".to_owned()), place: None });
         };

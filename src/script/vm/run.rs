@@ -5,7 +5,7 @@ use super::meter::{BYTES_PER_STEP, Meter};
 use super::{Error, Shared};
 use crate::host::{Host, Locals};
 use mlua_sys::{self as ffi, lua_State};
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use std::cell::{Cell, RefCell};
 use std::ffi::c_int;
 use std::ptr::{NonNull, null, null_mut};
@@ -15,13 +15,13 @@ use std::rc::Rc;
 const ACCESS_STEPS: usize = 2;
 
 /// See the module.
-pub struct Run {
+pub(crate) struct Run {
     pub(super) shared: Rc<Shared>,
     /// Empty while the host works.
     host: Cell<Option<NonNull<dyn Host>>>,
     pub meter: Meter,
     pub locals: Locals,
-    stop: RefCell<Option<Stop>>,
+    stop: RefCell<Option<CommandError>>,
     pub place: Cell<Option<String>>,
     has_collected: Cell<bool>,
 }
@@ -47,7 +47,7 @@ impl Run {
     ///
     /// # Safety
     /// `thread` is an idle thread of the state. The run is not moved afterwards.
-    pub unsafe fn begin(&self, thread: *mut lua_State) {
+    pub(crate) unsafe fn begin(&self, thread: *mut lua_State) {
         let shared = &self.shared;
         shared.run.set(self);
         let mut places = shared.places.borrow_mut();
@@ -71,7 +71,7 @@ impl Run {
     }
 
     /// Lets the host work. It may suspend this run, and other runs may use the state meanwhile.
-    pub fn with_host<R>(&self, work: impl FnOnce(&mut dyn Host) -> R) -> R {
+    pub(crate) fn with_host<R>(&self, work: impl FnOnce(&mut dyn Host) -> R) -> R {
         let mut host = self.host.take().expect("a host does not call back into its run");
         let thread = self.shared.thread.replace(null_mut());
         self.shared.run.set(null());
@@ -84,20 +84,20 @@ impl Run {
     }
 
     #[inline]
-    pub fn spend(&self, steps: usize) -> Result<(), Error> {
+    pub(crate) fn spend(&self, steps: usize) -> Result<(), Error> {
         if self.meter.count(steps, steps) { self.check() } else { Ok(()) }
     }
 
     /// Counts an operation that is nearly always quick, but may have to walk a whole table or string.
     #[inline]
-    pub fn tick(&self) -> Result<(), Error> {
+    pub(crate) fn tick(&self) -> Result<(), Error> {
         let steps_max = ACCESS_STEPS * (self.shared.heap.largest_bytes() / LARGE_BYTES);
         if self.meter.count(ACCESS_STEPS, steps_max) { self.check() } else { Ok(()) }
     }
 
     /// Pays the host, if enough is due.
     #[cold]
-    pub fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         if self.is_stopped() {
             return Err(Error::Stopped);
         }
@@ -109,17 +109,17 @@ impl Run {
     }
 
     /// Ends the run, whatever the script catches.
-    pub fn stop(&self, stop: Stop) -> Error {
+    pub(crate) fn stop(&self, stop: CommandError) -> Error {
         self.stop.borrow_mut().get_or_insert(stop);
         self.meter.exhaust();
         Error::Stopped
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.stop.borrow().is_some()
     }
 
-    pub fn take_stop(&self) -> Option<Stop> {
+    pub(crate) fn take_stop(&self) -> Option<CommandError> {
         self.stop.take()
     }
 
@@ -127,7 +127,7 @@ impl Run {
     ///
     /// # Safety
     /// `thread` is the running thread.
-    pub unsafe fn after_instructions(&self, thread: *mut lua_State) -> bool {
+    pub(crate) unsafe fn after_instructions(&self, thread: *mut lua_State) -> bool {
         // SAFETY: the thread is alive, and a hook may collect garbage.
         unsafe {
             self.meter.count_instructions(ffi::lua_gethookcount(thread) as usize);
@@ -144,7 +144,7 @@ impl Run {
     ///
     /// # Safety
     /// `thread` stays alive until the next switch.
-    pub unsafe fn switch_to(&self, thread: *mut lua_State) {
+    pub(crate) unsafe fn switch_to(&self, thread: *mut lua_State) {
         self.shared.thread.set(thread);
         // SAFETY: the thread is alive.
         unsafe {
@@ -169,7 +169,7 @@ impl Run {
     ///
     /// # Safety
     /// `thread` is alive, and Lua itself does not run.
-    pub unsafe fn collect(&self, thread: *mut lua_State) {
+    pub(crate) unsafe fn collect(&self, thread: *mut lua_State) {
         self.meter.count(self.shared.heap.used.get() / BYTES_PER_STEP, 0);
         // SAFETY: there are no finalizers and the allocator refuses nothing, so no error is raised.
         unsafe { ffi::lua_gc(thread, ffi::LUA_GCCOLLECT, 0) };

@@ -11,7 +11,7 @@ use super::run::Run;
 use super::{Buffer, Cause, INDEX, RAW_SET, Reference};
 use crate::host::{Host, Locals, Work};
 use mlua_sys::{self as ffi, lua_State};
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
@@ -31,11 +31,11 @@ const TABLE_GROWTH_MAX: usize = 2 * 2 * HASH_SLOT_BYTES / ARRAY_SLOT_BYTES;
 const RESUME_STEPS: usize = 100;
 
 /// A library function in Rust.
-pub type Native = for<'a> fn(&mut Stack<'a>) -> Outcome;
-pub type Outcome = Result<Returned, Error>;
+pub(crate) type Native = for<'a> fn(&mut Stack<'a>) -> Outcome;
+pub(crate) type Outcome = Result<Returned, Error>;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Returned {
+pub(crate) enum Returned {
     /// This many values on top of the stack are the results.
     Values(usize),
     /// The native's first upvalue is a function of Lua's own libraries. It takes over, with the whole stack as its arguments.
@@ -43,7 +43,7 @@ pub enum Returned {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Error {
+pub(crate) enum Error {
     /// Is raised with the caller's source and line in front.
     Message(String),
     /// The value to raise is on top of the stack.
@@ -67,7 +67,7 @@ impl From<&str> for Error {
 
 /// What a slot holds.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Value<'v> {
+pub(crate) enum Value<'v> {
     /// The slot does not exist.
     None,
     Nil,
@@ -82,7 +82,7 @@ pub enum Value<'v> {
 }
 
 impl Value<'_> {
-    pub fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Value::None => "no value",
             Value::Nil => "nil",
@@ -96,18 +96,18 @@ impl Value<'_> {
         }
     }
 
-    pub fn is_absent(&self) -> bool {
+    pub(crate) fn is_absent(&self) -> bool {
         matches!(self, Value::None | Value::Nil)
     }
 
     /// A string, or a number, which Lua takes for one.
-    pub fn is_text(&self) -> bool {
+    pub(crate) fn is_text(&self) -> bool {
         matches!(self, Value::String(_) | Value::Number(_))
     }
 }
 
 /// See the module.
-pub struct Stack<'a> {
+pub(crate) struct Stack<'a> {
     thread: *mut lua_State,
     run: &'a Run,
     arguments: usize,
@@ -130,54 +130,54 @@ impl<'a> Stack<'a> {
 
     /// Counts work. The run may be suspended in here.
     #[inline]
-    pub fn spend(&self, steps: usize) -> Result<(), Error> {
+    pub(crate) fn spend(&self, steps: usize) -> Result<(), Error> {
         self.run.spend(steps)
     }
 
-    pub fn unpaid(&self) -> Work {
+    pub(crate) fn unpaid(&self) -> Work {
         self.run.meter.unpaid()
     }
 
-    pub fn with_host<R>(&self, work: impl FnOnce(&mut dyn Host) -> R) -> R {
+    pub(crate) fn with_host<R>(&self, work: impl FnOnce(&mut dyn Host) -> R) -> R {
         self.run.with_host(work)
     }
 
     /// Ends the run, whatever the script catches.
-    pub fn stop(&self, stop: Stop) -> Error {
+    pub(crate) fn stop(&self, stop: CommandError) -> Error {
         self.run.stop(stop)
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.run.is_stopped()
     }
 
-    pub fn locals(&self) -> &'a Locals {
+    pub(crate) fn locals(&self) -> &'a Locals {
         &self.run.locals
     }
 
-    pub fn buffer(&self) -> Buffer<'a> {
+    pub(crate) fn buffer(&self) -> Buffer<'a> {
         Buffer::new(self.run)
     }
 
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.run.shared.heap.used.get()
     }
 
-    pub fn memory_bytes_max(&self) -> usize {
+    pub(crate) fn memory_bytes_max(&self) -> usize {
         self.run.shared.heap.limit
     }
 
     /// Whether some string or table is so large that one operation on it may take long.
-    pub fn has_large_blocks(&self) -> bool {
+    pub(crate) fn has_large_blocks(&self) -> bool {
         self.run.shared.heap.largest_bytes() > super::heap::LARGE_BYTES
     }
 
     /// How many arguments the call had.
-    pub fn arguments(&self) -> usize {
+    pub(crate) fn arguments(&self) -> usize {
         self.arguments
     }
 
-    pub fn top(&self) -> usize {
+    pub(crate) fn top(&self) -> usize {
         self.top
     }
 
@@ -196,7 +196,7 @@ impl<'a> Stack<'a> {
     }
 
     #[inline]
-    pub fn value(&self, at: usize) -> Value<'_> {
+    pub(crate) fn value(&self, at: usize) -> Value<'_> {
         if at > self.top {
             return Value::None;
         }
@@ -217,20 +217,20 @@ impl<'a> Stack<'a> {
     }
 
     #[inline]
-    pub fn last(&self) -> Value<'_> {
+    pub(crate) fn last(&self) -> Value<'_> {
         self.value(self.top)
     }
 
     /// A string. A number in the slot becomes one, as Lua writes it.
     #[inline]
-    pub fn text(&self, at: usize) -> Option<&[u8]> {
+    pub(crate) fn text(&self, at: usize) -> Option<&[u8]> {
         // SAFETY: the slot exists and cannot change while `self` is borrowed. The allocator does not refuse a number's few bytes.
         self.value(at).is_text().then(|| unsafe { bytes_of(self.thread, at as c_int) })
     }
 
     /// As `text`, for the rest of the call. This slot and those below it must not be removed or replaced afterwards.
     #[inline]
-    pub fn pinned_text(&self, at: usize) -> Option<&'a [u8]> {
+    pub(crate) fn pinned_text(&self, at: usize) -> Option<&'a [u8]> {
         let text = self.text(at)?;
         self.pinned.set(self.pinned.get().max(at));
         // SAFETY: `release` refuses to change a pinned slot, and the slot keeps the string alive.
@@ -239,7 +239,7 @@ impl<'a> Stack<'a> {
 
     /// A number, or a string that Lua reads as one.
     #[inline]
-    pub fn number(&self, at: usize) -> Result<Option<f64>, Error> {
+    pub(crate) fn number(&self, at: usize) -> Result<Option<f64>, Error> {
         match self.value(at) {
             Value::Number(number) => Ok(Some(number)),
             Value::String(text) => {
@@ -252,14 +252,14 @@ impl<'a> Stack<'a> {
     }
 
     /// Whether a slot holds a function that was written in Lua, so that its instructions are counted.
-    pub fn is_lua_function(&self, at: usize) -> bool {
+    pub(crate) fn is_lua_function(&self, at: usize) -> bool {
         // SAFETY: the slot exists, since it holds a function.
         self.value(at) == Value::Function && unsafe { ffi::lua_iscfunction(self.thread, at as c_int) } == 0
     }
 
     /// Makes room for more slots. A function has at most 8,000.
     #[inline]
-    pub fn reserve(&mut self, slots: usize) -> Result<(), Error> {
+    pub(crate) fn reserve(&mut self, slots: usize) -> Result<(), Error> {
         if slots <= self.room.saturating_sub(self.top) { Ok(()) } else { self.grow(slots) }
     }
 
@@ -307,26 +307,26 @@ impl<'a> Stack<'a> {
     }
 
     #[inline]
-    pub fn pop(&mut self, count: usize) {
+    pub(crate) fn pop(&mut self, count: usize) {
         self.top = self.release(count);
         // SAFETY: the stack only shrinks.
         unsafe { ffi::lua_settop(self.thread, self.top as c_int) };
     }
 
     /// Removes all slots above `top`.
-    pub fn truncate(&mut self, top: usize) {
+    pub(crate) fn truncate(&mut self, top: usize) {
         self.pop(self.top.saturating_sub(top));
     }
 
     /// Moves the last value to a slot, and the others up.
-    pub fn insert(&mut self, at: usize) {
+    pub(crate) fn insert(&mut self, at: usize) {
         self.release(self.top + 1 - at);
         // SAFETY: the slot exists.
         unsafe { ffi::lua_insert(self.thread, self.slot(at)) };
     }
 
     /// Pops the last value into a slot below it.
-    pub fn replace(&mut self, at: usize) {
+    pub(crate) fn replace(&mut self, at: usize) {
         self.release(self.top + 1 - at);
         // SAFETY: the slot exists.
         unsafe { ffi::lua_replace(self.thread, self.slot(at)) };
@@ -342,35 +342,35 @@ impl<'a> Stack<'a> {
         Ok(())
     }
 
-    pub fn push_nil(&mut self) -> Result<(), Error> {
+    pub(crate) fn push_nil(&mut self) -> Result<(), Error> {
         // SAFETY: `push` has made room.
         self.push(|thread| unsafe { ffi::lua_pushnil(thread) })
     }
 
-    pub fn push_boolean(&mut self, is_true: bool) -> Result<(), Error> {
+    pub(crate) fn push_boolean(&mut self, is_true: bool) -> Result<(), Error> {
         // SAFETY: `push` has made room.
         self.push(|thread| unsafe { ffi::lua_pushboolean(thread, is_true.into()) })
     }
 
     #[inline]
-    pub fn push_number(&mut self, number: f64) -> Result<(), Error> {
+    pub(crate) fn push_number(&mut self, number: f64) -> Result<(), Error> {
         // SAFETY: `push` has made room.
         self.push(|thread| unsafe { ffi::lua_pushnumber(thread, number) })
     }
 
-    pub fn push_null(&mut self) -> Result<(), Error> {
+    pub(crate) fn push_null(&mut self) -> Result<(), Error> {
         // SAFETY: `push` has made room.
         self.push(|thread| unsafe { ffi::lua_pushlightuserdata(thread, null_mut()) })
     }
 
     /// Pushes a key that no script can make.
-    pub fn push_secret_key(&mut self) -> Result<(), Error> {
+    pub(crate) fn push_secret_key(&mut self) -> Result<(), Error> {
         // SAFETY: `push` has made room. Lua never reads through a light userdata.
         self.push(|thread| unsafe { ffi::lua_pushlightuserdata(thread, std::ptr::dangling_mut::<u8>().cast()) })
     }
 
     #[inline]
-    pub fn push_bytes(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    pub(crate) fn push_bytes(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.make_room(bytes.len())?;
         let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
         // SAFETY: `push` has made room, and the allocator does not refuse a native.
@@ -378,7 +378,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes a table with room for a list of `items` and for `fields` other keys. Returns its slot.
-    pub fn push_table(&mut self, items: usize, fields: usize) -> Result<usize, Error> {
+    pub(crate) fn push_table(&mut self, items: usize, fields: usize) -> Result<usize, Error> {
         self.make_room(items.saturating_mul(ARRAY_SLOT_BYTES).saturating_add(fields.saturating_mul(2 * HASH_SLOT_BYTES)))?;
         // SAFETY: `push` has made room. Sizes within the memory limit are far below Lua's own bounds.
         self.push(|thread| unsafe { ffi::lua_createtable(thread, items as c_int, fields as c_int) })?;
@@ -386,14 +386,14 @@ impl<'a> Stack<'a> {
     }
 
     #[inline]
-    pub fn push_copy(&mut self, at: usize) -> Result<(), Error> {
+    pub(crate) fn push_copy(&mut self, at: usize) -> Result<(), Error> {
         let slot = self.slot(at);
         // SAFETY: the slot exists, and `push` has made room.
         self.push(|thread| unsafe { ffi::lua_pushvalue(thread, slot) })
     }
 
     /// Replaces the last `upvalues` values with a native that keeps them.
-    pub fn push_native(&mut self, native: Native, upvalues: usize) -> Result<(), Error> {
+    pub(crate) fn push_native(&mut self, native: Native, upvalues: usize) -> Result<(), Error> {
         self.make_room(0)?;
         // SAFETY: `push` has made room.
         self.push(|thread| unsafe { ffi::lua_pushlightuserdata(thread, native as *mut c_void) })?;
@@ -405,19 +405,19 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes the operator `<` as a function that `Returned::Builtin` may use.
-    pub fn push_less_than(&mut self) -> Result<(), Error> {
+    pub(crate) fn push_less_than(&mut self) -> Result<(), Error> {
         // SAFETY: `push` has made room, and the allocator does not refuse a native.
         self.push(|thread| unsafe { ffi::lua_pushcclosure(thread, super::less_than, 0) })
     }
 
     /// Pushes an upvalue of the running native. They count from 1.
-    pub fn push_upvalue(&mut self, number: u8) -> Result<(), Error> {
+    pub(crate) fn push_upvalue(&mut self, number: u8) -> Result<(), Error> {
         // SAFETY: `push` has made room. Lua gives nil for an upvalue that does not exist.
         self.push(|thread| unsafe { ffi::lua_pushvalue(thread, ffi::lua_upvalueindex(c_int::from(number) + 1)) })
     }
 
     /// Replaces an upvalue of the running native that holds a number.
-    pub fn set_upvalue(&mut self, number: u8, value: f64) -> Result<(), Error> {
+    pub(crate) fn set_upvalue(&mut self, number: u8, value: f64) -> Result<(), Error> {
         let slot = ffi::lua_upvalueindex(c_int::from(number) + 1);
         self.reserve(1)?;
         // SAFETY: there is room for the value, and the upvalue exists if it has a type.
@@ -429,7 +429,7 @@ impl<'a> Stack<'a> {
         Ok(())
     }
 
-    pub fn push_reference(&mut self, reference: &Reference) -> Result<(), Error> {
+    pub(crate) fn push_reference(&mut self, reference: &Reference) -> Result<(), Error> {
         assert!(std::rc::Rc::ptr_eq(&reference.shared, &self.run.shared), "a reference belongs to one state");
         self.push_registered(reference.place)
     }
@@ -440,7 +440,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Keeps the value of a slot beyond this run.
-    pub fn reference(&mut self, at: usize) -> Result<Reference, Error> {
+    pub(crate) fn reference(&mut self, at: usize) -> Result<Reference, Error> {
         self.make_room(0)?;
         self.push_copy(at)?;
         let mut places = self.run.shared.places.borrow_mut();
@@ -453,14 +453,14 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes the thread's globals. Returns their slot.
-    pub fn push_globals(&mut self) -> Result<usize, Error> {
+    pub(crate) fn push_globals(&mut self) -> Result<usize, Error> {
         // SAFETY: `push` has made room.
         self.push(|thread| unsafe { ffi::lua_pushvalue(thread, ffi::LUA_GLOBALSINDEX) })?;
         Ok(self.top)
     }
 
     /// Pops a table, which becomes the globals of the thread and of code that it compiles.
-    pub fn set_globals(&mut self) {
+    pub(crate) fn set_globals(&mut self) {
         self.table(self.top);
         self.top = self.release(1);
         // SAFETY: a table is on top.
@@ -468,7 +468,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Pops a table, which becomes the environment of the function in a slot.
-    pub fn set_environment(&mut self, function: usize) {
+    pub(crate) fn set_environment(&mut self, function: usize) {
         let (slot, _) = (self.slot(function), self.table(self.top));
         self.top = self.release(1);
         // SAFETY: the slot exists, and a table is on top.
@@ -477,7 +477,7 @@ impl<'a> Stack<'a> {
 
     /// Pushes the metatable of a value, if it has one.
     #[inline]
-    pub fn push_metatable(&mut self, at: usize) -> Result<bool, Error> {
+    pub(crate) fn push_metatable(&mut self, at: usize) -> Result<bool, Error> {
         self.reserve(1)?;
         // SAFETY: the slot exists, and there is room for the result.
         let is_found = unsafe { ffi::lua_getmetatable(self.thread, self.slot(at)) } != 0;
@@ -486,7 +486,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Pops a table, which becomes the metatable of another.
-    pub fn set_metatable(&mut self, table: usize) {
+    pub(crate) fn set_metatable(&mut self, table: usize) {
         let (slot, _) = (self.table(table), self.table(self.top));
         self.top = self.release(1);
         // SAFETY: both slots hold tables.
@@ -495,14 +495,14 @@ impl<'a> Stack<'a> {
 
     /// `#table`. It may be far more than the number of entries.
     #[inline]
-    pub fn length(&self, table: usize) -> Result<i32, Error> {
+    pub(crate) fn length(&self, table: usize) -> Result<i32, Error> {
         self.run.tick()?;
         // SAFETY: the slot holds a table.
         Ok(unsafe { ffi::lua_objlen(self.thread, self.table(table)) } as i32)
     }
 
     /// Replaces the key on top with its value. Like the other methods for tables, it ignores metatables.
-    pub fn get(&mut self, table: usize) -> Result<Value<'_>, Error> {
+    pub(crate) fn get(&mut self, table: usize) -> Result<Value<'_>, Error> {
         self.run.tick()?;
         self.release(1);
         // SAFETY: the slot holds a table, and a key is on top.
@@ -511,14 +511,14 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes `table[name]`.
-    pub fn get_field(&mut self, table: usize, name: &str) -> Result<Value<'_>, Error> {
+    pub(crate) fn get_field(&mut self, table: usize, name: &str) -> Result<Value<'_>, Error> {
         self.push_bytes(name.as_bytes())?;
         self.get(table)
     }
 
     /// Pushes `table[index]`.
     #[inline]
-    pub fn get_item(&mut self, table: usize, index: i32) -> Result<(), Error> {
+    pub(crate) fn get_item(&mut self, table: usize, index: i32) -> Result<(), Error> {
         self.run.tick()?;
         let slot = self.table(table);
         // SAFETY: the slot holds a table, and `push` has made room.
@@ -526,7 +526,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Replaces the key on top with its value, and obeys `__index`.
-    pub fn get_with_metatable(&mut self, table: usize) -> Result<(), Error> {
+    pub(crate) fn get_with_metatable(&mut self, table: usize) -> Result<(), Error> {
         if !self.push_metatable(table)? {
             return self.get(table).map(drop);
         }
@@ -542,7 +542,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Pops a key and a value into a table.
-    pub fn set(&mut self, table: usize) -> Result<(), Error> {
+    pub(crate) fn set(&mut self, table: usize) -> Result<(), Error> {
         self.run.tick()?;
         let (slot, top) = (self.table(table), self.release(2));
         match self.value(top + 1) {
@@ -558,7 +558,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Pops a value into `table[name]`.
-    pub fn set_field(&mut self, table: usize, name: &str) -> Result<(), Error> {
+    pub(crate) fn set_field(&mut self, table: usize, name: &str) -> Result<(), Error> {
         self.push_bytes(name.as_bytes())?;
         self.insert(self.top - 1);
         self.set(table)
@@ -566,7 +566,7 @@ impl<'a> Stack<'a> {
 
     /// Pops a value into `table[index]`.
     #[inline]
-    pub fn set_item(&mut self, table: usize, index: i32) -> Result<(), Error> {
+    pub(crate) fn set_item(&mut self, table: usize, index: i32) -> Result<(), Error> {
         self.run.tick()?;
         if !self.can_tables_grow() {
             self.push_number(index.into())?;
@@ -593,7 +593,7 @@ impl<'a> Stack<'a> {
     ///
     /// The first key is nil. The caller must not add keys to the table meanwhile, nor call a function that could.
     #[inline]
-    pub fn next_entry(&mut self, table: usize) -> Result<bool, Error> {
+    pub(crate) fn next_entry(&mut self, table: usize) -> Result<bool, Error> {
         self.run.tick()?;
         self.reserve(1)?;
         let (slot, top) = (self.table(table), self.release(1));
@@ -607,12 +607,12 @@ impl<'a> Stack<'a> {
     ///
     /// # Errors
     /// After `Thrown`, the error has taken the place of the function.
-    pub fn call(&mut self, arguments: usize, results: Option<usize>) -> Result<(), Error> {
+    pub(crate) fn call(&mut self, arguments: usize, results: Option<usize>) -> Result<(), Error> {
         self.call_with_handler(arguments, results, None)
     }
 
     /// As `call`. `handler` is the slot of a function that sees an error before the stack is unwound.
-    pub fn call_with_handler(&mut self, arguments: usize, results: Option<usize>, handler: Option<usize>) -> Result<(), Error> {
+    pub(crate) fn call_with_handler(&mut self, arguments: usize, results: Option<usize>, handler: Option<usize>) -> Result<(), Error> {
         self.run.tick()?;
         self.reserve(results.unwrap_or(0))?;
         self.release(arguments + 1);
@@ -633,7 +633,7 @@ impl<'a> Stack<'a> {
     }
 
     /// As `call` with all results, for Lua's `coroutine.resume`. The first argument is the coroutine.
-    pub fn call_resume(&mut self, arguments: usize) -> Result<(), Error> {
+    pub(crate) fn call_resume(&mut self, arguments: usize) -> Result<(), Error> {
         self.run.meter.count(RESUME_STEPS, 0);
         self.run.check()?;
         // SAFETY: the slot exists.
@@ -658,7 +658,7 @@ impl<'a> Stack<'a> {
     ///
     /// # Errors
     /// After `Thrown`, the parser's message is on top.
-    pub fn compile(&mut self, text: &[u8], name: &[u8]) -> Result<(), Error> {
+    pub(crate) fn compile(&mut self, text: &[u8], name: &[u8]) -> Result<(), Error> {
         let name = &name[..memchr::memchr(0, name).unwrap_or(name.len())];
         // The parser can collect garbage before it has anchored the chunk's name (CVE-2025-49844). This copy is the same interned string.
         self.push_bytes(name)?;
@@ -673,14 +673,14 @@ impl<'a> Stack<'a> {
     }
 
     /// The name under which the running native was called, and whether it was called as a method.
-    pub fn called_as(&self) -> (String, bool) {
+    pub(crate) fn called_as(&self) -> (String, bool) {
         let Some(frame) = self.frame(0, c"n") else { return ("?".to_owned(), false) };
         // SAFETY: Lua has set both to null or to strings that live as long as the caller.
         unsafe { (text_at(frame.name).unwrap_or_else(|| "?".to_owned()), text_at(frame.namewhat).is_some_and(|kind| kind == "method")) }
     }
 
     /// Remembers the source and line of the innermost Lua function for `Failure::place`.
-    pub fn note_place(&self) {
+    pub(crate) fn note_place(&self) {
         let frame = (0..).map_while(|level| self.frame(level, c"Sl")).find(|frame| frame.currentline >= 0);
         // SAFETY: the source lives as long as the function, which is running.
         self.run.place.set(frame.and_then(|frame| Some(format!("{}:{}", unsafe { text_at(frame.source) }?, frame.currentline))));
@@ -696,7 +696,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Any value as the text of a message, of bounded length.
-    pub fn message(&self, at: usize) -> String {
+    pub(crate) fn message(&self, at: usize) -> String {
         match (self.text(at), self.value(at)) {
             (Some(text), _) => message_of(text),
             (None, Value::Boolean(is_true)) => is_true.to_string(),
@@ -705,7 +705,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Raises the text on top of the stack, with the caller's source and line in front. Unlike `Error::Message`, it keeps every byte.
-    pub fn throw_with_place(&mut self) -> Error {
+    pub(crate) fn throw_with_place(&mut self) -> Error {
         let Some(len) = self.text(self.top).map(<[u8]>::len) else { return Error::Thrown };
         // SAFETY: `push` has made room, and the allocator does not refuse a native.
         if let Err(error) = self.make_room(len).and_then(|()| self.push(|thread| unsafe { ffi::luaL_where(thread, 1) })) {

@@ -18,23 +18,23 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-pub const TOO_MANY_FORWARDS: &str = "too many requests are on their way to the owning core";
-pub const TOO_MANY_WAIT: &str = "too many requests wait";
-pub const TOO_LATE: &str = "the deadline passed before anything was done";
+pub(crate) const TOO_MANY_FORWARDS: &str = "too many requests are on their way to the owning core";
+pub(crate) const TOO_MANY_WAIT: &str = "too many requests wait";
+pub(crate) const TOO_LATE: &str = "the deadline passed before anything was done";
 /// What a lookup reserves on its connection before it knows: most values are below it, and none that is read in one piece is over
 /// `CHUNK_BYTES`.
-pub const ANSWER_BYTES_GUESS: usize = 4096;
+pub(crate) const ANSWER_BYTES_GUESS: usize = 4096;
 /// Why a read was not carried out in time.
-pub const NO_ROOM: &str = "answers wait to be read, and there was no room for another in time";
+pub(crate) const NO_ROOM: &str = "answers wait to be read, and there was no room for another in time";
 
 /// The receipt that holds the answer to a read. Under `interval`, what is in memory may be shown at once.
-pub fn shown_after(durability: Durability, settled: Seq) -> Receipt {
+pub(crate) fn shown_after(durability: Durability, settled: Seq) -> Receipt {
     if durability == Durability::Interval { Receipt::FULFILLED } else { Receipt::of(settled) }
 }
 
 /// See the module.
 #[derive(Default)]
-pub struct Answers {
+pub(crate) struct Answers {
     commits: RefCell<Commits<Ticket>>,
     /// Answers of this core to requests that it coordinates itself: request, attempt, frame.
     local: RefCell<VecDeque<(RequestId, u32, Vec<u8>)>>,
@@ -43,19 +43,14 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// How many wait for their receipts.
-    pub fn waiting(&self) -> usize {
-        self.commits.borrow().len()
-    }
-
     /// The next answer of this core to itself.
-    pub fn next_local(&self) -> Option<(RequestId, u32, Vec<u8>)> {
+    pub(crate) fn next_local(&self) -> Option<(RequestId, u32, Vec<u8>)> {
         self.local.borrow_mut().pop_front()
     }
 
     /// Sends what the turn has left, a send a connection. Answers that wait for others of their connection (`Conn::waits_for_more`) stay
     /// until a turn in which there was nothing else to do. True: there are some.
-    pub fn flush(&self, now: Mono, has_worked: bool) -> bool {
+    pub(crate) fn flush(&self, now: Mono, has_worked: bool) -> bool {
         // Taken out for the while: a send that cannot begin ends its connection at once.
         let mut dirty = self.dirty.take();
         dirty.retain(|conn| {
@@ -75,7 +70,7 @@ impl Answers {
 
 impl Common {
     /// The connection has something to send at the end of this turn.
-    pub fn mark_dirty(&self, conn: &Rc<Conn>) {
+    pub(crate) fn mark_dirty(&self, conn: &Rc<Conn>) {
         if !conn.dirty.replace(true) {
             conn.dirty_since.set(self.io.now());
             self.answers.dirty.borrow_mut().push(conn.clone());
@@ -83,7 +78,7 @@ impl Common {
     }
 
     /// Counts the bytes of a request that will wait against its connection; what another core or a whole stands for is counted there.
-    pub fn keep(&self, ticket: &Ticket, bytes: usize) -> Option<Kept> {
+    pub(crate) fn keep(&self, ticket: &Ticket, bytes: usize) -> Option<Kept> {
         match &ticket.origin {
             Origin::Connection(conn) => Some(Kept::new(&self.admit, conn, bytes)),
             Origin::Core { .. } | Origin::Part(_) | Origin::Peer(_) | Origin::Local(_) | Origin::Nobody => None,
@@ -94,7 +89,12 @@ impl Common {
     ///
     /// # Errors
     /// There was none in time, or the client has gone.
-    pub async fn room_for(&self, ticket: &Ticket, bytes: usize, deadline: Mono) -> Result<Option<Promise>, (ErrorCode, &'static str)> {
+    pub(crate) async fn room_for(
+        &self,
+        ticket: &Ticket,
+        bytes: usize,
+        deadline: Mono,
+    ) -> Result<Option<Promise>, (ErrorCode, &'static str)> {
         let Origin::Connection(conn) = &ticket.origin else { return Ok(None) };
         match within(&self.io, deadline, conn.promise(bytes)).await {
             None => Err((ErrorCode::DeadlinePassed, NO_ROOM)),
@@ -104,7 +104,7 @@ impl Common {
     }
 
     /// Answers a request, for good.
-    pub fn answer(&self, ticket: &Ticket, reply: &Reply<'_>) {
+    pub(crate) fn answer(&self, ticket: &Ticket, reply: &Reply<'_>) {
         if let Origin::Connection(conn) = &ticket.origin {
             encode_reply(&mut conn.out.borrow_mut(), ticket.id, reply);
             self.finish(conn, ticket.id);
@@ -120,7 +120,7 @@ impl Common {
     }
 
     /// Sends an answer's frame that is encoded already; `last` ends the request.
-    pub fn answer_frame(&self, ticket: &Ticket, frame: impl AsRef<[u8]> + Into<Vec<u8>>, last: bool) {
+    pub(crate) fn answer_frame(&self, ticket: &Ticket, frame: impl AsRef<[u8]> + Into<Vec<u8>>, last: bool) {
         match &ticket.origin {
             Origin::Connection(conn) | Origin::Peer(conn) => {
                 conn.out.borrow_mut().extend_from_slice(frame.as_ref());
@@ -150,19 +150,19 @@ impl Common {
     }
 
     /// Tells a write's version before it is stored; the final answer follows.
-    pub fn announce(&self, ticket: &Ticket, version: Version) {
+    pub(crate) fn announce(&self, ticket: &Ticket, version: Version) {
         let mut frame = Vec::new();
         encode_reply(&mut frame, ticket.id, &Reply::Announced { version });
         self.answer_frame(ticket, frame, false);
     }
 
-    pub fn fail(&self, ticket: &Ticket, code: ErrorCode, message: &str) {
+    pub(crate) fn fail(&self, ticket: &Ticket, code: ErrorCode, message: &str) {
         self.stats.error(code);
         self.answer(ticket, &Reply::Error(ErrorReply::new(code, message)));
     }
 
     /// Answers with what went wrong below.
-    pub fn fail_by_engine(&self, ticket: &Ticket, error: &EngineError) {
+    pub(crate) fn fail_by_engine(&self, ticket: &Ticket, error: &EngineError) {
         let code = code_of(error);
         if code == ErrorCode::Failed {
             self.stats.refusals.add(Reason::Damaged);
@@ -171,14 +171,14 @@ impl Common {
     }
 
     /// A write whose outcome nobody knows, with the stamp for a retry.
-    pub fn unknown(&self, ticket: &Ticket, version: Version, message: &str) {
+    pub(crate) fn unknown(&self, ticket: &Ticket, version: Version, message: &str) {
         self.stats.error(ErrorCode::Unknown);
         let error = ErrorReply { version: Some(version), ..ErrorReply::new(ErrorCode::Unknown, message) };
         self.answer(ticket, &Reply::Error(error));
     }
 
     /// Answers once the receipt is fulfilled: at once if it is.
-    pub fn answer_when(&self, ticket: &Ticket, receipt: Receipt, deadline: Mono, reply: &Reply<'_>, stamp: Option<Version>) {
+    pub(crate) fn answer_when(&self, ticket: &Ticket, receipt: Receipt, deadline: Mono, reply: &Reply<'_>, stamp: Option<Version>) {
         if receipt.is_fulfilled(&self.engine) {
             return self.answer(ticket, reply);
         }
@@ -186,7 +186,7 @@ impl Common {
     }
 
     /// The same for an answer that is encoded already, perhaps in several frames.
-    pub fn answer_frames_when(&self, ticket: &Ticket, receipt: Receipt, deadline: Mono, frames: &[u8]) {
+    pub(crate) fn answer_frames_when(&self, ticket: &Ticket, receipt: Receipt, deadline: Mono, frames: &[u8]) {
         if receipt.is_fulfilled(&self.engine) {
             return self.answer_frame(ticket, frames, true);
         }
@@ -194,7 +194,7 @@ impl Common {
     }
 
     /// Holds an answer until its receipt is fulfilled; `write` appends its frame.
-    pub fn hold(&self, pending: Pending<Ticket>, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn hold(&self, pending: Pending<Ticket>, write: impl FnOnce(&mut Vec<u8>)) {
         if self.admit.begin() {
             return self.answers.commits.borrow_mut().hold(pending, write);
         }
@@ -205,7 +205,7 @@ impl Common {
     }
 
     /// The log went on, or failed: answers what waited for it.
-    pub fn on_durable(&self, outcome: &Result<Seq, String>) {
+    pub(crate) fn on_durable(&self, outcome: &Result<Seq, String>) {
         let durable = outcome.as_ref().map_or(Receipt::LAST, |seq| Receipt::of(*seq));
         self.answer_pending(
             |commits| commits.ready(durable),
@@ -217,7 +217,7 @@ impl Common {
     }
 
     /// Answers what waited for the log longer than its client would.
-    pub fn expire_pending(&self) {
+    pub(crate) fn expire_pending(&self) {
         let now = self.io.now();
         let late = |pending: &Pending<Ticket>, _: &[u8]| self.give_up(pending, ErrorCode::DeadlinePassed, "the log was too slow");
         self.answer_pending(|commits| commits.overdue(now), late);
@@ -247,13 +247,13 @@ impl Common {
     }
 
     /// Answers a question of a link or of this core, once the receipt is fulfilled.
-    pub fn answer_peer(&self, ticket: &Ticket, receipt: Receipt, deadline: Mono, message: &Message<'_>) {
+    pub(crate) fn answer_peer(&self, ticket: &Ticket, receipt: Receipt, deadline: Mono, message: &Message<'_>) {
         let (mut frame, head) = (Vec::new(), Head { epoch: self.epoch.get(), deadline_ms: 0 });
         encode(&mut frame, if matches!(ticket.origin, Origin::Local(_)) { 0 } else { ticket.id }, head, message);
         self.answer_frames_when(ticket, receipt, deadline, &frame);
     }
 
-    pub fn refuse_peer(&self, ticket: &Ticket, why: Refusal) {
+    pub(crate) fn refuse_peer(&self, ticket: &Ticket, why: Refusal) {
         self.answer_peer(ticket, Receipt::FULFILLED, Mono::default(), &Message::Refused { why });
     }
 
@@ -270,7 +270,7 @@ impl Common {
 }
 
 /// What clients are told of an error of the engine.
-pub fn code_of(error: &EngineError) -> ErrorCode {
+pub(crate) fn code_of(error: &EngineError) -> ErrorCode {
     match error {
         EngineError::DiskFull => ErrorCode::DiskFull,
         EngineError::Overloaded => ErrorCode::Overloaded,

@@ -24,7 +24,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// What a node says of itself when it calls another.
 #[derive(Clone)]
-pub struct Caller {
+pub(crate) struct Caller {
     pub me: u64,
     /// Tells this process from another that claims the same id.
     pub boot: u64,
@@ -35,7 +35,7 @@ pub struct Caller {
 }
 
 /// What core 0 knows of the cluster.
-pub struct Directory {
+pub(crate) struct Directory {
     pub caller: Caller,
     pub addresses: Vec<(u64, SocketAddr)>,
     pub placement: Option<Arc<Placement>>,
@@ -63,8 +63,8 @@ pub struct DatabasesBridge {
     /// Memory that the databases take from the caches of the cores.
     pub borrowed_bytes: AtomicUsize,
     /// For `shard::adopt`: cores that hold data of databases, and how often a core has ended a step.
-    pub adopting: AtomicUsize,
-    pub adoption_steps: AtomicUsize,
+    pub(crate) adopting: AtomicUsize,
+    pub(crate) adoption_steps: AtomicUsize,
 }
 
 impl Default for DatabasesBridge {
@@ -75,12 +75,12 @@ impl Default for DatabasesBridge {
 }
 
 impl DatabasesBridge {
-    pub fn publish(&self, directory: Directory) {
+    pub(crate) fn publish(&self, directory: Directory) {
         *self.directory.lock().expect("nobody panics with it") = Some(Arc::new(directory));
     }
 
     /// None until the cores have opened the data folder.
-    pub fn directory(&self) -> Option<Arc<Directory>> {
+    pub(crate) fn directory(&self) -> Option<Arc<Directory>> {
         self.directory.lock().expect("nobody panics with it").clone()
     }
 
@@ -116,7 +116,7 @@ impl DatabasesBridge {
     ///
     /// # Errors
     /// Of the disk; `Stopped` if the replica ended meanwhile.
-    pub async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
+    pub(crate) async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
         let (done, outcome) = mpsc::channel();
         self.deliver(Delivery::Snapshot { to, done });
         loop {

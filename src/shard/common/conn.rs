@@ -32,7 +32,7 @@ const HOLD_MAX: Duration = Duration::from_micros(500);
 const HOLD_BYTES_MAX: usize = 32 * 1024;
 
 /// The outgoing side of a connection, shared by its reader and every answer on its way.
-pub struct Conn {
+pub(crate) struct Conn {
     admit: Rc<Admit>,
     /// Where it goes; none in tests of the budgets.
     outlet: Option<(Io, Socket)>,
@@ -88,7 +88,7 @@ pub struct Conn {
 
 /// A large request whose end has not come: it has a share of the core's budget for these.
 #[derive(Clone, Copy, Debug)]
-pub struct Upload {
+pub(crate) struct Upload {
     pub id: u64,
     pub since: Mono,
     /// When its last bytes came.
@@ -97,14 +97,14 @@ pub struct Upload {
 
 impl Upload {
     /// It comes too slowly for those who wait for what it holds.
-    pub fn is_stuck(&self, now: Mono) -> bool {
+    pub(crate) fn is_stuck(&self, now: Mono) -> bool {
         now.since(self.since) >= Duration::from_millis(STALLED_MS_MAX) || now.since(self.last) >= Duration::from_millis(IDLE_MS_MAX)
     }
 }
 
 impl Conn {
     /// A connection of the core whose budgets these are.
-    pub fn new(admit: &Rc<Admit>, outlet: Option<(Io, Socket)>) -> Conn {
+    pub(crate) fn new(admit: &Rc<Admit>, outlet: Option<(Io, Socket)>) -> Conn {
         Conn {
             admit: admit.clone(),
             outlet,
@@ -138,13 +138,13 @@ impl Conn {
     }
 
     /// Its client is gone: the connection was closed, or the client's stream has ended.
-    pub fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.closed.get() || self.outlet.as_ref().is_some_and(|(io, socket)| io.has_ended(socket))
     }
 
     /// Takes what its client sends into `behind`, until there are so many bytes (false), or the client's stream ends (true). Nothing is
     /// lost when this is dropped.
-    pub async fn take_in(&self, behind: &mut Vec<u8>, bytes_max: usize) -> bool {
+    pub(crate) async fn take_in(&self, behind: &mut Vec<u8>, bytes_max: usize) -> bool {
         let Some((io, socket)) = &self.outlet else { return std::future::pending().await };
         while behind.len() < bytes_max {
             match io.receive_chunk(socket).await {
@@ -156,7 +156,7 @@ impl Conn {
     }
 
     /// Waits until its client's stream ends, and takes nothing.
-    pub async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         match &self.outlet {
             Some((io, socket)) => io.ended(socket).await,
             None => std::future::pending().await,
@@ -164,12 +164,12 @@ impl Conn {
     }
 
     /// Bytes waiting or being sent.
-    pub fn out_bytes(&self) -> usize {
+    pub(crate) fn out_bytes(&self) -> usize {
         self.out.borrow().len() + self.later_bytes.get() + self.held_bytes.get() + self.sending.get()
     }
 
     /// Moves answers behind all that wait.
-    pub fn append(&self, answers: &mut Vec<u8>) {
+    pub(crate) fn append(&self, answers: &mut Vec<u8>) {
         let (mut out, mut later) = (self.out.borrow_mut(), self.later.borrow_mut());
         if later.is_empty() && (out.is_empty() || out.len() + answers.len() <= PIECE_BYTES) {
             return move_behind(&mut out, answers);
@@ -186,21 +186,21 @@ impl Conn {
     }
 
     /// The core's budget in which it counts.
-    pub fn shared_budget(&self) -> &Rc<Budget> {
+    pub(crate) fn shared_budget(&self) -> &Rc<Budget> {
         if self.is_listening.get() { &self.admit.messages } else { &self.admit.answers }
     }
 
     /// Bytes that it holds of the core's budget.
-    pub fn shared_bytes(&self) -> usize {
+    pub(crate) fn shared_bytes(&self) -> usize {
         self.counted_beyond.get()
     }
 
-    pub fn is_listening(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         self.is_listening.get()
     }
 
     /// Its client begins to listen to channels, or ends that.
-    pub fn set_listening(&self, is_listening: bool) {
+    pub(crate) fn set_listening(&self, is_listening: bool) {
         self.shared_budget().release(self.counted_beyond.get());
         self.is_listening.set(is_listening);
         self.shared_budget().charge(self.counted_beyond.get());
@@ -212,26 +212,26 @@ impl Conn {
     }
 
     /// Another request may be taken in.
-    pub fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.out_bytes() < self.out_max()
             && self.pending.get() < CONNECTION_REQUESTS_MAX
             && self.kept.get() + FRAME_BYTES_MAX <= CONNECTION_BYTES_MAX
     }
 
     /// Waits until another request may be taken in, or the connection ended.
-    pub async fn room(&self) {
+    pub(crate) async fn room(&self) {
         self.drained.until(|| self.has_room() || self.closed.get()).await;
     }
 
     /// Counts in its own and in the core's budget what its answers hold by now.
-    pub fn recount(&self) {
+    pub(crate) fn recount(&self) {
         let bytes = self.out_bytes();
         count(&self.answers, &self.counted, bytes);
         count(self.shared_budget(), &self.counted_beyond, bytes.saturating_sub(CONNECTION_OUT_BYTES_FREE));
     }
 
     /// Room for an answer of about `bytes`, if it is there now and leaves some for others.
-    pub fn try_promise(self: &Rc<Conn>, bytes: usize) -> Option<Promise> {
+    pub(crate) fn try_promise(self: &Rc<Conn>, bytes: usize) -> Option<Promise> {
         self.recount();
         let held = self.answers.held();
         if held > 0 && held + bytes > self.out_max() / 2 {
@@ -243,7 +243,7 @@ impl Conn {
 
     /// Waits until an answer of about `bytes` may be made; one that is larger than all that may wait is made alone. Without this, a client
     /// that asks for many large values and reads none would have them all made and kept. `None`: the connection ended.
-    pub async fn promise(self: &Rc<Conn>, bytes: usize) -> Option<Promise> {
+    pub(crate) async fn promise(self: &Rc<Conn>, bytes: usize) -> Option<Promise> {
         self.recount();
         let own = self.answers.take(bytes).await?;
         let is_small = self.answers.held() <= CONNECTION_OUT_BYTES_FREE;
@@ -253,14 +253,14 @@ impl Conn {
     }
 
     /// Its answers hold a part of the core's budget, and its client does not take them.
-    pub fn is_stuck(&self, now: Mono) -> bool {
+    pub(crate) fn is_stuck(&self, now: Mono) -> bool {
         let since = now.since(self.sending_since.get());
         self.counted_beyond.get() > 0 && self.sending.get() > 0 && since >= Duration::from_millis(STALLED_MS_MAX)
     }
 
     /// It is a client's that has asked for nothing for so long. To be asked again and again: idleness counts from the first time that finds
     /// nothing new.
-    pub fn is_idle(&self, now: Mono, idle_max: Duration) -> bool {
+    pub(crate) fn is_idle(&self, now: Mono, idle_max: Duration) -> bool {
         let is_busy = self.has_heard.take() || self.is_listening.get() || self.pending.get() > 0 || self.out_bytes() > 0;
         let since = self.idle_since.get().filter(|_| !is_busy).unwrap_or(now);
         self.idle_since.set(Some(since));
@@ -268,36 +268,36 @@ impl Conn {
     }
 
     /// Bytes of a request are kept while it waits (`admit::Kept`).
-    pub fn keep(&self, bytes: usize) {
+    fn keep(&self, bytes: usize) {
         self.kept.set(self.kept.get() + bytes);
     }
 
-    pub fn let_go(&self, bytes: usize) {
+    fn let_go(&self, bytes: usize) {
         self.kept.set(self.kept.get() - bytes);
         self.drained.raise();
     }
 
-    pub fn begin_request(&self) {
+    pub(crate) fn begin_request(&self) {
         self.pending.set(self.pending.get() + 1);
     }
 
-    pub fn end_request(&self) {
+    pub(crate) fn end_request(&self) {
         assert!(self.pending.get() > 0, "an answer without a request");
         self.pending.set(self.pending.get() - 1);
         self.drained.raise();
     }
 
-    pub fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.pending.get()
     }
 
     /// Other answers are about to come from other cores: a send costs as much as some ten requests, so they had better go together.
-    pub fn waits_for_more(&self, now: Mono) -> bool {
+    pub(crate) fn waits_for_more(&self, now: Mono) -> bool {
         self.away.get() > 0 && now.since(self.dirty_since.get()) < HOLD_MAX && self.out.borrow().len() < HOLD_BYTES_MAX
     }
 
     /// Sends what there is, unless the driver still has the last of it: then that send's end does.
-    pub fn flush(self: &Rc<Conn>) {
+    pub(crate) fn flush(self: &Rc<Conn>) {
         self.recount();
         let Some((io, socket)) = &self.outlet else { return };
         if self.sending.get() == 0 && !self.closed.get() && !self.out.borrow().is_empty() {
@@ -316,19 +316,19 @@ impl Conn {
     }
 
     /// The driver has bytes of its answers.
-    pub fn is_sending(&self) -> bool {
+    pub(crate) fn is_sending(&self) -> bool {
         self.sending.get() > 0
     }
 
     /// Ends it: nothing more is sent, and the reader stops at its next look.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closed.set(true);
         self.answers.close();
         self.drained.raise();
     }
 
     /// Ends it, and lets go of the answers that the driver does not have: for a client that does not take them.
-    pub fn abandon(&self) {
+    pub(crate) fn abandon(&self) {
         drop((self.out.take(), self.later.take()));
         self.later_bytes.set(0);
         self.recount();
@@ -337,7 +337,7 @@ impl Conn {
 }
 
 /// Moves answers behind others. A large buffer is handed on, not copied, and one that held a large answer is not kept.
-pub fn move_behind(out: &mut Vec<u8>, answers: &mut Vec<u8>) {
+pub(crate) fn move_behind(out: &mut Vec<u8>, answers: &mut Vec<u8>) {
     if out.is_empty() && answers.capacity() > PIECE_BYTES / 2 {
         *out = std::mem::take(answers);
     } else {
@@ -379,7 +379,7 @@ fn count(budget: &Budget, counted: &Cell<usize>, now: usize) {
 }
 
 /// Room for an answer that is being made, given back when dropped.
-pub struct Promise {
+pub(crate) struct Promise {
     conn: Rc<Conn>,
     _own: Reservation,
     /// Its share of the core's budget, where it is not small.
@@ -400,14 +400,14 @@ impl Drop for Conn {
 }
 
 /// A request's bytes, kept on behalf of a connection while it waits; given back when dropped.
-pub struct Kept {
+pub(crate) struct Kept {
     admit: Rc<Admit>,
     conn: Rc<Conn>,
     bytes: usize,
 }
 
 impl Kept {
-    pub fn new(admit: &Rc<Admit>, conn: &Rc<Conn>, bytes: usize) -> Kept {
+    pub(crate) fn new(admit: &Rc<Admit>, conn: &Rc<Conn>, bytes: usize) -> Kept {
         admit.keep(bytes);
         conn.keep(bytes);
         Kept { admit: admit.clone(), conn: conn.clone(), bytes }

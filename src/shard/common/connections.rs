@@ -8,7 +8,7 @@ use std::rc::{Rc, Weak};
 
 /// See the module.
 #[derive(Default)]
-pub struct Connections {
+pub(crate) struct Connections {
     count: Cell<usize>,
     /// To be let go at the end.
     open: RefCell<Vec<(Weak<Conn>, Socket)>>,
@@ -16,22 +16,22 @@ pub struct Connections {
 
 impl Connections {
     /// How many are open, those among them that have said no hello yet.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count.get()
     }
 
-    pub fn add(&self, conn: &Rc<Conn>, socket: &Socket) {
+    pub(crate) fn add(&self, conn: &Rc<Conn>, socket: &Socket) {
         let mut open = self.open.borrow_mut();
         open.retain(|(conn, _)| conn.strong_count() > 0);
         open.push((Rc::downgrade(conn), socket.clone()));
     }
 
-    pub fn all(&self) -> Vec<(Rc<Conn>, Socket)> {
+    pub(crate) fn all(&self) -> Vec<(Rc<Conn>, Socket)> {
         let open = self.open.borrow();
         open.iter().filter_map(|(conn, socket)| Some((conn.upgrade()?, socket.clone()))).collect()
     }
 
-    pub fn socket_of(&self, conn: &Rc<Conn>) -> Option<Socket> {
+    pub(crate) fn socket_of(&self, conn: &Rc<Conn>) -> Option<Socket> {
         let open = self.open.borrow();
         let found = open.iter().find(|(other, _)| other.upgrade().is_some_and(|other| Rc::ptr_eq(&other, conn)));
         found.map(|(_, socket)| socket.clone())
@@ -39,10 +39,10 @@ impl Connections {
 }
 
 /// Counts a connection for as long as it lives.
-pub struct Counted(Rc<Common>);
+pub(crate) struct Counted(Rc<Common>);
 
 impl Counted {
-    pub fn new(common: &Rc<Common>) -> Counted {
+    pub(crate) fn new(common: &Rc<Common>) -> Counted {
         let count = &common.connections.count;
         count.set(count.get() + 1);
         Counted(common.clone())

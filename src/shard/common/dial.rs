@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A link, and what came over it already. The error is a sentence where the other side refuses.
-pub type Attempt = Result<(Socket, FrameReader, Vec<u8>), Option<String>>;
+pub(crate) type Attempt = Result<(Socket, FrameReader, Vec<u8>), Option<String>>;
 
 /// Connects and says hello. The error is a sentence where the other refuses, or is not whom it should be.
-pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16)) -> Attempt {
+pub(crate) async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16)) -> Attempt {
     if drill::is_cut_off() {
         return Err(None);
     }

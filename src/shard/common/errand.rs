@@ -6,7 +6,7 @@ use ringkv_wire::native::Form;
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
-pub enum Errand<'a> {
+pub(crate) enum Errand<'a> {
     /// Does the node know conflict policies? An older program ends the link.
     Probe,
     /// Compare the shares of a key (`conflict::compare`), and stamp above `above` from now on (C5).
@@ -22,7 +22,7 @@ pub enum Errand<'a> {
 }
 
 impl Errand<'_> {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         match *self {
             Errand::Probe => vec![0],
             Errand::Users { table } => [&[3], table].concat(),
@@ -40,7 +40,7 @@ impl Errand<'_> {
         }
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Errand<'_>, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Errand<'_>, Malformed> {
         let mut reader = Reader::new(bytes);
         Ok(match reader.u8()? {
             0 => Errand::Probe,

@@ -35,14 +35,14 @@ pub struct Leader {
 /// See the module.
 pub struct Gateway {
     pub io: Io,
-    pub nodes: Rc<dyn Nodes>,
+    pub(crate) nodes: Rc<dyn Nodes>,
     /// What each watched node said last. None: it is being dialled, and has not failed yet.
     said: RefCell<BTreeMap<u64, Option<Result<Status, Unreached>>>>,
     leader: Cell<Option<Leader>>,
     /// When there last was a leader, and a majority. None before the first use.
     last_seen: Cell<Option<(Mono, Mono)>>,
     /// Raised when the leader changes, and again and again while there is none.
-    pub changed: Signal,
+    pub(crate) changed: Signal,
 }
 
 impl Gateway {
@@ -152,7 +152,7 @@ impl Gateway {
     }
 
     /// As `find`, and waits until every holder was tried.
-    pub async fn hear_all(self: &Rc<Gateway>) {
+    pub(crate) async fn hear_all(self: &Rc<Gateway>) {
         self.find().await;
         while self.said.borrow().values().any(Option::is_none) {
             self.io.sleep(LOOK_EVERY).await;
@@ -160,7 +160,7 @@ impl Gateway {
     }
 
     /// The cluster has no databases yet: a majority of their owners has no data of them.
-    pub fn is_unfounded(&self) -> bool {
+    pub(crate) fn is_unfounded(&self) -> bool {
         let is_empty = |node| self.said_by(node).is_some_and(|said| said.map_or_else(|why| why == Unreached::Older, |it| !it.has_data()));
         let has_data = self.said.borrow().values().flatten().flatten().any(Status::has_data);
         !has_data && self.nodes.placement().is_none_or(|placement| placement.most_owners(is_empty))
@@ -193,7 +193,7 @@ impl Gateway {
     }
 
     /// What `ringkv cluster databases` says.
-    pub fn describe(&self) -> Result<String, String> {
+    pub(crate) fn describe(&self) -> Result<String, String> {
         let (Leader { term, node }, placement) = self.leader().zip(self.nodes.placement()).ok_or_else(|| self.trouble())?;
         let state = |holder| match self.said_by(holder) {
             _ if holder == node => format!("leads in term {term}"),

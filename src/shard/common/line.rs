@@ -70,11 +70,6 @@ impl Line {
         }
         self.frames.take().ok().filter(|_| !drill::is_cut_off())
     }
-
-    /// Whether `receive` would not wait.
-    pub fn is_ready(&self) -> bool {
-        self.frames.is_ready()
-    }
 }
 
 impl Drop for Line {

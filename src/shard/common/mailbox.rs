@@ -42,10 +42,10 @@ const BEHIND_EVERY: Duration = Duration::from_millis(1);
 const SPARE_BYTES_MAX: usize = 256 * 1024;
 
 /// How often a message to the other cores that found no room is tried again.
-pub const ROOM_EVERY: Duration = Duration::from_millis(1);
+pub(crate) const ROOM_EVERY: Duration = Duration::from_millis(1);
 
 /// What the clients' side of one core says to that of another. Only `front` knows what it means.
-pub trait Letter: Any + Send {
+pub(crate) trait Letter: Any + Send {
     /// Bytes that it takes beside its own size.
     fn bytes(&self) -> usize {
         0
@@ -58,7 +58,7 @@ pub trait Letter: Any + Send {
 
 /// Whether a letter may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sort {
+pub(crate) enum Sort {
     /// It may not.
     Any,
     /// It may, if the receiver is told.
@@ -68,7 +68,7 @@ pub enum Sort {
 }
 
 /// What one core says to another.
-pub enum Mail {
+pub(crate) enum Mail {
     /// Requests for keys that the receiver owns, with their bodies.
     Requests(Bundle<RequestRow>),
     /// The answer has more bytes than there was room for: ask again when the client has room for `bytes`.
@@ -101,7 +101,7 @@ pub enum Mail {
 
 /// What a hello is answered to: its request id, and what it wants to be told.
 #[derive(Clone, Copy, Debug)]
-pub struct Greeting {
+pub(crate) struct Greeting {
     pub id: u64,
     pub wants: HelloWants,
     /// Who the client is, and from where it comes.
@@ -109,7 +109,7 @@ pub struct Greeting {
 }
 
 /// A link that was taken, on its way to the core that it is for.
-pub struct PeerConnection {
+pub(crate) struct PeerConnection {
     pub parcel: Parcel,
     pub hello: PeerHello,
     pub nonce: [u8; 16],
@@ -119,7 +119,7 @@ pub struct PeerConnection {
 
 /// Of a request that was sent on.
 #[derive(Clone, Copy, Debug)]
-pub struct RequestRow {
+pub(crate) struct RequestRow {
     /// It comes back in the answer.
     pub ticket: u32,
     pub form: Form,
@@ -130,7 +130,7 @@ pub struct RequestRow {
 
 /// Of an answer to one.
 #[derive(Clone, Copy, Debug)]
-pub struct ReplyRow {
+pub(crate) struct ReplyRow {
     pub ticket: u32,
     /// No more frames follow.
     pub last: bool,
@@ -142,7 +142,7 @@ pub struct MailboxEnds {
 }
 
 /// One core's mailbox.
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     io: Io,
     peers: Vec<Option<Peer>>,
     forwards: RefCell<Vec<Option<Forward>>>,
@@ -159,10 +159,12 @@ struct Forward {
 
 /// What a forward holds on to until its answer has come.
 #[derive(Default)]
-pub struct Holds {
+pub(crate) struct Holds {
     /// The request's bytes, as they count against its connection.
+    #[expect(dead_code, reason = "held until it is dropped")]
     pub kept: Option<Kept>,
     /// Room on its connection for the answer.
+    #[expect(dead_code, reason = "held until it is dropped")]
     pub room: Option<Promise>,
     /// Bytes that the answer may have.
     pub bytes: usize,
@@ -253,35 +255,35 @@ impl MailboxEnds {
 }
 
 impl Mailbox {
-    pub fn new(io: Io, ends: MailboxEnds) -> Mailbox {
+    pub(crate) fn new(io: Io, ends: MailboxEnds) -> Mailbox {
         let peers = ends.ends.into_iter().map(|end| end.map(Peer::new)).collect();
         Mailbox { io, peers, forwards: RefCell::default(), free: RefCell::default(), is_behind: Rc::default() }
     }
 
     /// How many cores there are.
-    pub fn cores(&self) -> usize {
+    pub(crate) fn cores(&self) -> usize {
         self.peers.len()
     }
 
     /// Something has come in.
-    pub fn any_waiting(&self) -> bool {
+    pub(crate) fn any_waiting(&self) -> bool {
         MailboxEnds::any_waiting(&self.peers)
     }
 
     /// The next message and who sent it.
-    pub fn pop(&self, core: usize) -> Option<Mail> {
+    pub(crate) fn pop(&self, core: usize) -> Option<Mail> {
         self.peers[core].as_ref()?.from.pop()
     }
 
     /// Sends a message that is no forward, behind all that was said before.
-    pub fn send(&self, core: usize, mail: Mail) {
+    pub(crate) fn send(&self, core: usize, mail: Mail) {
         let peer = self.peer(core);
         peer.post();
         peer.push(mail);
     }
 
     /// Tells the other cores that the node does not start, or does not go on.
-    pub fn tell_failure(&self, failure: &StartFailure) {
+    pub(crate) fn tell_failure(&self, failure: &StartFailure) {
         for core in (0..self.cores()).filter(|&core| core != self.io.core()) {
             self.send(core, Mail::Opened(Err(failure.to_string())));
         }
@@ -289,7 +291,7 @@ impl Mailbox {
     }
 
     /// Sends a letter. One request may lead to any number of them, so those that there is no room for wait here.
-    pub fn send_letter(&self, core: usize, letter: Box<dyn Letter>) {
+    pub(crate) fn send_letter(&self, core: usize, letter: Box<dyn Letter>) {
         let peer = self.peer(core);
         peer.letters_bytes.set(peer.letters_bytes.get() + LETTER_BYTES + letter.bytes());
         peer.letters.borrow_mut().push_back(letter);
@@ -305,7 +307,7 @@ impl Mailbox {
     }
 
     /// Sends a letter that nobody can wait with. False: too much waits for that core, which is told once that it `missed` something.
-    pub fn send_message(&self, core: usize, letter: Box<dyn Letter>, missed: impl FnOnce() -> Box<dyn Letter>) -> bool {
+    pub(crate) fn send_message(&self, core: usize, letter: Box<dyn Letter>, missed: impl FnOnce() -> Box<dyn Letter>) -> bool {
         if !self.is_far_behind(core) {
             self.send_letter(core, letter);
             return true;
@@ -318,7 +320,7 @@ impl Mailbox {
     }
 
     /// More letters wait for a core than should.
-    pub fn is_far_behind(&self, core: usize) -> bool {
+    pub(crate) fn is_far_behind(&self, core: usize) -> bool {
         self.peers[core].as_ref().is_some_and(|peer| peer.letters_bytes.get() > LETTERS_BYTES_MAX)
     }
 
@@ -327,7 +329,7 @@ impl Mailbox {
     }
 
     /// An answer's frame for a forward of `core`, which `write` appends; `last` unless more frames follow.
-    pub fn reply(&self, core: usize, ticket: u32, last: bool, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn reply(&self, core: usize, ticket: u32, last: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let peer = self.peer(core);
         peer.replies.borrow_mut().push(ReplyRow { ticket, last }, write);
         if peer.replies.borrow().len() >= BUNDLE_MAX {
@@ -336,22 +338,22 @@ impl Mailbox {
     }
 
     /// Keeps the buffers of what `core` sent for what is sent there.
-    pub fn give_back_requests(&self, core: usize, requests: Bundle<RequestRow>) {
+    pub(crate) fn give_back_requests(&self, core: usize, requests: Bundle<RequestRow>) {
         self.peer(core).spare_requests.set(requests.emptied(SPARE_BYTES_MAX));
     }
 
     /// The same.
-    pub fn give_back_replies(&self, core: usize, replies: Bundle<ReplyRow>) {
+    pub(crate) fn give_back_replies(&self, core: usize, replies: Bundle<ReplyRow>) {
         self.peer(core).spare_replies.set(replies.emptied(SPARE_BYTES_MAX));
     }
 
     /// Another connection may be handed over; what is left then is for forwards and answers.
-    pub fn has_room_for_connections(&self, core: usize) -> bool {
+    pub(crate) fn has_room_for_connections(&self, core: usize) -> bool {
         self.peers[core].as_ref().is_some_and(|peer| peer.letters.borrow().is_empty() && peer.has_room_for_others())
     }
 
     /// Sends a request on, or gives the ticket back where too many are on their way to that core.
-    pub fn forward(&self, core: usize, ticket: Ticket, held: Holds, form: Form, body: &[u8]) -> Result<(), Ticket> {
+    pub(crate) fn forward(&self, core: usize, ticket: Ticket, held: Holds, form: Form, body: &[u8]) -> Result<(), Ticket> {
         let id = ticket.id;
         let peer = self.peer(core);
         if peer.outstanding.get() >= FORWARDS_MAX {
@@ -380,7 +382,7 @@ impl Mailbox {
     }
 
     /// Whom an answer from `core` is for; the last answer ends the forward.
-    pub fn claim(&self, core: usize, slot: u32, last: bool) -> Ticket {
+    pub(crate) fn claim(&self, core: usize, slot: u32, last: bool) -> Ticket {
         let mut forwards = self.forwards.borrow_mut();
         let entry = &mut forwards[slot as usize];
         if !last {
@@ -397,7 +399,7 @@ impl Mailbox {
     }
 
     /// Sends what the turn gathered, and wakes the cores that were written to since the last time.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         let mut is_behind = false;
         for (core, peer) in self.peers.iter().enumerate() {
             let Some(peer) = peer else { continue };

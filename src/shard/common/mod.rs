@@ -1,22 +1,22 @@
 //! What all rooms of a core have in common: its driver, its engine, its budgets, mail to other cores, and the way back to whoever asked.
 
-pub mod answers;
+pub(crate) mod answers;
 pub mod bridge;
-pub mod conn;
-pub mod connections;
+pub(crate) mod conn;
+pub(crate) mod connections;
 pub mod dial;
-pub mod errand;
+pub(crate) mod errand;
 pub mod gateway;
-pub mod leaders;
+pub(crate) mod leaders;
 pub mod line;
 pub mod mailbox;
-pub mod namespaces;
-pub mod node;
+pub(crate) mod namespaces;
+pub(crate) mod node;
 pub mod plan;
 pub mod refusals;
-pub mod replies;
+pub(crate) mod replies;
 pub mod stats;
-pub mod ticket;
+pub(crate) mod ticket;
 pub mod upstream;
 pub mod users;
 
@@ -50,23 +50,23 @@ const INTERVAL_AHEAD: Duration = Duration::from_millis(INTERVAL_MS_MAX * 8 / 10)
 
 /// See the module.
 pub struct Common {
-    pub io: Io,
-    pub engine: Engine,
-    pub admit: Rc<Admit>,
-    pub pace: Rc<Pace<PacedWrite>>,
-    pub locks: Rc<KeyLocks>,
-    pub mailbox: Rc<Mailbox>,
-    pub stats: Stats,
-    pub node: Rc<NodeInfo>,
-    pub answers: Answers,
-    pub connections: Connections,
-    pub users: users::CoreUsers,
+    pub(crate) io: Io,
+    pub(crate) engine: Engine,
+    pub(crate) admit: Rc<Admit>,
+    pub(crate) pace: Rc<Pace<PacedWrite>>,
+    pub(crate) locks: Rc<KeyLocks>,
+    pub(crate) mailbox: Rc<Mailbox>,
+    pub(crate) stats: Stats,
+    pub(crate) node: Rc<NodeInfo>,
+    pub(crate) answers: Answers,
+    pub(crate) connections: Connections,
+    pub(crate) users: users::CoreUsers,
     core: u16,
     namespaces: RefCell<Arc<NamespaceTable>>,
     /// Of the table as it is stored; core 0 alone keeps it.
-    pub namespaces_version: Cell<Version>,
+    pub(crate) namespaces_version: Cell<Version>,
     /// Epoch of the topology in use; 0: the node is alone.
-    pub epoch: Cell<u64>,
+    pub(crate) epoch: Cell<u64>,
     /// The oldest write that was acknowledged before it was durable, and when.
     ahead: Cell<(Receipt, Mono)>,
     closing: Cell<bool>,
@@ -76,7 +76,7 @@ pub struct Common {
 
 impl Common {
     /// `seed` of the tables, see `base::map`.
-    pub fn new(io: &Io, engine: Engine, admit: Rc<Admit>, mailbox: Rc<Mailbox>, node: NodeInfo, seed: u64) -> Common {
+    pub(crate) fn new(io: &Io, engine: Engine, admit: Rc<Admit>, mailbox: Rc<Mailbox>, node: NodeInfo, seed: u64) -> Common {
         Common {
             io: io.clone(),
             engine,
@@ -99,68 +99,68 @@ impl Common {
         }
     }
 
-    pub fn core(&self) -> u16 {
+    pub(crate) fn core(&self) -> u16 {
         self.core
     }
 
     /// The other cores of the node.
-    pub fn other_cores(&self) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn other_cores(&self) -> impl Iterator<Item = usize> + use<> {
         let here = usize::from(self.core);
         (0..self.mailbox.cores()).filter(move |core| *core != here)
     }
 
     /// No new requests from now on.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closing.set(true);
         self.pace.over();
     }
 
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.closing.get()
     }
 
     /// The core ends, or its driver does: background work stops.
-    pub fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.is_closing() || self.io.is_shutting_down()
     }
 
     /// Core 0: the node does not go on, and its process says why.
-    pub fn end_for(&self, why: StartFailure) {
+    pub(crate) fn end_for(&self, why: StartFailure) {
         self.mailbox.tell_failure(&why);
         *self.ends_for.borrow_mut() = Some(why);
         self.node.stop();
     }
 
-    pub fn take_end(&self) -> Option<StartFailure> {
+    pub(crate) fn take_end(&self) -> Option<StartFailure> {
         self.ends_for.take()
     }
 
     /// Which core owns a token.
     #[inline]
-    pub fn owner(&self, token: Token) -> u16 {
+    pub(crate) fn owner(&self, token: Token) -> u16 {
         core_of(vnode_of(token, self.node.vnodes), self.node.cores)
     }
 
     /// The lowest token of a vnode.
-    pub fn first_token(&self, vnode: u32) -> Token {
+    pub(crate) fn first_token(&self, vnode: u32) -> Token {
         Token::from(vnode) << (Token::BITS - self.node.vnodes.trailing_zeros())
     }
 
     /// A key with its token.
     #[inline]
-    pub fn key<'a>(&self, namespace: u32, key: &'a [u8]) -> KeyRef<'a> {
+    pub(crate) fn key<'a>(&self, namespace: u32, key: &'a [u8]) -> KeyRef<'a> {
         KeyRef { namespace, token: token_of(key), key }
     }
 
     /// A write of so many bytes (`pace::cost`) need not wait for flushes and merges; it is counted.
     #[inline]
-    pub fn may_write(&self, bytes: usize) -> bool {
+    pub(crate) fn may_write(&self, bytes: usize) -> bool {
         self.pace.try_take(bytes, self.io.now(), &self.engine)
     }
 
     /// The receipt of a write, by which its client is answered.
     #[inline]
-    pub fn receipt(&self, seq: Seq, durability: Durability) -> Receipt {
+    pub(crate) fn receipt(&self, seq: Seq, durability: Durability) -> Receipt {
         match durability {
             Durability::Sync => Receipt::of(seq),
             Durability::Interval => self.ahead_of_log(Receipt::of(seq)),
@@ -180,39 +180,39 @@ impl Common {
     }
 
     /// When a request that came now must be answered.
-    pub fn deadline(&self, deadline_ms: u32) -> Mono {
+    pub(crate) fn deadline(&self, deadline_ms: u32) -> Mono {
         let ms = if deadline_ms == 0 { DEADLINE_MS_DEFAULT } else { deadline_ms.min(DEADLINE_MS_MAX) };
         self.io.now().plus(Duration::from_millis(u64::from(ms)))
     }
 
     /// The namespace as it is now.
-    pub fn namespace(&self, id: u32) -> Option<Namespace> {
+    pub(crate) fn namespace(&self, id: u32) -> Option<Namespace> {
         self.namespaces.borrow().get(id).cloned()
     }
 
-    pub fn has_namespace(&self, id: u32) -> bool {
+    pub(crate) fn has_namespace(&self, id: u32) -> bool {
         self.namespaces.borrow().get(id).is_some()
     }
 
     /// Whether a namespace has a conflict policy. The default one never has.
     #[inline]
-    pub fn is_merging(&self, id: u32) -> bool {
+    pub(crate) fn is_merging(&self, id: u32) -> bool {
         id > NAMESPACE_DEFAULT && self.namespaces.borrow().get(id).is_some_and(|row| !matches!(row.policy, Policy::Newest | Policy::Strict))
     }
 
     #[inline]
-    pub fn is_strict(&self, id: u32) -> bool {
+    pub(crate) fn is_strict(&self, id: u32) -> bool {
         id > NAMESPACE_DEFAULT && self.namespaces.borrow().get(id).is_some_and(|row| row.policy == Policy::Strict)
     }
 
     /// When a write of the namespace is acknowledged; the system's own are always on disk first.
     #[inline]
-    pub fn namespace_durability(&self, id: u32) -> Option<Durability> {
+    pub(crate) fn namespace_durability(&self, id: u32) -> Option<Durability> {
         if id == NAMESPACE_SYSTEM { Some(Durability::Sync) } else { self.namespaces.borrow().get(id).map(|row| row.durability) }
     }
 
     /// The levels of a request: what it names, else what its namespace does, else a quorum.
-    pub fn levels(&self, request: &Request<'_>) -> Levels {
+    pub(crate) fn levels(&self, request: &Request<'_>) -> Levels {
         let asked = match request.levels {
             LevelsAsked { read: Some(_), write: Some(_) } => request.levels,
             some => some.or(self.namespaces.borrow().get(request.namespace).map_or(LevelsAsked::default(), |row| row.levels)),
@@ -220,18 +220,18 @@ impl Common {
         Levels { read: asked.read.unwrap_or(Level::Quorum), write: asked.write.unwrap_or(Level::Quorum) }
     }
 
-    pub fn namespaces(&self) -> Arc<NamespaceTable> {
+    pub(crate) fn namespaces(&self) -> Arc<NamespaceTable> {
         self.namespaces.borrow().clone()
     }
 
     /// In a cluster, `Cluster::set_namespaces` does this.
-    pub fn set_namespaces(&self, table: Arc<NamespaceTable>) {
+    pub(crate) fn set_namespaces(&self, table: Arc<NamespaceTable>) {
         self.engine.set_packed(&table.packed());
         *self.namespaces.borrow_mut() = table;
     }
 
     /// Tells the other cores the namespaces as they are now.
-    pub fn tell_namespaces(&self, table: &Arc<NamespaceTable>) {
+    pub(crate) fn tell_namespaces(&self, table: &Arc<NamespaceTable>) {
         self.node.redis().set_merging(table.rows().iter().filter_map(|row| row.database));
         self.other_cores().for_each(|core| self.mailbox.send(core, Mail::Namespaces(table.clone())));
     }
@@ -240,7 +240,7 @@ impl Common {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn store_namespaces(&self, table: &NamespaceTable, version: Version) -> Result<(), EngineError> {
+    pub(crate) async fn store_namespaces(&self, table: &NamespaceTable, version: Version) -> Result<(), EngineError> {
         let mut batch = Batch::new(true);
         batch.put_value(table_key(), &table.encode(), version, 0);
         Receipt::of(self.engine.write(&batch)?).fulfilled(&self.engine).await?;
@@ -250,6 +250,6 @@ impl Common {
 }
 
 /// Where the table of namespaces lies: token 0 belongs to core 0 whatever the number of cores.
-pub fn table_key() -> KeyRef<'static> {
+pub(crate) fn table_key() -> KeyRef<'static> {
     KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key: TABLE_KEY }
 }

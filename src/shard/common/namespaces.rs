@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// How its tables are kept.
-pub use ringkv_wire::command::Compression;
+pub(crate) use ringkv_wire::command::Compression;
 /// When a write is acknowledged.
-pub use ringkv_wire::command::Durability;
+pub(crate) use ringkv_wire::command::Durability;
 
 /// One namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Namespace {
+pub(crate) struct Namespace {
     pub id: NamespaceId,
     pub name: String,
     /// Given to puts that name no time to live; 0: none.
@@ -38,23 +38,23 @@ pub struct Namespace {
 
 impl Namespace {
     /// The namespaces of the engine that have its data. The first one has its keys.
-    pub fn stored_as(&self) -> Range<NamespaceId> {
+    pub(crate) fn stored_as(&self) -> Range<NamespaceId> {
         if self.policy == Policy::Strict { hidden_parts(self.id) } else { self.id..self.id + 1 }
     }
 }
 
 /// Hidden namespaces of one strict namespace, some of them spare.
-pub const PARTS: u32 = 8;
+pub(crate) const PARTS: u32 = 8;
 const _: () = assert!(hidden_parts(NAMESPACES_MAX as u32).end <= PARTITION_NAMESPACES.end);
 
 /// Where the parts of a strict namespace lie.
-pub const fn hidden_parts(strict: NamespaceId) -> Range<NamespaceId> {
+pub(crate) const fn hidden_parts(strict: NamespaceId) -> Range<NamespaceId> {
     PARTITION_NAMESPACES.start + strict * PARTS..PARTITION_NAMESPACES.start + (strict + 1) * PARTS
 }
 
 /// All namespaces of a node, in order of ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NamespaceTable {
+pub(crate) struct NamespaceTable {
     rows: Vec<Namespace>,
     /// The Lua texts of merge functions, by name.
     functions: BTreeMap<String, Vec<u8>>,
@@ -62,7 +62,7 @@ pub struct NamespaceTable {
 
 /// Why a namespace was not made or changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NamespaceError {
+pub(crate) enum NamespaceError {
     Exists,
     Missing,
     BadName,
@@ -73,7 +73,7 @@ pub enum NamespaceError {
 }
 
 impl NamespaceError {
-    pub fn sentence(self) -> &'static str {
+    pub(crate) fn sentence(self) -> &'static str {
         match self {
             NamespaceError::Exists => "a namespace of that name exists",
             NamespaceError::Missing => "no namespace of that name",
@@ -98,32 +98,32 @@ const NO_DATABASE: u8 = u8::MAX;
 /// A replica that lost its last writes would overwrite them at the others (C1).
 const ALWAYS_SYNC: NamespaceError = NamespaceError::Refused("a strict namespace, and one with a conflict policy, has durability sync");
 /// The key in the system's namespace under which the table lies.
-pub const TABLE_KEY: &[u8] = b"namespaces";
+pub(crate) const TABLE_KEY: &[u8] = b"namespaces";
 
 impl NamespaceTable {
     /// What a fresh node has: the default namespace.
-    pub fn fresh(durability: Durability) -> NamespaceTable {
+    pub(crate) fn fresh(durability: Durability) -> NamespaceTable {
         let (id, name, compression, levels) = (NAMESPACE_DEFAULT, "default".to_owned(), Compression::None, LevelsAsked::default());
         let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
         let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None };
         NamespaceTable { rows: vec![row], functions: BTreeMap::new() }
     }
 
-    pub fn rows(&self) -> &[Namespace] {
+    pub(crate) fn rows(&self) -> &[Namespace] {
         &self.rows
     }
 
-    pub fn get(&self, id: NamespaceId) -> Option<&Namespace> {
+    pub(crate) fn get(&self, id: NamespaceId) -> Option<&Namespace> {
         // The default namespace is nearly always asked for, and it is the first.
         self.rows.first().filter(|row| row.id == id).or_else(|| self.rows.iter().find(|row| row.id == id))
     }
 
-    pub fn by_name(&self, name: &str) -> Option<&Namespace> {
+    pub(crate) fn by_name(&self, name: &str) -> Option<&Namespace> {
         self.rows.iter().find(|row| row.name == name)
     }
 
     /// The table with one more namespace.
-    pub fn with(&self, spec: &NamespaceSpec<'_>) -> Result<NamespaceTable, NamespaceError> {
+    pub(crate) fn with(&self, spec: &NamespaceSpec<'_>) -> Result<NamespaceTable, NamespaceError> {
         let NamespaceSpec { name, default_ttl_ms, durability, compression, levels, replicas } = *spec;
         if !is_name(name) {
             return Err(NamespaceError::BadName);
@@ -145,7 +145,7 @@ impl NamespaceTable {
     }
 
     /// The table with one namespace changed; `None` leaves as it is.
-    pub fn altered(&self, change: &NamespaceChange<'_>) -> Result<NamespaceTable, NamespaceError> {
+    pub(crate) fn altered(&self, change: &NamespaceChange<'_>) -> Result<NamespaceTable, NamespaceError> {
         let mut table = self.clone();
         let row = table.rows.iter_mut().find(|row| row.name == change.name).ok_or(NamespaceError::Missing)?;
         row.default_ttl_ms = change.default_ttl_ms.unwrap_or(row.default_ttl_ms);
@@ -156,7 +156,7 @@ impl NamespaceTable {
     }
 
     /// The table with one more namespace, which has a conflict policy.
-    pub fn with_policy(&self, spec: &NamespaceSpec<'_>, policy: Policy) -> Result<NamespaceTable, NamespaceError> {
+    pub(crate) fn with_policy(&self, spec: &NamespaceSpec<'_>, policy: Policy) -> Result<NamespaceTable, NamespaceError> {
         if matches!(&policy, Policy::Merge(name) if !BUILT_IN.contains(&name.as_str()) && !self.functions.contains_key(name)) {
             let why = "no such merge function: there are max, min, longest, union, json, and those of `ringkv merge store`";
             return Err(NamespaceError::Refused(why));
@@ -173,7 +173,7 @@ impl NamespaceTable {
     }
 
     /// The table in which a namespace stands behind a number of the Redis port, or behind none.
-    pub fn with_database(&self, name: &str, database: Option<u8>) -> Result<NamespaceTable, NamespaceError> {
+    pub(crate) fn with_database(&self, name: &str, database: Option<u8>) -> Result<NamespaceTable, NamespaceError> {
         let mut table = self.clone();
         let row = table.rows.iter_mut().find(|row| row.name == name).ok_or(NamespaceError::Missing)?;
         row.database = database;
@@ -187,7 +187,7 @@ impl NamespaceTable {
     }
 
     /// The table with a merge function stored, replaced, or without a text removed.
-    pub fn with_function(&self, name: &str, text: Option<&[u8]>) -> Result<NamespaceTable, NamespaceError> {
+    pub(crate) fn with_function(&self, name: &str, text: Option<&[u8]>) -> Result<NamespaceTable, NamespaceError> {
         let mut table = self.clone();
         let was_there = table.functions.remove(name).is_some();
         table.functions.extend(text.map(|text| (name.to_owned(), text.to_vec())));
@@ -202,36 +202,36 @@ impl NamespaceTable {
         }))
     }
 
-    pub fn functions(&self) -> &BTreeMap<String, Vec<u8>> {
+    pub(crate) fn functions(&self) -> &BTreeMap<String, Vec<u8>> {
         &self.functions
     }
 
     /// The namespace that stands behind a number of the Redis port.
-    pub fn behind(&self, database: u8) -> Option<&Namespace> {
+    pub(crate) fn behind(&self, database: u8) -> Option<&Namespace> {
         self.rows.iter().find(|row| row.database == Some(database))
     }
 
     /// Programs that know no conflict policies cannot read it.
-    pub fn has_policies(&self) -> bool {
+    pub(crate) fn has_policies(&self) -> bool {
         !self.functions.is_empty() || self.rows.iter().any(|row| row.policy != Policy::Newest)
     }
 
     /// The strict namespace of this name, or without a name the oldest.
-    pub fn strict(&self, name: Option<&str>) -> Option<&Namespace> {
+    pub(crate) fn strict(&self, name: Option<&str>) -> Option<&Namespace> {
         self.rows.iter().find(|row| row.policy == Policy::Strict && name.is_none_or(|name| row.name == name))
     }
 
-    pub fn has_strict(&self) -> bool {
+    pub(crate) fn has_strict(&self) -> bool {
         self.strict(None).is_some()
     }
 
     /// The namespaces whose tables are packed.
-    pub fn packed(&self) -> Vec<NamespaceId> {
+    pub(crate) fn packed(&self) -> Vec<NamespaceId> {
         self.rows.iter().filter(|row| row.compression != Compression::None).flat_map(Namespace::stored_as).collect()
     }
 
     /// The bytes kept under `TABLE_KEY`.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
             _ if self.has_policies() => ROW_FORMAT_POLICIES,
@@ -268,7 +268,7 @@ impl NamespaceTable {
         out
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
         if !(ROW_FORMAT..=ROW_FORMAT_POLICIES).contains(&format) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// What a shard knows of its node.
-pub struct NodeInfo {
+pub(crate) struct NodeInfo {
     pub vnodes: u32,
     pub cores: u16,
     pub node_id: u64,
@@ -24,7 +24,7 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
-    pub fn new(plan: &Arc<Plan>, layout: &Arc<NodeStore>) -> NodeInfo {
+    pub(crate) fn new(plan: &Arc<Plan>, layout: &Arc<NodeStore>) -> NodeInfo {
         let registry = plan.registry.clone();
         registry.set_vnodes(layout.vnodes());
         let identity = layout.identity();
@@ -50,63 +50,63 @@ impl NodeInfo {
     }
 
     /// Of the namespace that a fresh node begins with.
-    pub fn durability(&self) -> Durability {
+    pub(crate) fn durability(&self) -> Durability {
         self.plan.durability
     }
 
     /// Says a sentence to whoever runs the node.
-    pub fn warn(&self, sentence: &str) {
+    pub(crate) fn warn(&self, sentence: &str) {
         if let Some(cluster) = &self.plan.cluster {
             (cluster.warn)(sentence);
         }
     }
 
     /// Every core ends as when it is told to.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.plan.stop.store(true, Ordering::Release);
     }
 
     /// The port of the native protocol.
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.plan.port.load(Ordering::Relaxed)
     }
 
     /// How the Redis port is to be.
-    pub fn redis(&self) -> &RedisPlan {
+    pub(crate) fn redis(&self) -> &RedisPlan {
         &self.plan.redis
     }
 
     /// The number of the Redis port; 0: there is none.
-    pub fn redis_port(&self) -> u16 {
+    pub(crate) fn redis_port(&self) -> u16 {
         self.plan.redis_port.load(Ordering::Relaxed)
     }
 
-    pub fn leaders(&self) -> &super::leaders::Leaders {
+    pub(crate) fn leaders(&self) -> &super::leaders::Leaders {
         &self.plan.registry.leaders
     }
 
     /// All figures of the node, as they were published last.
-    pub fn report(&self) -> Report {
+    pub(crate) fn report(&self) -> Report {
         self.plan.registry.report()
     }
 
     /// A figure of the whole node, as it was published last.
-    pub fn figure(&self, name: &str) -> f64 {
+    pub(crate) fn figure(&self, name: &str) -> f64 {
         self.plan.registry.report().total(name)
     }
 
     /// The node is to ask to be let into its cluster.
-    pub fn asks_in(&self) -> bool {
+    pub(crate) fn asks_in(&self) -> bool {
         self.plan.cluster.as_ref().is_some_and(|cluster| cluster.asks_in)
     }
 
     /// The data folder.
-    pub fn data(&self) -> &Path {
+    pub(crate) fn data(&self) -> &Path {
         &self.data
     }
 
     /// Where snapshots are, each a data folder of its own.
-    pub fn snapshots_dir(&self) -> PathBuf {
+    pub(crate) fn snapshots_dir(&self) -> PathBuf {
         self.data.join("snapshots")
     }
 }

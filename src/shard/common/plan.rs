@@ -185,20 +185,20 @@ impl Plan {
 impl RedisPlan {
     /// Whether a namespace stands behind a database.
     #[inline]
-    pub fn is_merging(&self, database: u8) -> bool {
+    pub(crate) fn is_merging(&self, database: u8) -> bool {
         self.merging.load(Ordering::Relaxed).checked_shr(database.into()).is_some_and(|bits| bits & 1 == 1)
     }
 
     #[inline]
-    pub fn has_merging(&self) -> bool {
+    pub(crate) fn has_merging(&self) -> bool {
         self.merging.load(Ordering::Relaxed) != 0
     }
 
-    pub fn set_merging(&self, databases: impl Iterator<Item = u8>) {
+    pub(crate) fn set_merging(&self, databases: impl Iterator<Item = u8>) {
         self.merging.store(databases.fold(0, |bits, number| bits | 1 << number), Ordering::Relaxed);
     }
 
-    pub fn password_hash(&self) -> Option<[u8; 32]> {
+    pub(crate) fn password_hash(&self) -> Option<[u8; 32]> {
         self.password.as_deref().map(|password| blake3::hash(password).into())
     }
 

@@ -121,7 +121,7 @@ static REFUSED: Meaning = counter("refused_total", "Requests and clients refused
 
 impl Reason {
     /// None: only the sender can mend it, or it passes by itself.
-    pub fn of(code: ErrorCode) -> Option<Reason> {
+    pub(crate) fn of(code: ErrorCode) -> Option<Reason> {
         match code {
             ErrorCode::Stopped => Some(Reason::Stopped),
             ErrorCode::DiskFull => Some(Reason::DiskFull),
@@ -135,7 +135,7 @@ impl Reason {
     }
 
     /// The same of an error in the words of Redis.
-    pub fn of_redis(text: &str) -> Option<Reason> {
+    pub(crate) fn of_redis(text: &str) -> Option<Reason> {
         let begins = |word: &str| text.starts_with(word);
         match () {
             () if begins("OOM command not allowed: the disk") => Some(Reason::DiskFull),
@@ -151,17 +151,17 @@ impl Reason {
 
 /// How often a core has refused something.
 #[derive(Default)]
-pub struct Refusals([Cell<u64>; REASONS.len()]);
+pub(crate) struct Refusals([Cell<u64>; REASONS.len()]);
 
 impl Refusals {
-    pub fn add(&self, reason: Reason) {
+    pub(crate) fn add(&self, reason: Reason) {
         let count = &self.0[reason as usize];
         count.set(count.get() + 1);
     }
 }
 
 /// All reasons, also those that never were: so a rate is known from the first refusal on.
-pub fn report(counted: &[&Refusals], report: &mut Report) {
+pub(crate) fn report(counted: &[&Refusals], report: &mut Report) {
     for (at, row) in REASONS.iter().enumerate() {
         report.count(&REFUSED, &[("reason", row.name)], counted.iter().map(|refusals| refusals.0[at].get()).sum());
     }

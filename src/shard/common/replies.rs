@@ -6,7 +6,7 @@ use ringkv_base::time::WallMs;
 use ringkv_wire::command::{Namespace as WireNamespace, Reply, Value};
 
 /// The reply to a get of a string that lies in one piece; None: chunks have to be read.
-pub fn value_reply<'a>(cell: Option<&Record<'a>>, now_ms: WallMs) -> Option<Reply<'a>> {
+pub(crate) fn value_reply<'a>(cell: Option<&Record<'a>>, now_ms: WallMs) -> Option<Reply<'a>> {
     match cell.filter(|cell| cell.is_live(now_ms)) {
         None => Some(Reply::Absent),
         Some(Record { body: Body::Bytes(value), version, expiry, .. }) => {
@@ -17,17 +17,17 @@ pub fn value_reply<'a>(cell: Option<&Record<'a>>, now_ms: WallMs) -> Option<Repl
 }
 
 /// Bytes of the value in an answer to a get.
-pub fn value_bytes(reply: &Reply<'_>) -> usize {
+pub(crate) fn value_bytes(reply: &Reply<'_>) -> usize {
     if let Reply::Value(value) = reply { value.value.len() } else { 0 }
 }
 
 /// Milliseconds to live; none for a key that never expires.
-pub fn remaining(deadline_ms: WallMs, now_ms: WallMs) -> Option<u64> {
+pub(crate) fn remaining(deadline_ms: WallMs, now_ms: WallMs) -> Option<u64> {
     (deadline_ms != 0).then(|| deadline_ms.saturating_sub(now_ms).max(1))
 }
 
 /// The reply to a ttl.
-pub fn ttl_reply(cell: Option<&Record<'_>>, now_ms: WallMs) -> Reply<'static> {
+pub(crate) fn ttl_reply(cell: Option<&Record<'_>>, now_ms: WallMs) -> Reply<'static> {
     match cell.filter(|cell| cell.is_live(now_ms)) {
         None => Reply::Absent,
         Some(cell) => Reply::Ttl { remaining_ms: remaining(cell.expiry.deadline_ms, now_ms) },
@@ -35,7 +35,7 @@ pub fn ttl_reply(cell: Option<&Record<'_>>, now_ms: WallMs) -> Reply<'static> {
 }
 
 /// As the wire says it.
-pub fn wire_namespace(row: &Namespace) -> WireNamespace<'_> {
+pub(crate) fn wire_namespace(row: &Namespace) -> WireNamespace<'_> {
     let &Namespace { id, ref name, default_ttl_ms, durability, compression, levels, replicas, .. } = row;
     WireNamespace { id, name, default_ttl_ms, durability, compression, levels, replicas }
 }

@@ -14,13 +14,13 @@ use std::time::Duration;
 const KINDS: usize = 64;
 const CODES: usize = 16;
 /// Where times of requests are counted that came to the Redis port.
-pub const REDIS: u16 = 0;
+pub(crate) const REDIS: u16 = 0;
 /// Bounds of the times of requests, in microseconds.
 const TIMES_US: [u64; 13] = [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 5_000_000];
 
 /// A request whose time is measured: one at a time of each connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Timed {
+pub(crate) struct Timed {
     pub id: u64,
     pub kind: u16,
     pub since: Mono,
@@ -41,7 +41,7 @@ impl Latencies {
 }
 
 /// Counters of one core. Plain cells: nobody else touches them.
-pub struct Stats {
+pub(crate) struct Stats {
     requests: [Cell<u64>; KINDS],
     errors: [Cell<u64>; CODES],
     forwarded: Cell<u64>,
@@ -80,13 +80,13 @@ fn bump(cell: &Cell<u64>) {
 
 impl Stats {
     #[inline]
-    pub fn request(&self, kind: u16) {
+    pub(crate) fn request(&self, kind: u16) {
         bump(&self.requests[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }]);
     }
 
     /// A request was answered so long after it came.
     #[inline]
-    pub fn took(&self, kind: u16, time: Duration) {
+    pub(crate) fn took(&self, kind: u16, time: Duration) {
         let (times, us) = (&self.times[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }], time.as_micros() as u64);
         bump(&times.counts[TIMES_US.iter().position(|bound| us <= *bound).unwrap_or(TIMES_US.len())]);
         times.sum_us.set(times.sum_us.get() + us);
@@ -94,42 +94,42 @@ impl Stats {
     }
 
     /// The longest time of a request since this was asked last.
-    pub fn take_longest(&self) -> Duration {
+    pub(crate) fn take_longest(&self) -> Duration {
         self.longest.take()
     }
 
-    pub fn error(&self, code: ErrorCode) {
+    pub(crate) fn error(&self, code: ErrorCode) {
         bump(&self.errors[code as usize % CODES]);
         Reason::of(code).iter().for_each(|reason| self.refusals.add(*reason));
     }
 
-    pub fn forwarded(&self) {
+    pub(crate) fn forwarded(&self) {
         bump(&self.forwarded);
     }
 
     /// A connection was ended because others waited for what it held.
-    pub fn cut(&self) {
+    pub(crate) fn cut(&self) {
         bump(&self.cut);
     }
 
     /// A link was closed because what came over it was no message.
-    pub fn malformed(&self) {
+    pub(crate) fn malformed(&self) {
         bump(&self.malformed);
     }
 
     /// A replica missed a write, and nothing was kept for it.
-    pub fn hint_not_kept(&self) {
+    pub(crate) fn hint_not_kept(&self) {
         bump(&self.hints_not_kept);
     }
 
     /// A read was answered from memory, or had to go on to a disk.
     #[inline]
-    pub fn peeked(&self, hit: bool) {
+    pub(crate) fn peeked(&self, hit: bool) {
         bump(if hit { &self.memory_hits } else { &self.memory_misses });
     }
 
     /// Everything counted so far.
-    pub fn report(&self, report: &mut Report) {
+    pub(crate) fn report(&self, report: &mut Report) {
         for row in COMMANDS {
             report.count(&REQUESTS, &[("command", row.name)], self.requests[usize::from(row.kind)].get());
         }
@@ -171,38 +171,38 @@ static MEMORY_MISSES: Meaning = counter("memory_misses_total", "Reads that memor
 static MALFORMED: Meaning = counter("peer_frames_malformed_total", "Links closed, or messages dropped, because what came was no message.");
 static HINTS_NOT_LOGGED: Meaning = counter("hints_not_logged_total", "Hints that the log of hints had no room for.");
 /// Writes kept for replicas that missed them.
-pub static HINTS: Meaning = gauge("hints", "Writes kept for replicas that missed them.");
-pub static HINT_BYTES: Meaning = gauge("hint_bytes", "Bytes of the writes kept for replicas that missed them.");
-pub static HINTS_SENT: Meaning = counter("hints_sent_total", "Hints that a replica has taken, or does not want.");
-pub static HINTS_DROPPED: Meaning = counter("hints_dropped_total", "Hints not kept for want of room, or dropped for their age.");
+pub(crate) static HINTS: Meaning = gauge("hints", "Writes kept for replicas that missed them.");
+pub(crate) static HINT_BYTES: Meaning = gauge("hint_bytes", "Bytes of the writes kept for replicas that missed them.");
+pub(crate) static HINTS_SENT: Meaning = counter("hints_sent_total", "Hints that a replica has taken, or does not want.");
+pub(crate) static HINTS_DROPPED: Meaning = counter("hints_dropped_total", "Hints not kept for want of room, or dropped for their age.");
 /// Links to cores of other nodes that are up.
-pub static LINKS: Meaning = gauge("links", "Links to cores of other nodes that are up.");
-pub static COORDINATED: Meaning = gauge("coordinated", "Requests that this core coordinates now.");
-pub static COMING: Meaning =
+pub(crate) static LINKS: Meaning = gauge("links", "Links to cores of other nodes that are up.");
+pub(crate) static COORDINATED: Meaning = gauge("coordinated", "Requests that this core coordinates now.");
+pub(crate) static COMING: Meaning =
     gauge("vnodes_coming", "Vnodes that this node has yet to take over, counted for each replication factor that moves.");
-pub static TAKEN_OVER: Meaning =
+pub(crate) static TAKEN_OVER: Meaning =
     gauge("vnodes_taken_over", "Vnodes that this node has taken over and that have yet to become its own, counted alike.");
-pub static EPOCH: Meaning = gauge("topology_epoch", "Epoch of the topology in use.");
-pub static VERSION: Meaning =
+pub(crate) static EPOCH: Meaning = gauge("topology_epoch", "Epoch of the topology in use.");
+pub(crate) static VERSION: Meaning =
     gauge("cluster_version", "Version of what nodes of the cluster keep and say to each other, which all of them know.");
-pub static REDIS_DATABASES: Meaning = gauge("redis_database_in_use", "1 for each database of the Redis port that holds anything.");
+pub(crate) static REDIS_DATABASES: Meaning = gauge("redis_database_in_use", "1 for each database of the Redis port that holds anything.");
 /// Both are estimates where there are many.
-pub static REDIS_KEYS: Meaning = gauge("redis_keys", "Keys of each database of the Redis port.");
-pub static KEYS: Meaning = gauge("keys", "Keys that this node has of each namespace.");
-pub static NAMESPACES: Meaning =
+pub(crate) static REDIS_KEYS: Meaning = gauge("redis_keys", "Keys of each database of the Redis port.");
+pub(crate) static KEYS: Meaning = gauge("keys", "Keys that this node has of each namespace.");
+pub(crate) static NAMESPACES: Meaning =
     gauge("namespace_default_ttl_seconds", "How long keys of a namespace live unless they say; 0: until deleted.");
 /// Connections that are open.
-pub static CONNECTIONS: Meaning = gauge("connections", "Connections open.");
+pub(crate) static CONNECTIONS: Meaning = gauge("connections", "Connections open.");
 /// Requests that wait for a disk, a lock, another core or the log.
-pub static WAITING: Meaning = gauge("requests_waiting", "Requests that wait for a disk, a lock, another core or the log.");
+pub(crate) static WAITING: Meaning = gauge("requests_waiting", "Requests that wait for a disk, a lock, another core or the log.");
 
 /// How fast writes go in.
-pub static WRITE_RATE: Meaning =
+pub(crate) static WRITE_RATE: Meaning =
     gauge("write_rate_bytes", "Bytes of writes a second that flushes and merges keep up with; 0 while nothing is slowed.");
 /// Writes that were slowed down.
-pub static WRITES_SLOWED: Meaning = counter("writes_slowed_total", "Writes that waited for flushes and merges.");
+pub(crate) static WRITES_SLOWED: Meaning = counter("writes_slowed_total", "Writes that waited for flushes and merges.");
 /// Writes that wait for their turn.
-pub static WRITES_WAITING: Meaning = gauge("writes_waiting", "Writes that wait for flushes and merges now.");
+pub(crate) static WRITES_WAITING: Meaning = gauge("writes_waiting", "Writes that wait for flushes and merges now.");
 
 const _: () = {
     let mut index = 0;
@@ -216,7 +216,7 @@ const _: () = {
 #[derive(Default)]
 pub struct StatsRegistry {
     rows: Mutex<Rows>,
-    pub leaders: super::leaders::Leaders,
+    pub(crate) leaders: super::leaders::Leaders,
 }
 
 #[derive(Default)]
@@ -247,7 +247,7 @@ impl StatsRegistry {
     }
 
     /// Replaces a core's report.
-    pub fn publish(&self, core: u16, report: Report) {
+    pub(crate) fn publish(&self, core: u16, report: Report) {
         let mut rows = self.rows();
         rows.reports.retain(|(other, _)| *other != core);
         rows.reports.push((core, report));
@@ -264,7 +264,7 @@ impl StatsRegistry {
     }
 
     /// The longest time of a request since a core said so last.
-    pub fn took(&self, longest: Duration) {
+    pub(crate) fn took(&self, longest: Duration) {
         let mut rows = self.rows();
         rows.longest = rows.longest.max(longest);
     }
@@ -284,7 +284,7 @@ impl StatsRegistry {
     }
 
     /// Of the data folder.
-    pub fn set_vnodes(&self, vnodes: u32) {
+    pub(crate) fn set_vnodes(&self, vnodes: u32) {
         self.rows().vnodes = vnodes;
     }
 
@@ -301,7 +301,7 @@ impl StatsRegistry {
     }
 
     /// Replaces what a core says that it has on the disk.
-    pub fn publish_files(&self, core: u16, files: LiveFiles) {
+    pub(crate) fn publish_files(&self, core: u16, files: LiveFiles) {
         let mut rows = self.rows();
         let beats = rows.beats.get(usize::from(core)).copied().unwrap_or(0);
         rows.files.retain(|(other, ..)| *other != core);
@@ -322,7 +322,7 @@ impl StatsRegistry {
     }
 
     /// A shard finds the disk full, or takes writes again.
-    pub fn full(&self, core: u16, is_full: bool) {
+    pub(crate) fn full(&self, core: u16, is_full: bool) {
         let mut rows = self.rows();
         rows.full.retain(|&other| other != core);
         rows.full.extend(is_full.then_some(core));

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 /// Whom an answer is for.
 #[derive(Clone)]
-pub struct Ticket {
+pub(crate) struct Ticket {
     pub origin: Origin,
     /// The client's request id, or a part's number.
     pub id: u64,
@@ -18,7 +18,7 @@ pub struct Ticket {
 
 /// Where a request came from.
 #[derive(Clone)]
-pub enum Origin {
+pub(crate) enum Origin {
     Connection(Rc<Conn>),
     /// Another core, under its ticket.
     Core {
@@ -39,7 +39,7 @@ pub enum Origin {
 
 impl Ticket {
     /// Bytes that an answer may have without asking for room first.
-    pub fn room(&self) -> usize {
+    pub(crate) fn room(&self) -> usize {
         match &self.origin {
             Origin::Core { room, .. } => *room,
             Origin::Part(whole) => whole.room(self.id as usize),
@@ -48,13 +48,13 @@ impl Ticket {
     }
 
     /// A core of this node has looked at the request before.
-    pub fn is_from_within(&self) -> bool {
+    pub(crate) fn is_from_within(&self) -> bool {
         matches!(self.origin, Origin::Core { .. } | Origin::Part(_))
     }
 }
 
 /// Collects the answers to the parts of a request that was taken apart.
-pub trait Collector {
+pub(crate) trait Collector {
     /// Bytes that a part's answer may have.
     fn room(&self, part: usize) -> usize;
 
@@ -67,13 +67,13 @@ pub trait Collector {
 
 /// Names a request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestId {
+pub(crate) struct RequestId {
     pub slot: u32,
     pub generation: u32,
 }
 
 /// A write that stands in the line of those that flushes and merges have to keep up with.
-pub struct PacedWrite {
+pub(crate) struct PacedWrite {
     pub ticket: Ticket,
     pub form: Form,
     pub body: Vec<u8>,

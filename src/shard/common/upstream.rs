@@ -22,7 +22,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(20);
 const CONNECT_PAUSE: Duration = Duration::from_millis(20);
 
 /// A request under which this many leaders were lost is not tried again.
-pub const LOST_LEADERS_MAX: usize = 2;
+pub(crate) const LOST_LEADERS_MAX: usize = 2;
 
 /// What came from the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,22 +91,22 @@ impl Upstream {
         Upstream { gateway: gateway.clone(), client, line: None, term: 0, said: Vec::new(), has_gap: false, round: None }
     }
 
-    pub fn user(&self) -> ringkv_acl::UserId {
+    pub(crate) fn user(&self) -> ringkv_acl::UserId {
         self.client.state.user
     }
 
     /// Whether a round is open.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.round.is_some()
     }
 
     /// The client's state and its requests that have not run, if the leader has given it back.
-    pub fn given_back(&self) -> Option<(&SessionState, &[u8])> {
+    pub(crate) fn given_back(&self) -> Option<(&SessionState, &[u8])> {
         (self.client.state.goes_home && !self.has_gap).then_some((&self.client.state, &self.said))
     }
 
     /// Whether the connection is open, and leads to the present leader.
-    pub fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         let is_open = self.line.as_ref().is_some_and(|line| !self.gateway.io.has_ended(&line.socket));
         is_open && self.gateway.leader().is_some_and(|leader| leader.term == self.term)
     }

@@ -23,19 +23,19 @@ const LINES_MAX: usize = 60;
 pub struct Known {
     pub table: Arc<UserTable>,
     /// Of the aclfile as this node last read or wrote it.
-    pub file_hash: u64,
+    pub(crate) file_hash: u64,
     /// The version of the last `ACL SAVE` that this process has carried out, and why it could not write the file.
-    pub last_save: u64,
-    pub save_error: Option<String>,
+    pub(crate) last_save: u64,
+    pub(crate) save_error: Option<String>,
     /// The node is one of a cluster.
-    pub is_shared: bool,
+    pub(crate) is_shared: bool,
     /// How often core 0 was asked to fetch the users of the other nodes, and how many of these requests it has met.
-    pub fetches_asked: u64,
-    pub fetches_done: u64,
-    pub log: Log,
+    pub(crate) fetches_asked: u64,
+    pub(crate) fetches_done: u64,
+    pub(crate) log: Log,
     /// The generations that are on disk here, and that the other nodes were told and most have on disk.
-    pub stored: u64,
-    pub settled: u64,
+    pub(crate) stored: u64,
+    pub(crate) settled: u64,
     lines: Vec<String>,
     /// In this minute.
     said: usize,
@@ -43,7 +43,7 @@ pub struct Known {
 
 impl Known {
     /// Core 0 has yet to fetch the users of the other nodes.
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.fetches_done < self.fetches_asked
     }
 }
@@ -55,7 +55,7 @@ pub struct Users {
     generation: AtomicU64,
     known: Mutex<Known>,
     /// The aclfile, and its text at the start.
-    pub file: Option<(PathBuf, String)>,
+    pub(crate) file: Option<(PathBuf, String)>,
 }
 
 impl Users {
@@ -69,12 +69,12 @@ impl Users {
     }
 
     #[inline]
-    pub fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
     /// Changes the table whole or not at all. `file`: the text that the aclfile has then.
-    pub fn change<T, E>(&self, file: Option<&str>, change: impl FnOnce(&mut UserTable) -> Result<T, E>) -> Result<T, E> {
+    pub(crate) fn change<T, E>(&self, file: Option<&str>, change: impl FnOnce(&mut UserTable) -> Result<T, E>) -> Result<T, E> {
         let mut known = self.known();
         let (mut table, file_hash) = (UserTable::clone(&known.table), file.map_or(known.file_hash, file_hash));
         let done = change(&mut table)?;
@@ -86,7 +86,7 @@ impl Users {
     }
 
     /// The same for a change that cannot fail.
-    pub fn edit(&self, file: Option<&str>, edit: impl FnOnce(&mut UserTable)) {
+    pub(crate) fn edit(&self, file: Option<&str>, edit: impl FnOnce(&mut UserTable)) {
         let Ok(()) = self.change(file, |table| {
             edit(table);
             Ok::<(), Infallible>(())
@@ -94,7 +94,7 @@ impl Users {
     }
 
     /// A line for the node's log, about somebody who was not let in.
-    pub fn say(&self, line: String) {
+    pub(crate) fn say(&self, line: String) {
         let mut known = self.known();
         known.said += 1;
         if known.said <= LINES_MAX {
@@ -124,7 +124,7 @@ impl Users {
     }
 
     /// The same for the credential of a hello.
-    pub fn log_in_native(&self, secret: Option<&[u8]>, credential: &[u8], from: SocketAddr, now_ms: WallMs) -> Option<UserId> {
+    pub(crate) fn log_in_native(&self, secret: Option<&[u8]>, credential: &[u8], from: SocketAddr, now_ms: WallMs) -> Option<UserId> {
         let named = user_and_password(credential).filter(|_| !secret.is_some_and(|secret| is_same(secret, credential)));
         let (name, password) = named.unwrap_or((b"default", credential));
         let user = self.log_in(secret, name, password);
@@ -141,7 +141,7 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
 }
 
 /// The users as one core sees them.
-pub struct CoreUsers {
+pub(crate) struct CoreUsers {
     shared: Arc<Users>,
     seen: Cell<u64>,
     table: RefCell<Arc<UserTable>>,
@@ -157,7 +157,7 @@ impl std::ops::Deref for CoreUsers {
 }
 
 impl CoreUsers {
-    pub fn new(shared: &Arc<Users>) -> CoreUsers {
+    pub(crate) fn new(shared: &Arc<Users>) -> CoreUsers {
         CoreUsers { shared: shared.clone(), seen: Cell::new(0), table: RefCell::default(), is_default_unbounded: Cell::new(true) }
     }
 
@@ -177,29 +177,29 @@ impl CoreUsers {
         self.table.replace(table);
     }
 
-    pub fn table(&self) -> Arc<UserTable> {
+    pub(crate) fn table(&self) -> Arc<UserTable> {
         self.current().clone()
     }
 
     /// The usual case: nothing has to be checked.
     #[inline]
-    pub fn is_unbounded(&self, user: UserId) -> bool {
+    pub(crate) fn is_unbounded(&self, user: UserId) -> bool {
         drop(self.current());
         user == DEFAULT && self.is_default_unbounded.get()
     }
 
     /// A deleted user may do nothing.
     #[inline]
-    pub fn check(&self, user: UserId, acl_request: AclRequest<'_>) -> Result<(), Denial> {
+    pub(crate) fn check(&self, user: UserId, acl_request: AclRequest<'_>) -> Result<(), Denial> {
         self.current().get(user).ok_or(Denial::Command)?.check(acl_request)
     }
 
-    pub fn name(&self, user: UserId) -> Vec<u8> {
+    pub(crate) fn name(&self, user: UserId) -> Vec<u8> {
         self.current().get(user).map_or_else(|| b"(deleted)".to_vec(), |user| user.name.clone())
     }
 
     /// Notes a refusal for ACL LOG, and gives its sentence.
-    pub fn deny(
+    pub(crate) fn deny(
         &self,
         user: UserId,
         acl_request: AclRequest<'_>,

@@ -12,7 +12,7 @@ const ELEMENTS_AT_ONCE_MAX: usize = 32;
 const REQUEST_BYTES_FREE: usize = 4096;
 
 /// The budgets of one core.
-pub struct Admit {
+pub(crate) struct Admit {
     /// Bytes of values that are being read.
     bytes: Rc<Budget>,
     /// Requests that wait for something: a disk, a lock, another core, the log.
@@ -40,7 +40,7 @@ pub struct Admit {
 }
 
 /// A place among the disk reads and its memory, given back when dropped.
-pub struct Permit {
+pub(crate) struct Permit {
     _read: Reservation,
     _bytes: Reservation,
 }
@@ -48,7 +48,7 @@ pub struct Permit {
 impl Admit {
     /// `bytes_max` for what is read, `kept_max` for requests that wait and for those that are coming in, `answers_max` for answers and for
     /// messages that nobody has read.
-    pub fn new(bytes_max: usize, kept_max: usize, answers_max: usize) -> Rc<Admit> {
+    pub(crate) fn new(bytes_max: usize, kept_max: usize, answers_max: usize) -> Rc<Admit> {
         let zero = || Cell::new(0);
         let (bytes, reads) = (Budget::new(bytes_max), Budget::new(CORE_READS_MAX));
         let budget = || Budget::new(kept_max);
@@ -74,30 +74,30 @@ impl Admit {
     }
 
     /// A request of `bytes` may be taken in. Small ones always may: their number is bounded.
-    pub fn may_keep(&self, bytes: usize) -> bool {
+    pub(crate) fn may_keep(&self, bytes: usize) -> bool {
         bytes <= REQUEST_BYTES_FREE || self.kept.get() == 0 || self.kept.get() + bytes <= self.kept_max
     }
 
     /// Waits until it may. One that is larger than the whole budget waits until it is alone.
-    pub async fn room_to_keep(&self, bytes: usize) {
+    pub(crate) async fn room_to_keep(&self, bytes: usize) {
         self.kept_freed.until(|| self.may_keep(bytes)).await;
         self.kept_freed.raise_first();
     }
 
     /// A request of `bytes` waits from now on.
-    pub fn keep(&self, bytes: usize) {
+    pub(crate) fn keep(&self, bytes: usize) {
         self.kept.set(self.kept.get() + bytes);
     }
 
     /// It does no more.
-    pub fn let_go(&self, bytes: usize) {
+    pub(crate) fn let_go(&self, bytes: usize) {
         self.kept.set(self.kept.get() - bytes);
         self.kept_freed.raise_first();
     }
 
     /// One more request that will wait; false: the core has taken on what it can.
     #[must_use]
-    pub fn begin(&self) -> bool {
+    pub(crate) fn begin(&self) -> bool {
         let fits = self.waiting.get() < CORE_REQUESTS_MAX;
         if fits {
             self.waiting.set(self.waiting.get() + 1);
@@ -105,18 +105,18 @@ impl Admit {
         fits
     }
 
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         assert!(self.waiting.get() > 0, "more requests ended than began");
         self.waiting.set(self.waiting.get() - 1);
     }
 
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.get()
     }
 
     /// Waits for a place among the disk reads and for `bytes` of memory, in the order of asking. A request larger than the whole budget
     /// waits until it is alone.
-    pub async fn read(&self, bytes: usize) -> Permit {
+    pub(crate) async fn read(&self, bytes: usize) -> Permit {
         const NEVER_CLOSED: &str = "these budgets are never closed";
         let read = self.reads.take(1).await.expect(NEVER_CLOSED);
         let bytes = self.bytes.take(bytes).await.expect(NEVER_CLOSED);
@@ -124,17 +124,18 @@ impl Admit {
     }
 
     /// So many elements of unknown length may one command read together, and leave room for others.
-    pub fn elements_at_once(&self) -> usize {
+    pub(crate) fn elements_at_once(&self) -> usize {
         self.reads_at_once(ELEMENT_BYTES_MAX)
     }
 
     /// The same for reads of up to so many bytes each.
-    pub fn reads_at_once(&self, bytes: usize) -> usize {
+    pub(crate) fn reads_at_once(&self, bytes: usize) -> usize {
         (self.bytes.max() / 4 / bytes).clamp(1, ELEMENTS_AT_ONCE_MAX)
     }
 
     /// Bytes taken now.
-    pub fn bytes(&self) -> usize {
+    #[cfg(test)]
+    fn bytes(&self) -> usize {
         self.bytes.held()
     }
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 /// So many bytes may be held at a time. More than the whole budget is given to one alone.
-pub struct Budget {
+pub(crate) struct Budget {
     held: Cell<usize>,
     max: usize,
     line: RefCell<VecDeque<Rc<Place>>>,
@@ -24,7 +24,7 @@ struct Place {
 }
 
 impl Budget {
-    pub fn new(max: usize) -> Rc<Budget> {
+    pub(crate) fn new(max: usize) -> Rc<Budget> {
         Rc::new(Budget { held: Cell::new(0), max, line: RefCell::default(), closed: Cell::new(false) })
     }
 
@@ -32,38 +32,38 @@ impl Budget {
         self.held.get() == 0 || self.held.get() + bytes <= self.max
     }
 
-    pub fn max(&self) -> usize {
+    pub(crate) fn max(&self) -> usize {
         self.max
     }
 
     /// How many wait.
-    pub fn waiters(&self) -> usize {
+    pub(crate) fn waiters(&self) -> usize {
         self.line.borrow().len()
     }
 
     /// Somebody waits.
-    pub fn has_waiters(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         self.waiters() > 0
     }
 
     /// Somebody waits, or would have to.
-    pub fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         self.held.get() >= self.max || self.has_waiters()
     }
 
     /// Bytes that have to come back before who waits first can go on, or who comes next.
-    pub fn excess(&self) -> usize {
+    pub(crate) fn excess(&self) -> usize {
         let wanted = self.line.borrow().front().map_or(1, |first| first.bytes);
         if wanted > self.max { self.held.get() } else { (self.held.get() + wanted).saturating_sub(self.max) }
     }
 
     /// Bytes held now.
-    pub fn held(&self) -> usize {
+    pub(crate) fn held(&self) -> usize {
         self.held.get()
     }
 
     /// Takes `bytes` if they are there and nobody waits.
-    pub fn try_take(self: &Rc<Budget>, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn try_take(self: &Rc<Budget>, bytes: usize) -> Option<Reservation> {
         (!self.has_waiters() && self.fits(bytes)).then(|| {
             self.charge(bytes);
             Reservation { budget: self.clone(), bytes }
@@ -71,7 +71,7 @@ impl Budget {
     }
 
     /// Takes `bytes` when they are there and all who asked before have theirs. `None`: it was closed.
-    pub async fn take(self: &Rc<Budget>, bytes: usize) -> Option<Reservation> {
+    pub(crate) async fn take(self: &Rc<Budget>, bytes: usize) -> Option<Reservation> {
         if let Some(reservation) = self.try_take(bytes) {
             return Some(reservation);
         }
@@ -92,18 +92,18 @@ impl Budget {
     }
 
     /// Counts what is held already, whether it fits or not.
-    pub fn charge(&self, bytes: usize) {
+    pub(crate) fn charge(&self, bytes: usize) {
         self.held.set(self.held.get() + bytes);
     }
 
     /// Gives bytes back; who waits first goes on.
-    pub fn release(&self, bytes: usize) {
+    pub(crate) fn release(&self, bytes: usize) {
         self.held.set(self.held.get() - bytes);
         self.move_up();
     }
 
     /// Nobody waits any more.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closed.set(true);
         let line = self.line.take();
         line.iter().filter_map(|place| place.waker.take()).for_each(Waker::wake);
@@ -145,7 +145,7 @@ impl Drop for LeaseWait<'_> {
 }
 
 /// Bytes of a budget, given back when dropped.
-pub struct Reservation {
+pub(crate) struct Reservation {
     budget: Rc<Budget>,
     bytes: usize,
 }

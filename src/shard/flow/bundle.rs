@@ -5,7 +5,7 @@
 
 /// See the module.
 #[derive(Debug)]
-pub struct Bundle<T> {
+pub(crate) struct Bundle<T> {
     /// Each with the end of its bytes.
     rows: Vec<(T, usize)>,
     bytes: Vec<u8>,
@@ -19,27 +19,27 @@ impl<T> Default for Bundle<T> {
 
 impl<T> Bundle<T> {
     /// Adds a row; `write` appends its bytes.
-    pub fn push(&mut self, row: T, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn push(&mut self, row: T, write: impl FnOnce(&mut Vec<u8>)) {
         write(&mut self.bytes);
         self.rows.push((row, self.bytes.len()));
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
     /// The rows with their bytes, in the order of pushing.
-    pub fn iter(&self) -> impl Iterator<Item = (&T, &[u8])> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&T, &[u8])> {
         let mut begin = 0;
         self.rows.iter().map(move |(row, end)| (row, &self.bytes[std::mem::replace(&mut begin, *end)..*end]))
     }
 
     /// Takes out the rows that are `wanted`, with their bytes.
-    pub fn extract(&mut self, wanted: impl Fn(&T) -> bool) -> Bundle<T>
+    pub(crate) fn extract(&mut self, wanted: impl Fn(&T) -> bool) -> Bundle<T>
     where
         T: Clone,
     {
@@ -55,7 +55,7 @@ impl<T> Bundle<T> {
     }
 
     /// The same buffers without anything in them, unless they have grown beyond `bytes_max`.
-    pub fn emptied(mut self, bytes_max: usize) -> Bundle<T> {
+    pub(crate) fn emptied(mut self, bytes_max: usize) -> Bundle<T> {
         if self.bytes.capacity() > bytes_max {
             return Bundle::default();
         }

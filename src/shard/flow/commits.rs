@@ -14,7 +14,7 @@ const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// An answer that waits: whom it is for, and what to say should it never become true. Its frame is sent once the receipt is fulfilled.
 #[derive(Clone, Debug)]
-pub struct Pending<T> {
+pub(crate) struct Pending<T> {
     pub receipt: Receipt,
     pub deadline: Mono,
     pub ticket: T,
@@ -23,7 +23,7 @@ pub struct Pending<T> {
 }
 
 /// The answers of one core that wait for its log.
-pub struct Commits<T> {
+pub(crate) struct Commits<T> {
     /// Wait for `upto` at most.
     first: Bundle<Pending<T>>,
     upto: Receipt,
@@ -47,7 +47,7 @@ impl<T> Default for Commits<T> {
 
 impl<T: Clone> Commits<T> {
     /// Holds an answer until its receipt is fulfilled; `write` appends its frame.
-    pub fn hold(&mut self, held: Pending<T>, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn hold(&mut self, held: Pending<T>, write: impl FnOnce(&mut Vec<u8>)) {
         if held.receipt <= self.upto {
             self.first.push(held, write);
         } else {
@@ -57,16 +57,18 @@ impl<T: Clone> Commits<T> {
     }
 
     /// How many answers wait.
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         self.first.len() + self.then.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Takes out some of what `durable` covers; nothing when there is no more of it.
-    pub fn ready(&mut self, durable: Receipt) -> Bundle<Pending<T>> {
+    pub(crate) fn ready(&mut self, durable: Receipt) -> Bundle<Pending<T>> {
         if self.first.is_empty() {
             // What is queued by now goes with the next group.
             (self.upto, self.last) = (self.last, Receipt::FULFILLED);
@@ -76,12 +78,12 @@ impl<T: Clone> Commits<T> {
     }
 
     /// Keeps a bundle's buffers for the next one.
-    pub fn give_back(&mut self, bundle: Bundle<Pending<T>>) {
+    pub(crate) fn give_back(&mut self, bundle: Bundle<Pending<T>>) {
         self.spare = bundle.emptied(SPARE_BYTES_MAX);
     }
 
     /// Takes out some of what will not be true in time; nothing when there is no more of it.
-    pub fn overdue(&mut self, now: Mono) -> Bundle<Pending<T>> {
+    pub(crate) fn overdue(&mut self, now: Mono) -> Bundle<Pending<T>> {
         let late = self.first.extract(|held| held.deadline <= now);
         if late.is_empty() { self.then.extract(|held| held.deadline <= now) } else { late }
     }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 /// Locks on key hashes, FIFO. Two keys of one hash share a lock, which is correct and rare.
-pub struct KeyLocks {
+pub(crate) struct KeyLocks {
     held: RefCell<Map<u64, Lock>>,
 }
 
@@ -34,40 +34,40 @@ struct Waiter {
 }
 
 /// Holds a key until dropped.
-pub struct KeyGuard {
+pub(crate) struct KeyGuard {
     locks: Rc<KeyLocks>,
     hash: u64,
 }
 
 impl KeyLocks {
-    pub fn new(seed: u64) -> Rc<KeyLocks> {
+    pub(crate) fn new(seed: u64) -> Rc<KeyLocks> {
         Rc::new(KeyLocks { held: RefCell::new(Map::with_hasher(Seeded(seed))) })
     }
 
     /// Somebody holds the key: a write of it must wait its turn.
-    pub fn is_held(&self, hash: u64) -> bool {
+    pub(crate) fn is_held(&self, hash: u64) -> bool {
         let held = self.held.borrow();
         !held.is_empty() && held.contains_key(&hash)
     }
 
     /// How many keys are held.
-    pub fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.held.borrow().len()
     }
 
     /// No key is held.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// A task holds the key alone, or waits for it: who wants to `share` it must wait as well.
-    pub fn is_held_alone(&self, hash: u64) -> bool {
+    pub(crate) fn is_held_alone(&self, hash: u64) -> bool {
         let held = self.held.borrow();
         !held.is_empty() && held.get(&hash).is_some_and(|held| !held.is_shared())
     }
 
     /// The key, together with others who share it and keep an order among themselves; `None` where it `is_held_alone`.
-    pub fn share(self: &Rc<KeyLocks>, hash: u64) -> Option<KeyGuard> {
+    pub(crate) fn share(self: &Rc<KeyLocks>, hash: u64) -> Option<KeyGuard> {
         match self.held.borrow_mut().entry(hash) {
             hashbrown::hash_map::Entry::Vacant(free) => _ = free.insert(Lock { together: 1, ..Lock::default() }),
             hashbrown::hash_map::Entry::Occupied(held) if !held.get().is_shared() => return None,
@@ -77,7 +77,7 @@ impl KeyLocks {
     }
 
     /// Waits for the key; those who came first go first.
-    pub async fn lock(self: &Rc<KeyLocks>, hash: u64) -> KeyGuard {
+    pub(crate) async fn lock(self: &Rc<KeyLocks>, hash: u64) -> KeyGuard {
         let turn = match self.held.borrow_mut().entry(hash) {
             hashbrown::hash_map::Entry::Vacant(free) => {
                 free.insert(Lock::default());

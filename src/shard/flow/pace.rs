@@ -32,7 +32,7 @@ const AT_ONCE: usize = 128;
 const CELL_BYTES: usize = 64;
 
 /// Who waits, and how much may go in.
-pub struct Pace<W> {
+pub(crate) struct Pace<W> {
     bucket: Cell<Bucket>,
     line: RefCell<VecDeque<Waits<W>>>,
     /// No request in the line has an earlier deadline; `look_late` finds out whether one has it still, and when it did so last.
@@ -66,7 +66,7 @@ enum Waits<W> {
 }
 
 /// A write that waits for nothing but its turn, to be carried out in memory.
-pub trait Later {
+pub(crate) trait Later {
     fn deadline(&self) -> Mono;
 
     /// As `cost` says.
@@ -82,7 +82,7 @@ struct Spot {
 }
 
 /// What a write of `cells` cells in a request of `body_bytes` counts for.
-pub fn cost(body_bytes: usize, cells: usize) -> usize {
+pub(crate) fn cost(body_bytes: usize, cells: usize) -> usize {
     body_bytes + cells * CELL_BYTES
 }
 
@@ -95,7 +95,7 @@ impl<W> Default for Pace<W> {
 
 impl<W: Later> Pace<W> {
     /// A write of `bytes` may be carried out now, before anything else is: nobody waits, and there is credit, which it takes.
-    pub fn try_take(&self, bytes: usize, now: Mono, engine: &Engine) -> bool {
+    pub(crate) fn try_take(&self, bytes: usize, now: Mono, engine: &Engine) -> bool {
         if self.is_over.get() {
             return true;
         }
@@ -136,7 +136,7 @@ impl<W: Later> Pace<W> {
     }
 
     /// Takes a place in the line for a write of `bytes`, or its turn at once where nobody waits and there is credit.
-    pub fn join(&self, bytes: usize, now: Mono, engine: &Engine) -> InLine {
+    pub(crate) fn join(&self, bytes: usize, now: Mono, engine: &Engine) -> InLine {
         if self.try_take(bytes, now, engine) { InLine::at_once() } else { self.stand(bytes) }
     }
 
@@ -153,7 +153,7 @@ impl<W: Later> Pace<W> {
     }
 
     /// A write takes its place at the end of the line.
-    pub fn defer(&self, later: W) {
+    pub(crate) fn defer(&self, later: W) {
         if self.line.borrow().is_empty() || later.deadline() < self.earliest.get() {
             self.earliest.set(later.deadline());
         }
@@ -162,7 +162,7 @@ impl<W: Later> Pace<W> {
 
     /// Lets in some of those whose turn has come, and tells those whose deadline has passed, at the end of a turn of the core; `carry_out`
     /// gets what waited in the line itself. True: there may be more who need not wait.
-    pub fn end_turn(&self, now: Mono, engine: &Engine, mut carry_out: impl FnMut(W)) -> bool {
+    pub(crate) fn end_turn(&self, now: Mono, engine: &Engine, mut carry_out: impl FnMut(W)) -> bool {
         if self.line.borrow().is_empty() {
             return false;
         }
@@ -226,7 +226,7 @@ impl<W: Later> Pace<W> {
     }
 
     /// Has the core take a turn each millisecond while somebody waits, for credit comes with time, until it is `over`.
-    pub async fn run(self: Rc<Pace<W>>, io: Io) {
+    pub(crate) async fn run(self: Rc<Pace<W>>, io: Io) {
         while !self.is_over.get() {
             self.joined.until(|| self.is_over.get() || !self.line.borrow().is_empty()).await;
             io.sleep(TURN).await;
@@ -234,25 +234,25 @@ impl<W: Later> Pace<W> {
     }
 
     /// All go in, now and from now on: the shard closes.
-    pub fn over(&self) {
+    pub(crate) fn over(&self) {
         self.is_over.set(true);
         self.bucket.set(Bucket::default());
         self.joined.raise();
     }
 
     /// Bytes a second at which writes go in now; 0: as they come.
-    pub fn rate(&self) -> u64 {
+    pub(crate) fn rate(&self) -> u64 {
         self.bucket.get().rate.unwrap_or(0.0) as u64
     }
 
     /// How many writes have waited, and how many wait.
-    pub fn waited(&self) -> (u64, usize) {
+    pub(crate) fn waited(&self) -> (u64, usize) {
         (self.waited.get(), self.line.borrow().len())
     }
 }
 
 /// A place in the line; dropped, it is given up.
-pub struct InLine {
+pub(crate) struct InLine {
     place: Rc<Spot>,
 }
 
@@ -262,7 +262,7 @@ impl InLine {
     }
 
     /// Waits until the write may go in.
-    pub async fn come(&self) {
+    pub(crate) async fn come(&self) {
         poll_fn(|context| {
             if self.place.is_let_in.get() {
                 return Poll::Ready(());

@@ -8,37 +8,37 @@ use ringkv_engine::{Engine, EngineError, Seq};
 
 /// See the module. The later of two receipts stands for both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Receipt(Seq);
+pub(crate) struct Receipt(Seq);
 
 impl Receipt {
     /// Of something that is safe already, or that nobody has to wait for.
-    pub const FULFILLED: Receipt = Receipt(0);
+    pub(crate) const FULFILLED: Receipt = Receipt(0);
     /// Of something that will never be safe, because the log has failed: all receipts come before it.
-    pub const LAST: Receipt = Receipt(Seq::MAX);
+    pub(crate) const LAST: Receipt = Receipt(Seq::MAX);
 
     /// Of what the engine wrote or read, by the sequence that it gave.
-    pub fn of(seq: Seq) -> Receipt {
+    pub(crate) fn of(seq: Seq) -> Receipt {
         Receipt(seq)
     }
 
     /// Of everything that was committed so far.
-    pub fn of_all(engine: &Engine) -> Receipt {
+    pub(crate) fn of_all(engine: &Engine) -> Receipt {
         Receipt(engine.last())
     }
 
     /// Of both.
     #[must_use]
-    pub fn and(self, other: Receipt) -> Receipt {
+    pub(crate) fn and(self, other: Receipt) -> Receipt {
         self.max(other)
     }
 
     #[inline]
-    pub fn is_fulfilled(self, engine: &Engine) -> bool {
+    pub(crate) fn is_fulfilled(self, engine: &Engine) -> bool {
         self.0 <= engine.durable() && engine.is_newest()
     }
 
     /// It is fulfilled, and on disk. In a cluster under `interval`, it is fulfilled before that.
-    pub fn is_synced(self, engine: &Engine) -> bool {
+    pub(crate) fn is_synced(self, engine: &Engine) -> bool {
         self.0 <= engine.synced() && engine.is_newest()
     }
 
@@ -46,12 +46,12 @@ impl Receipt {
     ///
     /// # Errors
     /// The log has failed: it never will be.
-    pub async fn synced(self, engine: &Engine) -> Result<(), EngineError> {
+    pub(crate) async fn synced(self, engine: &Engine) -> Result<(), EngineError> {
         engine.wait_synced(self.0).await
     }
 
     /// How many other nodes have the commit on disk, and how many keep copies.
-    pub fn copies(self, engine: &Engine) -> (usize, usize) {
+    pub(crate) fn copies(self, engine: &Engine) -> (usize, usize) {
         engine.journal().map_or((0, 0), |journal| journal.copies(self.0))
     }
 
@@ -59,7 +59,7 @@ impl Receipt {
     ///
     /// # Errors
     /// The log has failed: it never will be.
-    pub async fn fulfilled(self, engine: &Engine) -> Result<(), EngineError> {
+    pub(crate) async fn fulfilled(self, engine: &Engine) -> Result<(), EngineError> {
         engine.wait_durable(self.0).await
     }
 }

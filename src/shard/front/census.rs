@@ -26,7 +26,7 @@ const REST_TIMES: u32 = 100;
 const EXPIRED_EVERY: Duration = Duration::from_secs(10);
 
 /// See the module.
-pub struct Census {
+pub(crate) struct Census {
     common: Rc<Common>,
     cluster: Option<Rc<Cluster>>,
     /// What was counted last, by namespace.
@@ -43,17 +43,17 @@ struct Seen {
 }
 
 impl Census {
-    pub fn new(common: &Rc<Common>, cluster: Option<&Rc<Cluster>>) -> Census {
+    pub(crate) fn new(common: &Rc<Common>, cluster: Option<&Rc<Cluster>>) -> Census {
         Census { common: common.clone(), cluster: cluster.cloned(), counted: RefCell::default() }
     }
 
     /// None: not counted yet.
-    pub fn keys(&self, namespace: NamespaceId) -> Option<u64> {
+    pub(crate) fn keys(&self, namespace: NamespaceId) -> Option<u64> {
         self.counted.borrow().iter().find(|(id, _)| *id == namespace).map(|(_, keys)| *keys)
     }
 
     /// Counts again and again what has changed, as long as the core lives.
-    pub async fn keep(self: Rc<Census>) {
+    pub(crate) async fn keep(self: Rc<Census>) {
         // What had been written and how many namespaces there were, when, and whether any key expires.
         let mut counted: Option<(Seq, usize, Mono, bool)> = None;
         while !self.common.is_closing() && !self.common.io.is_shutting_down() {

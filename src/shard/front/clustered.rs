@@ -17,12 +17,11 @@ use ringkv_wire::native::Form;
 use std::rc::Rc;
 
 /// A condition needs one leader, who judges it and writes.
-pub const NO_CONDITIONS: &str =
-    "in a cluster, conditions such as --if-absent need a strict namespace: ringkv namespace create NAME --strict";
+const NO_CONDITIONS: &str = "in a cluster, conditions such as --if-absent need a strict namespace: ringkv namespace create NAME --strict";
 
 impl Shard {
     /// Carries a request out that this core owns the key of.
-    pub fn coordinate(
+    pub(crate) fn coordinate(
         self: &Rc<Shard>,
         cluster: &Rc<Cluster>,
         ticket: Ticket,

@@ -22,12 +22,12 @@ use std::fmt::Write as _;
 const FORGOTTEN: &str = "that version is so old that its key may have been deleted since";
 
 /// A clock of this node may have given `version`.
-pub fn may_have_given(shard: &Shard, version: Version) -> bool {
+pub(crate) fn may_have_given(shard: &Shard, version: Version) -> bool {
     version != Version::ZERO && shard.engine.may_have_given(version, shard.now_ms())
 }
 
 /// Refuses a version from a client that no clock can have given.
-pub fn refuse_version(shard: &Shard, ticket: &Ticket) {
+pub(crate) fn refuse_version(shard: &Shard, ticket: &Ticket) {
     match &shard.cluster {
         Some(cluster) => cluster.refuse_version(ticket),
         None => shard.fail(ticket, ErrorCode::BadRequest, BAD_VERSION),
@@ -36,7 +36,7 @@ pub fn refuse_version(shard: &Shard, ticket: &Ticket) {
 
 /// How a request went on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// Answered, or held until the log has it.
     Done,
     /// It has to wait for something: nothing happened yet.
@@ -49,7 +49,7 @@ pub enum Progress {
 }
 
 /// Carries out what this core owns, if memory is enough. `token`: of the command's one key.
-pub fn execute(shard: &Shard, ticket: &Ticket, request: &Request<'_>, token: Token) -> Progress {
+pub(crate) fn execute(shard: &Shard, ticket: &Ticket, request: &Request<'_>, token: Token) -> Progress {
     let key_ref = |key| KeyRef { namespace: request.namespace, token, key };
     match &request.command {
         Command::Ping => answer(shard, ticket, &Reply::Pong),
@@ -137,7 +137,7 @@ fn plain_write(shard: &Shard, ticket: &Ticket, request: &Request<'_>, token: Tok
 }
 
 /// A put or a delete that needs no look at what is there, and whose turn has come.
-pub fn write_blindly(shard: &Shard, ticket: &Ticket, request: &Request<'_>, token: Token, deadline: Mono) {
+pub(crate) fn write_blindly(shard: &Shard, ticket: &Ticket, request: &Request<'_>, token: Token, deadline: Mono) {
     let (key, options) = match &request.command {
         Command::Put(put) => (put.key, put.write),
         Command::Delete(delete) => (delete.key, delete.write),
@@ -182,7 +182,7 @@ fn info(shard: &Shard) -> String {
 }
 
 /// As much of namespaces as whoever sent the command knows of.
-pub fn namespaces_reply<'a>(command: &Command<'_>, rows: List<'a, WireNamespace<'a>>) -> Reply<'a> {
+pub(crate) fn namespaces_reply<'a>(command: &Command<'_>, rows: List<'a, WireNamespace<'a>>) -> Reply<'a> {
     match command {
         Command::NamespaceTerms => Reply::NamespaceTerms(rows),
         command if command.levels().is_some_and(|levels| levels != LevelsAsked::default()) => Reply::NamespaceTerms(rows),
@@ -193,7 +193,7 @@ pub fn namespaces_reply<'a>(command: &Command<'_>, rows: List<'a, WireNamespace<
 }
 
 /// One write on its way: stamped, then stored, then answered when it is durable.
-pub struct Write<'a> {
+pub(crate) struct Write<'a> {
     shard: &'a Shard,
     ticket: &'a Ticket,
     namespace: Namespace,
@@ -204,7 +204,13 @@ pub struct Write<'a> {
 impl<'a> Write<'a> {
     /// Stamps a write, or takes the version of an earlier try. None: it was refused, and answered.
     /// It is answered by `deadline`.
-    pub fn begin(shard: &'a Shard, ticket: &'a Ticket, request: &Request<'_>, again: Option<Version>, deadline: Mono) -> Option<Write<'a>> {
+    pub(crate) fn begin(
+        shard: &'a Shard,
+        ticket: &'a Ticket,
+        request: &Request<'_>,
+        again: Option<Version>,
+        deadline: Mono,
+    ) -> Option<Write<'a>> {
         let Some(namespace) = shard.namespace(request.namespace) else {
             shard.fail(ticket, ErrorCode::NoSuchNamespace, "no namespace of that number");
             return None;
@@ -231,31 +237,31 @@ impl<'a> Write<'a> {
     }
 
     /// The same for every try of a write: counted from when its version was given, not from when it arrived.
-    pub fn deadline_ms(&self, ttl_ms: u64) -> WallMs {
+    pub(crate) fn deadline_ms(&self, ttl_ms: u64) -> WallMs {
         let ttl_ms = if ttl_ms == 0 { self.namespace.default_ttl_ms } else { ttl_ms };
         if ttl_ms == 0 || ttl_ms == TTL_NEVER { 0 } else { self.shard.engine.deadline_ms(self.version, ttl_ms) }
     }
 
-    pub fn put(&self, key: KeyRef<'_>, put: &Put<'_>) {
+    pub(crate) fn put(&self, key: KeyRef<'_>, put: &Put<'_>) {
         let mut batch = self.batch();
         batch.put_value(key, put.value, self.version, self.deadline_ms(put.ttl_ms));
         self.store(batch);
     }
 
-    pub fn delete(&self, key: KeyRef<'_>) {
+    pub(crate) fn delete(&self, key: KeyRef<'_>) {
         let mut batch = self.batch();
         batch.push(key, Kind::Head, b"", &Record::tombstone(self.version));
         self.store(batch);
     }
 
     /// Only the deadline; 0 takes it away.
-    pub fn expire(&self, key: KeyRef<'_>, deadline_ms: WallMs) {
+    pub(crate) fn expire(&self, key: KeyRef<'_>, deadline_ms: WallMs) {
         let mut batch = self.batch();
         batch.push(key, Kind::Head, b"", &Record::expire(self.version, deadline_ms));
         self.store(batch);
     }
 
-    pub fn multi_put(&self, put: &MultiPut<'_>) {
+    pub(crate) fn multi_put(&self, put: &MultiPut<'_>) {
         let mut batch = self.batch();
         for item in put.items.iter() {
             let key = self.shard.key(self.namespace.id, item.key);

@@ -19,7 +19,7 @@ use std::rc::{Rc, Weak};
 type OwnedValue = (Version, Vec<u8>);
 
 /// What the parts make together.
-pub enum Whole {
+pub(crate) enum Whole {
     /// Values in the order of the keys asked.
     Values(Box<Values>),
     /// One acknowledgement for all parts of a write under this version; `stored`: a part of it is.
@@ -29,7 +29,7 @@ pub enum Whole {
 }
 
 /// A multi-get as it was asked, to be asked again with more room.
-pub struct MultiGet {
+pub(crate) struct MultiGet {
     pub form: Form,
     pub body: Vec<u8>,
     pub deadline: Mono,
@@ -40,7 +40,7 @@ pub struct MultiGet {
 }
 
 /// The values of a multi-get as they come in.
-pub struct Values {
+pub(crate) struct Values {
     shard: Weak<Shard>,
     asked: Cell<Option<MultiGet>>,
     /// Bytes that each part may answer with; those that it has, or wants.
@@ -58,7 +58,7 @@ pub struct Values {
 
 impl Values {
     /// Of `count` keys, with `room` for the answer.
-    pub fn new(shard: &Rc<Shard>, asked: MultiGet, places: Vec<Vec<u32>>, count: usize, room: Promise) -> Values {
+    pub(crate) fn new(shard: &Rc<Shard>, asked: MultiGet, places: Vec<Vec<u32>>, count: usize, room: Promise) -> Values {
         let parts = places.len();
         assert!(asked.rooms.len() == parts, "room for each part");
         Values {
@@ -110,7 +110,7 @@ impl Values {
 }
 
 /// A request that was taken apart.
-pub struct Gather {
+pub(crate) struct Gather {
     common: Rc<Common>,
     ticket: Ticket,
     left: Cell<usize>,
@@ -122,7 +122,7 @@ pub struct Gather {
 
 impl Gather {
     /// `parts` answers make the answer to `ticket`.
-    pub fn new(common: &Rc<Common>, ticket: Ticket, parts: usize, whole: Whole, kept: Option<Kept>) -> Gather {
+    pub(crate) fn new(common: &Rc<Common>, ticket: Ticket, parts: usize, whole: Whole, kept: Option<Kept>) -> Gather {
         assert!(parts > 0 && !matches!(ticket.origin, Origin::Part(_)), "a part is not taken apart again");
         Gather { common: common.clone(), ticket, left: Cell::new(parts), whole, failed: RefCell::new(None), kept: Cell::new(kept) }
     }
@@ -157,7 +157,7 @@ impl Gather {
     ///
     /// # Errors
     /// The first part's that failed.
-    pub async fn wait(&self) -> Result<(), (ErrorCode, String)> {
+    pub(crate) async fn wait(&self) -> Result<(), (ErrorCode, String)> {
         if let Whole::Awaited(done) = &self.whole {
             done.until(|| self.left.get() == 0).await;
         }

@@ -1,19 +1,19 @@
 //! Connections and what their clients ask for. This room sees all others of a core, and none of them sees it.
 
 mod catalog;
-pub mod census;
-pub mod clustered;
-pub mod execute;
-pub mod gather;
+pub(crate) mod census;
+pub(crate) mod clustered;
+pub(crate) mod execute;
+pub(crate) mod gather;
 mod own;
-pub mod perform;
+pub(crate) mod perform;
 pub mod redis;
 pub mod report;
 mod rights;
-pub mod route;
-pub mod session;
+pub(crate) mod route;
+pub(crate) mod session;
 mod several;
 pub mod shard;
 mod strict;
-pub mod tls_acceptor;
-pub mod welcome;
+pub(crate) mod tls_acceptor;
+pub(crate) mod welcome;

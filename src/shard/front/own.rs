@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 /// A request that is under way.
 #[derive(Default)]
-pub struct OwnRequest {
+pub(crate) struct OwnRequest {
     frames: RefCell<Vec<u8>>,
     is_over: Cell<bool>,
     ended: Signal,
@@ -37,14 +37,14 @@ impl Collector for OwnRequest {
 }
 
 impl OwnRequest {
-    pub fn begin(shard: &Rc<Shard>, request: &Request<'_>) -> Rc<OwnRequest> {
+    pub(crate) fn begin(shard: &Rc<Shard>, request: &Request<'_>) -> Rc<OwnRequest> {
         let own = Rc::<OwnRequest>::default();
         shard.handle_own(Ticket { origin: Origin::Part(own.clone()), id: 0 }, request);
         own
     }
 
     /// Waits for the answer, and shows each of its parts.
-    pub async fn replies(&self, mut show: impl FnMut(Reply<'_>)) -> Result<(), Failure> {
+    pub(crate) async fn replies(&self, mut show: impl FnMut(Reply<'_>)) -> Result<(), Failure> {
         self.ended.until(|| self.is_over.get()).await;
         let (frames, mut reader) = (self.frames.take(), FrameReader::new(FRAME_BYTES_MAX));
         for frame in reader.feed(&frames) {
@@ -57,7 +57,7 @@ impl OwnRequest {
     }
 
     /// The same for the items of a call's answer.
-    pub async fn items(&self, mut show: impl FnMut(Item<'_>)) -> Result<(), Failure> {
+    pub(crate) async fn items(&self, mut show: impl FnMut(Item<'_>)) -> Result<(), Failure> {
         self.replies(|reply| {
             if let Reply::Called(items) = reply {
                 items.iter().copied().for_each(&mut show);
@@ -67,7 +67,7 @@ impl OwnRequest {
     }
 
     /// The number that a call answers; 0 if it is none.
-    pub async fn number(&self) -> Result<i64, Failure> {
+    pub(crate) async fn number(&self) -> Result<i64, Failure> {
         let mut found = 0;
         self.items(|item| found = if let Item::Number(number) = item { number } else { 0 }).await.map(|()| found)
     }

@@ -35,27 +35,27 @@ const READS_AT_ONCE: usize = 32;
 /// The same for each key of a multi-get.
 const MULTI_VALUE_BYTES_GUESS: usize = 2048;
 /// How often a multi-get is tried anew because its values have grown meanwhile.
-pub const MULTI_GET_ROUNDS: usize = 4;
+pub(crate) const MULTI_GET_ROUNDS: usize = 4;
 
 /// Held by the snapshot that is being taken.
 const SNAPSHOT_LOCK: u64 = 1;
 
 /// Why a multi-get has no answer.
-pub const MULTI_TOO_LARGE: &str = "the values do not fit into one answer: ask for fewer keys";
-pub const MULTI_GROWS: &str = "the values grow faster than they can be read";
+pub(crate) const MULTI_TOO_LARGE: &str = "the values do not fit into one answer: ask for fewer keys";
+pub(crate) const MULTI_GROWS: &str = "the values grow faster than they can be read";
 
 /// Bytes of an answer to a multi-get for one value of `len` bytes, or none.
-pub fn multi_value_bytes(len: usize) -> usize {
+pub(crate) fn multi_value_bytes(len: usize) -> usize {
     64 + len
 }
 
 /// What the answer to a multi-get of so many keys may have before anybody has looked.
-pub fn multi_get_guess(keys: usize) -> usize {
+pub(crate) fn multi_get_guess(keys: usize) -> usize {
     (keys * MULTI_VALUE_BYTES_GUESS).min(MULTI_BYTES_MAX)
 }
 
 /// Carries a request out in a task of its own, or refuses it where too many wait already.
-pub fn spawn(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: Vec<u8>, deadline: Mono) {
+pub(crate) fn spawn(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: Vec<u8>, deadline: Mono) {
     if !shard.admit.begin() {
         return shard.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
     }
@@ -74,7 +74,7 @@ pub fn spawn(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: Vec<u8>, deadl
 }
 
 impl Shard {
-    pub fn tell_trouble(&self, ticket: &Ticket, trouble: Trouble) {
+    pub(crate) fn tell_trouble(&self, ticket: &Ticket, trouble: Trouble) {
         match trouble {
             Trouble::Engine(error) => self.fail_by_engine(ticket, &error),
             Trouble::Outcome(outcome) => self.cluster.iter().for_each(|cluster| cluster.answer_outcome(ticket, outcome)),

@@ -16,12 +16,12 @@ use ringkv_wire::resp::{Args, OwnedArgs};
 const ALIKE: [(&str, &str); 5] = [("siblings", "get"), ("resolve", "set"), ("clock", "type"), ("export", "dump"), ("import", "restore")];
 
 /// The command whose rules hold for these words. None: there is no such command, and it is refused for that.
-pub fn row_for_rules(args: Args<'_>) -> Option<&'static CommandSpec> {
+pub(crate) fn row_for_rules(args: Args<'_>) -> Option<&'static CommandSpec> {
     row_of(args).or_else(|| find(ALIKE.iter().find(|(own, _)| args.is(0, own))?.1.as_bytes()))
 }
 
 /// A command that is queued or waits. BLMPOP and BZMPOP are kept without their time limit, which moves their keys.
-pub fn as_it_came(args: Args<'_>) -> Option<(&'static CommandSpec, OwnedArgs)> {
+pub(crate) fn as_it_came(args: Args<'_>) -> Option<(&'static CommandSpec, OwnedArgs)> {
     let row = row_of(args)?;
     let limit = matches!(row.how, How::Wait(_, 1..)).then_some(&b"0"[..]);
     Some((row, args.iter().take(1).chain(limit).chain(args.iter().skip(1)).collect()))
@@ -79,7 +79,7 @@ impl Shard {
     }
 
     /// The users have changed. Ends the connections of deleted ones, and of subscribers who have lost a channel, and forbidden waits.
-    pub fn end_forbidden(&self) {
+    pub(crate) fn end_forbidden(&self) {
         let table = self.users.table();
         for (conn, socket) in self.connections.all() {
             if conn.login.get().is_some_and(|(user, _)| table.get(user).is_none()) {
@@ -98,7 +98,7 @@ impl Shard {
     }
 
     /// The client's user exists, and may have all that the client has subscribed to.
-    pub fn may_stay(&self, client: &Client) -> bool {
+    pub(crate) fn may_stay(&self, client: &Client) -> bool {
         let about = client.about.borrow();
         self.users.table().get(about.user).is_some_and(|user| {
             let allows = |kind, name: &[u8]| user.selectors.iter().any(|rules| rules.allows_channel(name, kind == Topic::Pattern));

@@ -26,7 +26,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 /// A request's frame, taken apart.
-pub struct RequestFrame<'a> {
+pub(crate) struct RequestFrame<'a> {
     pub form: Form,
     body: &'a [u8],
     pub(super) request: Result<Request<'a>, WireError>,
@@ -35,19 +35,19 @@ pub struct RequestFrame<'a> {
 }
 
 impl<'a> RequestFrame<'a> {
-    pub fn new(form: Form, body: &'a [u8]) -> RequestFrame<'a> {
+    pub(crate) fn new(form: Form, body: &'a [u8]) -> RequestFrame<'a> {
         let request = decode_request(form, body);
         let key = request.as_ref().ok().and_then(|request| request.command.key());
         RequestFrame { form, body, token: key.map_or(0, token_of), request }
     }
 
     /// Of the frame's body.
-    pub fn body_bytes(&self) -> usize {
+    pub(crate) fn body_bytes(&self) -> usize {
         self.body.len()
     }
 
     /// The key that will be looked up in memory, for `Engine::prefetch`.
-    pub fn lookup(&self) -> Option<KeyRef<'_>> {
+    pub(crate) fn lookup(&self) -> Option<KeyRef<'_>> {
         match &self.request {
             Ok(Request { namespace, command: Command::Get { key } | Command::Put(Put { key, .. }), .. }) => {
                 Some(KeyRef { namespace: *namespace, token: self.token, key })
@@ -58,7 +58,7 @@ impl<'a> RequestFrame<'a> {
 }
 
 /// Requests that `core` sent on. Lookups are prefetched for some at a time, as those of a connection are.
-pub fn carry_out_forwarded(shard: &Rc<Shard>, core: u16, requests: &Bundle<RequestRow>) {
+pub(crate) fn carry_out_forwarded(shard: &Rc<Shard>, core: u16, requests: &Bundle<RequestRow>) {
     let mut rows = requests.iter();
     loop {
         let mut ahead = [const { None }; PREFETCH_MAX];
@@ -76,7 +76,7 @@ pub fn carry_out_forwarded(shard: &Rc<Shard>, core: u16, requests: &Bundle<Reque
 
 impl Shard {
     /// One request, from a client of this core or from another core.
-    pub fn handle_asked(self: &Rc<Shard>, ticket: Ticket, asked: &RequestFrame<'_>) {
+    pub(crate) fn handle_asked(self: &Rc<Shard>, ticket: Ticket, asked: &RequestFrame<'_>) {
         let &RequestFrame { form, body, ref request, token } = asked;
         if self.is_closing() {
             return self.fail(&ticket, ErrorCode::ShuttingDown, "this node is shutting down");
@@ -123,7 +123,7 @@ impl Shard {
     }
 
     /// A request that the node has made itself.
-    pub fn handle_own(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>) {
+    pub(crate) fn handle_own(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>) {
         let mut frame = Vec::new();
         encode_request(&mut frame, 0, request);
         self.handle_asked(ticket, &RequestFrame::new(Form::from(request), &frame[ringkv_wire::frame::HEADER_BYTES..]));
@@ -201,7 +201,7 @@ impl Shard {
     }
 
     /// Its turn has come, or its deadline has passed.
-    pub fn write_now(&self, later: PacedWrite) {
+    pub(crate) fn write_now(&self, later: PacedWrite) {
         let PacedWrite { ticket, form, body, token, deadline, kept, guard, .. } = later;
         self.admit.end();
         if self.io.now() >= deadline {
@@ -247,7 +247,7 @@ impl Shard {
 
     /// The owner found that an answer is larger than it may be: asks again once the client's connection has room for it. Without this,
     /// clients that read nothing would have the other cores fill this one's memory.
-    pub fn ask_again(self: &Rc<Shard>, owner: usize, ticket: Ticket, bytes: usize, form: Form, body: Vec<u8>) {
+    pub(crate) fn ask_again(self: &Rc<Shard>, owner: usize, ticket: Ticket, bytes: usize, form: Form, body: Vec<u8>) {
         if let Origin::Part(gather) = &ticket.origin {
             return gather.needs_room(ticket.id as usize, bytes);
         }
@@ -287,7 +287,7 @@ impl Shard {
     }
 
     /// A request about the whole node was taken apart by core 0, and this is one core's part of it.
-    pub fn is_part(&self, ticket: &Ticket) -> bool {
+    pub(crate) fn is_part(&self, ticket: &Ticket) -> bool {
         match ticket.origin {
             Origin::Part(_) => true,
             Origin::Core { core, .. } => core == 0 && self.core() != 0,
@@ -296,7 +296,7 @@ impl Shard {
     }
 
     /// Every core does its part of a request about the whole node; `Gather::wait` says when all have.
-    pub fn ask_all(self: &Rc<Shard>, ticket: &Ticket, request: &Request<'_>) -> Rc<Gather> {
+    pub(crate) fn ask_all(self: &Rc<Shard>, ticket: &Ticket, request: &Request<'_>) -> Rc<Gather> {
         assert!(self.core() == 0, "what the node has one of is core 0's");
         let gather =
             Rc::new(Gather::new(&self.common, ticket.clone(), usize::from(self.node.cores), Whole::Awaited(Signal::default()), None));
@@ -376,7 +376,7 @@ impl Shard {
     }
 
     /// Carries out a multi-get over several cores once there is room for its answer.
-    pub fn gather_later(self: &Rc<Shard>, ticket: Ticket, asked: MultiGet, kept: Option<Kept>) {
+    pub(crate) fn gather_later(self: &Rc<Shard>, ticket: Ticket, asked: MultiGet, kept: Option<Kept>) {
         if !self.admit.begin() {
             return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }

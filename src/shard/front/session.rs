@@ -35,7 +35,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Takes connections in until the shard closes.
-pub async fn listen(shard: Rc<Shard>, listener: Listener) {
+pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
     let io = shard.io.clone();
     let mut next_core = 0u16;
     while !shard.is_closing() {
@@ -227,7 +227,7 @@ fn check_hello(shard: &Shard, hello: &Hello<'_>, from: SocketAddr) -> Result<Use
 }
 
 /// A connection from core 0.
-pub async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, rest: Vec<u8>) {
+pub(crate) async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, rest: Vec<u8>) {
     let _counted = Counted::new(&shard.common);
     match shard.io.attach(parcel).await {
         Ok(socket) if shard.connections.count() <= CORE_CONNECTIONS_MAX => serve(&shard, socket, greeting, rest).await,
@@ -396,7 +396,7 @@ async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Inta
 
 /// Ends the connections that others wait for: whose large request does not come to its end, or whose client does not take its answers. Of
 /// the latter those go first that hold most, and no more than have to.
-pub fn cut_stalled(shard: &Rc<Shard>) {
+pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
     let (mut excess, requests) = (shard.admit.answers.excess(), shard.admit.unfinished.has_waiters());
     let now = shard.io.now();
     shard.redis.clients.cut_unread();
@@ -425,7 +425,7 @@ pub fn cut_stalled(shard: &Rc<Shard>) {
 }
 
 /// Ends the clients' connections that have asked for nothing for so long.
-pub fn cut_idle(shard: &Rc<Shard>, idle_max: Duration) {
+pub(crate) fn cut_idle(shard: &Rc<Shard>, idle_max: Duration) {
     let now = shard.io.now();
     for (conn, socket) in shard.connections.all().into_iter().filter(|(conn, _)| conn.is_idle(now, idle_max)) {
         conn.close();

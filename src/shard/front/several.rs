@@ -10,7 +10,7 @@ use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_base::record::{NamespaceId, Token, Version, vnode_of};
 use ringkv_command::glob::{self, fits};
 use ringkv_command::scan::{self, ScanOptions};
-use ringkv_conflict::edit::Halt;
+use ringkv_conflict::edit::EditError;
 use ringkv_io::Class;
 use ringkv_wire::call::{Item, encode_called, items};
 use ringkv_wire::command::{Command, Condition, ErrorCode, Put, PutItem, Reply, Request, Scan, VersionedValue, WriteOptions};
@@ -24,14 +24,14 @@ const AT_ONCE: usize = 32;
 const SCAN_PAGES_MAX: usize = 256;
 
 /// Whether a command is one of these. The others of such a namespace have one key.
-pub fn has_several_keys(command: &Command<'_>) -> bool {
+pub(crate) fn has_several_keys(command: &Command<'_>) -> bool {
     let Command::NamespaceCall { words } = command else { return matches!(command, Command::MultiGet { .. } | Command::MultiPut(_)) };
     let is = |names: &[&str]| names.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()));
     words.len() == 1 || is(&["mget", "scan", "keys", "flushdb"]) || words.len() > 2 && is(&["del", "unlink", "exists"])
 }
 
 /// Carries one out in a task.
-pub fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
+pub(crate) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
     if !shard.admit.begin() {
         return shard.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
     }
@@ -48,7 +48,7 @@ pub fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
 }
 
 /// SCAN, KEYS, DBSIZE or FLUSHDB over some vnodes.
-pub async fn answer_of(
+pub(crate) async fn answer_of(
     shard: &Rc<Shard>,
     namespace: NamespaceId,
     args: Args<'_>,
@@ -164,7 +164,7 @@ impl Several<'_> {
                 out.array(keys.len());
                 self.values(keys).await?.iter().for_each(|found| out.bulk_or_null(found.as_ref().map(|(_, value)| &value[..])));
             }
-            (b"scan", 1..) => self.scan(&ScanOptions::parse(args, 1).map_err(Halt::from)?, out).await?,
+            (b"scan", 1..) => self.scan(&ScanOptions::parse(args, 1).map_err(EditError::from)?, out).await?,
             (b"flushdb", 1) if !args.is(1, "sync") && !args.is(1, "async") => return Err("ERR syntax error".into()),
             (b"keys", 1) | (b"dbsize", 0) | (b"flushdb", 0 | 1) => self.walk(args, out).await?,
             (name @ (b"keys" | b"flushdb" | b"mget" | b"scan" | b"dbsize"), _) => {

@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 /// See the module.
 pub struct Shard {
-    pub common: Rc<Common>,
+    pub(crate) common: Rc<Common>,
     /// None where the node is alone.
-    pub cluster: Option<Rc<Cluster>>,
+    pub(crate) cluster: Option<Rc<Cluster>>,
     pub redis: Redis,
-    pub census: Rc<Census>,
-    pub merging: Rc<Merging>,
-    pub partitions: Rc<Partitions>,
-    pub tls_acceptor: TlsAcceptor,
+    pub(crate) census: Rc<Census>,
+    pub(crate) merging: Rc<Merging>,
+    pub(crate) partitions: Rc<Partitions>,
+    pub(crate) tls_acceptor: TlsAcceptor,
 }
 
 impl Deref for Shard {
@@ -35,16 +35,16 @@ impl Deref for Shard {
 
 impl Shard {
     /// The node is in a cluster, whose databases have a thread of their own at their leader.
-    pub fn has_databases_elsewhere(&self) -> bool {
+    pub(crate) fn has_databases_elsewhere(&self) -> bool {
         self.cluster.is_some()
     }
 
     /// Milliseconds since 1970, as most nodes of the cluster have it.
-    pub fn now_ms(&self) -> WallMs {
+    pub(crate) fn now_ms(&self) -> WallMs {
         self.cluster.as_ref().map_or_else(|| self.io.wall_ms(), |cluster| cluster.now_ms())
     }
 
-    pub fn set_namespaces(&self, table: Arc<NamespaceTable>) {
+    pub(crate) fn set_namespaces(&self, table: Arc<NamespaceTable>) {
         match &self.cluster {
             Some(cluster) => cluster.set_namespaces(table),
             None => self.common.set_namespaces(table),
@@ -52,7 +52,7 @@ impl Shard {
     }
 
     /// Tells every core the namespaces as they are now.
-    pub fn publish_namespaces(&self, table: Arc<NamespaceTable>) {
+    pub(crate) fn publish_namespaces(&self, table: Arc<NamespaceTable>) {
         self.tell_namespaces(&table);
         self.set_namespaces(table);
     }

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 /// The handshakes that are open, the oldest first.
 #[derive(Default)]
-pub struct TlsAcceptor {
+pub(crate) struct TlsAcceptor {
     open: RefCell<BTreeMap<u64, Socket>>,
     count: Cell<u64>,
 }
 
 /// A connection that can be talked to.
-pub struct Entered {
+pub(crate) struct Entered {
     /// What it has sent so far.
     pub said: Vec<u8>,
     /// It is plain and must not be. Tell it `PLAIN_REFUSED`.
@@ -30,7 +30,7 @@ pub struct Entered {
 
 impl Shard {
     /// None: the connection has failed. Where plain connections are allowed, it may stay silent for as long as it likes.
-    pub async fn enter(&self, socket: &Socket, from: SocketAddr) -> Option<Entered> {
+    pub(crate) async fn enter(&self, socket: &Socket, from: SocketAddr) -> Option<Entered> {
         let (mut said, Some(tls)) = (Vec::new(), NodeTls::current()) else { return Some(Entered { said: Vec::new(), is_refused: false }) };
         let (io, tls_acceptor, is_refused) = (&self.io, &self.tls_acceptor, !tls.allows_plain(from.ip()));
         if !is_refused {

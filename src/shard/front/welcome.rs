@@ -33,7 +33,7 @@ const NEWS_WHILE_MOVING: Duration = Duration::from_secs(10);
 const NO_REQUEST: u64 = 0;
 
 /// Answers a hello, request `id` of the connection.
-pub fn welcome(shard: &Shard, conn: &Conn, id: u64, wants: HelloWants) {
+pub(crate) fn welcome(shard: &Shard, conn: &Conn, id: u64, wants: HelloWants) {
     let topology = shard.cluster.as_ref().map(|cluster| cluster.topology());
     let reply = hello_ok(shard, topology.as_deref());
     let mut out = conn.out.borrow_mut();
@@ -87,7 +87,7 @@ fn split_address(address: &str) -> (&str, u16) {
 }
 
 /// Tells this core's clients of later topologies, until the shard closes.
-pub async fn tell_news(shard: Rc<Shard>, io: Io) {
+async fn tell_news(shard: Rc<Shard>, io: Io) {
     let Some(cluster) = shard.cluster.clone() else { return };
     let mut last: (u64, Mono) = (cluster.epoch(), io.now());
     while !shard.is_closing() {
@@ -112,7 +112,7 @@ fn tell(shard: &Rc<Shard>, topology: &Arc<Topology>, epoch: u64) {
 }
 
 /// Starts what tells this core's clients.
-pub fn start(shard: &Rc<Shard>) {
+pub(crate) fn start(shard: &Rc<Shard>) {
     drop(shard.io.spawn(Class::Background, tell_news(shard.clone(), shard.io.clone())));
 }
 

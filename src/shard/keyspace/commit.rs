@@ -123,7 +123,7 @@ impl Database {
     ///
     /// # Errors
     /// Nothing was stored.
-    pub fn commit_rows(&self, is_urgent: bool, fill: impl FnOnce(&mut Batch, Version)) -> Result<Receipt, EngineError> {
+    pub(crate) fn commit_rows(&self, is_urgent: bool, fill: impl FnOnce(&mut Batch, Version)) -> Result<Receipt, EngineError> {
         let (engine, version) = (self.engine(), self.engine().stamp(self.io().wall_ms()));
         let mut batch = engine.batch(is_urgent);
         fill(&mut batch, version);

@@ -7,20 +7,21 @@ use ringkv_command::db::Writes;
 use std::rc::Rc;
 
 /// See the module.
-pub struct Computed {
+pub(crate) struct Computed {
     pub writes: Writes,
     /// Of everything that the commands have seen: their answers show it.
     pub seen: Receipt,
     pub ran: RunCounts,
+    #[expect(dead_code, reason = "held until it is dropped")]
     pub edits: Edits,
 }
 
 /// What commands have changed in place, in what their core keeps in memory. It is undone with the end of this, unless it was stored.
-pub struct Edits(pub Rc<Shared>);
+pub(crate) struct Edits(pub Rc<Shared>);
 
 impl Edits {
     /// Commands have not come to their end.
-    pub fn forget(&self, writes: &mut Writes) {
+    pub(crate) fn forget(&self, writes: &mut Writes) {
         writes.clear();
         self.undo();
     }

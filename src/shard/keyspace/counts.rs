@@ -38,7 +38,7 @@ const FREE_PART: usize = 4;
 
 /// How many keys a database has, how many of them expire, and in how many milliseconds on average.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
+pub(crate) struct Size {
     pub volume: u8,
     pub keys: u64,
     pub expires: u64,
@@ -147,7 +147,7 @@ impl Sample {
 }
 
 /// See the head of this file.
-pub struct Counts {
+pub(crate) struct Counts {
     samples: RefCell<Vec<Sample>>,
     /// Writes to places from here on are of no interest, by database.
     filters: [Cell<u64>; DATABASES as usize],
@@ -159,7 +159,7 @@ pub struct Counts {
 
 impl Counts {
     /// For a core with so much memory.
-    pub fn new(seed: u64, core_bytes: usize) -> Counts {
+    pub(crate) fn new(seed: u64, core_bytes: usize) -> Counts {
         Counts::with_entries(seed, (core_bytes / MEMORY_PART / ENTRY_BYTES).clamp(ENTRIES_MIN, ENTRIES_MAX))
     }
 
@@ -174,20 +174,20 @@ impl Counts {
     }
 
     /// Bytes of the samples, nearly.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let bytes = |sample: &Sample| sample.deadlines.capacity() * ENTRY_BYTES;
         self.samples.borrow().iter().map(bytes).sum()
     }
 
     /// Loads the entries of keys that `wrote` is told of next. Lookups in a row wait for memory together.
-    pub fn prefetch(&self, database: u8, writes: &[Write]) {
+    pub(crate) fn prefetch(&self, database: u8, writes: &[Write]) {
         let (sample, filter) = (&self.samples.borrow()[usize::from(database)], self.filters[usize::from(database)].get());
         let hashes = writes.iter().filter(|write| write.new != New::Parts).map(|write| hash64(&write.key));
         std::hint::black_box(hashes.filter(|hash| hash >> SLOT_BITS < filter && sample.deadlines.contains_key(hash)).count());
     }
 
     /// A write to a key of a database was stored.
-    pub fn wrote(&self, database: u8, write: &Write, now_ms: WallMs) {
+    pub(crate) fn wrote(&self, database: u8, write: &Write, now_ms: WallMs) {
         let deadline = if write.new == New::Absent { None } else { Some(write.deadline_ms) };
         self.change(database, (hash64(&write.key), deadline), now_ms);
     }
@@ -253,12 +253,12 @@ impl Counts {
     }
 
     /// There are no keys.
-    pub fn emptied(&self, database: u8) {
+    pub(crate) fn emptied(&self, database: u8) {
         self.restart(database, PLACES);
     }
 
     /// The keys have changed in a way that nobody followed: they are looked at anew.
-    pub fn forget(&self, database: u8) {
+    pub(crate) fn forget(&self, database: u8) {
         self.restart(database, 0);
         self.has_room.raise();
     }
@@ -271,7 +271,7 @@ impl Counts {
     }
 
     /// Begins a page: where it starts.
-    pub fn begin(&self, database: u8) -> u64 {
+    pub(crate) fn begin(&self, database: u8) -> u64 {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
         sample.meanwhile = Some(Vec::new());
@@ -281,7 +281,7 @@ impl Counts {
     }
 
     /// Ends it. `end`: up to there these are all keys, but for what has changed meanwhile.
-    pub fn end(&self, database: u8, end: u64, keys: impl Iterator<Item = (u64, WallMs)>, now_ms: WallMs) {
+    pub(crate) fn end(&self, database: u8, end: u64, keys: impl Iterator<Item = (u64, WallMs)>, now_ms: WallMs) {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
         // None: the bound has changed, or too much else.
@@ -297,26 +297,26 @@ impl Counts {
     }
 
     /// The page could not be read.
-    pub fn give_up(&self, database: u8) {
+    pub(crate) fn give_up(&self, database: u8) {
         let mut samples = self.samples.borrow_mut();
         samples[usize::from(database)].meanwhile = None;
         self.set_filter(database, &samples);
     }
 
     /// The database whose bound is to rise now.
-    pub fn next(&self, now_ms: WallMs) -> Option<u8> {
+    pub(crate) fn next(&self, now_ms: WallMs) -> Option<u8> {
         let mut samples = self.samples.borrow_mut();
         samples.iter_mut().for_each(|sample| sample.purge(now_ms, false));
         self.next_to_rise(&samples)
     }
 
-    pub fn is_known(&self, database: u8) -> bool {
+    pub(crate) fn is_known(&self, database: u8) -> bool {
         let samples = self.samples.borrow();
         let sample = &samples[usize::from(database)];
         sample.is_whole() || sample.len() >= KNOWN.min(self.share(&samples) / 2)
     }
 
-    pub fn size(&self, database: u8, now_ms: WallMs) -> Size {
+    pub(crate) fn size(&self, database: u8, now_ms: WallMs) -> Size {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
         sample.purge(now_ms, false);

@@ -21,7 +21,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 /// See the module.
-pub struct Database {
+pub(crate) struct Database {
     pub shared: Rc<Shared>,
     /// Where its keys lie, and its place among all that a core keeps by database. It never changes.
     pub volume: u8,
@@ -47,7 +47,7 @@ pub struct Database {
 
 impl Database {
     /// It has the number of its volume until somebody says something else. `seed` of the tables, see `base::map`.
-    pub fn new(shared: &Rc<Shared>, volume: u8, vnodes: u32, seed: u64, core_bytes: usize) -> Database {
+    pub(crate) fn new(shared: &Rc<Shared>, volume: u8, vnodes: u32, seed: u64, core_bytes: usize) -> Database {
         assert!(volume < DATABASES);
         Database {
             shared: shared.clone(),
@@ -76,28 +76,28 @@ impl Database {
     }
 
     /// The namespace of one of its parts.
-    pub fn namespace(&self, space: Space) -> NamespaceId {
+    pub(crate) fn namespace(&self, space: Space) -> NamespaceId {
         namespace_of(self.volume, space)
     }
 
     /// There is something in one of its parts, or was not long ago.
-    pub fn has(&self, space: Space) -> bool {
+    pub(crate) fn has(&self, space: Space) -> bool {
         self.engine().has_namespace(self.namespace(space))
     }
 
     /// The token of a place: the vnode, and below it the place.
-    pub fn token_at(&self, place: u64) -> Token {
+    pub(crate) fn token_at(&self, place: u64) -> Token {
         let bits = self.vnodes.trailing_zeros();
         (u64::from(self.vnode) << (64 - bits)) | ((place & (PLACES - 1)) << (SLOT_BITS - bits))
     }
 
     /// The place of a token.
-    pub fn place_at(&self, token: Token) -> u64 {
+    pub(crate) fn place_at(&self, token: Token) -> u64 {
         let bits = self.vnodes.trailing_zeros();
         (token << bits >> bits) >> (SLOT_BITS - bits)
     }
 
-    pub fn key<'k>(&self, space: Space, key: &'k [u8]) -> KeyRef<'k> {
+    pub(crate) fn key<'k>(&self, space: Space, key: &'k [u8]) -> KeyRef<'k> {
         // Deadlines lie in their order.
         let place = if matches!(space, Space::Times | Space::Ends) { time_of(key).min(PLACES - 1) } else { place_of(key) };
         KeyRef { namespace: self.namespace(space), token: self.token_at(place), key }
@@ -105,7 +105,7 @@ impl Database {
 
     /// Begins to load what commands on these keys look at.
     #[inline]
-    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, is_written: bool) {
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, is_written: bool) {
         let are_kept = self.shared.kept.borrow().prefetch_heads(self.volume, keys.clone());
         let wanted = |(key, is_kept): (&'k [u8], bool)| {
             let place = place_of(key);

@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 /// See the module.
-pub struct Databases {
+pub(crate) struct Databases {
     pub shared: Rc<Shared>,
     cores: u16,
     vnodes: u32,
@@ -22,7 +22,7 @@ pub struct Databases {
 
 impl Databases {
     /// Those of `core`. `seed` of the tables, see `base::map`.
-    pub fn new(shared: &Rc<Shared>, (core, cores): (u16, u16), vnodes: u32, seed: u64, core_bytes: usize) -> Databases {
+    pub(crate) fn new(shared: &Rc<Shared>, (core, cores): (u16, u16), vnodes: u32, seed: u64, core_bytes: usize) -> Databases {
         let is_here = |volume: u8| core_of(vnode_of_volume(volume, vnodes), cores) == core;
         let database = |volume: u8| Rc::new(Database::new(shared, volume, vnodes, seed, core_bytes));
         let databases = (0..DATABASES).map(|volume| is_here(volume).then(|| database(volume))).collect();
@@ -30,36 +30,36 @@ impl Databases {
     }
 
     /// A database of this core, by the number that clients say.
-    pub fn get(&self, number: u8) -> Option<&Rc<Database>> {
+    pub(crate) fn get(&self, number: u8) -> Option<&Rc<Database>> {
         self.volume(self.volumes.get().of(number)?)
     }
 
     /// The same by its volume.
-    pub fn volume(&self, volume: u8) -> Option<&Rc<Database>> {
+    pub(crate) fn volume(&self, volume: u8) -> Option<&Rc<Database>> {
         self.databases.get(usize::from(volume))?.as_ref()
     }
 
     /// All of this core.
-    pub fn all(&self) -> impl Iterator<Item = &Rc<Database>> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Rc<Database>> {
         self.databases.iter().flatten()
     }
 
     /// The core that has a volume.
-    pub fn core_of_volume(&self, volume: u8) -> u16 {
+    pub(crate) fn core_of_volume(&self, volume: u8) -> u16 {
         core_of(vnode_of_volume(volume, self.vnodes), self.cores)
     }
 
     /// The core that has a database now.
-    pub fn core_of(&self, number: u8) -> u16 {
+    pub(crate) fn core_of(&self, number: u8) -> u16 {
         self.core_of_volume(self.volumes.get().of(number).expect("numbers are checked where they come in"))
     }
 
-    pub fn volumes(&self) -> Volumes {
+    pub(crate) fn volumes(&self) -> Volumes {
         self.volumes.get()
     }
 
     /// The databases have these volumes from now on. Shows those of this core that have another number than before.
-    pub fn set_volumes(&self, volumes: Volumes, mut changed: impl FnMut(&Database)) {
+    pub(crate) fn set_volumes(&self, volumes: Volumes, mut changed: impl FnMut(&Database)) {
         self.volumes.set(volumes);
         for database in self.all() {
             let number = volumes.number_of(database.volume);
@@ -71,7 +71,7 @@ impl Databases {
     }
 
     /// What each database may take from now on.
-    pub fn set_limit(&self, limit: Limit) {
+    pub(crate) fn set_limit(&self, limit: Limit) {
         self.shared.limit.set(limit);
         self.all().for_each(|database| database.room.limit_to(limit));
     }

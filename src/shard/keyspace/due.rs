@@ -5,7 +5,7 @@ use ringkv_io::signal::Signal;
 use std::cell::Cell;
 
 /// See the module.
-pub struct Due {
+pub(crate) struct Due {
     pub from_ms: Cell<WallMs>,
     pub sooner: Signal,
 }
@@ -19,7 +19,7 @@ impl Default for Due {
 
 impl Due {
     /// Something is due at this time: the background looks from there on.
-    pub fn at(&self, at_ms: WallMs) {
+    pub(crate) fn at(&self, at_ms: WallMs) {
         if at_ms < self.from_ms.get() {
             self.from_ms.set(at_ms);
             self.sooner.raise();

@@ -9,16 +9,16 @@ use ringkv_command::db::Space;
 use std::ops::Range;
 
 /// Changes that take more, or are more, are divided among several rows.
-pub const ROW_BYTES_MAX: usize = 4096;
-pub const ROW_CHANGES_MAX: usize = 64;
+pub(crate) const ROW_BYTES_MAX: usize = 4096;
+pub(crate) const ROW_CHANGES_MAX: usize = 64;
 /// One that takes more writes its part whole.
-pub const CHANGE_BYTES_MAX: usize = 1024;
+pub(crate) const CHANGE_BYTES_MAX: usize = 1024;
 /// What stands before the name of a part in a row.
-pub const NODE: u8 = 0;
-pub const HEAD: u8 = 1;
+pub(crate) const NODE: u8 = 0;
+pub(crate) const HEAD: u8 = 1;
 
 /// Appends to a row, behind the name of a part of this length, that `new` takes the place of some bytes.
-pub fn put_change(row: &mut Vec<u8>, len: usize, place: &Range<usize>, new: &[u8]) {
+pub(crate) fn put_change(row: &mut Vec<u8>, len: usize, place: &Range<usize>, new: &[u8]) {
     put_varint(row, len as u64);
     put_varint(row, place.start as u64);
     put_varint(row, place.len() as u64);
@@ -26,7 +26,7 @@ pub fn put_change(row: &mut Vec<u8>, len: usize, place: &Range<usize>, new: &[u8
 }
 
 /// A change of a part.
-pub struct Change<'a> {
+pub(crate) struct Change<'a> {
     /// Where the part lies, and under which key.
     pub of: (Space, &'a [u8]),
     /// Bytes of the part before.
@@ -38,7 +38,7 @@ pub struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    pub fn read(reader: &mut Reader<'a>) -> Result<Change<'a>, Malformed> {
+    pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Change<'a>, Malformed> {
         let of = match reader.u8()? {
             NODE => (Space::Nodes, reader.take(size_of::<u64>())?),
             HEAD => (Space::Keys, reader.bytes()?),
@@ -50,7 +50,7 @@ impl<'a> Change<'a> {
 
     /// # Errors
     /// It belongs to another state of the part.
-    pub fn make(&self, part: &mut Vec<u8>) -> Result<(), Malformed> {
+    pub(crate) fn make(&self, part: &mut Vec<u8>) -> Result<(), Malformed> {
         if part.len() != self.len {
             return Err(Malformed("a change of a part that has another length"));
         }

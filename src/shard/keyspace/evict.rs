@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// What a client is told where there is none.
-pub const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub(crate) const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// Up to so many keys, a database is looked at whole.
 const WHOLE_KEYS_MAX: usize = 2048;
 /// Places at which a larger one is looked at, and keys at each. The error is about one in the root of their product.
@@ -47,7 +47,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn make_room(self: &Rc<Database>) -> Result<bool, EngineError> {
+    pub(crate) async fn make_room(self: &Rc<Database>) -> Result<bool, EngineError> {
         let (room, shared) = (&self.room, &self.shared);
         loop {
             let limit = shared.limit.get();

@@ -118,14 +118,14 @@ async fn list_all(database: &Rc<Database>) -> Result<(), EngineError> {
 }
 
 /// The same until it is done.
-pub async fn keep_listing(database: Rc<Database>) {
+pub(crate) async fn keep_listing(database: Rc<Database>) {
     while !database.shared.common.is_ending() && list_all(&database).await.is_err() {
         database.io().sleep(AGAIN).await;
     }
 }
 
 /// Keeps removing what expires in a database, as long as its core lives.
-pub fn keep_expiring(database: &Rc<Database>) -> impl Iterator<Item = impl Future<Output = ()> + 'static> {
+pub(crate) fn keep_expiring(database: &Rc<Database>) -> impl Iterator<Item = impl Future<Output = ()> + 'static> {
     let database = database.clone();
     LISTS.into_iter().map(move |list| list.keep_going(database.clone()))
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// What is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Count {
+pub(crate) enum Count {
     Commands,
     Connections,
     /// Connections that were refused.
@@ -46,7 +46,7 @@ const ERRORS_MAX: usize = 128;
 
 /// How often a command looked at keys, and found something there.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Looks {
+pub(crate) struct Looks {
     pub all: u64,
     pub found: u64,
     /// They do not count as uses of these keys.
@@ -55,7 +55,7 @@ pub struct Looks {
 
 /// What there is to count of commands that run together.
 #[derive(Default)]
-pub struct RunCounts {
+pub(crate) struct RunCounts {
     /// Of the last command that looked at keys.
     row: Option<&'static CommandSpec>,
     hits: u64,
@@ -66,7 +66,7 @@ pub struct RunCounts {
 
 impl RunCounts {
     /// Only reading commands count, and each key once, as in Redis. All keys of a command are looked at equally often.
-    pub fn looked(&mut self, args: Args<'_>, looks: Looks) {
+    pub(crate) fn looked(&mut self, args: Args<'_>, looks: Looks) {
         self.commands += 1;
         let reads = |row: &&CommandSpec| !row.is_write || matches!(row.name, "getdel" | "getex" | "getset");
         if looks.all == 0 {
@@ -88,7 +88,7 @@ impl RunCounts {
         self.misses += keys.saturating_sub(hits);
     }
 
-    pub fn failed(&mut self, text: Cow<'static, str>) {
+    pub(crate) fn failed(&mut self, text: Cow<'static, str>) {
         self.commands += 1;
         self.errors.push(text);
     }
@@ -96,7 +96,7 @@ impl RunCounts {
 
 /// The counters of a core. They only rise; what CONFIG RESETSTAT was told is kept apart.
 #[derive(Default)]
-pub struct Figures {
+pub(crate) struct Figures {
     counts: [Cell<u64>; COUNTS],
     /// As they were at the last CONFIG RESETSTAT.
     reset: RefCell<[u64; COUNTS]>,
@@ -110,24 +110,24 @@ pub struct Figures {
 
 impl Figures {
     #[inline]
-    pub fn add(&self, what: Count, more: u64) {
+    pub(crate) fn add(&self, what: Count, more: u64) {
         let cell = &self.counts[what as usize];
         cell.set(cell.get() + more);
     }
 
     /// Since the node began.
-    pub fn total(&self, what: Count) -> u64 {
+    pub(crate) fn total(&self, what: Count) -> u64 {
         self.counts[what as usize].get()
     }
 
     /// The answer to a command, or to a part of it: if it is an error, it counts.
-    pub fn answered(&self, answer: &[u8]) {
+    pub(crate) fn answered(&self, answer: &[u8]) {
         if answer.first() == Some(&b'-') {
             self.failed(&String::from_utf8_lossy(&answer[1..answer.len().min(64)]));
         }
     }
 
-    pub fn failed(&self, text: &str) {
+    fn failed(&self, text: &str) {
         self.add(Count::Errors, 1);
         Reason::of_redis(text).iter().for_each(|reason| self.refusals.add(*reason));
         let (code, mut errors) = (text.split_whitespace().next().unwrap_or("ERR"), self.errors.borrow_mut());
@@ -139,7 +139,7 @@ impl Figures {
     }
 
     /// Commands that ran, once it is certain that they do not run again.
-    pub fn ran(&self, ran: &RunCounts, writes: &Writes) {
+    pub(crate) fn ran(&self, ran: &RunCounts, writes: &Writes) {
         self.add(Count::Changes, writes.keys() as u64);
         self.add(Count::Hits, ran.hits);
         self.add(Count::Misses, ran.misses);
@@ -150,7 +150,7 @@ impl Figures {
     }
 
     /// To be called again and again.
-    pub fn sample(&self, now: Mono) {
+    pub(crate) fn sample(&self, now: Mono) {
         let mut samples = self.samples.borrow_mut();
         if samples.back().is_some_and(|(at, _)| now.since(*at) < SAMPLE_EVERY) {
             return;
@@ -168,18 +168,12 @@ impl Figures {
         std::array::from_fn(|at| (after[at] - before[at]) as f64 / seconds)
     }
 
-    pub fn note_memory(&self, bytes: u64) {
+    pub(crate) fn note_memory(&self, bytes: u64) {
         self.peak_bytes.set(self.peak_bytes.get().max(bytes));
     }
 
-    /// All that was written is on the disk, and somebody wanted to be sure.
-    pub fn saved(&self, now_ms: WallMs) {
-        self.reset.borrow_mut()[Count::Changes as usize] = self.total(Count::Changes);
-        self.saved_ms.set(now_ms);
-    }
-
     /// As they stand now, since the last CONFIG RESETSTAT.
-    pub fn counted(&self) -> CoreCounters {
+    pub(crate) fn counted(&self) -> CoreCounters {
         let reset = self.reset.borrow();
         CoreCounters {
             counts: std::array::from_fn(|at| self.counts[at].get() - reset[at]),
@@ -191,7 +185,7 @@ impl Figures {
     }
 
     /// CONFIG RESETSTAT.
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         let mut reset = self.reset.borrow_mut();
         let changes = reset[Count::Changes as usize];
         *reset = std::array::from_fn(|at| self.counts[at].get());
@@ -203,7 +197,7 @@ impl Figures {
 
 /// The counters of a core at one moment, or of several cores.
 #[derive(Clone, Debug, Default)]
-pub struct CoreCounters {
+pub(crate) struct CoreCounters {
     counts: [u64; COUNTS],
     /// Errors by their first word.
     pub errors: BTreeMap<String, u64>,
@@ -213,16 +207,16 @@ pub struct CoreCounters {
 }
 
 impl CoreCounters {
-    pub fn count(&self, what: Count) -> u64 {
+    pub(crate) fn count(&self, what: Count) -> u64 {
         self.counts[what as usize]
     }
 
     /// A second.
-    pub fn rate(&self, what: Count) -> f64 {
+    pub(crate) fn rate(&self, what: Count) -> f64 {
         RATES.iter().position(|rate| *rate == what).map_or(0.0, |at| self.rates[at])
     }
 
-    pub fn add(&mut self, other: &CoreCounters) {
+    pub(crate) fn add(&mut self, other: &CoreCounters) {
         self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
         other.errors.iter().for_each(|(code, count)| *self.errors.entry(code.clone()).or_default() += count);
         self.rates.iter_mut().zip(other.rates).for_each(|(sum, rate)| *sum += rate);

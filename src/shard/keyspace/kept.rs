@@ -49,14 +49,14 @@ const HEAD_BYTES: usize = 1 + size_of::<WallMs>();
 
 /// Which part: a node by its number, or a head by the hash of its key. In which volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Name {
+pub(crate) struct Name {
     id: u64,
     volume: u8,
     is_head: bool,
 }
 
 impl Name {
-    pub fn node(volume: u8, id: u64) -> Name {
+    pub(crate) fn node(volume: u8, id: u64) -> Name {
         Name { id, volume, is_head: false }
     }
 
@@ -90,7 +90,7 @@ struct Part {
 
 /// What the key of a collection holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head<'k> {
+pub(crate) struct Head<'k> {
     pub key: &'k [u8],
     pub of: CollectionType,
     /// 0: never.
@@ -100,7 +100,7 @@ pub struct Head<'k> {
 
 /// A part as it is now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whole<'k> {
+pub(crate) enum Whole<'k> {
     Node(u64, &'k [u8]),
     Head(Head<'k>),
 }
@@ -136,7 +136,7 @@ struct Undo {
 
 /// Where the rows of changes of a database stand: see `ring`. Rows are counted from the start.
 #[derive(Clone, Copy, Debug)]
-pub struct Turn {
+pub(crate) struct Turn {
     pub next: u64,
     /// Earlier rows are to go.
     pub horizon: u64,
@@ -176,11 +176,11 @@ impl Opened {
 }
 
 /// Parts with open changes, each under the row with the first one, which come in this order.
-pub type Open = VecDeque<(u64, Name)>;
+pub(crate) type Open = VecDeque<(u64, Name)>;
 
 /// The parts that a core keeps.
 #[derive(Debug)]
-pub struct Kept {
+pub(crate) struct Kept {
     /// A power of two.
     tables: Vec<HashTable<Part>>,
     /// The table that is looked through next for parts that may go.
@@ -200,7 +200,7 @@ pub struct Kept {
 
 impl Kept {
     /// `seed` of the hashes of keys.
-    pub fn new(bytes_max: usize, seed: u64) -> Kept {
+    pub(crate) fn new(bytes_max: usize, seed: u64) -> Kept {
         let tables = 2 * (bytes_max / TABLE_BYTES).clamp(1, TABLES_MAX).next_power_of_two();
         Kept {
             tables: std::iter::repeat_with(HashTable::new).take(tables).collect(),
@@ -219,27 +219,27 @@ impl Kept {
     }
 
     /// Memory that it takes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// It may take so much from now on. What is beyond goes bit by bit.
-    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+    pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
         self.make_room(0);
     }
 
     /// How many parts have open changes.
-    pub fn open_len(&self) -> usize {
+    pub(crate) fn open_len(&self) -> usize {
         self.opened.len
     }
 
     /// These take nearly all that they may.
-    pub fn is_crowded(&self) -> bool {
+    pub(crate) fn is_crowded(&self) -> bool {
         self.opened.bytes > self.bytes_max / OPEN_SHARE / 8 * 7
     }
 
-    pub fn has_heads(&self) -> bool {
+    pub(crate) fn has_heads(&self) -> bool {
         self.heads > 0
     }
 
@@ -259,7 +259,7 @@ impl Kept {
 
     /// The bytes of a node, and the log record that changed it last.
     #[inline]
-    pub fn node(&self, name: Name) -> Option<(&[u8], &Cell<Seq>)> {
+    pub(crate) fn node(&self, name: Name) -> Option<(&[u8], &Cell<Seq>)> {
         let part = self.find(name)?;
         part.is_used.set(true);
         Some((&part.bytes, &part.seq))
@@ -267,7 +267,7 @@ impl Kept {
 
     /// The same for what a key holds.
     #[inline]
-    pub fn head(&self, volume: u8, key: &[u8]) -> Option<(Head<'_>, &Cell<Seq>)> {
+    pub(crate) fn head(&self, volume: u8, key: &[u8]) -> Option<(Head<'_>, &Cell<Seq>)> {
         if self.heads == 0 {
             return None;
         }
@@ -277,7 +277,7 @@ impl Kept {
     }
 
     /// Begins to load the heads of keys that are asked for next, and tells which of them are here.
-    pub fn prefetch_heads<'k>(&self, volume: u8, keys: impl Iterator<Item = &'k [u8]>) -> [bool; PREFETCH_MAX] {
+    pub(crate) fn prefetch_heads<'k>(&self, volume: u8, keys: impl Iterator<Item = &'k [u8]>) -> [bool; PREFETCH_MAX] {
         if self.heads == 0 {
             return [false; PREFETCH_MAX];
         }
@@ -289,7 +289,7 @@ impl Kept {
     }
 
     /// The same for nodes.
-    pub fn prefetch_nodes(&self, volume: u8, ids: &[u64]) {
+    pub(crate) fn prefetch_nodes(&self, volume: u8, ids: &[u64]) {
         let mut nodes = [&[][..]; PREFETCH_MAX];
         for (node, id) in nodes.iter_mut().zip(ids) {
             *node = self.find(Name::node(volume, *id)).map_or(&[], |part| &part.bytes);
@@ -298,13 +298,13 @@ impl Kept {
     }
 
     /// A head whose last changes the engine lacks.
-    pub fn open_head(&self, volume: u8, key: &[u8]) -> Option<Head<'_>> {
+    pub(crate) fn open_head(&self, volume: u8, key: &[u8]) -> Option<Head<'_>> {
         let part = if self.heads == 0 { None } else { self.find(self.name_of_head(volume, key)) };
         part.filter(|part| part.open_since != CLOSED)?.head().filter(|head| head.key == key)
     }
 
     /// Keeps a node as the engine has it, where there is room. `next`: the row that comes next.
-    pub fn add_node(&mut self, name: Name, bytes: Vec<u8>, seq: Seq, next: u64) {
+    pub(crate) fn add_node(&mut self, name: Name, bytes: Vec<u8>, seq: Seq, next: u64) {
         self.add(Part { name, is_used: Cell::default(), skip: 0, bytes, seq: Cell::new(seq), open_since: CLOSED, changed: next });
     }
 
@@ -345,7 +345,7 @@ impl Kept {
     }
 
     /// Forgets a part: the engine has it as it is, or it has gone.
-    pub fn remove(&mut self, name: Name) {
+    pub(crate) fn remove(&mut self, name: Name) {
         let (hash, tables) = (name.hash(), self.tables.len());
         if let Ok(entry) = self.tables[name.table(tables)].find_entry(hash, |part| part.name == name) {
             let (part, _) = entry.remove();
@@ -356,33 +356,33 @@ impl Kept {
     }
 
     /// The same for what a key holds.
-    pub fn remove_head(&mut self, volume: u8, key: &[u8]) {
+    pub(crate) fn remove_head(&mut self, volume: u8, key: &[u8]) {
         if self.heads > 0 {
             self.remove(self.name_of_head(volume, key));
         }
     }
 
     /// The engine has let go of a key whose deadline has passed. One that is stored again meanwhile stays.
-    pub fn expire_head(&mut self, volume: u8, key: &[u8], now_ms: WallMs) {
+    pub(crate) fn expire_head(&mut self, volume: u8, key: &[u8], now_ms: WallMs) {
         if self.head(volume, key).is_some_and(|(head, _)| head.deadline_ms != 0 && head.deadline_ms <= now_ms) {
             self.remove_head(volume, key);
         }
     }
 
     /// Tables, for whoever goes through all with `remove_from`.
-    pub fn tables(&self) -> usize {
+    pub(crate) fn tables(&self) -> usize {
         self.tables.len()
     }
 
     /// Forgets parts of a volume in one table, a fraction of a millisecond's work. `is_gone` gets the key of a head, and nothing of a node.
-    pub fn remove_from(&mut self, table: usize, volume: u8, is_gone: impl Fn(Option<&[u8]>) -> bool) {
+    pub(crate) fn remove_from(&mut self, table: usize, volume: u8, is_gone: impl Fn(Option<&[u8]>) -> bool) {
         self.remove_where(table, |part| part.name.volume == volume && is_gone(part.head().map(|head| head.key)));
     }
 
     // Changes.
 
     /// Changes a node in place: `new` takes the place of some bytes. False: it is not here, or it is better written whole.
-    pub fn edit_node(&mut self, name: Name, place: Range<usize>, new: &[u8], turn: Turn) -> bool {
+    pub(crate) fn edit_node(&mut self, name: Name, place: Range<usize>, new: &[u8], turn: Turn) -> bool {
         self.edit(name, place, new, turn, |row, part| {
             row.push(NODE);
             row.extend_from_slice(&part.name.id.to_be_bytes());
@@ -390,7 +390,7 @@ impl Kept {
     }
 
     /// Gives a head other bytes, as `edit_node`. Its type and its deadline must be as they are here.
-    pub fn edit_head(&mut self, volume: u8, new: &Head<'_>, turn: Turn) -> bool {
+    pub(crate) fn edit_head(&mut self, volume: u8, new: &Head<'_>, turn: Turn) -> bool {
         let name = self.name_of_head(volume, new.key);
         let Some(had) = self.find(name).filter(|_| self.heads > 0).and_then(Part::head) else { return false };
         if (had.key, had.of, had.deadline_ms) != (new.key, new.of, new.deadline_ms) {
@@ -403,7 +403,7 @@ impl Kept {
     }
 
     /// Changes a head in place: see `command::db::Keyspace::edit_head_at`.
-    pub fn edit_head_at(&mut self, (volume, key): (u8, &[u8]), changes: &[(Range<usize>, &[u8])], turn: Turn) -> bool {
+    pub(crate) fn edit_head_at(&mut self, (volume, key): (u8, &[u8]), changes: &[(Range<usize>, &[u8])], turn: Turn) -> bool {
         let name = self.name_of_head(volume, key);
         let bytes = changes.iter().map(|(_, new)| key.len() + new.len()).sum();
         if self.heads == 0
@@ -470,23 +470,23 @@ impl Kept {
     }
 
     /// The changes of the commands that run now, as rows.
-    pub fn rows(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = &[u8]> {
         let ends = self.begins.iter().skip(1).copied().chain([self.row.len()]);
         self.begins.iter().zip(ends).map(|(begin, end)| &self.row[*begin..end])
     }
 
     /// How many these are.
-    pub fn rows_len(&self) -> u64 {
+    pub(crate) fn rows_len(&self) -> u64 {
         self.begins.len() as u64
     }
 
     /// The nodes that it has changed.
-    pub fn edited(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn edited(&self) -> impl Iterator<Item = u64> {
         self.undo.iter().filter(|undo| !undo.name.is_head).map(|undo| undo.name.id)
     }
 
     /// The command that runs now has not come to its end.
-    pub fn undo(&mut self) {
+    pub(crate) fn undo(&mut self) {
         while let Some(Undo { name, new, had, was_closed }) = self.undo.pop() {
             if let Some(part) = find_mut(&mut self.tables, name) {
                 let had_capacity = part.bytes.capacity();
@@ -506,7 +506,7 @@ impl Kept {
     }
 
     /// Its changes are stored, by this log record.
-    pub fn store(&mut self, seq: Seq, turn: Turn, open: &mut Open) {
+    pub(crate) fn store(&mut self, seq: Seq, turn: Turn, open: &mut Open) {
         for Undo { name, was_closed, .. } in self.undo.drain(..) {
             let Some(part) = find_mut(&mut self.tables, name) else { continue };
             part.seq.set(seq);
@@ -527,7 +527,7 @@ impl Kept {
     }
 
     /// How many entries of `open` one commit takes for the rows before `horizon`. Their parts do not grow any more.
-    pub fn count_leaving(&self, open: &Open, horizon: u64) -> usize {
+    pub(crate) fn count_leaving(&self, open: &Open, horizon: u64) -> usize {
         let mut bytes = 0;
         let is_taken = |entry: &&(u64, Name)| {
             entry.0 < horizon && {
@@ -539,12 +539,12 @@ impl Kept {
     }
 
     /// The parts that a commit stores whole, so that rows can go.
-    pub fn leaving<'k>(&'k self, open: &'k Open, turn: Turn) -> impl Iterator<Item = Whole<'k>> {
+    pub(crate) fn leaving<'k>(&'k self, open: &'k Open, turn: Turn) -> impl Iterator<Item = Whole<'k>> {
         open.iter().take(turn.leaving).filter_map(|entry| self.open_part(*entry)?.whole())
     }
 
     /// These were stored whole.
-    pub fn left(&mut self, open: &mut Open, turn: Turn) {
+    pub(crate) fn left(&mut self, open: &mut Open, turn: Turn) {
         for (since, name) in open.drain(..turn.leaving) {
             match self.open_part((since, name)) {
                 Some(part) if !name.is_head && part.bytes.len() > FULL_LEAF_BYTES && turn.is_seldom(part.changed) => self.remove(name),
@@ -561,7 +561,7 @@ impl Kept {
     }
 
     /// A node was stored whole, with these bytes.
-    pub fn replace_node(&mut self, name: Name, bytes: &[u8], seq: Seq, next: u64) {
+    pub(crate) fn replace_node(&mut self, name: Name, bytes: &[u8], seq: Seq, next: u64) {
         if bytes.len() > LONG_BYTES {
             return self.remove(name);
         }
@@ -584,7 +584,7 @@ impl Kept {
     }
 
     /// The same for what a key holds.
-    pub fn replace_head(&mut self, volume: u8, head: &Head<'_>, seq: Seq, next: u64) {
+    pub(crate) fn replace_head(&mut self, volume: u8, head: &Head<'_>, seq: Seq, next: u64) {
         let (name, bytes) = (self.name_of_head(volume, head.key), head.encode());
         self.remove(name);
         let skip = (HEAD_BYTES + head.key.len()) as u16;

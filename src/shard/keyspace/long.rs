@@ -8,7 +8,7 @@ use super::computed::Computed;
 use super::database::Database;
 use super::pins::Pins;
 use super::program::{Portion, Step, Work};
-use super::run::{Attempt, Hindrance};
+use super::run::{Attempt, Retry, RunError};
 use super::scripting::Ended;
 use super::yielder::{Want, Yielder};
 use crate::flow::receipt::Receipt;
@@ -35,7 +35,7 @@ const RECORD_ROWS_MAX: usize = 8192;
 /// Somebody has a database alone, who may be a script by then.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-type Finished = (Result<Computed, Hindrance>, Vec<u8>);
+type Finished = (Result<Computed, RunError>, Vec<u8>);
 
 /// A long command that is under way.
 struct CommandCoroutine {
@@ -89,7 +89,7 @@ impl Database {
     ///
     /// # Errors
     /// Nothing has happened.
-    pub async fn run_long(
+    pub(crate) async fn run_long(
         self: &Rc<Database>,
         program: Portion,
         (is_alone, is_resp3): (bool, bool),
@@ -116,7 +116,7 @@ impl Database {
         drop(running);
         let mut computed = match computed {
             Ok(computed) => computed,
-            Err(Hindrance::Failed(error)) => return Err(error),
+            Err(RunError::Failed(error)) => return Err(error),
             Err(_) => return Err(EngineError::Overloaded),
         };
         let committed = self.commit_when_possible(&computed, now_ms).await;
@@ -166,20 +166,20 @@ impl Database {
     ///
     /// # Errors
     /// Nothing has happened.
-    pub async fn run_for_node(self: &Rc<Database>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
+    pub(crate) async fn run_for_node(self: &Rc<Database>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
         let (mut attempt, mut said) = (Attempt::new(self), Vec::new());
         loop {
             self.turns.admitted(true).await;
             let steps = [Step { run: Work::Pure(run), args: words.args() }];
             match self.run(steps.into_iter(), &attempt, &mut Answer { out: &mut said, is_resp3: false }) {
                 Ok(_) => return Ok(said),
-                Err(Hindrance::Missing(missing)) => attempt.load(self, missing).await?,
-                Err(Hindrance::Long) => {
+                Err(RunError::Retry(Retry::Load(missing))) => attempt.load(self, missing).await?,
+                Err(RunError::Retry(Retry::Yield)) => {
                     let done = self.run_long(Portion::of(&steps), (false, false), &|| false).await?;
                     return Ok(done.map(|(_, said)| said).unwrap_or_default());
                 }
-                Err(Hindrance::Behind) => self.io().sleep(BEHIND_PAUSE).await,
-                Err(Hindrance::Failed(error)) => return Err(error),
+                Err(RunError::Retry(Retry::Backoff)) => self.io().sleep(BEHIND_PAUSE).await,
+                Err(RunError::Failed(error)) => return Err(error),
             }
         }
     }
@@ -188,7 +188,7 @@ impl Database {
     ///
     /// # Errors
     /// A script has had it for as long as `busy-reply-threshold` says.
-    pub async fn wait_for_script(&self) -> Done {
+    pub(crate) async fn wait_for_script(&self) -> Done {
         let (io, threshold_ms) = (self.io(), &self.shared.values.busy_reply_ms);
         while !self.turns.admits(true) {
             let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0) {

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// See the module. A database is named by its volume.
-pub trait Observer {
+pub(crate) trait Observer {
     /// Commands have run, and what they wrote is committed. Whoever is told of it may be shown that once the receipt is fulfilled.
     fn committed(self: Rc<Self>, volume: u8, computed: &Computed, receipt: Receipt);
 

@@ -16,14 +16,14 @@ const PIN_BYTES: usize = 256;
 
 /// A value in memory of its own.
 #[derive(Debug)]
-pub struct Owned {
+pub(crate) struct Owned {
     pub new: New,
     pub deadline_ms: WallMs,
     pub receipt: Receipt,
 }
 
 /// A key that was loaded for a command.
-pub struct Pin {
+pub(crate) struct Pin {
     space: Space,
     key: Vec<u8>,
     value: Owned,
@@ -32,7 +32,7 @@ pub struct Pin {
 
 /// See the module.
 #[derive(Default)]
-pub struct Pins {
+pub(crate) struct Pins {
     /// By the number of their space, and by their key.
     pins: BTreeMap<u8, BTreeMap<Vec<u8>, Pin>>,
     /// By their names, see `Space::Pages`.
@@ -51,31 +51,31 @@ impl Pin {
 }
 
 impl Pins {
-    pub fn find(&self, space: Space, key: &[u8]) -> Option<&Owned> {
+    pub(crate) fn find(&self, space: Space, key: &[u8]) -> Option<&Owned> {
         self.pins.get(&(space as u8))?.get(key).filter(|pin| !pin.touched.get()).map(|pin| &pin.value)
     }
 
-    pub fn add(&mut self, pin: Pin) {
+    pub(crate) fn add(&mut self, pin: Pin) {
         self.bytes += pin.bytes();
         let replaced = self.pins.entry(pin.space as u8).or_default().insert(pin.key.clone(), pin);
         self.bytes -= replaced.map_or(0, |pin| pin.bytes());
     }
 
-    pub fn add_page(&mut self, name: Vec<u8>, page: Page) {
+    pub(crate) fn add_page(&mut self, name: Vec<u8>, page: Page) {
         self.pages.insert(name, page);
     }
 
-    pub fn take_page(&mut self, name: &[u8]) -> Option<Page> {
+    pub(crate) fn take_page(&mut self, name: &[u8]) -> Option<Page> {
         self.pages.remove(name)
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.pins.clear();
         self.pages.clear();
         self.bytes = 0;
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 }
@@ -96,7 +96,7 @@ impl Database {
 }
 
 /// A string that was not loaded, since it is long.
-pub struct Large {
+pub(crate) struct Large {
     space: Space,
     key: Vec<u8>,
     pub len: usize,

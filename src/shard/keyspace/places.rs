@@ -11,7 +11,7 @@ use ringkv_command::db::Space;
 use std::ops::Range;
 
 /// Namespaces from here on are databases: four for each, as `Space` has them. Others have lower numbers (`NAMESPACES_MAX`).
-pub const NAMESPACE_FIRST: NamespaceId = ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+pub(crate) const NAMESPACE_FIRST: NamespaceId = ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 const SPACES: u32 = 4;
 
 /// The namespace of functions, behind all databases.
@@ -23,17 +23,17 @@ const ENDS: NamespaceId = FUNCTIONS + 1;
 const CHANGES: NamespaceId = ENDS + DATABASES as u32;
 
 /// In a cluster: what relayed clients were answered last, and scripts.
-pub const NOTES: NamespaceId = CHANGES + DATABASES as u32;
-pub const SCRIPTS: NamespaceId = NOTES + 1;
+pub(crate) const NOTES: NamespaceId = CHANGES + DATABASES as u32;
+pub(crate) const SCRIPTS: NamespaceId = NOTES + 1;
 
 /// The namespaces of all rows of changes.
-pub const ALL_CHANGES: Range<NamespaceId> = CHANGES..NOTES;
+pub(crate) const ALL_CHANGES: Range<NamespaceId> = CHANGES..NOTES;
 
 /// How many places there are.
-pub const PLACES: u64 = 1 << (64 - SLOT_BITS);
+pub(crate) const PLACES: u64 = 1 << (64 - SLOT_BITS);
 
 /// The namespace of a part of a volume.
-pub fn namespace_of(volume: u8, space: Space) -> NamespaceId {
+pub(crate) fn namespace_of(volume: u8, space: Space) -> NamespaceId {
     match space {
         Space::Functions | Space::Pages | Space::Ranks => FUNCTIONS,
         Space::Ends => ENDS + u32::from(volume),
@@ -43,22 +43,22 @@ pub fn namespace_of(volume: u8, space: Space) -> NamespaceId {
 }
 
 /// The volume whose keys lie in a namespace; none: it has something else.
-pub fn volume_of(namespace: NamespaceId) -> Option<u8> {
+pub(crate) fn volume_of(namespace: NamespaceId) -> Option<u8> {
     let above = namespace.checked_sub(NAMESPACE_FIRST).filter(|above| above % SPACES == Space::Keys as u32)?;
     u8::try_from(above / SPACES).ok().filter(|volume| *volume < DATABASES)
 }
 
 /// Volumes lie on different cores, as far as there are some.
-pub fn vnode_of_volume(volume: u8, vnodes: u32) -> u32 {
+pub(crate) fn vnode_of_volume(volume: u8, vnodes: u32) -> u32 {
     u32::from(volume) % vnodes
 }
 
 /// The place of a key among those of its database, from which a scan goes on.
-pub fn place_of(key: &[u8]) -> u64 {
+pub(crate) fn place_of(key: &[u8]) -> u64 {
     hash64(key) >> SLOT_BITS
 }
 
 /// The deadline under which a key is found: see `Space::Times` and `Space::Ends`.
-pub fn time_of(key: &[u8]) -> WallMs {
+pub(crate) fn time_of(key: &[u8]) -> WallMs {
     key.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

@@ -11,7 +11,7 @@ const DROPPED_AT_ONCE: usize = 1 << 17;
 
 /// What carries out a command.
 #[derive(Clone, Copy)]
-pub enum Work {
+pub(crate) enum Work {
     Pure(Command),
     /// The same for a client that waits: where there is nothing for it, nothing is written.
     Waiting(Command),
@@ -36,14 +36,14 @@ impl Work {
 
 /// One command of a transaction, or the only one.
 #[derive(Clone, Copy)]
-pub struct Step<'a> {
+pub(crate) struct Step<'a> {
     pub run: Work,
     pub args: Args<'a>,
 }
 
 /// Commands that run as one, with their words in one piece of memory: a bulk job sends a million of them.
 #[derive(Default)]
-pub struct Program {
+pub(crate) struct Program {
     /// Each different one once.
     works: Vec<Work>,
     /// The place of each step's first word, and which work it is.
@@ -52,7 +52,7 @@ pub struct Program {
 }
 
 impl Program {
-    pub fn push<'a>(&mut self, work: Work, words: impl Iterator<Item = &'a [u8]>) {
+    pub(crate) fn push<'a>(&mut self, work: Work, words: impl Iterator<Item = &'a [u8]>) {
         let known = self.works.iter().position(|known| known.is(work)).unwrap_or_else(|| {
             self.works.push(work);
             self.works.len() - 1
@@ -61,51 +61,47 @@ impl Program {
         words.for_each(|word| self.words.push(word));
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.steps.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.steps.is_empty()
-    }
-
     /// Memory that it takes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.words.memory() + self.steps.capacity() * size_of::<(u32, u16)>()
     }
 
     /// Gives a piece of its memory back. False: nothing is left.
-    pub fn dismantle(&mut self) -> bool {
+    pub(crate) fn dismantle(&mut self) -> bool {
         shorten(&mut self.steps, DROPPED_AT_ONCE) | self.words.dismantle()
     }
 
-    pub fn step(&self, at: usize) -> Step<'_> {
+    pub(crate) fn step(&self, at: usize) -> Step<'_> {
         let (first, work) = self.steps[at];
         let end = self.steps.get(at + 1).map_or(self.words.len(), |(next, _)| *next as usize);
         Step { run: self.works[usize::from(work)], args: self.words.args().from(first as usize).first(end - first as usize) }
     }
 
-    pub fn steps(&self, range: Range<usize>) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
+    pub(crate) fn steps(&self, range: Range<usize>) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
         range.map(|at| self.step(at))
     }
 }
 
 /// Some steps of a program.
 #[derive(Clone)]
-pub struct Portion {
+pub(crate) struct Portion {
     pub program: Rc<Program>,
     pub range: Range<usize>,
 }
 
 impl Portion {
     /// A copy of a few steps.
-    pub fn of(steps: &[Step<'_>]) -> Portion {
+    pub(crate) fn of(steps: &[Step<'_>]) -> Portion {
         let mut program = Program::default();
         steps.iter().for_each(|step| program.push(step.run, step.args.iter()));
         Portion { range: 0..program.len(), program: Rc::new(program) }
     }
 
-    pub fn steps(&self) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
+    pub(crate) fn steps(&self) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
         self.program.steps(self.range.clone())
     }
 }

@@ -3,7 +3,7 @@
 use super::database::Database;
 use super::databases::Databases;
 use super::program::{Step, Work as Run};
-use super::run::{Attempt, Hindrance};
+use super::run::{Attempt, Retry, RunError};
 use ringkv_command::lift::{fill, has_rank_index, lift, settle};
 use ringkv_command::rank_indexes::Work;
 use ringkv_engine::EngineError;
@@ -34,9 +34,9 @@ impl Database {
                     self.lend(&mut self.shared.kept.borrow_mut());
                     return Ok(());
                 }
-                Err(Hindrance::Missing(missing)) => Box::pin(attempt.load(self, missing)).await?,
-                Err(Hindrance::Failed(error)) => return Err(error),
-                Err(Hindrance::Long | Hindrance::Behind) => return Err(EngineError::Overloaded),
+                Err(RunError::Retry(Retry::Load(missing))) => Box::pin(attempt.load(self, missing)).await?,
+                Err(RunError::Failed(error)) => return Err(error),
+                Err(RunError::Retry(Retry::Yield | Retry::Backoff)) => return Err(EngineError::Overloaded),
             }
             if self.io().slice_is_over() {
                 self.io().yield_now().await;
@@ -83,7 +83,7 @@ fn words_with(key: &[u8], index_id: u64) -> OwnedArgs {
 }
 
 /// Does what is to be done for the sets of a core, as long as it lives.
-pub async fn keep_ranking(databases: Rc<Databases>) {
+pub(crate) async fn keep_ranking(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
     while !common.is_ending() {
         let work = shared.rank_indexes.borrow_mut().next_work();

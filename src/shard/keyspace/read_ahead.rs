@@ -14,7 +14,7 @@ const REMEMBERED_BITS: u32 = 11;
 
 /// What a database has read ahead. Pops name most leaves several times.
 #[derive(Debug, Default)]
-pub struct ReadAhead {
+pub(crate) struct ReadAhead {
     reads: usize,
     /// Nodes that were read or found in memory, each at the place of its hash. Empty until there is one.
     seen: Vec<u64>,

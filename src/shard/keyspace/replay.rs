@@ -55,7 +55,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk; a row that makes no sense.
-    pub async fn make_changes(&self) -> Result<(), EngineError> {
+    pub(crate) async fn make_changes(&self) -> Result<(), EngineError> {
         if !self.has(Space::Changes) {
             return Ok(());
         }

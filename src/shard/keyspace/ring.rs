@@ -16,11 +16,11 @@ const SPARE_MAX: usize = 64;
 const DELETED_AT_ONCE: usize = 2;
 
 /// The number in the key of a row.
-pub type Slot = u32;
+pub(crate) type Slot = u32;
 
 /// What a start may have to read, give or take one commit.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub(crate) struct Bounds {
     /// 0: the folder does not allow rows yet.
     pub rows: u64,
     pub parts: usize,
@@ -28,7 +28,7 @@ pub struct Bounds {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Ring {
+pub(crate) struct Ring {
     /// The number of the next row, counted from the start.
     next: u64,
     /// Parts with a change in an earlier row are stored whole. The next commit does that for the first `leaving` of `open`.
@@ -44,32 +44,32 @@ pub struct Ring {
 
 impl Ring {
     /// After a start: so many slots have rows, which no part needs.
-    pub fn of_spare(end: Slot) -> Ring {
+    pub(crate) fn of_spare(end: Slot) -> Ring {
         Ring { spare: (0..end).collect(), end, ..Ring::default() }
     }
 
-    pub fn turn(&self, bounds: Bounds) -> Turn {
+    pub(crate) fn turn(&self, bounds: Bounds) -> Turn {
         let has_room = bounds.rows > 0 && self.open.len() < bounds.parts;
         Turn { next: self.next, horizon: self.horizon, leaving: self.leaving, seldom: bounds.rows / 2, has_room }
     }
 
-    pub fn open(&self) -> &Open {
+    pub(crate) fn open(&self) -> &Open {
         &self.open
     }
 
     /// Where the next rows go.
-    pub fn slots(&self) -> impl Iterator<Item = Slot> {
+    pub(crate) fn slots(&self) -> impl Iterator<Item = Slot> {
         self.spare.iter().copied().chain(self.end..)
     }
 
     /// The slots that the next commit deletes. Its rows take none of them.
-    pub fn deleted(&self) -> impl Iterator<Item = Slot> {
+    pub(crate) fn deleted(&self) -> impl Iterator<Item = Slot> {
         let count = if self.spare.len() > SPARE_MAX { DELETED_AT_ONCE } else { 0 };
         (0..self.end).rev().take(count).take_while(|slot| self.spare.contains(slot))
     }
 
     /// A commit has stored the rows of `kept`, the parts that were leaving, and the tombstones of `deleted`.
-    pub fn stored(&mut self, kept: &mut Kept, seq: Seq, bounds: Bounds) {
+    pub(crate) fn stored(&mut self, kept: &mut Kept, seq: Seq, bounds: Bounds) {
         let (turn, rows) = (self.turn(bounds), kept.rows_len());
         for _ in 0..self.deleted().count() {
             self.spare.pop_last();

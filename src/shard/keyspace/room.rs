@@ -10,10 +10,10 @@ use ringkv_io::signal::Signal;
 use std::cell::Cell;
 
 /// The estimate is made anew when so large a part of the limit was written since.
-pub const LOOK_AGAIN: u64 = 16;
+pub(crate) const LOOK_AGAIN: u64 = 16;
 
 /// See the module.
-pub struct Room {
+pub(crate) struct Room {
     /// The size as it was last estimated, and what was written since.
     pub taken: Cell<u64>,
     pub written: Cell<u64>,
@@ -31,7 +31,7 @@ pub struct Room {
 }
 
 impl Room {
-    pub fn new(core_bytes: usize) -> Room {
+    pub(crate) fn new(core_bytes: usize) -> Room {
         Room {
             taken: Cell::default(),
             written: Cell::default(),
@@ -45,7 +45,7 @@ impl Room {
         }
     }
 
-    pub fn use_key(&self, key: &[u8], now_ms: WallMs) {
+    pub(crate) fn use_key(&self, key: &[u8], now_ms: WallMs) {
         if self.is_untouched.get() {
             return;
         }
@@ -53,7 +53,7 @@ impl Room {
     }
 
     /// A write is a use of its key; what is removed begins anew.
-    pub fn stored(&self, write: &Write, now_ms: WallMs) {
+    pub(crate) fn stored(&self, write: &Write, now_ms: WallMs) {
         match write.new {
             New::Absent => self.uses.forget(place_of(&write.key), now_ms),
             _ => self.use_key(&write.key, now_ms),
@@ -61,28 +61,28 @@ impl Room {
     }
 
     /// The database is within its limit, as far as is known.
-    pub fn is_enough(&self, limit: Limit) -> bool {
+    pub(crate) fn is_enough(&self, limit: Limit) -> bool {
         let is_fresh = || self.is_known.get() && self.written.get() <= limit.bytes_max / LOOK_AGAIN;
         limit.bytes_max == 0 || is_fresh() && self.taken.get() + self.written.get() <= limit.bytes_max
     }
 
     /// It had reached its limit when it was last looked at.
-    pub fn is_full(&self, limit: Limit) -> bool {
+    pub(crate) fn is_full(&self, limit: Limit) -> bool {
         limit.bytes_max > 0 && self.is_known.get() && self.taken.get() > limit.bytes_max
     }
 
-    pub fn wrote(&self, bytes: usize) {
+    pub(crate) fn wrote(&self, bytes: usize) {
         self.written.set(self.written.get() + bytes as u64);
         self.refused.set(None);
     }
 
     /// What is known of keys from now on: how often they are used, or when.
-    pub fn limit_to(&self, limit: Limit) {
+    pub(crate) fn limit_to(&self, limit: Limit) {
         self.uses.count_uses(matches!(limit.policy, Policy::AllkeysLfu | Policy::VolatileLfu));
     }
 
     /// Keys with smaller ranks go first; none: the key stays.
-    pub fn rank(&self, head: &Head, policy: Policy, now_ms: WallMs, random: u64) -> Option<u64> {
+    pub(crate) fn rank(&self, head: &Head, policy: Policy, now_ms: WallMs, random: u64) -> Option<u64> {
         let last_use = || self.uses.rank(place_of(&head.key), now_ms);
         let expires = head.deadline_ms != 0;
         match policy {

@@ -15,7 +15,7 @@ use ringkv_base::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::WallMs;
 use ringkv_command::ahead::find_leaves;
-use ringkv_command::db::{Class, Db, Done, FIRST_SLICE, Space, Stop, TOO_MUCH, Writes};
+use ringkv_command::db::{Class, CommandError, Db, Done, FIRST_SLICE, Space, TOO_MUCH, Writes};
 use ringkv_command::table::CommandSpec;
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
@@ -35,15 +35,15 @@ const WRITTEN_AT_ONCE: usize = 8192;
 
 /// Commands that run together, and are each one by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bundle {
+pub(crate) enum Bundle {
     /// Those before one that fails or lacks something have run.
     Reads,
-    /// If one fails or lacks something, none has run: `Hindrance::Long`.
+    /// If one fails or lacks something, none has run: `Retry::Yield`.
     Writes,
 }
 
 /// What stays the same however often a command begins anew.
-pub struct Attempt {
+pub(crate) struct Attempt {
     pub now_ms: WallMs,
     random: u64,
     pub pins: RefCell<Pins>,
@@ -61,7 +61,7 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    pub fn new(database: &Database) -> Attempt {
+    pub(crate) fn new(database: &Database) -> Attempt {
         let io = database.io();
         let (now_ms, random) = (io.wall_ms(), io.random_u64());
         Attempt {
@@ -77,7 +77,7 @@ impl Attempt {
         }
     }
 
-    pub fn of_bundle(database: &Database, bundle: Bundle, rows: &[&CommandSpec]) -> Attempt {
+    pub(crate) fn of_bundle(database: &Database, bundle: Bundle, rows: &[&CommandSpec]) -> Attempt {
         let has_elements = rows.iter().any(|row| row.element > 0);
         Attempt { bundle: Some(bundle), has_elements, ..Attempt::new(database) }
     }
@@ -99,7 +99,7 @@ impl Attempt {
     }
 
     /// The same for another command, without what was loaded, if that is much.
-    pub fn lightened(self, database: &Database) -> Attempt {
+    pub(crate) fn lightened(self, database: &Database) -> Attempt {
         if self.pins.borrow().bytes() > LOADED_BYTES_FREE { Attempt::new(database) } else { self }
     }
 
@@ -107,7 +107,7 @@ impl Attempt {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn load(&mut self, database: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
+    pub(crate) async fn load(&mut self, database: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
         let admit = &database.shared.common.admit;
         let (at_once, mut missing) = (admit.reads_at_once(read_bytes_max(&missing)), missing.into_iter());
         loop {
@@ -143,26 +143,32 @@ fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
     if missing.iter().all(|(space, _)| *space == Space::Nodes) { CHUNK_BYTES } else { ELEMENT_BYTES_MAX }
 }
 
-/// Why nothing has happened yet.
+/// What must happen before commands run again. They have changed nothing so far.
 #[derive(Debug)]
-pub enum Hindrance {
-    /// This has to be loaded first.
-    Missing(Vec<(Space, Vec<u8>)>),
-    /// It takes longer than others should wait: `Database::run_long`.
-    Long,
-    /// Flushes or merges do not keep up.
-    Behind,
+pub(crate) enum Retry {
+    /// Load these keys from disk.
+    Load(Vec<(Space, Vec<u8>)>),
+    /// The commands take too long for one turn. Run them with `Database::run_long`, which yields to other clients.
+    Yield,
+    /// Pause, because flushes or compactions are behind.
+    Backoff,
+}
+
+/// Why commands were not committed.
+#[derive(Debug)]
+pub(crate) enum RunError {
+    Retry(Retry),
     Failed(EngineError),
 }
 
-impl From<EngineError> for Hindrance {
-    fn from(error: EngineError) -> Hindrance {
-        if matches!(error, EngineError::Overloaded) { Hindrance::Behind } else { Hindrance::Failed(error) }
+impl From<EngineError> for RunError {
+    fn from(error: EngineError) -> RunError {
+        if matches!(error, EngineError::Overloaded) { RunError::Retry(Retry::Backoff) } else { RunError::Failed(error) }
     }
 }
 
 /// What an error of storage is to a client of Redis: the words by which its libraries know it.
-pub fn storage_error(error: &EngineError) -> String {
+pub(crate) fn storage_error(error: &EngineError) -> String {
     match error {
         EngineError::DiskFull => "OOM command not allowed: the disk is full. Reads and deletes go on".to_owned(),
         EngineError::TooLarge => {
@@ -173,7 +179,7 @@ pub fn storage_error(error: &EngineError) -> String {
 }
 
 /// A command that found nothing to take.
-pub fn is_nothing(answer: &[u8]) -> bool {
+pub(crate) fn is_nothing(answer: &[u8]) -> bool {
     matches!(answer, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
@@ -193,20 +199,20 @@ impl Database {
     ///
     /// # Errors
     /// Nothing has happened yet.
-    pub fn run<'a>(
+    pub(crate) fn run<'a>(
         self: &Rc<Database>,
         steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
         attempt: &Attempt,
         answer: &mut Answer<'_>,
-    ) -> Result<Receipt, Hindrance> {
+    ) -> Result<Receipt, RunError> {
         // Each step is a lookup at least.
         if steps.len() > FIRST_SLICE as usize || attempt.pins.borrow().bytes() > attempt.bytes_max {
-            return Err(Hindrance::Long);
+            return Err(RunError::Retry(Retry::Yield));
         }
         let begun = answer.out.len();
         let done = self.compute(steps, attempt, None, answer).and_then(|computed| match computed.writes.len() {
             0..=WRITTEN_AT_ONCE => Ok(self.commit(&computed, attempt.now_ms)?),
-            _ => Err(Hindrance::Long),
+            _ => Err(RunError::Retry(Retry::Yield)),
         });
         if done.is_err() {
             answer.out.truncate(begun);
@@ -214,7 +220,7 @@ impl Database {
         done
     }
 
-    /// Runs commands up to what they write. On a stage they stop now and then; else one that takes long gives `Hindrance::Long`.
+    /// Runs commands up to what they write. On a stage they stop now and then; else one that takes long gives `Retry::Yield`.
     /// The answers before the last one share a quota.
     pub(super) fn compute<'a>(
         &self,
@@ -222,7 +228,7 @@ impl Database {
         attempt: &Attempt,
         yielder: Option<&Yielder<'_>>,
         answer: &mut Answer<'_>,
-    ) -> Result<Computed, Hindrance> {
+    ) -> Result<Computed, RunError> {
         let (is_only, shared) = (steps.len() == 1, &self.shared);
         let (mut writes, wants_misses) = self.empty_writes(steps.len(), attempt.random);
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
@@ -245,14 +251,14 @@ impl Database {
                 Ok(()) if matches!(run, Work::Trial(_)) => edits.forget(&mut writes),
                 Ok(()) if matches!(run, Work::Waiting(_)) && is_nothing(&answer.out[at..]) => edits.forget(&mut writes),
                 // A script has returned an error, which is counted where it runs by itself.
-                Ok(()) if scripts_began.is_some() && answer.out.get(at) == Some(&b'-') => return Err(Hindrance::Long),
+                Ok(()) if scripts_began.is_some() && answer.out.get(at) == Some(&b'-') => return Err(RunError::Retry(Retry::Yield)),
                 Ok(()) => ran.looked(args, view.looks),
                 Err(_) if attempt.bundle == Some(Bundle::Reads) && attempt.ran.get() > 0 => {
                     answer.out.truncate(at);
                     break;
                 }
-                Err(Stop::Error(_)) if attempt.bundle.is_some() => return Err(Hindrance::Long),
-                Err(Stop::Error(text)) => {
+                Err(CommandError::Reply(_)) if attempt.bundle.is_some() => return Err(RunError::Retry(Retry::Yield)),
+                Err(CommandError::Reply(text)) => {
                     // Alone, it has changed nothing, whatever it had begun. What a script did before its error stays, as in Redis.
                     if is_only && (!matches!(run, Work::Script(_)) || yielder.is_some_and(Yielder::is_ended)) {
                         edits.forget(&mut writes);
@@ -261,15 +267,15 @@ impl Database {
                     answer.error(&text);
                     ran.failed(text);
                 }
-                Err(Stop::Missing) if view.visibility == Visibility::Mixed => return Err(Hindrance::Missing(Vec::new())),
-                Err(Stop::Missing) if view.is_long => return Err(Hindrance::Long),
-                Err(Stop::Missing) => return Err(Hindrance::Missing(view.missing)),
+                Err(CommandError::Retry) if view.visibility == Visibility::Mixed => return Err(RunError::Retry(Retry::Load(Vec::new()))),
+                Err(CommandError::Retry) if view.is_long => return Err(RunError::Retry(Retry::Yield)),
+                Err(CommandError::Retry) => return Err(RunError::Retry(Retry::Load(view.missing))),
             }
             if writes.memory() > writes.memory_max || at - begun > writes.quota_bytes {
-                return Err(Hindrance::Failed(EngineError::TooLarge));
+                return Err(RunError::Failed(EngineError::TooLarge));
             }
             if scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX) {
-                return Err(Hindrance::Long);
+                return Err(RunError::Retry(Retry::Yield));
             }
             attempt.ran.set(attempt.ran.get() + 1);
             if attempt.bundle.is_some() && answer.out.len() >= BUNDLE_ANSWERS_BYTES {
@@ -282,7 +288,7 @@ impl Database {
         }
         // It begins anew, and then sees the newest of all keys.
         if view.visibility == Visibility::Mixed || view.visibility == Visibility::Older && !writes.is_empty() {
-            return Err(Hindrance::Missing(Vec::new()));
+            return Err(RunError::Retry(Retry::Load(Vec::new())));
         }
         Ok(Computed { writes, seen: view.seen, ran, edits })
     }

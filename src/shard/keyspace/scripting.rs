@@ -5,7 +5,7 @@ use ringkv_acl::UserId;
 use ringkv_acl::selector::AclRequest;
 use ringkv_base::time::Mono;
 use ringkv_command::REDIS_VERSION;
-use ringkv_command::db::{Db, Stop};
+use ringkv_command::db::{CommandError, Db};
 use ringkv_command::table::Gate;
 use ringkv_script::{News, Scripts};
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -16,10 +16,10 @@ const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const PART_OF_TRANSACTION: &str = "UNKILLABLE Sorry the script is a part of a transaction, which runs whole or not at all.";
 
 /// Why a command is to end, once somebody says so.
-pub type Ended = Rc<Cell<Option<&'static str>>>;
+pub(crate) type Ended = Rc<Cell<Option<&'static str>>>;
 
 /// A script or a function that takes long.
-pub struct RunningScript {
+pub(crate) struct RunningScript {
     volume: u8,
     pub since: Mono,
     /// The command that runs it.
@@ -30,12 +30,12 @@ pub struct RunningScript {
 }
 
 impl RunningScript {
-    pub fn is_function(&self) -> bool {
+    fn is_function(&self) -> bool {
         self.words.args()[0].to_ascii_lowercase().starts_with(b"fcall")
     }
 
     /// What others are told who wait for it.
-    pub fn busy(&self) -> &'static str {
+    pub(crate) fn busy(&self) -> &'static str {
         if self.is_function() {
             "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE."
         } else {
@@ -46,7 +46,7 @@ impl RunningScript {
 
 /// See the module.
 #[derive(Default)]
-pub struct Scripting {
+pub(crate) struct Scripting {
     machine: OnceCell<Scripts>,
     /// A script runs, or has stopped between two slices.
     is_running: Cell<bool>,
@@ -58,7 +58,7 @@ impl Scripting {
     ///
     /// # Errors
     /// There is no memory for it.
-    pub fn machine(&self) -> Result<&Scripts, Stop> {
+    pub(crate) fn machine(&self) -> Result<&Scripts, CommandError> {
         if self.machine.get().is_none() {
             let _ = self.machine.set(Scripts::new(REDIS_VERSION)?);
         }
@@ -66,7 +66,7 @@ impl Scripting {
     }
 
     /// The machine, if it was made.
-    pub fn started(&self) -> Option<&Scripts> {
+    pub(crate) fn started(&self) -> Option<&Scripts> {
         self.machine.get()
     }
 
@@ -74,7 +74,7 @@ impl Scripting {
     ///
     /// # Errors
     /// As a command.
-    pub fn run(&self, db: &mut Db<'_>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<News, Stop> {
+    pub(crate) fn run(&self, db: &mut Db<'_>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<News, CommandError> {
         while self.is_running.get() {
             db.pause()?;
         }
@@ -85,24 +85,24 @@ impl Scripting {
     }
 
     /// Notes a script that takes long, as long as it runs. `words`: of the command; `is_only`: it is no part of a transaction.
-    pub fn note(&self, volume: u8, since: Mono, (words, is_only): (OwnedArgs, bool), ended: &Ended) -> Noted<'_> {
+    pub(crate) fn note(&self, volume: u8, since: Mono, (words, is_only): (OwnedArgs, bool), ended: &Ended) -> Noted<'_> {
         let running = Rc::new(RunningScript { volume, since, words, is_only, ended: ended.clone() });
         self.long.borrow_mut().push(running.clone());
         Noted { scripting: self, running }
     }
 
     /// The script that takes long in a database.
-    pub fn running_in(&self, volume: u8) -> Option<Rc<RunningScript>> {
+    pub(crate) fn running_in(&self, volume: u8) -> Option<Rc<RunningScript>> {
         self.long.borrow().iter().find(|running| running.volume == volume).cloned()
     }
 
     /// A function that takes long.
-    pub fn running_function(&self) -> Option<Rc<RunningScript>> {
+    pub(crate) fn running_function(&self) -> Option<Rc<RunningScript>> {
         self.long.borrow().iter().find(|running| running.is_function()).cloned()
     }
 
     /// Ends the scripts, or the functions: how many, or why not.
-    pub fn end(&self, is_function: bool) -> (usize, &'static str) {
+    pub(crate) fn end(&self, is_function: bool) -> (usize, &'static str) {
         let (mut count, mut why) = (0, "");
         for running in self.long.borrow().iter() {
             match () {
@@ -119,7 +119,7 @@ impl Scripting {
 }
 
 /// A script that takes long runs until this is dropped.
-pub struct Noted<'a> {
+pub(crate) struct Noted<'a> {
     scripting: &'a Scripting,
     running: Rc<RunningScript>,
 }

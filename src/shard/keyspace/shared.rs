@@ -31,34 +31,34 @@ const QUOTA_PART: usize = 4;
 
 /// See the module.
 pub struct Shared {
-    pub common: Rc<Common>,
+    pub(crate) common: Rc<Common>,
     pub values: Rc<SettingValues>,
     /// What each database may take.
-    pub limit: Cell<Limit>,
+    pub(crate) limit: Cell<Limit>,
     /// Which events clients hear of, as the letters of `notify-keyspace-events`.
-    pub events: RefCell<String>,
+    pub(crate) events: RefCell<String>,
     /// Monitors are shown the commands of scripts.
-    pub are_scripts_shown: Cell<bool>,
-    pub figures: Rc<Figures>,
-    pub counts: Counts,
+    pub(crate) are_scripts_shown: Cell<bool>,
+    pub(crate) figures: Rc<Figures>,
+    pub(crate) counts: Counts,
     /// Parts of collections in memory, and what the engine's cache gives for them.
-    pub kept: Rc<RefCell<Kept>>,
+    pub(crate) kept: Rc<RefCell<Kept>>,
     pub lent: Cell<usize>,
     core_bytes: usize,
     /// Orders of sorted sets in memory, and a signal that something is to be done for them.
-    pub rank_indexes: Rc<RefCell<RankIndexes>>,
-    pub has_ranking: Signal,
+    pub(crate) rank_indexes: Rc<RefCell<RankIndexes>>,
+    pub(crate) has_ranking: Signal,
     /// Raised when parts are kept, until rows of changes are allowed.
-    pub has_parts: Signal,
+    pub(crate) has_parts: Signal,
     /// A start has memory for so many rows of changes of a database.
-    pub change_rows: u64,
-    pub scripting: Scripting,
+    pub(crate) change_rows: u64,
+    pub(crate) scripting: Scripting,
     observer: OnceCell<Weak<dyn Observer>>,
 }
 
 impl Shared {
     /// `seed` of the tables, see `base::map`.
-    pub fn new(common: Rc<Common>, seed: u64, core_bytes: usize) -> Shared {
+    pub(crate) fn new(common: Rc<Common>, seed: u64, core_bytes: usize) -> Shared {
         common.engine.set_unread(ALL_CHANGES);
         Shared {
             common,
@@ -91,22 +91,22 @@ impl Shared {
     }
 
     /// The size of a command's `Quota`, and the bound on all answers of a transaction.
-    pub fn quota_bytes(&self) -> usize {
+    pub(crate) fn quota_bytes(&self) -> usize {
         (self.core_bytes / QUOTA_PART).max(REDIS_ANSWER_BYTES_MAX)
     }
 
     /// Said once, before anything runs.
-    pub fn set_observer(&self, observer: Weak<dyn Observer>) {
+    pub(crate) fn set_observer(&self, observer: Weak<dyn Observer>) {
         assert!(self.observer.set(observer).is_ok(), "there is one audience");
     }
 
     /// None: the core has ended, or nobody has clients.
-    pub fn observer(&self) -> Option<Rc<dyn Observer>> {
+    pub(crate) fn observer(&self) -> Option<Rc<dyn Observer>> {
         self.observer.get()?.upgrade()
     }
 
     /// When a write is acknowledged.
-    pub fn durability(&self) -> Durability {
+    pub(crate) fn durability(&self) -> Durability {
         // In a cluster, answers always wait for a majority. The journal decides whether its memory is enough.
         if self.common.engine.has_journal() { Durability::Sync } else { self.values.durability() }
     }

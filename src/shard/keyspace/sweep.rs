@@ -72,7 +72,7 @@ async fn take_apart(gone: &mut Gone<'_>, id: u64, height: u8) -> Result<(), Engi
 ///
 /// # Errors
 /// Of the disk.
-pub async fn sweep(database: &Database) -> Result<(), EngineError> {
+pub(crate) async fn sweep(database: &Database) -> Result<(), EngineError> {
     if !database.has(Space::Remains) {
         return Ok(());
     }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 /// See the module.
 #[derive(Default)]
-pub struct Turns {
+pub(crate) struct Turns {
     /// Somebody has the database alone; all others wait.
     is_taken: Cell<bool>,
     /// A long command goes through it: writes wait, and reads go on.
@@ -16,33 +16,33 @@ pub struct Turns {
 
 impl Turns {
     /// Whether a command may run now. Whoever must wait is woken by `changed`.
-    pub fn admits(&self, writes: bool) -> bool {
+    pub(crate) fn admits(&self, writes: bool) -> bool {
         !(self.is_taken.get() || writes && self.is_quiet.get())
     }
 
     /// Waits until a command may run.
-    pub async fn admitted(&self, writes: bool) {
+    pub(crate) async fn admitted(&self, writes: bool) {
         self.changed.until(|| self.admits(writes)).await;
     }
 
     /// Waits until somebody else may have a turn.
-    pub async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.changed.wait().await;
     }
 
     /// Waits until nobody writes, and has the database alone from then on.
-    pub async fn take(self: &Rc<Turns>) -> Alone {
+    pub(crate) async fn take(self: &Rc<Turns>) -> Alone {
         self.admitted(true).await;
         self.interrupt()
     }
 
     /// The same at once, for whoever keeps writers away already.
-    pub fn interrupt(self: &Rc<Turns>) -> Alone {
+    pub(crate) fn interrupt(self: &Rc<Turns>) -> Alone {
         Alone { was_taken: self.is_taken.replace(true), turns: self.clone() }
     }
 
     /// Waits until nobody writes, and keeps all others from it from then on.
-    pub async fn take_writes(self: &Rc<Turns>) -> Quiet {
+    pub(crate) async fn take_writes(self: &Rc<Turns>) -> Quiet {
         self.admitted(true).await;
         self.is_quiet.set(true);
         Quiet(self.clone())
@@ -50,7 +50,7 @@ impl Turns {
 }
 
 /// Somebody has a database alone, until this is dropped.
-pub struct Alone {
+pub(crate) struct Alone {
     turns: Rc<Turns>,
     was_taken: bool,
 }
@@ -63,7 +63,7 @@ impl Drop for Alone {
 }
 
 /// Nobody else writes to a database, until this is dropped.
-pub struct Quiet(Rc<Turns>);
+pub(crate) struct Quiet(Rc<Turns>);
 
 impl Drop for Quiet {
     fn drop(&mut self) {

@@ -21,7 +21,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 const PAGE_KEYS: usize = 4096;
 
 /// Begins all of it.
-pub fn begin(databases: &Rc<Databases>) {
+pub(crate) fn begin(databases: &Rc<Databases>) {
     let io = &databases.shared.common.io;
     drop(io.spawn(Class::Background, keep_sweeping(databases.clone())));
     drop(io.spawn(Class::Background, allow_changes(databases.clone())));

@@ -23,7 +23,7 @@ const COUNTER_MAX: u32 = 255;
 const UNUSED: u32 = 1 << 24;
 
 /// See the head of this file.
-pub struct Uses {
+pub(crate) struct Uses {
     /// Empty until a key is looked at.
     slots: RefCell<Vec<u32>>,
     /// A power of two.
@@ -38,7 +38,7 @@ pub struct Uses {
 }
 
 impl Uses {
-    pub fn new(core_bytes: usize) -> Uses {
+    pub(crate) fn new(core_bytes: usize) -> Uses {
         let slots_max = (core_bytes / 256).next_power_of_two().clamp(SLOTS_MIN, SLOTS_MAX);
         Uses {
             slots: RefCell::default(),
@@ -51,12 +51,12 @@ impl Uses {
         }
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.slots.borrow().len() * size_of::<u32>()
     }
 
     /// Whether frequencies are kept from now on, or times. What was known is forgotten.
-    pub fn count_uses(&self, counts: bool) {
+    pub(crate) fn count_uses(&self, counts: bool) {
         if self.counts.replace(counts) != counts {
             self.slots.borrow_mut().clear();
         }
@@ -80,12 +80,12 @@ impl Uses {
 
     /// Begins to load the slot of a key that is used soon.
     #[inline]
-    pub fn prefetch(&self, place: u64) {
+    pub(crate) fn prefetch(&self, place: u64) {
         self.slots.borrow().get(self.slot_of(place)..).inspect(|slot| prefetch(slot));
     }
 
     /// A key is used.
-    pub fn touch(&self, place: u64, now_ms: WallMs) {
+    pub(crate) fn touch(&self, place: u64, now_ms: WallMs) {
         if self.counts.get() && self.last.replace((place, now_ms)) == (place, now_ms) {
             return;
         }
@@ -100,7 +100,7 @@ impl Uses {
     }
 
     /// A key is gone. Another of its name begins anew.
-    pub fn forget(&self, place: u64, now_ms: WallMs) {
+    pub(crate) fn forget(&self, place: u64, now_ms: WallMs) {
         if self.counts.get() {
             self.with_slot(place, now_ms, |slot| *slot = self.fresh(now_ms));
         }
@@ -123,7 +123,7 @@ impl Uses {
         (counter + u32::from((random >> 11).is_multiple_of(one_in))).min(COUNTER_MAX)
     }
 
-    pub fn of(&self, place: u64, now_ms: WallMs) -> Use {
+    pub(crate) fn of(&self, place: u64, now_ms: WallMs) -> Use {
         self.with_slot(place, now_ms, |slot| match self.counts.get() {
             true => Use::Frequency(self.lowered(*slot, now_ms) as u8),
             false => Use::IdleMs(idle_ms(*slot, now_ms)),
@@ -131,7 +131,7 @@ impl Uses {
     }
 
     /// Smaller ones go first.
-    pub fn rank(&self, place: u64, now_ms: WallMs) -> u64 {
+    pub(crate) fn rank(&self, place: u64, now_ms: WallMs) -> u64 {
         match self.of(place, now_ms) {
             Use::Frequency(frequency) => u64::from(frequency),
             Use::IdleMs(idle_ms) => u64::MAX - idle_ms,

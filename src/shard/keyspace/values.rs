@@ -8,31 +8,31 @@ use std::cell::Cell;
 #[derive(Default)]
 pub struct SettingValues {
     /// When a write is acknowledged: 1: on disk.
-    pub appendfsync: Cell<i64>,
-    pub busy_reply_ms: Cell<i64>,
-    pub eviction_samples: Cell<i64>,
-    pub hash_entries_max: Cell<i64>,
-    pub hash_value_max: Cell<i64>,
-    pub hll_sparse_bytes_max: Cell<i64>,
+    pub(crate) appendfsync: Cell<i64>,
+    pub(crate) busy_reply_ms: Cell<i64>,
+    pub(crate) eviction_samples: Cell<i64>,
+    pub(crate) hash_entries_max: Cell<i64>,
+    pub(crate) hash_value_max: Cell<i64>,
+    pub(crate) hll_sparse_bytes_max: Cell<i64>,
     /// Clients without a request for so long are disconnected; 0: never.
-    pub idle_seconds: Cell<i64>,
-    pub intset_entries_max: Cell<i64>,
-    pub latency_threshold_ms: Cell<i64>,
+    pub(crate) idle_seconds: Cell<i64>,
+    pub(crate) intset_entries_max: Cell<i64>,
+    pub(crate) latency_threshold_ms: Cell<i64>,
     /// Whether times of commands are kept for LATENCY HISTOGRAM and INFO.
-    pub latency_tracking: Cell<i64>,
+    pub(crate) latency_tracking: Cell<i64>,
     /// Elements, or one of five sizes in bytes as a negative number.
-    pub list_size_max: Cell<i64>,
-    pub output_limits: Cell<OutputLimits>,
-    pub query_bytes_max: Cell<i64>,
-    pub set_entries_max: Cell<i64>,
-    pub set_value_max: Cell<i64>,
-    pub slowlog_len_max: Cell<i64>,
+    pub(crate) list_size_max: Cell<i64>,
+    pub(crate) output_limits: Cell<OutputLimits>,
+    pub(crate) query_bytes_max: Cell<i64>,
+    pub(crate) set_entries_max: Cell<i64>,
+    pub(crate) set_value_max: Cell<i64>,
+    pub(crate) slowlog_len_max: Cell<i64>,
     /// Negative: no command is kept.
-    pub slowlog_slower_us: Cell<i64>,
-    pub stream_entries_max: Cell<i64>,
-    pub tracking_keys_max: Cell<i64>,
-    pub zset_entries_max: Cell<i64>,
-    pub zset_value_max: Cell<i64>,
+    pub(crate) slowlog_slower_us: Cell<i64>,
+    pub(crate) stream_entries_max: Cell<i64>,
+    pub(crate) tracking_keys_max: Cell<i64>,
+    pub(crate) zset_entries_max: Cell<i64>,
+    pub(crate) zset_value_max: Cell<i64>,
 }
 
 impl SettingValues {
@@ -42,7 +42,7 @@ impl SettingValues {
     }
 
     /// Up to where collections count as small.
-    pub fn compact(&self) -> Compact {
+    pub(crate) fn compact(&self) -> Compact {
         Compact {
             hash: (self.hash_entries_max.get() as u64, self.hash_value_max.get() as usize),
             set: (self.set_entries_max.get() as u64, self.set_value_max.get() as usize),
@@ -55,7 +55,7 @@ impl SettingValues {
 
 /// What answers that a client does not read may take before it is disconnected. 0: no such limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OutputLimit {
+pub(crate) struct OutputLimit {
     pub hard_bytes: u64,
     /// So much for `soft_seconds` without a break.
     pub soft_bytes: u64,
@@ -64,7 +64,7 @@ pub struct OutputLimit {
 
 /// The same for each class of clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OutputLimits {
+pub(crate) struct OutputLimits {
     pub normal: OutputLimit,
     pub replica: OutputLimit,
     pub pubsub: OutputLimit,

@@ -9,7 +9,7 @@ use super::yielder::Yielder;
 use crate::flow::receipt::Receipt;
 use ringkv_base::record::{Body, CollectionType};
 use ringkv_base::time::WallMs;
-use ringkv_command::db::{Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stop, Stored as Seen, Use};
+use ringkv_command::db::{CommandError, Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stored as Seen, Use};
 use ringkv_command::nodes::Subtrees;
 use ringkv_command::rank_indexes::RankIndexes;
 use ringkv_command::table::Server;
@@ -20,7 +20,7 @@ use std::ops::Range;
 
 /// Which value of a key a command sees to which others write now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Visibility {
+pub(crate) enum Visibility {
     /// The newest. Its answer waits until that is durable.
     Newest,
     /// The last durable one, where it is known. There was none to tell apart yet.
@@ -32,7 +32,7 @@ pub enum Visibility {
 }
 
 /// See the module.
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     pub engine: &'a Engine,
     pub database: &'a Database,
     pub pins: &'a RefCell<Pins>,
@@ -63,7 +63,7 @@ impl View<'_> {
         if self.visibility == Visibility::Older && self.seen != Receipt::FULFILLED {
             self.visibility = Visibility::Mixed;
         }
-        if self.visibility == Visibility::Mixed { Err(Stop::Missing) } else { Ok(()) }
+        if self.visibility == Visibility::Mixed { Err(CommandError::Retry) } else { Ok(()) }
     }
 
     /// Of what this record of the log has changed.
@@ -124,7 +124,7 @@ impl View<'_> {
         let pins = pins.borrow();
         let Some(Owned { new, deadline_ms, receipt }) = pins.find(space, key) else {
             self.missing.push((space, key.to_vec()));
-            return Err(Stop::Missing);
+            return Err(CommandError::Retry);
         };
         self.saw(*receipt, false)?;
         let seen = |content| Some(Seen { content, deadline_ms: *deadline_ms });
@@ -176,7 +176,7 @@ impl Keyspace for View<'_> {
         let pins = pins.borrow();
         let Some(Owned { new, receipt, .. }) = pins.find(Space::Nodes, &key) else {
             self.missing.push((Space::Nodes, key.to_vec()));
-            return Err(Stop::Missing);
+            return Err(CommandError::Retry);
         };
         show(if let New::String(bytes) = new { Some(bytes) } else { None });
         self.saw(*receipt, false)
@@ -192,7 +192,7 @@ impl Keyspace for View<'_> {
         }
     }
 
-    fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Seen<'_>)) -> Result<bool, Stop> {
+    fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Seen<'_>)) -> Result<bool, CommandError> {
         let kept = self.database.shared.kept.borrow();
         let Some((head, seq)) = kept.head(self.database.volume, key) else { return Ok(false) };
         show(Seen { content: Content::Collection { of: head.of, bytes: head.bytes }, deadline_ms: head.deadline_ms });
@@ -224,23 +224,23 @@ impl Keyspace for View<'_> {
     }
 
     fn load(&mut self) -> Done {
-        let Some(yielder) = self.yielder else { return Err(Stop::Missing) };
+        let Some(yielder) = self.yielder else { return Err(CommandError::Retry) };
         yielder.load(std::mem::take(&mut self.missing))
     }
 
-    fn pause(&mut self) -> Result<u32, Stop> {
+    fn pause(&mut self) -> Result<u32, CommandError> {
         let Some(yielder) = self.yielder else {
             self.is_long = true;
-            return Err(Stop::Missing);
+            return Err(CommandError::Retry);
         };
         yielder.pause()
     }
 
     /// While others may write, one page would not fit the next: so this is for long commands.
-    fn page(&mut self, from: u64, limit: usize) -> Result<Page, Stop> {
+    fn page(&mut self, from: u64, limit: usize) -> Result<Page, CommandError> {
         let Some(yielder) = self.yielder else {
             self.is_long = true;
-            return Err(Stop::Missing);
+            return Err(CommandError::Retry);
         };
         let name = [from.to_be_bytes(), (limit as u64).to_be_bytes()].concat();
         loop {
@@ -258,7 +258,7 @@ impl Keyspace for View<'_> {
     fn store_ahead(&mut self, subtrees: Subtrees) -> Done {
         let Some(yielder) = self.yielder else {
             self.is_long = true;
-            return Err(Stop::Missing);
+            return Err(CommandError::Retry);
         };
         yielder.store(subtrees)
     }

@@ -11,7 +11,7 @@ use ringkv_base::limits::DATABASES;
 const FORMAT: u64 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Volumes {
+pub(crate) struct Volumes {
     /// By database. Each volume stands here once.
     by_number: [u8; DATABASES as usize],
     /// How many SWAPDB there have been.
@@ -26,28 +26,28 @@ impl Default for Volumes {
 
 impl Volumes {
     /// The volume of a database; none: there is no such database.
-    pub fn of(&self, number: u8) -> Option<u8> {
+    pub(crate) fn of(&self, number: u8) -> Option<u8> {
         self.by_number.get(usize::from(number)).copied()
     }
 
     /// The database that has a volume.
-    pub fn number_of(&self, volume: u8) -> u8 {
+    pub(crate) fn number_of(&self, volume: u8) -> u8 {
         let found = self.by_number.iter().position(|known| *known == volume);
         found.expect("each volume belongs to a database") as u8
     }
 
-    pub fn swaps(&self) -> u64 {
+    pub(crate) fn swaps(&self) -> u64 {
         self.swaps
     }
 
     /// The same after SWAPDB of two databases, which exist.
-    pub fn swapped(mut self, one: u8, other: u8) -> Volumes {
+    pub(crate) fn swapped(mut self, one: u8, other: u8) -> Volumes {
         self.by_number.swap(usize::from(one), usize::from(other));
         self.swaps += 1;
         self
     }
 
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint(&mut out, FORMAT);
         put_varint(&mut out, self.swaps);
@@ -57,7 +57,7 @@ impl Volumes {
 
     /// # Errors
     /// Another format, or not each volume once.
-    pub fn decode(bytes: &[u8]) -> Result<Volumes, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Volumes, Malformed> {
         let mut reader = Reader::new(bytes);
         if reader.varint()? != FORMAT {
             return Err(Malformed("unknown format of the databases' volumes"));

@@ -8,20 +8,20 @@ use std::collections::HashSet;
 use std::rc::{Rc, Weak};
 
 /// A flag that is raised when somebody writes to a key.
-pub type Touched = Rc<Cell<bool>>;
+pub(crate) type Touched = Rc<Cell<bool>>;
 
 /// The number under which the key of a write is watched.
-pub fn number_of(write: &Write) -> u64 {
+pub(crate) fn number_of(write: &Write) -> u64 {
     hash64(&write.key) ^ write.space as u64
 }
 
 /// The same for a node.
-pub fn number_of_node(id: u64) -> u64 {
+pub(crate) fn number_of_node(id: u64) -> u64 {
     hash64(&id.to_be_bytes()) ^ Space::Nodes as u64
 }
 
 /// See the module.
-pub struct Watchers {
+pub(crate) struct Watchers {
     flags: RefCell<Map<u64, Vec<Weak<Cell<bool>>>>>,
     /// Flags of keys that did not exist.
     absent: RefCell<Vec<Weak<Cell<bool>>>>,
@@ -29,12 +29,12 @@ pub struct Watchers {
 
 impl Watchers {
     /// `seed` of the table, see `base::map`.
-    pub fn new(seed: u64) -> Watchers {
+    pub(crate) fn new(seed: u64) -> Watchers {
         Watchers { flags: RefCell::new(Map::with_hasher(Seeded(seed))), absent: RefCell::default() }
     }
 
     /// A flag that is raised by the next write to a key.
-    pub fn watch(&self, space: Space, key: &[u8]) -> Touched {
+    pub(crate) fn watch(&self, space: Space, key: &[u8]) -> Touched {
         let touched = Touched::default();
         let mut flags = self.flags.borrow_mut();
         add(flags.entry(hash64(key) ^ space as u64).or_default(), &touched);
@@ -42,18 +42,18 @@ impl Watchers {
     }
 
     /// This flag is of a key that does not exist: emptying the database does not change it.
-    pub fn note_absent(&self, touched: &Touched) {
+    pub(crate) fn note_absent(&self, touched: &Touched) {
         add(&mut self.absent.borrow_mut(), touched);
     }
 
     /// Keys whose next write somebody will notice.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.flags.borrow().values().filter(|flags| flags.iter().any(|flag| flag.strong_count() > 0)).count()
     }
 
     /// These writes are stored.
     #[inline]
-    pub fn touch(&self, writes: &[Write]) {
+    pub(crate) fn touch(&self, writes: &[Write]) {
         if self.flags.borrow().is_empty() {
             return;
         }
@@ -65,7 +65,7 @@ impl Watchers {
 
     /// The same for nodes.
     #[inline]
-    pub fn touch_nodes(&self, ids: impl Iterator<Item = u64>) {
+    pub(crate) fn touch_nodes(&self, ids: impl Iterator<Item = u64>) {
         if self.flags.borrow().is_empty() {
             return;
         }
@@ -76,7 +76,7 @@ impl Watchers {
     }
 
     /// The same for very many, by their numbers.
-    pub fn touch_these(&self, written: &HashSet<u64>) {
+    pub(crate) fn touch_these(&self, written: &HashSet<u64>) {
         self.flags.borrow_mut().retain(|number, flags| {
             let is_written = written.contains(number);
             flags.iter().filter(|_| is_written).for_each(raise);
@@ -85,7 +85,7 @@ impl Watchers {
     }
 
     /// All keys that exist go.
-    pub fn touch_existing(&self) {
+    pub(crate) fn touch_existing(&self) {
         let absent: HashSet<*const Cell<bool>> = self.absent.borrow().iter().map(Weak::as_ptr).collect();
         self.flags.borrow_mut().retain(|_, flags| {
             flags.retain(|flag| {
@@ -100,12 +100,12 @@ impl Watchers {
     }
 
     /// Everything has changed.
-    pub fn touch_all(&self) {
+    pub(crate) fn touch_all(&self) {
         self.flags.borrow_mut().drain().for_each(|(_, flags)| flags.iter().for_each(raise));
     }
 
     /// Forgets flags that nobody looks at any more.
-    pub fn tidy(&self) {
+    pub(crate) fn tidy(&self) {
         self.flags.borrow_mut().retain(|_, flags| {
             flags.retain(|flag| flag.strong_count() > 0);
             !flags.is_empty()

@@ -7,7 +7,7 @@ use super::evict::NO_ROOM;
 use super::places::place_of;
 use crate::flow::receipt::Receipt;
 use ringkv_base::record::{Kind, Record, Token};
-use ringkv_command::db::{Listed, Page, Space, Stop};
+use ringkv_command::db::{CommandError, Listed, Page, Space};
 use ringkv_command::dump::arrive;
 use ringkv_command::glob::{self, fits};
 use ringkv_command::quota::Quota;
@@ -34,7 +34,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn page(&self, space: Space, from: Token, limit: usize) -> Result<(Vec<Head>, Option<Token>), EngineError> {
+    pub(crate) async fn page(&self, space: Space, from: Token, limit: usize) -> Result<(Vec<Head>, Option<Token>), EngineError> {
         self.engine().scan_heads(self.namespace(space), self.vnode, from, limit, self.io().wall_ms()).await
     }
 
@@ -50,7 +50,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn keys(&self, pattern: &[u8], answer: &mut Answer<'_>) -> Result<(), EngineError> {
+    pub(crate) async fn keys(&self, pattern: &[u8], answer: &mut Answer<'_>) -> Result<(), EngineError> {
         if let Err(why) = glob::check(pattern) {
             answer.error(why);
             return Ok(());
@@ -60,7 +60,7 @@ impl Database {
         while let Some(token) = from {
             let (heads, next) = self.page(Space::Keys, token, PAGE_KEYS).await?;
             for head in self.filter(heads, |head| fits(pattern, &head.key)).await {
-                if let Err(Stop::Error(why)) = quota.answer(head.key.len()) {
+                if let Err(CommandError::Reply(why)) = quota.answer(head.key.len()) {
                     answer.out.truncate(at);
                     answer.error(&why);
                     return Ok(());
@@ -90,7 +90,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn scan_keys(&self, options: &ScanOptions, answer: &mut Answer<'_>) -> Result<(), EngineError> {
+    pub(crate) async fn scan_keys(&self, options: &ScanOptions, answer: &mut Answer<'_>) -> Result<(), EngineError> {
         let (mut items, mut found, mut from) = (Vec::new(), 0, Some(self.token_at(options.cursor)));
         let mut part = Answer { out: &mut items, is_resp3: false };
         for limit in options.key_pages() {
@@ -110,7 +110,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn random_key(&self) -> Result<Option<Vec<u8>>, EngineError> {
+    pub(crate) async fn random_key(&self) -> Result<Option<Vec<u8>>, EngineError> {
         let drawn = self.token_at(place_of(&self.io().random_u64().to_le_bytes()));
         for from in [drawn, self.token_at(0)] {
             let mut next = Some(from);
@@ -126,7 +126,7 @@ impl Database {
     }
 
     /// How many keys it has.
-    pub async fn size(&self) -> Size {
+    pub(crate) async fn size(&self) -> Size {
         let counts = &self.shared.counts;
         if !counts.is_known(self.volume) {
             race(self.io().sleep(PATIENCE), counts.risen.until(|| counts.is_known(self.volume))).await;
@@ -138,7 +138,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn empty(&self) -> Result<Receipt, EngineError> {
+    pub(crate) async fn empty(&self) -> Result<Receipt, EngineError> {
         self.watchers.touch_existing();
         let emptied = self.remove_all().await;
         match emptied {
@@ -186,7 +186,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn take_value(self: &Rc<Database>, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
+    pub(crate) async fn take_value(self: &Rc<Database>, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
         if !self.room.is_enough(self.shared.limit.get()) && !self.make_room().await? {
             return Ok(format!("-{NO_ROOM}\r\n").into_bytes());
         }

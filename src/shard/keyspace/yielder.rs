@@ -1,21 +1,21 @@
 //! Where a long command stops, and goes on later: see `long`.
 
 use super::scripting::Ended;
-use ringkv_command::db::{Done, Space, Stop};
+use ringkv_command::db::{CommandError, Done, Space};
 use ringkv_command::nodes::Subtrees;
 
 /// Lookups of one slice: a few milliseconds.
 const SLICE: u32 = 1024;
 
 /// What a long command stops for.
-pub enum Want {
+pub(crate) enum Want {
     Turn,
     Load(Vec<(Space, Vec<u8>)>),
     Store(Subtrees),
 }
 
 /// See the module.
-pub struct Yielder<'a> {
+pub(crate) struct Yielder<'a> {
     pub inner: &'a corosensei::Yielder<(), Want>,
     pub ended: &'a Ended,
 }
@@ -25,7 +25,7 @@ impl Yielder<'_> {
     ///
     /// # Errors
     /// Somebody has ended the command.
-    pub fn pause(&self) -> Result<u32, Stop> {
+    pub(crate) fn pause(&self) -> Result<u32, CommandError> {
         self.stop(Want::Turn).map(|()| SLICE)
     }
 
@@ -33,7 +33,7 @@ impl Yielder<'_> {
     ///
     /// # Errors
     /// As `pause`.
-    pub fn load(&self, missing: Vec<(Space, Vec<u8>)>) -> Done {
+    pub(crate) fn load(&self, missing: Vec<(Space, Vec<u8>)>) -> Done {
         self.stop(Want::Load(missing))
     }
 
@@ -41,12 +41,12 @@ impl Yielder<'_> {
     ///
     /// # Errors
     /// As `pause`.
-    pub fn store(&self, subtrees: Subtrees) -> Done {
+    pub(crate) fn store(&self, subtrees: Subtrees) -> Done {
         self.stop(Want::Store(subtrees))
     }
 
     /// Somebody has ended the command.
-    pub fn is_ended(&self) -> bool {
+    pub(crate) fn is_ended(&self) -> bool {
         self.ended.get().is_some()
     }
 

@@ -3,14 +3,14 @@
 use crate::common::Common;
 use crate::common::answers::{TOO_LATE, code_of};
 use crate::common::ticket::Ticket;
-use ringkv_conflict::edit::Halt;
+use ringkv_conflict::edit::EditError;
 use ringkv_engine::EngineError;
 use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
 use std::borrow::Cow;
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub(crate) struct Failure {
     pub code: ErrorCode,
     pub message: Cow<'static, str>,
     /// Replicas that were needed, and that could be reached.
@@ -18,39 +18,39 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub fn new(code: ErrorCode, message: impl Into<Cow<'static, str>>) -> Failure {
+    pub(crate) fn new(code: ErrorCode, message: impl Into<Cow<'static, str>>) -> Failure {
         Failure { code, message: message.into(), replicas: (0, 0) }
     }
 
-    pub fn unavailable((need, alive): (u16, u16)) -> Failure {
+    pub(crate) fn unavailable((need, alive): (u16, u16)) -> Failure {
         let message = format!("{need} replicas are needed, and {alive} can be reached");
         Failure { replicas: (need, alive), ..Failure::new(ErrorCode::Unavailable, message) }
     }
 
-    pub fn late() -> Failure {
+    pub(crate) fn late() -> Failure {
         Failure::new(ErrorCode::DeadlinePassed, TOO_LATE)
     }
 
     /// It has no version, so clients do not repeat the write by themselves.
-    pub fn unknown() -> Failure {
+    pub(crate) fn unknown() -> Failure {
         Failure::new(ErrorCode::Unknown, "too few replicas confirmed the write in time; it may still happen")
     }
 
-    pub fn of_reply(error: &ErrorReply<'_>) -> Failure {
+    pub(crate) fn of_reply(error: &ErrorReply<'_>) -> Failure {
         Failure { replicas: (error.need, error.alive), ..Failure::new(error.code, error.message.to_owned()) }
     }
 
-    pub fn reply(&self) -> Reply<'_> {
+    pub(crate) fn reply(&self) -> Reply<'_> {
         Reply::Error(ErrorReply { need: self.replicas.0, alive: self.replicas.1, ..ErrorReply::new(self.code, &self.message) })
     }
 
-    pub fn tell(&self, common: &Common, ticket: &Ticket) {
+    pub(crate) fn tell(&self, common: &Common, ticket: &Ticket) {
         common.stats.error(self.code);
         common.answer(ticket, &self.reply());
     }
 
     /// As the Redis port says it.
-    pub fn in_redis_words(&self) -> String {
+    pub(crate) fn in_redis_words(&self) -> String {
         let word = match self.code {
             ErrorCode::Failed if ["ERR ", "WRONGTYPE "].iter().any(|word| self.message.starts_with(word)) => "",
             ErrorCode::Unavailable => "NOREPLICAS ",
@@ -69,12 +69,12 @@ impl From<EngineError> for Failure {
     }
 }
 
-impl From<Halt> for Failure {
-    fn from(halt: Halt) -> Failure {
-        match halt {
-            Halt::Refused(text) => Failure::new(ErrorCode::Failed, text),
-            Halt::TooLarge(text) => Failure::new(ErrorCode::TooLarge, text),
-            Halt::Again => Failure::late(),
+impl From<EditError> for Failure {
+    fn from(error: EditError) -> Failure {
+        match error {
+            EditError::Refused(text) => Failure::new(ErrorCode::Failed, text),
+            EditError::TooLarge(text) => Failure::new(ErrorCode::TooLarge, text),
+            EditError::Again => Failure::late(),
         }
     }
 }

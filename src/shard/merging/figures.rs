@@ -30,7 +30,7 @@ struct Peak {
 
 /// One core's.
 #[derive(Default)]
-pub struct Figures {
+pub(crate) struct Figures {
     peaks: RefCell<[Peak; 3]>,
     last_error: RefCell<(Peak, String)>,
     merge_errors: Cell<u64>,
@@ -53,7 +53,7 @@ impl Figures {
         }
     }
 
-    pub fn report(&self, now: Mono, report: &mut Report) {
+    pub(crate) fn report(&self, now: Mono, report: &mut Report) {
         report.count(&MERGE_ERRORS, &[], self.merge_errors.get());
         report.count(&TIDIED, &[], self.tidied.get());
         let mut show = |meaning, peak: &Peak, more: &[(&'static str, &str)]| {

@@ -3,7 +3,7 @@
 //! A request goes to a replica of its key (`serve`). That has the key in memory (`open`), compares it with as many others as the read level
 //! says (`sync`), runs the command, makes its shares durable and sends them on (`run`). `sweep` tidies up in the background.
 
-pub mod failure;
+pub(crate) mod failure;
 mod figures;
 mod open;
 mod run;
@@ -24,7 +24,7 @@ use std::rc::Rc;
 const OPEN_SHARE: usize = 8;
 
 /// See the module.
-pub struct Merging {
+pub(crate) struct Merging {
     common: Rc<Common>,
     cluster: Option<Rc<Cluster>>,
     keys: Rc<open::OpenKeys>,
@@ -45,7 +45,7 @@ impl Deref for Merging {
 
 impl Merging {
     /// `seed` of the tables, see `base::map`.
-    pub fn new(common: &Rc<Common>, cluster: Option<&Rc<Cluster>>, seed: u64, memory_bytes: usize) -> Merging {
+    pub(crate) fn new(common: &Rc<Common>, cluster: Option<&Rc<Cluster>>, seed: u64, memory_bytes: usize) -> Merging {
         Merging {
             common: common.clone(),
             cluster: cluster.cloned(),

@@ -20,7 +20,7 @@ const KEY_BYTES: usize = 1024;
 const TURNS_MAX: usize = 64;
 
 /// One key.
-pub struct OpenKey {
+pub(crate) struct OpenKey {
     key: Box<[u8]>,
     pub state: RefCell<State>,
     /// The log sequence that must be durable before anybody is shown the state.
@@ -56,7 +56,7 @@ impl Drop for OpenKey {
 type Slot = (NamespaceId, Token);
 
 /// See the module.
-pub struct OpenKeys {
+pub(crate) struct OpenKeys {
     /// Nearly always one key a token.
     keys: RefCell<Map<Slot, Vec<Rc<OpenKey>>>>,
     turns: RefCell<VecDeque<Slot>>,
@@ -66,7 +66,7 @@ pub struct OpenKeys {
 }
 
 impl OpenKeys {
-    pub fn new(common: &Common, seed: u64, bytes_max: usize) -> Rc<OpenKeys> {
+    pub(crate) fn new(common: &Common, seed: u64, bytes_max: usize) -> Rc<OpenKeys> {
         let (keys, reading) = (RefCell::new(Map::with_hasher(Seeded(seed))), KeyLocks::new(seed));
         let all = Rc::new(OpenKeys { keys, turns: RefCell::default(), reading, bytes: Rc::default(), bytes_max });
         let told = all.clone();
@@ -111,7 +111,7 @@ impl OpenKeys {
 
     /// # Errors
     /// Of the disk; `Corrupt` where a cell of the key is no share.
-    pub async fn open(&self, common: &Common, key: KeyRef<'_>) -> Result<Rc<OpenKey>, EngineError> {
+    pub(crate) async fn open(&self, common: &Common, key: KeyRef<'_>) -> Result<Rc<OpenKey>, EngineError> {
         let (engine, vnode) = (&common.engine, common.engine.vnode_of(key));
         let tenure = engine.tenure(key.namespace, vnode);
         let open = self.find(key).filter(|open| open.tenure == tenure).unwrap_or_else(|| self.add(key, tenure));

@@ -12,7 +12,7 @@ use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{self, Levels};
 use ringkv_conflict::commands::{Reads, Run, find};
-use ringkv_conflict::edit::{Edit, Found, Halt, Merger, Planted, Writer};
+use ringkv_conflict::edit::{Edit, EditError, Found, Merger, Planted, Writer};
 use ringkv_conflict::merge::merge;
 use ringkv_conflict::policy::Policy;
 use ringkv_conflict::state::ShareCell;
@@ -122,8 +122,8 @@ impl Merging {
         let (found, cells) = (std::mem::take(&mut edit.found), edit.cells());
         self.figures.note(self.io.now(), &namespace.name, key.key, &found, state.bytes());
         drop(state);
-        let is_over = done != Err(Halt::Again);
-        done.or_else(|halt| if is_over { Err(halt) } else { Ok(()) })?;
+        let is_over = done != Err(EditError::Again);
+        done.or_else(|error| if is_over { Err(error) } else { Ok(()) })?;
         let busy = || Failure::new(ErrorCode::Overloaded, "too many large answers are under way");
         let reservation = (answer.len() > CHUNK_BYTES).then(|| self.large.try_take(answer.len()).ok_or_else(busy)).transpose()?;
         let cells = match self.store(work, &cells) {

@@ -49,7 +49,7 @@ fn words_of(command: &Command<'_>) -> Result<OwnedArgs, Failure> {
 
 impl Merging {
     /// Carries out a request of a vnode that belongs to this core, in a task.
-    pub fn serve(self: &Rc<Merging>, ticket: Ticket, form: Form, body: &[u8]) {
+    pub(crate) fn serve(self: &Rc<Merging>, ticket: Ticket, form: Form, body: &[u8]) {
         if !self.admit.begin() {
             return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
@@ -129,7 +129,7 @@ impl Merging {
     }
 
     /// Answers another node's question about a key.
-    pub fn on_errand(self: &Rc<Merging>, ticket: Ticket, head: Head, bytes: &[u8]) {
+    pub(crate) fn on_errand(self: &Rc<Merging>, ticket: Ticket, head: Head, bytes: &[u8]) {
         let Some(cluster) = self.cluster.clone().filter(|_| self.admit.begin()) else {
             return self.refuse_peer(&ticket, Refusal::Overloaded);
         };

@@ -19,7 +19,7 @@ const ANSWER_MS_MAX: u32 = 2_000;
 
 impl Merging {
     /// As long as the core lives.
-    pub async fn keep_sweeping(self: Rc<Merging>) {
+    pub(crate) async fn keep_sweeping(self: Rc<Merging>) {
         let pause =
             Duration::from_millis(self.cluster.as_ref().map_or(ROUND_PAUSE_MS, |cluster| cluster.forget_lag_ms().min(ROUND_PAUSE_MS)));
         while !self.is_ending() {

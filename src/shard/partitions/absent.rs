@@ -13,7 +13,7 @@ const GENERATION_KEYS: usize = 16 * 1024;
 
 /// The absent keys that are watched at one core.
 #[derive(Default)]
-pub struct AbsentKeys {
+pub(crate) struct AbsentKeys {
     /// By a hash of the key: the leader's term and the stand-in. Keys with one hash count as one key. The newer generation comes first.
     generations: [BTreeMap<u64, (u64, Version)>; 2],
 }
@@ -24,7 +24,7 @@ fn hash_of(namespace: NamespaceId, key: &[u8]) -> u64 {
 
 impl AbsentKeys {
     /// The stand-in version of an absent key, at the leader of `term` whose newest batch has the stamp `newest`.
-    pub fn version(&mut self, namespace: NamespaceId, key: &[u8], term: u64, newest: Version) -> Version {
+    pub(crate) fn version(&mut self, namespace: NamespaceId, key: &[u8], term: u64, newest: Version) -> Version {
         let (hash, [newer, older]) = (hash_of(namespace, key), &mut self.generations);
         let known = newer.remove(&hash).or_else(|| older.remove(&hash));
         let version = known.filter(|(known_term, _)| *known_term == term).map_or(newest, |(_, version)| version);
@@ -36,7 +36,7 @@ impl AbsentKeys {
     }
 
     /// The leader has added a write of this key to a batch.
-    pub fn on_write(&mut self, namespace: NamespaceId, key: &[u8]) {
+    pub(crate) fn on_write(&mut self, namespace: NamespaceId, key: &[u8]) {
         for generation in self.generations.iter_mut().filter(|generation| !generation.is_empty()) {
             generation.remove(&hash_of(namespace, key));
         }

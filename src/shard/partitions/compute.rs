@@ -11,7 +11,7 @@ use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, DEADLINE_MS_MAX, FRAME_BYTES_MAX, R
 use ringkv_base::record::{Body, Record, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
 use ringkv_cluster::coordinator::Planted;
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use ringkv_wire::command::ErrorCode;
 use ringkv_wire::native::encode_reply;
 
@@ -19,15 +19,15 @@ use ringkv_wire::native::encode_reply;
 const NOTE_MS: u64 = 6 * DEADLINE_MS_MAX as u64;
 
 /// Why a job has not come to its end.
-pub enum Hitch {
-    Missing,
-    Long,
+pub(crate) enum JobError {
+    Load,
+    Yield,
     Failed(Failure),
 }
 
 /// What a job comes to.
 #[derive(Default)]
-pub struct Computed {
+pub(crate) struct Computed {
     pub frames: Vec<u8>,
     pub rows: Rows,
     pub ran: steps::Ran,
@@ -37,19 +37,19 @@ pub struct Computed {
 }
 
 /// Runs a job up to what it writes.
-pub fn compute(attempt: &Attempt, yielder: Option<&Yielder<'_>>) -> Result<Computed, Hitch> {
+pub(crate) fn compute(attempt: &Attempt, yielder: Option<&Yielder<'_>>) -> Result<Computed, JobError> {
     let (mut view, mut computed) = (View::new(attempt, yielder), Computed::default());
     match compute_once(&mut view, &mut computed) {
         Ok(()) => Ok(Computed { seen: view.seen, passed_ms: view.passed_ms, ..computed }),
-        Err(Stop::Missing) => Err(if view.is_long { Hitch::Long } else { Hitch::Missing }),
-        Err(Stop::Error(text)) => {
+        Err(CommandError::Retry) => Err(if view.is_long { JobError::Yield } else { JobError::Load }),
+        Err(CommandError::Reply(text)) => {
             let is_size = [TOO_LARGE, ANSWER_TOO_LARGE, BUNDLE_TOO_LARGE].contains(&&*text);
-            Err(Hitch::Failed(Failure::new(if is_size { ErrorCode::TooLarge } else { ErrorCode::Failed }, text)))
+            Err(JobError::Failed(Failure::new(if is_size { ErrorCode::TooLarge } else { ErrorCode::Failed }, text)))
         }
     }
 }
 
-fn compute_once(view: &mut View<'_>, Computed { frames, rows, ran, .. }: &mut Computed) -> Result<(), Stop> {
+fn compute_once(view: &mut View<'_>, Computed { frames, rows, ran, .. }: &mut Computed) -> Result<(), CommandError> {
     let Attempt { partitions, job, now_ms, basis, .. } = view.attempt;
     let identity = job.identity;
     // The first try at the coordinator itself is the only one so far.
@@ -91,7 +91,7 @@ fn note_key(view: &View<'_>, identity: Identity) -> Vec<u8> {
 }
 
 /// The answer to an earlier try of a write. None: there was none.
-fn recall(view: &mut View<'_>, identity: Identity) -> Result<Option<Vec<u8>>, Stop> {
+fn recall(view: &mut View<'_>, identity: Identity) -> Result<Option<Vec<u8>>, CommandError> {
     let (id, seen) = (view.attempt.job.id, view.seen);
     let answered = view.live(NOTES, &note_key(view, identity), |cell| {
         let Some(Body::Bytes(note)) = cell.map(|cell| cell.body) else { return None };

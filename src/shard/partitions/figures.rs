@@ -12,7 +12,7 @@ static COPIES: Meaning = counter("partition_copies_total", "Times that a replica
 static SWEPT: Meaning = counter("partition_swept_total", "Steps that removed expired fields, or nodes of large collections that are gone.");
 
 impl Partitions {
-    pub fn report(&self, report: &mut Report) {
+    pub(crate) fn report(&self, report: &mut Report) {
         if !self.life.is_on.get() {
             return;
         }
@@ -31,7 +31,7 @@ impl Partitions {
     }
 
     /// A line for each node, and how many partitions have no leader that is ready.
-    pub async fn describe(&self) -> (String, usize) {
+    pub(crate) async fn describe(&self) -> (String, usize) {
         let (nodes, mut is_led, mut text) = (self.nodes(), vec![false; self.node.vnodes as usize], String::new());
         for (node, seats) in nodes.iter().zip(all(nodes.iter().map(|node| self.seats_of(*node)).collect()).await) {
             let Some(seats) = seats else {

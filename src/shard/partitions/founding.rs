@@ -82,7 +82,7 @@ impl Partitions {
     }
 
     /// The ids of all nodes.
-    pub fn nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.cluster.as_ref().map_or(vec![self.me], |cluster| cluster.topology().nodes().iter().map(|node| node.spec.id).collect())
     }
 
@@ -154,7 +154,7 @@ impl Partitions {
     }
 
     /// Of these moving vnodes, those whose groups have the members that they are on their way to. Only they may change hands.
-    pub async fn moved(&self, mut vnodes: Vec<u32>) -> Vec<u32> {
+    pub(crate) async fn moved(&self, mut vnodes: Vec<u32>) -> Vec<u32> {
         if self.life.is_on.get() || self.namespaces().has_strict() {
             let nodes = self.nodes();
             let seats: BTreeMap<_, _> =

@@ -10,14 +10,14 @@ use ringkv_wire::native::{Form, decode_request};
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// No command has this name.
-pub const MARK: &[u8] = b"\0";
+const MARK: &[u8] = b"\0";
 /// Before the words of XREAD: the ids that `$` stands for.
-pub const LAST_IDS: &[u8] = b"\0ids";
-pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub(crate) const LAST_IDS: &[u8] = b"\0ids";
+pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// How a program is answered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Style {
+pub(crate) enum Style {
     /// Its only command as the items of a call.
     #[default]
     Native,
@@ -30,7 +30,7 @@ pub enum Style {
 
 /// Commands that run as one.
 #[derive(Clone, Debug, Default)]
-pub struct Program {
+pub(crate) struct Program {
     pub user: UserId,
     pub style: Style,
     /// No command of it writes.
@@ -45,7 +45,7 @@ pub struct Program {
 }
 
 /// Whether a command certainly writes nothing.
-pub fn only_reads(row: &CommandSpec) -> bool {
+pub(crate) fn only_reads(row: &CommandSpec) -> bool {
     !row.is_write && (!matches!(row.how, How::Eval) || row.name.ends_with("_ro"))
 }
 
@@ -53,19 +53,19 @@ pub fn only_reads(row: &CommandSpec) -> bool {
 ///
 /// # Errors
 /// They lie in several slots.
-pub fn common_key<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> Result<Option<&'a [u8]>, &'static str> {
+fn common_key<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> Result<Option<&'a [u8]>, &'static str> {
     let Some(first) = keys.next() else { return Ok(None) };
     let slot = slot_of(first);
     if keys.all(|key| slot_of(key) == slot) { Ok(Some(first)) } else { Err(CROSS_SLOT) }
 }
 
 /// The same for the keys of a command.
-pub fn key_of<'a>(row: &CommandSpec, args: Args<'a>) -> Result<Option<&'a [u8]>, &'static str> {
+pub(crate) fn key_of<'a>(row: &CommandSpec, args: Args<'a>) -> Result<Option<&'a [u8]>, &'static str> {
     common_key(row.key_places(args).into_iter().filter_map(|at| args.get(at)))
 }
 
 /// A key of the slot that a request is about. None: it has none, or several.
-pub fn key_asked<'a>(command: &'a Command<'a>) -> Option<&'a [u8]> {
+pub(crate) fn key_asked<'a>(command: &'a Command<'a>) -> Option<&'a [u8]> {
     match command {
         Command::MultiGet { keys } => common_key(keys.iter().copied()).ok()?,
         Command::MultiPut(put) => common_key(put.items.iter().map(|item| item.key)).ok()?,
@@ -74,7 +74,7 @@ pub fn key_asked<'a>(command: &'a Command<'a>) -> Option<&'a [u8]> {
 }
 
 impl Program {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.style as u8, self.only_reads.into(), self.waits.into(), self.is_bundle.into()];
         [self.user, self.guards.len() as u64].into_iter().for_each(|number| put_varint(&mut out, number));
         for (key, version) in &self.guards {
@@ -89,11 +89,11 @@ impl Program {
     }
 
     /// `only_reads` of an encoded one.
-    pub fn says_only_reads(bytes: &[u8]) -> bool {
+    fn says_only_reads(bytes: &[u8]) -> bool {
         bytes.get(1) == Some(&1)
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Program, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Program, Malformed> {
         let mut reader = Reader::new(bytes);
         let [style, only_reads, waits, is_bundle] = reader.array()?;
         let style = *[Style::Native, Style::Resp2, Style::Resp3, Style::Versions].get(usize::from(style)).ok_or(Malformed("no style"))?;
@@ -110,25 +110,25 @@ impl Program {
 }
 
 /// The command that carries an encoded program to the partition of `key`.
-pub fn carrier<'a>(key: &'a [u8], program: &'a [u8]) -> Command<'a> {
+pub(crate) fn carrier<'a>(key: &'a [u8], program: &'a [u8]) -> Command<'a> {
     Command::NamespaceCall { words: vec![MARK, key, program].into() }
 }
 
 /// The encoded program that a command carries.
-pub fn carried<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
+pub(crate) fn carried<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
     let Command::NamespaceCall { words } = command else { return None };
     if let [MARK, _, program] = words[..] { Some(program) } else { None }
 }
 
 /// Whether a request may write.
-pub fn may_write(command: &Command<'_>) -> bool {
+pub(crate) fn may_write(command: &Command<'_>) -> bool {
     carried(command).map_or_else(|| command.may_write(), |program| !Program::says_only_reads(program))
 }
 
 /// Tells the tries of one write from those of others (R13). A coordinator has a few seats for each partition, and one write at a time on
 /// each. So the partition keeps one note for each seat, however many writes there are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct Identity {
     /// Drawn when the coordinator's core starts.
     pub coordinator: u64,
     pub seat: u32,
@@ -140,14 +140,14 @@ pub struct Identity {
 
 impl Identity {
     /// The key of its note in `row::NOTES`.
-    pub fn key(&self) -> Vec<u8> {
+    pub(crate) fn key(&self) -> Vec<u8> {
         [&self.coordinator.to_le_bytes()[..], &self.seat.to_le_bytes()].concat()
     }
 }
 
 /// A request for one partition.
 #[derive(Clone, Debug)]
-pub struct Job {
+pub(crate) struct Job {
     pub namespace: NamespaceId,
     pub vnode: u32,
     /// That of all its keys. None: any of the partition.
@@ -163,11 +163,11 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn request(&self) -> Request<'_> {
+    pub(crate) fn request(&self) -> Request<'_> {
         decode_request(self.form, &self.body).expect("decoded once before")
     }
 
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         let Identity { coordinator, seat, number, is_repeated } = self.identity.unwrap_or_default();
         let slot = self.slot.map_or(0, |slot| u64::from(slot) + 1);
         let numbers = [self.vnode.into(), slot, self.id, self.form.kind.into(), self.form.flags.into(), coordinator, seat.into(), number];
@@ -176,7 +176,7 @@ impl Job {
         out.extend_from_slice(&self.body);
     }
 
-    pub fn read(bytes: &[u8]) -> Result<Job, Malformed> {
+    pub(crate) fn read(bytes: &[u8]) -> Result<Job, Malformed> {
         let reader = &mut Reader::new(bytes);
         let (vnode, slot, id) = (reader.varint()? as u32, reader.varint()?.checked_sub(1).map(|slot| slot as u16), reader.varint()?);
         let form = Form { kind: reader.varint()? as u16, flags: reader.varint()? as u16 };

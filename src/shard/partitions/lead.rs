@@ -8,26 +8,26 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Encoded cells by namespace and key, each with the number of its batch; 0: it is applied.
 #[derive(Default)]
-pub struct Cells(BTreeMap<NamespaceId, BTreeMap<Vec<u8>, Numbered>>);
+pub(crate) struct Cells(BTreeMap<NamespaceId, BTreeMap<Vec<u8>, Numbered>>);
 type Numbered = (u64, Vec<u8>);
 
 impl Cells {
-    pub fn get(&self, namespace: NamespaceId, key: &[u8]) -> Option<(u64, &[u8])> {
+    pub(crate) fn get(&self, namespace: NamespaceId, key: &[u8]) -> Option<(u64, &[u8])> {
         self.0.get(&namespace)?.get(key).map(|(batch, cell)| (*batch, &cell[..]))
     }
 
-    pub fn has(&self, namespace: NamespaceId) -> bool {
+    pub(crate) fn has(&self, namespace: NamespaceId) -> bool {
         self.0.contains_key(&namespace)
     }
 
-    pub fn insert(&mut self, namespace: NamespaceId, key: Vec<u8>, batch: u64, cell: Vec<u8>) {
+    pub(crate) fn insert(&mut self, namespace: NamespaceId, key: Vec<u8>, batch: u64, cell: Vec<u8>) {
         self.0.entry(namespace).or_default().insert(key, (batch, cell));
     }
 }
 
 /// See the module. Batches have numbers from 1 on.
 #[derive(Default)]
-pub struct Lead {
+pub(crate) struct Lead {
     pub term: u64,
     pub cells: Cells,
     /// The batch that takes further rows; empty if there is none.
@@ -47,16 +47,16 @@ pub struct Lead {
 }
 
 impl Lead {
-    pub fn new(term: u64) -> Lead {
+    pub(crate) fn new(term: u64) -> Lead {
         Lead { term, ..Lead::default() }
     }
 
-    pub fn open_bytes(&self) -> usize {
+    pub(crate) fn open_bytes(&self) -> usize {
         self.open.len()
     }
 
     /// Adds encoded rows to the open batch, and gives its number.
-    pub fn add(&mut self, rows: &[u8], moment: Moment) -> u64 {
+    pub(crate) fn add(&mut self, rows: &[u8], moment: Moment) -> u64 {
         self.open.resize(self.open.len().max(Moment::BYTES), 0);
         self.moment = self.moment.max(moment);
         self.open[..Moment::BYTES].copy_from_slice(&self.moment.to_bytes());
@@ -65,19 +65,19 @@ impl Lead {
     }
 
     /// The open batch becomes the entry at `index`.
-    pub fn close(&mut self, index: u64) -> Vec<u8> {
+    pub(crate) fn close(&mut self, index: u64) -> Vec<u8> {
         self.proposed += 1;
         self.indexes.push_back(index);
         std::mem::take(&mut self.open)
     }
 
     /// The number of the newest batch.
-    pub fn newest(&self) -> u64 {
+    pub(crate) fn newest(&self) -> u64 {
         self.proposed + u64::from(!self.open.is_empty())
     }
 
     /// The engine has all entries up to `index`.
-    pub fn on_applied(&mut self, index: u64) {
+    pub(crate) fn on_applied(&mut self, index: u64) {
         while self.indexes.front().is_some_and(|first| *first <= index) {
             self.indexes.pop_front();
             self.applied += 1;

@@ -1,7 +1,7 @@
 //! Brings a job to its end. It begins anew after what it missed is loaded. If it takes long, it runs on a stack of its own and stops after
 //! each slice, so that only its partition waits.
 
-use super::compute::{Computed, Hitch, compute};
+use super::compute::{Computed, JobError, compute};
 use super::view::Attempt;
 use crate::keyspace::scripting::Ended;
 use crate::keyspace::yielder::{Want, Yielder};
@@ -25,7 +25,7 @@ const LOADED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
 /// A job on its own stack.
 struct CommandCoroutine {
-    coroutine: Coroutine<(), Want, Result<Computed, Hitch>, DefaultStack>,
+    coroutine: Coroutine<(), Want, Result<Computed, JobError>, DefaultStack>,
     ended: Ended,
 }
 
@@ -40,14 +40,14 @@ impl Drop for CommandCoroutine {
 }
 
 /// What a job comes to. Nothing has happened yet.
-pub async fn finish(attempt: Attempt, deadline: Mono) -> Result<Computed, Failure> {
+pub(crate) async fn finish(attempt: Attempt, deadline: Mono) -> Result<Computed, Failure> {
     let mut loaded = 0;
     for _ in 0..=LOADS_MAX {
         match compute(&attempt, None) {
             Ok(computed) => return Ok(computed),
-            Err(Hitch::Failed(failure)) => return Err(failure),
-            Err(Hitch::Missing) => Box::pin(load(&attempt, &mut loaded)).await?,
-            Err(Hitch::Long) => break,
+            Err(JobError::Failed(failure)) => return Err(failure),
+            Err(JobError::Load) => Box::pin(load(&attempt, &mut loaded)).await?,
+            Err(JobError::Yield) => break,
         }
     }
     Box::pin(in_slices(Rc::new(attempt), deadline, loaded)).await
@@ -61,7 +61,7 @@ async fn in_slices(attempt: Rc<Attempt>, deadline: Mono, mut loaded: usize) -> R
     let mut running = CommandCoroutine { coroutine: Coroutine::with_stack(stack, run), ended };
     loop {
         match running.coroutine.resume(()) {
-            CoroutineResult::Return(Err(Hitch::Failed(failure))) => return Err(failure),
+            CoroutineResult::Return(Err(JobError::Failed(failure))) => return Err(failure),
             CoroutineResult::Return(computed) => return computed.map_err(|_| Failure::late()),
             CoroutineResult::Yield(_) if io.now() >= limit => {
                 return Err(

@@ -22,14 +22,14 @@ mod compute;
 mod copy;
 mod figures;
 mod founding;
-pub mod job;
+pub(crate) mod job;
 mod lead;
 mod long;
 mod native;
 mod post;
 mod question;
 mod replica;
-pub mod row;
+pub(crate) mod row;
 mod run;
 mod save;
 mod serve;
@@ -60,7 +60,7 @@ use std::rc::Rc;
 const ALONE: NodeId = 0;
 
 /// The partitions of one core.
-pub struct Partitions {
+pub(crate) struct Partitions {
     common: Rc<Common>,
     cluster: Option<Rc<Cluster>>,
     me: NodeId,
@@ -125,7 +125,7 @@ impl Deref for Partitions {
 
 impl Partitions {
     /// `seed` of the tables, see `base::map`.
-    pub fn new(common: &Rc<Common>, cluster: Option<&Rc<Cluster>>, seed: u64, memory_bytes: usize) -> Partitions {
+    pub(crate) fn new(common: &Rc<Common>, cluster: Option<&Rc<Cluster>>, seed: u64, memory_bytes: usize) -> Partitions {
         Partitions {
             common: common.clone(),
             cluster: cluster.cloned(),
@@ -143,7 +143,7 @@ impl Partitions {
     }
 
     /// This node's id in its groups.
-    pub fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         self.me
     }
 

@@ -11,7 +11,7 @@ use ringkv_base::limits::{SCAN_ENTRIES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Body, Record, Token, Version, vnode_of};
 use ringkv_base::time::WallMs;
-use ringkv_command::db::{Db, Done, Space, Stop, WRONG_TYPE, Writes};
+use ringkv_command::db::{CommandError, Db, Done, Space, WRONG_TYPE, Writes};
 use ringkv_wire::command::{Command, Condition, ErrorCode, Page, Reply, Scan, ScanEntry, TTL_NEVER, VersionedValue};
 use ringkv_wire::native::{encode_reply, encode_values};
 
@@ -19,7 +19,7 @@ use ringkv_wire::native::{encode_reply, encode_values};
 const PAGE_BYTES: usize = 512 * 1024;
 
 /// Answers a request that only reads. False: it is another one.
-pub fn read(view: &mut View<'_>, command: &Command<'_>, frames: &mut Vec<u8>) -> Result<bool, Stop> {
+pub(crate) fn read(view: &mut View<'_>, command: &Command<'_>, frames: &mut Vec<u8>) -> Result<bool, CommandError> {
     let (keys, id, now_ms) = (view.namespace(Space::Keys), view.attempt.job.id, view.attempt.now_ms);
     match command {
         Command::Get { key } => {
@@ -49,12 +49,12 @@ pub fn read(view: &mut View<'_>, command: &Command<'_>, frames: &mut Vec<u8>) ->
 }
 
 /// Carries out a write, up to what it writes.
-pub fn write(
+pub(crate) fn write(
     view: &mut View<'_>,
     command: &Command<'_>,
     version: Version,
     rows: &mut Rows,
-) -> Result<(Reply<'static>, Option<WallMs>), Stop> {
+) -> Result<(Reply<'static>, Option<WallMs>), CommandError> {
     let (attempt, now_ms) = (view.attempt, view.attempt.now_ms);
     let condition = match command {
         Command::Put(put) => put.condition,

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-pub const BEAT_EVERY: Duration = Duration::from_millis(GRANTED.as_millis() as u64 / 4);
+pub(crate) const BEAT_EVERY: Duration = Duration::from_millis(GRANTED.as_millis() as u64 / 4);
 /// A message takes no further letter from this size on.
 const MESSAGE_BYTES: usize = 256 * 1024;
 
@@ -39,7 +39,7 @@ struct Peer {
 }
 
 /// See the module.
-pub struct Post {
+pub(crate) struct Post {
     pub leases: RefCell<Leases>,
     /// By `name_of`.
     peers: RefCell<BTreeMap<u64, Peer>>,
@@ -51,13 +51,13 @@ pub struct Post {
 }
 
 impl Post {
-    pub fn new(now: Mono) -> Post {
+    pub(crate) fn new(now: Mono) -> Post {
         let (peers, outboxes, is_unwilling, has_news) = Default::default();
         Post { leases: RefCell::new(Leases::new(now, 0, true)), peers, outboxes, is_unwilling, has_news }
     }
 
     /// So much time has passed.
-    pub fn pass(&self, time: Duration) {
+    pub(crate) fn pass(&self, time: Duration) {
         for peer in self.peers.borrow_mut().values_mut().filter(|peer| peer.quiet < GRANTED) {
             peer.quiet += time;
             self.has_news.update(|has_news| has_news || peer.quiet >= GRANTED);
@@ -91,7 +91,7 @@ impl Partitions {
     }
 
     /// The port for Redis Cluster clients of a node that is alive and has one.
-    pub fn port_of(&self, node: NodeId) -> Option<u16> {
+    pub(crate) fn port_of(&self, node: NodeId) -> Option<u16> {
         self.offer_of(node).map(|(port, _)| port)
     }
 

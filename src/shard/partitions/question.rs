@@ -15,26 +15,26 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Letters of groups, and heartbeats. They get no answer.
-pub const LETTERS: u8 = 0;
+pub(crate) const LETTERS: u8 = 0;
 /// For each vnode of the node: whether it leads and is ready, and the epoch of its settled members. An older program refuses this.
 const SEATS: u8 = 1;
 /// The status of some replicas.
 const STATUSES: u8 = 2;
 /// A client's request.
-pub const JOB: u8 = 3;
+pub(crate) const JOB: u8 = 3;
 /// A page of a copy.
-pub const COPY: u8 = 4;
+pub(crate) const COPY: u8 = 4;
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// The first bytes of an errand of this kind.
-pub fn errand(kind: u8) -> Vec<u8> {
+pub(crate) fn errand(kind: u8) -> Vec<u8> {
     Errand::Partitions { bytes: &[kind] }.encode()
 }
 
 impl Partitions {
     /// Answers another node.
-    pub fn on_errand(self: &Rc<Partitions>, ticket: Ticket, head: Head, bytes: &[u8]) {
+    pub(crate) fn on_errand(self: &Rc<Partitions>, ticket: Ticket, head: Head, bytes: &[u8]) {
         let (kind, body) = bytes.split_first().map_or((u8::MAX, bytes), |(kind, body)| (*kind, body));
         let is_on = self.life.is_on.get();
         let answer = match kind {
@@ -84,7 +84,7 @@ impl Partitions {
     }
 
     /// What a node has of each vnode; it names only itself as a leader. None: it does not answer, or knows no strict namespaces.
-    pub async fn seats_of(&self, node: NodeId) -> Option<Vec<Seat>> {
+    pub(crate) async fn seats_of(&self, node: NodeId) -> Option<Vec<Seat>> {
         let bytes =
             if node == self.me { self.seats_here() } else { self.ask(node, 0, &[SEATS], self.io.now().plus(ANSWER_MAX)).await.ok()? };
         let seat = |bits: u64| Seat { leader: (bits & 1 == 1).then_some(node), is_ready: bits & 2 == 2, settled_epoch: bits >> 2 };

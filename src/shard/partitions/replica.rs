@@ -24,7 +24,7 @@ use std::rc::Rc;
 const PROMISES_MAX: usize = 256;
 
 /// See the module.
-pub struct Replica {
+pub(crate) struct Replica {
     pub token_range: TokenRange,
     pub state: RefCell<State>,
     /// Raised when the leader changes, entries are applied, or a round of confirmation ends.
@@ -33,7 +33,7 @@ pub struct Replica {
 
 /// The group's log behind the applied data, and how much of it the engine has.
 #[derive(Default)]
-pub struct Journal {
+pub(crate) struct Journal {
     pub entries: VecDeque<Entry<Payload>>,
     /// The engine has so many of them.
     pub logged: usize,
@@ -51,7 +51,7 @@ pub struct Journal {
 
 impl Journal {
     /// Keeps so many entries. The first one has the index `first`.
-    pub fn truncate(&mut self, first: u64, len: usize) {
+    fn truncate(&mut self, first: u64, len: usize) {
         let gone = (first..).zip(&self.entries).take(self.logged).skip(len).filter(|(_, entry)| outside(entry).is_some());
         self.garbage.extend(gone.map(|(index, entry)| EntryId { term: entry.term, index }));
         self.entries.truncate(len);
@@ -61,13 +61,13 @@ impl Journal {
 
 /// What the data of a replica is busy with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Chore {
+pub(crate) enum Chore {
     Copying,
     /// Nothing may be written to it.
     Dropping,
 }
 
-pub struct State {
+pub(crate) struct State {
     pub group: Group<Payload>,
     out: Output<Payload>,
     pub applied: Applied,
@@ -87,31 +87,31 @@ pub struct State {
 
 impl State {
     /// It leads, and its data has everything that earlier leaders decided.
-    pub fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         self.lead.as_ref().is_some_and(|lead| lead.term == self.applied.id.term && lead.handing_since.is_none())
     }
 
-    pub fn leads_in(&self, term: u64) -> Option<&Lead> {
+    pub(crate) fn leads_in(&self, term: u64) -> Option<&Lead> {
         self.lead.as_deref().filter(|lead| lead.term == term)
     }
 
     /// Its data is that of one moment.
-    pub fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.chore.is_none() && self.applied.id.index >= self.applied.whole_at.max(1)
     }
 
     /// Of the newest batch that it knows.
-    pub fn moment(&self) -> Moment {
+    pub(crate) fn moment(&self) -> Moment {
         self.lead.as_ref().map_or(self.applied.moment, |lead| lead.moment.max(self.applied.moment))
     }
 
-    pub fn has_data(&self) -> bool {
+    pub(crate) fn has_data(&self) -> bool {
         self.group.last().index > 0 || self.applied.whole_at > 0
     }
 }
 
 impl Replica {
-    pub fn new(token_range: TokenRange, me: NodeId, stored: Stored) -> Result<Rc<Replica>, Corrupt> {
+    pub(crate) fn new(token_range: TokenRange, me: NodeId, stored: Stored) -> Result<Rc<Replica>, Corrupt> {
         let group = stored.group(me)?;
         let journal = Journal { logged: stored.entries.len(), entries: stored.entries.into(), ..Journal::default() };
         let (out, promises, lead, chore, kept, held_until, due, tries) = Default::default();
@@ -119,7 +119,7 @@ impl Replica {
         Ok(Rc::new(Replica { token_range, state: RefCell::new(state), changed: Signal::new() }))
     }
 
-    pub fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.state.borrow().group.leader()
     }
 }

@@ -14,44 +14,44 @@ use ringkv_engine::KeyRef;
 use ringkv_engine::format::{parse_cell, put_cell};
 
 /// The state and the log of groups.
-pub const GROUPS: NamespaceId = PARTITION_NAMESPACES.start;
+pub(crate) const GROUPS: NamespaceId = PARTITION_NAMESPACES.start;
 /// What coordinators were answered last. Namespaces from here on are replicated.
-pub const NOTES: NamespaceId = GROUPS + 1;
+pub(crate) const NOTES: NamespaceId = GROUPS + 1;
 /// The parts that there are, in the order of their numbers.
-pub const SPACES: [Space; 5] = [Space::Keys, Space::Nodes, Space::Remains, Space::Times, Space::Ends];
+const SPACES: [Space; 5] = [Space::Keys, Space::Nodes, Space::Remains, Space::Times, Space::Ends];
 /// What stands before the key in a list of deadlines.
 const KEY_PREFIX_BYTES: usize = 8;
 
 /// The hidden namespace that has a part of a strict one. Parts that strict namespaces lack share one, which stays empty.
-pub fn namespace_of(strict: NamespaceId, space: Space) -> NamespaceId {
+pub(crate) fn namespace_of(strict: NamespaceId, space: Space) -> NamespaceId {
     hidden_parts(strict).start + SPACES.iter().position(|known| *known == space).unwrap_or(SPACES.len()) as u32
 }
 
 /// The strict namespace that a hidden one belongs to, and which part it is.
-pub fn part_of(namespace: NamespaceId) -> Option<(NamespaceId, Space)> {
+pub(crate) fn part_of(namespace: NamespaceId) -> Option<(NamespaceId, Space)> {
     let above = namespace.checked_sub(GROUPS).filter(|above| *above >= PARTS && PARTITION_NAMESPACES.contains(&namespace))?;
     Some((above / PARTS, *SPACES.get((above % PARTS) as usize)?))
 }
 
 /// Whether a hidden namespace has data, which all replicas have alike.
-pub fn is_replicated(namespace: NamespaceId) -> bool {
+pub(crate) fn is_replicated(namespace: NamespaceId) -> bool {
     (NOTES..PARTITION_NAMESPACES.end).contains(&namespace)
 }
 
 /// One partition's arc of the ring.
 #[derive(Clone, Copy, Debug)]
-pub struct TokenRange {
+pub(crate) struct TokenRange {
     pub vnode: u32,
     pub vnodes: u32,
 }
 
 impl TokenRange {
-    pub fn first(self) -> Token {
+    pub(crate) fn first(self) -> Token {
         Token::from(self.vnode) << (Token::BITS - self.vnodes.trailing_zeros())
     }
 
     /// Keys of clients have their own tokens. All else is spread over the arc.
-    pub fn key(self, namespace: NamespaceId, key: &[u8]) -> KeyRef<'_> {
+    pub(crate) fn key(self, namespace: NamespaceId, key: &[u8]) -> KeyRef<'_> {
         let is_clients = matches!(part_of(namespace), Some((_, Space::Keys)));
         KeyRef {
             namespace,
@@ -62,7 +62,7 @@ impl TokenRange {
 }
 
 /// Appends a row, and gives the bytes of its cell.
-pub fn put_row(out: &mut Vec<u8>, namespace: NamespaceId, key: &[u8], cell: &Record<'_>) -> Vec<u8> {
+pub(crate) fn put_row(out: &mut Vec<u8>, namespace: NamespaceId, key: &[u8], cell: &Record<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_cell(&mut bytes, cell);
     put_varint(out, namespace.into());
@@ -72,7 +72,7 @@ pub fn put_row(out: &mut Vec<u8>, namespace: NamespaceId, key: &[u8], cell: &Rec
 }
 
 /// The next row, which must be one of this partition.
-pub fn read_row<'a>(reader: &mut Reader<'a>, token_range: TokenRange) -> Result<(KeyRef<'a>, Record<'a>), Malformed> {
+pub(crate) fn read_row<'a>(reader: &mut Reader<'a>, token_range: TokenRange) -> Result<(KeyRef<'a>, Record<'a>), Malformed> {
     let namespace = u32::try_from(reader.varint()?).ok().filter(|id| is_replicated(*id)).ok_or(Malformed("a row of another namespace"))?;
     let (key, cell) = (token_range.key(namespace, reader.bytes()?), parse_cell(reader.bytes()?)?);
     let is_whole = match cell.body {
@@ -86,7 +86,7 @@ pub fn read_row<'a>(reader: &mut Reader<'a>, token_range: TokenRange) -> Result<
 
 /// How far a log has come in time. Each batch begins with its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moment {
+pub(crate) struct Moment {
     /// At least the version of each row so far. It may be far ahead of the wall clock.
     pub stamp: Version,
     /// Deadlines up to here have passed for every later leader (R11).
@@ -94,14 +94,14 @@ pub struct Moment {
 }
 
 impl Moment {
-    pub const BYTES: usize = size_of::<Version>() + size_of::<WallMs>();
+    pub(crate) const BYTES: usize = size_of::<Version>() + size_of::<WallMs>();
 
     #[must_use]
-    pub fn max(self, other: Moment) -> Moment {
+    pub(crate) fn max(self, other: Moment) -> Moment {
         Moment { stamp: self.stamp.max(other.stamp), clock_ms: self.clock_ms.max(other.clock_ms) }
     }
 
-    pub fn to_bytes(self) -> [u8; Moment::BYTES] {
+    pub(crate) fn to_bytes(self) -> [u8; Moment::BYTES] {
         let mut bytes = [0; Moment::BYTES];
         let (stamp, clock) = bytes.split_at_mut(size_of::<Version>());
         stamp.copy_from_slice(&self.stamp.to_bytes());
@@ -109,7 +109,7 @@ impl Moment {
         bytes
     }
 
-    pub fn read(reader: &mut Reader<'_>) -> Result<Moment, Malformed> {
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Moment, Malformed> {
         Ok(Moment { stamp: Version::from_bytes(reader.array()?), clock_ms: reader.u64()? })
     }
 }

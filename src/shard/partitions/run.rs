@@ -29,7 +29,7 @@ const CONFIRM_AGAIN: Duration = Duration::from_millis(100);
 const READS_MAX: usize = 3;
 
 /// What became of one try of a job.
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The client's frames. `waits_for`: it found nothing, and may find more when this batch of this term is applied.
     Answer { frames: Vec<u8>, waits_for: Option<(u64, u64)> },
     /// This try has done nothing.

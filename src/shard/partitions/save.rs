@@ -45,7 +45,7 @@ pub(super) fn apply(batch: &mut Batch, replica: &Replica, applied: &mut Applied,
 
 impl Partitions {
     /// Ends a turn of the core, before its links are flushed. True: tasks may have been woken.
-    pub fn settle(&self) -> bool {
+    pub(crate) fn settle(&self) -> bool {
         if !self.life.is_on.get() {
             return false;
         }
@@ -155,7 +155,7 @@ impl Partitions {
     }
 
     /// The engine's log has come further: promises may leave.
-    pub fn on_durable(&self) {
+    pub(crate) fn on_durable(&self) {
         let durable = self.engine.durable();
         loop {
             let is_due = self.work.flushing.borrow().front().is_some_and(|(seq, ..)| *seq <= durable);

@@ -41,7 +41,7 @@ const WAIT_ELSEWHERE: Duration = Duration::from_millis(20);
 const FORWARDS_MAX: usize = CONNECTION_REQUESTS_MAX / 2;
 
 /// What a core has as a coordinator.
-pub struct Seats {
+pub(crate) struct Seats {
     coordinator: u64,
     writes: Cell<u64>,
     /// By vnode: how many seats there are, and which are free.
@@ -51,7 +51,7 @@ pub struct Seats {
 
 impl Seats {
     /// `coordinator` is drawn at random.
-    pub fn new(coordinator: u64) -> Seats {
+    pub(crate) fn new(coordinator: u64) -> Seats {
         Seats { coordinator, writes: Cell::new(0), seats: RefCell::default(), forwards: RefCell::default() }
     }
 
@@ -111,7 +111,7 @@ impl Verdict {
 
 impl Partitions {
     /// Carries out a request of a vnode that belongs to this core; in a task, if it has to wait.
-    pub fn serve(self: &Rc<Partitions>, ticket: Ticket, request: &Request<'_>, form: Form, body: &[u8]) {
+    pub(crate) fn serve(self: &Rc<Partitions>, ticket: Ticket, request: &Request<'_>, form: Form, body: &[u8]) {
         let (key, is_write) = (key_asked(&request.command), may_write(&request.command));
         let vnode = match &request.command {
             Command::Scan(scan) => scan.vnode,
@@ -285,12 +285,12 @@ impl Partitions {
     }
 
     /// The node that clients of a vnode should ask instead of this one.
-    pub fn better_node(&self, vnode: u32) -> Option<NodeId> {
+    pub(crate) fn better_node(&self, vnode: u32) -> Option<NodeId> {
         if self.node.leaders().get(vnode).leader == Some(self.me) { None } else { self.usual_node(vnode).filter(|node| *node != self.me) }
     }
 
     /// The node that leads a vnode when no election is under way, of those that are alive and have a port for Redis Cluster clients.
-    pub fn usual_node(&self, vnode: u32) -> Option<NodeId> {
+    pub(crate) fn usual_node(&self, vnode: u32) -> Option<NodeId> {
         let offers = preference(&self.placement(vnode)?).into_iter().filter_map(|node| Some((node, self.offer_of(node)?.1)));
         offers.min_by_key(|(_, is_unwilling)| *is_unwilling).map(|(node, _)| node)
     }

@@ -9,7 +9,7 @@ use ringkv_base::limits::{STRICT_WRITE_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Body, Expiry, Record, Version};
 use ringkv_base::time::WallMs;
-use ringkv_command::db::{Db, Done, Keyspace, New, Space, Stop, Write, Writes};
+use ringkv_command::db::{CommandError, Db, Done, Keyspace, New, Space, Write, Writes};
 use ringkv_command::ends::{remove_ended, take_apart};
 use ringkv_command::field_expiry::remove_expired;
 use ringkv_command::streams;
@@ -20,18 +20,18 @@ use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 
 /// The answers of a bundle.
 const BUNDLE_BYTES_MAX: usize = 64 * 1024;
-pub const TOO_LARGE: &str = "one write to a strict namespace has at most 8 MiB";
-pub const BUNDLE_TOO_LARGE: &str = "the answers of a bundle are too large";
-pub const ANSWER_TOO_LARGE: &str = "the answer is over 16 MiB; ask for a part, as with HSCAN or LRANGE";
+pub(crate) const TOO_LARGE: &str = "one write to a strict namespace has at most 8 MiB";
+pub(crate) const BUNDLE_TOO_LARGE: &str = "the answers of a bundle are too large";
+pub(crate) const ANSWER_TOO_LARGE: &str = "the answer is over 16 MiB; ask for a part, as with HSCAN or LRANGE";
 const NO_MESSAGES: &str = "ERR a strict namespace has no channels; publish on the Redis port";
 
 /// The lists that `sweep` goes through, each with the name of the command that removes one of its rows.
-pub const LISTS: [(Space, &[u8], Command); 3] =
+pub(crate) const LISTS: [(Space, &[u8], Command); 3] =
     [(Space::Remains, b"\0remains", take_apart), (Space::Times, b"\0times", remove_expired), (Space::Ends, b"\0ends", remove_ended)];
 
 /// What a program came to, beside its frames and rows.
 #[derive(Default)]
-pub struct Ran {
+pub(crate) struct Ran {
     /// It found nothing to take.
     pub is_nothing: bool,
     /// From when on it leaves something to sweep.
@@ -39,7 +39,13 @@ pub struct Ran {
 }
 
 /// Runs a program. An error of a command is its answer; one of the whole means that nothing is written.
-pub fn run(view: &mut View<'_>, program: &Program, version: Version, rows: &mut Rows, frames: &mut Vec<u8>) -> Result<Ran, Stop> {
+pub(crate) fn run(
+    view: &mut View<'_>,
+    program: &Program,
+    version: Version,
+    rows: &mut Rows,
+    frames: &mut Vec<u8>,
+) -> Result<Ran, CommandError> {
     let id = view.attempt.job.id;
     view.want_all(program.guards.iter().map(|(key, _)| &key[..]))?;
     let versions: Vec<Version> = program.guards.iter().map(|(key, _)| view.watched_version(key)).collect::<Result<_, _>>()?;
@@ -65,7 +71,7 @@ pub fn run(view: &mut View<'_>, program: &Program, version: Version, rows: &mut 
         } else {
             step(&mut db, args, &mut answer)
         } {
-            Err(Stop::Error(text)) => {
+            Err(CommandError::Reply(text)) => {
                 // Alone, it has changed nothing, whatever it had begun. What a script did before its error stays, as in Redis.
                 if program.steps.len() == 1 && !is_script {
                     writes.clear();
@@ -148,7 +154,7 @@ fn step(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// Gives the time from which there is something to sweep.
-pub fn make_rows(view: &mut View<'_>, writes: &Writes, version: Version, rows: &mut Rows) -> Result<Option<WallMs>, Stop> {
+pub(crate) fn make_rows(view: &mut View<'_>, writes: &Writes, version: Version, rows: &mut Rows) -> Result<Option<WallMs>, CommandError> {
     for Write { space, key, new, deadline_ms } in writes.rows() {
         if *space == Space::Keys {
             view.check_slot(key)?;

@@ -11,13 +11,13 @@ use std::rc::Rc;
 
 const FORMAT: u8 = 1;
 /// The key of a group's state in `row::GROUPS`.
-pub const STATE_KEY: &[u8] = b"";
+pub(crate) const STATE_KEY: &[u8] = b"";
 /// Larger batches have cells of their own.
 const INLINE_BYTES_MAX: usize = 2048;
 
 /// What a replica's data has of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub(crate) struct Applied {
     pub id: EntryId,
     /// As of that entry. None: the replica knows no group.
     pub members: Rc<Members>,
@@ -32,7 +32,7 @@ pub struct Applied {
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stored {
+pub(crate) struct Stored {
     /// The term, and the vote in it.
     pub ballot: (u64, Option<NodeId>),
     pub commit: u64,
@@ -42,7 +42,7 @@ pub struct Stored {
 }
 
 /// The batch of an entry, if it has a cell of its own.
-pub fn outside(entry: &Entry<Payload>) -> Option<&Payload> {
+pub(crate) fn outside(entry: &Entry<Payload>) -> Option<&Payload> {
     match &entry.data {
         Data::Batch(payload) if payload.len() > INLINE_BYTES_MAX || payload.is_empty() => Some(payload),
         _ => None,
@@ -50,12 +50,12 @@ pub fn outside(entry: &Entry<Payload>) -> Option<&Payload> {
 }
 
 /// The key of that cell in `row::GROUPS`.
-pub fn batch_key(id: EntryId) -> Vec<u8> {
+pub(crate) fn batch_key(id: EntryId) -> Vec<u8> {
     [id.index.to_be_bytes(), id.term.to_be_bytes()].concat()
 }
 
 impl Stored {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let (mut out, applied) = (Vec::with_capacity(256), &self.applied);
         out.extend([FORMAT, u8::from(applied.is_restored)]);
         out.extend(applied.moment.to_bytes());
@@ -73,7 +73,7 @@ impl Stored {
         out
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Stored, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Stored, Malformed> {
         let reader = &mut Reader::new(bytes);
         let [FORMAT, is_restored @ (0 | 1)] = reader.array()? else { return Err(Malformed("a later format of a partition's state")) };
         let (moment, term, commit, whole_at) = (Moment::read(reader)?, reader.varint()?, reader.varint()?, reader.varint()?);
@@ -87,7 +87,7 @@ impl Stored {
     }
 
     /// The group as it was.
-    pub fn group(&self, me: NodeId) -> Result<Group<Payload>, Corrupt> {
+    pub(crate) fn group(&self, me: NodeId) -> Result<Group<Payload>, Corrupt> {
         let record = |change| Record { term: self.ballot.0, vote: self.ballot.1, commit: self.commit, missing: 0, change };
         let entries = (self.applied.id.index + 1..).zip(&self.entries).map(|(index, entry)| Change::Entry { index, entry: entry.clone() });
         let start = recover::Start { applied: self.applied.id, members: self.applied.members.clone() };

@@ -17,7 +17,7 @@ use ringkv_io::signal::all;
 use std::rc::Rc;
 use std::time::Duration;
 
-pub const TICK: Duration = Duration::from_millis(25);
+const TICK: Duration = Duration::from_millis(25);
 /// While there is no strict namespace.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const READ_AT_ONCE: usize = 32;
@@ -37,7 +37,7 @@ impl Partitions {
     ///
     /// # Errors
     /// Damage, and terms that contradict each other; of the disk.
-    pub async fn load(&self, is_restored: bool) -> Result<(), EngineError> {
+    pub(crate) async fn load(&self, is_restored: bool) -> Result<(), EngineError> {
         let vnodes: Vec<u32> = self.vnodes().filter(|_| self.engine.has_namespace(GROUPS)).collect();
         for some in vnodes.chunks(READ_AT_ONCE) {
             for read in all(some.iter().map(|vnode| self.read_group(*vnode)).collect()).await {
@@ -66,7 +66,7 @@ impl Partitions {
     }
 
     /// Runs the groups as long as the core lives.
-    pub async fn keep_running(self: Rc<Partitions>) {
+    pub(crate) async fn keep_running(self: Rc<Partitions>) {
         let is_needed = || self.life.is_wanted.get() || !self.replicas.borrow().is_empty() || self.namespaces().has_strict();
         // A disk that is full may have room later.
         while !self.is_ending() && (!is_needed() || self.count_start().await.is_err()) {
@@ -140,7 +140,7 @@ impl Partitions {
     }
 
     /// The node stops: hands over what others can lead. Call it until it is true.
-    pub fn leave(&self) -> bool {
+    pub(crate) fn leave(&self) -> bool {
         if !self.life.is_on.get() || self.cluster.is_none() {
             return true;
         }

@@ -9,19 +9,19 @@ use crate::keyspace::yielder::Yielder;
 use ringkv_base::limits::STRICT_WRITE_BYTES_MAX;
 use ringkv_base::record::{Body, NamespaceId, Record, Version, slot_of};
 use ringkv_base::time::WallMs;
-use ringkv_command::db::{Content, Done, Keyspace, Page, Space, Stop, Stored};
+use ringkv_command::db::{CommandError, Content, Done, Keyspace, Page, Space, Stored};
 use ringkv_command::members::due_of;
 use ringkv_engine::format::parse_cell;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-pub const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
+const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 /// What the engine needs for a cell beside its key and its value, at most.
 const CELL_BYTES: usize = 64;
 
 /// The state that a job reads. If that is over, what it has read is void.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Basis {
+pub(crate) enum Basis {
     /// The newest, at the leader of this term. No other job runs meanwhile.
     Leader(u64),
     /// The applied data at this index.
@@ -29,7 +29,7 @@ pub enum Basis {
 }
 
 impl Basis {
-    pub fn holds(self, state: &State) -> bool {
+    pub(crate) fn holds(self, state: &State) -> bool {
         match self {
             Basis::Leader(term) => state.leads_in(term).is_some(),
             Basis::Applied(index) => state.applied.id.index == index && state.is_whole(),
@@ -38,7 +38,7 @@ impl Basis {
 }
 
 /// What stays the same however often a job begins anew.
-pub struct Attempt {
+pub(crate) struct Attempt {
     pub partitions: Rc<Partitions>,
     pub replica: Rc<Replica>,
     pub job: Rc<Job>,
@@ -52,7 +52,7 @@ pub struct Attempt {
 
 /// What a job writes.
 #[derive(Default)]
-pub struct Rows {
+pub(crate) struct Rows {
     pub bytes: Vec<u8>,
     /// The same by namespace and key, with encoded cells.
     pub cells: Vec<(NamespaceId, Vec<u8>, Vec<u8>)>,
@@ -61,19 +61,19 @@ pub struct Rows {
 }
 
 impl Rows {
-    pub fn add(&mut self, namespace: NamespaceId, key: &[u8], cell: &Record<'_>) {
+    pub(crate) fn add(&mut self, namespace: NamespaceId, key: &[u8], cell: &Record<'_>) {
         let cell = put_row(&mut self.bytes, namespace, key, cell);
         self.weight += CELL_BYTES + 2 * key.len() + if cell.len() > CELL_BYTES { cell.len() } else { 0 };
         self.cells.push((namespace, key.to_vec(), cell));
     }
 
-    pub fn is_too_large(&self) -> bool {
+    pub(crate) fn is_too_large(&self) -> bool {
         self.weight > STRICT_WRITE_BYTES_MAX
     }
 }
 
 /// See the module.
-pub struct View<'a> {
+pub(crate) struct View<'a> {
     pub attempt: &'a Attempt,
     /// Where the job can stop and go on later; none: it begins anew.
     yielder: Option<&'a Yielder<'a>>,
@@ -86,16 +86,16 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    pub fn new(attempt: &'a Attempt, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
+    pub(crate) fn new(attempt: &'a Attempt, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
         View { attempt, yielder, is_long: false, seen: 0, passed_ms: 0 }
     }
 
-    pub fn namespace(&self, space: Space) -> NamespaceId {
+    pub(crate) fn namespace(&self, space: Space) -> NamespaceId {
         namespace_of(self.attempt.job.namespace, space)
     }
 
     /// Whether the job may touch this key of a client.
-    pub fn check_slot(&self, key: &[u8]) -> Done {
+    pub(crate) fn check_slot(&self, key: &[u8]) -> Done {
         if self.attempt.job.slot.is_none_or(|slot| slot == slot_of(key)) { Ok(()) } else { Err(OTHER_SLOT.into()) }
     }
 
@@ -123,34 +123,39 @@ impl<'a> View<'a> {
             return Ok(());
         }
         missing.borrow_mut().push((namespace, key.to_vec()));
-        Err(Stop::Missing)
+        Err(CommandError::Retry)
     }
 
     /// Shows a cell if it is live.
-    pub fn live<R>(&mut self, namespace: NamespaceId, key: &[u8], mut show: impl FnMut(Option<&Record<'_>>) -> R) -> Result<R, Stop> {
+    pub(crate) fn live<R>(
+        &mut self,
+        namespace: NamespaceId,
+        key: &[u8],
+        mut show: impl FnMut(Option<&Record<'_>>) -> R,
+    ) -> Result<R, CommandError> {
         let (mut shown, now_ms) = (None, self.attempt.now_ms);
         loop {
             match self.try_cell(namespace, key, &mut |cell| shown = Some(show(cell.filter(|cell| cell.is_live(now_ms))))) {
-                Err(Stop::Missing) => self.load()?,
+                Err(CommandError::Retry) => self.load()?,
                 other => return other.map(|()| shown.expect("it was shown")),
             }
         }
     }
 
     /// Asks for keys of clients, so that they are loaded together.
-    pub fn want_all<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Done {
+    pub(crate) fn want_all<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Done {
         let missed = keys.filter(|key| self.try_cell(self.namespace(Space::Keys), key, &mut |_| ()).is_err()).count();
         if missed > 0 { self.load() } else { Ok(()) }
     }
 
     /// The version of a client's key; zero if it is absent.
-    pub fn version(&mut self, key: &[u8]) -> Result<Version, Stop> {
+    pub(crate) fn version(&mut self, key: &[u8]) -> Result<Version, CommandError> {
         self.check_slot(key)?;
         self.live(self.namespace(Space::Keys), key, |cell| cell.map_or(Version::ZERO, |cell| cell.version))
     }
 
     /// The version that `WATCH` compares. Every write of the key changes it, also one that leaves the key absent.
-    pub fn watched_version(&mut self, key: &[u8]) -> Result<Version, Stop> {
+    pub(crate) fn watched_version(&mut self, key: &[u8]) -> Result<Version, CommandError> {
         let version = self.version(key)?;
         if version != Version::ZERO {
             return Ok(version);
@@ -210,15 +215,15 @@ impl Keyspace for View<'_> {
     }
 
     fn load(&mut self) -> Done {
-        self.yielder.ok_or(Stop::Missing)?.load(Vec::new())
+        self.yielder.ok_or(CommandError::Retry)?.load(Vec::new())
     }
 
-    fn pause(&mut self) -> Result<u32, Stop> {
+    fn pause(&mut self) -> Result<u32, CommandError> {
         self.is_long |= self.yielder.is_none();
-        self.yielder.ok_or(Stop::Missing)?.pause()
+        self.yielder.ok_or(CommandError::Retry)?.pause()
     }
 
-    fn page(&mut self, _: u64, _: usize) -> Result<Page, Stop> {
+    fn page(&mut self, _: u64, _: usize) -> Result<Page, CommandError> {
         Err("ERR a script of a strict namespace sees only the keys of its slot".into())
     }
 

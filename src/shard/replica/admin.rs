@@ -33,7 +33,7 @@ const ASK_IN_EVERY: Duration = Duration::from_millis(500);
 
 impl Cluster {
     /// Answers a client's words.
-    pub async fn answer_words(self: &Rc<Cluster>, ticket: &Ticket, words: &str, deadline: Mono) {
+    pub(crate) async fn answer_words(self: &Rc<Cluster>, ticket: &Ticket, words: &str, deadline: Mono) {
         match self.say_words(words, deadline).await {
             Ok(text) => self.answer(ticket, &Reply::Text(&text)),
             Err(why) => self.fail(ticket, ErrorCode::Failed, &why),
@@ -41,7 +41,7 @@ impl Cluster {
     }
 
     /// Answers a node that is no member.
-    pub fn carry_out_words(self: &Rc<Cluster>, ticket: Ticket, words: String) {
+    pub(crate) fn carry_out_words(self: &Rc<Cluster>, ticket: Ticket, words: String) {
         if self.topology().index_of(self.me).is_none() {
             return self.refuse_peer(&ticket, Refusal::NotReplica);
         }
@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     /// A node that was started to join asks until it is let in, or until it is told that it never will be.
-    pub async fn ask_in(self: &Rc<Cluster>) {
+    pub(crate) async fn ask_in(self: &Rc<Cluster>) {
         while !self.io.is_shutting_down() && !self.is_closing() && self.topology().index_of(self.me).is_none() {
             // Gossip knows the ports that were bound.
             if let Some(spec) = self.known_specs().into_iter().find(|spec| spec.id == self.me) {
@@ -199,7 +199,7 @@ impl Cluster {
     }
 
     /// What other nodes refused they may take now, and all pairs are compared again.
-    pub fn compare_anew(&self) {
+    pub(crate) fn compare_anew(&self) {
         self.repair.forgive();
     }
 
@@ -246,7 +246,7 @@ impl Cluster {
     }
 
     /// The change leaves a live majority everywhere. A newcomer counts as up once gossip has heard of it.
-    pub fn check_majorities(&self, ours: &Topology, change: &Change) -> Result<(), String> {
+    pub(crate) fn check_majorities(&self, ours: &Topology, change: &Change) -> Result<(), String> {
         if self.planted == Some(Planted::MajorityNotAsked) {
             return Ok(());
         }

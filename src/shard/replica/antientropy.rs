@@ -60,7 +60,7 @@ pub(super) struct TreeState {
 
 /// The trees of one core.
 #[derive(Debug)]
-pub struct Trees {
+pub(crate) struct Trees {
     seed: u64,
     vnodes: u32,
     bytes_max: usize,
@@ -69,12 +69,12 @@ pub struct Trees {
 
 impl Trees {
     /// `seed` is the cluster's, the same on every node; `vnodes`: how many the ring has; `bytes_max`: of all trees.
-    pub fn new(seed: u64, vnodes: u32, bytes_max: usize) -> Trees {
+    pub(crate) fn new(seed: u64, vnodes: u32, bytes_max: usize) -> Trees {
         Trees { seed, vnodes, bytes_max, state: RefCell::default() }
     }
 
     /// Which trees there are from now on: those that stay keep what they know, of new ones nothing is known.
-    pub fn set_pairs(&self, pairs: impl IntoIterator<Item = Pair>) {
+    pub(crate) fn set_pairs(&self, pairs: impl IntoIterator<Item = Pair>) {
         let mut state = self.state.borrow_mut();
         let mut before = std::mem::take(&mut state.trees);
         let fresh = |vnode| KeptTree { tree: Tree::new(vnode, self.vnodes, 0), leaves: 0, cells: 0 };
@@ -82,7 +82,7 @@ impl Trees {
     }
 
     /// A cell with this token was written, or dropped for good.
-    pub fn mark_dirty(&self, namespace: NamespaceId, token: Token) {
+    pub(crate) fn mark_dirty(&self, namespace: NamespaceId, token: Token) {
         if let Some(held) = self.state.borrow_mut().trees.get_mut(&(namespace, vnode_of(token, self.vnodes))) {
             held.tree.mark(token);
         }
@@ -90,7 +90,7 @@ impl Trees {
 
     /// A part of a vnode is listed for a comparison, though hashes here are known: either the other replica's are not, or cells have died
     /// since a scan and lie below the floor, or have been forgotten, which no write tells. Another scan finds hashes that agree again.
-    pub fn mark_listed(&self, namespace: NamespaceId, vnode: u32, span: &Span) {
+    pub(crate) fn mark_listed(&self, namespace: NamespaceId, vnode: u32, span: &Span) {
         if let Some(held) = self.state.borrow_mut().trees.get_mut(&(namespace, vnode)) {
             held.tree.mark_range(span.first, span.last);
         }
@@ -111,7 +111,7 @@ impl Trees {
     }
 
     /// A vnode's data was replaced.
-    pub fn mark_all(&self, namespace: NamespaceId, vnode: u32) {
+    pub(crate) fn mark_all(&self, namespace: NamespaceId, vnode: u32) {
         if let Some(held) = self.state.borrow_mut().trees.get_mut(&(namespace, vnode)) {
             held.tree.mark_all();
         }
@@ -119,7 +119,7 @@ impl Trees {
 
     /// A vnode of which nothing was known has just got about so many cells, and is compared with other replicas next: its tree gets the
     /// depth that suits them, and its turn. Where it is known by then, only hashes are compared.
-    pub fn note_filled(&self, namespace: NamespaceId, vnode: u32, cells: u64) {
+    pub(crate) fn note_filled(&self, namespace: NamespaceId, vnode: u32, cells: u64) {
         let (mut state, pair) = (self.state.borrow_mut(), (namespace, vnode));
         let Some((now_log2, dirty)) = state.trees.get(&pair).map(|held| (held.tree.leaves_log2(), held.tree.dirty())) else { return };
         let is_known = dirty < 1 << now_log2 || leaves_log2_for(cells, now_log2) < now_log2;
@@ -148,12 +148,12 @@ impl Trees {
     }
 
     /// Looks at a tree; `None` where there is none.
-    pub fn with<R>(&self, namespace: NamespaceId, vnode: u32, look: impl FnOnce(&Tree) -> R) -> Option<R> {
+    pub(crate) fn with<R>(&self, namespace: NamespaceId, vnode: u32, look: impl FnOnce(&Tree) -> R) -> Option<R> {
         self.state.borrow().trees.get(&(namespace, vnode)).map(|held| look(&held.tree))
     }
 
     /// Leaves that wait for a scan.
-    pub fn dirty(&self) -> usize {
+    pub(crate) fn dirty(&self) -> usize {
         self.state.borrow().trees.values().map(|held| held.tree.dirty()).sum()
     }
 
@@ -161,7 +161,7 @@ impl Trees {
     ///
     /// # Errors
     /// As `Engine::list_cells`; the leaves stay dirty.
-    pub async fn scan_step(&self, engine: &Engine, now_ms: WallMs) -> Result<bool, EngineError> {
+    pub(crate) async fn scan_step(&self, engine: &Engine, now_ms: WallMs) -> Result<bool, EngineError> {
         let begun = self.state.borrow_mut().scan.take();
         let Some(mut scan) = begun.or_else(|| self.begin()) else { return Ok(false) };
         let [Scanned { tokens: (first, _), .. }, ..] = scan.leaves[..] else { return Ok(false) };
@@ -223,7 +223,7 @@ impl Trees {
 }
 
 /// What a replica keeps of the forgetting in a vnode, as `cluster` wants it.
-pub fn marks(engine: &Engine, namespace: NamespaceId, vnode: u32) -> Marks {
+pub(crate) fn marks(engine: &Engine, namespace: NamespaceId, vnode: u32) -> Marks {
     let marks = engine.marks(namespace, vnode);
     Marks { fence: marks.fence, floor: marks.floor }
 }
@@ -233,7 +233,7 @@ pub fn marks(engine: &Engine, namespace: NamespaceId, vnode: u32) -> Marks {
 ///
 /// # Errors
 /// As `Engine::list_cells`.
-pub async fn list(
+pub(crate) async fn list(
     engine: &Engine,
     (scope, span): (&Scope, &Span),
     is_all_wanted: bool,
@@ -258,7 +258,7 @@ pub async fn list(
 ///
 /// # Errors
 /// As `Engine::cells_at`.
-pub async fn read(
+pub(crate) async fn read(
     engine: &Engine,
     places: &[Vec<u8>],
     listed: &[FoundCell],
@@ -279,7 +279,7 @@ pub async fn read(
 ///
 /// # Errors
 /// As `Engine::read`, `Engine::write` and `Engine::wait_durable`: nothing is promised, and the question may be asked again.
-pub async fn store(
+pub(crate) async fn store(
     engine: &Engine,
     trees: &Trees,
     scope: &Scope,
@@ -316,7 +316,7 @@ pub async fn store(
 }
 
 /// What `forget::admits_cell` is asked with: a tombstone is one also where it is what an expired value left, which the value completes.
-pub fn parts(cell: &Record<'_>) -> Digest {
+pub(crate) fn parts(cell: &Record<'_>) -> Digest {
     Digest { value: cell.version, is_gone: cell.body == Body::Tombstone, expiry: cell.expiry.version }
 }
 
@@ -335,7 +335,7 @@ fn is_of(place: &[u8], scope: &Scope, vnodes: u32) -> bool {
 }
 
 /// The parts of a cell that are to be stored.
-pub fn parts_of(cell: Record<'_>, (value, expiry): (Admit, Admit)) -> Option<Record<'_>> {
+pub(crate) fn parts_of(cell: Record<'_>, (value, expiry): (Admit, Admit)) -> Option<Record<'_>> {
     let mut kept = cell;
     if value != Admit::Store {
         (kept.version, kept.body) = (Version::ZERO, Body::Silent);

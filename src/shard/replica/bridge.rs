@@ -15,7 +15,7 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Passes on a link whose hello was answered, once it has shown that it has the cluster's key.
-pub async fn pass_link(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
+pub(crate) async fn pass_link(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
     let io = &cluster.io;
     let proven = io.within(Duration::from_millis(HELLO_MS_MAX), prove(cluster, &socket, hello, nonce, rest)).await;
     if let (Some(Proven::Yes(rest)), Some(bridge)) = (proven, &cluster.bridge)
@@ -26,7 +26,7 @@ pub async fn pass_link(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello,
 }
 
 /// Lends the databases memory. Core 0 also tells them what it knows of the cluster.
-pub async fn keep_serving(cluster: Rc<Cluster>, bridge: Arc<DatabasesBridge>) {
+pub(crate) async fn keep_serving(cluster: Rc<Cluster>, bridge: Arc<DatabasesBridge>) {
     let mut lent = 0;
     while !cluster.is_ending() {
         if cluster.core() == 0 {

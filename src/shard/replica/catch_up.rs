@@ -24,7 +24,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const FREE_BYTES: usize = 16 * 1024;
 
 /// Begins to catch up when the core starts.
-pub fn start(cluster: &Rc<Cluster>) {
+pub(crate) fn start(cluster: &Rc<Cluster>) {
     cluster.repair.catch_up.is_on.set(cluster.planted != Some(Planted::RepairOff));
     cluster.catch_up_after_move(0);
 }

@@ -23,14 +23,14 @@ const _: () = assert!(CEILING_MS < GOSSIP_CLOCK_MS_MAX / 2, "gossip takes a mark
 impl Cluster {
     /// What this core may stamp now lies below the ceiling that is durable: no version that a client was told is given twice, even if
     /// nothing was stored under it and the power failed.
-    pub fn may_stamp(&self) -> bool {
+    pub(crate) fn may_stamp(&self) -> bool {
         let last = self.engine.with_clock(|clock| clock.last());
         let highest = last.max((self.now_ms() + CLOCK_SKEW_MS_MAX) << HLC_COUNTER_BITS);
         self.engine.ceiling() > highest && self.has_compared_clocks()
     }
 
     /// Why this node gives no versions: its clock is wrong.
-    pub fn why_not_stamp(&self) -> Option<String> {
+    pub(crate) fn why_not_stamp(&self) -> Option<String> {
         self.clock_is_ahead(self.io.now(), self.io.wall_ms())?;
         // `now` is from the start of this turn, and the wall clock may have been read much later. Only a fresh pair is proof.
         let why = self.clock_is_ahead(self.io.read_clock(), self.io.wall_ms())?;
@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     /// Waits until what this core may stamp now lies below the ceiling. That is told by a clock that was compared with others.
-    pub async fn stamps_are_safe(&self) -> Result<(), EngineError> {
+    pub(crate) async fn stamps_are_safe(&self) -> Result<(), EngineError> {
         while !self.has_compared_clocks() {
             self.io.sleep(CLOCKS_EVERY).await;
         }
@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     /// The ceiling is to lie above what a put is stamped with.
-    pub fn raise_ceiling_for(self: &Rc<Cluster>, put: RequestId) {
+    pub(crate) fn raise_ceiling_for(self: &Rc<Cluster>, put: RequestId) {
         let cluster = self.clone();
         drop(self.io.spawn(Class::Foreground, async move {
             // If the disk fails, the put ends at its deadline.
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Keeps the ceiling ahead of the clock.
-    pub async fn keep_ceiling(&self) {
+    pub(crate) async fn keep_ceiling(&self) {
         // The first mark of a life lies above all of the life before, so the ceiling is raised first however far it lies.
         let mut is_raised = false;
         while !self.io.is_shutting_down() && !self.is_closing() {

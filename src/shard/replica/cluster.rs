@@ -38,12 +38,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub type ErrandHook = Box<dyn Fn(Ticket, Head, &[u8])>;
+type ErrandHook = Box<dyn Fn(Ticket, Head, &[u8])>;
 /// Of moving vnodes, gives those that may change hands.
-pub type FlipHook = Box<dyn Fn(Vec<u32>) -> Pin<Box<dyn Future<Output = Vec<u32>>>>>;
+type FlipHook = Box<dyn Fn(Vec<u32>) -> Pin<Box<dyn Future<Output = Vec<u32>>>>>;
 
 /// See the module.
-pub struct Cluster {
+pub(crate) struct Cluster {
     common: Rc<Common>,
     pub me: u64,
     pub key: Key,
@@ -86,7 +86,7 @@ pub struct Cluster {
 }
 
 /// Why node `me` may not go on from one topology to a newer one: it has lost what it had (rule M3).
-pub fn lost_disk(
+pub(crate) fn lost_disk(
     (before, newer): (&Topology, &Topology),
     me: u64,
     said_yes: bool,
@@ -106,12 +106,12 @@ impl Deref for Cluster {
 }
 
 impl Cluster {
-    pub fn common(&self) -> &Rc<Common> {
+    pub(crate) fn common(&self) -> &Rc<Common> {
         &self.common
     }
 
     /// `memory_bytes`: the core's budget, of which values of gets, hash trees and copies have their shares.
-    pub fn new(common: Rc<Common>, plan: &ClusterPlan, topology: Arc<Topology>, memory_bytes: usize, handoff: Handoff) -> Cluster {
+    pub(crate) fn new(common: Rc<Common>, plan: &ClusterPlan, topology: Arc<Topology>, memory_bytes: usize, handoff: Handoff) -> Cluster {
         let seed = common.io.random_u64();
         common.epoch.set(topology.epoch());
         let nodes = |bridge| Rc::new(Published { io: common.io.clone(), me: plan.node, bridge });
@@ -147,16 +147,16 @@ impl Cluster {
         }
     }
 
-    pub fn topology(&self) -> Arc<Topology> {
+    pub(crate) fn topology(&self) -> Arc<Topology> {
         self.topology.borrow().clone()
     }
 
-    pub fn epoch(&self) -> u64 {
+    pub(crate) fn epoch(&self) -> u64 {
         self.topology.borrow().epoch()
     }
 
     /// Takes a newer topology into use; false: it is not newer.
-    pub fn replace(&self, topology: &Arc<Topology>) -> bool {
+    fn replace(&self, topology: &Arc<Topology>) -> bool {
         let is_newer = topology.epoch() > self.epoch();
         if is_newer {
             *self.topology.borrow_mut() = topology.clone();
@@ -173,7 +173,7 @@ impl Cluster {
     }
 
     /// Gossip spreads that this node has the topology, and looks for nodes where that has them.
-    pub fn tell_gossip(&self) {
+    fn tell_gossip(&self) {
         if let Some(registry) = &self.registry {
             let (topology, mut bytes) = (self.topology(), Vec::new());
             topology_codec::encode(&topology, &mut bytes);
@@ -190,32 +190,32 @@ impl Cluster {
 
     /// The node is held for dead by gossip; where gossip knows nothing of it, it cannot be reached. A broken link alone says little: what
     /// this is asked for cannot be taken back.
-    pub fn is_gone(&self, node: u64) -> bool {
+    pub(crate) fn is_gone(&self, node: u64) -> bool {
         self.members.borrow().get(node).map_or(!self.links.is_reachable(node), |member| !member.state.is_live())
     }
 
     /// Gossip does not hold the node for dead, and no link to it is known to be broken.
-    pub fn is_alive(&self, node: u64) -> bool {
+    pub(crate) fn is_alive(&self, node: u64) -> bool {
         node == self.me || self.links.is_reachable(node) && !self.is_known_gone(node) && !self.reach.borrow().is_unheard(node)
     }
 
     /// Gossip has heard of it.
-    pub fn is_known_to_gossip(&self, node: u64) -> bool {
+    pub(crate) fn is_known_to_gossip(&self, node: u64) -> bool {
         self.members.borrow().get(node).is_some()
     }
 
     /// There is gossip, and it knows nothing of the node.
-    pub fn is_unheard_of(&self, node: u64) -> bool {
+    pub(crate) fn is_unheard_of(&self, node: u64) -> bool {
         self.registry.is_some() && !self.is_known_to_gossip(node)
     }
 
     /// The newest version that all of these nodes know, as gossip says; the oldest there is where one is not known to it.
-    pub fn version_of_all(&self, nodes: impl IntoIterator<Item = u64>) -> u16 {
+    pub(crate) fn version_of_all(&self, nodes: impl IntoIterator<Item = u64>) -> u16 {
         self.members.borrow().version_of_all(nodes).map_or(CLUSTER_VERSION_MIN, |version| version.min(cluster_version()))
     }
 
     /// The live nodes that gossip knows.
-    pub fn known_specs(&self) -> Vec<NodeSpec> {
+    pub(crate) fn known_specs(&self) -> Vec<NodeSpec> {
         let spec = |member: &Member| {
             let Profile { native, gossip, cores, weight, rack, .. } = &member.profile;
             let (native, gossip, rack) = (native.to_string(), gossip.to_string(), rack.as_str().to_owned());
@@ -225,7 +225,7 @@ impl Cluster {
     }
 
     /// What has changed of this node's addresses and cores since the topology was told; None: nothing, or it is no member.
-    pub fn relocation(&self, topology: &Topology) -> Option<Change> {
+    pub(crate) fn relocation(&self, topology: &Topology) -> Option<Change> {
         let spec = &topology.nodes()[usize::from(topology.index_of(self.me)?)].spec;
         let Profile { native, gossip, cores, .. } = self.members.borrow().get(self.me)?.profile;
         let [native, gossip] = [native, gossip].map(|address| address.to_string().parse::<SocketAddr>().ok());
@@ -236,7 +236,7 @@ impl Cluster {
     }
 
     /// Racks and weights that live nodes say of themselves and the topology does not have; `of`: whose.
-    pub fn seatings(&self, topology: &Topology, of: impl Fn(u64) -> bool) -> Vec<Seating> {
+    pub(crate) fn seatings(&self, topology: &Topology, of: impl Fn(u64) -> bool) -> Vec<Seating> {
         let said = self.known_specs().into_iter().filter(|spec| of(spec.id));
         let differing = said.filter_map(|NodeSpec { id, weight, rack, .. }| {
             let known = &topology.nodes()[usize::from(topology.index_of(id)?)].spec;
@@ -247,11 +247,11 @@ impl Cluster {
     }
 
     /// Replicas of a namespace, as `set_namespaces` was told.
-    pub fn rf(&self, namespace: NamespaceId) -> usize {
+    pub(crate) fn rf(&self, namespace: NamespaceId) -> usize {
         self.factors.borrow().get(namespace as usize).map_or(RF_DEFAULT, |rf| usize::from(*rf))
     }
 
-    pub fn set_namespaces(&self, table: Arc<NamespaceTable>) {
+    pub(crate) fn set_namespaces(&self, table: Arc<NamespaceTable>) {
         // By id: there are few, and none is ever taken away.
         let ids = table.rows().iter().map(|row| row.id as usize + 1).max().unwrap_or(0);
         let mut factors = vec![RF_DEFAULT as u8; ids];
@@ -262,44 +262,44 @@ impl Cluster {
     }
 
     /// Tells every core the namespaces as they are now.
-    pub fn publish_namespaces(&self, table: Arc<NamespaceTable>) {
+    pub(crate) fn publish_namespaces(&self, table: Arc<NamespaceTable>) {
         self.tell_namespaces(&table);
         self.set_namespaces(table);
     }
 
     /// The replicas of a key's vnode.
-    pub fn roster(&self, namespace: NamespaceId, token: Token) -> Roster {
+    pub(crate) fn roster(&self, namespace: NamespaceId, token: Token) -> Roster {
         let topology = self.topology.borrow();
         Roster::new(&topology, vnode_of(token, topology.vnodes()), self.rf(namespace))
     }
 
     /// The node owns a copy of the vnode, and has no other owner to wait for.
-    pub fn is_owner(&self, namespace: NamespaceId, vnode: u32) -> bool {
+    pub(crate) fn is_owner(&self, namespace: NamespaceId, vnode: u32) -> bool {
         self.topology.borrow().owns(self.me, vnode, self.rf(namespace))
     }
 
     /// Which core of `node` owns the vnode of a token.
-    pub fn core_at(&self, node: u64, token: Token) -> Option<u16> {
+    pub(crate) fn core_at(&self, node: u64, token: Token) -> Option<u16> {
         self.core_of_vnode(node, vnode_of(token, self.topology.borrow().vnodes()))
     }
 
     /// Which core of `node` has a vnode.
-    pub fn core_of_vnode(&self, node: u64, vnode: u32) -> Option<u16> {
+    pub(crate) fn core_of_vnode(&self, node: u64, vnode: u32) -> Option<u16> {
         self.reach.borrow().core_at(node, vnode)
     }
 
     /// How many cores a node has.
-    pub fn cores_of(&self, node: u64) -> u16 {
+    pub(crate) fn cores_of(&self, node: u64) -> u16 {
         self.reach.borrow().cores_of(node)
     }
 
     /// Where a node's cores are reached.
-    pub fn address_of(&self, node: u64) -> Option<SocketAddr> {
+    pub(crate) fn address_of(&self, node: u64) -> Option<SocketAddr> {
         self.reach.borrow().address_of(node)
     }
 
     /// There is such a core, and a way to it.
-    pub fn has_place(&self, at: At) -> bool {
+    pub(crate) fn has_place(&self, at: At) -> bool {
         self.address_of(at.node).is_some() && at.core < self.cores_of(at.node)
     }
 
@@ -310,19 +310,19 @@ impl Cluster {
     }
 
     /// The wall clock, or where it is certainly wrong, what those of most other nodes show.
-    pub fn now_ms(&self) -> WallMs {
+    pub(crate) fn now_ms(&self) -> WallMs {
         let (now, wall_ms) = (self.io.now(), self.io.wall_ms());
         let lead_ms = self.clock_lead_ms(now, wall_ms);
         if lead_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX { wall_ms.saturating_add_signed(-lead_ms) } else { wall_ms }
     }
 
     /// This node has compared its clock with others, or there are none.
-    pub fn knows_clocks(&self) -> bool {
+    pub(crate) fn knows_clocks(&self) -> bool {
         self.registry.as_ref().is_none_or(|registry| registry.clocks().is_some()) || self.topology.borrow().nodes().len() < 2
     }
 
     /// It has, or there is none that can be heard.
-    pub fn has_compared_clocks(&self) -> bool {
+    pub(crate) fn has_compared_clocks(&self) -> bool {
         let now = self.io.now();
         if self.knows_clocks() {
             return true;
@@ -334,30 +334,30 @@ impl Cluster {
     }
 
     /// Why this node stamps nothing: its clock is too far ahead. (One that is behind does no harm: `now_ms` stands in for it.)
-    pub fn clock_is_ahead(&self, now: Mono, wall_ms: WallMs) -> Option<String> {
+    pub(crate) fn clock_is_ahead(&self, now: Mono, wall_ms: WallMs) -> Option<String> {
         let lead_ms = self.clock_lead_ms(now, wall_ms);
         (lead_ms > CLOCK_SKEW_MS_MAX as i64).then(|| words::clock_off(lead_ms))
     }
 
     /// Why other nodes refuse new links of this one, if its clock is that far off.
-    pub fn clock_is_refused(&self, now: Mono, wall_ms: WallMs) -> Option<String> {
+    pub(crate) fn clock_is_refused(&self, now: Mono, wall_ms: WallMs) -> Option<String> {
         let lead_ms = self.clock_lead_ms(now, wall_ms);
         (lead_ms.unsigned_abs() > ringkv_base::limits::GOSSIP_CLOCK_MS_MAX).then(|| words::clock_off(lead_ms))
     }
 
     /// What is wrong with clocks, a sentence each.
-    pub fn clock_troubles(&self, now: Mono, wall_ms: WallMs) -> Vec<String> {
+    pub(crate) fn clock_troubles(&self, now: Mono, wall_ms: WallMs) -> Vec<String> {
         self.registry.as_ref().map_or(Vec::new(), |registry| registry.clock_troubles(now, wall_ms))
     }
 
     /// What a message begins with: of a question that is waited for until `deadline`, or of an answer.
-    pub fn head(&self, now: Mono, deadline: Option<Mono>) -> Head {
+    pub(crate) fn head(&self, now: Mono, deadline: Option<Mono>) -> Head {
         let left = |deadline: Mono| u32::try_from(deadline.since(now).as_millis()).unwrap_or(u32::MAX).max(1);
         Head { epoch: self.epoch(), deadline_ms: deadline.map_or(0, left) }
     }
 
     /// One call of a state machine, with its effects behind `out`.
-    pub fn turn<R>(&self, out: &mut Vec<Effect>, f: impl FnOnce(&mut Turn<'_>) -> R) -> R {
+    pub(crate) fn turn<R>(&self, out: &mut Vec<Effect>, f: impl FnOnce(&mut Turn<'_>) -> R) -> R {
         let (now, now_ms, ceiling) = (self.io.now(), self.now_ms(), self.engine.ceiling());
         let health = Health { cluster: self, now };
         self.engine.with_clock(|clock| f(&mut Turn { now, now_ms, clock, ceiling, view: &health, out }))
@@ -391,7 +391,7 @@ impl View for Health<'_> {
 
 impl Cluster {
     /// Takes in what gossip has said since the last time.
-    pub fn look_at_members(self: &Rc<Cluster>) {
+    pub(crate) fn look_at_members(self: &Rc<Cluster>) {
         let Some(registry) = &self.registry else { return };
         if self.core() == 0
             && let Some(newer) = registry.take_newer()
@@ -424,7 +424,7 @@ impl Cluster {
     }
 
     /// A turn of the core ends: what this core has answered to itself is heard, and what was written to links goes out.
-    pub fn settle(self: &Rc<Cluster>) {
+    pub(crate) fn settle(self: &Rc<Cluster>) {
         while let Some((id, attempt, frame)) = self.answers.next_local() {
             self.on_local_frame(id, attempt, &frame);
         }
@@ -433,7 +433,7 @@ impl Cluster {
     }
 
     /// A topology that is durable on this node: every request under way hears of it.
-    pub fn learn_topology(self: &Rc<Cluster>, topology: &Arc<Topology>) {
+    pub(crate) fn learn_topology(self: &Rc<Cluster>, topology: &Arc<Topology>) {
         let first_new_epoch = self.epoch() + 1;
         if self.replace(topology) {
             self.begin_moves();

@@ -37,7 +37,7 @@ const TICK: Duration = Duration::from_millis(1);
 const ASKS_MAX: usize = RUNNING_MAX;
 
 impl Requests {
-    pub fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then) {
+    pub(crate) fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then) {
         if self.running.get() >= RUNNING_MAX {
             return refuse(cluster, then);
         }
@@ -48,7 +48,7 @@ impl Requests {
         self.begin(cluster, what, (machine, What::Tombstone, what.key.to_vec()), then, out);
     }
 
-    pub fn begin_put(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, put: &BeginPut<'_>, then: Then) {
+    pub(crate) fn begin_put(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, put: &BeginPut<'_>, then: Then) {
         if self.running.get() >= RUNNING_MAX {
             return refuse(cluster, then);
         }
@@ -102,7 +102,7 @@ impl Requests {
         self.carry_out(cluster, id, running, out);
     }
 
-    pub fn with_put(&self, cluster: &Rc<Cluster>, id: RequestId, event: impl FnOnce(&mut Put, &mut Turn<'_>)) {
+    pub(crate) fn with_put(&self, cluster: &Rc<Cluster>, id: RequestId, event: impl FnOnce(&mut Put, &mut Turn<'_>)) {
         self.drive(cluster, id, |machine, turn| {
             if let Machine::Put(put) = machine {
                 event(put, turn);
@@ -310,7 +310,7 @@ impl Requests {
     }
 
     /// The turn ends: the clocks that were asked for are asked for.
-    pub fn flush(&self, cluster: &Cluster) {
+    pub(crate) fn flush(&self, cluster: &Cluster) {
         if !self.asked.replace(false) {
             return;
         }
@@ -324,7 +324,7 @@ impl Requests {
     }
 
     /// Asks a core of another node and waits: the answer's frame, `None` where none comes in time.
-    pub async fn ask(&self, cluster: &Rc<Cluster>, at: At, message: &Message<'_>, deadline: Mono) -> Option<Vec<u8>> {
+    pub(crate) async fn ask(&self, cluster: &Rc<Cluster>, at: At, message: &Message<'_>, deadline: Mono) -> Option<Vec<u8>> {
         let say = |link: &Rc<Link>, id, head| cluster.say(link, id, head, message);
         match self.ask_by(cluster, at, deadline, say).await? {
             Answered::Frame(bytes) => Some(bytes),
@@ -333,7 +333,7 @@ impl Requests {
     }
 
     /// The same for a message of repair. A refusal, too, is no answer.
-    pub async fn ask_repair(
+    pub(crate) async fn ask_repair(
         &self,
         cluster: &Rc<Cluster>,
         at: At,
@@ -348,7 +348,7 @@ impl Requests {
     }
 
     /// The same for a message of moves.
-    pub async fn ask_move(&self, cluster: &Rc<Cluster>, at: At, message: &MoveMessage, deadline: Mono) -> Option<MoveMessage> {
+    pub(crate) async fn ask_move(&self, cluster: &Rc<Cluster>, at: At, message: &MoveMessage, deadline: Mono) -> Option<MoveMessage> {
         let say = |link: &Rc<Link>, id, head| cluster.say_move(link, id, head, message);
         match self.ask_by(cluster, at, deadline, say).await? {
             Answered::Move(message) => Some(message),
@@ -385,7 +385,7 @@ impl Requests {
     }
 
     /// A message came over a link.
-    pub fn on_answer(&self, cluster: &Rc<Cluster>, link: &Rc<Link>, frame: u64, head: Head, message: &Message<'_>) {
+    pub(crate) fn on_answer(&self, cluster: &Rc<Cluster>, link: &Rc<Link>, frame: u64, head: Head, message: &Message<'_>) {
         let node = link.at.node;
         if let Message::Topology { bytes } = message {
             return cluster.on_topology_bytes(bytes);
@@ -415,12 +415,12 @@ impl Requests {
     }
 
     /// A message of repair came over a link.
-    pub fn on_repair_answer(&self, frame: u64, head: Head, message: RepairMessage) {
+    pub(crate) fn on_repair_answer(&self, frame: u64, head: Head, message: RepairMessage) {
         self.on_asked(frame, Answered::Repair(head, message));
     }
 
     /// A message of moves came over a link.
-    pub fn on_move_answer(&self, cluster: &Rc<Cluster>, link: &Link, frame: u64, head: Head, message: MoveMessage) {
+    pub(crate) fn on_move_answer(&self, cluster: &Rc<Cluster>, link: &Link, frame: u64, head: Head, message: MoveMessage) {
         if head.epoch > cluster.epoch() {
             cluster.fetch_topology(link.at.node);
         }
@@ -458,13 +458,13 @@ impl Requests {
     }
 
     /// What this node's own replica answers, once it is durable or read.
-    pub fn on_local(&self, cluster: &Rc<Cluster>, id: RequestId, attempt: u32, message: &Message<'_>) {
+    pub(crate) fn on_local(&self, cluster: &Rc<Cluster>, id: RequestId, attempt: u32, message: &Message<'_>) {
         let from = From { node: cluster.me, epoch: cluster.epoch(), attempt };
         self.on_own(cluster, id, from, message);
     }
 
     /// A link is no more: nobody waits for what was asked over it.
-    pub fn on_broken_link(&self, cluster: &Rc<Cluster>, link: &Link) {
+    pub(crate) fn on_broken_link(&self, cluster: &Rc<Cluster>, link: &Link) {
         cluster.handoff.lost(cluster.io.now(), link.at.node);
         self.clocks.borrow_mut().gone(u64::from(link.index));
         for (_, (_, asked)) in self.asks.borrow_mut().waiting.extract_if(.., |_, (index, _)| *index == link.index) {
@@ -476,7 +476,7 @@ impl Requests {
     }
 
     /// A node will not answer.
-    pub fn on_gone(&self, cluster: &Rc<Cluster>, node: u64) {
+    pub(crate) fn on_gone(&self, cluster: &Rc<Cluster>, node: u64) {
         self.tell_gone(cluster, node, |running| running.concerns(node));
     }
 
@@ -490,7 +490,7 @@ impl Requests {
     }
 
     /// A newer topology is in use.
-    pub fn on_topology(&self, cluster: &Rc<Cluster>, topology: &Arc<Topology>) {
+    pub(crate) fn on_topology(&self, cluster: &Rc<Cluster>, topology: &Arc<Topology>) {
         for id in self.ids(|_| true) {
             self.drive(cluster, id, |machine, turn| match machine {
                 Machine::Put(put) => put.on_topology(turn, topology),
@@ -506,7 +506,7 @@ impl Requests {
     }
 
     /// Wakes machines when they asked to be woken, as long as the shard lives.
-    pub async fn keep_time(&self, cluster: &Rc<Cluster>) {
+    pub(crate) async fn keep_time(&self, cluster: &Rc<Cluster>) {
         while !cluster.io.is_shutting_down() {
             self.began.until(|| self.running.get() > 0 || cluster.io.is_shutting_down()).await;
             cluster.io.sleep(TICK).await;

@@ -40,7 +40,7 @@ const COMPARE_AGAIN: Duration = Duration::from_millis(100);
 const TELL_MAX: Duration = Duration::from_secs(1);
 
 /// Of the namespaces that a new node of a cluster begins with: older than any that somebody made, so what other nodes have goes before it.
-pub fn first_table() -> Version {
+pub(crate) fn first_table() -> Version {
     Version::put(1 << HLC_COUNTER_BITS, 0)
 }
 
@@ -58,7 +58,7 @@ fn corrupt(what: &str, error: &dyn std::fmt::Display) -> EngineError {
 /// # Errors
 /// Of the disk; `Corrupt` where what is stored is no topology or no register; `Contradiction` where there is no topology at all, or one
 /// that says that the node has lost what it had.
-pub async fn load(engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>, now_ms: u64) -> Result<(Topology, Register), StartFailure> {
+pub(crate) async fn load(engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>, now_ms: u64) -> Result<(Topology, Register), StartFailure> {
     let register = load_register(engine, now_ms).await?;
     if whose.drawn != plan.node {
         check_name(engine, plan, &whose, now_ms).await?;
@@ -96,12 +96,12 @@ pub async fn load(engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>, now_ms:
 }
 
 /// Whether the data folder has been part of a cluster.
-pub async fn has_topology(engine: &Engine) -> Result<bool, EngineError> {
+pub(crate) async fn has_topology(engine: &Engine) -> Result<bool, EngineError> {
     Ok(engine.read_value(key_of(TOPOLOGY_KEY), 0).await?.is_some())
 }
 
 /// What a data folder says of whose it is.
-pub struct Whose<'a> {
+pub(crate) struct Whose<'a> {
     /// The id that it was made with.
     pub drawn: u64,
     pub namespaces: &'a NamespaceTable,
@@ -147,7 +147,7 @@ async fn load_register(engine: &Engine, now_ms: u64) -> Result<Register, EngineE
 }
 
 /// Stores a register; durable when the log is, up to what this gives.
-pub fn store_register(engine: &Engine, register: &[u8]) -> Result<Seq, EngineError> {
+pub(crate) fn store_register(engine: &Engine, register: &[u8]) -> Result<Seq, EngineError> {
     let mut batch = Batch::new(true);
     batch.put_value(key_of(DECISION_KEY), register, engine.next_version(), 0);
     engine.write(&batch)
@@ -174,7 +174,7 @@ fn tell_namespaces(version: u16, bytes: &[u8]) -> Message<'_> {
 
 impl Cluster {
     /// Asks a node for its topology, which is newer; where it cannot be asked, another. Until one has come it is asked for again (`moves`).
-    pub fn fetch_topology(self: &Rc<Cluster>, node: u64) {
+    pub(crate) fn fetch_topology(self: &Rc<Cluster>, node: u64) {
         self.moves.chase(node);
         let is_known = node != self.me && self.address_of(node).is_some() && self.is_alive(node);
         let node = if is_known { Some(node) } else { self.any_other() };
@@ -183,7 +183,7 @@ impl Cluster {
     }
 
     /// Whether a topology may be asked for now; it is then taken for asked for.
-    pub fn may_ask_topology(&self) -> bool {
+    pub(crate) fn may_ask_topology(&self) -> bool {
         let (now, asked) = (self.io.now(), self.asked_topology.get());
         let may = asked == Mono::default() || now.since(asked) >= FETCH_EVERY;
         if may {
@@ -201,19 +201,19 @@ impl Cluster {
     }
 
     /// A node knows an older topology.
-    pub fn correct(self: &Rc<Cluster>, node: u64) {
+    pub(crate) fn correct(self: &Rc<Cluster>, node: u64) {
         self.tell(node, &Message::Correct);
     }
 
     /// Who was corrected knows no way to this node, and asks over the link that it was told over.
-    pub fn give_topology(self: &Rc<Cluster>, node: u64) {
+    pub(crate) fn give_topology(self: &Rc<Cluster>, node: u64) {
         let mut bytes = Vec::new();
         topology_codec::encode(&self.topology(), &mut bytes);
         self.tell(node, &Message::Topology { bytes: &bytes });
     }
 
     /// Any node of the topology that seems to be there.
-    pub fn any_other(&self) -> Option<u64> {
+    pub(crate) fn any_other(&self) -> Option<u64> {
         let topology = self.topology();
         let others = topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != self.me && self.is_alive(*node));
         let others: Vec<u64> = others.collect();
@@ -222,7 +222,7 @@ impl Cluster {
     }
 
     /// A topology as a peer gives it.
-    pub fn on_topology_bytes(self: &Rc<Cluster>, bytes: &[u8]) {
+    pub(crate) fn on_topology_bytes(self: &Rc<Cluster>, bytes: &[u8]) {
         let ours = self.topology();
         match topology_codec::decode(bytes) {
             Ok(topology) if topology.cluster() != ours.cluster() || topology.vnodes() != ours.vnodes() => self.stats.malformed(),
@@ -238,13 +238,13 @@ impl Cluster {
     }
 
     /// Core 0: makes a topology durable, then every core uses it.
-    pub fn adopt_topology(self: &Rc<Cluster>, topology: Arc<Topology>) {
+    pub(crate) fn adopt_topology(self: &Rc<Cluster>, topology: Arc<Topology>) {
         let cluster = self.clone();
         drop(self.io.spawn(Class::Foreground, async move { cluster.use_topology(&topology).await }));
     }
 
     /// The same, and waits for it; false: it could not be stored.
-    pub async fn use_topology(self: &Rc<Cluster>, topology: &Arc<Topology>) -> bool {
+    pub(crate) async fn use_topology(self: &Rc<Cluster>, topology: &Arc<Topology>) -> bool {
         let _guard = self.locks.lock(0).await;
         if topology.epoch() <= self.epoch() {
             return true;
@@ -267,7 +267,7 @@ impl Cluster {
     }
 
     /// Namespaces from another node: stored, and told to all cores, if they are newer.
-    pub fn take_namespaces(self: &Rc<Cluster>, ticket: Ticket, bytes: &[u8], deadline: Mono) {
+    pub(crate) fn take_namespaces(self: &Rc<Cluster>, ticket: Ticket, bytes: &[u8], deadline: Mono) {
         let table = bytes.split_first_chunk::<16>().map(|(version, rest)| (Version::from_bytes(*version), NamespaceTable::decode(rest)));
         let Some((version, Ok(table))) = table else {
             self.stats.malformed();
@@ -316,7 +316,7 @@ impl Cluster {
     }
 
     /// Sees to it that there may be namespaces with `rf` replicas. Err: why there may not.
-    pub async fn decide_factor(self: &Rc<Cluster>, rf: usize, deadline: Mono) -> Result<(), String> {
+    pub(crate) async fn decide_factor(self: &Rc<Cluster>, rf: usize, deadline: Mono) -> Result<(), String> {
         if self.topology().has_factor(rf) {
             return Ok(());
         }
@@ -338,7 +338,7 @@ impl Cluster {
     }
 
     /// Why this node does not change namespaces: one does, so that two changes cannot miss each other.
-    pub fn changes_namespaces(&self) -> Result<(), String> {
+    pub(crate) fn changes_namespaces(&self) -> Result<(), String> {
         let topology = self.topology();
         // Who joins may not have heard of all namespaces yet.
         match topology.members().min_by_key(|node| node.spec.id) {
@@ -351,7 +351,7 @@ impl Cluster {
 
     /// Tells every other node the namespaces; those that could not be told now are told when the nodes compare. False: none of
     /// them could be.
-    pub async fn spread_namespaces(self: &Rc<Cluster>) -> bool {
+    pub(crate) async fn spread_namespaces(self: &Rc<Cluster>) -> bool {
         let nodes: Vec<u64> = self.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != self.me).collect();
         let tell = |node| {
             let cluster = self.clone();
@@ -394,7 +394,7 @@ impl Cluster {
     }
 
     /// Core 0, as long as the shard lives.
-    pub async fn compare_with_all(self: &Rc<Cluster>) {
+    pub(crate) async fn compare_with_all(self: &Rc<Cluster>) {
         while !self.io.is_shutting_down() && !self.is_closing() {
             let has_compared = self.spread_namespaces().await;
             // A node that has just started may know less than its clients.

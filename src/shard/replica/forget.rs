@@ -36,7 +36,7 @@ const BURST_BYTES: usize = 256 * 1024;
 
 impl Cluster {
     /// All replicas of a vnode, pending owners included, by rising id.
-    pub fn party(&self, namespace: NamespaceId, vnode: u32) -> Vec<u64> {
+    pub(crate) fn party(&self, namespace: NamespaceId, vnode: u32) -> Vec<u64> {
         let topology = self.topology();
         let everybody = topology.replicas(vnode, self.rf(namespace));
         let mut nodes: Vec<u64> = everybody.everybody().map(|index| topology.nodes()[usize::from(index)].spec.id).collect();
@@ -46,13 +46,13 @@ impl Cluster {
     }
 
     /// A vnode that this node has a copy of.
-    pub fn ours(&self, namespace: NamespaceId, vnode: u32, nodes: &[u64]) -> Ours {
+    pub(crate) fn ours(&self, namespace: NamespaceId, vnode: u32, nodes: &[u64]) -> Ours {
         Ours { namespace, vnode, epoch: self.topology().epoch_of(vnode), leads: leads(namespace, vnode, nodes, self.me) }
     }
 }
 
 /// Begins to forget, for as long as the shard lives. Before anything is taken in.
-pub fn start(cluster: &Rc<Cluster>) {
+pub(crate) fn start(cluster: &Rc<Cluster>) {
     cluster.forget.highest.set(cluster.engine.highest_fence());
     if cluster.planted == Some(coordinator::Planted::RepairOff) {
         return;
@@ -276,7 +276,7 @@ impl Cluster {
     }
 
     /// A leader of another node asks this core to take part.
-    pub fn handle_forget(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: Message) {
+    pub(crate) fn handle_forget(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: Message) {
         if head.epoch > self.epoch() {
             self.fetch_topology(from);
         }

@@ -26,7 +26,7 @@ type Pair = (NamespaceId, u32);
 
 /// A vnode of which this core has a copy.
 #[derive(Clone, Copy, Debug)]
-pub struct Ours {
+pub(crate) struct Ours {
     pub namespace: NamespaceId,
     pub vnode: u32,
     pub epoch: u64,
@@ -35,7 +35,7 @@ pub struct Ours {
 
 /// What the fences let through of a cell.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Verdict<'c> {
+pub(crate) enum Verdict<'c> {
     /// It may be stored, but for parts that are here.
     Take(Record<'c>),
     /// All of it is here, or was forgotten here.
@@ -47,7 +47,7 @@ pub enum Verdict<'c> {
 }
 
 /// One core's.
-pub struct Forgetting {
+pub(crate) struct Forgetting {
     pub(super) times: ForgetTimes,
     pub(super) planted: Option<Planted>,
     pairs: RefCell<BTreeMap<Pair, Ours>>,
@@ -76,7 +76,7 @@ pub(super) fn add_one(cell: &Cell<u64>) {
 }
 
 impl Forgetting {
-    pub fn new(times: ForgetTimes, planted: Option<coordinator::Planted>) -> Forgetting {
+    pub(crate) fn new(times: ForgetTimes, planted: Option<coordinator::Planted>) -> Forgetting {
         Forgetting {
             times,
             planted: Planted::of(planted),
@@ -92,7 +92,7 @@ impl Forgetting {
         }
     }
 
-    pub fn report(&self, report: &mut Report, engine: &Engine, now_ms: WallMs) {
+    pub(crate) fn report(&self, report: &mut Report, engine: &Engine, now_ms: WallMs) {
         let pairs = self.pairs.borrow();
         let floors = || pairs.keys().map(|&(namespace, vnode)| engine.marks(namespace, vnode).floor);
         let oldest = floors().filter(|floor| *floor > Version::ZERO).min();
@@ -104,7 +104,7 @@ impl Forgetting {
     }
 
     /// The vnodes of this core, whenever the topology or the namespaces change. A change of a vnode ends its session (G5).
-    pub fn set_pairs(&self, pairs: &[Ours]) {
+    pub(crate) fn set_pairs(&self, pairs: &[Ours]) {
         let key = |ours: &Ours| (ours.namespace, ours.vnode);
         *self.pairs.borrow_mut() = pairs.iter().map(|ours| (key(ours), *ours)).collect();
         let known = self.pairs.borrow();
@@ -118,7 +118,7 @@ impl Forgetting {
     }
 
     /// Marks of a vnode are about to be durable that were not set in a session: those of its old owners (M2).
-    pub fn inherit(&self, namespace: NamespaceId, vnode: u32, fence: Version) {
+    pub(crate) fn inherit(&self, namespace: NamespaceId, vnode: u32, fence: Version) {
         self.followers.borrow_mut().remove(&(namespace, vnode));
         self.highest.set(self.highest.get().max(fence));
     }
@@ -133,13 +133,13 @@ impl Forgetting {
     }
 
     /// The version of what is absent from a vnode (G4). To be looked at before the place is: what a session brings meanwhile is not absent.
-    pub fn absent(&self, engine: &Engine, namespace: NamespaceId, vnode: u32) -> Version {
+    pub(crate) fn absent(&self, engine: &Engine, namespace: NamespaceId, vnode: u32) -> Version {
         crate::replica::antientropy::marks(engine, namespace, vnode).absent(self.planted)
     }
 
     /// Of a cell that a coordinator sends; `held`: what is known of its place, all of it where `is_all`. `told`: what the old owners of a
     /// vnode that is being taken over have told, whose own marks are not here yet.
-    pub fn verdict<'c>(
+    pub(crate) fn verdict<'c>(
         &self,
         engine: &Engine,
         pair: Pair,
@@ -165,7 +165,7 @@ impl Forgetting {
 
     /// Of a copy in a comparison, within a session or without.
     /// `is_taken_over`: the vnode is, and what its old owners hold is to be held here, too, whatever fence an earlier try has left.
-    pub fn admit_copy(
+    pub(crate) fn admit_copy(
         &self,
         engine: &Engine,
         scope: &Scope,
@@ -187,7 +187,7 @@ impl Forgetting {
     }
 
     /// Whether a comparison within a session is served.
-    pub fn serves(&self, engine: &Engine, scope: &Scope, session: Session) -> bool {
+    pub(crate) fn serves(&self, engine: &Engine, scope: &Scope, session: Session) -> bool {
         self.with_follower(engine, (scope.namespace, scope.vnode), |follower| follower.serves(scope, Some(session))).unwrap_or(false)
     }
 

@@ -28,7 +28,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 impl Handoff {
     /// Keeps a cell for a replica that has not said that it holds it.
-    pub fn keep(&self, cluster: &Cluster, to: u64, place: &Place<'_>, cell: &Record<'_>) {
+    pub(crate) fn keep(&self, cluster: &Cluster, to: u64, place: &Place<'_>, cell: &Record<'_>) {
         let mut message = Vec::new();
         encode(&mut message, 0, Head { epoch: 0, deadline_ms: 0 }, &Message::Store { place: *place, road: Road::Hint, cell: *cell });
         let written_ms = cluster.io.wall_ms();
@@ -84,7 +84,7 @@ impl Handoff {
     }
 
     /// As long as the shard lives.
-    pub async fn keep_sending(&self, cluster: &Rc<Cluster>) {
+    pub(crate) async fn keep_sending(&self, cluster: &Rc<Cluster>) {
         while !cluster.is_closing() && !cluster.io.is_shutting_down() {
             let has_any = self.hints.borrow().figures().hints > 0;
             if has_any {
@@ -95,7 +95,7 @@ impl Handoff {
     }
 
     /// The same: the log's files, and what is too old.
-    pub async fn keep_tidy(&self, cluster: &Rc<Cluster>) {
+    pub(crate) async fn keep_tidy(&self, cluster: &Rc<Cluster>) {
         let mut round = 0u32;
         while !cluster.is_closing() && !cluster.io.is_shutting_down() {
             cluster.io.sleep(MAINTAIN_EVERY).await;

@@ -14,7 +14,7 @@ use std::cell::RefCell;
 use std::path::Path;
 
 /// All hints of one core.
-pub struct Handoff {
+pub(crate) struct Handoff {
     pub(super) hints: RefCell<Hints>,
     pub(super) log: HintLog,
 }
@@ -24,7 +24,7 @@ impl Handoff {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn open(io: &Io, dir: &Path, identity: Identity, seed: u64) -> Result<Handoff, EngineError> {
+    pub(crate) async fn open(io: &Io, dir: &Path, identity: Identity, seed: u64) -> Result<Handoff, EngineError> {
         let mut hints = Hints::new(Limits::default(), seed);
         let config = HintLogConfig { identity, segment_bytes: HINT_SEGMENT_BYTES, bytes_max: HINT_LOG_BYTES_MAX };
         let mut found = |number, bytes: &[u8]| match HintRecord::decode(&mut Reader::new(bytes)) {
@@ -35,12 +35,12 @@ impl Handoff {
         Ok(Handoff { hints: RefCell::new(hints), log })
     }
 
-    pub fn figures(&self) -> Figures {
+    pub(crate) fn figures(&self) -> Figures {
         self.hints.borrow().figures()
     }
 
     /// A replica answered to a hint.
-    pub fn on_answer(&self, now: Mono, link: &Link, number: u64, message: &Message<'_>) {
+    pub(crate) fn on_answer(&self, now: Mono, link: &Link, number: u64, message: &Message<'_>) {
         let is_over = match message {
             Message::Stored { .. } => true,
             // It will not take it tomorrow either; repair and forgetting see to what is left.
@@ -53,7 +53,7 @@ impl Handoff {
     }
 
     /// The link to a peer broke.
-    pub fn lost(&self, now: Mono, peer: u64) {
+    pub(crate) fn lost(&self, now: Mono, peer: u64) {
         self.hints.borrow_mut().lost(now, peer);
     }
 }

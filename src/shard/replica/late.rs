@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Whether a message is held up; then it is handled when it comes.
-pub fn is_held_up(cluster: &Rc<Cluster>, ticket: &Ticket, from: u64, head: Head, message: &AnyMessage<'_>) -> bool {
+pub(crate) fn is_held_up(cluster: &Rc<Cluster>, ticket: &Ticket, from: u64, head: Head, message: &AnyMessage<'_>) -> bool {
     let Some(late) = cluster.late.as_ref().filter(|late| !late.is_over.load(Ordering::Relaxed)) else { return false };
     let one_in = |one_in| cluster.io.random_u64().is_multiple_of(one_in);
     let (mut bytes, mut is_held_up) = (Vec::new(), false);

@@ -19,7 +19,7 @@ const SPARE_BYTES_MAX: usize = 1024 * 1024;
 
 /// A core of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct At {
+pub(crate) struct At {
     pub node: u64,
     pub core: u16,
 }
@@ -36,7 +36,7 @@ pub(super) enum LinkState {
 }
 
 /// One link. What is written to it goes out at the end of the turn, or when it is up.
-pub struct Link {
+pub(crate) struct Link {
     pub at: At,
     /// Its number among the core's links.
     pub index: u32,
@@ -112,7 +112,7 @@ impl OnSent for Sending {
 }
 
 /// The links of one core.
-pub struct Links {
+pub(crate) struct Links {
     by_place: RefCell<Map<(u64, u64), u32>>,
     all: RefCell<Vec<Rc<Link>>>,
     dirty: RefCell<Vec<Rc<Link>>>,
@@ -122,11 +122,11 @@ pub struct Links {
 
 /// The node cannot be told anything now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unreachable;
+pub(crate) struct Unreachable;
 
 impl Links {
     /// `seed` of the table, see `base::map`.
-    pub fn new(seed: u64) -> Links {
+    pub(crate) fn new(seed: u64) -> Links {
         Links {
             by_place: RefCell::new(Map::with_hasher(Seeded(seed))),
             all: RefCell::default(),
@@ -136,7 +136,7 @@ impl Links {
     }
 
     /// No link to the node is known to be broken.
-    pub fn is_reachable(&self, node: u64) -> bool {
+    pub(crate) fn is_reachable(&self, node: u64) -> bool {
         self.down.get() == 0 || !self.all.borrow().iter().any(|link| link.at.node == node && link.state.get() == LinkState::Down)
     }
 
@@ -146,23 +146,18 @@ impl Links {
     }
 
     /// A link to the node is up, so their clocks were compared.
-    pub fn is_up(&self, node: u64) -> bool {
+    pub(crate) fn is_up(&self, node: u64) -> bool {
         self.all.borrow().iter().any(|link| link.at.node == node && link.state.get() == LinkState::Up)
     }
 
     /// Somebody wants a link to the node, and none is up yet.
-    pub fn is_connecting(&self, node: u64) -> bool {
+    pub(crate) fn is_connecting(&self, node: u64) -> bool {
         !self.is_up(node) && self.all.borrow().iter().any(|link| link.at.node == node && link.state.get() == LinkState::Connecting)
     }
 
     /// Links that are up.
-    pub fn up(&self) -> usize {
+    pub(crate) fn up(&self) -> usize {
         self.all.borrow().iter().filter(|link| link.state.get() == LinkState::Up).count()
-    }
-
-    /// Bytes that wait to be sent.
-    pub fn bytes(&self) -> usize {
-        self.all.borrow().iter().map(|link| link.bytes()).sum()
     }
 
     pub(super) fn get(&self, at: At) -> Option<Rc<Link>> {
@@ -192,7 +187,7 @@ impl Links {
         all.last().cloned()
     }
 
-    pub fn by_index(&self, index: u32) -> Option<Rc<Link>> {
+    pub(crate) fn by_index(&self, index: u32) -> Option<Rc<Link>> {
         self.all.borrow().get(index as usize).cloned()
     }
 
@@ -203,7 +198,7 @@ impl Links {
     }
 
     /// The turn ends: what was written goes out.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         if self.dirty.borrow().is_empty() {
             return;
         }
@@ -214,12 +209,12 @@ impl Links {
     }
 
     /// A node is said to be there again.
-    pub fn redial(&self, node: u64) {
+    pub(crate) fn redial(&self, node: u64) {
         self.all.borrow().iter().filter(|link| link.at.node == node).for_each(|link| link.redial.raise());
     }
 
     /// Ends the connections to a node: it is dead, or another one has its place.
-    pub fn cut(&self, node: u64) {
+    pub(crate) fn cut(&self, node: u64) {
         self.all.borrow().iter().filter(|link| link.at.node == node).for_each(|link| link.close());
     }
 
@@ -233,7 +228,7 @@ impl Links {
 
 /// What was said about whom lately.
 #[derive(Default)]
-pub struct Notices {
+pub(crate) struct Notices {
     said: RefCell<Vec<(u64, &'static str, Mono)>>,
 }
 

@@ -64,7 +64,7 @@ const DECIDE_MAX: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(10);
 
 /// Begins to take over, to look for newer topologies, and on core 0 to flip, for as long as the shard lives.
-pub fn start(cluster: &Rc<Cluster>) {
+pub(crate) fn start(cluster: &Rc<Cluster>) {
     cluster.begin_moves();
     let ours = cluster.clone();
     drop(cluster.io.spawn(Class::Background, async move { keep_taking_over(&ours).await }));
@@ -448,7 +448,7 @@ async fn keep_relocating(cluster: &Rc<Cluster>) {
 }
 
 /// This very move of the vnode has not ended.
-pub fn is_under_way(topology: &Topology, of: &Move) -> bool {
+pub(crate) fn is_under_way(topology: &Topology, of: &Move) -> bool {
     topology.epoch_of(of.vnode) == of.since && topology.moving().any(|vnode| vnode == of.vnode)
 }
 
@@ -477,7 +477,7 @@ struct Inbox {
 
 impl Cluster {
     /// What the topology says is coming to this core: whenever it changes.
-    pub fn begin_moves(&self) {
+    pub(crate) fn begin_moves(&self) {
         let topology = self.topology();
         let mut before = self.moves.takes.take();
         let ours = |part: &Part| core_of(part.of.vnode, self.node.cores) == self.core();
@@ -493,7 +493,7 @@ impl Cluster {
     }
 
     /// A question of a move.
-    pub fn handle_move(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: MoveMessage) {
+    pub(crate) fn handle_move(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: MoveMessage) {
         if head.epoch > self.epoch() {
             self.fetch_topology(from);
         }
@@ -526,7 +526,7 @@ impl Cluster {
         knows && core_of(of.vnode, self.node.cores) == self.core() && topology.owns(self.me, of.vnode, rf.into())
     }
 
-    pub fn answer_move(&self, ticket: &Ticket, message: &MoveMessage) {
+    pub(crate) fn answer_move(&self, ticket: &Ticket, message: &MoveMessage) {
         let mut frame = Vec::new();
         encode_move(&mut frame, ticket.id, Head { epoch: self.epoch(), deadline_ms: 0 }, message);
         self.answer_frame(ticket, frame, true);
@@ -588,7 +588,7 @@ impl Cluster {
     ///
     /// # Errors
     /// A sentence.
-    pub async fn propose(
+    pub(crate) async fn propose(
         self: &Rc<Cluster>,
         change: impl Fn(&Topology) -> Result<Option<Change>, String>,
         deadline: Mono,
@@ -685,7 +685,7 @@ impl Cluster {
     }
 
     /// Tells all nodes, those of the topology before too, that there is a newer one.
-    pub fn tell_topology(self: &Rc<Cluster>, before: &Topology) {
+    pub(crate) fn tell_topology(self: &Rc<Cluster>, before: &Topology) {
         let topology = self.topology();
         let nodes = before.nodes().iter().chain(topology.nodes()).map(|node| node.spec.id);
         let nodes: BTreeSet<u64> = nodes.filter(|node| *node != self.me).collect();

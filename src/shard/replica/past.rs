@@ -34,7 +34,7 @@ fn decode(bytes: &[u8]) -> Result<Marks, Malformed> {
 ///
 /// # Errors
 /// Of the disk; `Corrupt`.
-pub async fn load(engine: &Engine, plan: &ClusterPlan, now_ms: WallMs) -> Result<(), EngineError> {
+pub(crate) async fn load(engine: &Engine, plan: &ClusterPlan, now_ms: WallMs) -> Result<(), EngineError> {
     let Some(registry) = &plan.registry else { return Ok(()) };
     let stored = engine.read_value(KEY, now_ms).await?;
     let marks = stored.map_or_else(|| Ok(Marks::new()), |value| decode(&value.bytes));
@@ -50,7 +50,7 @@ fn store(engine: &Engine, marks: &Marks) -> Result<Seq, EngineError> {
 }
 
 /// Stores it again and again, on core 0.
-pub fn start(cluster: &Rc<Cluster>, registry: &Arc<MemberRegistry>) {
+pub(crate) fn start(cluster: &Rc<Cluster>, registry: &Arc<MemberRegistry>) {
     let (cluster, registry) = (cluster.clone(), registry.clone());
     drop(cluster.io.clone().spawn(Class::Background, async move {
         let mut stored = Marks::new();

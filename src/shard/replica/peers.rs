@@ -26,7 +26,7 @@ use std::time::Duration;
 
 impl Cluster {
     /// The link to a core, which begins to connect where it does not already.
-    pub fn link(self: &Rc<Cluster>, at: At) -> Result<Rc<Link>, Unreachable> {
+    pub(crate) fn link(self: &Rc<Cluster>, at: At) -> Result<Rc<Link>, Unreachable> {
         let link = self.links.get(at).ok_or(Unreachable)?;
         match link.state.get() {
             LinkState::Down => return Err(Unreachable),
@@ -41,25 +41,25 @@ impl Cluster {
     }
 
     /// Writes a message to a link; it leaves at the end of the turn.
-    pub fn say(&self, link: &Rc<Link>, id: u64, head: Head, message: &Message<'_>) {
+    pub(crate) fn say(&self, link: &Rc<Link>, id: u64, head: Head, message: &Message<'_>) {
         encode(&mut link.out.borrow_mut(), id, head, message);
         self.links.mark_dirty(link);
     }
 
     /// The same for a message of repair.
-    pub fn say_repair(&self, link: &Rc<Link>, id: u64, head: Head, message: &RepairMessage) {
+    pub(crate) fn say_repair(&self, link: &Rc<Link>, id: u64, head: Head, message: &RepairMessage) {
         encode_repair(&mut link.out.borrow_mut(), id, head, message);
         self.links.mark_dirty(link);
     }
 
     /// The same for a message of moves.
-    pub fn say_move(&self, link: &Rc<Link>, id: u64, head: Head, message: &MoveMessage) {
+    pub(crate) fn say_move(&self, link: &Rc<Link>, id: u64, head: Head, message: &MoveMessage) {
         encode_move(&mut link.out.borrow_mut(), id, head, message);
         self.links.mark_dirty(link);
     }
 
     /// Says something about a peer, once in a while.
-    pub fn notice(&self, about: u64, what: &'static str, sentence: impl FnOnce() -> String) {
+    pub(crate) fn notice(&self, about: u64, what: &'static str, sentence: impl FnOnce() -> String) {
         if self.notices.is_due(self.io.now(), about, what) {
             self.node.warn(&sentence());
         }
@@ -67,7 +67,7 @@ impl Cluster {
 }
 
 /// Asks links that bring nothing, and looks into those that stay silent, as long as the shard lives.
-pub async fn watch(cluster: Rc<Cluster>) {
+pub(crate) async fn watch(cluster: Rc<Cluster>) {
     while !cluster.is_closing() && !cluster.io.is_shutting_down() {
         cluster.io.sleep(LOOK_EVERY).await;
         for (link, beat) in cluster.links.look() {
@@ -179,7 +179,7 @@ async fn greet_soon(cluster: &Rc<Cluster>, at: At) -> Option<Attempt> {
 }
 
 impl Cluster {
-    pub fn caller(&self) -> Caller {
+    pub(crate) fn caller(&self) -> Caller {
         let topology = self.topology();
         let (cluster, vnodes, epoch) = (topology.cluster(), topology.vnodes(), topology.epoch());
         Caller { me: self.me, boot: self.boot, key: self.key.clone(), cluster, vnodes, epoch }

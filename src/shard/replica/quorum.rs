@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Why a task ends without its own answer.
-pub enum Trouble {
+pub(crate) enum Trouble {
     Engine(EngineError),
     /// A key's replicas did not do it.
     Outcome(Outcome),
@@ -47,19 +47,19 @@ impl From<Outcome> for Trouble {
 }
 
 /// How one key of a request ended.
-pub type OneKey = Result<Option<OwnedCell>, Outcome>;
+type OneKey = Result<Option<OwnedCell>, Outcome>;
 /// Keys of one request that are asked for, or put, at a time.
 const AT_ONCE: usize = 32;
 
 impl Cluster {
     /// A get at ONE of a key that this node has itself needs nobody else.
-    pub fn reads_here(&self, request: &Request<'_>, token: Token) -> bool {
+    pub(crate) fn reads_here(&self, request: &Request<'_>, token: Token) -> bool {
         let level = self.levels(request).read;
         level == Level::One && self.is_owner(request.namespace, vnode_of(token, self.node.vnodes))
     }
 
     /// Begins a get whose answer has `room` on its client's connection.
-    pub fn quorum_get(
+    pub(crate) fn quorum_get(
         self: &Rc<Cluster>,
         ticket: Ticket,
         request: &Request<'_>,
@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Answers a get with what its replicas gave. A value that is larger than there is room for waits, or is asked for again.
-    pub fn show_gathered(self: &Rc<Cluster>, gathered: Gathered, asked: AsRead, key: &[u8], cell: Option<Record<'_>>) {
+    pub(crate) fn show_gathered(self: &Rc<Cluster>, gathered: Gathered, asked: AsRead, key: &[u8], cell: Option<Record<'_>>) {
         let (Gathered { ticket, held, gathered }, now_ms) = (gathered, self.now_ms());
         let reply = match asked.told {
             Detail::Ttl => Some(ttl_reply(cell.as_ref(), now_ms)),
@@ -114,7 +114,7 @@ impl Cluster {
         self.admit.end();
     }
 
-    pub fn coordinate_write(self: &Rc<Cluster>, ticket: Ticket, request: &Request<'_>, token: Token, deadline: Mono) {
+    pub(crate) fn coordinate_write(self: &Rc<Cluster>, ticket: Ticket, request: &Request<'_>, token: Token, deadline: Mono) {
         let (key, write, stored) = match &request.command {
             Command::Put(put) => {
                 let ttl_ms = self.ttl_of(request.namespace, put.ttl_ms);
@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// The write waits until merges keep up with it, and until its stamp may be given.
-    pub fn write_later(self: &Rc<Cluster>, ticket: Ticket, form: Form, body: Vec<u8>, deadline: Mono) {
+    pub(crate) fn write_later(self: &Rc<Cluster>, ticket: Ticket, form: Form, body: Vec<u8>, deadline: Mono) {
         if !self.admit.begin() {
             return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
@@ -178,7 +178,13 @@ impl Cluster {
     }
 
     /// The cells of keys, each by its own replicas, in the order of the keys.
-    pub async fn quorum_cells(self: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
+    pub(crate) async fn quorum_cells(
+        self: &Rc<Cluster>,
+        namespace: NamespaceId,
+        keys: &[&[u8]],
+        levels: Levels,
+        deadline: Mono,
+    ) -> Vec<OneKey> {
         let waiting: Vec<Rc<Waiting>> = keys.iter().map(|_| Rc::default()).collect();
         for (key, waiting) in keys.iter().zip(&waiting) {
             let what = Begin { namespace, token: token_of(key), key, levels, deadline };
@@ -206,7 +212,7 @@ impl Cluster {
     }
 
     /// One version above the clocks of all replicas of these keys, for puts that are to have one (P1, first round).
-    pub async fn quorum_stamp(
+    pub(crate) async fn quorum_stamp(
         self: &Rc<Cluster>,
         request: &Request<'_>,
         items: &[PutItem<'_>],
@@ -238,7 +244,7 @@ impl Cluster {
 
     /// Puts under one version, each to its own replicas. All are in, or how the first that is not ended; where some may be in, that is
     /// not known.
-    pub async fn quorum_puts(
+    pub(crate) async fn quorum_puts(
         self: &Rc<Cluster>,
         request: &Request<'_>,
         items: &[PutItem<'_>],
@@ -270,7 +276,7 @@ impl Cluster {
     }
 
     /// Only a key's deadline, answered to the client.
-    pub fn quorum_expire(
+    pub(crate) fn quorum_expire(
         self: &Rc<Cluster>,
         ticket: &Ticket,
         request: &Request<'_>,

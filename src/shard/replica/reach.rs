@@ -18,14 +18,14 @@ struct Spot {
 
 /// Where all nodes of a topology are.
 #[derive(Debug, Default)]
-pub struct Reach {
+pub(crate) struct Reach {
     /// By node.
     spots: Vec<Spot>,
 }
 
 impl Reach {
     /// By what gossip says of those that are alive, and for the others by the topology.
-    pub fn new(topology: &Topology, members: &Members) -> Reach {
+    pub(crate) fn new(topology: &Topology, members: &Members) -> Reach {
         let spot = |spec: &ringkv_cluster::topology::NodeSpec| match members.get(spec.id).filter(|member| member.state.is_live()) {
             Some(member) => {
                 let native = member.profile.native.to_string().parse().ok();
@@ -44,22 +44,22 @@ impl Reach {
     }
 
     /// Where the node's cores take connections.
-    pub fn address_of(&self, node: u64) -> Option<SocketAddr> {
+    pub(crate) fn address_of(&self, node: u64) -> Option<SocketAddr> {
         self.get(node)?.native
     }
 
     /// The topology has only a name for the node, and gossip has not heard of it yet.
-    pub fn is_unheard(&self, node: u64) -> bool {
+    pub(crate) fn is_unheard(&self, node: u64) -> bool {
         self.get(node).is_some_and(|spot| spot.native.is_none())
     }
 
     /// How many cores the node has; 0: it is none of the topology's.
-    pub fn cores_of(&self, node: u64) -> u16 {
+    pub(crate) fn cores_of(&self, node: u64) -> u16 {
         self.get(node).map_or(0, |spot| spot.cores)
     }
 
     /// Which core of the node has a vnode.
-    pub fn core_at(&self, node: u64, vnode: u32) -> Option<u16> {
+    pub(crate) fn core_at(&self, node: u64, vnode: u32) -> Option<u16> {
         self.get(node).map(|spot| core_of(vnode, spot.cores))
     }
 }

@@ -37,16 +37,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// How often a comparison that has used up its bytes looks whether there are more.
-pub const CREDIT_EVERY: Duration = Duration::from_millis(10);
+pub(crate) const CREDIT_EVERY: Duration = Duration::from_millis(10);
 
 /// Bytes that a comparison may send more after so long.
-pub fn credit(since: Duration, bytes_a_second: usize) -> usize {
+pub(crate) fn credit(since: Duration, bytes_a_second: usize) -> usize {
     (since.as_secs_f64() * bytes_a_second as f64) as usize
 }
 
 impl Cluster {
     /// The vnodes of this core, and who is compared with whom: whenever the topology or the namespaces change.
-    pub fn set_repair_pairs(&self) {
+    pub(crate) fn set_repair_pairs(&self) {
         let (core, cores, namespaces) = (self.core(), self.node.cores, self.namespaces());
         let topology = self.topology();
         let (mut trees, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
@@ -72,7 +72,7 @@ impl Cluster {
 }
 
 /// Begins to scan and to compare, for as long as the shard lives.
-pub fn start(cluster: &Rc<Cluster>) {
+pub(crate) fn start(cluster: &Rc<Cluster>) {
     cluster.set_repair_pairs();
     if cluster.planted == Some(Planted::RepairOff) {
         return;
@@ -116,7 +116,7 @@ async fn compare_all(cluster: &Rc<Cluster>) {
 }
 
 /// A comparison that this core makes.
-pub struct Comparison<'a> {
+pub(crate) struct Comparison<'a> {
     pub cluster: &'a Rc<Cluster>,
     pub scope: Scope,
     /// Of forgetting, if it is for one.
@@ -132,7 +132,7 @@ pub struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     /// None: the topology has just changed.
-    pub fn new(cluster: &'a Rc<Cluster>, pair: Pair) -> Option<Comparison<'a>> {
+    pub(crate) fn new(cluster: &'a Rc<Cluster>, pair: Pair) -> Option<Comparison<'a>> {
         let topology = cluster.topology();
         let core = cluster.core_of_vnode(pair.peer, pair.vnode)?;
         let scope = Scope { namespace: pair.namespace, vnode: pair.vnode, epoch: topology.epoch_of(pair.vnode) };
@@ -141,7 +141,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// To its end: how many places differed. Err: it was cut off, and is to be gone on with from there.
-    pub async fn run(&self, resume: Option<Token>) -> Result<u64, Option<Token>> {
+    pub(crate) async fn run(&self, resume: Option<Token>) -> Result<u64, Option<Token>> {
         let (repair, io) = (&self.cluster.repair, &self.cluster.io);
         add(&repair.exchanges, 1);
         let depth = repair.trees.with(self.scope.namespace, self.scope.vnode, |tree| tree.leaves_log2()).ok_or(None)?;
@@ -200,7 +200,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// None: no answer.
-    pub async fn ask(&self, ask: Ask) -> Option<Answer> {
+    pub(crate) async fn ask(&self, ask: Ask) -> Option<Answer> {
         let cluster = self.cluster;
         let pushed = if let Question::Push(cells) = &ask.question { cells.len() } else { 0 };
         let deadline = cluster.io.now().plus(Duration::from_millis(REPAIR_ANSWER_MS_MAX));
@@ -219,7 +219,7 @@ impl<'a> Comparison<'a> {
 
     /// Stores and reads, for `Exchange::on_copied`: copies that were refused, places looked at, cells found. None: the disk fails.
     /// `listed` is for `read`.
-    pub async fn copy(&self, copies: &[CellCopy], places: &[Place], listed: &[FoundCell]) -> Option<(u32, usize, Vec<CellCopy>)> {
+    pub(crate) async fn copy(&self, copies: &[CellCopy], places: &[Place], listed: &[FoundCell]) -> Option<(u32, usize, Vec<CellCopy>)> {
         let cluster = self.cluster;
         let refused = cluster.store_repaired(&self.scope, self.session, copies).await.ok()?;
         add(&self.refused, refused as usize);
@@ -273,7 +273,7 @@ impl Cluster {
     }
 
     /// Somebody compares with this core.
-    pub fn handle_repair(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, ask: Ask) {
+    pub(crate) fn handle_repair(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, ask: Ask) {
         let (topology, scope, session, exchange, turn) = (self.topology(), ask.scope, ask.session, ask.exchange, ask.turn);
         if head.epoch > topology.epoch() {
             self.fetch_topology(from);

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 /// How a cell is read: whole or for its digest, and as of which clock.
 #[derive(Clone, Copy, Debug)]
-pub struct AsAsked {
+pub(crate) struct AsAsked {
     pub full: bool,
     pub now_ms: WallMs,
     /// The version of what is not there, from before it was looked for (G4).
@@ -46,14 +46,14 @@ pub struct AsAsked {
 }
 
 impl AsAsked {
-    pub fn new(full: bool, now_ms: WallMs) -> AsAsked {
+    pub(crate) fn new(full: bool, now_ms: WallMs) -> AsAsked {
         AsAsked { full, now_ms, absent: Version::ZERO }
     }
 }
 
 /// A cell on its way to a replica.
 #[derive(Clone, Copy)]
-pub struct Incoming<'a> {
+pub(crate) struct Incoming<'a> {
     pub head: Head,
     pub place: &'a Place<'a>,
     pub road: Road,
@@ -61,7 +61,7 @@ pub struct Incoming<'a> {
 }
 
 /// Why a version from a client is refused.
-pub const BAD_VERSION: &str = "this version was not issued by this cluster";
+pub(crate) const BAD_VERSION: &str = "this version was not issued by this cluster";
 
 /// What a cell holds, beside its versions.
 fn cell_bytes(cell: &Record<'_>) -> usize {
@@ -73,10 +73,10 @@ fn held_of(cell: &Record<'_>, seq: Seq) -> Held {
 }
 
 /// A link is read on after this long, however far behind merges are: what cannot be stored is refused.
-pub const PACE_MAX: Duration = Duration::from_millis(50);
+pub(crate) const PACE_MAX: Duration = Duration::from_millis(50);
 
 /// What a link's first frame leads to.
-pub enum FirstFrame {
+pub(crate) enum FirstFrame {
     /// The error to send, and close.
     Refuse(Vec<u8>),
     Welcome {
@@ -88,7 +88,7 @@ pub enum FirstFrame {
 
 impl Cluster {
     /// Judges a link's first frame.
-    pub fn greet_peer(&self, frame: &Frame<'_>) -> FirstFrame {
+    pub(crate) fn greet_peer(&self, frame: &Frame<'_>) -> FirstFrame {
         let refuse = |message: &str| {
             let mut bytes = Vec::new();
             ringkv_wire::native::encode_reply(&mut bytes, frame.id, &Reply::Error(ErrorReply::new(ErrorCode::Unauthorized, message)));
@@ -147,7 +147,7 @@ impl Cluster {
 
     /// A cell for this core as a replica: what to answer, and when the log has what that says. None: only the disk knows whether it may be
     /// stored, as it is so old; `later` says whom to answer then.
-    pub fn replicate_store(
+    pub(crate) fn replicate_store(
         self: &Rc<Cluster>,
         incoming: &Incoming<'_>,
         later: impl FnOnce() -> (Ticket, Mono),
@@ -259,7 +259,7 @@ impl Cluster {
     }
 
     /// Whether this core may be asked for a cell.
-    pub fn may_read(&self, head: Head, place: &Place<'_>) -> Result<(), Refusal> {
+    pub(crate) fn may_read(&self, head: Head, place: &Place<'_>) -> Result<(), Refusal> {
         if self.namespace_durability(place.namespace).is_none() || place.namespace == NAMESPACE_SYSTEM {
             return Err(Refusal::Behind { epoch: self.epoch() });
         }
@@ -300,14 +300,14 @@ impl Cluster {
     }
 
     /// This core's own answer to itself, told when its receipt is fulfilled.
-    pub fn hold_local(&self, id: RequestId, attempt: u32, deadline: Mono, receipt: Receipt, message: &Message<'_>) {
+    pub(crate) fn hold_local(&self, id: RequestId, attempt: u32, deadline: Mono, receipt: Receipt, message: &Message<'_>) {
         let mut frame = Vec::new();
         encode(&mut frame, 0, Head { epoch: 0, deadline_ms: 0 }, message);
         self.answer_frames_when(&Ticket { origin: Origin::Local(id), id: u64::from(attempt) }, receipt, deadline, &frame);
     }
 
     /// An answer of this core to itself.
-    pub fn on_local_frame(self: &Rc<Cluster>, id: RequestId, attempt: u32, frame: &[u8]) {
+    pub(crate) fn on_local_frame(self: &Rc<Cluster>, id: RequestId, attempt: u32, frame: &[u8]) {
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         for frame in reader.feed(frame) {
             let frame = frame.expect("our own frame");
@@ -317,7 +317,7 @@ impl Cluster {
     }
 
     /// Reads what memory does not hold, for a request of this core.
-    pub fn read_later(
+    pub(crate) fn read_later(
         self: &Rc<Cluster>,
         id: RequestId,
         attempt: u32,
@@ -389,12 +389,12 @@ impl Cluster {
     }
 
     /// The version of a place where nothing is, now.
-    pub fn absent(&self, place: &Place<'_>) -> Version {
+    pub(crate) fn absent(&self, place: &Place<'_>) -> Version {
         self.forget.absent(&self.engine, place.namespace, self.engine.vnode_of(self.key(place.namespace, place.key)))
     }
 
     /// Refuses a version from a client that no clock can have given. A node that does not know whether its own clock is right cannot tell.
-    pub fn refuse_version(&self, ticket: &Ticket) {
+    pub(crate) fn refuse_version(&self, ticket: &Ticket) {
         if self.knows_clocks() {
             self.fail(ticket, ErrorCode::BadRequest, BAD_VERSION);
         } else {
@@ -403,7 +403,7 @@ impl Cluster {
     }
 
     /// How a coordinated request ended, in the words of the native protocol.
-    pub fn answer_outcome(&self, ticket: &Ticket, outcome: Outcome) {
+    pub(crate) fn answer_outcome(&self, ticket: &Ticket, outcome: Outcome) {
         match outcome {
             Outcome::Done { version } | Outcome::Stamped { version } => self.answer(ticket, &Reply::Done { version }),
             Outcome::Unknown { version, why } => self.unknown(ticket, version, unknown_because(why)),
@@ -436,7 +436,7 @@ fn unknown_because(why: Option<Refusal>) -> &'static str {
     }
 }
 
-pub fn refusal_of(error: &EngineError) -> Refusal {
+pub(crate) fn refusal_of(error: &EngineError) -> Refusal {
     match error {
         EngineError::DiskFull => Refusal::DiskFull,
         EngineError::Superseded => Refusal::Fenced,
@@ -446,7 +446,7 @@ pub fn refusal_of(error: &EngineError) -> Refusal {
 }
 
 /// A link from core 0.
-pub async fn adopt(cluster: Rc<Cluster>, peer: PeerConnection) {
+pub(crate) async fn adopt(cluster: Rc<Cluster>, peer: PeerConnection) {
     let PeerConnection { parcel, hello, nonce, rest } = peer;
     let _counted = Counted::new(cluster.common());
     match cluster.io.attach(parcel).await {
@@ -457,7 +457,7 @@ pub async fn adopt(cluster: Rc<Cluster>, peer: PeerConnection) {
 }
 
 /// Serves a link whose hello was answered: its proof first, then messages until it ends.
-pub async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
+pub(crate) async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
     let until = cluster.io.now().plus(Duration::from_millis(HELLO_MS_MAX));
     let proven = within(&cluster.io, until, prove(cluster, &socket, hello, nonce, rest)).await;
     let Some(Proven::Yes(rest)) = proven else {
@@ -599,7 +599,7 @@ fn is_question(message: &AnyMessage<'_>) -> bool {
 }
 
 impl Cluster {
-    pub fn handle_question(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: AnyMessage<'_>) {
+    pub(crate) fn handle_question(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: AnyMessage<'_>) {
         match message {
             AnyMessage::Plain(message) => self.handle_peer(ticket, from, head, &message),
             AnyMessage::Repair(RepairMessage::Ask(ask)) => self.handle_repair(ticket, from, head, ask),

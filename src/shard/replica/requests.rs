@@ -28,14 +28,14 @@ pub(super) const HINT_BIT: u64 = 1 << 61;
 /// A task asked; below, its number.
 pub(super) const ASK_BIT: u64 = 1 << 62;
 /// Nobody waits for the answer.
-pub const NOBODY: u64 = HINT_BIT - 1;
+pub(crate) const NOBODY: u64 = HINT_BIT - 1;
 /// Requests in flight, answered puts that linger among them: what clients may have waiting, and as many that a request of many keys is
 /// taken apart into.
 pub(super) const RUNNING_MAX: usize = 4 * CORE_REQUESTS_MAX;
 const _: () = assert!(RUNNING_MAX < 1 << SLOT_BITS);
 
 /// The id of a frame with a hint.
-pub fn hint_frame(number: u64) -> u64 {
+pub(crate) fn hint_frame(number: u64) -> u64 {
     HINT_BIT | number & (HINT_BIT - 1)
 }
 
@@ -53,7 +53,7 @@ impl RequestId {
 }
 
 /// What a write stores.
-pub enum Stored<'a> {
+pub(crate) enum Stored<'a> {
     Value {
         bytes: &'a [u8],
         ttl_ms: u64,
@@ -92,14 +92,14 @@ pub(super) enum What {
 
 /// What the client asked to be told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Detail {
+pub(crate) enum Detail {
     Value,
     Ttl,
     Written { announce: bool },
 }
 
 /// Who hears of a request's end.
-pub enum Then {
+pub(crate) enum Then {
     Reply {
         ticket: Ticket,
         told: Detail,
@@ -113,7 +113,7 @@ pub enum Then {
 
 /// What a get was asked for, for who answers it.
 #[derive(Clone, Copy)]
-pub struct AsRead {
+pub(crate) struct AsRead {
     pub told: Detail,
     pub levels: Levels,
     pub namespace: NamespaceId,
@@ -121,7 +121,7 @@ pub struct AsRead {
 }
 
 /// Whom the answer to a get is for, and what is held until it is given.
-pub struct Gathered {
+pub(crate) struct Gathered {
     pub ticket: Ticket,
     pub held: OnBehalf,
     pub gathered: Option<Reservation>,
@@ -129,14 +129,14 @@ pub struct Gathered {
 
 /// What is held on behalf of a client until its answer is made; given back when dropped.
 #[derive(Default)]
-pub struct OnBehalf {
+pub(crate) struct OnBehalf {
     pub _request: Option<Kept>,
     pub _room: Option<Promise>,
 }
 
 /// A task that waits for a request.
 #[derive(Default)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     outcome: Cell<Option<Outcome>>,
     pub(super) cell: RefCell<Option<OwnedCell>>,
     /// Of a large one, for as long as this lives.
@@ -145,13 +145,13 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    pub async fn outcome(&self) -> Outcome {
+    pub(crate) async fn outcome(&self) -> Outcome {
         self.done.until(|| self.outcome.get().is_some()).await;
         self.outcome.get().expect("just seen")
     }
 
     /// After `Outcome::Read`; `None` is absent.
-    pub fn take_cell(&self) -> Option<OwnedCell> {
+    pub(crate) fn take_cell(&self) -> Option<OwnedCell> {
         self.cell.take()
     }
 
@@ -298,7 +298,7 @@ pub(super) struct Asked {
 }
 
 /// All requests in flight of one core.
-pub struct Requests {
+pub(crate) struct Requests {
     pub(super) slots: RefCell<Vec<Slot>>,
     pub(super) free: RefCell<Vec<u32>>,
     /// When each slot's machine wants to be woken.
@@ -316,7 +316,7 @@ pub struct Requests {
 }
 
 /// A request to begin.
-pub struct Begin<'a> {
+pub(crate) struct Begin<'a> {
     pub namespace: NamespaceId,
     pub token: Token,
     pub key: &'a [u8],
@@ -325,7 +325,7 @@ pub struct Begin<'a> {
 }
 
 /// What a put has beside.
-pub struct BeginPut<'a> {
+pub(crate) struct BeginPut<'a> {
     pub stored: Stored<'a>,
     /// A retry's.
     pub version: Option<Version>,
@@ -334,7 +334,7 @@ pub struct BeginPut<'a> {
 
 impl Requests {
     /// `seed` of the tables, see `base::map`; values that are being gathered have so many bytes at most.
-    pub fn new(seed: u64, gathered_bytes_max: usize) -> Requests {
+    pub(crate) fn new(seed: u64, gathered_bytes_max: usize) -> Requests {
         Requests {
             slots: RefCell::default(),
             free: RefCell::default(),
@@ -351,7 +351,7 @@ impl Requests {
     }
 
     /// Requests in flight, answered puts that linger among them.
-    pub fn running(&self) -> usize {
+    pub(crate) fn running(&self) -> usize {
         self.running.get()
     }
 

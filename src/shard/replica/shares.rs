@@ -22,19 +22,19 @@ const AT_ONCE: usize = 256;
 
 impl Cluster {
     /// Whether this node may give dots for a key: it owns the key's vnode, and has its data.
-    pub fn gives_dots(&self, namespace: u32, vnode: u32) -> bool {
+    pub(crate) fn gives_dots(&self, namespace: u32, vnode: u32) -> bool {
         self.is_owner(namespace, vnode) && self.moves.is_open(vnode, self.rf(namespace)) && self.topology().is_founded()
     }
 
     /// Whether a new cell of this version passes the fence (G1).
-    pub fn passes_fence(&self, key: KeyRef<'_>, version: Version) -> bool {
+    pub(crate) fn passes_fence(&self, key: KeyRef<'_>, version: Version) -> bool {
         let (pair, cell) = ((key.namespace, self.engine.vnode_of(key)), ringkv_base::record::Record::value(version, b""));
         matches!(self.forget.verdict(&self.engine, pair, Marks::default(), (Road::Put, &cell), None, true), Verdict::Take(_))
     }
 
     /// Sends shares that are durable here to all replicas, each as a put under its own version (C1). False: fewer than `level` of them
     /// have confirmed one.
-    pub async fn spread(self: &Rc<Cluster>, key: KeyRef<'_>, cells: &[ShareCell], level: Level, deadline: Mono) -> bool {
+    pub(crate) async fn spread(self: &Rc<Cluster>, key: KeyRef<'_>, cells: &[ShareCell], level: Level, deadline: Mono) -> bool {
         let what = Begin { namespace: key.namespace, token: key.token, key: key.key, levels: Levels::both(level), deadline };
         for some in cells.chunks(AT_ONCE) {
             let begin = |ShareCell { element, version, bytes }: &ShareCell| {
@@ -59,7 +59,13 @@ impl Cluster {
     ///
     /// # Errors
     /// Why it did nothing. None: it has not answered, and may have done it.
-    pub async fn errand(self: &Rc<Cluster>, node: u64, vnode: u32, errand: Errand<'_>, deadline: Mono) -> Result<Vec<u8>, Option<Refusal>> {
+    pub(crate) async fn errand(
+        self: &Rc<Cluster>,
+        node: u64,
+        vnode: u32,
+        errand: Errand<'_>,
+        deadline: Mono,
+    ) -> Result<Vec<u8>, Option<Refusal>> {
         let at = self.core_of_vnode(node, vnode).map(|core| At { node, core }).filter(|at| self.link(*at).is_ok());
         let (at, bytes) = (at.ok_or(Refusal::Stopped)?, errand.encode());
         let answer = self.requests.ask(self, at, &Message::Errand { bytes: &bytes }, deadline).await.ok_or(None)?;
@@ -81,7 +87,7 @@ impl Cluster {
     }
 
     /// How far behind the clocks deleted keys are forgotten.
-    pub fn forget_lag_ms(&self) -> u64 {
+    pub(crate) fn forget_lag_ms(&self) -> u64 {
         self.forget.times.lag_ms
     }
 }

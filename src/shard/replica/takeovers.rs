@@ -14,7 +14,7 @@ pub(super) type OwnedVnode = (u32, u8);
 
 /// One core's.
 #[derive(Default)]
-pub struct Moves {
+pub(crate) struct Moves {
     /// Core 0's.
     pub(super) acceptor: RefCell<Acceptor>,
     pub(super) takes: RefCell<BTreeMap<OwnedVnode, TakeOver>>,
@@ -26,12 +26,12 @@ pub struct Moves {
 
 impl Moves {
     /// What was promised and accepted before.
-    pub fn set_register(&self, register: Register) {
+    pub(crate) fn set_register(&self, register: Register) {
         *self.acceptor.borrow_mut() = Acceptor::new(register);
     }
 
     /// This node has said yes to what follows an epoch.
-    pub fn has_accepted(&self, epoch: u64) -> bool {
+    pub(crate) fn has_accepted(&self, epoch: u64) -> bool {
         self.acceptor.borrow().has_accepted(epoch)
     }
 
@@ -42,14 +42,14 @@ impl Moves {
 
     /// Cells of the vnode are taken and shown, for namespaces with `rf` replicas; false while the node has yet to learn what the old
     /// owners may have forgotten.
-    pub fn is_open(&self, vnode: u32, rf: usize) -> bool {
+    pub(crate) fn is_open(&self, vnode: u32, rf: usize) -> bool {
         let takes = self.takes.borrow();
         takes.is_empty() || takes.get(&(vnode, rf as u8)).is_none_or(TakeOver::is_open)
     }
 
     /// What the old owners of a vnode that is being taken over have told of a namespace, which has `rf` replicas: what a coordinator sends
     /// is judged by it. A majority of them has; before that nothing is taken, and this is an error.
-    pub fn told(&self, epoch: u64, vnode: u32, namespace: NamespaceId, rf: usize) -> Result<Marks, Refusal> {
+    pub(crate) fn told(&self, epoch: u64, vnode: u32, namespace: NamespaceId, rf: usize) -> Result<Marks, Refusal> {
         let takes = self.takes.borrow();
         match takes.get(&(vnode, rf as u8)) {
             None => Ok(Marks::default()),
@@ -59,26 +59,26 @@ impl Moves {
     }
 
     /// The vnode is being taken over, and not all is here yet.
-    pub fn is_joining(&self, vnode: u32, rf: usize) -> bool {
+    pub(crate) fn is_joining(&self, vnode: u32, rf: usize) -> bool {
         self.takes.borrow().get(&(vnode, rf as u8)).is_some_and(|take| take.stage() < Stage::Joined)
     }
 
     /// Parts of vnodes that this core has yet to take over, and those that it has and that have yet to flip.
-    pub fn progress(&self) -> (usize, usize) {
+    pub(crate) fn progress(&self) -> (usize, usize) {
         let takes = self.takes.borrow();
         let over = takes.values().filter(|take| take.stage() == Stage::Over).count();
         (takes.len() - over, over)
     }
 
     /// A node may have a newer topology.
-    pub fn chase(&self, node: u64) {
+    pub(crate) fn chase(&self, node: u64) {
         if self.chase.get().is_none() {
             self.chase.set(Some((node, 0)));
         }
     }
 
     /// A topology came.
-    pub fn chased(&self) {
+    pub(crate) fn chased(&self) {
         self.chase.set(None);
     }
 

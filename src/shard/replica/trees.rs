@@ -53,7 +53,7 @@ impl CatchUp {
 }
 
 /// One core's.
-pub struct Repair {
+pub(crate) struct Repair {
     pub trees: Trees,
     pub(super) plan: RefCell<RepairPlan>,
     pub(super) catch_up: CatchUp,
@@ -71,7 +71,7 @@ pub(super) fn add(cell: &Cell<u64>, more: usize) {
 
 impl Repair {
     /// `trees_seed`: the cluster's; `seed`: this core's; `bytes_max`: of trees, and as much of copies that are being stored.
-    pub fn new(trees_seed: u64, vnodes: u32, seed: u64, bytes_max: usize) -> Repair {
+    pub(crate) fn new(trees_seed: u64, vnodes: u32, seed: u64, bytes_max: usize) -> Repair {
         Repair {
             trees: Trees::new(trees_seed, vnodes, bytes_max),
             plan: RefCell::new(RepairPlan::new(seed)),
@@ -85,21 +85,21 @@ impl Repair {
     }
 
     /// Room for cells of another node while they wait to be stored; none: not now.
-    pub fn room_for(&self, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn room_for(&self, bytes: usize) -> Option<Reservation> {
         self.taken.try_take(bytes)
     }
 
     /// A link to the node came up.
-    pub fn is_back(&self, node: u64) {
+    pub(crate) fn is_back(&self, node: u64) {
         self.plan.borrow_mut().is_back(node);
     }
 
     /// The topology changed: who refused may not any more.
-    pub fn forgive(&self) {
+    pub(crate) fn forgive(&self) {
         self.plan.borrow_mut().forgive();
     }
 
-    pub fn report(&self, report: &mut Report) {
+    pub(crate) fn report(&self, report: &mut Report) {
         let plan = self.plan.borrow();
         report.count(&DIFFERING, &[], plan.differing());
         report.count(&ROUNDS, &[], plan.rounds());

@@ -6,7 +6,7 @@ use ringkv_io::Class;
 use std::rc::Rc;
 
 /// Begins all of it.
-pub fn begin(cluster: &Rc<Cluster>) {
+pub(crate) fn begin(cluster: &Rc<Cluster>) {
     let io = &cluster.io;
     let ours = cluster.clone();
     drop(io.spawn(Class::Foreground, async move { ours.requests.keep_time(&ours).await }));

@@ -33,7 +33,7 @@ const ANSWER_MS_MAX: u32 = 500;
 const FIRST_FETCHES: usize = 8;
 
 /// Reads the stored users. Call it before the topology is stored: a folder without one is that of a new node.
-pub async fn load(common: &Common, plan: Option<&ClusterPlan>) -> Result<(), EngineError> {
+pub(crate) async fn load(common: &Common, plan: Option<&ClusterPlan>) -> Result<(), EngineError> {
     let (users, damaged) = (&common.users, |what| EngineError::corrupt("the users", 0, what));
     users.known().is_shared = plan.is_some();
     if let Some(stored) = common.engine.read_value(KEY, 0).await? {
@@ -53,7 +53,7 @@ pub async fn load(common: &Common, plan: Option<&ClusterPlan>) -> Result<(), Eng
 }
 
 /// Runs before the node listens. It fetches the cluster's users, and loads the aclfile if that is new.
-pub async fn begin(common: &Common, cluster: Option<&Rc<Cluster>>) {
+pub(crate) async fn begin(common: &Common, cluster: Option<&Rc<Cluster>>) {
     let users = &common.users;
     if let Some(cluster) = cluster.filter(|_| users.known().is_behind()) {
         for _ in 0..FIRST_FETCHES {
@@ -117,7 +117,7 @@ async fn save_and_store(common: &Common) -> Result<(u64, Vec<u8>), EngineError> 
 }
 
 /// As long as the core lives.
-pub async fn keep(common: Rc<Common>, cluster: Option<Rc<Cluster>>) {
+pub(crate) async fn keep(common: Rc<Common>, cluster: Option<Rc<Cluster>>) {
     let users = &common.users;
     let (mut seen, mut due, mut has_compared_file) = ((0, 0), Mono::default(), false);
     while !common.is_ending() {
@@ -211,7 +211,7 @@ fn take_in(common: &Common, table: &[u8]) -> bool {
 }
 
 /// Answers `Errand::FetchUsers`.
-pub fn give(cluster: &Cluster, ticket: &Ticket, hash: u64) {
+pub(crate) fn give(cluster: &Cluster, ticket: &Ticket, hash: u64) {
     let table = cluster.users.table();
     if table.is_closed() || !cluster.topology().is_founded() {
         return cluster.refuse_peer(ticket, Refusal::Overloaded);
@@ -222,7 +222,7 @@ pub fn give(cluster: &Cluster, ticket: &Ticket, hash: u64) {
 }
 
 /// Answers `Errand::Users`.
-pub fn take(common: &Rc<Common>, ticket: Ticket, table: &[u8]) {
+pub(crate) fn take(common: &Rc<Common>, ticket: Ticket, table: &[u8]) {
     if common.core() != 0 || !table.is_empty() && !take_in(common, table) || !common.admit.begin() {
         return common.refuse_peer(&ticket, Refusal::Overloaded);
     }

@@ -18,7 +18,7 @@ use ringkv_wire::peer_hello::{PEER_VERSION_MIN, PeerHello, peer_version, transcr
 use std::time::Duration;
 
 /// In a hello: whoever answers is meant.
-pub const ANY_NODE: u64 = 0;
+pub(crate) const ANY_NODE: u64 = 0;
 /// How long a node may take for all of it.
 pub const VISIT_MAX: Duration = Duration::from_secs(3);
 

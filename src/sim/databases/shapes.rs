@@ -13,7 +13,7 @@ const CHECKED_EVERY: u64 = 40;
 
 /// Every fourth seed has a shape.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Shape {
+pub(crate) struct Shape {
     /// Equal bytes in front of members, fields and values.
     prefix: usize,
     filler: char,
@@ -22,7 +22,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    pub fn of(seed: u64) -> Shape {
+    pub(crate) fn of(seed: u64) -> Shape {
         if !seed.is_multiple_of(4) {
             return Shape::default();
         }
@@ -33,7 +33,7 @@ impl Shape {
     }
 
     /// Gives a drawn command this shape.
-    pub fn apply(self, mut words: Vec<String>) -> Vec<String> {
+    pub(crate) fn apply(self, mut words: Vec<String>) -> Vec<String> {
         if words[0] == "zadd" && self.has_one_score {
             "1".clone_into(&mut words[2]);
         }
@@ -55,16 +55,16 @@ impl Shape {
     }
 
     /// Whether the step with this serial number also writes `ballast`.
-    pub fn is_large(self, serial: u64) -> bool {
+    pub(crate) fn is_large(self, serial: u64) -> bool {
         self.has_ballast && serial.is_multiple_of(LARGE_EVERY)
     }
 
-    pub fn is_checked(self, serial: u64) -> bool {
+    pub(crate) fn is_checked(self, serial: u64) -> bool {
         self.prefix > 0 && serial.is_multiple_of(CHECKED_EVERY)
     }
 
     /// A command that takes its transaction past the memtable.
-    pub fn ballast() -> Vec<String> {
+    pub(crate) fn ballast() -> Vec<String> {
         std::iter::once("mset".to_owned()).chain((0..BALLAST_KEYS).flat_map(|at| [format!("b{at}"), String::new()])).collect()
     }
 }

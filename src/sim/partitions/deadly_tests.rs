@@ -20,7 +20,7 @@ use ringkv_wire::command::Command;
 use std::cell::Cell;
 use std::time::Duration;
 
-pub const DEADLY_SCRIPT: &str = "while true do end";
+pub(crate) const DEADLY_SCRIPT: &str = "while true do end";
 /// Only a script that runs for a whole slice reads the stopwatch this often within one turn.
 const READINGS_MIN: u32 = 50;
 const NAMESPACE: NamespaceId = 2;
@@ -30,7 +30,7 @@ thread_local! {
 }
 
 /// Runs the world for at most `time`. If a machine runs the deadly script, it loses its power and is returned.
-pub fn next_victim(world: &World, time: Duration) -> Option<MachineId> {
+pub(crate) fn next_victim(world: &World, time: Duration) -> Option<MachineId> {
     stopwatch::install(|| {
         READINGS.set(READINGS.get() + 1);
         Mono(0)

@@ -28,10 +28,10 @@ use std::time::Duration;
 const REGISTER_OPS: usize = 60;
 const MODEL_DATABASE: u8 = 1;
 /// Writes under `interval` before an outage, or before the switch to `sync`.
-pub const WRITES_BEFORE_SWITCH: usize = 100;
+pub(crate) const WRITES_BEFORE_SWITCH: usize = 100;
 
 /// What happened, and what clients saw.
-pub struct History {
+pub(crate) struct History {
     pub world: World,
     shape: Shape,
     pub timeline: RefCell<Vec<String>>,
@@ -59,7 +59,7 @@ struct Known {
 
 /// What the run shares with the client that writes into an outage.
 #[derive(Default)]
-pub struct Outage {
+pub(crate) struct Outage {
     pub switches_to_sync: bool,
     pub has_begun: Cell<bool>,
     /// When each write was answered, and the same for those that are lost.
@@ -68,16 +68,16 @@ pub struct Outage {
 }
 
 impl History {
-    pub fn new(world: &World, seed: u64) -> History {
+    pub(crate) fn new(world: &World, seed: u64) -> History {
         let (timeline, failures, commands, writes, repeated, unknown, is_over, known) = Default::default();
         History { world: world.clone(), shape: Shape::of(seed), timeline, failures, commands, writes, repeated, unknown, is_over, known }
     }
 
-    pub fn note(&self, what: &str) {
+    pub(crate) fn note(&self, what: &str) {
         self.timeline.borrow_mut().push(format!("{:>10.4} s  {what}", self.world.now().0 as f64 / 1e9));
     }
 
-    pub fn fail(&self, why: String) {
+    pub(crate) fn fail(&self, why: String) {
         self.failures.borrow_mut().push(why);
     }
 }
@@ -289,7 +289,7 @@ impl Talker {
 }
 
 /// Starts all clients. They end when the run is over.
-pub fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, has_interval: bool, prng: &mut Prng) -> Vec<Task<()>> {
+pub(crate) fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, has_interval: bool, prng: &mut Prng) -> Vec<Task<()>> {
     let start = |number: usize| {
         let (gateway, database) = (&gateways[number % gateways.len()], [MODEL_DATABASE, 2, 3].get(number).copied().unwrap_or(0));
         let talker = Talker { gateway: gateway.clone(), history: history.clone(), prng: prng.fork(), database, upstream: None };
@@ -310,7 +310,7 @@ pub fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, has_interval: bool
 }
 
 /// Pushes to a list until the outage begins, and then looks what is left of it.
-pub async fn write_into(outage: Rc<Outage>, gateway: Rc<Gateway>, history: Rc<History>, prng: Prng) {
+pub(crate) async fn write_into(outage: Rc<Outage>, gateway: Rc<Gateway>, history: Rc<History>, prng: Prng) {
     let mut talker = Talker { gateway, history: history.clone(), prng, database: 0, upstream: None };
     talker.insist("del outage").await;
     talker.insist("config set appendfsync everysec").await;
@@ -348,7 +348,7 @@ pub async fn write_into(outage: Rc<Outage>, gateway: Rc<Gateway>, history: Rc<Hi
 }
 
 /// Checks everything at rest, and waits until all replicas have it.
-pub async fn look(gateway: Rc<Gateway>, history: Rc<History>) {
+pub(crate) async fn look(gateway: Rc<Gateway>, history: Rc<History>) {
     let mut talker = Talker { gateway, history: history.clone(), prng: Prng::new(1), database: 0, upstream: None };
     let left: BTreeSet<String> = talker.insist("lrange queue 0 -1").await.into_iter().collect();
     let (model, permanent) = {

@@ -8,7 +8,7 @@ use ringkv_io::Class;
 use std::rc::Rc;
 
 /// What runs count: writes that were answered, and lost when most nodes lost power.
-pub const LOST: &str = "writes lost under interval";
+pub(crate) const LOST: &str = "writes lost under interval";
 const OUTAGES: usize = 3;
 /// A sync of a disk that hangs.
 const HANGS_US: u64 = 400_000;

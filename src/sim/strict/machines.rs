@@ -25,7 +25,7 @@ fn address_of(node: u64) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, node as u8], 7400))
 }
 
-pub struct Machine {
+pub(crate) struct Machine {
     pub id: MachineId,
     /// 0: it has only clients.
     pub me: u64,
@@ -35,19 +35,19 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn new(world: &World, me: u64, history: &Rc<History>) -> Rc<Machine> {
+    pub(crate) fn new(world: &World, me: u64, history: &Rc<History>) -> Rc<Machine> {
         let id =
             world.add_machine(Faults { sync_us: 500 + world.random_u64() % 4_000, net_us: 300, chunk_one_in: 20, ..Faults::default() });
         Rc::new(Machine { id, me, placement: RefCell::default(), clock_off_ms: Cell::new(0), history: history.clone() })
     }
 
     /// Starts a core for clients.
-    pub fn gateway(self: Rc<Machine>) -> Rc<Gateway> {
+    pub(crate) fn gateway(self: Rc<Machine>) -> Rc<Gateway> {
         let io = self.history.world.spawn_core(self.id, 0, &Wakers::new(1));
         Gateway::new(&io.clone(), Rc::new(Dialler { io, machine: self }))
     }
 
-    pub fn set_clock_off(&self, ms: i64) {
+    pub(crate) fn set_clock_off(&self, ms: i64) {
         self.clock_off_ms.set(ms);
         self.history.world.set_wall_offset_ms(self.id, ms);
     }
@@ -114,7 +114,7 @@ async fn listen(io: Io, me: u64, bridge: Arc<DatabasesBridge>) {
 }
 
 /// A machine with a replica.
-pub struct Node {
+pub(crate) struct Node {
     pub machine: Rc<Machine>,
     /// It is started whenever it does not run.
     pub is_wanted: bool,
@@ -125,7 +125,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(machine: Rc<Machine>, planted: Option<Planted>, prng: &mut Prng) -> Node {
+    pub(crate) fn new(machine: Rc<Machine>, planted: Option<Planted>, prng: &mut Prng) -> Node {
         let (writer, forget_after_ms) = (machine.me as u16, Some(10_000));
         let engine = EngineConfig { writer, forget_after_ms, reclaim_after_ms: RECLAIM_AFTER_MS, ..small_engine(prng, 1) };
         let plan = Arc::new(Plan::of_replica("/databases".into(), address_of(machine.me), 4 << 20, engine));
@@ -136,7 +136,7 @@ impl Node {
     ///
     /// # Errors
     /// That one has failed, or has not given back its memory.
-    pub fn keep_alive(&mut self) -> Result<(), String> {
+    pub(crate) fn keep_alive(&mut self) -> Result<(), String> {
         let (machine, world) = (self.machine.clone(), &self.machine.history.world);
         if world.cores(machine.id) > 0 {
             return Ok(());
@@ -160,7 +160,7 @@ impl Node {
     }
 
     /// It loses its power, or is killed.
-    pub fn fall(&mut self, is_power: bool) {
+    pub(crate) fn fall(&mut self, is_power: bool) {
         let world = &self.machine.history.world;
         if is_power {
             world.crash(self.machine.id)
@@ -171,14 +171,14 @@ impl Node {
     }
 
     /// It loses its power, and starts again on an empty folder.
-    pub fn lose_disk(&mut self) {
+    pub(crate) fn lose_disk(&mut self) {
         self.fall(true);
         let Plan { listen, memory_bytes, engine, .. } = &*self.plan;
         self.plan = Arc::new(Plan::of_replica("/emptied".into(), *listen, *memory_bytes, engine.clone()));
         self.is_wanted = true;
     }
 
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.bridge.stop();
         self.is_wanted = false;
     }

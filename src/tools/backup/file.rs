@@ -16,9 +16,9 @@ const MAGIC: [u8; 8] = *b"RINGKVBU";
 const VERSION: u32 = 7;
 const VERSIONS_READ: [u32; 4] = [1, 2, 4, VERSION];
 /// A record of keys is written once it holds so much.
-pub const RECORD_BYTES: usize = 4 * 1024 * 1024;
+const RECORD_BYTES: usize = 4 * 1024 * 1024;
 /// The longest value of a row. A piece may be longer than the longest string.
-pub const ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX - 64;
+pub(crate) const ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX - 64;
 /// The longest record: what one held before its last row, and that row with its lengths and deadline.
 const RECORD_BYTES_MAX: usize = RECORD_BYTES + KEY_BYTES_MAX + ROW_BYTES_MAX + 64;
 
@@ -35,7 +35,7 @@ const SETTINGS: u8 = 10;
 
 /// A key with its value, as a record holds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Row<'a> {
+pub(crate) struct Row<'a> {
     pub key: &'a [u8],
     pub value: &'a [u8],
     /// Milliseconds since 1970; 0: the key stays.
@@ -43,7 +43,7 @@ pub struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    pub fn has_expired(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         (1..=now_ms).contains(&self.deadline_ms)
     }
 
@@ -54,7 +54,7 @@ impl<'a> Row<'a> {
 
 /// Which part of its key a piece is. The pieces of a key follow each other, and the last one has the deadline that counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub(crate) enum Part {
     Whole = 0,
     First = 1,
     Middle = 2,
@@ -65,7 +65,7 @@ pub enum Part {
 
 /// A record, opened.
 #[derive(Debug)]
-pub enum Record {
+pub(crate) enum Record {
     /// The keys that follow are of this namespace.
     Namespace {
         name: String,
@@ -101,20 +101,20 @@ pub enum Record {
 
 /// The body of a record of keys.
 #[derive(Debug)]
-pub struct Keys(Vec<u8>);
+pub(crate) struct Keys(Vec<u8>);
 
 impl Keys {
-    pub fn rows(&self) -> Result<Vec<Row<'_>>, Malformed> {
+    pub(crate) fn rows(&self) -> Result<Vec<Row<'_>>, Malformed> {
         all(&mut Reader::new(&self.0[1..]), Row::read)
     }
 }
 
 /// The body of a record of pieces.
 #[derive(Debug)]
-pub struct Pieces(Vec<u8>);
+pub(crate) struct Pieces(Vec<u8>);
 
 impl Pieces {
-    pub fn rows(&self) -> Result<Vec<(Part, Row<'_>)>, Malformed> {
+    pub(crate) fn rows(&self) -> Result<Vec<(Part, Row<'_>)>, Malformed> {
         all(&mut Reader::new(&self.0[1..]), |reader| {
             let parts = [Part::Whole, Part::First, Part::Middle, Part::Last, Part::Dropped];
             let part = *parts.get(usize::from(reader.u8()?)).ok_or(Malformed("an unknown part of a key"))?;
@@ -133,7 +133,7 @@ fn all<'a, T>(reader: &mut Reader<'a>, read: impl Fn(&mut Reader<'a>) -> Result<
 }
 
 /// Writes a backup file.
-pub struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     out: &'a mut dyn Write,
     /// Of a record of keys or pieces that is not written yet.
     body: Vec<u8>,
@@ -143,13 +143,13 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn begin(out: &'a mut dyn Write) -> io::Result<Writer<'a>> {
+    pub(crate) fn begin(out: &'a mut dyn Write) -> io::Result<Writer<'a>> {
         let mut writer = Writer { out, body: Vec::new(), records: 0, rows: 0, bytes: 0 };
         writer.put(&[&MAGIC[..], &VERSION.to_le_bytes(), &[0; 4]].concat())?;
         Ok(writer)
     }
 
-    pub fn namespace(&mut self, row: &NamespaceInfo) -> io::Result<()> {
+    pub(crate) fn namespace(&mut self, row: &NamespaceInfo) -> io::Result<()> {
         self.flush()?;
         let mut body = vec![NAMESPACE];
         put_bytes(&mut body, row.name.as_bytes());
@@ -160,40 +160,40 @@ impl<'a> Writer<'a> {
         self.record(&body)
     }
 
-    pub fn policy(&mut self, policy: &PolicyInfo) -> io::Result<()> {
+    pub(crate) fn policy(&mut self, policy: &PolicyInfo) -> io::Result<()> {
         self.texts(&[POLICY, policy.redis_database.unwrap_or(u8::MAX)], [policy.namespace.as_bytes(), policy.policy.as_bytes(), b""])
     }
 
-    pub fn database(&mut self, number: u8) -> io::Result<()> {
+    pub(crate) fn database(&mut self, number: u8) -> io::Result<()> {
         self.texts(&[DATABASE, number], [])
     }
 
-    pub fn merge_function(&mut self, name: &[u8], lua: &[u8]) -> io::Result<()> {
+    pub(crate) fn merge_function(&mut self, name: &[u8], lua: &[u8]) -> io::Result<()> {
         self.texts(&[MERGE_FUNCTION], [name, lua])
     }
 
-    pub fn libraries(&mut self, dump: &[u8]) -> io::Result<()> {
+    pub(crate) fn libraries(&mut self, dump: &[u8]) -> io::Result<()> {
         self.texts(&[LIBRARIES], [dump])
     }
 
-    pub fn users(&mut self, lines: &[Vec<u8>]) -> io::Result<()> {
+    pub(crate) fn users(&mut self, lines: &[Vec<u8>]) -> io::Result<()> {
         self.texts(&[USERS], lines.iter().map(Vec::as_slice))
     }
 
-    pub fn settings(&mut self, settings: &[Field]) -> io::Result<()> {
+    pub(crate) fn settings(&mut self, settings: &[Field]) -> io::Result<()> {
         self.texts(&[SETTINGS], settings.iter().flat_map(|(name, value)| [&name[..], value]))
     }
 
-    pub fn key(&mut self, row: Row<'_>) -> io::Result<()> {
+    pub(crate) fn key(&mut self, row: Row<'_>) -> io::Result<()> {
         self.row(KEYS, None, row)
     }
 
-    pub fn piece(&mut self, part: Part, row: Row<'_>) -> io::Result<()> {
+    pub(crate) fn piece(&mut self, part: Part, row: Row<'_>) -> io::Result<()> {
         self.row(PIECES, Some(part), row)
     }
 
     /// Without it the file counts as cut off. Gives the length of the file.
-    pub fn end(mut self) -> io::Result<u64> {
+    pub(crate) fn end(mut self) -> io::Result<u64> {
         self.flush()?;
         let mut body = vec![END];
         put_varint(&mut body, self.rows);
@@ -250,14 +250,14 @@ impl<'a> Writer<'a> {
 }
 
 /// Reads a backup file.
-pub struct Opened<'a> {
+pub(crate) struct Opened<'a> {
     from: &'a mut dyn Read,
     records: u64,
 }
 
 impl<'a> Opened<'a> {
     /// Errors: a sentence that says what is wrong with the file.
-    pub fn new(from: &'a mut dyn Read) -> Result<Opened<'a>, String> {
+    pub(crate) fn new(from: &'a mut dyn Read) -> Result<Opened<'a>, String> {
         let mut head = [0; 16];
         from.read_exact(&mut head).map_err(|error| cut(&error))?;
         let version = u32::from_le_bytes(head[8..12].try_into().expect("four bytes"));
@@ -270,7 +270,7 @@ impl<'a> Opened<'a> {
         Ok(Opened { from, records: 0 })
     }
 
-    pub fn read(&mut self) -> Result<Record, String> {
+    pub(crate) fn read(&mut self) -> Result<Record, String> {
         let mut head = [0; 12];
         self.from.read_exact(&mut head).map_err(|error| cut(&error))?;
         let (len, sum) = head.split_at(4);

@@ -9,7 +9,7 @@ const PORT_DEFAULT: u16 = 6379;
 
 /// What is copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
+pub(crate) struct Source {
     pub server: Server,
     /// `None`: all.
     pub database: Option<u8>,
@@ -19,7 +19,7 @@ pub struct Source {
 ///
 /// # Errors
 /// A clause that says what is wrong. It never shows the password.
-pub fn parse(url: &str) -> Result<Source, String> {
+pub(crate) fn parse(url: &str) -> Result<Source, String> {
     let Some((scheme, rest)) = url.split_once("://") else { return Err(format!("the source is a URL, {FORM}")) };
     match &scheme.to_ascii_lowercase()[..] {
         "redis" | "rediss" => {}

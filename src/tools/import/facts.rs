@@ -4,7 +4,7 @@ use ringkv_wire::reply::Reply;
 
 /// A database that has keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Database {
+pub(crate) struct Database {
     pub number: u64,
     pub keys: u64,
     /// Hashes of which single fields expire, which Redis has since 7.4 and Valkey since 9; none: the server does not tell.
@@ -12,7 +12,7 @@ pub struct Database {
 }
 
 /// From lines such as `db0:keys=12,expires=3,avg_ttl=0,subexpiry=0`. Valkey has another name for the last one.
-pub fn databases(info: &str) -> Vec<Database> {
+pub(crate) fn databases(info: &str) -> Vec<Database> {
     let read = |line: &str| {
         let (number, rest) = line.strip_prefix("db")?.split_once(':')?;
         let field = |name: &str| rest.trim_end().split(',').find_map(|part| part.strip_prefix(name)?.parse().ok());
@@ -23,7 +23,7 @@ pub fn databases(info: &str) -> Vec<Database> {
 }
 
 /// Whether the server is one of a Redis Cluster.
-pub fn is_of_cluster(info: &str) -> bool {
+pub(crate) fn is_of_cluster(info: &str) -> bool {
     info.lines().any(|line| line.trim_end() == "cluster_enabled:1")
 }
 
@@ -31,7 +31,7 @@ pub fn is_of_cluster(info: &str) -> bool {
 ///
 /// # Errors
 /// It is no such answer.
-pub fn scanned(reply: Reply) -> Result<(Vec<u8>, Vec<Reply>), String> {
+pub(crate) fn scanned(reply: Reply) -> Result<(Vec<u8>, Vec<Reply>), String> {
     if let Reply::Array(parts) = reply
         && let Ok([Reply::Bulk(cursor), Reply::Array(keys)]) = <[Reply; 2]>::try_from(parts)
     {

@@ -17,7 +17,7 @@ const AT_ONCE_BYTES: usize = 16 * 1024;
 
 /// Where a server is, and who asks it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Server {
+pub(crate) struct Server {
     /// A name or an address, IPv6 without brackets.
     pub host: String,
     pub port: u16,
@@ -27,13 +27,13 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         if self.host.contains(':') { format!("[{}]:{}", self.host, self.port) } else { format!("{}:{}", self.host, self.port) }
     }
 }
 
 /// A connection that has logged in.
-pub struct Link {
+pub(crate) struct Link {
     reader: BufReader<Secured<Dialled>>,
     address: String,
     /// Strings above this are not taken in.
@@ -43,7 +43,7 @@ pub struct Link {
 impl Link {
     /// # Errors
     /// A sentence with the server's address.
-    pub fn connect(server: &Server, is_over: IsOver) -> Result<Link, String> {
+    pub(crate) fn connect(server: &Server, is_over: IsOver) -> Result<Link, String> {
         let address = server.address();
         let dialled =
             dial(&server.host, server.port, PATIENCE, is_over).map_err(|error| format!("no server answers at {address}: {error}"))?;
@@ -75,7 +75,7 @@ impl Link {
     ///
     /// # Errors
     /// The connection is lost.
-    pub fn ask(&mut self, batch: &Batch) -> Result<Vec<Reply>, String> {
+    pub(crate) fn ask(&mut self, batch: &Batch) -> Result<Vec<Reply>, String> {
         self.exchange(batch).map_err(|error| match error.kind() {
             ErrorKind::ConnectionAborted => "interrupted".to_owned(),
             ErrorKind::UnexpectedEof => format!("{} closed the connection", self.address),
@@ -102,26 +102,26 @@ impl Link {
     }
 
     /// One request; its answer may be an error.
-    pub fn one(&mut self, words: &[&[u8]]) -> Result<Reply, String> {
+    pub(crate) fn one(&mut self, words: &[&[u8]]) -> Result<Reply, String> {
         let mut batch = Batch::default();
         batch.add(words);
         Ok(self.ask(&batch)?.pop().unwrap_or(Reply::Null))
     }
 
     /// One request that must succeed.
-    pub fn must(&mut self, words: &[&[u8]]) -> Result<Reply, String> {
+    pub(crate) fn must(&mut self, words: &[&[u8]]) -> Result<Reply, String> {
         match self.one(words)? {
             Reply::Error(why) => Err(self.refused(&why)),
             reply => Ok(reply),
         }
     }
 
-    pub fn refused(&self, why: &[u8]) -> String {
+    pub(crate) fn refused(&self, why: &[u8]) -> String {
         format!("{} refuses: {}", self.address, show(why))
     }
 
     /// An error that says something about the server, not about a key, ends the import.
-    pub fn check(&self, replies: &[Reply]) -> Result<(), String> {
+    pub(crate) fn check(&self, replies: &[Reply]) -> Result<(), String> {
         let fatal = replies.iter().find_map(|reply| match reply {
             Reply::Error(why) if !is_about_key(why) => Some(why),
             _ => None,
@@ -134,6 +134,6 @@ fn is_about_key(why: &[u8]) -> bool {
     [&b"ERR"[..], b"WRONGTYPE", b"EXECABORT", b"NOGROUP", b"BUSYGROUP"].iter().any(|word| why.starts_with(word))
 }
 
-pub fn find(text: &[u8], part: &[u8]) -> bool {
+pub(crate) fn find(text: &[u8], part: &[u8]) -> bool {
     text.windows(part.len()).any(|window| window == part)
 }

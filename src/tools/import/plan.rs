@@ -9,15 +9,15 @@ use ringkv_wire::number::parse_f64;
 use ringkv_wire::reply::{Batch, Reply};
 
 /// Keys and pages up to about this size go in one piece. Either server handles that much in a millisecond or two.
-pub const PIECE_BYTES: usize = 1024 * 1024;
+pub(crate) const PIECE_BYTES: usize = 1024 * 1024;
 /// Elements of one command.
-pub const PIECE_ELEMENTS: usize = 512;
+pub(crate) const PIECE_ELEMENTS: usize = 512;
 
 /// Elements, as the head of this file describes them.
-pub type Words = Vec<Vec<u8>>;
+pub(crate) type Words = Vec<Vec<u8>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Kind {
+pub(crate) enum Kind {
     String,
     List,
     Set,
@@ -27,24 +27,24 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [Kind; 6] = [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, Kind::Stream];
+    pub(crate) const ALL: [Kind; 6] = [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, Kind::Stream];
 
     /// From the answer to TYPE.
-    pub fn of(name: &[u8]) -> Option<Kind> {
+    pub(crate) fn of(name: &[u8]) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| kind.name().as_bytes() == name)
     }
 
-    pub fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         ["string", "list", "set", "hash", "zset", "stream"][self as usize]
     }
 
     /// For people, in the plural.
-    pub fn plural(self) -> &'static str {
+    pub(crate) fn plural(self) -> &'static str {
         ["strings", "lists", "sets", "hashes", "sorted sets", "streams"][self as usize]
     }
 
     /// The command that gives its length.
-    pub fn length(self) -> &'static [u8] {
+    pub(crate) fn length(self) -> &'static [u8] {
         [&b"STRLEN"[..], b"LLEN", b"SCARD", b"HLEN", b"ZCARD", b"XLEN"][self as usize]
     }
 
@@ -54,7 +54,7 @@ impl Kind {
     }
 
     /// Words of an element.
-    pub fn step(self) -> usize {
+    pub(crate) fn step(self) -> usize {
         if matches!(self, Kind::Hash | Kind::SortedSet) { 2 } else { 1 }
     }
 
@@ -68,7 +68,7 @@ impl Kind {
 ///
 /// # Errors
 /// An element is too long for a node, or the answer is none for this kind.
-pub fn elements(kind: Kind, reply: Reply) -> Result<Words, String> {
+pub(crate) fn elements(kind: Kind, reply: Reply) -> Result<Words, String> {
     let replies = match reply {
         Reply::Array(replies) => replies,
         single => vec![single],
@@ -92,7 +92,7 @@ pub fn elements(kind: Kind, reply: Reply) -> Result<Words, String> {
 }
 
 /// Why a node would not take a value or an element of so many bytes.
-pub fn too_long(kind: Kind, len: u64) -> String {
+pub(crate) fn too_long(kind: Kind, len: u64) -> String {
     match kind {
         Kind::String => format!("its value has {len} bytes, and a node takes {VALUE_BYTES_MAX}"),
         _ => format!("an element has {len} bytes, and a node takes {ELEMENT_BYTES_MAX}"),
@@ -100,7 +100,7 @@ pub fn too_long(kind: Kind, len: u64) -> String {
 }
 
 /// Reads a small collection, or a string, at once.
-pub fn read_whole(batch: &mut Batch, kind: Kind, key: &[u8]) {
+pub(crate) fn read_whole(batch: &mut Batch, kind: Kind, key: &[u8]) {
     match kind {
         Kind::String => batch.add(&[b"GET", key]),
         Kind::List => batch.add(&[b"LRANGE", key, b"0", b"-1"]),
@@ -112,7 +112,7 @@ pub fn read_whole(batch: &mut Batch, kind: Kind, key: &[u8]) {
 }
 
 /// Reads a page of a large one. `cursor` is what the last page told (`after_page`), at first `0`.
-pub fn read_page(batch: &mut Batch, kind: Kind, key: &[u8], cursor: &[u8], count: usize) {
+pub(crate) fn read_page(batch: &mut Batch, kind: Kind, key: &[u8], cursor: &[u8], count: usize) {
     let count_text = count.to_string();
     let scan = |name: &[u8], batch: &mut Batch| batch.add(&[name, key, cursor, b"COUNT", count_text.as_bytes()]);
     match kind {
@@ -130,7 +130,7 @@ pub fn read_page(batch: &mut Batch, kind: Kind, key: &[u8], cursor: &[u8], count
 ///
 /// # Errors
 /// As `elements`.
-pub fn after_page(kind: Kind, cursor: &[u8], reply: Reply) -> Result<(Words, Option<Vec<u8>>), String> {
+pub(crate) fn after_page(kind: Kind, cursor: &[u8], reply: Reply) -> Result<(Words, Option<Vec<u8>>), String> {
     if kind == Kind::List {
         let words = elements(kind, reply)?;
         let start = std::str::from_utf8(cursor).ok().and_then(|text| text.parse().ok()).unwrap_or(0_usize);
@@ -143,7 +143,7 @@ pub fn after_page(kind: Kind, cursor: &[u8], reply: Reply) -> Result<(Words, Opt
 }
 
 /// Cuts elements into parts that one command each may add.
-pub fn cut(kind: Kind, words: &[Vec<u8>]) -> Vec<&[Vec<u8>]> {
+pub(crate) fn cut(kind: Kind, words: &[Vec<u8>]) -> Vec<&[Vec<u8>]> {
     let (mut parts, mut start, mut bytes) = (Vec::new(), 0, 0);
     for (at, element) in words.chunks(kind.step()).enumerate() {
         let (here, more) = (at * kind.step(), element.iter().map(Vec::len).sum::<usize>());
@@ -163,7 +163,7 @@ pub fn cut(kind: Kind, words: &[Vec<u8>]) -> Vec<&[Vec<u8>]> {
 ///
 /// # Errors
 /// A score is no number.
-pub fn piece(kind: Kind, words: &[Vec<u8>], times: &[u64]) -> Result<Vec<u8>, String> {
+pub(crate) fn piece(kind: Kind, words: &[Vec<u8>], times: &[u64]) -> Result<Vec<u8>, String> {
     let mut piece = Vec::new();
     for (at, element) in words.chunks_exact(kind.step()).enumerate() {
         let item = match kind {
@@ -186,10 +186,10 @@ fn add(batch: &mut Batch, kind: Kind, key: &[u8], words: &[Vec<u8>]) {
 }
 
 /// When fields of a hash expire: those of one deadline together, as far as one command takes them.
-pub type Times = Vec<(u64, Words)>;
+pub(crate) type Times = Vec<(u64, Words)>;
 
 /// From fields and their deadlines (0: never).
-pub fn times_of(fields: impl Iterator<Item = (Vec<u8>, u64)>) -> Times {
+pub(crate) fn times_of(fields: impl Iterator<Item = (Vec<u8>, u64)>) -> Times {
     let mut timed: Vec<(u64, Vec<u8>)> = fields.filter(|(_, at_ms)| *at_ms != 0).map(|(field, at_ms)| (at_ms, field)).collect();
     timed.sort();
     let mut times = Times::new();
@@ -212,7 +212,7 @@ fn expire_fields(batch: &mut Batch, key: &[u8], times: &Times) {
 }
 
 /// Asks when the fields among these words expire.
-pub fn ask_times(batch: &mut Batch, key: &[u8], words: &[Vec<u8>]) {
+pub(crate) fn ask_times(batch: &mut Batch, key: &[u8], words: &[Vec<u8>]) {
     let count = (words.len() / 2).to_string();
     let head = [&b"HPEXPIRETIME"[..], key, b"FIELDS", count.as_bytes()];
     batch.add(&head.into_iter().chain(words.iter().step_by(2).map(|field| &field[..])).collect::<Vec<_>>());
@@ -222,7 +222,7 @@ pub fn ask_times(batch: &mut Batch, key: &[u8], words: &[Vec<u8>]) {
 ///
 /// # Errors
 /// It is no such answer.
-pub fn told_times(words: &[Vec<u8>], reply: &Reply) -> Result<Vec<Option<u64>>, String> {
+pub(crate) fn told_times(words: &[Vec<u8>], reply: &Reply) -> Result<Vec<Option<u64>>, String> {
     match reply {
         Reply::Array(times) if times.len() == words.len() / 2 => times
             .iter()
@@ -239,7 +239,7 @@ pub fn told_times(words: &[Vec<u8>], reply: &Reply) -> Result<Vec<Option<u64>>, 
 /// Writes a whole key in one step, over whatever is there. `deadline_ms`: when it expires; 0: never.
 ///
 /// A client sees the old value or the new one. `words` fit into one command.
-pub fn write_whole(batch: &mut Batch, kind: Kind, key: &[u8], (words, times): (&[Vec<u8>], &Times), deadline_ms: u64) {
+pub(crate) fn write_whole(batch: &mut Batch, kind: Kind, key: &[u8], (words, times): (&[Vec<u8>], &Times), deadline_ms: u64) {
     let deadline = deadline_ms.to_string();
     if kind == Kind::String {
         let value = words.first().map_or(&b""[..], |value| value);
@@ -260,12 +260,12 @@ pub fn write_whole(batch: &mut Batch, kind: Kind, key: &[u8], (words, times): (&
 }
 
 /// How many replies `write_whole` has.
-pub fn replies_of_write(kind: Kind, times: &Times, deadline_ms: u64) -> usize {
+pub(crate) fn replies_of_write(kind: Kind, times: &Times, deadline_ms: u64) -> usize {
     if kind == Kind::String { 1 } else { 4 + times.len() + usize::from(deadline_ms != 0) }
 }
 
 /// Asks a node for the same elements, the first of which is number `start` of its list. `is_same` looks at the answer.
-pub fn compare(batch: &mut Batch, kind: Kind, key: &[u8], start: usize, words: &[Vec<u8>]) {
+pub(crate) fn compare(batch: &mut Batch, kind: Kind, key: &[u8], start: usize, words: &[Vec<u8>]) {
     let name = match kind {
         Kind::String | Kind::Stream => return read_whole(batch, kind, key),
         Kind::List => {
@@ -283,7 +283,7 @@ pub fn compare(batch: &mut Batch, kind: Kind, key: &[u8], start: usize, words: &
 }
 
 /// Whether a node has these elements, as it answered to `compare`. It may have others, too: the lengths tell.
-pub fn is_same(kind: Kind, words: &[Vec<u8>], reply: &Reply) -> bool {
+pub(crate) fn is_same(kind: Kind, words: &[Vec<u8>], reply: &Reply) -> bool {
     let is = |reply: &Reply, word: &[u8]| matches!(reply, Reply::Bulk(found) if found == word);
     let score = |text: &[u8]| parse_f64(text).map(f64::to_bits);
     match (kind, reply) {

@@ -5,7 +5,7 @@ use super::plan::Kind;
 use ringkv_wire::reply::{Batch, Reply};
 
 /// Why a key is skipped that the user may not read.
-pub const FORBIDDEN: &str = "the source's user may not read it";
+pub(crate) const FORBIDDEN: &str = "the source's user may not read it";
 
 /// Commands without which nothing can be copied.
 const NEEDED: &[&str] = &["SCAN 0 COUNT 1", "TYPE KEY", "TIME", "WATCH KEY", "UNWATCH", "MULTI", "EXEC"];
@@ -27,18 +27,18 @@ fn name(line: &str) -> &str {
 }
 
 /// The user may not do this, with that key or at all.
-pub fn forbids(reply: &Reply) -> bool {
+pub(crate) fn forbids(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(why) if why.starts_with(b"NOPERM"))
 }
 
 /// The user may not run that command, whatever the key.
-pub fn forbids_command(reply: &Reply) -> bool {
+pub(crate) fn forbids_command(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(why) if why.starts_with(b"NOPERM") && find(why, b" to run "))
 }
 
 /// Commands that the user may not run.
 #[derive(Debug, Default)]
-pub struct Rights {
+pub(crate) struct Rights {
     refused: Vec<&'static str>,
 }
 
@@ -47,7 +47,7 @@ impl Rights {
     ///
     /// # Errors
     /// The connection is lost, or the user may not run what every import needs.
-    pub fn look(source: &mut Link, key: &[u8]) -> Result<Rights, String> {
+    pub(crate) fn look(source: &mut Link, key: &[u8]) -> Result<Rights, String> {
         let lines: Vec<&str> = Kind::ALL.into_iter().flat_map(commands).chain(NEEDED).copied().collect();
         let mut batch = Batch::default();
         for line in &lines {
@@ -71,7 +71,7 @@ impl Rights {
     }
 
     /// Why keys of a type cannot be read, if they cannot.
-    pub fn hindrance(&self, kind: Kind) -> Option<String> {
+    pub(crate) fn hindrance(&self, kind: Kind) -> Option<String> {
         let missing = self.missing(commands(kind));
         (!missing.is_empty()).then(|| format!("the source's user may not run {missing}"))
     }

@@ -16,7 +16,7 @@ const LINE_EVERY: Duration = Duration::from_secs(10);
 /// Keys that are named, each with the reason why it was not copied. More are only counted.
 const NAMED_MAX: u64 = 1000;
 
-pub struct Tally {
+pub(crate) struct Tally {
     screen: Screen,
     is_terminal: bool,
     began: Mono,
@@ -35,24 +35,24 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn new(screen: Screen, is_terminal: bool) -> Tally {
+    pub(crate) fn new(screen: Screen, is_terminal: bool) -> Tally {
         let (began, copied) = (host::mono(), [0; Kind::ALL.len()]);
         Tally { screen, is_terminal, began, shown: began, all: 0, database: 0, copied, same: 0, gone: 0, deleted: 0, skipped: 0 }
     }
 
-    pub fn begin(&mut self, keys: u64) {
+    pub(crate) fn begin(&mut self, keys: u64) {
         (self.all, self.began) = (keys, host::mono());
     }
 
-    pub fn say(&self, line: &str) {
+    pub(crate) fn say(&self, line: &str) {
         (self.screen.say)(line);
     }
 
-    pub fn copied(&mut self, kind: Kind) {
+    pub(crate) fn copied(&mut self, kind: Kind) {
         self.copied[kind as usize] += 1;
     }
 
-    pub fn skip(&mut self, key: &[u8], why: &str) {
+    pub(crate) fn skip(&mut self, key: &[u8], why: &str) {
         self.skipped += 1;
         match self.skipped {
             ..=NAMED_MAX => self.say(&format!("skipped {} of database {}: {why}", show(key), self.database)),
@@ -61,19 +61,19 @@ impl Tally {
         }
     }
 
-    pub fn skip_database(&mut self, database: &Database) {
+    pub(crate) fn skip_database(&mut self, database: &Database) {
         let Database { number, keys, .. } = database;
         self.skipped += keys;
         self.say(&format!("skipped {keys} keys of database {number}: a node has databases 0 to {}", DATABASES - 1));
     }
 
     /// Keys that were dealt with.
-    pub fn done(&self) -> u64 {
+    pub(crate) fn done(&self) -> u64 {
         self.copied.iter().sum::<u64>() + self.same + self.gone + self.skipped
     }
 
     /// Shows progress, if it is time to.
-    pub fn show(&mut self) {
+    pub(crate) fn show(&mut self) {
         let now = host::mono();
         if now.since(self.shown) >= if self.is_terminal { SHOW_EVERY } else { LINE_EVERY } {
             self.shown = now;
@@ -82,7 +82,7 @@ impl Tally {
     }
 
     /// Says what was done, if anything was or all went well.
-    pub fn finish(&self, is_well: bool) {
+    pub(crate) fn finish(&self, is_well: bool) {
         if self.is_terminal {
             (self.screen.show)("");
         }

@@ -33,7 +33,7 @@ const LAST_LOOK_MAX: Duration = Duration::from_secs(20);
 
 /// What all clients have seen together.
 #[derive(Default)]
-pub struct Seen {
+pub(crate) struct Seen {
     pub acknowledged: AtomicU64,
     pub read: AtomicU64,
     pub lost: AtomicU64,
@@ -60,7 +60,7 @@ impl Seen {
     }
 
     /// As people read it.
-    pub fn line(&self) -> String {
+    pub(crate) fn line(&self) -> String {
         let count = |counter: &AtomicU64| thousands(counter.load(Ordering::Relaxed));
         let gap_ms = self.gap.load(Ordering::Relaxed) / 1_000_000;
         let (acknowledged, lost, wrong) = (count(&self.acknowledged), count(&self.lost), count(&self.wrong));
@@ -72,7 +72,7 @@ impl Seen {
     }
 
     /// Nothing acknowledged was lost, and nothing was shown that nobody wrote.
-    pub fn is_clean(&self) -> bool {
+    pub(crate) fn is_clean(&self) -> bool {
         self.lost.load(Ordering::Relaxed) == 0 && self.wrong.load(Ordering::Relaxed) == 0
     }
 }
@@ -90,14 +90,14 @@ fn thousands(number: u64) -> String {
 }
 
 /// Clients at work, each on a thread of its own.
-pub struct Torture {
+pub(crate) struct Torture {
     pub seen: Arc<Seen>,
     threads: Vec<host::Thread<()>>,
 }
 
 impl Torture {
     /// `addresses`: of the nodes' native ports.
-    pub fn start(addresses: &[String]) -> std::io::Result<Torture> {
+    pub(crate) fn start(addresses: &[String]) -> std::io::Result<Torture> {
         let (seen, run) = (Arc::new(Seen::default()), host::random_u64());
         let mut threads = Vec::new();
         for number in 0..CLIENTS + COUNTERS {
@@ -110,7 +110,7 @@ impl Torture {
     }
 
     /// No more new requests; each client looks at all of its keys a last time.
-    pub fn end(self) -> Arc<Seen> {
+    pub(crate) fn end(self) -> Arc<Seen> {
         self.seen.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             let _ = thread.join();

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 impl Shard {
     /// What another core said.
-    pub fn hear(self: &Rc<Shard>, from: usize, word: Word) {
+    pub(crate) fn hear(self: &Rc<Shard>, from: usize, word: Word) {
         match word {
             // The core that sent it has found it sound.
             Word::Script { text, is_loaded } => drop(self.redis.scripts().and_then(|scripts| scripts.restore(&text, is_loaded))),

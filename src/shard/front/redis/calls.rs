@@ -19,7 +19,7 @@ use std::rc::Weak;
 
 /// The calls of one connection to one database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Lane {
+pub(crate) struct Lane {
     /// The connection's core, and its number there.
     pub core: u16,
     pub connection: u32,
@@ -27,14 +27,14 @@ pub struct Lane {
 }
 
 impl Lane {
-    pub fn connection(&self) -> (u16, u32) {
+    fn connection(&self) -> (u16, u32) {
         (self.core, self.connection)
     }
 }
 
 /// What a core knows of calls.
 #[derive(Default)]
-pub struct Calls {
+pub(crate) struct Calls {
     /// Lanes in which a call waits, with those behind it.
     pub lanes: RefCell<BTreeMap<Lane, VecDeque<Job>>>,
     /// Connections that have ended, by core and number, and still have lanes.
@@ -51,7 +51,7 @@ pub struct Calls {
 }
 
 /// A call on its way.
-pub struct Job {
+pub(crate) struct Job {
     pub ticket: Ticket,
     pub user: ringkv_acl::UserId,
     pub database: u8,
@@ -67,22 +67,22 @@ pub struct Job {
 }
 
 /// The answer's frames, and the receipt that holds them.
-pub struct Ran {
+pub(crate) struct Ran {
     pub receipt: Receipt,
     pub frames: Vec<u8>,
 }
 
 impl Job {
-    pub fn row(&self) -> Option<&'static CommandSpec> {
+    pub(crate) fn row(&self) -> Option<&'static CommandSpec> {
         row_of(self.args.args())
     }
 
     /// What to say of it should its answer never be given: nobody knows the outcome of a write.
-    pub fn stamp(&self) -> Option<Version> {
+    pub(crate) fn stamp(&self) -> Option<Version> {
         self.row().filter(|row| !row.has_flag("readonly")).map(|_| Version::ZERO)
     }
 
-    pub fn ran(&mut self, receipt: Receipt, answer: &[u8]) {
+    pub(crate) fn ran(&mut self, receipt: Receipt, answer: &[u8]) {
         let (id, mut frames) = (self.ticket.id, Vec::new());
         match items(answer) {
             Ok(items) => encode_called(&mut frames, id, &items),
@@ -94,7 +94,7 @@ impl Job {
 
 impl Calls {
     /// The number of a connection of this core among those that have sent calls.
-    pub fn number_of(&self, conn: &Conn) -> u32 {
+    pub(crate) fn number_of(&self, conn: &Conn) -> u32 {
         if conn.calls_as.get() == 0 {
             // 24 bits travel. Two that share a number wait for each other, and no harm is done.
             self.connections.set(self.connections.get() % 0xFF_FFFF + 1);
@@ -104,7 +104,7 @@ impl Calls {
     }
 
     /// The next call of a lane, which ends if there is none.
-    pub fn next(&self, lane: Lane) -> Option<Job> {
+    pub(crate) fn next(&self, lane: Lane) -> Option<Job> {
         let mut lanes = self.lanes.borrow_mut();
         let job = lanes.get_mut(&lane)?.pop_front();
         if job.is_none() {
@@ -117,17 +117,17 @@ impl Calls {
     }
 
     /// The next call of a lane, if it is wanted. The lane stays.
-    pub fn next_if(&self, lane: Lane, is_wanted: impl Fn(&Job) -> bool) -> Option<Job> {
+    pub(crate) fn next_if(&self, lane: Lane, is_wanted: impl Fn(&Job) -> bool) -> Option<Job> {
         self.lanes.borrow_mut().get_mut(&lane).filter(|jobs| jobs.front().is_some_and(is_wanted))?.pop_front()
     }
 
     /// Nobody would take what a call of this lane waits for.
-    pub fn has_ended(&self, lane: Lane) -> bool {
+    pub(crate) fn has_ended(&self, lane: Lane) -> bool {
         self.ended.borrow().contains(&lane.connection())
     }
 
     /// A connection has ended: nobody would take what its calls still wait for.
-    pub fn end_waiting(&self, core: u16, connection: u32) {
+    pub(crate) fn end_waiting(&self, core: u16, connection: u32) {
         if self.lanes.borrow().keys().any(|lane| lane.connection() == (core, connection)) {
             self.ended.borrow_mut().insert((core, connection));
         }

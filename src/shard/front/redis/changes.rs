@@ -6,15 +6,15 @@ use std::cell::{Cell, RefCell};
 
 /// One change at a time: of the libraries, or of the databases by SWAPDB.
 #[derive(Default)]
-pub struct Changes {
+pub(crate) struct Changes {
     is_changing: Cell<bool>,
     done: Signal,
 }
 
-pub struct Change<'a>(&'a Changes);
+pub(crate) struct Change<'a>(&'a Changes);
 
 impl Changes {
-    pub async fn turn(&self) -> Change<'_> {
+    pub(crate) async fn turn(&self) -> Change<'_> {
         self.done.until(|| !self.is_changing.get()).await;
         self.is_changing.set(true);
         Change(self)
@@ -30,7 +30,7 @@ impl Drop for Change<'_> {
 
 /// What a core knows of swaps.
 #[derive(Default)]
-pub struct Swaps {
+pub(crate) struct Swaps {
     /// One swap at a time, on core 0.
     pub turns: Changes,
     /// Volumes of this core that are being swapped.

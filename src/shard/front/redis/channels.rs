@@ -21,7 +21,7 @@ use std::sync::Arc;
 type Names<T> = [BTreeMap<Vec<u8>, T>; Topic::ALL.len()];
 
 /// See the module.
-pub struct Channels {
+pub(crate) struct Channels {
     common: Rc<Common>,
     here: RefCell<Names<Vec<Rc<Client>>>>,
     /// How many each core has.
@@ -29,7 +29,7 @@ pub struct Channels {
 }
 
 impl Channels {
-    pub fn new(common: &Rc<Common>) -> Channels {
+    pub(crate) fn new(common: &Rc<Common>) -> Channels {
         Channels { common: common.clone(), here: RefCell::default(), elsewhere: RefCell::default() }
     }
 
@@ -38,12 +38,12 @@ impl Channels {
     }
 
     /// Channels that somebody of this node listens to, with how many do; those that fit a pattern.
-    pub fn active(&self, pattern: Option<&[u8]>) -> BTreeMap<Vec<u8>, usize> {
+    pub(crate) fn active(&self, pattern: Option<&[u8]>) -> BTreeMap<Vec<u8>, usize> {
         self.active_as(Topic::Channel, pattern)
     }
 
     /// The same for names of any kind.
-    pub fn active_as(&self, kind: Topic, pattern: Option<&[u8]>) -> BTreeMap<Vec<u8>, usize> {
+    pub(crate) fn active_as(&self, kind: Topic, pattern: Option<&[u8]>) -> BTreeMap<Vec<u8>, usize> {
         let mut all: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
         for (name, clients) in &self.here.borrow()[kind as usize] {
             *all.entry(name.clone()).or_default() += clients.len();
@@ -56,7 +56,7 @@ impl Channels {
     }
 
     /// How many would hear a message.
-    pub fn listeners(&self, kind: Topic, channel: &[u8]) -> usize {
+    pub(crate) fn listeners(&self, kind: Topic, channel: &[u8]) -> usize {
         let here = self.here.borrow();
         let patterns = here[Topic::Pattern as usize].iter().filter(|(pattern, _)| kind == Topic::Channel && fits(pattern, channel));
         let patterns = patterns.map(|(_, clients)| clients.len());
@@ -75,23 +75,23 @@ impl Channels {
     }
 
     /// Different patterns that somebody listens to.
-    pub fn patterns(&self) -> usize {
+    pub(crate) fn patterns(&self) -> usize {
         self.active_as(Topic::Pattern, None).len()
     }
 
     /// Somebody wants to know of changed keys by their beginnings.
-    pub fn has_prefixes(&self) -> bool {
+    pub(crate) fn has_prefixes(&self) -> bool {
         let at = Topic::Prefix as usize;
         !self.here.borrow()[at].is_empty() || !self.elsewhere.borrow()[at].is_empty()
     }
 
     /// Clients of this core by the beginnings of keys that they want to know of.
-    pub fn by_prefix(&self) -> Vec<(Vec<u8>, Vec<Rc<Client>>)> {
+    pub(crate) fn by_prefix(&self) -> Vec<(Vec<u8>, Vec<Rc<Client>>)> {
         self.here.borrow()[Topic::Prefix as usize].iter().map(|(prefix, clients)| (prefix.clone(), clients.clone())).collect()
     }
 
     /// Other cores with clients that want to know of such a key.
-    pub fn cores_with_prefix(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<usize> {
+    pub(crate) fn cores_with_prefix(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<usize> {
         let elsewhere = self.elsewhere.borrow();
         let wanted: Vec<_> = elsewhere[Topic::Prefix as usize].iter().filter(|(prefix, _)| is_wanted(prefix)).collect();
         (0..self.cores()).filter(|core| wanted.iter().any(|(_, counts)| counts[*core] > 0)).collect()
@@ -104,7 +104,7 @@ impl Channels {
     }
 
     /// A client listens from now on.
-    pub fn listen_to(&self, client: &Rc<Client>, kind: Topic, name: &[u8]) {
+    pub(crate) fn listen_to(&self, client: &Rc<Client>, kind: Topic, name: &[u8]) {
         let mut here = self.here.borrow_mut();
         let clients = here[kind as usize].entry(name.to_vec()).or_default();
         if !clients.iter().any(|other| Rc::ptr_eq(other, client)) {
@@ -114,7 +114,7 @@ impl Channels {
         }
     }
 
-    pub fn stop_listening(&self, client: &Rc<Client>, kind: Topic, name: &[u8]) {
+    pub(crate) fn stop_listening(&self, client: &Rc<Client>, kind: Topic, name: &[u8]) {
         let mut here = self.here.borrow_mut();
         let names = &mut here[kind as usize];
         let Some(clients) = names.get_mut(name) else { return };
@@ -127,12 +127,12 @@ impl Channels {
     }
 
     /// Sends a message to all who listen, once the receipt is fulfilled: how many they are.
-    pub fn publish(&self, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
+    pub(crate) fn publish(&self, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
         self.publish_as(Topic::Channel, channel, text, receipt)
     }
 
     /// The same for a channel of either kind.
-    pub fn publish_as(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
+    pub(crate) fn publish_as(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
         let mut heard = self.deliver(kind, channel, text, receipt);
         let cores = self.listeners_elsewhere(kind, channel);
         let (channel, text): (Arc<[u8]>, Arc<[u8]>) = (channel.into(), text.into());
@@ -144,7 +144,7 @@ impl Channels {
     }
 
     /// Sends a message to those of this core who listen: how many they are.
-    pub fn deliver(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
+    pub(crate) fn deliver(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
         let here = self.here.borrow();
         let mut heard = 0;
         let mut say = |client: &Rc<Client>, words: &[&[u8]]| {
@@ -167,7 +167,7 @@ impl Channels {
     }
 
     /// Another core has so many clients now that listen there.
-    pub fn hear_of_listeners(&self, from: usize, (kind, name): (Topic, &[u8]), count: usize) {
+    pub(crate) fn hear_of_listeners(&self, from: usize, (kind, name): (Topic, &[u8]), count: usize) {
         let mut elsewhere = self.elsewhere.borrow_mut();
         let names = &mut elsewhere[kind as usize];
         let counts = names.entry(name.to_vec()).or_insert_with(|| vec![0; self.cores()]);

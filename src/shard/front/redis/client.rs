@@ -35,7 +35,7 @@ const NAME_BYTES_MAX: usize = 1024;
 
 /// Which answers a client wants (CLIENT REPLY).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wants {
+pub(crate) enum Wants {
     All,
     None,
     /// All but the next one.
@@ -46,7 +46,7 @@ pub enum Wants {
 
 /// What a client listens to. Each kind has names of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Topic {
+pub(crate) enum Topic {
     Channel,
     Pattern,
     /// A sharded channel. On a node by itself it differs from others in nothing but its commands.
@@ -56,10 +56,10 @@ pub enum Topic {
 }
 
 impl Topic {
-    pub const ALL: [Topic; 4] = [Topic::Channel, Topic::Pattern, Topic::Shard, Topic::Prefix];
+    pub(crate) const ALL: [Topic; 4] = [Topic::Channel, Topic::Pattern, Topic::Shard, Topic::Prefix];
 
     /// The word of its command, behind `un` for the opposite.
-    pub fn word(self, is_end: bool) -> &'static [u8] {
+    pub(crate) fn word(self, is_end: bool) -> &'static [u8] {
         match (self, is_end) {
             (Topic::Pattern, false) => b"psubscribe",
             (Topic::Pattern, true) => b"punsubscribe",
@@ -73,7 +73,7 @@ impl Topic {
 
 /// Which of the keys that a client reads it keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Keeps {
+pub(crate) enum Keeps {
     #[default]
     All,
     /// Those that it reads after CLIENT CACHING YES.
@@ -84,7 +84,7 @@ pub enum Keeps {
 
 /// How a client wants to be told.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mode {
+pub(crate) struct Mode {
     /// The client that is told in its place; 0: none.
     pub redirect: u64,
     pub is_broadcast: bool,
@@ -99,7 +99,7 @@ pub struct Mode {
 
 /// What a client has said about itself; it goes along when its connection moves to another core.
 #[derive(Clone, Debug)]
-pub struct About {
+pub(crate) struct About {
     pub id: u64,
     pub address: SocketAddr,
     pub since: Mono,
@@ -128,7 +128,7 @@ pub struct About {
 
 impl About {
     /// A client that has said nothing yet.
-    pub fn new(id: u64, address: SocketAddr, since: Mono) -> About {
+    pub(crate) fn new(id: u64, address: SocketAddr, since: Mono) -> About {
         About {
             id,
             address,
@@ -152,13 +152,13 @@ impl About {
     }
 
     /// The same client in the state that it had at another leader.
-    pub fn with_state(self, state: &SessionState) -> About {
+    pub(crate) fn with_state(self, state: &SessionState) -> About {
         let SessionState { database, is_resp3, is_known, user, watches, names: [name, library, library_version], .. } = state.clone();
         About { database, is_resp3, is_known, user, has_lost_watch: watches, name, library, library_version, ..self }
     }
 
     /// What it listens to, by kind.
-    pub fn names(&mut self, kind: Topic) -> &mut BTreeSet<Vec<u8>> {
+    pub(crate) fn names(&mut self, kind: Topic) -> &mut BTreeSet<Vec<u8>> {
         match kind {
             Topic::Channel => &mut self.channels,
             Topic::Pattern => &mut self.patterns,
@@ -168,7 +168,7 @@ impl About {
     }
 
     /// All of it.
-    pub fn all_names(&self) -> Vec<(Topic, Vec<u8>)> {
+    pub(crate) fn all_names(&self) -> Vec<(Topic, Vec<u8>)> {
         let prefixes = self.tracking.iter().flat_map(|mode| &mode.prefixes).map(|name| (Topic::Prefix, name.clone()));
         let named = |kind| move |name: &Vec<u8>| (kind, name.clone());
         let channels = self.channels.iter().map(named(Topic::Channel)).chain(self.patterns.iter().map(named(Topic::Pattern)));
@@ -177,7 +177,7 @@ impl About {
 }
 
 /// See the head of this file.
-pub struct Client {
+pub(crate) struct Client {
     clients: Rc<Clients>,
     pub about: RefCell<About>,
     pub conn: Rc<Conn>,
@@ -218,7 +218,7 @@ pub struct Client {
 
 /// What only CLIENT LIST shows of a client, and settings of its connection.
 #[derive(Default)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// Bytes that came and were not carried out yet.
     pub input_bytes: Cell<usize>,
     /// Those of the command that runs now, and of those in its transaction.
@@ -236,7 +236,7 @@ pub struct Tally {
 }
 
 impl Client {
-    pub fn new(about: About, conn: Rc<Conn>, clients: &Rc<Clients>) -> Client {
+    pub(crate) fn new(about: About, conn: Rc<Conn>, clients: &Rc<Clients>) -> Client {
         let now = clients.common.io.now();
         Client {
             clients: clients.clone(),
@@ -266,7 +266,7 @@ impl Client {
     }
 
     /// Sends answers once the receipt is fulfilled, behind all that were given before. A client past its limit is disconnected instead.
-    pub fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
+    pub(crate) fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
         match &self.relayed {
             Some(relayed) => self.send(receipt, &mut relayed.frames_of(answers)),
             None => self.send(receipt, answers),
@@ -333,7 +333,7 @@ impl Client {
     }
 
     /// Sends what the client did not ask for. It never comes between the parts of an answer.
-    pub fn push(self: &Rc<Client>, receipt: Receipt, words: &mut Vec<u8>) {
+    pub(crate) fn push(self: &Rc<Client>, receipt: Receipt, words: &mut Vec<u8>) {
         if !self.is_answering.get() {
             return self.give(receipt, words);
         }
@@ -344,12 +344,12 @@ impl Client {
     }
 
     /// One of its commands is carried out from now on.
-    pub fn begin_answer(&self) {
+    pub(crate) fn begin_answer(&self) {
         self.is_answering.set(true);
     }
 
     /// The answer is whole, or the client waits for something that may take long: what was pushed meanwhile, and its receipt.
-    pub fn end_answer(&self) -> (Receipt, Vec<u8>) {
+    pub(crate) fn end_answer(&self) -> (Receipt, Vec<u8>) {
         self.is_answering.set(false);
         if self.conn.is_listening() && !self.hears() {
             self.conn.set_listening(false);
@@ -382,7 +382,7 @@ impl Client {
     }
 
     /// Disconnects a client that does not read, so that it notices.
-    pub fn cut(&self) {
+    pub(crate) fn cut(&self) {
         self.clients.common.stats.cut();
         self.forget_held();
         self.conn.abandon();
@@ -390,7 +390,7 @@ impl Client {
     }
 
     /// Ends its connection; its reader sees that at once.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         let common = &self.clients.common;
         self.conn.close();
         common.connections.socket_of(&self.conn).iter().for_each(|socket| common.io.close(socket));
@@ -398,7 +398,7 @@ impl Client {
 
     /// Waits until more answers may be made. They are kept for a client that does not read yet, as long as the core has room for them.
     /// Then it is not read from, either, until it or somebody else takes some; `cut_stalled` ends those that take none.
-    pub async fn room(&self) {
+    pub(crate) async fn room(&self) {
         let (conn, io) = (&self.conn, &self.clients.common.io);
         conn.drained.until(|| conn.pending() < CONNECTION_REQUESTS_MAX || conn.closed.get()).await;
         while !conn.closed.get() && conn.out_bytes() > CONNECTION_OUT_BYTES_FREE && is_full(conn) {
@@ -407,16 +407,16 @@ impl Client {
     }
 
     /// How many pieces of answers wait for the log, and their bytes.
-    pub fn held(&self) -> (usize, usize) {
+    pub(crate) fn held(&self) -> (usize, usize) {
         (self.held.borrow().len(), self.conn.held_bytes.get())
     }
 
     /// Nothing waits to be sent.
-    pub fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.held.borrow().is_empty() && self.conn.out_bytes() == 0
     }
 
-    pub fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         let about = self.about.borrow();
         !about.channels.is_empty() || !about.patterns.is_empty() || !about.shard_channels.is_empty()
     }
@@ -433,7 +433,7 @@ impl Client {
     }
 
     /// Has carried out some commands. Lets others have their turn after every so many: a pipeline of a million takes a second.
-    pub async fn take_turns(&self, commands: usize) {
+    pub(crate) async fn take_turns(&self, commands: usize) {
         self.in_a_row.set(self.in_a_row.get() + commands);
         if self.in_a_row.get() >= COMMANDS_IN_A_ROW {
             self.in_a_row.set(0);
@@ -445,7 +445,7 @@ impl Client {
 /// For a client that another node relays; for others these do nothing.
 impl Client {
     /// Tells the client's node something, behind all answers that were given.
-    pub fn tell_node(self: &Rc<Client>, reply: &Reply<'_>) {
+    pub(crate) fn tell_node(self: &Rc<Client>, reply: &Reply<'_>) {
         if self.relayed.is_some() {
             let mut frame = Vec::new();
             put_frame(&mut frame, |out| reply.put(out));
@@ -454,19 +454,19 @@ impl Client {
     }
 
     /// See `Notes::wrote`.
-    pub fn note_answers(&self, requests: usize, pending: &[u8]) {
+    pub(crate) fn note_answers(&self, requests: usize, pending: &[u8]) {
         self.relayed.iter().for_each(|relayed| self.clients.notes.wrote(relayed, requests, pending, self.state()));
     }
 
     /// See `Notes::doubt`.
-    pub fn note_doubt(&self) {
+    pub(crate) fn note_doubt(&self) {
         self.relayed.iter().for_each(|relayed| self.clients.notes.doubt(relayed));
     }
 }
 
 impl Client {
     /// What another leader needs to go on with this client.
-    pub fn state(&self) -> SessionState {
+    pub(crate) fn state(&self) -> SessionState {
         let about = self.about.borrow();
         let names = [&about.name, &about.library, &about.library_version];
         let has_long_names = names.iter().any(|name| name.len() > NAME_BYTES_MAX);
@@ -484,7 +484,7 @@ impl Client {
     }
 
     /// The client keeps copies of what its next command reads.
-    pub fn keeps_reads(&self) -> bool {
+    pub(crate) fn keeps_reads(&self) -> bool {
         // All who track hear of changes, so this costs others nothing.
         self.conn.is_listening()
             && self.about.borrow().tracking.as_ref().is_some_and(|mode| {
@@ -505,7 +505,7 @@ fn is_full(conn: &Conn) -> bool {
 }
 
 /// The clients of a core.
-pub struct Clients {
+pub(crate) struct Clients {
     pub common: Rc<Common>,
     pub shared: Rc<Shared>,
     /// By their numbers.
@@ -517,36 +517,36 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn new(shared: &Rc<Shared>) -> Clients {
+    pub(crate) fn new(shared: &Rc<Shared>) -> Clients {
         let (all, last, waiting) = (RefCell::default(), Cell::new(0), RefCell::default());
         Clients { common: shared.common.clone(), shared: shared.clone(), all, last, waiting, notes: Notes::default() }
     }
 
     /// A number that no client of this node had.
-    pub fn next_id(&self) -> u64 {
+    pub(crate) fn next_id(&self) -> u64 {
         let (core, cores) = (u64::from(self.common.core()), u64::from(self.common.node.cores));
         self.last.set(self.last.get() + 1);
         self.shared.figures.add(Count::Connections, 1);
         self.last.get() * cores + core + 1 - cores
     }
 
-    pub fn add(&self, client: &Rc<Client>) {
+    pub(crate) fn add(&self, client: &Rc<Client>) {
         let mut all = self.all.borrow_mut();
         all.retain(|_, client| client.strong_count() > 0);
         all.insert(client.about.borrow().id, Rc::downgrade(client));
     }
 
     /// A client by its number.
-    pub fn get(&self, id: u64) -> Option<Rc<Client>> {
+    pub(crate) fn get(&self, id: u64) -> Option<Rc<Client>> {
         self.all.borrow().get(&id).and_then(Weak::upgrade).filter(|client| !client.conn.closed.get())
     }
 
-    pub fn all(&self) -> Vec<Rc<Client>> {
+    pub(crate) fn all(&self) -> Vec<Rc<Client>> {
         self.all.borrow().values().filter_map(Weak::upgrade).filter(|client| !client.conn.closed.get()).collect()
     }
 
     /// Ends the wait of a client: how many that were.
-    pub fn unblock(&self, id: i64, is_error: bool) -> usize {
+    pub(crate) fn unblock(&self, id: i64, is_error: bool) -> usize {
         let is_meant = |client: &&Rc<Client>| client.is_waiting.get() && client.about.borrow().id as i64 == id;
         let clients = self.all();
         let Some(client) = clients.iter().find(is_meant) else { return 0 };
@@ -556,7 +556,7 @@ impl Clients {
     }
 
     /// More receipts are fulfilled, or the log has failed.
-    pub fn on_fulfilled(&self, failed: Option<&str>) {
+    pub(crate) fn on_fulfilled(&self, failed: Option<&str>) {
         if self.waiting.borrow().is_empty() {
             return;
         }
@@ -575,7 +575,7 @@ impl Clients {
     }
 
     /// Disconnects clients that have been past a soft limit for too long, and subscribers that take nothing while others need the room.
-    pub fn cut_unread(&self) {
+    pub(crate) fn cut_unread(&self) {
         let now = self.common.io.now();
         for client in self.all() {
             client.keep_within_limits();

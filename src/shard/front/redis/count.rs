@@ -6,7 +6,7 @@ use crate::front::shard::Shard;
 
 impl Redis {
     /// CONFIG RESETSTAT.
-    pub fn reset_stats(&self) {
+    pub(crate) fn reset_stats(&self) {
         self.times.reset();
         self.figures.reset();
     }
@@ -14,7 +14,7 @@ impl Redis {
 
 impl Shard {
     /// Memory that this core has in use.
-    pub fn memory(&self) -> Memory {
+    pub(crate) fn memory(&self) -> Memory {
         let stats = self.engine.stats();
         let parts = self.redis.databases.shared.kept.borrow().bytes();
         let uses: usize = self.redis.databases.all().map(|database| database.room.uses.bytes()).sum();

@@ -6,7 +6,7 @@ use crate::keyspace::figures::CoreCounters;
 
 /// Memory of a core, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     /// Data that was written lately, or read.
     pub data: u64,
     /// What finds data on the disk.
@@ -18,19 +18,19 @@ pub struct Memory {
 }
 
 impl Memory {
-    pub fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.data + self.indexes + self.clients + self.samples
     }
 
     /// All but data.
-    pub fn overhead(&self) -> u64 {
+    pub(crate) fn overhead(&self) -> u64 {
         self.total() - self.data
     }
 }
 
 /// The figures of a core, or of several.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub(crate) struct Facts {
     pub counted: CoreCounters,
     pub sizes: Vec<Size>,
     pub memory: Memory,
@@ -55,7 +55,7 @@ pub struct Facts {
 }
 
 impl Facts {
-    pub fn add(&mut self, other: &Facts) {
+    pub(crate) fn add(&mut self, other: &Facts) {
         self.counted.add(&other.counted);
         self.sizes.extend(&other.sizes);
         let (memory, more) = (&mut self.memory, other.memory);

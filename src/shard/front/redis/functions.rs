@@ -11,7 +11,7 @@ use crate::flow::receipt::Receipt;
 use crate::front::shard::Shard;
 use crate::keyspace::database::Database;
 use ringkv_base::record::{Kind, Record};
-use ringkv_command::db::{Done, NOT_FOR_SCRIPTS, Space, Stop};
+use ringkv_command::db::{CommandError, Done, NOT_FOR_SCRIPTS, Space};
 use ringkv_command::glob::{self, fits};
 use ringkv_command::strings::integer;
 use ringkv_command::table::Server;
@@ -178,8 +178,8 @@ impl Shard {
             None => Err(unknown_word(args)),
         });
         match changed {
-            Err(Stop::Error(text)) => answer.error(&text),
-            Err(Stop::Missing) => {}
+            Err(CommandError::Reply(text)) => answer.error(&text),
+            Err(CommandError::Retry) => {}
             Ok((scripts, (libraries, name))) => {
                 if let Some(database) = self.redis.databases.volume(HOME).cloned() {
                     self.store_functions(&database, &scripts.libraries().unwrap_or_default(), &libraries).await?;

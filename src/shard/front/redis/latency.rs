@@ -21,7 +21,7 @@ const EVENTS: [(&str, &str); 5] = [
 
 /// Something took this long.
 #[derive(Clone, Copy, Debug)]
-pub struct Span {
+pub(crate) struct Span {
     pub event: &'static str,
     pub at_s: u64,
     pub ms: u64,
@@ -36,12 +36,12 @@ struct Series {
 
 /// The events, on the core that keeps them.
 #[derive(Default)]
-pub struct Latency {
+pub(crate) struct Latency {
     series: RefCell<BTreeMap<&'static str, Series>>,
 }
 
 impl Latency {
-    pub fn add(&self, span: Span) {
+    pub(crate) fn add(&self, span: Span) {
         let mut all = self.series.borrow_mut();
         let series = all.entry(span.event).or_default();
         series.longest_ms = series.longest_ms.max(span.ms);
@@ -55,7 +55,7 @@ impl Latency {
     }
 
     /// Those words of LATENCY that are about events. `threshold_ms`: from where on they are noted; 0: not at all.
-    pub fn command(&self, args: Args<'_>, now_s: u64, threshold_ms: u64, answer: &mut Answer<'_>) -> Done {
+    pub(crate) fn command(&self, args: Args<'_>, now_s: u64, threshold_ms: u64, answer: &mut Answer<'_>) -> Done {
         let mut all = self.series.borrow_mut();
         let named = |name: &str| args.from(2).iter().any(|asked| asked == name.as_bytes());
         match () {

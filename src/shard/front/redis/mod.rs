@@ -14,38 +14,38 @@
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
 //! | `operate` | what operators ask of all cores: `pause`, `monitor`, `slowlog`, `latency`, and `times` of commands |
 
-pub mod ask;
-pub mod calls;
-pub mod changes;
-pub mod channels;
-pub mod client;
-pub mod count;
-pub mod facts;
-pub mod functions;
-pub mod latency;
-pub mod measure;
-pub mod monitor;
-pub mod operate;
-pub mod pause;
-pub mod put_back;
-pub mod relay;
-pub mod relayed;
-pub mod secrets;
-pub mod serve;
-pub mod server;
+pub(crate) mod ask;
+pub(crate) mod calls;
+pub(crate) mod changes;
+pub(crate) mod channels;
+pub(crate) mod client;
+pub(crate) mod count;
+pub(crate) mod facts;
+pub(crate) mod functions;
+pub(crate) mod latency;
+pub(crate) mod measure;
+pub(crate) mod monitor;
+pub(crate) mod operate;
+pub(crate) mod pause;
+pub(crate) mod put_back;
+pub(crate) mod relay;
+pub(crate) mod relayed;
+pub(crate) mod secrets;
+pub(crate) mod serve;
+pub(crate) mod server;
 pub mod session;
-pub mod settings;
+pub(crate) mod settings;
 mod slot_map;
-pub mod slowlog;
+pub(crate) mod slowlog;
 mod stored_scripts;
-pub mod swap;
-pub mod target;
-pub mod tell;
-pub mod times;
-pub mod tracking;
-pub mod unread;
-pub mod wait;
-pub mod words;
+pub(crate) mod swap;
+pub(crate) mod target;
+pub(crate) mod tell;
+pub(crate) mod times;
+pub(crate) mod tracking;
+pub(crate) mod unread;
+pub(crate) mod wait;
+pub(crate) mod words;
 
 use crate::keyspace::databases::Databases;
 use crate::keyspace::figures::{Count, Figures};
@@ -55,7 +55,7 @@ use channels::Channels;
 use client::Clients;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::WallMs;
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use ringkv_io::signal::Signal;
 use ringkv_io::usage::wall_us;
 use ringkv_script::Scripts;
@@ -66,37 +66,37 @@ use words::Pairs;
 
 /// What a core has of the port.
 pub struct Redis {
-    pub databases: Rc<Databases>,
+    pub(crate) databases: Rc<Databases>,
     pub shared: Rc<Shared>,
-    pub swaps: changes::Swaps,
-    pub clients: Rc<Clients>,
-    pub channels: Rc<Channels>,
+    pub(crate) swaps: changes::Swaps,
+    pub(crate) clients: Rc<Clients>,
+    pub(crate) channels: Rc<Channels>,
     /// Who keeps copies of which keys.
-    pub tracking: tracking::Tracking,
-    pub waiters: wait::Waiters,
+    pub(crate) tracking: tracking::Tracking,
+    pub(crate) waiters: wait::Waiters,
     /// Of clients of the native protocol.
-    pub calls: calls::Calls,
-    pub settings: settings::Settings,
-    pub figures: Rc<Figures>,
+    pub(crate) calls: calls::Calls,
+    pub(crate) settings: settings::Settings,
+    pub(crate) figures: Rc<Figures>,
     /// What TIME said last.
     told_us: Cell<u64>,
-    pub started_ms: WallMs,
+    pub(crate) started_ms: WallMs,
     function_changes: changes::Changes,
     /// Keys that have expired, by volume, and nobody has told of.
     expired: RefCell<Vec<(u8, Vec<u8>)>>,
     has_expired: Signal,
-    pub pause: pause::Pause,
-    pub monitors: monitor::Monitors,
-    pub times: times::Times,
-    pub slow: slowlog::SlowLog,
-    pub latency: latency::Latency,
+    pub(crate) pause: pause::Pause,
+    pub(crate) monitors: monitor::Monitors,
+    pub(crate) times: times::Times,
+    pub(crate) slow: slowlog::SlowLog,
+    pub(crate) latency: latency::Latency,
     /// What other cores were asked.
-    pub asked: words::Questions,
+    pub(crate) asked: words::Questions,
 }
 
 impl Redis {
     /// `settings` are those of the operator.
-    pub fn new(databases: Rc<Databases>, now_ms: WallMs, settings: &Pairs) -> Redis {
+    pub(crate) fn new(databases: Rc<Databases>, now_ms: WallMs, settings: &Pairs) -> Redis {
         let shared = databases.shared.clone();
         let (clients, channels) = (Rc::new(Clients::new(&shared)), Rc::new(Channels::new(&shared.common)));
         let redis = Redis {
@@ -127,7 +127,7 @@ impl Redis {
     }
 
     /// The time of day in microseconds. It never goes back, also where the clock was set back.
-    pub fn time_us(&self) -> u64 {
+    fn time_us(&self) -> u64 {
         self.told_us.set(wall_us().max(self.told_us.get() + 1));
         self.told_us.get()
     }
@@ -136,12 +136,12 @@ impl Redis {
     ///
     /// # Errors
     /// There is no memory for the machine that runs them.
-    pub fn scripts(&self) -> Result<&Scripts, Stop> {
+    fn scripts(&self) -> Result<&Scripts, CommandError> {
         self.shared.scripting.machine()
     }
 
     /// A key has expired. Clients are told in a turn of its own.
-    pub fn on_expired(&self, namespace: NamespaceId, key: &[u8]) {
+    pub(crate) fn on_expired(&self, namespace: NamespaceId, key: &[u8]) {
         let Some(volume) = volume_of(namespace) else { return };
         self.figures.add(Count::Expired, 1);
         self.shared.kept.borrow_mut().expire_head(volume, key, self.shared.common.io.wall_ms());

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 /// What a core knows of monitors.
-pub struct Monitors {
+pub(crate) struct Monitors {
     shared: Rc<Shared>,
     here: RefCell<Vec<Rc<Client>>>,
     /// How many each other core has.
@@ -23,21 +23,21 @@ pub struct Monitors {
 }
 
 impl Monitors {
-    pub fn new(shared: &Rc<Shared>) -> Monitors {
+    pub(crate) fn new(shared: &Rc<Shared>) -> Monitors {
         Monitors { shared: shared.clone(), here: RefCell::default(), elsewhere: RefCell::default(), is_on: Cell::new(false) }
     }
 
     /// Somebody wants to see commands.
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.is_on.get()
     }
 
-    pub fn has(&self, client: &Rc<Client>) -> bool {
+    pub(crate) fn has(&self, client: &Rc<Client>) -> bool {
         self.here.borrow().iter().any(|other| Rc::ptr_eq(other, client))
     }
 
     /// Another core has so many.
-    pub fn set_elsewhere(&self, core: usize, count: usize) {
+    pub(crate) fn set_elsewhere(&self, core: usize, count: usize) {
         {
             let mut elsewhere = self.elsewhere.borrow_mut();
             if elsewhere.len() <= core {
@@ -57,14 +57,14 @@ impl Monitors {
 
 /// Who has given a command.
 #[derive(Clone, Copy)]
-pub enum Giver<'a> {
+pub(crate) enum Giver<'a> {
     Client(&'a Client),
     Script,
 }
 
 impl Monitors {
     /// Shows a command to all monitors, those of other cores too. Only if `Monitors::is_on`.
-    pub fn show(&self, giver: Giver<'_>, database: u8, row: &CommandSpec, args: Args<'_>) {
+    pub(crate) fn show(&self, giver: Giver<'_>, database: u8, row: &CommandSpec, args: Args<'_>) {
         if row.has_flag("admin") {
             return;
         }
@@ -91,12 +91,12 @@ impl Monitors {
     }
 
     /// Shows a line to the monitors of this core: behind the answer, if one waits for that.
-    pub fn show_line(&self, line: &[u8]) {
+    pub(crate) fn show_line(&self, line: &[u8]) {
         self.here.borrow().iter().for_each(|client| client.push(Receipt::FULFILLED, &mut line.to_vec()));
     }
 
     /// This client is shown all commands from now on, or no longer.
-    pub fn set(&self, client: &Rc<Client>, is_monitor: bool) {
+    pub(crate) fn set(&self, client: &Rc<Client>, is_monitor: bool) {
         if self.has(client) == is_monitor {
             return;
         }

@@ -5,14 +5,14 @@
 use super::words::{OperatorQuestion, OperatorWord, Question, Told, Word};
 use crate::flow::receipt::Receipt;
 use crate::front::shard::Shard;
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
 use ringkv_wire::resp::Answer;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The core that keeps the logs of the node.
-pub const KEEPER: u16 = 0;
+pub(crate) const KEEPER: u16 = 0;
 
 impl Shard {
     /// Tells all cores, and waits until they have heard it.
@@ -56,7 +56,7 @@ impl Shard {
                 } else {
                     self.redis.latency.command(args, self.io.wall_ms() / 1000, self.latency_threshold_ms(), &mut answer)
                 };
-                if let Err(Stop::Error(text)) = done {
+                if let Err(CommandError::Reply(text)) = done {
                     told.text = format!("-{text}\r\n").into_bytes();
                 }
             }

@@ -11,7 +11,7 @@ const MAY_WRITE: [&str; 6] = ["eval", "evalsha", "fcall", "pfcount", "publish", 
 
 /// A core's part of a pause: each core has its own.
 #[derive(Default)]
-pub struct Pause {
+pub(crate) struct Pause {
     until: Cell<Option<Mono>>,
     is_for_all: Cell<bool>,
     /// It was changed.
@@ -22,20 +22,20 @@ pub struct Pause {
 
 impl Pause {
     /// As in Redis, a new pause neither shortens one that goes on, nor lets through more than that one.
-    pub fn begin(&self, now: Mono, time: Duration, is_for_all: bool) {
+    pub(crate) fn begin(&self, now: Mono, time: Duration, is_for_all: bool) {
         let before = self.until.get().filter(|until| *until > now);
         self.is_for_all.set(is_for_all || before.is_some() && self.is_for_all.get());
         self.until.set(Some(now.plus(time)).max(before));
         self.changed.raise();
     }
 
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.until.set(None);
         self.changed.raise();
     }
 
     /// When it ends, if it goes on now.
-    pub fn until(&self, now: Mono) -> Option<Mono> {
+    pub(crate) fn until(&self, now: Mono) -> Option<Mono> {
         let until = self.until.get()?;
         if until <= now {
             self.until.set(None);
@@ -45,18 +45,19 @@ impl Pause {
     }
 
     /// There is a pause, or one has ended and nobody has looked since.
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.until.get().is_some()
     }
 
     /// Until when this command has to wait. `has_writes`: it is an EXEC whose transaction writes.
-    pub fn holds(&self, row: &CommandSpec, has_writes: bool, now: Mono) -> Option<Mono> {
+    pub(crate) fn holds(&self, row: &CommandSpec, has_writes: bool, now: Mono) -> Option<Mono> {
         let until = self.until(now)?;
         (self.is_for_all.get() || row.is_write || has_writes || may_write(row)).then_some(until)
     }
 
     /// What INFO says of it: what is paused, and for how many more milliseconds.
-    pub fn state(&self, now: Mono) -> (&'static str, u128) {
+    #[cfg(test)]
+    fn state(&self, now: Mono) -> (&'static str, u128) {
         match self.until(now) {
             None => ("none", 0),
             Some(until) => (if self.is_for_all.get() { "all" } else { "write" }, until.since(now).as_millis()),
@@ -65,7 +66,7 @@ impl Pause {
 }
 
 /// It is held back by a pause of writes, though it is not one itself.
-pub fn may_write(row: &CommandSpec) -> bool {
+pub(crate) fn may_write(row: &CommandSpec) -> bool {
     MAY_WRITE.contains(&row.name)
 }
 

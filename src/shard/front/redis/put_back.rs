@@ -15,7 +15,7 @@ use std::rc::Rc;
 ///
 /// # Errors
 /// Of the disk.
-pub async fn put_back(database: &Rc<Database>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
+pub(crate) async fn put_back(database: &Rc<Database>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
     if let Some((run, words)) = undo(waiter.name, waiter.args.args(), answer) {
         database.run_for_node(run, &words).await?;
     }
@@ -23,7 +23,7 @@ pub async fn put_back(database: &Rc<Database>, waiter: &Waiter, answer: &[u8]) -
 }
 
 /// What this command takes is lost with its answer.
-pub fn can_go_back(name: &str) -> bool {
+pub(crate) fn can_go_back(name: &str) -> bool {
     matches!(name, "blpop" | "brpop" | "blmpop" | "bzpopmin" | "bzpopmax" | "bzmpop")
 }
 

@@ -21,7 +21,7 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// Serves a client that has sent `said`, until it goes, or until it selects a database behind which a namespace stands. Then it comes
 /// back with its state and its unread bytes.
-pub async fn serve(
+pub(crate) async fn serve(
     shard: &Rc<Shard>,
     gateway: &Rc<Gateway>,
     socket: Socket,

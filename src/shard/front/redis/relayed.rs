@@ -21,7 +21,7 @@ const FRAME_BYTES: usize = 256 * 1024;
 
 /// How far a round had got at its last write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub(crate) struct Progress {
     pub requests: u64,
     pub state: SessionState,
     pub answers: Vec<u8>,
@@ -35,7 +35,7 @@ fn key_of(id: &[u8; 16]) -> KeyRef<'_> {
 ///
 /// # Errors
 /// Of the disk.
-pub async fn progress_of(engine: &Engine, client: &Introduction) -> Result<Option<Progress>, EngineError> {
+pub(crate) async fn progress_of(engine: &Engine, client: &Introduction) -> Result<Option<Progress>, EngineError> {
     let note = if client.is_repeated { engine.read_value(key_of(&client.id.to_le_bytes()), 0).await? } else { None };
     match note.map(|note| read_note(&note.bytes)).transpose().map_err(|what| EngineError::corrupt("the note of a client", 0, what))? {
         Some((round, progress)) if round == client.round => Ok(progress),
@@ -92,7 +92,7 @@ impl Round {
 }
 
 /// A client that another node relays.
-pub struct Relayed {
+pub(crate) struct Relayed {
     id: [u8; 16],
     /// The hash of the password that its node asks for.
     pub password: Option<[u8; 32]>,
@@ -103,24 +103,24 @@ pub struct Relayed {
 
 impl Relayed {
     /// `requests` of its first round are through already.
-    pub fn new(client: &Introduction, requests: u64) -> Relayed {
+    pub(crate) fn new(client: &Introduction, requests: u64) -> Relayed {
         let round = RefCell::new(Round { number: client.round, requests, ..Round::default() });
         Relayed { id: client.id.to_le_bytes(), password: client.password, round, is_due: Cell::new(false) }
     }
 
     /// The next round has come, so the node has all answers of the last one.
-    pub fn next_round(&self) {
+    pub(crate) fn next_round(&self) {
         self.round.replace_with(|last| Round { number: last.number + 1, ..Round::default() });
         self.is_due.set(false);
     }
 
     /// So many more requests are through.
-    pub fn ran(&self, requests: usize) {
+    pub(crate) fn ran(&self, requests: usize) {
         self.round.borrow_mut().requests += requests as u64;
     }
 
     /// Takes answers that are given out, and returns their frames.
-    pub fn frames_of(&self, answers: &mut Vec<u8>) -> Vec<u8> {
+    pub(crate) fn frames_of(&self, answers: &mut Vec<u8>) -> Vec<u8> {
         let (mut round, mut frames) = (self.round.borrow_mut(), Vec::new());
         round.keep(answers);
         round.given += answers.len();
@@ -133,14 +133,14 @@ impl Relayed {
 
 /// The notes that this turn has to store.
 #[derive(Default)]
-pub struct Notes {
+pub(crate) struct Notes {
     due: RefCell<Vec<Rc<Relayed>>>,
 }
 
 impl Notes {
     /// A client has written in this turn, by the so many `requests` that run now. `pending` has the answers that were not given out yet,
     /// theirs among them.
-    pub fn wrote(&self, client: &Rc<Relayed>, requests: usize, pending: &[u8], state: SessionState) {
+    pub(crate) fn wrote(&self, client: &Rc<Relayed>, requests: usize, pending: &[u8], state: SessionState) {
         self.doubt(client);
         let mut round = client.round.borrow_mut();
         if !state.is_bound && round.keep(pending) {
@@ -149,7 +149,7 @@ impl Notes {
     }
 
     /// A client's command has written or is about to, and its answer is not known yet.
-    pub fn doubt(&self, client: &Rc<Relayed>) {
+    pub(crate) fn doubt(&self, client: &Rc<Relayed>) {
         client.round.borrow_mut().noted = None;
         if !client.is_due.replace(true) {
             self.due.borrow_mut().push(client.clone());
@@ -157,7 +157,7 @@ impl Notes {
     }
 
     /// Stores them with the turn's records. Answers may take half of the room that is left there.
-    pub fn store(&self, engine: &Engine, now_ms: WallMs, room_bytes: usize) {
+    pub(crate) fn store(&self, engine: &Engine, now_ms: WallMs, room_bytes: usize) {
         if self.due.borrow().is_empty() {
             return;
         }

@@ -28,13 +28,13 @@ fn secrets(row: &CommandSpec, args: Args<'_>) -> Vec<usize> {
 }
 
 /// The words of a command without its secrets.
-pub fn without_secrets<'a>(row: &CommandSpec, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+pub(crate) fn without_secrets<'a>(row: &CommandSpec, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let secrets = secrets(row, args);
     (0..args.len()).filter_map(move |at| if secrets.contains(&at) { Some(REDACTED) } else { args.get(at) })
 }
 
 /// A word in quotes, as MONITOR shows it.
-pub fn quote(word: &[u8], line: &mut Vec<u8>) {
+pub(crate) fn quote(word: &[u8], line: &mut Vec<u8>) {
     line.push(b'"');
     for byte in word {
         match byte {

@@ -9,7 +9,7 @@ use crate::flow::receipt::Receipt;
 use crate::front::shard::Shard;
 use crate::keyspace::database::Database;
 use crate::keyspace::program::{Portion, Step, Work};
-use crate::keyspace::run::{Attempt, Hindrance, is_nothing, storage_error};
+use crate::keyspace::run::{Attempt, Retry, RunError, is_nothing, storage_error};
 use ringkv_command::db::{New, Space, Writes};
 use ringkv_command::keys::type_of;
 use ringkv_engine::EngineError;
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 enum Obstacle {
     /// Somebody has the database alone.
     Held,
-    Hindered(Rc<Waiter>, Hindrance),
+    NotRun(Rc<Waiter>, RunError),
 }
 
 impl Shard {
@@ -74,18 +74,18 @@ impl Shard {
         loop {
             match obstacle {
                 Obstacle::Held => {}
-                Obstacle::Hindered(_, Hindrance::Behind) => self.io.sleep(PAUSE).await,
-                Obstacle::Hindered(waiter, Hindrance::Missing(missing)) => {
+                Obstacle::NotRun(_, RunError::Retry(Retry::Backoff)) => self.io.sleep(PAUSE).await,
+                Obstacle::NotRun(waiter, RunError::Retry(Retry::Load(missing))) => {
                     if let Err(error) = attempt.load(&database, missing).await {
                         self.give_error(&database, &waiter, &error);
                     }
                 }
-                Obstacle::Hindered(waiter, Hindrance::Long) => match self.serve_long(&database, &waiter).await {
+                Obstacle::NotRun(waiter, RunError::Retry(Retry::Yield)) => match self.serve_long(&database, &waiter).await {
                     Ok(true) => {}
                     Ok(false) => passed.push(waiter),
                     Err(error) => self.give_error(&database, &waiter, &error),
                 },
-                Obstacle::Hindered(waiter, Hindrance::Failed(error)) => self.give_error(&database, &waiter, &error),
+                Obstacle::NotRun(waiter, RunError::Failed(error)) => self.give_error(&database, &waiter, &error),
             }
             database.turns.admitted(true).await;
             lines.is_serving.set(true);
@@ -116,7 +116,7 @@ impl Shard {
                 match self.serve(database, (key, &wish), &waiter, attempt) {
                     Ok(true) => {}
                     Ok(false) => break,
-                    Err(hindrance) => return Err(Obstacle::Hindered(waiter, hindrance)),
+                    Err(hindrance) => return Err(Obstacle::NotRun(waiter, hindrance)),
                 }
             }
         }
@@ -130,13 +130,13 @@ impl Shard {
         (key, wish): (&[u8], &Wish),
         waiter: &Waiter,
         attempt: &Attempt,
-    ) -> Result<bool, Hindrance> {
+    ) -> Result<bool, RunError> {
         let changes = self.redis.waiters.of(database.volume).changes.get();
         if waiter.empty_at.get() == Some(changes) {
             return Ok(false);
         }
         if waiter.is_long.get() {
-            return Err(Hindrance::Long);
+            return Err(RunError::Retry(Retry::Yield));
         }
         let (mut out, is_resp3) = (Vec::new(), waiter.client.about.borrow().is_resp3);
         let steps = [Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }];
@@ -149,7 +149,7 @@ impl Shard {
             let (receipt, mut pushed) = waiter.client.end_answer();
             waiter.client.give(receipt, &mut pushed);
         }
-        waiter.is_long.set(matches!(ran, Err(Hindrance::Long)));
+        waiter.is_long.set(matches!(ran, Err(RunError::Retry(Retry::Yield))));
         let receipt = ran?;
         waiter.empty_at.set(is_nothing(&out).then_some(changes));
         // Another type at this key is no reason to stop waiting, unless a group was there; at another of its keys, it is.

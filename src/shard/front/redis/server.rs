@@ -1,34 +1,34 @@
 //! What clients ask about the server, the commands and themselves: INFO, CONFIG, COMMAND, CLIENT and the like. Libraries read parts of it
 //! before they begin, so the names are those of Redis.
 
-pub mod alone;
+pub(crate) mod alone;
 pub(super) mod clients;
 mod commands;
 mod config;
-pub mod debug;
+pub(crate) mod debug;
 mod info;
-pub mod lolwut;
-pub mod memory;
+pub(crate) mod lolwut;
+pub(crate) mod memory;
 
-pub use clients::{KillWho, ListWho, in_order};
-pub use commands::command;
-use ringkv_command::db::{Done, SYNTAX, Stop};
+pub(crate) use clients::{KillWho, ListWho, in_order};
+pub(crate) use commands::command;
+use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_wire::resp::{Answer, Args};
 
-pub(super) fn unknown_word(args: Args<'_>) -> Stop {
+pub(super) fn unknown_word(args: Args<'_>) -> CommandError {
     let (command, word) = (args[0].to_ascii_uppercase(), args[1].escape_ascii());
     format!("ERR unknown subcommand '{word}'. Try {} HELP.", command.escape_ascii()).into()
 }
 
 /// TIME: seconds since 1970, and microseconds of the next one.
-pub fn time(now_us: u64, answer: &mut Answer<'_>) {
+pub(crate) fn time(now_us: u64, answer: &mut Answer<'_>) {
     answer.array(2);
     answer.bulk((now_us / 1_000_000).to_string().as_bytes());
     answer.bulk((now_us % 1_000_000).to_string().as_bytes());
 }
 
 /// Commands that answer at once and need nothing but their arguments.
-pub fn small_talk(name: &str, args: Args<'_>, now_ms: u64, answer: &mut Answer<'_>) -> Done {
+pub(crate) fn small_talk(name: &str, args: Args<'_>, now_ms: u64, answer: &mut Answer<'_>) -> Done {
     match name {
         "echo" => answer.bulk(&args[1]),
         "role" => {

@@ -6,7 +6,7 @@ pub mod accept;
 mod blocking;
 mod bundle;
 mod caching;
-pub mod call;
+pub(crate) mod call;
 mod call_relay;
 mod far;
 mod login;
@@ -35,14 +35,14 @@ use crate::keyspace::database::Database;
 use crate::keyspace::evict::NO_ROOM;
 use crate::keyspace::figures::Count;
 use crate::keyspace::program::{Portion, Step, Work};
-use crate::keyspace::run::{Attempt, Hindrance, storage_error};
+use crate::keyspace::run::{Attempt, Retry, RunError, storage_error};
 use crate::keyspace::turns::Alone;
 use crate::keyspace::watchers::Touched;
 use blocking::{Behind, wait_seconds};
-use moving::{Halt, Restart};
+use moving::{Restart, SessionError};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::{Mono, WallMs};
-use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::docs::help;
 use ringkv_command::scan::ScanOptions;
 use ringkv_command::streams;
@@ -159,7 +159,7 @@ struct Session {
     slots: Option<Box<slots::Slots>>,
 }
 
-type Carried = Result<(), Halt>;
+type Carried = Result<(), SessionError>;
 
 /// Where the requests of a relayed client come from.
 struct Rounds {
@@ -481,7 +481,7 @@ impl Session {
         }
         if (row.is_write || matches!(row.how, How::Eval)) && !self.database.turns.admits(true) {
             self.give();
-            if let Err(Stop::Error(text)) = Box::pin(self.database.wait_for_script()).await {
+            if let Err(CommandError::Reply(text)) = Box::pin(self.database.wait_for_script()).await {
                 return self.refuse(&text);
             }
         }
@@ -513,8 +513,8 @@ impl Session {
         };
         match done {
             Ok(()) => {}
-            Err(Halt::Failed(error)) => self.answer().error(&storage_error(&error)),
-            Err(Halt::Swapped) => return self.begin_anew(args),
+            Err(SessionError::Failed(error)) => self.answer().error(&storage_error(&error)),
+            Err(SessionError::Swapped) => return self.begin_anew(args),
         }
         let monitors = &self.shard.redis.monitors;
         if is_shown_later && monitors.is_on() && !monitors.has(&self.client) {
@@ -541,7 +541,7 @@ impl Session {
 
     /// Runs pure commands together, and waits for what they need. `bytes`: of a write. Gives the place in `out` where the answer begins:
     /// those before it may have been given out meanwhile.
-    async fn run(&mut self, steps: &[Step<'_>], bytes: Option<usize>) -> Result<usize, Halt> {
+    async fn run(&mut self, steps: &[Step<'_>], bytes: Option<usize>) -> Result<usize, SessionError> {
         self.run_unless(&|| false, false, Steps::Few(steps), bytes).await.map(Option::unwrap_or_default)
     }
 
@@ -559,15 +559,15 @@ impl Session {
     }
 
     /// Tries to run steps with what memory has.
-    fn try_steps(&mut self, database: &Rc<Database>, steps: Steps<'_>, attempt: &Attempt, loads: usize) -> Result<Receipt, Hindrance> {
+    fn try_steps(&mut self, database: &Rc<Database>, steps: Steps<'_>, attempt: &Attempt, loads: usize) -> Result<Receipt, RunError> {
         let shard = self.shard.clone();
         self.begin_reads(steps);
         attempt.may_be_older.set(self.may_be_older && loads == 0 && self.sees_durable());
         database.room.is_untouched.set(self.client.tally.is_no_touch.get());
         let tried = match steps {
-            _ if loads > LOADS_MAX => Err(Hindrance::Long),
+            _ if loads > LOADS_MAX => Err(RunError::Retry(Retry::Yield)),
             Steps::Few(steps) => database.run(steps.iter().copied(), attempt, &mut self.answer()),
-            Steps::Many(portion) if portion.range.len() > STEPS_AT_ONCE => Err(Hindrance::Long),
+            Steps::Many(portion) if portion.range.len() > STEPS_AT_ONCE => Err(RunError::Retry(Retry::Yield)),
             Steps::Many(portion) => database.run(portion.steps(), attempt, &mut self.answer()),
         };
         database.room.is_untouched.set(false);
@@ -582,7 +582,7 @@ impl Session {
         is_alone: bool,
         steps: Steps<'_>,
         bytes: Option<usize>,
-    ) -> Result<Option<usize>, Halt> {
+    ) -> Result<Option<usize>, SessionError> {
         let (shard, database) = (self.shard.clone(), self.database.clone());
         if let Some(bytes) = bytes {
             let cost = pace::cost(bytes, steps.len());
@@ -606,7 +606,7 @@ impl Session {
                 return Ok(None);
             }
             if !is_alone && self.is_swapped() {
-                return Err(Halt::Swapped);
+                return Err(SessionError::Swapped);
             }
             let at = self.out.len();
             match self.try_steps(&database, steps, &attempt, loads) {
@@ -629,21 +629,21 @@ impl Session {
                     self.needed = self.needed.and(receipt);
                     return Ok(Some(at));
                 }
-                Err(Hindrance::Missing(missing)) => {
+                Err(RunError::Retry(Retry::Load(missing))) => {
                     Box::pin(attempt.load(&database, missing)).await?;
                     loads += 1;
                 }
-                Err(Hindrance::Long) => {
+                Err(RunError::Retry(Retry::Yield)) => {
                     drop(attempt);
                     return Box::pin(self.run_long(is_lost, is_alone, steps)).await;
                 }
-                Err(Hindrance::Behind) => Box::pin(shard.io.sleep(BEHIND_PAUSE)).await,
-                Err(Hindrance::Failed(error)) => return Err(error.into()),
+                Err(RunError::Retry(Retry::Backoff)) => Box::pin(shard.io.sleep(BEHIND_PAUSE)).await,
+                Err(RunError::Failed(error)) => return Err(error.into()),
             }
         }
     }
 
-    async fn run_long(&mut self, is_lost: &dyn Fn() -> bool, is_alone: bool, steps: Steps<'_>) -> Result<Option<usize>, Halt> {
+    async fn run_long(&mut self, is_lost: &dyn Fn() -> bool, is_alone: bool, steps: Steps<'_>) -> Result<Option<usize>, SessionError> {
         self.give();
         let portion = match steps {
             Steps::Few(steps) => Portion::of(steps),
@@ -658,7 +658,7 @@ impl Session {
             }
         };
         let Some((receipt, mut answers)) = database.run_long(portion, (is_alone, is_resp3), &is_off).await? else {
-            return if is_swapped.get() { Err(Halt::Swapped) } else { Ok(None) };
+            return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) };
         };
         self.needed = self.needed.and(receipt);
         self.void_long_reads();
@@ -733,7 +733,7 @@ impl Session {
             _ if self.operate(what, row, args).await? => {}
             _ => {
                 let at = self.out.len();
-                if let Err(Stop::Error(text)) = self.at_once(what, row, args) {
+                if let Err(CommandError::Reply(text)) = self.at_once(what, row, args) {
                     self.out.truncate(at);
                     self.answer().error(&text);
                 }
@@ -790,8 +790,8 @@ impl Session {
             Server::Keys => database.keys(&args[1], &mut self.answer()).await?,
             Server::Scan => match ScanOptions::parse(args, 1) {
                 Ok(options) => database.scan_keys(&options, &mut self.answer()).await?,
-                Err(Stop::Error(text)) => self.answer().error(&text),
-                Err(Stop::Missing) => {}
+                Err(CommandError::Reply(text)) => self.answer().error(&text),
+                Err(CommandError::Retry) => {}
             },
             Server::Dbsize => {
                 let size = database.size().await;
@@ -829,15 +829,15 @@ impl Session {
         if matches!(what, Server::Keys | Server::Scan | Server::Dbsize | Server::Randomkey) && self.is_swapped() {
             // It may have read what others have written since then.
             self.out.clear();
-            return Err(Halt::Swapped);
+            return Err(SessionError::Swapped);
         }
         Ok(())
     }
 
     /// Has the client's database alone.
-    async fn take_alone(&self) -> Result<Alone, Halt> {
+    async fn take_alone(&self) -> Result<Alone, SessionError> {
         let alone = self.database.turns.take().await;
-        if self.is_swapped() { Err(Halt::Swapped) } else { Ok(alone) }
+        if self.is_swapped() { Err(SessionError::Swapped) } else { Ok(alone) }
     }
 }
 

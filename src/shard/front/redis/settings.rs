@@ -16,10 +16,10 @@ use ringkv_wire::number::parse_i64;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-pub use table::{ALIASES, SETTINGS};
+pub(crate) use table::{ALIASES, SETTINGS};
 
 /// What a setting's text may be.
-pub enum Allowed {
+enum Allowed {
     /// A whole number within bounds.
     Number(i64, i64),
     /// Bytes within bounds, with a unit or without.
@@ -35,7 +35,7 @@ pub enum Allowed {
 type Refusal = Cow<'static, str>;
 
 /// Where a setting's value lies.
-pub enum Home {
+enum Home {
     /// Only its text is kept: it tunes what a node does not have, or does by itself.
     Nowhere,
     Cell(fn(&SettingValues) -> &Cell<i64>),
@@ -47,8 +47,8 @@ pub enum Home {
     Fact(fn(&NodeInfo) -> String),
 }
 
-pub struct Setting {
-    pub name: &'static str,
+pub(crate) struct Setting {
+    pub(crate) name: &'static str,
     kind: Allowed,
     default: &'static str,
     home: Home,
@@ -105,7 +105,7 @@ fn bytes_of(text: &str) -> Option<i64> {
 
 /// Who gave a setting its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     Default,
     /// A flag or the configuration file.
     Operator,
@@ -122,7 +122,7 @@ struct Current {
 }
 
 /// See the head of this file.
-pub struct Settings {
+pub(crate) struct Settings {
     databases: Rc<Databases>,
     pub values: Rc<SettingValues>,
     rows: RefCell<Vec<Current>>,
@@ -141,7 +141,7 @@ fn refusal(name: &str, why: &str) -> String {
 
 impl Settings {
     /// All have their defaults.
-    pub fn new(databases: &Rc<Databases>) -> Settings {
+    pub(crate) fn new(databases: &Rc<Databases>) -> Settings {
         let row = |setting: &Setting| Current { text: setting.default.to_owned(), giver: Source::Default, given: None };
         let (values, rows) = (databases.shared.values.clone(), RefCell::new(SETTINGS.iter().map(row).collect()));
         let settings = Settings { databases: databases.clone(), values, rows };
@@ -161,7 +161,7 @@ impl Settings {
     ///
     /// # Errors
     /// The answer to CONFIG SET.
-    pub fn change(&self, pairs: &[(String, String)], giver: Source) -> Result<(), String> {
+    pub(crate) fn change(&self, pairs: &[(String, String)], giver: Source) -> Result<(), String> {
         let (mut places, mut first) = (Vec::new(), None);
         for (name, text) in pairs {
             let at = find(name).ok_or_else(|| format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'"))?;
@@ -199,12 +199,12 @@ impl Settings {
     }
 
     /// A flag or the configuration file says what this one is.
-    pub fn is_given(&self, name: &str) -> bool {
+    pub(crate) fn is_given(&self, name: &str) -> bool {
         find(name).is_some_and(|at| self.rows.borrow()[at].given.is_some())
     }
 
     /// The text of a setting.
-    pub fn text_of(&self, name: &str) -> String {
+    pub(crate) fn text_of(&self, name: &str) -> String {
         find(name).map_or_else(String::new, |at| self.text(at))
     }
 
@@ -214,7 +214,7 @@ impl Settings {
 
     /// What CONFIG REWRITE keeps: what clients have changed. Also the names of those that it cannot keep, since flags or the configuration
     /// file say something else.
-    pub fn changed(&self) -> (Pairs, Vec<&'static str>) {
+    pub(crate) fn changed(&self) -> (Pairs, Vec<&'static str>) {
         let (mut kept, mut lost) = (Pairs::new(), Vec::new());
         for (row, setting) in self.rows.borrow().iter().zip(SETTINGS).filter(|(row, _)| row.giver == Source::Client) {
             match &row.given {
@@ -228,7 +228,7 @@ impl Settings {
     }
 
     /// All settings as CONFIG GET shows them, those with an older name under both.
-    pub fn shown(&self, node: &NodeInfo) -> Vec<(&'static str, String)> {
+    pub(crate) fn shown(&self, node: &NodeInfo) -> Vec<(&'static str, String)> {
         let show = |(at, setting): (usize, &Setting)| match setting.home {
             Home::Fact(ask) => ask(node),
             _ => self.text(at),

@@ -19,7 +19,7 @@ const ENTRIES_MAX: usize = 100_000;
 
 /// A slow command.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     at_s: u64,
     us: u64,
     words: Vec<Vec<u8>>,
@@ -28,7 +28,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn new(client: &Client, row: &CommandSpec, args: Args<'_>, now_ms: WallMs, us: u64) -> Entry {
+    pub(crate) fn new(client: &Client, row: &CommandSpec, args: Args<'_>, now_ms: WallMs, us: u64) -> Entry {
         let shown = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
         let cut = |word: &[u8]| match word.len().checked_sub(ARGUMENT_BYTES_MAX) {
             Some(more @ 1..) => [&word[..ARGUMENT_BYTES_MAX], format!("... ({more} more bytes)").as_bytes()].concat(),
@@ -42,21 +42,21 @@ impl Entry {
         Entry { at_s: now_ms / 1000, us, words, address: about.address.to_string(), name: about.name.clone() }
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.words.iter().map(Vec::len).sum::<usize>() + self.name.len()
     }
 }
 
 /// The log, on the core that keeps it.
 #[derive(Default)]
-pub struct SlowLog {
+pub(crate) struct SlowLog {
     entries: RefCell<VecDeque<(u64, Entry)>>,
     next: Cell<u64>,
 }
 
 impl SlowLog {
     /// Takes an entry in, and lets go of the oldest ones beyond `slowlog-max-len`.
-    pub fn add(&self, entry: Entry, len_max: i64) {
+    pub(crate) fn add(&self, entry: Entry, len_max: i64) {
         let (number, mut entries) = (self.next.get(), self.entries.borrow_mut());
         self.next.set(number + 1);
         entries.push_front((number, entry));
@@ -64,7 +64,7 @@ impl SlowLog {
     }
 
     /// SLOWLOG and its words.
-    pub fn command(&self, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+    pub(crate) fn command(&self, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
         let mut entries = self.entries.borrow_mut();
         if args.is(1, "len") {
             answer.count(entries.len());

@@ -16,7 +16,7 @@ fn key_of(hash: &[u8]) -> KeyRef<'_> {
 impl Shard {
     /// Stores the scripts that have come, and deletes those that have gone. A value is 1 if SCRIPT LOAD has brought it, else 0; then the
     /// text. What the log does not take now is left to a later turn.
-    pub fn store_scripts(&self) {
+    pub(crate) fn store_scripts(&self) {
         let Some(scripts) = self.redis.shared.scripting.started().filter(|_| self.engine.has_journal()) else { return };
         scripts.take_changes(|hash, script| {
             let (mut batch, version) = (self.engine.batch(true), self.engine.stamp(self.io.wall_ms()));
@@ -32,7 +32,7 @@ impl Shard {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn load_scripts(&self) -> Result<(), EngineError> {
+    pub(crate) async fn load_scripts(&self) -> Result<(), EngineError> {
         let Ok(scripts) = self.redis.scripts() else { return Ok(()) };
         let mut from = Some(0);
         while let Some(token) = from {

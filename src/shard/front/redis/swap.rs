@@ -93,7 +93,7 @@ impl Shard {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn load_volumes(self: &Rc<Shard>) -> Result<(), EngineError> {
+    pub(crate) async fn load_volumes(self: &Rc<Shard>) -> Result<(), EngineError> {
         let Some(value) = self.engine.read_value(STORED, self.io.wall_ms()).await? else { return Ok(()) };
         let volumes = Volumes::decode(&value.bytes).map_err(|error| EngineError::corrupt("the databases' volumes", 0, error))?;
         // The other cores read this before any client comes to them.

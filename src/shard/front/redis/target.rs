@@ -11,7 +11,7 @@ const PIECE_BYTES: usize = 64 * 1024;
 
 /// What the connection broke at, or took too long for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lost {
+pub(crate) enum Lost {
     Connecting,
     Writing,
     Reading,
@@ -19,7 +19,7 @@ pub enum Lost {
 
 impl Lost {
     /// As Redis says it.
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         match self {
             Lost::Connecting => "IOERR error or timeout connecting to the client",
             Lost::Writing => "IOERR error or timeout writing to target instance",
@@ -29,7 +29,7 @@ impl Lost {
 }
 
 /// See the head of this file. Dropping it closes the connection.
-pub struct Target {
+pub(crate) struct Target {
     io: Io,
     socket: Socket,
     /// For each step: it may say nothing for so long.
@@ -38,7 +38,7 @@ pub struct Target {
 }
 
 impl Target {
-    pub async fn connect(io: &Io, host: &[u8], port: &[u8], patience: Duration) -> Result<Target, Lost> {
+    pub(crate) async fn connect(io: &Io, host: &[u8], port: &[u8], patience: Duration) -> Result<Target, Lost> {
         let host = std::str::from_utf8(host).map_err(|_| Lost::Connecting)?;
         let port = std::str::from_utf8(port).ok().and_then(|port| port.parse::<u16>().ok()).filter(|port| *port > 0);
         let port = port.ok_or(Lost::Connecting)?;
@@ -49,7 +49,7 @@ impl Target {
         }
     }
 
-    pub async fn send(&self, bytes: &[u8]) -> Result<(), Lost> {
+    pub(crate) async fn send(&self, bytes: &[u8]) -> Result<(), Lost> {
         for piece in bytes.chunks(PIECE_BYTES) {
             match self.io.within(self.patience, self.io.send(&self.socket, piece.to_vec())).await {
                 Some(Ok(_)) => {}
@@ -60,7 +60,7 @@ impl Target {
     }
 
     /// The next answer: all is well, or the error in the target's words.
-    pub async fn answer(&mut self) -> Result<Result<(), String>, Lost> {
+    pub(crate) async fn answer(&mut self) -> Result<Result<(), String>, Lost> {
         loop {
             if let Some(answer) = self.lines.next()? {
                 return Ok(answer);

@@ -63,7 +63,7 @@ impl Observer for Shard {
 
 impl Shard {
     /// Tells clients of keys that have expired, as long as the core lives.
-    pub async fn keep_telling_expired(self: Rc<Shard>) {
+    pub(crate) async fn keep_telling_expired(self: Rc<Shard>) {
         while !self.is_ending() {
             self.redis.has_expired.until(|| !self.redis.expired.borrow().is_empty()).await;
             // A pause holds back what expires, too, unless that becomes too much.

@@ -13,7 +13,7 @@ const BOUNDS: usize = 32;
 
 /// How often a command ran, and how long.
 #[derive(Clone, Debug, Default)]
-pub struct Figure {
+pub(crate) struct Figure {
     pub calls: u64,
     pub ns: u64,
     /// It answered with an error.
@@ -30,7 +30,7 @@ impl Figure {
         self.counts[(us.next_power_of_two().trailing_zeros() as usize).min(BOUNDS - 1)] += calls;
     }
 
-    pub fn add(&mut self, other: &Figure) {
+    fn add(&mut self, other: &Figure) {
         self.calls += other.calls;
         self.ns += other.ns;
         self.failed += other.failed;
@@ -38,7 +38,7 @@ impl Figure {
     }
 
     /// The time within which this part of the calls was done, in microseconds.
-    pub fn percentile(&self, part: f64) -> f64 {
+    pub(crate) fn percentile(&self, part: f64) -> f64 {
         let (wanted, mut so_far) = (part * self.calls as f64, 0);
         let at = self.counts.iter().position(|count| {
             so_far += count;
@@ -48,7 +48,7 @@ impl Figure {
     }
 
     /// As LATENCY HISTOGRAM has it.
-    pub fn put(&self, answer: &mut Answer<'_>) {
+    pub(crate) fn put(&self, answer: &mut Answer<'_>) {
         answer.map(2);
         answer.bulk(b"calls");
         answer.int(self.calls as i64);
@@ -65,7 +65,7 @@ impl Figure {
 
 /// The figures of a core.
 #[derive(Default)]
-pub struct Times {
+pub(crate) struct Times {
     /// By the place of the name in memory, which is found faster than the name.
     rows: RefCell<HashMap<usize, (&'static str, Figure), Plain>>,
 }
@@ -74,7 +74,7 @@ type Plain = std::hash::BuildHasherDefault<PlainHasher>;
 
 /// Addresses differ enough as they are.
 #[derive(Default)]
-pub struct PlainHasher(u64);
+struct PlainHasher(u64);
 
 impl std::hash::Hasher for PlainHasher {
     fn finish(&self) -> u64 {
@@ -97,25 +97,25 @@ impl Times {
     }
 
     /// Every command that ran, in no order.
-    pub fn all(&self) -> Vec<(&'static str, Figure)> {
+    pub(crate) fn all(&self) -> Vec<(&'static str, Figure)> {
         let mut all = Vec::new();
         add_times(&mut all, self.rows.borrow().values().cloned().collect());
         all
     }
 
     /// The command has answered with an error.
-    pub fn failed(&self, row: &CommandSpec) {
+    pub(crate) fn failed(&self, row: &CommandSpec) {
         self.change(row, |figure| figure.failed += 1);
     }
 
-    pub fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.rows.borrow_mut().clear();
     }
 }
 
 /// The times of one client's commands.
 #[derive(Default)]
-pub struct Meter {
+pub(crate) struct Meter {
     /// The last reading of the clock.
     read: Cell<Mono>,
     /// What the command has taken before it waited.
@@ -127,12 +127,12 @@ pub struct Meter {
 
 impl Meter {
     /// Requests have come, and the core begins with them.
-    pub fn begin(&self, now: Mono) {
+    pub(crate) fn begin(&self, now: Mono) {
         self.read.set(now);
     }
 
     /// The command counts as if it had taken so much longer.
-    pub fn add(&self, time: Duration) {
+    pub(crate) fn add(&self, time: Duration) {
         self.before_ns.set(self.before_ns.get() + time.as_nanos() as u64);
     }
 
@@ -141,7 +141,7 @@ impl Meter {
     }
 
     /// Divides the time since the last reading among the quick commands.
-    pub fn settle(&self, io: &Io, times: &Times) {
+    pub(crate) fn settle(&self, io: &Io, times: &Times) {
         let mut shared = self.shared.borrow_mut();
         if shared.is_empty() {
             return;
@@ -155,7 +155,7 @@ impl Meter {
 }
 
 /// Figures of several cores together.
-pub fn add_times(all: &mut Vec<(&'static str, Figure)>, more: Vec<(&'static str, Figure)>) {
+pub(crate) fn add_times(all: &mut Vec<(&'static str, Figure)>, more: Vec<(&'static str, Figure)>) {
     for (name, figure) in more {
         match all.iter_mut().find(|(known, _)| *known == name) {
             Some((_, sum)) => sum.add(&figure),

@@ -39,7 +39,7 @@ struct Tracked {
 }
 
 /// What a core remembers.
-pub struct Tracking {
+pub(crate) struct Tracking {
     clients: Rc<Clients>,
     channels: Rc<Channels>,
     readers: Readers,
@@ -58,12 +58,12 @@ struct Readers {
 }
 
 impl Readers {
-    pub fn has_keys(&self) -> bool {
+    fn has_keys(&self) -> bool {
         !self.keys.borrow().is_empty()
     }
 
     /// Keys that are remembered, and for how many clients in all.
-    pub fn sizes(&self) -> (usize, usize) {
+    fn sizes(&self) -> (usize, usize) {
         let keys = self.keys.borrow();
         (keys.len(), keys.values().map(|tracked| tracked.clients.len()).sum())
     }
@@ -112,23 +112,23 @@ impl Readers {
 }
 
 impl Tracking {
-    pub fn new(clients: &Rc<Clients>, channels: &Rc<Channels>) -> Tracking {
+    pub(crate) fn new(clients: &Rc<Clients>, channels: &Rc<Channels>) -> Tracking {
         let (clients, channels, readers) = (clients.clone(), channels.clone(), Readers::default());
         Tracking { clients, channels, readers, acting: Cell::new(0), is_reading: Cell::new(false) }
     }
 
     /// Somebody may want to hear of changed keys.
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.readers.has_keys() || self.channels.has_prefixes()
     }
 
     /// Keys that are remembered, and for how many clients in all.
-    pub fn sizes(&self) -> (usize, usize) {
+    pub(crate) fn sizes(&self) -> (usize, usize) {
         self.readers.sizes()
     }
 
     /// A client's commands are about to run. Where it keeps copies of what they read, that is noted at the database.
-    pub fn begin<'a>(&self, client: &Client, database: &Database, steps: impl Iterator<Item = Step<'a>>) {
+    pub(crate) fn begin<'a>(&self, client: &Client, database: &Database, steps: impl Iterator<Item = Step<'a>>) {
         self.acting.set(client.about.borrow().id);
         if !client.keeps_reads() {
             return;
@@ -145,7 +145,7 @@ impl Tracking {
     }
 
     /// They have run.
-    pub fn end(&self, database: &Database) {
+    pub(crate) fn end(&self, database: &Database) {
         self.acting.set(0);
         if self.is_reading.take() {
             database.reads.take();
@@ -153,7 +153,7 @@ impl Tracking {
     }
 
     /// Commands have run: remembers what they read, and tells who keeps copies of what they wrote.
-    pub fn wrote(&self, database: &Database, writes: &Writes, receipt: Receipt) {
+    pub(crate) fn wrote(&self, database: &Database, writes: &Writes, receipt: Receipt) {
         let by = self.acting.get();
         if self.is_reading.get()
             && let Some(reads) = database.reads.borrow_mut().as_mut()
@@ -171,7 +171,7 @@ impl Tracking {
     }
 
     /// These keys have changed, or expired.
-    pub fn changed(&self, keys: Vec<Vec<u8>>, by: u64, receipt: Receipt) {
+    pub(crate) fn changed(&self, keys: Vec<Vec<u8>>, by: u64, receipt: Receipt) {
         for key in &keys {
             self.readers.take(key).iter().for_each(|tracked| self.tell_readers(tracked, by, receipt));
         }
@@ -208,7 +208,7 @@ impl Tracking {
     }
 
     /// Tells a client, or who is told in its place, that its copies of these keys are void, or all.
-    pub fn void(&self, client: &Rc<Client>, keys: Option<&[Vec<u8>]>, receipt: Receipt) {
+    pub(crate) fn void(&self, client: &Rc<Client>, keys: Option<&[Vec<u8>]>, receipt: Receipt) {
         let (redirect, is_gone) = match &client.about.borrow().tracking {
             Some(mode) => (mode.redirect, mode.is_target_gone),
             None => return,
@@ -237,7 +237,7 @@ impl Tracking {
     }
 
     /// A client comes from another core, where its keys were remembered: its copies are void, and those of others whom it stands for.
-    pub fn void_after_move(&self, client: &Rc<Client>) {
+    pub(crate) fn void_after_move(&self, client: &Rc<Client>) {
         let (tracks, is_target) = (client.about.borrow().tracking.is_some(), client.about.borrow().is_target);
         if tracks || is_target {
             client.conn.set_listening(true);
@@ -272,7 +272,7 @@ impl Tracking {
     }
 
     /// A database was emptied: nobody knows which keys had copies.
-    pub fn void_all(&self) {
+    pub(crate) fn void_all(&self) {
         self.void_here();
         self.tell_cores(&Word::Cached(News::AllVoid));
     }
@@ -303,12 +303,12 @@ impl Tracking {
     }
 
     /// `tracking-table-max-keys` may be lower than it was.
-    pub fn keep_table_small(&self) {
+    pub(crate) fn keep_table_small(&self) {
         self.forget_surplus(FORGOTTEN_LATER);
     }
 
     /// Somebody asks to be told in the place of others. False: there is no such client on this core.
-    pub fn make_target(&self, id: u64) -> bool {
+    pub(crate) fn make_target(&self, id: u64) -> bool {
         let target = self.clients.get(id);
         if let Some(target) = &target {
             target.about.borrow_mut().is_target = true;
@@ -318,7 +318,7 @@ impl Tracking {
     }
 
     /// A client of this core has gone that was told in the place of others.
-    pub fn target_gone(&self, id: u64) {
+    pub(crate) fn target_gone(&self, id: u64) {
         self.hear(News::Gone(id));
         Word::Cached(News::Gone(id)).tell_others(&self.clients.common);
     }
@@ -329,7 +329,7 @@ impl Tracking {
     }
 
     /// What another core says of changed keys.
-    pub fn hear(&self, news: News) {
+    pub(crate) fn hear(&self, news: News) {
         match news {
             News::Changed { keys, by } => self.tell_by_prefix(&keys, by, Receipt::FULFILLED),
             News::Void { to, keys } => {

@@ -9,7 +9,7 @@ use ringkv_base::time::Mono;
 use std::time::Duration;
 
 /// Whether a client with `bytes` unread goes. `since`: since when it is past the soft limit.
-pub fn is_past(limit: OutputLimit, bytes: usize, since: &mut Option<Mono>, now: Mono) -> bool {
+pub(crate) fn is_past(limit: OutputLimit, bytes: usize, since: &mut Option<Mono>, now: Mono) -> bool {
     let is_reached = |limit: u64| limit > 0 && bytes as u64 >= limit;
     if !is_reached(limit.soft_bytes) {
         *since = None;

@@ -15,7 +15,7 @@ use std::rc::Rc;
 
 /// What a client wants of a key. Where one finds nothing, all who want the same find nothing.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Wish {
+pub(crate) enum Wish {
     /// An element.
     List,
     SortedSet,
@@ -27,7 +27,7 @@ pub enum Wish {
 
 impl Wish {
     /// The type that its key must have, as TYPE answers.
-    pub fn type_answer(&self) -> &'static [u8] {
+    pub(crate) fn type_answer(&self) -> &'static [u8] {
         match self {
             Wish::List => b"+list\r\n",
             Wish::SortedSet => b"+zset\r\n",
@@ -37,7 +37,7 @@ impl Wish {
 }
 
 /// A client that waits, and its command.
-pub struct Waiter {
+pub(crate) struct Waiter {
     pub client: Rc<Client>,
     pub name: &'static str,
     pub run: Command,
@@ -59,7 +59,7 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    pub fn new(client: Rc<Client>, row: &CommandSpec, run: Command, args: OwnedArgs, wishes: Vec<(Vec<u8>, Wish)>) -> Rc<Waiter> {
+    pub(crate) fn new(client: Rc<Client>, row: &CommandSpec, run: Command, args: OwnedArgs, wishes: Vec<(Vec<u8>, Wish)>) -> Rc<Waiter> {
         let (turn, is_in_line, is_sent_away) = (Cell::new(0), Cell::new(false), Cell::new(false));
         let (given, woken) = (RefCell::default(), Signal::default());
         let (empty_at, is_long) = (Cell::default(), Cell::default());
@@ -67,24 +67,24 @@ impl Waiter {
     }
 
     /// The receipt that holds its answer; none: it has none.
-    pub fn given(&self) -> Option<Receipt> {
+    pub(crate) fn given(&self) -> Option<Receipt> {
         self.given.borrow().as_ref().map(|(receipt, _)| *receipt)
     }
 
-    pub fn give(&self, receipt: Receipt, answer: Vec<u8>) {
+    pub(crate) fn give(&self, receipt: Receipt, answer: Vec<u8>) {
         self.client.is_served.set(true);
         self.client.note_answers(1, &answer);
         *self.given.borrow_mut() = Some((receipt, answer));
         self.woken.raise();
     }
 
-    pub fn take(&self) -> Option<(Receipt, Vec<u8>)> {
+    pub(crate) fn take(&self) -> Option<(Receipt, Vec<u8>)> {
         self.given.take()
     }
 }
 
 /// What a waiting command wants of which keys. `args` are its words as they came, `asked` those of the form that does not wait.
-pub fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> Vec<(Vec<u8>, Wish)> {
+pub(crate) fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> Vec<(Vec<u8>, Wish)> {
     let (mut wishes, mut known) = (Vec::new(), BTreeSet::new());
     if let "xread" | "xreadgroup" = row.name {
         let Ok(reading) = Reading::parse(asked) else { return wishes };
@@ -109,7 +109,7 @@ pub fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> Vec<(Vec
 
 /// All who wait on a core.
 #[derive(Default)]
-pub struct Waiters {
+pub(crate) struct Waiters {
     volumes: [Lines; DATABASES as usize],
     last_turn: Cell<u64>,
     count: Cell<usize>,
@@ -117,7 +117,7 @@ pub struct Waiters {
 
 /// Those of a database.
 #[derive(Default)]
-pub struct Lines {
+pub(crate) struct Lines {
     keys: RefCell<BTreeMap<Vec<u8>, AtKey>>,
     /// Keys that may have something for those who wait.
     ready: RefCell<VecDeque<Vec<u8>>>,
@@ -145,17 +145,17 @@ impl AtKey {
 }
 
 impl Waiters {
-    pub fn of(&self, volume: u8) -> &Lines {
+    pub(crate) fn of(&self, volume: u8) -> &Lines {
         &self.volumes[usize::from(volume)]
     }
 
     /// How many wait.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count.get()
     }
 
     /// Keys at which somebody waits, and those at which somebody waits for what comes to a group.
-    pub fn keys(&self) -> (u64, u64) {
+    pub(crate) fn keys(&self) -> (u64, u64) {
         let of = |lines: &Lines| {
             let keys = lines.keys.borrow();
             (keys.len() as u64, keys.values().filter(|at_key| at_key.has_group()).count() as u64)
@@ -163,7 +163,7 @@ impl Waiters {
         self.volumes.iter().map(of).fold((0, 0), |(keys, groups), (more, more_groups)| (keys + more, groups + more_groups))
     }
 
-    pub fn add(&self, volume: u8, waiter: &Rc<Waiter>) {
+    pub(crate) fn add(&self, volume: u8, waiter: &Rc<Waiter>) {
         let turn = self.last_turn.get() + 1;
         self.last_turn.set(turn);
         waiter.turn.set(turn);
@@ -177,7 +177,7 @@ impl Waiters {
     }
 
     /// It waits no longer. Nothing happens if it did not.
-    pub fn remove(&self, volume: u8, waiter: &Waiter) {
+    pub(crate) fn remove(&self, volume: u8, waiter: &Waiter) {
         if !waiter.is_in_line.replace(false) {
             return;
         }
@@ -199,12 +199,12 @@ impl Waiters {
     }
 
     /// Sends all who wait for a database to another one, in the order in which they came.
-    pub fn send_away(&self, volume: u8) {
+    pub(crate) fn send_away(&self, volume: u8) {
         self.send_away_if(volume, |_| true);
     }
 
     /// The commands of these clients begin anew.
-    pub fn send_away_if(&self, volume: u8, is_meant: impl Fn(&Waiter) -> bool) {
+    pub(crate) fn send_away_if(&self, volume: u8, is_meant: impl Fn(&Waiter) -> bool) {
         let mut all = BTreeMap::new();
         for at_key in self.of(volume).keys.borrow().values() {
             all.extend(at_key.lines.values().flatten().map(|(turn, waiter)| (*turn, waiter.clone())));
@@ -217,30 +217,30 @@ impl Waiters {
     }
 
     /// Ends a client's wait with its answer.
-    pub fn give(&self, volume: u8, waiter: &Waiter, receipt: Receipt, answer: Vec<u8>) {
+    pub(crate) fn give(&self, volume: u8, waiter: &Waiter, receipt: Receipt, answer: Vec<u8>) {
         self.remove(volume, waiter);
         waiter.give(receipt, answer);
     }
 }
 
 impl Lines {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.keys.borrow().is_empty()
     }
 
     /// Others came before for one of these keys, and are about to be served there.
-    pub fn are_loading(&self, wishes: &[(Vec<u8>, Wish)]) -> bool {
+    pub(crate) fn are_loading(&self, wishes: &[(Vec<u8>, Wish)]) -> bool {
         let keys = self.keys.borrow();
         wishes.iter().any(|(key, wish)| keys.get(key).is_some_and(|at_key| at_key.is_loading && at_key.lines.contains_key(wish)))
     }
 
     /// Somebody waits there for what comes to a group.
-    pub fn has_group_at(&self, key: &[u8]) -> bool {
+    pub(crate) fn has_group_at(&self, key: &[u8]) -> bool {
         self.keys.borrow().get(key).is_some_and(AtKey::has_group)
     }
 
     /// A key has changed. Where it holds no collection any more, only readers of a group are told: their group is gone.
-    pub fn changed(&self, key: &[u8], is_collection: bool) {
+    pub(crate) fn changed(&self, key: &[u8], is_collection: bool) {
         let mut keys = self.keys.borrow_mut();
         let Some(at_key) = keys.get_mut(key) else { return };
         self.changes.set(self.changes.get() + 1);
@@ -251,17 +251,17 @@ impl Lines {
     }
 
     /// Anything may have changed.
-    pub fn all_changed(&self) {
+    pub(crate) fn all_changed(&self) {
         let keys: Vec<Vec<u8>> = self.keys.borrow().keys().cloned().collect();
         keys.iter().for_each(|key| self.changed(key, true));
     }
 
-    pub fn these_changed(&self, waiter: &Waiter) {
+    pub(crate) fn these_changed(&self, waiter: &Waiter) {
         waiter.wishes.iter().for_each(|(key, _)| self.changed(key, true));
     }
 
     /// The next key at which somebody may be served now.
-    pub fn next_ready(&self) -> Option<Vec<u8>> {
+    pub(crate) fn next_ready(&self) -> Option<Vec<u8>> {
         let (mut ready, mut keys) = (self.ready.borrow_mut(), self.keys.borrow_mut());
         loop {
             let key = ready.pop_front()?;
@@ -273,11 +273,11 @@ impl Lines {
         }
     }
 
-    pub fn begin_loading(&self, key: &[u8]) {
+    pub(crate) fn begin_loading(&self, key: &[u8]) {
         self.keys.borrow_mut().get_mut(key).into_iter().for_each(|at_key| at_key.is_loading = true);
     }
 
-    pub fn end_loading(&self, key: &[u8]) {
+    pub(crate) fn end_loading(&self, key: &[u8]) {
         let mut keys = self.keys.borrow_mut();
         let Some(at_key) = keys.get_mut(key) else { return };
         at_key.is_loading = false;
@@ -288,12 +288,12 @@ impl Lines {
         }
     }
 
-    pub fn wishes(&self, key: &[u8]) -> Vec<Wish> {
+    pub(crate) fn wishes(&self, key: &[u8]) -> Vec<Wish> {
         self.keys.borrow().get(key).map_or_else(Vec::new, |at_key| at_key.lines.keys().cloned().collect())
     }
 
     /// Who came first of those that came behind a turn, which moves there.
-    pub fn next(&self, key: &[u8], wish: &Wish, turn: &mut u64) -> Option<Rc<Waiter>> {
+    pub(crate) fn next(&self, key: &[u8], wish: &Wish, turn: &mut u64) -> Option<Rc<Waiter>> {
         let keys = self.keys.borrow();
         let (next, waiter) = keys.get(key)?.lines.get(wish)?.range(*turn + 1..).next()?;
         *turn = *next;

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Names and texts of settings, as CONFIG SET has them.
-pub type Pairs = Vec<(String, String)>;
+pub(crate) type Pairs = Vec<(String, String)>;
 
 /// What cores tell each other about messages.
 #[derive(Clone, Debug)]
-pub enum Word {
+pub(crate) enum Word {
     /// The sender has so many clients now that listen there.
     Listeners {
         kind: Topic,
@@ -84,24 +84,24 @@ impl Letter for Word {
 
 impl Word {
     /// Tells another core. What there is no room for waits.
-    pub fn send(self, common: &Common, core: usize) {
+    pub(crate) fn send(self, common: &Common, core: usize) {
         common.mailbox.send_letter(core, Box::new(self));
     }
 
     /// The same with what nobody can wait with. False: it was lost.
-    pub fn send_message(self, common: &Common, core: usize) -> bool {
+    pub(crate) fn send_message(self, common: &Common, core: usize) -> bool {
         common.mailbox.send_message(core, Box::new(self), || Box::new(Word::Missed))
     }
 
     /// Tells all other cores.
-    pub fn tell_others(&self, common: &Common) {
+    pub(crate) fn tell_others(&self, common: &Common) {
         common.other_cores().for_each(|core| self.clone().send(common, core));
     }
 }
 
 /// What one core asks the others.
 #[derive(Clone, Debug)]
-pub enum Question {
+pub(crate) enum Question {
     /// Answered once all mail before it was read.
     Nothing,
     /// Your figures.
@@ -141,7 +141,7 @@ pub enum Question {
 
 impl Question {
     /// Bytes that it takes on its way.
-    pub fn bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         match self {
             Question::Nothing
             | Question::Facts
@@ -165,7 +165,7 @@ impl Question {
 
 /// What a core answers, or several.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
+pub(crate) struct Told {
     /// Of each core that was asked for them.
     pub facts: Vec<Facts>,
     pub text: Vec<u8>,
@@ -178,7 +178,7 @@ pub struct Told {
 }
 
 impl Told {
-    pub fn add(&mut self, other: Told) {
+    pub(crate) fn add(&mut self, other: Told) {
         self.facts.extend(other.facts);
         self.text.extend(other.text);
         self.count += other.count;
@@ -189,7 +189,7 @@ impl Told {
 
 /// What a core is asked to do for SWAPDB.
 #[derive(Clone, Debug)]
-pub enum SwapQuestion {
+pub(crate) enum SwapQuestion {
     /// Swap these databases. Only core 0 is asked.
     Swap(u8, u8),
     /// Hold a volume of yours.
@@ -200,7 +200,7 @@ pub enum SwapQuestion {
 
 /// What one core tells another.
 #[derive(Clone, Debug)]
-pub enum OperatorWord {
+pub(crate) enum OperatorWord {
     /// Clients wait for so many milliseconds, with all commands or only with writes.
     Pause {
         ms: u64,
@@ -220,7 +220,7 @@ pub enum OperatorWord {
 
 impl OperatorWord {
     /// Bytes that it takes beside its own size.
-    pub fn bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         match self {
             OperatorWord::Command(line) => line.len(),
             OperatorWord::Slow(entry) => entry.bytes(),
@@ -237,7 +237,7 @@ impl From<OperatorWord> for Word {
 
 /// What one core asks another.
 #[derive(Clone, Debug)]
-pub enum OperatorQuestion {
+pub(crate) enum OperatorQuestion {
     /// SLOWLOG or LATENCY with these words, for a client that speaks RESP3 or not.
     Log(Arc<OwnedArgs>, bool),
     /// How long your commands took.
@@ -248,7 +248,7 @@ pub enum OperatorQuestion {
 
 /// What cores tell each other about changed keys.
 #[derive(Clone, Debug)]
-pub enum News {
+pub(crate) enum News {
     /// Client `by` has changed these, of which somebody keeps copies by their beginnings.
     Changed { keys: Arc<[Vec<u8>]>, by: u64 },
     /// A client of the receiver is to hear that these are void, or all.
@@ -260,7 +260,7 @@ pub enum News {
 }
 
 impl News {
-    pub fn bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         match self {
             News::Changed { keys, .. } | News::Void { keys: Some(keys), .. } => {
                 keys.iter().map(|key| key.len() + size_of::<Vec<u8>>()).sum()
@@ -272,14 +272,14 @@ impl News {
 
 /// Questions that other cores have not all answered.
 #[derive(Default)]
-pub struct Questions {
+pub(crate) struct Questions {
     pub last: Cell<u64>,
     pub open: RefCell<BTreeMap<u64, (usize, Told)>>,
     pub told: Signal,
 }
 
 impl Questions {
-    pub fn told(&self, ticket: u64, told: Told) {
+    pub(crate) fn told(&self, ticket: u64, told: Told) {
         if let Some((left, all)) = self.open.borrow_mut().get_mut(&ticket) {
             *left -= 1;
             all.add(told);

@@ -1,6 +1,6 @@
 //! Commands about replicas, clusters and modules. A node by itself has none of them, and answers as a Redis server without them.
 
-use ringkv_command::db::{Done, NOT_INTEGER, SYNTAX, Stop};
+use ringkv_command::db::{CommandError, Done, NOT_INTEGER, SYNTAX};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -11,13 +11,13 @@ const NO_MODULES: &str = "ERR MODULE command not allowed. Modules of Redis canno
 const BAD_TIMEOUT: &str = "ERR timeout is not an integer or out of range";
 
 /// Milliseconds that a command may wait, as it says.
-pub fn timeout_of(text: &[u8]) -> Result<u64, Stop> {
+pub(crate) fn timeout_of(text: &[u8]) -> Result<u64, CommandError> {
     let ms = parse_i64(text).ok_or(BAD_TIMEOUT)?;
     u64::try_from(ms).map_err(|_| "ERR timeout is negative".into())
 }
 
 /// What WAIT or WAITAOF asks for.
-pub struct Copies {
+pub(crate) struct Copies {
     /// The node's own disk counts. None: only replicas do, as for WAIT.
     pub local: Option<bool>,
     pub replicas: usize,
@@ -25,7 +25,7 @@ pub struct Copies {
 }
 
 impl Copies {
-    pub fn parse(args: Args<'_>) -> Result<Copies, Stop> {
+    pub(crate) fn parse(args: Args<'_>) -> Result<Copies, CommandError> {
         let local = match args.is(0, "waitaof").then(|| parse_i64(&args[1])) {
             None => None,
             Some(Some(number @ 0..=1)) => Some(number == 1),
@@ -41,7 +41,7 @@ impl Copies {
     }
 
     /// `others`: how many other nodes have the writes.
-    pub fn put(&self, is_durable: bool, others: usize, answer: &mut Answer<'_>) {
+    pub(crate) fn put(&self, is_durable: bool, others: usize, answer: &mut Answer<'_>) {
         if self.local.is_some() {
             answer.array(2);
             answer.int(i64::from(is_durable));
@@ -50,7 +50,7 @@ impl Copies {
     }
 }
 
-pub fn replicaof(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+pub(crate) fn replicaof(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     if args.is(1, "no") && args.is(2, "one") {
         answer.ok();
         return Ok(());
@@ -60,11 +60,11 @@ pub fn replicaof(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
 }
 
 /// SYNC, PSYNC and REPLCONF, by which a replica begins.
-pub fn replicate() -> Done {
+pub(crate) fn replicate() -> Done {
     Err(NO_REPLICATION.into())
 }
 
-pub fn failover(args: Args<'_>) -> Done {
+pub(crate) fn failover(args: Args<'_>) -> Done {
     if args.is(1, "abort") && args.len() == 2 {
         return Err("ERR No failover in progress.".into());
     }
@@ -87,11 +87,11 @@ pub fn failover(args: Args<'_>) -> Done {
 }
 
 /// CLUSTER, ASKING, READONLY and READWRITE.
-pub fn cluster() -> Done {
+pub(crate) fn cluster() -> Done {
     Err(NO_CLUSTER.into())
 }
 
-pub fn module(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+pub(crate) fn module(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     if !args.is(1, "list") {
         return Err(NO_MODULES.into());
     }

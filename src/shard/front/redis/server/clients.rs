@@ -87,7 +87,7 @@ fn is_on(args: Args<'_>) -> Result<bool, &'static str> {
 }
 
 /// All clients in the order in which they came. Each core has told of its own.
-pub fn in_order(lines: &str) -> String {
+pub(crate) fn in_order(lines: &str) -> String {
     let id = |line: &&str| line.strip_prefix("id=").and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
     let mut lines: Vec<&str> = lines.split_inclusive('\n').collect();
     lines.sort_by_key(id);
@@ -120,13 +120,13 @@ impl ClientType {
 
 /// Whom CLIENT LIST means: all, unless something is said.
 #[derive(Debug, Default)]
-pub struct ListWho {
+pub(crate) struct ListWho {
     ids: Option<Vec<u64>>,
     kind: Option<ClientType>,
 }
 
 impl ListWho {
-    pub fn parse(args: Args<'_>) -> Result<ListWho, String> {
+    pub(crate) fn parse(args: Args<'_>) -> Result<ListWho, String> {
         if args.len() == 2 {
             return Ok(ListWho::default());
         }
@@ -143,7 +143,7 @@ impl ListWho {
 
 /// Whom CLIENT KILL means.
 #[derive(Debug, Default)]
-pub struct KillWho {
+pub(crate) struct KillWho {
     address: Option<Vec<u8>>,
     own_address: Option<Vec<u8>>,
     user: Option<ringkv_acl::UserId>,
@@ -151,11 +151,11 @@ pub struct KillWho {
     kind: Option<ClientType>,
     /// Only those that have been there for so many seconds.
     age_s: Option<u64>,
-    pub spares_me: bool,
+    pub(crate) spares_me: bool,
 }
 
 impl KillWho {
-    pub fn parse(args: Args<'_>, shard: &Shard) -> Result<KillWho, String> {
+    pub(crate) fn parse(args: Args<'_>, shard: &Shard) -> Result<KillWho, String> {
         let mut who = KillWho { spares_me: true, ..KillWho::default() };
         if args.len() == 3 {
             return Ok(KillWho { address: Some(args[2].to_vec()), spares_me: false, ..who });
@@ -184,7 +184,7 @@ impl KillWho {
         Ok(who)
     }
 
-    pub fn means(&self, client: &Client, shard: &Shard) -> bool {
+    pub(crate) fn means(&self, client: &Client, shard: &Shard) -> bool {
         let (about, now) = (client.about.borrow(), shard.io.now());
         self.address.as_ref().is_none_or(|address| about.address.to_string().as_bytes() == &address[..])
             && self.own_address.as_ref().is_none_or(|address| shard.own_address().as_bytes() == &address[..])
@@ -218,7 +218,7 @@ fn flags_of(client: &Rc<Client>, shard: &Shard) -> String {
 }
 
 /// A client as CLIENT LIST has it.
-pub fn line_of(client: &Rc<Client>, shard: &Shard) -> String {
+pub(crate) fn line_of(client: &Rc<Client>, shard: &Shard) -> String {
     let user = shard.users.name(client.about.borrow().user).escape_ascii().to_string();
     let (about, tally, now) = (client.about.borrow(), &client.tally, shard.io.now());
     let (out, waiting) = (client.conn.out.borrow(), client.held());

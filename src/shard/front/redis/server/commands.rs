@@ -9,7 +9,7 @@ use ringkv_command::words::{WORDS, named, row_of, words_of};
 use ringkv_wire::resp::{Answer, Args};
 
 /// COMMAND and its words.
-pub fn command(row: &CommandSpec, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+pub(crate) fn command(row: &CommandSpec, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     let asked = args.from(2);
     match row.name {
         "command|count" => answer.count(TABLE.len()),

@@ -125,7 +125,7 @@ impl Shard {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn load_settings(&self) -> Result<(), EngineError> {
+    pub(crate) async fn load_settings(&self) -> Result<(), EngineError> {
         let Some(value) = self.engine.read_value(KEPT, self.io.wall_ms()).await? else { return Ok(()) };
         let kept = decode(&value.bytes).map_err(|error| EngineError::corrupt("the kept settings", 0, error))?;
         for pair in kept.into_iter().filter(|(name, _)| !self.redis.settings.is_given(name)) {

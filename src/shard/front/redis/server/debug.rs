@@ -27,7 +27,7 @@ const HELP: [&str; 17] = [
 const LETTERS_MAX: i64 = 1 << 20;
 
 /// Words that need nothing but their arguments.
-pub fn at_once(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+pub(crate) fn at_once(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     match args.len() {
         2 if args.is(1, "help") => {
             answer.array(HELP.len());

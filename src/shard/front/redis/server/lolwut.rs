@@ -14,7 +14,7 @@ const KEYS: u64 = 40;
 const NODES: [char; 4] = ['o', '+', '*', 'x'];
 
 /// `LOLWUT [VERSION n] [columns] [nodes]`. There is one picture, whatever the version.
-pub fn draw(args: Args<'_>, seed: u64, answer: &mut Answer<'_>) -> Done {
+pub(crate) fn draw(args: Args<'_>, seed: u64, answer: &mut Answer<'_>) -> Done {
     let rest = if args.is(1, "version") && args.len() > 2 { args.from(2) } else { args };
     let number = |at: usize| rest.get(at).map(|text| parse_i64(text).ok_or(NOT_INTEGER)).transpose();
     if args.is(1, "version") {

@@ -44,7 +44,7 @@ impl NodeMemory {
 }
 
 /// The words of MEMORY that are about the whole node. `clients`: bytes that they take; `keys`: how many there are.
-pub fn memory(args: Args<'_>, report: &Report, clients: u64, keys: u64, answer: &mut Answer<'_>) -> Done {
+pub(crate) fn memory(args: Args<'_>, report: &Report, clients: u64, keys: u64, answer: &mut Answer<'_>) -> Done {
     let memory = NodeMemory::of(report);
     match () {
         () if args.is(1, "stats") => stats(&memory, clients, keys, answer),

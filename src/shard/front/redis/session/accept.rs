@@ -29,7 +29,7 @@ const NO_PASSWORD: &str = "-DENIED this node has no password for Redis clients, 
 const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
 
 /// A connection on its way to another core, with what it has sent and nobody has read.
-pub struct Moved {
+pub(crate) struct Moved {
     pub parcel: Parcel,
     pub about: About,
     session_state: SessionState,
@@ -39,7 +39,7 @@ pub struct Moved {
 impl Letter for Moved {}
 
 /// Takes connections in until the shard closes. `shows_slots`: the port is for clients of Redis Cluster.
-pub async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bool) {
+pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bool) {
     let io = shard.io.clone();
     while !shard.is_closing() {
         match io.accept(&listener).await {
@@ -130,7 +130,7 @@ pub async fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, t
 }
 
 /// A connection from another core.
-pub async fn adopt(shard: Rc<Shard>, moved: Moved) {
+pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
     let counted = Counted::new(&shard.common);
     match shard.io.attach(moved.parcel).await {
         Ok(socket) if shard.connections.count() <= CORE_CONNECTIONS_MAX => {

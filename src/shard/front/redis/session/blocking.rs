@@ -1,6 +1,6 @@
 //! Commands that wait for data: BLPOP and its kin, XREAD and XREADGROUP with BLOCK.
 
-use super::{Carried, End, Halt, Restart, Session, Step, Steps, Work};
+use super::{Carried, End, Restart, Session, SessionError, Step, Steps, Work};
 use crate::common::conn::Conn;
 use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
@@ -39,7 +39,7 @@ pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
 
 impl Session {
     /// The words of XREAD, with ids for `$` and `+`: what comes while it waits lies behind them.
-    pub(super) async fn with_last_ids(&mut self, args: Args<'_>) -> Result<OwnedArgs, Halt> {
+    pub(super) async fn with_last_ids(&mut self, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
         if args.is(0, "xreadgroup") || !args.iter().any(|word| matches!(word, b"$" | b"+")) {
             return Ok(args.to_owned());
         }
@@ -124,7 +124,7 @@ impl Session {
         client.conn.end_request();
         if matches!(end, WaitEnd::SentAway) {
             self.again = Some(Restart { words, until });
-            return Err(Halt::Swapped);
+            return Err(SessionError::Swapped);
         }
         self.end_wait(&waiter, end).await
     }

@@ -4,7 +4,7 @@ use super::{Carried, Session, Steps};
 use crate::flow::receipt::Receipt;
 use crate::front::redis::client::{Keeps, Mode, Topic};
 use crate::front::redis::words::Question;
-use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::strings::integer;
 use ringkv_wire::resp::Args;
 
@@ -25,7 +25,7 @@ struct TrackingOptions {
 
 impl TrackingOptions {
     /// The words behind ON or OFF.
-    fn parse(args: Args<'_>) -> Result<TrackingOptions, Stop> {
+    fn parse(args: Args<'_>) -> Result<TrackingOptions, CommandError> {
         let (mut asked, mut at) = (TrackingOptions::default(), 3);
         while at < args.len() {
             let value = args.get(at + 1);
@@ -53,7 +53,7 @@ impl TrackingOptions {
     }
 
     /// The mode that a client has from now on.
-    fn mode(self, old: Option<&Mode>) -> Result<Mode, Stop> {
+    fn mode(self, old: Option<&Mode>) -> Result<Mode, CommandError> {
         let fail = |text: &str| Err(format!("ERR {text}").into());
         let again = "before disabling tracking for this client, and then re-enabling it with a different mode.";
         let keeps = match (self.named, self.others) {
@@ -145,8 +145,8 @@ impl Session {
         Ok(())
     }
 
-    fn say_stop(&mut self, stop: Stop) -> Carried {
-        if let Stop::Error(text) = stop {
+    fn say_stop(&mut self, stop: CommandError) -> Carried {
+        if let CommandError::Reply(text) = stop {
             self.answer().error(&text);
         }
         Ok(())

@@ -63,7 +63,7 @@ fn wants_connection(row: &CommandSpec) -> bool {
 
 impl Shard {
     /// A call from a client of this core, or from another core.
-    pub fn call(self: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
+    pub(crate) fn call(self: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
         let database = call.database as u8;
         let (user, words) = match (&ticket.origin, named_user(call.words[0])) {
             (Origin::Core { .. }, Some(user)) if database != FETCH => (user, &call.words[1..]),
@@ -109,7 +109,7 @@ impl Shard {
     }
 
     /// The Redis port asks `default` for a password, and the native port has not.
-    pub fn lacks_password(&self, user: UserId) -> bool {
+    pub(crate) fn lacks_password(&self, user: UserId) -> bool {
         user == DEFAULT && self.node.redis().password.is_some() && self.node.secret.is_none() && self.users.table().is_open()
     }
 
@@ -337,7 +337,7 @@ impl Shard {
     }
 
     /// A native connection takes in nothing more: its calls wait for nobody any longer.
-    pub fn end_calls(&self, conn: &Conn) {
+    pub(crate) fn end_calls(&self, conn: &Conn) {
         let connection = conn.calls_as.get();
         if connection == 0 {
             return;

@@ -4,7 +4,7 @@ use super::{Carried, End, Session, Step, Steps, Work};
 use crate::front::redis::server::{KillWho, ListWho, in_order};
 use crate::front::redis::words::Question;
 use ringkv_base::limits::{DATABASES, REDIS_REQUEST_BYTES_MAX};
-use ringkv_command::db::{NOT_INTEGER, SYNTAX, Stop};
+use ringkv_command::db::{CommandError, NOT_INTEGER, SYNTAX};
 use ringkv_command::dump::{leave, send};
 use ringkv_command::table::Command;
 use ringkv_wire::number::parse_i64;
@@ -16,10 +16,10 @@ use std::time::Duration;
 const PAUSE_MS: u64 = 8;
 
 /// The database that MOVE or COPY names.
-fn target_of(args: Args<'_>) -> Result<Option<u8>, Stop> {
+fn target_of(args: Args<'_>) -> Result<Option<u8>, CommandError> {
     let number = |text: &[u8]| {
         let number = parse_i64(text).ok_or(NOT_INTEGER)?;
-        u8::try_from(number).ok().filter(|number| *number < DATABASES).ok_or_else(|| Stop::from("ERR DB index is out of range"))
+        u8::try_from(number).ok().filter(|number| *number < DATABASES).ok_or_else(|| CommandError::from("ERR DB index is out of range"))
     };
     if args.is(0, "move") {
         return number(&args[2]).map(Some);
@@ -55,11 +55,11 @@ impl Session {
                 }
                 return self.run(&[Step { run: Work::Pure(run), args: words.args() }], Some(args.bytes())).await.map(drop);
             }
-            Err(Stop::Error(text)) => {
+            Err(CommandError::Reply(text)) => {
                 self.refuse(&text);
                 return Ok(());
             }
-            Err(Stop::Missing) => return Ok(()),
+            Err(CommandError::Retry) => return Ok(()),
         };
         self.give();
         let shard = self.shard.clone();

@@ -3,9 +3,9 @@
 //! From the first key that is read to the last one that is deleted, nobody writes to the database, so what is deleted is what was sent.
 //! Reads go on. Should the connection break, the target may have keys that stay here, too; none is lost.
 
-use super::{Carried, Halt, Session, Step, Steps, Work};
+use super::{Carried, Session, SessionError, Step, Steps, Work};
 use crate::front::redis::target::{Lost, Target};
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use ringkv_command::keys::{del, exists};
 use ringkv_command::migrate::{Migrate, depart};
 use ringkv_wire::resp::{Args, OwnedArgs};
@@ -34,11 +34,11 @@ impl Session {
     pub(super) async fn migrate(&mut self, args: Args<'_>) -> Carried {
         let asked = match Migrate::parse(args) {
             Ok(asked) => asked,
-            Err(Stop::Error(text)) => {
+            Err(CommandError::Reply(text)) => {
                 self.refuse(&text);
                 return Ok(());
             }
-            Err(Stop::Missing) => return Ok(()),
+            Err(CommandError::Retry) => return Ok(()),
         };
         self.give();
         if asked.keys.is_empty() || !self.has_any(asked.keys).await? {
@@ -53,14 +53,14 @@ impl Session {
         Ok(())
     }
 
-    async fn has_any(&mut self, keys: Args<'_>) -> Result<bool, Halt> {
+    async fn has_any(&mut self, keys: Args<'_>) -> Result<bool, SessionError> {
         let words = words(b"exists", keys.iter());
         let at = self.run(&[Step { run: Work::Pure(exists), args: words.args() }], None).await?;
         Ok(self.out.split_off(at) != b":0\r\n")
     }
 
     /// Sends keys, and deletes those that the target has taken: the first error, if there was one.
-    async fn send_keys(&mut self, asked: &Migrate<'_>) -> Result<Result<Option<String>, Lost>, Halt> {
+    async fn send_keys(&mut self, asked: &Migrate<'_>) -> Result<Result<Option<String>, Lost>, SessionError> {
         let shard = self.shard.clone();
         let mut target = match Target::connect(&shard.io, asked.host, asked.port, asked.patience).await {
             Ok(target) => target,
@@ -72,7 +72,7 @@ impl Session {
         }
         let _quiet = self.database.turns.take_writes().await;
         if self.is_swapped() {
-            return Err(Halt::Swapped);
+            return Err(SessionError::Swapped);
         }
         let (mut keys, mut refused) = (asked.keys.iter().peekable(), None);
         while keys.peek().is_some() {
@@ -102,7 +102,7 @@ impl Session {
     }
 
     /// The request that stores a key at the target. None: there is no such key. An error: it cannot be sent.
-    async fn packed(&mut self, key: &[u8], replaces: bool) -> Result<Result<Option<Vec<u8>>, String>, Halt> {
+    async fn packed(&mut self, key: &[u8], replaces: bool) -> Result<Result<Option<Vec<u8>>, String>, SessionError> {
         let words = words(b"migrate", [key].into_iter().chain(replaces.then_some(&b"REPLACE"[..])));
         self.run_alone(Steps::Few(&[Step { run: Work::Pure(depart), args: words.args() }]), None).await?;
         let said = std::mem::take(&mut self.out);

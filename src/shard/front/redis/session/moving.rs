@@ -17,15 +17,15 @@ use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// Why a command was not carried out. Nothing of it has happened.
 #[derive(Debug)]
-pub(super) enum Halt {
+pub(super) enum SessionError {
     Failed(EngineError),
     /// SWAPDB has given its client another database meanwhile. It begins anew there.
     Swapped,
 }
 
-impl From<EngineError> for Halt {
-    fn from(error: EngineError) -> Halt {
-        Halt::Failed(error)
+impl From<EngineError> for SessionError {
+    fn from(error: EngineError) -> SessionError {
+        SessionError::Failed(error)
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) struct SessionState {
 
 impl SessionState {
     /// The command that comes next, as a client sends it.
-    pub fn request(&self) -> Vec<u8> {
+    pub(crate) fn request(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Some(Restart { words, .. }) = &self.again {
             let mut out = ringkv_wire::resp::Answer { out: &mut bytes, is_resp3: false };
@@ -58,7 +58,7 @@ impl SessionState {
     }
 
     /// Of a client that has said nothing yet.
-    pub fn none() -> SessionState {
+    pub(crate) fn none() -> SessionState {
         SessionState { again: None, queue: None, wants: Wants::All, is_no_evict: false, is_no_touch: false }
     }
 }

@@ -1,6 +1,6 @@
 //! Commands by which operators look at the node and steer it: those that wait for other cores or for the disk.
 
-use super::{End, Halt, Session, Step, Work};
+use super::{End, Session, SessionError, Step, Work};
 use crate::flow::receipt::Receipt;
 use crate::front::redis::operate::KEEPER;
 use crate::front::redis::server::alone::{Copies, timeout_of};
@@ -8,7 +8,7 @@ use crate::front::redis::server::memory::memory;
 use crate::front::redis::server::{debug, lolwut};
 use crate::front::redis::times::add_times;
 use crate::front::redis::words::{OperatorQuestion, OperatorWord, Question};
-use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::describe::describe;
 use ringkv_command::table::{CommandSpec, Server};
 use ringkv_io::host::{Nudge, nudge};
@@ -28,7 +28,7 @@ const COPIES_EVERY: Duration = Duration::from_millis(1);
 
 impl Session {
     /// Carries out commands of this file. False: it is another one.
-    pub(super) async fn operate(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, Halt> {
+    pub(super) async fn operate(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, SessionError> {
         let done = match what {
             Server::Monitor => self.monitor().await?,
             Server::Slowlog => self.ask_log(args).await?,
@@ -46,13 +46,13 @@ impl Session {
             }
             _ => return Ok(false),
         };
-        if let Err(Stop::Error(text)) = done {
+        if let Err(CommandError::Reply(text)) = done {
             self.answer().error(&text);
         }
         Ok(true)
     }
 
-    async fn monitor(&mut self) -> Result<Done, Halt> {
+    async fn monitor(&mut self) -> Result<Done, SessionError> {
         self.give();
         let (shard, client) = (self.shard.clone(), self.client.clone());
         client.about.borrow_mut().is_monitor = true;
@@ -65,7 +65,7 @@ impl Session {
     }
 
     /// SLOWLOG and LATENCY: the core that keeps them for the node answers.
-    async fn ask_log(&mut self, args: Args<'_>) -> Result<Done, Halt> {
+    async fn ask_log(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         self.client.meter.settle(&self.shard.io, &self.shard.redis.times);
         self.give();
         let is_resp3 = self.client.about.borrow().is_resp3;
@@ -76,7 +76,7 @@ impl Session {
     }
 
     /// LATENCY HISTOGRAM, of all cores together.
-    async fn histogram(&mut self, args: Args<'_>) -> Result<Done, Halt> {
+    async fn histogram(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         self.client.meter.settle(&self.shard.io, &self.shard.redis.times);
         self.give();
         let told = self.shard.clone().ask_cores(Question::Operator(OperatorQuestion::Times)).await?;
@@ -100,7 +100,7 @@ impl Session {
     }
 
     /// CLIENT PAUSE and UNPAUSE. Clients of all cores have stopped when it answers.
-    async fn pause(&mut self, args: Args<'_>) -> Result<Done, Halt> {
+    async fn pause(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         let word = if args.is(1, "unpause") {
             OperatorWord::Unpause
         } else {
@@ -155,7 +155,7 @@ impl Session {
     }
 
     /// WAIT and WAITAOF. They do not wait for more replicas than there are, so a node by itself waits only for its own disk.
-    async fn wait_for_copies(&mut self, args: Args<'_>) -> Result<Done, Halt> {
+    async fn wait_for_copies(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         let copies = match Copies::parse(args) {
             Ok(copies) => copies,
             Err(error) => return Ok(Err(error)),
@@ -173,7 +173,7 @@ impl Session {
             while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
                 shard.io.sleep(COPIES_EVERY).await;
             }
-            Ok::<(), Halt>(())
+            Ok::<(), SessionError>(())
         };
         let limit = match copies.timeout_ms {
             0 => Duration::from_secs(u64::from(u32::MAX)),
@@ -185,7 +185,7 @@ impl Session {
     }
 
     /// SAVE and BGSAVE. All is in the log anyway; SAVE waits until it is on the disk, too.
-    async fn save(&mut self, args: Args<'_>) -> Result<Done, Halt> {
+    async fn save(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         if args.is(0, "bgsave") {
             if args.len() > 2 || args.len() == 2 && !args.is(1, "schedule") {
                 return Ok(Err(SYNTAX.into()));
@@ -200,7 +200,7 @@ impl Session {
     }
 
     /// SHUTDOWN: the process ends as after SIGTERM. Its data is on disk with SAVE, and with NOSAVE, too.
-    async fn shut_down(&mut self, args: Args<'_>) -> Result<Done, Halt> {
+    async fn shut_down(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         let is_said = |word: &str| (1..args.len()).any(|at| args.is(at, word));
         let known = ["nosave", "save", "now", "force", "abort"];
         let is_odd = (1..args.len()).any(|at| !known.iter().any(|word| args.is(at, word)));
@@ -222,7 +222,7 @@ impl Session {
     }
 
     /// The words of MEMORY about the whole node.
-    async fn memory(&mut self, args: Args<'_>) -> Result<Done, Halt> {
+    async fn memory(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         self.give();
         let shard = self.shard.clone();
         let mut all = OwnedArgs::default();
@@ -238,7 +238,7 @@ impl Session {
         Ok(memory(args, &shard.node.report(), clients, keys, &mut self.answer()))
     }
 
-    async fn debug(&mut self, args: Args<'_>) -> Result<Done, Halt> {
+    async fn debug(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         if args.is(1, "sleep") && args.len() == 3 {
             let pause = Duration::from_secs_f64(parse_f64(&args[2]).unwrap_or(0.0).clamp(0.0, SLEEP_S_MAX));
             self.give();

@@ -1,7 +1,7 @@
 //! Commands about scripts and functions that other cores take part in.
 
 use super::{Carried, Session};
-use ringkv_command::db::Stop;
+use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_wire::resp::Args;
 
@@ -24,7 +24,7 @@ impl Session {
         } else {
             shard.function_word(args, &mut self.answer()).await?
         };
-        if let Err(Stop::Error(text)) = done {
+        if let Err(CommandError::Reply(text)) = done {
             self.out.truncate(at);
             self.refuse(&text);
         }

@@ -13,7 +13,7 @@ use crate::partitions::job::{CROSS_SLOT, LAST_IDS, Program, Style, carrier, key_
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, RF_DEFAULT, STRICT_WRITE_BYTES_MAX};
 use ringkv_base::record::{NamespaceId, Version, slot_of, token_of, vnode_of};
 use ringkv_cluster::quorum::majority;
-use ringkv_command::db::{Done, SYNTAX, Stop};
+use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::streams;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
@@ -78,7 +78,7 @@ impl Session {
         self.slots.get_or_insert_default()
     }
 
-    fn strict_namespace(&self) -> Result<NamespaceId, Stop> {
+    fn strict_namespace(&self) -> Result<NamespaceId, CommandError> {
         let (table, name) = (self.shard.namespaces(), self.shard.node.redis().slots.namespace.as_deref());
         let missing =
             || format!("CLUSTERDOWN there is no strict namespace yet: ringkv namespace create {} --strict", name.unwrap_or("NAME"));
@@ -113,12 +113,12 @@ impl Session {
         OwnRequest::begin(&self.shard, &Request { deadline_ms: 0, namespace, levels, command: carrier(key, &program) })
     }
 
-    async fn run_program(&mut self, key: &[u8], program: &Program, read: Option<Level>) -> Result<Answers, Stop> {
+    async fn run_program(&mut self, key: &[u8], program: &Program, read: Option<Level>) -> Result<Answers, CommandError> {
         let request = self.begin_program(self.strict_namespace()?, key, program, read);
         Ok(answers_of(&request).await.map_err(|failure| in_words(&failure))?)
     }
 
-    async fn run_one(&mut self, key: &[u8], program: &Program) -> Result<Vec<u8>, Stop> {
+    async fn run_one(&mut self, key: &[u8], program: &Program) -> Result<Vec<u8>, CommandError> {
         Ok(self
             .run_program(key, program, self.read_level())
             .await?
@@ -190,7 +190,7 @@ impl Session {
         }
         self.wait_out_pause(row).await;
         if self.end.is_none()
-            && let Err(Stop::Error(text)) = self.command_for_slots(row, args).await
+            && let Err(CommandError::Reply(text)) = self.command_for_slots(row, args).await
         {
             self.refuse(&text);
         }
@@ -231,7 +231,7 @@ impl Session {
     }
 
     /// The words of EVAL for any script: the partition's leader may not know its name.
-    fn with_script(&self, row: &CommandSpec, args: Args<'_>) -> Result<OwnedArgs, Stop> {
+    fn with_script(&self, row: &CommandSpec, args: Args<'_>) -> Result<OwnedArgs, CommandError> {
         let scripts = self.shard.redis.scripts()?;
         if row.name.starts_with("fcall") {
             return Err("ERR a strict namespace has no functions; use EVAL".into());
@@ -287,7 +287,7 @@ impl Session {
     }
 
     /// Asks again and again until there is something. Nothing is taken for a client that has gone. `seconds`: 0 for ever.
-    async fn wait_for_slots(&mut self, key: &[u8], mut words: OwnedArgs, seconds: f64) -> Result<Vec<u8>, Stop> {
+    async fn wait_for_slots(&mut self, key: &[u8], mut words: OwnedArgs, seconds: f64) -> Result<Vec<u8>, CommandError> {
         let until = (seconds > 0.0).then(|| self.shard.io.now().plus(Duration::from_secs_f64(seconds.min(f64::from(u32::MAX)))));
         if words.args().is(0, "xread") && words.args().iter().any(|word| matches!(word, b"$" | b"+")) {
             let asked = std::iter::once(LAST_IDS).chain(words.args().iter()).collect();

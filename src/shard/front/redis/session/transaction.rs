@@ -1,6 +1,6 @@
 //! WATCH and EXEC. The commands of a transaction run in one turn, or have the database alone until all are through.
 
-use super::{Alone, Carried, Halt, Session, Step, Steps, Watched, Work};
+use super::{Alone, Carried, Session, SessionError, Step, Steps, Watched, Work};
 use crate::flow::admit::Admit;
 use crate::flow::budget::Reservation;
 use crate::front::redis::monitor::Giver;
@@ -9,7 +9,7 @@ use crate::front::rights::as_it_came;
 use crate::front::shard::Shard;
 use crate::keyspace::program::{Portion, Program};
 use ringkv_base::limits::DATABASES;
-use ringkv_command::db::{Space, Stop};
+use ringkv_command::db::{CommandError, Space};
 use ringkv_command::expiry::pexpiretime;
 use ringkv_command::strings::integer;
 use ringkv_command::table::{CommandSpec, How, Server};
@@ -114,7 +114,7 @@ impl Session {
             if ready.is_ok() && needs_all && !database.turns.admits(true) {
                 self.give();
                 ready = match database.wait_for_script().await {
-                    Err(Stop::Error(text)) => Err(text.to_string()),
+                    Err(CommandError::Reply(text)) => Err(text.to_string()),
                     _ => Ok(()),
                 };
             }
@@ -134,7 +134,7 @@ impl Session {
         };
         let program = Rc::new(std::mem::take(&mut queue.queued.program));
         let done = self.run_queue(&queue.queued, &program).await;
-        if matches!(done, Err(Halt::Swapped)) {
+        if matches!(done, Err(SessionError::Swapped)) {
             // It runs when the session has the other database.
             queue.queued.program = Rc::into_inner(program).expect("nobody runs it any more");
             self.queue = Some(queue);
@@ -215,7 +215,7 @@ impl Session {
     }
 
     /// Has the client's database alone, and those that it selects. None: SWAPDB has brought one of them to another core.
-    async fn take_all(&self, selected: &[u8]) -> Result<Option<Vec<Alone>>, Halt> {
+    async fn take_all(&self, selected: &[u8]) -> Result<Option<Vec<Alone>>, SessionError> {
         let redis = &self.shard.redis;
         loop {
             let numbers = || selected.iter().copied().filter(|number| *number < DATABASES);
@@ -227,7 +227,7 @@ impl Session {
                 alone.push(database.turns.take().await);
             }
             if self.is_swapped() {
-                return Err(Halt::Swapped);
+                return Err(SessionError::Swapped);
             }
             if numbers().all(|number| redis.databases.get(number).is_some_and(|database| in_order.contains_key(&database.volume))) {
                 return Ok(Some(alone));
@@ -283,7 +283,7 @@ pub(super) struct Queue {
 
 impl Queue {
     /// On another core. Where there is no room for it, none of it will run.
-    pub fn of(queued: Queued, admit: &Admit) -> Queue {
+    pub(crate) fn of(queued: Queued, admit: &Admit) -> Queue {
         let mut queue = Queue { queued, ..Queue::default() };
         if !queue.is_covered(admit) {
             queue.queued = Queued { is_void: true, ..Queued::default() };
@@ -292,16 +292,16 @@ impl Queue {
     }
 
     /// The words of its commands. None: it is void.
-    pub fn into_steps(self) -> Option<Vec<OwnedArgs>> {
+    pub(crate) fn into_steps(self) -> Option<Vec<OwnedArgs>> {
         let Queued { program, is_void, .. } = self.queued;
         (!is_void).then(|| program.steps(0..program.len()).filter_map(|step| Some(as_it_came(step.args)?.1)).collect())
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queued.program.len()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.queued.program.bytes()
     }
 

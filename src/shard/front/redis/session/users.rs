@@ -12,7 +12,7 @@ use ringkv_acl::selector::{AclRequest, Denial, Selector};
 use ringkv_acl::table::UserTable;
 use ringkv_acl::user::{User, hash_of};
 use ringkv_base::limits::USERS_BYTES_MAX;
-use ringkv_command::db::{Done, Stop};
+use ringkv_command::db::{CommandError, Done};
 use ringkv_command::strings::integer;
 use ringkv_command::table::CommandSpec;
 use ringkv_command::words::row_of;
@@ -132,7 +132,7 @@ impl Session {
             "acl|setuser" | "acl|deluser" | "acl|load" | "acl|save" => self.change_users(row, args).await,
             _ => self.show_users(row, args),
         };
-        if let Err(Stop::Error(text)) = done {
+        if let Err(CommandError::Reply(text)) = done {
             self.answer().error(&text);
         }
     }

@@ -13,7 +13,7 @@ const MAX: i64 = i64::MAX;
 const INT: i64 = i32::MAX as i64;
 
 /// Names of older versions, and those of today.
-pub const ALIASES: &[(&str, &str)] = &[
+pub(crate) const ALIASES: &[(&str, &str)] = &[
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
     ("list-max-ziplist-size", "list-max-listpack-size"),
@@ -29,7 +29,7 @@ pub const ALIASES: &[(&str, &str)] = &[
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 
-pub static SETTINGS: &[Setting] = &[
+pub(crate) static SETTINGS: &[Setting] = &[
     setting("acl-pubsub-default", OneOf(&["allchannels", "resetchannels"]), "resetchannels", Nowhere),
     setting("aclfile", Text, "", Fact(|node| node.redis().users.file.iter().map(|(path, _)| path.display().to_string()).collect())),
     setting("acllog-max-len", Number(0, MAX), "128", Nowhere),
