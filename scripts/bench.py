@@ -15,6 +15,7 @@ import sys
 import time
 
 import bench_growing
+import bench_instructions
 import bench_larger
 import bench_redis
 import measure
@@ -852,7 +853,8 @@ def conflicts() -> None:
 
 ROWS = {row.__name__: row for row in (cluster, machine, cpu, hop, million, durable, memory, disk, overwrite, share, knobs, larger, strict)}
 ROWS.update(redis=redis_port, conflicts=conflicts, partitions=partitions, tls=tls, growing=bench_growing.growing)
-BY_NAME = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls", "growing")
+ROWS.update(instructions=bench_instructions.instructions)
+BY_NAME = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls", "growing", "instructions")
 FOLDERS = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 

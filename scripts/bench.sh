@@ -6,7 +6,7 @@
 #                                  disk, some 25 minutes), knobs (what the flags of tuning.md give), redis (what Redis programs
 #                                  get, some 15 minutes), larger (its last part: collections of four times the memory, beside
 #                                  Kvrocks), growing (resident memory while each type grows), strict (the databases of three
-#                                  nodes), tls and conflicts (CRDTs and siblings)
+#                                  nodes), tls, conflicts (CRDTs and siblings) and instructions (counted by valgrind)
 #
 # Peers are Debian's packages redis-server, memcached, rocksdb-tools and fio, and kvrocks (from conda-forge, say). A row whose peer is
 # missing says so. Writes
@@ -14,9 +14,10 @@
 #
 #   RINGKV_SCALE     shrinks keys and times for a quick look: 0.02 is enough to see every row run (1)
 #   RINGKV_PEERS     no leaves the peers out
+#   RINGKV_EARLIER   another ringkv program, with which `instructions` compares
 #   RINGKV_FIGURES   folder for the data (target/figures); it must lie on the disk that is to be measured, with some 40 GiB free
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v python3 >/dev/null || { echo "bench.sh needs python3" >&2; exit 2; }
-cargo build --locked --profile dist --quiet -p ringkv -p loadgen -p bench
+cargo build --locked --release --quiet
 PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/bench.py "$@"

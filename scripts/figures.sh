@@ -10,5 +10,5 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v python3 >/dev/null || { echo "figures.sh needs python3" >&2; exit 2; }
-cargo build --locked --profile dist --quiet -p ringkv -p loadgen -p bench
+cargo build --locked --release --quiet
 PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/figures.py "$@"

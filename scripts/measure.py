@@ -20,7 +20,7 @@ sys.path.insert(0, os.path.join(ROOT, "tests"))
 from ringkv_client import Client, encode  # noqa: E402, F401 - the rows build frames too
 
 TARGET = os.path.join(ROOT, os.environ.get("CARGO_TARGET_DIR", "target"))
-RELEASE = os.environ.get("RINGKV_BINARIES") or os.path.join(TARGET, "dist")
+RELEASE = os.environ.get("RINGKV_BINARIES") or os.path.join(TARGET, "release")
 WORK = os.environ.get("RINGKV_FIGURES") or os.path.join(TARGET, "figures")
 SCALE = float(os.environ.get("RINGKV_SCALE", "1"))
 CPUS = sorted(os.sched_getaffinity(0))
@@ -86,13 +86,14 @@ class Missing(Exception):
 class Node:
     running: set = set()
 
-    def __init__(self, name, *flags, cores=None, fresh=False, port=0):
+    def __init__(self, name, *flags, cores=None, fresh=False, port=0, program=None):
         self.data = os.path.join(WORK, name)
         if fresh:
             shutil.rmtree(self.data, ignore_errors=True)
         os.makedirs(WORK, exist_ok=True)
         self.cores = str(NODE_CPU) if cores is None else cores
-        words = [os.path.join(RELEASE, "ringkv"), "--data", self.data, "--port", str(port), "--admin-port", "0", "--cores", self.cores, *flags]
+        program = program or [os.path.join(RELEASE, "ringkv")]
+        words = [*program, "--data", self.data, "--port", str(port), "--admin-port", "0", "--cores", self.cores, *flags]
         self.log = open(self.data + ".err", "ab")
         begun = time.monotonic()
         self.process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=self.log)

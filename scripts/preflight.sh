@@ -73,7 +73,7 @@ look() {
         return
     fi
     local target=${CARGO_TARGET_DIR:-$here/../target}
-    for candidate in "$target/dist/ringkv" "$target/release/ringkv" "$target/debug/ringkv" "$(command -v ringkv || true)"; do
+    for candidate in "$target/release/ringkv" "$target/debug/ringkv" "$(command -v ringkv || true)"; do
         if [ -x "$candidate" ] && ask "$candidate"; then return; fi
     done
 }

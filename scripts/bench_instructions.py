@@ -1,0 +1,79 @@
+"""The row `instructions` of scripts/bench.sh: the instructions that a node runs for a request, counted by callgrind.
+
+Counts hardly depend on the machine or on its load, so they show differences of a percent between two programs. `RINGKV_EARLIER` names
+the program to compare with. The profiles stay in the folder of the figures, for `callgrind_annotate`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+from bench_redis import Server, bench
+from measure import RELEASE, WORK, Missing, Node, bounded, load, scaled
+
+KEYS = scaled(10_000, 1_000)
+REQUESTS = scaled(40_000, 10_000)
+PIPELINE = 16
+CONNECTIONS = 8
+RATIO_MAX = 1.05
+
+# Sends so many requests to a node.
+Load = Callable[[Node, int], object]
+
+
+def native(mix: str) -> Load:
+    flags = ["--closed", "--conns", str(CONNECTIONS), "--pipeline", str(PIPELINE), "--keys", str(KEYS), "--value", "100"]
+    return lambda node, count: load(node, *flags, "--dist", "uniform", "--mix", mix, "--requests", str(count))
+
+
+def redis(command: str) -> Load:
+    return lambda node, count: bench(Server("ringkv", node.redis_port, node.cpu_seconds), command, PIPELINE, count, KEYS, CONNECTIONS)
+
+
+# Each read follows the write that makes its keys.
+LOADS = {
+    "put": native("put=100"),
+    "get": native("get=100"),
+    "SET": redis("set key:__rand_int__ __data__"),
+    "GET": redis("get key:__rand_int__"),
+    "LPUSH": redis("lpush queue __data__"),
+    "ZADD": redis("zadd board __rand_int__ player:__rand_int__"),
+    "HINCRBY": redis("hincrby user:__rand_int__ a 1"),
+}
+
+
+def count(name: str, program: str) -> dict[str, float]:
+    """Instructions for each request of each load, in all threads of the node, after a pass that makes the keys."""
+    profile = Path(WORK, f"callgrind-{name}")
+    callgrind = ["valgrind", "--tool=callgrind", "--quiet", f"--callgrind-out-file={profile}", program]
+    # Under valgrind, a thread that waits in io_uring stops all others.
+    flags = ["--io", "epoll", "--memory", "2GiB", "--redis-port", "0", "--spin-us", "0"]
+    node = Node("bench-instructions", *flags, fresh=True, program=callgrind)
+    counts = {}
+    for number, (what, send) in enumerate(LOADS.items(), 1):
+        send(node, 3 * KEYS)
+        subprocess.run(["callgrind_control", "--zero", str(node.pid)], check=True, capture_output=True)
+        send(node, REQUESTS)
+        subprocess.run(["callgrind_control", "--dump", str(node.pid)], check=True, capture_output=True)
+        dump = Path(f"{profile}.{number}").rename(f"{profile}-{what}")
+        counts[what] = int(re.findall(r"^totals: (\d+)", dump.read_text(), re.MULTILINE)[0]) / REQUESTS
+    node.kill()
+    shutil.rmtree(node.data)
+    return counts
+
+
+def instructions() -> None:
+    if shutil.which("valgrind") is None:
+        raise Missing("there is no valgrind")
+    earlier = os.environ.get("RINGKV_EARLIER")
+    before = count("earlier", earlier) if earlier else {}
+    for what, got in count("ringkv", os.path.join(RELEASE, "ringkv")).items():
+        if before:
+            bounded("instructions", f"{what}: {got:.0f} over {before[what]:.0f}", got / before[what], high=RATIO_MAX, unit=" ×")
+        else:
+            bounded("instructions", what, got, digits=0)
