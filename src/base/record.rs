@@ -80,6 +80,7 @@ impl Version {
     /// The version of a put that is stamped when the wall clock shows `now_ms`. A hybrid clock never goes back, so after the wall clock was
     /// set back it is ahead of it, perhaps by hours. Then seq holds that lead, rounded down to 24 significant bits: exact up to 4 hours,
     /// to 2 s for a year, and at most 17 years. So every node finds the same deadline for every try of a put.
+    #[inline]
     pub fn put_at(hlc: u64, writer: u16, now_ms: WallMs) -> Version {
         let lead_ms = hlc_ms(hlc).saturating_sub(now_ms);
         if lead_ms <= LEAD_MS_MIN {
@@ -149,6 +150,7 @@ pub enum Kind {
 }
 
 impl Kind {
+    #[inline]
     pub fn from_u8(byte: u8) -> Option<Kind> {
         Some(match byte {
             0 => Kind::Head,
@@ -172,6 +174,7 @@ pub enum CollectionType {
 
 impl CollectionType {
     /// The type that a byte on disk stands for.
+    #[inline]
     pub fn from_u8(byte: u8) -> Option<CollectionType> {
         let all = [CollectionType::Hash, CollectionType::Set, CollectionType::SortedSet, CollectionType::List, CollectionType::Stream];
         all.into_iter().find(|of| *of as u8 == byte)
@@ -246,6 +249,7 @@ impl<'a> Record<'a> {
     }
 
     /// The highest version of any part.
+    #[inline]
     pub fn newest(&self) -> Version {
         self.version.max(self.expiry.version)
     }

@@ -51,6 +51,7 @@ impl HybridClock {
     }
 
     /// The next stamp: above every earlier one and everything observed, and not behind `now_ms`.
+    #[inline]
     pub fn stamp(&mut self, now_ms: WallMs) -> u64 {
         self.look(now_ms);
         let floor = (now_ms << HLC_COUNTER_BITS).max(self.last + 1);
@@ -73,6 +74,7 @@ impl HybridClock {
 
     /// Makes sure that the next stamp lies above `hlc`, which another clock gave. (No clock gives one above `HLC_MAX`: what claims that is
     /// damaged, and must not use this clock up.)
+    #[inline]
     pub fn observe(&mut self, hlc: u64) {
         self.last = self.last.max(hlc.min(HLC_MAX));
     }

@@ -466,6 +466,7 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// `Missing`: the command has to begin anew, as a long one. An error: somebody ended it, or it writes too much.
+    #[inline]
     pub fn work(&mut self, cost: u32) -> Done {
         if self.writes.memory > self.writes.memory_max {
             return Err(TOO_MUCH.into());

@@ -137,6 +137,7 @@ impl CommandSpec {
     }
 
     /// Whether a request names this command, which has no others of its name.
+    #[inline]
     pub fn is_named(&self, args: Args<'_>) -> bool {
         !self.has_words && args.get(0).is_some_and(|name| is_word(name, self.name.as_bytes()))
     }

@@ -12,7 +12,7 @@ use ringkv_cluster::raft::codec::read_letter;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Either, either, race};
-use ringkv_io::{Class, Io};
+use ringkv_io::{Boxed, Class, Io};
 use ringkv_shard::common::bridge::Delivery;
 use ringkv_shard::common::gateway::STATUS_EVERY;
 use ringkv_shard::common::line::Line;
@@ -51,16 +51,18 @@ struct Life {
 ///
 /// # Errors
 /// Damage; of the disk, unless it is only full.
-pub async fn live(io: Io, setup: Setup) -> Result<Ended, StartFailure> {
-    match run(&io, &setup).await {
-        Err(StartFailure::Engine(error)) if error.is_disk_full() || matches!(error, EngineError::Overloaded) => {
-            while setup.bridge.take().is_some() {}
-            io.sleep(FULL_PAUSE).await;
+pub fn live(io: Io, setup: Setup) -> Boxed<'static, Result<Ended, StartFailure>> {
+    Box::pin(async move {
+        match run(&io, &setup).await {
+            Err(StartFailure::Engine(error)) if error.is_disk_full() || matches!(error, EngineError::Overloaded) => {
+                while setup.bridge.take().is_some() {}
+                io.sleep(FULL_PAUSE).await;
+            }
+            Ok(_) if setup.bridge.is_stopping() => {}
+            ended => return ended,
         }
-        Ok(_) if setup.bridge.is_stopping() => {}
-        ended => return ended,
-    }
-    Ok(if setup.bridge.is_stopping() { Ended::Stopped } else { Ended::Again })
+        Ok(if setup.bridge.is_stopping() { Ended::Stopped } else { Ended::Again })
+    })
 }
 
 async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {

@@ -12,6 +12,7 @@ use super::table::breathe;
 use super::tables::{KEEPS_NONE, NewTable};
 use super::{EngineError, Seq};
 use ringkv_base::time::WallMs;
+use ringkv_io::Boxed;
 use std::rc::Rc;
 
 /// Cells that `prepare` forgets between two looks at the clock.
@@ -75,36 +76,40 @@ impl Bulk {
     ///
     /// # Errors
     /// `DiskFull`, `Overloaded`, `Stopped`; of the disk. Nothing has changed.
-    pub async fn write(self) -> Result<Written, EngineError> {
-        let engine = Engine { core: self.core.clone() };
-        engine.may_grow()?;
-        // After a crash, the log must not give out sequences that a table has.
-        engine.wait_durable(self.seq).await?;
-        let tables = self.core.noted(self.core.tables.write_out(&self.cells, KEEPS_NONE, |_| ()).await)?;
-        Ok(Written { bulk: self, tables })
+    pub fn write(self) -> Boxed<'static, Result<Written, EngineError>> {
+        Box::pin(async move {
+            let engine = Engine { core: self.core.clone() };
+            engine.may_grow()?;
+            // After a crash, the log must not give out sequences that a table has.
+            engine.wait_durable(self.seq).await?;
+            let tables = self.core.noted(self.core.tables.write_out(&self.cells, KEEPS_NONE, |_| ()).await)?;
+            Ok(Written { bulk: self, tables })
+        })
     }
 }
 
 impl Written {
     /// Forgets what memory has of these places, so that `show` takes a moment only. Others go on, and see the old values.
-    pub async fn prepare(self) -> Ready {
-        let Written { bulk: Bulk { core, mut cells, .. }, tables } = self;
-        let alone = Alone::begin(&core);
-        for (number, (place, _)) in cells.sorted().enumerate() {
-            core.cells.remove(place);
-            let namespace = super::format::place_namespace_token(place).0;
-            if !core.namespaces.borrow().contains(&namespace) {
-                core.namespaces.borrow_mut().insert(namespace);
+    pub fn prepare(self) -> Boxed<'static, Ready> {
+        Box::pin(async move {
+            let Written { bulk: Bulk { core, mut cells, .. }, tables } = self;
+            let alone = Alone::begin(&core);
+            for (number, (place, _)) in cells.sorted().enumerate() {
+                core.cells.remove(place);
+                let namespace = super::format::place_namespace_token(place).0;
+                if !core.namespaces.borrow().contains(&namespace) {
+                    core.namespaces.borrow_mut().insert(namespace);
+                }
+                if number.is_multiple_of(FORGOTTEN_AT_ONCE) {
+                    breathe(&core.io).await;
+                }
             }
-            if number.is_multiple_of(FORGOTTEN_AT_ONCE) {
+            let counted_ms = cells.counted_ms();
+            while cells.dismantle() {
                 breathe(&core.io).await;
             }
-        }
-        let counted_ms = cells.counted_ms();
-        while cells.dismantle() {
-            breathe(&core.io).await;
-        }
-        Ready { alone, tables, counted_ms }
+            Ready { alone, tables, counted_ms }
+        })
     }
 }
 

@@ -126,6 +126,7 @@ impl CellCache {
         CellHash((mixed >> 64) as u32 ^ mixed as u32)
     }
 
+    #[inline]
     fn hash_of(&self, place: &[u8]) -> CellHash {
         let (namespace, token) = place_namespace_token(place);
         self.hash(namespace, token)

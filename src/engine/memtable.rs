@@ -113,6 +113,7 @@ impl Arena {
         Some((addr, index))
     }
 
+    #[inline]
     fn at(&self, addr: Addr) -> &[u8] {
         let (chunk, offset) = self.split(addr);
         &self.chunks[chunk].pages[offset..]
@@ -131,6 +132,7 @@ impl Arena {
         self.at_mut(addr)[offset..offset + 4].copy_from_slice(&value.to_le_bytes());
     }
 
+    #[inline]
     fn seq(&self, addr: Addr) -> Seq {
         u64::from_le_bytes(*self.at(addr).first_chunk().expect("8 bytes"))
     }
@@ -152,10 +154,12 @@ impl Arena {
         self.u32(addr, CELL_LEN_AT) == DEAD
     }
 
+    #[inline]
     fn place(&self, addr: Addr) -> &[u8] {
         &self.at(addr)[HEADER_BYTES..HEADER_BYTES + self.place_len(addr)]
     }
 
+    #[inline]
     fn cell_bytes(&self, addr: Addr) -> &[u8] {
         let start = HEADER_BYTES + self.place_len(addr);
         &self.at(addr)[start..start + self.cell_len(addr)]

@@ -21,8 +21,8 @@ use super::moving::Moving;
 use super::vnode_set::VnodeSet;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{CLUSTER_VERSION_MIN, cluster_version};
-use ringkv_io::Io;
 use ringkv_io::op::{Entry, OpenHow};
+use ringkv_io::{Boxed, Io};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -54,17 +54,19 @@ pub struct NodeConfig {
 ///
 /// # Errors
 /// Damage, with file and offset; a format of the future; of the disk.
-pub async fn clock_ceiling(io: &Io, data: &Path) -> Result<Option<u64>, EngineError> {
-    if !io.list(data).await?.iter().any(|entry| entry.name == LAYOUT) {
-        return Ok(None);
-    }
-    let layout = read_layout(io, data).await?;
-    let shard = shard_dir(data, layout.generation, 0);
-    if !manifest::exists(io, &shard).await? {
-        return Ok(None);
-    }
-    let (state, ..) = manifest::load(io, &shard, layout.identity).await?;
-    Ok(Some(state.clock_ceiling).filter(|ceiling| *ceiling > 0))
+pub fn clock_ceiling<'a>(io: &'a Io, data: &'a Path) -> Boxed<'a, Result<Option<u64>, EngineError>> {
+    Box::pin(async move {
+        if !io.list(data).await?.iter().any(|entry| entry.name == LAYOUT) {
+            return Ok(None);
+        }
+        let layout = read_layout(io, data).await?;
+        let shard = shard_dir(data, layout.generation, 0);
+        if !manifest::exists(io, &shard).await? {
+            return Ok(None);
+        }
+        let (state, ..) = manifest::load(io, &shard, layout.identity).await?;
+        Ok(Some(state.clock_ceiling).filter(|ceiling| *ceiling > 0))
+    })
 }
 
 /// What stays in the folder of a node that serves, of the folders that it has: folders that are never replaced, and files that may be
@@ -95,16 +97,18 @@ pub async fn exists(io: &Io, path: &Path) -> Result<bool, EngineError> {
 ///
 /// # Errors
 /// Of the disk.
-pub async fn remove_all(io: &Io, path: &Path) -> Result<(), EngineError> {
-    let Some(found) = entry_of(io, path).await? else { return Ok(()) };
-    if !found.is_dir {
-        return Ok(io.remove(path).await?);
-    }
-    for entry in io.list(path).await? {
-        let inner = path.join(&entry.name);
-        if entry.is_dir { Box::pin(remove_all(io, &inner)).await? } else { io.remove(&inner).await? }
-    }
-    Ok(io.remove_dir(path).await?)
+pub fn remove_all<'a>(io: &'a Io, path: &'a Path) -> Boxed<'a, Result<(), EngineError>> {
+    Box::pin(async move {
+        let Some(found) = entry_of(io, path).await? else { return Ok(()) };
+        if !found.is_dir {
+            return Ok(io.remove(path).await?);
+        }
+        for entry in io.list(path).await? {
+            let inner = path.join(&entry.name);
+            if entry.is_dir { Box::pin(remove_all(io, &inner)).await? } else { io.remove(&inner).await? }
+        }
+        Ok(io.remove_dir(path).await?)
+    })
 }
 
 /// The generation of a shard's folder.
@@ -144,80 +148,84 @@ impl NodeStore {
     ///
     /// # Errors
     /// Damage, with file and offset; a later format; a folder whose vnodes are not a power of two.
-    pub async fn open(io: &Io, data: &Path, config: NodeConfig) -> Result<Arc<NodeStore>, EngineError> {
-        assert!(config.cores > 0 && config.vnodes.is_power_of_two());
-        io.make_durable_dir(data).await?;
-        let names: Vec<String> = io.list(data).await?.into_iter().map(|entry| entry.name).collect();
-        let found = if names.iter().any(|name| name == LAYOUT) { Some(read_layout(io, data).await?) } else { None };
-        // Whoever opens it for a cluster has asked the operator (`node::cluster`), and it is a copy no more.
-        let found = found.map(|layout| Layout { is_copy: layout.is_copy && config.identity.is_none(), ..layout });
-        make_durable(io, data, &names, found.as_ref()).await?;
-        remove_other_generations(io, data, &names, found.map_or(0, |layout| layout.generation)).await?;
-        let (layout, previous) = match found {
-            Some(layout) if layout.cores == config.cores => (layout, None),
-            Some(layout) => {
-                let next = Layout { generation: layout.generation + 1, cores: config.cores, ..layout };
-                (next, Some((layout.generation, layout.cores)))
+    pub fn open<'a>(io: &'a Io, data: &'a Path, config: NodeConfig) -> Boxed<'a, Result<Arc<NodeStore>, EngineError>> {
+        Box::pin(async move {
+            assert!(config.cores > 0 && config.vnodes.is_power_of_two());
+            io.make_durable_dir(data).await?;
+            let names: Vec<String> = io.list(data).await?.into_iter().map(|entry| entry.name).collect();
+            let found = if names.iter().any(|name| name == LAYOUT) { Some(read_layout(io, data).await?) } else { None };
+            // Whoever opens it for a cluster has asked the operator (`node::cluster`), and it is a copy no more.
+            let found = found.map(|layout| Layout { is_copy: layout.is_copy && config.identity.is_none(), ..layout });
+            make_durable(io, data, &names, found.as_ref()).await?;
+            remove_other_generations(io, data, &names, found.map_or(0, |layout| layout.generation)).await?;
+            let (layout, previous) = match found {
+                Some(layout) if layout.cores == config.cores => (layout, None),
+                Some(layout) => {
+                    let next = Layout { generation: layout.generation + 1, cores: config.cores, ..layout };
+                    (next, Some((layout.generation, layout.cores)))
+                }
+                None => {
+                    let drawn = || Identity { cluster: io.random_u64(), node: io.random_u64() };
+                    let identity = config.identity.unwrap_or_else(drawn);
+                    let (cores, vnodes) = (config.cores, config.vnodes);
+                    let format = CLUSTER_VERSION_MIN;
+                    (Layout { format, identity, generation: 1, cores, vnodes, is_copy: false, has_changes: false }, None)
+                }
+            };
+            if found.is_none() || previous.is_some() {
+                for core in 0..layout.cores {
+                    io.make_dir(&shard_dir(data, layout.generation, core)).await?;
+                }
+                io.sync_dir(data).await?;
             }
-            None => {
-                let drawn = || Identity { cluster: io.random_u64(), node: io.random_u64() };
-                let identity = config.identity.unwrap_or_else(drawn);
-                let (cores, vnodes) = (config.cores, config.vnodes);
-                let format = CLUSTER_VERSION_MIN;
-                (Layout { format, identity, generation: 1, cores, vnodes, is_copy: false, has_changes: false }, None)
+            if found.is_none() {
+                write_layout(io, data, &layout).await?;
             }
-        };
-        if found.is_none() || previous.is_some() {
-            for core in 0..layout.cores {
-                io.make_dir(&shard_dir(data, layout.generation, core)).await?;
-            }
-            io.sync_dir(data).await?;
-        }
-        if found.is_none() {
-            write_layout(io, data, &layout).await?;
-        }
-        let (files, states) = collect_files(io, data, found.as_ref()).await?;
-        let moving = previous.map(|_| Arc::new(Moving::new(states)));
-        let committed = AtomicBool::new(previous.is_none());
-        let data = data.to_owned();
-        Ok(Arc::new(NodeStore {
-            data,
-            format: AtomicU16::new(layout.format),
-            has_changes: AtomicBool::new(layout.has_changes),
-            is_marking: AtomicBool::default(),
-            layout,
-            previous,
-            core_of: config.core_of,
-            moving: Mutex::new(moving),
-            files: Mutex::new(files),
-            committed,
-            complete: AtomicBool::new(false),
-            is_folder_lost: Arc::default(),
-        }))
+            let (files, states) = collect_files(io, data, found.as_ref()).await?;
+            let moving = previous.map(|_| Arc::new(Moving::new(states)));
+            let committed = AtomicBool::new(previous.is_none());
+            let data = data.to_owned();
+            Ok(Arc::new(NodeStore {
+                data,
+                format: AtomicU16::new(layout.format),
+                has_changes: AtomicBool::new(layout.has_changes),
+                is_marking: AtomicBool::default(),
+                layout,
+                previous,
+                core_of: config.core_of,
+                moving: Mutex::new(moving),
+                files: Mutex::new(files),
+                committed,
+                complete: AtomicBool::new(false),
+                is_folder_lost: Arc::default(),
+            }))
+        })
     }
 
     /// To be called once, when every shard's engine is open: from here on the new order of cores is in force and writes are taken.
     ///
     /// # Errors
     /// Of the disk; then the old order is still in force.
-    pub async fn commit(&self, io: &Io) -> Result<(), EngineError> {
-        if let Some((generation, _)) = self.previous
-            && !self.committed.load(Ordering::Acquire)
-        {
-            write_layout(io, &self.data, &self.layout()).await?;
-            self.committed.store(true, Ordering::Release);
-            let names: Vec<String> = io.list(&self.data).await?.into_iter().map(|entry| entry.name).collect();
-            let old = format!("g{generation}-");
-            for name in names.iter().filter(|name| name.starts_with(&old)) {
-                remove_folder(io, &self.data.join(name)).await?;
+    pub fn commit<'a>(&'a self, io: &'a Io) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async move {
+            if let Some((generation, _)) = self.previous
+                && !self.committed.load(Ordering::Acquire)
+            {
+                write_layout(io, &self.data, &self.layout()).await?;
+                self.committed.store(true, Ordering::Release);
+                let names: Vec<String> = io.list(&self.data).await?.into_iter().map(|entry| entry.name).collect();
+                let old = format!("g{generation}-");
+                for name in names.iter().filter(|name| name.starts_with(&old)) {
+                    remove_folder(io, &self.data.join(name)).await?;
+                }
             }
-        }
-        self.committed.store(true, Ordering::Release);
-        self.moving.lock().expect("nobody panics with it").take();
-        // From here on the shards alone hold the files, and who lets go last removes.
-        self.files.lock().expect("nobody panics with it").clear();
-        self.complete.store(true, Ordering::Release);
-        Ok(())
+            self.committed.store(true, Ordering::Release);
+            self.moving.lock().expect("nobody panics with it").take();
+            // From here on the shards alone hold the files, and who lets go last removes.
+            self.files.lock().expect("nobody panics with it").clear();
+            self.complete.store(true, Ordering::Release);
+            Ok(())
+        })
     }
 
     /// The new order is in force: shards may take writes.
@@ -276,16 +284,16 @@ impl NodeStore {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn snapshot_layout(&self, io: &Io, to: &Path) -> Result<(), EngineError> {
-        write_layout(io, to, &Layout { is_copy: true, ..self.layout() }).await
+    pub fn snapshot_layout<'a>(&'a self, io: &'a Io, to: &'a Path) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async move { write_layout(io, to, &Layout { is_copy: true, ..self.layout() }).await })
     }
 
     /// The same for a copy of a cluster's databases. It is not marked as a copy, since its replica knows how far it goes.
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn replica_layout(&self, io: &Io, to: &Path) -> Result<(), EngineError> {
-        write_layout(io, to, &self.layout()).await
+    pub fn replica_layout<'a>(&'a self, io: &'a Io, to: &'a Path) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async move { write_layout(io, to, &self.layout()).await })
     }
 
     fn layout(&self) -> Layout {
@@ -302,13 +310,15 @@ impl NodeStore {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn raise_format(&self, io: &Io, format: u16) -> Result<(), EngineError> {
-        assert!(format <= cluster_version(), "a version that this program knows");
-        if format > self.format() {
-            write_layout(io, &self.data, &Layout { format, ..self.layout() }).await?;
-            self.format.fetch_max(format, Ordering::AcqRel);
-        }
-        Ok(())
+    pub fn raise_format<'a>(&'a self, io: &'a Io, format: u16) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async move {
+            assert!(format <= cluster_version(), "a version that this program knows");
+            if format > self.format() {
+                write_layout(io, &self.data, &Layout { format, ..self.layout() }).await?;
+                self.format.fetch_max(format, Ordering::AcqRel);
+            }
+            Ok(())
+        })
     }
 
     /// It may lack what its node has acknowledged: see `Layout::is_copy`.
@@ -326,14 +336,16 @@ impl NodeStore {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn allow_changes(&self, io: &Io) -> Result<(), EngineError> {
-        if self.has_changes() || self.is_marking.swap(true, Ordering::AcqRel) {
-            return Ok(());
-        }
-        let written = write_layout(io, &self.data, &Layout { has_changes: true, ..self.layout() }).await;
-        self.has_changes.store(written.is_ok(), Ordering::Release);
-        self.is_marking.store(false, Ordering::Release);
-        written
+    pub fn allow_changes<'a>(&'a self, io: &'a Io) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async move {
+            if self.has_changes() || self.is_marking.swap(true, Ordering::AcqRel) {
+                return Ok(());
+            }
+            let written = write_layout(io, &self.data, &Layout { has_changes: true, ..self.layout() }).await;
+            self.has_changes.store(written.is_ok(), Ordering::Release);
+            self.is_marking.store(false, Ordering::Release);
+            written
+        })
     }
 
     /// A shard's folder.

@@ -293,6 +293,7 @@ pub(super) fn memtable_config(config: &EngineConfig, vnodes: u32) -> MemtableCon
 
 impl Engine {
     /// A version for a write that begins now: above every version stored here, and above every one given before a restart.
+    #[inline]
     pub fn stamp(&self, now_ms: WallMs) -> Version {
         let hlc = self.core.clock.borrow_mut().stamp(now_ms);
         self.core.wal.raise_clock(hlc);
@@ -386,6 +387,7 @@ impl Engine {
     /// # Errors
     /// Nothing was stored: `Overloaded` (flushes or the log do not keep up), `DiskFull` (only for what stores something), `Superseded` (a
     /// part of a cell is at or below its vnode's floor), `Stopped`, `TooLarge`.
+    #[inline]
     pub fn write(&self, batch: &Batch) -> Result<Seq, EngineError> {
         self.is_above_floors(batch)?;
         self.write_admitted(batch)
@@ -555,6 +557,7 @@ impl Engine {
     }
 
     /// Everything up to here is on the disk.
+    #[inline]
     pub fn durable(&self) -> Seq {
         self.core.wal.durable()
     }

@@ -10,7 +10,7 @@ use super::store_open::{Replayed, assemble, ceiling, open_tables};
 use super::{EngineError, Seq, room};
 use ringkv_base::codec::Malformed;
 use ringkv_base::time::hlc_ms;
-use ringkv_io::Io;
+use ringkv_io::{Boxed, Io};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -19,28 +19,30 @@ impl Engine {
     ///
     /// # Errors
     /// Damage, with file and offset; a later format; of the disk.
-    pub async fn open_with(
-        io: &Io,
-        store: &Arc<NodeStore>,
+    pub fn open_with<'a>(
+        io: &'a Io,
+        store: &'a Arc<NodeStore>,
         config: EngineConfig,
         journal: Weak<dyn Journal>,
-    ) -> Result<Engine, EngineError> {
-        let dir = store.shard_dir(config.core);
-        if !manifest::exists(io, &dir).await? {
-            manifest::write_new(io, &dir, store.identity(), &State::default()).await?;
-        }
-        room::give_up(io, &dir).await?;
-        let manifest = Manifest::open_settled(io, &dir, store.identity()).await?;
-        let released = manifest.state().released;
-        let tables = open_tables(io, store, &config, manifest).await?;
-        let replayed = Replayed::new(&config, store.vnodes());
-        let above = ceiling(&tables, &replayed, 0);
-        // Records that are still to come may give keys other deadlines, so only time up to the newest stamp has surely passed.
-        tables.expiry().opened_ms.set(hlc_ms(above).min(io.host_wall_ms()).saturating_sub(config.reclaim_after_ms));
-        let log = Log::Kept(Kept::new(journal, released));
-        let engine = Engine { core: Rc::new(assemble(io, store, config, log, tables, replayed, above)) };
-        engine.start();
-        Ok(engine)
+    ) -> Boxed<'a, Result<Engine, EngineError>> {
+        Box::pin(async move {
+            let dir = store.shard_dir(config.core);
+            if !manifest::exists(io, &dir).await? {
+                manifest::write_new(io, &dir, store.identity(), &State::default()).await?;
+            }
+            room::give_up(io, &dir).await?;
+            let manifest = Manifest::open_settled(io, &dir, store.identity()).await?;
+            let released = manifest.state().released;
+            let tables = open_tables(io, store, &config, manifest).await?;
+            let replayed = Replayed::new(&config, store.vnodes());
+            let above = ceiling(&tables, &replayed, 0);
+            // Records that are still to come may give keys other deadlines, so only time up to the newest stamp has surely passed.
+            tables.expiry().opened_ms.set(hlc_ms(above).min(io.host_wall_ms()).saturating_sub(config.reclaim_after_ms));
+            let log = Log::Kept(Kept::new(journal, released));
+            let engine = Engine { core: Rc::new(assemble(io, store, config, log, tables, replayed, above)) };
+            engine.start();
+            Ok(engine)
+        })
     }
 
     /// Takes the next record, which is decided. Only while it `has_memory`.
@@ -68,11 +70,13 @@ impl Engine {
     ///
     /// # Errors
     /// As `write`: nothing has changed. `Stopped`: nobody knows.
-    pub async fn void_everywhere(&self, void: VoidRecord) -> Result<(), EngineError> {
-        self.core.wal.append(&void.encode(), true)?;
-        self.core.seal_with(Some(void));
-        self.core.progress.until(|| !self.is_voiding() || self.stopped().is_some()).await;
-        self.stopped().map_or(Ok(()), |why| Err(EngineError::Stopped(why)))
+    pub fn void_everywhere(&self, void: VoidRecord) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move {
+            self.core.wal.append(&void.encode(), true)?;
+            self.core.seal_with(Some(void));
+            self.core.progress.until(|| !self.is_voiding() || self.stopped().is_some()).await;
+            self.stopped().map_or(Ok(()), |why| Err(EngineError::Stopped(why)))
+        })
     }
 
     /// Reads may still find what a record has made void.

@@ -14,6 +14,7 @@ use super::store::{Core, Engine};
 use ringkv_base::limits::PARTITION_NAMESPACES;
 use ringkv_base::record::{Body, NamespaceId, Record, Version};
 use ringkv_base::time::{WallMs, hlc_ms};
+use ringkv_io::Boxed;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -117,33 +118,39 @@ impl Engine {
     ///
     /// # Errors
     /// As `raise_marks`; `Stopped` where a write before it never will be durable.
-    pub async fn set_fence(&self, namespace: NamespaceId, vnode: u32, fence: Version) -> Result<(), EngineError> {
-        self.wait_synced(self.core.wal.last()).await?;
-        self.raise_marks(namespace, vnode, VnodeMarks { fence, floor: Version::ZERO }).await
+    pub fn set_fence(&self, namespace: NamespaceId, vnode: u32, fence: Version) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move {
+            self.wait_synced(self.core.wal.last()).await?;
+            self.raise_marks(namespace, vnode, VnodeMarks { fence, floor: Version::ZERO }).await
+        })
     }
 
     /// Raises a vnode's floor, and with it the fence: below it the dead may be forgotten from now on; writes at or below it are refused.
     ///
     /// # Errors
     /// As `raise_marks`.
-    pub async fn set_floor(&self, namespace: NamespaceId, vnode: u32, floor: Version) -> Result<(), EngineError> {
-        let (core, before) = (&self.core, self.marks(namespace, vnode).floor);
-        self.raise_marks(namespace, vnode, VnodeMarks { fence: floor, floor }).await?;
-        if let Some(begun_is_over_ms) = core.config.begun_is_over_ms.filter(|_| before < floor) {
-            core.remnant_floors.rose((namespace, vnode), (before, floor), core.stamping_ms(), begun_is_over_ms);
-        }
-        Ok(())
+    pub fn set_floor(&self, namespace: NamespaceId, vnode: u32, floor: Version) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move {
+            let (core, before) = (&self.core, self.marks(namespace, vnode).floor);
+            self.raise_marks(namespace, vnode, VnodeMarks { fence: floor, floor }).await?;
+            if let Some(begun_is_over_ms) = core.config.begun_is_over_ms.filter(|_| before < floor) {
+                core.remnant_floors.rose((namespace, vnode), (before, floor), core.stamping_ms(), begun_is_over_ms);
+            }
+            Ok(())
+        })
     }
 
     /// Raises the marks of a vnode to those of who had it before.
     ///
     /// # Errors
     /// As `raise_marks`.
-    pub async fn inherit_marks(&self, namespace: NamespaceId, vnode: u32, marks: VnodeMarks) -> Result<(), EngineError> {
-        self.raise_marks(namespace, vnode, marks).await?;
-        let core = &self.core;
-        core.remnant_floors.begin_anew((namespace, vnode), marks.floor, core.stamping_ms());
-        Ok(())
+    pub fn inherit_marks(&self, namespace: NamespaceId, vnode: u32, marks: VnodeMarks) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move {
+            self.raise_marks(namespace, vnode, marks).await?;
+            let core = &self.core;
+            core.remnant_floors.begin_anew((namespace, vnode), marks.floor, core.stamping_ms());
+            Ok(())
+        })
     }
 
     /// Raises both marks of a vnode, those that are below: durable when it returns. Nothing lowers them.

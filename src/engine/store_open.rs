@@ -22,7 +22,7 @@ use ringkv_base::limits::PARTITION_NAMESPACES;
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::{HybridClock, hlc_ms};
 use ringkv_io::signal::Signal;
-use ringkv_io::{Class, Io};
+use ringkv_io::{Boxed, Class, Io};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -89,62 +89,70 @@ impl Engine {
     ///
     /// # Errors
     /// Damage, with file and offset; a later format; `DiskFull`; of the disk. Nothing of the old order has changed.
-    pub async fn read_old_logs(io: &Io, store: &Arc<NodeStore>, config: &EngineConfig) -> Result<OpenReport, EngineError> {
-        match store.moving() {
-            Some(moving) => Box::pin(moving.read(io, store, config)).await,
-            None => Ok(OpenReport::default()),
-        }
+    pub fn read_old_logs<'a>(
+        io: &'a Io,
+        store: &'a Arc<NodeStore>,
+        config: &'a EngineConfig,
+    ) -> Boxed<'a, Result<OpenReport, EngineError>> {
+        Box::pin(async move {
+            match store.moving() {
+                Some(moving) => Box::pin(moving.read(io, store, config)).await,
+                None => Ok(OpenReport::default()),
+            }
+        })
     }
 
     /// Opens shard `config.core` of a node's folder, after `read_old_logs`. Writes are taken only after `NodeStore::commit`.
     ///
     /// # Errors
     /// Damage, with file and offset; a later format; of the disk.
-    pub async fn open(io: &Io, store: &Arc<NodeStore>, config: EngineConfig) -> Result<(Engine, OpenReport), EngineError> {
-        assert!(config.core < store.cores());
-        let dir = store.shard_dir(config.core);
-        let mut report = OpenReport::default();
-        if let Some(moving) = store.moving() {
-            report.moved = true;
-            manifest::write_new(io, &dir, store.identity(), &moving.state(store, config.core)).await?;
-        } else if !manifest::exists(io, &dir).await? {
-            manifest::write_new(io, &dir, store.identity(), &State::default()).await?;
-        }
-        room::give_up(io, &dir).await?;
-        let manifest = Manifest::open_settled(io, &dir, store.identity()).await?;
-        let released = manifest.state().released;
-        let tables = open_tables(io, store, &config, manifest).await?;
-        report.tables = tables.tree().tables().count();
-        let planted = config.planted.filter(|planted| *planted == Planted::TornTailAccepted);
-        let mut reader = WalReader::open(io, &dir, store.identity(), released, planted).await?;
-        let mut replayed = Replayed::new(&config, store.vnodes());
-        let vnodes = store.vnodes();
-        while reader.next_group(&mut |seq, record| replayed.take(seq, record)).await? {
-            if let Some(full) = replayed.full(&config, vnodes) {
-                tables.flush(&full, replayed.last).await?;
-                report.flushes += 1;
+    pub fn open<'a>(io: &'a Io, store: &'a Arc<NodeStore>, config: EngineConfig) -> Boxed<'a, Result<(Engine, OpenReport), EngineError>> {
+        Box::pin(async move {
+            assert!(config.core < store.cores());
+            let dir = store.shard_dir(config.core);
+            let mut report = OpenReport::default();
+            if let Some(moving) = store.moving() {
+                report.moved = true;
+                manifest::write_new(io, &dir, store.identity(), &moving.state(store, config.core)).await?;
+            } else if !manifest::exists(io, &dir).await? {
+                manifest::write_new(io, &dir, store.identity(), &State::default()).await?;
             }
-        }
-        let edits: Vec<Edit> = replayed.vnodes.iter().flat_map(|one| vnode_edits(one, vnodes, &|_| true)).collect();
-        if !edits.is_empty() {
-            tables.manifest().commit(edits, |_| ()).await?;
-        }
-        let ceiling = ceiling(&tables, &replayed, reader.ceiling);
-        let released = tables.manifest().state().released;
-        let wal_config = WalConfig {
-            identity: store.identity(),
-            segment_bytes: config.wal_segment_bytes,
-            segments_max: config.wal_segments_max,
-            pending_bytes_max: config.wal_pending_bytes_max,
-            released,
-            planted: config.planted,
-        };
-        let (wal, wal_report) = Wal::start(io, &dir, wal_config, reader).await?;
-        report.wal = wal_report;
-        let engine = Engine { core: Rc::new(assemble(io, store, config, Log::Own(wal), tables, replayed, ceiling)) };
-        engine.count_flushes(report.flushes);
-        engine.start();
-        Ok((engine, report))
+            room::give_up(io, &dir).await?;
+            let manifest = Manifest::open_settled(io, &dir, store.identity()).await?;
+            let released = manifest.state().released;
+            let tables = open_tables(io, store, &config, manifest).await?;
+            report.tables = tables.tree().tables().count();
+            let planted = config.planted.filter(|planted| *planted == Planted::TornTailAccepted);
+            let mut reader = WalReader::open(io, &dir, store.identity(), released, planted).await?;
+            let mut replayed = Replayed::new(&config, store.vnodes());
+            let vnodes = store.vnodes();
+            while reader.next_group(&mut |seq, record| replayed.take(seq, record)).await? {
+                if let Some(full) = replayed.full(&config, vnodes) {
+                    tables.flush(&full, replayed.last).await?;
+                    report.flushes += 1;
+                }
+            }
+            let edits: Vec<Edit> = replayed.vnodes.iter().flat_map(|one| vnode_edits(one, vnodes, &|_| true)).collect();
+            if !edits.is_empty() {
+                tables.manifest().commit(edits, |_| ()).await?;
+            }
+            let ceiling = ceiling(&tables, &replayed, reader.ceiling);
+            let released = tables.manifest().state().released;
+            let wal_config = WalConfig {
+                identity: store.identity(),
+                segment_bytes: config.wal_segment_bytes,
+                segments_max: config.wal_segments_max,
+                pending_bytes_max: config.wal_pending_bytes_max,
+                released,
+                planted: config.planted,
+            };
+            let (wal, wal_report) = Wal::start(io, &dir, wal_config, reader).await?;
+            report.wal = wal_report;
+            let engine = Engine { core: Rc::new(assemble(io, store, config, Log::Own(wal), tables, replayed, ceiling)) };
+            engine.count_flushes(report.flushes);
+            engine.start();
+            Ok((engine, report))
+        })
     }
 
     /// As `NodeStore::format`.
@@ -156,8 +164,8 @@ impl Engine {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn raise_format(&self, format: u16) -> Result<(), EngineError> {
-        self.core.store.raise_format(&self.core.io, format).await
+    pub fn raise_format(&self, format: u16) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move { self.core.store.raise_format(&self.core.io, format).await })
     }
 
     /// As `NodeStore::is_copy`.
@@ -166,6 +174,7 @@ impl Engine {
     }
 
     /// As `NodeStore::has_changes`.
+    #[inline]
     pub fn has_changes(&self) -> bool {
         self.core.store.has_changes()
     }
@@ -174,8 +183,8 @@ impl Engine {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn allow_changes(&self) -> Result<(), EngineError> {
-        self.core.store.allow_changes(&self.core.io).await
+    pub fn allow_changes(&self) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move { self.core.store.allow_changes(&self.core.io).await })
     }
 
     /// Counts memtables that were written as tables while logs were read.
@@ -199,11 +208,13 @@ impl Engine {
     ///
     /// # Errors
     /// Something is not durable: why.
-    pub async fn close(&self) -> Result<(), EngineError> {
-        self.core.closing.set(true);
-        self.core.flush_work.raise();
-        self.core.progress.raise();
-        self.core.wal.close().await
+    pub fn close(&self) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move {
+            self.core.closing.set(true);
+            self.core.flush_work.raise();
+            self.core.progress.raise();
+            self.core.wal.close().await
+        })
     }
 }
 

@@ -62,6 +62,7 @@ impl Whole {
     }
 
     /// As in `ReadCell`.
+    #[inline]
     pub fn settled(&self) -> Seq {
         self.head.settled
     }
@@ -97,6 +98,7 @@ fn copied(cell: &Record<'_>) -> CellBuf {
     CellBuf::copied(&bytes).expect("a cell that was encoded here")
 }
 
+#[inline]
 fn join_some<'a>(a: Option<Record<'a>>, b: Option<Record<'a>>) -> Option<Record<'a>> {
     match (a, b) {
         (Some(a), Some(b)) => Some(join(a, b)),
@@ -132,6 +134,7 @@ impl Core {
         f(found, seq)
     }
 
+    #[inline]
     fn settled(&self, seq: Seq) -> Seq {
         if seq > self.wal.durable() { seq } else { 0 }
     }

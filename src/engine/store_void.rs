@@ -7,6 +7,7 @@ use super::manifest::State;
 use super::store::Engine;
 use super::{EngineError, Seq};
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
+use ringkv_io::Boxed;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Engine {
@@ -26,16 +27,18 @@ impl Engine {
     ///
     /// # Errors
     /// As `Manifest::commit`.
-    pub async fn note_taken_over(&self, vnodes: &[(u32, u64)]) -> Result<(), EngineError> {
-        let core = &self.core;
-        let edits = |state: &State| {
-            let edit = |&(vnode, since): &(u32, u64)| {
-                let record = VnodeRecord { fence: Version::put(since, 0), ..state.vnodes.get(NAMESPACE_SYSTEM, vnode) };
-                Edit::Vnodes { namespace: NAMESPACE_SYSTEM, first: vnode, last: vnode, record }
+    pub fn note_taken_over<'a>(&'a self, vnodes: &'a [(u32, u64)]) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async move {
+            let core = &self.core;
+            let edits = |state: &State| {
+                let edit = |&(vnode, since): &(u32, u64)| {
+                    let record = VnodeRecord { fence: Version::put(since, 0), ..state.vnodes.get(NAMESPACE_SYSTEM, vnode) };
+                    Edit::Vnodes { namespace: NAMESPACE_SYSTEM, first: vnode, last: vnode, record }
+                };
+                vnodes.iter().map(edit).collect()
             };
-            vnodes.iter().map(edit).collect()
-        };
-        core.checked(core.tables.manifest().update(edits).await)
+            core.checked(core.tables.manifest().update(edits).await)
+        })
     }
 
     /// Makes void what the shard holds of these vnodes in the namespaces that are told, the system's never among them, and their marks.

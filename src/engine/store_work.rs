@@ -12,6 +12,7 @@ use super::wal::WalStats;
 use super::{EngineError, Seq};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
+use ringkv_io::Boxed;
 use ringkv_io::signal::race;
 use std::ops::{Range, RangeBounds};
 use std::path::Path;
@@ -229,8 +230,8 @@ impl Engine {
     ///
     /// # Errors
     /// As `Manifest::commit`.
-    pub async fn forget_below(&self, namespaces: Range<NamespaceId>, floor: Version) -> Result<(), EngineError> {
-        self.core.checked(raise_floors(&self.core, namespaces, floor).await)
+    pub fn forget_below(&self, namespaces: Range<NamespaceId>, floor: Version) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move { self.core.checked(raise_floors(&self.core, namespaces, floor).await) })
     }
 
     /// Expired values are reclaimed only up to this time. An engine of a cluster that has strict data waits for this after its start.
@@ -242,27 +243,29 @@ impl Engine {
     ///
     /// # Errors
     /// `DiskFull`, `Stopped`.
-    pub async fn flush(&self) -> Result<(), EngineError> {
-        let core = &self.core;
-        let upto: Seq = core.wal.last();
-        let mut is_sealed = false;
-        loop {
-            let wait = core.progress.wait();
-            if let Some(why) = self.stopped() {
-                return Err(EngineError::Stopped(why));
+    pub fn flush(&self) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move {
+            let core = &self.core;
+            let upto: Seq = core.wal.last();
+            let mut is_sealed = false;
+            loop {
+                let wait = core.progress.wait();
+                if let Some(why) = self.stopped() {
+                    return Err(EngineError::Stopped(why));
+                }
+                if core.closing.get() {
+                    return Err(EngineError::Stopped("closed".into()));
+                }
+                is_sealed = is_sealed || core.seal();
+                if is_sealed && core.mems.borrow().sealed.front().is_none_or(|sealed| sealed.last > upto) {
+                    return Ok(());
+                }
+                if core.room.is_stuck() {
+                    return Err(EngineError::DiskFull);
+                }
+                race(wait, core.io.sleep(DISK_FULL_RETRY)).await;
             }
-            if core.closing.get() {
-                return Err(EngineError::Stopped("closed".into()));
-            }
-            is_sealed = is_sealed || core.seal();
-            if is_sealed && core.mems.borrow().sealed.front().is_none_or(|sealed| sealed.last > upto) {
-                return Ok(());
-            }
-            if core.room.is_stuck() {
-                return Err(EngineError::DiskFull);
-            }
-            race(wait, core.io.sleep(DISK_FULL_RETRY)).await;
-        }
+        })
     }
 
     /// Flushes, then merges until no merge is due.
@@ -293,15 +296,17 @@ impl Engine {
     ///
     /// # Errors
     /// As `flush`; of the disk.
-    pub async fn snapshot(&self, to: &Path) -> Result<(), EngineError> {
-        self.flush().await?;
-        let core = &self.core;
-        let (tables, shard) = (to.join("tables"), to.join(core.store.shard_name(core.config.core)));
-        for dir in [to, &tables, &shard] {
-            core.io.make_dir(dir).await?;
-        }
-        core.tables.snapshot(&tables, &shard).await?;
-        Ok(core.io.sync_dir(to).await?)
+    pub fn snapshot<'a>(&'a self, to: &'a Path) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async move {
+            self.flush().await?;
+            let core = &self.core;
+            let (tables, shard) = (to.join("tables"), to.join(core.store.shard_name(core.config.core)));
+            for dir in [to, &tables, &shard] {
+                core.io.make_dir(dir).await?;
+            }
+            core.tables.snapshot(&tables, &shard).await?;
+            Ok(core.io.sync_dir(to).await?)
+        })
     }
 
     /// Counters and sizes.

@@ -20,8 +20,8 @@ use super::wal_replay::WalReader;
 use super::wal_segments::segment_number;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_io::Io;
 use ringkv_io::op::Entry;
+use ringkv_io::{Boxed, Io};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -53,16 +53,18 @@ pub struct FolderReport {
 ///
 /// # Errors
 /// The folder itself cannot be listed. Everything else is in the report.
-pub async fn verify_folder(io: &Io, data: &Path) -> Result<FolderReport, EngineError> {
-    let entries = io.list(data).await?;
-    let mut look = Look { io, data, report: FolderReport::default(), named: BTreeMap::new(), all_manifests: true };
-    let Some(layout) = look.layout(&entries).await else { return Ok(look.report) };
-    for core in 0..layout.cores {
-        look.shard(&layout, core).await;
-    }
-    look.tables(&layout).await;
-    look.others(&layout, &entries);
-    Ok(look.report)
+pub fn verify_folder<'a>(io: &'a Io, data: &'a Path) -> Boxed<'a, Result<FolderReport, EngineError>> {
+    Box::pin(async move {
+        let entries = io.list(data).await?;
+        let mut look = Look { io, data, report: FolderReport::default(), named: BTreeMap::new(), all_manifests: true };
+        let Some(layout) = look.layout(&entries).await else { return Ok(look.report) };
+        for core in 0..layout.cores {
+            look.shard(&layout, core).await;
+        }
+        look.tables(&layout).await;
+        look.others(&layout, &entries);
+        Ok(look.report)
+    })
 }
 
 /// What the manifests say of a table.

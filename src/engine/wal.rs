@@ -19,7 +19,7 @@ use super::{EngineError, Planted, Seq, is_disk_full};
 use ringkv_base::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_io::signal::{Signal, race};
-use ringkv_io::{Class, Io};
+use ringkv_io::{Boxed, Class, Io};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -182,31 +182,33 @@ impl Wal {
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn start(io: &Io, dir: &Path, config: WalConfig, reader: WalReader) -> Result<(Wal, WalReport), EngineError> {
-        assert!(config.segment_bytes.is_multiple_of(BLOCK_BYTES) && config.segment_bytes >= 4 * BLOCK_BYTES);
-        assert!(config.segments_max >= 2);
-        reader.settle(dir).await?;
-        let report = WalReport {
-            records: reader.records,
-            bytes: reader.bytes,
-            last: reader.plan.last,
-            ceiling: reader.ceiling,
-            torn_groups: u32::from(reader.plan.torn.is_some()),
-            torn_blocks: reader.plan.torn.map_or(0, |(_, blocks)| blocks),
-            segments: reader.segments.len(),
-        };
-        let state = RefCell::new(State::from(reader, &config));
-        let inner = Inner { io: io.clone(), dir: dir.to_owned(), config, state, work: Signal::new(), progress: Signal::new() };
-        let inner = Rc::new(inner);
-        if inner.state.borrow().ring.room_blocks() == 0 {
-            match inner.prepare_one().await {
-                Err(error) if is_disk_full(&error) => inner.state.borrow_mut().disk_full = true,
-                other => other?,
+    pub fn start<'a>(io: &'a Io, dir: &'a Path, config: WalConfig, reader: WalReader) -> Boxed<'a, Result<(Wal, WalReport), EngineError>> {
+        Box::pin(async move {
+            assert!(config.segment_bytes.is_multiple_of(BLOCK_BYTES) && config.segment_bytes >= 4 * BLOCK_BYTES);
+            assert!(config.segments_max >= 2);
+            reader.settle(dir).await?;
+            let report = WalReport {
+                records: reader.records,
+                bytes: reader.bytes,
+                last: reader.plan.last,
+                ceiling: reader.ceiling,
+                torn_groups: u32::from(reader.plan.torn.is_some()),
+                torn_blocks: reader.plan.torn.map_or(0, |(_, blocks)| blocks),
+                segments: reader.segments.len(),
+            };
+            let state = RefCell::new(State::from(reader, &config));
+            let inner = Inner { io: io.clone(), dir: dir.to_owned(), config, state, work: Signal::new(), progress: Signal::new() };
+            let inner = Rc::new(inner);
+            if inner.state.borrow().ring.room_blocks() == 0 {
+                match inner.prepare_one().await {
+                    Err(error) if is_disk_full(&error) => inner.state.borrow_mut().disk_full = true,
+                    other => other?,
+                }
             }
-        }
-        drop(io.spawn(Class::Foreground, inner.clone().run()));
-        inner.prepare_ahead();
-        Ok((Wal { inner }, report))
+            drop(io.spawn(Class::Foreground, inner.clone().run()));
+            inner.prepare_ahead();
+            Ok((Wal { inner }, report))
+        })
     }
 
     /// Queues a record. Its sequence; it is durable once `durable()` reaches it. An urgent one goes out with the next group.

@@ -11,7 +11,7 @@ use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_io::buffer::Buf;
 use ringkv_io::op::OpenHow;
-use ringkv_io::{File, Io};
+use ringkv_io::{Boxed, File, Io};
 use std::path::Path;
 
 /// Bytes of one read.
@@ -41,8 +41,14 @@ impl WalReader {
     ///
     /// # Errors
     /// `Corrupt` with file and offset where something acknowledged is damaged; `Unsupported`; I/O errors.
-    pub async fn open(io: &Io, dir: &Path, identity: Identity, released: u64, planted: Option<Planted>) -> Result<WalReader, EngineError> {
-        WalReader::open_how(io, dir, (identity, released), planted, OpenHow::ReadWrite).await
+    pub fn open<'a>(
+        io: &'a Io,
+        dir: &'a Path,
+        identity: Identity,
+        released: u64,
+        planted: Option<Planted>,
+    ) -> Boxed<'a, Result<WalReader, EngineError>> {
+        Box::pin(async move { WalReader::open_how(io, dir, (identity, released), planted, OpenHow::ReadWrite).await })
     }
 
     /// The same for somebody who will not write, perhaps must not.
@@ -100,26 +106,28 @@ impl WalReader {
     ///
     /// # Errors
     /// Those of `replay`; `Corrupt` where a group does not hold what it says; I/O errors.
-    pub async fn next_group(&mut self, replay: &mut Replay<'_>) -> Result<bool, EngineError> {
-        let Some(group) = self.plan.groups.get(self.next).copied() else { return Ok(false) };
-        self.next += 1;
-        let mut payload = std::mem::take(&mut self.payload);
-        payload.clear();
-        self.gather(&group, &mut payload).await?;
-        let ceiling = match replay_group(&payload, &group, self.released, replay) {
-            Ok(ceiling) => ceiling,
-            Err(Stop::Engine(error)) => return Err(error),
-            Err(Stop::Malformed(_)) if group.torn => 0,
-            Err(Stop::Malformed(what)) => return Err(self.corrupt(group.segment, group.start, what)),
-        };
-        self.payload = payload;
-        self.ceiling = self.ceiling.max(ceiling);
-        self.records += u64::from(group.records);
-        self.bytes += u64::from(group.blocks) * BLOCK_BYTES as u64;
-        if self.io.slice_is_over() {
-            self.io.yield_now().await;
-        }
-        Ok(true)
+    pub fn next_group<'a>(&'a mut self, replay: &'a mut Replay<'_>) -> Boxed<'a, Result<bool, EngineError>> {
+        Box::pin(async move {
+            let Some(group) = self.plan.groups.get(self.next).copied() else { return Ok(false) };
+            self.next += 1;
+            let mut payload = std::mem::take(&mut self.payload);
+            payload.clear();
+            self.gather(&group, &mut payload).await?;
+            let ceiling = match replay_group(&payload, &group, self.released, replay) {
+                Ok(ceiling) => ceiling,
+                Err(Stop::Engine(error)) => return Err(error),
+                Err(Stop::Malformed(_)) if group.torn => 0,
+                Err(Stop::Malformed(what)) => return Err(self.corrupt(group.segment, group.start, what)),
+            };
+            self.payload = payload;
+            self.ceiling = self.ceiling.max(ceiling);
+            self.records += u64::from(group.records);
+            self.bytes += u64::from(group.blocks) * BLOCK_BYTES as u64;
+            if self.io.slice_is_over() {
+                self.io.yield_now().await;
+            }
+            Ok(true)
+        })
     }
 
     /// Before the log is written to again: half-made segments go, and what a killed process may have left in the disk's cache only becomes

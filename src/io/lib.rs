@@ -51,7 +51,7 @@ use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::path::Path;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -61,6 +61,10 @@ pub use buffer::Chunk;
 pub use std::net::{IpAddr, SocketAddr};
 pub use tasks::Task;
 pub use within::within;
+
+/// A future behind a pointer. An `async fn` is compiled again in each crate that awaits it, with all that it awaits. So a large one that
+/// other crates call returns this instead, unless it runs for each request.
+pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// What a task is for: decides its share of the core. Within a class tasks run in FIFO order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -181,6 +185,7 @@ impl Io {
         self.inner.read_clock()
     }
     /// Wall time in ms since 1970, read at most once for each reading of `now`: never before what this turn received was sent.
+    #[inline]
     pub fn wall_ms(&self) -> WallMs {
         let (least, most) = self.inner.wall_bounds.get();
         self.inner.wall_ms().min(most).max(least)

@@ -19,6 +19,7 @@ impl Signal {
     }
 
     /// Wakes all who wait now.
+    #[inline]
     pub fn raise(&self) {
         self.round.set(self.round.get() + 1);
         // One by one: the queue keeps its memory, and nothing is borrowed while a waker runs.

@@ -38,7 +38,7 @@ use ringkv_cluster::words;
 use ringkv_engine::format::Identity;
 use ringkv_engine::recover::{NodeConfig, NodeStore};
 use ringkv_engine::{Engine, EngineConfig, EngineError, Planted};
-use ringkv_io::{Class, Io};
+use ringkv_io::{Boxed, Class, Io};
 use std::any::Any;
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
@@ -60,50 +60,52 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
 /// One core's whole life: returns when the node was stopped, or could not start.
-pub async fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Result<(), StartFailure> {
-    let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
-    let (inbox, stop) = (mailbox.clone(), plan.clone());
-    let told = Rc::new(Cell::new(false));
-    let heard = told.clone();
-    // While a node starts nobody reads the board, and what is new there must not keep who waits for mail awake.
-    let seen = Rc::new(Cell::new(None));
-    let looked = seen.clone();
-    io.set_inbox(Box::new(move || {
-        let registry = stop.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref());
-        let has_news = looked.get().zip(registry).is_some_and(|(looked, registry)| registry.news() != looked);
-        inbox.any_waiting() || has_news || (stop.stop.load(Ordering::Acquire) && !heard.get())
-    }));
-    let opened = open(&io, &mailbox, &plan).await;
-    let shard = match opened {
-        Ok(shard) => shard,
-        // Every core sees the flag by itself; what is on disk is as after a crash.
-        Err(StartFailure::Stopped) => return Ok(()),
-        Err(failure) => {
-            let failure = failure.about(&plan.data);
-            mailbox.tell_failure(&failure);
-            // Other cores may serve already, and wait for this one when they end.
+pub fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Boxed<'static, Result<(), StartFailure>> {
+    Box::pin(async move {
+        let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
+        let (inbox, stop) = (mailbox.clone(), plan.clone());
+        let told = Rc::new(Cell::new(false));
+        let heard = told.clone();
+        // While a node starts nobody reads the board, and what is new there must not keep who waits for mail awake.
+        let seen = Rc::new(Cell::new(None));
+        let looked = seen.clone();
+        io.set_inbox(Box::new(move || {
+            let registry = stop.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref());
+            let has_news = looked.get().zip(registry).is_some_and(|(looked, registry)| registry.news() != looked);
+            inbox.any_waiting() || has_news || (stop.stop.load(Ordering::Acquire) && !heard.get())
+        }));
+        let opened = open(&io, &mailbox, &plan).await;
+        let shard = match opened {
+            Ok(shard) => shard,
+            // Every core sees the flag by itself; what is on disk is as after a crash.
+            Err(StartFailure::Stopped) => return Ok(()),
+            Err(failure) => {
+                let failure = failure.about(&plan.data);
+                mailbox.tell_failure(&failure);
+                // Other cores may serve already, and wait for this one when they end.
+                plan.drained.fetch_add(1, Ordering::AcqRel);
+                return Err(failure);
+            }
+        };
+        spawn_services(&shard, &plan);
+        if io.core() == 0 {
+            replica::users::begin(&shard.common, shard.cluster.as_ref()).await;
+        }
+        spawn_errands(&shard);
+        if io.core() == 0
+            && let Err(failure) = listen(&shard, &plan).await
+        {
+            // The other cores serve already, and end only when the requests of all are answered. This one has none.
             plan.drained.fetch_add(1, Ordering::AcqRel);
             return Err(failure);
         }
-    };
-    spawn_services(&shard, &plan);
-    if io.core() == 0 {
-        replica::users::begin(&shard.common, shard.cluster.as_ref()).await;
-    }
-    spawn_errands(&shard);
-    if io.core() == 0
-        && let Err(failure) = listen(&shard, &plan).await
-    {
-        // The other cores serve already, and end only when the requests of all are answered. This one has none.
-        plan.drained.fetch_add(1, Ordering::AcqRel);
-        return Err(failure);
-    }
-    read_mail(&shard, &plan, &told, &seen).await;
-    drain(&shard, &plan).await;
-    if let Err(error) = shard.engine.close().await {
-        plan.registry.stopped(shard.core(), &error.to_string());
-    }
-    shard.take_end().map_or(Ok(()), Err)
+        read_mail(&shard, &plan, &told, &seen).await;
+        drain(&shard, &plan).await;
+        if let Err(error) = shard.engine.close().await {
+            plan.registry.stopped(shard.core(), &error.to_string());
+        }
+        shard.take_end().map_or(Ok(()), Err)
+    })
 }
 
 /// The data folder's layout; an empty folder becomes a node's with names of its own.
@@ -313,16 +315,23 @@ async fn assemble(
 ///
 /// # Errors
 /// Of the disk; the engine takes no writes any more.
-pub async fn serve_alone(io: &Io, plan: &Arc<Plan>, engine: Engine, layout: &Arc<NodeStore>) -> Result<Rc<Shard>, StartFailure> {
-    let ends = mailbox::mesh(1).pop().expect("one core");
-    let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
-    let shard = assemble(io, &mailbox, plan, engine, layout).await?;
-    shard.load_settings().await?;
-    shard.load_scripts().await?;
-    shard.load_volumes().await?;
-    make_changes(&shard, plan).await?;
-    spawn_services(&shard, plan);
-    Ok(shard)
+pub fn serve_alone<'a>(
+    io: &'a Io,
+    plan: &'a Arc<Plan>,
+    engine: Engine,
+    layout: &'a Arc<NodeStore>,
+) -> Boxed<'a, Result<Rc<Shard>, StartFailure>> {
+    Box::pin(async move {
+        let ends = mailbox::mesh(1).pop().expect("one core");
+        let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
+        let shard = assemble(io, &mailbox, plan, engine, layout).await?;
+        shard.load_settings().await?;
+        shard.load_scripts().await?;
+        shard.load_volumes().await?;
+        make_changes(&shard, plan).await?;
+        spawn_services(&shard, plan);
+        Ok(shard)
+    })
 }
 
 /// Ends all connections of such a shard at once.

@@ -637,6 +637,7 @@ pub struct CommandRow {
     pub summary: &'static str,
 }
 
+#[inline]
 const fn row(name: &'static str, kind: u16, access: Access, has_keys: bool, summary: &'static str) -> CommandRow {
     CommandRow { name, kind, access, has_keys, summary }
 }
@@ -742,11 +743,13 @@ impl Command<'_> {
     }
 
     /// The facts about it.
+    #[inline]
     pub fn row(&self) -> &'static CommandRow {
         command_row(self.kind()).expect("every command has a row")
     }
 
     /// The one key, where it names exactly one.
+    #[inline]
     pub fn key(&self) -> Option<&[u8]> {
         match self {
             Command::Get { key } | Command::Ttl { key } | Command::Expire { key, .. } | Command::Persist { key, .. } => Some(key),

@@ -249,6 +249,7 @@ impl FrameReader {
 }
 
 /// The length of the frame that starts here, its header included, as soon as the header is whole.
+#[inline]
 fn frame_len(bytes: &[u8]) -> Option<usize> {
     (bytes.len() >= HEADER_BYTES).then(|| HEADER_BYTES + length_field(bytes) as usize)
 }
@@ -299,6 +300,7 @@ impl<'a> Iterator for Frames<'a> {
 }
 
 /// A frame's bytes, taken apart.
+#[inline]
 fn frame_at(bytes: &[u8]) -> Frame<'_> {
     let (header, body) = bytes.split_at(HEADER_BYTES);
     Frame {

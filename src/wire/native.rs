@@ -354,6 +354,7 @@ fn encode_expire(w: &mut Writer<'_>, request: &Request<'_>, key: &[u8], ttl_ms: 
 }
 
 /// Appends an answer's frame. `Announced` says by itself that another answer follows.
+#[inline]
 pub fn encode_reply(out: &mut Vec<u8>, id: u64, reply: &Reply<'_>) {
     let flags = if matches!(reply, Reply::Announced { .. }) { FLAG_MORE } else { 0 };
     encode_reply_flags(out, id, reply, flags);
@@ -698,6 +699,7 @@ fn wants_flags(wants: HelloWants) -> u16 {
 ///
 /// # Errors
 /// A number of replicas that there cannot be.
+#[inline]
 pub fn levels_of(flags: u16) -> Result<LevelsAsked, WireError> {
     if flags == 0 {
         return Ok(LevelsAsked::default());

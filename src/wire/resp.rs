@@ -51,6 +51,7 @@ impl<'a> Args<'a> {
     }
 
     /// An argument, if there are so many.
+    #[inline]
     pub fn get(&self, at: usize) -> Option<&'a [u8]> {
         self.spans.get(at).map(|span| &self.bytes[span.start as usize..span.end as usize])
     }
@@ -71,6 +72,7 @@ impl<'a> Args<'a> {
     }
 
     /// Whether an argument is this word, in whatever case.
+    #[inline]
     pub fn is(&self, at: usize, word: &str) -> bool {
         self.get(at).is_some_and(|argument| argument.eq_ignore_ascii_case(word.as_bytes()))
     }
@@ -81,11 +83,13 @@ impl<'a> Args<'a> {
     }
 
     /// Bytes from the first argument to the last, with what stands between them. This takes no time.
+    #[inline]
     pub fn span_bytes(&self) -> usize {
         self.spans.last().map_or(0, |last| (last.end - self.spans[0].start) as usize)
     }
 
     /// The word that is most likely a key: the second, or a script's first key.
+    #[inline]
     pub fn likely_key(&self) -> &'a [u8] {
         let is_script = matches!(self.get(0).and_then(<[u8]>::first_chunk), Some(b"eval" | b"EVAL" | b"fcal" | b"FCAL"));
         self.get(if is_script { 3 } else { 1 }).unwrap_or_default()
@@ -103,6 +107,7 @@ impl Index<usize> for Args<'_> {
     type Output = [u8];
 
     /// Panics where there are fewer; a command's arity is checked before it runs.
+    #[inline]
     fn index(&self, at: usize) -> &[u8] {
         self.get(at).expect("the arity was checked")
     }
@@ -540,6 +545,7 @@ impl Answer<'_> {
         self.line(b'+', text.as_bytes());
     }
 
+    #[inline]
     pub fn ok(&mut self) {
         self.out.extend_from_slice(b"+OK\r\n");
     }
@@ -549,6 +555,7 @@ impl Answer<'_> {
         self.line(b'-', text.as_bytes());
     }
 
+    #[inline]
     pub fn int(&mut self, number: i64) {
         self.head(b':', number);
     }

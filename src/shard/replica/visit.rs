@@ -7,7 +7,7 @@ use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology_codec;
-use ringkv_io::{Io, Socket, SocketAddr};
+use ringkv_io::{Boxed, Io, Socket, SocketAddr};
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};
 use ringkv_wire::native::decode_reply;
@@ -26,53 +26,55 @@ pub const VISIT_MAX: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// A sentence: why it is not to be had.
-pub async fn fetch_topology(io: &Io, address: SocketAddr, key: &Key, wall_ms: WallMs) -> Result<Topology, String> {
-    let gone = |error: std::io::Error| format!("{address}: {error}");
-    let socket = io.connect_node(address).await.map_err(gone)?;
-    let mut nonce = [0; 16];
-    nonce[..8].copy_from_slice(&io.random_u64().to_le_bytes());
-    nonce[8..].copy_from_slice(&io.random_u64().to_le_bytes());
-    let hello = PeerHello {
-        version_min: PEER_VERSION_MIN,
-        version_max: peer_version(),
-        cluster: CLUSTER_UNKNOWN,
-        vnodes: 0,
-        from: ANY_NODE,
-        to: ANY_NODE,
-        boot: io.random_u64(),
-        core: 0,
-        epoch: 0,
-        wall_ms,
-        nonce,
-    };
-    let mut bytes = Vec::new();
-    peer_hello::encode_hello(&mut bytes, &hello);
-    io.send(&socket, bytes).await.map_err(gone)?;
-    let mut said = Vec::new();
-    let welcome = next_frame(io, &socket, &mut said, HELLO_BYTES_MAX, |frame| {
-        if frame.kind == ERROR {
-            return Err(match decode_reply(frame.kind, frame.body) {
-                Ok(Reply::Error(error)) => error.message.to_owned(),
-                _ => "it refuses".to_owned(),
-            });
+pub fn fetch_topology<'a>(io: &'a Io, address: SocketAddr, key: &'a Key, wall_ms: WallMs) -> Boxed<'a, Result<Topology, String>> {
+    Box::pin(async move {
+        let gone = |error: std::io::Error| format!("{address}: {error}");
+        let socket = io.connect_node(address).await.map_err(gone)?;
+        let mut nonce = [0; 16];
+        nonce[..8].copy_from_slice(&io.random_u64().to_le_bytes());
+        nonce[8..].copy_from_slice(&io.random_u64().to_le_bytes());
+        let hello = PeerHello {
+            version_min: PEER_VERSION_MIN,
+            version_max: peer_version(),
+            cluster: CLUSTER_UNKNOWN,
+            vnodes: 0,
+            from: ANY_NODE,
+            to: ANY_NODE,
+            boot: io.random_u64(),
+            core: 0,
+            epoch: 0,
+            wall_ms,
+            nonce,
+        };
+        let mut bytes = Vec::new();
+        peer_hello::encode_hello(&mut bytes, &hello);
+        io.send(&socket, bytes).await.map_err(gone)?;
+        let mut said = Vec::new();
+        let welcome = next_frame(io, &socket, &mut said, HELLO_BYTES_MAX, |frame| {
+            if frame.kind == ERROR {
+                return Err(match decode_reply(frame.kind, frame.body) {
+                    Ok(Reply::Error(error)) => error.message.to_owned(),
+                    _ => "it refuses".to_owned(),
+                });
+            }
+            peer_hello::decode_welcome(frame).map_err(|error| error.what.to_owned())
+        });
+        let welcome = welcome.await.map_err(|why| format!("{address}: {why}"))?;
+        if !key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof) {
+            return Err(format!("{address}: it has another cluster key"));
         }
-        peer_hello::decode_welcome(frame).map_err(|error| error.what.to_owned())
-    });
-    let welcome = welcome.await.map_err(|why| format!("{address}: {why}"))?;
-    if !key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof) {
-        return Err(format!("{address}: it has another cluster key"));
-    }
-    let mut bytes = Vec::new();
-    peer_hello::encode_proof(&mut bytes, &key.prove(&transcript(true, &hello, &welcome.nonce)));
-    encode(&mut bytes, 1, Head { epoch: 0, deadline_ms: VISIT_MAX.as_millis() as u32 }, &Message::FetchTopology);
-    io.send(&socket, bytes).await.map_err(gone)?;
-    let topology = next_frame(io, &socket, &mut said, PEER_FRAME_BYTES_MAX, |frame| match decode(frame) {
-        Ok((_, Message::Topology { bytes })) => topology_codec::decode(bytes).map_err(|error| error.to_string()),
-        _ => Err("its answer is no topology".to_owned()),
-    });
-    let topology = topology.await.map_err(|why| format!("{address}: {why}"))?;
-    io.close(&socket);
-    Ok(topology)
+        let mut bytes = Vec::new();
+        peer_hello::encode_proof(&mut bytes, &key.prove(&transcript(true, &hello, &welcome.nonce)));
+        encode(&mut bytes, 1, Head { epoch: 0, deadline_ms: VISIT_MAX.as_millis() as u32 }, &Message::FetchTopology);
+        io.send(&socket, bytes).await.map_err(gone)?;
+        let topology = next_frame(io, &socket, &mut said, PEER_FRAME_BYTES_MAX, |frame| match decode(frame) {
+            Ok((_, Message::Topology { bytes })) => topology_codec::decode(bytes).map_err(|error| error.to_string()),
+            _ => Err("its answer is no topology".to_owned()),
+        });
+        let topology = topology.await.map_err(|why| format!("{address}: {why}"))?;
+        io.close(&socket);
+        Ok(topology)
+    })
 }
 
 /// Reads until there is a frame, and takes it out of what was read.

@@ -117,16 +117,19 @@ fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: (Ab
 }
 
 /// A client that a node relays to this one, which leads in `term`.
-pub async fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, term: u64) {
-    let counted = Counted::new(&shard.common);
-    let Some((about, rounds)) = Rounds::welcome(&shard, line, client, term).await else { return };
-    if shard.connections.count() <= CORE_CONNECTIONS_MAX {
-        return serve(shard, counted, rounds.line.socket.clone(), (about, SessionState::none(), Vec::new()), Some(Box::new(rounds))).await;
-    }
-    shard.stats.refusals.add(Reason::Connections);
-    for reply in [Reply::Answers(TOO_MANY_CLIENTS.as_bytes()), Reply::Bye] {
-        rounds.line.send(|out| reply.put(out)).await;
-    }
+pub fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, term: u64) -> ringkv_io::Boxed<'_, ()> {
+    Box::pin(async move {
+        let counted = Counted::new(&shard.common);
+        let Some((about, rounds)) = Rounds::welcome(&shard, line, client, term).await else { return };
+        if shard.connections.count() <= CORE_CONNECTIONS_MAX {
+            return serve(shard, counted, rounds.line.socket.clone(), (about, SessionState::none(), Vec::new()), Some(Box::new(rounds)))
+                .await;
+        }
+        shard.stats.refusals.add(Reason::Connections);
+        for reply in [Reply::Answers(TOO_MANY_CLIENTS.as_bytes()), Reply::Bye] {
+            rounds.line.send(|out| reply.put(out)).await;
+        }
+    })
 }
 
 /// A connection from another core.
