@@ -1,5 +1,5 @@
 //! What a fuzzer calls: bytes that nobody of ours wrote must give an error, never a panic, never a loop. Plain functions: `fuzz/` wraps
-//! them for cargo-fuzz, `tests/fuzz_budget.rs` runs them in every check.
+//! them for cargo-fuzz, `tests/library/fuzz_budget.rs` runs them in every check.
 
 mod table;
 

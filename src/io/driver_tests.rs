@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-#[path = "../../tests/common/seccomp.rs"]
+#[path = "../../tests/program/common/seccomp.rs"]
 mod seccomp;
 
 /// A folder of its own, removed at the end.

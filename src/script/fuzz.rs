@@ -1,4 +1,4 @@
-//! What the fuzzer calls (`fuzz/`), and every check for a small budget (`tests/fuzz_budget.rs`).
+//! What the fuzzer calls (`fuzz/`), and every check for a small budget (`tests/library/fuzz_budget.rs`).
 //!
 //! Each target is a function of `fuzz.lua`. It compares our library functions with Lua's own, or checks a round trip. The state has little
 //! memory and a small budget of work, so that inputs also reach both limits.

@@ -1,0 +1,107 @@
+//! Redis clients find the same databases at every node, and those outlive any of them. Tests of moves and snapshots use `fill` and
+//! `is_filled`, too.
+
+use super::{Cluster, NODES, PATIENCE, start_with};
+use crate::common::typed::Typed;
+use crate::common::{Node, becomes, run};
+use ringkv::client::Data;
+use ringkv::config::exit;
+use ringkv::wire::command::Level;
+
+/// Sends commands over a new connection until they are answered so. A busy machine may have an election at any time, which ends the
+/// connections at the leader, so they must do no harm twice.
+fn answers(node: &Node, dialogue: &[(&str, &str)]) {
+    let mut last = None;
+    let is_answered = becomes(PATIENCE, || {
+        let mut client = Typed::connect(node.redis);
+        last = dialogue.iter().map(|(line, wanted)| (line, client.try_ask(line), wanted)).find(|(_, got, wanted)| !got.contains(**wanted));
+        last.is_none()
+    });
+    assert!(is_answered, "{last:?}\n{}", node.said());
+}
+
+/// Stores a string, a large collection with a change, and a function, in two databases.
+pub fn fill(node: &Node) {
+    let members: String = (0..2_000).map(|at| format!(" {at} m{at}")).collect();
+    let library = r##"function load replace "#!lua name=l\nredis.register_function('f', function() return 7 end)""##;
+    let registry = format!("zadd board{members}");
+    answers(node, &[("set text kept", "+OK"), (library, "l"), ("select 1", "+OK"), (&registry, ":"), ("zadd board -1 m900", ":0")]);
+}
+
+pub fn is_filled(node: &Node) {
+    answers(node, &[("get text", "kept"), ("fcall f 0", ":7"), ("select 1", "+OK"), ("zrange board 0 1", "[m900 m0]")]);
+    answers(node, &[("select 1", "+OK"), ("zcard board", ":2000"), ("set written 1", "+OK")]);
+}
+
+/// The place of the node that leads, once all three replicas have everything.
+fn leader(cluster: &Cluster) -> usize {
+    answers(cluster.node(0), &[("set mark 1", "+OK"), ("wait 2 1000", ":2")]);
+    let (mut client, mut found) = (cluster.client(0, Level::One), None);
+    becomes(PATIENCE, || {
+        found = client.cluster("databases").ok().and_then(|said| said.lines().position(|line| line.contains("leads")));
+        found.is_some()
+    });
+    found.expect("a node leads")
+}
+
+/// Kills the leader under clients of the other nodes. The error says what one of them has noticed.
+fn fail_over(cluster: &mut Cluster, round: u32) -> Result<(), String> {
+    let killed = leader(cluster);
+    let [mut client, mut worker, mut watcher, mut listener] =
+        [1, 2, 1, 2].map(|by| Typed::connect(cluster.node((killed + by) % NODES).redis));
+    let script = client.try_ask(&format!("script load \"return redis.call('incr', 'count{round}')\""));
+    let count = format!("evalsha {script} 0");
+    let mut got = ["select 3", "client setname ada", &count].map(|line| client.try_ask(line)).to_vec();
+    got.extend([worker.try_ask("select 3"), watcher.try_ask("watch key"), listener.try_ask("subscribe news")]);
+    let popped = std::thread::spawn(move || worker.try_ask(&format!("blpop jobs{round} 20")));
+    cluster.kill(killed);
+    got.extend([&count, "client getname", &format!("rpush jobs{round} job")].map(|line| client.try_ask(line)));
+    got.extend(["multi", "set key 1", "exec"].map(|line| watcher.try_ask(line)));
+    got.extend([listener.try_ask("ping"), popped.join().expect("the worker")]);
+    cluster.restart(killed);
+    let wanted = format!("+OK,+OK,:1,+OK,+OK,[subscribe news :1],:2,ada,:1,+OK,+QUEUED,*-1,,[jobs{round} job]");
+    if got.join(",") == wanted { Ok(()) } else { Err(got.join(",")) }
+}
+
+#[test]
+fn connections_outlive_the_leader_and_without_a_majority_the_missing_nodes_are_named() {
+    let mut cluster = Cluster::start();
+    fill(cluster.node(0));
+    // An election between the look at the leader and its end would spoil a round.
+    fail_over(&mut cluster, 1).or_else(|_| fail_over(&mut cluster, 2)).expect("only the subscriber is disconnected");
+    (0..NODES).for_each(|at| is_filled(cluster.node(at)));
+    assert!(becomes(PATIENCE, || (0..NODES).map(|at| cluster.node(at).metric("ringkv_databases_leading")).sum::<f64>() == 1.0));
+    // SHUTDOWN means the node that a client talks to, and so does a password.
+    let other = (leader(&cluster) + 1) % NODES;
+    Typed::connect(cluster.node(other).redis).try_ask("shutdown");
+    assert_eq!(cluster.nodes[other].take().expect("it ran").ends().code, exit::CLEAN);
+    let verified = run(&["verify", cluster.data(other).to_str().unwrap()]);
+    assert!(verified.code == exit::CLEAN && verified.out.contains("databases/log: up to entry"), "{verified:?}");
+    let password = cluster.folder.file("password", "sesame");
+    let node = start_with(&cluster, other, &cluster.ports, &["--redis-password-file", password.to_str().unwrap()]).expect("it starts");
+    answers(&node, &[("get text", "-NOAUTH"), ("auth default wrong", "-WRONGPASS"), ("auth sesame", "+OK"), ("get text", "kept")]);
+    let gone: Vec<usize> = (0..NODES).filter(|at| *at != other).collect();
+    gone.iter().for_each(|at| cluster.kill(*at));
+    let why = format!("-CLUSTERDOWN the databases need a majority of nodes 1, 2, 3; no answer from {}, {}", gone[0] + 1, gone[1] + 1);
+    answers(&node, &[("ping", &why)]);
+}
+
+#[test]
+fn a_backup_has_the_databases_and_a_node_with_a_damaged_replica_serves_through_the_others() {
+    let mut cluster = Cluster::start();
+    fill(cluster.node(0));
+    let file = cluster.folder.path().join("backup").display().to_string();
+    let shell = |word: &str, at: usize| run(&[word, &file, "--port", &cluster.ports[at].to_string()]).code == exit::CLEAN;
+    assert!(becomes(PATIENCE, || shell("backup", 1)));
+    answers(cluster.node(2), &[("flushall", "+OK"), ("select 1", "+OK"), ("dbsize", ":0")]);
+    assert!(becomes(PATIENCE, || shell("restore", 2)));
+    leader(&cluster);
+    cluster.kill(0);
+    std::fs::write(cluster.data(0).join("databases/START"), [7; 4096]).expect("it is ours");
+    assert_eq!(run(&["verify", cluster.data(0).to_str().unwrap()]).code, exit::DATA_DAMAGED);
+    cluster.restart(0);
+    assert!(becomes(PATIENCE, || cluster.node(0).ask("/health").1.contains("START")), "{}", cluster.node(0).said());
+    is_filled(cluster.node(0));
+    let mut client = cluster.client(0, Level::One);
+    assert!(becomes(PATIENCE, || client.database(1).call("zcard", &[&"board"]).is_ok_and(|count| count == Data::Number(2_000))));
+}

@@ -1,0 +1,99 @@
+//! Data folders that are not the newest of their nodes.
+
+use super::{Cluster, NODES, databases, flags, launch, partitions, try_launch};
+use crate::common::{BINARY, Node};
+use ringkv::config::exit;
+use ringkv::wire::command::Level;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, thread};
+
+#[test]
+fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
+    let mut cluster = Cluster::start();
+    let mut clients = cluster.clients(Level::Quorum);
+    (0..50u32).for_each(|key| _ = clients[0].put(&key.to_le_bytes(), b"kept").expect("a put"));
+    databases::fill(cluster.node(0));
+    partitions::fill(cluster.node(0));
+    // Snapshots are never of one moment.
+    for client in &mut clients {
+        client.snapshot("monday").expect("a snapshot");
+        partitions::is_filled(cluster.node(0));
+    }
+    (0..50u32).for_each(|key| _ = clients[0].put(&key.to_le_bytes(), b"later").expect("a put"));
+    for at in 0..NODES {
+        cluster.kill(at);
+        let (data, copy) = (cluster.data(at), cluster.folder.path().join(format!("copy{at}")));
+        fs::rename(data.join("snapshots").join("monday"), &copy).expect("a snapshot is a folder");
+        fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data)).expect("it takes the folder's place");
+    }
+    let ended = try_launch(BINARY, &cluster.data(1), 1, &cluster.ports).err().expect("it lacks what came later");
+    assert!(ended.code == exit::CONFIG && ended.err.contains("is a copy") && ended.err.contains("--restored"), "{ended:?}");
+    let ports = cluster.ports.clone();
+    let start = |at: usize, cluster: &Cluster| {
+        let flags: Vec<String> = flags(at, &ports).into_iter().chain(["--restored".to_owned()]).collect();
+        Node::try_start(&cluster.data(at), &flags.iter().map(String::as_str).collect::<Vec<_>>())
+    };
+    for at in 0..NODES {
+        cluster.nodes[at] = Some(start(at, &cluster).expect("all of them are set back"));
+    }
+    cluster.is_whole_again();
+    let mut client = cluster.client(2, Level::Quorum);
+    assert!((0..50u32).all(|key| client.get(&key.to_le_bytes()).expect("a get").is_some_and(|found| found.value == b"kept")));
+    databases::is_filled(cluster.node(2));
+    partitions::is_filled(cluster.node(2));
+    partitions::are_equal(&cluster);
+    // It is the node's own from now on.
+    cluster.kill(1);
+    cluster.restart(1);
+}
+
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a folder can be made");
+    for entry in fs::read_dir(from).expect("a folder can be read").map(|entry| entry.expect("an entry")) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() { copy(&from, &to) } else { _ = fs::copy(&from, &to).expect("a file can be copied") }
+    }
+}
+
+#[test]
+fn a_data_folder_that_is_not_the_newest_of_its_node_neither_votes_nor_serves() {
+    let mut cluster = Cluster::start();
+    let mut client = cluster.client(0, Level::All);
+    client.put(b"key", b"old").expect("a put");
+    cluster.kill(2);
+    let (data, older) = (cluster.data(2), cluster.folder.path().join("older"));
+    copy(&data, &older);
+    cluster.restart(2);
+    cluster.is_whole_again();
+    client.put(b"key", b"new").expect("a put");
+    // The node tells the others twice a second how far it is.
+    thread::sleep(Duration::from_secs(5));
+    cluster.kill(2);
+    let newest = cluster.folder.path().join("newest");
+    fs::rename(&data, &newest).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
+    let ended = try_launch(BINARY, &data, 2, &cluster.ports).err().expect("the others remember more");
+    let says = ["not the newest", "ringkv cluster replace 3 NEW", "--restored"].iter().all(|words| ended.err.contains(words));
+    assert!(ended.code == exit::CONFIG && says, "{ended:?}");
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&newest, &data)).expect("the newest comes back");
+    cluster.restart(2);
+    cluster.is_whole_again();
+}
+
+#[test]
+fn a_folder_that_was_set_back_while_no_node_ran_is_found_out_when_the_others_come() {
+    let mut cluster = Cluster::start();
+    cluster.kill(2);
+    let (data, older) = (cluster.data(2), cluster.folder.path().join("older"));
+    copy(&data, &older);
+    cluster.restart(2);
+    cluster.is_whole_again();
+    // The others store every two seconds how far the node is.
+    thread::sleep(Duration::from_secs(10));
+    (0..NODES).rev().for_each(|at| cluster.kill(at));
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
+    let alone = launch(BINARY, &data, 2, &cluster.ports);
+    cluster.restart(0);
+    let ended = alone.ends();
+    assert!(ended.code == exit::CONFIG && ended.err.contains("not the newest"), "{ended:?}");
+}

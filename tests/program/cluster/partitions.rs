@@ -1,0 +1,117 @@
+//! A strict namespace on three nodes, through both protocols and the loss of nodes. Tests of growth and snapshots use `fill` and
+//! `is_filled`, too.
+
+use super::{Cluster, NODES, PATIENCE};
+use crate::common::typed::Typed;
+use crate::common::{Node, becomes};
+use ringkv::client::{Client, ClientConfig, ClientError, Data, NamespaceOptions, PutOptions};
+use ringkv::wire::command::{Condition, Level, LevelsAsked};
+
+const KEYS: u32 = 40;
+
+/// Makes the namespace, with keys in many partitions and a large collection.
+pub fn fill(node: &Node) {
+    let mut last = Ok(());
+    let is_made = becomes(PATIENCE, || {
+        last = node.client().namespace_create_strict("accounts", NamespaceOptions::default());
+        last.is_ok() || node.client().policies().is_ok_and(|all| !all.is_empty())
+    });
+    assert!(is_made, "{last:?}");
+    let mut client = node.client_of("accounts");
+    (0..KEYS).for_each(|key| assert!(becomes(PATIENCE, || client.put(&key.to_le_bytes(), b"kept").is_ok())));
+    let members: Vec<String> = (0..2_000).map(|member| member.to_string()).collect();
+    let words: Vec<&dyn ringkv::client::Argument> = std::iter::once(&"set" as _).chain(members.iter().map(|member| member as _)).collect();
+    assert!(becomes(PATIENCE, || client.types().call("sadd", &words).is_ok()));
+}
+
+/// All of it is there, and takes writes.
+pub fn is_filled(node: &Node) {
+    let (mut client, mut last) = (node.client_of("accounts"), None);
+    let mut look = || -> Result<(), ClientError> {
+        for key in 0..KEYS {
+            assert_eq!(client.get(&key.to_le_bytes())?.map(|found| found.value), Some(b"kept".to_vec()), "key {key}");
+        }
+        assert_eq!(client.types().call("scard", &[&"set"])?, Data::Number(2_000));
+        client.types().incr(b"looks", 1).map(drop)
+    };
+    let is_answered = becomes(PATIENCE, || {
+        last = look().err();
+        last.is_none()
+    });
+    assert!(is_answered, "{last:?}\n{}", node.said());
+}
+
+/// Each replica comes to show the last write by itself.
+pub fn are_equal(cluster: &Cluster) {
+    let newest = cluster.node(0).client_of("accounts").get(b"looks").expect("a get");
+    for at in 0..NODES {
+        let config = ClientConfig { namespace: "accounts".to_owned(), levels: LevelsAsked::both(Level::One), ..cluster.node(at).config() };
+        let mut client = Client::connect(ClientConfig { follow_ring: false, ..config }).expect("a client");
+        assert!(becomes(PATIENCE, || client.get(b"looks").is_ok_and(|found| found == newest)), "node {}", at + 1);
+    }
+}
+
+/// The place of the node that serves a key on its port for slots. The others send clients there.
+fn master_of(cluster: &Cluster, key: &str) -> usize {
+    let mut master = None;
+    let agree = becomes(PATIENCE, || {
+        let said: Vec<String> = (0..NODES).map(|at| Typed::connect(cluster.node(at).slots).try_ask(&format!("exists {key}"))).collect();
+        master = said.iter().position(|answer| answer.starts_with(':'));
+        let moved = master.map(|at| format!("-MOVED {} {}", ringkv::base::record::slot_of(key.as_bytes()), cluster.node(at).slots));
+        said.iter().filter(|answer| Some(*answer) == moved.as_ref()).count() == NODES - 1
+    });
+    master.filter(|_| agree).expect("one node serves the key")
+}
+
+#[test]
+fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
+    let mut cluster = Cluster::start();
+    fill(cluster.node(0));
+    let leader = master_of(&cluster, "count");
+    let (second, third) = ((leader + 1) % NODES, (leader + 2) % NODES);
+    let config =
+        ClientConfig { namespace: "accounts".to_owned(), follow_ring: false, request_timeout: PATIENCE, ..cluster.node(second).config() };
+    let mut client = Client::connect(config).expect("a client");
+    let if_absent = PutOptions { condition: Condition::IfAbsent, ..PutOptions::default() };
+    let version = client.put_with(b"{count} lock", b"ada", if_absent).expect("nobody has it");
+    // The client's node tries each write again at the next leader, where it counts once.
+    std::thread::scope(|scope| {
+        let (tell, told) = std::sync::mpsc::channel();
+        let counting = &mut client;
+        scope.spawn(move || {
+            for count in 1..=200 {
+                assert_eq!(counting.types().incr(b"count", 1), Ok(count));
+                let _ = tell.send(());
+            }
+        });
+        told.iter().nth(20).expect("it counts");
+        cluster.kill(leader);
+    });
+    assert_eq!(client.put_with(b"{count} lock", b"bob", if_absent), Err(ClientError::NotMet { present: Some(version) }));
+    let serves = |at| Typed::connect(cluster.node(at).slots).try_ask("get count") == "200";
+    assert!(becomes(PATIENCE, || serves(second) || serves(third)));
+
+    let mut watcher = Typed::connect(cluster.node(second).slots);
+    let mut keys = 0..;
+    assert!(becomes(PATIENCE, || watcher.try_ask(&format!("watch key{}", keys.next().unwrap())) == "+OK"));
+    cluster.kill(third);
+    let (mut alone, mut said) = (Typed::connect(cluster.node(second).slots), String::new());
+    let is_down = becomes(PATIENCE, || {
+        said = alone.try_ask("get count");
+        said.starts_with("-CLUSTERDOWN")
+    });
+    let missing = said.split_once("no answer from").map_or("", |(_, missing)| missing);
+    assert!(is_down && [leader, third].iter().all(|at| missing.contains(&(at + 1).to_string())), "{said}");
+    assert_eq!(client.types().incr(b"count", 1), Err(ClientError::Unavailable { need: 2, alive: 1 }));
+    alone.dialogue("readonly -> +OK; exists \"{count} lock\" -> :1; incr count -> CLUSTERDOWN");
+    // READONLY does not hold in a transaction or after WATCH: those reads need a leader.
+    alone.dialogue("multi -> +OK; exists count -> +QUEUED; exec -> CLUSTERDOWN");
+    watcher.dialogue("readonly -> +OK; get count -> CLUSTERDOWN; hlen count -> CLUSTERDOWN; unwatch -> +OK; exists count -> :1");
+
+    // The first owner catches up, and leads again.
+    cluster.restart(leader);
+    cluster.restart(third);
+    is_filled(cluster.node(leader));
+    assert!(becomes(PATIENCE, || master_of(&cluster, "count") == leader));
+    assert!(becomes(PATIENCE, || Typed::connect(cluster.node(leader).slots).try_ask("get count") == "200"));
+}

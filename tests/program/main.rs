@@ -1,0 +1,20 @@
+//! Tests of the built program: real nodes and tools, each in a process of its own.
+
+mod backup;
+mod call;
+mod cli;
+mod cluster;
+mod common;
+mod host_scripts;
+mod hostile;
+mod import;
+mod local;
+mod node;
+mod readme;
+mod redis;
+mod service;
+mod session;
+mod skip;
+mod tls;
+#[cfg(feature = "tokio")]
+mod tokio_node;

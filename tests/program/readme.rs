@@ -1,0 +1,239 @@
+//! The README as its reader meets it: its commands run in order in an empty folder, and what they print is compared with what it says.
+//!
+//! The test reads the README itself and relies on three habits of it:
+//!
+//! - A block `sh` holds commands. The comment behind a command is what it prints. After `like` stands an example, whose numbers may differ.
+//! - `cargo run --release` starts a program that keeps running, in place of the one before it.
+//! - The next block `text` is what that program prints. Process ids may differ.
+//!
+//! The built program stands in for `cargo run`, under the name that the README's PATH line expects, and free ports stand in for the
+//! default ones. Commands that install packages or run all tests are only compared with what the repository has.
+
+use crate::common::{BINARY, Folder, PATIENCE, free_ports};
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::time::Instant;
+
+const README: &str = include_str!("../../README.md");
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+/// The first port of the README; the others lie above it: native, Redis, admin and gossip of three nodes.
+const PORT: u16 = 7400;
+const ABOVE: [u16; 15] = [0, 78, 79, 80, 90, 100, 178, 179, 180, 190, 200, 278, 279, 280, 290];
+/// Its port for Redis clients, and where this test has it.
+const REDIS_PORT: &str = "7379";
+const REDIS_ABOVE: u16 = 85;
+
+/// Language and text of each block of code, in order.
+fn blocks(page: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    page.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a block has lines"))
+}
+
+/// Whether a program printed what the README says.
+fn is_as_said(said: &str, printed: &str) -> bool {
+    let (said, is_example) = said.strip_prefix("like ").map_or((said, false), |example| (example, true));
+    let varies = |word: &str| word.starts_with("pid=") || (is_example && word.starts_with(|first: char| first.is_ascii_digit()));
+    let (said, printed): (Vec<&str>, Vec<&str>) = (said.split(' ').collect(), printed.split(' ').collect());
+    said.len() == printed.len() && said.iter().zip(&printed).all(|(a, b)| a == b || (varies(a) && varies(b)))
+}
+
+/// The program that `cargo run` started, which is told to end when the next one begins, or the test is over.
+struct Running {
+    child: Child,
+    lines: mpsc::Receiver<String>,
+}
+
+impl Running {
+    fn start(mut command: Command) -> Running {
+        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the program starts");
+        let out = BufReader::new(child.stdout.take().expect("piped"));
+        let (tell, lines) = mpsc::channel();
+        std::thread::spawn(move || out.lines().map_while(Result::ok).for_each(|line| drop(tell.send(line))));
+        Running { child, lines }
+    }
+}
+
+impl Drop for Running {
+    /// As Ctrl-C does.
+    fn drop(&mut self) {
+        let _ = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status();
+        let _ = self.child.wait();
+    }
+}
+
+/// Who follows the README.
+struct Reader {
+    running: Option<Running>,
+    folder: Folder,
+    /// Where the running program has the README's first port.
+    port: u16,
+    /// Each command has a shell of its own, which these lines begin.
+    exports: String,
+}
+
+impl Reader {
+    fn new() -> Reader {
+        let folder = Folder::new();
+        let built = folder.path().join("target/release");
+        std::fs::create_dir_all(&built).expect("a folder can be made");
+        std::os::unix::fs::symlink(BINARY, built.join("ringkv")).expect("a link can be made");
+        Reader { running: None, folder, port: PORT, exports: String::new() }
+    }
+
+    /// Follows a page that begins with `ringkv local`.
+    fn of_page(page: &'static str) -> Reader {
+        let mut reader = Reader::new();
+        for line in blocks(page).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
+            reader.follow(line);
+            let running = reader.running.as_ref().expect("the page begins with its nodes");
+            while line.starts_with("cargo") && running.lines.recv_timeout(PATIENCE).expect("they get ready") != "ready" {}
+        }
+        reader
+    }
+
+    /// The text with this test's ports in place of the README's.
+    fn with_ports(&self, text: &str) -> String {
+        // By way of a mark, for a new port may contain an old one.
+        let text = text.replace(REDIS_PORT, "<redis>");
+        let marked = ABOVE.iter().fold(text, |text, above| text.replace(&(PORT + above).to_string(), &format!("<{above}>")));
+        let text = ABOVE.iter().fold(marked, |text, above| text.replace(&format!("<{above}>"), &(self.port + above).to_string()));
+        text.replace("<redis>", &(self.port + REDIS_ABOVE).to_string())
+    }
+
+    /// `cargo run --release -- WORDS`.
+    fn start(&mut self, words: &str) {
+        self.running = None;
+        // Drawn right before they are used, since other tests draw, too.
+        self.port = free_ports(1, &[&ABOVE[..], &[REDIS_ABOVE]].concat())[0];
+        let mut command = Command::new(BINARY);
+        command.current_dir(self.folder.path()).args(words.split_whitespace()).args(["--port", &self.port.to_string()]);
+        if words.is_empty() {
+            command.args(["--admin-port", &(self.port + 80).to_string(), "--redis-port", &(self.port + REDIS_ABOVE).to_string()]);
+        }
+        self.running = Some(Running::start(command));
+    }
+
+    /// A block `text`.
+    fn expect_lines(&self, text: &str) {
+        let running = self.running.as_ref().expect("a program runs");
+        for said in self.with_ports(text).lines() {
+            let printed = running.lines.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("the program never says: {said}"));
+            assert!(is_as_said(said, &printed), "the README says: {said}\nthe program:    {printed}");
+        }
+    }
+
+    /// A command of the client.
+    fn run(&self, line: &str) {
+        let (command, said) = line.split_once('#').unwrap_or((line, ""));
+        let mut script = format!("{}{}", self.exports, self.with_ports(command.trim()));
+        if command.starts_with("ringkv") && !command.contains("--port") && !command.contains("merge test") {
+            // All words behind the command of `call` belong to that.
+            let port = format!(" --port {}", self.port);
+            script = if script.contains("call --") { script.replacen("call", &format!("call{port}"), 1) } else { script + &port };
+        }
+        // On a busy machine nodes may lose sight of each other for a moment, and refuse; a reader would try again, too.
+        let by = Instant::now() + PATIENCE;
+        loop {
+            let output = Command::new("sh").current_dir(self.folder.path()).args(["-c", &script]).output().expect("there is a shell");
+            let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            if is_as_said(said.trim(), printed.trim()) {
+                return;
+            }
+            assert!(!output.status.success() && Instant::now() < by, "the README says: {line}\nthe command prints: {printed}");
+        }
+    }
+
+    fn follow(&mut self, line: &str) {
+        let first = line.split(' ').next().unwrap_or("");
+        match line.strip_prefix("cargo run --release") {
+            Some(words) => self.start(words.trim_start_matches(" --").trim()),
+            None if first == "export" => self.exports += &self.with_ports(&format!("{line}\n")),
+            None if first == "ringkv" || first == "redis-cli" => self.run(line),
+            None if first == "apt-get" => are_known_packages(line),
+            None => assert!(Path::new(ROOT).join(line).is_file(), "no test knows what this does: {line}"),
+        }
+    }
+}
+
+/// What the README has installed is what CI installs.
+fn are_known_packages(line: &str) {
+    let ci = std::fs::read_to_string(Path::new(ROOT).join(".ci/run")).expect("CI has a script");
+    let known: BTreeSet<&str> = ci.split(|c: char| c.is_whitespace() || "()".contains(c)).collect();
+    let packages = line.strip_prefix("apt-get install -y ").into_iter().flat_map(|packages| packages.split(' '));
+    packages.for_each(|package| assert!(known.contains(package), "CI does not install {package}"));
+}
+
+#[test]
+fn every_command_of_the_readme_prints_what_it_says() {
+    let mut reader = Reader::new();
+    for (language, text) in blocks(README) {
+        match language {
+            "sh" => text.lines().for_each(|line| reader.follow(line)),
+            "text" => reader.expect_lines(text),
+            _ => {}
+        }
+    }
+    assert!(reader.running.is_some() && !reader.exports.is_empty(), "the README starts nodes and asks them");
+}
+
+#[test]
+fn the_examples_of_conflicts_run_as_typed() {
+    let reader = Reader::of_page(include_str!("../../docs/conflicts.md"));
+    // A connection goes to the leader of the other databases and comes back, within one pipeline.
+    for node in 0..3 {
+        let mut answers = Vec::new();
+        let is_answered = crate::common::becomes(PATIENCE, || {
+            let mut client = crate::common::typed::Typed::connect(([127, 0, 0, 1], reader.port + 100 * node + 79).into());
+            let lines = "client setname me\r\nset k v\r\nselect 9\r\nscard ada\r\nselect 0\r\nget k\r\nselect 9\r\nclient getname";
+            answers = [lines, "", "", "", "", "", "", ""].map(|line| client.try_ask(line)).to_vec();
+            answers == ["+OK", "+OK", "+OK", ":3", "+OK", "v", "+OK", "me"]
+        });
+        assert!(is_answered, "{answers:?}");
+    }
+}
+
+#[test]
+fn the_examples_of_strict_namespaces_run_as_typed() {
+    Reader::of_page(include_str!("../../docs/strict.md"));
+}
+
+#[test]
+fn the_figures_of_the_readme_are_those_of_the_performance_page() {
+    let page = std::fs::read_to_string(Path::new(ROOT).join("docs/performance.md")).expect("the page is there");
+    let figures: BTreeSet<&str> = page.split(|c: char| !c.is_alphanumeric() && c != '.').collect();
+    let rows = README.lines().skip_while(|line| !line.starts_with("| measured")).skip(2).take_while(|line| line.starts_with('|'));
+    let shown: Vec<&str> = rows.flat_map(|row| row.split('|').skip(2)).filter_map(|cell| cell.split_whitespace().next()).collect();
+    assert_eq!(shown.len(), 10, "five figures, each with another's beside it");
+    shown.iter().for_each(|figure| assert!(figures.contains(figure), "docs/performance.md does not have {figure}"));
+}
+
+/// The pages for people: all of `docs`, and those at the root.
+fn pages() -> Vec<String> {
+    let docs = std::fs::read_dir(Path::new(ROOT).join("docs")).expect("there are pages");
+    let docs = docs.map(|entry| format!("docs/{}", entry.expect("a page").file_name().to_string_lossy()));
+    docs.filter(|page| page.ends_with(".md")).chain(["README.md".to_owned(), "tuning.md".to_owned()]).collect()
+}
+
+/// The names by which links find a page's headings.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let headings = text.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim().to_lowercase());
+    headings.map(|heading| heading.replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")).collect()
+}
+
+#[test]
+fn every_link_between_pages_leads_somewhere() {
+    for page in pages() {
+        let path = Path::new(ROOT).join(&page);
+        let text = std::fs::read_to_string(&path).expect("a page is text");
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { path.clone() } else { path.parent().expect("in a folder").join(file) };
+            assert!(target.exists(), "{page}: there is no {link}");
+            let has_anchor = || anchors(&std::fs::read_to_string(&target).expect("a page is text")).contains(anchor);
+            assert!(anchor.is_empty() || has_anchor(), "{page}: {file} has no heading for {link}");
+        }
+    }
+}

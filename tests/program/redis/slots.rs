@@ -1,0 +1,144 @@
+//! Strict namespaces on a node by itself: the port for Redis Cluster clients, native requests, a restart and a backup.
+
+use crate::common::typed::Typed;
+use crate::common::{Folder, Node, PATIENCE, becomes, one_core, run, two_cores};
+use ringkv::client::{ClientError, Data, PutOptions, TimeToLive};
+use ringkv::wire::command::{Condition, ErrorCode, PutItem};
+use std::time::Duration;
+
+fn start(folder: &Folder, cores: &str) -> Node {
+    Node::start(&folder.data(), &["--redis-cluster-port", "0", "--vnodes", "16", "--cores", cores])
+}
+
+fn shell(node: &Node, line: &str) -> String {
+    let ended = run(&format!("{line} --port {}", node.native.port()).split(' ').collect::<Vec<_>>());
+    ended.out + &ended.err
+}
+
+fn with_accounts(folder: &Folder) -> Node {
+    let node = start(folder, &two_cores().unwrap_or_else(one_core));
+    Typed::connect(node.slots).dialogue("ping -> +PONG; get k -> namespace create NAME --strict");
+    assert!(shell(&node, "namespace create accounts --strict").ends_with("durability=sync strict"));
+    node
+}
+
+#[test]
+fn clients_of_redis_cluster_find_slots_transactions_and_scripts() {
+    let folder = Folder::new();
+    let node = with_accounts(&folder);
+    let (mut client, mut other) = (Typed::connect(node.slots), Typed::connect(node.slots));
+    assert!(client.ask("cluster slots").starts_with(&format!("[[:0 :16383 [127.0.0.1 :{} ", node.slots.port())));
+    assert!(
+        client.ask("cluster nodes").ends_with("connected 0-16383\n") && client.ask("cluster shards").starts_with("[[slots [:0 :16383]")
+    );
+    assert!(client.ask("cluster info").contains("cluster_state:ok") && client.ask("info cluster").contains("cluster_enabled:1"));
+    client.dialogue(
+        "cluster keyslot foo -> :12182; set a 1 -> +OK; set b 5 -> +OK; incr a -> :2; lpush a x -> WRONGTYPE; get b -> 5; \
+         mget a b -> CROSSSLOT; mset {u}a 1 {u}b 2 -> +OK; rename {u}a {u}c -> +OK; dbsize -> :4; keys {u}c -> [{u}c]; \
+         select 1 -> not allowed in cluster mode; move a 1 -> not allowed in cluster mode; subscribe news -> not available; \
+         multi -> +OK; incr a -> +QUEUED; incr b -> CROSSSLOT; exec -> EXECABORT; get a -> 2; \
+         multi -> +OK; incr {u}b -> +QUEUED; ping -> +QUEUED; blmpop 0 1 {u}l left -> +QUEUED; exec -> [:3 +PONG *-1]; \
+         eval \"return redis.call('incr', KEYS[1])\" 1 a -> :3; eval \"redis.call('set', 'b', 0)\" 1 a -> same slot; get b -> 5; \
+         eval \"return redis.call('publish', 'news', 1)\" 0 -> no channels; evalsha ffff 0 -> NOSCRIPT; blpop none 0.001 -> *-1",
+    );
+    let script = client.ask("script load \"return redis.call('get', KEYS[1])\"");
+    other.dialogue(&format!("evalsha {script} 1 b -> 5"));
+    Typed::connect(node.redis).dialogue("dbsize -> :0; cluster slots -> cluster support disabled");
+
+    // A change of a large collection, which leaves its head as it is, counts for WATCH too.
+    let fields: String = (0..500).map(|field| format!(" field{field} value")).collect();
+    client.dialogue(&format!("hset h{fields} -> :500; watch h -> +OK"));
+    other.dialogue("hset h field7 other -> :0");
+    client.dialogue("multi -> +OK; del h -> +QUEUED; exec -> *-1; watch h -> +OK; multi -> +OK; hlen h -> +QUEUED; exec -> [:500]");
+
+    other.send("blpop jobs 0");
+    client.dialogue("rpush jobs one -> :1");
+    assert_eq!(other.answer(), "[jobs one]");
+    // The answers of a pipeline that are too large together come one by one.
+    client.dialogue("setrange {u}big 99999 x -> :100000");
+    client.send("incr {u}b\r\nget {u}big\r\nincr {u}b");
+    assert_eq!((client.answer(), client.answer().len(), client.answer()), (":4".to_owned(), 100_000, ":5".to_owned()));
+    client.dialogue("setrange {u}big 9000000 x -> at most 8 MiB; strlen {u}big -> :100000; del h -> :1");
+    assert!(becomes(PATIENCE, || node.metric("ringkv_partition_swept_total") > 0.0), "the nodes of the hash go");
+    client.dialogue("flushall -> +OK; dbsize -> :0");
+}
+
+#[test]
+fn watch_sees_an_absent_key_come_and_go() {
+    let folder = Folder::new();
+    let node = with_accounts(&folder);
+    let (mut client, mut other) = (Typed::connect(node.slots), Typed::connect(node.slots));
+    let histories = [
+        "set {q}job 1 -> +OK; del {q}job -> :1",
+        "multi -> +OK; rpush {q}job 1 -> +QUEUED; lpop {q}job -> +QUEUED; exec -> [:1 1]",
+        "eval \"redis.call('set', KEYS[1], 1) return redis.call('del', KEYS[1])\" 1 {q}job -> :1",
+        "set {q}job 1 -> +OK; rename {q}job {q}done -> +OK",
+        "set {q}job 1 px 1 -> +OK",
+        "set {q}job 1 -> +OK; flushall -> +OK",
+        "set {q}job 1 -> +OK; del {q}job -> :1; watch {q}job -> +OK; unwatch -> +OK",
+    ];
+    for history in histories {
+        client.dialogue("watch {q}job -> +OK");
+        history.split("; ").for_each(|line| other.dialogue(line));
+        assert!(becomes(PATIENCE, || other.ask("exists {q}job") == ":0"));
+        client.dialogue("multi -> +OK; incr {q}taken -> +QUEUED");
+        assert_eq!(client.ask("exec"), "*-1", "{history}");
+    }
+    // Writes of other keys, and commands that change nothing, do not count.
+    client.dialogue("watch {q}job -> +OK");
+    other.dialogue("set {q}other 1 -> +OK; del {q}other -> :1; del {q}job -> :0; watch {q}job -> +OK");
+    client.dialogue("multi -> +OK; incr {q}taken -> +QUEUED; exec -> [:1]");
+}
+
+#[test]
+fn rules_of_users_hold_for_commands_and_scripts() {
+    let folder = Folder::new();
+    let node = with_accounts(&folder);
+    Typed::connect(node.redis).dialogue("acl setuser ada on >secret +@all -del ~ada* -> +OK");
+    Typed::connect(node.slots).dialogue(
+        "auth ada secret -> +OK; set ada1 1 -> +OK; set bob 1 -> NOPERM; del ada1 -> NOPERM; \
+         eval \"return redis.call('del', KEYS[1])\" 1 ada1 -> no permissions; get ada1 -> 1",
+    );
+    // Only nodes write programs, which name their user.
+    let forged = node.client_of("accounts").types().call("\0", &[&"ada1", &"\0\0\0\0\0\0"]);
+    assert!(forged.is_err_and(|why| why.to_string().contains("unknown command")));
+}
+
+#[test]
+fn native_requests_outlive_a_kill_and_other_cores_and_come_back_from_a_backup() {
+    let (folder, other) = (Folder::new(), Folder::new());
+    let node = with_accounts(&folder);
+    assert!(shell(&node, "namespace create fast --strict --durability interval").contains("durability sync"));
+    assert!(shell(&node, "namespace create five --strict --replicas 5").contains("3 replicas"));
+    assert!(shell(&node, "namespace create second --strict --ttl 1h").contains("strict"));
+    assert!(shell(&node, "cluster partitions").ends_with("0 of 16 partitions have no leader"));
+    let (mut client, under) = (node.client_of("accounts"), |condition| PutOptions { condition, ..PutOptions::default() });
+    let first = client.put_with(b"k", b"one", under(Condition::IfAbsent)).unwrap();
+    let second = client.put_with(b"k", b"two", under(Condition::IfVersion(first))).unwrap();
+    assert_eq!(client.put_with(b"k", b"late", under(Condition::IfVersion(first))), Err(ClientError::NotMet { present: Some(second) }));
+    client.expire(b"k", Duration::from_secs(3600)).unwrap();
+    let item = |key: &'static str| PutItem { key: key.as_bytes(), value: b"v", ttl_ms: 0 };
+    client.multi_put(&[item("{u}a"), item("{u}b")]).unwrap();
+    client.multi_put(&[item("a"), item("b")]).unwrap();
+    let both = client.multi_get(&[b"{u}a", b"{u}b"]).unwrap();
+    assert!(both[0].is_some() && both[0] == both[1], "keys of one tag are written at once: {both:?}");
+    assert!(matches!(client.put(b"large", &vec![0; 9 << 20]), Err(ClientError::Failed { code: ErrorCode::TooLarge, .. })));
+    node.client_of("second").put(b"k", b"other").unwrap();
+    let members: String = (0..12_000).map(|member| format!(" member{member}")).collect();
+    let (front, back) = members.split_at(members.find(" member4000").unwrap());
+    let (middle, back) = back.split_at(back.find(" member8000").unwrap());
+    [front, middle, back].iter().for_each(|some| Typed::connect(node.slots).dialogue(&format!("sadd set{some} -> :4000")));
+
+    node.kill();
+    let (node, restored, file) = (start(&folder, &one_core()), start(&other, &one_core()), folder.path().join("backup"));
+    assert!(shell(&node, &format!("backup {}", file.display())).contains("saved 7 keys"));
+    assert!(shell(&restored, &format!("restore {}", file.display())).contains("restored 7 keys"));
+    for node in [node, restored] {
+        let (mut client, mut second) = (node.client_of("accounts"), node.client_of("second"));
+        for (client, value) in [(&mut client, "two"), (&mut second, "other")] {
+            assert!(client.get(b"k").unwrap().is_some_and(|found| found.value == value.as_bytes() && found.remaining.is_some()));
+        }
+        assert_eq!((client.types().call("scard", &[&"set"]), client.ttl(b"set")), (Ok(Data::Number(12_000)), Ok(TimeToLive::Never)));
+        assert!(client.get(b"set").is_err_and(|why| why.to_string().contains("WRONGTYPE")));
+    }
+}
