@@ -173,6 +173,7 @@ impl List {
     }
 
     pub(crate) fn push(&mut self, db: &mut Db<'_>, is_front: bool, value: &[u8]) -> Result<(), CommandError> {
+        let len_before = self.len();
         let bytes_max = self.end_bytes_max();
         let end = if is_front { &mut self.front } else { &mut self.back };
         let mut item = Vec::with_capacity(value.len() + 4);
@@ -190,10 +191,12 @@ impl List {
             let full = std::mem::take(end);
             self.middle.push_leaf(db, is_front, full.leaf, full.len)?;
         }
+        debug_assert_eq!(self.len(), len_before + 1, "a push adds one value");
         Ok(())
     }
 
     pub(crate) fn pop(&mut self, db: &mut Db<'_>, is_front: bool) -> Result<Option<Vec<u8>>, CommandError> {
+        let len_before = self.len();
         let (near, far) = if is_front { (&mut self.front, &mut self.back) } else { (&mut self.back, &mut self.front) };
         if near.len == 0 && !self.middle.is_empty() {
             (near.leaf, near.len) = self.middle.pop_leaf(db, is_front)?;
@@ -216,6 +219,7 @@ impl List {
             let rest = std::mem::take(end);
             self.middle.push_leaf(db, is_front, rest.leaf, rest.len)?;
         }
+        debug_assert_eq!(self.len() + 1, len_before, "a pop removes one value");
         Ok(Some(value))
     }
 

@@ -654,6 +654,7 @@ impl<'a> Db<'a> {
 
     /// Changes what a key holds where it lies: in memory (`Keyspace::edit_head_at`), or among the writes. False: it is to be written whole.
     pub(super) fn edit_head(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])], deadline_ms: WallMs) -> bool {
+        debug_assert!(changes.is_sorted_by(|(one, _), (next, _)| next.end <= one.start), "changes run backwards and do not overlap");
         if !self.writes.leaves_value(key) {
             return self.writes.edit_collection(key, changes);
         }

@@ -108,8 +108,14 @@ impl NodeWrites {
             for at in index.len() as u32..rows.len() as u32 {
                 index.insert_unique(hash(rows[at as usize].id), at, |at| hash(rows[*at as usize].id));
             }
+            debug_assert_eq!(index.len(), rows.len(), "the index has each written node once");
         }
         None
+    }
+
+    /// The sum of what `Writes::wrote_node` was told about these nodes.
+    pub(super) fn bytes(&self) -> usize {
+        self.rows.iter().map(len).sum()
     }
 }
 

@@ -108,6 +108,13 @@ impl RankIndexes {
         self.bytes
     }
 
+    /// Checks the byte count in a debug build. The sum takes linear time, so it is rarely taken where there are many indexes.
+    fn check_bytes(&self) {
+        if cfg!(debug_assertions) && (self.all.len() <= LOOKS || self.all.len().is_power_of_two()) {
+            assert_eq!(self.bytes, self.all.values().map(RankIndex::bytes).sum::<usize>(), "the bytes of the rank indexes add up");
+        }
+    }
+
     /// An order that has all members, and the log record that changed it last.
     fn whole(&self, index_id: u64, now_ms: WallMs) -> Option<(&Ranks, u64)> {
         let found = self.all.get(&index_id).filter(|found| found.covered == PLACES)?;
@@ -223,6 +230,7 @@ impl RankIndexes {
         let new = RankIndex { volume, key: key.to_vec(), ranks, covered: 0, changed, used_ms };
         self.bytes += new.bytes();
         self.all.insert(index_id, new);
+        self.check_bytes();
         self.ring.push_back(index_id);
         if self.ring.len() > 2 * self.all.len() + LOOKS {
             self.ring = self.all.keys().copied().collect();
@@ -247,6 +255,7 @@ impl RankIndexes {
     pub fn take(&mut self, index_id: u64) -> Ranks {
         let Some(found) = self.all.remove(&index_id) else { return Ranks::default() };
         self.bytes -= found.bytes();
+        self.check_bytes();
         found.ranks
     }
 

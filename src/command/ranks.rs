@@ -8,6 +8,8 @@ use ringkv_base::prefetch::prefetch_lines;
 /// Members of a row, and rows of a group. What is longer is divided.
 const ROW_MAX: usize = 128;
 const GROUP_MAX: usize = 128;
+/// Debug builds check a row or a group whenever its length is a multiple of this.
+const CHECK_EVERY: usize = 32;
 /// A row that is shorter is joined with its neighbour, if both are short.
 const ROW_MIN: usize = ROW_MAX / 4;
 /// Longer members have memory of their own.
@@ -87,6 +89,12 @@ impl Row {
         first + self.names[first..first + same].partition_point(|other| other.bytes() < name)
     }
 
+    /// Checks the order of the members. It does nothing in a release build.
+    fn check_invariants(&self) {
+        debug_assert_eq!(self.scores.len(), self.names.len(), "each member has a score");
+        debug_assert!(self.scores.iter().zip(self.names.iter().map(Name::bytes)).is_sorted(), "the members of a row are in order");
+    }
+
     /// What lies from a place on becomes a row of its own.
     fn split_off(&mut self, at: usize) -> Row {
         let upper = Row::of(self.scores.split_off(at), self.names.split_off(at));
@@ -105,6 +113,15 @@ struct Group {
 impl Group {
     fn of(rows: Vec<Row>) -> Group {
         Group { len: rows.iter().map(Row::len).sum(), rows }
+    }
+
+    /// Checks the count and the rows, but not each member. It does nothing in a release build.
+    fn check_invariants(&self) {
+        debug_assert!((1..=GROUP_MAX).contains(&self.rows.len()), "a group is neither empty nor too long");
+        debug_assert_eq!(self.len, self.rows.iter().map(Row::len).sum::<usize>(), "the count of a group adds up");
+        debug_assert!(self.rows.iter().all(|row| (1..ROW_MAX).contains(&row.len())), "a row is neither empty nor too long");
+        debug_assert!(self.rows.iter().all(|row| row.scores.last() == Some(&row.top)), "the top of a row is its last score");
+        debug_assert!(self.rows.is_sorted_by(|one, next| one.top <= next.scores[0]), "the rows of a group are in order");
     }
 }
 
@@ -162,6 +179,9 @@ impl Ranks {
         let row = &mut rows[at_row];
         row.scores.insert(at, score);
         row.names.insert(at, name);
+        if cfg!(debug_assertions) && row.len().is_multiple_of(CHECK_EVERY) {
+            row.check_invariants();
+        }
         if row.len() == ROW_MAX {
             let upper = row.split_off(ROW_MAX / 2);
             rows.insert(at_row + 1, upper);
@@ -201,6 +221,13 @@ impl Ranks {
             self.groups[at].len -= upper.len;
             self.groups.insert(at + 1, upper);
         }
+        self.check_group(at);
+    }
+
+    fn check_group(&self, at: usize) {
+        if cfg!(debug_assertions) && self.groups[at].len.is_multiple_of(CHECK_EVERY) {
+            self.groups[at].check_invariants();
+        }
     }
 
     /// None: it is not there.
@@ -225,6 +252,8 @@ impl Ranks {
         self.join(group, at_row);
         if self.groups[group].rows.is_empty() {
             self.groups.remove(group);
+        } else {
+            self.check_group(group);
         }
         Some(gone)
     }
@@ -241,6 +270,7 @@ impl Ranks {
         rows[lower].top = upper.top;
         rows[lower].scores.extend(upper.scores);
         rows[lower].names.extend(upper.names);
+        rows[lower].check_invariants();
         self.rows -= 1;
     }
 
@@ -360,5 +390,15 @@ mod tests {
         (0..50_000).for_each(|at| ranks.insert(at, Name::new(b"x")));
         assert!(ranks.bytes() < 50_000 * MEMBER_BYTES * 21 / 20, "{}", ranks.bytes());
         assert_eq!(ranks.rank(49_000, b"x"), 49_000);
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "the count of a group adds up")]
+    fn a_wrong_count_is_caught_within_a_few_insertions() {
+        let mut ranks = Ranks::default();
+        ranks.insert(0, Name::new(b"x"));
+        ranks.groups[0].len += 1;
+        (1..=CHECK_EVERY as u64).for_each(|score| ranks.insert(score, Name::new(b"x")));
     }
 }

@@ -197,6 +197,11 @@ impl Seen<'_> {
     }
 }
 
+/// The sum of the children's counts, for assertions. It cannot overflow, whatever a damaged branch says.
+fn count_of(children: &[Child]) -> u128 {
+    children.iter().map(|child| u128::from(child.len)).sum()
+}
+
 fn put_child(out: &mut Vec<u8>, child: &Child) {
     out.extend_from_slice(&child.id.to_be_bytes());
     put_varint(out, child.len);
@@ -304,6 +309,7 @@ impl Tree {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        debug_assert_eq!(self.height == 0, matches!(self.root, Root::Leaf(_)), "only a tree of height 0 has its items inline");
         out.push(self.height);
         put_varint(out, self.len);
         match &self.root {
@@ -449,6 +455,7 @@ impl Tree {
             let mut ranges: Vec<Range<usize>> = items[part.clone()].iter().map(Item::range).collect();
             ranges.sort_unstable_by_key(|range| range.start);
             let bytes = ranges.into_iter().map(|range| &leaf[range]).collect::<Vec<_>>().concat();
+            debug_assert!(self.is_leaf_within_bounds(&bytes, part.len()), "a split leaves no leaf too large");
             let len = self.counted(part.len() as u64);
             if part.start == 0 {
                 db.put_node(child.id, bytes);
@@ -458,7 +465,17 @@ impl Tree {
                 new.push(Child { id: db.add_node(bytes), len, from });
             }
         }
+        debug_assert_eq!(count_of(&new), u128::from(self.counted(items.len() as u64)), "a split of a leaf keeps every item");
+        debug_assert!(
+            self.shape.order != Order::Hashed || new[1..].is_sorted_by(|one, next| one.from < next.from),
+            "the borders of hashed leaves rise"
+        );
         Ok(new)
+    }
+
+    /// Whether a new leaf of `len` items has an allowed size. A single item may be larger, and so may items that share a hash.
+    fn is_leaf_within_bounds(&self, leaf: &[u8], len: usize) -> bool {
+        leaf.len() <= self.leaf_bytes_max() || len == 1 || self.shape.order == Order::Hashed
     }
 
     /// Whether two neighbours must lie in one leaf.
@@ -474,7 +491,9 @@ impl Tree {
             Order::Hashed => place_of(next).to_be_bytes().to_vec(),
             Order::Sorted => {
                 let shared = one.iter().zip(next).take_while(|(a, b)| a == b).count();
-                next[..(shared + 1).min(next.len())].to_vec()
+                let border = &next[..(shared + 1).min(next.len())];
+                debug_assert!(one >= next || one < border && border <= next, "a border separates its two items");
+                border.to_vec()
             }
         }
     }
@@ -546,6 +565,7 @@ impl Tree {
 
     /// Adds an item to a sorted tree in which all others lie before it. Nothing is searched.
     pub(crate) fn append(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<(), CommandError> {
+        debug_assert_eq!(self.shape.order, Order::Sorted, "only a sorted tree is appended to");
         let way = self.way(db, Target::End)?;
         let len = match (way.id, self.leaf_bytes()) {
             (Some(id), _) => db.see_node(id, |leaf| Ok(leaf.len()))?,
@@ -644,6 +664,7 @@ impl Tree {
         new: &[u8],
         more: i64,
     ) -> Result<(), CommandError> {
+        debug_assert!(place.start <= place.end && place.end <= len, "a change lies within its leaf");
         let len = len - place.len() + new.len();
         let least =
             if way.steps.is_empty() && way.skipped.is_none() { ROOT_BYTES_MAX / 2 + 1 } else { self.leaf_bytes_max() / SPARSE_PART };
@@ -701,6 +722,7 @@ impl Tree {
     }
 
     fn splice_at(&mut self, db: &mut Db<'_>, position: u64, first: &[u8], more: i64) -> Result<(), CommandError> {
+        debug_assert_eq!(self.shape.order, Order::Listed, "an item placed by position would break another order");
         let way = self.way(db, Target::Position(position))?;
         let (place, len) = self.at(db, &way, position)?;
         let mut item = Vec::with_capacity(first.len() + 4);
@@ -716,6 +738,7 @@ impl Tree {
 
     /// Puts a whole leaf of a listed tree before all others, or behind them.
     pub(crate) fn push_leaf(&mut self, db: &mut Db<'_>, is_front: bool, leaf: Vec<u8>, len: u64) -> Result<(), CommandError> {
+        debug_assert_eq!(self.shape.order, Order::Listed, "a whole leaf would break another order");
         if self.is_empty() {
             *self = Tree { len, height: 1, root: Root::Node(db.add_node(leaf)), ..self.clone() };
             return Ok(());
@@ -870,5 +893,6 @@ fn divide(sizes: &[usize], bytes_max: usize, is_last: bool, together: impl Fn(us
         bytes += size;
     }
     parts.push(start..sizes.len());
+    debug_assert!(parts.iter().all(|part| !part.is_empty()), "a split makes no empty leaf");
     parts
 }

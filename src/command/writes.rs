@@ -195,6 +195,21 @@ impl Writes {
         self.has_parts
     }
 
+    /// Checks the counters against the rows. It takes linear time, and does nothing in a release build.
+    #[inline]
+    pub fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let keys = self.rows.iter().filter(|row| row.space == Space::Keys).count();
+        assert_eq!(self.keys, keys, "the count of written keys matches the rows");
+        // An edit in place counts its bytes and has no row.
+        let bytes = self.rows.iter().map(Write::len).sum::<usize>() + self.nodes.bytes();
+        assert!(self.bytes == bytes || self.edits > 0 && self.bytes > bytes, "the written bytes add up");
+        assert!(self.memory >= bytes, "the counted memory covers the written bytes");
+        assert!(self.rows.len() <= LISTED_MAX || self.index.len() == self.rows.len(), "the index has each row once");
+    }
+
     pub fn clear(&mut self) {
         self.rows.clear();
         self.nodes.clear();
@@ -288,5 +303,19 @@ impl Writes {
             }
             self.index = index;
         }
+    }
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the written bytes add up")]
+    fn a_row_that_changes_without_being_counted_is_caught() {
+        let mut writes = Writes::new(false, 1);
+        writes.put(Write { space: Space::Keys, key: b"key".to_vec(), new: New::String(b"value".to_vec()), deadline_ms: 0 });
+        writes.rows[0].new = New::Absent;
+        writes.check_invariants();
     }
 }

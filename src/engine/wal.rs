@@ -519,6 +519,8 @@ impl State {
         self.lap_next += u64::from(new_lap);
         let Pending { mut payload, first, records, .. } = self.pending.pop_front().expect("looked at above");
         self.pending_bytes -= payload.len() - GROUP_HEADER_BYTES;
+        debug_assert_eq!(first, self.durable + 1, "a group starts right after the last durable record");
+        debug_assert!(!self.pending.is_empty() || self.pending_bytes == 0, "the pending bytes add up");
         set_ceiling(&mut payload, self.ceiling);
         let segment = &mut self.ring.segments[index];
         let head = GroupHead { lap: segment.lap, incarnation: self.incarnation, first, blocks, records };
@@ -577,6 +579,7 @@ impl Inner {
     fn done(&self, last: Seq, ceiling: u64, bytes: u64) {
         let hook = {
             let mut state = self.state.borrow_mut();
+            debug_assert!(state.durable < last && last < state.next, "the durable sequence rises, and stays within the appended records");
             state.durable = last;
             state.ceiling_durable = state.ceiling_durable.max(ceiling);
             state.stats.groups += 1;

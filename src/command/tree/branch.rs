@@ -6,7 +6,7 @@
 
 use super::super::db::Db;
 use super::super::nodes::EDITED_BYTES_MAX;
-use super::{Child, Order, Tree, put_child};
+use super::{Child, Order, Tree, count_of, put_child};
 use ringkv_base::codec::varint_len;
 use std::ops::Range;
 
@@ -40,6 +40,7 @@ impl Tree {
 
     /// Encodes a branch, and gives the child that stands for it one level up.
     pub(super) fn encode_branch(&self, id: u64, children: &mut [Child]) -> (Vec<u8>, Child) {
+        debug_assert!(self.fits(children), "a branch is within its bounds when it is stored");
         // No search reads the first border. A hashed tree keeps it, so that its children have one size.
         let first = &mut children[0].from;
         let from = if self.shape.order == Order::Hashed { first.clone() } else { std::mem::take(first) };
@@ -69,6 +70,7 @@ impl Tree {
             db.put_node(id, bytes);
             above.push(child);
         }
+        debug_assert_eq!(count_of(&above), count_of(&children), "the counts of a split branch add up");
         above[0].from = from;
         above
     }
@@ -85,5 +87,18 @@ impl Tree {
         let middle = range.start + range.len() / 2;
         self.halve(children, range.start..middle, parts);
         self.halve(children, middle..range.end, parts);
+    }
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use super::*;
+    use crate::collection::LIST;
+
+    #[test]
+    #[should_panic(expected = "a branch is within its bounds")]
+    fn a_branch_with_too_many_children_is_caught() {
+        let mut children: Vec<Child> = (0..100).map(|id| Child { id, len: 1, from: Vec::new() }).collect();
+        Tree::new(LIST).encode_branch(100, &mut children);
     }
 }

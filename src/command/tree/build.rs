@@ -8,7 +8,7 @@
 use super::super::db::{CommandError, Db, Done};
 use super::super::nodes::Subtrees;
 use super::super::slices::{mapped, sorted};
-use super::{AHEAD, Child, Order, OwnedItem, ROOT_BYTES_MAX, Root, Shape, Tree, place_of, put_item};
+use super::{AHEAD, Child, Order, OwnedItem, ROOT_BYTES_MAX, Root, Shape, Tree, count_of, place_of, put_item};
 use ringkv_base::codec::varint_len;
 
 /// Finished nodes are stored ahead when they have so many bytes.
@@ -112,12 +112,14 @@ impl Builder {
         let mut leaf = Vec::with_capacity(self.rows[..end].iter().map(|row| row.len(shape)).sum());
         self.rows.drain(..end).for_each(|row| put_item(&mut leaf, shape, &row.item.0, &row.item.1));
         self.rows_bytes -= leaf.len();
+        debug_assert_eq!(self.rows_bytes, self.rows.iter().map(|row| row.len(shape)).sum::<usize>(), "the bytes of the rows add up");
         leaf
     }
 
     fn finish_leaf(&mut self, db: &mut Db<'_>, end: usize) -> Done {
         let next = self.rows.get(end).map_or(Vec::new(), |next| self.tree.border(&self.rows[end - 1].item.0, &next.item.0));
         let (from, leaf) = (std::mem::replace(&mut self.from, next), self.take_leaf(end));
+        debug_assert!(self.tree.is_leaf_within_bounds(&leaf, end), "a builder makes no leaf too large");
         self.add_leaf(db, leaf, end as u64, from)
     }
 
@@ -143,7 +145,8 @@ impl Builder {
     }
 
     fn finish_branch(&mut self, db: &mut Db<'_>, level: usize) {
-        let mut children = std::mem::take(&mut self.levels[level]).children;
+        let Level { mut children, bytes } = std::mem::take(&mut self.levels[level]);
+        debug_assert_eq!(bytes, children.iter().map(Child::bytes).sum::<usize>(), "the bytes of a level add up");
         let (branch, child) = self.tree.encode_branch(db.keys.new_id(), &mut children);
         self.add_node(db, level + 1, branch, child);
     }
@@ -173,6 +176,11 @@ impl Builder {
             return Ok(self.tree);
         }
         self.finish_leaf(db, self.rows.len())?;
+        debug_assert_eq!(
+            self.levels.iter().map(|level| count_of(&level.children)).sum::<u128>(),
+            u128::from(self.tree.counted(self.tree.len)),
+            "the counts of all levels add up"
+        );
         Ok(self.finish_branches(db))
     }
 

@@ -36,6 +36,11 @@ impl Database {
         self.ring.borrow().turn(self.bounds())
     }
 
+    /// Whether a command on this core has made edits in place that are neither stored nor undone.
+    pub(super) fn has_pending_edits(&self) -> bool {
+        self.shared.kept.borrow().rows_len() > 0
+    }
+
     /// See `Keyspace::has_wide_hashes`. Not in a cluster: a new leader reads all rows before it serves, and must be quick.
     pub(super) fn has_wide_hashes(&self) -> bool {
         !self.engine().has_journal()
@@ -188,6 +193,7 @@ impl Database {
 
 /// The key of a row. No byte of it is 0: such bytes would be escaped in its place.
 fn key_of(slot: Slot) -> [u8; ROW_KEY_BYTES] {
+    debug_assert!(slot < 1 << (7 * ROW_KEY_BYTES), "each slot has a key of its own");
     std::array::from_fn(|at| 0x80 | (slot >> (7 * (ROW_KEY_BYTES - 1 - at))) as u8)
 }
 

@@ -26,6 +26,8 @@ impl Database {
     /// # Errors
     /// Nothing was stored.
     pub(super) fn commit(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+        computed.writes.check_invariants();
+        debug_assert!(computed.writes.has_changes() || !self.has_pending_edits(), "the writes count every edit in place");
         let durability = self.shared.durability();
         let stored = if computed.writes.is_empty() { None } else { self.store(&computed.writes, now_ms, durability)? };
         let receipt = if let Some(seq) = stored {
@@ -35,6 +37,7 @@ impl Database {
         } else {
             Receipt::FULFILLED
         };
+        debug_assert!(!self.has_pending_edits(), "a commit stores every edit in place");
         self.read_ahead(computed.writes.next_leaves());
         self.tell(computed, receipt);
         Ok(receipt)
@@ -73,6 +76,7 @@ impl Database {
     /// Nothing was stored.
     pub(super) async fn commit_large(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let (io, writes, version) = (self.io(), &computed.writes, self.engine().stamp(now_ms));
+        writes.check_invariants();
         let (mut bulk, mut batch) = (self.engine().bulk()?, Batch::new(true));
         for rows in writes.rows().chunks(ROWS_AT_ONCE) {
             batch.clear();

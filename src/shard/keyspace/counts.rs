@@ -102,8 +102,17 @@ impl Sample {
         self.due_ms = self.due_ms.min(deadline_ms);
     }
 
+    /// Checks the totals against the entries. It takes linear time, and does nothing in a release build.
+    fn check_invariants(&self) {
+        let deadlines = || self.deadlines.values().copied().filter(|deadline_ms| *deadline_ms > 0);
+        debug_assert_eq!(self.expires, deadlines().count() as u64, "the count of expiring keys matches the sample");
+        debug_assert_eq!(self.deadline_sum, deadlines().map(u128::from).sum::<u128>(), "the deadlines of the sample add up");
+        debug_assert!(deadlines().all(|deadline_ms| deadline_ms >= self.due_ms), "no key of the sample expires before `due_ms`");
+    }
+
     /// Lets go of the others.
     fn retain(&mut self, mut is_kept: impl FnMut(u64, WallMs) -> bool) {
+        self.check_invariants();
         let mut deadlines = std::mem::replace(&mut self.deadlines, Map::with_hasher(Seeded(0)));
         (self.expires, self.deadline_sum, self.due_ms) = (0, 0, WallMs::MAX);
         deadlines.retain(|hash, deadline_ms| {
@@ -202,6 +211,7 @@ impl Counts {
     fn change_sample(&self, database: u8, change: Change, now_ms: WallMs) {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
+        debug_assert!(self.filters[usize::from(database)].get() >= sample.bound, "the filter passes every write to the sample");
         if change.0 >> SLOT_BITS < sample.bound {
             sample.change(change);
         } else if let Some(meanwhile) = &mut sample.meanwhile {

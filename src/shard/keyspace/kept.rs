@@ -159,7 +159,7 @@ impl Turn {
 }
 
 /// How many parts have open changes, and the memory of their bytes.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Opened {
     len: usize,
     bytes: usize,
@@ -241,6 +241,29 @@ impl Kept {
 
     pub(crate) fn has_heads(&self) -> bool {
         self.heads > 0
+    }
+
+    /// About how many steps `check_invariants` takes, at most.
+    pub(super) fn check_cost(&self) -> u64 {
+        (self.tables.len() + self.bytes / PART_BYTES) as u64
+    }
+
+    /// Checks the counters against the parts. No command may have edits that are neither stored nor undone.
+    pub(super) fn check_invariants(&self) {
+        let (mut bytes, mut heads, mut opened) = (0, 0, Opened::default());
+        for part in self.tables.iter().flatten() {
+            assert!(part.open_since != PENDING, "no part has pending edits between commands");
+            assert!(part.bytes.len() <= LONG_BYTES, "no kept part is too long");
+            bytes += part.bytes.capacity() + PART_BYTES;
+            heads += usize::from(part.name.is_head);
+            if part.open_since != CLOSED {
+                opened.len += 1;
+                opened.bytes += part.bytes.capacity();
+            }
+        }
+        assert_eq!(self.bytes, bytes, "the bytes of the kept parts add up");
+        assert_eq!(self.heads, heads, "the count of heads matches the parts");
+        assert_eq!(self.opened, opened, "the counters of open parts match the parts");
     }
 
     fn name_of_head(&self, volume: u8, key: &[u8]) -> Name {
@@ -451,6 +474,10 @@ impl Kept {
         self.row_changes += 1;
         put_name(&mut self.row, part);
         put_change(&mut self.row, part.bytes.len() - skip, &(place.start - skip..place.end - skip), new);
+        debug_assert!(
+            self.begins.last().is_some_and(|begin| self.row.len() - begin <= ROW_BYTES_MAX),
+            "a row of changes is within its bound"
+        );
         let (had, had_capacity) = (self.had.len(), part.bytes.capacity());
         self.had.extend_from_slice(&part.bytes[place.clone()]);
         self.undo.push(Undo { name, new: place.start..place.start + new.len(), had, was_closed: part.open_since == CLOSED });
@@ -501,6 +528,7 @@ impl Kept {
             }
             self.had.truncate(had);
         }
+        debug_assert!(self.had.is_empty(), "an undo restores all saved bytes");
         self.row.clear();
         self.begins.clear();
     }
@@ -512,6 +540,8 @@ impl Kept {
             part.seq.set(seq);
             part.changed = turn.next;
             if was_closed {
+                debug_assert_eq!(part.open_since, PENDING, "a part is opened once by a commit");
+                debug_assert!(open.back().is_none_or(|(since, _)| *since <= turn.next), "open parts are listed in the order of their rows");
                 part.open_since = turn.next;
                 open.push_back((turn.next, name));
             }
@@ -546,6 +576,7 @@ impl Kept {
     /// These were stored whole.
     pub(crate) fn left(&mut self, open: &mut Open, turn: Turn) {
         for (since, name) in open.drain(..turn.leaving) {
+            debug_assert!(turn.is_leaving(since), "a part leaves only with a row before the horizon");
             match self.open_part((since, name)) {
                 Some(part) if !name.is_head && part.bytes.len() > FULL_LEAF_BYTES && turn.is_seldom(part.changed) => self.remove(name),
                 Some(_) => self.close(name),

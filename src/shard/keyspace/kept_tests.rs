@@ -262,3 +262,24 @@ fn a_commit_stores_only_so_many_bytes_for_rows_that_go() {
     assert!(core.kept.open_len() <= 1, "all have gone in the end");
     assert_eq!(core.disk.restored(), core.truth);
 }
+
+#[test]
+#[should_panic(expected = "no part has pending edits")]
+fn an_edit_that_is_neither_stored_nor_undone_is_caught() {
+    let (mut kept, name) = (Kept::new(1 << 20, 7), Name::node(1, 5));
+    kept.add_node(name, vec![1; 100], 1, 0);
+    assert!(kept.edit_node(name, 0..1, &[2], turn(0)));
+    kept.check_invariants();
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "in the order of their rows")]
+fn a_row_number_that_goes_back_is_caught() {
+    let (mut kept, mut open) = (Kept::new(1 << 20, 7), Open::new());
+    for (id, next) in [(1, 5), (2, 4)] {
+        kept.add_node(Name::node(1, id), vec![1; 100], 1, 0);
+        assert!(kept.edit_node(Name::node(1, id), 0..1, &[2], turn(next)));
+        kept.store(2, turn(next), &mut open);
+    }
+}

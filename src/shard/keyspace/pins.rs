@@ -70,6 +70,11 @@ impl Pins {
     }
 
     pub(crate) fn clear(&mut self) {
+        debug_assert_eq!(
+            self.bytes,
+            self.pins.values().flat_map(BTreeMap::values).map(Pin::bytes).sum::<usize>(),
+            "the bytes of the pins add up"
+        );
         self.pins.clear();
         self.pages.clear();
         self.bytes = 0;

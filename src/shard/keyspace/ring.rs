@@ -14,6 +14,8 @@ const ROWS_MIN: u64 = 128;
 /// Slots that are kept for later rows. Others are deleted, so many with each commit.
 const SPARE_MAX: usize = 64;
 const DELETED_AT_ONCE: usize = 2;
+/// Debug builds check all kept parts once in this many rows, or less often where the parts are many.
+const CHECK_ROWS_MIN: u64 = 16;
 
 /// The number in the key of a row.
 pub(crate) type Slot = u32;
@@ -71,6 +73,10 @@ impl Ring {
     /// A commit has stored the rows of `kept`, the parts that were leaving, and the tombstones of `deleted`.
     pub(crate) fn stored(&mut self, kept: &mut Kept, seq: Seq, bounds: Bounds) {
         let (turn, rows) = (self.turn(bounds), kept.rows_len());
+        debug_assert!(
+            self.slots().take(rows as usize).all(|slot| self.deleted().all(|gone| gone != slot)),
+            "no row goes into a deleted slot"
+        );
         for _ in 0..self.deleted().count() {
             self.spare.pop_last();
             self.end -= 1;
@@ -93,5 +99,13 @@ impl Ring {
         // Rows go faster than they come, but not all at once.
         self.horizon = self.next.saturating_sub(wanted).min(oldest + 2 * rows + 1);
         self.leaving = kept.count_leaving(&self.open, self.horizon);
+        debug_assert_eq!(self.needed.len() as u64, self.next - oldest, "each row that an open part needs has a slot");
+        debug_assert_eq!(self.needed.len() + self.spare.len(), self.end as usize, "each slot is either needed or spare");
+        if cfg!(debug_assertions) {
+            let every = kept.check_cost().max(CHECK_ROWS_MIN).next_power_of_two();
+            if turn.next / every != self.next / every {
+                kept.check_invariants();
+            }
+        }
     }
 }

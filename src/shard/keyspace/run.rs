@@ -232,6 +232,7 @@ impl Database {
         let (is_only, shared) = (steps.len() == 1, &self.shared);
         let (mut writes, wants_misses) = self.empty_writes(steps.len(), attempt.random);
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
+        debug_assert!(!self.has_pending_edits(), "the edits of the previous command were stored or undone");
         // Within one turn, nobody else sees what this changes in place.
         let edits = Edits(shared.clone());
         let (mut view, mut scripts_began, begun) = (attempt.view(self, yielder), None, answer.out.len());

@@ -67,6 +67,7 @@ pub(crate) struct Quiet(Rc<Turns>);
 
 impl Drop for Quiet {
     fn drop(&mut self) {
+        debug_assert!(self.0.is_quiet.get(), "only one long command at a time keeps writers out");
         self.0.is_quiet.set(false);
         self.0.changed.raise();
     }

@@ -43,6 +43,7 @@ impl Volumes {
     /// The same after SWAPDB of two databases, which exist.
     pub(crate) fn swapped(mut self, one: u8, other: u8) -> Volumes {
         self.by_number.swap(usize::from(one), usize::from(other));
+        debug_assert!((0..DATABASES).all(|volume| self.by_number.contains(&volume)), "each volume belongs to one database");
         self.swaps += 1;
         self
     }
