@@ -1,11 +1,11 @@
-//! How collections lie in their keys' cells: a byte for the layout, then what the type has.
+//! The heads of collections, and lists. A head is the value in the key's own cell: a layout byte, followed by the data of the type.
 //!
-//! | type | behind the layout |
+//! | type | after the layout byte |
 //! | --- | --- |
-//! | hash, set | a hashed tree, and behind its highest node the order of a small one (`order`) |
-//! | hash with fields that expire | another layout: when they do (`field_times`), then the same |
-//! | sorted set | a sorted tree of scores with members; where that has nodes, a hashed tree from members to scores, too |
-//! | sorted set in much use | another layout: a number for its order in memory (`rank_indexes`), then the same; the sorted tree may be empty |
+//! | hash, set | a hashed tree; a small one with nodes adds the order of its elements (`order`) |
+//! | hash with fields that expire | the deadlines (`field_times`), then the same as a hash |
+//! | sorted set | a sorted tree of scores with members; if that has nodes, also a hashed tree from members to scores |
+//! | sorted set with a rank index | the id of the index (`rank_indexes`), then the same; the sorted tree may be empty |
 //! | stream | see `stream` |
 //! | list | its first items and its last ones, each with count and length, and between them a listed tree |
 
@@ -20,15 +20,15 @@ use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 
 pub(crate) const LAYOUT: u8 = 1;
-/// Of a hash with fields that expire.
+/// The layout of a hash with expiring fields.
 pub(crate) const TIMED_LAYOUT: u8 = 2;
-/// As `LAYOUT`, and the last child of a branch may have any count. Programs that do not know this refuse the key.
+/// Like `LAYOUT`, but the stored count of a branch's last child may be stale. Versions that do not know this layout refuse the key.
 const COUNTED_LAYOUT: u8 = 3;
-/// Of a sorted set with an order in memory: the number of that (8 bytes) is next.
+/// The layout of a sorted set with a rank index. The index's id (8 bytes) comes next.
 pub(crate) const RANKED_LAYOUT: u8 = 4;
-/// What the head of a list takes beside its items, at most.
+/// The most bytes that a list's head takes besides its items.
 const HEAD_BYTES: usize = 48;
-/// The ends of a list hold so much before they become nodes. Of one that has nodes only changes are written, so there it is more.
+/// An end of a list becomes a node beyond this size. A list with nodes allows more, because only the edits of its ends are written.
 const END_BYTES_MAX: usize = 512;
 pub(crate) const LONG_END_BYTES_MAX: usize = 2048;
 
@@ -36,22 +36,22 @@ pub(crate) const HASH: Shape = Shape { order: Order::Hashed, has_second: true };
 pub(crate) const SET: Shape = Shape { order: Order::Hashed, has_second: false };
 pub(crate) const SCORES: Shape = Shape { order: Order::Sorted, has_second: false };
 pub(crate) const LIST: Shape = Shape { order: Order::Listed, has_second: false };
-/// A score's bytes, which are in the order of the numbers.
+/// The size of an encoded score: see `score_bytes`.
 pub(crate) const SCORE_BYTES: usize = 8;
 
-/// The beginning of the bytes of a collection with these counted trees.
+/// Starts a head with the layout byte that these counted trees need.
 pub(crate) fn start_body<'t>(mut trees: impl Iterator<Item = &'t Tree>) -> Vec<u8> {
     let has_branches = trees.any(|tree| tree.root().is_some_and(|(_, height)| height > 1));
     vec![if has_branches { COUNTED_LAYOUT } else { LAYOUT }]
 }
 
-/// What stands behind the layout.
+/// Checks the layout byte, and returns a reader of the rest.
 pub(crate) fn body(bytes: &[u8]) -> Result<Reader<'_>, CommandError> {
     let mut reader = Reader::new(bytes);
     if matches!(reader.u8(), Ok(LAYOUT | COUNTED_LAYOUT)) { Ok(reader) } else { Err(damaged()) }
 }
 
-/// The trees of a collection that have nodes: the highest node of each, and its height.
+/// The root and height of each of a collection's trees that has nodes.
 pub(crate) fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, CommandError> {
     let trees = match of {
         CollectionType::Hash | CollectionType::Set => return Ok(Members::decode(of, bytes)?.roots()),
@@ -62,7 +62,7 @@ pub(crate) fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)
     Ok(trees.iter().filter_map(Tree::root).collect())
 }
 
-/// A copy of what a key holds, whose nodes are its own.
+/// Copies a collection with all its nodes, and returns the head of the copy.
 pub(crate) fn copied(db: &mut Db<'_>, key: &[u8], of: CollectionType, bytes: &[u8]) -> Result<Vec<u8>, CommandError> {
     Ok(match of {
         CollectionType::Hash | CollectionType::Set => Members::decode(of, bytes)?.copied(db)?,
@@ -89,27 +89,27 @@ pub(crate) fn score_bytes(score: f64) -> [u8; SCORE_BYTES] {
     (if bits & sign == 0 { bits | sign } else { !bits }).to_be_bytes()
 }
 
-/// And back.
+/// The inverse of `score_bytes`.
 pub(crate) fn score_of(bytes: &[u8]) -> f64 {
     let bits = bytes.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     let sign = 1 << 63;
     f64::from_bits(if bits & sign == 0 { !bits } else { bits ^ sign })
 }
 
-/// The place of a member among those of its score.
+/// The key of a member in the sorted tree: its score, then its name.
 pub(crate) fn scored(score: f64, member: &[u8]) -> Vec<u8> {
     [&score_bytes(score)[..], member].concat()
 }
 
-/// Some items of a list in its key's cell.
+/// The first or last items of a list, which are stored in its head.
 #[derive(Clone, Debug, Default)]
 struct End {
     leaf: Vec<u8>,
     len: u64,
 }
 
-/// A list. What is pushed lies in the key's cell, and goes into a node when some have gathered there: so a push writes little however long
-/// the list is.
+/// An open list. Pushed values collect in the head and move into a node when an end is full. So a push writes little, however long the list
+/// is.
 #[derive(Debug)]
 pub(crate) struct List {
     front: End,
@@ -118,12 +118,12 @@ pub(crate) struct List {
 }
 
 impl List {
-    /// One that no key has yet.
+    /// An empty list. No key refers to it yet.
     pub(crate) fn empty() -> List {
         List { front: End::default(), middle: Tree::new(LIST), back: End::default() }
     }
 
-    /// One that no key has yet, of these values.
+    /// Builds a list of these values. No key refers to it yet.
     pub(crate) fn build(db: &mut Db<'_>, values: Vec<Vec<u8>>) -> Result<List, CommandError> {
         let mut builder = Builder::new(LIST, values.len() as u64);
         values.into_iter().try_for_each(|value| builder.push(db, (value, Vec::new())))?;
@@ -150,10 +150,10 @@ impl List {
         out
     }
 
-    /// With when it expires; none: there is no such key.
+    /// Opens a list and returns it with its deadline, or `None` if the key is missing.
     ///
     /// # Errors
-    /// `Missing`; the key holds something else.
+    /// `Retry`, or the key holds another type.
     pub(crate) fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(List, WallMs)>, CommandError> {
         let found = db.collection(key, CollectionType::List)?;
         found.map(|(bytes, deadline_ms)| Ok((List::decode(&bytes)?, deadline_ms))).transpose()
@@ -167,7 +167,7 @@ impl List {
         self.len() == 0
     }
 
-    /// Bytes that an end holds before they go into a node: more where it is changed in place than where it is written whole.
+    /// The size at which an end becomes a node. It is larger if the end is edited in place rather than written whole.
     fn end_bytes_max(&self) -> usize {
         if self.middle.root().is_some() { LONG_END_BYTES_MAX } else { END_BYTES_MAX }
     }
@@ -208,13 +208,16 @@ impl List {
         }
         let mut items = Items::new(&end.leaf, LIST);
         let mut item = items.next_item()?.ok_or_else(damaged)?;
-        while let (false, Some(next)) = (is_front, items.next_item()?) {
+        while let Some(next) = items.next_item()?
+            && !is_front
+        {
             item = next;
         }
-        let (value, place) = (item.first.to_vec(), item.range());
+        let value = item.first.to_vec();
+        let place = item.range();
         end.leaf.drain(place);
         end.len -= 1;
-        // What came out of a node as it was may be too large for the key's cell.
+        // An end that was refilled from a leaf may be too large for the head.
         if end.leaf.len() > bytes_max {
             let rest = std::mem::take(end);
             self.middle.push_leaf(db, is_front, rest.leaf, rest.len)?;
@@ -223,7 +226,7 @@ impl List {
         Ok(Some(value))
     }
 
-    /// All lie in the middle: for changes there.
+    /// Moves both ends into the middle tree, so that it can be changed by position.
     fn gather(&mut self, db: &mut Db<'_>) -> Result<(), CommandError> {
         if let Some(middle) = self.middle.leaf_bytes() {
             let all = [&self.front.leaf, middle, &self.back.leaf].concat();
@@ -256,7 +259,7 @@ impl List {
         self.middle.remove_at(db, position)
     }
 
-    /// Drops so many values at the front and at the back: whole nodes at a time, where it can.
+    /// Removes `front` values from the front and `back` values from the back, whole leaves at a time where possible.
     pub(crate) fn drop_ends(&mut self, db: &mut Db<'_>, front: u64, back: u64) -> Result<(), CommandError> {
         for (is_front, mut count) in [(true, front), (false, back)] {
             while count > 0 {
@@ -275,7 +278,7 @@ impl List {
         Ok(())
     }
 
-    /// Shows values from a position on, until `show` says false.
+    /// Calls `show` for the values from a position on, until it returns false.
     pub(crate) fn walk(
         &self,
         db: &mut Db<'_>,
@@ -283,7 +286,7 @@ impl List {
         is_back: bool,
         show: &mut dyn FnMut(&[u8]) -> Result<bool, CommandError>,
     ) -> Result<(), CommandError> {
-        // Positions count from the end where it goes.
+        // `skip` counts from the end at which the walk starts.
         let mut skip = if is_back { (self.len() - 1).saturating_sub(from) } else { from };
         let (first, last) = if is_back { (&self.back, &self.front) } else { (&self.front, &self.back) };
         if !first.walk(&mut skip, is_back, show)? {
@@ -291,7 +294,8 @@ impl List {
         }
         let middle = self.middle.len();
         if skip < middle {
-            let (position, mut is_over) = (if is_back { middle - 1 - skip } else { skip }, false);
+            let position = if is_back { middle - 1 - skip } else { skip };
+            let mut is_over = false;
             self.middle.walk(db, position, is_back, &mut |item| {
                 is_over = !show(item.first)?;
                 Ok(!is_over)
@@ -308,7 +312,8 @@ impl List {
 
     /// Up to `count` values from a position on.
     pub(crate) fn range(&self, db: &mut Db<'_>, from: u64, count: u64) -> Result<Vec<Vec<u8>>, CommandError> {
-        let (mut found, mut quota) = (Vec::new(), db.quota());
+        let mut found = Vec::new();
+        let mut quota = db.quota();
         if count > 0 && from < self.len() {
             self.walk(db, from, false, &mut |value| {
                 quota.hold(value.len())?;
@@ -319,10 +324,10 @@ impl List {
         Ok(found)
     }
 
-    /// After a change: without values there is no key. True if it has gone with that.
+    /// Saves a changed list. An empty list deletes the key; then the result is true.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<bool, CommandError> {
         if self.is_empty() {
             db.forget(key);
@@ -332,23 +337,24 @@ impl List {
         Ok(false)
     }
 
-    /// Stores it under a key in place of whatever is there.
+    /// Stores it under a key, replacing a value of any type.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Result<(), CommandError> {
         if self.is_empty() { db.remove(key).map(|_| ()) } else { db.set_collection(key, CollectionType::List, self.encode(), 0) }
     }
 }
 
 impl End {
-    /// False: no more is wanted.
+    /// Returns false if `show` has stopped the walk.
     fn walk(&self, skip: &mut u64, is_back: bool, show: &mut dyn FnMut(&[u8]) -> Result<bool, CommandError>) -> Result<bool, CommandError> {
         if *skip >= self.len {
             *skip -= self.len;
             return Ok(true);
         }
-        let (mut items, mut values) = (Items::new(&self.leaf, LIST), Vec::new());
+        let mut items = Items::new(&self.leaf, LIST);
+        let mut values = Vec::new();
         while let Some(item) = items.next_item()? {
             values.push(item.first);
         }

@@ -1,9 +1,11 @@
-//! What a command sees of its database, and what it writes there.
+//! A command's interface to its database: reads and buffered writes.
 //!
-//! A command looks at keys, and may find that one is only on disk: then it stops (`CommandError::Retry`) and runs again from its start once the
-//! key was loaded. Nothing has happened until then, since writes are only gathered here (`Writes`) and stored at once when the command, or
-//! the whole transaction, is through. Later commands of a transaction see what earlier ones wrote. A command finds a client's mistakes
-//! before its first write. If it runs into a bound after that, nothing of its transaction or script is stored (`Db::run`).
+//! If a command reads a key that is only on disk, it stops with `CommandError::Retry`. It runs again from the start once the key is loaded.
+//! That is safe because writes are only buffered (`Writes`), and are stored together when the command or transaction ends. Later commands
+//! of a transaction see the writes of earlier ones.
+//!
+//! A command checks the client's input before its first write. If it hits a limit after that, nothing of its transaction or script is
+//! stored (`Db::run`).
 
 use super::collection::roots_of;
 use super::members::due_of;
@@ -21,7 +23,7 @@ use std::borrow::Cow;
 use std::cell::RefMut;
 use std::ops::Range;
 
-/// What a command may do in its first slice, in lookups: some milliseconds. One that needs more begins anew as a long command.
+/// The work of a command's first slice, in lookups: a few milliseconds. A command that needs more starts again as a long command.
 pub const FIRST_SLICE: u32 = 4096;
 
 /// Why a command did not finish.
@@ -57,47 +59,47 @@ pub const TOO_MUCH: &str = "ERR the command or transaction writes more than this
 const SHOWN_ONCE: &str = "a value is shown once";
 const DAMAGED: &str = "ERR what is stored under that key cannot be read";
 
-/// The sort of thing that a key names.
+/// The kinds of rows in a database. Each kind has its own keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Space {
-    /// Keys of clients.
+    /// The keys of clients.
     Keys,
-    /// Parts of large collections, each under a number.
+    /// The nodes of large collections, keyed by id.
     Nodes,
-    /// Large collections that nothing names any more, and whose parts are still to be removed.
+    /// The roots of trees that no key refers to. The sweep deletes their nodes.
     Remains,
-    /// Hashes with fields that expire, each under its earliest deadline (8 bytes, the highest first) and its name.
+    /// Hashes with expiring fields, keyed by the earliest deadline (8 bytes, big-endian) and the hash's key.
     Times,
-    /// Large collections that expire, each under its deadline (8 bytes, the highest first) and its name, with its highest nodes.
+    /// Large collections that expire, keyed by the deadline (8 bytes, big-endian) and the collection's key. The value lists their roots.
     Ends,
-    /// Changes of nodes that are not stored whole yet: see `shard/keyspace/changes.rs`.
+    /// Edits of nodes and heads that are not stored whole yet: see `shard/keyspace/changes.rs`.
     Changes,
-    /// Libraries of functions, each under its name. Only database 0 has some.
+    /// Function libraries, keyed by name. Only database 0 has them.
     Functions,
-    /// Not stored: keys in the order of their places, each page under its first place and its length.
+    /// Not stored. Requests a page of keys, named by its first place and its length.
     Pages,
-    /// Not stored: orders of sorted sets in memory, each under the set's key.
+    /// Not stored. Requests the rank index of a sorted set, named by the set's key.
     Ranks,
 }
 
-/// A key among all of a database.
+/// One key of a `Page`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     pub key: Vec<u8>,
-    /// None: a string.
+    /// `None` for a string.
     pub collection: Option<CollectionType>,
-    /// 0: never.
+    /// 0 means that it never expires.
     pub deadline_ms: WallMs,
 }
 
-/// Some keys, and the place where the next ones begin.
+/// Keys in the order of their places, and the place where the next page begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     pub keys: Vec<Listed>,
     pub next: Option<u64>,
 }
 
-/// A value as it is stored. Its parts are whole words: copies of odd bytes from one closure to the next stall the processor.
+/// A stored value. Its tag is a whole word, because copying a partly written word between closures stalls the CPU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Content<'a> {
@@ -108,22 +110,22 @@ pub enum Content<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored<'a> {
     pub content: Content<'a>,
-    /// 0: never.
+    /// 0 means that it never expires.
     pub deadline_ms: WallMs,
 }
 
-/// Where the keys of a database lie.
+/// The storage of one database, as commands see it. Only `look`, `new_id`, `has_nodes` and `has_times` are required.
 pub trait Keyspace {
-    /// Shows what is stored under a key, whether its deadline has passed or not.
+    /// Calls `show` with the value of a key, even if it has expired.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done;
 
-    /// The same for a node of a collection.
+    /// Calls `show` with the bytes of a node.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     fn node(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Done {
         self.look(Space::Nodes, &id.to_be_bytes(), &mut |stored| match stored {
             Some(Stored { content: Content::String(bytes), .. }) => show(Some(bytes)),
@@ -131,50 +133,50 @@ pub trait Keyspace {
         })
     }
 
-    /// Begins to load nodes that are looked at next.
+    /// Prefetches nodes into the CPU cache.
     fn prefetch_nodes(&self, _ids: &[u64]) {}
 
-    /// Shows a collection that is kept in memory apart. This is no use of its key, and no answer may depend on it.
+    /// Calls `show` with a cached head, for prefetching. The key does not count as used, and no reply may depend on the result.
     fn peek_head(&self, _key: &[u8], _show: &mut dyn FnMut(CollectionType, &[u8])) {}
 
-    /// Changes a node where it lies in memory: `new` takes the place of some bytes. That is undone if the command does not come to its
-    /// end. False: it is to be written whole.
+    /// Replaces a byte range of a cached node in place. The edit is undone if the command does not commit. Returns false if the node must
+    /// be written whole.
     fn edit_node(&mut self, _id: u64, _place: Range<usize>, _new: &[u8]) -> bool {
         false
     }
 
-    /// Shows what a key holds, if it is a collection that is kept in memory apart. False: it is not, and `look` knows.
+    /// Calls `show` with the head of a collection, if it is cached. Otherwise it returns false, and the caller uses `look`.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     fn look_at_head(&mut self, _key: &[u8], _show: &mut dyn FnMut(Stored<'_>)) -> Result<bool, CommandError> {
         Ok(false)
     }
 
-    /// As `look`, for a key that probably has a collection.
+    /// Like `look`, but faster for a key that holds a collection.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     fn look_at_collection(&mut self, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
         if self.look_at_head(key, &mut |stored| show(Some(stored)))? { Ok(()) } else { self.look(Space::Keys, key, show) }
     }
 
-    /// Changes what a key holds where it lies in memory, as `edit_node`.
+    /// Replaces a cached head in place, like `edit_node`.
     fn edit_head(&mut self, _key: &[u8], _new: &Stored<'_>) -> bool {
         false
     }
 
-    /// The same for some bytes of it: each of these places gets others. The last place comes first.
+    /// Replaces byte ranges of a cached head in place, like `edit_node`. The ranges are ordered from last to first.
     fn edit_head_at(&mut self, _key: &[u8], _changes: &[(Range<usize>, &[u8])]) -> bool {
         false
     }
 
-    /// Hashes of a few KiB stay in their key's own cell. That pays where those in use are kept in memory and changed in place.
+    /// Whether hashes of a few KiB stay inline in their key's cell. That pays off where heads are cached and edited in place.
     fn has_wide_hashes(&self) -> bool {
         false
     }
 
-    /// A number that no node had before.
+    /// A node id that was never used.
     fn new_id(&mut self) -> u64;
 
     /// Whether `store_ahead` can be used.
@@ -182,7 +184,7 @@ pub trait Keyspace {
         false
     }
 
-    /// Stores new nodes at once, ahead of the command's writes: see `tree::build`.
+    /// Stores new nodes now, ahead of the command's other writes: see `tree::build`.
     ///
     /// # Errors
     /// As `pause`.
@@ -190,34 +192,34 @@ pub trait Keyspace {
         Err(TOO_MUCH.into())
     }
 
-    /// How many clients would hear a message.
+    /// How many clients would receive a message on this channel.
     fn listeners(&self, _channel: &[u8], _is_sharded: bool) -> usize {
         0
     }
 
-    /// There may be collections that have nodes.
+    /// Whether some collection may have nodes.
     fn has_nodes(&self) -> bool;
 
-    /// There may be hashes with fields that expire.
+    /// Whether some hash may have expiring fields.
     fn has_times(&self) -> bool;
 
-    /// Loads what `look` has missed, where a command can wait in place.
+    /// Loads the keys that `look` has missed, if the command can be suspended.
     ///
     /// # Errors
-    /// `Missing`: it has to begin anew.
+    /// `Retry`: the command must start again.
     fn load(&mut self) -> Done {
         Err(CommandError::Retry)
     }
 
-    /// A slice of a command's work is over. Gives what it may do in the next one.
+    /// Called when a slice of work is used up. Returns the work that the next slice may do.
     ///
     /// # Errors
-    /// `Missing`: it has to begin anew, as a long command. An error: somebody ended it.
+    /// `Retry`: the command must start again as a long command. `Reply`: it was killed.
     fn pause(&mut self) -> Result<u32, CommandError> {
         Ok(u32::MAX)
     }
 
-    /// Where the keys are noted that a script reads: whoever keeps copies of them is told of changes.
+    /// The list of keys that a script has read, if its client uses client-side caching.
     fn reads(&self) -> Option<RefMut<'_, Vec<Vec<u8>>>> {
         None
     }
@@ -227,55 +229,55 @@ pub trait Keyspace {
         None
     }
 
-    /// Whether what the command looks at counts as used.
+    /// While silent, reads do not mark keys as used.
     fn set_silent(&mut self, _is_silent: bool) {}
 
-    /// Up to where collections count as small.
+    /// The size limits of the compact encodings.
     fn compact(&self) -> Compact {
         Compact::default()
     }
 
-    /// About so many keys from a place on.
+    /// Lists about `limit` keys, starting at a place.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     fn page(&mut self, _from: u64, _limit: usize) -> Result<Page, CommandError> {
         Ok(Page::default())
     }
 
-    /// The database has reached its limit, and no key may go.
+    /// Whether the database has reached its size limit and cannot evict a key.
     fn is_full(&self) -> bool {
         false
     }
 
-    /// Notes what has to be loaded.
+    /// Records a key for the next `load`.
     fn want(&mut self, _space: Space, _key: Vec<u8>) {}
 
-    /// It goes on over several turns, and others see meanwhile what was there before.
+    /// Whether the command runs over several turns. Other commands see the state before it meanwhile.
     fn is_long(&self) -> bool {
         false
     }
 
-    /// The orders of sorted sets in memory, and by which number they know this database.
+    /// The core's rank indexes, and this database's volume.
     fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u8)> {
         None
     }
 
-    /// What this record of the log has changed was seen.
+    /// Records that the reply depends on log record `seq`.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     fn saw_change(&mut self, _seq: u64) -> Done {
         Ok(())
     }
 
-    /// A script has something to say to whoever runs the node.
+    /// Writes a script's line to the node's log.
     fn log(&mut self, _line: &str) {}
 
-    /// Answers what a script asks the server.
+    /// Runs a server command for a script.
     ///
     /// # Errors
-    /// A script may not ask that.
+    /// Scripts may not run that command.
     fn ask(&mut self, _what: Server, _args: Args<'_>, _answer: &mut Answer<'_>) -> Done {
         Err(NOT_FOR_SCRIPTS.into())
     }
@@ -288,15 +290,15 @@ pub enum Use {
     Frequency(u8),
 }
 
-/// Up to where Redis keeps collections in a short form, which OBJECT ENCODING tells. Elements, and bytes of each.
+/// The limits of Redis's compact encodings, which OBJECT ENCODING reports. Each pair is the number of elements and the bytes of one.
 #[derive(Clone, Copy, Debug)]
 pub struct Compact {
     pub hash: (u64, usize),
     pub set: (u64, usize),
     pub sorted_set: (u64, usize),
-    /// Sets of nothing but whole numbers.
+    /// The most members of a set of integers.
     pub numbers: u64,
-    /// Elements, or -1 to -5: 4 KiB to 64 KiB in all.
+    /// The most elements of a list, or -1 to -5 for a total size of 4 KiB to 64 KiB.
     pub list: i64,
 }
 
@@ -306,7 +308,7 @@ impl Default for Compact {
     }
 }
 
-/// A class of events that clients may want to hear of, as `notify-keyspace-events` names it.
+/// A class of keyspace notifications, with its letter in `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     Generic = b'g' as isize,
@@ -318,9 +320,9 @@ pub enum Class {
     Stream = b't' as isize,
     Expired = b'x' as isize,
     Evicted = b'e' as isize,
-    /// A key was made; this is not one of those that `A` stands for.
+    /// A key was created. `A` does not include this class.
     New = b'n' as isize,
-    /// A read found no key; the same.
+    /// A read found no key. `A` does not include this class.
     Miss = b'm' as isize,
 }
 
@@ -331,14 +333,17 @@ pub struct Event {
     pub key: Vec<u8>,
 }
 
-/// See the head of this file.
+/// A command's handle to its database. Reads see the buffered `Writes` first, and then the `Keyspace`.
+///
+/// A command reads with `look`, `string` or `collection`. It writes with `set_*`, `save` or `remove`, and reports that with `event`. Long
+/// loops call `work`, so that other clients are served. `run` calls one command.
 pub struct Db<'a> {
-    /// Of the script that runs. None: it may do everything.
+    /// The ACL check for the commands of the running script. `None` allows everything.
     pub gate: Option<super::table::Gate>,
     pub(super) keys: &'a mut dyn Keyspace,
     pub(super) writes: &'a mut Writes,
     pub random: &'a mut Prng,
-    /// The same for the whole command, however often it begins anew.
+    /// The time of the command. It does not change while the command runs.
     pub(crate) now_ms: WallMs,
 }
 
@@ -355,11 +360,11 @@ impl<'a> Db<'a> {
         Db { gate: None, keys, writes, random, now_ms }
     }
 
-    /// Runs one command of a transaction or script. If it fails after it has written, its collection may be half changed. Then nothing of
-    /// the transaction or script is stored.
+    /// Runs one command of a transaction or script. If it fails after a write, its collection may be half changed. Then nothing of the
+    /// transaction or script is stored.
     ///
     /// # Errors
-    /// Of the command.
+    /// The command's error.
     #[inline]
     pub fn run(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         let revision = self.writes.revision;
@@ -370,21 +375,21 @@ impl<'a> Db<'a> {
         done
     }
 
-    /// Memory for an answer, or for elements that a command gathers.
+    /// A memory quota for a reply, or for the elements that a command collects.
     pub(crate) fn quota(&self) -> Quota {
         Quota::new(self.writes.quota_bytes)
     }
 
-    /// Shows what a key holds now.
+    /// Calls `show` with the current value of a key, or `None` if it is missing or expired.
     ///
     /// # Errors
-    /// `Missing`, and a key that is too long.
+    /// `Retry`, or the key is too long.
     pub(crate) fn look<R>(&mut self, key: &[u8], show: impl FnOnce(Option<Stored<'_>>) -> R) -> Result<R, CommandError> {
         let now_ms = self.now_ms;
         self.look_at_all(key, |stored| show(stored.filter(|stored| !has_gone(stored, now_ms))))
     }
 
-    /// The same, and a hash whose fields have all expired is shown, too: its parts may still be there.
+    /// Like `look`, but also shows a hash whose fields have all expired. Its nodes may still need to be removed.
     pub(super) fn look_at_all<R>(&mut self, key: &[u8], show: impl FnOnce(Option<Stored<'_>>) -> R) -> Result<R, CommandError> {
         check_key(key)?;
         self.work(1)?;
@@ -401,26 +406,29 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// The same, and what is missing is not loaded yet. Then `show` is still there.
+    /// Like `look_in`, but does not load a missing key. In that case `show` is not consumed.
     fn try_look<R>(
         &mut self,
         space: Space,
         key: &[u8],
         show: &mut Option<impl FnOnce(Option<Stored<'_>>) -> R>,
     ) -> Result<R, CommandError> {
-        let (now_ms, mut deadline_ms) = (self.now_ms, None);
+        let now_ms = self.now_ms;
+        let mut deadline_ms = None;
         match self.writes.find(space, key) {
             Some(Write { new: New::Deadline, deadline_ms: later, .. }) => deadline_ms = Some(*later),
             Some(Write { new: New::Parts, .. }) => {}
             Some(write) => {
                 let show = show.take().expect(SHOWN_ONCE);
-                let (bytes, given) = (bytes_of(write.stored()), show(live(write.stored(), now_ms)));
+                let bytes = bytes_of(write.stored());
+                let given = show(live(write.stored(), now_ms));
                 self.writes.pay_for(key.len() + bytes);
                 return Ok(given);
             }
             None => {}
         }
-        let (mut given, mut bytes) = (None, 0);
+        let mut given = None;
+        let mut bytes = 0;
         self.keys.look(space, key, &mut |stored| {
             bytes = bytes_of(stored);
             let stored = stored.map(|stored| Stored { deadline_ms: deadline_ms.unwrap_or(stored.deadline_ms), ..stored });
@@ -435,20 +443,20 @@ impl<'a> Db<'a> {
         self.keys.use_of(key)
     }
 
-    /// What the command looks at from now on does not count as used, or does again.
+    /// While silent, reads do not mark keys as used.
     pub fn set_silent(&mut self, is_silent: bool) {
         self.keys.set_silent(is_silent);
     }
 
-    /// Up to where collections count as small.
+    /// The size limits of the compact encodings.
     pub(crate) fn compact(&self) -> Compact {
         self.keys.compact()
     }
 
-    /// Asks for keys that the command will look at, so that they are loaded together.
+    /// Loads keys that the command will read, all together.
     ///
     /// # Errors
-    /// `Missing`, once all were asked for.
+    /// `Retry`, after all missing keys were recorded.
     pub(crate) fn want<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Done {
         let mut is_missing = false;
         for key in keys {
@@ -462,10 +470,11 @@ impl<'a> Db<'a> {
         if is_missing { self.load() } else { Ok(()) }
     }
 
-    /// Counts work as so many lookups. Whoever goes through much without looking at keys calls this, so that others are served meanwhile.
+    /// Charges `cost` lookups to the slice, and pauses if it is used up. Loops that read no keys call this, so that other clients are
+    /// served.
     ///
     /// # Errors
-    /// `Missing`: the command has to begin anew, as a long one. An error: somebody ended it, or it writes too much.
+    /// `Retry`: the command must start again as a long command. `Reply`: it was killed, or it writes too much.
     pub fn work(&mut self, cost: u32) -> Done {
         if self.writes.memory > self.writes.memory_max {
             return Err(TOO_MUCH.into());
@@ -477,7 +486,7 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Lets others work first.
+    /// Lets other tasks run.
     ///
     /// # Errors
     /// As `work`.
@@ -487,10 +496,10 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Loads what `node_here` has missed.
+    /// Loads the keys and nodes that were missed.
     ///
     /// # Errors
-    /// `Missing`: the command has to begin anew.
+    /// `Retry`: the command must start again.
     pub fn load(&mut self) -> Done {
         self.writes.nodes.forget_leaves();
         self.keys.load()
@@ -500,7 +509,7 @@ impl<'a> Db<'a> {
         self.look(key, |stored| stored.is_some())
     }
 
-    /// When a key expires (0: never); none where there is none.
+    /// The deadline of a key (0 means never), or `None` if the key is missing.
     pub(crate) fn deadline(&mut self, key: &[u8]) -> Result<Option<WallMs>, CommandError> {
         self.look(key, |stored| stored.map(|stored| stored.deadline_ms))
     }
@@ -525,7 +534,7 @@ impl<'a> Db<'a> {
         self.see_collection(key, wanted, |bytes, deadline_ms| (bytes.to_vec(), deadline_ms))
     }
 
-    /// Shows the same where it lies.
+    /// Like `collection`, but passes the bytes to `see` without copying them.
     ///
     /// # Errors
     /// As `collection`.
@@ -567,7 +576,7 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Shows what a key holds, if that is kept in memory apart or was just written. What `show` makes of it comes with the deadline.
+    /// Calls `show` with a head that is cached or was just written. Returns its result and the key's deadline.
     pub(super) fn see_head<R>(
         &mut self,
         key: &[u8],
@@ -575,7 +584,8 @@ impl<'a> Db<'a> {
         show: impl Fn(&[u8]) -> Result<Option<R>, CommandError>,
     ) -> Result<Option<(R, WallMs)>, CommandError> {
         self.work(1)?;
-        let (mut found, now_ms) = (Ok(None), self.now_ms);
+        let mut found = Ok(None);
+        let now_ms = self.now_ms;
         let mut see = |stored: Stored<'_>| {
             if let Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) = live(Some(stored), now_ms)
                 && of == wanted
@@ -584,13 +594,17 @@ impl<'a> Db<'a> {
             }
         };
         match self.writes.find(Space::Keys, key).filter(|write| write.new != New::Parts) {
-            Some(write) => write.stored().into_iter().for_each(see),
+            Some(write) => {
+                if let Some(stored) = write.stored() {
+                    see(stored);
+                }
+            }
             None => _ = self.keys.look_at_head(key, &mut see)?,
         }
         found
     }
 
-    /// What was there is replaced, whatever it was.
+    /// Sets a key to a string, replacing a value of any type.
     pub fn set_string(&mut self, key: &[u8], value: Vec<u8>, deadline_ms: WallMs) -> Done {
         self.look_for_new(key)?;
         self.let_go(key)?;
@@ -598,12 +612,13 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// The same for a string that `change` makes of the one that is there. Its deadline stays.
+    /// Replaces a string by the result of `change`. The deadline stays.
     ///
     /// # Errors
-    /// The key holds something else; what `change` gives.
+    /// The key holds another type, or `change` failed.
     pub(crate) fn change_string(&mut self, key: &[u8], change: impl FnOnce(Option<&[u8]>) -> Result<Vec<u8>, CommandError>) -> Done {
-        let (now_ms, mut has_parts) = (self.now_ms, false);
+        let now_ms = self.now_ms;
+        let mut has_parts = false;
         let (value, deadline_ms) = self.look_at_all(key, |stored| match stored {
             Some(Stored { content: Content::String(had), deadline_ms }) => Ok((change(Some(had))?, deadline_ms)),
             Some(stored) if !has_gone(&stored, now_ms) => Err(CommandError::from(WRONG_TYPE)),
@@ -619,7 +634,7 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// As `set_string` for a collection that was made anew, or moved here.
+    /// Sets a key to a new or moved collection, replacing a value of any type.
     pub(crate) fn set_collection(&mut self, key: &[u8], of: CollectionType, bytes: Vec<u8>, deadline_ms: WallMs) -> Done {
         self.look_for_new(key)?;
         self.let_go(key)?;
@@ -631,10 +646,10 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// A collection as it is after a change of its own.
+    /// Saves a collection that was opened under this key and changed.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn save(&mut self, key: &[u8], of: CollectionType, bytes: Vec<u8>, deadline_ms: WallMs) -> Done {
         if deadline_ms != 0 && self.may_have_nodes() {
             let roots = roots_of(of, &bytes)?;
@@ -652,7 +667,7 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Changes what a key holds where it lies: in memory (`Keyspace::edit_head_at`), or among the writes. False: it is to be written whole.
+    /// Replaces byte ranges of a head in place, in the cache or among the buffered writes. Returns false if it must be written whole.
     pub(super) fn edit_head(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])], deadline_ms: WallMs) -> bool {
         debug_assert!(changes.is_sorted_by(|(one, _), (next, _)| next.end <= one.start), "changes run backwards and do not overlap");
         if !self.writes.leaves_value(key) {
@@ -667,15 +682,15 @@ impl<'a> Db<'a> {
         is_done
     }
 
-    /// The same where only nodes have changed: what the key's own cell says is as it was.
+    /// Records that a collection has changed although its head need not be written.
     pub(crate) fn save_parts(&mut self, key: &[u8], deadline_ms: WallMs) {
         self.write(Space::Keys, key, New::Parts, deadline_ms);
     }
 
-    /// The value stays.
+    /// Changes the deadline of a key and keeps its value.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub fn set_deadline(&mut self, key: &[u8], deadline_ms: WallMs) -> Done {
         if self.may_have_nodes() {
             let (roots, had_ms) = self.roots(key)?;
@@ -686,7 +701,7 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Whether there was something.
+    /// Deletes a key, and returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> Result<bool, CommandError> {
         let is_there = self.exists(key)?;
         if is_there {
@@ -696,12 +711,12 @@ impl<'a> Db<'a> {
         Ok(is_there)
     }
 
-    /// The key goes, and the parts of its collection stay: they have gone elsewhere, or there are none.
+    /// Deletes a key but not its nodes. They belong to another key now, or there are none.
     pub(crate) fn forget(&mut self, key: &[u8]) {
         self.write(Space::Keys, key, New::Absent, 0);
     }
 
-    /// The parts of what a key holds now are to be removed later.
+    /// Schedules the nodes of a key's current value for removal, and deletes its expiry rows.
     fn let_go(&mut self, key: &[u8]) -> Done {
         check_key(key)?;
         if !self.keys.has_times() && !self.may_have_nodes() {
@@ -721,12 +736,12 @@ impl<'a> Db<'a> {
         Ok(())
     }
 
-    /// Some collection may be large, also one that this command has written.
+    /// Whether some collection may have nodes, including one that this command has written.
     pub(super) fn may_have_nodes(&self) -> bool {
         self.writes.has_parts || self.keys.has_nodes()
     }
 
-    /// The first field of a hash expires at another time now (0: never), by which the background finds it.
+    /// Moves a hash's row in `Space::Times` from one earliest field deadline to another. 0 means no row.
     pub(crate) fn list_times(&mut self, key: &[u8], had_ms: WallMs, now_ms: WallMs) {
         let row = |at_ms: WallMs| [&at_ms.to_be_bytes()[..], key].concat();
         if had_ms != now_ms && had_ms != 0 {
@@ -737,17 +752,17 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// The nodes from this one down are removed later, in the background.
+    /// Schedules a node and all nodes below it for removal in the background.
     pub(crate) fn drop_tree(&mut self, id: u64, height: u8) {
         self.write(Space::Remains, &remains_key(id, height), New::String(Vec::new()), 0);
     }
 
-    /// Nodes that were stored ahead are part of a collection now, and are not removed.
+    /// Cancels the removal of nodes that were stored ahead: they belong to a collection now.
     pub(super) fn keep_tree(&mut self, id: u64, height: u8) {
         self.write(Space::Remains, &remains_key(id, height), New::Absent, 0);
     }
 
-    /// Loads a key that is written without having been read, if somebody wants to hear of new ones.
+    /// Loads a key before a blind write, if `new` events are enabled.
     fn look_for_new(&mut self, key: &[u8]) -> Done {
         if self.writes.wants_new { self.exists(key).map(drop) } else { Ok(()) }
     }
@@ -760,19 +775,20 @@ impl<'a> Db<'a> {
         self.writes.put(Write { space, key: key.to_vec(), new, deadline_ms });
     }
 
-    /// A script runs a command that reads these keys, `key_places` of `args`.
+    /// Records the keys that a script's command reads, for client-side caching.
     pub fn note_reads(&mut self, key_places: impl FnOnce() -> Vec<usize>, args: Args<'_>) {
         if let Some(mut reads) = self.keys.reads() {
             reads.extend(key_places().into_iter().map(|at| args[at].to_vec()));
         }
     }
 
-    /// About so many keys from a place on, without those that the command has written.
+    /// Lists about `limit` keys, starting at a place. Keys that the command has set or deleted are left out.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn page(&mut self, from: u64, limit: usize) -> Result<Page, CommandError> {
-        let (mut page, now_ms) = (self.keys.page(from, limit)?, self.now_ms);
+        let mut page = self.keys.page(from, limit)?;
+        let now_ms = self.now_ms;
         page.keys.retain_mut(|listed| {
             match self.writes.find(Space::Keys, &listed.key) {
                 Some(Write { new: New::Deadline, deadline_ms, .. }) => listed.deadline_ms = *deadline_ms,
@@ -785,7 +801,7 @@ impl<'a> Db<'a> {
         Ok(page)
     }
 
-    /// Keys that the command has written, as far as they are there.
+    /// The keys that the command has set, unless they have expired.
     pub(crate) fn written(&self) -> Vec<Listed> {
         let listed = |write: &Write| {
             let collection = match &write.new {
@@ -799,7 +815,7 @@ impl<'a> Db<'a> {
         self.writes.rows.iter().filter_map(listed).collect()
     }
 
-    /// What a script needs to know beside the keys.
+    /// See `Keyspace::is_full`.
     pub fn is_full(&self) -> bool {
         self.keys.is_full()
     }
@@ -818,14 +834,14 @@ impl<'a> Db<'a> {
         self.keys.ask(what, args, answer)
     }
 
-    /// Publishes a message once the command is through: how many will hear it.
+    /// Queues a message, which is published at the commit. Returns how many clients will receive it.
     pub(crate) fn publish(&mut self, channel: &[u8], text: &[u8], is_sharded: bool) -> usize {
         self.writes.memory += channel.len() + text.len() + size_of::<(Vec<u8>, Vec<u8>, bool)>();
         self.writes.messages.push((channel.to_vec(), text.to_vec(), is_sharded));
         self.keys.listeners(channel, is_sharded)
     }
 
-    /// A script gives this command.
+    /// Records a script's command for MONITOR.
     pub fn show(&mut self, args: Args<'_>) {
         if let Some(shown) = &mut self.writes.shown {
             self.writes.memory += args.span_bytes() + size_of::<OwnedArgs>();
@@ -833,7 +849,7 @@ impl<'a> Db<'a> {
         }
     }
 
-    /// Tells who listens that something has happened to a key.
+    /// Queues a keyspace notification.
     pub fn event(&mut self, class: Class, name: &'static str, key: &[u8]) {
         if self.writes.wants_events {
             self.writes.memory += key.len() + size_of::<Event>();
@@ -842,7 +858,7 @@ impl<'a> Db<'a> {
     }
 }
 
-/// A hash whose fields have all expired.
+/// Whether the value is a hash whose fields have all expired.
 fn has_gone(stored: &Stored<'_>, now_ms: WallMs) -> bool {
     let Content::Collection { of, bytes } = stored.content else { return false };
     (1..=now_ms).contains(&due_of(of, bytes).0)
@@ -852,7 +868,7 @@ fn check_key(key: &[u8]) -> Done {
     if key.len() > KEY_BYTES_MAX { Err("ERR a key has at most 32768 bytes".into()) } else { Ok(()) }
 }
 
-/// Stored bytes that make no sense: a bug, since the disk's own faults are found by checksums.
+/// The error for stored bytes that cannot be decoded. It means a bug, since checksums catch the faults of the disk.
 pub(crate) fn damaged() -> CommandError {
     DAMAGED.into()
 }

@@ -81,7 +81,7 @@ impl Room {
 /// Items of a hash or a set.
 ///
 /// # Errors
-/// `Missing`; more are wanted than anybody is given.
+/// `Retry`; more are wanted than anybody is given.
 pub(crate) fn members(db: &mut Db<'_>, members: &Members, count: i64) -> Result<Vec<OwnedItem>, CommandError> {
     let (len, mut room) = (members.len(), Room::new(db, count));
     let mut add = |drawn: &mut Vec<OwnedItem>, item: OwnedItem| {

@@ -262,19 +262,24 @@ pub(crate) fn restore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
     // A key has one or the other.
     let (mut has_idle, mut has_frequency) = (false, false);
     while at < args.len() {
-        match () {
-            () if args.is(at, "replace") => replaces = true,
-            () if args.is(at, "absttl") => is_absolute = true,
-            () if args.is(at, "idletime") && at + 1 < args.len() && !has_frequency => {
-                (at, has_idle) = (at + 1, true);
-                Some(integer(&args[at])?).filter(|value| *value >= 0).ok_or("ERR Invalid IDLETIME value, must be >= 0")?;
+        if args.is(at, "replace") {
+            replaces = true;
+        } else if args.is(at, "absttl") {
+            is_absolute = true;
+        } else if args.is(at, "idletime") && at + 1 < args.len() && !has_frequency {
+            at += 1;
+            has_idle = true;
+            if integer(&args[at])? < 0 {
+                return Err("ERR Invalid IDLETIME value, must be >= 0".into());
             }
-            () if args.is(at, "freq") && at + 1 < args.len() && !has_idle => {
-                (at, has_frequency) = (at + 1, true);
-                let is_right = (0..=255).contains(&integer(&args[at])?);
-                Some(()).filter(|()| is_right).ok_or("ERR Invalid FREQ value, must be >= 0 and <= 255")?;
+        } else if args.is(at, "freq") && at + 1 < args.len() && !has_idle {
+            at += 1;
+            has_frequency = true;
+            if !(0..=255).contains(&integer(&args[at])?) {
+                return Err("ERR Invalid FREQ value, must be >= 0 and <= 255".into());
             }
-            () => return Err(SYNTAX.into()),
+        } else {
+            return Err(SYNTAX.into());
         }
         at += 1;
     }

@@ -33,7 +33,7 @@ impl Db<'_> {
     /// What a key holds has these highest nodes, and this deadline (0: none).
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn roots(&mut self, key: &[u8]) -> Result<(Roots, WallMs), CommandError> {
         self.look_at_all(key, |stored| match stored {
             Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => Ok((roots_of(of, bytes)?, deadline_ms)),

@@ -11,10 +11,10 @@ use ringkv_wire::number::{parse_f64, parse_i64, put_i64};
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::Cell;
 
-/// Of a whole number as text.
+/// The longest decimal text of an `i64`.
 const NUMBER_BYTES_MAX: usize = 20;
 
-/// Members, fields and list elements are bounded.
+/// Refuses a member, field, value or list element that is too long.
 pub(crate) fn check_element(bytes: &[u8]) -> Done {
     if bytes.len() <= ELEMENT_BYTES_MAX {
         return Ok(());
@@ -40,7 +40,8 @@ fn set(db: &mut Db<'_>, args: Args<'_>, name: &str) -> Result<i64, CommandError>
         [field, value].into_iter().try_for_each(check_element)?;
         small::change(db, (&args[1], field), |_| Ok(value), |db, hash| Ok(hash.put(db, field, value)?.is_none()))?.into()
     } else {
-        let (pairs, mut new) = (pairs(args, name)?, 0);
+        let pairs = pairs(args, name)?;
+        let mut new = 0;
         let mut hash = Members::hash(db, &args[1])?;
         for (field, value) in pairs {
             new += i64::from(hash.put(db, field, value)?.is_none());
@@ -138,7 +139,8 @@ pub(crate) fn hdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
 pub(crate) fn hincrby(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let more = integer(&args[3])?;
     check_element(&args[2])?;
-    let (field, sum) = (&args[2], Cell::new(0));
+    let field = &args[2];
+    let sum = Cell::new(0);
     let value_of = |had: Option<&[u8]>| {
         let had = had.map_or(Some(0), parse_i64).ok_or("ERR hash value is not an integer")?;
         sum.set(had.checked_add(more).ok_or("ERR increment or decrement would overflow")?);

@@ -17,7 +17,7 @@ const SAMPLE: u64 = 32;
 /// Answers 1 while members are to be added to it.
 ///
 /// # Errors
-/// `Missing`.
+/// `Retry`.
 pub fn lift(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let key = &args[1];
     let found = SortedSet::open(db, key)?.filter(|(set, _)| set.len() >= MEMBERS_MIN);
@@ -51,7 +51,7 @@ pub fn lift(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 /// Adds the next members to the order of a key's set in memory. It writes nothing. Answers 1 while there are more.
 ///
 /// # Errors
-/// `Missing`.
+/// `Retry`.
 pub fn fill(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let key = &args[1];
     let found = SortedSet::open(db, key)?.and_then(|(set, _)| Some((set.index_id()?, set)));
@@ -84,7 +84,7 @@ fn with_rank_index(db: &mut Db<'_>, args: Args<'_>) -> Result<Option<(SortedSet,
 /// Answers 1 if the set of a key has the order whose number follows the key.
 ///
 /// # Errors
-/// `Missing`.
+/// `Retry`.
 pub fn has_rank_index(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.int(i64::from(with_rank_index(db, args)?.is_some()));
     Ok(())
@@ -93,7 +93,7 @@ pub fn has_rank_index(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
 /// The set of a key stores its order again, if it has the one whose number follows the key.
 ///
 /// # Errors
-/// `Missing`.
+/// `Retry`.
 pub fn settle(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if let Some((mut set, deadline_ms)) = with_rank_index(db, args)? {
         set.settle(db)?;

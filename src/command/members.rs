@@ -1,4 +1,4 @@
-//! Hashes and sets as their commands have them: elements by name, their order (`order`), and when fields expire (`field_times`).
+//! Hashes and sets as commands use them: elements by name, their order (`order`), and the deadlines of fields (`field_times`).
 
 use super::collection::{HASH, LAYOUT, SET, TIMED_LAYOUT};
 use super::db::{CommandError, Db, Done, damaged};
@@ -11,25 +11,27 @@ use ringkv_base::time::WallMs;
 use ringkv_wire::number::parse_i64;
 use std::collections::HashSet;
 
-/// Shows an element, a member without a value; false: no more are wanted.
+/// Gets a field and its value, or a member and an empty value. Returns false to stop.
 type Show<'s> = dyn FnMut(&[u8], &[u8]) -> Result<bool, CommandError> + 's;
 
-/// So many expired fields are looked at one by one before all that are left are shown.
+/// After this many random draws of expired fields, `any` lists the live fields instead.
 const DRAWS_MAX: usize = 64;
 
-/// See the head of this file. Fields that have expired are as good as removed, though some may still lie there.
+/// An open hash or set. A command opens it with `hash` or `set`, reads and changes elements, and calls `save`.
+///
+/// Expired fields count as removed, even while they are still stored.
 #[derive(Debug)]
 pub struct Members {
     of: CollectionType,
     tree: Tree,
-    /// Only where the tree has nodes.
+    /// The order of the elements. It is used only if the tree has nodes.
     row: Row,
     times: FieldTimes,
     deadline_ms: WallMs,
     is_there: bool,
-    /// The deadline under which the background finds it; 0: it does not.
+    /// The deadline of its row in `Space::Times`, or 0 if it has none.
     listed_ms: WallMs,
-    /// What its key holds.
+    /// The head as it was read.
     stored: Vec<u8>,
 }
 
@@ -39,9 +41,10 @@ impl Members {
         Members { of, tree, row: Row::Free, times: FieldTimes::none(), deadline_ms: 0, is_there: false, listed_ms: 0, stored: Vec::new() }
     }
 
-    /// From what a key holds.
+    /// Decodes a head.
     pub(crate) fn decode(of: CollectionType, bytes: &[u8]) -> Result<Members, CommandError> {
-        let (mut reader, mut members) = (Reader::new(bytes), Members::empty(of));
+        let mut reader = Reader::new(bytes);
+        let mut members = Members::empty(of);
         match reader.u8() {
             Ok(LAYOUT) => {}
             Ok(TIMED_LAYOUT) if of == CollectionType::Hash => {
@@ -73,7 +76,7 @@ impl Members {
         Members::of_stored(db, of, stored)
     }
 
-    /// From what `Db::collection` gives.
+    /// Opens the result of `Db::collection`.
     pub(super) fn of_stored(db: &mut Db<'_>, of: CollectionType, stored: Option<(Vec<u8>, WallMs)>) -> Result<Members, CommandError> {
         let mut members = stored.as_ref().map_or(Ok(Members::empty(of)), |(bytes, _)| Members::decode(of, bytes))?;
         if of == CollectionType::Hash && db.keys.has_wide_hashes() {
@@ -83,21 +86,21 @@ impl Members {
         (members.stored, members.deadline_ms, members.is_there) = (bytes, deadline_ms, true);
         members.times.look(db)?;
         if members.is_empty() {
-            // It has gone with its last field, and its deadline with it.
+            // The key and its deadline ended when the last field expired.
             (members.deadline_ms, members.stored) = (0, Vec::new());
         }
         Ok(members)
     }
 
-    /// A missing one is empty.
+    /// Opens a hash. A missing key gives an empty one.
     ///
     /// # Errors
-    /// `Missing`; the key holds something else.
+    /// `Retry`, or the key holds another type.
     pub(crate) fn hash(db: &mut Db<'_>, key: &[u8]) -> Result<Members, CommandError> {
         Members::open(db, key, CollectionType::Hash)
     }
 
-    /// The same for a set.
+    /// Opens a set. A missing key gives an empty one.
     ///
     /// # Errors
     /// As `hash`.
@@ -105,15 +108,16 @@ impl Members {
         Members::open(db, key, CollectionType::Set)
     }
 
-    /// One that no key has yet, of different elements.
+    /// Builds a collection of distinct elements. No key refers to it yet.
     pub(crate) fn build(db: &mut Db<'_>, of: CollectionType, elements: Vec<OwnedItem>) -> Result<Members, CommandError> {
-        let (mut members, (row, elements)) = (Members::empty(of), ordered(of, elements));
+        let mut members = Members::empty(of);
+        let (row, elements) = ordered(of, elements);
         members.row = row;
         members.tree = Tree::build(db, members.tree.shape(), elements)?;
         Ok(members)
     }
 
-    /// Memory that it takes while it is open, about.
+    /// The approximate memory that it takes while it is open.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Members>() + 2 * self.stored.len()
     }
@@ -126,25 +130,26 @@ impl Members {
         self.tree.len().saturating_sub(self.times.due())
     }
 
-    /// The highest nodes of its trees, and their heights.
+    /// The roots of its trees, with their heights.
     pub(crate) fn roots(&self) -> Vec<(u64, u8)> {
         self.tree.root().into_iter().chain(self.times.roots()).collect()
     }
 
-    /// The same with nodes of its own, as bytes.
+    /// Copies its nodes, and returns the head of the copy.
     pub(crate) fn copied(self, db: &mut Db<'_>) -> Result<Vec<u8>, CommandError> {
-        let (tree, times) = (self.tree.copied(db)?, self.times.copied(db)?);
+        let tree = self.tree.copied(db)?;
+        let times = self.times.copied(db)?;
         Members { tree, times, ..self }.encode(db)
     }
 
     // Elements.
 
-    /// The value of a field; of a member, nothing.
+    /// The value of a field. A member of a set has an empty value.
     pub(crate) fn get(&self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         if self.times.is_due(db, first)? { Ok(None) } else { self.tree.get(db, first) }
     }
 
-    /// Adds an element, or gives a field another value and takes its deadline away; the value before.
+    /// Adds an element, or sets a field's value and clears its deadline. Returns the previous value.
     pub(crate) fn put(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let had = self.change(db, first, second)?;
         if had.is_some() && !self.times.is_empty() {
@@ -153,7 +158,7 @@ impl Members {
         Ok(had)
     }
 
-    /// The same, and a field keeps its deadline.
+    /// Like `put`, but the field keeps its deadline.
     pub(crate) fn change(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         if self.times.is_due(db, first)? {
             self.take(db, first)?;
@@ -182,14 +187,14 @@ impl Members {
         Ok(had)
     }
 
-    /// Where a new number lies in a packed set of numbers, if not at its end.
+    /// The offset for a new integer in an inline set of integers, unless it goes at the end.
     fn place_in_leaf(&self, member: &[u8]) -> Option<usize> {
         let mut leaf = self.tree.leaf().filter(|_| self.of == CollectionType::Set)?;
         let members = std::iter::from_fn(|| leaf.next_item().ok()?.map(|item| (item.first, item.range().start)));
         place_of_number(member, members)
     }
 
-    /// Keeps the order of a collection that has nodes after an element was put.
+    /// Updates the order after a put into a collection with nodes.
     fn note(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8], is_new: bool) -> Result<(), CommandError> {
         let is_small = self.tree.len() <= ORDERED_LEN_MAX && is_short(first, second);
         match &mut self.row {
@@ -207,7 +212,7 @@ impl Members {
         self.settle()
     }
 
-    /// What had nodes and lies in its key's cell again gets its order there.
+    /// If the tree has shrunk to an inline leaf, sorts that leaf into the recorded order.
     fn settle(&mut self) -> Result<(), CommandError> {
         if self.row == Row::Free {
             return Ok(());
@@ -224,12 +229,12 @@ impl Members {
         Ok(())
     }
 
-    /// Takes an element away; its value.
+    /// Removes an element and returns its value.
     pub(crate) fn remove(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         if self.times.is_due(db, first)? { Ok(None) } else { self.take(db, first) }
     }
 
-    /// The same, whether it has expired or not.
+    /// Like `remove`, but also removes an expired field.
     fn take(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let had_nodes = self.tree.root().is_some();
         let twins = if had_nodes && self.row.has_twins(first) { self.tree.twins_before(db, first)? } else { 0 };
@@ -246,7 +251,7 @@ impl Members {
 
     // Many.
 
-    /// All elements as they are stored, the expired ones too.
+    /// All elements in the tree's order, including expired ones.
     fn stored(&self, db: &mut Db<'_>) -> Result<Vec<OwnedItem>, CommandError> {
         let mut all = Vec::new();
         self.tree.walk(db, 0, false, &mut |item| {
@@ -256,12 +261,12 @@ impl Members {
         Ok(all)
     }
 
-    /// A scan shows all of it in one page.
+    /// Whether a scan returns all elements in one page.
     fn is_small(&self) -> bool {
         self.tree.root().is_none() || self.row != Row::Free
     }
 
-    /// Shows all elements in their order.
+    /// Calls `show` for each element, in the order that clients see.
     pub(crate) fn walk(&self, db: &mut Db<'_>, show: &mut Show<'_>) -> Done {
         let expired: HashSet<Vec<u8>> = self.times.expired(db, u64::MAX)?.into_iter().collect();
         let mut show = |first: &[u8], second: &[u8]| if expired.contains(first) { Ok(true) } else { show(first, second) };
@@ -279,9 +284,10 @@ impl Members {
     /// Every element.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn all(&self, db: &mut Db<'_>) -> Result<Vec<OwnedItem>, CommandError> {
-        let (mut all, mut quota) = (Vec::new(), db.quota());
+        let mut all = Vec::new();
+        let mut quota = db.quota();
         self.walk(db, &mut |first, second| {
             quota.hold(first.len() + second.len())?;
             all.push((first.to_vec(), second.to_vec()));
@@ -290,7 +296,7 @@ impl Members {
         Ok(all)
     }
 
-    /// Shows a page of elements, of a small collection all; where to go on, 0 at the end.
+    /// Calls `show` for a page of elements; a small collection is one page. Returns the next cursor, or 0 at the end.
     pub(crate) fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], &[u8])) -> Result<u64, CommandError> {
         if self.is_small() {
             self.walk(db, &mut |first, second| {
@@ -299,7 +305,8 @@ impl Members {
             })?;
             return Ok(0);
         }
-        let (mut page, has_due) = (Vec::new(), self.times.due() > 0);
+        let mut page = Vec::new();
+        let has_due = self.times.due() > 0;
         let next = self.tree.scan(db, from, count, &mut |item| {
             if has_due {
                 page.push((item.first.to_vec(), item.second.to_vec()));
@@ -316,7 +323,7 @@ impl Members {
         Ok(next)
     }
 
-    /// An element drawn at random. There is one.
+    /// A random element. The collection must not be empty.
     pub(crate) fn any(&self, db: &mut Db<'_>) -> Result<OwnedItem, CommandError> {
         for _ in 0..DRAWS_MAX {
             let drawn = self.tree.any(db)?;
@@ -331,23 +338,23 @@ impl Members {
 
     // Deadlines of fields.
 
-    /// When a field expires (0: never); none: there is no such field.
+    /// The deadline of a field (0 means never), or `None` if the field is missing.
     pub(crate) fn time(&self, db: &mut Db<'_>, field: &[u8]) -> Result<Option<WallMs>, CommandError> {
         let is_there = self.get(db, field)?.is_some();
         if is_there { self.times.get(db, field).map(Some) } else { Ok(None) }
     }
 
-    /// Gives a field that is there a deadline ahead; 0: none.
+    /// Sets a future deadline on an existing field. 0 clears the deadline.
     pub(crate) fn set_time(&mut self, db: &mut Db<'_>, field: &[u8], at_ms: WallMs) -> Done {
         self.times.set(db, field, at_ms)
     }
 
-    /// Some field has a deadline.
+    /// Whether some field has a deadline.
     pub(crate) fn has_times(&self) -> bool {
         !self.times.is_empty()
     }
 
-    /// All deadlines that lie ahead.
+    /// The fields with a deadline in the future, and those deadlines.
     pub(crate) fn times(&self, db: &mut Db<'_>) -> Result<Vec<(Vec<u8>, WallMs)>, CommandError> {
         let times = self.times.all(db)?.into_iter().map(|(field, ms)| (field, ms as WallMs));
         Ok(times.filter(|(_, ms)| *ms > db.now_ms).collect())
@@ -361,12 +368,12 @@ impl Members {
         Ok(())
     }
 
-    /// The background finds it under this deadline.
+    /// Whether its row in `Space::Times` has this deadline.
     pub(crate) fn is_listed(&self, at_ms: WallMs) -> bool {
         self.is_there && self.listed_ms == at_ms
     }
 
-    /// Removes up to `count` fields that have expired; how many they were.
+    /// Removes up to `count` expired fields, and returns how many it removed.
     pub(crate) fn remove_expired(&mut self, db: &mut Db<'_>, count: u64) -> Result<usize, CommandError> {
         let expired = self.times.expired(db, count)?;
         for field in &expired {
@@ -377,10 +384,10 @@ impl Members {
 
     // Storing.
 
-    /// Stores it as its key's; an empty one is no key. True if the key has gone with that.
+    /// Saves it under the key that it was opened from. An empty collection deletes the key; then the result is true.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn save(&self, db: &mut Db<'_>, key: &[u8]) -> Result<bool, CommandError> {
         if self.is_empty() {
             if self.is_there {
@@ -401,10 +408,10 @@ impl Members {
         Ok(false)
     }
 
-    /// Stores it under a key in place of whatever is there.
+    /// Stores it under a key, replacing a value of any type.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Done {
         if self.is_empty() {
             return db.remove(key).map(|_| ());
@@ -414,7 +421,7 @@ impl Members {
     }
 }
 
-/// When a hash is gone with its last field, and when its first field expires; 0: never.
+/// When the last field of a hash expires, and when the first one does. 0 means never.
 pub fn due_of(of: CollectionType, bytes: &[u8]) -> (WallMs, WallMs) {
     match bytes.split_first() {
         Some((&TIMED_LAYOUT, rest)) if of == CollectionType::Hash => ends_of(rest),
@@ -423,14 +430,15 @@ pub fn due_of(of: CollectionType, bytes: &[u8]) -> (WallMs, WallMs) {
 }
 
 fn elements_of(leaf: &[u8], shape: Shape) -> Result<Vec<OwnedItem>, CommandError> {
-    let (mut items, mut elements) = (Items::new(leaf, shape), Vec::new());
+    let mut items = Items::new(leaf, shape);
+    let mut elements = Vec::new();
     while let Some(item) = items.next_item()? {
         elements.push((item.first.to_vec(), item.second.to_vec()));
     }
     Ok(elements)
 }
 
-/// New elements in the order in which they are shown.
+/// Puts the elements of a new collection in the order that clients see, and returns the record of that order.
 fn ordered(of: CollectionType, mut elements: Vec<OwnedItem>) -> (Row, Vec<OwnedItem>) {
     let is_set = of == CollectionType::Set;
     if is_set && elements.len() as u64 <= NUMBERS_LEN_MAX && elements.iter().all(|(member, _)| parse_i64(member).is_some()) {

@@ -127,7 +127,7 @@ impl Db<'_> {
     /// A copy of a node, to be changed.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn node(&mut self, id: u64) -> Result<Vec<u8>, CommandError> {
         self.see_node(id, |bytes| Ok(with_room(bytes)))
     }
@@ -150,7 +150,7 @@ impl Db<'_> {
     /// The same as `node` for who wants to load several together.
     ///
     /// # Errors
-    /// `Missing`: it is loaded by `load`.
+    /// `Retry`: it is loaded by `load`.
     pub(crate) fn node_here(&mut self, id: u64) -> Result<Vec<u8>, CommandError> {
         self.work(NODE_COST)?;
         self.try_node(id, &mut Some(|bytes: &[u8]| Ok(with_room(bytes))))
@@ -159,7 +159,7 @@ impl Db<'_> {
     /// Asks for a node that will be read soon.
     ///
     /// # Errors
-    /// `Missing`: it is loaded by `load`.
+    /// `Retry`: it is loaded by `load`.
     pub(super) fn has_node(&mut self, id: u64) -> Done {
         self.work(NODE_COST)?;
         self.try_node(id, &mut Some(|_: &[u8]| Ok(())))
@@ -201,7 +201,7 @@ impl Db<'_> {
     /// `new` takes the place of some bytes of a node.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> Done {
         if let Some(at) = self.writes.nodes.place(id) {
             let bytes = self.writes.nodes.rows[at].bytes.as_mut().filter(|bytes| place.end <= bytes.len()).ok_or_else(damaged)?;

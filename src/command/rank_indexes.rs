@@ -1,9 +1,9 @@
-//! Large sorted sets whose order only memory has, and which sets those are.
+//! The rank indexes of a core. A rank index holds the order of a large sorted set in memory.
 //!
-//! A set that is used much gets an order in memory (`ranks`), and what it has stored of it goes: then a new score changes one small node
-//! instead of a dozen. The order is made of the members a page at a time, by their places, while the set is in use. So it has all members
-//! up to some place, and after a restart it is made anew when somebody asks for it. A set that is not used any more, or for which there is
-//! no room, stores its order again. `lift` does all that.
+//! A heavily used set gets a rank index (`ranks`), and its stored order is deleted. Then a new score changes one small node instead of a
+//! dozen. The index is built a page at a time, in the order of the members' places, while the set is in use. So it covers all members below
+//! some place. After a restart it is rebuilt on demand. A set stores its order again when it is idle or memory is short. `lift` has the
+//! commands that do this.
 
 use super::collection::{score_bytes, score_of};
 use super::db::{Db, Done, Space, damaged};
@@ -14,35 +14,36 @@ use ringkv_base::time::WallMs;
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-/// Sets with fewer members store their order. The second is for one that has become smaller.
+/// A set needs `MEMBERS_MIN` members to get a rank index. It loses the index when it shrinks below `MEMBERS_LEAST`.
 pub(crate) const MEMBERS_MIN: u64 = 64;
 pub(crate) const MEMBERS_LEAST: u64 = 32;
-/// An order is made when a set was used for so large a part of its members, and so often.
+/// A set gets an index once its uses exceed both 1 / `USED_PART` of its members and `USES_MIN`.
 const USED_PART: u64 = 8;
 const USES_MIN: u64 = 32;
-/// Sets of which uses are counted.
+/// The most sets whose uses are counted.
 const COUNTED_MAX: usize = 4096;
-/// The rows of one set may take so large a part of the memory.
+/// The rows of one index may take 1 / this of the memory.
 const SET_PART: usize = 4;
-/// New orders leave so large a part free. Sizes are estimates, and an order that does not fit would be made and stored again and again.
+/// A new index must leave 1 / this of the memory free. Sizes are estimates, and an index that does not fit would be built and dropped
+/// repeatedly.
 const FREE_PART: usize = 8;
-/// A set that was not used for so long makes room for another.
+/// An index that was unused for this long may be evicted for another.
 const IDLE_MS: u64 = 60_000;
-/// Where room is needed, so many orders are looked at, and the one goes that was not used for the longest time.
+/// Eviction looks at this many indexes, and takes the least recently used.
 const LOOKS: usize = 16;
-/// One load makes an order whole. If it is still missing after so many, the set is not where it should be.
+/// One load should complete an index. If it is incomplete after this many, the set is reported as damaged.
 const LOADS_MAX: usize = 8;
-/// Work that waits for the background. A set that is used goes on asking for it.
+/// The most queued background tasks. Further ones are dropped; a set in use asks again.
 const WORK_MAX: usize = 1024;
 
-/// What is to be done for a set.
+/// A background task for a sorted set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Its order is made in memory.
+    /// Build its rank index.
     Lift { volume: u8, key: Vec<u8> },
-    /// It stores its order again.
+    /// Store its order again, and drop the index.
     Settle { volume: u8, key: Vec<u8>, index_id: u64 },
-    /// A command has made it store its order. If that command came to its end, the order in memory goes.
+    /// A command has written the set without its index. Drop the index if that command has committed.
     Check { volume: u8, key: Vec<u8>, index_id: u64 },
 }
 
@@ -51,7 +52,7 @@ struct RankIndex {
     volume: u8,
     key: Vec<u8>,
     ranks: Ranks,
-    /// It has the members before this place.
+    /// The index has all members whose place is below this.
     covered: u64,
     /// The log record that changed it last.
     changed: Cell<u64>,
@@ -59,13 +60,13 @@ struct RankIndex {
 }
 
 impl RankIndex {
-    /// Memory that it takes.
+    /// The memory in use.
     fn bytes(&self) -> usize {
         size_of::<RankIndex>() + self.key.len() + self.ranks.bytes()
     }
 }
 
-/// A member's score before the command that runs now, and after it.
+/// A member's score before and after the running command.
 #[derive(Debug)]
 struct Undo {
     index_id: u64,
@@ -74,11 +75,14 @@ struct Undo {
     new: Option<Score>,
 }
 
-/// See the head of this file.
+/// The rank indexes of a core, by id, with their memory budget and their queue of background tasks.
+///
+/// Commands change indexes through `Db`. Then the keyspace calls `store` if they commit, and `undo` if not. Its background task calls
+/// `next_work`.
 #[derive(Debug)]
 pub struct RankIndexes {
     all: Map<u64, RankIndex>,
-    /// All numbers in the order in which they are looked at, and some that have gone.
+    /// The ids in the order in which eviction visits them. It may hold ids of removed indexes.
     ring: VecDeque<u64>,
     uses: Map<u64, u64>,
     bytes: usize,
@@ -91,19 +95,19 @@ fn number(score: f64) -> Score {
     u64::from_be_bytes(score_bytes(score))
 }
 
-/// And back.
+/// The inverse of `number`.
 pub(crate) fn score_at(score: Score) -> f64 {
     score_of(&score.to_be_bytes())
 }
 
 impl RankIndexes {
-    /// `seed` of the tables, see `base::map`.
+    /// `seed` seeds the hash tables: see `base::map`.
     pub fn new(bytes_max: usize, seed: u64) -> RankIndexes {
         let (all, uses) = (Map::with_hasher(Seeded(seed)), Map::with_hasher(Seeded(seed)));
         RankIndexes { all, ring: VecDeque::new(), uses, bytes: 0, bytes_max, undo: Vec::new(), work: VecDeque::new() }
     }
 
-    /// Memory that all orders take.
+    /// The memory of all indexes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -115,7 +119,7 @@ impl RankIndexes {
         }
     }
 
-    /// An order that has all members, and the log record that changed it last.
+    /// The index, if it is complete, and the log record that changed it last.
     fn whole(&self, index_id: u64, now_ms: WallMs) -> Option<(&Ranks, u64)> {
         let found = self.all.get(&index_id).filter(|found| found.covered == PLACES)?;
         found.used_ms.set(now_ms);
@@ -128,7 +132,7 @@ impl RankIndexes {
         }
     }
 
-    /// False: its place is not covered.
+    /// Changes a member's score. Returns false if the index is missing or does not cover the member's place.
     fn set(&mut self, index_id: u64, name: &[u8], had: Option<Score>, new: Option<Score>) -> bool {
         let Some(found) = self.all.get_mut(&index_id) else { return false };
         if found.covered < PLACES && place_of(name) >= found.covered {
@@ -136,7 +140,7 @@ impl RankIndexes {
         }
         let before = found.ranks.bytes();
         if !found.ranks.change(name, had, new) {
-            // It is not that of the set, and is made anew.
+            // The index disagrees with the set, so it is rebuilt.
             debug_assert!(false, "an order lacks a member");
             (found.ranks, found.covered) = (Ranks::default(), 0);
         }
@@ -144,18 +148,18 @@ impl RankIndexes {
         true
     }
 
-    /// The command that runs now has not come to its end.
+    /// Undoes the changes of commands that did not commit.
     pub fn undo(&mut self) {
         while let Some(Undo { index_id, name, had, new }) = self.undo.pop() {
             self.set(index_id, name.bytes(), new, had);
         }
     }
 
-    /// Its changes are stored, by this log record. True: there is work.
+    /// Records that the changes were stored by log record `seq`. Returns true if background tasks are queued.
     pub fn store(&mut self, seq: u64) -> bool {
         for undo in self.undo.drain(..) {
-            if let Some(index_id) = self.all.get(&undo.index_id) {
-                index_id.changed.set(seq);
+            if let Some(index) = self.all.get(&undo.index_id) {
+                index.changed.set(seq);
             }
         }
         if self.bytes > self.bytes_max && self.work.is_empty() {
@@ -164,7 +168,7 @@ impl RankIndexes {
         !self.work.is_empty()
     }
 
-    /// A set without an order in memory was used for its order.
+    /// Counts a use of a set's stored order, and asks for an index once there were enough.
     fn used(&mut self, volume: u8, key: &[u8], members: u64) {
         let place = place_of(key) ^ u64::from(volume) << 56;
         if self.uses.len() >= COUNTED_MAX && !self.uses.contains_key(&place) {
@@ -178,8 +182,7 @@ impl RankIndexes {
         }
     }
 
-    /// Whether a set of so many members may have an order here, if each has so much memory of its own. If not, one that was not used for
-    /// long goes.
+    /// Whether an index of `members` fits, if each takes `name_bytes` of extra memory. If memory is short, it asks to evict an idle index.
     pub(crate) fn admits(&mut self, (members, name_bytes): (u64, usize), now_ms: WallMs) -> bool {
         let bytes = Ranks::bytes_of(members).saturating_add(name_bytes.saturating_mul(members as usize));
         let bytes_max = self.bytes_max - self.bytes_max / FREE_PART;
@@ -193,7 +196,7 @@ impl RankIndexes {
         has_room
     }
 
-    /// An order goes that was last used before `used_ms`, if one of the next few was.
+    /// Asks to evict the least recently used of the next few indexes, if its last use was before `used_ms`.
     fn make_room(&mut self, used_ms: WallMs) {
         let mut oldest: Option<(WallMs, u64)> = None;
         for _ in 0..LOOKS.min(self.ring.len()) {
@@ -216,17 +219,19 @@ impl RankIndexes {
         }
     }
 
-    /// What is to be done next.
+    /// Takes the next background task.
     pub fn next_work(&mut self) -> Option<Work> {
         self.work.pop_front()
     }
 
-    /// Begins an order, where there is none.
+    /// Creates an empty index, unless it exists.
     pub(crate) fn begin(&mut self, index_id: u64, (volume, key): (u8, &[u8]), now_ms: WallMs) {
         if self.all.contains_key(&index_id) {
             return;
         }
-        let (ranks, changed, used_ms) = (Ranks::default(), Cell::default(), Cell::new(now_ms));
+        let ranks = Ranks::default();
+        let changed = Cell::default();
+        let used_ms = Cell::new(now_ms);
         let new = RankIndex { volume, key: key.to_vec(), ranks, covered: 0, changed, used_ms };
         self.bytes += new.bytes();
         self.all.insert(index_id, new);
@@ -237,12 +242,12 @@ impl RankIndexes {
         }
     }
 
-    /// Up to where an order has the members; `PLACES`: all. None: there is none.
+    /// The place below which an index has all members. It is `PLACES` for a complete index, and `None` for a missing one.
     pub(crate) fn covered(&self, index_id: u64) -> Option<u64> {
         self.all.get(&index_id).map(|found| found.covered)
     }
 
-    /// Adds all members from where an order ends up to the place `next`.
+    /// Extends an index to the place `next`. `members` are all members in the added range.
     pub(crate) fn add(&mut self, index_id: u64, members: Vec<(Vec<u8>, f64)>, next: u64) {
         let Some(found) = self.all.get_mut(&index_id) else { return };
         let before = found.ranks.bytes();
@@ -251,7 +256,7 @@ impl RankIndexes {
         self.bytes = self.bytes + found.ranks.bytes() - before;
     }
 
-    /// Takes an order out. Its memory is given back by `Ranks::dismantle`.
+    /// Removes an index. The caller frees its memory with `Ranks::dismantle`.
     pub fn take(&mut self, index_id: u64) -> Ranks {
         let Some(found) = self.all.remove(&index_id) else { return Ranks::default() };
         self.bytes -= found.bytes();
@@ -259,19 +264,19 @@ impl RankIndexes {
         found.ranks
     }
 
-    /// Those of a database.
+    /// The ids of a volume's indexes.
     pub fn of(&self, volume: u8) -> Vec<u64> {
         self.all.iter().filter(|(_, found)| found.volume == volume).map(|(index_id, _)| *index_id).collect()
     }
 }
 
 impl Db<'_> {
-    /// A member of the set of a key, which has this order in memory, has another score, is new or has gone.
+    /// Updates the index of a set after a member was added, removed or given a new score.
     pub(super) fn change_rank_index(&mut self, (index_id, key): (u64, &[u8]), member: &[u8], had: Option<f64>, new: Option<f64>) {
         let now_ms = self.now_ms;
         if let Some((mut rank_indexes, volume)) = self.keys.rank_indexes() {
             if rank_indexes.covered(index_id).is_none() {
-                // After a restart. Somebody will ask for it.
+                // The index was lost in a restart. Rebuild it now, since reads will need it.
                 rank_indexes.begin(index_id, (volume, key), now_ms);
                 rank_indexes.ask(Work::Lift { volume, key: key.to_vec() });
             }
@@ -279,17 +284,17 @@ impl Db<'_> {
         }
     }
 
-    /// The set of a key is written without this order.
+    /// Records that the set is written without its index.
     pub(super) fn leave_rank_index(&mut self, index_id: u64, key: &[u8]) {
         if let Some((mut rank_indexes, volume)) = self.keys.rank_indexes() {
             rank_indexes.ask(Work::Check { volume, key: key.to_vec(), index_id });
         }
     }
 
-    /// Shows the order of a set that only memory has.
+    /// Calls `show` with the complete rank index of a set, which is loaded first if necessary.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(super) fn see_rank_index(&mut self, index_id: u64, key: &[u8], show: &mut dyn FnMut(&Ranks)) -> Done {
         self.work(1)?;
         for _ in 0..LOADS_MAX {
@@ -308,7 +313,7 @@ impl Db<'_> {
         Err(damaged())
     }
 
-    /// A large set that stores its order was used for that.
+    /// Counts a use of the stored order of a large set.
     pub(super) fn use_order(&mut self, key: &[u8], members: u64) {
         if let Some((mut rank_indexes, volume)) = self.keys.rank_indexes() {
             rank_indexes.used(volume, key, members);

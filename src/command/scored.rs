@@ -1,8 +1,8 @@
 //! Sorted sets: members by score, and by bytes among equal ones. A small one is a sorted tree in its key's cell. A large one has a hashed
 //! tree from members to scores, too.
 //!
-//! A large one that is used much has only the second tree, and a number under which its order is in memory (`rank_indexes`). While that is being
-//! made, it has all three.
+//! A large, heavily used set has only the second tree and the id of its rank index (`rank_indexes`). While the index is being built, the
+//! set has all three.
 
 use super::collection::{HASH, RANKED_LAYOUT, SCORE_BYTES, SCORES, body, score_bytes, score_of, scored, start_body};
 use super::db::{CommandError, Db, Done, damaged};
@@ -118,7 +118,7 @@ impl SortedSet {
     /// With when it expires; none: there is no such key.
     ///
     /// # Errors
-    /// `Missing`; the key holds something else.
+    /// `Retry`; the key holds something else.
     pub(crate) fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(SortedSet, WallMs)>, CommandError> {
         let found = db.collection(key, CollectionType::SortedSet)?;
         let Some((bytes, deadline_ms)) = found else { return Ok(None) };
@@ -397,7 +397,7 @@ impl SortedSet {
     /// After a change: without members there is no key. True if it has gone with that.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<bool, CommandError> {
         if self.is_empty() {
             db.forget(key);
@@ -419,7 +419,7 @@ impl SortedSet {
     /// Stores it under a key in place of whatever is there.
     ///
     /// # Errors
-    /// `Missing`.
+    /// `Retry`.
     pub(crate) fn replace(&self, db: &mut Db<'_>, key: &[u8]) -> Result<(), CommandError> {
         if self.is_empty() { db.remove(key).map(|_| ()) } else { db.set_collection(key, CollectionType::SortedSet, self.encode(), 0) }
     }

@@ -1,16 +1,17 @@
-//! Collections of any size. A small one is one leaf in its key's own cell, in the order of insertion. A larger one is a tree of nodes of
-//! up to 1 KiB, a counted B+-tree (Bayer and McCreight 1972; with counts, Knuth 6.2.3), so that a change writes a few small nodes, and a
-//! rank or a position is found through a handful of them.
+//! The tree that stores a collection of any size. A small collection is one leaf, inline in its key's cell. A larger one is a counted
+//! B+-tree (Bayer and McCreight 1972; with counts, Knuth 6.2.3) of small nodes. So a change writes a few small nodes, and a lookup by rank
+//! or position reads only a few.
 //!
 //! Three orders:
-//! - **Hashed**: fields of a hash, members of a set. A member lies where its hash says, which is also where a SCAN goes on.
+//! - **Hashed**: fields of a hash, members of a set. Items are ordered by hash, which is also the cursor of a SCAN.
 //! - **Sorted**: by bytes.
 //! - **Listed**: by position.
 //!
-//! A **leaf** is a row of items, each of one or two byte strings with their lengths. A **branch** is a row of children: number, count of
-//! items below, and from where on its items lie. Hashed trees have no counts there, so a change writes one leaf and nothing above it.
-//! In other trees the last child of a branch has what its sisters leave of the whole; the count beside it is that of an earlier time. So
-//! what is added at the end writes one leaf, too.
+//! A **leaf** is a sequence of items. An item is one or two length-prefixed byte strings. A **branch** is a sequence of children. A child
+//! has a node id, the count of items below it, and a **border**: the lower bound of its keys.
+//!
+//! Hashed trees store no counts, so a change writes one leaf and no branch. In other trees, the count of a branch's last child is the
+//! branch's total minus the counts of its siblings; its stored count may be stale. So an append writes only one leaf, too.
 
 use super::db::{CommandError, Db, damaged};
 use super::nodes::EDITED_BYTES_MAX;
@@ -30,21 +31,21 @@ mod popped;
 mod spread;
 mod way;
 
-/// What a key's own cell holds before there are nodes. With what a change adds it stays within what allocators give out quickly, a KiB.
+/// The largest inline leaf. With the bytes that a change adds it stays within 1 KiB, up to which allocators are fast.
 const ROOT_BYTES_MAX: usize = 896;
-/// The same for a wide tree, of few items: about a block of a table, which one read of the disk gives.
+/// The largest inline leaf of a wide tree with few items. It is about one block of a table, which is one disk read.
 const WIDE_BYTES_MAX: usize = 4096;
 const WIDE_LEN_MAX: u64 = 64;
-/// A leaf that grows beyond this is divided. It is searched from its beginning.
+/// A leaf that grows beyond this is split. Leaves are searched linearly.
 const LEAF_BYTES_MAX: usize = 512;
-/// The same of lists and streams, whose leaves are full when they come, or grow at their ends.
+/// The leaf size of lists and streams, whose leaves are added full or grow at their ends.
 const ROW_LEAF_BYTES_MAX: usize = 2048;
-/// A leaf that is filled to less than this part is joined with its neighbour, if both are small.
+/// A leaf below 1 / this of the maximum size is merged with its neighbour, if both are small.
 const SPARSE_PART: usize = 4;
-/// Leaves that are asked for together when one is missing.
+/// How many nodes are loaded together when one is missing.
 const AHEAD: usize = 64;
 const PLACE_BITS: u32 = 52;
-/// How many places items of a hashed tree may have.
+/// The number of places in a hashed tree. An item's place is its truncated hash.
 pub(crate) const PLACES: u64 = 1 << PLACE_BITS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,34 +55,37 @@ pub(crate) enum Order {
     Listed,
 }
 
-/// What a collection is made of.
+/// The order of a tree and the form of its items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub order: Order,
-    /// Items have a second string, a field's value.
+    /// Whether items have a second string, such as a field's value.
     pub has_second: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Root {
-    /// Of a tree of height 0.
+    /// The inline leaf of a tree of height 0.
     Leaf(Vec<u8>),
-    /// A leaf at height 1, a branch above.
+    /// The id of a leaf at height 1, or of a branch above that.
     Node(u64),
 }
 
-/// See the head of this file.
+/// The part of a tree that is stored in the key's cell: item count, height and root. Nodes are read and written through a `Db`.
+///
+/// A command gets a tree from `new`, `decode` or `build`. It accesses items by key (`get`, `put`, `remove`, `rank`), by position (`set_at`,
+/// `insert_at`, `remove_at`) or in sequence (`walk`, `scan`). After a change it stores the result of `encode`.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree {
     shape: Shape,
     len: u64,
     height: u8,
     root: Root,
-    /// More of it may lie in the key's own cell: see `Keyspace::has_wide_hashes`.
+    /// Whether the inline leaf may be larger: see `Keyspace::has_wide_hashes`.
     is_wide: bool,
 }
 
-/// Bytes that so many items may take in their key's own cell.
+/// The largest inline leaf for `len` items.
 pub(crate) fn root_bytes_max(len: u64, is_wide: bool) -> usize {
     if is_wide && len <= WIDE_LEN_MAX { WIDE_BYTES_MAX } else { ROOT_BYTES_MAX }
 }
@@ -89,7 +93,7 @@ pub(crate) fn root_bytes_max(len: u64, is_wide: bool) -> usize {
 /// Both strings of an item.
 pub(crate) type OwnedItem = (Vec<u8>, Vec<u8>);
 
-/// An item of a leaf, and where it lies there.
+/// An item, and its byte range in its leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Item<'a> {
     pub first: &'a [u8],
@@ -99,13 +103,13 @@ pub(crate) struct Item<'a> {
 }
 
 impl Item<'_> {
-    /// Where it lies in its leaf.
+    /// The item's byte range in its leaf.
     pub(crate) fn range(&self) -> Range<usize> {
         self.start..self.end
     }
 }
 
-/// The items of a leaf, one behind another.
+/// Decodes the items of a leaf in sequence.
 pub(crate) struct Items<'a> {
     reader: Reader<'a>,
     len: usize,
@@ -146,8 +150,8 @@ impl<'a> Items<'a> {
     }
 }
 
-/// Whether two strings are the same. Names of one collection mostly have equal lengths, and differ at their ends. Empty ones have no
-/// memory, for which glibc's `memcmp` takes a hundred nanoseconds.
+/// Compares two strings for equality. Names in one collection often have equal lengths and differ at their ends. Empty strings skip
+/// `memcmp`, because glibc takes 100 ns for their dangling pointers.
 #[inline]
 pub fn is_same(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.last_chunk::<8>() == other.last_chunk::<8>() && (one.is_empty() || one == other)
@@ -160,33 +164,33 @@ pub(crate) fn put_item(out: &mut Vec<u8>, shape: Shape, first: &[u8], second: &[
     }
 }
 
-/// Where an item of a hashed tree lies. SCAN tells it to clients, of which some keep no more than 53 bits.
+/// The place of an item in a hashed tree. It is also the SCAN cursor, and some clients keep only 53 bits of a number.
 pub(crate) fn place_of(first: &[u8]) -> u64 {
     hash64(first) >> (64 - PLACE_BITS)
 }
 
-/// The highest bits of an item's place, which tell the elements of a small collection apart: see `order`.
+/// The top 16 bits of an item's place. They identify the elements of a small collection: see `order`.
 pub(crate) fn mark_of(first: &[u8]) -> u16 {
     (place_of(first) >> (PLACE_BITS - 16)) as u16
 }
 
-/// A child that is to stand in a branch.
+/// A child that is to be encoded into a branch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Child {
     id: u64,
     len: u64,
-    /// No item of it lies before this, the first child's apart.
+    /// The child's border: no item below it sorts before this. The border of a first child is not used.
     from: Vec<u8>,
 }
 
-/// A child as it stands in a branch.
+/// A decoded child, with its byte offsets in the branch.
 #[derive(Clone, Copy, Debug)]
 struct Seen<'a> {
     id: u64,
     len: u64,
     from: &'a [u8],
     start: usize,
-    /// Where its count ends.
+    /// The offset at which its count ends.
     count_end: usize,
     end: usize,
 }
@@ -208,7 +212,8 @@ fn put_child(out: &mut Vec<u8>, child: &Child) {
     put_bytes(out, &child.from);
 }
 
-/// The first child of these bytes, which begin at `start` of their branch, and what lies behind it. None: it has longer numbers than most.
+/// The fast path of decoding a child. `bytes` begin at offset `start` of the branch. Returns the child and the remaining bytes, or `None`
+/// if its count or border length is unusually large.
 #[inline(always)]
 fn short_child(bytes: &[u8], start: usize) -> Option<(Seen<'_>, &[u8])> {
     let (id, rest) = bytes.split_first_chunk()?;
@@ -224,7 +229,7 @@ fn short_child(bytes: &[u8], start: usize) -> Option<(Seen<'_>, &[u8])> {
     Some((Seen { id: u64::from_be_bytes(*id), len, from, start, count_end, end }, behind))
 }
 
-/// The children of a branch, one after another.
+/// Decodes the children of a branch in sequence.
 struct Children<'a> {
     reader: Reader<'a>,
     len: usize,
@@ -247,7 +252,8 @@ impl<'a> Children<'a> {
         }
         let mut count_left = 0;
         let mut read = || {
-            let (id, len) = (u64::from_be_bytes(self.reader.array()?), self.reader.varint()?);
+            let id = u64::from_be_bytes(self.reader.array()?);
+            let len = self.reader.varint()?;
             count_left = self.reader.rest().len();
             Ok((id, len, self.reader.bytes()?))
         };
@@ -264,23 +270,24 @@ impl<'a> Children<'a> {
     }
 }
 
-/// The numbers of a branch's children.
+/// The node ids of a branch's children.
 pub fn child_ids(branch: &[u8]) -> Result<Vec<u64>, CommandError> {
-    let (mut children, mut ids) = (Children::new(branch), Vec::with_capacity(branch.len() / size_of::<u64>()));
+    let mut children = Children::new(branch);
+    let mut ids = Vec::with_capacity(branch.len() / size_of::<u64>());
     while let Some(child) = children.next_child()? {
         ids.push(child.id);
     }
     Ok(ids)
 }
 
-/// Where something lies, or is to lie.
+/// What a descent looks for.
 #[derive(Clone, Copy, Debug)]
 enum Target<'a> {
     Key(&'a [u8]),
-    /// In a hashed tree.
+    /// A place in a hashed tree.
     Place(u64),
     Position(u64),
-    /// Behind the last item.
+    /// The position after the last item.
     End,
 }
 
@@ -289,7 +296,7 @@ impl Tree {
         Tree { shape, len: 0, height: 0, root: Root::Leaf(Vec::new()), is_wide: false }
     }
 
-    /// From now on it gets nodes later.
+    /// Allows a larger inline leaf from now on.
     pub(crate) fn widen(&mut self) {
         self.is_wide = true;
     }
@@ -298,7 +305,7 @@ impl Tree {
         Tree::read(shape, &mut Reader::new(bytes))
     }
 
-    /// The same where something may stand behind a tree with nodes.
+    /// Like `decode`, but leaves the bytes after a tree with nodes in `reader`.
     pub(crate) fn read(shape: Shape, reader: &mut Reader<'_>) -> Result<Tree, CommandError> {
         let (Ok(height), Ok(len)) = (reader.u8(), reader.varint()) else { return Err(damaged()) };
         let root = match height {
@@ -330,7 +337,7 @@ impl Tree {
         self.shape
     }
 
-    /// All items, where they lie in the key's own cell.
+    /// The items of the inline leaf, or `None` if the tree has nodes.
     pub(crate) fn leaf(&self) -> Option<Items<'_>> {
         match &self.root {
             Root::Leaf(leaf) => Some(Items::new(leaf, self.shape)),
@@ -338,17 +345,17 @@ impl Tree {
         }
     }
 
-    /// The same as bytes.
+    /// The bytes of the inline leaf, or `None` if the tree has nodes.
     pub(crate) fn leaf_bytes(&self) -> Option<&[u8]> {
         if let Root::Leaf(leaf) = &self.root { Some(leaf) } else { None }
     }
 
-    /// A small tree of these items; none where they are too many.
+    /// A tree with this inline leaf, or `None` if the leaf is too large.
     pub(crate) fn of_leaf(shape: Shape, leaf: Vec<u8>, len: u64) -> Option<Tree> {
         (leaf.len() <= ROOT_BYTES_MAX).then_some(Tree { len, root: Root::Leaf(leaf), ..Tree::new(shape) })
     }
 
-    /// The highest node and its height, where there are nodes.
+    /// The id and height of the root, if the tree has nodes.
     pub(crate) fn root(&self) -> Option<(u64, u8)> {
         match self.root {
             Root::Leaf(_) => None,
@@ -361,17 +368,17 @@ impl Tree {
         if is_row { ROW_LEAF_BYTES_MAX } else { LEAF_BYTES_MAX }
     }
 
-    /// What a branch says of so many items.
+    /// The count that a branch stores for `len` items. It is 0 in a hashed tree.
     fn counted(&self, len: u64) -> u64 {
         if self.shape.order == Order::Hashed { 0 } else { len }
     }
 
-    /// A leaf has changed, and has so many items more or fewer: it is stored, divided, joined with its neighbour or dropped, and so are the
-    /// branches above it.
+    /// Stores a changed leaf whose item count differs by `more`. It is split, merged with its neighbour or dropped as needed, and so are
+    /// the branches above it.
     fn store(&mut self, db: &mut Db<'_>, mut way: Way, leaf: Vec<u8>, more: i64) -> Result<(), CommandError> {
         self.len = self.len.wrapping_add_signed(more);
         let Some(id) = way.id else {
-            // One that was wide stays whole when it loses an item, wherever it is now.
+            // A removal never splits an inline leaf, even a wide one in a tree that is no longer wide.
             if more < 0 {
                 self.root = Root::Leaf(leaf);
                 return Ok(());
@@ -383,7 +390,8 @@ impl Tree {
             (self.height, self.root) = (0, Root::Leaf(leaf));
             return Ok(());
         }
-        let (is_last, had) = (way.is_last(), way.steps.last().map_or(0, |step| step.len));
+        let is_last = way.is_last();
+        let had = way.steps.last().map_or(0, |step| step.len);
         let len = self.counted(way.steps.last().map_or(self.len, |_| had.wrapping_add_signed(more)));
         let change = if leaf.is_empty() {
             db.drop_node(id);
@@ -414,10 +422,11 @@ impl Tree {
         Ok(())
     }
 
-    /// The leaf and its right neighbour of the same branch, or the left one, as one node.
+    /// Merges a leaf with its right sibling, or the left one if it is the last. Returns `None` if there is none or they do not fit.
     fn join(&mut self, db: &mut Db<'_>, way: &mut Way, leaf: &[u8], len: u64) -> Result<Option<Child>, CommandError> {
         let Some(step) = way.steps.last_mut() else { return Ok(None) };
-        let (total, start) = (step.total, step.child.start);
+        let total = step.total;
+        let start = step.child.start;
         let children = self.children(step.bytes(db)?, total)?;
         let at = children.iter().position(|child| child.start == start).ok_or_else(damaged)?;
         let other = if at + 1 < children.len() { at + 1 } else { at.wrapping_sub(1) };
@@ -430,14 +439,15 @@ impl Tree {
         let (keeps, goes) = (children[first], children[first + 1]);
         db.drop_node(goes.id);
         db.put_node(keeps.id, joined);
-        // Both give way to the one.
-        let (joined, place) = (Child { len: len + neighbour.len, ..keeps.to_child() }, keeps.start..goes.end);
+        // The merged leaf replaces both children.
+        let joined = Child { len: len + neighbour.len, ..keeps.to_child() };
+        let place = keeps.start..goes.end;
         step.len += neighbour.len;
         step.child = place;
         Ok(Some(joined))
     }
 
-    /// As many leaves as it takes, the first under the number that it had.
+    /// Splits a leaf into as many as needed. The first one keeps the id.
     fn divide_leaf(&self, db: &mut Db<'_>, child: Child, leaf: Vec<u8>, is_last: bool) -> Result<Vec<Child>, CommandError> {
         if leaf.len() <= self.leaf_bytes_max() {
             db.put_node(child.id, leaf);
@@ -478,13 +488,13 @@ impl Tree {
         leaf.len() <= self.leaf_bytes_max() || len == 1 || self.shape.order == Order::Hashed
     }
 
-    /// Whether two neighbours must lie in one leaf.
+    /// Whether two neighbouring items must stay in one leaf.
     fn are_together(&self, one: &[u8], next: &[u8]) -> bool {
         let is_ordered = self.len <= ORDERED_LEN_MAX;
         self.shape.order == Order::Hashed && (place_of(one) == place_of(next) || is_ordered && mark_of(one) == mark_of(next))
     }
 
-    /// The shortest key above one item and not above the next.
+    /// The border between two neighbouring items. In a sorted tree it is the shortest key above `one` and not above `next`.
     fn border(&self, one: &[u8], next: &[u8]) -> Vec<u8> {
         match self.shape.order {
             Order::Listed => Vec::new(),
@@ -498,10 +508,11 @@ impl Tree {
         }
     }
 
-    /// These are all that is at the tree's height: one is the root, several get a branch above them.
+    /// Sets the root from the nodes of the top level. While there are several, it adds a level of branches.
     fn raise(&mut self, db: &mut Db<'_>, mut top: Vec<Child>) {
         while top.len() > 1 {
-            let (id, below) = (db.keys.new_id(), top.len());
+            let id = db.keys.new_id();
+            let below = top.len();
             top = self.divide_branch(db, id, Vec::new(), top, true);
             assert!(top.len() < below, "each level of a tree is shorter than the one below");
             self.height += 1;
@@ -512,7 +523,7 @@ impl Tree {
         }
     }
 
-    /// A branch with one child is not worth its read.
+    /// Removes root branches that have only one child, which saves a read.
     fn lower(&mut self, db: &mut Db<'_>) -> Result<(), CommandError> {
         while let (Root::Node(id), 2..) = (&self.root, self.height) {
             let id = *id;
@@ -531,18 +542,20 @@ impl Tree {
         self.see(db, first, |second| second.map(<[u8]>::to_vec))
     }
 
-    /// Shows the same where it lies.
+    /// Like `get`, but passes the string to `show` without copying it.
     pub(crate) fn see<R>(&self, db: &mut Db<'_>, first: &[u8], show: impl FnOnce(Option<&[u8]>) -> R) -> Result<R, CommandError> {
         self.look(db, Target::Key(first), |leaf, _| {
             Ok(show(Items::new(leaf, self.shape).find(|item| is_same(item.first, first))?.map(|item| item.second)))
         })
     }
 
-    /// Adds an item, or gives it another second string; what that was before.
+    /// Adds an item or replaces its second string. Returns the previous second string.
     pub(crate) fn put(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let way = self.way(db, Target::Key(first))?;
         let (place, before, len) = self.see_leaf(db, &way, |leaf| {
-            let (mut place, mut before, mut items) = (leaf.len()..leaf.len(), None, Items::new(leaf, self.shape));
+            let mut place = leaf.len()..leaf.len();
+            let mut before = None;
+            let mut items = Items::new(leaf, self.shape);
             let head = head_of(first);
             while let Some(item) = items.next_item()? {
                 if is_same(item.first, first) {
@@ -563,7 +576,7 @@ impl Tree {
         Ok(before)
     }
 
-    /// Adds an item to a sorted tree in which all others lie before it. Nothing is searched.
+    /// Adds an item that sorts after all others of a sorted tree, without a search.
     pub(crate) fn append(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<(), CommandError> {
         debug_assert_eq!(self.shape.order, Order::Sorted, "only a sorted tree is appended to");
         let way = self.way(db, Target::End)?;
@@ -574,7 +587,7 @@ impl Tree {
         self.put_at(db, way, (len..len, len), (first, second), true)
     }
 
-    /// An item takes the place of some bytes of the leaf at the end of a way, which has `len`.
+    /// Replaces a byte range of a leaf by an item. The leaf is at the end of `way`, and has `len` bytes.
     fn put_at(
         &mut self,
         db: &mut Db<'_>,
@@ -593,20 +606,22 @@ impl Tree {
         }
     }
 
-    /// The last leaf of a sorted tree is full. The next item, which begins with `first`, gets one of its own.
+    /// Starts a new last leaf with one item, because the last leaf of a sorted tree is full. `first` is the item's key.
     fn begin_leaf(&mut self, db: &mut Db<'_>, way: Way, first: &[u8], item: Vec<u8>) -> Result<(), CommandError> {
         let mut way = self.with_steps(db, way)?;
         let (from, bytes) = self.see_leaf(db, &way, |leaf| {
-            let (mut items, mut last) = (Items::new(leaf, self.shape), None);
+            let mut items = Items::new(leaf, self.shape);
+            let mut last = None;
             while let Some(item) = items.next_item()? {
                 last = Some(item.first);
             }
             Ok((self.border(last.ok_or_else(damaged)?, first), leaf.len()))
         })?;
-        let (id, len) = (way.id.ok_or_else(damaged)?, way.steps.last().map_or(self.len, |step| step.len));
+        let id = way.id.ok_or_else(damaged)?;
+        let len = way.steps.last().map_or(self.len, |step| step.len);
         let here =
             Child { id, len, from: way.steps.last_mut().map_or(Ok(Vec::new()), |step| Ok::<_, CommandError>(step.taken(db)?.from))? };
-        // A long leaf was stored whole, and would only make this write larger.
+        // A longer leaf is already stored whole. Closing it would only make this write larger.
         if self.leaf_bytes_max() == ROW_LEAF_BYTES_MAX && bytes <= EDITED_BYTES_MAX {
             db.close_leaf(id)?;
         }
@@ -615,7 +630,7 @@ impl Tree {
         self.replace(db, way.steps, Change::Children(vec![here, next]))
     }
 
-    /// Puts a new item of a packed tree where it is told.
+    /// Inserts a new item into the inline leaf, at byte offset `at`.
     pub(crate) fn put_in_leaf(&mut self, db: &mut Db<'_>, at: usize, first: &[u8], second: &[u8]) -> Result<(), CommandError> {
         let mut item = Vec::with_capacity(first.len() + second.len() + 4);
         put_item(&mut item, self.shape, first, second);
@@ -625,13 +640,13 @@ impl Tree {
         self.store_root_leaf(db, leaf)
     }
 
-    /// Whether a packed tree may get nodes by an item of so many bytes.
+    /// Whether an item of this size may make the inline leaf split into nodes.
     pub(crate) fn may_divide(&self, bytes: usize) -> bool {
         const LENGTHS_BYTES: usize = 8;
         self.leaf_bytes().is_some_and(|leaf| leaf.len() + bytes + LENGTHS_BYTES > root_bytes_max(self.len + 1, self.is_wide))
     }
 
-    /// Takes an item away; its second string.
+    /// Removes an item and returns its second string.
     pub(crate) fn remove(&mut self, db: &mut Db<'_>, first: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let way = self.way(db, Target::Key(first))?;
         let found = self.see_leaf(db, &way, |leaf| {
@@ -643,7 +658,7 @@ impl Tree {
         Ok(Some(second))
     }
 
-    /// Shows the leaf at the end of a way.
+    /// Calls `show` with the leaf at the end of `way`.
     fn see_leaf<R>(&self, db: &mut Db<'_>, way: &Way, show: impl FnOnce(&[u8]) -> Result<R, CommandError>) -> Result<R, CommandError> {
         match (way.id, &self.root) {
             (Some(id), _) => db.see_node(id, |leaf| {
@@ -655,7 +670,7 @@ impl Tree {
         }
     }
 
-    /// `new` takes the place of some bytes of a leaf, which has so many. With that it has `more` items, or fewer.
+    /// Replaces a byte range of a leaf of `len` bytes by `new`. The item count changes by `more`.
     fn splice(
         &mut self,
         db: &mut Db<'_>,
@@ -690,7 +705,9 @@ impl Tree {
     /// How many items of a sorted tree lie before `key`.
     pub(crate) fn rank(&self, db: &mut Db<'_>, key: &[u8]) -> Result<u64, CommandError> {
         self.look(db, Target::Key(key), |leaf, before| {
-            let (mut items, mut rank, head) = (Items::new(leaf, self.shape), before, head_of(key));
+            let mut items = Items::new(leaf, self.shape);
+            let mut rank = before;
+            let head = head_of(key);
             while items.next_item()?.is_some_and(|item| !is_same(item.first, key) && !is_above(item.first, key, head)) {
                 rank += 1;
             }
@@ -700,7 +717,7 @@ impl Tree {
 
     // By position.
 
-    /// Where the item at a position lies in its leaf, and how long that is.
+    /// The byte range of the item at a position, and the size of its leaf.
     fn at(&self, db: &mut Db<'_>, way: &Way, position: u64) -> Result<(Range<usize>, usize), CommandError> {
         self.see_leaf(db, way, |leaf| {
             let mut items = Items::new(leaf, self.shape);
@@ -711,7 +728,7 @@ impl Tree {
         })
     }
 
-    /// Puts an item of a listed tree in the place of another.
+    /// Replaces the item at a position of a listed tree.
     pub(crate) fn set_at(&mut self, db: &mut Db<'_>, position: u64, first: &[u8]) -> Result<(), CommandError> {
         self.splice_at(db, position, first, 0)
     }
@@ -755,7 +772,7 @@ impl Tree {
         self.replace(db, way.steps, Change::Children(both))
     }
 
-    /// Takes the first leaf of a listed tree away, or the last: its items and how many they are.
+    /// Removes the first or last leaf of a listed tree. Returns its bytes and its item count.
     pub(crate) fn pop_leaf(&mut self, db: &mut Db<'_>, is_front: bool) -> Result<(Vec<u8>, u64), CommandError> {
         let way = self.way(db, Target::Position(if is_front { 0 } else { self.len }))?;
         let len = way.steps.last().map_or(self.len, |step| step.len);
@@ -776,7 +793,8 @@ impl Tree {
 
     // Many.
 
-    /// Shows items from a position on, backwards if so said, until `show` says false. Hashed trees are shown from their start.
+    /// Calls `show` for the items from a position on, forwards or backwards, until it returns false. Hashed trees are walked from their
+    /// start.
     pub(crate) fn walk(
         &self,
         db: &mut Db<'_>,
@@ -827,7 +845,7 @@ impl Tree {
             match self.walk_node(db, (children[at].id, height - 1, children[at].len), (skip, is_back), show) {
                 Ok(true) => at += 1,
                 Err(CommandError::Retry) => {
-                    // Those behind it will be wanted, too: they are loaded together.
+                    // The following children will be needed too, so they are loaded together.
                     children[at..].iter().take(AHEAD).for_each(|child| drop(db.has_node(child.id)));
                     db.load()?;
                 }
@@ -837,7 +855,7 @@ impl Tree {
         Ok(true)
     }
 
-    /// How many items with the mark of this one lie before it in its leaf.
+    /// How many items before this one in its leaf have the same mark.
     pub(crate) fn twins_before(&self, db: &mut Db<'_>, first: &[u8]) -> Result<usize, CommandError> {
         self.look(db, Target::Key(first), |leaf, _| {
             let items = Items::new(leaf, self.shape).all()?;
@@ -846,7 +864,7 @@ impl Tree {
     }
 }
 
-/// False: no more is wanted.
+/// Returns false if `show` has stopped the walk.
 fn show_leaf(
     leaf: &[u8],
     shape: Shape,
@@ -872,8 +890,9 @@ fn show_leaf(
     Ok(true)
 }
 
-/// Cuts a row of things of these sizes so that each part fits into a node, unless it is one thing alone. Where the last was added at the
-/// very end, it begins a node of its own: what grows at its end leaves full nodes behind. `together`: no cut before this one.
+/// Splits items of these sizes into ranges that each fit into `bytes_max`. A single item may exceed it. There is no cut before an index for
+/// which `together` is true, whatever the size. With `is_last`, the last item starts a range of its own if the others fit: a tree that
+/// grows at its end leaves full leaves behind.
 fn divide(sizes: &[usize], bytes_max: usize, is_last: bool, together: impl Fn(usize) -> bool) -> Vec<Range<usize>> {
     let total: usize = sizes.iter().sum();
     if total <= bytes_max || sizes.len() < 2 {
@@ -884,7 +903,9 @@ fn divide(sizes: &[usize], bytes_max: usize, is_last: bool, together: impl Fn(us
         return vec![0..last, last..sizes.len()];
     }
     let aim = total.div_ceil(total.div_ceil(bytes_max * 3 / 4));
-    let (mut parts, mut start, mut bytes) = (Vec::new(), 0, 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
     for (at, size) in sizes.iter().enumerate() {
         if at > start && (bytes >= aim || bytes + size > bytes_max) && !together(at) {
             parts.push(start..at);

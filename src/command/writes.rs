@@ -1,4 +1,4 @@
-//! What commands have written, gathered until all of it is stored at once. They write through `db`.
+//! The buffered writes of commands, which are stored together at the commit. Commands write through `Db`.
 
 use super::db::{Content, Event, FIRST_SLICE, Space, Stored};
 use super::nodes::{NodeWrite, NodeWrites};
@@ -14,23 +14,23 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Rows that are searched one by one before there is an index.
+/// Up to this many rows are searched linearly. More get a hash index.
 const LISTED_MAX: usize = 32;
-/// Rows whose memory is given back at a time: a fraction of a millisecond.
+/// How many rows `dismantle` frees at a time. That takes a fraction of a millisecond.
 const DROPPED_AT_ONCE: usize = 2048;
 
-/// To copy so many bytes costs as much as a lookup. So a first slice has room for a few copies of the largest value.
+/// Copying this many bytes costs as much as one lookup. So a first slice allows a few copies of the largest value.
 const BYTES_OF_LOOKUP: usize = 16 * 1024;
 
-/// What becomes of a key.
+/// The new state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum New {
     Absent,
     String(Vec<u8>),
     Collection(CollectionType, Vec<u8>),
-    /// The value stays.
+    /// Only the deadline changes.
     Deadline,
-    /// Value and deadline stay, and parts of the collection have changed.
+    /// The collection's nodes have changed, or its head was edited in place. The key's cell is not written.
     Parts,
 }
 
@@ -62,49 +62,50 @@ impl Write {
     }
 }
 
-/// What a command or a transaction writes: one row for each key, in the order in which they were first written.
+/// The writes of a command or transaction: one row for each key, in the order of their first write.
 #[derive(Debug)]
 pub struct Writes {
     pub(super) rows: Vec<Write>,
-    /// Nodes of collections, apart from the rows.
+    /// The written nodes of collections. They are not among `rows`.
     pub(super) nodes: NodeWrites,
-    /// How often a node was changed in place.
+    /// The number of edits in place, of nodes and heads.
     pub(super) edits: usize,
-    /// A hash that was there is written whole, after a change of some fields.
+    /// Whether an existing hash was saved with a changed head.
     pub has_changed_hash: bool,
-    /// By their keys' hashes: the place of each row.
+    /// Maps the hash of a key to its position in `rows`.
     index: HashTable<u32>,
-    /// Of those hashes, so that no client can choose keys that collide.
+    /// Seeds those hashes, so that no client can choose keys that collide.
     pub(super) seed: u64,
-    /// What is left of the slice.
+    /// The work left in the current slice, in lookups.
     pub(super) left: u32,
-    /// Bytes of keys and values, and how many keys of clients there are.
+    /// The bytes of written keys and values, and the number of written client keys.
     pub(super) bytes: usize,
     keys: usize,
-    /// Bytes that all of it takes, more or less, and how many it may.
+    /// The approximate memory of the writes, and its limit.
     pub(super) memory: usize,
     pub memory_max: usize,
     /// The size of a command's `Quota`.
     pub quota_bytes: usize,
     /// Counts writes of values and nodes: see `Db::run`.
     pub(super) revision: u32,
-    /// Sorted sets that were renamed, by the number of their order in memory: the key that each has in the database.
+    /// The original key of each renamed sorted set, by the id of its rank index.
     pub(super) renamed: BTreeMap<u64, Vec<u8>>,
-    /// Some of the rows are parts of collections, or say when fields expire.
+    /// Whether nodes or expiry rows were written.
     pub(super) has_parts: bool,
     pub events: Vec<Event>,
-    /// Channels and texts that are published with the writes, and whether SPUBLISH does it.
+    /// The messages to publish at the commit: channel, text, and whether SPUBLISH sent it.
     pub messages: Vec<(Vec<u8>, Vec<u8>, bool)>,
     pub(super) wants_events: bool,
-    /// Somebody wants to hear of new keys, so commands look whether there was one.
+    /// Whether `new` events are enabled. Then a command checks whether its key existed.
     pub wants_new: bool,
-    /// The commands of scripts, for monitors; none: there are no monitors.
+    /// The commands that scripts ran, for MONITOR. It is `None` if no client monitors.
     pub shown: Option<Vec<OwnedArgs>>,
 }
 
 impl Writes {
     pub fn new(wants_events: bool, seed: u64) -> Writes {
-        let (rows, index) = (Vec::new(), HashTable::new());
+        let rows = Vec::new();
+        let index = HashTable::new();
         Writes {
             rows,
             nodes: NodeWrites::default(),
@@ -129,7 +130,7 @@ impl Writes {
         }
     }
 
-    /// All but nodes.
+    /// All writes except those of nodes.
     pub fn rows(&self) -> &[Write] {
         &self.rows
     }
@@ -143,27 +144,27 @@ impl Writes {
         &self.nodes.next
     }
 
-    /// Nodes were written whole, or changed in place.
+    /// Whether nodes were written whole, or anything was edited in place.
     pub fn has_nodes(&self) -> bool {
         self.edits > 0 || !self.nodes().is_empty()
     }
 
-    /// The same, or a hash has changed that could have been changed in place.
+    /// Whether `has_nodes` or `has_changed_hash` is true. Then the commit must update the cache of parts.
     pub fn has_changes(&self) -> bool {
         self.has_nodes() || self.has_changed_hash
     }
 
-    /// What a key holds itself stays as it is, its deadline too.
+    /// Whether neither the cell nor the deadline of a key was written.
     pub fn leaves_value(&self, key: &[u8]) -> bool {
         self.find(Space::Keys, key).is_none_or(|write| write.new == New::Parts)
     }
 
-    /// Rows, nodes, and changes of nodes.
+    /// The number of rows, nodes and edits in place.
     pub fn len(&self) -> usize {
         self.rows.len() + self.nodes().len() + self.edits
     }
 
-    /// Makes room for what so many commands write. To make more of it later takes the longer, the more there is.
+    /// Reserves capacity for the writes of this many commands. Growing later would take time in proportion to the rows.
     pub fn expect(&mut self, commands: usize) {
         if commands > LISTED_MAX {
             self.rows.reserve(commands);
@@ -171,7 +172,7 @@ impl Writes {
         }
     }
 
-    /// Gives the memory of some rows back. False: none is left.
+    /// Frees some rows. Returns false once none is left.
     pub fn dismantle(&mut self) -> bool {
         shorten(&mut self.rows, DROPPED_AT_ONCE) || self.nodes.dismantle(DROPPED_AT_ONCE)
     }
@@ -185,12 +186,12 @@ impl Writes {
         self.bytes
     }
 
-    /// Keys of clients.
+    /// The number of written client keys.
     pub fn keys(&self) -> usize {
         self.keys
     }
 
-    /// Some rows are parts of collections, or say when something expires.
+    /// Whether nodes or expiry rows were written.
     pub fn has_parts(&self) -> bool {
         self.has_parts
     }
@@ -236,23 +237,23 @@ impl Writes {
         if self.rows.is_empty() { None } else { self.place(space, key).map(|at| &self.rows[at]) }
     }
 
-    /// Bytes of memory that all of it takes, more or less.
+    /// The approximate memory of the writes, in bytes.
     pub fn memory(&self) -> usize {
         self.memory
     }
 
-    /// Nothing of this may be stored. Every further command fails, as it does when too much was written.
+    /// Prevents the commit. Every further command fails, as if too much had been written.
     pub(super) fn abort(&mut self) {
         (self.memory, self.memory_max) = (self.memory.max(1), 0);
     }
 
-    /// Takes the work for so many bytes from the slice. The next `Db::work` pauses if that is used up.
+    /// Charges the copying of `bytes` to the slice. The next `Db::work` pauses if the slice is used up.
     #[inline]
     pub(super) fn pay_for(&mut self, bytes: usize) {
         self.left = self.left.saturating_sub((bytes / BYTES_OF_LOOKUP) as u32);
     }
 
-    /// A node of so many bytes was written; `had`: it was before, and had so many.
+    /// Counts a written node of `bytes`. `had` is its previous size, if it was already among the writes.
     pub(super) fn wrote_node(&mut self, bytes: usize, had: Option<usize>) {
         self.has_parts = true;
         self.revision = self.revision.wrapping_add(1);
@@ -261,7 +262,7 @@ impl Writes {
         self.memory = self.memory + bytes - had.unwrap_or(0) + if had.is_none() { size_of::<NodeWrite>() } else { 0 };
     }
 
-    /// Changes a collection that was written whole, as `Keyspace::edit_head_at` does. False: there is none.
+    /// Edits a head among the rows, like `Keyspace::edit_head_at`. Returns false if there is no such row.
     pub(super) fn edit_collection(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
         let Some(New::Collection(_, bytes)) = self.place(Space::Keys, key).map(|at| &mut self.rows[at].new) else { return false };
         let had = bytes.len();
@@ -272,9 +273,9 @@ impl Writes {
 
     pub(super) fn put(&mut self, write: Write) {
         self.has_parts |= matches!(write.space, Space::Times | Space::Ends);
-        // Any command may remove what has expired, also one that fails afterwards.
+        // A deletion does not count: any command may delete an expired key, even one that fails afterwards.
         self.revision = self.revision.wrapping_add(u32::from(write.space == Space::Keys && write.new != New::Absent));
-        // A command that only writes is stopped at its next look, or by the next command.
+        // A command that only writes pauses at its next read, or before the next command.
         self.pay_for(BYTES_OF_LOOKUP + write.len());
         if let Some(at) = self.place(write.space, &write.key) {
             let row = &mut self.rows[at];

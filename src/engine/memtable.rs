@@ -1,14 +1,13 @@
-//! What was written last, in memory: the newest cell of each place since the last flush.
+//! The memtable: the newest cell of each place that was written since the last flush.
 //!
-//! Entries lie in an arena of equal chunks that is freed wholesale, so the memory of a memtable is exact and never fragments:
-//! what `bytes` says is what is given back when the memtable is dropped. A chunk is a huge page where the kernel gives one
-//! (`io::pages`). A write that meets an entry of its place is joined with it (`base::record::join`) and overwrites it where the room
-//! suffices; otherwise a new entry takes its place and the old one is garbage until the flush, counted like everything else.
+//! Entries live in an arena of equal chunks, which is freed as a whole. So memory never fragments, and `bytes` is exactly what a drop
+//! frees. A chunk is a huge page if the kernel gives one (`io::pages`). A write to an existing place is joined with its entry
+//! (`base::record::join`), and overwrites the entry if it fits. Otherwise a new entry replaces it. The old one is garbage until the flush,
+//! and still counts in `bytes`.
 //!
-//! Two indexes. Lookups go through a hash table that grows bit by bit (`place_index`); the hash is seeded, because clients choose the
-//! keys. Scans and flushes go through lists of addresses (`chains`): a scan of a vnode touches only that vnode's entries, and a flush sorts
-//! one vnode's entries at a time, never all at once. A third index, of deadlines, is ordered by time: reclaiming what expired is
-//! proportional to what expired.
+//! There are three indexes. Lookups use a hash table that grows incrementally (`place_index`); its hash is seeded, because clients choose
+//! the keys. Scans and flushes use lists of addresses (`chains`), so they touch and sort only one vnode's entries at a time. The index of
+//! deadlines is ordered by time, so expiry takes time in proportion to the expired entries.
 
 use super::Seq;
 use super::chains::{ChainKey, Chains};
@@ -22,23 +21,23 @@ use ringkv_base::time::WallMs;
 use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
 use std::collections::BTreeSet;
 
-/// How a memtable is made.
+/// The settings of a memtable.
 #[derive(Clone, Copy, Debug)]
 pub struct MemtableConfig {
-    /// Equal arcs of the ring.
+    /// The number of vnodes in the ring.
     pub vnodes: u32,
     /// Seed of the lookup hash, drawn at start.
     pub hash_seed: u64,
-    /// Bytes of one chunk of the arena: a multiple of 16. `CHUNK_BYTES` unless tests want to see chunks end.
+    /// The size of one arena chunk, a multiple of 16. Only tests and small memtables use less than `CHUNK_BYTES`.
     pub chunk_bytes: usize,
 }
 
-/// The chunk size that nodes use, but for small memtables.
+/// The default chunk size.
 pub const CHUNK_BYTES: usize = HUGE_PAGE_BYTES;
 
-/// Bytes of a line of the processor's caches.
+/// The size of a CPU cache line.
 const LINE_BYTES: usize = 64;
-/// What is loaded of an entry before its length is known.
+/// How many bytes of an entry are prefetched before its length is known.
 const FIRST_BYTES: usize = 3 * LINE_BYTES;
 const UNIT_BYTES: usize = 16;
 const HEADER_BYTES: usize = 20;
@@ -46,14 +45,14 @@ const PLACE_LEN_AT: usize = 8;
 const CELL_LEN_AT: usize = 12;
 const CELL_ROOM_AT: usize = 16;
 const DEAD: u32 = u32::MAX;
-/// So many entries of a vnode are loaded ahead of the one that is looked at.
+/// A scan prefetches this many entries ahead.
 const AHEAD: usize = 8;
-/// Deadlines that `dismantle` forgets at a time.
+/// How many deadlines `dismantle` frees at a time.
 const DISMANTLED_TOGETHER: usize = 1024;
 /// What one deadline costs in the ordered index: 16 bytes in nodes that are two thirds full.
 const DEADLINE_BYTES: usize = 24;
 
-/// A cell of a database that has grown gets so much more room, 1 in this.
+/// A database cell that outgrows its entry gets 1 / this of extra capacity.
 const GROWTH_SHARE: usize = 2;
 
 const _: () = assert!(CHUNK_BYTES.is_multiple_of(UNIT_BYTES));
@@ -70,8 +69,8 @@ impl Chunk {
     }
 }
 
-/// Entries one behind another; an address counts units of 16 bytes. An entry:
-/// seq u64 | place length u32 | cell length u32 | room for the cell u32 | place | cell.
+/// Stores entries one after another. An address counts units of 16 bytes. The layout of an entry is:
+/// seq u64 | place length u32 | cell length u32 | cell capacity u32 | place | cell.
 #[derive(Debug)]
 struct Arena {
     chunks: Vec<Chunk>,
@@ -79,7 +78,7 @@ struct Arena {
     /// The lowest bits of an address count units within a chunk, and the others are the chunk's number.
     unit_bits: u32,
     reserved_bytes: usize,
-    /// Chunks of a flushed memtable, which are used before new ones: the kernel would have to clear those.
+    /// Chunks of a flushed memtable. They are used before new ones, which the kernel would have to zero.
     spare: Vec<Pages>,
 }
 
@@ -94,19 +93,19 @@ impl Arena {
         (addr as usize >> self.unit_bits, (addr as usize & ((1 << self.unit_bits) - 1)) * UNIT_BYTES)
     }
 
-    /// Finds room for `bytes`, a multiple of 16: the address and the chunk. None when addresses have run out (some 64 GiB).
+    /// Finds space for `bytes`, a multiple of 16. Returns the address and the chunk, or `None` if addresses have run out (at about 64 GiB).
     fn reserve(&mut self, bytes: usize) -> Option<(Addr, usize)> {
         let room = |last: &Chunk| !last.pages.is_empty() && self.chunk_bytes - last.used >= bytes;
         let mut index = self.chunks.len().wrapping_sub(1);
         if !self.chunks.last().is_some_and(room) {
             index = self.chunks.len();
             let capacity = bytes.max(self.chunk_bytes);
-            // A larger chunk takes the place of as many spare ones.
+            // An oversized chunk frees spare chunks of the same total size.
             let spare = self.spare.drain(self.spare.len().saturating_sub(capacity.div_ceil(self.chunk_bytes))..).next();
             let pages = spare.filter(|pages| pages.len() == capacity).unwrap_or_else(|| Pages::new(capacity));
             self.chunks.push(Chunk { pages, used: 0 });
             self.reserved_bytes += capacity;
-            // An entry larger than a chunk takes the numbers of as many chunks as it covers.
+            // An oversized chunk takes as many chunk numbers as it covers.
             self.chunks.resize_with(index + capacity.div_ceil(self.chunk_bytes), || Chunk::new(0));
         }
         let addr = Addr::try_from((index << self.unit_bits) + self.chunks[index].used / UNIT_BYTES).ok()?;
@@ -143,7 +142,7 @@ impl Arena {
         self.u32(addr, CELL_LEN_AT) as usize
     }
 
-    /// What a cell may have that overwrites this one.
+    /// The largest cell that can overwrite this one in place.
     fn cell_room(&self, addr: Addr) -> usize {
         self.u32(addr, CELL_ROOM_AT) as usize
     }
@@ -184,7 +183,7 @@ impl Arena {
         entry[start..start + cell.len()].copy_from_slice(cell);
     }
 
-    /// `room`: bytes that the cell may grow to.
+    /// Appends an entry. `room` is the size to which its cell may grow in place.
     fn push(&mut self, seq: Seq, place: &[u8], cell: &[u8], room: usize) -> Option<Addr> {
         let bytes = (HEADER_BYTES + place.len() + room).next_multiple_of(UNIT_BYTES);
         let (addr, chunk) = self.reserve(bytes)?;
@@ -202,7 +201,7 @@ impl Arena {
     }
 }
 
-/// A value that has no deadline.
+/// Whether the cell is a value without a deadline.
 fn is_lasting(cell: &Record<'_>) -> bool {
     !matches!(cell.body, Body::Silent | Body::Tombstone) && cell.expiry.deadline_ms == 0
 }
@@ -212,7 +211,7 @@ fn is_lasting(cell: &Record<'_>) -> bool {
 pub(crate) struct Expired {
     pub place: Vec<u8>,
     pub deadline_ms: WallMs,
-    /// Of payload that nobody can read any more.
+    /// The payload bytes that the expiry has dropped.
     pub freed_bytes: usize,
 }
 
@@ -220,7 +219,10 @@ pub(crate) struct Expired {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag(u32);
 
-/// The memtable of one shard. Bounded by its owner, which rotates it when `bytes` reaches a bound.
+/// The memtable of one shard.
+///
+/// The engine calls `insert` and `get`, and seals the memtable when `bytes` reaches its limit. A flush reads `sorted`. Then `inherit`
+/// passes the chunks to the active memtable, and `dismantle` frees the rest.
 #[derive(Debug)]
 pub struct Memtable {
     config: MemtableConfig,
@@ -265,13 +267,13 @@ impl Memtable {
         self.index.find(tag.0, |addr| self.arena.place(addr) == place)
     }
 
-    /// Begins to load the index's line.
+    /// Prefetches the index's cache line for a place.
     #[inline]
     pub(crate) fn prefetch_index(&self, tag: Tag) {
         self.index.prefetch(tag.0);
     }
 
-    /// Begins to load the start of the entry, if there is one, once the index's line is there.
+    /// Prefetches the start of the place's likely entry. Call it some time after `prefetch_index`.
     #[inline]
     pub(crate) fn prefetch_entry(&self, tag: Tag) -> Option<&[u8]> {
         let entry = self.arena.at(self.index.likely(tag.0)?);
@@ -279,17 +281,18 @@ impl Memtable {
         Some(entry)
     }
 
-    /// Begins to load the rest of what `prefetch_entry` gave, once its start is there.
+    /// Prefetches the rest of the entry. Call it some time after `prefetch_entry`.
     #[inline]
     pub(crate) fn prefetch_rest(entry: &[u8]) {
         let len = |at: usize| entry[at..].first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
-        // One line more, since the entry need not begin with one.
+        // Add one line, since the entry need not start at a line boundary.
         let end = HEADER_BYTES + len(PLACE_LEN_AT) + len(CELL_LEN_AT) + LINE_BYTES - UNIT_BYTES;
-        entry.get(FIRST_BYTES..end).inspect(|rest| prefetch_lines(rest));
+        if let Some(rest) = entry.get(FIRST_BYTES..end) {
+            prefetch_lines(rest);
+        }
     }
 
-    /// Joins `cell` into its place. `seq` is the log record it came from. False if nothing changed, because what is here is newer
-    /// or the same.
+    /// Joins `cell`, from log record `seq`, into its place. Returns false if the stored cell is newer or equal, so that nothing changed.
     ///
     /// Panics when addresses run out, some 64 GiB after the owner should have rotated it.
     pub fn insert(&mut self, place: &[u8], cell: &Record<'_>, seq: Seq) -> bool {
@@ -334,7 +337,7 @@ impl Memtable {
             self.kill(addr, tag);
             let owned = std::mem::take(scratch);
             let joined = parse_cell(&owned).expect("a cell that was encoded here");
-            // Collections of databases grow by a little again and again.
+            // The collections of databases grow in many small steps.
             let more = if self.chain_key(place).0 < DATABASE_NAMESPACE_FIRST { 0 } else { owned.len() / GROWTH_SHARE };
             self.push(tag, seq, place, (&owned, owned.len() + more), &joined);
             *scratch = owned;
@@ -370,7 +373,7 @@ impl Memtable {
         (namespace, vnode_of(token, self.config.vnodes), self.part_of(namespace, token))
     }
 
-    /// Parts follow each other as tokens do.
+    /// The part of its vnode that a token belongs to. Parts are in token order.
     fn part_of(&self, namespace: NamespaceId, token: Token) -> u8 {
         let below_vnode = token << self.config.vnodes.trailing_zeros();
         if namespace < DATABASE_NAMESPACE_FIRST { 0 } else { (below_vnode >> (Token::BITS - u8::BITS)) as u8 }
@@ -407,12 +410,12 @@ impl Memtable {
         self.entries == 0
     }
 
-    /// Since the last call: how often a value without a deadline took the place of another one, and the oldest of those.
+    /// How many values without a deadline were replaced by another such value since the last call, and the oldest replaced version.
     pub(crate) fn take_replaced(&mut self) -> (usize, Version) {
         std::mem::replace(&mut self.replaced, (0, Version::MAX))
     }
 
-    /// Counts a log record among its own, even one without cells: a flush releases the log up to there.
+    /// Extends the range of covered log records, even by one without cells. A flush releases the log up to the end of that range.
     pub(crate) fn cover(&mut self, seq: Seq) {
         self.seqs = Some(self.seqs.map_or((seq, seq), |(first, last)| (first.min(seq), last.max(seq))));
     }
@@ -422,7 +425,7 @@ impl Memtable {
         self.seqs
     }
 
-    /// The oldest and newest version ever put into a vnode of a namespace. Merges ask this for each tombstone.
+    /// The oldest and newest version ever put into a vnode of a namespace. Compactions ask this for each tombstone.
     pub(crate) fn version_bounds(&self, namespace: NamespaceId, vnode: u32) -> Option<(Version, Version)> {
         self.chains.version_bounds(namespace, vnode)
     }
@@ -441,7 +444,7 @@ impl Memtable {
         self.entries_between(namespace, vnode, from, None).map(|(place, cell, _)| (place, cell))
     }
 
-    /// The same up to `to` (excluded) if given, each with the newest log record that touched it.
+    /// Like `vnode_entries`, but ends before `to`, if given. Each entry comes with the newest log record that touched it.
     pub(crate) fn entries_between(
         &self,
         namespace: NamespaceId,
@@ -449,7 +452,7 @@ impl Memtable {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> impl Iterator<Item = (&[u8], &[u8], Seq)> {
-        // Parts before the first place have nothing that counts.
+        // Skip the parts before the one that holds `from`.
         let first = if from.len() >= PLACE_HEADER_BYTES && from >= &self.vnode_start(namespace, vnode)[..] {
             self.part_of(namespace, place_namespace_token(from).1)
         } else {
@@ -459,7 +462,7 @@ impl Memtable {
         Memtable::parts(namespace).filter(move |part| *part >= first).flat_map(move |part| {
             let is_in = |place: &[u8]| place >= &from[..] && to.as_ref().is_none_or(|to| place < &to[..]);
             let addrs = self.living((namespace, vnode, part)).into_iter().filter(|&addr| is_in(self.arena.place(addr)));
-            // Tokens decide nearly every comparison, without a look into the arena.
+            // Tokens decide nearly every comparison, which saves a read of the arena.
             let mut addrs: Vec<(Token, Addr)> = addrs.map(|addr| (place_namespace_token(self.arena.place(addr)).1, addr)).collect();
             addrs.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| self.arena.place(a.1).cmp(self.arena.place(b.1))));
             addrs.into_iter().map(|(_, addr)| (self.arena.place(addr), self.arena.cell_bytes(addr), self.arena.seq(addr)))
@@ -473,7 +476,7 @@ impl Memtable {
         start
     }
 
-    /// The vnodes that something was put into, each once for every namespace.
+    /// The vnodes that were written to. A vnode appears once for each of its namespaces.
     pub(crate) fn vnodes(&self) -> impl Iterator<Item = u32> {
         let mut all: Vec<(NamespaceId, u32)> = self.chains.keys().map(|(namespace, vnode, _)| (namespace, vnode)).collect();
         all.sort_unstable();
@@ -486,7 +489,7 @@ impl Memtable {
         self.sorted_of(|_| true)
     }
 
-    /// The same, of some vnodes only.
+    /// Like `sorted`, for the wanted vnodes only.
     pub(crate) fn sorted_of(&self, wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut keys: Vec<_> =
             self.chains.keys().map(|(namespace, vnode, _)| (namespace, vnode)).filter(|&(_, vnode)| wanted(vnode)).collect();
@@ -506,7 +509,9 @@ impl Memtable {
     fn living(&self, key: ChainKey) -> Vec<Addr> {
         let addrs = self.chains.addrs(key);
         let lives = |at: &usize| {
-            addrs.get(at + AHEAD).inspect(|ahead| prefetch(self.arena.at(**ahead)));
+            if let Some(ahead) = addrs.get(at + AHEAD) {
+                prefetch(self.arena.at(*ahead));
+            }
             !self.arena.is_dead(addrs[*at])
         };
         (0..addrs.len()).filter(lives).map(|at| addrs[at]).collect()
@@ -518,15 +523,16 @@ impl Memtable {
         self.deadlines.first().map(|&(deadline_ms, _)| deadline_ms)
     }
 
-    /// Takes the deadline that passed first, up to `now_ms`, and turns its cell into its remnant, unless `is_newest` (place, version of the
-    /// deadline) says that a table may know a newer one. None when no deadline up to `now_ms` is left.
+    /// Pops the earliest deadline up to `now_ms`, or returns `None` if there is none. The cell becomes its remnant only if `is_newest`
+    /// confirms that no table has a newer deadline. `is_newest` gets the place and the version of the deadline.
     pub(crate) fn pop_expired(&mut self, now_ms: WallMs, is_newest: impl FnOnce(&[u8], Version) -> bool) -> Option<Expired> {
         let Some(&(deadline_ms, addr)) = self.deadlines.first().filter(|(deadline_ms, _)| *deadline_ms <= now_ms) else {
             self.counted_ms = self.counted_ms.max(now_ms);
             return None;
         };
         self.deadlines.pop_first();
-        let (place, cell) = (self.arena.place(addr), self.arena.cell(addr));
+        let place = self.arena.place(addr);
+        let cell = self.arena.cell(addr);
         let mut expired = Expired { place: place.to_vec(), deadline_ms, freed_bytes: 0 };
         if is_newest(place, cell.expiry.version) {
             let mut scratch = std::mem::take(&mut self.scratch);
@@ -541,19 +547,20 @@ impl Memtable {
         Some(expired)
     }
 
-    /// Every deadline up to here was taken by `pop_expired`.
+    /// `pop_expired` has taken every deadline up to this time.
     pub(crate) fn counted_ms(&self) -> WallMs {
         self.counted_ms
     }
 
-    /// Takes the chunks of a flushed memtable for later writes, if they are huge pages. It holds no more of them than one memtable had.
+    /// Takes over the chunks of a flushed memtable, if they are huge pages. It keeps at most as many spare chunks as that memtable had.
     pub(crate) fn inherit(&mut self, flushed: &mut Memtable) {
-        let (bytes, chunks) = (self.config.chunk_bytes, &mut flushed.arena.chunks);
+        let bytes = self.config.chunk_bytes;
+        let chunks = &mut flushed.arena.chunks;
         let wanted = if bytes < HUGE_PAGE_BYTES { 0 } else { chunks.len().saturating_sub(self.arena.spare.len()) };
         self.arena.spare.extend(chunks.extract_if(.., |chunk| chunk.pages.len() == bytes).take(wanted).map(|chunk| chunk.pages));
     }
 
-    /// An empty memtable that has this one's spare chunks.
+    /// Creates an empty memtable that takes over this one's spare chunks.
     pub(crate) fn successor(&mut self) -> Memtable {
         let mut next = Memtable::new(self.config);
         next.arena.spare = std::mem::take(&mut self.arena.spare);
@@ -564,12 +571,12 @@ impl Memtable {
         self.arena.spare.len()
     }
 
-    /// Gives a spare chunk back. False: there was none.
+    /// Frees one spare chunk. Returns false if there was none.
     pub(crate) fn free_spare_chunk(&mut self) -> bool {
         self.arena.spare.pop().is_some()
     }
 
-    /// Gives its memory back piece by piece: all at once would take milliseconds. False: nothing is left.
+    /// Frees a piece of its memory; freeing all at once would take milliseconds. Returns false once nothing is left.
     pub(crate) fn dismantle(&mut self) -> bool {
         for _ in 0..DISMANTLED_TOGETHER {
             if self.deadlines.pop_first().is_none() {
@@ -579,7 +586,7 @@ impl Memtable {
         true
     }
 
-    /// Forgets the entries of a vnode of a namespace whose log record is below `seq`: they are void.
+    /// Removes the entries of a vnode of a namespace that were last written before log record `seq`.
     pub(crate) fn void_below(&mut self, namespace: NamespaceId, vnode: u32, seq: Seq) {
         let all = Memtable::parts(namespace).flat_map(|part| self.living((namespace, vnode, part)));
         let void: Vec<Addr> = all.filter(|&addr| self.arena.seq(addr) < seq).collect();
@@ -596,12 +603,12 @@ impl Memtable {
     }
 }
 
-/// The deadline that the index holds for a cell: 0 for none, and for what is dead already.
+/// The deadline under which a cell is indexed. It is 0 for a tombstone or a cell without a deadline.
 fn indexed_deadline(cell: &Record<'_>) -> WallMs {
     if cell.body == Body::Tombstone { 0 } else { cell.expiry.deadline_ms }
 }
 
-/// What an expired cell becomes: its remnant. A cell that only told a deadline stays, since the value that it hides lies elsewhere.
+/// The remnant of an expired cell. A cell that has only a deadline stays, because the value that it hides is stored elsewhere.
 pub(crate) fn expired_form(cell: Record<'_>) -> Record<'_> {
     if cell.body == Body::Silent { cell } else { cell.remnant() }
 }
@@ -611,7 +618,7 @@ fn versions(cell: &Record<'_>) -> (Version, Version) {
     (oldest_part(cell), cell.newest())
 }
 
-/// The oldest version of any part that says something.
+/// The older of the versions of a cell's value and deadline. An unset part is ignored.
 pub(crate) fn oldest_part(cell: &Record<'_>) -> Version {
     match (cell.version, cell.expiry.version) {
         (Version::ZERO, version) | (version, Version::ZERO) => version,

@@ -1,9 +1,9 @@
-//! The engine of one core: log, memtables, tables, and the clock that stamps. Everything the shard above needs of storage.
+//! The engine of one core: WAL, memtables, tables, and the hybrid logical clock. This file has its state and its write path.
 //!
-//! A write is one log record joined into the memtable at once: visible, and durable a little later. What shows a cell that is not durable
-//! yet says so (`settled`), and whoever shows it to the world waits for that. A full memtable is sealed and written as a table in the
-//! background; then the log's segments are released. Reads join what memtables and tables hold of a place and stop as soon as
-//! version bounds say that nothing older can matter.
+//! A write appends one log record and joins its cells into the memtable. It is visible at once, and durable a little later. A read returns
+//! the sequence that its result depends on (`settled`), and the caller waits for that before it replies. A full memtable is sealed and
+//! flushed to a table in the background; then the log's segments are released. A read joins the cells of a place from memtables and tables,
+//! and stops as soon as version bounds rule out older data.
 
 use super::batch::{Batch, KeyRef};
 use super::busy::Busy;
@@ -32,49 +32,49 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Memtables that wait for their flush.
+/// The most memtables that may wait for a flush.
 pub(super) const SEALED_MAX: usize = 2;
-/// This part of the last memtable is for writes that were let in already when the rest was full.
+/// 1 / this of the last memtable is reserved for writes that were admitted before it filled up.
 const RESERVE_PART: usize = 16;
-/// The log is so full that the memtable is flushed before it is.
+/// When the log is fuller than this, the memtable is flushed early.
 const LOG_FULL: f64 = 0.7;
-/// By then the reserve is given up that a full disk has.
+/// How long to wait for the disk reserve to be released after the disk was found full.
 const RESERVE_COMES: Duration = Duration::from_millis(20);
-/// Segments of the log: 384 MiB, of which 0.7 fill before a flush is forced, so at least 256 MiB can be live.
+/// The log has 384 MiB of segments. A flush is forced at 70 %, so at least 256 MiB can be live.
 const WAL_SEGMENTS: usize = 12;
 
-/// How one core's engine is run.
+/// The settings of one core's engine.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
     pub core: u16,
-    /// This node among its cluster's writers.
+    /// This node's writer id, which is part of each version that it issues.
     pub writer: u16,
-    /// Of one memtable; there are up to three.
+    /// The size of one memtable. There are up to three.
     pub memtable_bytes: usize,
     pub memtable_chunk_bytes: usize,
-    /// Half of it for blocks of tables, half for single cells.
+    /// Half is for the block cache, half for the cell cache.
     pub cache_bytes: usize,
     pub wal_segment_bytes: usize,
     pub wal_segments_max: usize,
     pub wal_pending_bytes_max: usize,
     pub table_bytes_max: u64,
     pub block_bytes: usize,
-    /// A tombstone may be forgotten after this long, where this node alone holds the data; `None`: only by `set_floor`.
+    /// On a single node, a tombstone may be dropped after this long. With `None`, only a raised floor allows that.
     pub forget_after_ms: Option<u64>,
-    /// In a cluster: what was begun while a value was alive is over, by every node's clock, so long after all know that it has expired.
-    /// `None`: this node alone holds the data.
+    /// In a cluster: this long after all nodes know that a value has expired, every operation that began while it was live is over, by
+    /// every node's clock. It is `None` on a single node.
     pub begun_is_over_ms: Option<u64>,
-    /// What has expired is reclaimed so much later: until then a node whose clock is behind may give it another deadline.
+    /// Expired values are reclaimed this much later. Until then, a node whose clock is behind may give them a new deadline.
     pub reclaim_after_ms: u64,
-    /// Seeds the hash tables; drawn at start.
+    /// Seeds the hash tables. It is drawn at random at the start.
     pub hash_seed: u64,
-    /// When tables are merged.
+    /// The compaction policy.
     pub policy: Policy,
     pub planted: Option<Planted>,
 }
 
 impl EngineConfig {
-    /// The usual shares of `memory_bytes`, this core's whole budget.
+    /// The default settings for a core whose whole memory budget is `memory_bytes`.
     pub fn new(core: u16, memory_bytes: usize, hash_seed: u64) -> EngineConfig {
         let memtable_bytes = (memory_bytes / 8).clamp(1 << 20, 64 << 20);
         EngineConfig {
@@ -98,14 +98,18 @@ impl EngineConfig {
     }
 }
 
-/// Memory alone does not decide: `read` does.
+/// Memory cannot answer the lookup. The caller must use `read`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NeedsDisk;
 
-/// Gets the namespace and the key.
+/// Called with the namespace and key of an expired value.
 type ExpiredHook = Box<dyn Fn(NamespaceId, &[u8])>;
 
-/// One core's engine. Cheap to clone; belongs to one thread.
+/// One core's storage engine. It is cheap to clone, and belongs to one thread.
+///
+/// `open` recovers it, and `close` ends it. A writer takes a version from `stamp`, fills a `batch`, calls `write`, and waits with
+/// `wait_durable`. A reader tries `peek`, and calls `read` if that needs the disk. `write_rate` and `is_behind` tell writers when to slow
+/// down.
 #[derive(Clone)]
 pub struct Engine {
     pub(super) core: Rc<Core>,
@@ -114,9 +118,9 @@ pub struct Engine {
 /// A memtable that takes no more writes.
 pub(super) struct Sealed {
     pub(super) table: Rc<Memtable>,
-    /// The last log record that may have put something into it.
+    /// The last log record that may have written to it.
     pub(super) last: Seq,
-    /// That record makes these namespaces of a vnode void, once the memtable is flushed.
+    /// Set if that record voids namespaces of a vnode. It takes effect when the memtable is flushed.
     pub(super) void: Option<VoidRecord>,
 }
 
@@ -127,12 +131,12 @@ pub(super) struct Mems {
 }
 
 impl Mems {
-    /// No more than `reserve` bytes can be written before a flush has ended.
+    /// Whether at most `reserve` bytes can be written before a flush must finish.
     fn is_full(&self, memtable_bytes: usize, reserve: usize) -> bool {
         self.sealed.len() >= SEALED_MAX && self.active.bytes() + reserve >= memtable_bytes
     }
 
-    /// Bytes that may be written before memory is full, and bytes of the memtable whose flush makes room; None: no flush is due.
+    /// The bytes that can be written until memory is full, and the size of the next memtable to flush. Returns `None` if no flush is due.
     fn ahead(&self, memtable_bytes: usize) -> Option<(u64, u64)> {
         let first = self.sealed.front()?;
         let used = self.sealed.len() * memtable_bytes + self.active.bytes() + memtable_bytes / RESERVE_PART;
@@ -150,8 +154,8 @@ pub(super) struct Core {
     pub(super) tables: Tables,
     pub(super) mems: RefCell<Mems>,
     pub(super) busy: Busy,
-    /// Heads, joined over all tables, of places that no memtable holds, or only the one that is being flushed. A write takes its place
-    /// out, so what is here is all there is. Flushes and merges change no meaning.
+    /// Caches heads, joined over all tables, of places that are in no memtable except the one being flushed. A write removes its place, so
+    /// a hit is complete. Flushes and compactions do not invalidate entries.
     pub(super) cells: CellCache,
     pub(super) clock: RefCell<HybridClock>,
     /// Namespaces that were ever written here.
@@ -161,20 +165,20 @@ pub(super) struct Core {
     pub(super) room: Room,
     pub(super) stopped: RefCell<Option<String>>,
     pub(super) closing: Cell<bool>,
-    /// There is something to flush, or the end has come.
+    /// Raised when there is a memtable to flush, or the engine is closing.
     pub(super) flush_work: Signal,
-    /// A flush or a merge has ended.
+    /// Raised when a flush or a compaction has ended.
     pub(super) progress: Signal,
     pub(super) counters: Counters,
-    /// Told of keys of databases that have expired.
+    /// Called for each expired key of a database.
     pub(super) expired_hook: RefCell<Option<ExpiredHook>>,
-    /// Large writes that are about to be shown: see `bulk`.
+    /// The number of bulk writes that are about to become visible: see `bulk`.
     pub(super) showing: Cell<usize>,
     /// See `Engine::set_unread`.
     pub(super) unread: RefCell<Range<NamespaceId>>,
     /// See `Engine::has_only_replaced`.
     pub(super) has_only_replaced: Cell<bool>,
-    /// For encoding places.
+    /// A buffer for encoding places.
     pub(super) scratch: RefCell<Vec<u8>>,
     pub(super) spare_batch: Cell<Option<Batch>>,
     /// See `Engine::prefetch_writes`.
@@ -204,7 +208,7 @@ impl Core {
         memtable_config(&self.config, self.store.vnodes())
     }
 
-    /// A cell's deadline has passed, and was the newest of its place.
+    /// Reports that the newest deadline of a place has passed.
     pub(super) fn tell_expired(&self, place: &[u8]) {
         let namespace = super::format::place_namespace_token(place).0;
         if namespace >= DATABASE_NAMESPACE_FIRST
@@ -214,7 +218,7 @@ impl Core {
         }
     }
 
-    /// Seals the memtable that is being written, unless it is empty. False where too many wait already.
+    /// Seals the active memtable, unless it is empty. Returns false if too many already wait for a flush.
     pub(super) fn seal(&self) -> bool {
         let mems = self.mems.borrow();
         if mems.active.is_empty() && mems.active.seqs().is_none() {
@@ -228,7 +232,7 @@ impl Core {
         true
     }
 
-    /// The same, whatever it holds and however many wait.
+    /// Seals the active memtable, even if it is empty or too many wait.
     pub(super) fn seal_with(&self, void: Option<VoidRecord>) {
         let mut mems = self.mems.borrow_mut();
         let next = mems.active.successor();
@@ -239,11 +243,11 @@ impl Core {
         self.flush_work.raise();
     }
 
-    /// Joins a cell into the memtable. `group`: as `Log::last_group`, or 0 where no place is busy.
+    /// Joins a cell into the memtable. `group` is `Log::last_group`, or 0 if no place is busy.
     fn put_into(&self, mems: &mut Mems, place: &[u8], cell: &Record<'_>, (seq, group): (Seq, Seq)) {
         let entries = mems.active.len();
         mems.active.insert(place, cell, seq);
-        // Where the memtable had something, the cache has nothing.
+        // A place that was already in the memtable cannot be in the cache.
         if mems.active.len() > entries {
             self.cells.remove(place);
         }
@@ -258,18 +262,18 @@ impl Core {
         }
     }
 
-    /// The same for a record that others have written.
+    /// Joins a cell into the memtable, for a log record that `write` did not append.
     pub(super) fn put_into_memory(&self, place: &[u8], cell: &Record<'_>, seq: Seq) {
         self.put_into(&mut self.mems.borrow_mut(), place, cell, (seq, 0));
     }
 
-    /// The memtable is to be flushed, for its own size or for the log's.
+    /// Whether the memtable should be flushed, because it or the log is full.
     pub(super) fn is_due(&self) -> bool {
         let mems = self.mems.borrow();
         mems.active.bytes() >= self.config.memtable_bytes || (self.wal.fullness() > LOG_FULL && mems.sealed.is_empty())
     }
 
-    /// A manifest that can be written no more stops the shard, whoever finds it.
+    /// Checks the result of a manifest write. Any error but a full disk stops the shard.
     pub(super) fn checked(&self, committed: Result<(), EngineError>) -> Result<(), EngineError> {
         let committed = self.noted(committed);
         if let Err(why) = committed.as_ref()
@@ -292,19 +296,19 @@ pub(super) fn memtable_config(config: &EngineConfig, vnodes: u32) -> MemtableCon
 }
 
 impl Engine {
-    /// A version for a write that begins now: above every version stored here, and above every one given before a restart.
+    /// A version for a write that begins now. It is above every version stored here, and above every one issued before a restart.
     pub fn stamp(&self, now_ms: WallMs) -> Version {
         let hlc = self.core.clock.borrow_mut().stamp(now_ms);
         self.core.wal.raise_clock(hlc);
         Version::put_at(hlc, self.core.config.writer, now_ms)
     }
 
-    /// A version above every one stored here, whatever the wall clock shows: for what only this node keeps.
+    /// A version above every one stored here, without reading the wall clock. It is for data that only this node keeps.
     pub fn next_version(&self) -> Version {
         self.stamp(0)
     }
 
-    /// When a put with this version expires that is to live for `ttl_ms`.
+    /// The deadline of a put with this version and time to live.
     pub fn deadline_ms(&self, version: Version, ttl_ms: u64) -> WallMs {
         let begun_ms = match self.core.config.planted {
             Some(Planted::TtlFromHybridClock) => hlc_ms(version.hlc()),
@@ -313,12 +317,12 @@ impl Engine {
         begun_ms.saturating_add(ttl_ms)
     }
 
-    /// Notes what the wall clock shows.
+    /// Tells the hybrid clock the current wall time.
     pub fn look_at_clock(&self, now_ms: WallMs) {
         self.core.clock.borrow_mut().look(now_ms);
     }
 
-    /// The core's clock, for who stamps and observes by rules of its own.
+    /// Lends the core's clock to a caller that issues and observes versions by its own rules.
     pub fn with_clock<R>(&self, f: impl FnOnce(&mut HybridClock) -> R) -> R {
         let mut clock = self.core.clock.borrow_mut();
         let given = f(&mut clock);
@@ -326,42 +330,42 @@ impl Engine {
         given
     }
 
-    /// Where the clock stands.
+    /// The last value of the hybrid clock.
     pub fn clock(&self) -> u64 {
         self.core.clock.borrow().last()
     }
 
-    /// No restart stamps at or below this clock.
+    /// After a restart, all new versions are above this clock value.
     pub fn ceiling(&self) -> u64 {
         self.core.tables.manifest().state().clock_ceiling
     }
 
-    /// A clock of this node may have given `version`, as far as this core knows.
+    /// Whether this node may have issued `version`, as far as this core knows.
     pub fn may_have_given(&self, version: Version, now_ms: WallMs) -> bool {
         let mut clock = self.core.clock.borrow_mut();
         clock.look(now_ms);
         clock.may_have_given(version, CLOCK_SKEW_MS_MAX)
     }
 
-    /// The next stamp lies above `version`, which came from elsewhere.
+    /// Advances the clock past `version`, which came from elsewhere.
     pub fn observe(&self, version: Version) {
         self.core.clock.borrow_mut().observe(version.hlc());
         self.core.wal.raise_clock(version.hlc());
     }
 
-    /// Waits until no restart can stamp `version` again: before it is told to somebody while nothing is stored under it.
+    /// Waits until no restart can issue `version` again. Call it before revealing a version under which nothing is stored here.
     ///
     /// # Errors
     /// `Stopped`, `Overloaded`, `DiskFull`.
     pub async fn make_ceiling_durable(&self, version: Version) -> Result<(), EngineError> {
-        // In the manifest, not in the log: the log's groups go when their data is in tables, and with them what they say of the clock.
+        // The ceiling goes into the manifest, because the log's groups are dropped after a flush, and their ceilings with them.
         let manifest = self.core.tables.manifest();
         if manifest.state().clock_ceiling >= version.hlc() {
             return Ok(());
         }
         let raise = async || self.core.checked(manifest.raise_ceiling(version.hlc().saturating_add(CEILING_AHEAD)).await);
         match raise().await {
-            // The reserve is given up for this, among others: a full disk must not keep a node from coordinating.
+            // A full disk releases its reserve, so try again: it must not keep a node from coordinating.
             Err(EngineError::DiskFull) => {
                 self.core.io.sleep(RESERVE_COMES).await;
                 raise().await
@@ -370,7 +374,7 @@ impl Engine {
         }
     }
 
-    /// An empty batch, in the memory of one that was given back. An urgent one is durable as soon as the disk allows, another one within
+    /// An empty batch, which reuses the memory from `give_back`. An urgent batch is durable as soon as the disk allows, any other within
     /// `INTERVAL_MS_MAX`.
     pub fn batch(&self, urgent: bool) -> Batch {
         self.core.spare_batch.take().map_or_else(|| Batch::new(urgent), |batch| batch.renewed(urgent))
@@ -381,7 +385,7 @@ impl Engine {
         self.core.spare_batch.set(Some(batch));
     }
 
-    /// Stores a batch: visible at once, durable when `durable()` has reached what this gives.
+    /// Stores a batch and returns its sequence. It is visible at once, and durable when `durable()` reaches that sequence.
     ///
     /// # Errors
     /// Nothing was stored: `Overloaded` (flushes or the log do not keep up), `DiskFull` (only for what stores something), `Superseded` (a
@@ -391,7 +395,7 @@ impl Engine {
         self.write_admitted(batch)
     }
 
-    /// The same whatever the floors: for who has asked `cluster::forget` in this turn, which knows what may lie below them.
+    /// Like `write`, but does not check the floors. The caller has asked `cluster::forget` in this turn whether the cells may be stored.
     ///
     /// # Errors
     /// As `write`, but never `Superseded`.
@@ -411,7 +415,7 @@ impl Engine {
             while let Some(cell) = cells.next_cell().expect("a batch that was encoded here") {
                 core.put_into(&mut mems, cell.place, &cell.cell, (seq, group));
             }
-            // A large write (`bulk`) goes past memtables. It may have deleted a value that is older than a table.
+            // A bulk write bypasses the memtables, so a table may have deleted a replaced value that is older than it.
             let (replaced, oldest) = mems.active.take_replaced();
             core.has_only_replaced.set(replaced == batch.len() && oldest > core.tables.tree().newest_from(0, Tables::newest_of));
         }
@@ -424,7 +428,7 @@ impl Engine {
         Ok(seq)
     }
 
-    /// The same for a batch whose versions `stamp` has just given: these lie above every floor.
+    /// Like `write`, for a batch whose versions have just come from `stamp`. Those are above every floor.
     ///
     /// # Errors
     /// As `write`.
@@ -448,13 +452,15 @@ impl Engine {
         self.core.stopped.borrow().as_ref().map_or(Ok(()), |why| Err(EngineError::Stopped(why.clone())))
     }
 
-    /// Tables may be added.
+    /// Fails unless the engine can take more data: it runs, the disk has space, and compactions keep up.
     pub fn may_grow(&self) -> Result<(), EngineError> {
         self.is_running()?;
-        match () {
-            () if self.core.room.is_lacking() => Err(EngineError::DiskFull),
-            () if self.core.tables.is_stalled() => Err(self.behind()),
-            () => Ok(()),
+        if self.core.room.is_lacking() {
+            Err(EngineError::DiskFull)
+        } else if self.core.tables.is_stalled() {
+            Err(self.behind())
+        } else {
+            Ok(())
         }
     }
 
@@ -468,7 +474,7 @@ impl Engine {
             let mut cells = batch.cells();
             while let Some(cell) = cells.next_cell().expect("a batch that was encoded here") {
                 let (namespace, token) = super::format::place_namespace_token(cell.place);
-                // Each part by itself: under a new deadline an old value could come back.
+                // Check value and deadline separately: a new deadline could bring an old value back.
                 if oldest_part(&cell.cell) <= self.floor_of(namespace, vnode_of(token, core.store.vnodes())) {
                     return Err(EngineError::Superseded);
                 }
@@ -477,7 +483,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Bytes a second that may be written so that flushes and merges keep up without a cliff; None: as fast as they come.
+    /// The bytes per second at which flushes and compactions keep up without a stall. `None` means no limit.
     pub fn write_rate(&self) -> Option<f64> {
         let core = &self.core;
         if core.room.is_lacking() || core.wal.is_disk_full() || core.closing.get() || self.stopped().is_some() {
@@ -486,10 +492,11 @@ impl Engine {
         }
         let now = core.io.now();
         let flushes = core.mems.borrow().ahead(core.config.memtable_bytes).map(|(room, sealed_bytes)| {
-            // A flush makes room in the log too.
+            // A flush frees space in the log too.
             let in_log = (1.0 - core.wal.fullness()) * (core.config.wal_segments_max * core.config.wal_segment_bytes) as f64;
             let room = room.min(in_log.max(0.0) as u64);
-            let (left, speed) = (core.tables.flushing.left().unwrap_or(sealed_bytes), core.tables.flushing.speed(now));
+            let left = core.tables.flushing.left().unwrap_or(sealed_bytes);
+            let speed = core.tables.flushing.speed(now);
             rate(room, left, speed)
         });
         [flushes, self.merge_rate(now)].into_iter().flatten().reduce(f64::min)
@@ -497,7 +504,8 @@ impl Engine {
 
     fn merge_rate(&self, now: Mono) -> Option<f64> {
         let core = &self.core;
-        let (tables, memtable_bytes) = (&core.tables, core.config.memtable_bytes as u64);
+        let tables = &core.tables;
+        let memtable_bytes = core.config.memtable_bytes as u64;
         let in_memory = {
             let mems = core.mems.borrow();
             mems.sealed.len() as u64 * memtable_bytes + mems.active.bytes() as u64
@@ -508,12 +516,13 @@ impl Engine {
         Some(behind.rate(policy.pace_runs() as u64 * memtable_bytes, above_max, tables.merging.speed(now)))
     }
 
-    /// Flushes and merges are so far behind that `write` will soon refuse: a writer waits until they are not.
+    /// Whether flushes or compactions are so far behind that `write` will soon refuse. Writers wait while this is true.
     pub fn is_behind(&self) -> bool {
         let core = &self.core;
-        // Where not even a flush finds room, or the shard stopped, it is refused at once: waiting would not help.
+        // If a flush has run out of disk space or the shard has stopped, writes are refused at once. Waiting would not help.
         let is_refused = core.room.is_stuck() || self.stopped().is_some();
-        let (memtable_bytes, reserve) = (core.config.memtable_bytes, core.config.memtable_bytes / RESERVE_PART);
+        let memtable_bytes = core.config.memtable_bytes;
+        let reserve = core.config.memtable_bytes / RESERVE_PART;
         let mems = core.mems.borrow();
         let is_log_full = match core.wal.journal() {
             Some(journal) => matches!(journal.admits(0), Err(EngineError::Overloaded)),
@@ -522,7 +531,7 @@ impl Engine {
         !is_refused && (is_log_full || mems.is_full(memtable_bytes, reserve) || core.tables.is_stalled())
     }
 
-    /// Flushes and merges leave room for another record, whatever the log has.
+    /// Whether the memtables can take another record, regardless of the log.
     pub fn has_memory(&self) -> bool {
         let memtable_bytes = self.core.config.memtable_bytes;
         let mems = self.core.mems.borrow();
@@ -534,32 +543,32 @@ impl Engine {
         self.core.namespaces.borrow().iter().copied().collect()
     }
 
-    /// Something was written here to a namespace, ever.
+    /// Whether anything was ever written to a namespace here.
     pub fn has_namespace(&self, namespace: NamespaceId) -> bool {
         self.core.namespaces.borrow().contains(&namespace)
     }
 
-    /// The namespaces whose tables are packed from now on; what is on disk follows when merges rewrite it.
+    /// Sets the namespaces whose blocks are compressed. Existing tables follow when compactions rewrite them.
     pub fn set_packed(&self, namespaces: &[NamespaceId]) {
         self.core.tables.set_packed(namespaces);
     }
 
-    /// Each cell of the last batch took the place of a value, and neither had a deadline: there are as many keys as before.
+    /// Whether each cell of the last batch replaced a value, with no deadline on either. Then the number of keys is unchanged.
     pub fn has_only_replaced(&self) -> bool {
         self.core.has_only_replaced.get()
     }
 
-    /// So much of the memory of the cache of blocks is somebody else's.
+    /// Shrinks the block cache to its configured size minus `bytes`, which the caller uses instead.
     pub fn lend(&self, bytes: usize) {
         self.core.tables.cache.set_budget((self.core.config.cache_bytes / 2).saturating_sub(bytes));
     }
 
-    /// Everything up to here is on the disk.
+    /// All records up to this sequence are durable.
     pub fn durable(&self) -> Seq {
         self.core.wal.durable()
     }
 
-    /// The sequence of the last write that was taken.
+    /// The sequence of the last accepted write.
     pub fn last(&self) -> Seq {
         self.core.wal.last()
     }
@@ -567,37 +576,37 @@ impl Engine {
     /// Waits until `seq` is on the disk.
     ///
     /// # Errors
-    /// `Stopped` when it never will be.
+    /// `Stopped`: it will never be durable.
     pub async fn wait_durable(&self, seq: Seq) -> Result<(), EngineError> {
         self.core.wal.wait(seq).await
     }
 
-    /// Has `hook` called with the durable sequence after each group of the log, or once with why the log stopped.
+    /// Registers a hook. It gets the durable sequence after each group commit, or once the reason why the log stopped.
     pub fn on_durable(&self, hook: DurableHook) {
         self.core.wal.on_durable(hook);
     }
 
-    /// Has `hook` called now, and whenever the disk is found full (true) or writes are taken again (false).
+    /// Registers a hook. It is called now, whenever the disk is found full (true), and when writes are accepted again (false).
     pub fn on_room(&self, hook: RoomHook) {
         self.core.room.on_change(hook);
     }
 
-    /// Has `hook` called for each key of a database that expires, within a moment.
+    /// Registers a hook. It is called shortly after a key of a database expires.
     pub fn on_expired(&self, hook: ExpiredHook) {
         *self.core.expired_hook.borrow_mut() = Some(hook);
     }
 
-    /// Why this shard acknowledges nothing any more.
+    /// The reason why this shard has stopped acknowledging writes, if it has.
     pub fn stopped(&self) -> Option<String> {
         self.core.wal.stopped().or_else(|| self.core.stopped.borrow().clone())
     }
 
-    /// From here on nothing is acknowledged and nothing is written, since what is written would be lost.
+    /// Stops all writes and acknowledgements, because further writes would be lost.
     pub fn give_up(&self, why: &str) {
         self.core.stop(&EngineError::Io(std::io::Error::other(why.to_owned())));
     }
 
-    /// Below a vnode's floor the dead may have been forgotten: writes at or below it are refused.
+    /// The floor of a vnode. Tombstones below it may have been dropped, so writes at or below it are refused.
     fn floor_of(&self, namespace: NamespaceId, vnode: u32) -> Version {
         self.core.tables.manifest().state().vnodes.get(namespace, vnode).floor
     }

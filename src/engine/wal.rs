@@ -1,13 +1,12 @@
 //! The write-ahead log of one core: nothing is acknowledged before it is here.
 //!
-//! Group commit: all records that arrive while one durable write is under way go out together with the next. One group is in flight, so
-//! that only the last one can be torn; a group starts at a fresh block, so that an acknowledged block is never written again. Records of
-//! `interval` durability wait for the next group, at most 50 ms. A failed write stops the log for good: what the disk then holds is not
-//! known (Rebello et al., "Can Applications Recover from fsync Failures?", 2020), so nothing is tried again.
+//! Group commit: all records that arrive during one durable write go out together with the next. Only one group is in flight, so only the
+//! last one can be torn. A group starts at a fresh block, so an acknowledged block is never rewritten. Records of `interval` durability
+//! wait at most 50 ms for the next group. A failed write stops the log for good and is not retried, because the state of the disk is then
+//! unknown (Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
 //!
-//! One failure is different: a file system that copies on write may find no room for a write into a segment that has all its blocks. The
-//! whole group is then written again in the same place until that succeeds. Nothing behind it is written before, so what a failed write
-//! leaves is at most a torn tail.
+//! One failure is different: a copy-on-write file system can run out of space even in a preallocated segment. The whole group is then
+//! rewritten at the same offset until that succeeds. No later group is written before, so a failed write leaves at most a torn tail.
 
 use super::format::Identity;
 use super::format::wal::{
@@ -28,34 +27,33 @@ use std::time::Duration;
 
 /// A record that is not urgent goes out after this long at the latest.
 const INTERVAL: Duration = Duration::from_millis(INTERVAL_MS_MAX / 2);
-/// A group takes no further record once its payload is this long: a longer write would make those behind it wait for longer. With
-/// the headers of its blocks it fills the largest buffer that the pool keeps.
+/// The payload limit of a group. A longer write would delay the groups after it. With its block headers, a full group fills the largest
+/// buffer of the pool.
 const GROUP_BYTES_MAX: usize = POOL_BUFFER_BYTES_MAX / BLOCK_BYTES * WAL_BLOCK_PAYLOAD_BYTES;
-/// Payloads of written groups that are kept for the next ones: one is filled while another is written. A new one costs a page fault for
-/// every 4 KiB.
+/// How many payload buffers are reused: one is filled while another is written. A new buffer costs a page fault for every 4 KiB.
 const SPARE_PAYLOADS_MAX: usize = 2;
-/// The most that a record takes beside itself in a group.
+/// The most bytes of framing that a record needs in a group.
 const FRAME_BYTES: usize = 10;
-/// How long to wait before a segment is tried again that did not fit on the disk.
+/// The pause before another try to create a segment on a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
-/// How long until a group is written again that found no room.
+/// The pause before another try to write a group to a full disk.
 const GROUP_RETRY: Duration = Duration::from_millis(20);
-/// A log that cannot grow counts as full from this part of its blocks on: the end of a segment may be too short for a group.
+/// A log that cannot grow counts as full at this share of its blocks, because the end of a segment may be too short for a group.
 const FULL_PART: f64 = 0.9;
 /// Free segments kept ready.
 const SEGMENTS_AHEAD: usize = 1;
-/// The clock ceiling lies this far above what was last stamped, in hybrid clock units (100 ms): an announced
-/// write waits for a group only where none was written so long, and a restart waits at most so long until the wall clock is there.
+/// The clock ceiling is this far above the last issued version: 100 ms, in hybrid clock units. An announced write waits for a group only if
+/// none was written for this long. A restart waits at most this long for the wall clock to pass the ceiling.
 pub(crate) const CEILING_AHEAD: u64 = 100 << ringkv_base::time::HLC_COUNTER_BITS;
 
-/// How a log is kept.
+/// The settings of a log.
 #[derive(Clone, Debug)]
 pub struct WalConfig {
     pub identity: Identity,
-    /// Of a new segment; a multiple of `BLOCK_BYTES`.
+    /// The size of a new segment. It is a multiple of `BLOCK_BYTES`.
     pub segment_bytes: usize,
     pub segments_max: usize,
-    /// Bytes of records that wait for a group, at most.
+    /// The most bytes of records that may wait to be written.
     pub pending_bytes_max: usize,
     /// Everything up to here is in tables.
     pub released: Seq,
@@ -69,9 +67,9 @@ pub struct WalReport {
     pub(crate) bytes: u64,
     /// The highest sequence.
     pub(crate) last: Seq,
-    /// No version above this clock was ever given out.
+    /// No version above this clock value was ever issued.
     pub(crate) ceiling: u64,
-    /// Groups cut as a torn tail (0 or 1), and the blocks of it that were there.
+    /// The number of torn groups cut from the tail (0 or 1), and how many of their blocks were found.
     pub(crate) torn_groups: u32,
     pub(crate) torn_blocks: u32,
     pub(crate) segments: usize,
@@ -82,9 +80,9 @@ pub struct WalReport {
 pub struct WalStats {
     pub(crate) groups: u64,
     pub(crate) records: u64,
-    /// Of records, without anything around them.
+    /// The bytes of records, without framing.
     pub(crate) record_bytes: u64,
-    /// As written to the disk, segments' preparation apart.
+    /// The bytes written to disk, without the preparation of segments.
     pub(crate) written_bytes: u64,
     pub(crate) prepared_bytes: u64,
     pub(crate) segments: usize,
@@ -96,12 +94,15 @@ pub struct WalStats {
 /// Called after each group with the durable sequence, or with why the log stopped.
 pub(crate) type DurableHook = Box<dyn Fn(Result<Seq, String>)>;
 
-/// Called when a group finds no room on the disk.
+/// Called when a group cannot be written because the disk is full.
 pub(crate) type FullHook = Box<dyn Fn()>;
 
 type SharedHook = Rc<dyn Fn(Result<Seq, String>)>;
 
-/// One core's log. Dropping it lets the writer end once everything is out.
+/// One core's write-ahead log.
+///
+/// `start` takes over a replayed log and spawns the writer task. `append` queues a record, and `wait` returns when it is durable. `release`
+/// frees segments after a flush. After `close` or a drop, the writer ends once all queued records are written.
 pub struct Wal {
     inner: Rc<Inner>,
 }
@@ -111,9 +112,9 @@ struct Inner {
     dir: PathBuf,
     config: WalConfig,
     state: RefCell<State>,
-    /// There is work for the writer.
+    /// Raised when the writer has work.
     work: Signal,
-    /// Something became durable, or never will.
+    /// Raised when records have become durable, or the log has stopped.
     progress: Signal,
 }
 
@@ -134,7 +135,7 @@ struct State {
     ceiling_durable: u64,
     preparing: bool,
     disk_full: bool,
-    /// No segment is to be made.
+    /// Whether creating segments is suspended: see `Wal::hold`.
     held: bool,
     closing: bool,
     ended: bool,
@@ -181,7 +182,7 @@ impl Wal {
     /// Starts the writer of a log that was replayed to its end.
     ///
     /// # Errors
-    /// Of the disk.
+    /// A disk operation failed.
     pub async fn start(io: &Io, dir: &Path, config: WalConfig, reader: WalReader) -> Result<(Wal, WalReport), EngineError> {
         assert!(config.segment_bytes.is_multiple_of(BLOCK_BYTES) && config.segment_bytes >= 4 * BLOCK_BYTES);
         assert!(config.segments_max >= 2);
@@ -209,7 +210,8 @@ impl Wal {
         Ok((Wal { inner }, report))
     }
 
-    /// Queues a record. Its sequence; it is durable once `durable()` reaches it. An urgent one goes out with the next group.
+    /// Queues a record and returns its sequence. It is durable once `durable()` reaches that. An urgent record goes out with the next
+    /// group.
     ///
     /// # Errors
     /// `TooLarge`, `Overloaded` (pending bytes or segments at their bound), `DiskFull` (no room for another segment), `Stopped`.
@@ -240,7 +242,7 @@ impl Wal {
         self.inner.state.borrow().may_append(bytes, &self.inner.config)
     }
 
-    /// Everything up to here is on the disk.
+    /// All records up to this sequence are on disk.
     pub fn durable(&self) -> Seq {
         self.inner.state.borrow().durable
     }
@@ -250,7 +252,7 @@ impl Wal {
         self.inner.state.borrow().next - 1
     }
 
-    /// The first record of the group that the last one goes out with; a group becomes durable as a whole. None waits: the next one.
+    /// The first sequence of the last queued group, or the next sequence if none is queued. A group becomes durable as a whole.
     pub(crate) fn last_group(&self) -> Seq {
         let state = self.inner.state.borrow();
         state.pending.back().map_or(state.next, |group| group.first)
@@ -259,7 +261,7 @@ impl Wal {
     /// Waits until `seq` is durable.
     ///
     /// # Errors
-    /// `Stopped` when it never will be.
+    /// `Stopped`: it will never be durable.
     pub async fn wait(&self, seq: Seq) -> Result<(), EngineError> {
         loop {
             let wait = self.inner.progress.wait();
@@ -276,7 +278,7 @@ impl Wal {
         }
     }
 
-    /// The highest clock that was stamped; the ceiling in the next group lies above it.
+    /// Reports an issued clock value. The ceiling in the next group will not be below it.
     pub(crate) fn raise_clock(&self, hlc: u64) {
         let mut state = self.inner.state.borrow_mut();
         if hlc > state.ceiling {
@@ -290,7 +292,7 @@ impl Wal {
         self.inner.state.borrow().ceiling_durable
     }
 
-    /// Everything up to `upto` is in tables, durably: its segments may be written over.
+    /// Frees the segments up to `upto` for reuse. Their records must be durable in tables.
     pub fn release(&self, upto: Seq) {
         let freed = self.inner.state.borrow_mut().ring.release(upto);
         if freed > 0 {
@@ -298,44 +300,45 @@ impl Wal {
         }
     }
 
-    /// Has `hook` called after each group.
+    /// Registers a hook that is called after each group.
     pub fn on_durable(&self, hook: DurableHook) {
         self.inner.state.borrow_mut().hook = Some(Rc::from(hook));
     }
 
-    /// Has `hook` called whenever a group finds no room on the disk; it is tried again until it does.
+    /// Registers a hook that is called whenever a group hits a full disk. The group is retried until it succeeds.
     pub(crate) fn on_full(&self, hook: FullHook) {
         self.inner.state.borrow_mut().full_hook = Some(Rc::from(hook));
     }
 
-    /// While it is held, the log makes no segments: what room there is belongs to flushes and merges.
+    /// While the log is held, it creates no segments. That leaves the free disk space to flushes and compactions.
     pub(crate) fn hold(&self, held: bool) {
         let mut state = self.inner.state.borrow_mut();
         if std::mem::replace(&mut state.held, held) != held {
-            // Who lets go has seen that there is room for a segment.
+            // The caller releases the hold only after it has seen space for a segment.
             state.disk_full &= held;
             drop(state);
             self.inner.work.raise();
         }
     }
 
-    /// What the next segment will take that it still lacks.
+    /// The disk space that the log needs for its next segment, or 0 if it has enough segments.
     pub(crate) fn wanted_bytes(&self) -> u64 {
         let state = self.inner.state.borrow();
         if state.is_short(&self.inner.config) { self.inner.config.segment_bytes as u64 } else { 0 }
     }
 
-    /// The disk has no room for another segment.
+    /// Whether the disk has no space for another segment.
     pub fn is_disk_full(&self) -> bool {
         self.inner.state.borrow().disk_full
     }
 
-    /// Why it stopped for good.
+    /// The reason why the log has stopped for good, if it has.
     pub(crate) fn stopped(&self) -> Option<String> {
         self.inner.state.borrow().stopped.clone()
     }
 
-    /// The share of its segments that hold what is not in tables, 0 to 1 of the bound, or of what it has where it cannot grow.
+    /// The share of the log that holds unflushed records, from 0 to 1. It refers to the maximum size, or to the current size if the log
+    /// cannot grow.
     pub fn fullness(&self) -> f64 {
         let state = self.inner.state.borrow();
         if state.disk_full || state.held {
@@ -345,21 +348,22 @@ impl Wal {
         live as f64 / self.inner.config.segments_max as f64
     }
 
-    /// Of every segment that the log has.
+    /// The numbers of all its segments.
     pub(super) fn segment_numbers(&self) -> Vec<u64> {
         self.inner.state.borrow().ring.segments.iter().map(|segment| segment.number).collect()
     }
 
     pub(crate) fn stats(&self) -> WalStats {
         let state = self.inner.state.borrow();
-        let (segments, live_bytes) = (state.ring.segments.len(), state.ring.live_bytes());
+        let segments = state.ring.segments.len();
+        let live_bytes = state.ring.live_bytes();
         WalStats { segments, live_bytes, pending_bytes: state.pending_bytes, disk_full: state.disk_full, ..state.stats }
     }
 
     /// Writes out everything that is queued, then ends the writer.
     ///
     /// # Errors
-    /// `Stopped` where something never became durable.
+    /// `Stopped`: some records did not become durable.
     pub async fn close(&self) -> Result<(), EngineError> {
         self.inner.state.borrow_mut().closing = true;
         self.inner.work.raise();
@@ -441,7 +445,7 @@ impl State {
         }
     }
 
-    /// All groups that wait, and a record of `bytes` behind them, find room: what was accepted must never wait for a release.
+    /// Whether all queued groups and one more record of `bytes` fit. An accepted record must never have to wait for a release.
     fn has_room(&self, bytes: usize, config: &WalConfig) -> bool {
         let whole = (config.segment_bytes / BLOCK_BYTES) as u32;
         let growth = if self.disk_full || self.held { 0 } else { config.segments_max.saturating_sub(self.ring.segments.len()) };
@@ -486,7 +490,7 @@ impl State {
         seq
     }
 
-    /// A group was written. The payload of one with a large value is not kept.
+    /// Keeps the buffer of a written group for reuse, unless a large value has grown it.
     fn keep_payload(&mut self, mut payload: Vec<u8>) {
         if self.spare_payloads.len() < SPARE_PAYLOADS_MAX && payload.len() <= GROUP_BYTES_MAX {
             payload.clear();
@@ -494,25 +498,25 @@ impl State {
         }
     }
 
-    /// Too few segments are free, and there may be more.
+    /// Whether too few segments are free, and the log may still grow.
     fn is_short(&self, config: &WalConfig) -> bool {
         self.ring.free.len() < SEGMENTS_AHEAD && self.ring.segments.len() < config.segments_max
     }
 
-    /// Another segment is to be made now.
+    /// Whether another segment should be created now.
     fn wants_segment(&self, config: &WalConfig) -> bool {
         let is_over = self.stopped.is_some() || self.closing && self.pending.is_empty();
         !self.held && !is_over && self.is_short(config)
     }
 
-    /// When the first pending group must go out; `None`: there is none.
+    /// When the first pending group must be written, or `None` if none is pending.
     fn due(&self) -> Option<Mono> {
         let front = self.pending.front()?;
         let at_once = self.urgent >= front.first || self.closing || self.pending.len() > 1;
         Some(if at_once { Mono(0) } else { front.since.plus(INTERVAL) })
     }
 
-    /// Takes the first pending group out, if there is room for it on the disk.
+    /// Dequeues the first pending group, if a segment has space for it.
     fn launch(&mut self) -> Option<Launch> {
         let blocks = blocks_of(self.pending.front()?.payload.len()) as u32;
         let (index, start, new_lap) = self.ring.place(blocks, self.lap_next)?;
@@ -530,7 +534,7 @@ impl State {
 }
 
 impl Inner {
-    /// The writer: one group after the other.
+    /// The writer task. It writes one group at a time.
     async fn run(self: Rc<Self>) {
         while let Some(launch) = self.next_launch().await {
             let last = launch.head.last();
@@ -563,7 +567,9 @@ impl Inner {
 
     fn tell_full(&self) {
         let hook = self.state.borrow().full_hook.clone();
-        hook.iter().for_each(|hook| hook());
+        if let Some(hook) = hook {
+            hook();
+        }
     }
 
     async fn write(&self, launch: &Launch) -> std::io::Result<u64> {
@@ -607,7 +613,7 @@ impl Inner {
         }
     }
 
-    /// Waits for a group that is due and has room. `None`: the log ends.
+    /// Waits for a group that is due and has space in a segment. Returns `None` when the log ends.
     async fn next_launch(self: &Rc<Self>) -> Option<Launch> {
         loop {
             let wait = self.work.wait();
@@ -630,7 +636,7 @@ impl Inner {
                     self.stop("no room in the log for what was queued when it closed".into());
                     return None;
                 }
-                // A group that is due and still here waits for a segment.
+                // A group that is due but was not launched is waiting for a segment.
                 let later = due.filter(|&at| at > self.io.now());
                 (later, due.is_some() && later.is_none() && state.disk_full)
             };

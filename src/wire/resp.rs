@@ -1,7 +1,7 @@
-//! RESP, the protocol of Redis in its versions 2 and 3: requests as they come in pieces, and answers. No I/O.
+//! RESP2 and RESP3, the protocol of Redis: an incremental parser of requests, and an encoder of replies. There is no I/O here.
 //!
-//! A request is an array of bulk strings, or a line of words as people type it (`inline`). The reader keeps what is unfinished, and goes on
-//! where it stopped: a large request that comes in many pieces is read once.
+//! A request is an array of bulk strings, or an inline line of words as people type it. The reader keeps an incomplete request and resumes
+//! where it stopped, so a large request that arrives in many pieces is parsed once.
 
 use super::number::{parse_i64, put_double, put_i64};
 use ringkv_base::shorten::shorten;
@@ -9,21 +9,21 @@ use std::ops::Index;
 
 /// The longest line: a count, a length, or an inline request.
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// A number of fewer digits is read at once.
+/// Numbers with fewer digits than this take the fast path.
 const PLAIN_DIGITS_MAX: usize = 10;
 /// The most arguments of one request.
 const ARGUMENTS_MAX: i64 = 1024 * 1024;
-/// The longest argument that Redis takes. What a node takes is less, and said.
+/// The longest argument that Redis accepts. A node has a lower limit for a whole request, which its error reply names.
 const BULK_BYTES_MAX: i64 = 512 * 1024 * 1024;
-/// What a client that has not logged in may send at a time.
+/// The limits of a request from a client that has not authenticated.
 const STRANGER_ARGUMENTS_MAX: i64 = 10;
 const STRANGER_BYTES_MAX: i64 = 16 * 1024;
 /// A buffer that grew for one large request is not kept for small ones.
 const SPARE_BYTES_MAX: usize = 64 * 1024;
-/// Memory that is given back at a time: a fraction of a millisecond.
+/// How many bytes `dismantle` frees at a time. That takes a fraction of a millisecond.
 const DROPPED_BYTES: usize = 1024 * 1024;
 
-/// Where an argument lies.
+/// The byte range of an argument.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {
     pub start: u32,
@@ -50,7 +50,7 @@ impl<'a> Args<'a> {
         self.spans.is_empty()
     }
 
-    /// An argument, if there are so many.
+    /// The argument at an index, if there is one.
     pub fn get(&self, at: usize) -> Option<&'a [u8]> {
         self.spans.get(at).map(|span| &self.bytes[span.start as usize..span.end as usize])
     }
@@ -70,7 +70,7 @@ impl<'a> Args<'a> {
         self.spans.iter().map(move |span| &bytes[span.start as usize..span.end as usize])
     }
 
-    /// Whether an argument is this word, in whatever case.
+    /// Whether an argument equals this word, ignoring case.
     pub fn is(&self, at: usize, word: &str) -> bool {
         self.get(at).is_some_and(|argument| argument.eq_ignore_ascii_case(word.as_bytes()))
     }
@@ -80,7 +80,7 @@ impl<'a> Args<'a> {
         self.spans.iter().map(|span| (span.end - span.start) as usize).sum()
     }
 
-    /// Bytes from the first argument to the last, with what stands between them. This takes no time.
+    /// The bytes from the first argument to the last, including the framing between them. It takes constant time.
     pub fn span_bytes(&self) -> usize {
         self.spans.last().map_or(0, |last| (last.end - self.spans[0].start) as usize)
     }
@@ -91,7 +91,7 @@ impl<'a> Args<'a> {
         self.get(if is_script { 3 } else { 1 }).unwrap_or_default()
     }
 
-    /// The same words in memory of their own.
+    /// Copies the arguments.
     pub fn to_owned(&self) -> OwnedArgs {
         let mut owned = OwnedArgs::default();
         self.iter().for_each(|argument| owned.push(argument));
@@ -102,13 +102,13 @@ impl<'a> Args<'a> {
 impl Index<usize> for Args<'_> {
     type Output = [u8];
 
-    /// Panics where there are fewer; a command's arity is checked before it runs.
+    /// Panics if there is no such argument. A command's arity is checked before it runs.
     fn index(&self, at: usize) -> &[u8] {
         self.get(at).expect("the arity was checked")
     }
 }
 
-/// Words that outlive the bytes that they came in.
+/// An owned copy of a request's arguments.
 #[derive(Clone, Debug, Default)]
 pub struct OwnedArgs {
     bytes: Vec<u8>,
@@ -130,7 +130,7 @@ impl OwnedArgs {
         self.spans.is_empty()
     }
 
-    /// Bytes that it has taken.
+    /// The memory that it has allocated.
     pub fn memory(&self) -> usize {
         self.bytes.capacity() + self.spans.capacity() * size_of::<Span>()
     }
@@ -139,7 +139,7 @@ impl OwnedArgs {
         Args { bytes: &self.bytes, spans: &self.spans }
     }
 
-    /// Gives a piece of its memory back. False: nothing is left.
+    /// Frees a piece of its memory. Returns false once nothing is left.
     pub fn dismantle(&mut self) -> bool {
         shorten(&mut self.spans, DROPPED_BYTES / size_of::<Span>()) | shorten(&mut self.bytes, DROPPED_BYTES)
     }
@@ -150,7 +150,7 @@ impl OwnedArgs {
     }
 }
 
-/// Why the rest of a stream cannot be read: words for the client, whose connection ends.
+/// Why the rest of a stream cannot be parsed. The client gets this text, and its connection is closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProtocolError(pub String);
 
@@ -158,26 +158,29 @@ fn lost<T>(what: impl Into<String>) -> Result<T, ProtocolError> {
     Err(ProtocolError(what.into()))
 }
 
-/// What a connection has sent and nobody has carried out.
+/// Buffers a connection's input and parses it into requests.
+///
+/// Call `feed` with each received chunk, then `next_request` until it returns `None`. To run several requests together, call `look_ahead`
+/// and `args_ahead` for each, and then `skip`.
 #[derive(Debug)]
 pub struct RequestReader {
     bytes: Vec<u8>,
-    /// The request that is being read begins here, and was read up to `at`.
+    /// The current request begins at `start`, and was parsed up to `at`.
     start: usize,
     at: usize,
-    /// Arguments that are still to come; none: between two requests.
+    /// The number of arguments still to come, or `None` between requests.
     left: Option<i64>,
-    /// The length of the one that is coming.
+    /// The length of the argument that has not fully arrived.
     awaited: Option<usize>,
     spans: Vec<Span>,
     /// The words of an inline request, without their quotes.
     inline: OwnedArgs,
     request_bytes_max: usize,
-    /// The client has not logged in.
+    /// Whether the client has yet to authenticate.
     pub is_stranger: bool,
 }
 
-/// Requests that have come and are not carried out yet: see `RequestReader::look_ahead`.
+/// Requests that were parsed ahead but not consumed: see `RequestReader::look_ahead`.
 #[derive(Debug, Default)]
 pub struct Ahead {
     spans: Vec<Span>,
@@ -192,7 +195,7 @@ struct Ending {
 }
 
 impl Ahead {
-    /// How many requests were looked at.
+    /// The number of requests parsed ahead.
     pub fn count(&self) -> usize {
         self.ends.len()
     }
@@ -234,18 +237,19 @@ impl RequestReader {
         self.bytes.extend_from_slice(chunk);
     }
 
-    /// Bytes that the request that is coming in will have taken by the end of the argument that is coming.
+    /// The size that the incomplete request will have once its current argument has arrived.
     pub fn unfinished(&self) -> usize {
         let missing = self.awaited.map_or(0, |awaited| (self.at + awaited + 2).saturating_sub(self.bytes.len()));
         self.bytes.len() - self.start + missing
     }
 
-    /// The bytes that were not carried out, for another reader.
+    /// The unconsumed bytes, for handing over to another reader.
     pub fn rest(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
 
-    /// Looks at one more of the requests that come next, if it is whole, written as most are, and ends within so many bytes from here.
+    /// Parses one more request into `ahead`, without consuming it. Returns false unless the request is complete, is a plain array, and ends
+    /// within `bytes_max` of the read position.
     pub fn look_ahead(&self, ahead: &mut Ahead, bytes_max: usize) -> bool {
         let bytes = if self.left.is_none() { &self.bytes[self.at..] } else { &[] };
         let (begun, words) = (ahead.ends.last().map_or(0, |end| end.bytes), ahead.spans.len());
@@ -269,14 +273,14 @@ impl RequestReader {
         is_whole
     }
 
-    /// The words of a request that was looked at.
+    /// The arguments of a request that was parsed ahead.
     #[inline]
     pub fn args_ahead<'a>(&'a self, ahead: &'a Ahead, at: usize) -> Args<'a> {
         let first = if at == 0 { 0 } else { ahead.ends[at - 1].spans };
         Args { bytes: &self.bytes[self.at..], spans: &ahead.spans[first..ahead.ends[at].spans] }
     }
 
-    /// The first requests that were looked at are carried out.
+    /// Consumes the first `count` requests that were parsed ahead.
     pub fn skip(&mut self, ahead: &Ahead, count: usize) {
         if let Some(last) = ahead.ends[..count].last() {
             self.at += last.bytes;
@@ -284,15 +288,15 @@ impl RequestReader {
         }
     }
 
-    /// The next whole request. It is there until the next call.
+    /// The next complete request. It is valid until the next call.
     ///
     /// # Errors
-    /// The stream makes no sense from here on.
+    /// The input violates the protocol. Nothing more can be read.
     pub fn next_request(&mut self) -> Result<Option<Args<'_>>, ProtocolError> {
         loop {
             match self.read()? {
                 None => {
-                    // What was carried out makes room.
+                    // Drop the consumed bytes.
                     if self.start > SPARE_BYTES_MAX {
                         self.bytes.drain(..self.start);
                         self.at -= self.start;
@@ -337,7 +341,7 @@ impl RequestReader {
         Ok(Some(Form::Array))
     }
 
-    /// False: it has not all come.
+    /// Returns false if the argument has not fully arrived.
     fn read_argument(&mut self) -> Result<bool, ProtocolError> {
         let len = match self.awaited {
             Some(len) => len,
@@ -372,7 +376,7 @@ impl RequestReader {
         Ok(true)
     }
 
-    /// The number on the line that begins at `at`, behind its sign. None: the line has not all come. None in it: it is something else.
+    /// Parses the number after `sign` on the line at `at`. Returns `None` if the line is incomplete, and `Some(None)` if it is no number.
     #[inline]
     fn number(&mut self, sign: u8, too_long: &str) -> Result<Option<Option<i64>>, ProtocolError> {
         let mut rest = &self.bytes[self.at..];
@@ -384,7 +388,7 @@ impl RequestReader {
         Ok(Some(parse_i64(&self.bytes[line.start as usize + 1..line.end as usize])))
     }
 
-    /// The line that begins at `at`, without its end, which may be one byte or two.
+    /// The line that begins at `at`, without its LF or CRLF.
     fn line(&mut self, too_long: &str) -> Result<Option<Span>, ProtocolError> {
         let rest = &self.bytes[self.at..];
         let Some(end) = rest.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
@@ -406,7 +410,7 @@ impl RequestReader {
     }
 }
 
-/// Takes a line of `sign` and a plain number, as most are. None: it may be something else, and `rest` stays.
+/// The fast path: consumes a line of `sign` and a positive number. For any other input it returns `None` and leaves `rest` unchanged.
 #[inline(always)]
 fn number_after(sign: u8, rest: &mut &[u8]) -> Option<usize> {
     let (number, behind) = match rest.strip_prefix(&[sign])? {
@@ -418,7 +422,7 @@ fn number_after(sign: u8, rest: &mut &[u8]) -> Option<usize> {
     Some(number)
 }
 
-/// The number at the beginning of a line, and what stands behind the line.
+/// Parses a line that holds a positive number. Returns the number and the bytes after the line.
 fn plain_number(digits: &[u8]) -> Option<(usize, &[u8])> {
     let mut number = usize::from(digits.first().filter(|digit| matches!(digit, b'1'..=b'9'))? - b'0');
     for at in 1..PLAIN_DIGITS_MAX {
@@ -430,7 +434,8 @@ fn plain_number(digits: &[u8]) -> Option<(usize, &[u8])> {
     None
 }
 
-/// Cuts a typed line into words, which may be quoted as in C or, in single quotes, as they are. False: a quote is not closed.
+/// Splits an inline request into words. Double quotes allow C escapes; single quotes allow only `\'`. Returns false if quotes are
+/// unbalanced.
 pub fn split_words(line: &[u8], words: &mut OwnedArgs) -> bool {
     let mut rest = line;
     let mut word = Vec::new();
@@ -449,14 +454,14 @@ pub fn split_words(line: &[u8], words: &mut OwnedArgs) -> bool {
                 continue;
             }
         };
-        // Behind a closing quote comes a space, or the end.
+        // A closing quote must be followed by a space or the end of the line.
         let Some(used) = used.filter(|used| rest.get(used + 1).is_none_or(u8::is_ascii_whitespace)) else { return false };
         words.push(&word);
         rest = &rest[used + 1..];
     }
 }
 
-/// Bytes up to and with the closing quote.
+/// Unescapes a double-quoted word into `word`. Returns the bytes consumed, including the closing quote.
 fn unquote(text: &[u8], word: &mut Vec<u8>) -> Option<usize> {
     let hex = |at: usize| text.get(at).and_then(|digit| (*digit as char).to_digit(16));
     let mut at = 0;
@@ -504,7 +509,7 @@ fn unquote_plain(text: &[u8], word: &mut Vec<u8>) -> Option<usize> {
     }
 }
 
-/// Writes answers, in the version that the client speaks.
+/// Encodes replies in the protocol version that the client uses.
 #[derive(Debug)]
 pub struct Answer<'a> {
     pub out: &'a mut Vec<u8>,
@@ -514,7 +519,7 @@ pub struct Answer<'a> {
 impl Answer<'_> {
     fn head(&mut self, sign: u8, number: i64) {
         match number {
-            // Most lengths and counts: one store.
+            // Most lengths and counts are small, and take a single copy.
             0..10 => self.out.extend_from_slice(&[sign, b'0' + number as u8, b'\r', b'\n']),
             10..100 => self.out.extend_from_slice(&[sign, b'0' + number as u8 / 10, b'0' + number as u8 % 10, b'\r', b'\n']),
             100..1000 => {
@@ -544,7 +549,7 @@ impl Answer<'_> {
         self.out.extend_from_slice(b"+OK\r\n");
     }
 
-    /// `text` begins with the error's word, as in `ERR syntax error`.
+    /// Writes an error. `text` begins with the error code, as in `ERR syntax error`.
     pub fn error(&mut self, text: &str) {
         self.line(b'-', text.as_bytes());
     }
@@ -563,12 +568,12 @@ impl Answer<'_> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// Where a value is missing.
+    /// Writes the null reply for a missing value.
     pub fn null(&mut self) {
         self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 
-    /// Where an array is missing.
+    /// Writes the null reply for a missing array.
     pub fn null_array(&mut self) {
         self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" });
     }
@@ -584,7 +589,7 @@ impl Answer<'_> {
         self.head(b'*', len as i64);
     }
 
-    /// Keys and values follow, each by itself.
+    /// Starts a map. The caller then writes each key and its value.
     pub fn map(&mut self, pairs: usize) {
         if self.is_resp3 { self.head(b'%', pairs as i64) } else { self.head(b'*', 2 * pairs as i64) }
     }
@@ -593,7 +598,7 @@ impl Answer<'_> {
         self.head(if self.is_resp3 { b'~' } else { b'*' }, len as i64);
     }
 
-    /// What comes without having been asked for.
+    /// Starts a push message, which the client has not requested.
     pub fn push(&mut self, len: usize) {
         self.head(if self.is_resp3 { b'>' } else { b'*' }, len as i64);
     }
@@ -614,12 +619,12 @@ impl Answer<'_> {
         if self.is_resp3 { self.line(b',', &text) } else { self.bulk(&text) }
     }
 
-    /// A number as text: a double in RESP3, for which `double` has too few digits.
+    /// Writes a number that is already formatted, for more digits than `double` has. It is a double in RESP3.
     pub fn decimal(&mut self, text: &str) {
         if self.is_resp3 { self.line(b',', text.as_bytes()) } else { self.bulk(text.as_bytes()) }
     }
 
-    /// A text for people.
+    /// Writes text for people to read. It is a verbatim string in RESP3.
     pub fn text(&mut self, text: &str) {
         if self.is_resp3 {
             self.head(b'=', text.len() as i64 + 4);
@@ -631,17 +636,17 @@ impl Answer<'_> {
         }
     }
 
-    /// Puts a head in front of what was written from `at` on: for arrays whose length is known only then.
+    /// Inserts an array header at offset `at`, for an array whose length is known only after its elements are written.
     pub fn array_from(&mut self, at: usize, len: usize) {
         self.head_from(at, b'*', len);
     }
 
-    /// The same for a map of so many pairs.
+    /// Like `array_from`, for a map.
     pub fn map_from(&mut self, at: usize, pairs: usize) {
         if self.is_resp3 { self.head_from(at, b'%', pairs) } else { self.head_from(at, b'*', 2 * pairs) }
     }
 
-    /// The same for a set.
+    /// Like `array_from`, for a set.
     pub fn set_from(&mut self, at: usize, len: usize) {
         self.head_from(at, if self.is_resp3 { b'~' } else { b'*' }, len);
     }

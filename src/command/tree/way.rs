@@ -234,7 +234,9 @@ impl Tree {
             (id, before, total) = (taken.id, before + taken.before, taken.len);
         }
         // A command that looks at an item often changes it next.
-        place.into_iter().for_each(|place| db.remember_leaf((root, place), id));
+        if let Some(place) = place {
+            db.remember_leaf((root, place), id);
+        }
         db.see_node(id, |leaf| {
             prefetch_lines(leaf);
             show(leaf, before)
@@ -262,7 +264,9 @@ impl Tree {
             return Ok(Way { steps: Vec::new(), id: Some(leaf), before: 0, skipped: Some(place) });
         }
         let way = self.descend(db, root, target_at(place))?;
-        way.id.into_iter().for_each(|leaf| db.remember_leaf((root, place), leaf));
+        if let Some(leaf) = way.id {
+            db.remember_leaf((root, place), leaf);
+        }
         Ok(way)
     }
 

@@ -1,9 +1,8 @@
-//! One connection's outgoing side: the bytes to send, what is still being worked on, and when to stop reading.
+//! The outgoing side of a connection: unsent replies, requests in progress, and backpressure.
 //!
-//! Answers are encoded straight into `out`; `flush` sends all that a turn left there with one operation, and what came meanwhile with
-//! the next. A native connection whose client does not read is not read from: the reader waits in `room` while too much is on its way.
-//! Clients of the Redis port may write long before they read, so their answers are kept behind `out` (`append`). How many, `redis::client`
-//! says.
+//! Replies are encoded directly into `out`. `flush` sends all replies of a turn with one operation; replies added meanwhile go with the
+//! next. If a native client does not read, its requests are not read either: the reader waits in `room`. Redis clients may write for a long
+//! time before they read, so their replies queue up after `out` (`append`). `redis::client` limits that queue.
 
 use super::stats::Timed;
 use crate::flow::admit::Admit;
@@ -24,69 +23,72 @@ use std::time::Duration;
 
 /// A buffer that grew for one large answer is not kept for small ones.
 const SPARE_BYTES_MAX: usize = 256 * 1024;
-/// Answers that are kept for long lie in pieces of about this size: each is freed when it is sent.
+/// Queued replies are stored in pieces of about this size. Each piece is freed when it is sent.
 const PIECE_BYTES: usize = 256 * 1024;
-/// How long answers wait for others of their connection while the core has other work.
+/// How long replies may wait for more replies of their connection, while the core has other work.
 const HOLD_MAX: Duration = Duration::from_micros(500);
-/// So much is worth a send of its own.
+/// This many bytes are sent without waiting for more.
 const HOLD_BYTES_MAX: usize = 32 * 1024;
 
-/// The outgoing side of a connection, shared by its reader and every answer on its way.
+/// The outgoing side of a connection. Its reader and all its requests in progress share it.
+///
+/// The reader waits for `room` and calls `begin_request`. A large reply first reserves memory with `promise`. The reply is encoded into
+/// `out` or passed to `append`, and `end_request` follows. The shard calls `flush` at the end of its turn.
 pub(crate) struct Conn {
     admit: Rc<Admit>,
-    /// Where it goes; none in tests of the budgets.
+    /// The socket to send to. It is `None` in tests of the budgets.
     outlet: Option<(Io, Socket)>,
     /// Encoded answers that were not sent yet.
     pub out: RefCell<Vec<u8>>,
-    /// Answers behind those in `out`, which is not empty then, and their bytes.
+    /// The replies queued after `out`, and their total size. While there are any, `out` is not empty.
     later: RefCell<VecDeque<Vec<u8>>>,
     later_bytes: Cell<usize>,
     /// Bytes of answers that wait for the log.
     pub held_bytes: Cell<usize>,
-    /// Its client listens to channels: what it holds counts among messages.
+    /// Whether the client is a Pub/Sub subscriber. Then its output counts in the budget for messages.
     is_listening: Cell<bool>,
-    /// An empty buffer to encode the next ones into.
+    /// An empty buffer that becomes the next `out`.
     spare: Cell<Vec<u8>>,
-    /// Bytes that the driver has.
+    /// The bytes that the driver is sending.
     sending: Cell<usize>,
-    /// Since when.
+    /// When that send began.
     sending_since: Cell<Mono>,
-    /// Bytes of answers that are counted in its own budget, and beyond what is free in the core's.
+    /// The reply bytes charged to the connection's budget, and the bytes beyond the free allowance charged to the core's.
     counted: Cell<usize>,
     counted_beyond: Cell<usize>,
-    /// The large request that is coming in, and since when.
+    /// The large request that is being received.
     pub incoming: Cell<Option<Upload>>,
-    /// A client's, not a link of another node.
+    /// Whether the peer is a client rather than another node.
     pub is_client: Cell<bool>,
     /// The user and address of a native client.
     pub login: Cell<Option<(UserId, SocketAddr)>>,
-    /// Bytes came in since `is_idle` was asked last. Reading a clock for each chunk would cost more.
+    /// Whether bytes have arrived since the last call of `is_idle`. A flag is cheaper than reading the clock for each chunk.
     pub has_heard: Cell<bool>,
-    /// Since when nothing came in, and nothing was worked on.
+    /// Since when the connection has had no input and no work.
     idle_since: Cell<Option<Mono>>,
-    /// Requests taken in and not answered.
+    /// The number of accepted requests that are not answered yet.
     pending: Cell<usize>,
-    /// Bytes of its requests that are kept while they wait.
+    /// The bytes of its waiting requests.
     kept: Cell<usize>,
-    /// Its answers, made and promised.
+    /// The budget for its replies, both encoded and promised.
     answers: Rc<Budget>,
-    /// Something was sent or answered.
+    /// Raised when replies were sent or a request has ended.
     pub drained: Signal,
     pub closed: Cell<bool>,
-    /// In the shard's list of connections to flush, and since when.
+    /// Whether it is in the shard's list of connections to flush, and since when.
     pub dirty: Cell<bool>,
     pub dirty_since: Cell<Mono>,
-    /// Its requests that other cores of this node have.
+    /// The number of its requests that are at other cores of this node.
     pub away: Cell<usize>,
-    /// The epoch of the topology that its client was told last, if it wants to be told of later ones.
+    /// The last topology epoch sent to the client, if it has subscribed to topology changes.
     pub told_epoch: Cell<Option<u64>>,
-    /// Its number among those that have sent a `call`; 0: it has not.
+    /// Its id among the connections that have sent a `call`, or 0 if it has sent none.
     pub calls_as: Cell<u32>,
     /// The request whose time is being measured.
     pub timed: Cell<Option<Timed>>,
 }
 
-/// A large request whose end has not come: it has a share of the core's budget for these.
+/// A large request that has not fully arrived. It holds a share of the core's budget for uploads.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Upload {
     pub id: u64,
@@ -96,14 +98,14 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
-    /// It comes too slowly for those who wait for what it holds.
+    /// Whether it arrives too slowly, given that other requests may be waiting for its budget.
     pub(crate) fn is_stuck(&self, now: Mono) -> bool {
         now.since(self.since) >= Duration::from_millis(STALLED_MS_MAX) || now.since(self.last) >= Duration::from_millis(IDLE_MS_MAX)
     }
 }
 
 impl Conn {
-    /// A connection of the core whose budgets these are.
+    /// Creates a connection that uses this core's budgets.
     pub(crate) fn new(admit: &Rc<Admit>, outlet: Option<(Io, Socket)>) -> Conn {
         Conn {
             admit: admit.clone(),
@@ -137,13 +139,12 @@ impl Conn {
         }
     }
 
-    /// Its client is gone: the connection was closed, or the client's stream has ended.
+    /// Whether the connection was closed or the client's stream has ended.
     pub(crate) fn has_ended(&self) -> bool {
         self.closed.get() || self.outlet.as_ref().is_some_and(|(io, socket)| io.has_ended(socket))
     }
 
-    /// Takes what its client sends into `behind`, until there are so many bytes (false), or the client's stream ends (true). Nothing is
-    /// lost when this is dropped.
+    /// Receives input into `behind`. Returns false once that has `bytes_max` bytes, and true if the stream ends. It is safe to cancel.
     pub(crate) async fn take_in(&self, behind: &mut Vec<u8>, bytes_max: usize) -> bool {
         let Some((io, socket)) = &self.outlet else { return std::future::pending().await };
         while behind.len() < bytes_max {
@@ -155,7 +156,7 @@ impl Conn {
         false
     }
 
-    /// Waits until its client's stream ends, and takes nothing.
+    /// Waits until the client's stream ends, without consuming input.
     pub(crate) async fn ended(&self) {
         match &self.outlet {
             Some((io, socket)) => io.ended(socket).await,
@@ -168,7 +169,7 @@ impl Conn {
         self.out.borrow().len() + self.later_bytes.get() + self.held_bytes.get() + self.sending.get()
     }
 
-    /// Moves answers behind all that wait.
+    /// Moves replies to the end of the output queue.
     pub(crate) fn append(&self, answers: &mut Vec<u8>) {
         let (mut out, mut later) = (self.out.borrow_mut(), self.later.borrow_mut());
         if later.is_empty() && (out.is_empty() || out.len() + answers.len() <= PIECE_BYTES) {
@@ -185,7 +186,7 @@ impl Conn {
         }
     }
 
-    /// The core's budget in which it counts.
+    /// The core's budget that this connection is charged to.
     pub(crate) fn shared_budget(&self) -> &Rc<Budget> {
         if self.is_listening.get() { &self.admit.messages } else { &self.admit.answers }
     }
@@ -199,38 +200,38 @@ impl Conn {
         self.is_listening.get()
     }
 
-    /// Its client begins to listen to channels, or ends that.
+    /// Records that the client has become a subscriber, or is no longer one.
     pub(crate) fn set_listening(&self, is_listening: bool) {
         self.shared_budget().release(self.counted_beyond.get());
         self.is_listening.set(is_listening);
         self.shared_budget().charge(self.counted_beyond.get());
     }
 
-    /// Bytes of answers that it may hold now: little while the core holds all that it may.
+    /// The most reply bytes that it may hold now. The limit is low while the core's budget is used up.
     fn out_max(&self) -> usize {
         if self.admit.answers.is_short() { CONNECTION_OUT_BYTES_FREE } else { CONNECTION_OUT_BYTES_MAX }
     }
 
-    /// Another request may be taken in.
+    /// Whether another request may be accepted.
     pub(crate) fn has_room(&self) -> bool {
         self.out_bytes() < self.out_max()
             && self.pending.get() < CONNECTION_REQUESTS_MAX
             && self.kept.get() + FRAME_BYTES_MAX <= CONNECTION_BYTES_MAX
     }
 
-    /// Waits until another request may be taken in, or the connection ended.
+    /// Waits until another request may be accepted, or the connection is closed.
     pub(crate) async fn room(&self) {
         self.drained.until(|| self.has_room() || self.closed.get()).await;
     }
 
-    /// Counts in its own and in the core's budget what its answers hold by now.
+    /// Updates the connection's and the core's budget to the current size of the output.
     pub(crate) fn recount(&self) {
         let bytes = self.out_bytes();
         count(&self.answers, &self.counted, bytes);
         count(self.shared_budget(), &self.counted_beyond, bytes.saturating_sub(CONNECTION_OUT_BYTES_FREE));
     }
 
-    /// Room for an answer of about `bytes`, if it is there now and leaves some for others.
+    /// Reserves memory for a reply of about `bytes` without waiting. Returns `None` if that would leave too little for other replies.
     pub(crate) fn try_promise(self: &Rc<Conn>, bytes: usize) -> Option<Promise> {
         self.recount();
         let held = self.answers.held();
@@ -241,8 +242,8 @@ impl Conn {
         Some(Promise { conn: self.clone(), _own: self.answers.try_take(bytes)?, _beyond: beyond })
     }
 
-    /// Waits until an answer of about `bytes` may be made; one that is larger than all that may wait is made alone. Without this, a client
-    /// that asks for many large values and reads none would have them all made and kept. `None`: the connection ended.
+    /// Waits until memory for a reply of about `bytes` is reserved. A reply larger than the whole budget is made alone. Without this, a
+    /// client could request many large values, read none, and have them all buffered. Returns `None` if the connection is closed.
     pub(crate) async fn promise(self: &Rc<Conn>, bytes: usize) -> Option<Promise> {
         self.recount();
         let own = self.answers.take(bytes).await?;
@@ -252,14 +253,14 @@ impl Conn {
         (!self.closed.get()).then_some(promise)
     }
 
-    /// Its answers hold a part of the core's budget, and its client does not take them.
+    /// Whether its replies hold some of the core's budget while the client has stopped reading.
     pub(crate) fn is_stuck(&self, now: Mono) -> bool {
         let since = now.since(self.sending_since.get());
         self.counted_beyond.get() > 0 && self.sending.get() > 0 && since >= Duration::from_millis(STALLED_MS_MAX)
     }
 
-    /// It is a client's that has asked for nothing for so long. To be asked again and again: idleness counts from the first time that finds
-    /// nothing new.
+    /// Whether this is a client that has been idle for `idle_max`. Call it periodically: idle time counts from the last call that found
+    /// activity, or from the first call.
     pub(crate) fn is_idle(&self, now: Mono, idle_max: Duration) -> bool {
         let is_busy = self.has_heard.take() || self.is_listening.get() || self.pending.get() > 0 || self.out_bytes() > 0;
         let since = self.idle_since.get().filter(|_| !is_busy).unwrap_or(now);
@@ -267,7 +268,7 @@ impl Conn {
         self.is_client.get() && !is_busy && now.since(since) >= idle_max
     }
 
-    /// Bytes of a request are kept while it waits (`admit::Kept`).
+    /// Counts the bytes of a waiting request: see `Kept`.
     fn keep(&self, bytes: usize) {
         self.kept.set(self.kept.get() + bytes);
     }
@@ -291,12 +292,12 @@ impl Conn {
         self.pending.get()
     }
 
-    /// Other answers are about to come from other cores: a send costs as much as some ten requests, so they had better go together.
+    /// Whether to delay the send, because other cores are about to deliver more replies. A send costs as much as about ten requests.
     pub(crate) fn waits_for_more(&self, now: Mono) -> bool {
         self.away.get() > 0 && now.since(self.dirty_since.get()) < HOLD_MAX && self.out.borrow().len() < HOLD_BYTES_MAX
     }
 
-    /// Sends what there is, unless the driver still has the last of it: then that send's end does.
+    /// Sends the output. If a send is in progress, its completion starts the next one.
     pub(crate) fn flush(self: &Rc<Conn>) {
         self.recount();
         let Some((io, socket)) = &self.outlet else { return };
@@ -305,7 +306,7 @@ impl Conn {
         }
     }
 
-    /// What there is now counts as being sent.
+    /// Takes `out` for sending, and moves the next queued piece into it.
     fn take_out(&self, now: Mono) -> Vec<u8> {
         let next = self.later.borrow_mut().pop_front();
         self.later_bytes.set(self.later_bytes.get() - next.as_ref().map_or(0, Vec::len));
@@ -315,19 +316,19 @@ impl Conn {
         out
     }
 
-    /// The driver has bytes of its answers.
+    /// Whether a send is in progress.
     pub(crate) fn is_sending(&self) -> bool {
         self.sending.get() > 0
     }
 
-    /// Ends it: nothing more is sent, and the reader stops at its next look.
+    /// Closes the connection. Nothing more is sent, and the reader stops at its next check.
     pub(crate) fn close(&self) {
         self.closed.set(true);
         self.answers.close();
         self.drained.raise();
     }
 
-    /// Ends it, and lets go of the answers that the driver does not have: for a client that does not take them.
+    /// Closes the connection of a client that does not read, and frees the replies that are not being sent.
     pub(crate) fn abandon(&self) {
         drop((self.out.take(), self.later.take()));
         self.later_bytes.set(0);
@@ -336,7 +337,7 @@ impl Conn {
     }
 }
 
-/// Moves answers behind others. A large buffer is handed on, not copied, and one that held a large answer is not kept.
+/// Moves `answers` to the end of `out`. A large buffer is handed over rather than copied, if `out` is empty. Otherwise it is shrunk.
 pub(crate) fn move_behind(out: &mut Vec<u8>, answers: &mut Vec<u8>) {
     if out.is_empty() && answers.capacity() > PIECE_BYTES / 2 {
         *out = std::mem::take(answers);
@@ -359,7 +360,7 @@ impl OnSent for Conn {
                 if emptied.capacity() <= SPARE_BYTES_MAX {
                     self.spare.set(emptied);
                 }
-                // Else the turn does.
+                // A dirty connection is flushed at the end of the turn.
                 if !self.dirty.get() {
                     self.flush();
                 }
@@ -378,17 +379,17 @@ fn count(budget: &Budget, counted: &Cell<usize>, now: usize) {
     }
 }
 
-/// Room for an answer that is being made, given back when dropped.
+/// Memory reserved for a reply in progress. It is released on drop.
 pub(crate) struct Promise {
     conn: Rc<Conn>,
     _own: Reservation,
-    /// Its share of the core's budget, where it is not small.
+    /// The share of the core's budget, unless the reply is small.
     _beyond: Option<Reservation>,
 }
 
 impl Drop for Promise {
     fn drop(&mut self) {
-        // The answer is there by now: its room passes over to it.
+        // The reply is in the output by now, so charge it before the reservation is released.
         self.conn.recount();
     }
 }
@@ -399,7 +400,7 @@ impl Drop for Conn {
     }
 }
 
-/// A request's bytes, kept on behalf of a connection while it waits; given back when dropped.
+/// Charges the bytes of a waiting request to its connection and core. They are released on drop.
 pub(crate) struct Kept {
     admit: Rc<Admit>,
     conn: Rc<Conn>,

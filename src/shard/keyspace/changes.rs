@@ -1,10 +1,11 @@
-//! Changes of collections' parts, which are stored instead of the parts.
+//! Stores the edits of collection parts as change rows, instead of storing the parts whole.
 //!
-//! A score that changes on a rank index of 100,000 players changes some ten nodes by a few bytes each. To store all of them whole would take a
-//! hundred times what has changed. So a commit stores its changes of parts that are kept in memory (`kept`) as rows, mostly one, and each
-//! part whole only now and then, for many changes.
+//! One new score in a leaderboard of 100,000 players changes about ten nodes by a few bytes each. Storing them whole would write a hundred
+//! times the changed bytes. So a commit stores its edits of parts in memory (`kept`) as change rows, usually one. Each part is stored whole
+//! only once for many edits.
 //!
-//! Before a row is written over, the parts are stored whole that still need it: `ring` says when. `replay` reads the rows after a restart.
+//! Before a row is overwritten, the parts that still need it are stored whole; `ring` decides when. `replay` applies the rows after a
+//! restart.
 
 use super::database::Database;
 use super::kept::{Head, Kept, Name, Turn, Whole};
@@ -18,11 +19,11 @@ use std::ops::Range;
 
 /// Bytes of the key of a row.
 const ROW_KEY_BYTES: usize = 3;
-/// The memory that parts take counts against the engine's cache in steps of this.
+/// The memory of kept parts is taken from the engine's cache in steps of this size.
 const LENT_STEP: usize = 1 << 20;
 
-/// Rows, and parts with open changes, that a start of a single node may have to read: some seconds.
-/// A new leader of a cluster must be quicker.
+/// The most rows and open parts that a restart may have to read. That takes a single node a few seconds. A new leader of a cluster must be
+/// faster.
 const ALONE: Bounds = Bounds { rows: 64 * 1024, parts: 96 * 1024 };
 const IN_CLUSTER: Bounds = Bounds { rows: 8 * 1024, parts: 8 * 1024 };
 
@@ -41,7 +42,7 @@ impl Database {
         self.shared.kept.borrow().rows_len() > 0
     }
 
-    /// See `Keyspace::has_wide_hashes`. Not in a cluster: a new leader reads all rows before it serves, and must be quick.
+    /// See `Keyspace::has_wide_hashes`. It is false in a cluster: a new leader reads all rows before it serves, and must be fast.
     pub(super) fn has_wide_hashes(&self) -> bool {
         !self.engine().has_journal()
     }
@@ -51,25 +52,26 @@ impl Database {
         self.shared.kept.borrow_mut().edit_node(Name::node(self.volume, id), place, new, self.turn())
     }
 
-    /// The same for what a key holds.
+    /// Replaces a head in memory, if it is there.
     pub(super) fn edit_head(&self, head: &Head<'_>) -> bool {
         self.shared.kept.borrow_mut().edit_head(self.volume, head, self.turn())
     }
 
-    /// The same for some bytes of it.
+    /// Replaces byte ranges of a head in memory, if it is there.
     pub(super) fn edit_head_at(&self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
         self.shared.kept.borrow_mut().edit_head_at((self.volume, key), changes, self.turn())
     }
 
-    /// Adds to a commit's batch what it has changed in place, as rows. Whatever it stores whole has a newer version than these.
+    /// Adds the commit's edits in place to its batch, as change rows. Everything that it stores whole gets a newer version than the rows.
     pub(super) fn put_changes(&self, batch: &mut Batch, now_ms: WallMs) {
-        let (kept, ring) = (self.shared.kept.borrow(), self.ring.borrow());
+        let kept = self.shared.kept.borrow();
+        let ring = self.ring.borrow();
         for (row, slot) in kept.rows().zip(ring.slots()) {
             batch.put_value(self.key(Space::Changes, &key_of(slot)), row, self.engine().stamp(now_ms), 0);
         }
     }
 
-    /// Adds its other nodes, parts whose first changes are in rows that are to go, and tombstones of rows.
+    /// Adds the rest to the batch: nodes written whole, parts whose oldest change row is about to be reused, and tombstones of spare rows.
     pub(super) fn put_parts(&self, batch: &mut Batch, writes: &Writes, version: Version, now_ms: WallMs) {
         let kept = self.shared.kept.borrow();
         writes.nodes().iter().for_each(|node| self.put_node(batch, node.id, node.bytes.as_deref(), version));
@@ -100,7 +102,7 @@ impl Database {
         batch.push(self.key(Space::Keys, head.key), Kind::Head, b"", &Record { version, body, expiry });
     }
 
-    /// A key gets another deadline. Where the engine lacks the last changes of what it holds, that is stored with it.
+    /// Changes a key's deadline. If the engine lacks the last edits of the key's head, the head is stored too.
     pub(super) fn put_deadline(&self, batch: &mut Batch, key: &[u8], version: Version, deadline_ms: WallMs) {
         match self.shared.kept.borrow().open_head(self.volume, key) {
             Some(head) => self.put_head(batch, &Head { deadline_ms, ..head }, version),
@@ -108,14 +110,17 @@ impl Database {
         }
     }
 
-    /// That batch is stored.
+    /// Updates the kept parts and the ring after the batch was stored as log record `seq`.
     pub(super) fn stored_parts(&self, writes: &Writes, seq: Seq) {
-        let (mut kept, turn) = (self.shared.kept.borrow_mut(), self.turn());
+        let mut kept = self.shared.kept.borrow_mut();
+        let turn = self.turn();
         if writes.has_changes() {
             let mut ring = self.ring.borrow_mut();
             self.watchers.touch_nodes(kept.edited());
             ring.stored(&mut kept, seq, self.bounds());
-            ring.slots().take(1).for_each(|slot| self.engine().prefetch_writes(self.key(Space::Changes, &key_of(slot))));
+            if let Some(slot) = ring.slots().next() {
+                self.engine().prefetch_writes(self.key(Space::Changes, &key_of(slot)));
+            }
         }
         self.watchers.touch_nodes(writes.nodes().iter().map(|node| node.id));
         for node in writes.nodes() {
@@ -125,7 +130,7 @@ impl Database {
                 _ => kept.remove(name),
             }
         }
-        // A collection that changes nodes is a large one. What smaller ones hold is written whole each time, but for long hashes.
+        // Keep the heads of long hashes and of collections with nodes. Smaller collections are written whole each time.
         let keeps_hashes = writes.has_changed_hash && self.has_wide_hashes();
         let is_long_hash = |of, bytes: &[u8]| of == CollectionType::Hash && bytes.len() >= KEPT_HASH_BYTES_MIN;
         for Write { key, new, deadline_ms, .. } in writes.rows().iter().filter(|write| write.space == Space::Keys) {
@@ -143,7 +148,7 @@ impl Database {
         self.lend(&mut kept);
     }
 
-    /// Parts give way to orders of sorted sets, and the engine's cache to both.
+    /// Divides memory: rank indexes come first, then kept parts, then the engine's block cache.
     pub(super) fn lend(&self, kept: &mut Kept) {
         let orders = self.shared.rank_indexes.borrow().bytes();
         kept.set_bytes_max(self.shared.kept_bytes_max(orders));
@@ -153,20 +158,20 @@ impl Database {
         }
     }
 
-    /// Keeps a node as the engine has it.
+    /// Caches a node that was read from the engine.
     pub(super) fn keep_node(&self, id: u64, bytes: Vec<u8>, seq: Seq) {
         let mut kept = self.shared.kept.borrow_mut();
         kept.add_node(Name::node(self.volume, id), bytes, seq, self.turn().next);
         self.lend(&mut kept);
     }
 
-    /// The engine has these whole, or they have gone.
+    /// Drops nodes from memory. They must be stored whole, or deleted.
     pub(super) fn forget_nodes(&self, ids: impl Iterator<Item = u64>) {
         let mut kept = self.shared.kept.borrow_mut();
         ids.for_each(|id| kept.remove(Name::node(self.volume, id)));
     }
 
-    /// The same for all parts that `is_gone` says yes to: see `Kept::remove_from`.
+    /// Drops all parts for which `is_gone` is true: see `Kept::remove_from`.
     pub(super) async fn forget_parts(&self, is_gone: impl Fn(Option<&[u8]>) -> bool) {
         let tables = self.shared.kept.borrow().tables();
         for table in 0..tables {
@@ -178,10 +183,10 @@ impl Database {
         self.lend(&mut self.shared.kept.borrow_mut());
     }
 
-    /// A node as it is now.
+    /// Reads the current bytes of a node.
     ///
     /// # Errors
-    /// Of the disk.
+    /// A disk read failed.
     pub(super) async fn read_node(&self, id: u64) -> Result<Option<Vec<u8>>, EngineError> {
         let kept = self.shared.kept.borrow().node(Name::node(self.volume, id)).map(|(bytes, _)| bytes.to_vec());
         if kept.is_some() {
@@ -191,13 +196,13 @@ impl Database {
     }
 }
 
-/// The key of a row. No byte of it is 0: such bytes would be escaped in its place.
+/// The key of the row in a slot. It has no zero byte, because the engine would escape that.
 fn key_of(slot: Slot) -> [u8; ROW_KEY_BYTES] {
     debug_assert!(slot < 1 << (7 * ROW_KEY_BYTES), "each slot has a key of its own");
     std::array::from_fn(|at| 0x80 | (slot >> (7 * (ROW_KEY_BYTES - 1 - at))) as u8)
 }
 
-/// And back. None: an earlier program has named the row.
+/// The inverse of `key_of`. Returns `None` for a key in the format of an earlier version.
 pub(super) fn slot_of(key: &[u8]) -> Option<Slot> {
     (key.len() == ROW_KEY_BYTES).then(|| key.iter().fold(0, |slot, byte| slot << 7 | Slot::from(byte & 0x7F)))
 }

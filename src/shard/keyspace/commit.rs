@@ -1,5 +1,5 @@
-//! Committing: the only way in which a database's data changes. All writes of a command or a transaction are one record of the log, or
-//! none of them is stored.
+//! Commits writes; nothing else changes a database's data. The writes of a command or transaction are stored atomically, normally as one
+//! log record.
 
 use super::computed::Computed;
 use super::database::Database;
@@ -15,13 +15,13 @@ use ringkv_wire::command::Durability;
 use std::collections::HashSet;
 use std::rc::Rc;
 
-/// Writes that are encoded between two looks at the clock.
+/// How many writes are encoded between two checks of the time slice.
 const ROWS_AT_ONCE: usize = 64;
-/// The same for nodes that are only forgotten.
+/// How many nodes are dropped from memory between two checks of the time slice.
 const NODES_AT_ONCE: usize = 4096;
 
 impl Database {
-    /// Commits what commands came to, and tells whom it concerns. Once the receipt is fulfilled, their answers may be shown.
+    /// Commits the writes of commands and notifies the observer. The replies may be sent once the receipt is fulfilled.
     ///
     /// # Errors
     /// Nothing was stored.
@@ -43,7 +43,7 @@ impl Database {
         Ok(receipt)
     }
 
-    /// None: all is as it was.
+    /// Stores the writes as one log record and returns its sequence. Returns `None` if there was nothing to store.
     fn store(&self, writes: &Writes, now_ms: WallMs, durability: Durability) -> Result<Option<Seq>, EngineError> {
         let engine = self.engine();
         let mut batch = engine.batch(durability == Durability::Sync);
@@ -70,14 +70,18 @@ impl Database {
         Ok(stored)
     }
 
-    /// The same for more than one record holds. It is safe when this ends. Nobody else may write to the database meanwhile.
+    /// Commits writes that are too large for one log record. They are durable when this returns. The caller must keep other writers out of
+    /// the database.
     ///
     /// # Errors
     /// Nothing was stored.
     pub(super) async fn commit_large(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
-        let (io, writes, version) = (self.io(), &computed.writes, self.engine().stamp(now_ms));
+        let io = self.io();
+        let writes = &computed.writes;
+        let version = self.engine().stamp(now_ms);
         writes.check_invariants();
-        let (mut bulk, mut batch) = (self.engine().bulk()?, Batch::new(true));
+        let mut bulk = self.engine().bulk()?;
+        let mut batch = Batch::new(true);
         for rows in writes.rows().chunks(ROWS_AT_ONCE) {
             batch.clear();
             rows.iter().for_each(|write| self.put(&mut batch, write, version));
@@ -95,7 +99,7 @@ impl Database {
             }
         }
         let ready = bulk.write().await?.prepare().await;
-        // Nobody else writes here, so it may be counted before it is seen.
+        // No other writer runs, so the keys can be counted before they are visible.
         let mut written = HashSet::with_capacity(writes.len());
         for rows in writes.rows().chunks(ROWS_AT_ONCE) {
             self.note(rows, version, true);
@@ -105,10 +109,10 @@ impl Database {
             }
         }
         written.extend(writes.nodes().iter().map(|node| number_of_node(node.id)));
-        // While it becomes visible, everybody waits.
+        // Readers wait, too, while the writes become visible.
         let shown = ready.show(|| self.turns.interrupt()).await;
         let alone = shown.inspect_err(|_| self.shared.counts.forget(self.volume))?;
-        // Where only nodes have changed, the engine may lack the last changes of the head.
+        // Keep a head if only its nodes have changed: the engine may lack its last edits.
         self.forget_parts(|key| key.is_some_and(|key| !writes.leaves_value(key))).await;
         for nodes in writes.nodes().chunks(NODES_AT_ONCE) {
             self.forget_nodes(nodes.iter().map(|node| node.id));
@@ -123,12 +127,13 @@ impl Database {
         Ok(computed.seen)
     }
 
-    /// Commits rows that no client has asked for and that nobody is told of: what is left of deleted collections, marks, functions.
+    /// Commits internal rows without notifying anyone: the cleanup of deleted collections, marks and functions.
     ///
     /// # Errors
     /// Nothing was stored.
     pub(crate) fn commit_rows(&self, is_urgent: bool, fill: impl FnOnce(&mut Batch, Version)) -> Result<Receipt, EngineError> {
-        let (engine, version) = (self.engine(), self.engine().stamp(self.io().wall_ms()));
+        let engine = self.engine();
+        let version = self.engine().stamp(self.io().wall_ms());
         let mut batch = engine.batch(is_urgent);
         fill(&mut batch, version);
         let stored = if batch.is_empty() { Ok(0) } else { engine.write(&batch) };
@@ -167,7 +172,7 @@ impl Database {
         }
     }
 
-    /// Writes were stored: of their keys it is known that they are there, and were used.
+    /// Updates the key counts and the eviction statistics for stored writes.
     fn note(&self, rows: &[Write], version: Version, has_new: bool) {
         let now_ms = hlc_ms(version.hlc());
         if has_new && rows.len() > 1 {
@@ -190,7 +195,8 @@ impl Database {
     }
 
     fn put(&self, batch: &mut Batch, write: &Write, version: Version) {
-        let (key, deadline_ms) = (self.key(write.space, &write.key), write.deadline_ms);
+        let key = self.key(write.space, &write.key);
+        let deadline_ms = write.deadline_ms;
         match &write.new {
             New::Absent => batch.push(key, Kind::Head, b"", &Record::tombstone(version)),
             New::String(value) => batch.put_value(key, value, version, deadline_ms),

@@ -1,8 +1,7 @@
-//! A database owns the data of one database, and everything that belongs to it: who watches its keys, who has it alone, its size, what is
-//! due in it.
+//! One Redis database: its keys, watchers, locks, size and expiry schedule.
 //!
-//! Nothing else writes that data. Commands run (`run`, `long`), what they came to is committed as one record (`commit`), and the receipt
-//! says when it is safe. Which database has which database is up to SWAPDB: see `volumes`.
+//! Nothing else writes its data. Commands run (`run`, `long`), their writes are committed as one log record (`commit`), and the receipt
+//! says when that record is durable. SWAPDB changes which number a database has: see `volumes`.
 
 use super::due::Due;
 use super::places::{PLACES, namespace_of, place_of, time_of, vnode_of_volume};
@@ -20,33 +19,36 @@ use ringkv_io::Io;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// See the module.
+/// One Redis database, on the core that owns its volume.
+///
+/// A caller waits until `turns` admits its commands, creates an `Attempt`, and calls `run`. After `Retry::Load` it calls `Attempt::load`
+/// and runs the commands again. After `Retry::Yield` it calls `run_long`. The other methods serve those two, or background upkeep.
 pub(crate) struct Database {
     pub shared: Rc<Shared>,
-    /// Where its keys lie, and its place among all that a core keeps by database. It never changes.
+    /// Where its keys are stored, and its index in the core's per-database arrays. It never changes.
     pub volume: u8,
-    /// The number that clients know its database by, which SWAPDB changes.
+    /// The number by which clients select it. SWAPDB changes it.
     pub number: Cell<u8>,
     vnodes: u32,
     pub vnode: u32,
     pub watchers: Watchers,
     pub turns: Rc<Turns>,
     pub room: Room,
-    /// Keys that the commands read which run now, where their client keeps copies.
+    /// The keys that the running commands have read, if their client uses client-side caching.
     pub reads: RefCell<Option<Vec<Vec<u8>>>>,
-    /// Fields of hashes that expire.
+    /// When the next hash field expires.
     fields: Due,
-    /// Large collections that do.
+    /// When the next large collection expires.
     ends: Due,
-    /// Its rows of changes.
+    /// The slots of its change rows.
     pub(super) ring: RefCell<Ring>,
     pub(super) ahead: RefCell<ReadAhead>,
-    /// Nodes from this number on belong to the long command that runs now: see `sweep`. `u64::MAX`: none runs.
+    /// Nodes with this id or a higher one belong to the running long command: see `sweep`. It is `u64::MAX` if none runs.
     pub(super) unfinished_from: Cell<u64>,
 }
 
 impl Database {
-    /// It has the number of its volume until somebody says something else. `seed` of the tables, see `base::map`.
+    /// Creates a database whose number equals its volume. `seed` seeds the hash tables: see `base::map`.
     pub(crate) fn new(shared: &Rc<Shared>, volume: u8, vnodes: u32, seed: u64, core_bytes: usize) -> Database {
         assert!(volume < DATABASES);
         Database {
@@ -75,17 +77,17 @@ impl Database {
         &self.shared.common.io
     }
 
-    /// The namespace of one of its parts.
+    /// The engine namespace that stores one of its spaces.
     pub(crate) fn namespace(&self, space: Space) -> NamespaceId {
         namespace_of(self.volume, space)
     }
 
-    /// There is something in one of its parts, or was not long ago.
+    /// Whether a space may hold data. It can stay true after the last row is deleted.
     pub(crate) fn has(&self, space: Space) -> bool {
         self.engine().has_namespace(self.namespace(space))
     }
 
-    /// The token of a place: the vnode, and below it the place.
+    /// The token of a place: the vnode in the high bits, the place below them.
     pub(crate) fn token_at(&self, place: u64) -> Token {
         let bits = self.vnodes.trailing_zeros();
         (u64::from(self.vnode) << (64 - bits)) | ((place & (PLACES - 1)) << (SLOT_BITS - bits))
@@ -98,12 +100,12 @@ impl Database {
     }
 
     pub(crate) fn key<'k>(&self, space: Space, key: &'k [u8]) -> KeyRef<'k> {
-        // Deadlines lie in their order.
+        // Rows of deadlines are sorted by time, all others by the hash of the key.
         let place = if matches!(space, Space::Times | Space::Ends) { time_of(key).min(PLACES - 1) } else { place_of(key) };
         KeyRef { namespace: self.namespace(space), token: self.token_at(place), key }
     }
 
-    /// Begins to load what commands on these keys look at.
+    /// Prefetches into the CPU cache what commands on these keys will read.
     #[inline]
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, is_written: bool) {
         let are_kept = self.shared.kept.borrow().prefetch_heads(self.volume, keys.clone());
@@ -116,7 +118,7 @@ impl Database {
         self.engine().prefetch_cells(keys.zip(are_kept).filter_map(wanted));
     }
 
-    /// When something in a list of deadlines is due.
+    /// The next deadline in `Space::Times` or `Space::Ends`.
     pub(super) fn due(&self, space: Space) -> &Due {
         if space == Space::Ends { &self.ends } else { &self.fields }
     }

@@ -1,4 +1,4 @@
-//! The databases of a core, and which core has the others.
+//! The databases of a core, and the routing to those of other cores.
 
 use super::database::Database;
 use super::places::vnode_of_volume;
@@ -10,18 +10,18 @@ use ringkv_base::record::core_of;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// See the module.
+/// The databases that this core owns. It also maps every database number to its volume and core.
 pub(crate) struct Databases {
     pub shared: Rc<Shared>,
     cores: u16,
     vnodes: u32,
-    /// By volume; none: another core has it.
+    /// Indexed by volume. An entry is `None` if another core owns the volume.
     databases: Vec<Option<Rc<Database>>>,
     volumes: Cell<Volumes>,
 }
 
 impl Databases {
-    /// Those of `core`. `seed` of the tables, see `base::map`.
+    /// Creates the databases of `core`. `seed` seeds the hash tables: see `base::map`.
     pub(crate) fn new(shared: &Rc<Shared>, (core, cores): (u16, u16), vnodes: u32, seed: u64, core_bytes: usize) -> Databases {
         let is_here = |volume: u8| core_of(vnode_of_volume(volume, vnodes), cores) == core;
         let database = |volume: u8| Rc::new(Database::new(shared, volume, vnodes, seed, core_bytes));
@@ -29,27 +29,27 @@ impl Databases {
         Databases { shared: shared.clone(), cores, vnodes, databases, volumes: Cell::default() }
     }
 
-    /// A database of this core, by the number that clients say.
+    /// The database that clients know by `number`, if this core owns it.
     pub(crate) fn get(&self, number: u8) -> Option<&Rc<Database>> {
         self.volume(self.volumes.get().of(number)?)
     }
 
-    /// The same by its volume.
+    /// The database of a volume, if this core owns it.
     pub(crate) fn volume(&self, volume: u8) -> Option<&Rc<Database>> {
         self.databases.get(usize::from(volume))?.as_ref()
     }
 
-    /// All of this core.
+    /// All databases of this core.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Rc<Database>> {
         self.databases.iter().flatten()
     }
 
-    /// The core that has a volume.
+    /// The core that owns a volume.
     pub(crate) fn core_of_volume(&self, volume: u8) -> u16 {
         core_of(vnode_of_volume(volume, self.vnodes), self.cores)
     }
 
-    /// The core that has a database now.
+    /// The core that owns a database number now.
     pub(crate) fn core_of(&self, number: u8) -> u16 {
         self.core_of_volume(self.volumes.get().of(number).expect("numbers are checked where they come in"))
     }
@@ -58,7 +58,7 @@ impl Databases {
         self.volumes.get()
     }
 
-    /// The databases have these volumes from now on. Shows those of this core that have another number than before.
+    /// Applies a new mapping of numbers to volumes. Calls `changed` for each database of this core whose number has changed.
     pub(crate) fn set_volumes(&self, volumes: Volumes, mut changed: impl FnMut(&Database)) {
         self.volumes.set(volumes);
         for database in self.all() {
@@ -70,7 +70,7 @@ impl Databases {
         }
     }
 
-    /// What each database may take from now on.
+    /// Sets the size limit of every database.
     pub(crate) fn set_limit(&self, limit: Limit) {
         self.shared.limit.set(limit);
         self.all().for_each(|database| database.room.limit_to(limit));

@@ -1,8 +1,9 @@
-//! Parts of collections that are in use, in memory: nodes, and heads, which are what the keys of large collections and of long hashes
-//! hold themselves. A command finds them here without a look into the engine, and changes them in place. What it has changed is stored
-//! as a row of changes (`changes`), and the part whole only now and then.
+//! A cache of the parts of collections in use. A part is a node or a head. A head is the value under the key of a large collection or a
+//! long hash. Commands find parts here without asking the engine, and edit them in place. A commit stores the edits as change rows
+//! (`changes`), and a whole part only occasionally. A part is *open* while the engine's copy lacks some of its edits.
 //!
-//! Changes of a command that does not come to its end are undone. Nobody has seen them: a command runs within one turn of its core.
+//! The edits of a command that does not commit are undone. No other command has seen them, because a command runs within one turn of its
+//! core.
 
 use super::edit::{CHANGE_BYTES_MAX, HEAD, NODE, ROW_BYTES_MAX, ROW_CHANGES_MAX, put_change};
 use hashbrown::HashTable;
@@ -18,36 +19,35 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The engine has the part as it is here.
+/// `Part::open_since` of a part that equals the engine's copy.
 const CLOSED: u64 = u64::MAX;
-/// It was changed by the command that runs now.
+/// `Part::open_since` of a part that the running command has opened.
 const PENDING: u64 = u64::MAX - 1;
-/// Parts lie in small tables, one for so many bytes: a table that grows moves all that it has.
+/// There is one hash table for each this many bytes. Tables stay small because growing one moves all its entries.
 const TABLE_BYTES: usize = 1 << 20;
 const TABLES_MAX: usize = 1 << 16;
-/// Tables that are looked through for parts that may go.
+/// How many tables one eviction pass visits.
 const LOOKS: usize = 4;
-/// What a part takes beside its bytes: its place in a table that may be half empty.
+/// The overhead of a part: its entry in a table that may be half empty.
 const PART_BYTES: usize = 2 * size_of::<Part>() + 16;
-/// A longer part is always stored whole, and not kept: the engine has it in pieces.
+/// A longer part is not kept, and is always stored whole. The engine stores it in chunks.
 const LONG_BYTES: usize = EDITED_BYTES_MAX;
-/// A longer node is mostly a full leaf of a list or a stream, which nobody reads for a while. The engine has it, so it is kept only
-/// once somebody does.
+/// A longer node is usually a full leaf of a list or stream, which will not be read soon. It is cached on a read, not on a write.
 const FULL_LEAF_BYTES: usize = 1024;
-/// Up to this share of the memory, parts may have open changes.
+/// Open parts may take 1 / this of the memory.
 const OPEN_SHARE: usize = 2;
-/// A part that has grown gets so much more room, 1 in this.
+/// A part that outgrows its buffer gets 1 / this of extra capacity.
 const GROWTH_SHARE: usize = 4;
-/// Rows of a commit. When they are full, parts are written whole.
+/// The most change rows of one commit. Further edits write their parts whole.
 const ROWS_MAX: usize = 8;
-/// What one commit stores of parts for rows that go. It is far below what a record of the log holds.
+/// The most bytes of parts that one commit stores whole in order to free rows. It is far below the size limit of a log record.
 const LEAVING_BYTES_MAX: usize = 64 * LONG_BYTES;
-/// What a change takes in a row beside the name of its part and its new bytes.
+/// The overhead of an edit in a row, besides the part's name and the new bytes.
 const CHANGE_BYTES: usize = 32;
-/// Before the key of a head: its type and its deadline.
+/// A head's bytes begin with its type and deadline. The key and the content follow.
 const HEAD_BYTES: usize = 1 + size_of::<WallMs>();
 
-/// Which part: a node by its number, or a head by the hash of its key. In which volume.
+/// Identifies a part within a volume: a node by its id, a head by the hash of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Name {
     id: u64,
@@ -61,13 +61,14 @@ impl Name {
     }
 
     fn hash(self) -> u64 {
-        // Numbers are those of a clock, and hashes have a seed: no client chooses them.
+        // Ids come from a clock and key hashes are seeded, so no client can choose collisions.
         let place = u64::from(self.volume) << 56 ^ u64::from(self.is_head) << 48;
         let wide = (self.id ^ place).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         wide ^ wide >> 32
     }
 
-    /// Its table, within which other bits of the hash count. Heads have their own: most keys have none, and learn that from empty tables.
+    /// The index of the part's table, from hash bits that the table itself does not use. Heads have separate tables: most keys have no
+    /// head, and a miss in an empty table is cheap.
     fn table(self, tables: usize) -> usize {
         ((self.hash() >> 32 << 1) as usize | usize::from(self.is_head)) & (tables - 1)
     }
@@ -77,28 +78,28 @@ impl Name {
 struct Part {
     name: Name,
     is_used: Cell<bool>,
-    /// Of a head: bytes before its content.
+    /// The offset of a head's content in `bytes`; 0 for a node.
     skip: u16,
     bytes: Vec<u8>,
-    /// The log record that changed it last; 0: it is known to be durable.
+    /// The log record that changed it last, or 0 if that is known to be durable.
     seq: Cell<Seq>,
-    /// The row with the first change that the engine's copy lacks.
+    /// The row with the first edit that the engine's copy lacks, or `CLOSED` or `PENDING`.
     open_since: u64,
-    /// The row that came next when it was changed last.
+    /// The next row number at the time of its last change.
     changed: u64,
 }
 
-/// What the key of a collection holds.
+/// The value under a collection's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head<'k> {
     pub key: &'k [u8],
     pub of: CollectionType,
-    /// 0: never.
+    /// 0 means that it never expires.
     pub deadline_ms: WallMs,
     pub bytes: &'k [u8],
 }
 
-/// A part as it is now.
+/// The current content of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Whole<'k> {
     Node(u64, &'k [u8]),
@@ -124,27 +125,27 @@ impl Part {
     }
 }
 
-/// How a change is undone: these bytes of the part give way to those that it had there.
+/// Undoes one edit: the range `new` of the part is replaced by the saved bytes.
 #[derive(Debug)]
 struct Undo {
     name: Name,
     new: Range<usize>,
-    /// In `Kept::had`.
+    /// The offset of the saved bytes in `Kept::had`.
     had: usize,
     was_closed: bool,
 }
 
-/// Where the rows of changes of a database stand: see `ring`. Rows are counted from the start.
+/// The state of a database's change rows for one commit: see `ring`. Rows are numbered from the start of the process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Turn {
     pub next: u64,
-    /// Earlier rows are to go.
+    /// Rows before this one are to be freed.
     pub horizon: u64,
-    /// So many entries of `Open` go with this commit.
+    /// How many entries of `Open` this commit removes.
     pub leaving: usize,
-    /// A part changes seldom if so many rows have come since it last did.
+    /// A part counts as seldom changed if this many rows were written since its last change.
     pub seldom: u64,
-    /// More parts may get open changes.
+    /// Whether more parts may be opened.
     pub has_room: bool,
 }
 
@@ -158,7 +159,7 @@ impl Turn {
     }
 }
 
-/// How many parts have open changes, and the memory of their bytes.
+/// The number of open parts, and the capacity of their buffers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Opened {
     len: usize,
@@ -166,7 +167,7 @@ struct Opened {
 }
 
 impl Opened {
-    /// The engine has this part as it is now, or it has gone.
+    /// Stops counting a part that is being closed or removed.
     fn remove(&mut self, part: &Part) {
         if part.open_since != CLOSED {
             self.len -= 1;
@@ -175,22 +176,25 @@ impl Opened {
     }
 }
 
-/// Parts with open changes, each under the row with the first one, which come in this order.
+/// The open parts, each with the row of its first edit, sorted by that row.
 pub(crate) type Open = VecDeque<(u64, Name)>;
 
-/// The parts that a core keeps.
+/// The parts that a core keeps in memory.
+///
+/// A command reads with `node` and `head`, and edits with the `edit_*` methods. Its commit writes `rows` and `leaving`, then calls `left`
+/// and `store`, and `replace_*` for parts that it wrote whole. If it does not commit, it calls `undo`.
 #[derive(Debug)]
 pub(crate) struct Kept {
-    /// A power of two.
+    /// The number of tables is a power of two.
     tables: Vec<HashTable<Part>>,
-    /// The table that is looked through next for parts that may go.
+    /// The clock hand of eviction: the table that was visited last.
     hand: usize,
     heads: usize,
     bytes: usize,
     opened: Opened,
     bytes_max: usize,
     seed: u64,
-    /// Of the command that runs now: its rows, where each begins, how many changes the last has, and how they are undone.
+    /// These fields belong to the running command: its rows, their offsets, the number of edits in the last row, and the undo log.
     row: Vec<u8>,
     begins: Vec<usize>,
     row_changes: usize,
@@ -199,7 +203,7 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    /// `seed` of the hashes of keys.
+    /// `seed` seeds the hashes of keys.
     pub(crate) fn new(bytes_max: usize, seed: u64) -> Kept {
         let tables = 2 * (bytes_max / TABLE_BYTES).clamp(1, TABLES_MAX).next_power_of_two();
         Kept {
@@ -218,23 +222,23 @@ impl Kept {
         }
     }
 
-    /// Memory that it takes.
+    /// The memory in use.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// It may take so much from now on. What is beyond goes bit by bit.
+    /// Sets the memory limit. Parts beyond it are evicted gradually.
     pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
         self.make_room(0);
     }
 
-    /// How many parts have open changes.
+    /// The number of open parts.
     pub(crate) fn open_len(&self) -> usize {
         self.opened.len
     }
 
-    /// These take nearly all that they may.
+    /// Whether the open parts have nearly used up their share of the memory.
     pub(crate) fn is_crowded(&self) -> bool {
         self.opened.bytes > self.bytes_max / OPEN_SHARE / 8 * 7
     }
@@ -250,7 +254,9 @@ impl Kept {
 
     /// Checks the counters against the parts. No command may have edits that are neither stored nor undone.
     pub(super) fn check_invariants(&self) {
-        let (mut bytes, mut heads, mut opened) = (0, 0, Opened::default());
+        let mut bytes = 0;
+        let mut heads = 0;
+        let mut opened = Opened::default();
         for part in self.tables.iter().flatten() {
             assert!(part.open_since != PENDING, "no part has pending edits between commands");
             assert!(part.bytes.len() <= LONG_BYTES, "no kept part is too long");
@@ -288,7 +294,7 @@ impl Kept {
         Some((&part.bytes, &part.seq))
     }
 
-    /// The same for what a key holds.
+    /// The head of a key, and the log record that changed it last.
     #[inline]
     pub(crate) fn head(&self, volume: u8, key: &[u8]) -> Option<(Head<'_>, &Cell<Seq>)> {
         if self.heads == 0 {
@@ -299,19 +305,19 @@ impl Kept {
         Some((part.head().filter(|head| head.key == key)?, &part.seq))
     }
 
-    /// Begins to load the heads of keys that are asked for next, and tells which of them are here.
+    /// Prefetches the heads of these keys, and returns which of them are kept.
     pub(crate) fn prefetch_heads<'k>(&self, volume: u8, keys: impl Iterator<Item = &'k [u8]>) -> [bool; PREFETCH_MAX] {
         if self.heads == 0 {
             return [false; PREFETCH_MAX];
         }
-        // Each step is taken for all keys before the next, so that they wait for memory together.
+        // Each step runs for all keys before the next one, so that the cache misses overlap.
         let mut names = [None; PREFETCH_MAX];
         names.iter_mut().zip(keys).for_each(|(name, key)| *name = Some(self.name_of_head(volume, key)));
         let parts = names.map(|name| self.find(name?));
         parts.map(|part| part.inspect(|part| part.bytes.chunks(1024).take(2).for_each(prefetch_lines)).is_some())
     }
 
-    /// The same for nodes.
+    /// Prefetches these nodes.
     pub(crate) fn prefetch_nodes(&self, volume: u8, ids: &[u64]) {
         let mut nodes = [&[][..]; PREFETCH_MAX];
         for (node, id) in nodes.iter_mut().zip(ids) {
@@ -320,19 +326,20 @@ impl Kept {
         nodes.into_iter().filter(|node| node.len() <= FULL_LEAF_BYTES).for_each(prefetch_lines);
     }
 
-    /// A head whose last changes the engine lacks.
+    /// The head of a key, if the engine lacks its last edits.
     pub(crate) fn open_head(&self, volume: u8, key: &[u8]) -> Option<Head<'_>> {
         let part = if self.heads == 0 { None } else { self.find(self.name_of_head(volume, key)) };
         part.filter(|part| part.open_since != CLOSED)?.head().filter(|head| head.key == key)
     }
 
-    /// Keeps a node as the engine has it, where there is room. `next`: the row that comes next.
+    /// Caches a node that equals the engine's copy, if there is memory for it. `next` is the next row number.
     pub(crate) fn add_node(&mut self, name: Name, bytes: Vec<u8>, seq: Seq, next: u64) {
         self.add(Part { name, is_used: Cell::default(), skip: 0, bytes, seq: Cell::new(seq), open_since: CLOSED, changed: next });
     }
 
     fn add(&mut self, part: Part) {
-        let (name, bytes) = (part.name, part.bytes.capacity() + PART_BYTES);
+        let name = part.name;
+        let bytes = part.bytes.capacity() + PART_BYTES;
         if part.bytes.len() > LONG_BYTES || self.find(name).is_some() || !self.make_room(bytes) {
             return;
         }
@@ -342,7 +349,7 @@ impl Kept {
         self.tables[name.table(tables)].insert_unique(hash, part, |part| part.name.hash());
     }
 
-    /// False: there is none to make. Parts with open changes stay, and others that were used since the last look.
+    /// Evicts parts until `bytes` more fit, and returns whether they do. Open parts stay, and so do parts used since the last pass.
     fn make_room(&mut self, bytes: usize) -> bool {
         for _ in 0..LOOKS {
             if self.bytes + bytes <= self.bytes_max {
@@ -367,7 +374,7 @@ impl Kept {
         });
     }
 
-    /// Forgets a part: the engine has it as it is, or it has gone.
+    /// Drops a part. It must be stored whole, or deleted.
     pub(crate) fn remove(&mut self, name: Name) {
         let (hash, tables) = (name.hash(), self.tables.len());
         if let Ok(entry) = self.tables[name.table(tables)].find_entry(hash, |part| part.name == name) {
@@ -378,33 +385,33 @@ impl Kept {
         }
     }
 
-    /// The same for what a key holds.
+    /// Drops the head of a key, like `remove`.
     pub(crate) fn remove_head(&mut self, volume: u8, key: &[u8]) {
         if self.heads > 0 {
             self.remove(self.name_of_head(volume, key));
         }
     }
 
-    /// The engine has let go of a key whose deadline has passed. One that is stored again meanwhile stays.
+    /// Drops the head of a key that the engine has expired. A head with a later deadline stays: the key was written again.
     pub(crate) fn expire_head(&mut self, volume: u8, key: &[u8], now_ms: WallMs) {
         if self.head(volume, key).is_some_and(|(head, _)| head.deadline_ms != 0 && head.deadline_ms <= now_ms) {
             self.remove_head(volume, key);
         }
     }
 
-    /// Tables, for whoever goes through all with `remove_from`.
+    /// The number of tables, for callers of `remove_from`.
     pub(crate) fn tables(&self) -> usize {
         self.tables.len()
     }
 
-    /// Forgets parts of a volume in one table, a fraction of a millisecond's work. `is_gone` gets the key of a head, and nothing of a node.
+    /// Drops parts of a volume from one table, which takes well under a millisecond. `is_gone` gets a head's key, or `None` for a node.
     pub(crate) fn remove_from(&mut self, table: usize, volume: u8, is_gone: impl Fn(Option<&[u8]>) -> bool) {
         self.remove_where(table, |part| part.name.volume == volume && is_gone(part.head().map(|head| head.key)));
     }
 
     // Changes.
 
-    /// Changes a node in place: `new` takes the place of some bytes. False: it is not here, or it is better written whole.
+    /// Replaces a byte range of a node in place. Returns false if the node is not kept or should be written whole.
     pub(crate) fn edit_node(&mut self, name: Name, place: Range<usize>, new: &[u8], turn: Turn) -> bool {
         self.edit(name, place, new, turn, |row, part| {
             row.push(NODE);
@@ -412,7 +419,7 @@ impl Kept {
         })
     }
 
-    /// Gives a head other bytes, as `edit_node`. Its type and its deadline must be as they are here.
+    /// Replaces a head's content, like `edit_node`. Returns false if its type or deadline differs from the kept one.
     pub(crate) fn edit_head(&mut self, volume: u8, new: &Head<'_>, turn: Turn) -> bool {
         let name = self.name_of_head(volume, new.key);
         let Some(had) = self.find(name).filter(|_| self.heads > 0).and_then(Part::head) else { return false };
@@ -448,14 +455,14 @@ impl Kept {
         may_edit
     }
 
-    /// Whether a part is here that may be changed in place up to `end`, by so many new bytes.
+    /// Whether the part is kept, has at least `end` bytes, and may take an edit of `bytes` new bytes.
     fn may_edit(&self, name: Name, end: usize, bytes: usize, turn: Turn) -> bool {
         let Some(part) = self.find(name) else { return false };
         let is_full = self.bytes > self.bytes_max || self.opened.bytes > self.bytes_max / OPEN_SHARE;
-        // With the key of a head.
+        // The row also holds the key of a head.
         let has_room = !is_full && self.begins.len() < ROWS_MAX && usize::from(part.skip) + bytes + CHANGE_BYTES <= CHANGE_BYTES_MAX;
         let may_be_open = match part.open_since {
-            // One that seldom changes would be stored whole for each change all the same.
+            // A part that seldom changes would be stored whole once per edit anyway.
             CLOSED => turn.has_room && !turn.is_seldom(part.changed),
             PENDING => true,
             since => !turn.is_leaving(since),
@@ -496,23 +503,23 @@ impl Kept {
         }
     }
 
-    /// The changes of the commands that run now, as rows.
+    /// The edits of the running commands, encoded as change rows.
     pub(crate) fn rows(&self) -> impl Iterator<Item = &[u8]> {
         let ends = self.begins.iter().skip(1).copied().chain([self.row.len()]);
         self.begins.iter().zip(ends).map(|(begin, end)| &self.row[*begin..end])
     }
 
-    /// How many these are.
+    /// The number of those rows.
     pub(crate) fn rows_len(&self) -> u64 {
         self.begins.len() as u64
     }
 
-    /// The nodes that it has changed.
+    /// The ids of the nodes that the running commands have edited.
     pub(crate) fn edited(&self) -> impl Iterator<Item = u64> {
         self.undo.iter().filter(|undo| !undo.name.is_head).map(|undo| undo.name.id)
     }
 
-    /// The command that runs now has not come to its end.
+    /// Undoes the edits of commands that did not commit.
     pub(crate) fn undo(&mut self) {
         while let Some(Undo { name, new, had, was_closed }) = self.undo.pop() {
             if let Some(part) = find_mut(&mut self.tables, name) {
@@ -533,7 +540,7 @@ impl Kept {
         self.begins.clear();
     }
 
-    /// Its changes are stored, by this log record.
+    /// Records that the edits were stored by log record `seq`, and appends newly opened parts to `open`.
     pub(crate) fn store(&mut self, seq: Seq, turn: Turn, open: &mut Open) {
         for Undo { name, was_closed, .. } in self.undo.drain(..) {
             let Some(part) = find_mut(&mut self.tables, name) else { continue };
@@ -551,12 +558,13 @@ impl Kept {
         self.had.clear();
     }
 
-    /// None: it was stored whole since, or has gone.
+    /// The part of an `Open` entry. Returns `None` if it was stored whole or removed since.
     fn open_part(&self, (since, name): (u64, Name)) -> Option<&Part> {
         self.find(name).filter(|part| part.open_since == since)
     }
 
-    /// How many entries of `open` one commit takes for the rows before `horizon`. Their parts do not grow any more.
+    /// How many entries of `open` the next commit removes to free rows before `horizon`. Those parts take no more edits, so they cannot
+    /// grow.
     pub(crate) fn count_leaving(&self, open: &Open, horizon: u64) -> usize {
         let mut bytes = 0;
         let is_taken = |entry: &&(u64, Name)| {
@@ -568,12 +576,12 @@ impl Kept {
         open.iter().take_while(is_taken).count()
     }
 
-    /// The parts that a commit stores whole, so that rows can go.
+    /// The parts that a commit stores whole, so that their rows can be freed.
     pub(crate) fn leaving<'k>(&'k self, open: &'k Open, turn: Turn) -> impl Iterator<Item = Whole<'k>> {
         open.iter().take(turn.leaving).filter_map(|entry| self.open_part(*entry)?.whole())
     }
 
-    /// These were stored whole.
+    /// Closes the parts of `leaving`, after they were stored whole.
     pub(crate) fn left(&mut self, open: &mut Open, turn: Turn) {
         for (since, name) in open.drain(..turn.leaving) {
             debug_assert!(turn.is_leaving(since), "a part leaves only with a row before the horizon");
@@ -591,7 +599,7 @@ impl Kept {
         part.open_since = CLOSED;
     }
 
-    /// A node was stored whole, with these bytes.
+    /// Updates the cache after a node was stored whole.
     pub(crate) fn replace_node(&mut self, name: Name, bytes: &[u8], seq: Seq, next: u64) {
         if bytes.len() > LONG_BYTES {
             return self.remove(name);
@@ -614,9 +622,10 @@ impl Kept {
         self.make_room(0);
     }
 
-    /// The same for what a key holds.
+    /// Updates the cache after a head was stored whole.
     pub(crate) fn replace_head(&mut self, volume: u8, head: &Head<'_>, seq: Seq, next: u64) {
-        let (name, bytes) = (self.name_of_head(volume, head.key), head.encode());
+        let name = self.name_of_head(volume, head.key);
+        let bytes = head.encode();
         self.remove(name);
         let skip = (HEAD_BYTES + head.key.len()) as u16;
         let is_used = Cell::new(true);
@@ -629,7 +638,7 @@ fn put_head_name(row: &mut Vec<u8>, part: &Part) {
     put_bytes(row, &part.bytes[HEAD_BYTES..usize::from(part.skip)]);
 }
 
-/// A function of its own, so that the rest of `Kept` can be used meanwhile.
+/// This is a free function, so that it borrows only the tables of `Kept`.
 fn find_mut(tables: &mut [HashTable<Part>], name: Name) -> Option<&mut Part> {
     let hash = name.hash();
     tables[name.table(tables.len())].find_mut(hash, |part| part.name == name)

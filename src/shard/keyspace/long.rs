@@ -1,8 +1,7 @@
-//! Commands that take long: a script of seconds, a range of a million elements, a transaction of a bulk job.
+//! Commands that take long: a script that runs for seconds, a range of a million elements, the transaction of a bulk job.
 //!
-//! Such a command runs on a stack of its own and stops after each slice of its work, so the core serves others meanwhile. Where it needs
-//! what is only on disk, it waits in place. Until it is through, nobody else writes to its database; reads go on and see what was there
-//! before.
+//! Such a command runs as a coroutine and yields after each slice of work, so the core serves other clients meanwhile. It waits for disk
+//! reads instead of starting again. Other writes to its database wait until it ends. Reads go on, and see the state before the command.
 
 use super::computed::Computed;
 use super::database::Database;
@@ -25,31 +24,33 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Libraries of scripts call each other deeply.
+/// The stack of a coroutine. The library functions of scripts can nest deeply.
 const STACK_BYTES: usize = 2 * 1024 * 1024;
-/// While flushes and merges do not keep up.
+/// The pause before a retry while flushes and compactions are behind.
 const BEHIND_PAUSE: Duration = Duration::from_millis(5);
-/// A record of the log takes up to so many bytes of a long command, and up to so many keys; more become tables.
+/// A long command commits as one log record up to this many bytes and writes. Larger commits are written directly as tables.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const RECORD_ROWS_MAX: usize = 8192;
-/// Somebody has a database alone, who may be a script by then.
+/// How often a blocked writer checks whether the lock's holder has become a busy script.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 type Finished = (Result<Computed, RunError>, Vec<u8>);
 
-/// A long command that is under way.
+/// A running long command.
 struct CommandCoroutine {
     coroutine: Coroutine<(), Want, Finished, DefaultStack>,
-    /// Why it is to end.
+    /// Set to an error reply to make the command stop.
     ended: Ended,
 }
 
 impl CommandCoroutine {
     fn begin(database: &Rc<Database>, program: Portion, attempt: Rc<Attempt>, is_resp3: bool) -> std::io::Result<CommandCoroutine> {
         let ended = Ended::default();
-        let (database, to_end) = (database.clone(), ended.clone());
+        let database = database.clone();
+        let to_end = ended.clone();
         let coroutine = Coroutine::with_stack(DefaultStack::new(STACK_BYTES)?, move |inner: &corosensei::Yielder<(), Want>, ()| {
-            let (mut out, yielder) = (Vec::new(), Yielder { inner, ended: &to_end });
+            let mut out = Vec::new();
+            let yielder = Yielder { inner, ended: &to_end };
             let computed = database.compute(program.steps(), &attempt, Some(&yielder), &mut Answer { out: &mut out, is_resp3 });
             (computed, out)
         });
@@ -58,7 +59,7 @@ impl CommandCoroutine {
 }
 
 impl Drop for CommandCoroutine {
-    /// What lies on its stack must be dropped by its own code: it is told to end, and each further step fails.
+    /// Runs the coroutine to its end, so that it drops the values on its stack. Every further step of the command fails.
     fn drop(&mut self) {
         self.ended.set(Some("ERR the command was given up"));
         while !self.coroutine.done() {
@@ -67,7 +68,7 @@ impl Drop for CommandCoroutine {
     }
 }
 
-/// While this lives, the sweep leaves all new nodes of a database alone.
+/// While this guard lives, the sweep skips the database's new nodes.
 struct Unfinished<'a>(&'a Database);
 
 impl<'a> Unfinished<'a> {
@@ -84,11 +85,11 @@ impl Drop for Unfinished<'_> {
 }
 
 impl Database {
-    /// Runs commands that take long, as one. Gives their receipt and their answers; none: `is_lost` says at its beginning that they are not
-    /// to run. `is_alone`: the caller has the database alone.
+    /// Runs slow commands atomically, and returns their receipt and replies. Returns `None` without running them if `is_lost` is true once
+    /// other writers are kept out. `is_alone` says that the caller already holds the database exclusively.
     ///
     /// # Errors
-    /// Nothing has happened.
+    /// Nothing was committed.
     pub(crate) async fn run_long(
         self: &Rc<Database>,
         program: Portion,
@@ -99,9 +100,12 @@ impl Database {
         if is_lost() {
             return Ok(None);
         }
-        let (io, attempt) = (self.io(), Rc::new(Attempt::new(self)));
-        let (now_ms, _unfinished) = (attempt.now_ms, Unfinished::begin(self));
-        let (script, is_only) = (program.steps().find(|step| matches!(step.run, Work::Script(_))), program.range.len() == 1);
+        let io = self.io();
+        let attempt = Rc::new(Attempt::new(self));
+        let now_ms = attempt.now_ms;
+        let _unfinished = Unfinished::begin(self);
+        let script = program.steps().find(|step| matches!(step.run, Work::Script(_)));
+        let is_only = program.range.len() == 1;
         let words = script.map(|step| step.args.to_owned());
         let mut running = CommandCoroutine::begin(self, program, attempt.clone(), is_resp3)?;
         let _running = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
@@ -126,8 +130,8 @@ impl Database {
         Ok(Some((committed?, answers)))
     }
 
-    /// Loads the first of what is missing, and more while there is room. The command asks again for the rest. Nobody else writes, so it can
-    /// also read again what it has let go.
+    /// Loads the first missing key, and more while memory allows. The command asks again for the rest. No other writer runs, so a released
+    /// value can be read again.
     async fn fetch_some(self: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
         let bytes_max = self.shared.pinned_bytes_max();
         if pins.borrow().bytes() > bytes_max {
@@ -140,18 +144,19 @@ impl Database {
 
     async fn store_ahead(&self, subtrees: &Subtrees) -> Result<(), EngineError> {
         loop {
-            match if self.engine().is_behind() { Err(EngineError::Overloaded) } else { self.commit_subtrees(subtrees) } {
+            let stored = if self.engine().is_behind() { Err(EngineError::Overloaded) } else { self.commit_subtrees(subtrees) };
+            match stored {
                 Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
                 other => break other?,
             }
         }
-        // The log's buffer holds what is not durable yet.
+        // Wait for the disk, or the unwritten nodes would pile up in the log's buffer.
         Receipt::of_all(self.engine()).fulfilled(self.engine()).await
     }
 
     async fn commit_when_possible(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let writes = &computed.writes;
-        // In a cluster, everything goes through the log.
+        // In a cluster, every write must go through the replicated log.
         let is_large = !self.engine().has_journal() && (writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);
         loop {
             let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit(computed, now_ms) };
@@ -162,12 +167,13 @@ impl Database {
         }
     }
 
-    /// Runs a command that no client has sent, however long it takes, and gives its answer.
+    /// Runs an internal command, however long it takes, and returns its reply.
     ///
     /// # Errors
-    /// Nothing has happened.
+    /// Nothing was committed.
     pub(crate) async fn run_for_node(self: &Rc<Database>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
-        let (mut attempt, mut said) = (Attempt::new(self), Vec::new());
+        let mut attempt = Attempt::new(self);
+        let mut said = Vec::new();
         loop {
             self.turns.admitted(true).await;
             let steps = [Step { run: Work::Pure(run), args: words.args() }];
@@ -184,12 +190,13 @@ impl Database {
         }
     }
 
-    /// Waits until the database takes writes.
+    /// Waits until the database admits writes.
     ///
     /// # Errors
-    /// A script has had it for as long as `busy-reply-threshold` says.
+    /// A script has blocked the database for `busy-reply-threshold`.
     pub(crate) async fn wait_for_script(&self) -> Done {
-        let (io, threshold_ms) = (self.io(), &self.shared.values.busy_reply_ms);
+        let io = self.io();
+        let threshold_ms = &self.shared.values.busy_reply_ms;
         while !self.turns.admits(true) {
             let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0) {
                 Some(running) => {

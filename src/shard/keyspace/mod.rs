@@ -1,23 +1,23 @@
-//! Databases: their data, without the clients.
+//! The data of the Redis databases, without their clients.
 //!
-//! A `Database` owns the data of one database. Commands run in it and see it by a `View`; what they came to is committed as one record,
-//! and the receipt says when their answers may be shown. The clients' side is told of each commit (`Observer`). It calls this room, never
-//! the other way round.
+//! A `Database` owns the data of one database. Commands run in it and read through a `View`. Their writes are committed as one log record,
+//! and a `Receipt` says when their replies may be sent. The client side learns of each commit through `Observer`. It calls this module
+//! directly; this module reaches it only through that trait.
 //!
-//! | files | what they have |
+//! | files | contents |
 //! | --- | --- |
-//! | `databases`, `volumes`, `places` | which databases this core has; where keys lie |
-//! | `database`, `shared` | what belongs to one database; what those of a core share |
+//! | `databases`, `volumes`, `places` | which databases this core owns; where keys are stored |
+//! | `database`, `shared` | the state of one database; the state that the databases of a core share |
 //! | `run`, `view`, `pins`, `program` | running commands, and what they see |
-//! | `long`, `yielder`, `scripting` | those that take long; scripts |
-//! | `commit`, `computed`, `observer` | storing what commands came to, and telling of it |
-//! | `kept`, `edit`, `changes`, `ring`, `replay` | parts of collections in memory, and what is stored of their changes |
-//! | `ranking`, `read_ahead` | orders of sorted sets in memory; the next leaves of long queues |
-//! | `turns`, `watchers` | who has a database alone; who watches keys |
-//! | `whole`, `counts` | what concerns all keys; how many there are |
-//! | `room`, `uses`, `evict` | the size of a database and its limit; which keys go |
-//! | `due`, `expiry`, `sweep`, `upkeep` | removing what has expired and what large collections leave behind |
-//! | `figures`, `values` | what is counted; the settings that code reads |
+//! | `long`, `yielder`, `scripting` | long commands; scripts |
+//! | `commit`, `computed`, `observer` | storing the writes of commands; notifications |
+//! | `kept`, `edit`, `changes`, `ring`, `replay` | the cache of collection parts, and the rows that store their edits |
+//! | `ranking`, `read_ahead` | rank indexes of sorted sets; the next leaves of long queues |
+//! | `turns`, `watchers` | the locks of a database; watched keys |
+//! | `whole`, `counts` | operations on all keys; key counts |
+//! | `room`, `uses`, `evict` | the size of a database and its limit; eviction |
+//! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
+//! | `figures`, `values` | statistics; settings |
 
 pub(crate) mod changes;
 pub(crate) mod commit;

@@ -1,4 +1,4 @@
-//! The side of the clients, as databases see it: who is told of a commit, and whom a script asks about the server.
+//! The interface from databases to the client side: commit notifications, and the questions of scripts about the server.
 
 use super::computed::Computed;
 use crate::flow::receipt::Receipt;
@@ -10,26 +10,26 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// See the module. A database is named by its volume.
+/// What a database needs from the client side. The Redis port implements it. Databases are identified by their volume.
 pub(crate) trait Observer {
-    /// Commands have run, and what they wrote is committed. Whoever is told of it may be shown that once the receipt is fulfilled.
+    /// Called after each commit. Clients may be notified of the writes once the receipt is fulfilled.
     fn committed(self: Rc<Self>, volume: u8, computed: &Computed, receipt: Receipt);
 
-    /// How many clients would hear a message.
+    /// How many clients would receive a message on this channel.
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize;
 
-    /// Answers what a script asks the server.
+    /// Runs a server command for a script.
     ///
     /// # Errors
-    /// A script may not ask that.
+    /// Scripts may not run that command.
     fn ask(&self, volume: u8, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done;
 
-    /// A script has something to say to whoever runs the node.
+    /// Writes a script's line to the node's log.
     fn log(&self, line: &str);
 
-    /// A client has brought a script that this core did not have.
+    /// Called when a client has sent a script that this core did not know.
     fn learned(&self, script: Arc<[u8]>);
 
-    /// Fetches the functions that scripts may call, if this core does not have them.
+    /// Fetches the function libraries, if this core does not have them.
     fn fetch_functions(self: Rc<Self>) -> Pin<Box<dyn Future<Output = Result<(), EngineError>>>>;
 }

@@ -1,5 +1,5 @@
-//! Carrying out commands: one alone, or all of a transaction. Each runs whole in one turn of the core, or it has not happened. One that
-//! takes longer than a turn may begins anew, see `long`.
+//! Runs a command, a transaction or a bundle. It either completes within one turn of the core or has no effect. If it needs more than one
+//! turn, it starts again as a long command: see `long`.
 
 use super::computed::{Computed, Edits};
 use super::database::Database;
@@ -24,46 +24,48 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// So much may every command hold of what it loads.
+/// A command may hold this many loaded bytes without a reservation.
 const LOADED_BYTES_FREE: usize = 64 * 1024;
-/// A bundle ends where its client has so many bytes of answers to take.
+/// A bundle ends once its client has this many bytes of unsent replies.
 const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
-/// Scripts that take longer together run one by one. Others are served between them then, and the slow log gets the time of each.
+/// If the scripts of a bundle take longer in total, they run one by one. Then other clients are served in between, and the slow log gets
+/// the time of each script.
 const BUNDLE_SCRIPTS_MAX: Duration = Duration::from_millis(1);
-/// More keys than these are not written within one turn.
+/// The most writes that are committed within one turn.
 const WRITTEN_AT_ONCE: usize = 8192;
 
-/// Commands that run together, and are each one by itself.
+/// Independent commands of a pipeline that run together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bundle {
-    /// Those before one that fails or lacks something have run.
+    /// Read commands. If one fails or needs the disk, the commands before it still count as run.
     Reads,
-    /// If one fails or lacks something, none has run: `Retry::Yield`.
+    /// Commands that may write. If one fails or needs the disk, none has run.
     Writes,
 }
 
-/// What stays the same however often a command begins anew.
+/// The state that a command keeps across its retries: time, random seed and loaded values.
 pub(crate) struct Attempt {
     pub now_ms: WallMs,
     random: u64,
     pub pins: RefCell<Pins>,
-    /// What the pins may hold, of that which all commands may.
+    /// The bytes that the pins may hold, reserved from the core's budget for loaded values.
     reservation: Option<(usize, Reservation)>,
-    /// With more in its pins, it becomes a long command, which can let go of them.
+    /// If the pins hold more, the command becomes a long command, which can release them.
     pub(super) bytes_max: usize,
-    /// It reads for a client that may see the last durable value of a key to which others write now. Said before each run.
+    /// Whether a read may return the last durable value of a key that has newer writes. The caller sets it before each run.
     pub may_be_older: Cell<bool>,
     bundle: Option<Bundle>,
-    /// The bundle's commands name elements of collections.
+    /// Whether some command of the bundle names an element of a collection.
     has_elements: bool,
-    /// Commands of the bundle that have run.
+    /// How many commands of the bundle have run.
     pub ran: Cell<usize>,
 }
 
 impl Attempt {
     pub(crate) fn new(database: &Database) -> Attempt {
         let io = database.io();
-        let (now_ms, random) = (io.wall_ms(), io.random_u64());
+        let now_ms = io.wall_ms();
+        let random = io.random_u64();
         Attempt {
             now_ms,
             random,
@@ -82,7 +84,7 @@ impl Attempt {
         Attempt { bundle: Some(bundle), has_elements, ..Attempt::new(database) }
     }
 
-    /// What its commands see.
+    /// The view through which its commands read.
     fn view<'a>(&'a self, database: &'a Database, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
         View {
             engine: &database.shared.common.engine,
@@ -98,18 +100,20 @@ impl Attempt {
         }
     }
 
-    /// The same for another command, without what was loaded, if that is much.
+    /// Reuses the attempt for another command, or starts a new one if this one has loaded much.
     pub(crate) fn lightened(self, database: &Database) -> Attempt {
         if self.pins.borrow().bytes() > LOADED_BYTES_FREE { Attempt::new(database) } else { self }
     }
 
-    /// Loads what a command missed. Where all commands hold too much, this one lets go of what it has, and begins anew when there is room.
+    /// Loads the keys that a command missed. If the core's budget is used up, the attempt releases its pins, waits for memory and starts
+    /// again.
     ///
     /// # Errors
-    /// Of the disk.
+    /// A disk read failed.
     pub(crate) async fn load(&mut self, database: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
         let admit = &database.shared.common.admit;
-        let (at_once, mut missing) = (admit.reads_at_once(read_bytes_max(&missing)), missing.into_iter());
+        let at_once = admit.reads_at_once(read_bytes_max(&missing));
+        let mut missing = missing.into_iter();
         loop {
             let some: Vec<_> = missing.by_ref().take(at_once).collect();
             if some.is_empty() {
@@ -124,7 +128,7 @@ impl Attempt {
             if held <= reserved {
                 continue;
             }
-            // It may need more, and is not to begin anew for each piece.
+            // Reserve twice as much, so that a command that needs more does not restart for each key.
             let bytes = 2 * held;
             self.reservation = None;
             self.reservation = admit.loaded.try_take(bytes).map(|reservation| (bytes, reservation));
@@ -138,7 +142,7 @@ impl Attempt {
     }
 }
 
-/// What the first read of one of these gives at most. A longer node is stored in chunks, which are read apart.
+/// The most bytes that the first read of one of these keys returns. A longer node is stored in chunks, which are read separately.
 fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
     if missing.iter().all(|(space, _)| *space == Space::Nodes) { CHUNK_BYTES } else { ELEMENT_BYTES_MAX }
 }
@@ -167,7 +171,7 @@ impl From<EngineError> for RunError {
     }
 }
 
-/// What an error of storage is to a client of Redis: the words by which its libraries know it.
+/// The Redis error reply for a storage error. It begins with a code that client libraries know.
 pub(crate) fn storage_error(error: &EngineError) -> String {
     match error {
         EngineError::DiskFull => "OOM command not allowed: the disk is full. Reads and deletes go on".to_owned(),
@@ -178,12 +182,29 @@ pub(crate) fn storage_error(error: &EngineError) -> String {
     }
 }
 
-/// A command that found nothing to take.
+/// Whether a reply is null: the command found nothing to take.
 pub(crate) fn is_nothing(answer: &[u8]) -> bool {
     matches!(answer, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
-/// Tells of keys that a reading command looked for in vain.
+/// What must happen before a command that stopped with `CommandError::Retry` runs again.
+fn retry_of(view: View<'_>) -> Retry {
+    if view.visibility == Visibility::Mixed {
+        Retry::Load(Vec::new())
+    } else if view.is_long {
+        Retry::Yield
+    } else {
+        Retry::Load(view.missing)
+    }
+}
+
+/// Whether an older value was read together with a newer one, or with a write. Then the commands run again and read the newest values.
+#[inline]
+fn has_read_too_old(view: &View<'_>, writes: &Writes) -> bool {
+    view.visibility == Visibility::Mixed || view.visibility == Visibility::Older && !writes.is_empty()
+}
+
+/// Emits a `keymiss` event for each missing key of a read-only command.
 fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
     let Some(row) = row_of(args).filter(|row| row.has_flag("readonly") && row.takes(args.len())) else { return };
     for place in row.key_places(args) {
@@ -194,18 +215,18 @@ fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
 }
 
 impl Database {
-    /// Runs commands as one: all of their writes are one record. Answers are appended, and an error of one is its answer; then nothing of
-    /// it is written, and the others go on. Once the receipt is fulfilled, the answers may be shown.
+    /// Runs commands atomically and commits their writes as one log record. Their replies are appended to `answer`, and may be sent once
+    /// the receipt is fulfilled. A command that fails gets an error reply and writes nothing; the others still run.
     ///
     /// # Errors
-    /// Nothing has happened yet.
+    /// Nothing was committed, and `answer` is as it was.
     pub(crate) fn run<'a>(
         self: &Rc<Database>,
         steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
         attempt: &Attempt,
         answer: &mut Answer<'_>,
     ) -> Result<Receipt, RunError> {
-        // Each step is a lookup at least.
+        // Each step costs at least one lookup.
         if steps.len() > FIRST_SLICE as usize || attempt.pins.borrow().bytes() > attempt.bytes_max {
             return Err(RunError::Retry(Retry::Yield));
         }
@@ -220,8 +241,8 @@ impl Database {
         done
     }
 
-    /// Runs commands up to what they write. On a stage they stop now and then; else one that takes long gives `Retry::Yield`.
-    /// The answers before the last one share a quota.
+    /// Runs commands and collects their writes, without committing them. With a yielder they pause after each slice of work. Without one, a
+    /// slow command gives `Retry::Yield`. All replies but the last share one quota.
     pub(super) fn compute<'a>(
         &self,
         steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
@@ -229,13 +250,14 @@ impl Database {
         yielder: Option<&Yielder<'_>>,
         answer: &mut Answer<'_>,
     ) -> Result<Computed, RunError> {
-        let (is_only, shared) = (steps.len() == 1, &self.shared);
+        let is_only = steps.len() == 1;
         let (mut writes, wants_misses) = self.empty_writes(steps.len(), attempt.random);
-        let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
-        debug_assert!(!self.has_pending_edits(), "the edits of the previous command were stored or undone");
-        // Within one turn, nobody else sees what this changes in place.
-        let edits = Edits(shared.clone());
-        let (mut view, mut scripts_began, begun) = (attempt.view(self, yielder), None, answer.out.len());
+        let mut random = Prng::new(attempt.random);
+        let mut ran = RunCounts::default();
+        let edits = self.begin_edits();
+        let mut view = attempt.view(self, yielder);
+        let mut scripts_began = None;
+        let begun = answer.out.len();
         self.look_ahead(attempt, &mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), steps.clone());
         for Step { run, args } in steps {
             let at = answer.out.len();
@@ -251,7 +273,7 @@ impl Database {
             match done {
                 Ok(()) if matches!(run, Work::Trial(_)) => edits.forget(&mut writes),
                 Ok(()) if matches!(run, Work::Waiting(_)) && is_nothing(&answer.out[at..]) => edits.forget(&mut writes),
-                // A script has returned an error, which is counted where it runs by itself.
+                // The script returned an error. It runs again alone, where errors are counted.
                 Ok(()) if scripts_began.is_some() && answer.out.get(at) == Some(&b'-') => return Err(RunError::Retry(Retry::Yield)),
                 Ok(()) => ran.looked(args, view.looks),
                 Err(_) if attempt.bundle == Some(Bundle::Reads) && attempt.ran.get() > 0 => {
@@ -260,7 +282,8 @@ impl Database {
                 }
                 Err(CommandError::Reply(_)) if attempt.bundle.is_some() => return Err(RunError::Retry(Retry::Yield)),
                 Err(CommandError::Reply(text)) => {
-                    // Alone, it has changed nothing, whatever it had begun. What a script did before its error stays, as in Redis.
+                    // Discard the partial writes of a single command. A script keeps the writes before its error, as in Redis, unless it
+                    // was killed.
                     if is_only && (!matches!(run, Work::Script(_)) || yielder.is_some_and(Yielder::is_ended)) {
                         edits.forget(&mut writes);
                     }
@@ -268,9 +291,7 @@ impl Database {
                     answer.error(&text);
                     ran.failed(text);
                 }
-                Err(CommandError::Retry) if view.visibility == Visibility::Mixed => return Err(RunError::Retry(Retry::Load(Vec::new()))),
-                Err(CommandError::Retry) if view.is_long => return Err(RunError::Retry(Retry::Yield)),
-                Err(CommandError::Retry) => return Err(RunError::Retry(Retry::Load(view.missing))),
+                Err(CommandError::Retry) => return Err(RunError::Retry(retry_of(view))),
             }
             if writes.memory() > writes.memory_max || at - begun > writes.quota_bytes {
                 return Err(RunError::Failed(EngineError::TooLarge));
@@ -283,18 +304,24 @@ impl Database {
                 break;
             }
             if yielder.is_some() {
-                // The next command has its own.
+                // The next command loads its own pins.
                 attempt.pins.borrow_mut().clear();
             }
         }
-        // It begins anew, and then sees the newest of all keys.
-        if view.visibility == Visibility::Mixed || view.visibility == Visibility::Older && !writes.is_empty() {
+        if has_read_too_old(&view, &writes) {
             return Err(RunError::Retry(Retry::Load(Vec::new())));
         }
         Ok(Computed { writes, seen: view.seen, ran, edits })
     }
 
-    /// Finds the leaves that the commands of a bundle need, all together.
+    /// The guard that undoes edits in place unless they are committed. No other command runs within this turn, so none sees them.
+    #[inline]
+    fn begin_edits(&self) -> Edits {
+        debug_assert!(!self.has_pending_edits(), "the edits of the previous command were stored or undone");
+        Edits(self.shared.clone())
+    }
+
+    /// Looks up the leaves that the commands of a bundle need, all together.
     fn look_ahead<'a>(&self, attempt: &Attempt, db: &mut Db<'_>, steps: impl Iterator<Item = Step<'a>>) {
         let mut row: Option<&CommandSpec> = None;
         let key_and_element = |Step { args, .. }: Step<'a>| {
@@ -306,15 +333,17 @@ impl Database {
         }
     }
 
-    /// What commands write into, and whether somebody wants to hear of keys that they do not find.
+    /// An empty set of writes, and whether `keymiss` events are enabled.
     fn empty_writes(&self, commands: usize, seed: u64) -> (Writes, bool) {
-        let (shared, events) = (&self.shared, self.shared.events.borrow());
+        let shared = &self.shared;
+        let events = self.shared.events.borrow();
         let mut writes = Writes::new(!events.is_empty(), seed);
         let wants = |class: Class| events.contains(class as u8 as char);
         writes.memory_max = shared.common.admit.written_max;
         writes.quota_bytes = shared.quota_bytes();
         writes.expect(commands);
-        (writes.wants_new, writes.shown) = (wants(Class::New), shared.are_scripts_shown.get().then(Vec::new));
+        writes.wants_new = wants(Class::New);
+        writes.shown = shared.are_scripts_shown.get().then(Vec::new);
         (writes, wants(Class::Miss))
     }
 
@@ -324,8 +353,10 @@ impl Database {
             Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
             Work::Script(user) => {
                 db.gate = (!self.shared.common.users.is_unbounded(user)).then(|| gate_of(self.shared.common.clone(), user, args));
-                if let Some(script) = self.shared.scripting.run(db, args, answer)? {
-                    self.shared.observer().iter().for_each(|observer| observer.learned(script.clone()));
+                if let Some(script) = self.shared.scripting.run(db, args, answer)?
+                    && let Some(observer) = self.shared.observer()
+                {
+                    observer.learned(script);
                 }
                 Ok(())
             }
@@ -333,7 +364,7 @@ impl Database {
         }
     }
 
-    /// Loads keys into `pins`, until those have more than `full_at` bytes.
+    /// Loads keys into `pins`, until the pins hold more than `full_at` bytes.
     pub(super) async fn fetch(
         self: &Rc<Database>,
         missing: Vec<(Space, Vec<u8>)>,
@@ -357,10 +388,11 @@ impl Database {
             }
         }
         let admit = &self.shared.common.admit;
-        let (read_bytes, mut missing) = (read_bytes_max(&missing), missing.into_iter().peekable());
+        let read_bytes = read_bytes_max(&missing);
+        let mut missing = missing.into_iter().peekable();
         while missing.peek().is_some() && pins.borrow().bytes() <= full_at {
             let some: Vec<_> = missing.by_ref().take(admit.reads_at_once(read_bytes)).collect();
-            // What lies there is known only afterwards.
+            // The sizes are unknown before the read, so reserve the maximum.
             let permit = admit.read(read_bytes * some.len()).await;
             let (found, large) = self.load(some).await?;
             drop(permit);

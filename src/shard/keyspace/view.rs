@@ -1,4 +1,4 @@
-//! What a command sees of its database: what memory has, and what was loaded for it (`pins`). What is missing is noted.
+//! Serves a command's reads from memory and from the values loaded for it (`pins`). Keys that need the disk are recorded as missing.
 
 use super::database::Database;
 use super::figures::Looks;
@@ -18,43 +18,44 @@ use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Range;
 
-/// Which value of a key a command sees to which others write now.
+/// Which value a command reads when a key has writes that are not durable yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
-    /// The newest. Its answer waits until that is durable.
+    /// The newest value. The reply waits until it is durable.
     Newest,
-    /// The last durable one, where it is known. There was none to tell apart yet.
+    /// The last durable value, if it is known. So far it was always the newest one, too.
     MayBeOlder,
-    /// It has seen one. All others must be durable, too.
+    /// The command has read an older value. Everything else that it reads must be durable, too.
     Older,
-    /// One was not.
+    /// The command has read both an older value and one that is not durable. It must run again.
     Mixed,
 }
 
-/// See the module.
+/// The `Keyspace` of one run of commands. It looks in the kept parts, the engine's memory and the pins, and never waits for the disk
+/// itself.
 pub(crate) struct View<'a> {
     pub engine: &'a Engine,
     pub database: &'a Database,
     pub pins: &'a RefCell<Pins>,
-    /// Where the command can stop and go on later; none: it begins anew.
+    /// Suspends a long command. Without it, a command that has to wait starts again.
     pub yielder: Option<&'a Yielder<'a>>,
-    /// It stopped because it takes long, not because something is missing.
+    /// Whether the command stopped because it needs more time, rather than data.
     pub is_long: bool,
-    /// What the command has to wait for.
+    /// The keys to load before the command can go on.
     pub missing: Vec<(Space, Vec<u8>)>,
-    /// Of everything that it has seen.
+    /// Fulfilled once everything that was read is durable.
     pub seen: Receipt,
     pub now_ms: WallMs,
-    /// Of the command that runs.
+    /// The hit and miss counts of the running command.
     pub looks: Looks,
     pub visibility: Visibility,
 }
 
 impl View<'_> {
-    /// A value was seen.
+    /// Records that a value was read.
     ///
     /// # Errors
-    /// It does not go with what was seen before.
+    /// `Retry`: the value is inconsistent with an earlier read.
     fn saw(&mut self, receipt: Receipt, is_older: bool) -> Done {
         self.seen = self.seen.and(receipt);
         if is_older && self.visibility == Visibility::MayBeOlder {
@@ -66,7 +67,7 @@ impl View<'_> {
         if self.visibility == Visibility::Mixed { Err(CommandError::Retry) } else { Ok(()) }
     }
 
-    /// Of what this record of the log has changed.
+    /// The receipt for the log record `seq`. A durable `seq` is reset to 0.
     fn receipt_of(&self, seq: &Cell<Seq>) -> Receipt {
         if seq.get() > 0 && seq.get() <= self.engine.durable() {
             seq.set(0);
@@ -74,7 +75,7 @@ impl View<'_> {
         Receipt::of(seq.get())
     }
 
-    /// A key of clients was looked at.
+    /// Counts a lookup of a client's key, and marks the key as used.
     fn looked(&mut self, key: &[u8], is_there: bool) {
         self.looks.all += 1;
         self.looks.found += u64::from(is_there);
@@ -83,10 +84,11 @@ impl View<'_> {
         }
     }
 
-    /// As `Keyspace::look`. `may_be_kept`: nobody has asked yet whether the key's collection is kept in memory apart.
+    /// Like `Keyspace::look`. `may_be_kept` is true if the kept heads were not yet searched for this key.
     fn look_in_engine(&mut self, (space, key): (Space, &[u8]), may_be_kept: bool, show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
         let now_ms = self.now_ms;
-        let (mut is_shown, is_there) = (true, Cell::new(false));
+        let mut is_shown = true;
+        let is_there = Cell::new(false);
         let mut show = |seen: Option<Seen<'_>>| {
             is_there.set(seen.is_some_and(|seen| seen.deadline_ms == 0 || seen.deadline_ms > now_ms));
             show(seen);
@@ -95,8 +97,9 @@ impl View<'_> {
         let durable = (self.visibility != Visibility::Newest).then_some(&is_older);
         let kept = self.database.shared.kept.borrow();
         let peeked = self.engine.peek_as(self.database.key(space, key), durable, |cell, settled| {
-            // The engine may lack the last changes of a collection.
-            if let (true, Some(Body::Collection { .. })) = (may_be_kept, cell.map(|cell| cell.body))
+            // A kept head may be newer than the engine's copy.
+            if may_be_kept
+                && let Some(Body::Collection { .. }) = cell.map(|cell| cell.body)
                 && let Some((Head { of, bytes, deadline_ms, .. }, seq)) = kept.head(self.database.volume, key)
             {
                 is_older.set(false);
@@ -107,13 +110,13 @@ impl View<'_> {
             match cell.map(|cell| cell.body) {
                 Some(Body::Bytes(bytes)) => show(seen(Content::String(bytes))),
                 Some(Body::Collection { of, context, .. }) => show(seen(Content::Collection { of, bytes: context })),
-                // Its pieces are elsewhere.
+                // The value is stored in chunks, which must be loaded.
                 Some(Body::Chunked { .. }) => is_shown = false,
                 _ => show(None),
             }
             Receipt::of(settled)
         });
-        if let (true, Ok(receipt)) = (is_shown, peeked) {
+        if is_shown && let Ok(receipt) = peeked {
             self.saw(receipt, is_older.get())?;
             if space == Space::Keys {
                 self.looked(key, is_there.get());
@@ -155,17 +158,19 @@ impl Keyspace for View<'_> {
             show(Some(bytes));
             return self.saw(self.receipt_of(seq), false);
         }
-        let (key, mut found, mut is_long) = (id.to_be_bytes(), None, false);
+        let key = id.to_be_bytes();
+        let mut found = None;
+        let mut is_long = false;
         let peeked = self.engine.peek(database.key(Space::Nodes, &key), |cell, settled| {
             match cell.map(|cell| cell.body) {
                 Some(Body::Bytes(bytes)) => found = Some(bytes.to_vec()),
-                // Its pieces are elsewhere.
+                // The node is stored in chunks, which must be loaded.
                 Some(Body::Chunked { .. }) => is_long = true,
                 _ => {}
             }
             settled
         });
-        if let (false, Ok(settled)) = (is_long, peeked) {
+        if !is_long && let Ok(settled) = peeked {
             show(found.as_deref());
             if let Some(bytes) = found {
                 database.keep_node(id, bytes, settled);
@@ -219,7 +224,7 @@ impl Keyspace for View<'_> {
     }
 
     fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
-        // Others would see what a long command has not stored yet.
+        // A long command cannot edit in place: other commands would see its uncommitted changes.
         self.yielder.is_none() && self.database.edit_node(id, place, new)
     }
 
@@ -236,7 +241,7 @@ impl Keyspace for View<'_> {
         yielder.pause()
     }
 
-    /// While others may write, one page would not fit the next: so this is for long commands.
+    /// Only long commands may page through keys. They keep writers out, so the pages are consistent.
     fn page(&mut self, from: u64, limit: usize) -> Result<Page, CommandError> {
         let Some(yielder) = self.yielder else {
             self.is_long = true;
@@ -321,6 +326,8 @@ impl Keyspace for View<'_> {
     }
 
     fn log(&mut self, line: &str) {
-        self.database.shared.observer().iter().for_each(|observer| observer.log(line));
+        if let Some(observer) = self.database.shared.observer() {
+            observer.log(line);
+        }
     }
 }

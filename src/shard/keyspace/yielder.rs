@@ -1,30 +1,30 @@
-//! Where a long command stops, and goes on later: see `long`.
+//! Suspends and resumes a long command: see `long`.
 
 use super::scripting::Ended;
 use ringkv_command::db::{CommandError, Done, Space};
 use ringkv_command::nodes::Subtrees;
 
-/// Lookups of one slice: a few milliseconds.
+/// The work of one slice, in lookups. It takes a few milliseconds.
 const SLICE: u32 = 1024;
 
-/// What a long command stops for.
+/// Why a long command yields.
 pub(crate) enum Want {
     Turn,
     Load(Vec<(Space, Vec<u8>)>),
     Store(Subtrees),
 }
 
-/// See the module.
+/// The handle with which a long command suspends its coroutine. `Database::run_long` does what it wants, and resumes it.
 pub(crate) struct Yielder<'a> {
     pub inner: &'a corosensei::Yielder<(), Want>,
     pub ended: &'a Ended,
 }
 
 impl Yielder<'_> {
-    /// Lets others work.
+    /// Lets other tasks run. Returns the work that the next slice may do.
     ///
     /// # Errors
-    /// Somebody has ended the command.
+    /// The command was killed or abandoned.
     pub(crate) fn pause(&self) -> Result<u32, CommandError> {
         self.stop(Want::Turn).map(|()| SLICE)
     }
@@ -45,7 +45,7 @@ impl Yielder<'_> {
         self.stop(Want::Store(subtrees))
     }
 
-    /// Somebody has ended the command.
+    /// Whether the command was killed or abandoned.
     pub(crate) fn is_ended(&self) -> bool {
         self.ended.get().is_some()
     }
