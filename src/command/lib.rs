@@ -1,7 +1,24 @@
-//! What each command of the data types means, without I/O: a function of its arguments and of what it sees of its database.
+//! The Redis commands for strings, hashes, sets, sorted sets, lists and streams. Each command is a function of its arguments and of what it
+//! reads from its database. The crate does no I/O.
 //!
-//! `table` has a row for each command. `db` is what a command sees and writes. `collection` and `tree` say how hashes, sets, sorted sets
-//! and lists are stored, from a few bytes in their key's own cell to millions of members. The rest is a file for each group of commands.
+//! The main types are:
+//!
+//! - [`table::CommandSpec`]: the facts about one command, such as its arity, flags, keys and function.
+//! - [`db::Keyspace`]: the storage of one database. The caller implements it.
+//! - [`db::Writes`]: the buffered writes of a command or transaction.
+//! - [`db::Db`]: a command's handle to both.
+//!
+//! A caller runs a command in these steps:
+//!
+//! 1. `table::find` looks up the command's name.
+//! 2. `Writes::new` and `Db::new` prepare the run, and `Db::run` calls the command, which encodes its reply.
+//! 3. If the result is `CommandError::Retry`, the caller discards the writes, loads the missing keys and starts again.
+//! 4. Otherwise the caller stores the writes atomically, and sends the reply.
+//!
+//! The modules `collection` and `tree` define how collections are stored, from a few bytes in the key's own cell to millions of members.
+//! Most other modules hold one group of commands each.
+//!
+//! This crate is internal to ringkv and has no stable API.
 
 pub mod ahead;
 mod bits;
@@ -59,5 +76,5 @@ mod whole;
 pub mod words;
 mod writes;
 
-/// The version of Redis whose commands and answers these are. Libraries refuse to work with an older one than they know.
+/// The version of Redis whose commands and replies this crate implements. Client libraries refuse versions that are too old.
 pub const REDIS_VERSION: &str = "7.4.0";

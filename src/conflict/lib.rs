@@ -1,14 +1,27 @@
-//! Keys that take writes on replicas that cannot hear each other: siblings, merged values, counters, sets and hashes. No I/O.
+//! Keys that accept writes on replicas that cannot reach each other: siblings, merged values, and CRDT counters, sets and hashes. The crate
+//! does no I/O.
 //!
 //! A key has *items*: its value, its deadline, and each member or field. An item is a dotted version vector set (Preguiça and others,
 //! "Dotted version vectors", 2012). A write touches only its items, as the deltas of Almeida, Shoker and Baquero do ("Delta state
 //! replicated data types", 2018).
 //!
-//! Each replica keeps its *share* of an item in a cell of its own: the writes that it took, and how far it has replaced those of others.
-//! A share has one writer, so its newest version has all that matters. Hints, repair, moves and forgetting treat it as any other cell.
-//! docs/replication.md has the rules C1 to C5.
+//! Each replica keeps its *share* of an item in a separate cell. A share holds the writes that the replica accepted, and records which
+//! writes of other replicas it has replaced. A share has one writer, so its newest version supersedes all others. Hinted handoff, repair,
+//! moves and tombstone removal treat it like any other cell. `docs/replication.md` has the rules C1 to C5.
 //!
-//! | file | what it has |
+//! The main types are:
+//!
+//! - [`policy::Policy`]: what a namespace does with concurrent values.
+//! - [`state::State`]: all shares of one key that a replica knows.
+//! - [`edit::Edit`]: the changes of one command.
+//! - [`state::ShareCell`]: a share, encoded for storage.
+//!
+//! The caller finds a command with `commands::find`, and passes the key's stored cells to `State::join`. It runs the command on an
+//! `Edit::new` of that state. Then it stores and replicates the result of `Edit::cells`.
+//!
+//! This crate is internal to ringkv and has no stable API.
+//!
+//! | modules | contents |
 //! | --- | --- |
 //! | `share` | one replica's share of an item, and its bytes |
 //! | `item` | the shares of an item, read together |
@@ -18,7 +31,7 @@
 //! | `context` | what a client has read, as text |
 //! | `policy`, `merge` | what a namespace does with concurrent values |
 //! | `compare` | how two replicas find what differs in a key |
-//! | `tidy` | which shares nobody needs any more |
+//! | `tidy` | removing obsolete shares |
 
 pub mod commands;
 pub mod compare;

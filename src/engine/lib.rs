@@ -1,4 +1,24 @@
-//! The storage engine of one core.
+//! The storage engine of one core: an LSM tree with a write-ahead log, memtables and SSTables. It stores versioned cells. Two cells of one
+//! place are joined by their versions, so writes may arrive in any order.
+//!
+//! The main types are:
+//!
+//! - [`recover::NodeStore`]: the node's data folder, which the engines of all cores share.
+//! - [`Engine`]: one core's engine, set up by an [`EngineConfig`]. It belongs to one thread.
+//! - [`Batch`]: cells that are written atomically, as one log record.
+//! - [`KeyRef`]: a key with its namespace and token.
+//!
+//! They are called in this order:
+//!
+//! 1. `NodeStore::open` opens the folder, and each core recovers its data with `Engine::open`. `NodeStore::commit` then allows writes.
+//! 2. A writer takes a version from `Engine::stamp`, fills a `Batch`, and calls `Engine::write`. The cells are visible at once, and durable
+//!    when `Engine::wait_durable` returns.
+//! 3. A reader tries `Engine::peek`, which uses only memory, and calls `Engine::read` if that needs the disk.
+//! 4. Flushes, compactions and expiry run in the background until `Engine::close`.
+//!
+//! The module `format` defines every byte on disk; `docs/format.md` is its reference.
+//!
+//! This crate is internal to ringkv and has no stable API.
 
 mod batch;
 pub mod block;

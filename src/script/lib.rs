@@ -1,16 +1,28 @@
 //! Lua scripts, as EVAL and FCALL run them: Lua 5.1 with the libraries that Redis gives a script.
 //!
-//! A script is one command. It sees the database as a command does, its writes are gathered and stored at once, and if it needs what is
-//! only on disk it runs again from the start. One that takes long does so in slices, and may be ended: then nothing of it has happened.
+//! A script runs as one command. It reads the database through a `Db`, and its writes are buffered and stored together. If it needs a key
+//! that is only on disk, it runs again from the start. A slow script runs in slices and can be killed; then none of its writes is stored.
 //!
-//! Scripts have no files and no network. Their memory is bounded, and all of their work is counted, also within library functions.
+//! Scripts have no access to files or the network. Their memory is bounded, and all their work is counted, even inside library functions.
 //! `docs/scripts.md` is the manual.
 //!
-//! | files | what they have |
+//! The main types are:
+//!
+//! - [`Scripts`]: the scripts and functions of one core, and the Lua machine that runs them.
+//! - [`library::Libraries`]: a set of function libraries.
+//! - [`library::Change`]: a change to that set, such as FUNCTION LOAD.
+//!
+//! Each core calls `Scripts::new` once. `Scripts::load` serves SCRIPT LOAD, and `Scripts::run` serves EVAL, EVALSHA and FCALL. `run`
+//! returns the text of a new script, which the caller passes on to the other cores. To change the libraries, the caller computes the new
+//! set with `Scripts::changed`, stores it, and calls `Scripts::set_libraries`.
+//!
+//! This crate is internal to ringkv and has no stable API.
+//!
+//! | modules | contents |
 //! | --- | --- |
 //! | `vm` | Lua behind a safe interface; its memory limit; the meter that counts work |
-//! | `machine`, `known`, `library`, `merge` | the Lua of a core; scripts by their names; libraries of functions; merge functions |
-//! | `host`, `call`, `loader` | who pays for a run's work and runs its commands |
+//! | `machine`, `known`, `library`, `merge` | a core's Lua state; the script cache; libraries of functions; merge functions |
+//! | `host`, `call`, `loader` | charging a script's work, and running its commands |
 //! | `globals`, `readonly` | what scripts can reach, and why they cannot change it |
 //! | `basics`, `strings`, `pattern`, `tables`, `random` | replacements and guards for Lua's own libraries |
 //! | `api`, `register`, `values`, `json`, `msgpack`, `packed`, `bits` | `redis`, `cjson`, `cmsgpack`, `struct` and `bit` |
