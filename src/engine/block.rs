@@ -44,11 +44,7 @@ pub struct BlockKey {
     pub offset: u64,
 }
 
-impl CacheKey for BlockKey {
-    fn group(&self) -> u64 {
-        self.table
-    }
-}
+impl CacheKey for BlockKey {}
 
 /// A core's cache of blocks.
 pub(crate) type BlockCache = Cache<BlockKey, Rc<Block>>;

@@ -16,13 +16,11 @@ const SMALL_SHARE: usize = 10;
 const USES_MAX: u8 = 3;
 /// Entries of the main queue that may pass for another round a call, so that one insertion does not turn the whole queue.
 const PASSES_MAX: usize = 64;
-/// Slots looked at a call while entries of a removed group are being cleared away.
-const SWEEP_SLOTS: usize = 16;
+/// The most slots of the main queue that one removal visits in order to free empty ones.
+const SWEEP_SLOTS: usize = 32;
 
 /// What a cache can be keyed by.
 pub trait CacheKey: Hash + Eq {
-    /// What `remove_group` names: a table's id.
-    fn group(&self) -> u64;
     /// Bytes it holds on the heap.
     fn heap_bytes(&self) -> usize {
         0
@@ -80,8 +78,6 @@ struct State<K, V> {
     ghost: VecDeque<u64>,
     ghost_set: HashTable<u64>,
     main_entries: usize,
-    doomed: Vec<(u64, usize)>,
-    sweep_at: usize,
     budget: usize,
 }
 
@@ -113,8 +109,6 @@ impl<K: CacheKey, V: CacheValue> Cache<K, V> {
             ghost: VecDeque::new(),
             ghost_set: HashTable::new(),
             main_entries: 0,
-            doomed: Vec::new(),
-            sweep_at: 0,
             budget: budget_bytes,
         };
         let zero = || Cell::new(0);
@@ -127,7 +121,6 @@ impl<K: CacheKey, V: CacheValue> Cache<K, V> {
         let state = &mut *state;
         let node =
             state.find(self.hasher.hash_one(key), |node| key.equivalent(node)).and_then(|slot| state.slots[slot as usize].node.as_mut());
-        let node = node.filter(|node| !state.doomed.iter().any(|(group, _)| *group == node.key.group()));
         let Some(node) = node else {
             self.misses.set(self.misses.get() + 1);
             return None;
@@ -142,9 +135,8 @@ impl<K: CacheKey, V: CacheValue> Cache<K, V> {
         let hash = self.hasher.hash_one(&key);
         let mut state = self.state.borrow_mut();
         let bytes = Self::ENTRY_BYTES + key.heap_bytes() + value.heap_bytes();
-        state.sweep(SWEEP_SLOTS, &self.hasher);
         let found = state.find(hash, |other| *other == key);
-        if bytes > state.budget / SMALL_SHARE || state.doomed.iter().any(|(group, _)| *group == key.group()) {
+        if bytes > state.budget / SMALL_SHARE {
             found.map(|slot| state.take(slot, &self.hasher));
             return;
         }
@@ -161,25 +153,6 @@ impl<K: CacheKey, V: CacheValue> Cache<K, V> {
     /// Newcomers of so many bytes find room beside each other: the first is there still when the last has come.
     pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
         bytes <= self.state.borrow().budget / SMALL_SHARE
-    }
-
-    /// Takes one entry out.
-    #[cfg(test)]
-    fn remove<Q: Hash + Equivalent<K> + ?Sized>(&self, key: &Q) -> Option<V> {
-        let mut state = self.state.borrow_mut();
-        let slot = state.find(self.hasher.hash_one(key), |node| key.equivalent(node))?;
-        state.take(slot, &self.hasher).map(|node| node.value)
-    }
-
-    /// Every entry of a group is gone at once for readers; the memory comes back over the following insertions. Groups are not reused.
-    #[cfg(test)]
-    fn remove_group(&self, group: u64) {
-        let mut state = self.state.borrow_mut();
-        let slots = state.slots.len();
-        if slots > 0 {
-            state.doomed.push((group, slots));
-        }
-        state.sweep(SWEEP_SLOTS, &self.hasher);
     }
 
     /// A new budget; a smaller one takes effect at once.
@@ -244,7 +217,7 @@ impl<K: CacheKey, V: CacheValue> State<K, V> {
             self.small_bytes += Cache::<K, V>::ENTRY_BYTES;
         }
         // The small queue moves all the time; the main one might keep its empty slots for long, so it is turned until they are few.
-        for _ in 0..2 * SWEEP_SLOTS {
+        for _ in 0..SWEEP_SLOTS {
             if (self.main.len() - self.main_entries) * 4 <= self.main.len() {
                 break;
             }
@@ -353,23 +326,6 @@ impl<K: CacheKey, V: CacheValue> State<K, V> {
             Err(_) => false,
         }
     }
-
-    /// Looks at some slots for entries of removed groups.
-    fn sweep(&mut self, slots: usize, hasher: &Seeded) {
-        if self.doomed.is_empty() {
-            return;
-        }
-        for _ in 0..slots.min(self.slots.len()) {
-            self.sweep_at = (self.sweep_at + 1) % self.slots.len();
-            let slot = &self.slots[self.sweep_at];
-            let group = slot.node.as_ref().map(|node| node.key.group());
-            if group.is_some_and(|group| self.doomed.iter().any(|(doomed, _)| *doomed == group)) {
-                self.take(self.sweep_at as u32, hasher);
-            }
-            self.doomed.iter_mut().for_each(|(_, left)| *left = left.saturating_sub(1));
-        }
-        self.doomed.retain(|(_, left)| *left > 0);
-    }
 }
 
 #[cfg(test)]
@@ -378,11 +334,7 @@ mod tests {
     use ringkv_base::prng::Prng;
     use std::rc::Rc;
 
-    impl CacheKey for (u64, u64) {
-        fn group(&self) -> u64 {
-            self.0
-        }
-    }
+    impl CacheKey for (u64, u64) {}
 
     impl CacheValue for Rc<Vec<u8>> {
         fn heap_bytes(&self) -> usize {
@@ -411,8 +363,8 @@ mod tests {
             for step in 0..20_000u64 {
                 let key = (prng.below(4) + 4 * (step / 3000), prng.below(80));
                 match prng.below(20) {
-                    0 => drop(cache.remove(&key)),
-                    1 if prng.one_in(50) => cache.remove_group(step / 3000 * 4 - prng.below(2).min(step / 3000 * 4)),
+                    // A value that is too large removes the old one.
+                    0 => cache.insert(key, Rc::new(vec![key.1 as u8; 8_000])),
                     2 if prng.one_in(50) => cache.set_budget(20_000 + prng.below(60_000) as usize),
                     3..=8 => cache.insert(key, Rc::new(vec![key.1 as u8; prng.below(2500) as usize])),
                     _ => {
@@ -452,19 +404,6 @@ mod tests {
         (0..10_000).for_each(|n| cache.insert((2, n), value()));
         let after = ask(&cache, 1000);
         assert!(after >= 950, "{after}");
-    }
-
-    #[test]
-    fn a_removed_group_is_gone_at_once_and_its_memory_soon() {
-        let cache = Blocks::new(1 << 20, 1);
-        (0..200).for_each(|n| cache.insert((n % 2, n), Rc::new(vec![0; 1000])));
-        cache.remove_group(1);
-        assert!((0..100).all(|n| cache.get(&(1, 2 * n + 1)).is_none()));
-        assert!((0..100).all(|n| cache.get(&(0, 2 * n)).is_some()));
-        (0..40).for_each(|n| cache.insert((5, n), Rc::new(vec![0; 10])));
-        assert!(cache.state.borrow().doomed.is_empty());
-        assert_eq!(cache.stats().entries, 140);
-        check(&cache);
     }
 
     #[test]

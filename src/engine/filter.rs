@@ -1,6 +1,5 @@
 //! A Bloom filter over the keys of a table (Bloom, "Space/time trade-offs in hash coding with allowable errors", 1970), probed by double
-//! hashing (Kirsch and Mitzenmacher, "Less hashing, same performance", 2006), and how bits are spread over the runs of a tree
-//! (Dayan, Athanassoulis and Idreos, "Monkey: optimal navigable key-value store", 2017).
+//! hashing (Kirsch and Mitzenmacher, "Less hashing, same performance", 2006).
 //!
 //! The content on disk is the number of probes (u8), then the bits: bit `i` is bit `i % 8` of byte `i / 8`.
 
@@ -102,33 +101,6 @@ pub(crate) fn bits_for_false_positives(share: f64) -> f32 {
     (-share.clamp(1e-9, 0.5).ln() / (std::f64::consts::LN_2 * std::f64::consts::LN_2)) as f32
 }
 
-/// What a level of a tree looks like, for `bits_for_level`.
-#[derive(Clone, Copy, Debug)]
-#[cfg(test)]
-struct LevelShape {
-    pub keys: u64,
-    /// Sorted runs that a read of a missing key asks one by one.
-    pub runs: u32,
-}
-
-/// The sum of false positives that a tree's filters may have for a missing key.
-#[cfg(test)]
-const FALSE_POSITIVES_MAX: f64 = 0.01;
-/// Filters above this would cost more memory than the reads they save.
-#[cfg(test)]
-const BITS_MAX: f32 = 20.0;
-
-/// Bits a key of one level, so that the filters of all runs together stay within `FALSE_POSITIVES_MAX` with the least memory: a run's
-/// share is proportional to its keys (Monkey, section 4).
-#[cfg(test)]
-fn bits_for_level(levels: &[LevelShape], level: usize) -> f32 {
-    let total: u64 = levels.iter().map(|level| level.keys).sum();
-    let keys = levels[level].keys.max(1) as f64 / f64::from(levels[level].runs.max(1));
-    // A twentieth is kept back: the number of probes is whole, which costs a little against the theory.
-    let share = FALSE_POSITIVES_MAX * 0.95 * keys / total.max(1) as f64;
-    bits_for_false_positives(share).min(BITS_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,21 +128,5 @@ mod tests {
         assert!((0..1000u64).all(|n| !filter.may_hold(n.wrapping_mul(0x9E37_79B9_7F4A_7C15))));
         assert!(Filter::parse(&[]).is_err() && Filter::parse(&[7]).is_err() && Filter::parse(&[0, 1]).is_err());
         assert!(Filter::parse(&[31, 1]).is_err());
-    }
-
-    #[test]
-    fn the_levels_together_stay_within_a_percent_and_ten_and_a_half_bits() {
-        for levels in [
-            vec![LevelShape { keys: 1_000_000, runs: 1 }],
-            vec![LevelShape { keys: 10_000, runs: 4 }, LevelShape { keys: 100_000, runs: 1 }, LevelShape { keys: 1_000_000, runs: 1 }],
-            vec![LevelShape { keys: 50_000, runs: 8 }, LevelShape { keys: 1_000_000, runs: 1 }],
-        ] {
-            let bits: Vec<f32> = (0..levels.len()).map(|level| bits_for_level(&levels, level)).collect();
-            let sum: f64 = bits.iter().zip(&levels).map(|(&bits, level)| false_positives(bits) * f64::from(level.runs)).sum();
-            assert!(sum <= FALSE_POSITIVES_MAX, "{sum}");
-            let keys: u64 = levels.iter().map(|level| level.keys).sum();
-            let memory: f64 = bits.iter().zip(&levels).map(|(&bits, level)| f64::from(bits) * level.keys as f64).sum();
-            assert!(memory / keys as f64 <= 10.8, "{}", memory / keys as f64);
-        }
     }
 }

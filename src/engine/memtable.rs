@@ -430,14 +430,6 @@ impl Memtable {
         self.chains.version_bounds(namespace, vnode)
     }
 
-    /// The oldest and newest version ever put into a vnode, over all namespaces.
-    #[cfg(test)]
-    fn vnode_version_bounds(&self, vnode: u32) -> Option<(Version, Version)> {
-        let of_vnode = self.chains.keys().filter(|(_, other, _)| *other == vnode);
-        let of_vnode = of_vnode.filter_map(|(namespace, ..)| self.chains.version_bounds(namespace, vnode));
-        of_vnode.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
-    }
-
     /// The entries of one vnode of a namespace from the encoded place `from` on, in order of places.
     /// Touches that vnode's entries only.
     pub(crate) fn vnode_entries(&self, namespace: NamespaceId, vnode: u32, from: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -698,7 +690,6 @@ mod tests {
         let found: Vec<_> = memtable.vnode_entries(1, 5, of_vnode[3]).map(|(place, _)| place).collect();
         assert_eq!(found, of_vnode[3..]);
         assert_eq!(memtable.vnode_entries(2, 5, b"").count(), 0);
-        assert_eq!(memtable.version_bounds(1, 5).unwrap(), memtable.vnode_version_bounds(5).unwrap());
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(crate) struct TableOptions {
     pub table_id: u64,
     /// Equal arcs of the ring: version bounds are kept for each.
     pub vnodes: u32,
-    /// Of the filter; by the table's level (`filter::bits_for_level`, `filter::bits_for_false_positives`).
+    /// The size of the Bloom filter. It depends on the table's level: see `Policy::false_positives`.
     pub filter_bits_per_key: f32,
     /// A block is closed when it reaches this. It may grow by a quarter, if one aligned read of this and another `BLOCK_BYTES` covers it.
     pub block_bytes: usize,
