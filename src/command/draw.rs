@@ -1,7 +1,7 @@
 //! Elements drawn at random from hashes, sets and sorted sets: some different ones, or a number of them of which each may come again.
 
 use super::collection::{Members, SortedSet};
-use super::db::{CommandError, Db, SYNTAX};
+use super::db::{CommandError, Db, Done, SYNTAX};
 use super::quota::{HELD_BYTES, Quota};
 use super::slices::{each, mapped};
 use super::sorted_sets::Scored;
@@ -58,24 +58,10 @@ fn places(db: &mut Db<'_>, len: u64, count: i64) -> Result<Vec<u64>, CommandErro
     Ok(drawn)
 }
 
-/// Counts the bytes of what is drawn.
-enum Room {
-    Again(usize),
-    Different(Quota),
-}
-
-impl Room {
-    fn new(db: &Db<'_>, count: i64) -> Room {
-        if count < 0 { Room::Again(AGAIN_BYTES_MAX) } else { Room::Different(db.quota()) }
-    }
-
-    fn take(&mut self, bytes: usize) -> Result<(), CommandError> {
-        match self {
-            Room::Again(left) => *left = left.checked_sub(bytes).ok_or(OUT_OF_RANGE)?,
-            Room::Different(quota) => quota.hold(bytes)?,
-        }
-        Ok(())
-    }
+/// Counts the bytes of each drawn element. A negative `count` allows repeats, and has a limit of its own.
+fn byte_counter(db: &Db<'_>, count: i64) -> impl FnMut(usize) -> Done + use<> {
+    let mut quota = if count < 0 { Quota::new(AGAIN_BYTES_MAX) } else { db.quota() };
+    move |bytes| if count < 0 { quota.take(bytes, || OUT_OF_RANGE.into()) } else { quota.hold(bytes) }
 }
 
 /// Items of a hash or a set.
@@ -83,9 +69,10 @@ impl Room {
 /// # Errors
 /// `Retry`; more are wanted than anybody is given.
 pub(crate) fn members(db: &mut Db<'_>, members: &Members, count: i64) -> Result<Vec<OwnedItem>, CommandError> {
-    let (len, mut room) = (members.len(), Room::new(db, count));
+    let len = members.len();
+    let mut count_bytes = byte_counter(db, count);
     let mut add = |drawn: &mut Vec<OwnedItem>, item: OwnedItem| {
-        room.take(item.0.len() + item.1.len())?;
+        count_bytes(item.0.len() + item.1.len())?;
         drawn.push(item);
         Ok::<_, CommandError>(())
     };
@@ -115,7 +102,8 @@ pub(crate) fn members(db: &mut Db<'_>, members: &Members, count: i64) -> Result<
 /// # Errors
 /// As `members`.
 pub(crate) fn scored(db: &mut Db<'_>, set: &SortedSet, count: i64) -> Result<Vec<Scored>, CommandError> {
-    let (places, mut room) = (places(db, set.len(), count)?, Room::new(db, count));
+    let places = places(db, set.len(), count)?;
+    let mut count_bytes = byte_counter(db, count);
     let all = if places.len() as u64 > set.len() / 3 { set.range(db, 0, set.len(), false)? } else { Vec::new() };
     let mut drawn = Vec::with_capacity(places.len());
     for place in places {
@@ -124,7 +112,7 @@ pub(crate) fn scored(db: &mut Db<'_>, set: &SortedSet, count: i64) -> Result<Vec
             Some(one) => one.clone(),
             None => set.range(db, place, 1, false)?.pop().ok_or_else(super::db::damaged)?,
         };
-        room.take(one.0.len())?;
+        count_bytes(one.0.len())?;
         drawn.push(one);
     }
     Ok(drawn)

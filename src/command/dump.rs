@@ -25,18 +25,19 @@ const ELEMENT_BYTES: usize = 2;
 /// The same of a group, a consumer or a pending entry, at most.
 const PENDING_BYTES: usize = 48;
 
-/// Counts what a value takes while it is gathered: a node can give back only what it could take.
-struct Room(usize, Quota);
+/// The limits of a value that is gathered for DUMP. They ensure that RESTORE can take it again.
+struct Quotas {
+    payload: Quota,
+    memory: Quota,
+}
 
-impl Room {
+impl Quotas {
+    /// Counts one element of `bytes`.
     fn take(&mut self, bytes: usize) -> Done {
-        self.0 = self.0.checked_sub(bytes + ELEMENT_BYTES).ok_or_else(|| {
-            CommandError::from(format!(
-                "ERR the value has more than {} MiB, which is the most that is given out at once",
-                VALUE_BYTES_MAX >> 20
-            ))
+        self.payload.take(bytes + ELEMENT_BYTES, || {
+            format!("ERR the value has more than {} MiB, which is the most that is given out at once", VALUE_BYTES_MAX >> 20).into()
         })?;
-        self.1.hold(0)
+        self.memory.hold(0)
     }
 }
 
@@ -49,7 +50,7 @@ fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Comman
         })
     })?;
     let Some((kind, deadline_ms)) = kind else { return Ok(None) };
-    let mut room = Room(VALUE_BYTES_MAX, Quota::new(REDIS_ANSWER_BYTES_MAX));
+    let mut quotas = Quotas { payload: Quota::new(VALUE_BYTES_MAX), memory: Quota::new(REDIS_ANSWER_BYTES_MAX) };
     let value = match kind {
         Err(text) => Plain::String(text),
         Ok(of @ (CollectionType::Hash | CollectionType::Set)) => {
@@ -57,7 +58,7 @@ fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Comman
             let members = if is_hash { Members::hash(db, key)? } else { Members::set(db, key)? };
             let mut all = Vec::new();
             members.walk(db, &mut |first, second| {
-                room.take(first.len() + second.len())?;
+                quotas.take(first.len() + second.len())?;
                 all.push((first.to_vec(), second.to_vec()));
                 Ok(true)
             })?;
@@ -74,7 +75,7 @@ fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Comman
         Ok(CollectionType::SortedSet) => {
             let (mut all, set) = (Vec::new(), SortedSet::open(db, key)?.map_or_else(SortedSet::empty, |(set, _)| set));
             set.walk(db, 0, false, &mut |member, score| {
-                room.take(SCORE_BYTES + member.len())?;
+                quotas.take(SCORE_BYTES + member.len())?;
                 all.push((member.to_vec(), score));
                 Ok(true)
             })?;
@@ -83,7 +84,7 @@ fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Comman
         Ok(CollectionType::List) => {
             let (mut all, list) = (Vec::new(), List::open(db, key)?.map_or_else(List::empty, |(list, _)| list));
             list.walk(db, 0, false, &mut |value| {
-                room.take(value.len())?;
+                quotas.take(value.len())?;
                 all.push(value.to_vec());
                 Ok(true)
             })?;
@@ -91,18 +92,18 @@ fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, Comman
         }
         Ok(CollectionType::Stream) => {
             let stream = Stream::open(db, key)?.map_or_else(Stream::empty, |(stream, _)| stream);
-            Plain::Stream(gather_stream(db, &stream, &mut room)?)
+            Plain::Stream(gather_stream(db, &stream, &mut quotas)?)
         }
     };
     Ok(Some((value, deadline_ms)))
 }
 
-fn gather_stream(db: &mut Db<'_>, stream: &Stream, room: &mut Room) -> Result<PlainStream, CommandError> {
+fn gather_stream(db: &mut Db<'_>, stream: &Stream, quotas: &mut Quotas) -> Result<PlainStream, CommandError> {
     let (mut entries, mut groups) = (Vec::new(), Vec::new());
     stream.each(db, (Id::default(), Id::MAX), false, &mut |id, entry| {
-        room.take(entry.len())?;
+        quotas.take(entry.len())?;
         let words = fields_of(entry)?;
-        words.iter().step_by(2).try_for_each(|_| room.1.hold(0))?;
+        words.iter().step_by(2).try_for_each(|_| quotas.memory.hold(0))?;
         entries.push((id, words.into_iter().map(<[u8]>::to_vec).collect()));
         Ok(true)
     })?;
@@ -111,7 +112,7 @@ fn gather_stream(db: &mut Db<'_>, stream: &Stream, room: &mut Room) -> Result<Pl
         let mut given = PlainGroup { name: name.clone(), last: *last, read: *read, consumers: consumers.clone(), pending: Vec::new() };
         let places: HashMap<&[u8], usize> = consumers.iter().enumerate().map(|(at, consumer)| (&consumer.name[..], at)).collect();
         group.each_pending(db, Id::default(), &mut |id, Pending { consumer, given_ms, times }| {
-            room.take(SCORE_BYTES)?;
+            quotas.take(SCORE_BYTES)?;
             let whose = *places.get(&consumer[..]).ok_or_else(damaged)?;
             given.pending.push((id, whose, given_ms, times));
             Ok(true)

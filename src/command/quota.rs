@@ -20,6 +20,16 @@ impl Quota {
         Quota { left: max, max }
     }
 
+    /// Takes exactly `bytes`, for a limit with an error of its own.
+    ///
+    /// # Errors
+    /// `error`, if fewer bytes are left.
+    #[inline]
+    pub(crate) fn take(&mut self, bytes: usize, error: impl FnOnce() -> CommandError) -> Done {
+        self.left = self.left.checked_sub(bytes).ok_or_else(error)?;
+        Ok(())
+    }
+
     /// Counts an element that goes into the answer.
     ///
     /// # Errors
