@@ -143,6 +143,7 @@ impl Keyspace for Memory {
 
 impl Memory {
     fn store(&mut self, writes: &Writes) {
+        writes.check_invariants();
         self.written += writes.len();
         for node in writes.nodes() {
             let place = (Space::Nodes as u8, node.id.to_be_bytes().to_vec());
