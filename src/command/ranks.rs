@@ -128,7 +128,7 @@ impl Group {
 /// Where a member lies: its group, its row there, its place in the row.
 type Place = (usize, usize, usize);
 
-/// See the head of this file.
+/// The members of one sorted set in score order. It finds a member's rank, and the member at a rank.
 #[derive(Debug, Default)]
 pub struct Ranks {
     groups: Vec<Group>,

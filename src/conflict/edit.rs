@@ -83,7 +83,7 @@ pub struct Found {
     pub merge_error: Option<String>,
 }
 
-/// See the module.
+/// The changes of one command to one key. The command runs on it, and `cells` then returns what to store.
 pub struct Edit<'a> {
     pub(super) state: &'a State,
     pub(super) writer: Writer<'a>,

@@ -6,7 +6,7 @@ use crate::flow::receipt::Receipt;
 use ringkv_command::db::Writes;
 use std::rc::Rc;
 
-/// See the module.
+/// The result of running commands, before it is committed. Dropping it undoes their uncommitted edits.
 pub(crate) struct Computed {
     pub writes: Writes,
     /// Of everything that the commands have seen: their answers show it.

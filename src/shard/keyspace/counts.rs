@@ -155,7 +155,7 @@ impl Sample {
     }
 }
 
-/// See the head of this file.
+/// Estimates the number of keys in each database of a core, from a sample of their hashes.
 pub(crate) struct Counts {
     samples: RefCell<Vec<Sample>>,
     /// Writes to places from here on are of no interest, by database.

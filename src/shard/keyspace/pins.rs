@@ -30,7 +30,7 @@ pub(crate) struct Pin {
     touched: Touched,
 }
 
-/// See the module.
+/// The values and pages that were loaded for one command. A value is ignored once its key has been written.
 #[derive(Default)]
 pub(crate) struct Pins {
     /// By the number of their space, and by their key.

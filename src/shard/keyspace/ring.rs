@@ -28,7 +28,7 @@ pub(crate) struct Bounds {
     pub parts: usize,
 }
 
-/// See the module.
+/// Assigns slots to a database's change rows, and decides when rows are freed. Each commit calls `stored`.
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     /// The number of the next row, counted from the start.

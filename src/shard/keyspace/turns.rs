@@ -4,7 +4,7 @@ use ringkv_io::signal::Signal;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// See the module.
+/// The locks of a database: an exclusive one (`take`), and one that keeps only writers out (`take_writes`).
 #[derive(Default)]
 pub(crate) struct Turns {
     /// Somebody has the database alone; all others wait.

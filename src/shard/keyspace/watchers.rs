@@ -20,7 +20,7 @@ pub(crate) fn number_of_node(id: u64) -> u64 {
     hash64(&id.to_be_bytes()) ^ Space::Nodes as u64
 }
 
-/// See the module.
+/// The watched keys of a database. `watch` returns a flag, and a commit raises it with `touch`.
 pub(crate) struct Watchers {
     flags: RefCell<Map<u64, Vec<Weak<Cell<bool>>>>>,
     /// Flags of keys that did not exist.
