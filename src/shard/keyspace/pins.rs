@@ -30,7 +30,7 @@ pub(crate) struct Pin {
     touched: Touched,
 }
 
-/// See the module.
+/// The values and pages that were loaded for one command. A value is ignored once its key has been written.
 #[derive(Default)]
 pub(crate) struct Pins {
     /// By the number of their space, and by their key.
@@ -70,6 +70,11 @@ impl Pins {
     }
 
     pub(crate) fn clear(&mut self) {
+        debug_assert_eq!(
+            self.bytes,
+            self.pins.values().flat_map(BTreeMap::values).map(Pin::bytes).sum::<usize>(),
+            "the bytes of the pins add up"
+        );
         self.pins.clear();
         self.pages.clear();
         self.bytes = 0;

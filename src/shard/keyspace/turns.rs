@@ -4,7 +4,7 @@ use ringkv_io::signal::Signal;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// See the module.
+/// The locks of a database: an exclusive one (`take`), and one that keeps only writers out (`take_writes`).
 #[derive(Default)]
 pub(crate) struct Turns {
     /// Somebody has the database alone; all others wait.
@@ -67,6 +67,7 @@ pub(crate) struct Quiet(Rc<Turns>);
 
 impl Drop for Quiet {
     fn drop(&mut self) {
+        debug_assert!(self.0.is_quiet.get(), "only one long command at a time keeps writers out");
         self.0.is_quiet.set(false);
         self.0.changed.raise();
     }
