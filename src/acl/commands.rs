@@ -1,6 +1,6 @@
 //! What rules need to know of each command, worked out once.
 
-use ringkv_command::table::{CommandSpec, TABLE};
+use ringkv_command::table::{CommandSpec, Flag, TABLE};
 use ringkv_command::words::WORDS;
 use std::sync::LazyLock;
 
@@ -44,14 +44,16 @@ pub(super) struct Facts {
 pub(super) static FACTS: LazyLock<Vec<Facts>> = LazyLock::new(|| {
     let facts = |row: &CommandSpec| {
         let sample: ringkv_wire::resp::OwnedArgs = [&b"x"[..]; 8].into_iter().collect();
-        let is_plain =
-            row.keys == (1, 1, 1) && !row.has_flag("movablekeys") && row.group != "pubsub" && !["set", "bitfield"].contains(&row.name);
+        let is_plain = row.keys == (1, 1, 1)
+            && !row.has_flag(Flag::MovableKeys)
+            && !row.has_flag(Flag::InPubSubGroup)
+            && !row.has_flag(Flag::VariableKeyAccess);
         let one_key = match row.keys_with_flags(sample.args())[..] {
             [(1, flags)] if is_plain => Some(access_of(flags)),
             _ => None,
         };
         let is_about_data = |category| ["keyspace", "read", "write", "scripting"].contains(&category);
-        Facts { one_key, touches_data: row.keys.0 > 0 && row.group != "pubsub" || row.categories().any(is_about_data) }
+        Facts { one_key, touches_data: row.keys.0 > 0 && !row.has_flag(Flag::InPubSubGroup) || row.categories().any(is_about_data) }
     };
     all().map(facts).collect()
 });

@@ -3,7 +3,7 @@
 use super::commands::{self, CATEGORIES, FACTS, READ, WRITE, access_of, number_of};
 use super::patterns::Patterns;
 use ringkv_command::glob::fits;
-use ringkv_command::table::CommandSpec;
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_command::words::named;
 use ringkv_wire::resp::Args;
 
@@ -127,7 +127,7 @@ impl Selector {
         if meant.is_empty() {
             let bar = name.iter().rposition(|byte| *byte == b'|').filter(|_| is_allowed).ok_or(UNKNOWN)?;
             match named(&name[..bar]).ok_or(UNKNOWN)? {
-                row if row.name.contains('|') => return Err("Allowing first-arg of a subcommand is not supported"),
+                row if row.has_flag(Flag::Subcommand) => return Err("Allowing first-arg of a subcommand is not supported"),
                 _ if bar + 1 == name.len() => return Err(SYNTAX),
                 row if row.has_words => return Err(UNKNOWN),
                 row => self.first_words.push((number_of(row), name[bar + 1..].to_vec())),
@@ -188,28 +188,29 @@ impl Selector {
     }
 
     fn denial_of_arguments(&self, row: &CommandSpec, args: Args<'_>) -> Option<Denial> {
-        if row.group == "pubsub" {
-            let end = match row.name {
-                "publish" | "spublish" => args.len().min(2),
-                "subscribe" | "ssubscribe" | "psubscribe" => args.len(),
+        if row.has_flag(Flag::InPubSubGroup) {
+            let end = match row.how {
+                How::Own(Server::Publish | Server::Spublish) => args.len().min(2),
+                How::Own(Server::Subscribe | Server::Ssubscribe | Server::Psubscribe) => args.len(),
                 _ => 0,
             };
-            return (1..end).find(|at| !self.allows_channel(&args[*at], row.name == "psubscribe")).map(Denial::Channel);
+            let is_pattern = matches!(row.how, How::Own(Server::Psubscribe));
+            return (1..end).find(|at| !self.allows_channel(&args[*at], is_pattern)).map(Denial::Channel);
         }
         if self.keys.allow_all(READ | WRITE) {
             return None;
         }
         // Of several destinations the last one is used.
-        let stores = |at: &usize| {
-            (row.name == "sort" || row.name.starts_with("georadius")) && (args.is(at - 1, "store") || args.is(at - 1, "storedist"))
-        };
+        let stores = |at: &usize| row.has_flag(Flag::StoreOption) && (args.is(at - 1, "store") || args.is(at - 1, "storedist"));
         let mut keys = row.keys_with_flags(args).into_iter().chain((3..args.len()).filter(stores).map(|at| (at, "update")));
         let key = keys.find(|(at, flags)| !self.keys.allow(&args[*at], access_of(flags)));
-        let reads_any = |at: &usize| match row.name {
-            "sort" | "sort_ro" => args.is(*at, "get") || args.is(*at, "by") && args.get(at + 1).is_some_and(|by| by.contains(&b'*')),
-            // A native scan with values.
-            "scan" => args.len() == 3 && args.is(*at, "values"),
-            _ => false,
+        let reads_any = |at: &usize| {
+            if row.has_flag(Flag::ReadsByPattern) {
+                args.is(*at, "get") || args.is(*at, "by") && args.get(at + 1).is_some_and(|by| by.contains(&b'*'))
+            } else {
+                // A native scan with values.
+                matches!(row.how, How::Own(Server::Scan)) && args.len() == 3 && args.is(*at, "values")
+            }
         };
         key.map(|(at, _)| Denial::Key(at))
             .or_else(|| (2..args.len()).find(reads_any).filter(|_| !self.keys.allow_all(READ)).map(Denial::AnyKey))

@@ -10,7 +10,7 @@
 //! | `STORE?` | one follows the word, which may be anywhere. Clients are told that the place is unknown |
 //! | `?` | are not known before the command runs |
 
-use super::table::CommandSpec;
+use super::table::{Action, CommandSpec, How, Server};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -150,14 +150,15 @@ impl CommandSpec {
 
     /// The same, with what the command does with each.
     pub fn keys_with_flags(&self, args: Args<'_>) -> Vec<(usize, &'static str)> {
-        let has =
-            |words: &[&str]| (if self.name == "set" { 3 } else { 2 }..args.len()).any(|at| words.iter().any(|word| args.is(at, word)));
+        let has = |words: &[&str]| {
+            (if self.action == Action::Set { 3 } else { 2 }..args.len()).any(|at| words.iter().any(|word| args.is(at, word)))
+        };
         let mut found = Vec::new();
         for group in self.groups() {
-            let flags = match self.name {
-                "set" if !has(&["get"]) => "OW update",
-                "bitfield" if !has(&["set", "incrby"]) => "RO access",
-                "set" | "bitfield" => "RW access update",
+            let flags = match self.action {
+                Action::Set if !has(&["get"]) => "OW update",
+                Action::Bitfield if !has(&["set", "incrby"]) => "RO access",
+                Action::Set | Action::Bitfield => "RW access update",
                 _ => group.flags,
             };
             let places = group.places(args);
@@ -168,7 +169,7 @@ impl CommandSpec {
             found.extend(places.into_iter().map(|place| (place, flags)));
         }
         // MIGRATE has its keys behind the word KEYS if it names none before.
-        found.retain(|(place, _)| self.name != "migrate" || *place != 3 || !args[3].is_empty());
+        found.retain(|(place, _)| !matches!(self.how, How::Own(Server::Migrate)) || *place != 3 || !args[3].is_empty());
         found
     }
 

@@ -1,10 +1,15 @@
 //! Every command that a node knows: what clients may ask about it (COMMAND), and what carries it out. The facts are those of Redis 7.4.
 
+mod facts;
+
+pub use facts::{Action, Flag};
+
 use super::db::{Db, Done};
 use super::migrate::{dump_piece::dump_piece, restore_piece::restore_piece};
 use super::{bits, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf};
 use super::{set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
+use facts::Flags;
 use ringkv_base::bytes::is_word;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -91,46 +96,51 @@ pub struct CommandSpec {
     pub name: &'static str,
     /// How many words it has, with its name; as a negative number, at least.
     pub arity: i8,
-    /// Words behind spaces, as all texts here.
+    /// The flags as COMMAND shows them, separated by spaces. Code asks `has_flag` instead.
     pub flags: &'static str,
+    flag_set: Flags,
     /// The first key's place, the last one's, which may count from the end, and the step between two.
     pub keys: (i8, i8, i8),
     /// Beside those that follow from the flags.
     categories: &'static str,
     /// Groups of keys, see `super::key_groups`.
     pub key_groups: &'static str,
-    pub group: &'static str,
+    pub(crate) group: &'static str,
     pub(crate) since: &'static str,
     pub how: How,
-    /// Whether it writes; whether it may add to a database; whether clients may say it before their password; whether scripts may not.
+    pub action: Action,
     pub is_write: bool,
+    /// It may add data to a database.
     pub may_add: bool,
+    /// Clients may send it before they authenticate.
     pub is_open: bool,
     /// It takes a few microseconds at most, unless its arguments are large.
     pub is_quick: bool,
     /// It has several words, each with a row of its own (`super::words`).
     pub has_words: bool,
+    /// Scripts may not call it.
     pub is_noscript: bool,
     /// The place at which it usually names an element of its key's hash, set or sorted set; 0: none.
     pub element: u8,
 }
 
 impl CommandSpec {
-    pub fn has_flag(&self, flag: &str) -> bool {
-        self.flags.split(' ').any(|word| word == flag)
+    #[inline]
+    pub fn has_flag(&self, flag: Flag) -> bool {
+        self.flag_set.has(flag)
     }
 
     /// As the access rules of Redis name them.
     pub fn categories(&self) -> impl Iterator<Item = &'static str> {
         let implied = [
-            ("write", self.has_flag("write")),
-            ("read", self.has_flag("readonly") && self.group != "scripting"),
-            ("admin", self.has_flag("admin")),
-            ("dangerous", self.has_flag("admin")),
-            ("pubsub", self.has_flag("pubsub")),
-            ("blocking", self.has_flag("blocking")),
-            ("fast", self.has_flag("fast")),
-            ("slow", !self.has_flag("fast")),
+            ("write", self.has_flag(Flag::Write)),
+            ("read", self.has_flag(Flag::ReadOnly) && !self.has_flag(Flag::InScriptingGroup)),
+            ("admin", self.has_flag(Flag::Admin)),
+            ("dangerous", self.has_flag(Flag::Admin)),
+            ("pubsub", self.has_flag(Flag::PubSub)),
+            ("blocking", self.has_flag(Flag::Blocking)),
+            ("fast", self.has_flag(Flag::Fast)),
+            ("slow", !self.has_flag(Flag::Fast)),
         ];
         let own = self.categories.split(' ').filter(|name| !name.is_empty());
         implied.into_iter().filter(|(_, is_so)| *is_so).map(|(name, _)| name).chain(own)
@@ -147,13 +157,33 @@ impl CommandSpec {
     }
 }
 
-/// Commands that are quick though Redis does not call them so.
-const QUICK: &str = "del getrange hgetall lindex lset psetex set setbit setex";
-/// Commands that name an element behind their key, and those that name it behind a number.
-const WITH_ELEMENT: &str = "hdel hexists hget hincrby hincrbyfloat hmget hmset hset hsetnx sadd sismember srem zrank zrem zrevrank zscore";
-const WITH_SCORE: &str = "zadd zincrby";
-/// Commands that have several words.
-const WITH_WORDS: &str = "acl client cluster command config function latency memory module object pubsub script slowlog xgroup xinfo";
+/// Rows add facts with these methods, at compile time.
+impl CommandSpec {
+    pub(super) const fn with(self, flag: Flag) -> CommandSpec {
+        CommandSpec { flag_set: self.flag_set.with(flag, true), ..self }
+    }
+
+    pub(super) const fn does(self, action: Action) -> CommandSpec {
+        CommandSpec { action, ..self }
+    }
+
+    pub(super) const fn subcommand_of(self, command: &CommandSpec) -> CommandSpec {
+        CommandSpec { flag_set: self.flag_set.inherit(command.flag_set), ..self }
+    }
+
+    /// The command is quick, although Redis does not flag it `fast`.
+    const fn quick(self) -> CommandSpec {
+        CommandSpec { is_quick: true, ..self }
+    }
+
+    const fn element_at(self, element: u8) -> CommandSpec {
+        CommandSpec { element, ..self }
+    }
+
+    const fn with_words(self) -> CommandSpec {
+        CommandSpec { has_words: true, ..self }
+    }
+}
 
 #[allow(clippy::too_many_arguments)]
 pub(super) const fn row(
@@ -168,27 +198,54 @@ pub(super) const fn row(
 ) -> CommandSpec {
     // PFCOUNT keeps its estimate.
     let keeps_count = has_word(flags, "readonly") && has_word(flags, "may_replicate");
-    let (is_write, is_open) = (has_word(flags, "write") || keeps_count, has_word(flags, "no_auth"));
-    let (may_add, is_noscript) = (has_word(flags, "denyoom") || matches!(how, Eval), has_word(flags, "noscript"));
-    let (has_words, is_quick) = (has_word(WITH_WORDS, name), has_word(flags, "fast") || has_word(QUICK, name));
+    let flag_set = Flags::NONE
+        .with(Flag::Admin, has_word(flags, "admin"))
+        .with(Flag::Blocking, has_word(flags, "blocking"))
+        .with(Flag::Fast, has_word(flags, "fast"))
+        .with(Flag::Loading, has_word(flags, "loading"))
+        .with(Flag::MovableKeys, has_word(flags, "movablekeys"))
+        .with(Flag::NoMandatoryKeys, has_word(flags, "no_mandatory_keys"))
+        .with(Flag::NoMulti, has_word(flags, "no_multi"))
+        .with(Flag::PubSub, has_word(flags, "pubsub"))
+        .with(Flag::ReadOnly, has_word(flags, "readonly"))
+        .with(Flag::Write, has_word(flags, "write"))
+        .with(Flag::InConnectionGroup, has_word(group, "connection"))
+        .with(Flag::InPubSubGroup, has_word(group, "pubsub"))
+        .with(Flag::InScriptingGroup, has_word(group, "scripting"))
+        .with(Flag::Subcommand, has_bar(name))
+        .with(Flag::VariableKeyAccess, has_word(key_groups, "variable_flags"));
     CommandSpec {
         name,
         arity,
         flags,
+        flag_set,
         keys,
         categories,
         key_groups,
         group,
         since,
         how,
-        is_write,
-        may_add,
-        is_open,
-        is_noscript,
-        is_quick,
-        has_words,
-        element: 2 * has_word(WITH_ELEMENT, name) as u8 + 3 * has_word(WITH_SCORE, name) as u8,
+        action: Action::Other,
+        is_write: flag_set.has(Flag::Write) || keeps_count,
+        may_add: has_word(flags, "denyoom") || matches!(how, Eval),
+        is_open: has_word(flags, "no_auth"),
+        is_noscript: has_word(flags, "noscript"),
+        is_quick: flag_set.has(Flag::Fast),
+        has_words: false,
+        element: 0,
     }
+}
+
+/// The name of a subcommand has a bar, as in `client|kill`.
+const fn has_bar(name: &str) -> bool {
+    let mut rest = name.as_bytes();
+    while let [first, tail @ ..] = rest {
+        if *first == b'|' {
+            return true;
+        }
+        rest = tail;
+    }
+    false
 }
 
 /// Whether a word stands among others behind spaces.
@@ -211,105 +268,120 @@ const fn has_word(text: &str, word: &str) -> bool {
 /// In the order of their names.
 #[rustfmt::skip]
 pub static TABLE: &[CommandSpec] = &[
-    row("acl", -2, "", (0, 0, 0), "", "", ("server", "6.0.0"), Own(Server::Acl)),
+    row("acl", -2, "", (0, 0, 0), "", "", ("server", "6.0.0"), Own(Server::Acl))
+        .with_words().with(Flag::AboutNode).with(Flag::OnClusterPort),
     row("append", 3, "write denyoom fast", (1, 1, 1), "string", "RW insert 1 0 1", ("string", "2.0.0"), Run(strings::append)),
-    row("asking", 1, "fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster)),
+    row("asking", 1, "fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster)).does(Action::Asking),
     row("auth", -2, "noscript loading stale fast no_auth allow_busy", (0, 0, 0), "connection",
-        "", ("connection", "1.0.0"), Own(Server::Auth)),
+        "", ("connection", "1.0.0"), Own(Server::Auth)).with(Flag::Handshake),
     row("bgrewriteaof", 1, "admin noscript no_async_loading", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Bgrewriteaof)),
     row("bgsave", -1, "admin noscript no_async_loading", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Bgsave)),
     row("bitcount", -2, "readonly", (1, 1, 1), "bitmap", "RO access 1 0 1", ("bitmap", "2.6.0"), Run(bits::bitcount)),
     row("bitfield", -2, "write denyoom", (1, 1, 1), "bitmap",
-        "RW access update variable_flags 1 0 1", ("bitmap", "3.2.0"), Run(bits::bitfield)),
+        "RW access update variable_flags 1 0 1", ("bitmap", "3.2.0"), Run(bits::bitfield)).does(Action::Bitfield),
     row("bitfield_ro", -2, "readonly fast", (1, 1, 1), "bitmap", "RO access 1 0 1", ("bitmap", "6.0.0"), Run(bits::bitfield_ro)),
     row("bitop", -4, "write denyoom", (2, -1, 1), "bitmap", "OW update 2 0 1;RO access 3 -1 1", ("bitmap", "2.6.0"), Run(bits::bitop)),
     row("bitpos", -3, "readonly", (1, 1, 1), "bitmap", "RO access 1 0 1", ("bitmap", "2.8.7"), Run(bits::bitpos)),
     row("blmove", 6, "write denyoom blocking", (1, 2, 1), "list", "RW access delete 1 0 1;RW insert 2 0 1", ("list", "6.2.0"),
-        Wait(lists::lmove, 0)),
-    row("blmpop", -5, "write blocking movablekeys", (0, 0, 0), "list", "RW access delete 2 n", ("list", "7.0.0"), Wait(lists::lmpop, 1)),
-    row("blpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::blpop, 0)),
-    row("brpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::brpop, 0)),
+        Wait(lists::lmove, 0)).does(Action::Blmove),
+    row("blmpop", -5, "write blocking movablekeys", (0, 0, 0), "list", "RW access delete 2 n", ("list", "7.0.0"), Wait(lists::lmpop, 1))
+        .does(Action::Blmpop),
+    row("blpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::blpop, 0))
+        .does(Action::Blpop),
+    row("brpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::brpop, 0))
+        .does(Action::Brpop),
     row("brpoplpush", 4, "write denyoom blocking", (1, 2, 1), "list",
-        "RW access delete 1 0 1;RW insert 2 0 1", ("list", "2.2.0"), Wait(lists::rpoplpush, 0)),
+        "RW access delete 1 0 1;RW insert 2 0 1", ("list", "2.2.0"), Wait(lists::rpoplpush, 0)).does(Action::Blmove),
     row("bzmpop", -5, "write blocking movablekeys", (0, 0, 0), "sortedset",
-        "RW access delete 2 n", ("sorted-set", "7.0.0"), Wait(sorted_sets::zmpop, 1)),
+        "RW access delete 2 n", ("sorted-set", "7.0.0"), Wait(sorted_sets::zmpop, 1)).does(Action::Bzpop),
     row("bzpopmax", -3, "write blocking fast", (1, -2, 1), "sortedset", "RW access delete 1 -2 1", ("sorted-set", "5.0.0"),
-        Wait(sorted_sets::bzpopmax, 0)),
+        Wait(sorted_sets::bzpopmax, 0)).does(Action::Bzpop),
     row("bzpopmin", -3, "write blocking fast", (1, -2, 1), "sortedset", "RW access delete 1 -2 1", ("sorted-set", "5.0.0"),
-        Wait(sorted_sets::bzpopmin, 0)),
-    row("client", -2, "", (0, 0, 0), "", "", ("connection", "2.4.0"), Own(Server::Client)),
-    row("cluster", -2, "", (0, 0, 0), "", "", ("cluster", "3.0.0"), Own(Server::Cluster)),
-    row("command", -1, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13"), Own(Server::Command)),
-    row("config", -2, "", (0, 0, 0), "", "", ("server", "2.0.0"), Own(Server::Config)),
-    row("copy", -3, "write denyoom", (1, 2, 1), "keyspace", "RO access 1 0 1;OW update 2 0 1", ("generic", "6.2.0"), Between(keys::copy)),
+        Wait(sorted_sets::bzpopmin, 0)).does(Action::Bzpop),
+    row("client", -2, "", (0, 0, 0), "", "", ("connection", "2.4.0"), Own(Server::Client)).with_words(),
+    row("cluster", -2, "", (0, 0, 0), "", "", ("cluster", "3.0.0"), Own(Server::Cluster)).with_words(),
+    row("command", -1, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13"), Own(Server::Command))
+        .with_words().with(Flag::AboutNode).with(Flag::OnClusterPort),
+    row("config", -2, "", (0, 0, 0), "", "", ("server", "2.0.0"), Own(Server::Config)).with_words(),
+    row("copy", -3, "write denyoom", (1, 2, 1), "keyspace", "RO access 1 0 1;OW update 2 0 1", ("generic", "6.2.0"), Between(keys::copy))
+        .does(Action::Copy),
     row("dbsize", 1, "readonly fast", (0, 0, 0), "keyspace", "", ("server", "1.0.0"), Own(Server::Dbsize)),
     row("debug", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Debug)),
     row("decr", 2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::decr)),
     row("decrby", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::decrby)),
-    row("del", -2, "write", (1, -1, 1), "keyspace", "RM delete 1 -1 1", ("generic", "1.0.0"), Run(keys::del)),
+    row("del", -2, "write", (1, -1, 1), "keyspace", "RM delete 1 -1 1", ("generic", "1.0.0"), Run(keys::del)).quick(),
     row("discard", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction",
-        "", ("transactions", "2.0.0"), Own(Server::Discard)),
+        "", ("transactions", "2.0.0"), Own(Server::Discard)).with(Flag::OnClusterPort),
     row("dump", 2, "readonly", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "2.6.0"), Run(dump::dump)),
     row("dump-piece", -4, "readonly", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.4.0"), Run(dump_piece)),
-    row("echo", 2, "loading stale fast", (0, 0, 0), "connection", "", ("connection", "1.0.0"), Own(Server::Echo)),
+    row("echo", 2, "loading stale fast", (0, 0, 0), "connection", "", ("connection", "1.0.0"), Own(Server::Echo)).with(Flag::Handshake),
     row("eval", -3, "noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
-        "RW access update 2 n", ("scripting", "2.6.0"), Eval),
+        "RW access update 2 n", ("scripting", "2.6.0"), Eval).with(Flag::MayWrite),
     row("eval_ro", -3, "readonly noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
         "RO access 2 n", ("scripting", "7.0.0"), Eval),
     row("evalsha", -3, "noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
-        "RW access update 2 n", ("scripting", "2.6.0"), Eval),
+        "RW access update 2 n", ("scripting", "2.6.0"), Eval).with(Flag::MayWrite).does(Action::Evalsha),
     row("evalsha_ro", -3, "readonly noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
-        "RO access 2 n", ("scripting", "7.0.0"), Eval),
+        "RO access 2 n", ("scripting", "7.0.0"), Eval).does(Action::Evalsha),
     row("exec", 1, "noscript loading stale skip_slowlog", (0, 0, 0), "transaction", "", ("transactions", "1.2.0"), Own(Server::Exec)),
     row("exists", -2, "readonly fast", (1, -1, 1), "keyspace", "RO 1 -1 1", ("generic", "1.0.0"), Run(keys::exists)),
     row("expire", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "1.0.0"), Run(expiry::expire)),
     row("expireat", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "1.2.0"), Run(expiry::expireat)),
     row("expiretime", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.0.0"), Run(expiry::expiretime)),
-    row("failover", -1, "admin noscript stale", (0, 0, 0), "", "", ("server", "6.2.0"), Own(Server::Replication)),
+    row("failover", -1, "admin noscript stale", (0, 0, 0), "", "", ("server", "6.2.0"), Own(Server::Replication)).does(Action::Failover),
     row("fcall", -3, "noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
-        "RW access update 2 n", ("scripting", "7.0.0"), Eval),
+        "RW access update 2 n", ("scripting", "7.0.0"), Eval).with(Flag::MayWrite).does(Action::Fcall),
     row("fcall_ro", -3, "readonly noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
-        "RO access 2 n", ("scripting", "7.0.0"), Eval),
+        "RO access 2 n", ("scripting", "7.0.0"), Eval).does(Action::Fcall),
     row("flushall", -1, "write", (0, 0, 0), "keyspace dangerous", "", ("server", "1.0.0"), Own(Server::Flushall)),
     row("flushdb", -1, "write", (0, 0, 0), "keyspace dangerous", "", ("server", "1.0.0"), Own(Server::Flushdb)),
-    row("function", -2, "", (0, 0, 0), "", "", ("scripting", "7.0.0"), Own(Server::Function)),
+    row("function", -2, "", (0, 0, 0), "", "", ("scripting", "7.0.0"), Own(Server::Function)).with_words(),
     row("geoadd", -5, "write denyoom", (1, 1, 1), "geo", "RW update 1 0 1", ("geo", "3.2.0"), Run(geo::geoadd)),
     row("geodist", -4, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.0"), Run(geo::geodist)),
     row("geohash", -2, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.0"), Run(geo::geohash)),
     row("geopos", -2, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.0"), Run(geo::geopos)),
     row("georadius", -6, "write denyoom movablekeys", (1, 1, 1), "geo",
-        "RO access 1 0 1;OW update STORE@6 0 1;OW update STOREDIST@6 0 1", ("geo", "3.2.0"), Run(geo::georadius)),
-    row("georadius_ro", -6, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.10"), Run(geo::georadius_ro)),
+        "RO access 1 0 1;OW update STORE@6 0 1;OW update STOREDIST@6 0 1", ("geo", "3.2.0"), Run(geo::georadius)).with(Flag::StoreOption),
+    row("georadius_ro", -6, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.10"), Run(geo::georadius_ro))
+        .with(Flag::StoreOption),
     row("georadiusbymember", -5, "write denyoom movablekeys", (1, 1, 1), "geo",
-        "RO access 1 0 1;OW update STORE@5 0 1;OW update STOREDIST@5 0 1", ("geo", "3.2.0"), Run(geo::georadiusbymember)),
+        "RO access 1 0 1;OW update STORE@5 0 1;OW update STOREDIST@5 0 1", ("geo", "3.2.0"), Run(geo::georadiusbymember))
+        .with(Flag::StoreOption),
     row("georadiusbymember_ro", -5, "readonly", (1, 1, 1), "geo",
-        "RO access 1 0 1", ("geo", "3.2.10"), Run(geo::georadiusbymember_ro)),
+        "RO access 1 0 1", ("geo", "3.2.10"), Run(geo::georadiusbymember_ro)).with(Flag::StoreOption),
     row("geosearch", -7, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "6.2.0"), Run(geo::geosearch)),
     row("geosearchstore", -8, "write denyoom", (1, 2, 1), "geo",
         "OW update 1 0 1;RO access 2 0 1", ("geo", "6.2.0"), Run(geo::geosearchstore)),
-    row("get", 2, "readonly fast", (1, 1, 1), "string", "RO access 1 0 1", ("string", "1.0.0"), Run(strings::get)),
+    row("get", 2, "readonly fast", (1, 1, 1), "string", "RO access 1 0 1", ("string", "1.0.0"), Run(strings::get)).with(Flag::SmallRead),
     row("getbit", 3, "readonly fast", (1, 1, 1), "bitmap", "RO access 1 0 1", ("bitmap", "2.2.0"), Run(bits::getbit)),
-    row("getdel", 2, "write fast", (1, 1, 1), "string", "RW access delete 1 0 1", ("string", "6.2.0"), Run(strings::getdel)),
-    row("getex", -2, "write fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "6.2.0"), Run(strings::getex)),
-    row("getrange", 4, "readonly", (1, 1, 1), "string", "RO access 1 0 1", ("string", "2.4.0"), Run(strings::getrange)),
-    row("getset", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::getset)),
-    row("hdel", -3, "write fast", (1, 1, 1), "hash", "RW delete 1 0 1", ("hash", "2.0.0"), Run(hashes::hdel)),
+    row("getdel", 2, "write fast", (1, 1, 1), "string", "RW access delete 1 0 1", ("string", "6.2.0"), Run(strings::getdel))
+        .with(Flag::CountsHits),
+    row("getex", -2, "write fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "6.2.0"), Run(strings::getex))
+        .with(Flag::CountsHits),
+    row("getrange", 4, "readonly", (1, 1, 1), "string", "RO access 1 0 1", ("string", "2.4.0"), Run(strings::getrange)).quick(),
+    row("getset", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::getset))
+        .with(Flag::CountsHits),
+    row("hdel", -3, "write fast", (1, 1, 1), "hash", "RW delete 1 0 1", ("hash", "2.0.0"), Run(hashes::hdel)).element_at(2),
     row("hello", -1, "noscript loading stale fast no_auth allow_busy", (0, 0, 0), "connection",
-        "", ("connection", "6.0.0"), Own(Server::Hello)),
-    row("hexists", 3, "readonly fast", (1, 1, 1), "hash", "RO 1 0 1", ("hash", "2.0.0"), Run(hashes::hexists)),
+        "", ("connection", "6.0.0"), Own(Server::Hello)).with(Flag::Handshake),
+    row("hexists", 3, "readonly fast", (1, 1, 1), "hash", "RO 1 0 1", ("hash", "2.0.0"), Run(hashes::hexists))
+        .element_at(2).with(Flag::SmallRead),
     row("hexpire", -6, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hexpire)),
     row("hexpireat", -6, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hexpireat)),
     row("hexpiretime", -5, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hexpiretime)),
-    row("hget", 3, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hget)),
-    row("hgetall", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hgetall)),
+    row("hget", 3, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hget))
+        .element_at(2).with(Flag::SmallRead),
+    row("hgetall", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hgetall)).quick(),
     row("hgetdel", -5, "write fast", (1, 1, 1), "hash", "RW access delete 1 0 1", ("hash", "8.0.0"), Run(field_values::hgetdel)),
     row("hgetex", -5, "write fast", (1, 1, 1), "hash", "RW access update 1 0 1", ("hash", "8.0.0"), Run(field_values::hgetex)),
-    row("hincrby", 4, "write denyoom fast", (1, 1, 1), "hash", "RW access update 1 0 1", ("hash", "2.0.0"), Run(hashes::hincrby)),
-    row("hincrbyfloat", 4, "write denyoom fast", (1, 1, 1), "hash", "RW access update 1 0 1", ("hash", "2.6.0"), Run(hashes::hincrbyfloat)),
+    row("hincrby", 4, "write denyoom fast", (1, 1, 1), "hash", "RW access update 1 0 1", ("hash", "2.0.0"), Run(hashes::hincrby))
+        .element_at(2),
+    row("hincrbyfloat", 4, "write denyoom fast", (1, 1, 1), "hash", "RW access update 1 0 1", ("hash", "2.6.0"), Run(hashes::hincrbyfloat))
+        .element_at(2),
     row("hkeys", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hkeys)),
-    row("hlen", 2, "readonly fast", (1, 1, 1), "hash", "RO 1 0 1", ("hash", "2.0.0"), Run(hashes::hlen)),
-    row("hmget", -3, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hmget)),
-    row("hmset", -4, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "2.0.0"), Run(hashes::hmset)),
+    row("hlen", 2, "readonly fast", (1, 1, 1), "hash", "RO 1 0 1", ("hash", "2.0.0"), Run(hashes::hlen)).with(Flag::SmallRead),
+    row("hmget", -3, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hmget)).element_at(2),
+    row("hmset", -4, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "2.0.0"), Run(hashes::hmset)).element_at(2),
     row("hpersist", -5, "write fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hpersist)),
     row("hpexpire", -6, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hpexpire)),
     row("hpexpireat", -6, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hpexpireat)),
@@ -317,9 +389,9 @@ pub static TABLE: &[CommandSpec] = &[
     row("hpttl", -5, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hpttl)),
     row("hrandfield", -2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "6.2.0"), Run(hashes::hrandfield)),
     row("hscan", -3, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.8.0"), Run(hashes::hscan)),
-    row("hset", -4, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "2.0.0"), Run(hashes::hset)),
+    row("hset", -4, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "2.0.0"), Run(hashes::hset)).element_at(2),
     row("hsetex", -6, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "8.0.0"), Run(field_values::hsetex)),
-    row("hsetnx", 4, "write denyoom fast", (1, 1, 1), "hash", "RW insert 1 0 1", ("hash", "2.0.0"), Run(hashes::hsetnx)),
+    row("hsetnx", 4, "write denyoom fast", (1, 1, 1), "hash", "RW insert 1 0 1", ("hash", "2.0.0"), Run(hashes::hsetnx)).element_at(2),
     row("hstrlen", 3, "readonly fast", (1, 1, 1), "hash", "RO 1 0 1", ("hash", "3.2.0"), Run(hashes::hstrlen)),
     row("httl", -5, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "7.4.0"), Run(field_expiry::httl)),
     row("hvals", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hvals)),
@@ -327,67 +399,74 @@ pub static TABLE: &[CommandSpec] = &[
     row("incrby", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::incrby)),
     row("incrbyfloat", 3, "write denyoom fast", (1, 1, 1), "string",
         "RW access update 1 0 1", ("string", "2.6.0"), Run(strings::incrbyfloat)),
-    row("info", -1, "loading stale", (0, 0, 0), "dangerous", "", ("server", "1.0.0"), Own(Server::Info)),
+    row("info", -1, "loading stale", (0, 0, 0), "dangerous", "", ("server", "1.0.0"), Own(Server::Info)).with(Flag::AboutNode),
     row("keys", 2, "readonly", (0, 0, 0), "keyspace dangerous", "", ("generic", "1.0.0"), Own(Server::Keys)),
     row("lastsave", 1, "loading stale fast", (0, 0, 0), "admin dangerous", "", ("server", "1.0.0"), Own(Server::Lastsave)),
-    row("latency", -2, "", (0, 0, 0), "", "", ("server", "2.8.13"), Own(Server::Latency)),
+    row("latency", -2, "", (0, 0, 0), "", "", ("server", "2.8.13"), Own(Server::Latency)).with_words().with(Flag::OnClusterPort),
     row("lcs", -3, "readonly", (1, 2, 1), "string", "RO access 1 1 1", ("string", "7.0.0"), Run(strings::lcs)),
-    row("lindex", 3, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "1.0.0"), Run(lists::lindex)),
+    row("lindex", 3, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "1.0.0"), Run(lists::lindex)).quick(),
     row("linsert", 5, "write denyoom", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "2.2.0"), Run(lists::linsert)),
     row("llen", 2, "readonly fast", (1, 1, 1), "list", "RO 1 0 1", ("list", "1.0.0"), Run(lists::llen)),
     row("lmove", 5, "write denyoom", (1, 2, 1), "list", "RW access delete 1 0 1;RW insert 2 0 1", ("list", "6.2.0"), Run(lists::lmove)),
     row("lmpop", -4, "write movablekeys", (0, 0, 0), "list", "RW access delete 1 n", ("list", "7.0.0"), Run(lists::lmpop)),
-    row("lolwut", -1, "readonly fast", (0, 0, 0), "", "", ("server", "5.0.0"), Own(Server::Lolwut)),
+    row("lolwut", -1, "readonly fast", (0, 0, 0), "", "", ("server", "5.0.0"), Own(Server::Lolwut)).with(Flag::OnClusterPort),
     row("lpop", -2, "write fast", (1, 1, 1), "list", "RW access delete 1 0 1", ("list", "1.0.0"), Run(lists::lpop)),
     row("lpos", -3, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "6.0.6"), Run(lists::lpos)),
     row("lpush", -3, "write denyoom fast", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "1.0.0"), Run(lists::lpush)),
     row("lpushx", -3, "write denyoom fast", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "2.2.0"), Run(lists::lpushx)),
-    row("lrange", 4, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "1.0.0"), Run(lists::lrange)),
+    row("lrange", 4, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "1.0.0"), Run(lists::lrange)).with(Flag::IndexRange),
     row("lrem", 4, "write", (1, 1, 1), "list", "RW delete 1 0 1", ("list", "1.0.0"), Run(lists::lrem)),
-    row("lset", 4, "write denyoom", (1, 1, 1), "list", "RW update 1 0 1", ("list", "1.0.0"), Run(lists::lset)),
+    row("lset", 4, "write denyoom", (1, 1, 1), "list", "RW update 1 0 1", ("list", "1.0.0"), Run(lists::lset)).quick(),
     row("ltrim", 4, "write", (1, 1, 1), "list", "RW delete 1 0 1", ("list", "1.0.0"), Run(lists::ltrim)),
-    row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)),
+    row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)).with_words(),
     row("mget", -2, "readonly fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "1.0.0"), Run(strings::mget)),
     row("migrate", -6, "write movablekeys", (3, 3, 1), "keyspace dangerous",
         "RW access delete 3 0 1;RW access delete incomplete KEYS@-2 -1 1", ("generic", "2.6.0"), Own(Server::Migrate)),
-    row("module", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Own(Server::Module)),
+    row("module", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Own(Server::Module)).with_words(),
     row("monitor", 1, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Monitor)),
-    row("move", 3, "write fast", (1, 1, 1), "keyspace", "RW access update 1 0 1", ("generic", "1.0.0"), Between(dump::move_at_once)),
+    row("move", 3, "write fast", (1, 1, 1), "keyspace", "RW access update 1 0 1", ("generic", "1.0.0"), Between(dump::move_at_once))
+        .does(Action::Move),
     row("mset", -3, "write denyoom", (1, -1, 2), "string", "OW update 1 -1 2", ("string", "1.0.1"), Run(strings::mset)),
     row("msetnx", -3, "write denyoom", (1, -1, 2), "string", "OW insert 1 -1 2", ("string", "1.0.1"), Run(strings::msetnx)),
     row("multi", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction", "", ("transactions", "1.2.0"), Own(Server::Multi)),
-    row("object", -2, "", (0, 0, 0), "", "", ("generic", "2.2.3"), Run(keys::object)),
+    row("object", -2, "", (0, 0, 0), "", "", ("generic", "2.2.3"), Run(keys::object)).with_words(),
     row("persist", 2, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.2.0"), Run(expiry::persist)),
     row("pexpire", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.6.0"), Run(expiry::pexpire)),
     row("pexpireat", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.6.0"), Run(expiry::pexpireat)),
     row("pexpiretime", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.0.0"), Run(expiry::pexpiretime)),
     row("pfadd", -2, "write denyoom fast", (1, 1, 1), "hyperloglog", "RW insert 1 0 1", ("hyperloglog", "2.8.9"), Run(pf::pfadd)),
     row("pfcount", -2, "readonly may_replicate", (1, -1, 1), "hyperloglog",
-        "RW access 1 -1 1", ("hyperloglog", "2.8.9"), Run(pf::pfcount)),
+        "RW access 1 -1 1", ("hyperloglog", "2.8.9"), Run(pf::pfcount)).with(Flag::MayWrite),
     row("pfdebug", 3, "write denyoom admin", (2, 2, 1), "hyperloglog", "RW access 2 0 1", ("hyperloglog", "2.8.9"), Run(pf::pfdebug)),
     row("pfmerge", -2, "write denyoom", (1, -1, 1), "hyperloglog",
         "RW access insert 1 0 1;RO access 2 -1 1", ("hyperloglog", "2.8.9"), Run(pf::pfmerge)),
     row("pfselftest", 1, "admin", (0, 0, 0), "hyperloglog", "", ("hyperloglog", "2.8.9"), Run(pf::pfselftest)),
-    row("ping", -1, "fast", (0, 0, 0), "connection", "", ("connection", "1.0.0"), Own(Server::Ping)),
-    row("psetex", 4, "write denyoom", (1, 1, 1), "string", "OW update 1 0 1", ("string", "2.6.0"), Run(strings::psetex)),
+    row("ping", -1, "fast", (0, 0, 0), "connection", "", ("connection", "1.0.0"), Own(Server::Ping)).with(Flag::Handshake),
+    row("psetex", 4, "write denyoom", (1, 1, 1), "string", "OW update 1 0 1", ("string", "2.6.0"), Run(strings::psetex)).quick(),
     row("psubscribe", -2, "pubsub noscript loading stale", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Psubscribe)),
-    row("psync", -3, "admin noscript no_async_loading no_multi", (0, 0, 0), "", "", ("server", "2.8.0"), Own(Server::Replication)),
-    row("pttl", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "2.6.0"), Run(expiry::pttl)),
-    row("publish", 3, "pubsub loading stale fast", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Publish)),
-    row("pubsub", -2, "", (0, 0, 0), "", "", ("pubsub", "2.8.0"), Own(Server::Pubsub)),
+    row("psync", -3, "admin noscript no_async_loading no_multi", (0, 0, 0), "", "", ("server", "2.8.0"), Own(Server::Replication))
+        .does(Action::Sync),
+    row("pttl", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "2.6.0"), Run(expiry::pttl))
+        .with(Flag::SmallRead),
+    row("publish", 3, "pubsub loading stale fast", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Publish)).with(Flag::MayWrite),
+    row("pubsub", -2, "", (0, 0, 0), "", "", ("pubsub", "2.8.0"), Own(Server::Pubsub)).with_words(),
     row("punsubscribe", -1, "pubsub noscript loading stale", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Punsubscribe)),
     row("quit", -1, "noscript loading stale fast no_auth allow_busy", (0, 0, 0), "connection",
-        "", ("connection", "1.0.0"), Own(Server::Quit)),
+        "", ("connection", "1.0.0"), Own(Server::Quit)).with(Flag::Handshake),
     row("randomkey", 1, "readonly", (0, 0, 0), "keyspace", "", ("generic", "1.0.0"), Own(Server::Randomkey)),
-    row("readonly", 1, "loading stale fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster)),
-    row("readwrite", 1, "loading stale fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster)),
+    row("readonly", 1, "loading stale fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster))
+        .does(Action::Readonly),
+    row("readwrite", 1, "loading stale fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster))
+        .does(Action::Readwrite),
     row("rename", 3, "write", (1, 2, 1), "keyspace", "RW access delete 1 0 1;OW update 2 0 1", ("generic", "1.0.0"), Run(keys::rename)),
     row("renamenx", 3, "write fast", (1, 2, 1), "keyspace",
         "RW access delete 1 0 1;OW insert 2 0 1", ("generic", "1.0.0"), Run(keys::renamenx)),
-    row("replconf", -1, "admin noscript loading stale allow_busy", (0, 0, 0), "", "", ("server", "3.0.0"), Own(Server::Replication)),
-    row("replicaof", 3, "admin noscript stale no_async_loading", (0, 0, 0), "", "", ("server", "5.0.0"), Own(Server::Replication)),
+    row("replconf", -1, "admin noscript loading stale allow_busy", (0, 0, 0), "", "", ("server", "3.0.0"), Own(Server::Replication))
+        .does(Action::Sync),
+    row("replicaof", 3, "admin noscript stale no_async_loading", (0, 0, 0), "", "", ("server", "5.0.0"), Own(Server::Replication))
+        .does(Action::Replicaof),
     row("reset", 1, "noscript loading stale fast no_auth allow_busy", (0, 0, 0), "connection",
-        "", ("connection", "6.2.0"), Own(Server::Reset)),
+        "", ("connection", "6.2.0"), Own(Server::Reset)).with(Flag::Handshake),
     row("restore", -4, "write denyoom", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("generic", "2.6.0"), Run(dump::restore)),
     row("restore-asking", -4, "write denyoom asking", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("server", "3.0.0"),
         Run(dump::restore)),
@@ -398,17 +477,18 @@ pub static TABLE: &[CommandSpec] = &[
         "RW access delete 1 0 1;RW insert 2 0 1", ("list", "1.2.0"), Run(lists::rpoplpush)),
     row("rpush", -3, "write denyoom fast", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "1.0.0"), Run(lists::rpush)),
     row("rpushx", -3, "write denyoom fast", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "2.2.0"), Run(lists::rpushx)),
-    row("sadd", -3, "write denyoom fast", (1, 1, 1), "set", "RW insert 1 0 1", ("set", "1.0.0"), Run(sets::sadd)),
+    row("sadd", -3, "write denyoom fast", (1, 1, 1), "set", "RW insert 1 0 1", ("set", "1.0.0"), Run(sets::sadd)).element_at(2),
     row("save", 1, "admin noscript no_async_loading no_multi", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Save)),
     row("scan", -2, "readonly", (0, 0, 0), "keyspace", "", ("generic", "2.8.0"), Own(Server::Scan)),
-    row("scard", 2, "readonly fast", (1, 1, 1), "set", "RO 1 0 1", ("set", "1.0.0"), Run(sets::scard)),
-    row("script", -2, "", (0, 0, 0), "", "", ("scripting", "2.6.0"), Own(Server::Script)),
+    row("scard", 2, "readonly fast", (1, 1, 1), "set", "RO 1 0 1", ("set", "1.0.0"), Run(sets::scard)).with(Flag::SmallRead),
+    row("script", -2, "", (0, 0, 0), "", "", ("scripting", "2.6.0"), Own(Server::Script)).with_words().with(Flag::OnClusterPort),
     row("sdiff", -2, "readonly", (1, -1, 1), "set", "RO access 1 -1 1", ("set", "1.0.0"), Run(sets::sdiff)),
     row("sdiffstore", -3, "write denyoom", (1, -1, 1), "set", "OW update 1 0 1;RO access 2 -1 1", ("set", "1.0.0"), Run(sets::sdiffstore)),
-    row("select", 2, "loading stale fast", (0, 0, 0), "connection", "", ("connection", "1.0.0"), Own(Server::Select)),
-    row("set", -3, "write denyoom", (1, 1, 1), "string", "RW access update variable_flags 1 0 1", ("string", "1.0.0"), Run(strings::set)),
-    row("setbit", 4, "write denyoom", (1, 1, 1), "bitmap", "RW access update 1 0 1", ("bitmap", "2.2.0"), Run(bits::setbit)),
-    row("setex", 4, "write denyoom", (1, 1, 1), "string", "OW update 1 0 1", ("string", "2.0.0"), Run(strings::setex)),
+    row("select", 2, "loading stale fast", (0, 0, 0), "connection", "", ("connection", "1.0.0"), Own(Server::Select)).with(Flag::Handshake),
+    row("set", -3, "write denyoom", (1, 1, 1), "string", "RW access update variable_flags 1 0 1", ("string", "1.0.0"), Run(strings::set))
+        .quick().does(Action::Set),
+    row("setbit", 4, "write denyoom", (1, 1, 1), "bitmap", "RW access update 1 0 1", ("bitmap", "2.2.0"), Run(bits::setbit)).quick(),
+    row("setex", 4, "write denyoom", (1, 1, 1), "string", "OW update 1 0 1", ("string", "2.0.0"), Run(strings::setex)).quick(),
     row("setnx", 3, "write denyoom fast", (1, 1, 1), "string", "OW insert 1 0 1", ("string", "1.0.0"), Run(strings::setnx)),
     row("setrange", 4, "write denyoom", (1, 1, 1), "string", "RW update 1 0 1", ("string", "2.2.0"), Run(strings::setrange)),
     row("shutdown", -1, "admin noscript loading stale no_multi allow_busy", (0, 0, 0), "", "", ("server", "1.0.0"),
@@ -417,20 +497,24 @@ pub static TABLE: &[CommandSpec] = &[
     row("sintercard", -3, "readonly movablekeys", (0, 0, 0), "set", "RO access 1 n", ("set", "7.0.0"), Run(sets::sintercard)),
     row("sinterstore", -3, "write denyoom", (1, -1, 1), "set", "OW update 1 0 1;RO access 2 -1 1", ("set", "1.0.0"),
         Run(sets::sinterstore)),
-    row("sismember", 3, "readonly fast", (1, 1, 1), "set", "RO 1 0 1", ("set", "1.0.0"), Run(sets::sismember)),
-    row("slaveof", 3, "admin noscript stale no_async_loading", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Replication)),
-    row("slowlog", -2, "", (0, 0, 0), "", "", ("server", "2.2.12"), Own(Server::Slowlog)),
+    row("sismember", 3, "readonly fast", (1, 1, 1), "set", "RO 1 0 1", ("set", "1.0.0"), Run(sets::sismember))
+        .element_at(2).with(Flag::SmallRead),
+    row("slaveof", 3, "admin noscript stale no_async_loading", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Replication))
+        .does(Action::Replicaof),
+    row("slowlog", -2, "", (0, 0, 0), "", "", ("server", "2.2.12"), Own(Server::Slowlog)).with_words().with(Flag::OnClusterPort),
     row("smembers", 2, "readonly", (1, 1, 1), "set", "RO access 1 0 1", ("set", "1.0.0"), Run(sets::smembers)),
     row("smismember", -3, "readonly fast", (1, 1, 1), "set", "RO access 1 0 1", ("set", "6.2.0"), Run(sets::smismember)),
     row("smove", 4, "write fast", (1, 2, 1), "set", "RW access delete 1 0 1;RW insert 2 0 1", ("set", "1.0.0"), Run(sets::smove)),
     row("sort", -2, "write denyoom movablekeys", (1, 1, 1), "set sortedset list dangerous",
-        "RO access 1 0 1;RO access ?;OW update STORE?", ("generic", "1.0.0"), Run(sort::sort)),
+        "RO access 1 0 1;RO access ?;OW update STORE?", ("generic", "1.0.0"), Run(sort::sort))
+        .with(Flag::ReadsByPattern).with(Flag::StoreOption),
     row("sort_ro", -2, "readonly movablekeys", (1, 1, 1), "set sortedset list dangerous", "RO access 1 0 1;RO access ?",
-        ("generic", "7.0.0"), Run(sort::sort_ro)),
+        ("generic", "7.0.0"), Run(sort::sort_ro)).with(Flag::ReadsByPattern),
     row("spop", -2, "write fast", (1, 1, 1), "set", "RW access delete 1 0 1", ("set", "1.0.0"), Run(sets::spop)),
-    row("spublish", 3, "pubsub loading stale fast", (1, 1, 1), "", "not_key 1 0 1", ("pubsub", "7.0.0"), Own(Server::Spublish)),
+    row("spublish", 3, "pubsub loading stale fast", (1, 1, 1), "", "not_key 1 0 1", ("pubsub", "7.0.0"), Own(Server::Spublish))
+        .with(Flag::MayWrite),
     row("srandmember", -2, "readonly", (1, 1, 1), "set", "RO access 1 0 1", ("set", "1.0.0"), Run(sets::srandmember)),
-    row("srem", -3, "write fast", (1, 1, 1), "set", "RW delete 1 0 1", ("set", "1.0.0"), Run(sets::srem)),
+    row("srem", -3, "write fast", (1, 1, 1), "set", "RW delete 1 0 1", ("set", "1.0.0"), Run(sets::srem)).element_at(2),
     row("sscan", -3, "readonly", (1, 1, 1), "set", "RO access 1 0 1", ("set", "2.8.0"), Run(sets::sscan)),
     row("ssubscribe", -2, "pubsub noscript loading stale", (1, -1, 1), "",
         "not_key 1 -1 1", ("pubsub", "7.0.0"), Own(Server::Ssubscribe)),
@@ -443,11 +527,13 @@ pub static TABLE: &[CommandSpec] = &[
     row("sunsubscribe", -1, "pubsub noscript loading stale", (1, -1, 1), "",
         "not_key 1 -1 1", ("pubsub", "7.0.0"), Own(Server::Sunsubscribe)),
     row("swapdb", 3, "write fast", (0, 0, 0), "keyspace dangerous", "", ("server", "4.0.0"), Own(Server::Swapdb)),
-    row("sync", 1, "admin noscript no_async_loading no_multi", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Replication)),
-    row("time", 1, "loading stale fast", (0, 0, 0), "", "", ("server", "2.6.0"), Own(Server::Time)),
+    row("sync", 1, "admin noscript no_async_loading no_multi", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Replication))
+        .does(Action::Sync),
+    row("time", 1, "loading stale fast", (0, 0, 0), "", "", ("server", "2.6.0"), Own(Server::Time))
+        .with(Flag::AboutNode).with(Flag::OnClusterPort),
     row("touch", -2, "readonly fast", (1, -1, 1), "keyspace", "RO 1 -1 1", ("generic", "3.2.1"), Run(keys::touch)),
-    row("ttl", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "1.0.0"), Run(expiry::ttl)),
-    row("type", 2, "readonly fast", (1, 1, 1), "keyspace", "RO 1 0 1", ("generic", "1.0.0"), Run(keys::type_of)),
+    row("ttl", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "1.0.0"), Run(expiry::ttl)).with(Flag::SmallRead),
+    row("type", 2, "readonly fast", (1, 1, 1), "keyspace", "RO 1 0 1", ("generic", "1.0.0"), Run(keys::type_of)).with(Flag::SmallRead),
     row("unlink", -2, "write fast", (1, -1, 1), "keyspace", "RM delete 1 -1 1", ("generic", "4.0.0"), Run(keys::del)),
     row("unsubscribe", -1, "pubsub noscript loading stale", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Unsubscribe)),
     row("unwatch", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction",
@@ -461,8 +547,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("xautoclaim", -6, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "6.2.0"), Run(groups::xautoclaim)),
     row("xclaim", -6, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(groups::xclaim)),
     row("xdel", -3, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "5.0.0"), Run(streams::xdel)),
-    row("xgroup", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xgroup)),
-    row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)),
+    row("xgroup", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xgroup)).with_words(),
+    row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)).with_words(),
     row("xlen", 2, "readonly fast", (1, 1, 1), "stream", "RO 1 0 1", ("stream", "5.0.0"), Run(streams::xlen)),
     row("xpending", -3, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(groups::xpending)),
     row("xrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrange)),
@@ -473,14 +559,15 @@ pub static TABLE: &[CommandSpec] = &[
     row("xrevrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrevrange)),
     row("xsetid", -3, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(streams::xsetid)),
     row("xtrim", -4, "write", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "5.0.0"), Run(streams::xtrim)),
-    row("zadd", -4, "write denyoom fast", (1, 1, 1), "sortedset", "RW update 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zadd)),
+    row("zadd", -4, "write denyoom fast", (1, 1, 1), "sortedset", "RW update 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zadd))
+        .element_at(3),
     row("zcard", 2, "readonly fast", (1, 1, 1), "sortedset", "RO 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zcard)),
     row("zcount", 4, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.0.0"), Run(sorted_sets::zcount)),
     row("zdiff", -3, "readonly movablekeys", (0, 0, 0), "sortedset", "RO access 1 n", ("sorted-set", "6.2.0"), Run(set_algebra::zdiff)),
     row("zdiffstore", -4, "write denyoom movablekeys", (1, 1, 1), "sortedset",
         "OW update 1 0 1;RO access 2 n", ("sorted-set", "6.2.0"), Run(set_algebra::zdiffstore)),
     row("zincrby", 4, "write denyoom fast", (1, 1, 1), "sortedset",
-        "RW access update 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zincrby)),
+        "RW access update 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zincrby)).element_at(3),
     row("zinter", -3, "readonly movablekeys", (0, 0, 0), "sortedset", "RO access 1 n", ("sorted-set", "6.2.0"), Run(set_algebra::zinter)),
     row("zintercard", -3, "readonly movablekeys", (0, 0, 0), "sortedset",
         "RO access 1 n", ("sorted-set", "7.0.0"), Run(set_algebra::zintercard)),
@@ -492,27 +579,32 @@ pub static TABLE: &[CommandSpec] = &[
     row("zpopmax", -2, "write fast", (1, 1, 1), "sortedset", "RW access delete 1 0 1", ("sorted-set", "5.0.0"), Run(sorted_sets::zpopmax)),
     row("zpopmin", -2, "write fast", (1, 1, 1), "sortedset", "RW access delete 1 0 1", ("sorted-set", "5.0.0"), Run(sorted_sets::zpopmin)),
     row("zrandmember", -2, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "6.2.0"), Run(sorted_sets::zrandmember)),
-    row("zrange", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zrange)),
+    row("zrange", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zrange))
+        .with(Flag::IndexRange),
     row("zrangebylex", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.8.9"), Run(sorted_sets::zrangebylex)),
     row("zrangebyscore", -4, "readonly", (1, 1, 1), "sortedset",
         "RO access 1 0 1", ("sorted-set", "1.0.5"), Run(sorted_sets::zrangebyscore)),
     row("zrangestore", -5, "write denyoom", (1, 2, 1), "sortedset",
         "OW update 1 0 1;RO access 2 0 1", ("sorted-set", "6.2.0"), Run(sorted_sets::zrangestore)),
-    row("zrank", -3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.0.0"), Run(sorted_sets::zrank)),
-    row("zrem", -3, "write fast", (1, 1, 1), "sortedset", "RW delete 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zrem)),
+    row("zrank", -3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.0.0"), Run(sorted_sets::zrank))
+        .element_at(2),
+    row("zrem", -3, "write fast", (1, 1, 1), "sortedset", "RW delete 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zrem)).element_at(2),
     row("zremrangebylex", 4, "write", (1, 1, 1), "sortedset", "RW delete 1 0 1", ("sorted-set", "2.8.9"), Run(sorted_sets::zremrangebylex)),
     row("zremrangebyrank", 4, "write", (1, 1, 1), "sortedset",
         "RW delete 1 0 1", ("sorted-set", "2.0.0"), Run(sorted_sets::zremrangebyrank)),
     row("zremrangebyscore", 4, "write", (1, 1, 1), "sortedset",
         "RW delete 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zremrangebyscore)),
-    row("zrevrange", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zrevrange)),
+    row("zrevrange", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zrevrange))
+        .with(Flag::IndexRange),
     row("zrevrangebylex", -4, "readonly", (1, 1, 1), "sortedset",
         "RO access 1 0 1", ("sorted-set", "2.8.9"), Run(sorted_sets::zrevrangebylex)),
     row("zrevrangebyscore", -4, "readonly", (1, 1, 1), "sortedset",
         "RO access 1 0 1", ("sorted-set", "2.2.0"), Run(sorted_sets::zrevrangebyscore)),
-    row("zrevrank", -3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.0.0"), Run(sorted_sets::zrevrank)),
+    row("zrevrank", -3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.0.0"), Run(sorted_sets::zrevrank))
+        .element_at(2),
     row("zscan", -3, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.8.0"), Run(sorted_sets::zscan)),
-    row("zscore", 3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zscore)),
+    row("zscore", 3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zscore))
+        .element_at(2),
     row("zunion", -3, "readonly movablekeys", (0, 0, 0), "sortedset", "RO access 1 n", ("sorted-set", "6.2.0"), Run(set_algebra::zunion)),
     row("zunionstore", -4, "write denyoom movablekeys", (1, 1, 1), "sortedset",
         "OW update 1 0 1;RO access 2 n", ("sorted-set", "2.0.0"), Run(set_algebra::zunionstore)),
@@ -576,5 +668,48 @@ mod tests {
         assert!(TABLE.is_sorted_by_key(|row| row.name));
         assert!(TABLE.iter().all(|row| find(row.name.to_uppercase().as_bytes()).is_some_and(|found| found.name == row.name)));
         assert!(find(b"").is_none() && find(b"nope").is_none() && find(&[b'a'; 99]).is_none());
+    }
+
+    fn all() -> impl Iterator<Item = &'static CommandSpec> {
+        TABLE.iter().chain(crate::words::WORDS)
+    }
+
+    #[test]
+    fn typed_flags_agree_with_what_command_shows() {
+        let flags = [
+            (Flag::Admin, "admin"),
+            (Flag::Blocking, "blocking"),
+            (Flag::Fast, "fast"),
+            (Flag::Loading, "loading"),
+            (Flag::MovableKeys, "movablekeys"),
+            (Flag::NoMandatoryKeys, "no_mandatory_keys"),
+            (Flag::NoMulti, "no_multi"),
+            (Flag::PubSub, "pubsub"),
+            (Flag::ReadOnly, "readonly"),
+            (Flag::Write, "write"),
+        ];
+        for row in all() {
+            for (flag, text) in flags {
+                assert_eq!(row.has_flag(flag), row.flags.split(' ').any(|word| word == text), "{} {text}", row.name);
+            }
+            assert_eq!(row.has_flag(Flag::Subcommand), row.name.contains('|'), "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn subcommands_inherit_the_flags_that_their_command_adds() {
+        for row in all() {
+            let command = row.name.split('|').next().expect("a name");
+            assert_eq!(row.has_flag(Flag::AboutNode), ["acl", "command", "info", "time"].contains(&command), "{}", row.name);
+        }
+    }
+
+    /// A blocking pop without an action would wait for the wrong type, and would lose its element if the client left.
+    #[test]
+    fn each_blocking_pop_says_what_it_pops() {
+        for row in all() {
+            let pops = matches!(row.action, Action::Blmove | Action::Blmpop | Action::Blpop | Action::Brpop | Action::Bzpop);
+            assert_eq!(pops, matches!(row.how, Wait(..)), "{}", row.name);
+        }
     }
 }

@@ -1,82 +1,87 @@
 //! The words of commands that have several, such as `CLIENT KILL`: a row for each, beside that of the command itself.
 
-use super::table::{CommandSpec, How, Server, TABLE, find, row};
+use super::table::{Action, CommandSpec, Flag, How, Server, TABLE, find, row};
 use ringkv_wire::resp::Args;
 
 /// In the order of their names.
 #[rustfmt::skip]
 pub static WORDS: &[CommandSpec] = &[
-    word("acl|cat", -2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|deluser", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|dryrun", -4, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "7.0.0")),
-    word("acl|genpass", -2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|getuser", 3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
+    word("acl|cat", -2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclCat),
+    word("acl|deluser", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclDeluser),
+    word("acl|dryrun", -4, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "7.0.0")).does(Action::AclDryrun),
+    word("acl|genpass", -2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclGenpass),
+    word("acl|getuser", 3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclGetuser),
     word("acl|help", 2, "loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|list", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|load", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|log", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|save", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|setuser", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|users", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("acl|whoami", 2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")),
-    word("client|caching", 3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.0.0")),
+    word("acl|list", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclList),
+    word("acl|load", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclLoad),
+    word("acl|log", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclLog),
+    word("acl|save", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclSave),
+    word("acl|setuser", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclSetuser),
+    word("acl|users", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclUsers),
+    word("acl|whoami", 2, "noscript loading stale", (0, 0, 0), "", "", ("server", "6.0.0")).does(Action::AclWhoami),
+    word("client|caching", 3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.0.0")).does(Action::ClientCaching),
     word("client|getname", 2, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "2.6.9")),
     word("client|getredir", 2, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.0.0")),
     word("client|help", 2, "loading stale", (0, 0, 0), "connection", "", ("connection", "5.0.0")),
     word("client|id", 2, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "5.0.0")),
     word("client|info", 2, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.2.0")),
-    word("client|kill", -3, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "2.4.0")),
-    word("client|list", -2, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "2.4.0")),
+    word("client|kill", -3, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "2.4.0")).does(Action::ClientKill),
+    word("client|list", -2, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "2.4.0")).does(Action::ClientList),
     word("client|no-evict", 3, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "7.0.0")),
     word("client|no-touch", 3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "7.2.0")),
-    word("client|pause", -3, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "3.0.0")),
+    word("client|pause", -3, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "3.0.0"))
+        .does(Action::ClientPause),
     word("client|reply", 3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "3.2.0")),
-    word("client|setinfo", 4, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "7.2.0")),
-    word("client|setname", 3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "2.6.9")),
-    word("client|tracking", -3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.0.0")),
+    word("client|setinfo", 4, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "7.2.0")).with(Flag::Handshake),
+    word("client|setname", 3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "2.6.9")).with(Flag::Handshake),
+    word("client|tracking", -3, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.0.0"))
+        .does(Action::ClientTracking),
     word("client|trackinginfo", 2, "noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.2.0")),
-    word("client|unblock", -3, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "5.0.0")),
-    word("client|unpause", 2, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.2.0")),
+    word("client|unblock", -3, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "5.0.0"))
+        .does(Action::ClientUnblock),
+    word("client|unpause", 2, "admin noscript loading stale", (0, 0, 0), "connection", "", ("connection", "6.2.0"))
+        .does(Action::ClientUnpause),
     word("cluster|addslots", -3, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|addslotsrange", -4, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "7.0.0")),
     word("cluster|bumpepoch", 2, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|count-failure-reports", 3, "admin stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|countkeysinslot", 3, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
+    word("cluster|countkeysinslot", 3, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")).does(Action::ClusterKeysInSlot),
     word("cluster|delslots", -3, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|delslotsrange", -4, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "7.0.0")),
     word("cluster|failover", -2, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|flushslots", 2, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|forget", 3, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|getkeysinslot", 4, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
+    word("cluster|getkeysinslot", 4, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")).does(Action::ClusterKeysInSlot),
     word("cluster|help", 2, "loading stale", (0, 0, 0), "", "", ("cluster", "5.0.0")),
-    word("cluster|info", 2, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|keyslot", 3, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|links", 2, "stale", (0, 0, 0), "", "", ("cluster", "7.0.0")),
+    word("cluster|info", 2, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")).does(Action::ClusterInfo),
+    word("cluster|keyslot", 3, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")).does(Action::ClusterKeyslot),
+    word("cluster|links", 2, "stale", (0, 0, 0), "", "", ("cluster", "7.0.0")).does(Action::ClusterLinks),
     word("cluster|meet", -4, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|myid", 2, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|myshardid", 2, "stale", (0, 0, 0), "", "", ("cluster", "7.2.0")),
-    word("cluster|nodes", 2, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|replicas", 3, "admin stale", (0, 0, 0), "", "", ("cluster", "5.0.0")),
+    word("cluster|myid", 2, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")).does(Action::ClusterMyid),
+    word("cluster|myshardid", 2, "stale", (0, 0, 0), "", "", ("cluster", "7.2.0")).does(Action::ClusterMyid),
+    word("cluster|nodes", 2, "stale", (0, 0, 0), "", "", ("cluster", "3.0.0")).does(Action::ClusterNodes),
+    word("cluster|replicas", 3, "admin stale", (0, 0, 0), "", "", ("cluster", "5.0.0")).does(Action::ClusterReplicas),
     word("cluster|replicate", 3, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|reset", -2, "admin noscript stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|saveconfig", 2, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|set-config-epoch", 3, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
     word("cluster|setslot", -4, "admin stale no_async_loading", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|shards", 2, "loading stale", (0, 0, 0), "", "", ("cluster", "7.0.0")),
-    word("cluster|slaves", 3, "admin stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("cluster|slots", 2, "loading stale", (0, 0, 0), "", "", ("cluster", "3.0.0")),
-    word("command|count", 2, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13")),
-    word("command|docs", -2, "loading stale", (0, 0, 0), "connection", "", ("server", "7.0.0")),
-    word("command|getkeys", -3, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13")),
-    word("command|getkeysandflags", -3, "loading stale", (0, 0, 0), "connection", "", ("server", "7.0.0")),
+    word("cluster|shards", 2, "loading stale", (0, 0, 0), "", "", ("cluster", "7.0.0")).does(Action::ClusterShards),
+    word("cluster|slaves", 3, "admin stale", (0, 0, 0), "", "", ("cluster", "3.0.0")).does(Action::ClusterReplicas),
+    word("cluster|slots", 2, "loading stale", (0, 0, 0), "", "", ("cluster", "3.0.0")).does(Action::ClusterSlots),
+    word("command|count", 2, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13")).does(Action::CommandCount),
+    word("command|docs", -2, "loading stale", (0, 0, 0), "connection", "", ("server", "7.0.0")).does(Action::CommandDocs),
+    word("command|getkeys", -3, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13")).does(Action::CommandGetkeys),
+    word("command|getkeysandflags", -3, "loading stale", (0, 0, 0), "connection", "", ("server", "7.0.0"))
+        .does(Action::CommandGetkeysandflags),
     word("command|help", 2, "loading stale", (0, 0, 0), "connection", "", ("server", "5.0.0")),
-    word("command|info", -2, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13")),
-    word("command|list", -2, "loading stale", (0, 0, 0), "connection", "", ("server", "7.0.0")),
-    word("config|get", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.0.0")),
+    word("command|info", -2, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13")).does(Action::CommandInfo),
+    word("command|list", -2, "loading stale", (0, 0, 0), "connection", "", ("server", "7.0.0")).does(Action::CommandList),
+    word("config|get", -3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.0.0")).with(Flag::OnClusterPort),
     word("config|help", 2, "loading stale", (0, 0, 0), "", "", ("server", "5.0.0")),
     word("config|resetstat", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.0.0")),
     word("config|rewrite", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.8.0")),
-    word("config|set", -4, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.0.0")),
+    word("config|set", -4, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.0.0")).does(Action::ConfigSet),
     word("function|delete", 3, "write noscript", (0, 0, 0), "scripting", "", ("scripting", "7.0.0")),
     word("function|dump", 2, "noscript", (0, 0, 0), "scripting", "", ("scripting", "7.0.0")),
     word("function|flush", -2, "write noscript", (0, 0, 0), "scripting", "", ("scripting", "7.0.0")),
@@ -89,7 +94,7 @@ pub static WORDS: &[CommandSpec] = &[
     word("latency|doctor", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),
     word("latency|graph", 3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),
     word("latency|help", 2, "loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),
-    word("latency|histogram", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "7.0.0")),
+    word("latency|histogram", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "7.0.0")).does(Action::LatencyHistogram),
     word("latency|history", 3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),
     word("latency|latest", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),
     word("latency|reset", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),
@@ -148,15 +153,16 @@ const fn word(
     key_groups: &'static str,
     facts: (&'static str, &'static str),
 ) -> CommandSpec {
-    let how = if is_help(name.as_bytes()) { How::Own(Server::Help) } else { how_of(name.as_bytes()) };
-    row(name, arity, flags, keys, categories, key_groups, facts, how)
+    let command = command_of(name.as_bytes());
+    let how = if is_help(name.as_bytes()) { How::Own(Server::Help) } else { command.how };
+    row(name, arity, flags, keys, categories, key_groups, facts, how).subcommand_of(command)
 }
 
-const fn how_of(name: &[u8]) -> How {
+const fn command_of(name: &[u8]) -> &'static CommandSpec {
     let mut at = 0;
     while at < TABLE.len() {
         if is_word_of(name, TABLE[at].name.as_bytes()) {
-            return TABLE[at].how;
+            return &TABLE[at];
         }
         at += 1;
     }

@@ -4,7 +4,7 @@ use super::flags::Flags;
 use super::host::{Host, Work};
 use super::machine::MEMORY_BYTES_MAX;
 use ringkv_command::db::{CommandError, Db, Done, NOT_FOR_SCRIPTS};
-use ringkv_command::table::{CommandSpec, How};
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 
@@ -43,7 +43,7 @@ impl Rights {
             return Err(NOT_FOR_SCRIPTS.into());
         }
         // What others hear of counts as a write.
-        if self.reads_only && (row.is_write || matches!(row.name, "publish" | "spublish" | "pfcount")) {
+        if self.reads_only && (row.is_write || matches!(row.how, How::Own(Server::Publish | Server::Spublish))) {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
         if self.is_full && row.may_add && !self.has_written {
@@ -85,7 +85,7 @@ impl<'c, 'd> Commands<'c, 'd> {
             return Err("ERR the script reads more keys than CLIENT TRACKING can note".into());
         }
         let key_places = || {
-            let places = if row.has_flag("readonly") { row.key_places(args) } else { Vec::new() };
+            let places = if row.has_flag(Flag::ReadOnly) { row.key_places(args) } else { Vec::new() };
             self.noted_bytes += places.iter().map(|at| args[*at].len() + size_of::<Vec<u8>>()).sum::<usize>();
             places
         };

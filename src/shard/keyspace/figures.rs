@@ -3,7 +3,7 @@
 use crate::common::refusals::{Reason, Refusals};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_command::db::Writes;
-use ringkv_command::table::{CommandSpec, How, find};
+use ringkv_command::table::{CommandSpec, Flag, How, find};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
 use std::borrow::Cow;
@@ -68,7 +68,7 @@ impl RunCounts {
     /// Only reading commands count, and each key once, as in Redis. All keys of a command are looked at equally often.
     pub(crate) fn looked(&mut self, args: Args<'_>, looks: Looks) {
         self.commands += 1;
-        let reads = |row: &&CommandSpec| !row.is_write || matches!(row.name, "getdel" | "getex" | "getset");
+        let reads = |row: &&CommandSpec| !row.is_write || row.has_flag(Flag::CountsHits);
         if looks.all == 0 {
             return;
         }

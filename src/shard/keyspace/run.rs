@@ -16,7 +16,7 @@ use ringkv_base::prng::Prng;
 use ringkv_base::time::WallMs;
 use ringkv_command::ahead::find_leaves;
 use ringkv_command::db::{Class, CommandError, Db, Done, FIRST_SLICE, Space, TOO_MUCH, Writes};
-use ringkv_command::table::CommandSpec;
+use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
 use ringkv_wire::resp::{Answer, Args};
@@ -185,7 +185,7 @@ pub(crate) fn is_nothing(answer: &[u8]) -> bool {
 
 /// Tells of keys that a reading command looked for in vain.
 fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
-    let Some(row) = row_of(args).filter(|row| row.has_flag("readonly") && row.takes(args.len())) else { return };
+    let Some(row) = row_of(args).filter(|row| row.has_flag(Flag::ReadOnly) && row.takes(args.len())) else { return };
     for place in row.key_places(args) {
         if db.exists(&args[place]) == Ok(false) {
             db.event(Class::Miss, "keymiss", &args[place]);

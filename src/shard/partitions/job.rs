@@ -4,7 +4,7 @@
 use ringkv_acl::UserId;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::record::{NamespaceId, Version, slot_of};
-use ringkv_command::table::{CommandSpec, How};
+use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_wire::command::{Command, Request};
 use ringkv_wire::native::{Form, decode_request};
 use ringkv_wire::resp::{Args, OwnedArgs};
@@ -46,7 +46,7 @@ pub(crate) struct Program {
 
 /// Whether a command certainly writes nothing.
 pub(crate) fn only_reads(row: &CommandSpec) -> bool {
-    !row.is_write && (!matches!(row.how, How::Eval) || row.name.ends_with("_ro"))
+    !row.is_write && (!matches!(row.how, How::Eval) || row.has_flag(Flag::ReadOnly))
 }
 
 /// A key of the slot that all of these have. None: there are no keys.

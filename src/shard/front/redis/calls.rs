@@ -7,7 +7,7 @@ use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
-use ringkv_command::table::CommandSpec;
+use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_command::words::row_of;
 use ringkv_io::signal::Signal;
 use ringkv_wire::call::{encode_called, items};
@@ -79,7 +79,7 @@ impl Job {
 
     /// What to say of it should its answer never be given: nobody knows the outcome of a write.
     pub(crate) fn stamp(&self) -> Option<Version> {
-        self.row().filter(|row| !row.has_flag("readonly")).map(|_| Version::ZERO)
+        self.row().filter(|row| !row.has_flag(Flag::ReadOnly)).map(|_| Version::ZERO)
     }
 
     pub(crate) fn ran(&mut self, receipt: Receipt, answer: &[u8]) {

@@ -16,6 +16,7 @@ use crate::keyspace::watchers::Touched;
 use ringkv_acl::{DEFAULT, UserId};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CONNECTION_REQUESTS_MAX};
 use ringkv_base::time::Mono;
+use ringkv_command::table::CommandSpec;
 use ringkv_io::SocketAddr;
 use ringkv_io::signal::{Signal, race};
 use ringkv_wire::relay::{Reply, SessionState, put_frame};
@@ -183,7 +184,7 @@ pub(crate) struct Client {
     pub conn: Rc<Conn>,
     pub wants: Cell<Wants>,
     pub last: Cell<Mono>,
-    pub last_command: Cell<&'static str>,
+    pub last_command: Cell<Option<&'static CommandSpec>>,
     /// Commands that its transaction has so far.
     pub queued: Cell<Option<usize>>,
     /// It stands in a line for what others write (`wait`).
@@ -244,7 +245,7 @@ impl Client {
             conn,
             wants: Cell::new(Wants::All),
             last: Cell::new(now),
-            last_command: Cell::new(""),
+            last_command: Cell::new(None),
             queued: Cell::new(None),
             is_waiting: Cell::new(false),
             unblocked: Cell::new(None),

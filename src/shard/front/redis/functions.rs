@@ -14,7 +14,7 @@ use ringkv_base::record::{Kind, Record};
 use ringkv_command::db::{CommandError, Done, NOT_FOR_SCRIPTS, Space};
 use ringkv_command::glob::{self, fits};
 use ringkv_command::strings::integer;
-use ringkv_command::table::Server;
+use ringkv_command::table::{Action, Server};
 use ringkv_engine::EngineError;
 use ringkv_script::library::{Change, Libraries, Library};
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -62,10 +62,7 @@ impl Shard {
                 Copies::parse(args)?.put(receipt.is_synced(&self.engine), receipt.copies(&self.engine).0, answer);
                 Ok(())
             }
-            Server::Lastsave | Server::Cluster => {
-                let name = String::from_utf8_lossy(&args[0]).to_ascii_lowercase();
-                server::small_talk(&name, args, self.io.wall_ms(), answer)
-            }
+            Server::Lastsave | Server::Cluster => server::small_talk(what, Action::Other, args, self.io.wall_ms(), answer),
             _ => Err(NOT_FOR_SCRIPTS.into()),
         }
     }

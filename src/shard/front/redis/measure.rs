@@ -9,7 +9,7 @@ use super::latency::Span;
 use super::slowlog::Entry;
 use super::words::OperatorWord;
 use crate::front::shard::Shard;
-use ringkv_command::table::{CommandSpec, How};
+use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
 use std::future::poll_fn;
@@ -29,7 +29,7 @@ const SHARED_LIMIT_US: i64 = 1000;
 /// A page of a leaderboard or a list, by positions from its start.
 fn is_short_range(row: &CommandSpec, args: Args<'_>) -> bool {
     let position = |at| u64::try_from(parse_i64(args.get(at)?)?).ok();
-    matches!(row.name, "lrange" | "zrange" | "zrevrange")
+    row.has_flag(Flag::IndexRange)
         && args.len() == 4 + usize::from(args.is(4, "withscores"))
         && position(2).zip(position(3)).is_some_and(|(first, last)| last < first + QUICK_ELEMENTS_MAX)
 }
@@ -115,7 +115,7 @@ impl Shard {
             self.tell_keeper(OperatorWord::Slow(Box::new(Entry::new(client, row, args, self.io.wall_ms(), us))));
         }
         if us >= 1000 {
-            self.note_span(if row.has_flag("fast") { "fast-command" } else { "command" }, us / 1000);
+            self.note_span(if row.has_flag(Flag::Fast) { "fast-command" } else { "command" }, us / 1000);
         }
     }
 

@@ -7,7 +7,7 @@ use super::secrets::{quote, without_secrets};
 use super::words::{OperatorWord, Word};
 use crate::flow::receipt::Receipt;
 use crate::keyspace::shared::Shared;
-use ringkv_command::table::CommandSpec;
+use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_wire::resp::Args;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -65,7 +65,7 @@ pub(crate) enum Giver<'a> {
 impl Monitors {
     /// Shows a command to all monitors, those of other cores too. Only if `Monitors::is_on`.
     pub(crate) fn show(&self, giver: Giver<'_>, database: u8, row: &CommandSpec, args: Args<'_>) {
-        if row.has_flag("admin") {
+        if row.has_flag(Flag::Admin) {
             return;
         }
         let common = &self.shared.common;

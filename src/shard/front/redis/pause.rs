@@ -1,13 +1,10 @@
 //! CLIENT PAUSE: clients wait before their next command, or before their next write.
 
 use ringkv_base::time::Mono;
-use ringkv_command::table::CommandSpec;
+use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_io::signal::Signal;
 use std::cell::Cell;
 use std::time::Duration;
-
-/// Commands that Redis holds back with the writes, since they may write or tell others something.
-const MAY_WRITE: [&str; 6] = ["eval", "evalsha", "fcall", "pfcount", "publish", "spublish"];
 
 /// A core's part of a pause: each core has its own.
 #[derive(Default)]
@@ -52,7 +49,7 @@ impl Pause {
     /// Until when this command has to wait. `has_writes`: it is an EXEC whose transaction writes.
     pub(crate) fn holds(&self, row: &CommandSpec, has_writes: bool, now: Mono) -> Option<Mono> {
         let until = self.until(now)?;
-        (self.is_for_all.get() || row.is_write || has_writes || may_write(row)).then_some(until)
+        (self.is_for_all.get() || row.is_write || has_writes || row.has_flag(Flag::MayWrite)).then_some(until)
     }
 
     /// What INFO says of it: what is paused, and for how many more milliseconds.
@@ -63,11 +60,6 @@ impl Pause {
             Some(until) => (if self.is_for_all.get() { "all" } else { "write" }, until.since(now).as_millis()),
         }
     }
-}
-
-/// It is held back by a pause of writes, though it is not one itself.
-pub(crate) fn may_write(row: &CommandSpec) -> bool {
-    MAY_WRITE.contains(&row.name)
 }
 
 #[cfg(test)]

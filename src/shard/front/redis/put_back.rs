@@ -4,7 +4,7 @@
 
 use super::wait::Waiter;
 use crate::keyspace::database::Database;
-use ringkv_command::table::Command;
+use ringkv_command::table::{Action, Command};
 use ringkv_command::{lists, sorted_sets};
 use ringkv_engine::EngineError;
 use ringkv_wire::number::parse_i64;
@@ -16,19 +16,19 @@ use std::rc::Rc;
 /// # Errors
 /// Of the disk.
 pub(crate) async fn put_back(database: &Rc<Database>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
-    if let Some((run, words)) = undo(waiter.name, waiter.args.args(), answer) {
+    if let Some((run, words)) = undo(waiter.action, waiter.args.args(), answer) {
         database.run_for_node(run, &words).await?;
     }
     Ok(())
 }
 
 /// What this command takes is lost with its answer.
-pub(crate) fn can_go_back(name: &str) -> bool {
-    matches!(name, "blpop" | "brpop" | "blmpop" | "bzpopmin" | "bzpopmax" | "bzmpop")
+pub(crate) fn can_go_back(action: Action) -> bool {
+    matches!(action, Action::Blpop | Action::Brpop | Action::Blmpop | Action::Bzpop)
 }
 
 /// The command that undoes one that answered this.
-fn undo(name: &str, args: Args<'_>, answer: &[u8]) -> Option<(Command, OwnedArgs)> {
+fn undo(action: Action, args: Args<'_>, answer: &[u8]) -> Option<(Command, OwnedArgs)> {
     if !answer.starts_with(b"*") {
         return None;
     }
@@ -36,17 +36,17 @@ fn undo(name: &str, args: Args<'_>, answer: &[u8]) -> Option<(Command, OwnedArgs
     let (key, taken) = texts.split_first()?;
     let mut words = OwnedArgs::default();
     let mut begin = |head: &[&[u8]]| head.iter().for_each(|word| words.push(word));
-    let run: Command = match name {
-        "blpop" | "brpop" | "blmpop" => {
+    let run: Command = match action {
+        Action::Blpop | Action::Brpop | Action::Blmpop => {
             // The end stands behind the number of keys and the keys.
             let end = || args.get(1).and_then(parse_i64).and_then(|keys| usize::try_from(keys).ok()?.checked_add(2));
-            let is_front = name == "blpop" || name == "blmpop" && end().is_some_and(|end| args.is(end, "left"));
+            let is_front = action == Action::Blpop || action == Action::Blmpop && end().is_some_and(|end| args.is(end, "left"));
             begin(&[b"push", key]);
             // The last one that was taken goes back first.
             taken.iter().rev().for_each(|value| words.push(value));
             if is_front { lists::lpush } else { lists::rpush }
         }
-        "bzpopmin" | "bzpopmax" | "bzmpop" => {
+        Action::Bzpop => {
             begin(&[b"zadd", key, b"nx"]);
             for pair in taken.chunks_exact(2) {
                 words.push(pair[1]);
@@ -87,7 +87,7 @@ mod tests {
     fn undone(asked: &str, answer: &str) -> Option<String> {
         let mut args = OwnedArgs::default();
         asked.split(' ').for_each(|word| args.push(word.as_bytes()));
-        let (_, words) = undo(asked.split(' ').next()?, args.args(), answer.replace(' ', "\r\n").as_bytes())?;
+        let (_, words) = undo(ringkv_command::words::row_of(args.args())?.action, args.args(), answer.replace(' ', "\r\n").as_bytes())?;
         Some(words.args().iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect::<Vec<_>>().join(" "))
     }
 

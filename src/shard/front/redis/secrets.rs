@@ -1,6 +1,6 @@
 //! Commands as others may read them: without passwords, and with quotes around each word.
 
-use ringkv_command::table::CommandSpec;
+use ringkv_command::table::{Action, CommandSpec, How, Server};
 use ringkv_wire::resp::Args;
 
 const REDACTED: &[u8] = b"(redacted)";
@@ -17,12 +17,12 @@ fn secrets(row: &CommandSpec, args: Args<'_>) -> Vec<usize> {
             .iter()
             .any(|known| name == known.as_bytes())
     };
-    match row.name {
-        "auth" => (1..args.len()).collect(),
-        "acl|setuser" | "acl|getuser" | "acl|deluser" => (2..args.len()).collect(),
-        "hello" => behind("auth", 2).collect(),
-        "migrate" => behind("auth", 1).chain(behind("auth2", 2)).collect(),
-        "config|set" => (3..args.len()).step_by(2).filter(|at| is_secret(&args[at - 1])).collect(),
+    match (row.how, row.action) {
+        (How::Own(Server::Auth), _) => (1..args.len()).collect(),
+        (_, Action::AclSetuser | Action::AclGetuser | Action::AclDeluser) => (2..args.len()).collect(),
+        (How::Own(Server::Hello), _) => behind("auth", 2).collect(),
+        (How::Own(Server::Migrate), _) => behind("auth", 1).chain(behind("auth2", 2)).collect(),
+        (_, Action::ConfigSet) => (3..args.len()).step_by(2).filter(|at| is_secret(&args[at - 1])).collect(),
         _ => Vec::new(),
     }
 }

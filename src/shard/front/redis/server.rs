@@ -13,6 +13,7 @@ pub(crate) mod memory;
 pub(crate) use clients::{KillWho, ListWho, in_order};
 pub(crate) use commands::command;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
+use ringkv_command::table::{Action, Server};
 use ringkv_wire::resp::{Answer, Args};
 
 pub(super) fn unknown_word(args: Args<'_>) -> CommandError {
@@ -28,24 +29,23 @@ pub(crate) fn time(now_us: u64, answer: &mut Answer<'_>) {
 }
 
 /// Commands that answer at once and need nothing but their arguments.
-pub(crate) fn small_talk(name: &str, args: Args<'_>, now_ms: u64, answer: &mut Answer<'_>) -> Done {
-    match name {
-        "echo" => answer.bulk(&args[1]),
-        "role" => {
+pub(crate) fn small_talk(what: Server, action: Action, args: Args<'_>, now_ms: u64, answer: &mut Answer<'_>) -> Done {
+    match (what, action) {
+        (Server::Echo, _) => answer.bulk(&args[1]),
+        (Server::Role, _) => {
             answer.array(3);
             answer.bulk(b"master");
             answer.int(0);
             answer.array(0);
         }
         // All is on disk at any time.
-        "lastsave" => answer.int((now_ms / 1000) as i64),
-        "bgrewriteaof" => answer.status("Background append only file rewriting started"),
-        "replicaof" | "slaveof" => return alone::replicaof(args, answer),
-        "sync" | "psync" | "replconf" => return alone::replicate(),
-        "failover" => return alone::failover(args),
-        "asking" | "readonly" | "readwrite" => return alone::cluster(),
-        _ if args.is(0, "cluster") => return alone::cluster(),
-        _ if args.is(0, "module") => return alone::module(args, answer),
+        (Server::Lastsave, _) => answer.int((now_ms / 1000) as i64),
+        (Server::Bgrewriteaof, _) => answer.status("Background append only file rewriting started"),
+        (_, Action::Replicaof) => return alone::replicaof(args, answer),
+        (_, Action::Sync) => return alone::replicate(),
+        (_, Action::Failover) => return alone::failover(args),
+        (Server::Cluster, _) => return alone::cluster(),
+        (Server::Module, _) => return alone::module(args, answer),
         _ => return Err(SYNTAX.into()),
     }
     Ok(())

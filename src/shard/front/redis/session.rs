@@ -46,7 +46,7 @@ use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::docs::help;
 use ringkv_command::scan::ScanOptions;
 use ringkv_command::streams;
-use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_io::Socket;
 use ringkv_wire::command::{Durability, ErrorCode, ErrorReply, Reply};
@@ -408,20 +408,20 @@ impl Session {
     }
 
     /// Whether a client may say this now. If not, it was told why.
-    fn is_allowed(&mut self, row: &CommandSpec, args: Args<'_>) -> bool {
+    fn is_allowed(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         if row.has_words && args.len() > 1 {
             let command = row.name.to_ascii_uppercase();
             self.refuse(&format!("ERR unknown subcommand '{}'. Try {command} HELP.", cut(&args[1])));
             return false;
         }
-        self.client.last_command.set(row.name);
+        self.client.last_command.set(Some(row));
         if !self.client.about.borrow().is_known && !row.is_open {
             self.refuse("NOAUTH Authentication required.");
             return false;
         }
         if !row.takes(args.len()) {
             let why = format!("wrong number of arguments for '{}' command", row.name);
-            if row.name == "exec" {
+            if matches!(row.how, How::Own(Server::Exec)) {
                 self.forget_transaction();
                 self.answer().error(&format!("EXECABORT Transaction discarded because of: {why}"));
                 return false;
@@ -444,7 +444,7 @@ impl Session {
             return false;
         }
         let redis = &self.shard.redis;
-        if redis.monitors.is_on() && redis.monitors.has(&self.client) && (row.is_write || row.has_flag("readonly")) {
+        if redis.monitors.is_on() && redis.monitors.has(&self.client) && (row.is_write || row.has_flag(Flag::ReadOnly)) {
             self.refuse("ERR Replica can't interact with the keyspace");
             return false;
         }
@@ -729,7 +729,9 @@ impl Session {
             }
             Server::Script if args.is(1, "kill") && args.len() == 2 => return self.function(args).await,
             Server::Function => return self.function(args).await,
-            Server::Client if matches!(row.name, "client|list" | "client|kill" | "client|unblock") => return self.clients(args).await,
+            Server::Client if matches!(row.action, Action::ClientList | Action::ClientKill | Action::ClientUnblock) => {
+                return self.clients(args).await;
+            }
             _ if self.operate(what, row, args).await? => {}
             _ => {
                 let at = self.out.len();
@@ -780,7 +782,7 @@ impl Session {
                 self.wait_for_all();
                 Ok(())
             }
-            _ => server::small_talk(row.name, args, shard.io.wall_ms(), &mut self.answer()),
+            _ => server::small_talk(what, row.action, args, shard.io.wall_ms(), &mut self.answer()),
         }
     }
 

@@ -4,7 +4,7 @@
 use crate::front::shard::Shard;
 use ringkv_base::record::{SLOT_BITS, slot_of};
 use ringkv_command::db::Done;
-use ringkv_command::table::CommandSpec;
+use ringkv_command::table::{Action, CommandSpec};
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeMap;
 
@@ -48,13 +48,13 @@ impl Shard {
     /// CLUSTER, on the port that shows slots.
     pub(super) fn answer_cluster(&self, row: &CommandSpec, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         let (me, epoch) = (self.partitions.me(), self.epoch.get());
-        match row.name {
-            "cluster|keyslot" => out.int(slot_of(&args[2]).into()),
-            "cluster|myid" | "cluster|myshardid" => out.bulk(self.slots_name(me).as_bytes()),
-            "cluster|replicas" | "cluster|slaves" | "cluster|links" => out.array(0),
-            "cluster|slots" => slots(&self.masters(), out),
-            "cluster|shards" => shards(&self.masters(), out),
-            "cluster|nodes" => {
+        match row.action {
+            Action::ClusterKeyslot => out.int(slot_of(&args[2]).into()),
+            Action::ClusterMyid => out.bulk(self.slots_name(me).as_bytes()),
+            Action::ClusterReplicas | Action::ClusterLinks => out.array(0),
+            Action::ClusterSlots => slots(&self.masters(), out),
+            Action::ClusterShards => shards(&self.masters(), out),
+            Action::ClusterNodes => {
                 let line = |(node, Master { name, host, port, runs }): (u64, Master)| {
                     let flags = if node == me { "myself,master" } else { "master" };
                     let run = |(first, last): &(u32, u32)| if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
@@ -62,7 +62,7 @@ impl Shard {
                 };
                 out.text(&self.masters().into_iter().map(line).collect::<String>());
             }
-            "cluster|info" => {
+            Action::ClusterInfo => {
                 let masters = self.masters();
                 let served: u32 = masters.values().flat_map(|master| &master.runs).map(|(first, last)| last + 1 - first).sum();
                 let (state, nodes, failed) = (if served == SLOTS { "ok" } else { "fail" }, masters.len(), SLOTS - served);
@@ -72,7 +72,7 @@ impl Shard {
                      cluster_current_epoch:{epoch}\r\ncluster_my_epoch:{me}\r\n"
                 ));
             }
-            "cluster|countkeysinslot" | "cluster|getkeysinslot" => return Err("ERR keys are not listed by slot; use SCAN".into()),
+            Action::ClusterKeysInSlot => return Err("ERR keys are not listed by slot; use SCAN".into()),
             _ => return Err("ERR slots move by themselves here; `ringkv cluster` adds and removes nodes".into()),
         }
         Ok(())

@@ -14,7 +14,7 @@ use crate::keyspace::database::Database;
 use crate::keyspace::program::Step;
 use ringkv_base::checksum::hash64;
 use ringkv_command::db::{Space, Writes};
-use ringkv_command::table::find;
+use ringkv_command::table::{Flag, find};
 use ringkv_io::Class;
 use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
@@ -137,7 +137,7 @@ impl Tracking {
         let mut reads = Vec::new();
         for Step { args, .. } in steps {
             // What a script reads is noted when it does.
-            if let Some(row) = find(&args[0]).filter(|row| row.has_flag("readonly") && row.group != "scripting") {
+            if let Some(row) = find(&args[0]).filter(|row| row.has_flag(Flag::ReadOnly) && !row.has_flag(Flag::InScriptingGroup)) {
                 reads.extend(row.key_places(args).into_iter().map(|at| args[at].to_vec()));
             }
         }

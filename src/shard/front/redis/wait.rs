@@ -6,7 +6,7 @@ use super::client::Client;
 use crate::flow::receipt::Receipt;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::streams::Reading;
-use ringkv_command::table::{Command, CommandSpec};
+use ringkv_command::table::{Action, Command, CommandSpec, How};
 use ringkv_io::signal::Signal;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::cell::{Cell, RefCell};
@@ -39,7 +39,7 @@ impl Wish {
 /// A client that waits, and its command.
 pub(crate) struct Waiter {
     pub client: Rc<Client>,
-    pub name: &'static str,
+    pub action: Action,
     pub run: Command,
     /// The form of the command that does not wait.
     pub args: OwnedArgs,
@@ -63,7 +63,7 @@ impl Waiter {
         let (turn, is_in_line, is_sent_away) = (Cell::new(0), Cell::new(false), Cell::new(false));
         let (given, woken) = (RefCell::default(), Signal::default());
         let (empty_at, is_long) = (Cell::default(), Cell::default());
-        Rc::new(Waiter { client, name: row.name, run, args, wishes, turn, is_in_line, is_sent_away, given, woken, empty_at, is_long })
+        Rc::new(Waiter { client, action: row.action, run, args, wishes, turn, is_in_line, is_sent_away, given, woken, empty_at, is_long })
     }
 
     /// The receipt that holds its answer; none: it has none.
@@ -86,7 +86,7 @@ impl Waiter {
 /// What a waiting command wants of which keys. `args` are its words as they came, `asked` those of the form that does not wait.
 pub(crate) fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> Vec<(Vec<u8>, Wish)> {
     let (mut wishes, mut known) = (Vec::new(), BTreeSet::new());
-    if let "xread" | "xreadgroup" = row.name {
+    if matches!(row.how, How::WaitIf(_)) {
         let Ok(reading) = Reading::parse(asked) else { return wishes };
         let group = reading.group.map(|(group, _)| Wish::Group(group.into()));
         for (key, after) in reading.keys.iter().zip(reading.ids.iter()) {
@@ -96,9 +96,9 @@ pub(crate) fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> V
         }
         return wishes;
     }
-    let wish = if row.name.starts_with("bz") { Wish::SortedSet } else { Wish::List };
+    let wish = if row.action == Action::Bzpop { Wish::SortedSet } else { Wish::List };
     // What is moved comes from the first key alone.
-    let count = if matches!(row.name, "blmove" | "brpoplpush") { 1 } else { usize::MAX };
+    let count = if row.action == Action::Blmove { 1 } else { usize::MAX };
     for key in row.key_places(args).into_iter().take(count).filter_map(|at| args.get(at)) {
         if known.insert((key, b"")) {
             wishes.push((key.to_vec(), wish.clone()));

@@ -251,7 +251,7 @@ pub(crate) fn line_of(client: &Rc<Client>, shard: &Shard) -> String {
         waiting.0,
         own + kept + out.capacity(),
         if client.conn.is_sending() { "rw" } else { "r" },
-        client.last_command.get(),
+        client.last_command.get().map_or("", |row| row.name),
         about.tracking.as_ref().map_or(-1, |mode| mode.redirect as i64),
         if about.is_resp3 { 3 } else { 2 },
         about.library.escape_ascii(),

@@ -4,16 +4,16 @@ use ringkv_command::db::{Done, SYNTAX};
 use ringkv_command::docs::{put_docs, tips};
 use ringkv_command::glob::{self, fits};
 use ringkv_command::key_groups::put_flags;
-use ringkv_command::table::{CommandSpec, TABLE};
+use ringkv_command::table::{Action, CommandSpec, Flag, TABLE};
 use ringkv_command::words::{WORDS, named, row_of, words_of};
 use ringkv_wire::resp::{Answer, Args};
 
 /// COMMAND and its words.
 pub(crate) fn command(row: &CommandSpec, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     let asked = args.from(2);
-    match row.name {
-        "command|count" => answer.count(TABLE.len()),
-        "command|info" if !asked.is_empty() => {
+    match row.action {
+        Action::CommandCount => answer.count(TABLE.len()),
+        Action::CommandInfo if !asked.is_empty() => {
             answer.array(asked.len());
             for row in asked.iter().map(named) {
                 match row {
@@ -22,12 +22,12 @@ pub(crate) fn command(row: &CommandSpec, args: Args<'_>, answer: &mut Answer<'_>
                 }
             }
         }
-        "command|docs" => {
+        Action::CommandDocs => {
             let rows: Vec<&CommandSpec> = if asked.is_empty() { TABLE.iter().collect() } else { asked.iter().filter_map(named).collect() };
             answer.map(rows.len());
             rows.into_iter().for_each(|row| put_docs(row, answer));
         }
-        "command|list" => {
+        Action::CommandList => {
             let rows = TABLE.iter().chain(WORDS);
             let rows: Vec<&CommandSpec> = match asked.len() {
                 0 => rows.collect(),
@@ -40,7 +40,9 @@ pub(crate) fn command(row: &CommandSpec, args: Args<'_>, answer: &mut Answer<'_>
             answer.array(rows.len());
             rows.into_iter().for_each(|row| answer.bulk(row.name.as_bytes()));
         }
-        "command|getkeys" | "command|getkeysandflags" => return keys(asked, row.name == "command|getkeysandflags", answer),
+        Action::CommandGetkeys | Action::CommandGetkeysandflags => {
+            return keys(asked, row.action == Action::CommandGetkeysandflags, answer);
+        }
         _ => {
             answer.array(TABLE.len());
             TABLE.iter().for_each(|row| put_row(row, answer));
@@ -74,7 +76,7 @@ fn keys(asked: Args<'_>, with_flags: bool, answer: &mut Answer<'_>) -> Done {
         return Err("ERR Invalid number of arguments specified for command".into());
     }
     let keys = row.keys_with_flags(asked);
-    if keys.is_empty() && !row.has_flag("no_mandatory_keys") {
+    if keys.is_empty() && !row.has_flag(Flag::NoMandatoryKeys) {
         return Err("ERR Invalid arguments specified for command".into());
     }
     answer.array(keys.len());

@@ -93,7 +93,7 @@ impl Session {
         let is_refused = self.out[at..].starts_with(b"-");
         let is_answered = if ran.is_some() { !is_nothing(&self.out[at..]) } else { is_refused };
         // What was popped can go back until the log has it, as for a client that has waited.
-        let is_popped = is_answered && !is_refused && can_go_back(row.name) && self.waits_until.is_none();
+        let is_popped = is_answered && !is_refused && can_go_back(row.action) && self.waits_until.is_none();
         let popped = (is_popped && !self.needed.is_fulfilled(&shard.engine)).then(|| (self.needed, self.out.split_off(at)));
         let Some(seconds) = seconds.filter(|_| !is_answered || popped.is_some()) else { return Ok(()) };
         self.out.truncate(at);

@@ -136,7 +136,9 @@ impl Session {
         shard.measured_together(&self.client, rows);
         self.client.last.set(shard.io.now());
         self.row = rows.last().copied();
-        self.row.iter().for_each(|row| self.client.last_command.set(row.name));
+        if self.row.is_some() {
+            self.client.last_command.set(self.row);
+        }
         rows.len()
     }
 }

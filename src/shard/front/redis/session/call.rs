@@ -26,7 +26,7 @@ use ringkv_acl::{DEFAULT, NODE, UserId};
 use ringkv_base::limits::{CHUNK_BYTES, DATABASES};
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
-use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::{Class, SocketAddr, within};
 use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Request};
 use ringkv_wire::frame::HEADER_BYTES;
@@ -174,7 +174,7 @@ impl Shard {
         if row.may_add && !database.room.is_enough(self.redis.shared.limit.get()) {
             return;
         }
-        if !row.has_flag("readonly") && !self.may_write(pace::cost(args.bytes(), 1)) {
+        if !row.has_flag(Flag::ReadOnly) && !self.may_write(pace::cost(args.bytes(), 1)) {
             return;
         }
         let mut out = Vec::new();

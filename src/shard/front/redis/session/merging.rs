@@ -8,7 +8,7 @@ use crate::front::own::OwnRequest;
 use crate::front::redis::client::Wants;
 use crate::front::rights::row_for_rules;
 use crate::keyspace::figures::Count;
-use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_conflict::commands::{self, needs_order};
 use ringkv_wire::call::Item;
@@ -21,10 +21,6 @@ use std::rc::Rc;
 /// Commands of a pipeline that are under way together, and the bytes of their requests.
 const AHEAD_MAX: usize = 128;
 const AHEAD_BYTES_MAX: usize = 256 * 1024;
-/// Reads whose answers are small.
-const SMALL_READS: [&str; 9] = ["get", "hget", "sismember", "hexists", "scard", "hlen", "ttl", "pttl", "type"];
-/// What clients say before they select a database.
-const GREETINGS: [&str; 9] = ["hello", "auth", "select", "ping", "echo", "quit", "reset", "client|setname", "client|setinfo"];
 
 /// A command that only such namespaces have.
 pub(super) fn is_own(args: Args<'_>) -> bool {
@@ -73,10 +69,9 @@ impl Session {
             ahead.clear();
             while asked.len() < AHEAD_MAX && reader.look_ahead(&mut ahead, AHEAD_BYTES_MAX) {
                 let args = reader.args_ahead(&ahead, asked.len());
-                let is_small = |row: &commands::Row| row.is_write && row.takes(args.len()) || SMALL_READS.contains(&row.name);
-                if !args.get(0).and_then(commands::named).is_some_and(is_small)
-                    || !row_of(args).is_some_and(|row| self.has_rights(row, args))
-                {
+                let (Some(own), Some(row)) = (args.get(0).and_then(commands::named), row_of(args)) else { break };
+                let is_small = own.is_write && own.takes(args.len()) || row.has_flag(Flag::SmallRead);
+                if !is_small || !self.has_rights(row, args) {
                     break;
                 }
                 asked.push(self.ask_namespace(args));
@@ -141,19 +136,18 @@ impl Session {
         if self.names_merging_database(row, args) {
             self.refuse(&needs_order(row.name.as_bytes()));
         } else if !self.is_merging() {
-            if !is_away || GREETINGS.contains(&row.name) {
+            if !is_away || row.has_flag(Flag::Handshake) {
                 return false;
             }
             self.begin_anew(args);
             self.end = Some(End::Relayed);
-        } else if row.name == "multi" {
+        } else if matches!(row.how, How::Own(Server::Multi)) {
             // Libraries send the whole transaction before they read this. None of it may run.
             self.queue.get_or_insert_default();
             self.refuse(&needs_order(b"multi"));
         } else {
-            let is_about_node =
-                row.group == "connection" || ["info", "time", "command", "acl"].iter().any(|name| row.name.starts_with(name));
-            let is_keyless = matches!(row.how, How::Own(_)) && row.has_flag("loading") && !super::moving::needs_database(row);
+            let is_about_node = row.has_flag(Flag::InConnectionGroup) || row.has_flag(Flag::AboutNode);
+            let is_keyless = matches!(row.how, How::Own(_)) && row.has_flag(Flag::Loading) && !super::moving::needs_database(row);
             if is_about_node || is_keyless && !is_away || matches!(row.how, How::Own(Server::Exec | Server::Discard)) {
                 return false;
             }
@@ -171,11 +165,11 @@ impl Session {
             let number = args.get(at).and_then(parse_i64).and_then(|number| u8::try_from(number).ok());
             number.is_some_and(|number| self.shard.node.redis().is_merging(number))
         };
-        match row.name {
-            "select" => self.queue.is_some() && is_one(1),
-            "swapdb" => is_one(1) || is_one(2),
-            "move" => is_one(2),
-            "copy" => (3..args.len()).any(|at| args.is(at, "db") && is_one(at + 1)),
+        match (row.how, row.action) {
+            (How::Own(Server::Select), _) => self.queue.is_some() && is_one(1),
+            (How::Own(Server::Swapdb), _) => is_one(1) || is_one(2),
+            (_, Action::Move) => is_one(2),
+            (_, Action::Copy) => (3..args.len()).any(|at| args.is(at, "db") && is_one(at + 1)),
             _ => false,
         }
     }

@@ -5,6 +5,7 @@ use crate::front::redis::client::Topic;
 use crate::front::redis::words::Question;
 use ringkv_command::db::Done;
 use ringkv_command::glob;
+use ringkv_command::table::Action;
 use ringkv_wire::resp::Args;
 
 /// A command with more names lets other clients go on in between.
@@ -17,7 +18,10 @@ impl Session {
         self.needed = self.needed.and(receipt);
         self.out.append(&mut pushed);
         // CLIENT CACHING is about one command, or one transaction.
-        if self.client.names_kept.get() && self.queue.is_none() && self.client.last_command.get() != "client|caching" {
+        if self.client.names_kept.get()
+            && self.queue.is_none()
+            && self.client.last_command.get().is_none_or(|row| row.action != Action::ClientCaching)
+        {
             self.client.names_kept.set(false);
         }
     }

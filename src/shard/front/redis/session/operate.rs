@@ -10,7 +10,7 @@ use crate::front::redis::times::add_times;
 use crate::front::redis::words::{OperatorQuestion, OperatorWord, Question};
 use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::describe::describe;
-use ringkv_command::table::{CommandSpec, Server};
+use ringkv_command::table::{Action, CommandSpec, How, Server};
 use ringkv_io::host::{Nudge, nudge};
 use ringkv_io::signal::race;
 use ringkv_io::within;
@@ -32,9 +32,9 @@ impl Session {
         let done = match what {
             Server::Monitor => self.monitor().await?,
             Server::Slowlog => self.ask_log(args).await?,
-            Server::Latency if row.name == "latency|histogram" => self.histogram(args).await?,
+            Server::Latency if row.action == Action::LatencyHistogram => self.histogram(args).await?,
             Server::Latency => self.ask_log(args).await?,
-            Server::Client if row.name == "client|pause" || row.name == "client|unpause" => self.pause(args).await?,
+            Server::Client if matches!(row.action, Action::ClientPause | Action::ClientUnpause) => self.pause(args).await?,
             Server::Wait | Server::Waitaof => self.wait_for_copies(args).await?,
             Server::Save | Server::Bgsave => self.save(args).await?,
             Server::Shutdown => self.shut_down(args).await?,
@@ -124,7 +124,7 @@ impl Session {
     /// Waits while CLIENT PAUSE holds this command back. If its client leaves meanwhile, the session ends.
     pub(super) async fn wait_out_pause(&mut self, row: &CommandSpec) {
         let (shard, client) = (self.shard.clone(), self.client.clone());
-        let has_writes = row.name == "exec" && self.queue.as_ref().is_some_and(|queue| queue.queued.may_write);
+        let has_writes = matches!(row.how, How::Own(Server::Exec)) && self.queue.as_ref().is_some_and(|queue| queue.queued.may_write);
         let held = || shard.redis.pause.holds(row, has_writes, shard.io.now());
         if held().is_none() {
             return;

@@ -15,7 +15,7 @@ use ringkv_base::record::{NamespaceId, Version, slot_of, token_of, vnode_of};
 use ringkv_cluster::quorum::majority;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::streams;
-use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_script::NO_SCRIPT;
 use ringkv_wire::call::Item;
@@ -31,8 +31,6 @@ const AHEAD_BYTES_MAX: usize = 256 * 1024;
 const GUARDS_MAX: usize = 4096;
 /// The read level at which only a partition's leader answers.
 const AT_LEADER: Option<Level> = Some(Level::Quorum);
-/// Commands without keys that are answered as on the Redis port.
-const ABOUT_NODE: [&str; 9] = ["time", "command", "acl", "script", "config|get", "slowlog", "latency", "lolwut", "discard"];
 
 /// What such a client has beside the others.
 #[derive(Default)]
@@ -180,9 +178,9 @@ impl Session {
 
     /// True: the command was answered here. False: it is about the connection or the node.
     pub(super) async fn answer_for_slots(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
-        let is_about_connection = row.group == "connection" && !["select", "client|tracking"].contains(&row.name);
-        let is_usual =
-            is_about_connection || matches!(row.how, How::Own(Server::Help)) || ABOUT_NODE.iter().any(|name| row.name.starts_with(name));
+        let is_about_connection =
+            row.has_flag(Flag::InConnectionGroup) && !matches!(row.how, How::Own(Server::Select)) && row.action != Action::ClientTracking;
+        let is_usual = is_about_connection || matches!(row.how, How::Own(Server::Help)) || row.has_flag(Flag::OnClusterPort);
         let controls_queue = matches!(row.how, How::Own(Server::Multi | Server::Discard | Server::Quit | Server::Reset))
             || matches!((row.how, &self.queue), (How::Own(Server::Exec), None) | (How::Own(Server::Watch), Some(_)));
         if controls_queue || is_usual && self.queue.is_none() {
@@ -233,13 +231,14 @@ impl Session {
     /// The words of EVAL for any script: the partition's leader may not know its name.
     fn with_script(&self, row: &CommandSpec, args: Args<'_>) -> Result<OwnedArgs, CommandError> {
         let scripts = self.shard.redis.scripts()?;
-        if row.name.starts_with("fcall") {
+        if row.action == Action::Fcall {
             return Err("ERR a strict namespace has no functions; use EVAL".into());
         }
-        if !row.name.starts_with("evalsha") {
+        if row.action != Action::Evalsha {
             return scripts.learn(&args[1], false).map(|_| args.to_owned());
         }
-        let (name, text) = (row.name.replace("sha", ""), scripts.text_of(&args[1]).ok_or(NO_SCRIPT)?);
+        let name = if row.has_flag(Flag::ReadOnly) { "eval_ro" } else { "eval" };
+        let text = scripts.text_of(&args[1]).ok_or(NO_SCRIPT)?;
         Ok([name.as_bytes(), &text].into_iter().chain(args.from(2).iter()).collect())
     }
 
@@ -315,13 +314,13 @@ impl Session {
 
     async fn own_for_slots(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Done {
         let shard = self.shard.clone();
-        match (what, row.name) {
-            (_, "readonly" | "readwrite") => self.slots().reads_anywhere = row.name == "readonly",
-            (_, "asking") => {}
+        match (what, row.action) {
+            (_, Action::Readonly | Action::Readwrite) => self.slots().reads_anywhere = row.action == Action::Readonly,
+            (_, Action::Asking) => {}
             (Server::Unwatch, _) => self.forget_transaction(),
             (Server::Select, _) if &args[1] == b"0" => {}
             (Server::Select, _) => return Err("ERR SELECT is not allowed in cluster mode".into()),
-            (_, name) if name.starts_with("cluster") => return shard.answer_cluster(row, args, &mut self.answer()),
+            (Server::Cluster, _) => return shard.answer_cluster(row, args, &mut self.answer()),
             (Server::Info, _) => {
                 // This core has all connections of the port. `ask_info` would wait for the sizes of databases that a cluster has elsewhere.
                 let text = shard.info(args.from(1), &[]);
@@ -336,16 +335,17 @@ impl Session {
                 return Ok(());
             }
             (Server::Flushall, _) if args.len() > 2 => return Err(SYNTAX.into()),
-            (Server::Scan | Server::Keys | Server::Dbsize | Server::Flushdb | Server::Flushall, name) => {
-                let (namespace, name) = (self.strict_namespace()?, name.replace("flushall", "flushdb"));
+            (Server::Scan | Server::Keys | Server::Dbsize | Server::Flushdb | Server::Flushall, _) => {
+                let namespace = self.strict_namespace()?;
+                let name = if what == Server::Flushall { "flushdb" } else { row.name };
                 let words: OwnedArgs = std::iter::once(name.as_bytes()).chain(args.from(1).iter()).collect();
                 // Clients ask every master, and add up what they say.
                 let is_ours = |vnode| shard.partitions.usual_node(vnode) == Some(shard.partitions.me());
                 self.out.extend(several::answer_of(&shard, namespace, words.args(), &is_ours).await.map_err(|failure| in_words(&failure))?);
                 return Ok(());
             }
-            (_, name) => {
-                let name = name.replace('|', " ").to_ascii_uppercase();
+            _ => {
+                let name = row.name.replace('|', " ").to_ascii_uppercase();
                 return Err(format!("ERR {name} is not available on the port for Redis Cluster clients").into());
             }
         }

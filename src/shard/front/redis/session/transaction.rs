@@ -4,7 +4,6 @@ use super::{Alone, Carried, Session, SessionError, Step, Steps, Watched, Work};
 use crate::flow::admit::Admit;
 use crate::flow::budget::Reservation;
 use crate::front::redis::monitor::Giver;
-use crate::front::redis::pause::may_write;
 use crate::front::rights::as_it_came;
 use crate::front::shard::Shard;
 use crate::keyspace::program::{Portion, Program};
@@ -12,7 +11,7 @@ use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{CommandError, Space};
 use ringkv_command::expiry::pexpiretime;
 use ringkv_command::strings::integer;
-use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_io::Class;
 use ringkv_wire::number::parse_i64;
@@ -28,7 +27,7 @@ const SELECTS_SWAPPED: &str = "EXECABORT Transaction discarded: it selects a dat
 
 impl Session {
     pub(super) fn enqueue(&mut self, row: &'static CommandSpec, args: Args<'_>) {
-        if row.has_flag("no_multi") {
+        if row.has_flag(Flag::NoMulti) {
             return self.refuse("ERR Command not allowed inside a transaction");
         }
         if let Some(why) = self.cannot_join(row, args) {
@@ -57,7 +56,7 @@ impl Session {
             How::Own(Server::Flushall) => Some("ERR FLUSHALL is not supported inside a transaction"),
             How::Own(Server::Migrate) => Some("ERR MIGRATE is not supported inside a transaction"),
             How::Own(Server::Swapdb) => Some("ERR SWAPDB is not supported inside a transaction"),
-            How::Between(_) if args.is(0, "move") || (3..args.len()).any(|at| args.is(at, "db") && is_other(at + 1)) => {
+            How::Between(_) if row.action == Action::Move || (3..args.len()).any(|at| args.is(at, "db") && is_other(at + 1)) => {
                 Some("ERR MOVE, and COPY to another database, are not supported inside a transaction")
             }
             _ => None,
@@ -322,7 +321,7 @@ impl Queued {
     fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId) {
         self.is_write |= row.is_write || matches!(row.how, How::Eval);
         self.may_add |= row.may_add && !matches!(row.how, How::Eval);
-        self.may_write |= row.is_write || may_write(row);
+        self.may_write |= row.is_write || row.has_flag(Flag::MayWrite);
         let work = match row.how {
             How::Eval => Work::Script(user),
             // The form that does not wait, whose time limit does not stand in front.

@@ -14,7 +14,7 @@ use ringkv_acl::user::{User, hash_of};
 use ringkv_base::limits::USERS_BYTES_MAX;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::strings::integer;
-use ringkv_command::table::CommandSpec;
+use ringkv_command::table::{Action, CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_io::host;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -114,7 +114,7 @@ impl Session {
             self.end = Some(End::Broken);
         }
         let why = self.denial(row, args);
-        if row.name == "exec" {
+        if matches!(row.how, How::Own(Server::Exec)) {
             self.forget_transaction();
             return self.refuse(&format!("EXECABORT Transaction discarded because of: {why}"));
         }
@@ -128,8 +128,8 @@ impl Session {
     }
 
     pub(super) async fn acl(&mut self, row: &CommandSpec, args: Args<'_>) {
-        let done = match row.name {
-            "acl|setuser" | "acl|deluser" | "acl|load" | "acl|save" => self.change_users(row, args).await,
+        let done = match row.action {
+            Action::AclSetuser | Action::AclDeluser | Action::AclLoad | Action::AclSave => self.change_users(row, args).await,
             _ => self.show_users(row, args),
         };
         if let Err(CommandError::Reply(text)) = done {
@@ -159,33 +159,33 @@ impl Session {
             }
             user
         };
-        match (row.name, args.len()) {
-            ("acl|whoami", _) => {
+        match (row.action, args.len()) {
+            (Action::AclWhoami, _) => {
                 let name = shard.users.name(self.user());
                 self.answer().bulk(&name);
             }
-            ("acl|users", _) => put_list(table.all().iter().map(|user| &user.name), &mut self.answer()),
-            ("acl|list", _) => put_list(table.all().iter().map(|user| shown(user).line()), &mut self.answer()),
-            ("acl|getuser", _) => match table.named(&args[2]) {
+            (Action::AclUsers, _) => put_list(table.all().iter().map(|user| &user.name), &mut self.answer()),
+            (Action::AclList, _) => put_list(table.all().iter().map(|user| shown(user).line()), &mut self.answer()),
+            (Action::AclGetuser, _) => match table.named(&args[2]) {
                 Some((_, user)) => put_user(&shown(user), &mut self.answer()),
                 None => self.answer().null(),
             },
-            ("acl|cat", 2) => put_list(CATEGORIES.split(' '), &mut self.answer()),
-            ("acl|cat", 3) => {
+            (Action::AclCat, 2) => put_list(CATEGORIES.split(' '), &mut self.answer()),
+            (Action::AclCat, 3) => {
                 let name =
                     CATEGORIES.split(' ').find(|name| args.is(2, name)).ok_or_else(|| format!("ERR Unknown category '{}'", text(2)))?;
                 put_list(commands::all().filter(|row| row.categories().any(|has| has == name)).map(|row| row.name), &mut self.answer());
             }
-            ("acl|genpass", 2 | 3) => self.answer().bulk(&password(args.get(2).map_or(Ok(256), integer)?)?),
-            ("acl|log", 3) if args.is(2, "reset") => {
+            (Action::AclGenpass, 2 | 3) => self.answer().bulk(&password(args.get(2).map_or(Ok(256), integer)?)?),
+            (Action::AclLog, 3) if args.is(2, "reset") => {
                 shard.users.known().log.clear();
                 self.answer().ok();
             }
-            ("acl|log", 2 | 3) => {
+            (Action::AclLog, 2 | 3) => {
                 let count = args.get(2).map_or(Ok(10), integer)?.max(0) as usize;
                 shard.users.known().log.answer(count, shard.io.wall_ms(), &mut self.answer());
             }
-            ("acl|dryrun", _) => {
+            (Action::AclDryrun, _) => {
                 let (_, user) = table.named(&args[2]).ok_or_else(|| format!("ERR User '{}' not found", text(2)))?;
                 let tried = row_of(args.from(3)).ok_or_else(|| format!("ERR Command '{}' not found", text(3)))?;
                 if !tried.takes(args.len() - 3) {
@@ -226,7 +226,7 @@ impl Session {
     }
 
     async fn change_users(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
-        if row.name == "acl|load" && self.shard.users.file.is_some() {
+        if row.action == Action::AclLoad && self.shard.users.file.is_some() {
             self.fetch_users().await?;
         }
         let (shard, deleted) = (self.shard.clone(), self.changed_users(row, args).map_err(|why| format!("ERR {why}"))?);
@@ -241,10 +241,10 @@ impl Session {
         if !is_settled {
             return Err("ERR the change holds at this node, but it is not on the disks of most nodes yet".into());
         }
-        if let Some(why) = shard.users.known().save_error.as_ref().filter(|_| row.name == "acl|save") {
+        if let Some(why) = shard.users.known().save_error.as_ref().filter(|_| row.action == Action::AclSave) {
             return Err(format!("ERR {why}").into());
         }
-        if row.name == "acl|deluser" {
+        if row.action == Action::AclDeluser {
             self.answer().count(deleted)
         } else {
             self.answer().ok()
@@ -257,19 +257,21 @@ impl Session {
         let (users, now_ms) = (&self.shard.users, self.shard.io.host_wall_ms());
         let has_all_channels = self.shard.redis.settings.text_of("acl-pubsub-default") == "allchannels";
         let file = users.file.as_ref().map(|(path, _)| path).ok_or(NO_FILE);
-        match row.name {
-            "acl|setuser" => users.change(None, |table: &mut UserTable| {
+        match row.action {
+            Action::AclSetuser => users.change(None, |table: &mut UserTable| {
                 let user = table.named(&args[2]).map_or_else(|| User::new(&args[2], has_all_channels), |(_, user)| User::clone(user));
                 table.set(&args[2], Some(user.with(args.from(3).iter(), has_all_channels)?), now_ms);
                 table.check_size().map(|()| 0)
             }),
-            "acl|deluser" if args.from(2).iter().any(|name| name == b"default") => Err("The 'default' user cannot be removed".to_owned()),
-            "acl|deluser" => users.change(None, |table| {
+            Action::AclDeluser if args.from(2).iter().any(|name| name == b"default") => {
+                Err("The 'default' user cannot be removed".to_owned())
+            }
+            Action::AclDeluser => users.change(None, |table| {
                 let before = table.all().len();
                 args.from(2).iter().for_each(|name| table.set(name, None, now_ms));
                 Ok(before - table.all().len())
             }),
-            "acl|load" => {
+            Action::AclLoad => {
                 let (path, text) = (file?, host::read_text(file?, 2 * USERS_BYTES_MAX)?);
                 let (table, hash) = (users.table(), file_hash(&text));
                 let may_be_outdated = {
