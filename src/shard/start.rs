@@ -18,9 +18,16 @@ use crate::common::plan::{Plan, StartFailure};
 use crate::common::table_key;
 use crate::front::census::Census;
 use crate::front::redis::Redis;
+use crate::front::redis::count::core_memory;
+use crate::front::redis::server::config::load_settings;
 use crate::front::redis::session::accept::{self, Moved};
+use crate::front::redis::stored_scripts::load_scripts;
+use crate::front::redis::stored_scripts::store_scripts;
+use crate::front::redis::swap::load_volumes;
+use crate::front::redis::tell::keep_telling_expired;
 use crate::front::redis::words::Word;
 use crate::front::report::report;
+use crate::front::rights::end_forbidden;
 use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::{session, welcome};
@@ -100,10 +107,10 @@ pub async fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Result<(), Start
     }
     read_mail(&shard, &plan, &told, &seen).await;
     drain(&shard, &plan).await;
-    if let Err(error) = shard.engine.close().await {
-        plan.registry.stopped(shard.core(), &error.to_string());
+    if let Err(error) = shard.common.engine.close().await {
+        plan.registry.stopped(shard.common.core(), &error.to_string());
     }
-    shard.take_end().map_or(Ok(()), Err)
+    shard.common.take_end().map_or(Ok(()), Err)
 }
 
 /// The data folder's layout; an empty folder becomes a node's with names of its own.
@@ -124,7 +131,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     let shard = assemble(io, mailbox, plan, engine, &layout).await?;
     shard.partitions.load(plan.cluster.as_ref().is_some_and(|cluster| cluster.is_restored)).await?;
     if io.core() == 0 {
-        let mut clock = shard.engine.clock();
+        let mut clock = shard.common.engine.clock();
         for _ in others.clone() {
             let opened = |mail| if let Mail::Opened(Ok(clock)) = mail { Some(clock) } else { None };
             clock = clock.max(next_step(io, mailbox, plan, opened).await?);
@@ -135,10 +142,10 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         shard.publish_namespaces(Arc::new(table));
         replica::users::load(&shard.common, plan.cluster.as_ref()).await?;
         if let Some(cluster) = &plan.cluster {
-            let (namespaces, version) = (&shard.namespaces(), shard.namespaces_version.get());
+            let (namespaces, version) = (&shard.common.namespaces(), shard.common.namespaces_version.get());
             let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
-            let (topology, register) = decisions::load(&shard.engine, cluster, whose, shard.io.wall_ms()).await?;
-            past::load(&shard.engine, cluster, shard.io.wall_ms()).await?;
+            let (topology, register) = decisions::load(&shard.common.engine, cluster, whose, shard.common.io.wall_ms()).await?;
+            past::load(&shard.common.engine, cluster, shard.common.io.wall_ms()).await?;
             let topology = Arc::new(topology);
             shard.cluster.iter().for_each(|cluster| cluster.moves.set_register(register.clone()));
             others.clone().for_each(|core| mailbox.send(core, Mail::Topology(topology.clone())));
@@ -152,7 +159,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         }
         others.for_each(|core| mailbox.send(core, Mail::Serve { clock }));
     } else {
-        mailbox.send(0, Mail::Opened(Ok(shard.engine.clock())));
+        mailbox.send(0, Mail::Opened(Ok(shard.common.engine.clock())));
         mailbox.flush();
         loop {
             match next_mail(io, mailbox, plan).await? {
@@ -260,7 +267,7 @@ async fn wait_for_wall_clock(io: &Io, engine: &Engine, in_cluster: bool) {
 /// A retry may come to another core than the one that gave its version before the start. Where the wall clock was set back meanwhile, only
 /// the highest of all clocks tells that some core may have given it.
 fn agree_on_clocks(shard: &Shard, highest: u64) {
-    shard.engine.look_at_clock(hlc_ms(highest));
+    shard.common.engine.look_at_clock(hlc_ms(highest));
 }
 
 /// What this core knows of its cluster. The layout says whose the data is.
@@ -293,7 +300,7 @@ async fn assemble(
     let (core, node) = (common.core(), common.node.clone());
     let shared = Rc::new(Shared::new(common.clone(), seed, plan.memory_bytes));
     let databases = Rc::new(Databases::new(&shared, (core, node.cores), node.vnodes, seed, plan.memory_bytes));
-    let redis = Redis::new(databases, common.io.wall_ms(), &plan.redis.settings);
+    let redis = Rc::new(Redis::new(databases, common.io.wall_ms(), &plan.redis.settings));
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
         partitions: Rc::new(Partitions::new(&common, cluster.as_ref(), seed, memory_bytes)),
@@ -304,7 +311,7 @@ async fn assemble(
         merging,
         tls_acceptor: Default::default(),
     });
-    let observer: Weak<Shard> = Rc::downgrade(&shard);
+    let observer: Weak<Redis> = Rc::downgrade(&shard.redis);
     shared.set_observer(observer);
     Ok(shard)
 }
@@ -317,9 +324,9 @@ pub async fn serve_alone(io: &Io, plan: &Arc<Plan>, engine: Engine, layout: &Arc
     let ends = mailbox::mesh(1).pop().expect("one core");
     let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
     let shard = assemble(io, &mailbox, plan, engine, layout).await?;
-    shard.load_settings().await?;
-    shard.load_scripts().await?;
-    shard.load_volumes().await?;
+    load_settings(&shard.redis).await?;
+    load_scripts(&shard.redis).await?;
+    load_volumes(&shard.redis).await?;
     make_changes(&shard, plan).await?;
     spawn_services(&shard, plan);
     Ok(shard)
@@ -327,10 +334,10 @@ pub async fn serve_alone(io: &Io, plan: &Arc<Plan>, engine: Engine, layout: &Arc
 
 /// Ends all connections of such a shard at once.
 pub fn disconnect(shard: &Shard) {
-    for (conn, socket) in shard.connections.all() {
+    for (conn, socket) in shard.common.connections.all() {
         conn.abandon();
         conn.close();
-        shard.io.close(&socket);
+        shard.common.io.close(&socket);
     }
     shard.redis.clients.on_fulfilled(Some("another node leads"));
 }
@@ -367,37 +374,38 @@ async fn next_step<T>(io: &Io, mailbox: &Mailbox, plan: &Plan, pick: impl Fn(Mai
 /// The namespaces as stored; a fresh node stores its default one first.
 async fn load_namespaces(shard: &Rc<Shard>, durability: Durability) -> Result<NamespaceTable, EngineError> {
     let key = table_key();
-    if let Some(value) = shard.engine.read_value(key, shard.io.wall_ms()).await? {
-        shard.namespaces_version.set(value.version);
+    if let Some(value) = shard.common.engine.read_value(key, shard.common.io.wall_ms()).await? {
+        shard.common.namespaces_version.set(value.version);
         return NamespaceTable::decode(&value.bytes).map_err(|error| EngineError::corrupt("the namespace table", 0, error));
     }
     let table = NamespaceTable::fresh(durability);
-    let version = if shard.cluster.is_some() { decisions::first_table() } else { shard.engine.stamp(shard.now_ms()) };
-    shard.store_namespaces(&table, version).await?;
+    let version = if shard.cluster.is_some() { decisions::first_table() } else { shard.common.engine.stamp(shard.now_ms()) };
+    shard.common.store_namespaces(&table, version).await?;
     Ok(table)
 }
 
 /// Everything a shard does beside answering: the log's news, deadlines, figures.
 fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
-    let (weak, registry, core): (Weak<Shard>, _, _) = (Rc::downgrade(shard), plan.registry.clone(), shard.core());
-    shard.engine.on_durable(Box::new(move |outcome| {
+    let (weak, registry, core): (Weak<Shard>, _, _) = (Rc::downgrade(shard), plan.registry.clone(), shard.common.core());
+    shard.common.engine.on_durable(Box::new(move |outcome| {
         if let Err(why) = &outcome {
             registry.stopped(core, why);
         }
         if let Some(shard) = weak.upgrade() {
             shard.redis.clients.on_fulfilled(outcome.as_ref().err().map(String::as_str));
-            shard.on_durable(&outcome);
+            shard.common.on_durable(&outcome);
             shard.partitions.on_durable();
         }
     }));
     let registry = plan.registry.clone();
-    shard.engine.on_room(Box::new(move |is_full| registry.full(core, is_full)));
-    let io = &shard.io;
+    shard.common.engine.on_room(Box::new(move |is_full| registry.full(core, is_full)));
+    let io = &shard.common.io;
     if shard.cluster.is_none() {
         upkeep::begin(&shard.redis.databases);
-        drop(io.spawn(Class::Foreground, shard.clone().keep_telling_expired()));
+        let told = shard.clone();
+        drop(io.spawn(Class::Foreground, async move { keep_telling_expired(&told.redis).await }));
         let weak = Rc::downgrade(shard);
-        shard.engine.on_expired(Box::new(move |namespace, key| {
+        shard.common.engine.on_expired(Box::new(move |namespace, key| {
             if let Some(shard) = weak.upgrade() {
                 shard.redis.on_expired(namespace, key);
             }
@@ -408,51 +416,53 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     }
     let weak = Rc::downgrade(shard);
     io.set_turn_end(Box::new(move |has_worked| weak.upgrade().is_some_and(|shard| settle(&shard, has_worked))));
-    drop(io.spawn(Class::Foreground, shard.pace.clone().run(io.clone())));
+    drop(io.spawn(Class::Foreground, shard.common.pace.clone().run(io.clone())));
     if let Some(cluster) = &shard.cluster {
         replica::upkeep::begin(cluster);
         welcome::start(shard);
     }
-    let watched = shard.clone();
-    drop(io.spawn(Class::Foreground, async move {
-        let mut generation = 0;
-        while !watched.is_closing() {
-            watched.io.sleep(OVERDUE_EVERY).await;
-            watched.expire_pending();
-            if std::mem::replace(&mut generation, watched.users.generation()) != generation {
-                watched.end_forbidden();
-            }
-            watched.redis.figures.sample(watched.io.now());
-            watched.engine.look_at_clock(watched.io.wall_ms());
-        }
-    }));
+    drop(io.spawn(Class::Foreground, tick(shard.clone())));
     drop(io.spawn(Class::Background, cut_connections(shard.clone())));
     let (published, registry, every) = (shard.clone(), plan.registry.clone(), plan.publish_every);
     drop(io.spawn(Class::Background, async move {
-        while !published.is_closing() {
-            published.redis.figures.note_memory(published.memory().total());
-            registry.publish(published.core(), report(&published));
-            registry.took(published.stats.take_longest());
-            registry.publish_files(published.core(), published.engine.live_files());
+        while !published.common.is_closing() {
+            published.redis.figures.note_memory(core_memory(&published.redis).total());
+            registry.publish(published.common.core(), report(&published));
+            registry.took(published.common.stats.take_longest());
+            registry.publish_files(published.common.core(), published.common.engine.live_files());
             if let Some(why) = registry.lost() {
-                published.engine.give_up(&why);
+                published.common.engine.give_up(&why);
             }
             // The log tells by itself when it fails; a flush or a merge that fails for good is seen here.
-            if let Some(why) = published.engine.stopped() {
-                registry.stopped(published.core(), &why);
+            if let Some(why) = published.common.engine.stopped() {
+                registry.stopped(published.common.core(), &why);
             }
-            published.io.sleep(every).await;
+            published.common.io.sleep(every).await;
         }
     }));
 }
 
+/// Periodic work: fails requests past their deadline, applies changes of users, and samples the rates for INFO.
+async fn tick(shard: Rc<Shard>) {
+    let mut generation = 0;
+    while !shard.common.is_closing() {
+        shard.common.io.sleep(OVERDUE_EVERY).await;
+        shard.common.expire_pending();
+        if std::mem::replace(&mut generation, shard.common.users.generation()) != generation {
+            end_forbidden(&shard.redis);
+        }
+        shard.redis.figures.sample(shard.common.io.now());
+        shard.common.engine.look_at_clock(shard.common.io.wall_ms());
+    }
+}
+
 /// The upkeep of users, of strict namespaces and of those with a conflict policy, and what other nodes ask about them.
 fn spawn_errands(shard: &Rc<Shard>) {
-    if shard.core() == 0 {
-        drop(shard.io.spawn(Class::Foreground, replica::users::keep(shard.common.clone(), shard.cluster.clone())));
+    if shard.common.core() == 0 {
+        drop(shard.common.io.spawn(Class::Foreground, replica::users::keep(shard.common.clone(), shard.cluster.clone())));
     }
-    drop(shard.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
-    drop(shard.io.spawn(Class::Foreground, shard.partitions.clone().keep_running()));
+    drop(shard.common.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
+    drop(shard.common.io.spawn(Class::Foreground, shard.partitions.clone().keep_running()));
     if let Some(cluster) = &shard.cluster {
         let weak = Rc::downgrade(&shard.partitions);
         let _ = cluster.may_flip.set(Box::new(move |vnodes| {
@@ -477,8 +487,8 @@ fn spawn_errands(shard: &Rc<Shard>) {
 
 /// Ends connections that hold up others, and those that have been idle for too long.
 async fn cut_connections(shard: Rc<Shard>) {
-    while !shard.is_closing() {
-        shard.io.sleep(STALLED_EVERY).await;
+    while !shard.common.is_closing() {
+        shard.common.io.sleep(STALLED_EVERY).await;
         session::cut_stalled(&shard);
         let idle_seconds = shard.redis.settings.values.idle_seconds.get();
         if idle_seconds > 0 {
@@ -489,40 +499,40 @@ async fn cut_connections(shard: Rc<Shard>) {
 
 async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
     if shard.cluster.is_none() {
-        shard.load_settings().await?;
-        shard.load_volumes().await?;
+        load_settings(&shard.redis).await?;
+        load_volumes(&shard.redis).await?;
     }
-    let listener = match shard.io.listen(plan.listen).await {
+    let listener = match shard.common.io.listen(plan.listen).await {
         Ok(listener) => listener,
         Err(error) => {
             let failure = StartFailure::Listen(plan.listen, error);
-            shard.mailbox.tell_failure(&failure);
+            shard.common.mailbox.tell_failure(&failure);
             return Err(failure);
         }
     };
     let address = listener.address();
     plan.port.store(address.port(), Ordering::Relaxed);
-    drop(shard.io.spawn(Class::Foreground, session::listen(shard.clone(), listener)));
+    drop(shard.common.io.spawn(Class::Foreground, session::listen(shard.clone(), listener)));
     if let Some(address) = plan.redis.listen {
-        match shard.io.listen(address).await {
+        match shard.common.io.listen(address).await {
             Ok(listener) => {
                 plan.redis_port.store(listener.address().port(), Ordering::Relaxed);
-                drop(shard.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, false)));
+                drop(shard.common.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, false)));
             }
             // Told in the line about the ports.
             Err(error) if plan.redis.is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {}
             Err(error) => {
                 let failure = StartFailure::Listen(address, error);
-                shard.mailbox.tell_failure(&failure);
+                shard.common.mailbox.tell_failure(&failure);
                 return Err(failure);
             }
         }
     }
     if let Some(address) = plan.redis.slots.listen {
-        let listener = shard.io.listen(address).await.map_err(|error| StartFailure::Listen(address, error));
-        let listener = listener.inspect_err(|failure| shard.mailbox.tell_failure(failure))?;
+        let listener = shard.common.io.listen(address).await.map_err(|error| StartFailure::Listen(address, error));
+        let listener = listener.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
         plan.redis.slots.bound.store(listener.address().port(), Ordering::Relaxed);
-        drop(shard.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, true)));
+        drop(shard.common.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, true)));
     }
     (plan.ready)(address);
     Ok(())
@@ -533,7 +543,7 @@ async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cel
     let registry = plan.cluster.as_ref().and_then(|cluster| cluster.registry.clone());
     seen.set(Some(0));
     loop {
-        shard.io.inbox().await;
+        shard.common.io.inbox().await;
         if let Some(registry) = &registry {
             seen.set(Some(registry.news()));
             shard.cluster.iter().for_each(|cluster| cluster.look_at_members());
@@ -541,11 +551,11 @@ async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cel
         if plan.stop.load(Ordering::Acquire) {
             told.set(true);
             hand_over(shard).await;
-            shard.close();
+            shard.common.close();
             return;
         }
         if take_mail(shard) == MailEnd::Failed {
-            shard.close();
+            shard.common.close();
             return;
         }
     }
@@ -553,10 +563,10 @@ async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cel
 
 /// Goes on serving until other nodes lead this core's partitions.
 async fn hand_over(shard: &Rc<Shard>) {
-    let until = shard.io.now().plus(HAND_OVER_MAX);
-    while !shard.partitions.leave() && shard.io.now() < until {
+    let until = shard.common.io.now().plus(HAND_OVER_MAX);
+    while !shard.partitions.leave() && shard.common.io.now() < until {
         take_mail(shard);
-        shard.io.sleep(Duration::from_millis(1)).await;
+        shard.common.io.sleep(Duration::from_millis(1)).await;
     }
 }
 
@@ -569,31 +579,31 @@ enum MailEnd {
 /// All that has come in, in one pass.
 fn take_mail(shard: &Rc<Shard>) -> MailEnd {
     let mut end = MailEnd::Taken;
-    for core in 0..shard.mailbox.cores() {
-        while let Some(mail) = shard.mailbox.pop(core) {
+    for core in 0..shard.common.mailbox.cores() {
+        while let Some(mail) = shard.common.mailbox.pop(core) {
             match mail {
                 Mail::Requests(requests) => {
                     carry_out_forwarded(shard, core as u16, &requests);
-                    shard.mailbox.give_back_requests(core, requests);
+                    shard.common.mailbox.give_back_requests(core, requests);
                 }
                 Mail::NeedsRoom { ticket, bytes, form, body } => {
-                    let ticket = shard.mailbox.claim(core, ticket, true);
+                    let ticket = shard.common.mailbox.claim(core, ticket, true);
                     shard.ask_again(core, ticket, bytes, form, body);
                 }
                 Mail::Replies(replies) => {
                     for (reply, frame) in replies.iter() {
-                        let ticket = shard.mailbox.claim(core, reply.ticket, reply.last);
-                        shard.answer_frame(&ticket, frame, reply.last);
+                        let ticket = shard.common.mailbox.claim(core, reply.ticket, reply.last);
+                        shard.common.answer_frame(&ticket, frame, reply.last);
                     }
-                    shard.mailbox.give_back_replies(core, replies);
+                    shard.common.mailbox.give_back_replies(core, replies);
                 }
                 Mail::Connection { parcel, greeting, rest } => {
-                    drop(shard.io.spawn(Class::Foreground, session::adopt(shard.clone(), parcel, greeting, rest)));
+                    drop(shard.common.io.spawn(Class::Foreground, session::adopt(shard.clone(), parcel, greeting, rest)));
                 }
                 Mail::Letter(letter) => open_letter(shard, core, letter),
                 Mail::Peer(peer) => {
                     if let Some(cluster) = &shard.cluster {
-                        drop(shard.io.spawn(Class::Replication, replicate::adopt(cluster.clone(), peer)));
+                        drop(shard.common.io.spawn(Class::Replication, replicate::adopt(cluster.clone(), peer)));
                     }
                 }
                 Mail::Learn(topology) => shard.cluster.iter().for_each(|cluster| cluster.adopt_topology(topology.clone())),
@@ -612,10 +622,10 @@ fn take_mail(shard: &Rc<Shard>) -> MailEnd {
 fn open_letter(shard: &Rc<Shard>, core: usize, letter: Box<dyn Letter>) {
     let letter: Box<dyn Any> = letter;
     match letter.downcast::<Word>() {
-        Ok(word) => shard.hear(core, *word),
+        Ok(word) => shard.redis.hear(core, *word),
         Err(letter) => {
             let moved = letter.downcast::<Moved>().expect("there are two sorts of letters");
-            drop(shard.io.spawn(Class::Foreground, accept::adopt(shard.clone(), *moved)));
+            drop(shard.common.io.spawn(Class::Foreground, accept::adopt(shard.clone(), *moved)));
         }
     }
 }
@@ -627,27 +637,27 @@ fn learn_topology(shard: &Shard, topology: &Arc<Topology>) {
 /// Ends a turn of the core, and nothing else calls it: what all of its tasks left to send goes out, a send a connection, and the cores that
 /// they wrote to are woken. True: there are answers that wait for others of their connection, or writes whose turn has come.
 fn settle(shard: &Shard, has_worked: bool) -> bool {
-    let any_wait = shard.pace.end_turn(shard.io.now(), &shard.engine, |later| shard.write_now(later));
+    let any_wait = shard.common.pace.end_turn(shard.common.io.now(), &shard.common.engine, |later| shard.write_now(later));
     let any_wait = shard.partitions.settle() || any_wait;
     if let Some(cluster) = &shard.cluster {
         cluster.settle();
     }
-    if let Some(journal) = shard.engine.journal() {
-        shard.store_scripts();
-        shard.redis.clients.notes.store(&shard.engine, shard.io.wall_ms(), journal.room_bytes());
+    if let Some(journal) = shard.common.engine.journal() {
+        store_scripts(&shard.redis);
+        shard.redis.clients.notes.store(&shard.common.engine, shard.common.io.wall_ms(), journal.room_bytes());
         journal.end_turn();
     }
-    let any_left = shard.answers.flush(shard.io.now(), has_worked);
-    shard.mailbox.flush();
+    let any_left = shard.common.answers.flush(shard.common.io.now(), has_worked);
+    shard.common.mailbox.flush();
     any_wait || any_left
 }
 
 /// Answers what is under way, here and for the other cores, and lets connections go.
 async fn drain(shard: &Rc<Shard>, plan: &Plan) {
-    let io = &shard.io;
+    let io = &shard.common.io;
     let until = io.now().plus(DRAIN_MAX);
     let step = Duration::from_millis(1);
-    while shard.admit.waiting() > 0 && io.now() < until {
+    while shard.common.admit.waiting() > 0 && io.now() < until {
         take_mail(shard);
         io.sleep(step).await;
     }
@@ -656,10 +666,10 @@ async fn drain(shard: &Rc<Shard>, plan: &Plan) {
         take_mail(shard);
         io.sleep(step).await;
     }
-    let conns: Vec<Rc<Conn>> = shard.connections.all().into_iter().map(|(conn, _)| conn).collect();
+    let conns: Vec<Rc<Conn>> = shard.common.connections.all().into_iter().map(|(conn, _)| conn).collect();
     while conns.iter().any(|conn| !conn.closed.get() && conn.out_bytes() > 0) && io.now() < until {
         io.sleep(step).await;
     }
     conns.iter().for_each(|conn| conn.close());
-    shard.connections.all().iter().for_each(|(_, socket)| io.close_tls(socket));
+    shard.common.connections.all().iter().for_each(|(_, socket)| io.close_tls(socket));
 }

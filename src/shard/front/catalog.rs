@@ -32,161 +32,159 @@ fn optional<T: FromStr<Err: ToString>>(word: &[u8]) -> Result<Option<T>, Failure
     (!word.is_empty()).then(|| parsed(word)).transpose()
 }
 
-impl Shard {
-    /// Stores a changed table, then tells all cores and nodes.
-    pub(super) async fn change_catalog(self: &Rc<Shard>, deadline: Mono, change: Change<'_>) -> Result<(), Failure> {
-        if let Some(cluster) = &self.cluster {
-            cluster.changes_namespaces()?;
-            let before = self.namespaces();
-            let after = change(&before).map_err(NamespaceError::sentence)?;
-            if after.has_policies() && !before.has_policies() {
-                self.probe_nodes(deadline).await?;
-            }
-            if after.has_strict() && !before.has_strict() {
-                self.probe_partitions(deadline).await?;
-            }
-            // Whoever moves vnodes has to know how many replicas a namespace has before there is a key of it.
-            for new in &after.rows()[before.rows().len()..] {
-                cluster.decide_factor(new.replicas.into(), deadline).await?;
-            }
+/// Stores a changed table, then tells all cores and nodes.
+pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Change<'_>) -> Result<(), Failure> {
+    if let Some(cluster) = &shard.cluster {
+        cluster.changes_namespaces()?;
+        let before = shard.common.namespaces();
+        let after = change(&before).map_err(NamespaceError::sentence)?;
+        if after.has_policies() && !before.has_policies() {
+            probe_nodes(shard, deadline).await?;
         }
-        let guard = self.locks.lock(0).await;
-        let table = change(&self.namespaces()).map_err(NamespaceError::sentence)?;
-        self.store_namespaces(&table, self.engine.stamp(self.now_ms())).await?;
-        self.publish_namespaces(Arc::new(table));
-        // Mail is read in order: a core that answers a ping knows the table.
-        let ping = Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command: Command::Ping };
-        while let Err((ErrorCode::Overloaded, _)) = self.ask_all(&Ticket { origin: Origin::Nobody, id: 0 }, &ping).wait().await {
-            self.io.sleep(AGAIN).await;
+        if after.has_strict() && !before.has_strict() {
+            probe_partitions(shard, deadline).await?;
         }
-        drop(guard);
-        if let Some(cluster) = &self.cluster {
-            cluster.spread_namespaces().await;
+        // Whoever moves vnodes has to know how many replicas a namespace has before there is a key of it.
+        for new in &after.rows()[before.rows().len()..] {
+            cluster.decide_factor(new.replicas.into(), deadline).await?;
         }
-        Ok(())
     }
+    let guard = shard.common.locks.lock(0).await;
+    let table = change(&shard.common.namespaces()).map_err(NamespaceError::sentence)?;
+    shard.common.store_namespaces(&table, shard.common.engine.stamp(shard.now_ms())).await?;
+    shard.publish_namespaces(Arc::new(table));
+    // Mail is read in order: a core that answers a ping knows the table.
+    let ping = Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command: Command::Ping };
+    while let Err((ErrorCode::Overloaded, _)) = shard.ask_all(&Ticket { origin: Origin::Nobody, id: 0 }, &ping).wait().await {
+        shard.common.io.sleep(AGAIN).await;
+    }
+    drop(guard);
+    if let Some(cluster) = &shard.cluster {
+        cluster.spread_namespaces().await;
+    }
+    Ok(())
+}
 
-    /// All nodes run a program that knows errands, and with them conflict policies.
-    async fn probe_nodes(&self, deadline: Mono) -> Result<(), Failure> {
-        let Some(cluster) = &self.cluster else { return Ok(()) };
-        for node in cluster.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me) {
-            let until = deadline.min(self.io.now().plus(PROBE_MAX));
-            while cluster.errand(node, 0, Errand::Probe, deadline).await.is_err() {
-                if self.io.now() >= until {
-                    return Err(format!("node {node} is down or runs an older program; the first conflict policy needs all nodes").into());
-                }
-                self.io.sleep(AGAIN).await;
+/// All nodes run a program that knows errands, and with them conflict policies.
+async fn probe_nodes(shard: &Shard, deadline: Mono) -> Result<(), Failure> {
+    let Some(cluster) = &shard.cluster else { return Ok(()) };
+    for node in cluster.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me) {
+        let until = deadline.min(shard.common.io.now().plus(PROBE_MAX));
+        while cluster.errand(node, 0, Errand::Probe, deadline).await.is_err() {
+            if shard.common.io.now() >= until {
+                return Err(format!("node {node} is down or runs an older program; the first conflict policy needs all nodes").into());
             }
+            shard.common.io.sleep(AGAIN).await;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// The same for strict namespaces. Their groups are founded only when all nodes answer.
-    async fn probe_partitions(&self, deadline: Mono) -> Result<(), Failure> {
-        for node in self.partitions.nodes() {
-            let until = deadline.min(self.io.now().plus(PROBE_MAX));
-            while self.partitions.seats_of(node).await.is_none() {
-                if self.io.now() >= until {
-                    return Err(format!("node {node} is down or runs an older program; the first strict namespace needs all nodes").into());
-                }
-                self.io.sleep(AGAIN).await;
+/// The same for strict namespaces. Their groups are founded only when all nodes answer.
+async fn probe_partitions(shard: &Shard, deadline: Mono) -> Result<(), Failure> {
+    for node in shard.partitions.nodes() {
+        let until = deadline.min(shard.common.io.now().plus(PROBE_MAX));
+        while shard.partitions.seats_of(node).await.is_none() {
+            if shard.common.io.now() >= until {
+                return Err(format!("node {node} is down or runs an older program; the first strict namespace needs all nodes").into());
             }
+            shard.common.io.sleep(AGAIN).await;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Waits until every partition has a leader, so that the next request finds one, and the loss of a node does no harm.
-    async fn await_leaders(&self, deadline: Mono) {
-        while self.io.now().plus(PROBE_MAX) < deadline && self.partitions.describe().await.1 > 0 {
-            self.io.sleep(5 * AGAIN).await;
-        }
+/// Waits until every partition has a leader, so that the next request finds one, and the loss of a node does no harm.
+async fn await_leaders(shard: &Shard, deadline: Mono) {
+    while shard.common.io.now().plus(PROBE_MAX) < deadline && shard.partitions.describe().await.1 > 0 {
+        shard.common.io.sleep(5 * AGAIN).await;
     }
+}
 
-    pub(super) async fn answer_catalog(self: &Rc<Shard>, ticket: &Ticket, words: &[&[u8]], deadline: Mono) {
-        let (mut out, mut frames) = (Vec::new(), Vec::new());
-        match self.catalog(words, deadline, &mut Answer { out: &mut out, is_resp3: true }).await {
-            Ok(()) => {
-                encode_called(&mut frames, ticket.id, &items(if out.is_empty() { b"+OK\r\n" } else { &out }).expect("written here"));
-                self.answer_frame(ticket, frames, true);
-            }
-            Err(failure) => failure.tell(self, ticket),
+pub(super) async fn answer_catalog(shard: &Rc<Shard>, ticket: &Ticket, words: &[&[u8]], deadline: Mono) {
+    let (mut out, mut frames) = (Vec::new(), Vec::new());
+    match catalog(shard, words, deadline, &mut Answer { out: &mut out, is_resp3: true }).await {
+        Ok(()) => {
+            encode_called(&mut frames, ticket.id, &items(if out.is_empty() { b"+OK\r\n" } else { &out }).expect("written here"));
+            shard.common.answer_frame(ticket, frames, true);
         }
+        Err(failure) => failure.tell(&shard.common, ticket),
     }
+}
 
-    async fn catalog(self: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut Answer<'_>) -> Result<(), Failure> {
-        let (table, name) = (self.namespaces(), &*String::from_utf8_lossy(words.get(1).copied().unwrap_or_default()));
-        match *words {
-            [b"policies"] => {
-                let rows: Vec<_> = table.rows().iter().filter(|row| row.policy != Policy::Newest).collect();
-                out.array(rows.len());
-                for row in rows {
-                    out.array(3);
-                    out.bulk(row.name.as_bytes());
-                    out.bulk(row.policy.to_string().as_bytes());
-                    out.int(row.database.map_or(-1, i64::from));
-                }
+async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut Answer<'_>) -> Result<(), Failure> {
+    let (table, name) = (shard.common.namespaces(), &*String::from_utf8_lossy(words.get(1).copied().unwrap_or_default()));
+    match *words {
+        [b"policies"] => {
+            let rows: Vec<_> = table.rows().iter().filter(|row| row.policy != Policy::Newest).collect();
+            out.array(rows.len());
+            for row in rows {
+                out.array(3);
+                out.bulk(row.name.as_bytes());
+                out.bulk(row.policy.to_string().as_bytes());
+                out.int(row.database.map_or(-1, i64::from));
             }
-            [b"functions"] => {
-                out.map(table.functions().len());
-                table.functions().iter().flat_map(|(name, text)| [name.as_bytes(), text]).for_each(|bytes| out.bulk(bytes));
-            }
-            [
-                b"create",
-                _,
-                policy,
-                database,
-                ttl_ms,
-                durability @ (b"sync" | b"interval"),
-                compression @ (b"none" | b"lz4"),
-                levels,
-                replicas,
-            ] => {
-                let (policy, database): (Policy, _) = (parsed(policy)?, self.free_database(database).await?);
-                let usual =
-                    if matches!(policy, Policy::Newest | Policy::Strict) { LevelsAsked::default() } else { LevelsAsked::both(Level::One) };
-                let spec = NamespaceSpec {
-                    name,
-                    default_ttl_ms: parsed(ttl_ms)?,
-                    durability: if durability == b"sync" { Durability::Sync } else { Durability::Interval },
-                    compression: if compression == b"lz4" { Compression::Lz4 } else { Compression::None },
-                    levels: optional(levels)?.unwrap_or(usual),
-                    replicas: parsed(replicas)?,
-                };
-                self.change_catalog(deadline, &|table| table.with_policy(&spec, policy.clone())?.with_database(name, database)).await?;
-                if policy == Policy::Strict {
-                    self.await_leaders(deadline).await;
-                }
-            }
-            [b"database", _, database] => {
-                let database = self.free_database(database).await?;
-                self.change_catalog(deadline, &|table| table.with_database(name, database)).await?;
-            }
-            [b"function", _] | [b"function", _, _] => {
-                let change = |table: &NamespaceTable| table.with_function(name, words.get(2).copied());
-                change(&table).map_err(NamespaceError::sentence)?;
-                words.get(2).map_or(Ok(()), |text| ringkv_script::merge::check(text))?;
-                self.change_catalog(deadline, &change).await?;
-            }
-            [word @ (b"cut" | b"heal")] => {
-                let cluster = self.cluster.as_ref().filter(|_| drill::set_cut_off(word == b"cut"));
-                let cluster = cluster.ok_or("only a node in a cluster of `ringkv local` can be cut off")?;
-                for node in cluster.topology().nodes().iter().map(|node| node.spec.id) {
-                    if word == b"cut" { cluster.links.cut(node) } else { cluster.links.redial(node) }
-                }
-            }
-            _ => return Err(Failure::new(ErrorCode::BadRequest, "the catalog does not know these words")),
         }
-        Ok(())
+        [b"functions"] => {
+            out.map(table.functions().len());
+            table.functions().iter().flat_map(|(name, text)| [name.as_bytes(), text]).for_each(|bytes| out.bulk(bytes));
+        }
+        [
+            b"create",
+            _,
+            policy,
+            database,
+            ttl_ms,
+            durability @ (b"sync" | b"interval"),
+            compression @ (b"none" | b"lz4"),
+            levels,
+            replicas,
+        ] => {
+            let (policy, database): (Policy, _) = (parsed(policy)?, free_database(shard, database).await?);
+            let usual =
+                if matches!(policy, Policy::Newest | Policy::Strict) { LevelsAsked::default() } else { LevelsAsked::both(Level::One) };
+            let spec = NamespaceSpec {
+                name,
+                default_ttl_ms: parsed(ttl_ms)?,
+                durability: if durability == b"sync" { Durability::Sync } else { Durability::Interval },
+                compression: if compression == b"lz4" { Compression::Lz4 } else { Compression::None },
+                levels: optional(levels)?.unwrap_or(usual),
+                replicas: parsed(replicas)?,
+            };
+            change_catalog(shard, deadline, &|table| table.with_policy(&spec, policy.clone())?.with_database(name, database)).await?;
+            if policy == Policy::Strict {
+                await_leaders(shard, deadline).await;
+            }
+        }
+        [b"database", _, database] => {
+            let database = free_database(shard, database).await?;
+            change_catalog(shard, deadline, &|table| table.with_database(name, database)).await?;
+        }
+        [b"function", _] | [b"function", _, _] => {
+            let change = |table: &NamespaceTable| table.with_function(name, words.get(2).copied());
+            change(&table).map_err(NamespaceError::sentence)?;
+            words.get(2).map_or(Ok(()), |text| ringkv_script::merge::check(text))?;
+            change_catalog(shard, deadline, &change).await?;
+        }
+        [word @ (b"cut" | b"heal")] => {
+            let cluster = shard.cluster.as_ref().filter(|_| drill::set_cut_off(word == b"cut"));
+            let cluster = cluster.ok_or("only a node in a cluster of `ringkv local` can be cut off")?;
+            for node in cluster.topology().nodes().iter().map(|node| node.spec.id) {
+                if word == b"cut" { cluster.links.cut(node) } else { cluster.links.redial(node) }
+            }
+        }
+        _ => return Err(Failure::new(ErrorCode::BadRequest, "the catalog does not know these words")),
     }
+    Ok(())
+}
 
-    /// The number of a database that has no keys: a namespace would hide them.
-    async fn free_database(self: &Rc<Shard>, word: &[u8]) -> Result<Option<u8>, Failure> {
-        let Some(number) = optional::<u8>(word)? else { return Ok(None) };
-        let command = Command::Call(Call { database: number.into(), words: vec![&b"dbsize"[..]].into() });
-        let request = Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command };
-        if !self.node.redis().is_merging(number) && OwnRequest::begin(self, &request).number().await? > 0 {
-            return Err(format!("database {number} has keys; empty it, or name another").into());
-        }
-        Ok(Some(number))
+/// The number of a database that has no keys: a namespace would hide them.
+async fn free_database(shard: &Rc<Shard>, word: &[u8]) -> Result<Option<u8>, Failure> {
+    let Some(number) = optional::<u8>(word)? else { return Ok(None) };
+    let command = Command::Call(Call { database: number.into(), words: vec![&b"dbsize"[..]].into() });
+    let request = Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command };
+    if !shard.common.node.redis().is_merging(number) && OwnRequest::begin(shard, &request).number().await? > 0 {
+        return Err(format!("database {number} has keys; empty it, or name another").into());
     }
+    Ok(Some(number))
 }

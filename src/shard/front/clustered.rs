@@ -19,48 +19,44 @@ use std::rc::Rc;
 /// A condition needs one leader, who judges it and writes.
 const NO_CONDITIONS: &str = "in a cluster, conditions such as --if-absent need a strict namespace: ringkv namespace create NAME --strict";
 
-impl Shard {
-    /// Carries a request out that this core owns the key of.
-    pub(crate) fn coordinate(
-        self: &Rc<Shard>,
-        cluster: &Rc<Cluster>,
-        ticket: Ticket,
-        request: &Request<'_>,
-        token: Token,
-        (form, body): (Form, &[u8]),
-    ) {
-        let deadline = self.deadline(request.deadline_ms);
-        let later = |ticket| perform::spawn(self, ticket, form, body.to_vec(), deadline);
-        match &request.command {
-            Command::Get { .. } | Command::Ttl { .. } if cluster.reads_here(request, token) => {
-                match execute(self, &ticket, request, token) {
-                    Progress::Done => {}
-                    Progress::Wait | Progress::WaitTurn { .. } => later(ticket),
-                }
-            }
-            Command::Get { key } => match &ticket.origin {
-                // As on a node that is alone: no answer is made for which its client has no room.
-                Origin::Connection(conn) => match conn.try_promise(ANSWER_BYTES_GUESS) {
-                    Some(room) => cluster.quorum_get(ticket, request, (key, Detail::Value), Some(room), deadline),
-                    None => later(ticket),
-                },
-                _ => cluster.quorum_get(ticket, request, (key, Detail::Value), None, deadline),
+/// Carries a request out that this core owns the key of.
+pub(crate) fn coordinate(
+    shard: &Rc<Shard>,
+    cluster: &Rc<Cluster>,
+    ticket: Ticket,
+    request: &Request<'_>,
+    token: Token,
+    (form, body): (Form, &[u8]),
+) {
+    let deadline = shard.common.deadline(request.deadline_ms);
+    let later = |ticket| perform::spawn(shard, ticket, form, body.to_vec(), deadline);
+    match &request.command {
+        Command::Get { .. } | Command::Ttl { .. } if cluster.reads_here(request, token) => match execute(shard, &ticket, request, token) {
+            Progress::Done => {}
+            Progress::Wait | Progress::WaitTurn { .. } => later(ticket),
+        },
+        Command::Get { key } => match &ticket.origin {
+            // As on a node that is alone: no answer is made for which its client has no room.
+            Origin::Connection(conn) => match conn.try_promise(ANSWER_BYTES_GUESS) {
+                Some(room) => cluster.quorum_get(ticket, request, (key, Detail::Value), Some(room), deadline),
+                None => later(ticket),
             },
-            Command::Ttl { key } => cluster.quorum_get(ticket, request, (key, Detail::Ttl), None, deadline),
-            Command::Put(Put { condition: Condition::Always, .. }) | Command::Delete(Delete { condition: Condition::Always, .. }) => {
-                match cluster.may_stamp() && self.may_write(pace::cost(body.len(), 1)) {
-                    true => cluster.coordinate_write(ticket, request, token, deadline),
-                    false => cluster.write_later(ticket, form, body.to_vec(), deadline),
-                }
+            _ => cluster.quorum_get(ticket, request, (key, Detail::Value), None, deadline),
+        },
+        Command::Ttl { key } => cluster.quorum_get(ticket, request, (key, Detail::Ttl), None, deadline),
+        Command::Put(Put { condition: Condition::Always, .. }) | Command::Delete(Delete { condition: Condition::Always, .. }) => {
+            match cluster.may_stamp() && shard.common.may_write(pace::cost(body.len(), 1)) {
+                true => cluster.coordinate_write(ticket, request, token, deadline),
+                false => cluster.write_later(ticket, form, body.to_vec(), deadline),
             }
-            Command::Put(_) | Command::Delete(_) => self.fail(&ticket, ErrorCode::Failed, NO_CONDITIONS),
-            Command::MultiGet { .. } | Command::MultiPut(_) | Command::Expire { .. } | Command::Persist { .. } | Command::Scan(_) => {
-                later(ticket)
-            }
-            _ => match execute(self, &ticket, request, token) {
-                Progress::Done => {}
-                Progress::Wait | Progress::WaitTurn { .. } => later(ticket),
-            },
         }
+        Command::Put(_) | Command::Delete(_) => shard.common.fail(&ticket, ErrorCode::Failed, NO_CONDITIONS),
+        Command::MultiGet { .. } | Command::MultiPut(_) | Command::Expire { .. } | Command::Persist { .. } | Command::Scan(_) => {
+            later(ticket)
+        }
+        _ => match execute(shard, &ticket, request, token) {
+            Progress::Done => {}
+            Progress::Wait | Progress::WaitTurn { .. } => later(ticket),
+        },
     }
 }

@@ -23,14 +23,14 @@ const FORGOTTEN: &str = "that version is so old that its key may have been delet
 
 /// A clock of this node may have given `version`.
 pub(crate) fn may_have_given(shard: &Shard, version: Version) -> bool {
-    version != Version::ZERO && shard.engine.may_have_given(version, shard.now_ms())
+    version != Version::ZERO && shard.common.engine.may_have_given(version, shard.now_ms())
 }
 
 /// Refuses a version from a client that no clock can have given.
 pub(crate) fn refuse_version(shard: &Shard, ticket: &Ticket) {
     match &shard.cluster {
         Some(cluster) => cluster.refuse_version(ticket),
-        None => shard.fail(ticket, ErrorCode::BadRequest, BAD_VERSION),
+        None => shard.common.fail(ticket, ErrorCode::BadRequest, BAD_VERSION),
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn execute(shard: &Shard, ticket: &Ticket, request: &Request<'_>, tok
         Command::Put(_) | Command::Delete(_) => plain_write(shard, ticket, request, token),
         Command::MultiPut(put) => multi_put(shard, ticket, request, put),
         Command::NamespaceList | Command::NamespaceDetails | Command::NamespaceTerms => {
-            let table = shard.namespaces();
+            let table = shard.common.namespaces();
             let rows: Vec<_> = table.rows().iter().map(wire_namespace).collect();
             answer(shard, ticket, &namespaces_reply(&request.command, rows.into()))
         }
@@ -85,7 +85,7 @@ pub(crate) fn execute(shard: &Shard, ticket: &Ticket, request: &Request<'_>, tok
 }
 
 fn answer(shard: &Shard, ticket: &Ticket, reply: &Reply<'_>) -> Progress {
-    shard.answer(ticket, reply);
+    shard.common.answer(ticket, reply);
     Progress::Done
 }
 
@@ -96,20 +96,20 @@ fn read_in_memory(
     key: KeyRef<'_>,
     reply: impl for<'a> FnOnce(Option<&Record<'a>>, WallMs) -> Option<Reply<'a>>,
 ) -> Progress {
-    let Some(namespace) = shard.namespace_durability(request.namespace) else { return Progress::Wait };
+    let Some(namespace) = shard.common.namespace_durability(request.namespace) else { return Progress::Wait };
     let (now_ms, is_older) = (shard.now_ms(), Cell::new(false));
     // The last durable value is as good as one that no answer has shown yet, but not to a client that waits for other answers: it may have
     // written the newer one. In a cluster its write may have been answered by others before it is durable here.
     let is_alone = matches!(&ticket.origin, Origin::Connection(conn) if conn.pending() == 1) && shard.cluster.is_none();
     let durable = (is_alone && namespace == Durability::Sync).then_some(&is_older);
-    let peeked = shard.engine.peek_as(key, durable, |cell, settled| match reply(cell, now_ms) {
+    let peeked = shard.common.engine.peek_as(key, durable, |cell, settled| match reply(cell, now_ms) {
         None => Progress::Wait,
         Some(reply) => {
-            shard.answer_when(ticket, shown_after(namespace, settled), shard.deadline(request.deadline_ms), &reply, None);
+            shard.common.answer_when(ticket, shown_after(namespace, settled), shard.common.deadline(request.deadline_ms), &reply, None);
             Progress::Done
         }
     });
-    shard.stats.peeked(peeked.is_ok());
+    shard.common.stats.peeked(peeked.is_ok());
     peeked.unwrap_or(Progress::Wait)
 }
 
@@ -124,15 +124,15 @@ fn plain_write(shard: &Shard, ticket: &Ticket, request: &Request<'_>, token: Tok
         Command::Delete(delete) => (delete.condition, delete.write, delete.key.len()),
         _ => unreachable!("the writes of one key"),
     };
-    if !is_blind(condition, options) || shard.locks.is_held_alone(token) {
+    if !is_blind(condition, options) || shard.common.locks.is_held_alone(token) {
         return Progress::Wait;
     }
     let bytes = pace::cost(bytes, 1);
     // Behind those of its key that wait in the line.
-    if shard.locks.is_held(token) || !shard.may_write(bytes) {
+    if shard.common.locks.is_held(token) || !shard.common.may_write(bytes) {
         return Progress::WaitTurn { bytes };
     }
-    write_blindly(shard, ticket, request, token, shard.deadline(request.deadline_ms));
+    write_blindly(shard, ticket, request, token, shard.common.deadline(request.deadline_ms));
     Progress::Done
 }
 
@@ -152,12 +152,15 @@ pub(crate) fn write_blindly(shard: &Shard, ticket: &Ticket, request: &Request<'_
 }
 
 fn multi_put(shard: &Shard, ticket: &Ticket, request: &Request<'_>, put: &MultiPut<'_>) -> Progress {
-    let held = |key: &[u8]| shard.locks.is_held(ringkv_base::record::token_of(key));
+    let held = |key: &[u8]| shard.common.locks.is_held(ringkv_base::record::token_of(key));
     let bytes = || put.items.iter().map(|item| pace::cost(item.key.len() + item.value.len(), 1)).sum();
-    if put.write.announce || (!shard.locks.is_empty() && put.items.iter().any(|item| held(item.key))) || !shard.may_write(bytes()) {
+    if put.write.announce
+        || (!shard.common.locks.is_empty() && put.items.iter().any(|item| held(item.key)))
+        || !shard.common.may_write(bytes())
+    {
         return Progress::Wait;
     }
-    if let Some(write) = Write::begin(shard, ticket, request, put.write.version, shard.deadline(request.deadline_ms)) {
+    if let Some(write) = Write::begin(shard, ticket, request, put.write.version, shard.common.deadline(request.deadline_ms)) {
         write.multi_put(put);
     }
     Progress::Done
@@ -165,8 +168,8 @@ fn multi_put(shard: &Shard, ticket: &Ticket, request: &Request<'_>, put: &MultiP
 
 /// What the node tells about itself, and its namespaces.
 fn info(shard: &Shard) -> String {
-    let mut text = (shard.node.info)();
-    for Namespace { id, name, default_ttl_ms, durability, compression, levels, .. } in shard.namespaces().rows() {
+    let mut text = (shard.common.node.info)();
+    for Namespace { id, name, default_ttl_ms, durability, compression, levels, .. } in shard.common.namespaces().rows() {
         let compression = match compression {
             Compression::None => "",
             Compression::Lz4 => " compression=lz4",
@@ -211,21 +214,21 @@ impl<'a> Write<'a> {
         again: Option<Version>,
         deadline: Mono,
     ) -> Option<Write<'a>> {
-        let Some(namespace) = shard.namespace(request.namespace) else {
-            shard.fail(ticket, ErrorCode::NoSuchNamespace, "no namespace of that number");
+        let Some(namespace) = shard.common.namespace(request.namespace) else {
+            shard.common.fail(ticket, ErrorCode::NoSuchNamespace, "no namespace of that number");
             return None;
         };
-        let now_ms = shard.io.wall_ms();
+        let now_ms = shard.common.io.wall_ms();
         // What another core sends of a request of many keys, it has checked by its own clock, which gave the version.
         let is_checked = ticket.is_from_within() && matches!(request.command, Command::MultiPut(_));
         let version = match again {
-            None => shard.engine.stamp(now_ms),
+            None => shard.common.engine.stamp(now_ms),
             Some(version) if !is_checked && !may_have_given(shard, version) => {
                 refuse_version(shard, ticket);
                 return None;
             }
             Some(version) => {
-                shard.engine.observe(version);
+                shard.common.engine.observe(version);
                 version
             }
         };
@@ -233,13 +236,13 @@ impl<'a> Write<'a> {
     }
 
     fn batch(&self) -> Batch {
-        self.shard.engine.batch(self.namespace.durability == Durability::Sync)
+        self.shard.common.engine.batch(self.namespace.durability == Durability::Sync)
     }
 
     /// The same for every try of a write: counted from when its version was given, not from when it arrived.
     pub(crate) fn deadline_ms(&self, ttl_ms: u64) -> WallMs {
         let ttl_ms = if ttl_ms == 0 { self.namespace.default_ttl_ms } else { ttl_ms };
-        if ttl_ms == 0 || ttl_ms == TTL_NEVER { 0 } else { self.shard.engine.deadline_ms(self.version, ttl_ms) }
+        if ttl_ms == 0 || ttl_ms == TTL_NEVER { 0 } else { self.shard.common.engine.deadline_ms(self.version, ttl_ms) }
     }
 
     pub(crate) fn put(&self, key: KeyRef<'_>, put: &Put<'_>) {
@@ -264,7 +267,7 @@ impl<'a> Write<'a> {
     pub(crate) fn multi_put(&self, put: &MultiPut<'_>) {
         let mut batch = self.batch();
         for item in put.items.iter() {
-            let key = self.shard.key(self.namespace.id, item.key);
+            let key = self.shard.common.key(self.namespace.id, item.key);
             batch.put_value(key, item.value, self.version, self.deadline_ms(item.ttl_ms));
         }
         self.store(batch);
@@ -272,16 +275,16 @@ impl<'a> Write<'a> {
 
     fn store(&self, batch: Batch) {
         let shard = self.shard;
-        let written = shard.engine.write(&batch);
-        shard.engine.give_back(batch);
+        let written = shard.common.engine.write(&batch);
+        shard.common.engine.give_back(batch);
         match written {
-            Err(EngineError::Superseded) => shard.unknown(self.ticket, self.version, FORGOTTEN),
+            Err(EngineError::Superseded) => shard.common.unknown(self.ticket, self.version, FORGOTTEN),
             Ok(seq) => {
                 let reply = Reply::Done { version: self.version };
-                let receipt = shard.receipt(seq, self.namespace.durability);
-                shard.answer_when(self.ticket, receipt, self.deadline, &reply, Some(self.version));
+                let receipt = shard.common.receipt(seq, self.namespace.durability);
+                shard.common.answer_when(self.ticket, receipt, self.deadline, &reply, Some(self.version));
             }
-            Err(error) => shard.fail_by_engine(self.ticket, &error),
+            Err(error) => shard.common.fail_by_engine(self.ticket, &error),
         }
     }
 }

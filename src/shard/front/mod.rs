@@ -9,7 +9,7 @@ mod own;
 pub(crate) mod perform;
 pub mod redis;
 pub mod report;
-mod rights;
+pub(crate) mod rights;
 pub(crate) mod route;
 pub(crate) mod session;
 mod several;

@@ -1,5 +1,7 @@
 //! What has to wait: for a disk, a key's lock, the clock's ceiling. One task a request, over its own copy of the frame's body.
 
+use super::catalog::answer_catalog;
+use super::catalog::change_catalog;
 use super::execute;
 use super::execute::Write;
 use super::shard::Shard;
@@ -56,30 +58,28 @@ pub(crate) fn multi_get_guess(keys: usize) -> usize {
 
 /// Carries a request out in a task of its own, or refuses it where too many wait already.
 pub(crate) fn spawn(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: Vec<u8>, deadline: Mono) {
-    if !shard.admit.begin() {
-        return shard.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+    if !shard.common.admit.begin() {
+        return shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
     }
     let shard = shard.clone();
-    let io = shard.io.clone();
-    let kept = shard.keep(&ticket, body.len());
+    let io = shard.common.io.clone();
+    let kept = shard.common.keep(&ticket, body.len());
     // Taken now, in the order in which requests came.
-    let turn = is_paced(form.kind).then(|| shard.pace.join(pace::cost(body.len(), 1), io.now(), &shard.engine));
+    let turn = is_paced(form.kind).then(|| shard.common.pace.join(pace::cost(body.len(), 1), io.now(), &shard.common.engine));
     drop(io.spawn(Class::Foreground, async move {
         let _kept = kept;
         let request = decode_request(form, &body).expect("decoded once before");
         let task = Task { shard: &shard, ticket: &ticket, request: &request, form, body: &body, deadline, turn };
         task.run().await;
-        shard.admit.end();
+        shard.common.admit.end();
     }));
 }
 
-impl Shard {
-    pub(crate) fn tell_trouble(&self, ticket: &Ticket, trouble: Trouble) {
-        match trouble {
-            Trouble::Engine(error) => self.fail_by_engine(ticket, &error),
-            Trouble::Outcome(outcome) => self.cluster.iter().for_each(|cluster| cluster.answer_outcome(ticket, outcome)),
-            Trouble::Clock(why) => self.fail(ticket, ErrorCode::Failed, &why),
-        }
+pub(crate) fn tell_trouble(shard: &Shard, ticket: &Ticket, trouble: Trouble) {
+    match trouble {
+        Trouble::Engine(error) => shard.common.fail_by_engine(ticket, &error),
+        Trouble::Outcome(outcome) => shard.cluster.iter().for_each(|cluster| cluster.answer_outcome(ticket, outcome)),
+        Trouble::Clock(why) => shard.common.fail(ticket, ErrorCode::Failed, &why),
     }
 }
 
@@ -135,19 +135,19 @@ impl Task<'_> {
             }
             Command::NamespaceChange(change) => self.change_namespace(change).await,
             Command::Snapshot { name } => self.snapshot(name).await,
-            Command::Catalog { words } => return self.shard.answer_catalog(self.ticket, words, self.deadline).await,
-            Command::Cluster { words: "partitions" } if self.shard.namespaces().has_strict() => {
-                self.shard.answer(self.ticket, &Reply::Text(&self.shard.partitions.describe().await.0));
+            Command::Catalog { words } => return answer_catalog(&self.shard, self.ticket, words, self.deadline).await,
+            Command::Cluster { words: "partitions" } if self.shard.common.namespaces().has_strict() => {
+                self.shard.common.answer(self.ticket, &Reply::Text(&self.shard.partitions.describe().await.0));
                 Ok(())
             }
             Command::Cluster { words: "partitions" } => {
-                self.shard.fail(self.ticket, ErrorCode::Failed, "there are no partitions until there is a strict namespace");
+                self.shard.common.fail(self.ticket, ErrorCode::Failed, "there are no partitions until there is a strict namespace");
                 Ok(())
             }
             Command::Cluster { words } => {
                 match &self.shard.cluster {
                     Some(cluster) => cluster.answer_words(self.ticket, words, self.deadline).await,
-                    None => self.shard.fail(self.ticket, ErrorCode::Failed, "this node is in no cluster"),
+                    None => self.shard.common.fail(self.ticket, ErrorCode::Failed, "this node is in no cluster"),
                 }
                 Ok(())
             }
@@ -163,20 +163,20 @@ impl Task<'_> {
             }
         };
         if let Err(trouble) = outcome {
-            self.shard.tell_trouble(self.ticket, trouble);
+            tell_trouble(&self.shard, self.ticket, trouble);
         }
     }
 
     fn levels(&self) -> Levels {
-        self.shard.levels(self.request)
+        self.shard.common.levels(self.request)
     }
 
     fn key<'k>(&self, key: &'k [u8]) -> KeyRef<'k> {
-        self.shard.key(self.request.namespace, key)
+        self.shard.common.key(self.request.namespace, key)
     }
 
     fn durability(&self) -> Durability {
-        self.shard.namespace_durability(self.request.namespace).unwrap_or(Durability::Sync)
+        self.shard.common.namespace_durability(self.request.namespace).unwrap_or(Durability::Sync)
     }
 
     /// Room on the client's connection for an answer of about `bytes`; where the client is another core's, or the answer a part of a
@@ -191,18 +191,18 @@ impl Task<'_> {
             }
             Origin::Core { core, ticket, room } if bytes > *room => {
                 let (ticket, body) = (*ticket, self.body.to_vec());
-                self.shard.mailbox.send(usize::from(*core), Mail::NeedsRoom { ticket, bytes, form: self.form, body });
+                self.shard.common.mailbox.send(usize::from(*core), Mail::NeedsRoom { ticket, bytes, form: self.form, body });
                 return None;
             }
             _ => return Some(None),
         };
-        match within(&self.shard.io, self.deadline, conn.promise(bytes)).await {
+        match within(&self.shard.common.io, self.deadline, conn.promise(bytes)).await {
             Some(None) => {
-                self.shard.fail(self.ticket, ErrorCode::ShuttingDown, "the connection ended");
+                self.shard.common.fail(self.ticket, ErrorCode::ShuttingDown, "the connection ended");
                 None
             }
             None => {
-                self.shard.fail(self.ticket, ErrorCode::DeadlinePassed, NO_ROOM);
+                self.shard.common.fail(self.ticket, ErrorCode::DeadlinePassed, NO_ROOM);
                 None
             }
             Some(promise) => (!self.too_late()).then_some(promise),
@@ -211,21 +211,21 @@ impl Task<'_> {
 
     /// Answers a read once what it saw may be shown.
     fn show(&self, settled: Seq, reply: &Reply<'_>) {
-        self.shard.answer_when(self.ticket, shown_after(self.durability(), settled), self.deadline, reply, None);
+        self.shard.common.answer_when(self.ticket, shown_after(self.durability(), settled), self.deadline, reply, None);
     }
 
     /// Waits until flushes and merges keep up with another write. The key stays locked meanwhile.
     async fn turn_comes(&self) {
         if let Some(turn) = &self.turn {
-            let _ = within(&self.shard.io, self.deadline, turn.come()).await;
+            let _ = within(&self.shard.common.io, self.deadline, turn.come()).await;
         }
     }
 
     /// True, and answered, where the client does not wait any more.
     fn too_late(&self) -> bool {
-        let late = self.shard.io.now() >= self.deadline;
+        let late = self.shard.common.io.now() >= self.deadline;
         if late {
-            self.shard.fail(self.ticket, ErrorCode::DeadlinePassed, TOO_LATE);
+            self.shard.common.fail(self.ticket, ErrorCode::DeadlinePassed, TOO_LATE);
         }
         late
     }
@@ -240,11 +240,11 @@ impl Task<'_> {
             cluster.quorum_get(self.ticket.clone(), self.request, (key.key, Detail::Value), room, self.deadline);
             return Ok(());
         }
-        let permit = shard.admit.read(CHUNK_BYTES).await;
+        let permit = shard.common.admit.read(CHUNK_BYTES).await;
         if self.too_late() {
             return Ok(());
         }
-        let found = shard.engine.read(key).await?;
+        let found = shard.common.engine.read(key).await?;
         let now_ms = shard.now_ms();
         let cell = found.cell();
         if let Some(reply) = value_reply(cell.as_ref(), now_ms) {
@@ -257,13 +257,13 @@ impl Task<'_> {
             return Ok(());
         }
         let Some(Record { body: Body::Chunked { len }, .. }) = cell else {
-            shard.fail(self.ticket, ErrorCode::BadRequest, "that key holds no string");
+            shard.common.fail(self.ticket, ErrorCode::BadRequest, "that key holds no string");
             return Ok(());
         };
         drop((permit, room));
         let Some(_room) = self.room(len as usize).await else { return Ok(()) };
-        let _permit = shard.admit.read(len as usize).await;
-        match shard.engine.read_value(key, shard.now_ms()).await? {
+        let _permit = shard.common.admit.read(len as usize).await;
+        match shard.common.engine.read_value(key, shard.now_ms()).await? {
             None => self.show(found.settled, &Reply::Absent),
             Some(value) => {
                 let remaining_ms = remaining(value.deadline_ms, shard.now_ms());
@@ -274,9 +274,9 @@ impl Task<'_> {
     }
 
     async fn ttl(&self, key: &[u8]) -> Result<(), Trouble> {
-        let _permit = self.shard.admit.read(CHUNK_BYTES).await;
+        let _permit = self.shard.common.admit.read(CHUNK_BYTES).await;
         if !self.too_late() {
-            let found = self.shard.engine.read(self.key(key)).await?;
+            let found = self.shard.common.engine.read(self.key(key)).await?;
             self.show(found.settled, &ttl_reply(found.cell().as_ref(), self.shard.now_ms()));
         }
         Ok(())
@@ -295,14 +295,14 @@ impl Task<'_> {
             }
             bytes = self.answer_bytes(keys).await?;
             if bytes > MULTI_BYTES_MAX {
-                self.shard.fail(self.ticket, ErrorCode::TooLarge, MULTI_TOO_LARGE);
+                self.shard.common.fail(self.ticket, ErrorCode::TooLarge, MULTI_TOO_LARGE);
                 return Ok(());
             }
             if self.too_late() {
                 return Ok(());
             }
         }
-        self.shard.fail(self.ticket, ErrorCode::Overloaded, MULTI_GROWS);
+        self.shard.common.fail(self.ticket, ErrorCode::Overloaded, MULTI_GROWS);
         Ok(())
     }
 
@@ -319,8 +319,8 @@ impl Task<'_> {
             return Ok(bytes);
         }
         for key in keys {
-            let _permit = self.shard.admit.read(CHUNK_BYTES).await;
-            let found = self.shard.engine.read(self.key(key)).await?;
+            let _permit = self.shard.common.admit.read(CHUNK_BYTES).await;
+            let found = self.shard.common.engine.read(self.key(key)).await?;
             bytes += multi_value_bytes(match found.cell().map(|cell| cell.body) {
                 Some(Body::Bytes(value)) => value.len(),
                 Some(Body::Chunked { len }) => len as usize,
@@ -339,8 +339,8 @@ impl Task<'_> {
             return cells.into_iter().map(|cell| Ok(cell?.and_then(|cell| value_of(&cell.as_cell(), now_ms)))).collect();
         }
         let read = async |key: &&[u8]| {
-            let _permit = shard.admit.read(CHUNK_BYTES).await;
-            shard.engine.read_value(self.key(key), shard.now_ms()).await
+            let _permit = shard.common.admit.read(CHUNK_BYTES).await;
+            shard.common.engine.read_value(self.key(key), shard.now_ms()).await
         };
         all(keys.iter().map(read)).await.into_iter().map(|value| Ok(value?)).collect()
     }
@@ -368,7 +368,7 @@ impl Task<'_> {
         let found = values.iter().map(|value| value.as_ref().map(|value| VersionedValue { version: value.version, value: &value.bytes }));
         let mut frames = Vec::new();
         encode_values(&mut frames, self.ticket.id, &found.collect::<Vec<_>>());
-        shard.answer_frames_when(self.ticket, shown_after(self.durability(), settled), self.deadline, &frames);
+        shard.common.answer_frames_when(self.ticket, shown_after(self.durability(), settled), self.deadline, &frames);
         Ok(true)
     }
 
@@ -383,18 +383,18 @@ impl Task<'_> {
     ) -> Result<(), Trouble> {
         let shard = self.shard;
         let key = self.key(key);
-        let _guard = shard.locks.lock(key.token).await;
+        let _guard = shard.common.locks.lock(key.token).await;
         self.turn_comes().await;
         if self.too_late() {
             return Ok(());
         }
         if condition != Condition::Always {
-            let _permit = shard.admit.read(CHUNK_BYTES).await;
-            let found = shard.engine.read(key).await?;
+            let _permit = shard.common.admit.read(CHUNK_BYTES).await;
+            let found = shard.common.engine.read(key).await?;
             let cell = found.cell();
             let live = cell.filter(|cell| cell.is_live(shard.now_ms())).map(|cell| cell.version);
             if let Some(version) = options.version.filter(|version| cell.is_some_and(|cell| cell.version == *version)) {
-                shard.answer_when(self.ticket, Receipt::of(found.settled), self.deadline, &Reply::Done { version }, Some(version));
+                shard.common.answer_when(self.ticket, Receipt::of(found.settled), self.deadline, &Reply::Done { version }, Some(version));
                 return Ok(());
             }
             // Below what is there, a deleted value included, a retry stores nothing: nobody can say that its first try won.
@@ -413,8 +413,8 @@ impl Task<'_> {
     async fn tell_version(&self, write: &Write<'_>, options: WriteOptions) -> Result<(), Trouble> {
         if options.announce {
             // A version that was told must never be given again, not even when the power fails before the write.
-            self.shard.engine.make_ceiling_durable(write.version).await?;
-            self.shard.announce(self.ticket, write.version);
+            self.shard.common.engine.make_ceiling_durable(write.version).await?;
+            self.shard.common.announce(self.ticket, write.version);
         }
         Ok(())
     }
@@ -428,7 +428,7 @@ impl Task<'_> {
                 None => cluster.quorum_stamp(self.request, &put.items, self.deadline).await?,
             };
             if put.write.announce {
-                shard.announce(self.ticket, version);
+                shard.common.announce(self.ticket, version);
             }
             let outcome = cluster.quorum_puts(self.request, &put.items, version, self.deadline).await;
             cluster.answer_outcome(self.ticket, outcome);
@@ -440,7 +440,7 @@ impl Task<'_> {
         tokens.dedup();
         let mut guards = Vec::with_capacity(tokens.len());
         for token in tokens {
-            guards.push(shard.locks.lock(token).await);
+            guards.push(shard.common.locks.lock(token).await);
         }
         self.turn_comes().await;
         if self.too_late() {
@@ -462,19 +462,19 @@ impl Task<'_> {
             let cells = cluster.quorum_cells(self.request.namespace, &[key], self.levels(), self.deadline).await;
             let cell = cells.into_iter().next().expect("one key, one cell")?;
             match cell.filter(|cell| cell.as_cell().is_live(shard.now_ms())) {
-                None => shard.answer(self.ticket, &Reply::Absent),
+                None => shard.common.answer(self.ticket, &Reply::Absent),
                 Some(cell) => cluster.quorum_expire(self.ticket, self.request, (key, ttl_ms), &cell.as_cell(), self.deadline),
             }
             return Ok(());
         }
         let key = self.key(key);
-        let _guard = shard.locks.lock(key.token).await;
+        let _guard = shard.common.locks.lock(key.token).await;
         self.turn_comes().await;
         if self.too_late() {
             return Ok(());
         }
-        let _permit = shard.admit.read(CHUNK_BYTES).await;
-        let found = shard.engine.read(key).await?;
+        let _permit = shard.common.admit.read(CHUNK_BYTES).await;
+        let found = shard.common.engine.read(key).await?;
         if !found.cell().is_some_and(|cell| cell.is_live(shard.now_ms())) {
             self.show(found.settled, &Reply::Absent);
             return Ok(());
@@ -489,22 +489,22 @@ impl Task<'_> {
     async fn scan(&self, scan: &Scan<'_>) -> Result<(), Trouble> {
         let shard = self.shard;
         if shard.cluster.as_ref().is_some_and(|cluster| !cluster.is_owner(self.request.namespace, scan.vnode)) {
-            shard.fail(self.ticket, ErrorCode::Failed, "this node holds no copy of that vnode: scan it at one that does");
+            shard.common.fail(self.ticket, ErrorCode::Failed, "this node holds no copy of that vnode: scan it at one that does");
             return Ok(());
         }
         let limit = if scan.limit == 0 { SCAN_ENTRIES_MAX } else { (scan.limit as usize).min(SCAN_ENTRIES_MAX) };
         let Some(_room) = self.room(CHUNK_BYTES * 8).await else { return Ok(()) };
-        let _permit = shard.admit.read(CHUNK_BYTES * 16).await;
+        let _permit = shard.common.admit.read(CHUNK_BYTES * 16).await;
         if self.too_late() {
             return Ok(());
         }
         let now_ms = shard.now_ms();
         let from = (!scan.cursor.is_empty()).then_some(scan.cursor);
-        if from.is_some_and(|key| vnode_of(token_of(key), shard.node.vnodes) != scan.vnode) {
-            shard.fail(self.ticket, ErrorCode::BadRequest, "that cursor is of another vnode");
+        if from.is_some_and(|key| vnode_of(token_of(key), shard.common.node.vnodes) != scan.vnode) {
+            shard.common.fail(self.ticket, ErrorCode::BadRequest, "that cursor is of another vnode");
             return Ok(());
         }
-        let page = shard.engine.scan(self.request.namespace, scan.vnode, from, limit, now_ms).await?;
+        let page = shard.common.engine.scan(self.request.namespace, scan.vnode, from, limit, now_ms).await?;
         let entries = page.entries.iter().map(|entry| ScanEntry {
             key: &entry.key,
             version: entry.version,
@@ -531,45 +531,46 @@ impl Task<'_> {
         change: impl Fn(&NamespaceTable) -> Result<NamespaceTable, NamespaceError>,
     ) -> Result<(), Trouble> {
         let shard = self.shard;
-        if let Err(failure) = shard.change_catalog(self.deadline, &change).await {
-            failure.tell(shard, self.ticket);
+        if let Err(failure) = change_catalog(shard, self.deadline, &change).await {
+            failure.tell(&shard.common, self.ticket);
             return Ok(());
         }
-        let table = shard.namespaces();
+        let table = shard.common.namespaces();
         let row = table.by_name(name).expect("just stored");
         let rows = vec![wire_namespace(row)].into();
-        shard.answer(self.ticket, &execute::namespaces_reply(&self.request.command, rows));
+        shard.common.answer(self.ticket, &execute::namespaces_reply(&self.request.command, rows));
         Ok(())
     }
 
     async fn snapshot(&self, name: &str) -> Result<(), Trouble> {
         let good = |b: u8| b.is_ascii_alphanumeric() || b"-_".contains(&b);
         if name.is_empty() || name.len() > 64 || !name.bytes().all(good) {
-            self.shard.fail(self.ticket, ErrorCode::BadRequest, "a snapshot's name has 1 to 64 letters, digits, '-' or '_'");
+            self.shard.common.fail(self.ticket, ErrorCode::BadRequest, "a snapshot's name has 1 to 64 letters, digits, '-' or '_'");
             return Ok(());
         }
         let shard = self.shard;
-        let to = shard.node.snapshots_dir().join(name);
+        let to = shard.common.node.snapshots_dir().join(name);
         if shard.is_part(self.ticket) {
-            shard.engine.snapshot(&to).await?;
-            shard.answer(self.ticket, &Reply::Done { version: Version::ZERO });
+            shard.common.engine.snapshot(&to).await?;
+            shard.common.answer(self.ticket, &Reply::Done { version: Version::ZERO });
             return Ok(());
         }
-        let _guard = shard.locks.lock(SNAPSHOT_LOCK).await;
+        let _guard = shard.common.locks.lock(SNAPSHOT_LOCK).await;
         if !self.make_snapshot_dir(name).await? {
-            shard.fail(self.ticket, ErrorCode::Failed, "there is a snapshot of that name, or the rest of one");
+            shard.common.fail(self.ticket, ErrorCode::Failed, "there is a snapshot of that name, or the rest of one");
             return Ok(());
         }
         match shard.ask_all(self.ticket, self.request).wait().await {
-            Err((code, why)) => shard.fail(self.ticket, code, &why),
+            Err((code, why)) => shard.common.fail(self.ticket, code, &why),
             Ok(()) => {
                 if let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref()) {
-                    bridge.snapshot(&shard.io, to.clone()).await?;
+                    bridge.snapshot(&shard.common.io, to.clone()).await?;
                 }
                 // Until the layout is there the folder is no data folder.
-                shard.node.store.snapshot_layout(&shard.io, &to).await?;
-                let text = format!("snapshot:{name}\nfolder:{}\ncores:{}\n", ringkv_io::host::absolute(&to).display(), shard.node.cores);
-                shard.answer(self.ticket, &Reply::Text(&text));
+                shard.common.node.store.snapshot_layout(&shard.common.io, &to).await?;
+                let text =
+                    format!("snapshot:{name}\nfolder:{}\ncores:{}\n", ringkv_io::host::absolute(&to).display(), shard.common.node.cores);
+                shard.common.answer(self.ticket, &Reply::Text(&text));
             }
         }
         Ok(())
@@ -577,9 +578,9 @@ impl Task<'_> {
 
     /// False: a folder of that name is there.
     async fn make_snapshot_dir(&self, name: &str) -> Result<bool, EngineError> {
-        let (io, all) = (&self.shard.io, self.shard.node.snapshots_dir());
+        let (io, all) = (&self.shard.common.io, self.shard.common.node.snapshots_dir());
         io.make_dir(&all).await?;
-        io.sync_dir(self.shard.node.data()).await?;
+        io.sync_dir(self.shard.common.node.data()).await?;
         if io.list(&all).await?.iter().any(|entry| entry.name == name) {
             return Ok(false);
         }

@@ -27,12 +27,12 @@ static REDIS_COUNTS: [(&Meaning, Count); 4] = [
 /// All figures of this core.
 pub fn report(shard: &Shard) -> Report {
     let mut report = Report::new();
-    shard.stats.report(&mut report);
-    shard.merging.figures.report(shard.io.now(), &mut report);
+    shard.common.stats.report(&mut report);
+    shard.merging.figures.report(shard.common.io.now(), &mut report);
     shard.partitions.report(&mut report);
-    refusals::report(&[&shard.stats.refusals, &shard.redis.figures.refusals], &mut report);
-    report.count(&stats::CONNECTIONS, &[], shard.connections.count() as u64);
-    report.count(&stats::WAITING, &[], shard.admit.waiting() as u64);
+    refusals::report(&[&shard.common.stats.refusals, &shard.redis.figures.refusals], &mut report);
+    report.count(&stats::CONNECTIONS, &[], shard.common.connections.count() as u64);
+    report.count(&stats::WAITING, &[], shard.common.admit.waiting() as u64);
     for (meaning, what) in &REDIS_COUNTS {
         report.count(meaning, &[], shard.redis.figures.total(*what));
     }
@@ -42,17 +42,17 @@ pub fn report(shard: &Shard) -> Report {
         report.count(
             &stats::REDIS_KEYS,
             &[("database", &number)],
-            shard.redis.shared.counts.size(database.volume, shard.io.wall_ms()).keys,
+            shard.redis.shared.counts.size(database.volume, shard.common.io.wall_ms()).keys,
         );
     }
-    for row in shard.namespaces().rows() {
+    for row in shard.common.namespaces().rows() {
         let keys = shard.census.keys(row.id);
         keys.iter().for_each(|keys| report.count(&stats::KEYS, &[("namespace", &row.name)], *keys));
     }
-    if shard.core() == 0 {
+    if shard.common.core() == 0 {
         NodeTls::current().iter().for_each(|tls| report.count(&CERTIFICATE_END, &[], tls.credentials.ends_s as u64));
-        shard.users.known().log.counts.iter().for_each(|(reason, count)| report.count(&DENIED, &[("reason", reason)], *count));
-        for row in shard.namespaces().rows() {
+        shard.common.users.known().log.counts.iter().for_each(|(reason, count)| report.count(&DENIED, &[("reason", reason)], *count));
+        for row in shard.common.namespaces().rows() {
             report.number(&stats::NAMESPACES, &[("namespace", &row.name)], row.default_ttl_ms as f64 / 1000.0);
         }
     }
@@ -70,14 +70,14 @@ pub fn report(shard: &Shard) -> Report {
         report.count(&stats::COMING, &[], coming as u64);
         report.count(&stats::TAKEN_OVER, &[], taken_over as u64);
     }
-    let (waited, wait) = shard.pace.waited();
-    report.count(&stats::WRITE_RATE, &[], shard.pace.rate());
+    let (waited, wait) = shard.common.pace.waited();
+    report.count(&stats::WRITE_RATE, &[], shard.common.pace.rate());
     report.count(&stats::WRITES_SLOWED, &[], waited);
     report.count(&stats::WRITES_WAITING, &[], wait as u64);
-    shard.engine.report(&mut report);
+    shard.common.engine.report(&mut report);
     if let Some(cluster) = &shard.cluster {
         cluster.repair.report(&mut report);
-        cluster.forget.report(&mut report, &shard.engine, shard.io.wall_ms());
+        cluster.forget.report(&mut report, &shard.common.engine, shard.common.io.wall_ms());
     }
     report
 }

@@ -1,5 +1,6 @@
 //! What a native client may do. Each request counts as the command of Redis that does the same, so one set of rules holds for both ports.
 
+use super::redis::Redis;
 use super::redis::client::{Client, Topic};
 use super::redis::wait::Waiter;
 use super::shard::Shard;
@@ -59,50 +60,51 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
     Some(words.iter().copied().collect())
 }
 
-impl Shard {
-    /// # Errors
-    /// Why the connection's user may not ask this.
-    #[inline]
-    pub(super) fn check_rights(&self, conn: &Conn, request: &Result<Request<'_>, WireError>) -> Result<(), String> {
-        let (Some((user, from)), Ok(request)) = (conn.login.get(), request) else { return Ok(()) };
-        if self.users.is_unbounded(user) {
-            return Ok(());
-        }
-        let (Some(words), table) = (words_of(&request.command), self.namespaces()) else { return Ok(()) };
-        let Some(row) = row_for_rules(words.args()) else { return Ok(()) };
-        let namespace =
-            if let Command::Call(call) = &request.command { table.behind(call.database as u8) } else { table.get(request.namespace) };
-        let acl_request = AclRequest { row, args: words.args(), namespace: namespace.map(|row| row.name.as_str()) };
-        self.users.check(user, acl_request).map_err(|denial| {
-            format!("NOPERM {}", self.users.deny(user, acl_request, denial, ("native", &format!("addr={from}")), self.io.wall_ms()))
-        })
+/// # Errors
+/// Why the connection's user may not ask this.
+#[inline]
+pub(super) fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<'_>, WireError>) -> Result<(), String> {
+    let (Some((user, from)), Ok(request)) = (conn.login.get(), request) else { return Ok(()) };
+    if shard.common.users.is_unbounded(user) {
+        return Ok(());
     }
+    let (Some(words), table) = (words_of(&request.command), shard.common.namespaces()) else { return Ok(()) };
+    let Some(row) = row_for_rules(words.args()) else { return Ok(()) };
+    let namespace =
+        if let Command::Call(call) = &request.command { table.behind(call.database as u8) } else { table.get(request.namespace) };
+    let acl_request = AclRequest { row, args: words.args(), namespace: namespace.map(|row| row.name.as_str()) };
+    shard.common.users.check(user, acl_request).map_err(|denial| {
+        format!(
+            "NOPERM {}",
+            shard.common.users.deny(user, acl_request, denial, ("native", &format!("addr={from}")), shard.common.io.wall_ms())
+        )
+    })
+}
 
-    /// The users have changed. Ends the connections of deleted ones, and of subscribers who have lost a channel, and forbidden waits.
-    pub(crate) fn end_forbidden(&self) {
-        let table = self.users.table();
-        for (conn, socket) in self.connections.all() {
-            if conn.login.get().is_some_and(|(user, _)| table.get(user).is_none()) {
-                conn.close();
-                self.io.close(&socket);
-            }
+/// The users have changed. Ends the connections of deleted ones, and of subscribers who have lost a channel, and forbidden waits.
+pub(crate) fn end_forbidden(redis: &Redis) {
+    let table = redis.common.users.table();
+    for (conn, socket) in redis.common.connections.all() {
+        if conn.login.get().is_some_and(|(user, _)| table.get(user).is_none()) {
+            conn.close();
+            redis.common.io.close(&socket);
         }
-        for client in self.redis.clients.all().iter().filter(|client| !self.may_stay(client) && !client.tally.changes_users.get()) {
-            client.end();
-        }
-        let is_forbidden = |waiter: &Waiter| {
-            let Some((row, words)) = as_it_came(waiter.args.args()) else { return false };
-            self.users.check(waiter.client.about.borrow().user, AclRequest { row, args: words.args(), namespace: None }).is_err()
-        };
-        (0..DATABASES).for_each(|volume| self.redis.waiters.send_away_if(volume, is_forbidden));
     }
+    for client in redis.clients.all().iter().filter(|client| !may_stay(redis, client) && !client.tally.changes_users.get()) {
+        client.end();
+    }
+    let is_forbidden = |waiter: &Waiter| {
+        let Some((row, words)) = as_it_came(waiter.args.args()) else { return false };
+        redis.common.users.check(waiter.client.about.borrow().user, AclRequest { row, args: words.args(), namespace: None }).is_err()
+    };
+    (0..DATABASES).for_each(|volume| redis.waiters.send_away_if(volume, is_forbidden));
+}
 
-    /// The client's user exists, and may have all that the client has subscribed to.
-    pub(crate) fn may_stay(&self, client: &Client) -> bool {
-        let about = client.about.borrow();
-        self.users.table().get(about.user).is_some_and(|user| {
-            let allows = |kind, name: &[u8]| user.selectors.iter().any(|rules| rules.allows_channel(name, kind == Topic::Pattern));
-            about.all_names().iter().all(|(kind, name)| *kind == Topic::Prefix || allows(*kind, name))
-        })
-    }
+/// The client's user exists, and may have all that the client has subscribed to.
+pub(crate) fn may_stay(redis: &Redis, client: &Client) -> bool {
+    let about = client.about.borrow();
+    redis.common.users.table().get(about.user).is_some_and(|user| {
+        let allows = |kind, name: &[u8]| user.selectors.iter().any(|rules| rules.allows_channel(name, kind == Topic::Pattern));
+        about.all_names().iter().all(|(kind, name)| *kind == Topic::Prefix || allows(*kind, name))
+    })
 }

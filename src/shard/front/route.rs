@@ -1,16 +1,21 @@
 //! Whose request is it? Decides for one frame: refuse it, carry it out here, send it to the core that owns the key, or take it apart.
 
+use super::clustered::coordinate;
 use super::execute::Progress;
 use super::gather::{Gather, MultiGet, Values, Whole};
 use super::perform::multi_get_guess;
+use super::perform::tell_trouble;
 use super::several;
 use super::shard::Shard;
+use super::strict::route_strict;
 use super::{execute, perform};
 use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use crate::common::conn::Kept;
 use crate::common::mailbox::{Holds, RequestRow};
 use crate::common::ticket::{Origin, PacedWrite, Ticket};
 use crate::flow::bundle::Bundle;
+use crate::front::redis::session::call::lacks_password;
+use crate::front::redis::session::call::serve_call;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of};
 use ringkv_base::time::Mono;
@@ -63,7 +68,7 @@ pub(crate) fn carry_out_forwarded(shard: &Rc<Shard>, core: u16, requests: &Bundl
     loop {
         let mut ahead = [const { None }; PREFETCH_MAX];
         ahead.iter_mut().zip(&mut rows).for_each(|(slot, (row, body))| *slot = Some((*row, RequestFrame::new(row.form, body))));
-        shard.engine.prefetch(ahead.iter().flatten().filter_map(|(_, asked)| asked.lookup()));
+        shard.common.engine.prefetch(ahead.iter().flatten().filter_map(|(_, asked)| asked.lookup()));
         for (row, asked) in ahead.iter().flatten() {
             let origin = Origin::Core { core, ticket: row.ticket, room: row.room };
             shard.handle_asked(Ticket { origin, id: row.id }, asked);
@@ -78,46 +83,52 @@ impl Shard {
     /// One request, from a client of this core or from another core.
     pub(crate) fn handle_asked(self: &Rc<Shard>, ticket: Ticket, asked: &RequestFrame<'_>) {
         let &RequestFrame { form, body, ref request, token } = asked;
-        if self.is_closing() {
-            return self.fail(&ticket, ErrorCode::ShuttingDown, "this node is shutting down");
+        if self.common.is_closing() {
+            return self.common.fail(&ticket, ErrorCode::ShuttingDown, "this node is shutting down");
         }
         let request = match request {
             Ok(request) => request,
-            Err(error) => return self.fail(&ticket, error.code, error.what),
+            Err(error) => return self.common.fail(&ticket, error.code, error.what),
         };
         if let Err((code, message)) = self.check(request) {
-            return self.fail(&ticket, code, message);
+            return self.common.fail(&ticket, code, message);
         }
         let owner = match &request.command {
-            command if self.is_strict(request.namespace) && command.row().has_keys => {
-                return self.route_strict(ticket, request, form, body);
+            command if self.common.is_strict(request.namespace) && command.row().has_keys => {
+                return route_strict(self, ticket, request, form, body);
             }
-            command if self.is_merging(request.namespace) && several::has_several_keys(command) => {
+            command if self.common.is_merging(request.namespace) && several::has_several_keys(command) => {
                 return several::serve(self, ticket, form, body);
             }
             Command::Call(call) if self.is_for_namespace(&ticket, call) => return self.call_namespace(ticket, request.deadline_ms, call),
             Command::MultiGet { .. } | Command::MultiPut(_) => return self.take_apart(ticket, request, form, body),
-            Command::Scan(scan) => core_of(scan.vnode, self.node.cores),
-            Command::Call(call) => return self.call(ticket, request.deadline_ms, call),
-            Command::Snapshot { .. } if self.is_part(&ticket) => self.core(),
+            Command::Scan(scan) => core_of(scan.vnode, self.common.node.cores),
+            Command::Call(call) => return serve_call(self, ticket, request.deadline_ms, call),
+            Command::Snapshot { .. } if self.is_part(&ticket) => self.common.core(),
             // What the whole node has one of.
             Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,
             Command::NamespaceMake(_) | Command::NamespaceChange(_) | Command::Snapshot { .. } | Command::Cluster { .. } => 0,
-            command => command.key().map_or(self.core(), |_| self.owner(token)),
+            command => command.key().map_or(self.common.core(), |_| self.common.owner(token)),
         };
-        if owner == self.core() { self.run_here(ticket, request, token, form, body) } else { self.pass_on(owner, ticket, form, body) }
+        if owner == self.common.core() {
+            self.run_here(ticket, request, token, form, body)
+        } else {
+            self.pass_on(owner, ticket, form, body)
+        }
     }
 
     /// A client calls a database behind which a namespace stands.
     fn is_for_namespace(&self, ticket: &Ticket, call: &Call<'_>) -> bool {
         // Without the password, it goes the way of the other databases and is refused there.
         let is_refused =
-            || matches!(&ticket.origin, Origin::Connection(conn) if conn.login.get().is_some_and(|(user, _)| self.lacks_password(user)));
-        !ticket.is_from_within() && u8::try_from(call.database).is_ok_and(|number| self.node.redis().is_merging(number)) && !is_refused()
+            || matches!(&ticket.origin, Origin::Connection(conn) if conn.login.get().is_some_and(|(user, _)| lacks_password(self, user)));
+        !ticket.is_from_within()
+            && u8::try_from(call.database).is_ok_and(|number| self.common.node.redis().is_merging(number))
+            && !is_refused()
     }
 
     fn call_namespace(self: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
-        let namespace = self.namespaces().behind(call.database as u8).map_or(NAMESPACE_SYSTEM, |row| row.id);
+        let namespace = self.common.namespaces().behind(call.database as u8).map_or(NAMESPACE_SYSTEM, |row| row.id);
         let command = Command::NamespaceCall { words: call.words.clone() };
         self.handle_own(ticket, &Request { deadline_ms, namespace, levels: LevelsAsked::default(), command });
     }
@@ -134,12 +145,12 @@ impl Shard {
         if matches!(request.command, Command::Hello(_)) {
             return Err((ErrorCode::BadRequest, "a second hello"));
         }
-        if request.command.row().has_keys && (request.namespace == NAMESPACE_SYSTEM || !self.has_namespace(request.namespace)) {
+        if request.command.row().has_keys && (request.namespace == NAMESPACE_SYSTEM || !self.common.has_namespace(request.namespace)) {
             return Err((ErrorCode::NoSuchNamespace, "no namespace of that number"));
         }
         if matches!(request.command, Command::NamespaceCall { .. })
-            && !self.is_merging(request.namespace)
-            && !self.is_strict(request.namespace)
+            && !self.common.is_merging(request.namespace)
+            && !self.common.is_strict(request.namespace)
         {
             let why = "this namespace has no conflict policy and is not strict; `ringkv namespace create` makes both kinds";
             return Err((ErrorCode::Failed, why));
@@ -158,7 +169,7 @@ impl Shard {
             return Err((ErrorCode::TooLarge, "a key, a value or the number of keys is over its limit"));
         }
         if let Command::Scan(scan) = &request.command
-            && scan.vnode >= self.node.vnodes
+            && scan.vnode >= self.common.node.vnodes
         {
             return Err((ErrorCode::BadRequest, "no vnode of that number"));
         }
@@ -166,21 +177,21 @@ impl Shard {
     }
 
     fn run_here(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>, token: Token, form: Form, body: &[u8]) {
-        if self.is_merging(request.namespace) {
+        if self.common.is_merging(request.namespace) {
             return self.merging.serve(ticket, form, body);
         }
         if let Some(cluster) = &self.cluster
             && request.command.row().has_keys
         {
-            return self.coordinate(cluster, ticket, request, token, (form, body));
+            return coordinate(self, cluster, ticket, request, token, (form, body));
         }
         if let Some(need) = self.too_high(request) {
-            self.stats.error(ErrorCode::Unavailable);
+            self.common.stats.error(ErrorCode::Unavailable);
             let error =
                 ErrorReply { need, alive: 1, ..ErrorReply::new(ErrorCode::Unavailable, "this node is alone, so there is one replica") };
-            return self.answer(&ticket, &Reply::Error(error));
+            return self.common.answer(&ticket, &Reply::Error(error));
         }
-        let deadline = self.deadline(request.deadline_ms);
+        let deadline = self.common.deadline(request.deadline_ms);
         match execute::execute(self, &ticket, request, token) {
             Progress::Done => {}
             Progress::Wait => perform::spawn(self, ticket, form, body.to_vec(), deadline),
@@ -190,22 +201,22 @@ impl Shard {
 
     /// Puts a write into the line of those that flushes and merges have to keep up with.
     fn wait_turn(self: &Rc<Shard>, ticket: Ticket, (form, body): (Form, &[u8]), token: Token, deadline: Mono, bytes: usize) {
-        let Some(guard) = self.locks.share(token) else {
+        let Some(guard) = self.common.locks.share(token) else {
             return perform::spawn(self, ticket, form, body.to_vec(), deadline);
         };
-        if !self.admit.begin() {
-            return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+        if !self.common.admit.begin() {
+            return self.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
-        let kept = self.keep(&ticket, body.len());
-        self.pace.defer(PacedWrite { ticket, form, body: body.to_vec(), token, deadline, bytes, kept, guard });
+        let kept = self.common.keep(&ticket, body.len());
+        self.common.pace.defer(PacedWrite { ticket, form, body: body.to_vec(), token, deadline, bytes, kept, guard });
     }
 
     /// Its turn has come, or its deadline has passed.
     pub(crate) fn write_now(&self, later: PacedWrite) {
         let PacedWrite { ticket, form, body, token, deadline, kept, guard, .. } = later;
-        self.admit.end();
-        if self.io.now() >= deadline {
-            self.fail(&ticket, ErrorCode::DeadlinePassed, TOO_LATE);
+        self.common.admit.end();
+        if self.common.io.now() >= deadline {
+            self.common.fail(&ticket, ErrorCode::DeadlinePassed, TOO_LATE);
         } else {
             let request = decode_request(form, &body).expect("decoded once before");
             execute::write_blindly(self, &ticket, &request, token, deadline);
@@ -228,7 +239,7 @@ impl Shard {
     }
 
     pub(super) fn pass_on(self: &Rc<Shard>, owner: u16, ticket: Ticket, form: Form, body: &[u8]) {
-        self.stats.forwarded();
+        self.common.stats.forwarded();
         let room = match &ticket.origin {
             Origin::Connection(conn) => conn.try_promise(CHUNK_BYTES),
             _ => None,
@@ -239,9 +250,9 @@ impl Shard {
             // Small enough that as many as may be under way do no harm.
             _ => ANSWER_BYTES_GUESS,
         };
-        let held = Holds { kept: self.keep(&ticket, body.len()), room, bytes };
-        if let Err(ticket) = self.mailbox.forward(usize::from(owner), ticket, held, form, body) {
-            self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_FORWARDS);
+        let held = Holds { kept: self.common.keep(&ticket, body.len()), room, bytes };
+        if let Err(ticket) = self.common.mailbox.forward(usize::from(owner), ticket, held, form, body) {
+            self.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_FORWARDS);
         }
     }
 
@@ -253,26 +264,26 @@ impl Shard {
         }
         // What a call has done is done, whether or not its answer can be given.
         let refuse = move |shard: &Shard, ticket: &Ticket, code, why| match form.kind {
-            call::KIND => shard.unknown(ticket, Version::ZERO, why),
-            _ => shard.fail(ticket, code, why),
+            call::KIND => shard.common.unknown(ticket, Version::ZERO, why),
+            _ => shard.common.fail(ticket, code, why),
         };
-        if !self.admit.begin() {
+        if !self.common.admit.begin() {
             return refuse(self, &ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
         let shard = self.clone();
-        drop(self.io.spawn(Class::Foreground, async move {
-            let kept = shard.keep(&ticket, body.len());
-            let deadline = shard.deadline(decode_request(form, &body).map_or(0, |request| request.deadline_ms));
-            match shard.room_for(&ticket, bytes, deadline).await {
+        drop(self.common.io.spawn(Class::Foreground, async move {
+            let kept = shard.common.keep(&ticket, body.len());
+            let deadline = shard.common.deadline(decode_request(form, &body).map_or(0, |request| request.deadline_ms));
+            match shard.common.room_for(&ticket, bytes, deadline).await {
                 Err((code, why)) => refuse(&shard, &ticket, code, why),
                 Ok(room) => {
                     let held = Holds { kept, room, bytes };
-                    if let Err(ticket) = shard.mailbox.forward(owner, ticket, held, form, &body) {
+                    if let Err(ticket) = shard.common.mailbox.forward(owner, ticket, held, form, &body) {
                         refuse(&shard, &ticket, ErrorCode::Overloaded, TOO_MANY_FORWARDS);
                     }
                 }
             }
-            shard.admit.end();
+            shard.common.admit.end();
         }));
     }
 
@@ -283,24 +294,29 @@ impl Shard {
         encode_request(&mut frame, part as u64, request);
         let body = &frame[ringkv_wire::frame::HEADER_BYTES..];
         let form = Form::from(request);
-        if core == self.core() { self.run_here(ticket, request, 0, form, body) } else { self.pass_on(core, ticket, form, body) }
+        if core == self.common.core() { self.run_here(ticket, request, 0, form, body) } else { self.pass_on(core, ticket, form, body) }
     }
 
     /// A request about the whole node was taken apart by core 0, and this is one core's part of it.
     pub(crate) fn is_part(&self, ticket: &Ticket) -> bool {
         match ticket.origin {
             Origin::Part(_) => true,
-            Origin::Core { core, .. } => core == 0 && self.core() != 0,
+            Origin::Core { core, .. } => core == 0 && self.common.core() != 0,
             Origin::Connection(_) | Origin::Peer(_) | Origin::Local(_) | Origin::Nobody => false,
         }
     }
 
     /// Every core does its part of a request about the whole node; `Gather::wait` says when all have.
     pub(crate) fn ask_all(self: &Rc<Shard>, ticket: &Ticket, request: &Request<'_>) -> Rc<Gather> {
-        assert!(self.core() == 0, "what the node has one of is core 0's");
-        let gather =
-            Rc::new(Gather::new(&self.common, ticket.clone(), usize::from(self.node.cores), Whole::Awaited(Signal::default()), None));
-        for core in 0..self.node.cores {
+        assert!(self.common.core() == 0, "what the node has one of is core 0's");
+        let gather = Rc::new(Gather::new(
+            &self.common,
+            ticket.clone(),
+            usize::from(self.common.node.cores),
+            Whole::Awaited(Signal::default()),
+            None,
+        ));
+        for core in 0..self.common.node.cores {
             self.run_part(core, &gather, usize::from(core), request);
         }
         gather
@@ -308,11 +324,11 @@ impl Shard {
 
     /// Which cores own the keys of a request, and the places in it of each one's keys.
     fn split(&self, keys: &[&[u8]]) -> (Vec<u16>, Vec<Vec<u32>>) {
-        let mut places: Vec<Vec<u32>> = vec![Vec::new(); usize::from(self.node.cores)];
+        let mut places: Vec<Vec<u32>> = vec![Vec::new(); usize::from(self.common.node.cores)];
         for (place, key) in keys.iter().enumerate() {
-            places[usize::from(self.owner(token_of(key)))].push(place as u32);
+            places[usize::from(self.common.owner(token_of(key)))].push(place as u32);
         }
-        let owners = (0..self.node.cores).filter(|&core| !places[usize::from(core)].is_empty()).collect();
+        let owners = (0..self.common.node.cores).filter(|&core| !places[usize::from(core)].is_empty()).collect();
         places.retain(|places| !places.is_empty());
         (owners, places)
     }
@@ -333,7 +349,7 @@ impl Shard {
         let (owners, places) = self.split(&keys);
         match owners[..] {
             [] => return self.run_here(ticket, request, 0, form, body),
-            [owner] if owner == self.core() => return self.run_here(ticket, request, 0, form, body),
+            [owner] if owner == self.common.core() => return self.run_here(ticket, request, 0, form, body),
             [owner] => return self.pass_on(owner, ticket, form, body),
             _ => {}
         }
@@ -342,7 +358,7 @@ impl Shard {
             Command::MultiPut(put) => match (put.write.version, &self.cluster) {
                 (None, Some(_)) => self.announce_and_split(ticket, form, body.to_vec(), owners, places),
                 (version, _) => {
-                    let version = version.unwrap_or_else(|| self.engine.stamp(self.io.wall_ms()));
+                    let version = version.unwrap_or_else(|| self.common.engine.stamp(self.common.io.wall_ms()));
                     self.split_puts(ticket, request, put, version, &owners, &places);
                 }
             },
@@ -362,9 +378,14 @@ impl Shard {
     ) {
         let rooms: Vec<usize> = places.iter().map(|places| multi_get_guess(places.len())).collect();
         let bytes = rooms.iter().sum();
-        let asked =
-            MultiGet { form: Form::from(request), body: body.to_vec(), deadline: self.deadline(request.deadline_ms), round: 0, rooms };
-        let kept = self.keep(&ticket, body.len());
+        let asked = MultiGet {
+            form: Form::from(request),
+            body: body.to_vec(),
+            deadline: self.common.deadline(request.deadline_ms),
+            round: 0,
+            rooms,
+        };
+        let kept = self.common.keep(&ticket, body.len());
         let room = match &ticket.origin {
             Origin::Connection(conn) => conn.try_promise(bytes),
             _ => unreachable!("what another core sends has one owner"),
@@ -377,18 +398,18 @@ impl Shard {
 
     /// Carries out a multi-get over several cores once there is room for its answer.
     pub(crate) fn gather_later(self: &Rc<Shard>, ticket: Ticket, asked: MultiGet, kept: Option<Kept>) {
-        if !self.admit.begin() {
-            return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+        if !self.common.admit.begin() {
+            return self.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
         let shard = self.clone();
-        drop(self.io.spawn(Class::Foreground, async move {
-            match shard.room_for(&ticket, asked.rooms.iter().sum(), asked.deadline).await {
-                Err((code, why)) => shard.fail(&ticket, code, why),
+        drop(self.common.io.spawn(Class::Foreground, async move {
+            match shard.common.room_for(&ticket, asked.rooms.iter().sum(), asked.deadline).await {
+                Err((code, why)) => shard.common.fail(&ticket, code, why),
                 Ok(None) => unreachable!("only a connection's request is taken apart"),
                 Ok(Some(room)) => {
                     let body = asked.body.clone();
                     let mut request = decode_request(asked.form, &body).expect("decoded once before");
-                    let left_ms = asked.deadline.since(shard.io.now()).as_millis().max(1);
+                    let left_ms = asked.deadline.since(shard.common.io.now()).as_millis().max(1);
                     request.deadline_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
                     let Command::MultiGet { keys } = &request.command else { unreachable!("a multi-get") };
                     let keys = keys.to_vec();
@@ -397,7 +418,7 @@ impl Shard {
                     shard.scatter(ticket, &keys, &request, &owners, values, kept);
                 }
             }
-            shard.admit.end();
+            shard.common.admit.end();
         }));
     }
 
@@ -421,21 +442,21 @@ impl Shard {
 
     /// Tells the version before any part is sent; none of the parts tells it again.
     fn announce_and_split(self: &Rc<Shard>, ticket: Ticket, form: Form, body: Vec<u8>, owners: Vec<u16>, places: Vec<Vec<u32>>) {
-        if !self.admit.begin() {
-            return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+        if !self.common.admit.begin() {
+            return self.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
-        let (shard, kept) = (self.clone(), self.keep(&ticket, body.len()));
-        drop(self.io.spawn(Class::Foreground, async move {
+        let (shard, kept) = (self.clone(), self.common.keep(&ticket, body.len()));
+        drop(self.common.io.spawn(Class::Foreground, async move {
             let _kept = kept;
             let request = decode_request(form, &body).expect("decoded once before");
             let Command::MultiPut(put) = &request.command else { unreachable!("only these are announced here") };
             if let Some(version) = shard.version_of_all(&ticket, &request, put).await {
                 if put.write.announce {
-                    shard.announce(&ticket, version);
+                    shard.common.announce(&ticket, version);
                 }
                 shard.split_puts(ticket, &request, put, version, &owners, &places);
             }
-            shard.admit.end();
+            shard.common.admit.end();
         }));
     }
 
@@ -445,12 +466,12 @@ impl Shard {
             return put.write.version;
         }
         if let Some(cluster) = &self.cluster {
-            let stamped = cluster.quorum_stamp(request, &put.items, self.deadline(request.deadline_ms)).await;
-            return stamped.map_err(|trouble| self.tell_trouble(ticket, trouble)).ok();
+            let stamped = cluster.quorum_stamp(request, &put.items, self.common.deadline(request.deadline_ms)).await;
+            return stamped.map_err(|trouble| tell_trouble(self, ticket, trouble)).ok();
         }
-        let version = self.engine.stamp(self.io.wall_ms());
-        let told = self.engine.make_ceiling_durable(version).await;
-        told.map_err(|error| self.fail_by_engine(ticket, &error)).ok().map(|()| version)
+        let version = self.common.engine.stamp(self.common.io.wall_ms());
+        let told = self.common.engine.make_ceiling_durable(version).await;
+        told.map_err(|error| self.common.fail_by_engine(ticket, &error)).ok().map(|()| version)
     }
 
     /// All parts carry one version, so that a retry of the whole is the same write everywhere.
@@ -466,7 +487,7 @@ impl Shard {
         let write = WriteOptions { version: Some(version), announce: false };
         let parts = places.iter().map(|part| part.iter().map(|&place| put.items[place as usize]).collect::<Vec<PutItem<'_>>>());
         let parts: Vec<_> = parts.map(|items| Command::MultiPut(MultiPut { items: items.into(), write })).collect();
-        let kept = self.keep(&ticket, put.items.iter().map(|item| item.key.len() + item.value.len()).sum());
+        let kept = self.common.keep(&ticket, put.items.iter().map(|item| item.key.len() + item.value.len()).sum());
         let gather = Rc::new(Gather::new(&self.common, ticket, owners.len(), Whole::Put { version, stored: Cell::new(false) }, kept));
         for (part, (&core, command)) in owners.iter().zip(parts).enumerate() {
             self.run_part(core, &gather, part, &Request { command, ..*request });

@@ -1,6 +1,7 @@
 //! Connections: accepted on core 0, which reads the hello and hands the connection to the core it wants; then a task each, which reads, on
 //! that core.
 
+use super::rights::check_rights;
 use super::route::RequestFrame;
 use super::shard::Shard;
 use super::tls_acceptor::Entered;
@@ -13,6 +14,7 @@ use crate::common::refusals::Reason;
 use crate::common::stats::Timed;
 use crate::common::ticket::{Origin, Ticket};
 use crate::flow::budget::Reservation;
+use crate::front::redis::session::call::end_calls;
 use crate::replica::bridge;
 use crate::replica::replicate;
 use crate::replica::replicate::FirstFrame;
@@ -36,23 +38,23 @@ use std::time::Duration;
 
 /// Takes connections in until the shard closes.
 pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
-    let io = shard.io.clone();
+    let io = shard.common.io.clone();
     let mut next_core = 0u16;
-    while !shard.is_closing() {
+    while !shard.common.is_closing() {
         match io.accept(&listener).await {
-            Ok((socket, from)) if shard.connections.count() < CORE_CONNECTIONS_MAX + CORE_REFUSALS_MAX => {
+            Ok((socket, from)) if shard.common.connections.count() < CORE_CONNECTIONS_MAX + CORE_REFUSALS_MAX => {
                 let turn = next_core;
-                next_core = (next_core + 1) % shard.node.cores;
+                next_core = (next_core + 1) % shard.common.node.cores;
                 let shard = shard.clone();
                 drop(io.spawn(Class::Foreground, async move { greet(shard, socket, from, turn).await }));
             }
             Ok((socket, _)) => {
-                shard.stats.refusals.add(Reason::Connections);
+                shard.common.stats.refusals.add(Reason::Connections);
                 io.close(&socket);
             }
             // Out of descriptors or the like: existing connections go on, and new ones are tried again after a pause.
-            Err(_) if !shard.is_closing() => {
-                shard.stats.refusals.add(Reason::Connections);
+            Err(_) if !shard.common.is_closing() => {
+                shard.common.stats.refusals.add(Reason::Connections);
                 io.sleep(Duration::from_millis(10)).await;
             }
             Err(_) => return,
@@ -62,11 +64,13 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
 
 /// The first frame of a connection: who it is and which core it wants. Whoever says no hello in time is cut.
 async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
-    let io = shard.io.clone();
-    let is_full = shard.connections.count() >= CORE_CONNECTIONS_MAX;
+    let io = shard.common.io.clone();
+    let is_full = shard.common.connections.count() >= CORE_CONNECTIONS_MAX;
     let _counted = Counted::new(&shard.common);
     let until = io.now().plus(Duration::from_millis(HELLO_MS_MAX));
-    let Some(Some(Entered { mut said, is_refused })) = within(&io, until, Box::pin(shard.enter(&socket, from))).await else {
+    let Some(Some(Entered { mut said, is_refused })) =
+        within(&io, until, Box::pin(shard.tls_acceptor.enter(&shard.common, &socket, from))).await
+    else {
         return io.close(&socket);
     };
     let verdict = loop {
@@ -92,7 +96,7 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
                 && let Some(cluster) = &shard.cluster
             {
                 bridge::pass_link(cluster, socket, &hello, &nonce, rest).await;
-            } else if hello.core == shard.core()
+            } else if hello.core == shard.common.core()
                 && let Some(cluster) = &shard.cluster
             {
                 replicate::serve(cluster, socket, &hello, &nonce, rest).await;
@@ -100,21 +104,21 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
                 let mut rest = rest;
                 rest.extend_from_slice(&unread);
                 let core = usize::from(hello.core);
-                if shard.mailbox.has_room_for_connections(core) {
-                    shard.mailbox.send(core, Mail::Peer(PeerConnection { parcel, hello: *hello, nonce, rest }));
+                if shard.common.mailbox.has_room_for_connections(core) {
+                    shard.common.mailbox.send(core, Mail::Peer(PeerConnection { parcel, hello: *hello, nonce, rest }));
                 }
             }
         }
         Welcomed::Welcome { core, greeting, used } => {
             let rest = said.split_off(used);
-            if core == shard.core() {
+            if core == shard.common.core() {
                 serve(&shard, socket, greeting, rest).await;
             } else if let Ok((parcel, unread)) = io.detach(socket).await {
                 let mut rest = rest;
                 rest.extend_from_slice(&unread);
                 // A core that does not take connections in as fast as they come loses some, which ends them.
-                if shard.mailbox.has_room_for_connections(usize::from(core)) {
-                    shard.mailbox.send(usize::from(core), Mail::Connection { parcel, greeting, rest });
+                if shard.common.mailbox.has_room_for_connections(usize::from(core)) {
+                    shard.common.mailbox.send(usize::from(core), Mail::Connection { parcel, greeting, rest });
                 }
             }
         }
@@ -152,7 +156,7 @@ impl Welcomed {
     /// The same where this core has as many connections as it may. Others judge for themselves.
     fn refuse_for_number(self, shard: &Shard) -> Welcomed {
         match self {
-            Welcomed::Welcome { core, greeting, .. } if core == shard.core() => Welcomed::Refuse(too_many(shard, greeting)),
+            Welcomed::Welcome { core, greeting, .. } if core == shard.common.core() => Welcomed::Refuse(too_many(shard, greeting)),
             other => other,
         }
     }
@@ -160,7 +164,7 @@ impl Welcomed {
 
 /// The answer to a client that is one too many.
 fn too_many(shard: &Shard, greeting: Greeting) -> Vec<u8> {
-    shard.stats.refusals.add(Reason::Connections);
+    shard.common.stats.refusals.add(Reason::Connections);
     let mut bytes = Vec::new();
     encode_reply(&mut bytes, greeting.id, &Reply::Error(ErrorReply::new(ErrorCode::Overloaded, "too many clients are connected")));
     bytes
@@ -178,7 +182,7 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymo
         }
     };
     let refuse = |code, message: &str| {
-        shard.stats.error(code);
+        shard.common.stats.error(code);
         let mut bytes = Vec::new();
         encode_reply(&mut bytes, frame.id, &Reply::Error(ErrorReply::new(code, message)));
         Some(Welcomed::Refuse(bytes))
@@ -218,9 +222,9 @@ fn check_hello(shard: &Shard, hello: &Hello<'_>, from: SocketAddr) -> Result<Use
     if hello.version_min > PROTOCOL_VERSION || hello.version_max < PROTOCOL_VERSION_MIN {
         return Err((ErrorCode::UnsupportedVersion, "no protocol version in common"));
     }
-    let user = shard.users.log_in_native(shard.node.secret.as_deref(), hello.credential, from, shard.io.wall_ms());
+    let user = shard.common.users.log_in_native(shard.common.node.secret.as_deref(), hello.credential, from, shard.common.io.wall_ms());
     let user = user.ok_or((ErrorCode::Unauthorized, "the credential is wrong"))?;
-    if hello.core != CORE_ANY && hello.core >= shard.node.cores {
+    if hello.core != CORE_ANY && hello.core >= shard.common.node.cores {
         return Err((ErrorCode::BadRequest, "no core of that number"));
     }
     Ok(user)
@@ -229,12 +233,12 @@ fn check_hello(shard: &Shard, hello: &Hello<'_>, from: SocketAddr) -> Result<Use
 /// A connection from core 0.
 pub(crate) async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, rest: Vec<u8>) {
     let _counted = Counted::new(&shard.common);
-    match shard.io.attach(parcel).await {
-        Ok(socket) if shard.connections.count() <= CORE_CONNECTIONS_MAX => serve(&shard, socket, greeting, rest).await,
+    match shard.common.io.attach(parcel).await {
+        Ok(socket) if shard.common.connections.count() <= CORE_CONNECTIONS_MAX => serve(&shard, socket, greeting, rest).await,
         Ok(socket) => {
-            let until = shard.io.now().plus(Duration::from_secs(1));
-            let _ = within(&shard.io, until, shard.io.send(&socket, too_many(&shard, greeting))).await;
-            shard.io.close(&socket);
+            let until = shard.common.io.now().plus(Duration::from_secs(1));
+            let _ = within(&shard.common.io, until, shard.common.io.send(&socket, too_many(&shard, greeting))).await;
+            shard.common.io.close(&socket);
         }
         Err(_) => {}
     }
@@ -242,23 +246,23 @@ pub(crate) async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, 
 
 /// Serves a connection that said hello: reads and carries out until either side ends.
 async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<u8>) {
-    let conn = Rc::new(Conn::new(&shard.admit, Some((shard.io.clone(), socket.clone()))));
+    let conn = Rc::new(Conn::new(&shard.common.admit, Some((shard.common.io.clone(), socket.clone()))));
     conn.is_client.set(true);
     conn.login.set(Some(greeting.login));
     welcome(shard, &conn, greeting.id, greeting.wants);
-    shard.mark_dirty(&conn);
-    shard.connections.add(&conn, &socket);
+    shard.common.mark_dirty(&conn);
+    shard.common.connections.add(&conn, &socket);
     let is_whole = read(shard, &socket, &conn, rest).await;
-    shard.end_calls(&conn);
+    end_calls(shard, &conn);
     if is_whole {
         // The client ended its side: what it asked for is still answered.
         conn.drained.until(|| conn.closed.get() || conn.pending() == 0 && conn.out_bytes() == 0).await;
     }
     conn.close();
     // What the driver has may still arrive; who does not take it in time does not keep the connection.
-    let until = shard.io.now().plus(Duration::from_secs(1));
-    let _ = within(&shard.io, until, conn.drained.until(|| !conn.is_sending())).await;
-    shard.io.close(&socket);
+    let until = shard.common.io.now().plus(Duration::from_secs(1));
+    let _ = within(&shard.common.io, until, conn.drained.until(|| !conn.is_sending())).await;
+    shard.common.io.close(&socket);
 }
 
 /// A connection's requests as they come in.
@@ -281,7 +285,7 @@ async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>
         if conn.closed.get() {
             return false;
         }
-        match shard.io.receive_chunk(socket).await {
+        match shard.common.io.receive_chunk(socket).await {
             Err(_) => return false,
             Ok(None) => return true,
             Ok(Some(chunk)) if take_in(shard, conn, &mut intake, &chunk).await => {}
@@ -294,7 +298,7 @@ async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>
 async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk: &[u8]) -> bool {
     conn.has_heard.set(true);
     if let Some(incoming) = conn.incoming.get() {
-        conn.incoming.set(Some(Upload { last: shard.io.now(), ..incoming }));
+        conn.incoming.set(Some(Upload { last: shard.common.io.now(), ..incoming }));
     }
     let mut frames = intake.reader.feed(chunk);
     loop {
@@ -307,7 +311,7 @@ async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk:
             }
             ChunkEnd::Full { bytes } => {
                 conn.room().await;
-                shard.admit.room_to_keep(bytes).await;
+                shard.common.admit.room_to_keep(bytes).await;
             }
         }
     }
@@ -340,14 +344,14 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reserv
                 None => break,
             }
         }
-        let here = |key: &KeyRef<'_>| shard.owner(key.token) == shard.core();
-        shard.engine.prefetch(ahead.iter().flatten().filter_map(|(_, asked)| asked.lookup()).filter(here));
+        let here = |key: &KeyRef<'_>| shard.common.owner(key.token) == shard.common.core();
+        shard.common.engine.prefetch(ahead.iter().flatten().filter_map(|(_, asked)| asked.lookup()).filter(here));
         for (id, asked) in ahead.iter().flatten() {
             let bytes = asked.body_bytes();
             if conn.closed.get() {
                 return ChunkEnd::Closed;
             }
-            if !conn.has_room() || !shard.admit.may_keep(bytes) {
+            if !conn.has_room() || !shard.common.admit.may_keep(bytes) {
                 *frames = at;
                 return ChunkEnd::Full { bytes };
             }
@@ -355,13 +359,13 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reserv
             (*reservation, _) = (None, conn.incoming.take());
             conn.begin_request();
             if conn.timed.get().is_none() {
-                conn.timed.set(Some(Timed { id: *id, kind: asked.form.kind, since: shard.io.now() }));
+                conn.timed.set(Some(Timed { id: *id, kind: asked.form.kind, since: shard.common.io.now() }));
             }
-            shard.stats.request(asked.form.kind);
+            shard.common.stats.request(asked.form.kind);
             let ticket = Ticket { origin: Origin::Connection(conn.clone()), id: *id };
-            match shard.check_rights(conn, &asked.request) {
+            match check_rights(shard, conn, &asked.request) {
                 Ok(()) => shard.handle_asked(ticket, asked),
-                Err(why) => shard.fail(&ticket, ErrorCode::Unauthorized, &why),
+                Err(why) => shard.common.fail(&ticket, ErrorCode::Unauthorized, &why),
             }
         }
         match error {
@@ -379,17 +383,17 @@ async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Inta
     else {
         return true;
     };
-    intake.reservation = shard.admit.unfinished.try_take(bytes);
-    if intake.reservation.is_none() && shard.admit.unfinished.waiters() < CORE_UNFINISHED_WAIT_MAX {
+    intake.reservation = shard.common.admit.unfinished.try_take(bytes);
+    if intake.reservation.is_none() && shard.common.admit.unfinished.waiters() < CORE_UNFINISHED_WAIT_MAX {
         // Longer than who holds it may stall.
-        let until = shard.io.now().plus(Duration::from_millis(2 * STALLED_MS_MAX));
-        intake.reservation = within(&shard.io, until, shard.admit.unfinished.take(bytes)).await.flatten();
+        let until = shard.common.io.now().plus(Duration::from_millis(2 * STALLED_MS_MAX));
+        intake.reservation = within(&shard.common.io, until, shard.common.admit.unfinished.take(bytes)).await.flatten();
     }
     if intake.reservation.is_none() {
         refuse_rest(shard, conn, id, "too many large requests are coming in").await;
         return false;
     }
-    let now = shard.io.now();
+    let now = shard.common.io.now();
     conn.incoming.set(Some(Upload { id, since: now, last: now }));
     true
 }
@@ -397,28 +401,28 @@ async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Inta
 /// Ends the connections that others wait for: whose large request does not come to its end, or whose client does not take its answers. Of
 /// the latter those go first that hold most, and no more than have to.
 pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
-    let (mut excess, requests) = (shard.admit.answers.excess(), shard.admit.unfinished.has_waiters());
-    let now = shard.io.now();
+    let (mut excess, requests) = (shard.common.admit.answers.excess(), shard.common.admit.unfinished.has_waiters());
+    let now = shard.common.io.now();
     shard.redis.clients.cut_unread();
     shard.redis.tracking.keep_table_small();
     if excess == 0 && !requests {
         return;
     }
-    let mut open = shard.connections.all();
+    let mut open = shard.common.connections.all();
     open.sort_by_key(|(conn, _)| Reverse(conn.shared_bytes()));
     for (conn, socket) in open {
         if excess > 0 && !conn.is_listening() && conn.is_stuck(now) {
             excess = excess.saturating_sub(conn.shared_bytes());
-            shard.stats.cut();
+            shard.common.stats.cut();
             conn.abandon();
-            shard.io.close(&socket);
+            shard.common.io.close(&socket);
         } else if requests && conn.incoming.get().is_some_and(|incoming| incoming.is_stuck(now)) {
-            shard.stats.cut();
+            shard.common.stats.cut();
             let (shard, incoming) = (shard.clone(), conn.incoming.take().expect("just seen"));
-            drop(shard.io.clone().spawn(Class::Foreground, async move {
+            drop(shard.common.io.clone().spawn(Class::Foreground, async move {
                 refuse_rest(&shard, &conn, incoming.id, "others wait, and the rest of the request did not come").await;
                 conn.close();
-                shard.io.close(&socket);
+                shard.common.io.close(&socket);
             }));
         }
     }
@@ -426,16 +430,16 @@ pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
 
 /// Ends the clients' connections that have asked for nothing for so long.
 pub(crate) fn cut_idle(shard: &Rc<Shard>, idle_max: Duration) {
-    let now = shard.io.now();
-    for (conn, socket) in shard.connections.all().into_iter().filter(|(conn, _)| conn.is_idle(now, idle_max)) {
+    let now = shard.common.io.now();
+    for (conn, socket) in shard.common.connections.all().into_iter().filter(|(conn, _)| conn.is_idle(now, idle_max)) {
         conn.close();
-        shard.io.close(&socket);
+        shard.common.io.close(&socket);
     }
 }
 
 /// Tells why a request is not read to its end; its connection ends with it.
 async fn refuse_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, id: u64, message: &str) {
-    shard.stats.error(ErrorCode::Overloaded);
+    shard.common.stats.error(ErrorCode::Overloaded);
     encode_reply(&mut conn.out.borrow_mut(), id, &Reply::Error(ErrorReply::new(ErrorCode::Overloaded, message)));
     send_last(shard, conn).await;
 }
@@ -447,7 +451,7 @@ async fn say_goodbye(shard: &Rc<Shard>, conn: &Rc<Conn>, error: &FrameError) {
 
 /// Sends what there is before a connection ends.
 async fn send_last(shard: &Rc<Shard>, conn: &Rc<Conn>) {
-    shard.mark_dirty(conn);
-    let until = shard.io.now().plus(Duration::from_secs(1));
-    let _ = within(&shard.io, until, conn.drained.until(|| conn.closed.get() || conn.out_bytes() == 0)).await;
+    shard.common.mark_dirty(conn);
+    let until = shard.common.io.now().plus(Duration::from_secs(1));
+    let _ = within(&shard.common.io, until, conn.drained.until(|| conn.closed.get() || conn.out_bytes() == 0)).await;
 }

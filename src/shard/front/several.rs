@@ -32,18 +32,18 @@ pub(crate) fn has_several_keys(command: &Command<'_>) -> bool {
 
 /// Carries one out in a task.
 pub(crate) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
-    if !shard.admit.begin() {
-        return shard.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+    if !shard.common.admit.begin() {
+        return shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
     }
     // A connection has few of these under way, since each answer may be large.
-    let (kept, shard, body) = (shard.keep(&ticket, body.len() + VALUE_BYTES_MAX / 16), shard.clone(), body.to_vec());
-    drop(shard.clone().io.spawn(Class::Foreground, async move {
+    let (kept, shard, body) = (shard.common.keep(&ticket, body.len() + VALUE_BYTES_MAX / 16), shard.clone(), body.to_vec());
+    drop(shard.common.io.clone().spawn(Class::Foreground, async move {
         let (_kept, request) = (kept, decode_request(form, &body).expect("decoded once before"));
         match (Several { shard: &shard, request: &request, is_asked: &|_| true }).frames(ticket.id).await {
-            Ok(frames) => shard.answer_frame(&ticket, frames, true),
-            Err(failure) => shard.answer(&ticket, &failure.reply()),
+            Ok(frames) => shard.common.answer_frame(&ticket, frames, true),
+            Err(failure) => shard.common.answer(&ticket, &failure.reply()),
         }
-        shard.admit.end();
+        shard.common.admit.end();
     }));
 }
 
@@ -141,8 +141,8 @@ impl Several<'_> {
 
     /// Some keys from a token on, as one replica has them; and the token to go on at.
     async fn page(&self, from: Token) -> Result<(Vec<Vec<u8>>, Option<Token>), Failure> {
-        let (vnode, mut keys) = (vnode_of(from, self.shard.node.vnodes), Vec::new());
-        let mut next = (vnode + 1 < self.shard.node.vnodes).then(|| self.shard.first_token(vnode + 1));
+        let (vnode, mut keys) = (vnode_of(from, self.shard.common.node.vnodes), Vec::new());
+        let mut next = (vnode + 1 < self.shard.common.node.vnodes).then(|| self.shard.common.first_token(vnode + 1));
         if !(self.is_asked)(vnode) {
             return Ok((keys, next));
         }
@@ -171,7 +171,7 @@ impl Several<'_> {
                 return Err(ringkv_conflict::commands::wrong_number(name).into());
             }
             _ => {
-                let table = self.shard.namespaces();
+                let table = self.shard.common.namespaces();
                 let policy = table.get(self.request.namespace).map(|row| row.policy.clone()).unwrap_or_default();
                 return Err(ringkv_conflict::commands::find(&policy, args).err().map_or("ERR a key is missing".into(), Failure::from));
             }

@@ -9,7 +9,6 @@ use crate::merging::Merging;
 use crate::partitions::Partitions;
 use crate::replica::cluster::Cluster;
 use ringkv_base::time::WallMs;
-use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -18,19 +17,11 @@ pub struct Shard {
     pub(crate) common: Rc<Common>,
     /// None where the node is alone.
     pub(crate) cluster: Option<Rc<Cluster>>,
-    pub redis: Redis,
+    pub redis: Rc<Redis>,
     pub(crate) census: Rc<Census>,
     pub(crate) merging: Rc<Merging>,
     pub(crate) partitions: Rc<Partitions>,
     pub(crate) tls_acceptor: TlsAcceptor,
-}
-
-impl Deref for Shard {
-    type Target = Common;
-
-    fn deref(&self) -> &Common {
-        &self.common
-    }
 }
 
 impl Shard {
@@ -41,7 +32,7 @@ impl Shard {
 
     /// Milliseconds since 1970, as most nodes of the cluster have it.
     pub(crate) fn now_ms(&self) -> WallMs {
-        self.cluster.as_ref().map_or_else(|| self.io.wall_ms(), |cluster| cluster.now_ms())
+        self.cluster.as_ref().map_or_else(|| self.common.io.wall_ms(), |cluster| cluster.now_ms())
     }
 
     pub(crate) fn set_namespaces(&self, table: Arc<NamespaceTable>) {
@@ -53,7 +44,7 @@ impl Shard {
 
     /// Tells every core the namespaces as they are now.
     pub(crate) fn publish_namespaces(&self, table: Arc<NamespaceTable>) {
-        self.tell_namespaces(&table);
+        self.common.tell_namespaces(&table);
         self.set_namespaces(table);
     }
 }

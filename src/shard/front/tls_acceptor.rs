@@ -3,7 +3,7 @@
 //! Handshakes run behind all requests, and each has a bound in time and bytes. When too many are open, the oldest ends, so those that never
 //! finish keep nobody out.
 
-use super::shard::Shard;
+use crate::common::Common;
 use ringkv_base::limits::{HANDSHAKE_MS_MAX, HANDSHAKES_MAX};
 use ringkv_io::tls::NodeTls;
 use ringkv_io::{Class, Socket, SocketAddr};
@@ -28,18 +28,21 @@ pub(crate) struct Entered {
     pub is_refused: bool,
 }
 
-impl Shard {
+impl TlsAcceptor {
     /// None: the connection has failed. Where plain connections are allowed, it may stay silent for as long as it likes.
-    pub(crate) async fn enter(&self, socket: &Socket, from: SocketAddr) -> Option<Entered> {
-        let (mut said, Some(tls)) = (Vec::new(), NodeTls::current()) else { return Some(Entered { said: Vec::new(), is_refused: false }) };
-        let (io, tls_acceptor, is_refused) = (&self.io, &self.tls_acceptor, !tls.allows_plain(from.ip()));
+    pub(crate) async fn enter(&self, common: &Common, socket: &Socket, from: SocketAddr) -> Option<Entered> {
+        let mut said = Vec::new();
+        let Some(tls) = NodeTls::current() else { return Some(Entered { said, is_refused: false }) };
+        let io = &common.io;
+        let is_refused = !tls.allows_plain(from.ip());
         if !is_refused {
             said.extend_from_slice(&io.receive_chunk(socket).await.ok()??);
         }
-        let number = tls_acceptor.count.replace(tls_acceptor.count.get() + 1);
-        tls_acceptor.open.borrow_mut().insert(number, socket.clone());
-        if tls_acceptor.open.borrow().len() > HANDSHAKES_MAX {
-            tls_acceptor.open.borrow_mut().pop_first().iter().for_each(|(_, oldest)| io.close(oldest));
+        let number = self.count.replace(self.count.get() + 1);
+        self.open.borrow_mut().insert(number, socket.clone());
+        if self.open.borrow().len() > HANDSHAKES_MAX {
+            let (_, oldest) = self.open.borrow_mut().pop_first().expect("there are too many");
+            io.close(&oldest);
         }
         let enter = async {
             while is_hello(&said).is_none() {
@@ -53,10 +56,10 @@ impl Shard {
             std::io::Result::Ok(Entered { said, is_refused: false })
         };
         let entered = io.within(Duration::from_millis(HANDSHAKE_MS_MAX), enter).await.unwrap_or(Err(ErrorKind::TimedOut.into()));
-        tls_acceptor.open.borrow_mut().remove(&number);
+        self.open.borrow_mut().remove(&number);
         match &entered {
-            Ok(Entered { is_refused: true, .. }) => self.users.say(format!("a connection from {from} is refused: it has no TLS")),
-            Err(why) if why.kind() == ErrorKind::InvalidData => self.users.say(format!("a connection from {from} has failed: {why}")),
+            Ok(Entered { is_refused: true, .. }) => common.users.say(format!("a connection from {from} is refused: it has no TLS")),
+            Err(why) if why.kind() == ErrorKind::InvalidData => common.users.say(format!("a connection from {from} has failed: {why}")),
             _ => {}
         }
         entered.inspect_err(|_| io.close(socket)).ok()

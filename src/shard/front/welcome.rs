@@ -44,20 +44,20 @@ pub(crate) fn welcome(shard: &Shard, conn: &Conn, id: u64, wants: HelloWants) {
         return encode_reply(&mut out, id, &reply);
     }
     encode_reply_part(&mut out, id, &reply);
-    let table = shard.namespaces();
+    let table = shard.common.namespaces();
     let rows: Vec<_> = table.rows().iter().map(wire_namespace).collect();
     encode_reply(&mut out, id, &Reply::NamespaceTerms(rows.into()));
 }
 
 fn hello_ok<'a>(shard: &'a Shard, topology: Option<&'a Topology>) -> Reply<'a> {
-    let node = &shard.node;
+    let node = &shard.common.node;
     let this = Node { id: node.node_id, host: &node.host, port: node.port(), cores: node.cores };
     // A node that does not know its cluster yet knows itself.
     let known = topology.filter(|topology| !topology.nodes().is_empty());
     let (nodes, owners) = known.map_or_else(|| (vec![this], Vec::new()), ring_of);
     Reply::HelloOk(HelloOk {
         protocol_version: PROTOCOL_VERSION,
-        core: shard.core(),
+        core: shard.common.core(),
         cores: node.cores,
         vnodes: node.vnodes,
         node_id: node.node_id,
@@ -90,7 +90,7 @@ fn split_address(address: &str) -> (&str, u16) {
 async fn tell_news(shard: Rc<Shard>, io: Io) {
     let Some(cluster) = shard.cluster.clone() else { return };
     let mut last: (u64, Mono) = (cluster.epoch(), io.now());
-    while !shard.is_closing() {
+    while !shard.common.is_closing() {
         io.sleep(NEWS_EVERY).await;
         let topology = cluster.topology();
         let is_settled = topology.moving().len() == 0;
@@ -104,16 +104,16 @@ async fn tell_news(shard: Rc<Shard>, io: Io) {
 /// Tells whoever knows less than `epoch`, unless its client has not taken what it was sent: that one is told later.
 fn tell(shard: &Rc<Shard>, topology: &Arc<Topology>, epoch: u64) {
     let behind = |conn: &Conn| conn.told_epoch.get().is_some_and(|told| told < epoch) && conn.out_bytes() == 0 && !conn.closed.get();
-    for (conn, _) in shard.connections.all().into_iter().filter(|(conn, _)| behind(conn)) {
+    for (conn, _) in shard.common.connections.all().into_iter().filter(|(conn, _)| behind(conn)) {
         conn.told_epoch.set(Some(topology.epoch()));
         encode_reply(&mut conn.out.borrow_mut(), NO_REQUEST, &hello_ok(shard, Some(topology)));
-        shard.mark_dirty(&conn);
+        shard.common.mark_dirty(&conn);
     }
 }
 
 /// Starts what tells this core's clients.
 pub(crate) fn start(shard: &Rc<Shard>) {
-    drop(shard.io.spawn(Class::Background, tell_news(shard.clone(), shard.io.clone())));
+    drop(shard.common.io.spawn(Class::Background, tell_news(shard.clone(), shard.common.io.clone())));
 }
 
 #[cfg(test)]

@@ -1,40 +1,52 @@
 //! What the cores of a node ask each other, and how they answer.
 
+use super::Redis;
+use super::count::good_facts;
+use super::functions::change_functions;
+use super::functions::tell_functions;
+use super::operate::answer_operator;
+use super::operate::hear_operator;
+use super::serve::serve_all_waiters;
 use super::settings::Source;
+use super::swap::adopt_volumes;
+use super::swap::answer_swap;
 use super::words::{Question, Told, Word};
 use crate::flow::receipt::Receipt;
-use crate::front::shard::Shard;
+use crate::front::redis::server::clients::client_lines;
+use crate::front::redis::server::clients::kill_clients;
+use crate::front::redis::server::config::change_settings;
+use crate::front::redis::server::config::keep_settings;
 use crate::keyspace::run::storage_error;
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
 use ringkv_script::Scripts;
 use std::rc::Rc;
 
-impl Shard {
+impl Redis {
     /// What another core said.
-    pub(crate) fn hear(self: &Rc<Shard>, from: usize, word: Word) {
+    pub(crate) fn hear(self: &Rc<Redis>, from: usize, word: Word) {
         match word {
             // The core that sent it has found it sound.
-            Word::Script { text, is_loaded } => drop(self.redis.scripts().and_then(|scripts| scripts.restore(&text, is_loaded))),
-            Word::ForgetScripts => drop(self.redis.scripts().map(Scripts::forget)),
+            Word::Script { text, is_loaded } => drop(self.scripts().and_then(|scripts| scripts.restore(&text, is_loaded))),
+            Word::ForgetScripts => drop(self.scripts().map(Scripts::forget)),
             // Core 0 has found them right.
-            Word::Configure(pairs) => drop(self.redis.settings.change(&pairs, Source::Client)),
-            Word::Volumes(volumes) => self.adopt_volumes(volumes),
+            Word::Configure(pairs) => drop(self.settings.change(&pairs, Source::Client)),
+            Word::Volumes(volumes) => adopt_volumes(self, volumes),
             Word::Ask { ticket, question } => self.answer_core(from, ticket, question),
-            Word::Told { ticket, told } => self.redis.asked.told(ticket, told),
-            Word::Operator(word) => self.hear_operator(from, word),
-            Word::Ended { connection } => self.redis.calls.end_waiting(from as u16, connection),
-            Word::Message { kind, channel, text } => drop(self.redis.channels.deliver(kind, &channel, &text, Receipt::FULFILLED)),
-            Word::Missed => self.redis.clients.all().iter().filter(|client| client.conn.is_listening()).for_each(|client| client.cut()),
-            Word::Cached(news) => self.redis.tracking.hear(news),
-            Word::Listeners { kind, name, count } => self.redis.channels.hear_of_listeners(from, (kind, &name), count),
+            Word::Told { ticket, told } => self.asked.told(ticket, told),
+            Word::Operator(word) => hear_operator(self, from, word),
+            Word::Ended { connection } => self.calls.end_waiting(from as u16, connection),
+            Word::Message { kind, channel, text } => drop(self.channels.deliver(kind, &channel, &text, Receipt::FULFILLED)),
+            Word::Missed => self.clients.all().iter().filter(|client| client.conn.is_listening()).for_each(|client| client.cut()),
+            Word::Cached(news) => self.tracking.hear(news),
+            Word::Listeners { kind, name, count } => self.channels.hear_of_listeners(from, (kind, &name), count),
         }
     }
 
     /// Asks all other cores, and answers for this one.
-    pub(super) async fn ask_cores(self: &Rc<Shard>, question: Question) -> Result<Told, EngineError> {
-        let here = usize::from(self.core());
-        let others: Vec<usize> = (0..self.mailbox.cores()).filter(|core| *core != here).collect();
+    pub(super) async fn ask_cores(self: &Rc<Redis>, question: Question) -> Result<Told, EngineError> {
+        let here = usize::from(self.common.core());
+        let others: Vec<usize> = (0..self.common.mailbox.cores()).filter(|core| *core != here).collect();
         let ticket = self.ask(&others, &question);
         let mut told = self.answer_question(question).await?;
         told.add(self.answers(ticket).await);
@@ -43,17 +55,17 @@ impl Shard {
 
     /// Asks all other cores.
     pub(super) async fn ask_others(&self, question: Question) -> Told {
-        let others: Vec<usize> = self.other_cores().collect();
+        let others: Vec<usize> = self.common.other_cores().collect();
         self.answers(self.ask(&others, &question)).await
     }
 
     /// Asks the core that has a database.
-    pub(super) async fn ask_core_of(self: &Rc<Shard>, database: u8, question: Question) -> Result<Told, EngineError> {
-        self.ask_core(self.redis.databases.core_of(database), question).await
+    pub(super) async fn ask_core_of(self: &Rc<Redis>, database: u8, question: Question) -> Result<Told, EngineError> {
+        self.ask_core(self.databases.core_of(database), question).await
     }
 
-    pub(super) async fn ask_core(self: &Rc<Shard>, core: u16, question: Question) -> Result<Told, EngineError> {
-        if core == self.core() {
+    pub(super) async fn ask_core(self: &Rc<Redis>, core: u16, question: Question) -> Result<Told, EngineError> {
+        if core == self.common.core() {
             return self.answer_question(question).await;
         }
         let ticket = self.ask(&[usize::from(core)], &question);
@@ -61,7 +73,7 @@ impl Shard {
     }
 
     pub(super) fn ask(&self, cores: &[usize], question: &Question) -> u64 {
-        let asked = &self.redis.asked;
+        let asked = &self.asked;
         let ticket = asked.last.get() + 1;
         asked.last.set(ticket);
         asked.open.borrow_mut().insert(ticket, (cores.len(), Told::default()));
@@ -70,45 +82,45 @@ impl Shard {
     }
 
     pub(super) async fn answers(&self, ticket: u64) -> Told {
-        let asked = &self.redis.asked;
+        let asked = &self.asked;
         asked.told.until(|| asked.open.borrow().get(&ticket).is_none_or(|(left, _)| *left == 0)).await;
         asked.open.borrow_mut().remove(&ticket).map_or(Told::default(), |(_, told)| told)
     }
 
-    async fn answer_question(self: &Rc<Shard>, question: Question) -> Result<Told, EngineError> {
+    async fn answer_question(self: &Rc<Redis>, question: Question) -> Result<Told, EngineError> {
         let mut told = Told::default();
         match question {
             Question::Nothing => {}
-            Question::Configure(pairs) => told.text = self.change_settings(&pairs).await,
-            Question::KeepSettings => told.text = self.keep_settings().await?,
-            Question::ResetStats => self.redis.reset_stats(),
-            Question::Facts => told.facts.push(self.good_facts().await),
+            Question::Configure(pairs) => told.text = change_settings(self, &pairs).await,
+            Question::KeepSettings => told.text = keep_settings(self).await?,
+            Question::ResetStats => self.reset_stats(),
+            Question::Facts => told.facts.push(good_facts(self).await),
             Question::Flush => {
-                for database in self.redis.databases.all() {
+                for database in self.databases.all() {
                     let alone = database.turns.take().await;
                     let emptied = database.empty().await;
                     drop(alone);
-                    emptied?.fulfilled(&self.engine).await?;
-                    self.serve_all_waiters(database);
+                    emptied?.fulfilled(&self.common.engine).await?;
+                    serve_all_waiters(self, database);
                 }
             }
-            Question::Clients(words) => told.text = self.client_lines(words.args()).into_bytes(),
-            Question::Target(id) => told.count = usize::from(self.redis.tracking.make_target(id)),
-            Question::Kill(words, but) => told.count = self.kill_clients(words.args(), but),
-            Question::Unblock { id, is_error } => told.count = self.redis.clients.unblock(id, is_error),
-            Question::Operator(question) => return self.answer_operator(question).await,
-            Question::Swap(question) => return Box::pin(self.answer_swap(question)).await,
-            Question::Functions => return self.tell_functions().await,
+            Question::Clients(words) => told.text = client_lines(self, words.args()).into_bytes(),
+            Question::Target(id) => told.count = usize::from(self.tracking.make_target(id)),
+            Question::Kill(words, but) => told.count = kill_clients(self, words.args(), but),
+            Question::Unblock { id, is_error } => told.count = self.clients.unblock(id, is_error),
+            Question::Operator(question) => return answer_operator(self, question).await,
+            Question::Swap(question) => return Box::pin(answer_swap(self, question)).await,
+            Question::Functions => return tell_functions(self).await,
             Question::EndScript(is_function) => {
-                let (count, why) = self.redis.shared.scripting.end(is_function);
+                let (count, why) = self.shared.scripting.end(is_function);
                 (told.count, told.text) = (count, why.into());
             }
-            Question::ChangeFunctions(words) => told.text = self.change_functions(&words).await?,
+            Question::ChangeFunctions(words) => told.text = change_functions(self, &words).await?,
             Question::AdoptFunctions(codes) => {
-                let _ = self.redis.scripts().map(|scripts| scripts.adopt(&codes));
+                let _ = self.scripts().map(|scripts| scripts.adopt(&codes));
             }
             Question::Take(number, words) => {
-                if let Some(database) = self.redis.databases.get(number) {
+                if let Some(database) = self.databases.get(number) {
                     told.text = database.take_value(&words).await?;
                 }
             }
@@ -116,14 +128,14 @@ impl Shard {
         Ok(told)
     }
 
-    pub(super) fn answer_core(self: &Rc<Shard>, core: usize, ticket: u64, question: Question) {
-        let shard = self.clone();
-        drop(self.io.spawn(Class::Foreground, async move {
-            let told = shard.answer_question(question).await.unwrap_or_else(|error| {
+    pub(super) fn answer_core(self: &Rc<Redis>, core: usize, ticket: u64, question: Question) {
+        let redis = self.clone();
+        drop(self.common.io.spawn(Class::Foreground, async move {
+            let told = redis.answer_question(question).await.unwrap_or_else(|error| {
                 // For who moves a value. The others look at what else was told, and a core whose disk fails tells its own clients.
                 Told { text: format!("-{}\r\n", storage_error(&error)).into_bytes(), ..Told::default() }
             });
-            Word::Told { ticket, told }.send(&shard.common, core);
+            Word::Told { ticket, told }.send(&redis.common, core);
         }));
     }
 }

@@ -1,14 +1,17 @@
-//! How long commands keep their core busy: the figures of each command, and what becomes of slow ones.
+//! Measures how long commands keep their core busy, for INFO commandstats, SLOWLOG and LATENCY.
 //!
-//! Time counts while a command runs, not while it waits for a disk or another client. Reading the clock costs as much as a part of a small
-//! command. So quick commands that come together share one reading, and the time between two readings is divided among them. All others,
-//! and all commands where the settings ask for times below a millisecond, have a reading of their own.
+//! Time counts while a command runs, not while it waits for the disk or for another client. Reading the clock is a noticeable part of the
+//! cost of a small command. Consecutive quick commands therefore share one reading, and the elapsed time is divided among them. Every
+//! other command is timed by itself. So are quick ones if the slow log's threshold is below a millisecond, or LATENCY is switched on.
 
 use super::client::Client;
-use super::latency::Span;
-use super::slowlog::Entry;
-use super::words::OperatorWord;
-use crate::front::shard::Shard;
+use super::latency::{Latency, Span};
+use super::slowlog::{Entry, SlowLog};
+use super::times::{Meter, Times};
+use super::words::{OperatorWord, Word};
+use crate::common::Common;
+use crate::keyspace::shared::Shared;
+use crate::keyspace::values::SettingValues;
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
@@ -16,17 +19,19 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 
-/// Quick commands that share a reading of the clock.
+/// The core that keeps the slow log and the events of LATENCY for the whole node.
+pub(crate) const KEEPER: u16 = 0;
+/// At most this many quick commands share a reading of the clock.
 const SHARED_MAX: usize = 16;
-/// A request of more arguments or bytes is not quick, whatever its command.
+/// A request with more arguments or bytes is not quick, whatever its command is.
 const QUICK_ARGUMENTS_MAX: usize = 32;
 const QUICK_BYTES_MAX: usize = 16 * 1024;
-/// A range of so many elements is quick.
+/// A range of at most this many elements is quick.
 const QUICK_ELEMENTS_MAX: u64 = 32;
-/// From this limit on, sharing a reading cannot hide a slow command.
+/// If the slow log's threshold is at least this high, a shared reading cannot hide a slow command.
 const SHARED_LIMIT_US: i64 = 1000;
 
-/// A page of a leaderboard or a list, by positions from its start.
+/// Whether the request reads a short range of a list or sorted set, with indexes that count from the start.
 fn is_short_range(row: &CommandSpec, args: Args<'_>) -> bool {
     let position = |at| u64::try_from(parse_i64(args.get(at)?)?).ok();
     row.has_flag(Flag::IndexRange)
@@ -34,10 +39,36 @@ fn is_short_range(row: &CommandSpec, args: Args<'_>) -> bool {
         && position(2).zip(position(3)).is_some_and(|(first, last)| last < first + QUICK_ELEMENTS_MAX)
 }
 
-impl Shard {
+/// The timings of one core's commands.
+pub(crate) struct Profiler {
+    common: Rc<Common>,
+    values: Rc<SettingValues>,
+    pub times: Times,
+    /// The slow log and the events of LATENCY are empty on all cores but `KEEPER`.
+    pub slow: SlowLog,
+    pub latency: Latency,
+}
+
+impl Profiler {
+    pub(super) fn new(shared: &Shared) -> Profiler {
+        Profiler {
+            common: shared.common.clone(),
+            values: shared.values.clone(),
+            times: Times::default(),
+            slow: SlowLog::default(),
+            latency: Latency::default(),
+        }
+    }
+
+    /// Reads the clock, and divides the elapsed time among the client's quick commands since the last reading.
+    #[inline]
+    pub(super) fn settle(&self, meter: &Meter) {
+        meter.settle(&self.common.io, &self.times);
+    }
+
     /// Runs a command of this client, and notes how long it kept the core busy.
     pub(super) async fn measured(
-        self: &Rc<Shard>,
+        &self,
         client: &Client,
         row: &'static CommandSpec,
         args: Args<'_>,
@@ -46,19 +77,19 @@ impl Shard {
         let meter = &client.meter;
         let is_shared = self.is_quick(row, args);
         if !is_shared {
-            meter.settle(&self.io, &self.redis.times);
+            self.settle(meter);
         }
         let mut is_first = true;
         poll_fn(|context| {
             if !std::mem::take(&mut is_first) {
-                // The clock was read before this task's turn.
-                meter.begin(self.io.now());
+                // The wait does not count: restart from the clock reading of this turn.
+                meter.begin(self.common.io.now());
             }
             let polled = run.as_mut().poll(context);
             if polled.is_pending() {
-                // The quick ones before it did not wait.
-                meter.settle(&self.io, &self.redis.times);
-                meter.before_ns.set(meter.before_ns.get() + meter.since(self.io.read_clock()));
+                // Settle the earlier quick commands now, so that the wait is not charged to them.
+                self.settle(meter);
+                meter.before_ns.set(meter.before_ns.get() + meter.since(self.common.io.read_clock()));
                 meter.has_waited.set(true);
             }
             polled
@@ -71,13 +102,13 @@ impl Shard {
                 shared.len() >= SHARED_MAX
             };
             if is_full {
-                meter.settle(&self.io, &self.redis.times);
+                self.settle(meter);
             }
             return;
         }
         meter.has_waited.set(false);
-        let ns = meter.before_ns.take() + meter.since(self.io.read_clock());
-        self.redis.times.change(row, |figure| figure.note(ns, 1));
+        let ns = meter.before_ns.take() + meter.since(self.common.io.read_clock());
+        self.times.change(row, |figure| figure.note(ns, 1));
         self.note_slow(client, row, args, ns / 1000);
     }
 
@@ -86,7 +117,7 @@ impl Shard {
         (row.is_quick || is_short_range(row, args)) && self.is_small(args)
     }
 
-    /// Whether a command may run in a bundle. Scripts that take long there run again by themselves.
+    /// Whether a command may run in a bundle. A script that turns out to be slow there is run again by itself.
     pub(super) fn may_be_quick(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         self.is_quick(row, args) || matches!(row.how, How::Eval) && self.is_small(args)
     }
@@ -95,39 +126,54 @@ impl Shard {
         args.len() <= QUICK_ARGUMENTS_MAX && args.span_bytes() <= QUICK_BYTES_MAX && !self.wants_each_time()
     }
 
-    /// Quick commands of a client have run together.
+    /// Records quick commands that ran as one bundle.
     pub(super) fn measured_together(&self, client: &Client, rows: &[&'static CommandSpec]) {
         client.meter.shared.borrow_mut().extend_from_slice(rows);
         if client.meter.shared.borrow().len() >= SHARED_MAX {
-            client.meter.settle(&self.io, &self.redis.times);
+            self.settle(&client.meter);
         }
     }
 
-    /// Somebody asks for times that quick commands may reach, too.
+    /// Whether the settings need each command timed by itself, because even a quick one may reach a threshold.
     fn wants_each_time(&self) -> bool {
-        (0..SHARED_LIMIT_US).contains(&self.redis.settings.values.slowlog_slower_us.get()) || self.latency_threshold_ms() > 0
+        (0..SHARED_LIMIT_US).contains(&self.values.slowlog_slower_us.get()) || self.latency_threshold_ms() > 0
     }
 
-    fn note_slow(self: &Rc<Shard>, client: &Client, row: &CommandSpec, args: Args<'_>, us: u64) {
-        let settings = &self.redis.settings.values;
-        let is_slow = u64::try_from(settings.slowlog_slower_us.get()).is_ok_and(|limit_us| us >= limit_us);
-        if is_slow && settings.slowlog_len_max.get() > 0 {
-            self.tell_keeper(OperatorWord::Slow(Box::new(Entry::new(client, row, args, self.io.wall_ms(), us))));
+    fn note_slow(&self, client: &Client, row: &CommandSpec, args: Args<'_>, us: u64) {
+        let is_slow = u64::try_from(self.values.slowlog_slower_us.get()).is_ok_and(|limit_us| us >= limit_us);
+        if is_slow && self.values.slowlog_len_max.get() > 0 {
+            let entry = Entry::new(client, row, args, self.common.io.wall_ms(), us);
+            if self.common.core() == KEEPER {
+                self.add_slow(entry);
+            } else {
+                self.tell_keeper(OperatorWord::Slow(Box::new(entry)));
+            }
         }
-        if us >= 1000 {
-            self.note_span(if row.has_flag(Flag::Fast) { "fast-command" } else { "command" }, us / 1000);
+        if us >= 1000 && self.latency_threshold_ms() > 0 && us / 1000 >= self.latency_threshold_ms() {
+            let event = if row.has_flag(Flag::Fast) { "fast-command" } else { "command" };
+            let span = Span { event, at_s: self.common.io.wall_ms() / 1000, ms: us / 1000 };
+            if self.common.core() == KEEPER {
+                self.latency.add(span);
+            } else {
+                self.tell_keeper(OperatorWord::Span(span));
+            }
         }
     }
 
-    /// From here on LATENCY shows what was slow; 0: nothing is shown.
+    /// Adds an entry to the slow log of this core, which is `KEEPER`.
+    pub(super) fn add_slow(&self, entry: Entry) {
+        self.slow.add(entry, self.values.slowlog_len_max.get());
+    }
+
+    /// Sends a report from another core to `KEEPER`. The report is dropped if that core is far behind with its mail.
+    fn tell_keeper(&self, word: OperatorWord) {
+        if !self.common.mailbox.is_far_behind(usize::from(KEEPER)) {
+            Word::from(word).send(&self.common, usize::from(KEEPER));
+        }
+    }
+
+    /// LATENCY records commands that take at least this long. 0 switches it off.
     pub(super) fn latency_threshold_ms(&self) -> u64 {
-        self.redis.settings.values.latency_threshold_ms.get() as u64
-    }
-
-    /// Something took so long that LATENCY shows it.
-    pub(super) fn note_span(self: &Rc<Shard>, event: &'static str, ms: u64) {
-        if self.latency_threshold_ms() > 0 && ms >= self.latency_threshold_ms() {
-            self.tell_keeper(OperatorWord::Span(Span { event, at_s: self.io.wall_ms() / 1000, ms }));
-        }
+        self.values.latency_threshold_ms.get() as u64
     }
 }

@@ -37,7 +37,7 @@ pub mod session;
 pub(crate) mod settings;
 mod slot_map;
 pub(crate) mod slowlog;
-mod stored_scripts;
+pub(crate) mod stored_scripts;
 pub(crate) mod swap;
 pub(crate) mod target;
 pub(crate) mod tell;
@@ -47,6 +47,7 @@ pub(crate) mod unread;
 pub(crate) mod wait;
 pub(crate) mod words;
 
+use crate::common::Common;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::figures::{Count, Figures};
 use crate::keyspace::places::volume_of;
@@ -66,6 +67,7 @@ use words::Pairs;
 
 /// What a core has of the port.
 pub struct Redis {
+    pub(crate) common: Rc<Common>,
     pub(crate) databases: Rc<Databases>,
     pub shared: Rc<Shared>,
     pub(crate) swaps: changes::Swaps,
@@ -87,9 +89,7 @@ pub struct Redis {
     has_expired: Signal,
     pub(crate) pause: pause::Pause,
     pub(crate) monitors: monitor::Monitors,
-    pub(crate) times: times::Times,
-    pub(crate) slow: slowlog::SlowLog,
-    pub(crate) latency: latency::Latency,
+    pub(crate) profiler: measure::Profiler,
     /// What other cores were asked.
     pub(crate) asked: words::Questions,
 }
@@ -100,6 +100,7 @@ impl Redis {
         let shared = databases.shared.clone();
         let (clients, channels) = (Rc::new(Clients::new(&shared)), Rc::new(Channels::new(&shared.common)));
         let redis = Redis {
+            common: shared.common.clone(),
             swaps: Default::default(),
             tracking: tracking::Tracking::new(&clients, &channels),
             clients,
@@ -115,15 +116,19 @@ impl Redis {
             has_expired: Signal::default(),
             pause: Default::default(),
             monitors: monitor::Monitors::new(&shared),
-            times: Default::default(),
-            slow: Default::default(),
-            latency: Default::default(),
+            profiler: measure::Profiler::new(&shared),
             asked: words::Questions::default(),
             databases,
             shared,
         };
         redis.settings.change(settings, Source::Operator).expect("the configuration was checked");
         redis
+    }
+
+    /// CONFIG RESETSTAT.
+    fn reset_stats(&self) {
+        self.profiler.times.reset();
+        self.figures.reset();
     }
 
     /// The time of day in microseconds. It never goes back, also where the clock was set back.
@@ -144,7 +149,7 @@ impl Redis {
     pub(crate) fn on_expired(&self, namespace: NamespaceId, key: &[u8]) {
         let Some(volume) = volume_of(namespace) else { return };
         self.figures.add(Count::Expired, 1);
-        self.shared.kept.borrow_mut().expire_head(volume, key, self.shared.common.io.wall_ms());
+        self.shared.kept.borrow_mut().expire_head(volume, key, self.common.io.wall_ms());
         let is_tracked = || self.tracking.is_on();
         if self.shared.events.borrow().contains('x') || self.waiters.of(volume).has_group_at(key) || is_tracked() {
             self.expired.borrow_mut().push((volume, key.to_vec()));

@@ -28,10 +28,10 @@ pub(crate) async fn serve(
     (about, is_new): (About, bool),
     mut said: Vec<u8>,
 ) -> Option<(Socket, About, Vec<u8>)> {
-    let (io, address) = (&shard.io, about.address);
+    let (io, address) = (&shard.common.io, about.address);
     // The databases cannot give a connection back.
     if is_new
-        && !shard.node.redis().has_merging()
+        && !shard.common.node.redis().has_merging()
         && gateway.find().await.is_some_and(|leader| leader.node == gateway.nodes.me())
         && let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref())
     {
@@ -40,10 +40,10 @@ pub(crate) async fn serve(
         }
         return None;
     }
-    let conn = Rc::new(Conn::new(&shard.admit, Some((io.clone(), socket.clone()))));
-    shard.connections.add(&conn, &socket);
+    let conn = Rc::new(Conn::new(&shard.common.admit, Some((io.clone(), socket.clone()))));
+    shard.common.connections.add(&conn, &socket);
     let client = Rc::new(Client::new(about.clone(), conn.clone(), &shard.redis.clients));
-    let password = shard.node.redis().password_hash();
+    let password = shard.common.node.redis().password_hash();
     let state = client.state();
     let mut upstream = Upstream::new(gateway, Introduction { address: address.to_string(), password, state, ..Introduction::default() });
     let ended = match upstream.connect().await {
@@ -73,7 +73,7 @@ async fn relay(shard: &Shard, client: &Rc<Client>, socket: &Socket, upstream: &m
     loop {
         client.room().await;
         if !upstream.is_busy() && !said.is_empty() {
-            client.asked.set(shard.io.now());
+            client.asked.set(shard.common.io.now());
             upstream.send(&std::mem::take(said)).await;
         }
         // A client that has ended its side still gets its answers, but nothing is taken from a queue for it.
@@ -84,9 +84,9 @@ async fn relay(shard: &Shard, client: &Rc<Client>, socket: &Socket, upstream: &m
             if has_ended {
                 std::future::pending().await
             } else if said.len() < ROUND_BYTES_MAX {
-                shard.io.receive_chunk(socket).await.ok().flatten()
+                shard.common.io.receive_chunk(socket).await.ok().flatten()
             } else if waits {
-                shard.io.ended(socket).await;
+                shard.common.io.ended(socket).await;
                 None
             } else {
                 std::future::pending().await
@@ -106,7 +106,7 @@ async fn relay(shard: &Shard, client: &Rc<Client>, socket: &Socket, upstream: &m
                     Event::Lost => {
                         upstream.connect().await?;
                         // The new leader must not take anything for a client that has gone meanwhile.
-                        if shard.io.has_ended(socket) {
+                        if shard.common.io.has_ended(socket) {
                             return Ok(());
                         }
                         upstream.repeat().await;

@@ -4,9 +4,9 @@
 pub(crate) mod alone;
 pub(super) mod clients;
 mod commands;
-mod config;
+pub(crate) mod config;
 pub(crate) mod debug;
-mod info;
+pub(crate) mod info;
 pub(crate) mod lolwut;
 pub(crate) mod memory;
 

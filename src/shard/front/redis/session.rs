@@ -22,14 +22,20 @@ mod transaction;
 mod users;
 
 use super::client::{Client, Topic, Wants};
+use super::functions::script_word;
 use super::monitor::Giver;
 use super::relayed::{Progress, Relayed};
+use super::serve::serve_all_waiters;
 use super::server;
+use super::stored_scripts::store_scripts;
 use super::words::Question;
 use crate::common::line::Line;
 use crate::flow::budget::Reservation;
 use crate::flow::pace;
 use crate::flow::receipt::Receipt;
+use crate::front::redis::server::clients::client_word;
+use crate::front::redis::server::config::config_command;
+use crate::front::redis::server::info::ask_info;
 use crate::front::shard::Shard;
 use crate::keyspace::database::Database;
 use crate::keyspace::evict::NO_ROOM;
@@ -76,9 +82,9 @@ const LISTEN_ON_PAUSE: Duration = Duration::from_millis(100);
 /// Takes in what a client goes on sending after a request that makes no sense: a connection that is closed with unread bytes is reset, and
 /// the client would not see why.
 async fn listen_on(shard: &Shard, socket: &Socket) {
-    let until = shard.io.now().plus(LISTEN_ON_MAX);
-    while shard.io.now() < until
-        && let Some(Ok(Some(_))) = shard.io.within(LISTEN_ON_PAUSE, shard.io.receive_chunk(socket)).await
+    let until = shard.common.io.now().plus(LISTEN_ON_MAX);
+    while shard.common.io.now() < until
+        && let Some(Ok(Some(_))) = shard.common.io.within(LISTEN_ON_PAUSE, shard.common.io.receive_chunk(socket)).await
     {}
 }
 
@@ -182,7 +188,7 @@ impl Session {
         let (reservations, behind) = (Vec::new(), Behind::default());
         let (queue, end, waits_until, again, resumed) = (None, None, None, None, None);
         // The client may have written here before.
-        let (seen, may_be_older) = (Receipt::of_all(&shard.engine), false);
+        let (seen, may_be_older) = (Receipt::of_all(&shard.common.engine), false);
         let slots = client.about.borrow().shows_slots.then(Box::default);
         Session {
             slots,
@@ -263,11 +269,11 @@ impl Session {
             if self.refuses_native(reader.rest()) {
                 return End::Done;
             }
-            self.client.meter.settle(&shard.io, &shard.redis.times);
+            shard.redis.profiler.settle(&self.client.meter);
             self.give();
             // What a large request takes while it comes in counts against what the core has for these.
             if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
-                reservation = shard.admit.unfinished.take(reader.unfinished()).await;
+                reservation = shard.common.admit.unfinished.take(reader.unfinished()).await;
             }
             self.client.room().await;
             if conn.closed.get() {
@@ -307,23 +313,23 @@ impl Session {
         let bytes = match rounds {
             Some(rounds) => self.next_round(rounds, reader).await?,
             None => {
-                let chunk = self.shard.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
+                let chunk = self.shard.common.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
                 reader.feed(&chunk);
                 chunk.len()
             }
         };
         let (shard, client) = (&self.shard, &self.client);
         client.conn.has_heard.set(true);
-        client.asked.set(shard.io.now());
+        client.asked.set(shard.common.io.now());
         shard.redis.figures.add(Count::BytesIn, bytes as u64);
-        client.meter.begin(shard.io.now());
+        client.meter.begin(shard.common.io.now());
         Ok(())
     }
 
     /// Tells a native client where it is, in its own protocol.
     fn refuses_native(&mut self, said: &[u8]) -> bool {
         let Some(id) = hello_id(said) else { return false };
-        let why = format!("this port is for Redis clients; connect to port {}", self.shard.node.port());
+        let why = format!("this port is for Redis clients; connect to port {}", self.shard.common.node.port());
         encode_reply(&mut self.out, id, &Reply::Error(ErrorReply::new(ErrorCode::BadRequest, &why)));
         self.give();
         true
@@ -354,7 +360,7 @@ impl Session {
 
     async fn handle(&mut self, args: Args<'_>) {
         self.shard.redis.figures.add(Count::Commands, 1);
-        self.client.last.set(self.shard.io.now());
+        self.client.last.set(self.shard.common.io.now());
         if self.client.wants.get() != Wants::All {
             // What is there was wanted, and may go out while the command waits.
             self.give();
@@ -366,9 +372,9 @@ impl Session {
         self.row = self.row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
         match self.row {
             Some(row) => {
-                shard.measured(&client, row, args, pin!(self.carry_out(row, args))).await;
+                shard.redis.profiler.measured(&client, row, args, pin!(self.carry_out(row, args))).await;
                 if self.out.get(self.begun) == Some(&b'-') {
-                    shard.redis.times.failed(row);
+                    shard.redis.profiler.times.failed(row);
                 }
             }
             None if self.is_merging() && merging::is_own(args) => Box::pin(self.merge_own(args)).await,
@@ -554,7 +560,7 @@ impl Session {
     /// has seen or written something newer, where it wants to know of changes from now on, and where it is shown what is not durable.
     fn sees_durable(&self) -> bool {
         let shard = &self.shard;
-        let has_seen = !self.seen.and(self.needed).is_fulfilled(&shard.engine);
+        let has_seen = !self.seen.and(self.needed).is_fulfilled(&shard.common.engine);
         !has_seen && self.watched.is_empty() && !self.client.keeps_reads() && shard.redis.shared.durability() == Durability::Sync
     }
 
@@ -586,9 +592,9 @@ impl Session {
         let (shard, database) = (self.shard.clone(), self.database.clone());
         if let Some(bytes) = bytes {
             let cost = pace::cost(bytes, steps.len());
-            if !shard.may_write(cost) {
+            if !shard.common.may_write(cost) {
                 self.give();
-                Box::pin(shard.pace.join(cost, shard.io.now(), &shard.engine).come()).await;
+                Box::pin(shard.common.pace.join(cost, shard.common.io.now(), &shard.common.engine).come()).await;
             }
         }
         // Who has the database alone waits for no client, and the answer to a call counts where it waits.
@@ -613,14 +619,14 @@ impl Session {
                 Ok(receipt) => {
                     let beyond = (self.out.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
                     if beyond > 0 && is_counted && reservation.is_none() {
-                        reservation = shard.admit.answers.try_take(beyond);
+                        reservation = shard.common.admit.answers.try_take(beyond);
                         if reservation.is_none() && bytes.is_none() {
                             // A read takes no memory while it waits for some, and is done again.
                             self.out.truncate(at);
                             self.out.shrink_to(GATHERED_BYTES_MAX);
                             self.give();
                             drop(attempt);
-                            reservation = Box::pin(shard.admit.answers.take(beyond)).await;
+                            reservation = Box::pin(shard.common.admit.answers.take(beyond)).await;
                             attempt = Attempt::new(&database);
                             continue;
                         }
@@ -637,7 +643,7 @@ impl Session {
                     drop(attempt);
                     return Box::pin(self.run_long(is_lost, is_alone, steps)).await;
                 }
-                Err(RunError::Retry(Retry::Backoff)) => Box::pin(shard.io.sleep(BEHIND_PAUSE)).await,
+                Err(RunError::Retry(Retry::Backoff)) => Box::pin(shard.common.io.sleep(BEHIND_PAUSE)).await,
                 Err(RunError::Failed(error)) => return Err(error.into()),
             }
         }
@@ -675,8 +681,8 @@ impl Session {
 
     async fn own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
         // Many of these are told to other cores.
-        while (0..self.shard.mailbox.cores()).any(|core| self.shard.mailbox.is_far_behind(core)) {
-            self.shard.io.sleep(Duration::from_millis(1)).await;
+        while (0..self.shard.common.mailbox.cores()).any(|core| self.shard.common.mailbox.is_far_behind(core)) {
+            self.shard.common.io.sleep(Duration::from_millis(1)).await;
         }
         self.yield_between_scripts(Some(row)).await;
         match what {
@@ -725,7 +731,7 @@ impl Session {
             Server::Config if args.len() == 4 && args.is(1, "set") && args.is(2, "requirepass") => self.require_password(&args[3]).await,
             Server::Config => {
                 let shard = self.shard.clone();
-                shard.config(args, &mut self.answer()).await?;
+                config_command(&shard.redis, args, &mut self.answer()).await?;
             }
             Server::Script if args.is(1, "kill") && args.len() == 2 => return self.function(args).await,
             Server::Function => return self.function(args).await,
@@ -746,8 +752,8 @@ impl Session {
 
     /// In a cluster: the answer waits until all that the command can have seen or written is decided.
     fn wait_for_all(&mut self) {
-        if self.shard.engine.has_journal() {
-            self.needed = Receipt::of_all(&self.shard.engine);
+        if self.shard.common.engine.has_journal() {
+            self.needed = Receipt::of_all(&self.shard.common.engine);
         }
     }
 
@@ -759,7 +765,7 @@ impl Session {
             Server::Auth => self.auth(args),
             Server::Hello => self.hello(args),
             Server::Client if args.is(1, "caching") && args.len() == 3 => self.caching(args),
-            Server::Client => shard.client_word(&client, args, &mut self.answer()),
+            Server::Client => client_word(&shard.redis, &client, args, &mut self.answer()),
             Server::Command => server::command(row, args, &mut self.answer()),
             Server::Help => {
                 help(row, &mut self.answer());
@@ -777,12 +783,12 @@ impl Session {
                 Ok(())
             }
             Server::Script => {
-                shard.script_word(args, &mut self.answer())?;
-                shard.store_scripts();
+                script_word(&shard.redis, args, &mut self.answer())?;
+                store_scripts(&shard.redis);
                 self.wait_for_all();
                 Ok(())
             }
-            _ => server::small_talk(what, row.action, args, shard.io.wall_ms(), &mut self.answer()),
+            _ => server::small_talk(what, row.action, args, shard.common.io.wall_ms(), &mut self.answer()),
         }
     }
 
@@ -804,7 +810,7 @@ impl Session {
                 self.answer().bulk_or_null(key.as_deref());
             }
             Server::Info => {
-                let text = shard.ask_info(args.from(1)).await;
+                let text = ask_info(&shard.redis, args.from(1)).await;
                 self.answer().text(&text);
             }
             _ => {
@@ -813,7 +819,7 @@ impl Session {
                     return Ok(());
                 }
                 let emptied = if what == Server::Flushall {
-                    shard.ask_cores(Question::Flush).await.map(|_| Receipt::FULFILLED)
+                    shard.redis.ask_cores(Question::Flush).await.map(|_| Receipt::FULFILLED)
                 } else {
                     let _alone = self.take_alone().await?;
                     database.empty().await
@@ -822,7 +828,7 @@ impl Session {
                 shard.redis.tracking.void_all();
                 self.needed = self.needed.and(emptied?);
                 if what == Server::Flushdb {
-                    shard.serve_all_waiters(&database);
+                    serve_all_waiters(&shard.redis, &database);
                 }
                 self.answer().ok();
             }

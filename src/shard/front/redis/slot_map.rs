@@ -18,65 +18,64 @@ struct Master {
     runs: Vec<(u32, u32)>,
 }
 
-impl Shard {
-    /// Where the clients of Redis Cluster reach a node.
-    pub(super) fn slots_address(&self, node: u64) -> Option<(String, u16)> {
-        let host = self.cluster.as_ref().map_or(Some(self.node.host.clone()), |cluster| Some(cluster.address_of(node)?.ip().to_string()));
-        host.zip(self.partitions.port_of(node))
-    }
+/// Where the clients of Redis Cluster reach a node.
+pub(super) fn slots_address(shard: &Shard, node: u64) -> Option<(String, u16)> {
+    let host =
+        shard.cluster.as_ref().map_or(Some(shard.common.node.host.clone()), |cluster| Some(cluster.address_of(node)?.ip().to_string()));
+    host.zip(shard.partitions.port_of(node))
+}
 
-    /// Forty hexadecimal digits.
-    fn slots_name(&self, node: u64) -> String {
-        format!("{:024x}{node:016x}", u128::from_be_bytes(self.node.cluster_id) as u64)
-    }
+/// Forty hexadecimal digits.
+fn slots_name(shard: &Shard, node: u64) -> String {
+    format!("{:024x}{node:016x}", u128::from_be_bytes(shard.common.node.cluster_id) as u64)
+}
 
-    fn masters(&self) -> BTreeMap<u64, Master> {
-        let master =
-            |node| self.slots_address(node).map(|(host, port)| (node, Master { name: self.slots_name(node), host, port, runs: vec![] }));
-        let (mut masters, each): (BTreeMap<_, _>, _) =
-            (self.partitions.nodes().into_iter().filter_map(master).collect(), SLOTS / self.node.vnodes);
-        for vnode in 0..self.node.vnodes {
-            let Some(Master { runs, .. }) = self.partitions.usual_node(vnode).and_then(|node| masters.get_mut(&node)) else { continue };
-            match runs.last_mut() {
-                Some((_, last)) if *last + 1 == vnode * each => *last += each,
-                _ => runs.push((vnode * each, vnode * each + each - 1)),
-            }
+fn masters(shard: &Shard) -> BTreeMap<u64, Master> {
+    let master =
+        |node| slots_address(shard, node).map(|(host, port)| (node, Master { name: slots_name(shard, node), host, port, runs: vec![] }));
+    let (mut masters, each): (BTreeMap<_, _>, _) =
+        (shard.partitions.nodes().into_iter().filter_map(master).collect(), SLOTS / shard.common.node.vnodes);
+    for vnode in 0..shard.common.node.vnodes {
+        let Some(Master { runs, .. }) = shard.partitions.usual_node(vnode).and_then(|node| masters.get_mut(&node)) else { continue };
+        match runs.last_mut() {
+            Some((_, last)) if *last + 1 == vnode * each => *last += each,
+            _ => runs.push((vnode * each, vnode * each + each - 1)),
         }
-        masters
     }
+    masters
+}
 
-    /// CLUSTER, on the port that shows slots.
-    pub(super) fn answer_cluster(&self, row: &CommandSpec, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-        let (me, epoch) = (self.partitions.me(), self.epoch.get());
-        match row.action {
-            Action::ClusterKeyslot => out.int(slot_of(&args[2]).into()),
-            Action::ClusterMyid => out.bulk(self.slots_name(me).as_bytes()),
-            Action::ClusterReplicas | Action::ClusterLinks => out.array(0),
-            Action::ClusterSlots => slots(&self.masters(), out),
-            Action::ClusterShards => shards(&self.masters(), out),
-            Action::ClusterNodes => {
-                let line = |(node, Master { name, host, port, runs }): (u64, Master)| {
-                    let flags = if node == me { "myself,master" } else { "master" };
-                    let run = |(first, last): &(u32, u32)| if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
-                    format!("{name} {host}:{port}@{port} {flags} - 0 0 {node} connected{}\n", runs.iter().map(run).collect::<String>())
-                };
-                out.text(&self.masters().into_iter().map(line).collect::<String>());
-            }
-            Action::ClusterInfo => {
-                let masters = self.masters();
-                let served: u32 = masters.values().flat_map(|master| &master.runs).map(|(first, last)| last + 1 - first).sum();
-                let (state, nodes, failed) = (if served == SLOTS { "ok" } else { "fail" }, masters.len(), SLOTS - served);
-                out.text(&format!(
-                    "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\n\
-                     cluster_slots_fail:{failed}\r\ncluster_known_nodes:{nodes}\r\ncluster_size:{nodes}\r\n\
-                     cluster_current_epoch:{epoch}\r\ncluster_my_epoch:{me}\r\n"
-                ));
-            }
-            Action::ClusterKeysInSlot => return Err("ERR keys are not listed by slot; use SCAN".into()),
-            _ => return Err("ERR slots move by themselves here; `ringkv cluster` adds and removes nodes".into()),
+/// CLUSTER, on the port that shows slots.
+pub(super) fn answer_cluster(shard: &Shard, row: &CommandSpec, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let (me, epoch) = (shard.partitions.me(), shard.common.epoch.get());
+    match row.action {
+        Action::ClusterKeyslot => out.int(slot_of(&args[2]).into()),
+        Action::ClusterMyid => out.bulk(slots_name(shard, me).as_bytes()),
+        Action::ClusterReplicas | Action::ClusterLinks => out.array(0),
+        Action::ClusterSlots => slots(&masters(shard), out),
+        Action::ClusterShards => shards(&masters(shard), out),
+        Action::ClusterNodes => {
+            let line = |(node, Master { name, host, port, runs }): (u64, Master)| {
+                let flags = if node == me { "myself,master" } else { "master" };
+                let run = |(first, last): &(u32, u32)| if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
+                format!("{name} {host}:{port}@{port} {flags} - 0 0 {node} connected{}\n", runs.iter().map(run).collect::<String>())
+            };
+            out.text(&masters(shard).into_iter().map(line).collect::<String>());
         }
-        Ok(())
+        Action::ClusterInfo => {
+            let masters = masters(shard);
+            let served: u32 = masters.values().flat_map(|master| &master.runs).map(|(first, last)| last + 1 - first).sum();
+            let (state, nodes, failed) = (if served == SLOTS { "ok" } else { "fail" }, masters.len(), SLOTS - served);
+            out.text(&format!(
+                "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\n\
+                 cluster_slots_fail:{failed}\r\ncluster_known_nodes:{nodes}\r\ncluster_size:{nodes}\r\n\
+                 cluster_current_epoch:{epoch}\r\ncluster_my_epoch:{me}\r\n"
+            ));
+        }
+        Action::ClusterKeysInSlot => return Err("ERR keys are not listed by slot; use SCAN".into()),
+        _ => return Err("ERR slots move by themselves here; `ringkv cluster` adds and removes nodes".into()),
     }
+    Ok(())
 }
 
 fn slots(masters: &BTreeMap<u64, Master>, out: &mut Answer<'_>) {

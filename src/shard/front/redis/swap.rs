@@ -10,8 +10,8 @@
 //! So no client sees one database swapped and the other not. A session looks before each command whether its database has another volume
 //! now (`Session::find_database`), and a command that has waited for the volume begins anew with the other one.
 
+use super::Redis;
 use super::words::{Question, SwapQuestion, Told, Word};
-use crate::front::shard::Shard;
 use crate::keyspace::database::Database;
 use crate::keyspace::volumes::Volumes;
 use ringkv_base::record::NAMESPACE_SYSTEM;
@@ -21,83 +21,81 @@ use std::rc::Rc;
 /// Where the table lies: token 0 belongs to core 0 whatever the number of cores.
 const STORED: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key: b"databases" };
 
-impl Shard {
-    /// A database of this core, or the core that has it. Waits for the end of a swap.
-    pub(super) async fn find_database(&self, number: u8) -> Result<Rc<Database>, u16> {
-        let swaps = &self.redis.swaps;
-        swaps.over.until(|| swaps.held.borrow().is_empty()).await;
-        self.redis.databases.get(number).cloned().ok_or_else(|| self.redis.databases.core_of(number))
-    }
+/// A database of this core, or the core that has it. Waits for the end of a swap.
+pub(super) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<Database>, u16> {
+    let swaps = &redis.swaps;
+    swaps.over.until(|| swaps.held.borrow().is_empty()).await;
+    redis.databases.get(number).cloned().ok_or_else(|| redis.databases.core_of(number))
+}
 
-    pub(super) async fn answer_swap(self: &Rc<Shard>, question: SwapQuestion) -> Result<Told, EngineError> {
-        let swaps = &self.redis.swaps;
-        match question {
-            SwapQuestion::Swap(one, other) => self.swap(one, other).await?,
-            SwapQuestion::Hold(volume) => {
-                if let Some(database) = self.redis.databases.volume(volume) {
-                    let held = database.turns.take().await;
-                    swaps.held.borrow_mut().push(held);
-                }
-            }
-            SwapQuestion::LetGo => {
-                swaps.held.take();
-                swaps.over.raise();
+pub(super) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Result<Told, EngineError> {
+    let swaps = &redis.swaps;
+    match question {
+        SwapQuestion::Swap(one, other) => swap(redis, one, other).await?,
+        SwapQuestion::Hold(volume) => {
+            if let Some(database) = redis.databases.volume(volume) {
+                let held = database.turns.take().await;
+                swaps.held.borrow_mut().push(held);
             }
         }
-        Ok(Told::default())
-    }
-
-    async fn swap(self: &Rc<Shard>, one: u8, other: u8) -> Result<(), EngineError> {
-        let swaps = &self.redis.swaps;
-        let _turn = swaps.turns.turn().await;
-        let before = self.redis.databases.volumes();
-        let mut both = [one, other].map(|number| before.of(number).expect("the session has checked the numbers"));
-        // Whoever holds several volumes takes them in this order, so two never wait for each other.
-        both.sort_unstable();
-        let count = if one == other { 1 } else { 2 };
-        for volume in &both[..count] {
-            self.ask_core(self.redis.databases.core_of_volume(*volume), Question::Swap(SwapQuestion::Hold(*volume))).await?;
+        SwapQuestion::LetGo => {
+            swaps.held.take();
+            swaps.over.raise();
         }
-        let after = before.swapped(one, other);
-        let stored = self.store_volumes(&after).await;
-        if stored.is_ok() {
-            self.tell_volumes(after);
-            self.ask_cores(Question::Nothing).await?;
-            // Nobody knows which keys have copies.
-            self.redis.tracking.void_all();
-        }
-        self.ask_cores(Question::Swap(SwapQuestion::LetGo)).await?;
-        stored
     }
+    Ok(Told::default())
+}
 
-    async fn store_volumes(&self, volumes: &Volumes) -> Result<(), EngineError> {
-        let mut batch = self.engine.batch(true);
-        batch.put_value(STORED, &volumes.encode(), self.engine.stamp(self.io.wall_ms()), 0);
-        let stored = self.engine.write(&batch);
-        self.engine.give_back(batch);
-        self.engine.wait_durable(stored?).await
+async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<(), EngineError> {
+    let swaps = &redis.swaps;
+    let _turn = swaps.turns.turn().await;
+    let before = redis.databases.volumes();
+    let mut both = [one, other].map(|number| before.of(number).expect("the session has checked the numbers"));
+    // Whoever holds several volumes takes them in this order, so two never wait for each other.
+    both.sort_unstable();
+    let count = if one == other { 1 } else { 2 };
+    for volume in &both[..count] {
+        redis.ask_core(redis.databases.core_of_volume(*volume), Question::Swap(SwapQuestion::Hold(*volume))).await?;
     }
+    let after = before.swapped(one, other);
+    let stored = store_volumes(redis, &after).await;
+    if stored.is_ok() {
+        tell_volumes(redis, after);
+        redis.ask_cores(Question::Nothing).await?;
+        // Nobody knows which keys have copies.
+        redis.tracking.void_all();
+    }
+    redis.ask_cores(Question::Swap(SwapQuestion::LetGo)).await?;
+    stored
+}
 
-    fn tell_volumes(&self, volumes: Volumes) {
-        self.adopt_volumes(volumes);
-        Word::Volumes(volumes).tell_others(&self.common);
-    }
+async fn store_volumes(redis: &Redis, volumes: &Volumes) -> Result<(), EngineError> {
+    let mut batch = redis.common.engine.batch(true);
+    batch.put_value(STORED, &volumes.encode(), redis.common.engine.stamp(redis.common.io.wall_ms()), 0);
+    let stored = redis.common.engine.write(&batch);
+    redis.common.engine.give_back(batch);
+    redis.common.engine.wait_durable(stored?).await
+}
 
-    /// The databases have these volumes from now on. Who watches a key of a database that was swapped, or waits for one, finds another
-    /// database: the transaction fails, and the waiting command begins anew.
-    pub(super) fn adopt_volumes(&self, volumes: Volumes) {
-        self.redis.databases.set_volumes(volumes, |database| self.redis.waiters.send_away(database.volume));
-    }
+fn tell_volumes(redis: &Redis, volumes: Volumes) {
+    adopt_volumes(redis, volumes);
+    Word::Volumes(volumes).tell_others(&redis.common);
+}
 
-    /// Takes up the table that was stored. Core 0 does so before it serves.
-    ///
-    /// # Errors
-    /// Of the disk.
-    pub(crate) async fn load_volumes(self: &Rc<Shard>) -> Result<(), EngineError> {
-        let Some(value) = self.engine.read_value(STORED, self.io.wall_ms()).await? else { return Ok(()) };
-        let volumes = Volumes::decode(&value.bytes).map_err(|error| EngineError::corrupt("the databases' volumes", 0, error))?;
-        // The other cores read this before any client comes to them.
-        self.tell_volumes(volumes);
-        Ok(())
-    }
+/// The databases have these volumes from now on. Who watches a key of a database that was swapped, or waits for one, finds another
+/// database: the transaction fails, and the waiting command begins anew.
+pub(super) fn adopt_volumes(redis: &Redis, volumes: Volumes) {
+    redis.databases.set_volumes(volumes, |database| redis.waiters.send_away(database.volume));
+}
+
+/// Takes up the table that was stored. Core 0 does so before it serves.
+///
+/// # Errors
+/// Of the disk.
+pub(crate) async fn load_volumes(redis: &Rc<Redis>) -> Result<(), EngineError> {
+    let Some(value) = redis.common.engine.read_value(STORED, redis.common.io.wall_ms()).await? else { return Ok(()) };
+    let volumes = Volumes::decode(&value.bytes).map_err(|error| EngineError::corrupt("the databases' volumes", 0, error))?;
+    // The other cores read this before any client comes to them.
+    tell_volumes(redis, volumes);
+    Ok(())
 }

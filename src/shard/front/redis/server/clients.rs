@@ -1,79 +1,77 @@
 //! CLIENT: what clients say of themselves, and ask about others.
 
+use crate::front::redis::Redis;
 use crate::front::redis::client::{About, Client, Mode, Wants};
-use crate::front::shard::Shard;
 use ringkv_command::db::{Done, SYNTAX};
 use ringkv_command::stream::number;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
 
-impl Shard {
-    pub(in crate::front::redis) fn client_word(&self, client: &Rc<Client>, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
-        let own = |change: &dyn Fn(&mut About)| change(&mut client.about.borrow_mut());
-        let has_no_space = |text: &[u8]| text.iter().all(|byte| (b'!'..=b'~').contains(byte));
-        match args.len() {
-            2 if args.is(1, "id") => answer.int(client.about.borrow().id as i64),
-            2 if args.is(1, "info") => answer.text(&(line_of(client, self) + "\n")),
-            2 if args.is(1, "getname") => {
-                let name = client.about.borrow().name.clone();
-                if name.is_empty() { answer.null() } else { answer.bulk(&name) }
-            }
-            3 if args.is(1, "setname") => {
-                if !has_no_space(&args[2]) {
-                    return Err("ERR Client names cannot contain spaces, newlines or special characters.".into());
-                }
-                own(&|about| about.name = args[2].to_vec());
-                answer.ok();
-            }
-            4 if args.is(1, "setinfo") => {
-                if !has_no_space(&args[3]) {
-                    return Err(format!("ERR {} cannot contain spaces, newlines or special characters.", args[2].escape_ascii()).into());
-                }
-                match () {
-                    () if args.is(2, "lib-name") => own(&|about| about.library = args[3].to_vec()),
-                    () if args.is(2, "lib-ver") => own(&|about| about.library_version = args[3].to_vec()),
-                    () => return Err(format!("ERR Unrecognized option '{}'", args[2].escape_ascii()).into()),
-                }
-                answer.ok();
-            }
-            3 if args.is(1, "no-evict") => {
-                client.tally.is_no_evict.set(is_on(args)?);
-                answer.ok();
-            }
-            3 if args.is(1, "no-touch") => {
-                client.tally.is_no_touch.set(is_on(args)?);
-                answer.ok();
-            }
-            3 if args.is(1, "reply") => return reply_mode(client, args, answer),
-            _ => return Err(SYNTAX.into()),
+pub(in crate::front::redis) fn client_word(redis: &Redis, client: &Rc<Client>, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+    let own = |change: &dyn Fn(&mut About)| change(&mut client.about.borrow_mut());
+    let has_no_space = |text: &[u8]| text.iter().all(|byte| (b'!'..=b'~').contains(byte));
+    match args.len() {
+        2 if args.is(1, "id") => answer.int(client.about.borrow().id as i64),
+        2 if args.is(1, "info") => answer.text(&(line_of(client, redis) + "\n")),
+        2 if args.is(1, "getname") => {
+            let name = client.about.borrow().name.clone();
+            if name.is_empty() { answer.null() } else { answer.bulk(&name) }
         }
-        Ok(())
+        3 if args.is(1, "setname") => {
+            if !has_no_space(&args[2]) {
+                return Err("ERR Client names cannot contain spaces, newlines or special characters.".into());
+            }
+            own(&|about| about.name = args[2].to_vec());
+            answer.ok();
+        }
+        4 if args.is(1, "setinfo") => {
+            if !has_no_space(&args[3]) {
+                return Err(format!("ERR {} cannot contain spaces, newlines or special characters.", args[2].escape_ascii()).into());
+            }
+            match () {
+                () if args.is(2, "lib-name") => own(&|about| about.library = args[3].to_vec()),
+                () if args.is(2, "lib-ver") => own(&|about| about.library_version = args[3].to_vec()),
+                () => return Err(format!("ERR Unrecognized option '{}'", args[2].escape_ascii()).into()),
+            }
+            answer.ok();
+        }
+        3 if args.is(1, "no-evict") => {
+            client.tally.is_no_evict.set(is_on(args)?);
+            answer.ok();
+        }
+        3 if args.is(1, "no-touch") => {
+            client.tally.is_no_touch.set(is_on(args)?);
+            answer.ok();
+        }
+        3 if args.is(1, "reply") => return reply_mode(client, args, answer),
+        _ => return Err(SYNTAX.into()),
     }
+    Ok(())
+}
 
-    /// The clients of this core whom CLIENT LIST means.
-    pub(in crate::front::redis) fn client_lines(&self, args: Args<'_>) -> String {
-        let Ok(who) = ListWho::parse(args) else { return String::new() };
-        let is_meant = |client: &&Rc<Client>| {
-            who.ids.as_ref().is_none_or(|ids| ids.contains(&client.about.borrow().id))
-                && who.kind.is_none_or(|kind| kind == ClientType::of(client))
-        };
-        self.redis.clients.all().iter().filter(is_meant).map(|client| line_of(client, self) + "\n").collect()
-    }
+/// The clients of this core whom CLIENT LIST means.
+pub(in crate::front::redis) fn client_lines(redis: &Redis, args: Args<'_>) -> String {
+    let Ok(who) = ListWho::parse(args) else { return String::new() };
+    let is_meant = |client: &&Rc<Client>| {
+        who.ids.as_ref().is_none_or(|ids| ids.contains(&client.about.borrow().id))
+            && who.kind.is_none_or(|kind| kind == ClientType::of(client))
+    };
+    redis.clients.all().iter().filter(is_meant).map(|client| line_of(client, redis) + "\n").collect()
+}
 
-    /// Ends those of this core whom CLIENT KILL means, but not `but`: how many.
-    pub(in crate::front::redis) fn kill_clients(&self, args: Args<'_>, but: u64) -> usize {
-        let Ok(who) = KillWho::parse(args, self) else { return 0 };
-        let is_meant = |other: &Rc<Client>| other.about.borrow().id != but && who.means(other, self);
-        let meant: Vec<Rc<Client>> = self.redis.clients.all().into_iter().filter(is_meant).collect();
-        meant.iter().for_each(|other| other.end());
-        meant.len()
-    }
+/// Ends those of this core whom CLIENT KILL means, but not `but`: how many.
+pub(in crate::front::redis) fn kill_clients(redis: &Redis, args: Args<'_>, but: u64) -> usize {
+    let Ok(who) = KillWho::parse(args, redis) else { return 0 };
+    let is_meant = |other: &Rc<Client>| other.about.borrow().id != but && who.means(other, redis);
+    let meant: Vec<Rc<Client>> = redis.clients.all().into_iter().filter(is_meant).collect();
+    meant.iter().for_each(|other| other.end());
+    meant.len()
+}
 
-    /// Where the Redis port listens, as clients see it.
-    fn own_address(&self) -> String {
-        format!("{}:{}", self.node.host, self.node.redis_port())
-    }
+/// Where the Redis port listens, as clients see it.
+fn own_address(redis: &Redis) -> String {
+    format!("{}:{}", redis.common.node.host, redis.common.node.redis_port())
 }
 
 fn is_on(args: Args<'_>) -> Result<bool, &'static str> {
@@ -155,7 +153,7 @@ pub(crate) struct KillWho {
 }
 
 impl KillWho {
-    pub(crate) fn parse(args: Args<'_>, shard: &Shard) -> Result<KillWho, String> {
+    pub(crate) fn parse(args: Args<'_>, redis: &Redis) -> Result<KillWho, String> {
         let mut who = KillWho { spares_me: true, ..KillWho::default() };
         if args.len() == 3 {
             return Ok(KillWho { address: Some(args[2].to_vec()), spares_me: false, ..who });
@@ -175,8 +173,9 @@ impl KillWho {
                 () if args.is(at, "type") => who.kind = Some(ClientType::parse(value)?),
                 () if args.is(at, "skipme") && (args.is(at + 1, "yes") || args.is(at + 1, "no")) => who.spares_me = args.is(at + 1, "yes"),
                 () if args.is(at, "user") => {
-                    who.user =
-                        Some(shard.users.table().named(value).ok_or_else(|| format!("ERR No such user '{}'", value.escape_ascii()))?.0)
+                    who.user = Some(
+                        redis.common.users.table().named(value).ok_or_else(|| format!("ERR No such user '{}'", value.escape_ascii()))?.0,
+                    )
                 }
                 () => return Err(SYNTAX.to_owned()),
             }
@@ -184,10 +183,10 @@ impl KillWho {
         Ok(who)
     }
 
-    pub(crate) fn means(&self, client: &Client, shard: &Shard) -> bool {
-        let (about, now) = (client.about.borrow(), shard.io.now());
+    pub(crate) fn means(&self, client: &Client, redis: &Redis) -> bool {
+        let (about, now) = (client.about.borrow(), redis.common.io.now());
         self.address.as_ref().is_none_or(|address| about.address.to_string().as_bytes() == &address[..])
-            && self.own_address.as_ref().is_none_or(|address| shard.own_address().as_bytes() == &address[..])
+            && self.own_address.as_ref().is_none_or(|address| own_address(redis).as_bytes() == &address[..])
             && self.id.is_none_or(|id| about.id == id)
             && self.user.is_none_or(|user| about.user == user)
             && self.kind.is_none_or(|kind| kind == ClientType::of(client))
@@ -196,8 +195,8 @@ impl KillWho {
 }
 
 /// What a client is doing, in the letters of CLIENT LIST.
-fn flags_of(client: &Rc<Client>, shard: &Shard) -> String {
-    let (tally, redis) = (&client.tally, &shard.redis);
+fn flags_of(client: &Rc<Client>, redis: &Redis) -> String {
+    let tally = &client.tally;
     let tracking = client.about.borrow().tracking.clone();
     let has = |is_so: &dyn Fn(&Mode) -> bool| tracking.as_ref().is_some_and(is_so);
     let has_lost_watch = client.about.borrow().has_lost_watch || tally.watched.borrow().iter().any(|touched| touched.get());
@@ -218,9 +217,9 @@ fn flags_of(client: &Rc<Client>, shard: &Shard) -> String {
 }
 
 /// A client as CLIENT LIST has it.
-pub(crate) fn line_of(client: &Rc<Client>, shard: &Shard) -> String {
-    let user = shard.users.name(client.about.borrow().user).escape_ascii().to_string();
-    let (about, tally, now) = (client.about.borrow(), &client.tally, shard.io.now());
+pub(crate) fn line_of(client: &Rc<Client>, redis: &Redis) -> String {
+    let user = redis.common.users.name(client.about.borrow().user).escape_ascii().to_string();
+    let (about, tally, now) = (client.about.borrow(), &client.tally, redis.common.io.now());
     let (out, waiting) = (client.conn.out.borrow(), client.held());
     let kept = client.conn.out_bytes() - out.len();
     let own = size_of::<Client>() + tally.input_bytes.get() + tally.argument_bytes.get() + tally.queue_bytes.get();
@@ -230,12 +229,12 @@ pub(crate) fn line_of(client: &Rc<Client>, shard: &Shard) -> String {
          lib-name={} lib-ver={}",
         about.id,
         about.address,
-        shard.own_address(),
+        own_address(redis),
         about.id,
         about.name.escape_ascii(),
         now.since(about.since).as_secs(),
         now.since(client.last.get()).as_secs(),
-        flags_of(client, shard),
+        flags_of(client, redis),
         about.database,
         about.channels.len(),
         about.patterns.len(),

@@ -1,9 +1,9 @@
 //! CONFIG. Core 0 decides about changes and tells them to the other cores, so that all have them in one order. It also keeps what is to
 //! hold after a restart.
 
+use crate::front::redis::Redis;
 use crate::front::redis::settings::Source;
 use crate::front::redis::words::{Pairs, Question, Word};
-use crate::front::shard::Shard;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_command::db::SYNTAX;
@@ -38,102 +38,100 @@ fn decode(bytes: &[u8]) -> Result<Pairs, Malformed> {
     (0..reader.varint()?).map(|_| Ok((text(&mut reader)?, text(&mut reader)?))).collect()
 }
 
-impl Shard {
-    /// # Errors
-    /// Of the disk.
-    pub(in crate::front::redis) async fn config(self: &Rc<Shard>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
-        let refused = match () {
-            () if args.is(1, "get") => {
-                // All patterns together are bounded as one is.
-                match glob::check(&args.from(2).iter().collect::<Vec<_>>().join(&b'*')) {
-                    Ok(()) => self.show_settings(args.from(2), answer),
-                    Err(why) => answer.error(why),
-                }
-                return Ok(());
+/// # Errors
+/// Of the disk.
+pub(in crate::front::redis) async fn config_command(redis: &Rc<Redis>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
+    let refused = match () {
+        () if args.is(1, "get") => {
+            // All patterns together are bounded as one is.
+            match glob::check(&args.from(2).iter().collect::<Vec<_>>().join(&b'*')) {
+                Ok(()) => show_settings(redis, args.from(2), answer),
+                Err(why) => answer.error(why),
             }
-            () if args.is(1, "set") && args.len().is_multiple_of(2) => {
-                let word = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
-                let pairs = (2..args.len()).step_by(2).map(|at| (word(at), word(at + 1))).collect();
-                let refused = self.ask_core(0, Question::Configure(Arc::new(pairs))).await?.text;
-                // The next leader is to have them, too.
-                if refused.is_empty() && self.engine.has_journal() {
-                    self.keep_settings().await?;
-                }
-                refused
+            return Ok(());
+        }
+        () if args.is(1, "set") && args.len().is_multiple_of(2) => {
+            let word = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
+            let pairs = (2..args.len()).step_by(2).map(|at| (word(at), word(at + 1))).collect();
+            let refused = redis.ask_core(0, Question::Configure(Arc::new(pairs))).await?.text;
+            // The next leader is to have them, too.
+            if refused.is_empty() && redis.common.engine.has_journal() {
+                keep_settings(redis).await?;
             }
-            () if args.is(1, "resetstat") => {
-                self.ask_cores(Question::ResetStats).await?;
-                Vec::new()
-            }
-            () if args.is(1, "rewrite") => self.ask_core(0, Question::KeepSettings).await?.text,
-            () => SYNTAX.into(),
-        };
-        if refused.is_empty() {
-            answer.ok();
-        } else {
-            // An error of another core's disk comes as an answer.
-            answer.error(String::from_utf8_lossy(&refused).trim_start_matches('-').trim_end());
+            refused
         }
-        Ok(())
-    }
-
-    fn show_settings(&self, patterns: Args<'_>, answer: &mut Answer<'_>) {
-        let patterns: Vec<Vec<u8>> = patterns.iter().map(<[u8]>::to_ascii_lowercase).collect();
-        let mut found = self.redis.settings.shown(&self.node);
-        found.retain(|(name, _)| patterns.iter().any(|pattern| fits(pattern, name.as_bytes())));
-        answer.map(found.len());
-        for (name, value) in found {
-            answer.bulk(name.as_bytes());
-            answer.bulk(value.as_bytes());
+        () if args.is(1, "resetstat") => {
+            redis.ask_cores(Question::ResetStats).await?;
+            Vec::new()
         }
+        () if args.is(1, "rewrite") => redis.ask_core(0, Question::KeepSettings).await?.text,
+        () => SYNTAX.into(),
+    };
+    if refused.is_empty() {
+        answer.ok();
+    } else {
+        // An error of another core's disk comes as an answer.
+        answer.error(String::from_utf8_lossy(&refused).trim_start_matches('-').trim_end());
     }
+    Ok(())
+}
 
-    /// Core 0 changes settings here and tells the others.
-    fn tell_settings(&self, pairs: &Arc<Pairs>) -> Result<(), String> {
-        self.redis.settings.change(pairs, Source::Client)?;
-        (1..self.mailbox.cores()).for_each(|core| Word::Configure(pairs.clone()).send(&self.common, core));
-        Ok(())
+fn show_settings(redis: &Redis, patterns: Args<'_>, answer: &mut Answer<'_>) {
+    let patterns: Vec<Vec<u8>> = patterns.iter().map(<[u8]>::to_ascii_lowercase).collect();
+    let mut found = redis.settings.shown(&redis.common.node);
+    found.retain(|(name, _)| patterns.iter().any(|pattern| fits(pattern, name.as_bytes())));
+    answer.map(found.len());
+    for (name, value) in found {
+        answer.bulk(name.as_bytes());
+        answer.bulk(value.as_bytes());
     }
+}
 
-    /// The same: the error, if there is one. When it is through, all cores have the settings.
-    pub(in crate::front::redis) async fn change_settings(&self, pairs: &Arc<Pairs>) -> Vec<u8> {
-        if let Err(text) = self.tell_settings(pairs) {
-            return text.into_bytes();
-        }
-        // Mail is read in order.
-        let others: Vec<usize> = (1..self.mailbox.cores()).collect();
-        self.answers(self.ask(&others, &Question::Nothing)).await;
-        Vec::new()
-    }
+/// Core 0 changes settings here and tells the others.
+fn tell_settings(redis: &Redis, pairs: &Arc<Pairs>) -> Result<(), String> {
+    redis.settings.change(pairs, Source::Client)?;
+    (1..redis.common.mailbox.cores()).for_each(|core| Word::Configure(pairs.clone()).send(&redis.common, core));
+    Ok(())
+}
 
-    /// Core 0 keeps what clients have changed: the error, if there is one.
-    pub(in crate::front::redis) async fn keep_settings(&self) -> Result<Vec<u8>, EngineError> {
-        let (kept, lost) = self.redis.settings.changed();
-        let mut batch = self.engine.batch(true);
-        batch.put_value(KEPT, &encode(&kept), self.engine.stamp(self.io.wall_ms()), 0);
-        let stored = self.engine.write(&batch);
-        self.engine.give_back(batch);
-        self.engine.wait_durable(stored?).await?;
-        if lost.is_empty() {
-            return Ok(Vec::new());
-        }
-        let why = "the node's flags or its configuration file say something else, which holds again after a restart";
-        Ok(format!("ERR Rewriting config file: all is kept but {}: {why}", lost.join(", ")).into_bytes())
+/// The same: the error, if there is one. When it is through, all cores have the settings.
+pub(in crate::front::redis) async fn change_settings(redis: &Redis, pairs: &Arc<Pairs>) -> Vec<u8> {
+    if let Err(text) = tell_settings(redis, pairs) {
+        return text.into_bytes();
     }
+    // Mail is read in order.
+    let others: Vec<usize> = (1..redis.common.mailbox.cores()).collect();
+    redis.answers(redis.ask(&others, &Question::Nothing)).await;
+    Vec::new()
+}
 
-    /// Takes up what was kept before the node ended. Core 0 does so before it serves.
-    ///
-    /// # Errors
-    /// Of the disk.
-    pub(crate) async fn load_settings(&self) -> Result<(), EngineError> {
-        let Some(value) = self.engine.read_value(KEPT, self.io.wall_ms()).await? else { return Ok(()) };
-        let kept = decode(&value.bytes).map_err(|error| EngineError::corrupt("the kept settings", 0, error))?;
-        for pair in kept.into_iter().filter(|(name, _)| !self.redis.settings.is_given(name)) {
-            // One that this version does not know has no effect. The other cores read this before any client comes to them.
-            let _ = self.tell_settings(&Arc::new(vec![pair]));
-        }
-        Ok(())
+/// Core 0 keeps what clients have changed: the error, if there is one.
+pub(in crate::front::redis) async fn keep_settings(redis: &Redis) -> Result<Vec<u8>, EngineError> {
+    let (kept, lost) = redis.settings.changed();
+    let mut batch = redis.common.engine.batch(true);
+    batch.put_value(KEPT, &encode(&kept), redis.common.engine.stamp(redis.common.io.wall_ms()), 0);
+    let stored = redis.common.engine.write(&batch);
+    redis.common.engine.give_back(batch);
+    redis.common.engine.wait_durable(stored?).await?;
+    if lost.is_empty() {
+        return Ok(Vec::new());
     }
+    let why = "the node's flags or its configuration file say something else, which holds again after a restart";
+    Ok(format!("ERR Rewriting config file: all is kept but {}: {why}", lost.join(", ")).into_bytes())
+}
+
+/// Takes up what was kept before the node ended. Core 0 does so before it serves.
+///
+/// # Errors
+/// Of the disk.
+pub(crate) async fn load_settings(redis: &Redis) -> Result<(), EngineError> {
+    let Some(value) = redis.common.engine.read_value(KEPT, redis.common.io.wall_ms()).await? else { return Ok(()) };
+    let kept = decode(&value.bytes).map_err(|error| EngineError::corrupt("the kept settings", 0, error))?;
+    for pair in kept.into_iter().filter(|(name, _)| !redis.settings.is_given(name)) {
+        // One that this version does not know has no effect. The other cores read this before any client comes to them.
+        let _ = tell_settings(redis, &Arc::new(vec![pair]));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

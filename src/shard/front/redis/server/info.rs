@@ -2,11 +2,13 @@
 //! replicas or forks, is 0 there, as it is on a Redis server without them.
 
 use crate::flow::receipt::Receipt;
+use crate::front::redis::Redis;
 use crate::front::redis::client::Topic;
+use crate::front::redis::count::core_facts;
+use crate::front::redis::count::good_facts;
 use crate::front::redis::facts::Facts;
 use crate::front::redis::times::Figure;
 use crate::front::redis::words::Question;
-use crate::front::shard::Shard;
 use crate::keyspace::counts::Size;
 use crate::keyspace::figures::Count;
 use ringkv_base::limits::CORE_CONNECTIONS_MAX;
@@ -16,7 +18,7 @@ use ringkv_wire::command::Durability;
 use ringkv_wire::resp::Args;
 use std::fmt::Write as _;
 
-type Section = fn(&Shard, &Facts, &mut String);
+type Section = fn(&Redis, &Facts, &mut String);
 
 const SECTIONS: [(&str, Section); 13] = [
     ("Server", server),
@@ -33,8 +35,8 @@ const SECTIONS: [(&str, Section); 13] = [
     }),
     ("Latencystats", latency_stats),
     ("Cluster", |_, _, text| text.push_str("cluster_enabled:0\r\n")),
-    ("Keyspace", |shard, facts, text| {
-        let volumes = shard.redis.databases.volumes();
+    ("Keyspace", |redis, facts, text| {
+        let volumes = redis.databases.volumes();
         let mut sizes: Vec<(u8, &Size)> = facts.sizes.iter().map(|size| (volumes.number_of(size.volume), size)).collect();
         sizes.sort_by_key(|(number, _)| *number);
         for (number, Size { keys, expires, ttl_ms, .. }) in sizes.into_iter().filter(|(_, size)| size.keys > 0) {
@@ -54,27 +56,25 @@ fn is_wanted(sections: Args<'_>, name: &str) -> bool {
     is_one || is_usual || is_said("all") || is_said("everything")
 }
 
-impl Shard {
-    /// What this core can say, with the facts of the others.
-    pub(in crate::front::redis) fn info(&self, sections: Args<'_>, others: &[Facts]) -> String {
-        let mut facts = self.facts();
-        others.iter().for_each(|other| facts.add(other));
-        let mut text = String::new();
-        for (name, write) in SECTIONS.into_iter().filter(|(name, _)| is_wanted(sections, name)) {
-            _ = write!(text, "{}# {name}\r\n", if text.is_empty() { "" } else { "\r\n" });
-            write(self, &facts, &mut text);
-        }
-        text
+/// What this core can say, with the facts of the others.
+pub(in crate::front::redis) fn info_text(redis: &Redis, sections: Args<'_>, others: &[Facts]) -> String {
+    let mut facts = core_facts(redis);
+    others.iter().for_each(|other| facts.add(other));
+    let mut text = String::new();
+    for (name, write) in SECTIONS.into_iter().filter(|(name, _)| is_wanted(sections, name)) {
+        _ = write!(text, "{}# {name}\r\n", if text.is_empty() { "" } else { "\r\n" });
+        write(redis, &facts, &mut text);
     }
+    text
+}
 
-    /// The same once all have answered.
-    pub(in crate::front::redis) async fn ask_info(&self, sections: Args<'_>) -> String {
-        let others: Vec<usize> = self.other_cores().collect();
-        let ticket = self.ask(&others, &Question::Facts);
-        self.good_facts().await;
-        let told = self.answers(ticket).await;
-        self.info(sections, &told.facts)
-    }
+/// The same once all have answered.
+pub(in crate::front::redis) async fn ask_info(redis: &Redis, sections: Args<'_>) -> String {
+    let others: Vec<usize> = redis.common.other_cores().collect();
+    let ticket = redis.ask(&others, &Question::Facts);
+    good_facts(redis).await;
+    let told = redis.answers(ticket).await;
+    info_text(redis, sections, &told.facts)
 }
 
 /// Lines of names and values.
@@ -98,10 +98,10 @@ fn share(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
-fn server(shard: &Shard, _: &Facts, text: &mut String) {
-    let now_ms = shard.io.wall_ms();
-    let (up_s, port) = (now_ms.saturating_sub(shard.redis.started_ms) / 1000, shard.node.redis_port());
-    let host = shard.node.redis().listen.map_or(String::new(), |address| address.ip().to_string());
+fn server(redis: &Redis, _: &Facts, text: &mut String) {
+    let now_ms = redis.common.io.wall_ms();
+    let (up_s, port) = (now_ms.saturating_sub(redis.started_ms) / 1000, redis.common.node.redis_port());
+    let host = redis.common.node.redis().listen.map_or(String::new(), |address| address.ip().to_string());
     lines!(text,
         "redis_version": REDIS_VERSION,
         "redis_git_sha1": "00000000",
@@ -115,9 +115,9 @@ fn server(shard: &Shard, _: &Facts, text: &mut String) {
         "multiplexing_api": "io_uring or epoll",
         "process_id": std::process::id(),
         "process_supervised": "no",
-        "run_id": format_args!("{:040x}", shard.node.node_id),
+        "run_id": format_args!("{:040x}", redis.common.node.node_id),
         "tcp_port": port,
-        "server_time_usec": shard.redis.time_us(),
+        "server_time_usec": redis.time_us(),
         "uptime_in_seconds": up_s,
         "uptime_in_days": up_s / 86_400,
         "hz": 10,
@@ -125,12 +125,12 @@ fn server(shard: &Shard, _: &Facts, text: &mut String) {
         "lru_clock": now_ms / 1000 % (1 << 24),
         "executable": "ringkv",
         "config_file": "",
-        "io_threads_active": u8::from(shard.node.cores > 1),
+        "io_threads_active": u8::from(redis.common.node.cores > 1),
         "listener0": format_args!("name=tcp,bind={host},port={port}"),
     );
 }
 
-fn clients(_: &Shard, facts: &Facts, text: &mut String) {
+fn clients(_: &Redis, facts: &Facts, text: &mut String) {
     lines!(text,
         "connected_clients": facts.clients,
         "cluster_connections": 0,
@@ -145,8 +145,8 @@ fn clients(_: &Shard, facts: &Facts, text: &mut String) {
     );
 }
 
-fn memory(shard: &Shard, facts: &Facts, text: &mut String) {
-    let (memory, limit, resident, machine) = (facts.memory, shard.redis.shared.limit.get(), usage().resident_bytes, machine_bytes());
+fn memory(redis: &Redis, facts: &Facts, text: &mut String) {
+    let (memory, limit, resident, machine) = (facts.memory, redis.shared.limit.get(), usage().resident_bytes, machine_bytes());
     let (used, peak) = (memory.total(), facts.counted.peak_bytes.max(memory.total()));
     lines!(text,
         "used_memory": used,
@@ -179,14 +179,14 @@ fn memory(shard: &Shard, facts: &Facts, text: &mut String) {
     );
 }
 
-fn persistence(shard: &Shard, facts: &Facts, text: &mut String) {
-    let when = if shard.redis.shared.values.durability() == Durability::Sync { "sync" } else { "interval" };
+fn persistence(redis: &Redis, facts: &Facts, text: &mut String) {
+    let when = if redis.shared.values.durability() == Durability::Sync { "sync" } else { "interval" };
     lines!(text,
         "loading": 0,
         "async_loading": 0,
         "rdb_changes_since_last_save": facts.counted.count(Count::Changes),
         "rdb_bgsave_in_progress": 0,
-        "rdb_last_save_time": facts.counted.saved_ms.max(shard.redis.started_ms) / 1000,
+        "rdb_last_save_time": facts.counted.saved_ms.max(redis.started_ms) / 1000,
         "rdb_last_bgsave_status": "ok",
         "rdb_last_bgsave_time_sec": -1,
         "rdb_current_bgsave_time_sec": -1,
@@ -196,16 +196,16 @@ fn persistence(shard: &Shard, facts: &Facts, text: &mut String) {
         "aof_last_rewrite_time_sec": -1,
         "aof_current_rewrite_time_sec": -1,
         "aof_last_bgrewrite_status": "ok",
-        "aof_last_write_status": if shard.engine.stopped().is_some() { "err" } else { "ok" },
+        "aof_last_write_status": if redis.common.engine.stopped().is_some() { "err" } else { "ok" },
         "aof_current_size": facts.log_bytes,
         "aof_pending_bio_fsync": u8::from(facts.unsynced > 0),
         "ringkv_durability": when,
-        "ringkv_databases_swapped": shard.redis.databases.volumes().swaps(),
+        "ringkv_databases_swapped": redis.databases.volumes().swaps(),
     );
 }
 
-fn stats(shard: &Shard, facts: &Facts, text: &mut String) {
-    let (channels, count) = (&shard.redis.channels, |what| facts.counted.count(what));
+fn stats(redis: &Redis, facts: &Facts, text: &mut String) {
+    let (channels, count) = (&redis.channels, |what| facts.counted.count(what));
     lines!(text,
         "total_connections_received": count(Count::Connections),
         "total_commands_processed": count(Count::Commands),
@@ -236,21 +236,21 @@ fn stats(shard: &Shard, facts: &Facts, text: &mut String) {
         "tracking_total_keys": facts.tracked_keys,
         "tracking_total_items": facts.tracked_items,
         "tracking_total_prefixes": channels.active_as(Topic::Prefix, None).len(),
-        "acl_access_denied_auth": shard.users.known().log.counts.get("auth").copied().unwrap_or(0),
-        "acl_access_denied_cmd": shard.users.known().log.counts.get("command").copied().unwrap_or(0),
-        "acl_access_denied_key": shard.users.known().log.counts.get("key").copied().unwrap_or(0),
-        "acl_access_denied_channel": shard.users.known().log.counts.get("channel").copied().unwrap_or(0),
+        "acl_access_denied_auth": redis.common.users.known().log.counts.get("auth").copied().unwrap_or(0),
+        "acl_access_denied_cmd": redis.common.users.known().log.counts.get("command").copied().unwrap_or(0),
+        "acl_access_denied_key": redis.common.users.known().log.counts.get("key").copied().unwrap_or(0),
+        "acl_access_denied_channel": redis.common.users.known().log.counts.get("channel").copied().unwrap_or(0),
         "total_error_replies": count(Count::Errors),
         "ringkv_refused_writes": count(Count::Refused),
     );
 }
 
-fn replication(shard: &Shard, _: &Facts, text: &mut String) {
+fn replication(redis: &Redis, _: &Facts, text: &mut String) {
     lines!(text,
         "role": "master",
-        "connected_slaves": Receipt::FULFILLED.copies(&shard.engine).0,
+        "connected_slaves": Receipt::FULFILLED.copies(&redis.common.engine).0,
         "master_failover_state": "no-failover",
-        "master_replid": format_args!("{:040x}", shard.node.node_id),
+        "master_replid": format_args!("{:040x}", redis.common.node.node_id),
         "master_replid2": "0000000000000000000000000000000000000000",
         "master_repl_offset": 0,
         "second_repl_offset": -1,
@@ -261,7 +261,7 @@ fn replication(shard: &Shard, _: &Facts, text: &mut String) {
     );
 }
 
-fn cpu(_: &Shard, _: &Facts, text: &mut String) {
+fn cpu(_: &Redis, _: &Facts, text: &mut String) {
     let (usage, seconds) = (usage(), |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000));
     lines!(text,
         "used_cpu_sys": seconds(usage.system_us),
@@ -281,15 +281,15 @@ fn commands(facts: &Facts) -> Vec<&(&'static str, Figure)> {
 }
 
 /// What was refused counts as failed.
-fn command_stats(_: &Shard, facts: &Facts, text: &mut String) {
+fn command_stats(_: &Redis, facts: &Facts, text: &mut String) {
     for (name, Figure { calls, ns, failed, .. }) in commands(facts) {
         let (us, each) = (ns / 1000, share(*ns, *calls) / 1000.0);
         _ = write!(text, "cmdstat_{name}:calls={calls},usec={us},usec_per_call={each:.2},rejected_calls=0,failed_calls={failed}\r\n");
     }
 }
 
-fn latency_stats(shard: &Shard, facts: &Facts, text: &mut String) {
-    let settings = &shard.redis.settings;
+fn latency_stats(redis: &Redis, facts: &Facts, text: &mut String) {
+    let settings = &redis.settings;
     if settings.values.latency_tracking.get() == 0 {
         return;
     }

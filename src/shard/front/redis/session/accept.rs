@@ -9,6 +9,7 @@ use crate::common::mailbox::{Letter, Mail};
 use crate::common::refusals::Reason;
 use crate::front::redis::client::{About, Client};
 use crate::front::redis::relay;
+use crate::front::redis::swap::find_database;
 use crate::front::shard::Shard;
 use crate::keyspace::figures::Count;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
@@ -40,18 +41,18 @@ impl Letter for Moved {}
 
 /// Takes connections in until the shard closes. `shows_slots`: the port is for clients of Redis Cluster.
 pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bool) {
-    let io = shard.io.clone();
-    while !shard.is_closing() {
+    let io = shard.common.io.clone();
+    while !shard.common.is_closing() {
         match io.accept(&listener).await {
-            Ok((socket, address)) if shard.node.redis().is_protected && !address.ip().is_loopback() => {
+            Ok((socket, address)) if shard.common.node.redis().is_protected && !address.ip().is_loopback() => {
                 drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::NoPassword)));
             }
-            Ok((socket, address)) if NodeTls::current().is_some() && shard.connections.count() < CORE_CONNECTIONS_MAX => {
+            Ok((socket, address)) if NodeTls::current().is_some() && shard.common.connections.count() < CORE_CONNECTIONS_MAX => {
                 drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, (address, shows_slots))));
             }
             Ok((socket, address)) => begin(&shard, socket, (address, shows_slots), Vec::new()),
-            Err(_) if !shard.is_closing() => {
-                shard.stats.refusals.add(Reason::Connections);
+            Err(_) if !shard.common.is_closing() => {
+                shard.common.stats.refusals.add(Reason::Connections);
                 io.sleep(Duration::from_millis(10)).await;
             }
             Err(_) => return,
@@ -61,10 +62,14 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bo
 
 /// A new connection to a node with TLS.
 async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, shows_slots): (SocketAddr, bool)) {
-    let Some(entered) = shard.enter(&socket, address).await else { return };
+    let Some(entered) = shard.tls_acceptor.enter(&shard.common, &socket, address).await else { return };
     if entered.is_refused {
         shard.redis.figures.add(Count::Rejected, 1);
-        shard.io.within(Duration::from_secs(1), shard.io.send(&socket, format!("-DENIED {PLAIN_REFUSED}\r\n").into_bytes())).await;
+        shard
+            .common
+            .io
+            .within(Duration::from_secs(1), shard.common.io.send(&socket, format!("-DENIED {PLAIN_REFUSED}\r\n").into_bytes()))
+            .await;
         return super::listen_on(&shard, &socket).await;
     }
     drop(counted);
@@ -74,10 +79,10 @@ async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, sho
 /// Says why a client is not served.
 async fn deny(shard: Rc<Shard>, socket: Socket, reason: Reason) {
     shard.redis.figures.add(Count::Rejected, 1);
-    shard.stats.refusals.add(reason);
+    shard.common.stats.refusals.add(reason);
     let why = if reason == Reason::NoPassword { NO_PASSWORD } else { TOO_MANY_CLIENTS };
-    let _ = within(&shard.io, shard.io.now().plus(Duration::from_secs(1)), shard.io.send(&socket, why.into())).await;
-    shard.io.close(&socket);
+    let _ = within(&shard.common.io, shard.common.io.now().plus(Duration::from_secs(1)), shard.common.io.send(&socket, why.into())).await;
+    shard.common.io.close(&socket);
 }
 
 /// A new connection, and what came over it already.
@@ -86,18 +91,18 @@ pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, rest: Vec
 }
 
 fn begin(shard: &Rc<Shard>, socket: Socket, (address, shows_slots): (SocketAddr, bool), rest: Vec<u8>) {
-    let io = &shard.io;
-    if shard.connections.count() >= CORE_CONNECTIONS_MAX {
+    let io = &shard.common.io;
+    if shard.common.connections.count() >= CORE_CONNECTIONS_MAX {
         return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::Connections)));
     }
     let counted = Counted::new(&shard.common);
     let about = About {
-        is_known: shard.node.redis().password.is_none() && shard.users.table().is_open(),
+        is_known: shard.common.node.redis().password.is_none() && shard.common.users.table().is_open(),
         shows_slots,
         ..About::new(shard.redis.clients.next_id(), address, io.now())
     };
     // Where namespaces stand behind databases, a client logs in and selects one without a leader.
-    if !shows_slots && shard.has_databases_elsewhere() && !shard.node.redis().has_merging() {
+    if !shows_slots && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging() {
         return send_to_leader(shard.clone(), counted, socket, (about, true), rest);
     }
     drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));
@@ -105,11 +110,11 @@ fn begin(shard: &Rc<Shard>, socket: Socket, (address, shows_slots): (SocketAddr,
 
 /// Relays a client until it goes or comes back. `about` also says whether it is new.
 fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: (About, bool), said: Vec<u8>) {
-    let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.clone()) else { return shard.io.close(&socket) };
-    drop(shard.clone().io.spawn(Class::Foreground, async move {
+    let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.clone()) else { return shard.common.io.close(&socket) };
+    drop(shard.common.io.clone().spawn(Class::Foreground, async move {
         if let Some((socket, about, unread)) = relay::serve(&shard, &gateway, socket, about, said).await {
-            if !shard.node.redis().is_merging(about.database) {
-                shard.io.sleep(NEWS_PAUSE).await;
+            if !shard.common.node.redis().is_merging(about.database) {
+                shard.common.io.sleep(NEWS_PAUSE).await;
             }
             serve(shard, counted, socket, (about, SessionState::none(), unread), None).await;
         }
@@ -120,10 +125,10 @@ fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: (Ab
 pub async fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, term: u64) {
     let counted = Counted::new(&shard.common);
     let Some((about, rounds)) = Rounds::welcome(&shard, line, client, term).await else { return };
-    if shard.connections.count() <= CORE_CONNECTIONS_MAX {
+    if shard.common.connections.count() <= CORE_CONNECTIONS_MAX {
         return serve(shard, counted, rounds.line.socket.clone(), (about, SessionState::none(), Vec::new()), Some(Box::new(rounds))).await;
     }
-    shard.stats.refusals.add(Reason::Connections);
+    shard.common.stats.refusals.add(Reason::Connections);
     for reply in [Reply::Answers(TOO_MANY_CLIENTS.as_bytes()), Reply::Bye] {
         rounds.line.send(|out| reply.put(out)).await;
     }
@@ -132,8 +137,8 @@ pub async fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, t
 /// A connection from another core.
 pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
     let counted = Counted::new(&shard.common);
-    match shard.io.attach(moved.parcel).await {
-        Ok(socket) if shard.connections.count() <= CORE_CONNECTIONS_MAX => {
+    match shard.common.io.attach(moved.parcel).await {
+        Ok(socket) if shard.common.connections.count() <= CORE_CONNECTIONS_MAX => {
             serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest), None).await;
         }
         Ok(socket) => deny(shard, socket, Reason::Connections).await,
@@ -148,9 +153,9 @@ async fn serve(
     (about, session_state, rest): (About, SessionState, Vec<u8>),
     mut rounds: Option<Box<Rounds>>,
 ) {
-    let conn = Rc::new(Conn::new(&shard.admit, Some((shard.io.clone(), socket.clone()))));
+    let conn = Rc::new(Conn::new(&shard.common.admit, Some((shard.common.io.clone(), socket.clone()))));
     conn.is_client.set(true);
-    shard.connections.add(&conn, &socket);
+    shard.common.connections.add(&conn, &socket);
     let mut client = Client::new(about, conn.clone(), &shard.redis.clients);
     client.relayed = rounds.as_ref().map(|rounds| rounds.relayed.clone());
     let client = Rc::new(client);
@@ -159,7 +164,7 @@ async fn serve(
     reader.feed(&rest);
     drop(rest);
     let number = client.about.borrow().database;
-    let (end, session_state) = match shard.find_database(number).await {
+    let (end, session_state) = match find_database(&shard.redis, number).await {
         Ok(database) => {
             let mut session = Session::new(shard.clone(), client.clone(), database);
             session.unpack(session_state);
@@ -188,22 +193,22 @@ async fn serve(
         && has_room_at(&shard, &conn, core).await
     {
         let about = client.about.borrow().clone();
-        if let Ok((parcel, unread)) = shard.io.detach(socket).await {
+        if let Ok((parcel, unread)) = shard.common.io.detach(socket).await {
             let rest = [reader.rest(), &unread].concat();
-            shard.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state, rest })));
+            shard.common.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state, rest })));
         }
         return conn.close();
     }
     conn.close();
-    let until = shard.io.now().plus(Duration::from_secs(1));
-    let _ = within(&shard.io, until, conn.drained.until(|| !conn.is_sending())).await;
-    shard.io.close(&socket);
+    let until = shard.common.io.now().plus(Duration::from_secs(1));
+    let _ = within(&shard.common.io, until, conn.drained.until(|| !conn.is_sending())).await;
+    shard.common.io.close(&socket);
 }
 
 /// Waits until a core takes another connection: after SWAPDB, all clients of a database may come at once. False: the client has gone.
 async fn has_room_at(shard: &Shard, conn: &Conn, core: usize) -> bool {
-    while !conn.closed.get() && !shard.is_closing() && !shard.mailbox.has_room_for_connections(core) {
-        shard.io.sleep(MOVE_PAUSE).await;
+    while !conn.closed.get() && !shard.common.is_closing() && !shard.common.mailbox.has_room_for_connections(core) {
+        shard.common.io.sleep(MOVE_PAUSE).await;
     }
-    !conn.closed.get() && !shard.is_closing()
+    !conn.closed.get() && !shard.common.is_closing()
 }

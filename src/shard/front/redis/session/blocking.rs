@@ -5,6 +5,7 @@ use crate::common::conn::Conn;
 use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
 use crate::front::redis::put_back::{can_go_back, put_back};
+use crate::front::redis::serve::serve_ready;
 use crate::front::redis::wait::{Waiter, wishes_of};
 use crate::front::shard::Shard;
 use crate::keyspace::run::{is_nothing, storage_error};
@@ -94,7 +95,7 @@ impl Session {
         let is_answered = if ran.is_some() { !is_nothing(&self.out[at..]) } else { is_refused };
         // What was popped can go back until the log has it, as for a client that has waited.
         let is_popped = is_answered && !is_refused && can_go_back(row.action) && self.waits_until.is_none();
-        let popped = (is_popped && !self.needed.is_fulfilled(&shard.engine)).then(|| (self.needed, self.out.split_off(at)));
+        let popped = (is_popped && !self.needed.is_fulfilled(&shard.common.engine)).then(|| (self.needed, self.out.split_off(at)));
         let Some(seconds) = seconds.filter(|_| !is_answered || popped.is_some()) else { return Ok(()) };
         self.out.truncate(at);
         self.end_answer();
@@ -113,13 +114,13 @@ impl Session {
         }
         if ran.is_none() {
             lines.these_changed(&waiter);
-            shard.serve_ready(&database);
+            serve_ready(&shard.redis, &database);
         }
-        let until = if seconds > 0.0 { shard.io.now().plus(Duration::from_secs_f64(seconds.min(SECONDS_MAX))) } else { FOREVER };
+        let until = if seconds > 0.0 { shard.common.io.now().plus(Duration::from_secs_f64(seconds.min(SECONDS_MAX))) } else { FOREVER };
         let until = until.min(self.resumed.unwrap_or(FOREVER));
         let end = self.wait(&waiter, until).await;
         shard.redis.waiters.remove(database.volume, &waiter);
-        client.asked.set(shard.io.now());
+        client.asked.set(shard.common.io.now());
         client.begin_answer();
         client.conn.end_request();
         if matches!(end, WaitEnd::SentAway) {
@@ -163,7 +164,7 @@ impl Session {
             if let Some(error) = log_ended.take() {
                 return WaitEnd::Given(Receipt::FULFILLED, format!("-{}\r\n", storage_error(&error)).into_bytes());
             }
-            if given.is_some_and(|receipt| receipt.is_fulfilled(&shard.engine))
+            if given.is_some_and(|receipt| receipt.is_fulfilled(&shard.common.engine))
                 && let Some((receipt, answer)) = waiter.take()
             {
                 return WaitEnd::Given(receipt, answer);
@@ -175,7 +176,7 @@ impl Session {
                 match client.unblocked.take() {
                     Some(true) => return WaitEnd::Unblocked,
                     Some(false) => return WaitEnd::Over,
-                    None if until.is_some_and(|until| shard.io.now() >= until) || shard.is_closing() => return WaitEnd::Over,
+                    None if until.is_some_and(|until| shard.common.io.now() >= until) || shard.common.is_closing() => return WaitEnd::Over,
                     None => {}
                 }
             }
@@ -186,8 +187,10 @@ impl Session {
             };
             let time = async {
                 match (given, until) {
-                    (Some(receipt), _) => drop(receipt.fulfilled(&shard.engine).await.map_err(|error| log_ended.replace(Some(error)))),
-                    (None, Some(until)) => shard.io.sleep_until(until).await,
+                    (Some(receipt), _) => {
+                        drop(receipt.fulfilled(&shard.common.engine).await.map_err(|error| log_ended.replace(Some(error))))
+                    }
+                    (None, Some(until)) => shard.common.io.sleep_until(until).await,
                     (None, None) => std::future::pending().await,
                 }
             };
@@ -227,7 +230,7 @@ impl Behind {
             return;
         }
         if self.reservation.is_none() {
-            self.reservation = shard.admit.unfinished.try_take(BEHIND_BYTES_MAX);
+            self.reservation = shard.common.admit.unfinished.try_take(BEHIND_BYTES_MAX);
         }
         let room = if self.reservation.is_some() { BEHIND_BYTES_MAX } else { 0 };
         if !conn.take_in(&mut self.bytes, room).await {

@@ -95,7 +95,12 @@ impl Session {
             let last = rows.last().copied().or(self.row);
             let is_like = |row: &CommandSpec| kind_of(row).is_some() && rows.first().is_none_or(|first| kind_of(first) == kind_of(row));
             match last.filter(|row| row.is_named(args)).or_else(|| row_of(args)) {
-                Some(row) if is_like(row) && row.takes(args.len()) && self.shard.may_be_quick(row, args) && self.has_rights(row, args) => {
+                Some(row)
+                    if is_like(row)
+                        && row.takes(args.len())
+                        && self.shard.redis.profiler.may_be_quick(row, args)
+                        && self.has_rights(row, args) =>
+                {
                     rows.push(row);
                 }
                 _ => break,
@@ -111,7 +116,7 @@ impl Session {
             rows.iter().enumerate().map(|(at, row)| Step { run: work(row), args: reader.args_ahead(ahead, at) }).collect();
         let (shard, database, at) = (self.shard.clone(), self.database.clone(), self.out.len());
         let cost = || pace::cost(steps.iter().map(|step| step.args.bytes()).sum(), steps.len());
-        if kind == Bundle::Writes && !shard.may_write(cost()) {
+        if kind == Bundle::Writes && !shard.common.may_write(cost()) {
             return 0;
         }
         let attempt = Attempt::of_bundle(&database, kind, rows);
@@ -121,7 +126,7 @@ impl Session {
         let Ok(receipt) = done else { return 0 };
         let beyond = (self.out.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
         if beyond > 0 {
-            let reservation = shard.admit.answers.try_take(beyond);
+            let reservation = shard.common.admit.answers.try_take(beyond);
             if reservation.is_none() && kind == Bundle::Reads {
                 // One by one they wait for memory.
                 self.out.truncate(at);
@@ -133,8 +138,8 @@ impl Session {
         let rows = &rows[..attempt.ran.get()];
         self.note_requests(rows.len(), kind == Bundle::Writes);
         shard.redis.figures.add(Count::Commands, rows.len() as u64);
-        shard.measured_together(&self.client, rows);
-        self.client.last.set(shard.io.now());
+        shard.redis.profiler.measured_together(&self.client, rows);
+        self.client.last.set(shard.common.io.now());
         self.row = rows.last().copied();
         if self.row.is_some() {
             self.client.last_command.set(self.row);

@@ -120,7 +120,7 @@ impl Session {
             Err(stop) => return self.say_stop(stop),
         };
         if let Some(id) = asked.redirect
-            && self.shard.ask_cores(Question::Target(id)).await?.count == 0
+            && self.shard.redis.ask_cores(Question::Target(id)).await?.count == 0
         {
             self.answer().error("ERR The client ID you want redirect to does not exist");
             return Ok(());

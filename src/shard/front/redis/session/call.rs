@@ -7,6 +7,7 @@
 //! An answer that is too large to be made unasked waits until its client's connection has room, and so does its lane. Where the connection
 //! lies on another core, that core fetches the answer when there is room.
 
+use super::call_relay::relay_calls;
 use super::{Client, Session};
 use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use crate::common::conn::Conn;
@@ -17,6 +18,7 @@ use crate::flow::pace;
 use crate::flow::receipt::Receipt;
 use crate::front::redis::calls::{Job, Lane, Ran};
 use crate::front::redis::client::About;
+use crate::front::redis::swap::find_database;
 use crate::front::redis::words::Word;
 use crate::front::shard::Shard;
 use crate::keyspace::figures::Count;
@@ -61,291 +63,296 @@ fn wants_connection(row: &CommandSpec) -> bool {
         || matches!(row.how, How::Own(Subscribe | Psubscribe | Ssubscribe | Unsubscribe | Punsubscribe | Sunsubscribe))
 }
 
-impl Shard {
-    /// A call from a client of this core, or from another core.
-    pub(crate) fn call(self: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
-        let database = call.database as u8;
-        let (user, words) = match (&ticket.origin, named_user(call.words[0])) {
-            (Origin::Core { .. }, Some(user)) if database != FETCH => (user, &call.words[1..]),
-            (Origin::Core { .. }, _) => (DEFAULT, &call.words[..]),
-            (_, Some(_)) => return self.fail(&ticket, ErrorCode::BadRequest, "no command has such a name"),
-            (Origin::Connection(conn), None) => (conn.login.get().map_or(DEFAULT, |(user, _)| user), &call.words[..]),
-            (_, None) => (NODE, &call.words[..]),
+/// A call from a client of this core, or from another core.
+pub(crate) fn serve_call(shard: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
+    let database = call.database as u8;
+    let (user, words) = match (&ticket.origin, named_user(call.words[0])) {
+        (Origin::Core { .. }, Some(user)) if database != FETCH => (user, &call.words[1..]),
+        (Origin::Core { .. }, _) => (DEFAULT, &call.words[..]),
+        (_, Some(_)) => return shard.common.fail(&ticket, ErrorCode::BadRequest, "no command has such a name"),
+        (Origin::Connection(conn), None) => (conn.login.get().map_or(DEFAULT, |(user, _)| user), &call.words[..]),
+        (_, None) => (NODE, &call.words[..]),
+    };
+    let lane = match &ticket.origin {
+        Origin::Core { .. } if database == FETCH => return give_kept(shard, &ticket, call),
+        Origin::Core { core, .. } => Lane { core: *core, connection: call.database >> 8, database },
+        _ if call.database >= u32::from(DATABASES) => return shard.common.fail(&ticket, ErrorCode::BadRequest, NO_DATABASE),
+        _ if lacks_password(shard, user) => {
+            return shard.common.fail(&ticket, ErrorCode::Unauthorized, NO_PASSWORD);
+        }
+        origin => {
+            let connection = if let Origin::Connection(conn) = origin { shard.redis.calls.number_of(conn) } else { 0 };
+            let owner = shard.redis.databases.core_of(database);
+            if owner != shard.common.core() {
+                let mark = (user != DEFAULT).then(|| [AS_USER, &user.to_le_bytes()].concat());
+                let words = mark.as_deref().map_or(List::Borrowed(words), |mark| [&[mark], words].concat().into());
+                let call = Call { database: connection << 8 | call.database, words };
+                return pass_call_on(shard, owner, ticket, encoded(deadline_ms, call));
+            }
+            Lane { core: owner, connection, database }
+        }
+    };
+    let args = words.iter().copied().collect();
+    begin_call(
+        shard,
+        lane,
+        Job {
+            ticket,
+            user,
+            database,
+            args,
+            deadline: shard.common.deadline(deadline_ms),
+            ran: None,
+            reservation: None,
+            wanted: 0,
+            _bytes: None,
+        },
+    );
+}
+
+/// The Redis port asks `default` for a password, and the native port has not.
+pub(crate) fn lacks_password(shard: &Shard, user: UserId) -> bool {
+    user == DEFAULT
+        && shard.common.node.redis().password.is_some()
+        && shard.common.node.secret.is_none()
+        && shard.common.users.table().is_open()
+}
+
+/// No room is held for its answer: that would be missing for the answers before it in its lane, and they for it.
+fn pass_call_on(shard: &Shard, owner: u16, ticket: Ticket, (form, body): (Form, Vec<u8>)) {
+    shard.common.stats.forwarded();
+    let held = Holds { kept: shard.common.keep(&ticket, body.len()), room: None, bytes: ANSWER_BYTES_GUESS };
+    if let Err(ticket) = shard.common.mailbox.forward(usize::from(owner), ticket, held, form, &body) {
+        shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_FORWARDS);
+    }
+}
+
+fn begin_call(shard: &Rc<Shard>, lane: Lane, mut job: Job) {
+    let is_first = !shard.redis.calls.lanes.borrow().contains_key(&lane);
+    if is_first {
+        run_at_once(shard, lane.database, &mut job);
+        if show_at_once(shard, &job) {
+            return;
+        }
+    }
+    keep_answer(shard, &mut job);
+    if !shard.common.admit.begin() {
+        return match job.stamp().filter(|_| job.ran.is_some()) {
+            Some(version) => shard.common.unknown(&job.ticket, version, TOO_MANY_WAIT),
+            None => shard.common.fail(&job.ticket, ErrorCode::Overloaded, TOO_MANY_WAIT),
         };
-        let lane = match &ticket.origin {
-            Origin::Core { .. } if database == FETCH => return self.give_kept(&ticket, call),
-            Origin::Core { core, .. } => Lane { core: *core, connection: call.database >> 8, database },
-            _ if call.database >= u32::from(DATABASES) => return self.fail(&ticket, ErrorCode::BadRequest, NO_DATABASE),
-            _ if self.lacks_password(user) => {
-                return self.fail(&ticket, ErrorCode::Unauthorized, NO_PASSWORD);
+    }
+    job._bytes = shard.common.keep(&job.ticket, job.args.args().bytes());
+    shard.redis.calls.lanes.borrow_mut().entry(lane).or_default().push_back(job);
+    if is_first {
+        let (io, shard) = (&shard.common.io, shard.clone());
+        drop(io.spawn(Class::Foreground, async move {
+            while let Some(job) = shard.redis.calls.next(lane) {
+                work_off(&shard, lane, job).await;
+                shard.common.admit.end();
             }
-            origin => {
-                let connection = if let Origin::Connection(conn) = origin { self.redis.calls.number_of(conn) } else { 0 };
-                let owner = self.redis.databases.core_of(database);
-                if owner != self.core() {
-                    let mark = (user != DEFAULT).then(|| [AS_USER, &user.to_le_bytes()].concat());
-                    let words = mark.as_deref().map_or(List::Borrowed(words), |mark| [&[mark], words].concat().into());
-                    let call = Call { database: connection << 8 | call.database, words };
-                    return self.pass_call_on(owner, ticket, encoded(deadline_ms, call));
-                }
-                Lane { core: owner, connection, database }
-            }
+        }));
+    }
+}
+
+/// Runs a call if that needs nothing but memory. Else nothing has happened, and a session finds out what is in the way.
+fn run_at_once(shard: &Rc<Shard>, number: u8, job: &mut Job) {
+    let (args, Some(database)) = (job.args.args(), shard.redis.databases.get(number)) else { return };
+    // A session waits for the end of a pause, and shows what it does to monitors.
+    if shard.redis.pause.is_on() || shard.redis.monitors.is_on() {
+        return;
+    }
+    let Some(row) = job.row().filter(|row| {
+        !row.has_words
+            && row.takes(args.len())
+            && shard.cluster.is_none()
+            && database.turns.admits(row.is_write || matches!(row.how, How::Eval))
+    }) else {
+        return;
+    };
+    let run = match row.how {
+        How::Run(run) => Work::Pure(run),
+        How::Eval => Work::Script(job.user),
+        _ => return,
+    };
+    // A session makes room in a database that has reached its limit, or says that there is none.
+    if row.may_add && !database.room.is_enough(shard.redis.shared.limit.get()) {
+        return;
+    }
+    if !row.has_flag(Flag::ReadOnly) && !shard.common.may_write(pace::cost(args.bytes(), 1)) {
+        return;
+    }
+    let mut out = Vec::new();
+    let mut answer = Answer { out: &mut out, is_resp3: true };
+    if let Ok(receipt) = database.run([Step { run, args }].into_iter(), &Attempt::new(database), &mut answer) {
+        shard.redis.figures.add(Count::Commands, 1);
+        job.ran(receipt, &out);
+    }
+}
+
+/// Answers a call that has run, once the log has what the answer depends on. False: it has not run, or the answer has to wait for room.
+fn show_at_once(shard: &Shard, job: &Job) -> bool {
+    let room = job.ticket.room().min(CHUNK_BYTES);
+    let Some(Ran { receipt, frames }) = job.ran.as_ref().filter(|ran| ran.frames.len() <= room) else { return false };
+    if receipt.is_fulfilled(&shard.common.engine) {
+        shard.common.answer_frame(&job.ticket, &frames[..], true);
+    } else {
+        let held = Pending { receipt: *receipt, deadline: job.deadline, ticket: job.ticket.clone(), stamp: job.stamp() };
+        shard.common.hold(held, |out| out.extend_from_slice(frames));
+    }
+    true
+}
+
+/// Carries out what had to wait, in its lane.
+async fn work_off(shard: &Rc<Shard>, lane: Lane, mut job: Job) {
+    if job.ran.is_some() {
+        return show(shard, job).await;
+    }
+    if shard.common.io.now() >= job.deadline {
+        return shard.common.fail(&job.ticket, ErrorCode::DeadlinePassed, TOO_LATE);
+    }
+    if let Some(row) = job.row().filter(|row| wants_connection(row)) {
+        let name = row.name.to_ascii_uppercase();
+        job.ran(Receipt::FULFILLED, format!("-ERR {name} is about a connection of the Redis port, and works only there\r\n").as_bytes());
+        return show(shard, job).await;
+    }
+    if !room_for_answer(shard, &mut job).await {
+        return;
+    }
+    if shard.redis.calls.has_ended(lane) && job.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_))) {
+        return shard.common.fail(&job.ticket, ErrorCode::Stopped, GONE);
+    }
+    let client = client_of_call(shard, job.database, job.user);
+    let (owned, asked_by) = (shard.clone(), client.clone());
+    let mut running = Box::pin(async move {
+        let shard = &owned;
+        // SHUTDOWN means this node. Until the cluster has databases, the node answers what needs none.
+        if let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref())
+            && job.row().is_none_or(|row| !matches!(row.how, How::Own(Server::Shutdown)))
+            && (within(&shard.common.io, job.deadline, gateway.find()).await.flatten().is_some() || !gateway.is_unfounded())
+        {
+            return relay_calls(shard, gateway, lane, job, &asked_by).await;
+        }
+        let Some((receipt, answer)) = Session::run_call(shard, asked_by, job.deadline, &job.args).await else {
+            return shard.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
         };
-        let args = words.iter().copied().collect();
-        self.begin_call(
-            lane,
-            Job {
-                ticket,
-                user,
-                database,
-                args,
-                deadline: self.deadline(deadline_ms),
-                ran: None,
-                reservation: None,
-                wanted: 0,
-                _bytes: None,
-            },
-        );
+        job.ran(receipt, &answer);
+        show(shard, job).await;
+    });
+    let is_over = poll_fn(|context| match running.as_mut().poll(context) {
+        Poll::Ready(()) => Poll::Ready(true),
+        Poll::Pending if client.is_waiting.get() => Poll::Ready(false),
+        Poll::Pending => Poll::Pending,
+    });
+    if !is_over.await {
+        if shard.redis.calls.has_ended(lane) {
+            client.conn.close();
+        }
+        let mut patient = shard.redis.calls.patient.borrow_mut();
+        patient.retain(|(_, conn)| conn.strong_count() > 0);
+        patient.push((lane, Rc::downgrade(&client.conn)));
+        drop(shard.common.io.spawn(Class::Foreground, running));
     }
+}
 
-    /// The Redis port asks `default` for a password, and the native port has not.
-    pub(crate) fn lacks_password(&self, user: UserId) -> bool {
-        user == DEFAULT && self.node.redis().password.is_some() && self.node.secret.is_none() && self.users.table().is_open()
+/// Stands for the client in a session of one command. Nothing is sent on its connection: the answer is taken out.
+fn client_of_call(shard: &Shard, database: u8, user: UserId) -> Rc<Client> {
+    let about = About {
+        is_resp3: true,
+        is_known: true,
+        user,
+        database,
+        ..About::new(0, SocketAddr::from(([0, 0, 0, 0], 0)), shard.common.io.now())
+    };
+    Rc::new(Client::new(about, Rc::new(Conn::new(&shard.common.admit, None)), &shard.redis.clients))
+}
+
+/// Counts an answer that has to wait. Where there is no room for it, a read takes none, and is done again when there is.
+fn keep_answer(shard: &Shard, job: &mut Job) {
+    let Some(bytes) = job.ran.as_ref().map(|ran| ran.frames.len()) else { return };
+    if job.reservation.is_none() {
+        job.reservation = shard.common.admit.called.try_take(bytes);
     }
-
-    /// No room is held for its answer: that would be missing for the answers before it in its lane, and they for it.
-    fn pass_call_on(&self, owner: u16, ticket: Ticket, (form, body): (Form, Vec<u8>)) {
-        self.stats.forwarded();
-        let held = Holds { kept: self.keep(&ticket, body.len()), room: None, bytes: ANSWER_BYTES_GUESS };
-        if let Err(ticket) = self.mailbox.forward(usize::from(owner), ticket, held, form, &body) {
-            self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_FORWARDS);
-        }
+    if job.reservation.is_none() && job.stamp().is_none() {
+        (job.ran, job.wanted) = (None, bytes);
     }
+}
 
-    fn begin_call(self: &Rc<Shard>, lane: Lane, mut job: Job) {
-        let is_first = !self.redis.calls.lanes.borrow().contains_key(&lane);
-        if is_first {
-            self.run_at_once(lane.database, &mut job);
-            if self.show_at_once(&job) {
-                return;
-            }
-        }
-        self.keep_answer(&mut job);
-        if !self.admit.begin() {
-            return match job.stamp().filter(|_| job.ran.is_some()) {
-                Some(version) => self.unknown(&job.ticket, version, TOO_MANY_WAIT),
-                None => self.fail(&job.ticket, ErrorCode::Overloaded, TOO_MANY_WAIT),
-            };
-        }
-        job._bytes = self.keep(&job.ticket, job.args.args().bytes());
-        self.redis.calls.lanes.borrow_mut().entry(lane).or_default().push_back(job);
-        if is_first {
-            let shard = self.clone();
-            drop(self.io.spawn(Class::Foreground, async move {
-                while let Some(job) = shard.redis.calls.next(lane) {
-                    shard.work_off(lane, job).await;
-                    shard.admit.end();
-                }
-            }));
-        }
-    }
-
-    /// Runs a call if that needs nothing but memory. Else nothing has happened, and a session finds out what is in the way.
-    fn run_at_once(self: &Rc<Shard>, number: u8, job: &mut Job) {
-        let (args, Some(database)) = (job.args.args(), self.redis.databases.get(number)) else { return };
-        // A session waits for the end of a pause, and shows what it does to monitors.
-        if self.redis.pause.is_on() || self.redis.monitors.is_on() {
-            return;
-        }
-        let Some(row) = job.row().filter(|row| {
-            !row.has_words
-                && row.takes(args.len())
-                && self.cluster.is_none()
-                && database.turns.admits(row.is_write || matches!(row.how, How::Eval))
-        }) else {
-            return;
-        };
-        let run = match row.how {
-            How::Run(run) => Work::Pure(run),
-            How::Eval => Work::Script(job.user),
-            _ => return,
-        };
-        // A session makes room in a database that has reached its limit, or says that there is none.
-        if row.may_add && !database.room.is_enough(self.redis.shared.limit.get()) {
-            return;
-        }
-        if !row.has_flag(Flag::ReadOnly) && !self.may_write(pace::cost(args.bytes(), 1)) {
-            return;
-        }
-        let mut out = Vec::new();
-        let mut answer = Answer { out: &mut out, is_resp3: true };
-        if let Ok(receipt) = database.run([Step { run, args }].into_iter(), &Attempt::new(database), &mut answer) {
-            self.redis.figures.add(Count::Commands, 1);
-            job.ran(receipt, &out);
-        }
-    }
-
-    /// Answers a call that has run, once the log has what the answer depends on. False: it has not run, or the answer has to wait for room.
-    fn show_at_once(&self, job: &Job) -> bool {
-        let room = job.ticket.room().min(CHUNK_BYTES);
-        let Some(Ran { receipt, frames }) = job.ran.as_ref().filter(|ran| ran.frames.len() <= room) else { return false };
-        if receipt.is_fulfilled(&self.engine) {
-            self.answer_frame(&job.ticket, &frames[..], true);
-        } else {
-            let held = Pending { receipt: *receipt, deadline: job.deadline, ticket: job.ticket.clone(), stamp: job.stamp() };
-            self.hold(held, |out| out.extend_from_slice(frames));
-        }
-        true
-    }
-
-    /// Carries out what had to wait, in its lane.
-    async fn work_off(self: &Rc<Shard>, lane: Lane, mut job: Job) {
-        if job.ran.is_some() {
-            return self.show(job).await;
-        }
-        if self.io.now() >= job.deadline {
-            return self.fail(&job.ticket, ErrorCode::DeadlinePassed, TOO_LATE);
-        }
-        if let Some(row) = job.row().filter(|row| wants_connection(row)) {
-            let name = row.name.to_ascii_uppercase();
-            job.ran(
-                Receipt::FULFILLED,
-                format!("-ERR {name} is about a connection of the Redis port, and works only there\r\n").as_bytes(),
-            );
-            return self.show(job).await;
-        }
-        if !self.room_for_answer(&mut job).await {
-            return;
-        }
-        if self.redis.calls.has_ended(lane) && job.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_))) {
-            return self.fail(&job.ticket, ErrorCode::Stopped, GONE);
-        }
-        let client = self.client_of_call(job.database, job.user);
-        let (shard, asked_by) = (self.clone(), client.clone());
-        let mut running = Box::pin(async move {
-            // SHUTDOWN means this node. Until the cluster has databases, the node answers what needs none.
-            if let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref())
-                && job.row().is_none_or(|row| !matches!(row.how, How::Own(Server::Shutdown)))
-                && (within(&shard.io, job.deadline, gateway.find()).await.flatten().is_some() || !gateway.is_unfounded())
-            {
-                return shard.relay_calls(gateway, lane, job, &asked_by).await;
-            }
-            let Some((receipt, answer)) = Session::run_call(&shard, asked_by, job.deadline, &job.args).await else {
-                return shard.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
-            };
-            job.ran(receipt, &answer);
-            shard.show(job).await;
-        });
-        let is_over = poll_fn(|context| match running.as_mut().poll(context) {
-            Poll::Ready(()) => Poll::Ready(true),
-            Poll::Pending if client.is_waiting.get() => Poll::Ready(false),
-            Poll::Pending => Poll::Pending,
-        });
-        if !is_over.await {
-            if self.redis.calls.has_ended(lane) {
-                client.conn.close();
-            }
-            let mut patient = self.redis.calls.patient.borrow_mut();
-            patient.retain(|(_, conn)| conn.strong_count() > 0);
-            patient.push((lane, Rc::downgrade(&client.conn)));
-            drop(self.io.spawn(Class::Foreground, running));
-        }
-    }
-
-    /// Stands for the client in a session of one command. Nothing is sent on its connection: the answer is taken out.
-    fn client_of_call(&self, database: u8, user: UserId) -> Rc<Client> {
-        let about =
-            About { is_resp3: true, is_known: true, user, database, ..About::new(0, SocketAddr::from(([0, 0, 0, 0], 0)), self.io.now()) };
-        Rc::new(Client::new(about, Rc::new(Conn::new(&self.admit, None)), &self.redis.clients))
-    }
-
-    /// Counts an answer that has to wait. Where there is no room for it, a read takes none, and is done again when there is.
-    fn keep_answer(&self, job: &mut Job) {
-        let Some(bytes) = job.ran.as_ref().map(|ran| ran.frames.len()) else { return };
+/// Waits for the room that an answer lacked. False: there was none in time, and the client was told.
+async fn room_for_answer(shard: &Shard, job: &mut Job) -> bool {
+    if job.wanted > 0 && job.reservation.is_none() {
+        job.reservation = within(&shard.common.io, job.deadline, shard.common.admit.called.take(job.wanted)).await.flatten();
         if job.reservation.is_none() {
-            job.reservation = self.admit.called.try_take(bytes);
-        }
-        if job.reservation.is_none() && job.stamp().is_none() {
-            (job.ran, job.wanted) = (None, bytes);
+            shard.common.fail(&job.ticket, ErrorCode::Overloaded, NO_ROOM);
+            return false;
         }
     }
+    true
+}
 
-    /// Waits for the room that an answer lacked. False: there was none in time, and the client was told.
-    async fn room_for_answer(&self, job: &mut Job) -> bool {
-        if job.wanted > 0 && job.reservation.is_none() {
-            job.reservation = within(&self.io, job.deadline, self.admit.called.take(job.wanted)).await.flatten();
-            if job.reservation.is_none() {
-                self.fail(&job.ticket, ErrorCode::Overloaded, NO_ROOM);
-                return false;
-            }
-        }
-        true
+/// Answers a call that has run, when the log has what the answer depends on and the client's connection has room.
+pub(super) async fn show(shard: &Rc<Shard>, mut job: Job) {
+    if show_at_once(shard, &job) {
+        return;
     }
-
-    /// Answers a call that has run, when the log has what the answer depends on and the client's connection has room.
-    pub(super) async fn show(self: &Rc<Shard>, mut job: Job) {
-        if self.show_at_once(&job) {
+    keep_answer(shard, &mut job);
+    if job.ran.is_none() {
+        if !room_for_answer(shard, &mut job).await {
             return;
         }
-        self.keep_answer(&mut job);
-        if job.ran.is_none() {
-            if !self.room_for_answer(&mut job).await {
-                return;
-            }
-            let client = self.client_of_call(job.database, job.user);
-            let Some((receipt, answer)) = Session::run_call(self, client, job.deadline, &job.args).await else {
-                return self.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
-            };
-            job.ran(receipt, &answer);
-        }
-        let Some(Ran { receipt, frames }) = job.ran.take() else { return };
-        let give_up = |code: ErrorCode, why: &str| match job.stamp() {
-            Some(version) => self.unknown(&job.ticket, version, why),
-            None => self.fail(&job.ticket, code, why),
+        let client = client_of_call(shard, job.database, job.user);
+        let Some((receipt, answer)) = Session::run_call(shard, client, job.deadline, &job.args).await else {
+            return shard.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
         };
-        if let Err(error) = receipt.fulfilled(&self.engine).await {
-            return give_up(ErrorCode::Stopped, &error.to_string());
-        }
-        let Origin::Core { core, ticket, .. } = job.ticket.origin else {
-            return match self.room_for(&job.ticket, frames.len(), job.deadline).await {
-                Err((code, why)) => give_up(code, why),
-                Ok(_room) => self.answer_frame(&job.ticket, frames, true),
-            };
+        job.ran(receipt, &answer);
+    }
+    let Some(Ran { receipt, frames }) = job.ran.take() else { return };
+    let give_up = |code: ErrorCode, why: &str| match job.stamp() {
+        Some(version) => shard.common.unknown(&job.ticket, version, why),
+        None => shard.common.fail(&job.ticket, code, why),
+    };
+    if let Err(error) = receipt.fulfilled(&shard.common.engine).await {
+        return give_up(ErrorCode::Stopped, &error.to_string());
+    }
+    let Origin::Core { core, ticket, .. } = job.ticket.origin else {
+        return match shard.common.room_for(&job.ticket, frames.len(), job.deadline).await {
+            Err((code, why)) => give_up(code, why),
+            Ok(_room) => shard.common.answer_frame(&job.ticket, frames, true),
         };
-        let calls = &self.redis.calls;
-        let number = calls.last_kept.get() + 1;
-        calls.last_kept.set(number);
-        let bytes = frames.len();
-        calls.kept.borrow_mut().insert(number, frames);
-        let left_ms = job.deadline.since(self.io.now()).as_millis().max(1);
-        let name = number.to_le_bytes();
-        let (form, body) = encoded(left_ms as u32, Call { database: u32::from(FETCH), words: List::Borrowed(&[&name]) });
-        self.mailbox.send(usize::from(core), Mail::NeedsRoom { ticket, bytes, form, body });
-        within(&self.io, job.deadline, calls.fetched.until(|| !calls.kept.borrow().contains_key(&number))).await;
-        calls.kept.borrow_mut().remove(&number);
-    }
+    };
+    let calls = &shard.redis.calls;
+    let number = calls.last_kept.get() + 1;
+    calls.last_kept.set(number);
+    let bytes = frames.len();
+    calls.kept.borrow_mut().insert(number, frames);
+    let left_ms = job.deadline.since(shard.common.io.now()).as_millis().max(1);
+    let name = number.to_le_bytes();
+    let (form, body) = encoded(left_ms as u32, Call { database: u32::from(FETCH), words: List::Borrowed(&[&name]) });
+    shard.common.mailbox.send(usize::from(core), Mail::NeedsRoom { ticket, bytes, form, body });
+    within(&shard.common.io, job.deadline, calls.fetched.until(|| !calls.kept.borrow().contains_key(&number))).await;
+    calls.kept.borrow_mut().remove(&number);
+}
 
-    /// The connection of another core has room for an answer that waits here.
-    fn give_kept(&self, ticket: &Ticket, call: &Call<'_>) {
-        let number = call.words.first().and_then(|name| Some(u64::from_le_bytes((*name).try_into().ok()?)));
-        let frames = number.and_then(|number| self.redis.calls.kept.borrow_mut().remove(&number));
-        self.redis.calls.fetched.raise();
-        match frames {
-            Some(frames) => self.answer_frame(ticket, frames, true),
-            None => self.unknown(ticket, Version::ZERO, NO_ROOM),
-        }
+/// The connection of another core has room for an answer that waits here.
+fn give_kept(shard: &Shard, ticket: &Ticket, call: &Call<'_>) {
+    let number = call.words.first().and_then(|name| Some(u64::from_le_bytes((*name).try_into().ok()?)));
+    let frames = number.and_then(|number| shard.redis.calls.kept.borrow_mut().remove(&number));
+    shard.redis.calls.fetched.raise();
+    match frames {
+        Some(frames) => shard.common.answer_frame(ticket, frames, true),
+        None => shard.common.unknown(ticket, Version::ZERO, NO_ROOM),
     }
+}
 
-    /// A native connection takes in nothing more: its calls wait for nobody any longer.
-    pub(crate) fn end_calls(&self, conn: &Conn) {
-        let connection = conn.calls_as.get();
-        if connection == 0 {
-            return;
-        }
-        self.redis.calls.end_waiting(self.core(), connection);
-        for core in (0..self.mailbox.cores()).filter(|core| *core != usize::from(self.core())) {
-            Word::Ended { connection }.send(&self.common, core);
-        }
+/// A native connection takes in nothing more: its calls wait for nobody any longer.
+pub(crate) fn end_calls(shard: &Shard, conn: &Conn) {
+    let connection = conn.calls_as.get();
+    if connection == 0 {
+        return;
+    }
+    shard.redis.calls.end_waiting(shard.common.core(), connection);
+    for core in (0..shard.common.mailbox.cores()).filter(|core| *core != usize::from(shard.common.core())) {
+        Word::Ended { connection }.send(&shard.common, core);
     }
 }
 
@@ -362,7 +369,7 @@ impl Session {
     /// the database now.
     async fn run_call(shard: &Rc<Shard>, client: Rc<Client>, deadline: Mono, args: &OwnedArgs) -> Option<(Receipt, Vec<u8>)> {
         let number = client.about.borrow().database;
-        let mut session = Session::new(shard.clone(), client, shard.find_database(number).await.ok()?);
+        let mut session = Session::new(shard.clone(), client, find_database(&shard.redis, number).await.ok()?);
         session.waits_until = Some(deadline);
         session.handle(args.args()).await;
         while let Some(again) = session.again.take() {

@@ -68,7 +68,7 @@ impl Session {
             self.run_alone(Steps::Few(&[Step { run: Work::Pure(send), args }]), None).await?;
             let Some(words) = words_of(&self.out) else { return Ok(()) };
             self.out.clear();
-            let told = shard.ask_core_of(target, Question::Take(target, Arc::new(words))).await?.text;
+            let told = shard.redis.ask_core_of(target, Question::Take(target, Arc::new(words))).await?.text;
             if told == b":1\r\n" && is_move {
                 return self.run_alone(Steps::Few(&[Step { run: Work::Pure(leave), args }]), Some(args.bytes())).await;
             }
@@ -77,7 +77,7 @@ impl Session {
                 return Ok(());
             }
             drop(alone);
-            shard.io.sleep(Duration::from_millis(1 + shard.io.random_u64() % PAUSE_MS)).await;
+            shard.common.io.sleep(Duration::from_millis(1 + shard.common.io.random_u64() % PAUSE_MS)).await;
         }
     }
 
@@ -87,7 +87,7 @@ impl Session {
         if args.is(1, "list") {
             match ListWho::parse(args) {
                 Ok(_) => {
-                    let told = shard.ask_cores(Question::Clients(words)).await?;
+                    let told = shard.redis.ask_cores(Question::Clients(words)).await?;
                     self.answer().text(&in_order(&String::from_utf8_lossy(&told.text)));
                 }
                 Err(text) => self.refuse(&text),
@@ -101,14 +101,14 @@ impl Session {
             } else if args.len() == 4 && !is_error && !args.is(3, "timeout") {
                 self.refuse("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
             } else if let Some(id) = parse_i64(&args[2]) {
-                let count = shard.ask_cores(Question::Unblock { id, is_error }).await?.count;
+                let count = shard.redis.ask_cores(Question::Unblock { id, is_error }).await?.count;
                 self.answer().count(count);
             } else {
                 self.refuse(NOT_INTEGER);
             }
             return Ok(());
         }
-        let who = match KillWho::parse(args, &self.shard) {
+        let who = match KillWho::parse(args, &self.shard.redis) {
             Ok(who) => who,
             Err(text) => {
                 self.refuse(&text);
@@ -116,8 +116,8 @@ impl Session {
             }
         };
         // Who ends itself gets its answer first.
-        let (me, ends_me) = (self.client.about.borrow().id, !who.spares_me && who.means(&self.client, &shard));
-        let count = shard.ask_cores(Question::Kill(words, me)).await?.count + usize::from(ends_me);
+        let (me, ends_me) = (self.client.about.borrow().id, !who.spares_me && who.means(&self.client, &shard.redis));
+        let count = shard.redis.ask_cores(Question::Kill(words, me)).await?.count + usize::from(ends_me);
         match (args.len() == 3, count) {
             (true, 0) => self.answer().error("ERR No such client"),
             (true, _) => self.answer().ok(),

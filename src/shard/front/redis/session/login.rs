@@ -32,21 +32,21 @@ impl Session {
     fn log_in(&self, name: &[u8], password: &[u8]) -> Result<UserId, &'static str> {
         // Hashes are compared in constant time.
         let by_file = self.password().map(|wanted| blake3::hash(password) == wanted);
-        self.shard.users.table().log_in(name, password, by_file).ok_or_else(|| {
+        self.shard.common.users.table().log_in(name, password, by_file).ok_or_else(|| {
             let from = self.client.about.borrow().address;
-            self.shard.users.note_refused_login(name, from, ("toplevel", &self.line_for_log()), self.shard.io.wall_ms());
+            self.shard.common.users.note_refused_login(name, from, ("toplevel", &self.line_for_log()), self.shard.common.io.wall_ms());
             "WRONGPASS invalid username-password pair or user is disabled."
         })
     }
 
     /// A new client is the user `default` without a password.
     fn is_open(&self) -> bool {
-        self.password().is_none() && self.shard.users.table().is_open()
+        self.password().is_none() && self.shard.common.users.table().is_open()
     }
 
     /// The hash of the password that the client's own node asks for.
     pub(super) fn password(&self) -> Option<[u8; 32]> {
-        self.client.relayed.as_ref().map_or_else(|| self.shard.node.redis().password_hash(), |relayed| relayed.password)
+        self.client.relayed.as_ref().map_or_else(|| self.shard.common.node.redis().password_hash(), |relayed| relayed.password)
     }
 
     pub(super) fn auth(&mut self, args: Args<'_>) -> Done {

@@ -30,8 +30,8 @@ pub(super) fn is_own(args: Args<'_>) -> bool {
 impl Session {
     #[inline]
     pub(super) fn is_merging(&self) -> bool {
-        self.shard.node.redis().has_merging()
-            && self.shard.node.redis().is_merging(self.client.about.borrow().database)
+        self.shard.common.node.redis().has_merging()
+            && self.shard.common.node.redis().is_merging(self.client.about.borrow().database)
             && !self.shows_slots()
     }
 
@@ -43,7 +43,7 @@ impl Session {
 
     #[inline]
     pub(super) fn may_be_elsewhere(&self) -> bool {
-        self.shard.node.redis().has_merging() || self.shard.has_databases_elsewhere() || self.shows_slots()
+        self.shard.common.node.redis().has_merging() || self.shard.has_databases_elsewhere() || self.shows_slots()
     }
 
     /// Carries out the commands of one key that come next, side by side. Those of the same key keep their order. A leader gives the client
@@ -52,7 +52,7 @@ impl Session {
         if self.again.is_some() || self.queue.is_some() || self.client.is_subscribed() {
             return None;
         }
-        if self.shard.engine.has_journal() {
+        if self.shard.common.engine.has_journal() {
             self.give();
             let state = SessionState { goes_home: true, ..self.client.state() };
             self.client.tell_node(&Reply::End { unfinished: reader.rest().len() as u64, state });
@@ -82,7 +82,7 @@ impl Session {
             reader.skip(&ahead, asked.len());
             redis.figures.add(Count::Commands, asked.len() as u64);
             match self.end_or_give().await {
-                None if !asked.is_empty() => self.client.last.set(self.shard.io.now()),
+                None if !asked.is_empty() => self.client.last.set(self.shard.common.io.now()),
                 end => return end,
             }
         }
@@ -90,7 +90,7 @@ impl Session {
     }
 
     fn ask_namespace(&self, args: Args<'_>) -> Rc<OwnRequest> {
-        let namespace = self.shard.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
+        let namespace = self.shard.common.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
         let command = Command::NamespaceCall { words: args.iter().collect::<Vec<_>>().into() };
         OwnRequest::begin(&self.shard, &Request { deadline_ms: 0, namespace, levels: LevelsAsked::default(), command })
     }
@@ -163,7 +163,7 @@ impl Session {
     fn names_merging_database(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         let is_one = |at: usize| {
             let number = args.get(at).and_then(parse_i64).and_then(|number| u8::try_from(number).ok());
-            number.is_some_and(|number| self.shard.node.redis().is_merging(number))
+            number.is_some_and(|number| self.shard.common.node.redis().is_merging(number))
         };
         match (row.how, row.action) {
             (How::Own(Server::Select), _) => self.queue.is_some() && is_one(1),

@@ -43,14 +43,14 @@ impl Session {
 
     /// Called between the names of a command. If they are many, other clients go on when the slice is over.
     pub(super) async fn yield_within(&self, args: Args<'_>) {
-        if args.len() > NAMES_AT_ONCE && self.shard.io.slice_is_over() {
-            self.shard.io.yield_now().await;
+        if args.len() > NAMES_AT_ONCE && self.shard.common.io.slice_is_over() {
+            self.shard.common.io.yield_now().await;
         }
     }
 
     /// Waits until the other cores know to what this client listens: it hears all that is sent once it has its answer.
     pub(super) async fn be_known(&self) {
-        self.shard.ask_others(Question::Nothing).await;
+        self.shard.redis.ask_others(Question::Nothing).await;
     }
 
     pub(super) fn unsubscribe(&mut self, args: Args<'_>, kind: Topic) {

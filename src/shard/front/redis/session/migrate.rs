@@ -62,7 +62,7 @@ impl Session {
     /// Sends keys, and deletes those that the target has taken: the first error, if there was one.
     async fn send_keys(&mut self, asked: &Migrate<'_>) -> Result<Result<Option<String>, Lost>, SessionError> {
         let shard = self.shard.clone();
-        let mut target = match Target::connect(&shard.io, asked.host, asked.port, asked.patience).await {
+        let mut target = match Target::connect(&shard.common.io, asked.host, asked.port, asked.patience).await {
             Ok(target) => target,
             Err(lost) => return Ok(Err(lost)),
         };

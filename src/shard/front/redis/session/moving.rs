@@ -5,6 +5,7 @@ use super::blocking::FOREVER;
 use super::transaction::{Queue, Queued};
 use super::{Carried, End, Session, Wants};
 use crate::front::redis::client::Client;
+use crate::front::redis::swap::find_database;
 use crate::front::redis::words::{Question, SwapQuestion};
 use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
@@ -83,7 +84,7 @@ impl Session {
 
     pub(super) fn unpack(&mut self, session_state: SessionState) {
         self.again = session_state.again;
-        self.queue = session_state.queue.map(|queued| Queue::of(queued, &self.shard.admit));
+        self.queue = session_state.queue.map(|queued| Queue::of(queued, &self.shard.common.admit));
         let (client, queue) = (&self.client, self.queue.as_ref());
         client.queued.set(queue.map(Queue::len));
         client.tally.queue_bytes.set(queue.map_or(0, Queue::bytes));
@@ -102,7 +103,7 @@ impl Session {
     pub(super) async fn follow_swap(&mut self, args: Args<'_>) -> bool {
         self.give();
         let (shard, number) = (self.shard.clone(), self.client.about.borrow().database);
-        match shard.find_database(number).await {
+        match find_database(&shard.redis, number).await {
             Ok(database) => {
                 self.database = database;
                 true
@@ -156,7 +157,7 @@ impl Session {
         };
         self.give();
         let shard = self.shard.clone();
-        let told = shard.ask_core(0, Question::Swap(SwapQuestion::Swap(numbers.0, numbers.1))).await?.text;
+        let told = shard.redis.ask_core(0, Question::Swap(SwapQuestion::Swap(numbers.0, numbers.1))).await?.text;
         if told.is_empty() {
             self.answer().ok();
         } else {

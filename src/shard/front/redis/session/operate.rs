@@ -2,7 +2,8 @@
 
 use super::{End, Session, SessionError, Step, Work};
 use crate::flow::receipt::Receipt;
-use crate::front::redis::operate::KEEPER;
+use crate::front::redis::measure::KEEPER;
+use crate::front::redis::operate::tell_all;
 use crate::front::redis::server::alone::{Copies, timeout_of};
 use crate::front::redis::server::memory::memory;
 use crate::front::redis::server::{debug, lolwut};
@@ -41,7 +42,7 @@ impl Session {
             Server::Debug => self.debug(args).await?,
             Server::Memory => self.memory(args).await?,
             Server::Lolwut => {
-                let (seed, mut answer) = (self.shard.io.random_u64(), self.answer());
+                let (seed, mut answer) = (self.shard.common.io.random_u64(), self.answer());
                 lolwut::draw(args, seed, &mut answer)
             }
             _ => return Ok(false),
@@ -59,27 +60,27 @@ impl Session {
         client.conn.set_listening(true);
         shard.redis.monitors.set(&client, true);
         // What others do from the answer on is shown.
-        shard.ask_cores(Question::Nothing).await?;
+        shard.redis.ask_cores(Question::Nothing).await?;
         self.answer().ok();
         Ok(Ok(()))
     }
 
     /// SLOWLOG and LATENCY: the core that keeps them for the node answers.
     async fn ask_log(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
-        self.client.meter.settle(&self.shard.io, &self.shard.redis.times);
+        self.shard.redis.profiler.settle(&self.client.meter);
         self.give();
         let is_resp3 = self.client.about.borrow().is_resp3;
         let question = OperatorQuestion::Log(Arc::new(args.to_owned()), is_resp3);
-        let told = self.shard.clone().ask_core(KEEPER, Question::Operator(question)).await?;
+        let told = self.shard.redis.ask_core(KEEPER, Question::Operator(question)).await?;
         self.out.extend_from_slice(&told.text);
         Ok(Ok(()))
     }
 
     /// LATENCY HISTOGRAM, of all cores together.
     async fn histogram(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
-        self.client.meter.settle(&self.shard.io, &self.shard.redis.times);
+        self.shard.redis.profiler.settle(&self.client.meter);
         self.give();
-        let told = self.shard.clone().ask_cores(Question::Operator(OperatorQuestion::Times)).await?;
+        let told = self.shard.redis.ask_cores(Question::Operator(OperatorQuestion::Times)).await?;
         let mut all = Vec::new();
         add_times(&mut all, told.times);
         let is_asked = |name: &str| {
@@ -116,7 +117,7 @@ impl Session {
             }
         };
         self.give();
-        self.shard.clone().tell_all(word).await?;
+        tell_all(&self.shard.redis, word).await?;
         self.answer().ok();
         Ok(Ok(()))
     }
@@ -125,7 +126,7 @@ impl Session {
     pub(super) async fn wait_out_pause(&mut self, row: &CommandSpec) {
         let (shard, client) = (self.shard.clone(), self.client.clone());
         let has_writes = matches!(row.how, How::Own(Server::Exec)) && self.queue.as_ref().is_some_and(|queue| queue.queued.may_write);
-        let held = || shard.redis.pause.holds(row, has_writes, shard.io.now());
+        let held = || shard.redis.pause.holds(row, has_writes, shard.common.io.now());
         if held().is_none() {
             return;
         }
@@ -135,8 +136,8 @@ impl Session {
         shard.redis.pause.waiting.set(shard.redis.pause.waiting.get() + 1);
         let is_gone = Cell::new(false);
         while let Some(until) = held() {
-            let is_late = self.waits_until.is_some_and(|until| shard.io.now() >= until);
-            if is_late || is_gone.get() || client.conn.has_ended() || shard.is_closing() {
+            let is_late = self.waits_until.is_some_and(|until| shard.common.io.now() >= until);
+            if is_late || is_gone.get() || client.conn.has_ended() || shard.common.is_closing() {
                 // Nobody waits for the command any more, so it is not carried out.
                 self.end = Some(End::Done);
                 break;
@@ -147,7 +148,7 @@ impl Session {
                 self.behind.take_in(&shard, &client.conn).await;
                 is_gone.set(true);
             };
-            race(race(changed, taking_in), shard.io.sleep_until(until)).await;
+            race(race(changed, taking_in), shard.common.io.sleep_until(until)).await;
         }
         shard.redis.pause.waiting.set(shard.redis.pause.waiting.get() - 1);
         client.conn.end_request();
@@ -161,8 +162,8 @@ impl Session {
             Err(error) => return Ok(Err(error)),
         };
         let shard = self.shard.clone();
-        let receipt = Receipt::of_all(&shard.engine);
-        let (engine, conn) = (&shard.engine, self.client.conn.clone());
+        let receipt = Receipt::of_all(&shard.common.engine);
+        let (engine, conn) = (&shard.common.engine, self.client.conn.clone());
         if copies.local.is_some() {
             self.give();
         }
@@ -171,7 +172,7 @@ impl Session {
                 receipt.synced(engine).await?;
             }
             while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
-                shard.io.sleep(COPIES_EVERY).await;
+                shard.common.io.sleep(COPIES_EVERY).await;
             }
             Ok::<(), SessionError>(())
         };
@@ -179,7 +180,7 @@ impl Session {
             0 => Duration::from_secs(u64::from(u32::MAX)),
             timeout_ms => Duration::from_millis(timeout_ms),
         };
-        within(&shard.io, shard.io.now().plus(limit), copied).await.transpose()?;
+        within(&shard.common.io, shard.common.io.now().plus(limit), copied).await.transpose()?;
         copies.put(receipt.is_synced(engine), receipt.copies(engine).0, &mut self.answer());
         Ok(Ok(()))
     }
@@ -194,7 +195,7 @@ impl Session {
             return Ok(Ok(()));
         }
         self.give();
-        self.shard.clone().ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
+        self.shard.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
         self.answer().ok();
         Ok(Ok(()))
     }
@@ -211,7 +212,7 @@ impl Session {
             return Ok(Err("ERR No shutdown in progress.".into()));
         }
         self.give();
-        self.shard.clone().ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
+        self.shard.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
         self.client.tell_node(&Reply::ShutDown);
         let ended = if self.client.relayed.is_some() { Ok(()) } else { nudge(std::process::id(), Nudge::Terminate) };
         match ended {
@@ -227,22 +228,22 @@ impl Session {
         let shard = self.shard.clone();
         let mut all = OwnedArgs::default();
         ["client", "list"].into_iter().for_each(|word| all.push(word.as_bytes()));
-        let lines = shard.ask_cores(Question::Clients(Arc::new(all))).await?.text;
+        let lines = shard.redis.ask_cores(Question::Clients(Arc::new(all))).await?.text;
         let bytes = |word: &str| word.strip_prefix("tot-mem=").and_then(|text| text.parse::<u64>().ok());
         let clients = String::from_utf8_lossy(&lines).split_whitespace().filter_map(bytes).sum();
         let keys = if args.is(1, "stats") {
-            shard.ask_cores(Question::Facts).await?.facts.iter().flat_map(|facts| &facts.sizes).map(|size| size.keys).sum()
+            shard.redis.ask_cores(Question::Facts).await?.facts.iter().flat_map(|facts| &facts.sizes).map(|size| size.keys).sum()
         } else {
             0
         };
-        Ok(memory(args, &shard.node.report(), clients, keys, &mut self.answer()))
+        Ok(memory(args, &shard.common.node.report(), clients, keys, &mut self.answer()))
     }
 
     async fn debug(&mut self, args: Args<'_>) -> Result<Done, SessionError> {
         if args.is(1, "sleep") && args.len() == 3 {
             let pause = Duration::from_secs_f64(parse_f64(&args[2]).unwrap_or(0.0).clamp(0.0, SLEEP_S_MAX));
             self.give();
-            self.shard.io.sleep(pause).await;
+            self.shard.common.io.sleep(pause).await;
             // It stands for a command that keeps the core busy for so long.
             self.client.meter.add(pause);
             self.answer().ok();
@@ -250,7 +251,7 @@ impl Session {
             return self.run(&[Step { run: Work::Pure(describe), args }], None).await.map(|_| Ok(()));
         } else if args.is(1, "reload") || args.is(1, "loadaof") && args.len() == 2 {
             self.give();
-            self.shard.clone().ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
+            self.shard.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
             self.answer().ok();
         } else {
             let is_resp3 = self.client.about.borrow().is_resp3;

@@ -17,13 +17,13 @@ use std::time::Duration;
 impl Rounds {
     /// Answers a node that introduces a client. None: the client cannot go on.
     pub(super) async fn welcome(shard: &Shard, line: Line, client: &Introduction, term: u64) -> Option<(About, Rounds)> {
-        let Ok(Some(progress)) = progress_of(&shard.engine, client).await else {
+        let Ok(Some(progress)) = progress_of(&shard.common.engine, client).await else {
             line.send(|out| Reply::Bye.put(out)).await;
             return None;
         };
         line.send(|out| Reply::Welcome { term, kept: progress.answers.len() as u64 }.put(out)).await?;
         let address = client.address.parse().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
-        let about = About::new(shard.redis.clients.next_id(), address, shard.io.now()).with_state(&progress.state);
+        let about = About::new(shard.redis.clients.next_id(), address, shard.common.io.now()).with_state(&progress.state);
         let patience = (client.patience_ms > 0).then(|| Duration::from_millis(client.patience_ms.into()));
         Some((about, Rounds { line, relayed: Rc::new(Relayed::new(client, progress.requests)), first: Some(progress), patience }))
     }
@@ -37,7 +37,7 @@ impl Session {
         }
         let bytes = rounds.line.receive().await.ok_or(End::Broken)?;
         reader.feed(bytes);
-        self.waits_until = rounds.patience.map(|patience| self.shard.io.now().plus(patience));
+        self.waits_until = rounds.patience.map(|patience| self.shard.common.io.now().plus(patience));
         match rounds.first.take() {
             None => rounds.relayed.next_round(),
             Some(Progress { requests, state, answers }) => {
@@ -61,10 +61,10 @@ impl Session {
         {
             let mut handled = pin!(self.handle(args));
             poll_fn(|context| {
-                let before = shard.engine.last();
+                let before = shard.common.engine.last();
                 let polled = handled.as_mut().poll(context);
                 // A command that waits for others notes its answer when it is given one.
-                if shard.engine.last() != before && !(polled.is_pending() && client.is_served.get()) {
+                if shard.common.engine.last() != before && !(polled.is_pending() && client.is_served.get()) {
                     has_written = true;
                     client.note_doubt();
                 }

@@ -1,6 +1,8 @@
 //! Commands about scripts and functions that other cores take part in.
 
 use super::{Carried, Session};
+use crate::front::redis::functions::function_word;
+use crate::front::redis::functions::kill_script;
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_wire::resp::Args;
@@ -10,8 +12,8 @@ impl Session {
     /// and a pipeline or a transaction may have thousands.
     pub(super) async fn yield_between_scripts(&self, row: Option<&CommandSpec>) {
         let is_lua = row.is_some_and(|row| matches!(row.how, How::Eval | How::Own(Server::Script | Server::Function)));
-        if is_lua && self.shard.io.slice_is_over() {
-            self.shard.io.yield_now().await;
+        if is_lua && self.shard.common.io.slice_is_over() {
+            self.shard.common.io.yield_now().await;
         }
     }
 
@@ -20,9 +22,9 @@ impl Session {
         self.give();
         let (shard, at) = (self.shard.clone(), self.out.len());
         let done = if args.is(0, "script") {
-            shard.kill_script(false).await?.map(|()| self.answer().ok())
+            kill_script(&shard.redis, false).await?.map(|()| self.answer().ok())
         } else {
-            shard.function_word(args, &mut self.answer()).await?
+            function_word(&shard.redis, args, &mut self.answer()).await?
         };
         if let Err(CommandError::Reply(text)) = done {
             self.out.truncate(at);

@@ -5,6 +5,9 @@ use super::blocking::wait_seconds;
 use super::{End, Session};
 use crate::front::own::OwnRequest;
 use crate::front::redis::client::Wants;
+use crate::front::redis::server::info::info_text;
+use crate::front::redis::slot_map::answer_cluster;
+use crate::front::redis::slot_map::slots_address;
 use crate::front::several;
 use crate::keyspace::figures::Count;
 use crate::keyspace::run::is_nothing;
@@ -77,7 +80,7 @@ impl Session {
     }
 
     fn strict_namespace(&self) -> Result<NamespaceId, CommandError> {
-        let (table, name) = (self.shard.namespaces(), self.shard.node.redis().slots.namespace.as_deref());
+        let (table, name) = (self.shard.common.namespaces(), self.shard.common.node.redis().slots.namespace.as_deref());
         let missing =
             || format!("CLUSTERDOWN there is no strict namespace yet: ringkv namespace create {} --strict", name.unwrap_or("NAME"));
         Ok(table.strict(name).ok_or_else(missing)?.id)
@@ -85,11 +88,11 @@ impl Session {
 
     /// Whether this node serves a key's slot. If not, the error says which does.
     fn check_slot(&self, key: &[u8], only_reads: bool) -> Done {
-        let (shard, vnode) = (&self.shard, vnode_of(token_of(key), self.shard.node.vnodes));
+        let (shard, vnode) = (&self.shard, vnode_of(token_of(key), self.shard.common.node.vnodes));
         if only_reads && self.slots.as_ref().is_some_and(|slots| slots.reads_anywhere) {
             return Ok(());
         }
-        let other = shard.partitions.better_node(vnode).and_then(|node| shard.slots_address(node));
+        let other = shard.partitions.better_node(vnode).and_then(|node| slots_address(shard, node));
         other.map_or(Ok(()), |(host, port)| Err(format!("MOVED {} {host}:{port}", slot_of(key)).into()))
     }
 
@@ -165,7 +168,7 @@ impl Session {
                 }
             }
             reader.skip(&ahead, count);
-            self.client.last.set(self.shard.io.now());
+            self.client.last.set(self.shard.common.io.now());
         }
         None
     }
@@ -287,7 +290,7 @@ impl Session {
 
     /// Asks again and again until there is something. Nothing is taken for a client that has gone. `seconds`: 0 for ever.
     async fn wait_for_slots(&mut self, key: &[u8], mut words: OwnedArgs, seconds: f64) -> Result<Vec<u8>, CommandError> {
-        let until = (seconds > 0.0).then(|| self.shard.io.now().plus(Duration::from_secs_f64(seconds.min(f64::from(u32::MAX)))));
+        let until = (seconds > 0.0).then(|| self.shard.common.io.now().plus(Duration::from_secs_f64(seconds.min(f64::from(u32::MAX)))));
         if words.args().is(0, "xread") && words.args().iter().any(|word| matches!(word, b"$" | b"+")) {
             let asked = std::iter::once(LAST_IDS).chain(words.args().iter()).collect();
             let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
@@ -304,8 +307,8 @@ impl Session {
         let program = Program { waits: true, ..self.program(vec![words]) };
         loop {
             let answer = self.run_one(key, &program).await?;
-            self.client.asked.set(self.shard.io.now());
-            if !is_nothing(&answer) || self.client.conn.has_ended() || until.is_some_and(|until| self.shard.io.now() >= until) {
+            self.client.asked.set(self.shard.common.io.now());
+            if !is_nothing(&answer) || self.client.conn.has_ended() || until.is_some_and(|until| self.shard.common.io.now() >= until) {
                 return Ok(answer);
             }
             self.check_rights(program.steps[0].args())?;
@@ -320,10 +323,10 @@ impl Session {
             (Server::Unwatch, _) => self.forget_transaction(),
             (Server::Select, _) if &args[1] == b"0" => {}
             (Server::Select, _) => return Err("ERR SELECT is not allowed in cluster mode".into()),
-            (Server::Cluster, _) => return shard.answer_cluster(row, args, &mut self.answer()),
+            (Server::Cluster, _) => return answer_cluster(&shard, row, args, &mut self.answer()),
             (Server::Info, _) => {
                 // This core has all connections of the port. `ask_info` would wait for the sizes of databases that a cluster has elsewhere.
-                let text = shard.info(args.from(1), &[]);
+                let text = info_text(&shard.redis, args.from(1), &[]);
                 let text =
                     text.replace("\ncluster_enabled:0", "\ncluster_enabled:1").replace("\nredis_mode:standalone", "\nredis_mode:cluster");
                 self.answer().text(&text);

@@ -4,6 +4,7 @@ use super::{Alone, Carried, Session, SessionError, Step, Steps, Watched, Work};
 use crate::flow::admit::Admit;
 use crate::flow::budget::Reservation;
 use crate::front::redis::monitor::Giver;
+use crate::front::redis::serve::serve_all_waiters;
 use crate::front::rights::as_it_came;
 use crate::front::shard::Shard;
 use crate::keyspace::program::{Portion, Program};
@@ -33,13 +34,13 @@ impl Session {
         if let Some(why) = self.cannot_join(row, args) {
             return self.refuse(why);
         }
-        let admit = self.shard.admit.clone();
+        let admit = self.shard.common.admit.clone();
         let Some(queue) = &mut self.queue else { return };
         if !queue.is_covered(&admit) {
             return self
                 .refuse("ERR the transaction is too large: others have queued commands, too, or it takes half of the node's memory");
         }
-        queue.queued.checked.get_or_insert(self.shard.users.generation());
+        queue.queued.checked.get_or_insert(self.shard.common.users.generation());
         queue.queued.add(row, args, self.client.about.borrow().user);
         self.client.queued.set(Some(queue.len()));
         self.client.tally.queue_bytes.set(queue.bytes());
@@ -97,7 +98,7 @@ impl Session {
     /// client was told, and nothing will run.
     pub(super) async fn can_exec(&mut self) -> bool {
         let Some(queue) = self.queue.as_ref().map(|queue| &queue.queued).filter(|queue| !queue.is_void) else { return true };
-        let unchecked = if queue.checked == Some(self.shard.users.generation()) { 0 } else { queue.program.len() };
+        let unchecked = if queue.checked == Some(self.shard.common.users.generation()) { 0 } else { queue.program.len() };
         let lost = queue.program.steps(0..unchecked).find_map(|step| self.lost_right(step.args));
         if let Some(why) = lost {
             self.forget_transaction();
@@ -140,8 +141,8 @@ impl Session {
         } else if program.bytes() > LARGE_BYTES
             && let Some(mut program) = Rc::into_inner(program)
         {
-            let io = self.shard.io.clone();
-            drop(self.shard.io.spawn(Class::Background, async move {
+            let io = self.shard.common.io.clone();
+            drop(self.shard.common.io.spawn(Class::Background, async move {
                 while program.dismantle() {
                     io.yield_now().await;
                 }
@@ -154,7 +155,7 @@ impl Session {
 
     async fn run_queue(&mut self, queue: &Queued, program: &Rc<Program>) -> Carried {
         let (shard, watched) = (self.shard.clone(), std::mem::take(&mut self.watched));
-        let has_expired = |watched: &Watched| watched.deadline_ms != 0 && watched.deadline_ms <= shard.io.wall_ms();
+        let has_expired = |watched: &Watched| watched.deadline_ms != 0 && watched.deadline_ms <= shard.common.io.wall_ms();
         // Others may change a watched key until the moment in which the commands run.
         let is_changed = || watched.iter().any(|watched| watched.touched.get() || has_expired(watched));
         let is_lost = self.client.about.borrow().has_lost_watch || is_changed();
@@ -241,7 +242,7 @@ impl Session {
                 let emptied = database.empty().await;
                 shard.redis.tracking.void_all();
                 self.needed = self.needed.and(emptied?);
-                shard.serve_all_waiters(&database);
+                serve_all_waiters(&shard.redis, &database);
                 self.answer().ok();
                 Ok(())
             }

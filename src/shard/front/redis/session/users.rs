@@ -4,6 +4,8 @@ use super::{End, Session};
 use crate::common::users::Known;
 use crate::front::redis::server::clients::line_of;
 use crate::front::rights::as_it_came;
+use crate::front::rights::end_forbidden;
+use crate::front::rights::may_stay;
 use ring::rand::SecureRandom;
 use ringkv_acl::UserId;
 use ringkv_acl::commands::{self, CATEGORIES};
@@ -80,8 +82,8 @@ impl Session {
     /// Shows a command as rules see it in the client's database.
     #[inline]
     fn with_acl_request<R>(&self, row: &CommandSpec, args: Args<'_>, look: impl FnOnce(AclRequest<'_>) -> R) -> R {
-        let table = (self.is_merging() || self.shows_slots()).then(|| self.shard.namespaces());
-        let (database, strict) = (self.client.about.borrow().database, self.shard.node.redis().slots.namespace.as_deref());
+        let table = (self.is_merging() || self.shows_slots()).then(|| self.shard.common.namespaces());
+        let (database, strict) = (self.client.about.borrow().database, self.shard.common.node.redis().slots.namespace.as_deref());
         let found = table.as_ref().map(|table| if self.shows_slots() { table.strict(strict) } else { table.behind(database) });
         let namespace = found.map(|found| found.map_or("", |row| &row.name));
         look(AclRequest { row, args, namespace })
@@ -89,28 +91,28 @@ impl Session {
 
     #[inline]
     pub(super) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        let (users, user) = (&self.shard.users, self.user());
+        let (users, user) = (&self.shard.common.users, self.user());
         users.is_unbounded(user) || self.with_acl_request(row, args, |acl_request| users.check(user, acl_request).is_ok())
     }
 
     /// The client as ACL LOG shows it. The log also learns how long it may be.
     pub(super) fn line_for_log(&self) -> String {
-        self.shard.users.known().log.entries_max = self.shard.redis.settings.text_of("acllog-max-len").parse().unwrap_or(usize::MAX);
-        line_of(&self.client, &self.shard)
+        self.shard.common.users.known().log.entries_max = self.shard.redis.settings.text_of("acllog-max-len").parse().unwrap_or(usize::MAX);
+        line_of(&self.client, &self.shard.redis)
     }
 
     /// Logs why a command is not allowed, and gives the error.
     pub(super) fn denial(&self, row: &CommandSpec, args: Args<'_>) -> String {
-        let (users, context) = (&self.shard.users, if self.queue.is_some() { "multi" } else { "toplevel" });
+        let (users, context) = (&self.shard.common.users, if self.queue.is_some() { "multi" } else { "toplevel" });
         self.with_acl_request(row, args, |acl_request| {
             let denial = users.check(self.user(), acl_request).err().unwrap_or(Denial::Command);
-            let why = users.deny(self.user(), acl_request, denial, (context, &self.line_for_log()), self.shard.io.wall_ms());
+            let why = users.deny(self.user(), acl_request, denial, (context, &self.line_for_log()), self.shard.common.io.wall_ms());
             format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
         })
     }
 
     pub(super) fn refuse_for_rights(&mut self, row: &CommandSpec, args: Args<'_>) {
-        if self.shard.users.table().get(self.user()).is_none() {
+        if self.shard.common.users.table().get(self.user()).is_none() {
             self.end = Some(End::Broken);
         }
         let why = self.denial(row, args);
@@ -149,11 +151,11 @@ impl Session {
     }
 
     fn show_users(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
-        let (shard, table, text) = (self.shard.clone(), self.shard.users.table(), |at| super::cut(&args[at]));
+        let (shard, table, text) = (self.shard.clone(), self.shard.common.users.table(), |at| super::cut(&args[at]));
         // The password of the port's file is one of the user `default`.
         let shown = |user: &User| {
             let mut user = user.clone();
-            if let Some(password) = shard.node.redis().password.as_ref().filter(|_| user.name == b"default") {
+            if let Some(password) = shard.common.node.redis().password.as_ref().filter(|_| user.name == b"default") {
                 user.hashes.extend(Some(hash_of(password)).filter(|_| !user.has_password(password)));
                 user.takes_any_password = false;
             }
@@ -161,7 +163,7 @@ impl Session {
         };
         match (row.action, args.len()) {
             (Action::AclWhoami, _) => {
-                let name = shard.users.name(self.user());
+                let name = shard.common.users.name(self.user());
                 self.answer().bulk(&name);
             }
             (Action::AclUsers, _) => put_list(table.all().iter().map(|user| &user.name), &mut self.answer()),
@@ -178,12 +180,12 @@ impl Session {
             }
             (Action::AclGenpass, 2 | 3) => self.answer().bulk(&password(args.get(2).map_or(Ok(256), integer)?)?),
             (Action::AclLog, 3) if args.is(2, "reset") => {
-                shard.users.known().log.clear();
+                shard.common.users.known().log.clear();
                 self.answer().ok();
             }
             (Action::AclLog, 2 | 3) => {
                 let count = args.get(2).map_or(Ok(10), integer)?.max(0) as usize;
-                shard.users.known().log.answer(count, shard.io.wall_ms(), &mut self.answer());
+                shard.common.users.known().log.answer(count, shard.common.io.wall_ms(), &mut self.answer());
             }
             (Action::AclDryrun, _) => {
                 let (_, user) = table.named(&args[2]).ok_or_else(|| format!("ERR User '{}' not found", text(2)))?;
@@ -205,17 +207,17 @@ impl Session {
 
     /// Waits for core 0, which stores the users and talks to the other nodes. False: it has taken too long.
     async fn await_users(&self, is_done: impl Fn(&Known) -> bool) -> bool {
-        let (shard, until) = (&self.shard, self.shard.io.now().plus(SETTLE_MAX));
-        while !is_done(&shard.users.known()) && shard.io.now() < until && !shard.is_ending() {
-            shard.io.sleep(SETTLE_PAUSE).await;
+        let (shard, until) = (&self.shard, self.shard.common.io.now().plus(SETTLE_MAX));
+        while !is_done(&shard.common.users.known()) && shard.common.io.now() < until && !shard.common.is_ending() {
+            shard.common.io.sleep(SETTLE_PAUSE).await;
         }
-        is_done(&shard.users.known())
+        is_done(&shard.common.users.known())
     }
 
     /// Makes sure that this node knows every `ACL SAVE` that was acknowledged, and has written its file.
     async fn fetch_users(&self) -> Done {
         let asked = {
-            let mut known = self.shard.users.known();
+            let mut known = self.shard.common.users.known();
             known.fetches_asked += 1;
             known.fetches_asked
         };
@@ -226,22 +228,22 @@ impl Session {
     }
 
     async fn change_users(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
-        if row.action == Action::AclLoad && self.shard.users.file.is_some() {
+        if row.action == Action::AclLoad && self.shard.common.users.file.is_some() {
             self.fetch_users().await?;
         }
         let (shard, deleted) = (self.shard.clone(), self.changed_users(row, args).map_err(|why| format!("ERR {why}"))?);
-        let generation = shard.users.generation();
+        let generation = shard.common.users.generation();
         self.client.tally.changes_users.set(true);
-        shard.end_forbidden();
+        end_forbidden(&shard.redis);
         let is_settled = self.await_users(|known| known.settled >= generation).await;
-        if !shard.may_stay(&self.client) {
+        if !may_stay(&shard.redis, &self.client) {
             self.end = Some(End::Done);
         }
         self.client.tally.changes_users.set(self.end.is_some());
         if !is_settled {
             return Err("ERR the change holds at this node, but it is not on the disks of most nodes yet".into());
         }
-        if let Some(why) = shard.users.known().save_error.as_ref().filter(|_| row.action == Action::AclSave) {
+        if let Some(why) = shard.common.users.known().save_error.as_ref().filter(|_| row.action == Action::AclSave) {
             return Err(format!("ERR {why}").into());
         }
         if row.action == Action::AclDeluser {
@@ -254,7 +256,7 @@ impl Session {
 
     /// Gives how many users it has deleted.
     fn changed_users(&self, row: &CommandSpec, args: Args<'_>) -> Result<usize, String> {
-        let (users, now_ms) = (&self.shard.users, self.shard.io.host_wall_ms());
+        let (users, now_ms) = (&self.shard.common.users, self.shard.common.io.host_wall_ms());
         let has_all_channels = self.shard.redis.settings.text_of("acl-pubsub-default") == "allchannels";
         let file = users.file.as_ref().map(|(path, _)| path).ok_or(NO_FILE);
         match row.action {
