@@ -1,7 +1,6 @@
 //! What has to wait: for a disk, a key's lock, the clock's ceiling. One task a request, over its own copy of the frame's body.
 
-use super::catalog::answer_catalog;
-use super::catalog::change_catalog;
+use super::catalog::{answer_catalog, change_catalog};
 use super::execute;
 use super::execute::Write;
 use super::shard::Shard;

@@ -2,20 +2,15 @@
 
 use super::Redis;
 use super::count::good_facts;
-use super::functions::change_functions;
-use super::functions::tell_functions;
-use super::operate::answer_operator;
-use super::operate::hear_operator;
+use super::functions::{change_functions, tell_functions};
+use super::operate::{answer_operator, hear_operator};
 use super::serve::serve_all_waiters;
 use super::settings::Source;
-use super::swap::adopt_volumes;
-use super::swap::answer_swap;
+use super::swap::{adopt_volumes, answer_swap};
 use super::words::{Question, Told, Word};
 use crate::flow::receipt::Receipt;
-use crate::front::redis::server::clients::client_lines;
-use crate::front::redis::server::clients::kill_clients;
-use crate::front::redis::server::config::change_settings;
-use crate::front::redis::server::config::keep_settings;
+use crate::front::redis::server::clients::{client_lines, kill_clients};
+use crate::front::redis::server::config::{change_settings, keep_settings};
 use crate::keyspace::run::storage_error;
 use ringkv_engine::EngineError;
 use ringkv_io::Class;

@@ -21,6 +21,12 @@ pub(super) fn unknown_word(args: Args<'_>) -> CommandError {
     format!("ERR unknown subcommand '{word}'. Try {} HELP.", command.escape_ascii()).into()
 }
 
+/// A word as errors show it: 128 bytes, and nothing behind a zero.
+pub(super) fn cut(word: &[u8]) -> String {
+    let end = word.iter().take(128).position(|byte| *byte == 0).unwrap_or(word.len().min(128));
+    String::from_utf8_lossy(&word[..end]).into_owned()
+}
+
 /// TIME: seconds since 1970, and microseconds of the next one.
 pub(crate) fn time(now_us: u64, answer: &mut Answer<'_>) {
     answer.array(2);

@@ -3,11 +3,9 @@
 
 use super::Redis;
 use super::client::Topic;
-use super::functions::answer_script;
-use super::functions::know_functions;
+use super::functions::{answer_script, know_functions};
 use super::monitor::Giver;
-use super::serve::serve_ready;
-use super::serve::serve_waiters;
+use super::serve::{serve_ready, serve_waiters};
 use super::words::Word;
 use crate::flow::receipt::Receipt;
 use crate::keyspace::computed::Computed;

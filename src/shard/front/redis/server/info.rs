@@ -4,8 +4,7 @@
 use crate::flow::receipt::Receipt;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Topic;
-use crate::front::redis::count::core_facts;
-use crate::front::redis::count::good_facts;
+use crate::front::redis::count::{core_facts, good_facts};
 use crate::front::redis::facts::Facts;
 use crate::front::redis::times::Figure;
 use crate::front::redis::words::Question;

@@ -1,7 +1,10 @@
 //! How a connection gets its session: from the port, from another core, or in a cluster from the node that has taken it in.
 
+use super::Session;
+use super::messages::stop_listening;
 use super::moving::SessionState;
-use super::{End, Rounds, Session};
+use super::output::End;
+use super::rounds::Rounds;
 use crate::common::conn::Conn;
 use crate::common::connections::Counted;
 use crate::common::line::Line;
@@ -70,7 +73,7 @@ async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, sho
             .io
             .within(Duration::from_secs(1), shard.common.io.send(&socket, format!("-DENIED {PLAIN_REFUSED}\r\n").into_bytes()))
             .await;
-        return super::listen_on(&shard, &socket).await;
+        return super::listen_on(&shard.common.io, &socket).await;
     }
     drop(counted);
     begin(&shard, socket, (address, shows_slots), entered.said);
@@ -169,7 +172,7 @@ async fn serve(
             let mut session = Session::new(shard.clone(), client.clone(), database);
             session.unpack(session_state);
             let end = session.read(&socket, rounds.as_deref_mut(), &mut reader).await;
-            session.stop_listening();
+            stop_listening(&shard.redis, &client);
             (end, session.pack(&client))
         }
         // SWAPDB has moved it since the connection came or left for here.

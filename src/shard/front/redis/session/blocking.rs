@@ -1,18 +1,21 @@
 //! Commands that wait for data: BLPOP and its kin, XREAD and XREADGROUP with BLOCK.
 
-use super::{Carried, End, Restart, Session, SessionError, Step, Steps, Work};
+use super::executor::{Carried, Executor, SessionError, Steps};
+use super::output::End;
+use super::transaction::Transaction;
+use crate::common::Common;
 use crate::common::conn::Conn;
 use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
 use crate::front::redis::put_back::{can_go_back, put_back};
 use crate::front::redis::serve::serve_ready;
 use crate::front::redis::wait::{Waiter, wishes_of};
-use crate::front::shard::Shard;
+use crate::keyspace::program::{Step, Work};
 use crate::keyspace::run::{is_nothing, storage_error};
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::Mono;
 use ringkv_command::streams;
-use ringkv_command::table::{Command, CommandSpec, How};
+use ringkv_command::table::{Command, CommandSpec, How, Server};
 use ringkv_io::signal::race;
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::relay::Reply;
@@ -27,7 +30,7 @@ const WAITED_KEYS_MAX: usize = 32_768;
 /// Longer than anybody waits, and within what clocks can count.
 const SECONDS_MAX: f64 = 1e9;
 /// The end of a wait that has none.
-pub(super) const FOREVER: Mono = Mono(u64::MAX);
+const FOREVER: Mono = Mono(u64::MAX);
 
 /// How long a command waits, as it says.
 pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
@@ -38,30 +41,54 @@ pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
     }
 }
 
-impl Session {
-    /// The words of XREAD, with ids for `$` and `+`: what comes while it waits lies behind them.
-    pub(super) async fn with_last_ids(&mut self, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
-        if args.is(0, "xreadgroup") || !args.iter().any(|word| matches!(word, b"$" | b"+")) {
-            return Ok(args.to_owned());
-        }
-        let at = self.run(&[Step { run: Work::Pure(streams::last_ids), args }], None).await?;
-        let said = self.out.split_off(at);
-        if !said.starts_with(b"*") {
-            // An error, which the command itself gives.
-            return Ok(args.to_owned());
-        }
-        let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
-        reader.feed(&said);
-        let Ok(Some(ids)) = reader.next_request() else { return Ok(args.to_owned()) };
-        let mut asked = OwnedArgs::default();
-        args.first(args.len() - ids.len().min(args.len())).iter().chain(ids.iter()).for_each(|word| asked.push(word));
-        Ok(asked)
+/// The words of XREAD, with ids for `$` and `+`: what comes while it waits lies behind them.
+pub(super) async fn with_last_ids(executor: &mut Executor, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
+    if args.is(0, "xreadgroup") || !args.iter().any(|word| matches!(word, b"$" | b"+")) {
+        return Ok(args.to_owned());
+    }
+    let at = executor.run(&[Step { run: Work::Pure(streams::last_ids), args }], None).await?;
+    let said = executor.output.bytes.split_off(at);
+    if !said.starts_with(b"*") {
+        // An error, which the command itself gives.
+        return Ok(args.to_owned());
+    }
+    let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+    reader.feed(&said);
+    let Ok(Some(ids)) = reader.next_request() else { return Ok(args.to_owned()) };
+    let mut asked = OwnedArgs::default();
+    args.first(args.len() - ids.len().min(args.len())).iter().chain(ids.iter()).for_each(|word| asked.push(word));
+    Ok(asked)
+}
+
+/// A command that begins anew in another database.
+pub(super) struct Restart {
+    pub words: OwnedArgs,
+    /// It waits for others until then (BLPOP), however long it says.
+    pub until: Mono,
+}
+
+/// The part of a session that waits: for data, for the end of CLIENT PAUSE, or to restart a command in another database.
+#[derive(Default)]
+pub(super) struct Blocking {
+    pub behind: Behind,
+    /// The command that runs next, before any further request.
+    pub again: Option<Restart>,
+    /// Set if the running command was restarted. It blocks no longer than until then.
+    pub resumed: Option<Mono>,
+}
+
+impl Blocking {
+    /// Carries this command out next.
+    pub(super) fn begin_anew(&mut self, args: Args<'_>) {
+        let until = self.resumed.unwrap_or(FOREVER);
+        self.again.get_or_insert_with(|| Restart { words: args.to_owned(), until });
     }
 
     /// BLPOP and its kin: at once if there is something, else when there is. `seconds`: how long it waits, 0 for ever, none not at all.
     /// `args` are the words as they came, `asked` those of the form that does not wait.
     pub(super) async fn run_or_wait(
         &mut self,
+        executor: &mut Executor,
         row: &CommandSpec,
         run: Command,
         seconds: Result<Option<f64>, &'static str>,
@@ -70,36 +97,37 @@ impl Session {
         let seconds = match seconds {
             Ok(seconds) => seconds,
             Err(text) => {
-                self.refuse(text);
+                executor.output.answer().error(text);
                 return Ok(());
             }
         };
         let wishes = if seconds.is_some() { wishes_of(row, args, asked.args()) } else { Vec::new() };
         if wishes.len() > WAITED_KEYS_MAX {
-            self.refuse(&format!("ERR a command waits at {WAITED_KEYS_MAX} keys at most"));
+            executor.output.answer().error(&format!("ERR a command waits at {WAITED_KEYS_MAX} keys at most"));
             return Ok(());
         }
-        let (client, shard, database) = (self.client.clone(), self.shard.clone(), self.database.clone());
-        let lines = shard.redis.waiters.of(database.volume);
+        let (client, redis, database) = (executor.client.clone(), executor.redis.clone(), executor.database.clone());
+        let lines = redis.waiters.of(database.volume);
         // Those who came before are served before.
         let has_others_before = || lines.are_loading(&wishes);
         let bytes = row.is_write.then_some(args.bytes());
         let steps = [Step { run: Work::Pure(run), args: asked.args() }];
-        let ran = self.run_unless(&has_others_before, false, Steps::Few(&steps), bytes).await?;
+        let ran = executor.run_unless(&has_others_before, false, Steps::Few(&steps), bytes).await?;
         let at = match ran {
             Some(at) => at,
             // It stands in line at once, unless it makes no sense.
-            None => self.run(&[Step { run: Work::Trial(run), args: asked.args() }], bytes).await?,
+            None => executor.run(&[Step { run: Work::Trial(run), args: asked.args() }], bytes).await?,
         };
-        let is_refused = self.out[at..].starts_with(b"-");
-        let is_answered = if ran.is_some() { !is_nothing(&self.out[at..]) } else { is_refused };
+        let output = &mut executor.output;
+        let is_refused = output.bytes[at..].starts_with(b"-");
+        let is_answered = if ran.is_some() { !is_nothing(&output.bytes[at..]) } else { is_refused };
         // What was popped can go back until the log has it, as for a client that has waited.
-        let is_popped = is_answered && !is_refused && can_go_back(row.action) && self.waits_until.is_none();
-        let popped = (is_popped && !self.needed.is_fulfilled(&shard.common.engine)).then(|| (self.needed, self.out.split_off(at)));
+        let is_popped = is_answered && !is_refused && can_go_back(row.action) && executor.deadline.is_none();
+        let popped = (is_popped && !output.needed.is_fulfilled(&redis.common.engine)).then(|| (output.needed, output.bytes.split_off(at)));
         let Some(seconds) = seconds.filter(|_| !is_answered || popped.is_some()) else { return Ok(()) };
-        self.out.truncate(at);
-        self.end_answer();
-        self.give();
+        output.bytes.truncate(at);
+        output.end_answer(false);
+        output.give();
         // Ids that stand for the last ones do not change any more.
         let words = if matches!(row.how, How::WaitIf(_)) { asked.clone() } else { args.to_owned() };
         let waiter = Waiter::new(client.clone(), row, run, asked, wishes);
@@ -109,52 +137,36 @@ impl Session {
             Some((receipt, answer)) => waiter.give(receipt, answer),
             None => {
                 client.tell_node(&Reply::Waits);
-                shard.redis.waiters.add(database.volume, &waiter);
+                redis.waiters.add(database.volume, &waiter);
             }
         }
         if ran.is_none() {
             lines.these_changed(&waiter);
-            serve_ready(&shard.redis, &database);
+            serve_ready(&redis, &database);
         }
-        let until = if seconds > 0.0 { shard.common.io.now().plus(Duration::from_secs_f64(seconds.min(SECONDS_MAX))) } else { FOREVER };
-        let until = until.min(self.resumed.unwrap_or(FOREVER));
-        let end = self.wait(&waiter, until).await;
-        shard.redis.waiters.remove(database.volume, &waiter);
-        client.asked.set(shard.common.io.now());
+        let until = self.end_of_wait(redis.common.io.now(), seconds);
+        let end = self.wait(executor, &waiter, until).await;
+        redis.waiters.remove(database.volume, &waiter);
+        client.asked.set(redis.common.io.now());
         client.begin_answer();
         client.conn.end_request();
         if matches!(end, WaitEnd::SentAway) {
             self.again = Some(Restart { words, until });
             return Err(SessionError::Swapped);
         }
-        self.end_wait(&waiter, end).await
+        end_wait(executor, &waiter, end).await
     }
 
-    async fn end_wait(&mut self, waiter: &Waiter, end: WaitEnd) -> Carried {
-        match end {
-            WaitEnd::Given(receipt, bytes) => {
-                self.needed = self.needed.and(receipt);
-                self.out.extend_from_slice(&bytes);
-            }
-            WaitEnd::Over => self.answer().null_array(),
-            WaitEnd::Unblocked => self.answer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
-            WaitEnd::SentAway => {}
-            WaitEnd::Gone => {
-                // What it asked for before is still sent; what it asked for behind this is not carried out.
-                self.end = Some(End::Done);
-                if let Some((_, taken)) = waiter.take() {
-                    self.client.note_doubt();
-                    put_back(&self.database, waiter, &taken).await?;
-                }
-            }
-        }
-        Ok(())
+    /// When a command that blocks from now on times out. 0 seconds mean never. A restarted command keeps its first timeout.
+    fn end_of_wait(&self, now: Mono, seconds: f64) -> Mono {
+        let until = if seconds > 0.0 { now.plus(Duration::from_secs_f64(seconds.min(SECONDS_MAX))) } else { FOREVER };
+        until.min(self.resumed.unwrap_or(FOREVER))
     }
 
     /// Waits for an answer, until the log has what it shows. Meanwhile the client's stream is read: if that ends, the client is gone.
-    async fn wait(&mut self, waiter: &Waiter, until: Mono) -> WaitEnd {
-        let (shard, client) = (self.shard.clone(), self.client.clone());
-        let until = Some(until).filter(|until| *until < FOREVER).into_iter().chain(self.waits_until).min();
+    async fn wait(&mut self, executor: &Executor, waiter: &Waiter, until: Mono) -> WaitEnd {
+        let (redis, client) = (executor.redis.clone(), executor.client.clone());
+        let until = if until < FOREVER { Some(until.min(executor.deadline.unwrap_or(FOREVER))) } else { executor.deadline };
         let (is_gone, log_ended) = (Cell::new(false), RefCell::new(None));
         loop {
             if is_gone.get() || client.conn.has_ended() {
@@ -164,7 +176,7 @@ impl Session {
             if let Some(error) = log_ended.take() {
                 return WaitEnd::Given(Receipt::FULFILLED, format!("-{}\r\n", storage_error(&error)).into_bytes());
             }
-            if given.is_some_and(|receipt| receipt.is_fulfilled(&shard.common.engine))
+            if given.is_some_and(|receipt| receipt.is_fulfilled(&redis.common.engine))
                 && let Some((receipt, answer)) = waiter.take()
             {
                 return WaitEnd::Given(receipt, answer);
@@ -176,27 +188,82 @@ impl Session {
                 match client.unblocked.take() {
                     Some(true) => return WaitEnd::Unblocked,
                     Some(false) => return WaitEnd::Over,
-                    None if until.is_some_and(|until| shard.common.io.now() >= until) || shard.common.is_closing() => return WaitEnd::Over,
+                    None if until.is_some_and(|until| redis.common.io.now() >= until) || redis.common.is_closing() => return WaitEnd::Over,
                     None => {}
                 }
             }
             let told = race(waiter.woken.wait(), race(client.woken.wait(), client.conn.drained.wait()));
             let taking_in = async {
-                self.behind.take_in(&shard, &client.conn).await;
+                self.behind.take_in(&redis.common, &client.conn).await;
                 is_gone.set(true);
             };
             let time = async {
                 match (given, until) {
                     (Some(receipt), _) => {
-                        drop(receipt.fulfilled(&shard.common.engine).await.map_err(|error| log_ended.replace(Some(error))))
+                        drop(receipt.fulfilled(&redis.common.engine).await.map_err(|error| log_ended.replace(Some(error))))
                     }
-                    (None, Some(until)) => shard.common.io.sleep_until(until).await,
+                    (None, Some(until)) => redis.common.io.sleep_until(until).await,
                     (None, None) => std::future::pending().await,
                 }
             };
             race(told, race(taking_in, time)).await;
         }
     }
+
+    /// Waits while CLIENT PAUSE holds this command back. If its client leaves meanwhile, the session ends.
+    pub(super) async fn wait_out_pause(&mut self, executor: &mut Executor, transaction: &Transaction, row: &CommandSpec) {
+        let (redis, client) = (executor.redis.clone(), executor.client.clone());
+        let has_writes =
+            matches!(row.how, How::Own(Server::Exec)) && transaction.queue.as_ref().is_some_and(|queue| queue.queued.may_write);
+        let held = || redis.pause.holds(row, has_writes, redis.common.io.now());
+        if held().is_none() {
+            return;
+        }
+        executor.output.give();
+        client.tally.is_paused.set(true);
+        client.conn.begin_request();
+        redis.pause.waiting.set(redis.pause.waiting.get() + 1);
+        let is_gone = Cell::new(false);
+        while let Some(until) = held() {
+            let is_late = executor.deadline.is_some_and(|until| redis.common.io.now() >= until);
+            if is_late || is_gone.get() || client.conn.has_ended() || redis.common.is_closing() {
+                // Nobody waits for the command any more, so it is not carried out.
+                executor.output.end = Some(End::Done);
+                break;
+            }
+            let until = until.min(executor.deadline.unwrap_or(until));
+            let changed = race(redis.pause.changed.wait(), client.conn.drained.wait());
+            let taking_in = async {
+                self.behind.take_in(&redis.common, &client.conn).await;
+                is_gone.set(true);
+            };
+            race(race(changed, taking_in), redis.common.io.sleep_until(until)).await;
+        }
+        redis.pause.waiting.set(redis.pause.waiting.get() - 1);
+        client.conn.end_request();
+        client.tally.is_paused.set(false);
+    }
+}
+
+async fn end_wait(executor: &mut Executor, waiter: &Waiter, end: WaitEnd) -> Carried {
+    match end {
+        WaitEnd::Given(receipt, bytes) => {
+            executor.output.depend_on(receipt);
+            executor.output.bytes.extend_from_slice(&bytes);
+        }
+        WaitEnd::Over => executor.output.answer().null_array(),
+        WaitEnd::Unblocked => executor.output.answer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+        WaitEnd::SentAway => {}
+        WaitEnd::Gone => {
+            // What it asked for before is still sent; what it asked for behind this is not carried out.
+            executor.output.end = Some(End::Done);
+            if let Some((_, taken)) = waiter.take() {
+                executor.client.note_doubt();
+                put_back(&executor.database, waiter, &taken).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// How a client's wait ends.
@@ -222,7 +289,7 @@ pub(super) struct Behind {
 
 impl Behind {
     /// Takes it in, as far as there is room, until the client's stream ends.
-    pub(super) async fn take_in(&mut self, shard: &Shard, conn: &Conn) {
+    pub(super) async fn take_in(&mut self, common: &Common, conn: &Conn) {
         if self.bytes.len() < UNFINISHED_BYTES_FREE
             && self.reservation.is_none()
             && conn.take_in(&mut self.bytes, UNFINISHED_BYTES_FREE).await
@@ -230,7 +297,7 @@ impl Behind {
             return;
         }
         if self.reservation.is_none() {
-            self.reservation = shard.common.admit.unfinished.try_take(BEHIND_BYTES_MAX);
+            self.reservation = common.admit.unfinished.try_take(BEHIND_BYTES_MAX);
         }
         let room = if self.reservation.is_some() { BEHIND_BYTES_MAX } else { 0 };
         if !conn.take_in(&mut self.bytes, room).await {

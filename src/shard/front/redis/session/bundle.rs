@@ -2,9 +2,13 @@
 //! memtable: half of what a small write costs. Each is still a command by itself, with an answer of its own. Where a write fails or lacks
 //! something, none of them has happened, and they run one by one; reads run up to that place. Scripts count as writes.
 
-use super::{Session, Steps};
+use super::access::Access;
+use super::executor::{Executor, Steps};
+use super::transaction::Transaction;
 use crate::flow::pace;
+use crate::front::redis::Redis;
 use crate::front::redis::client::Wants;
+use crate::keyspace::database::Database;
 use crate::keyspace::figures::Count;
 use crate::keyspace::program::{Step, Work};
 use crate::keyspace::run::{Attempt, Bundle};
@@ -30,10 +34,32 @@ fn kind_of(row: &CommandSpec) -> Option<Bundle> {
     }
 }
 
-impl Session {
+/// Whether the client may send such commands now, and nobody would notice that they run together: it has no transaction, and nobody
+/// watches its commands or waits for what they write.
+fn may_bundle(executor: &Executor, access: &Access, transaction: &Transaction, kind: Bundle) -> bool {
+    let (client, database, redis) = (&executor.client, &executor.database, &executor.redis);
+    let is_plain = !transaction.is_open() && client.wants.get() == Wants::All && !client.conn.is_listening();
+    let is_served = client.about.borrow().is_known && !access.is_elsewhere() && !executor.is_swapped();
+    let is_free = !redis.monitors.is_on() && !redis.pause.is_on() && database.turns.admits(kind == Bundle::Writes);
+    let may_write = || redis.waiters.count() == 0 && database.room.is_enough(redis.shared.limit.get());
+    is_plain && is_served && is_free && (kind == Bundle::Reads || may_write())
+}
+
+/// The part of a session that looks ahead at pipelined requests, to prefetch their keys and to run them as bundles.
+#[derive(Default)]
+pub(super) struct Pipeline {
+    /// The table row of the last command.
+    pub last_row: Option<&'static CommandSpec>,
+    /// Requests that were parsed ahead.
+    ahead: Ahead,
+    /// How many commands still run one by one before the next bundle is tried.
+    apart: usize,
+}
+
+impl Pipeline {
     /// Begins to load what the next requests look up: a miss costs as much as all else that a small request does. That is done already
     /// for `prefetched` of them. Gives for how many it is done behind the next one. `ahead` keeps the words that were read for it.
-    pub(super) fn prefetch(&mut self, reader: &RequestReader, prefetched: usize) -> usize {
+    pub(super) fn prefetch(&mut self, database: &Database, reader: &RequestReader, prefetched: usize) -> usize {
         self.ahead.clear();
         if prefetched > 0 {
             return prefetched - 1;
@@ -44,16 +70,23 @@ impl Session {
         // Of a queue or a rank index, memory has what the request before has used.
         let other = |at: &usize| !is_same(keys[*at], keys[at.wrapping_sub(1) % PREFETCH_MAX]);
         if (1..count).any(|at| other(&at)) {
-            let is_written = self.row.is_some_and(|row| row.is_write || matches!(row.how, How::Eval));
-            self.database.prefetch((0..count).filter(other).map(|at| keys[at]), is_written);
+            let is_written = self.last_row.is_some_and(|row| row.is_write || matches!(row.how, How::Eval));
+            database.prefetch((0..count).filter(other).map(|at| keys[at]), is_written);
         }
         count.saturating_sub(1)
     }
 
     /// Carries out the small commands that come next, up to `count` of them. How many these were; 0: the next one runs by itself.
-    pub(super) fn run_bundle(&mut self, reader: &mut RequestReader, count: usize) -> usize {
+    pub(super) fn run_bundle(
+        &mut self,
+        executor: &mut Executor,
+        access: &Access,
+        transaction: &Transaction,
+        reader: &mut RequestReader,
+        count: usize,
+    ) -> usize {
         // A client whose last command was a small one will mostly send more of them.
-        if count < 2 || self.row.and_then(kind_of).is_none() {
+        if count < 2 || self.last_row.and_then(kind_of).is_none() {
             return 0;
         }
         if self.apart > 0 {
@@ -61,10 +94,14 @@ impl Session {
             return 0;
         }
         let mut ahead = std::mem::take(&mut self.ahead);
-        let rows = self.look_ahead(reader, &mut ahead, count.min(COMMANDS_MAX));
+        let rows = self.look_ahead(&executor.redis, access, reader, &mut ahead, count.min(COMMANDS_MAX));
         let kind = rows.first().and_then(|row| kind_of(row));
-        let ran =
-            kind.filter(|kind| rows.len() > 1 && self.may_bundle(*kind)).map_or(0, |kind| self.run_these(reader, &ahead, &rows, kind));
+        let ran = match kind {
+            Some(kind) if rows.len() > 1 && may_bundle(executor, access, transaction, kind) => {
+                self.run_these(executor, access, transaction, (reader, &ahead), &rows, kind)
+            }
+            _ => 0,
+        };
         reader.skip(&ahead, ran);
         self.apart = match kind {
             _ if ran > 0 => 0,
@@ -76,30 +113,23 @@ impl Session {
         ran
     }
 
-    /// Whether the client may send such commands now, and nobody would notice that they run together: it has no transaction, and nobody
-    /// watches its commands or waits for what they write.
-    fn may_bundle(&self, kind: Bundle) -> bool {
-        let (client, database, redis) = (&self.client, &self.database, &self.shard.redis);
-        let is_plain = self.queue.is_none() && client.wants.get() == Wants::All && !client.conn.is_listening();
-        let is_served = client.about.borrow().is_known && !self.is_elsewhere() && !self.is_swapped();
-        let is_free = !redis.monitors.is_on() && !redis.pause.is_on() && database.turns.admits(kind == Bundle::Writes);
-        let may_write = || redis.waiters.count() == 0 && database.room.is_enough(redis.shared.limit.get());
-        is_plain && is_served && is_free && (kind == Bundle::Reads || may_write())
-    }
-
     /// The commands of the next requests, as long as they are small ones of the same kind.
-    fn look_ahead(&self, reader: &RequestReader, ahead: &mut Ahead, count: usize) -> Vec<&'static CommandSpec> {
+    fn look_ahead(
+        &self,
+        redis: &Redis,
+        access: &Access,
+        reader: &RequestReader,
+        ahead: &mut Ahead,
+        count: usize,
+    ) -> Vec<&'static CommandSpec> {
         let mut rows: Vec<&'static CommandSpec> = Vec::with_capacity(count);
         while rows.len() < count && (rows.len() < ahead.count() || reader.look_ahead(ahead, BYTES_MAX)) {
             let args = reader.args_ahead(ahead, rows.len());
-            let last = rows.last().copied().or(self.row);
+            let last = rows.last().copied().or(self.last_row);
             let is_like = |row: &CommandSpec| kind_of(row).is_some() && rows.first().is_none_or(|first| kind_of(first) == kind_of(row));
             match last.filter(|row| row.is_named(args)).or_else(|| row_of(args)) {
                 Some(row)
-                    if is_like(row)
-                        && row.takes(args.len())
-                        && self.shard.redis.profiler.may_be_quick(row, args)
-                        && self.has_rights(row, args) =>
+                    if is_like(row) && row.takes(args.len()) && redis.profiler.may_be_quick(row, args) && access.has_rights(row, args) =>
                 {
                     rows.push(row);
                 }
@@ -110,39 +140,47 @@ impl Session {
     }
 
     /// Gives how many have run.
-    fn run_these(&mut self, reader: &RequestReader, ahead: &Ahead, rows: &[&'static CommandSpec], kind: Bundle) -> usize {
-        let work = |row: &CommandSpec| if let How::Run(run) = row.how { Work::Pure(run) } else { Work::Script(self.user()) };
+    fn run_these(
+        &mut self,
+        executor: &mut Executor,
+        access: &Access,
+        transaction: &Transaction,
+        (reader, ahead): (&RequestReader, &Ahead),
+        rows: &[&'static CommandSpec],
+        kind: Bundle,
+    ) -> usize {
+        let work = |row: &CommandSpec| if let How::Run(run) = row.how { Work::Pure(run) } else { Work::Script(access.user()) };
         let steps: Vec<Step<'_>> =
             rows.iter().enumerate().map(|(at, row)| Step { run: work(row), args: reader.args_ahead(ahead, at) }).collect();
-        let (shard, database, at) = (self.shard.clone(), self.database.clone(), self.out.len());
+        let (redis, database, at) = (executor.redis.clone(), executor.database.clone(), executor.output.bytes.len());
         let cost = || pace::cost(steps.iter().map(|step| step.args.bytes()).sum(), steps.len());
-        if kind == Bundle::Writes && !shard.common.may_write(cost()) {
+        if kind == Bundle::Writes && !redis.common.may_write(cost()) {
             return 0;
         }
         let attempt = Attempt::of_bundle(&database, kind, rows);
-        self.may_be_older = kind == Bundle::Reads;
-        let done = self.try_steps(&database, Steps::Few(&steps), &attempt, 0);
-        self.may_be_older = false;
+        executor.may_be_older = kind == Bundle::Reads && transaction.watched.is_empty();
+        let done = executor.try_steps(&database, Steps::Few(&steps), &attempt, 0);
+        executor.may_be_older = false;
         let Ok(receipt) = done else { return 0 };
-        let beyond = (self.out.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
+        let beyond = (executor.output.bytes.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
         if beyond > 0 {
-            let reservation = shard.common.admit.answers.try_take(beyond);
+            let reservation = redis.common.admit.answers.try_take(beyond);
             if reservation.is_none() && kind == Bundle::Reads {
                 // One by one they wait for memory.
-                self.out.truncate(at);
+                executor.output.bytes.truncate(at);
                 return 0;
             }
-            self.reservations.extend(reservation);
+            executor.output.reservations.extend(reservation);
         }
-        self.needed = self.needed.and(receipt);
+        executor.output.depend_on(receipt);
         let rows = &rows[..attempt.ran.get()];
-        self.note_requests(rows.len(), kind == Bundle::Writes);
-        shard.redis.figures.add(Count::Commands, rows.len() as u64);
-        shard.redis.profiler.measured_together(&self.client, rows);
-        self.client.last.set(shard.common.io.now());
-        self.row = rows.last().copied();
-        if self.row.is_some() {
-            self.client.last_command.set(self.row);
+        executor.output.note_requests(rows.len(), kind == Bundle::Writes);
+        redis.figures.add(Count::Commands, rows.len() as u64);
+        redis.profiler.measured_together(&executor.client, rows);
+        executor.client.last.set(redis.common.io.now());
+        self.last_row = rows.last().copied();
+        if self.last_row.is_some() {
+            executor.client.last_command.set(self.last_row);
         }
         rows.len()
     }

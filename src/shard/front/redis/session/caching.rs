@@ -1,12 +1,15 @@
 //! CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
 
-use super::{Carried, Session, Steps};
-use crate::flow::receipt::Receipt;
-use crate::front::redis::client::{Keeps, Mode, Topic};
+use super::executor::Carried;
+use super::messages::be_known;
+use super::output::Output;
+use crate::front::redis::Redis;
+use crate::front::redis::client::{Client, Keeps, Mode, Topic};
 use crate::front::redis::words::Question;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::strings::integer;
 use ringkv_wire::resp::Args;
+use std::rc::Rc;
 
 /// Of one client. They are compared with each other, and with every key that is written.
 const PREFIXES_MAX: usize = 1024;
@@ -96,121 +99,101 @@ impl TrackingOptions {
     }
 }
 
-impl Session {
-    /// These are about to run: what they read is remembered if the client keeps copies.
-    pub(super) fn begin_reads(&self, steps: Steps<'_>) {
-        let tracking = &self.shard.redis.tracking;
-        match steps {
-            Steps::Few(steps) => tracking.begin(&self.client, &self.database, steps.iter().copied()),
-            Steps::Many(portion) => tracking.begin(&self.client, &self.database, portion.steps()),
-        }
+/// CLIENT TRACKING.
+pub(super) async fn tracking(redis: &Rc<Redis>, client: &Rc<Client>, output: &mut Output, args: Args<'_>) -> Carried {
+    let asked = match TrackingOptions::parse(args) {
+        Ok(asked) => asked,
+        Err(stop) => return say_stop(output, stop),
+    };
+    if let Some(id) = asked.redirect
+        && redis.ask_cores(Question::Target(id)).await?.count == 0
+    {
+        output.answer().error("ERR The client ID you want redirect to does not exist");
+        return Ok(());
     }
-
-    /// A long command has run. Others may have changed what it read since, so the client is to keep nothing.
-    pub(super) fn void_long_reads(&self) {
-        if self.client.keeps_reads() {
-            self.shard.redis.tracking.void(&self.client, None, Receipt::FULFILLED);
-        }
-    }
-
-    /// CLIENT TRACKING.
-    pub(super) async fn tracking(&mut self, args: Args<'_>) -> Carried {
-        let asked = match TrackingOptions::parse(args) {
-            Ok(asked) => asked,
-            Err(stop) => return self.say_stop(stop),
-        };
-        if let Some(id) = asked.redirect
-            && self.shard.redis.ask_cores(Question::Target(id)).await?.count == 0
-        {
-            self.answer().error("ERR The client ID you want redirect to does not exist");
-            return Ok(());
-        }
-        if args.is(2, "off") {
-            self.stop_tracking();
-        } else if args.is(2, "on") {
-            let old = self.client.about.borrow().tracking.clone();
-            match asked.mode(old.as_ref()) {
-                Ok(mode) => {
-                    mode.prefixes.iter().for_each(|prefix| self.shard.redis.channels.listen_to(&self.client, Topic::Prefix, prefix));
-                    self.client.about.borrow_mut().tracking = Some(mode);
-                    self.client.conn.set_listening(true);
-                    self.be_known().await;
-                }
-                Err(stop) => return self.say_stop(stop),
+    if args.is(2, "off") {
+        stop_tracking(redis, client);
+    } else if args.is(2, "on") {
+        let old = client.about.borrow().tracking.clone();
+        match asked.mode(old.as_ref()) {
+            Ok(mode) => {
+                mode.prefixes.iter().for_each(|prefix| redis.channels.listen_to(client, Topic::Prefix, prefix));
+                client.about.borrow_mut().tracking = Some(mode);
+                client.conn.set_listening(true);
+                be_known(redis).await;
             }
-        } else {
-            return self.say_stop(SYNTAX.into());
+            Err(stop) => return say_stop(output, stop),
         }
-        self.answer().ok();
-        Ok(())
+    } else {
+        return say_stop(output, SYNTAX.into());
     }
+    output.answer().ok();
+    Ok(())
+}
 
-    fn say_stop(&mut self, stop: CommandError) -> Carried {
-        if let CommandError::Reply(text) = stop {
-            self.answer().error(&text);
+fn say_stop(output: &mut Output, stop: CommandError) -> Carried {
+    if let CommandError::Reply(text) = stop {
+        output.answer().error(&text);
+    }
+    Ok(())
+}
+
+pub(super) fn stop_tracking(redis: &Rc<Redis>, client: &Rc<Client>) {
+    let mode = client.about.borrow_mut().tracking.take().unwrap_or_default();
+    mode.prefixes.iter().for_each(|prefix| redis.channels.stop_listening(client, Topic::Prefix, prefix));
+    client.names_kept.set(false);
+}
+
+/// CLIENT CACHING: about the next command, or transaction.
+pub(super) fn caching(client: &Rc<Client>, output: &mut Output, args: Args<'_>) -> Done {
+    let keeps = client.about.borrow().tracking.as_ref().map(|mode| mode.keeps);
+    let Some(keeps) = keeps else {
+        return Err("ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled".into());
+    };
+    match () {
+        () if args.is(2, "yes") && keeps != Keeps::Named => {
+            return Err("ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.".into());
         }
-        Ok(())
-    }
-
-    pub(super) fn stop_tracking(&mut self) {
-        let mode = self.client.about.borrow_mut().tracking.take().unwrap_or_default();
-        mode.prefixes.iter().for_each(|prefix| self.shard.redis.channels.stop_listening(&self.client, Topic::Prefix, prefix));
-        self.client.names_kept.set(false);
-    }
-
-    /// CLIENT CACHING: about the next command, or transaction.
-    pub(super) fn caching(&mut self, args: Args<'_>) -> Done {
-        let keeps = self.client.about.borrow().tracking.as_ref().map(|mode| mode.keeps);
-        let Some(keeps) = keeps else {
-            return Err(
-                "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled".into()
-            );
-        };
-        match () {
-            () if args.is(2, "yes") && keeps != Keeps::Named => {
-                return Err("ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.".into());
-            }
-            () if args.is(2, "no") && keeps != Keeps::Others => {
-                return Err("ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.".into());
-            }
-            () if args.is(2, "yes") || args.is(2, "no") => self.client.names_kept.set(true),
-            () => return Err(SYNTAX.into()),
+        () if args.is(2, "no") && keeps != Keeps::Others => {
+            return Err("ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.".into());
         }
-        self.answer().ok();
-        Ok(())
+        () if args.is(2, "yes") || args.is(2, "no") => client.names_kept.set(true),
+        () => return Err(SYNTAX.into()),
     }
+    output.answer().ok();
+    Ok(())
+}
 
-    /// CLIENT TRACKINGINFO.
-    pub(super) fn tracking_info(&mut self) {
-        let (mode, is_named) = (self.client.about.borrow().tracking.clone(), self.client.names_kept.get());
-        let is_on = mode.is_some();
-        let mode = mode.unwrap_or_default();
-        let flags = [
-            (if is_on { "on" } else { "off" }, true),
-            ("bcast", mode.is_broadcast),
-            ("optin", mode.keeps == Keeps::Named),
-            ("caching-yes", mode.keeps == Keeps::Named && is_named),
-            ("optout", mode.keeps == Keeps::Others),
-            ("caching-no", mode.keeps == Keeps::Others && is_named),
-            ("noloop", mode.skips_own),
-            ("broken_redirect", mode.is_broken),
-        ];
-        let flags: Vec<&str> = flags.into_iter().filter(|(_, is_so)| *is_so).map(|(flag, _)| flag).collect();
-        let mut answer = self.answer();
-        answer.map(3);
-        answer.bulk(b"flags");
-        answer.set(flags.len());
-        flags.iter().for_each(|flag| answer.bulk(flag.as_bytes()));
-        answer.bulk(b"redirect");
-        answer.int(if is_on { mode.redirect as i64 } else { -1 });
-        answer.bulk(b"prefixes");
-        answer.array(mode.prefixes.len());
-        mode.prefixes.iter().for_each(|prefix| answer.bulk(prefix));
-    }
+/// CLIENT TRACKINGINFO.
+pub(super) fn tracking_info(client: &Rc<Client>, output: &mut Output) {
+    let (mode, is_named) = (client.about.borrow().tracking.clone(), client.names_kept.get());
+    let is_on = mode.is_some();
+    let mode = mode.unwrap_or_default();
+    let flags = [
+        (if is_on { "on" } else { "off" }, true),
+        ("bcast", mode.is_broadcast),
+        ("optin", mode.keeps == Keeps::Named),
+        ("caching-yes", mode.keeps == Keeps::Named && is_named),
+        ("optout", mode.keeps == Keeps::Others),
+        ("caching-no", mode.keeps == Keeps::Others && is_named),
+        ("noloop", mode.skips_own),
+        ("broken_redirect", mode.is_broken),
+    ];
+    let flags: Vec<&str> = flags.into_iter().filter(|(_, is_so)| *is_so).map(|(flag, _)| flag).collect();
+    let mut answer = output.answer();
+    answer.map(3);
+    answer.bulk(b"flags");
+    answer.set(flags.len());
+    flags.iter().for_each(|flag| answer.bulk(flag.as_bytes()));
+    answer.bulk(b"redirect");
+    answer.int(if is_on { mode.redirect as i64 } else { -1 });
+    answer.bulk(b"prefixes");
+    answer.array(mode.prefixes.len());
+    mode.prefixes.iter().for_each(|prefix| answer.bulk(prefix));
+}
 
-    /// CLIENT GETREDIR.
-    pub(super) fn redirection(&mut self) {
-        let redirect = self.client.about.borrow().tracking.as_ref().map_or(-1, |mode| mode.redirect as i64);
-        self.answer().int(redirect);
-    }
+/// CLIENT GETREDIR.
+pub(super) fn redirection(client: &Rc<Client>, output: &mut Output) {
+    let redirect = client.about.borrow().tracking.as_ref().map_or(-1, |mode| mode.redirect as i64);
+    output.answer().int(redirect);
 }

@@ -7,8 +7,8 @@
 //! An answer that is too large to be made unasked waits until its client's connection has room, and so does its lane. Where the connection
 //! lies on another core, that core fetches the answer when there is room.
 
+use super::Session;
 use super::call_relay::relay_calls;
-use super::{Client, Session};
 use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use crate::common::conn::Conn;
 use crate::common::mailbox::{Holds, Mail};
@@ -17,8 +17,7 @@ use crate::flow::commits::Pending;
 use crate::flow::pace;
 use crate::flow::receipt::Receipt;
 use crate::front::redis::calls::{Job, Lane, Ran};
-use crate::front::redis::client::About;
-use crate::front::redis::swap::find_database;
+use crate::front::redis::client::{About, Client};
 use crate::front::redis::words::Word;
 use crate::front::shard::Shard;
 use crate::keyspace::figures::Count;
@@ -27,13 +26,12 @@ use crate::keyspace::run::Attempt;
 use ringkv_acl::{DEFAULT, NODE, UserId};
 use ringkv_base::limits::{CHUNK_BYTES, DATABASES};
 use ringkv_base::record::Version;
-use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::{Class, SocketAddr, within};
 use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Request};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, encode_request};
-use ringkv_wire::resp::{Answer, OwnedArgs};
+use ringkv_wire::resp::Answer;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -362,23 +360,4 @@ fn encoded(deadline_ms: u32, call: Call<'_>) -> (Form, Vec<u8>) {
     let mut frame = Vec::new();
     encode_request(&mut frame, 0, &request);
     (Form::from(&request), frame.split_off(HEADER_BYTES))
-}
-
-impl Session {
-    /// Carries one command out: its answer, and the receipt that holds it. None: nothing was done, since another core has
-    /// the database now.
-    async fn run_call(shard: &Rc<Shard>, client: Rc<Client>, deadline: Mono, args: &OwnedArgs) -> Option<(Receipt, Vec<u8>)> {
-        let number = client.about.borrow().database;
-        let mut session = Session::new(shard.clone(), client, find_database(&shard.redis, number).await.ok()?);
-        session.waits_until = Some(deadline);
-        session.handle(args.args()).await;
-        while let Some(again) = session.again.take() {
-            if session.end.is_some() {
-                return None;
-            }
-            session.resumed = Some(again.until);
-            session.handle(again.words.args()).await;
-        }
-        Some((session.needed, session.out))
-    }
 }

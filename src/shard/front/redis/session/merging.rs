@@ -3,7 +3,8 @@
 //! In a cluster such a client needs no leader. It stays on a core of its own node, is relayed when it uses another database, and comes back
 //! when it selects this one again.
 
-use super::{End, Session};
+use super::Session;
+use super::output::End;
 use crate::front::own::OwnRequest;
 use crate::front::redis::client::Wants;
 use crate::front::rights::row_for_rules;
@@ -28,37 +29,19 @@ pub(super) fn is_own(args: Args<'_>) -> bool {
 }
 
 impl Session {
-    #[inline]
-    pub(super) fn is_merging(&self) -> bool {
-        self.shard.common.node.redis().has_merging()
-            && self.shard.common.node.redis().is_merging(self.client.about.borrow().database)
-            && !self.shows_slots()
-    }
-
-    /// The client's keys are not in a database of this core.
-    #[inline]
-    pub(super) fn is_elsewhere(&self) -> bool {
-        self.shard.has_databases_elsewhere() || self.is_merging() || self.shows_slots()
-    }
-
-    #[inline]
-    pub(super) fn may_be_elsewhere(&self) -> bool {
-        self.shard.common.node.redis().has_merging() || self.shard.has_databases_elsewhere() || self.shows_slots()
-    }
-
     /// Carries out the commands of one key that come next, side by side. Those of the same key keep their order. A leader gives the client
     /// back to its node instead.
     pub(super) async fn merge_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
-        if self.again.is_some() || self.queue.is_some() || self.client.is_subscribed() {
+        if self.blocking.again.is_some() || self.transaction.is_open() || self.client.is_subscribed() {
             return None;
         }
-        if self.shard.common.engine.has_journal() {
-            self.give();
+        if self.redis.common.engine.has_journal() {
+            self.executor.output.give();
             let state = SessionState { goes_home: true, ..self.client.state() };
             self.client.tell_node(&Reply::End { unfinished: reader.rest().len() as u64, state });
             return Some(End::Done);
         }
-        let redis = &self.shard.clone().redis;
+        let redis = self.redis.clone();
         let mut ahead = Ahead::default();
         while self.client.about.borrow().is_known
             && self.client.wants.get() == Wants::All
@@ -71,7 +54,7 @@ impl Session {
                 let args = reader.args_ahead(&ahead, asked.len());
                 let (Some(own), Some(row)) = (args.get(0).and_then(commands::named), row_of(args)) else { break };
                 let is_small = own.is_write && own.takes(args.len()) || row.has_flag(Flag::SmallRead);
-                if !is_small || !self.has_rights(row, args) {
+                if !is_small || !self.access.has_rights(row, args) {
                     break;
                 }
                 asked.push(self.ask_namespace(args));
@@ -81,8 +64,8 @@ impl Session {
             }
             reader.skip(&ahead, asked.len());
             redis.figures.add(Count::Commands, asked.len() as u64);
-            match self.end_or_give().await {
-                None if !asked.is_empty() => self.client.last.set(self.shard.common.io.now()),
+            match self.executor.output.end_or_give().await {
+                None if !asked.is_empty() => self.client.last.set(self.redis.common.io.now()),
                 end => return end,
             }
         }
@@ -90,7 +73,7 @@ impl Session {
     }
 
     fn ask_namespace(&self, args: Args<'_>) -> Rc<OwnRequest> {
-        let namespace = self.shard.common.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
+        let namespace = self.redis.common.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
         let command = Command::NamespaceCall { words: args.iter().collect::<Vec<_>>().into() };
         OwnRequest::begin(&self.shard, &Request { deadline_ms: 0, namespace, levels: LevelsAsked::default(), command })
     }
@@ -118,10 +101,10 @@ impl Session {
         if !self.client.about.borrow().is_known {
             return self.refuse("NOAUTH Authentication required.");
         }
-        if let Some(row) = row_for_rules(args).filter(|row| !self.has_rights(row, args)) {
+        if let Some(row) = row_for_rules(args).filter(|row| !self.access.has_rights(row, args)) {
             return self.refuse_for_rights(row, args);
         }
-        if self.queue.is_some() {
+        if self.transaction.is_open() {
             return self.refuse(&needs_order(b"multi"));
         }
         self.answer_from(&self.ask_namespace(args), args).await;
@@ -129,21 +112,21 @@ impl Session {
 
     /// True: a namespace has answered the command, or the leader will, or it was refused.
     pub(super) async fn went_elsewhere(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
-        if self.shows_slots() {
+        if self.access.shows_slots {
             return self.answer_for_slots(row, args).await;
         }
-        let is_away = self.shard.has_databases_elsewhere();
+        let is_away = self.access.has_databases_elsewhere;
         if self.names_merging_database(row, args) {
             self.refuse(&needs_order(row.name.as_bytes()));
-        } else if !self.is_merging() {
+        } else if !self.access.is_merging() {
             if !is_away || row.has_flag(Flag::Handshake) {
                 return false;
             }
-            self.begin_anew(args);
-            self.end = Some(End::Relayed);
+            self.blocking.begin_anew(args);
+            self.executor.output.end = Some(End::Relayed);
         } else if matches!(row.how, How::Own(Server::Multi)) {
             // Libraries send the whole transaction before they read this. None of it may run.
-            self.queue.get_or_insert_default();
+            self.transaction.queue.get_or_insert_default();
             self.refuse(&needs_order(b"multi"));
         } else {
             let is_about_node = row.has_flag(Flag::InConnectionGroup) || row.has_flag(Flag::AboutNode);
@@ -151,8 +134,8 @@ impl Session {
             if is_about_node || is_keyless && !is_away || matches!(row.how, How::Own(Server::Exec | Server::Discard)) {
                 return false;
             }
-            self.wait_out_pause(row).await;
-            if self.end.is_none() {
+            self.blocking.wait_out_pause(&mut self.executor, &self.transaction, row).await;
+            if self.executor.output.end.is_none() {
                 self.merge_own(args).await;
             }
         }
@@ -163,10 +146,10 @@ impl Session {
     fn names_merging_database(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         let is_one = |at: usize| {
             let number = args.get(at).and_then(parse_i64).and_then(|number| u8::try_from(number).ok());
-            number.is_some_and(|number| self.shard.common.node.redis().is_merging(number))
+            number.is_some_and(|number| self.redis.common.node.redis().is_merging(number))
         };
         match (row.how, row.action) {
-            (How::Own(Server::Select), _) => self.queue.is_some() && is_one(1),
+            (How::Own(Server::Select), _) => self.transaction.is_open() && is_one(1),
             (How::Own(Server::Swapdb), _) => is_one(1) || is_one(2),
             (_, Action::Move) => is_one(2),
             (_, Action::Copy) => (3..args.len()).any(|at| args.is(at, "db") && is_one(at + 1)),

@@ -3,8 +3,9 @@
 //! From the first key that is read to the last one that is deleted, nobody writes to the database, so what is deleted is what was sent.
 //! Reads go on. Should the connection break, the target may have keys that stay here, too; none is lost.
 
-use super::{Carried, Session, SessionError, Step, Steps, Work};
+use super::executor::{Carried, Executor, SessionError, Steps};
 use crate::front::redis::target::{Lost, Target};
+use crate::keyspace::program::{Step, Work};
 use ringkv_command::db::CommandError;
 use ringkv_command::keys::{del, exists};
 use ringkv_command::migrate::{Migrate, depart};
@@ -30,88 +31,86 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-impl Session {
-    pub(super) async fn migrate(&mut self, args: Args<'_>) -> Carried {
-        let asked = match Migrate::parse(args) {
-            Ok(asked) => asked,
-            Err(CommandError::Reply(text)) => {
-                self.refuse(&text);
-                return Ok(());
-            }
-            Err(CommandError::Retry) => return Ok(()),
-        };
-        self.give();
-        if asked.keys.is_empty() || !self.has_any(asked.keys).await? {
-            self.answer().status("NOKEY");
+pub(super) async fn migrate(executor: &mut Executor, args: Args<'_>) -> Carried {
+    let asked = match Migrate::parse(args) {
+        Ok(asked) => asked,
+        Err(CommandError::Reply(text)) => {
+            executor.output.answer().error(&text);
             return Ok(());
         }
-        match self.send_keys(&asked).await? {
-            Ok(None) => self.answer().ok(),
-            Ok(Some(refused)) => self.answer().error(&refused),
-            Err(lost) => self.answer().error(lost.text()),
-        }
-        Ok(())
+        Err(CommandError::Retry) => return Ok(()),
+    };
+    executor.output.give();
+    if asked.keys.is_empty() || !has_any(executor, asked.keys).await? {
+        executor.output.answer().status("NOKEY");
+        return Ok(());
     }
-
-    async fn has_any(&mut self, keys: Args<'_>) -> Result<bool, SessionError> {
-        let words = words(b"exists", keys.iter());
-        let at = self.run(&[Step { run: Work::Pure(exists), args: words.args() }], None).await?;
-        Ok(self.out.split_off(at) != b":0\r\n")
+    match send_keys(executor, &asked).await? {
+        Ok(None) => executor.output.answer().ok(),
+        Ok(Some(refused)) => executor.output.answer().error(&refused),
+        Err(lost) => executor.output.answer().error(lost.text()),
     }
+    Ok(())
+}
 
-    /// Sends keys, and deletes those that the target has taken: the first error, if there was one.
-    async fn send_keys(&mut self, asked: &Migrate<'_>) -> Result<Result<Option<String>, Lost>, SessionError> {
-        let shard = self.shard.clone();
-        let mut target = match Target::connect(&shard.common.io, asked.host, asked.port, asked.patience).await {
-            Ok(target) => target,
-            Err(lost) => return Ok(Err(lost)),
-        };
-        match log_in(&mut target, asked).await {
-            Ok(None) => {}
-            ended => return Ok(ended),
-        }
-        let _quiet = self.database.turns.take_writes().await;
-        if self.is_swapped() {
-            return Err(SessionError::Swapped);
-        }
-        let (mut keys, mut refused) = (asked.keys.iter().peekable(), None);
-        while keys.peek().is_some() {
-            let (mut sent, mut bytes) = (Vec::new(), Vec::new());
-            while sent.len() < TOGETHER_KEYS && bytes.len() < TOGETHER_BYTES {
-                let Some(key) = keys.next() else { break };
-                match self.packed(key, asked.replaces).await? {
-                    Ok(Some(mut request)) => {
-                        bytes.append(&mut request);
-                        sent.push(key);
-                    }
-                    Ok(None) => {}
-                    Err(text) => refused = refused.or(Some(text)),
+async fn has_any(executor: &mut Executor, keys: Args<'_>) -> Result<bool, SessionError> {
+    let words = words(b"exists", keys.iter());
+    let at = executor.run(&[Step { run: Work::Pure(exists), args: words.args() }], None).await?;
+    Ok(executor.output.bytes.split_off(at) != b":0\r\n")
+}
+
+/// Sends keys, and deletes those that the target has taken: the first error, if there was one.
+async fn send_keys(executor: &mut Executor, asked: &Migrate<'_>) -> Result<Result<Option<String>, Lost>, SessionError> {
+    let redis = executor.redis.clone();
+    let mut target = match Target::connect(&redis.common.io, asked.host, asked.port, asked.patience).await {
+        Ok(target) => target,
+        Err(lost) => return Ok(Err(lost)),
+    };
+    match log_in(&mut target, asked).await {
+        Ok(None) => {}
+        ended => return Ok(ended),
+    }
+    let _quiet = executor.database.turns.take_writes().await;
+    if executor.is_swapped() {
+        return Err(SessionError::Swapped);
+    }
+    let (mut keys, mut refused) = (asked.keys.iter().peekable(), None);
+    while keys.peek().is_some() {
+        let (mut sent, mut bytes) = (Vec::new(), Vec::new());
+        while sent.len() < TOGETHER_KEYS && bytes.len() < TOGETHER_BYTES {
+            let Some(key) = keys.next() else { break };
+            match packed(executor, key, asked.replaces).await? {
+                Ok(Some(mut request)) => {
+                    bytes.append(&mut request);
+                    sent.push(key);
                 }
-            }
-            let (taken, ended) = deliver(&mut target, &sent, &bytes, &mut refused).await;
-            if !asked.copies && !taken.is_empty() {
-                let words = words(b"del", taken);
-                self.run_alone(Steps::Few(&[Step { run: Work::Pure(del), args: words.args() }]), Some(words.args().bytes())).await?;
-                self.out.clear();
-            }
-            if let Err(lost) = ended {
-                return Ok(refused.map_or(Err(lost), |text| Ok(Some(text))));
+                Ok(None) => {}
+                Err(text) => refused = refused.or(Some(text)),
             }
         }
-        Ok(Ok(refused))
+        let (taken, ended) = deliver(&mut target, &sent, &bytes, &mut refused).await;
+        if !asked.copies && !taken.is_empty() {
+            let words = words(b"del", taken);
+            executor.run_alone(Steps::Few(&[Step { run: Work::Pure(del), args: words.args() }]), Some(words.args().bytes())).await?;
+            executor.output.bytes.clear();
+        }
+        if let Err(lost) = ended {
+            return Ok(refused.map_or(Err(lost), |text| Ok(Some(text))));
+        }
     }
+    Ok(Ok(refused))
+}
 
-    /// The request that stores a key at the target. None: there is no such key. An error: it cannot be sent.
-    async fn packed(&mut self, key: &[u8], replaces: bool) -> Result<Result<Option<Vec<u8>>, String>, SessionError> {
-        let words = words(b"migrate", [key].into_iter().chain(replaces.then_some(&b"REPLACE"[..])));
-        self.run_alone(Steps::Few(&[Step { run: Work::Pure(depart), args: words.args() }]), None).await?;
-        let said = std::mem::take(&mut self.out);
-        Ok(match said.first() {
-            Some(b'*') => Ok(Some(said)),
-            Some(b'-') => Err(String::from_utf8_lossy(&said[1..]).trim_end().to_owned()),
-            _ => Ok(None),
-        })
-    }
+/// The request that stores a key at the target. None: there is no such key. An error: it cannot be sent.
+async fn packed(executor: &mut Executor, key: &[u8], replaces: bool) -> Result<Result<Option<Vec<u8>>, String>, SessionError> {
+    let words = words(b"migrate", [key].into_iter().chain(replaces.then_some(&b"REPLACE"[..])));
+    executor.run_alone(Steps::Few(&[Step { run: Work::Pure(depart), args: words.args() }]), None).await?;
+    let said = std::mem::take(&mut executor.output.bytes);
+    Ok(match said.first() {
+        Some(b'*') => Ok(Some(said)),
+        Some(b'-') => Err(String::from_utf8_lossy(&said[1..]).trim_end().to_owned()),
+        _ => Ok(None),
+    })
 }
 
 fn refusal(text: &str) -> String {

@@ -1,41 +1,20 @@
 //! How a client comes to another database: it says SELECT, or SWAPDB gives its number to another one. Where that lies on another core, the
 //! connection moves there, with what its client has begun.
 
-use super::blocking::FOREVER;
+use super::Session;
+use super::blocking::Restart;
+use super::executor::{Carried, Executor};
+use super::output::End;
 use super::transaction::{Queue, Queued};
-use super::{Carried, End, Session, Wants};
-use crate::front::redis::client::Client;
+use crate::front::redis::client::{Client, Wants};
 use crate::front::redis::swap::find_database;
 use crate::front::redis::words::{Question, SwapQuestion};
 use ringkv_base::limits::DATABASES;
-use ringkv_base::time::Mono;
 use ringkv_command::db::NOT_INTEGER;
 use ringkv_command::strings::integer;
 use ringkv_command::table::{CommandSpec, How, Server};
-use ringkv_engine::EngineError;
 use ringkv_wire::number::parse_i64;
-use ringkv_wire::resp::{Args, OwnedArgs};
-
-/// Why a command was not carried out. Nothing of it has happened.
-#[derive(Debug)]
-pub(super) enum SessionError {
-    Failed(EngineError),
-    /// SWAPDB has given its client another database meanwhile. It begins anew there.
-    Swapped,
-}
-
-impl From<EngineError> for SessionError {
-    fn from(error: EngineError) -> SessionError {
-        SessionError::Failed(error)
-    }
-}
-
-/// A command that begins anew in another database.
-pub(super) struct Restart {
-    pub words: OwnedArgs,
-    /// It waits for others until then (BLPOP), however long it says.
-    pub until: Mono,
-}
+use ringkv_wire::resp::Args;
 
 /// What goes along with a connection beside `About`.
 pub(super) struct SessionState {
@@ -74,8 +53,8 @@ pub(super) fn needs_database(row: &CommandSpec) -> bool {
 impl Session {
     pub(super) fn pack(self, client: &Client) -> SessionState {
         SessionState {
-            again: self.again,
-            queue: self.queue.map(|queue| queue.queued),
+            again: self.blocking.again,
+            queue: self.transaction.queue.map(|queue| queue.queued),
             wants: client.wants.get(),
             is_no_evict: client.tally.is_no_evict.get(),
             is_no_touch: client.tally.is_no_touch.get(),
@@ -83,9 +62,9 @@ impl Session {
     }
 
     pub(super) fn unpack(&mut self, session_state: SessionState) {
-        self.again = session_state.again;
-        self.queue = session_state.queue.map(|queued| Queue::of(queued, &self.shard.common.admit));
-        let (client, queue) = (&self.client, self.queue.as_ref());
+        self.blocking.again = session_state.again;
+        self.transaction.queue = session_state.queue.map(|queued| Queue::of(queued, &self.redis.common.admit));
+        let (client, queue) = (&self.client, self.transaction.queue.as_ref());
         client.queued.set(queue.map(Queue::len));
         client.tally.queue_bytes.set(queue.map_or(0, Queue::bytes));
         client.wants.set(session_state.wants);
@@ -93,33 +72,22 @@ impl Session {
         client.tally.is_no_touch.set(session_state.is_no_touch);
     }
 
-    /// SWAPDB has given the client's number to another database than this session has.
-    pub(super) fn is_swapped(&self) -> bool {
-        self.database.number.get() != self.client.about.borrow().database
-    }
-
     /// Gives the session the database that its client has now, before a command that needs it. False: another core has it, where the
     /// command goes with the connection.
     pub(super) async fn follow_swap(&mut self, args: Args<'_>) -> bool {
-        self.give();
-        let (shard, number) = (self.shard.clone(), self.client.about.borrow().database);
-        match find_database(&shard.redis, number).await {
+        self.executor.output.give();
+        let (redis, number) = (self.redis.clone(), self.client.about.borrow().database);
+        match find_database(&redis, number).await {
             Ok(database) => {
-                self.database = database;
+                self.executor.database = database;
                 true
             }
             Err(core) => {
-                self.begin_anew(args);
+                self.blocking.begin_anew(args);
                 self.leave_for(core);
                 false
             }
         }
-    }
-
-    /// Carries this command out next.
-    pub(super) fn begin_anew(&mut self, args: Args<'_>) {
-        let until = self.resumed.unwrap_or(FOREVER);
-        self.again.get_or_insert_with(|| Restart { words: args.to_owned(), until });
     }
 
     pub(super) fn select(&mut self, args: Args<'_>) {
@@ -136,36 +104,36 @@ impl Session {
     /// Works with another database from now on: here, or on the core that has it.
     pub(super) fn go_to(&mut self, number: u8) {
         self.client.about.borrow_mut().database = number;
-        match self.shard.redis.databases.get(number) {
-            Some(database) => self.database = database.clone(),
-            None => self.leave_for(self.shard.redis.databases.core_of(number)),
+        match self.redis.databases.get(number) {
+            Some(database) => self.executor.database = database.clone(),
+            None => self.leave_for(self.redis.databases.core_of(number)),
         }
     }
 
     fn leave_for(&mut self, core: u16) {
-        self.client.about.borrow_mut().has_lost_watch |= !self.watched.is_empty();
-        self.end = Some(End::Moves(usize::from(core)));
+        self.client.about.borrow_mut().has_lost_watch |= !self.transaction.watched.is_empty();
+        self.executor.output.end = Some(End::Moves(usize::from(core)));
     }
+}
 
-    pub(super) async fn swap_databases(&mut self, args: Args<'_>) -> Carried {
-        let numbers = match numbers_of(args) {
-            Ok(numbers) => numbers,
-            Err(text) => {
-                self.refuse(text);
-                return Ok(());
-            }
-        };
-        self.give();
-        let shard = self.shard.clone();
-        let told = shard.redis.ask_core(0, Question::Swap(SwapQuestion::Swap(numbers.0, numbers.1))).await?.text;
-        if told.is_empty() {
-            self.answer().ok();
-        } else {
-            // An error of core 0's disk.
-            self.out.extend_from_slice(&told);
+pub(super) async fn swap_databases(executor: &mut Executor, args: Args<'_>) -> Carried {
+    let numbers = match numbers_of(args) {
+        Ok(numbers) => numbers,
+        Err(text) => {
+            executor.output.answer().error(text);
+            return Ok(());
         }
-        Ok(())
+    };
+    executor.output.give();
+    let redis = executor.redis.clone();
+    let told = redis.ask_core(0, Question::Swap(SwapQuestion::Swap(numbers.0, numbers.1))).await?.text;
+    if told.is_empty() {
+        executor.output.answer().ok();
+    } else {
+        // An error of core 0's disk.
+        executor.output.bytes.extend_from_slice(&told);
     }
+    Ok(())
 }
 
 /// The databases that SWAPDB names.

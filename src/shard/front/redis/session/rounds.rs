@@ -1,18 +1,28 @@
 //! The session of a client that another node relays: its requests come in rounds (`wire::relay`), and what they write is noted for the next
 //! leader (`relayed`).
 
-use super::{End, Rounds, Session};
+use super::executor::Executor;
+use super::output::End;
+use super::transaction::Transaction;
 use crate::common::line::Line;
 use crate::front::redis::client::About;
 use crate::front::redis::relayed::{Progress, Relayed, progress_of};
 use crate::front::shard::Shard;
 use ringkv_io::SocketAddr;
 use ringkv_wire::relay::{Introduction, Reply};
-use ringkv_wire::resp::{Args, RequestReader};
-use std::future::poll_fn;
-use std::pin::pin;
+use ringkv_wire::resp::RequestReader;
 use std::rc::Rc;
 use std::time::Duration;
+
+/// Where the requests of a relayed client come from.
+pub(super) struct Rounds {
+    pub line: Line,
+    pub relayed: Rc<Relayed>,
+    /// What earlier leaders have done of the first round, until that has come.
+    first: Option<Progress>,
+    /// A native call waits for others no longer than this.
+    patience: Option<Duration>,
+}
 
 impl Rounds {
     /// Answers a node that introduces a client. None: the client cannot go on.
@@ -27,63 +37,33 @@ impl Rounds {
         let patience = (client.patience_ms > 0).then(|| Duration::from_millis(client.patience_ms.into()));
         Some((about, Rounds { line, relayed: Rc::new(Relayed::new(client, progress.requests)), first: Some(progress), patience }))
     }
-}
 
-impl Session {
     /// Ends the round, and takes in the next one: how many bytes it has.
-    pub(super) async fn next_round(&mut self, rounds: &mut Rounds, reader: &mut RequestReader) -> Result<usize, End> {
-        if rounds.first.is_none() {
-            self.client.tell_node(&Reply::End { unfinished: reader.rest().len() as u64, state: self.client.state() });
+    pub(super) async fn next_round(
+        &mut self,
+        executor: &mut Executor,
+        transaction: &mut Transaction,
+        reader: &mut RequestReader,
+    ) -> Result<usize, End> {
+        if self.first.is_none() {
+            executor.client.tell_node(&Reply::End { unfinished: reader.rest().len() as u64, state: executor.client.state() });
         }
-        let bytes = rounds.line.receive().await.ok_or(End::Broken)?;
+        let bytes = self.line.receive().await.ok_or(End::Broken)?;
         reader.feed(bytes);
-        self.waits_until = rounds.patience.map(|patience| self.shard.common.io.now().plus(patience));
-        match rounds.first.take() {
-            None => rounds.relayed.next_round(),
+        executor.deadline = self.patience.map(|patience| executor.redis.common.io.now().plus(patience));
+        match self.first.take() {
+            None => self.relayed.next_round(),
             Some(Progress { requests, state, answers }) => {
                 for _ in 0..requests {
                     reader.next_request().ok().flatten().ok_or(End::Broken)?;
                 }
-                self.out = answers;
+                executor.output.bytes = answers;
                 if state.is_in_multi {
-                    self.queue.get_or_insert_default().queued.is_void = true;
-                    self.client.queued.set(Some(0));
+                    transaction.queue.get_or_insert_default().queued.is_void = true;
+                    executor.client.queued.set(Some(0));
                 }
             }
         }
         Ok(bytes.len())
-    }
-
-    /// As `handle`. If the command writes, the same turn notes its answer, or that it has none yet.
-    pub(super) async fn handle_relayed(&mut self, args: Args<'_>) {
-        let (shard, client) = (self.shard.clone(), self.client.clone());
-        let mut has_written = false;
-        {
-            let mut handled = pin!(self.handle(args));
-            poll_fn(|context| {
-                let before = shard.common.engine.last();
-                let polled = handled.as_mut().poll(context);
-                // A command that waits for others notes its answer when it is given one.
-                if shard.common.engine.last() != before && !(polled.is_pending() && client.is_served.get()) {
-                    has_written = true;
-                    client.note_doubt();
-                }
-                polled
-            })
-            .await;
-        }
-        client.is_served.set(false);
-        if self.again.is_none() && self.end.is_none() {
-            self.note_requests(1, has_written);
-        }
-    }
-
-    /// So many requests are through, and their answers are the last in `out`.
-    pub(super) fn note_requests(&self, requests: usize, has_written: bool) {
-        let Some(relayed) = &self.client.relayed else { return };
-        if has_written {
-            self.client.note_answers(requests, &self.out);
-        }
-        relayed.ran(requests);
     }
 }

@@ -1,14 +1,16 @@
 //! A client of Redis Cluster. It sees one strict namespace as slots. Its commands become programs for the partitions of their keys, and it
 //! is sent to another node with `MOVED` if that one usually leads them.
 
+use super::Session;
+use super::access::Access;
 use super::blocking::wait_seconds;
-use super::{End, Session};
+use super::output::{End, Output};
 use crate::front::own::OwnRequest;
-use crate::front::redis::client::Wants;
+use crate::front::redis::client::{Client, Wants};
 use crate::front::redis::server::info::info_text;
-use crate::front::redis::slot_map::answer_cluster;
-use crate::front::redis::slot_map::slots_address;
+use crate::front::redis::slot_map::{answer_cluster, slots_address};
 use crate::front::several;
+use crate::front::shard::Shard;
 use crate::keyspace::figures::Count;
 use crate::keyspace::run::is_nothing;
 use crate::merging::failure::Failure;
@@ -35,17 +37,6 @@ const GUARDS_MAX: usize = 4096;
 /// The read level at which only a partition's leader answers.
 const AT_LEADER: Option<Level> = Some(Level::Quorum);
 
-/// What such a client has beside the others.
-#[derive(Default)]
-pub(super) struct Slots {
-    /// It has said READONLY.
-    pub reads_anywhere: bool,
-    /// A key of the slot that it has watched, or of its transaction.
-    pub key: Option<Vec<u8>>,
-    /// The keys that it watches, with their versions.
-    pub guards: Vec<(Vec<u8>, Version)>,
-}
-
 /// The answer to each command of a program. None: a guard has failed.
 type Answers = Option<Vec<Vec<u8>>>;
 
@@ -69,14 +60,26 @@ async fn answers_of(request: &OwnRequest) -> Result<Answers, Failure> {
     request.items(show).await.map(|()| answers)
 }
 
-impl Session {
-    #[inline]
-    pub(super) fn shows_slots(&self) -> bool {
-        self.slots.is_some()
+/// The part of a session that sends the commands of a Redis Cluster client to partitions. Other clients do not use it.
+pub(super) struct Slots {
+    shard: Rc<Shard>,
+    client: Rc<Client>,
+    /// The client has sent READONLY.
+    pub reads_anywhere: bool,
+    /// A key of the slot to which WATCH or the transaction is bound.
+    key: Option<Vec<u8>>,
+    /// The watched keys, with their versions.
+    guards: Vec<(Vec<u8>, Version)>,
+}
+
+impl Slots {
+    pub(super) fn new(shard: Rc<Shard>, client: Rc<Client>) -> Slots {
+        Slots { shard, client, reads_anywhere: false, key: None, guards: Vec::new() }
     }
 
-    fn slots(&mut self) -> &mut Slots {
-        self.slots.get_or_insert_default()
+    pub(super) fn forget_transaction(&mut self) {
+        self.key = None;
+        self.guards = Vec::new();
     }
 
     fn strict_namespace(&self) -> Result<NamespaceId, CommandError> {
@@ -89,7 +92,7 @@ impl Session {
     /// Whether this node serves a key's slot. If not, the error says which does.
     fn check_slot(&self, key: &[u8], only_reads: bool) -> Done {
         let (shard, vnode) = (&self.shard, vnode_of(token_of(key), self.shard.common.node.vnodes));
-        if only_reads && self.slots.as_ref().is_some_and(|slots| slots.reads_anywhere) {
+        if only_reads && self.reads_anywhere {
             return Ok(());
         }
         let other = shard.partitions.better_node(vnode).and_then(|node| slots_address(shard, node));
@@ -99,14 +102,13 @@ impl Session {
     fn program(&self, steps: Vec<OwnedArgs>) -> Program {
         let style = if self.client.about.borrow().is_resp3 { Style::Resp3 } else { Style::Resp2 };
         let only_reads = steps.iter().all(|step| row_of(step.args()).is_none_or(only_reads));
-        Program { user: self.user(), style, only_reads, steps, ..Program::default() }
+        Program { user: self.client.about.borrow().user, style, only_reads, steps, ..Program::default() }
     }
 
     /// The level at which a command reads now. None: the namespace's.
     fn read_level(&self) -> Option<Level> {
-        let slots = self.slots.as_ref()?;
         // EXEC vouches for what was read since WATCH, so that must be the newest, also after READONLY.
-        if slots.guards.is_empty() { slots.reads_anywhere.then_some(Level::One) } else { AT_LEADER }
+        if self.guards.is_empty() { self.reads_anywhere.then_some(Level::One) } else { AT_LEADER }
     }
 
     fn begin_program(&self, namespace: NamespaceId, key: &[u8], program: &Program, read: Option<Level>) -> Rc<OwnRequest> {
@@ -114,121 +116,17 @@ impl Session {
         OwnRequest::begin(&self.shard, &Request { deadline_ms: 0, namespace, levels, command: carrier(key, &program) })
     }
 
-    async fn run_program(&mut self, key: &[u8], program: &Program, read: Option<Level>) -> Result<Answers, CommandError> {
+    async fn run_program(&self, key: &[u8], program: &Program, read: Option<Level>) -> Result<Answers, CommandError> {
         let request = self.begin_program(self.strict_namespace()?, key, program, read);
         Ok(answers_of(&request).await.map_err(|failure| in_words(&failure))?)
     }
 
-    async fn run_one(&mut self, key: &[u8], program: &Program) -> Result<Vec<u8>, CommandError> {
+    async fn run_one(&self, key: &[u8], program: &Program) -> Result<Vec<u8>, CommandError> {
         Ok(self
             .run_program(key, program, self.read_level())
             .await?
             .and_then(|mut answers| answers.pop())
             .ok_or("ERR the partition gave no answer")?)
-    }
-
-    /// Carries out the commands that come next: those of one slot together and in order, and different slots side by side.
-    pub(super) async fn slots_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
-        let (redis, mut ahead) = (&self.shard.clone().redis, Ahead::default());
-        let is_plain = self.client.about.borrow().is_known && self.client.wants.get() == Wants::All && self.queue.is_none();
-        let namespace = self.strict_namespace().ok().filter(|_| is_plain)?;
-        while !redis.pause.is_on() {
-            let (mut by_slot, mut count) = (BTreeMap::<u16, (&[u8], Vec<usize>)>::new(), 0);
-            ahead.clear();
-            let found = (0..AHEAD_MAX).take_while(|_| reader.look_ahead(&mut ahead, AHEAD_BYTES_MAX)).count();
-            while let Some(key) = (count < found).then(|| self.bundled_key(reader.args_ahead(&ahead, count))).flatten() {
-                by_slot.entry(slot_of(key)).or_insert((key, Vec::new())).1.push(count);
-                count += 1;
-            }
-            if count < 2 {
-                return None;
-            }
-            let steps = |places: &[usize]| places.iter().map(|at| reader.args_ahead(&ahead, *at).to_owned()).collect();
-            let begin = |(key, places): &(&[u8], Vec<usize>)| {
-                self.begin_program(namespace, key, &Program { is_bundle: true, ..self.program(steps(places)) }, self.read_level())
-            };
-            let (begun, mut answers): (Vec<_>, _) = (by_slot.values().map(begin).collect(), vec![None; count]);
-            for ((_, places), request) in by_slot.values().zip(begun) {
-                match answers_of(&request).await {
-                    Ok(all) => places.iter().zip(all.unwrap_or_default()).for_each(|(at, answer)| answers[*at] = Some(Ok(answer))),
-                    // Nothing of it has happened. Each runs by itself.
-                    Err(failure) if matches!(failure.code, ErrorCode::TooLarge | ErrorCode::Failed) => {}
-                    Err(failure) => places.iter().for_each(|at| answers[*at] = Some(Err(in_words(&failure)))),
-                }
-            }
-            for (at, answer) in answers.into_iter().enumerate() {
-                redis.figures.add(Count::Commands, u64::from(answer.is_some()));
-                match answer {
-                    Some(Ok(bytes)) => self.out.extend_from_slice(&bytes),
-                    Some(Err(text)) => self.answer().error(&text),
-                    None => Box::pin(self.handle(reader.args_ahead(&ahead, at))).await,
-                }
-                if let Some(end) = self.end_or_give().await {
-                    return Some(end);
-                }
-            }
-            reader.skip(&ahead, count);
-            self.client.last.set(self.shard.common.io.now());
-        }
-        None
-    }
-
-    /// The key of a command that may run in a bundle.
-    fn bundled_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
-        let row = row_of(args).filter(|row| matches!(row.how, How::Run(_)) && row.takes(args.len()) && self.has_rights(row, args))?;
-        key_of(row, args).ok()?.filter(|key| self.check_slot(key, only_reads(row)).is_ok())
-    }
-
-    /// True: the command was answered here. False: it is about the connection or the node.
-    pub(super) async fn answer_for_slots(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
-        let is_about_connection =
-            row.has_flag(Flag::InConnectionGroup) && !matches!(row.how, How::Own(Server::Select)) && row.action != Action::ClientTracking;
-        let is_usual = is_about_connection || matches!(row.how, How::Own(Server::Help)) || row.has_flag(Flag::OnClusterPort);
-        let controls_queue = matches!(row.how, How::Own(Server::Multi | Server::Discard | Server::Quit | Server::Reset))
-            || matches!((row.how, &self.queue), (How::Own(Server::Exec), None) | (How::Own(Server::Watch), Some(_)));
-        if controls_queue || is_usual && self.queue.is_none() {
-            return false;
-        }
-        self.wait_out_pause(row).await;
-        if self.end.is_none()
-            && let Err(CommandError::Reply(text)) = self.command_for_slots(row, args).await
-        {
-            self.refuse(&text);
-        }
-        true
-    }
-
-    async fn command_for_slots(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Done {
-        match row.how {
-            How::Own(Server::Exec) => return self.exec_for_slots().await,
-            How::Own(Server::Unwatch | Server::Ping | Server::Echo) if self.queue.is_some() => {}
-            How::Own(_) if self.queue.is_some() => return Err("ERR on this port a transaction has only commands with keys".into()),
-            How::Own(Server::Watch) => return self.watch_for_slots(row, args).await,
-            How::Own(what) => return self.own_for_slots(what, row, args).await,
-            _ => {}
-        }
-        let key = key_of(row, args)?;
-        key.map_or(Ok(()), |key| self.check_slot(key, only_reads(row) && self.queue.is_none()))?;
-        let words = if matches!(row.how, How::Eval) { self.with_script(row, args)? } else { args.to_owned() };
-        if self.queue.is_some() {
-            key.map_or(Ok(()), |key| self.bind_slot(key))?;
-            if self.queue.as_ref().is_some_and(|queue| queue.bytes() + args.bytes() > 2 * STRICT_WRITE_BYTES_MAX) {
-                return Err("ERR a transaction of a strict namespace has at most 8 MiB".into());
-            }
-            self.enqueue(row_of(words.args()).unwrap_or(row), words.args());
-            return Ok(());
-        }
-        let seconds = match row.how {
-            How::Wait(_, place) => Some(wait_seconds(&args[if place == 0 { args.len() - 1 } else { place }])?),
-            How::WaitIf(_) => streams::wait_seconds(args)?,
-            _ => None,
-        };
-        let answer = match seconds {
-            Some(seconds) => self.wait_for_slots(key.unwrap_or_default(), words, seconds).await?,
-            None => self.run_one(key.unwrap_or_default(), &self.program(vec![words])).await?,
-        };
-        self.out.extend_from_slice(&answer);
-        Ok(())
     }
 
     /// The words of EVAL for any script: the partition's leader may not know its name.
@@ -247,14 +145,14 @@ impl Session {
 
     /// A transaction and what it watches lie in one slot.
     fn bind_slot(&mut self, key: &[u8]) -> Done {
-        if slot_of(self.slots().key.get_or_insert_with(|| key.to_vec())) == slot_of(key) { Ok(()) } else { Err(CROSS_SLOT.into()) }
+        if slot_of(self.key.get_or_insert_with(|| key.to_vec())) == slot_of(key) { Ok(()) } else { Err(CROSS_SLOT.into()) }
     }
 
-    async fn watch_for_slots(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
+    async fn watch(&mut self, output: &mut Output, row: &CommandSpec, args: Args<'_>) -> Done {
         let key = key_of(row, args)?.unwrap_or_default();
         self.check_slot(key, false)?;
         self.bind_slot(key)?;
-        let known = &self.slots().guards;
+        let known = &self.guards;
         if known.len() + args.len() > GUARDS_MAX || known.iter().map(|(key, _)| key.len()).sum::<usize>() + args.bytes() > AHEAD_BYTES_MAX {
             return Err(format!("ERR a client watches at most {GUARDS_MAX} keys, of 256 KiB together").into());
         }
@@ -262,47 +160,32 @@ impl Session {
         let program = Program { style: Style::Versions, guards, ..self.program(Vec::new()) };
         let versions =
             self.run_program(key, &program, AT_LEADER).await?.unwrap_or_default().into_iter().filter_map(|bytes| bytes.try_into().ok());
-        self.slots().guards.extend(program.guards.into_iter().zip(versions).map(|((key, _), version)| (key, Version::from_bytes(version))));
-        self.answer().ok();
+        self.guards.extend(program.guards.into_iter().zip(versions).map(|((key, _), version)| (key, Version::from_bytes(version))));
+        output.answer().ok();
         Ok(())
-    }
-
-    async fn exec_for_slots(&mut self) -> Done {
-        let steps = self.queue.take().and_then(|queue| queue.into_steps());
-        let (key, guards) = (self.slots().key.take().unwrap_or_default(), std::mem::take(&mut self.slots().guards));
-        self.forget_transaction();
-        let steps = steps.ok_or("EXECABORT Transaction discarded because of previous errors.")?;
-        steps.iter().try_for_each(|step| self.check_rights(step.args()))?;
-        match self.run_program(&key, &Program { guards, ..self.program(steps) }, AT_LEADER).await? {
-            Some(answers) => {
-                self.answer().array(answers.len());
-                self.out.extend(answers.concat());
-            }
-            None => self.answer().null_array(),
-        }
-        Ok(())
-    }
-
-    /// The user may have lost a right since the command came.
-    fn check_rights(&self, args: Args<'_>) -> Done {
-        row_of(args).filter(|row| !self.has_rights(row, args)).map_or(Ok(()), |row| Err(self.denial(row, args).into()))
     }
 
     /// Asks again and again until there is something. Nothing is taken for a client that has gone. `seconds`: 0 for ever.
-    async fn wait_for_slots(&mut self, key: &[u8], mut words: OwnedArgs, seconds: f64) -> Result<Vec<u8>, CommandError> {
+    async fn wait(
+        &self,
+        access: &Access,
+        output: &mut Output,
+        key: &[u8],
+        mut words: OwnedArgs,
+        seconds: f64,
+    ) -> Result<Vec<u8>, CommandError> {
         let until = (seconds > 0.0).then(|| self.shard.common.io.now().plus(Duration::from_secs_f64(seconds.min(f64::from(u32::MAX)))));
         if words.args().is(0, "xread") && words.args().iter().any(|word| matches!(word, b"$" | b"+")) {
             let asked = std::iter::once(LAST_IDS).chain(words.args().iter()).collect();
             let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
-            reader.feed(
-                &Some(self.run_one(key, &self.program(vec![asked])).await?).filter(|said| said.starts_with(b"*")).unwrap_or_default(),
-            );
+            let said = self.run_one(key, &self.program(vec![asked])).await?;
+            reader.feed(if said.starts_with(b"*") { &said } else { &[] });
             if let Ok(Some(ids)) = reader.next_request() {
                 words = words.args().first(words.len().saturating_sub(ids.len())).iter().chain(ids.iter()).collect();
             }
         }
-        self.end_answer();
-        self.give();
+        output.end_answer(false);
+        output.give();
         self.client.begin_answer();
         let program = Program { waits: true, ..self.program(vec![words]) };
         loop {
@@ -311,30 +194,29 @@ impl Session {
             if !is_nothing(&answer) || self.client.conn.has_ended() || until.is_some_and(|until| self.shard.common.io.now() >= until) {
                 return Ok(answer);
             }
-            self.check_rights(program.steps[0].args())?;
+            access.check_rights(program.steps[0].args())?;
         }
     }
 
-    async fn own_for_slots(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Done {
+    async fn keyless(&mut self, output: &mut Output, what: Server, row: &CommandSpec, args: Args<'_>) -> Done {
         let shard = self.shard.clone();
         match (what, row.action) {
-            (_, Action::Readonly | Action::Readwrite) => self.slots().reads_anywhere = row.action == Action::Readonly,
+            (_, Action::Readonly | Action::Readwrite) => self.reads_anywhere = row.action == Action::Readonly,
             (_, Action::Asking) => {}
-            (Server::Unwatch, _) => self.forget_transaction(),
             (Server::Select, _) if &args[1] == b"0" => {}
             (Server::Select, _) => return Err("ERR SELECT is not allowed in cluster mode".into()),
-            (Server::Cluster, _) => return answer_cluster(&shard, row, args, &mut self.answer()),
+            (Server::Cluster, _) => return answer_cluster(&shard, row, args, &mut output.answer()),
             (Server::Info, _) => {
                 // This core has all connections of the port. `ask_info` would wait for the sizes of databases that a cluster has elsewhere.
                 let text = info_text(&shard.redis, args.from(1), &[]);
                 let text =
                     text.replace("\ncluster_enabled:0", "\ncluster_enabled:1").replace("\nredis_mode:standalone", "\nredis_mode:cluster");
-                self.answer().text(&text);
+                output.answer().text(&text);
                 return Ok(());
             }
             // Every write that was answered is on the disks of a majority.
             (Server::Wait, _) => {
-                self.answer().count(majority(shard.partitions.nodes().len().min(RF_DEFAULT)) - 1);
+                output.answer().count(majority(shard.partitions.nodes().len().min(RF_DEFAULT)) - 1);
                 return Ok(());
             }
             (Server::Flushall, _) if args.len() > 2 => return Err(SYNTAX.into()),
@@ -344,7 +226,9 @@ impl Session {
                 let words: OwnedArgs = std::iter::once(name.as_bytes()).chain(args.from(1).iter()).collect();
                 // Clients ask every master, and add up what they say.
                 let is_ours = |vnode| shard.partitions.usual_node(vnode) == Some(shard.partitions.me());
-                self.out.extend(several::answer_of(&shard, namespace, words.args(), &is_ours).await.map_err(|failure| in_words(&failure))?);
+                output
+                    .bytes
+                    .extend(several::answer_of(&shard, namespace, words.args(), &is_ours).await.map_err(|failure| in_words(&failure))?);
                 return Ok(());
             }
             _ => {
@@ -352,7 +236,140 @@ impl Session {
                 return Err(format!("ERR {name} is not available on the port for Redis Cluster clients").into());
             }
         }
-        self.answer().ok();
+        output.answer().ok();
+        Ok(())
+    }
+}
+
+impl Session {
+    /// Carries out the commands that come next: those of one slot together and in order, and different slots side by side.
+    pub(super) async fn slots_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
+        let (redis, mut ahead) = (self.redis.clone(), Ahead::default());
+        let is_plain = self.client.about.borrow().is_known && self.client.wants.get() == Wants::All && !self.transaction.is_open();
+        let namespace = self.slots.strict_namespace().ok().filter(|_| is_plain)?;
+        while !redis.pause.is_on() {
+            let (mut by_slot, mut count) = (BTreeMap::<u16, (&[u8], Vec<usize>)>::new(), 0);
+            ahead.clear();
+            let found = (0..AHEAD_MAX).take_while(|_| reader.look_ahead(&mut ahead, AHEAD_BYTES_MAX)).count();
+            while let Some(key) = (count < found).then(|| self.bundled_key(reader.args_ahead(&ahead, count))).flatten() {
+                by_slot.entry(slot_of(key)).or_insert((key, Vec::new())).1.push(count);
+                count += 1;
+            }
+            if count < 2 {
+                return None;
+            }
+            let steps = |places: &[usize]| places.iter().map(|at| reader.args_ahead(&ahead, *at).to_owned()).collect();
+            let begin = |(key, places): &(&[u8], Vec<usize>)| {
+                self.slots.begin_program(
+                    namespace,
+                    key,
+                    &Program { is_bundle: true, ..self.slots.program(steps(places)) },
+                    self.slots.read_level(),
+                )
+            };
+            let (begun, mut answers): (Vec<_>, _) = (by_slot.values().map(begin).collect(), vec![None; count]);
+            for ((_, places), request) in by_slot.values().zip(begun) {
+                match answers_of(&request).await {
+                    Ok(all) => places.iter().zip(all.unwrap_or_default()).for_each(|(at, answer)| answers[*at] = Some(Ok(answer))),
+                    // Nothing of it has happened. Each runs by itself.
+                    Err(failure) if matches!(failure.code, ErrorCode::TooLarge | ErrorCode::Failed) => {}
+                    Err(failure) => places.iter().for_each(|at| answers[*at] = Some(Err(in_words(&failure)))),
+                }
+            }
+            for (at, answer) in answers.into_iter().enumerate() {
+                redis.figures.add(Count::Commands, u64::from(answer.is_some()));
+                match answer {
+                    Some(Ok(bytes)) => self.executor.output.bytes.extend_from_slice(&bytes),
+                    Some(Err(text)) => self.answer().error(&text),
+                    None => Box::pin(self.handle(reader.args_ahead(&ahead, at))).await,
+                }
+                if let Some(end) = self.executor.output.end_or_give().await {
+                    return Some(end);
+                }
+            }
+            reader.skip(&ahead, count);
+            self.client.last.set(self.redis.common.io.now());
+        }
+        None
+    }
+
+    /// The key of a command that may run in a bundle.
+    fn bundled_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
+        let row =
+            row_of(args).filter(|row| matches!(row.how, How::Run(_)) && row.takes(args.len()) && self.access.has_rights(row, args))?;
+        key_of(row, args).ok()?.filter(|key| self.slots.check_slot(key, only_reads(row)).is_ok())
+    }
+
+    /// True: the command was answered here. False: it is about the connection or the node.
+    pub(super) async fn answer_for_slots(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
+        let is_about_connection =
+            row.has_flag(Flag::InConnectionGroup) && !matches!(row.how, How::Own(Server::Select)) && row.action != Action::ClientTracking;
+        let is_usual = is_about_connection || matches!(row.how, How::Own(Server::Help)) || row.has_flag(Flag::OnClusterPort);
+        let controls_queue = matches!(row.how, How::Own(Server::Multi | Server::Discard | Server::Quit | Server::Reset))
+            || matches!((row.how, &self.transaction.queue), (How::Own(Server::Exec), None) | (How::Own(Server::Watch), Some(_)));
+        if controls_queue || is_usual && !self.transaction.is_open() {
+            return false;
+        }
+        self.blocking.wait_out_pause(&mut self.executor, &self.transaction, row).await;
+        if self.executor.output.end.is_none()
+            && let Err(CommandError::Reply(text)) = self.command_for_slots(row, args).await
+        {
+            self.refuse(&text);
+        }
+        true
+    }
+
+    async fn command_for_slots(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Done {
+        match row.how {
+            How::Own(Server::Exec) => return self.exec_for_slots().await,
+            How::Own(Server::Unwatch | Server::Ping | Server::Echo) if self.transaction.is_open() => {}
+            How::Own(_) if self.transaction.is_open() => return Err("ERR on this port a transaction has only commands with keys".into()),
+            How::Own(Server::Watch) => return self.slots.watch(&mut self.executor.output, row, args).await,
+            How::Own(Server::Unwatch) => {
+                self.forget_transaction();
+                self.answer().ok();
+                return Ok(());
+            }
+            How::Own(what) => return self.slots.keyless(&mut self.executor.output, what, row, args).await,
+            _ => {}
+        }
+        let key = key_of(row, args)?;
+        key.map_or(Ok(()), |key| self.slots.check_slot(key, only_reads(row) && !self.transaction.is_open()))?;
+        let words = if matches!(row.how, How::Eval) { self.slots.with_script(row, args)? } else { args.to_owned() };
+        if self.transaction.is_open() {
+            key.map_or(Ok(()), |key| self.slots.bind_slot(key))?;
+            if self.transaction.queue.as_ref().is_some_and(|queue| queue.bytes() + args.bytes() > 2 * STRICT_WRITE_BYTES_MAX) {
+                return Err("ERR a transaction of a strict namespace has at most 8 MiB".into());
+            }
+            self.enqueue(row_of(words.args()).unwrap_or(row), words.args());
+            return Ok(());
+        }
+        let seconds = match row.how {
+            How::Wait(_, place) => Some(wait_seconds(&args[if place == 0 { args.len() - 1 } else { place }])?),
+            How::WaitIf(_) => streams::wait_seconds(args)?,
+            _ => None,
+        };
+        let answer = match seconds {
+            Some(seconds) => self.slots.wait(&self.access, &mut self.executor.output, key.unwrap_or_default(), words, seconds).await?,
+            None => self.slots.run_one(key.unwrap_or_default(), &self.slots.program(vec![words])).await?,
+        };
+        self.executor.output.bytes.extend_from_slice(&answer);
+        Ok(())
+    }
+
+    async fn exec_for_slots(&mut self) -> Done {
+        let steps = self.transaction.queue.take().and_then(|queue| queue.into_steps());
+        let (key, guards) = (self.slots.key.take().unwrap_or_default(), std::mem::take(&mut self.slots.guards));
+        self.forget_transaction();
+        let steps = steps.ok_or("EXECABORT Transaction discarded because of previous errors.")?;
+        steps.iter().try_for_each(|step| self.access.check_rights(step.args()))?;
+        match self.slots.run_program(&key, &Program { guards, ..self.slots.program(steps) }, AT_LEADER).await? {
+            Some(answers) => {
+                self.answer().array(answers.len());
+                self.executor.output.bytes.extend(answers.concat());
+            }
+            None => self.answer().null_array(),
+        }
         Ok(())
     }
 }

@@ -1,275 +1,158 @@
-//! WATCH and EXEC. The commands of a transaction run in one turn, or have the database alone until all are through.
+//! The state of MULTI and WATCH: the commands that a client has queued, and the keys that it watches. `exec` runs them.
 
-use super::{Alone, Carried, Session, SessionError, Step, Steps, Watched, Work};
+use super::executor::{Carried, Executor};
+use super::messages::yield_within;
 use crate::flow::admit::Admit;
 use crate::flow::budget::Reservation;
-use crate::front::redis::monitor::Giver;
-use crate::front::redis::serve::serve_all_waiters;
+use crate::front::redis::Redis;
+use crate::front::redis::client::Client;
 use crate::front::rights::as_it_came;
-use crate::front::shard::Shard;
-use crate::keyspace::program::{Portion, Program};
+use crate::keyspace::program::{Program, Step, Work};
+use crate::keyspace::watchers::Touched;
 use ringkv_base::limits::DATABASES;
-use ringkv_command::db::{CommandError, Space};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
 use ringkv_command::strings::integer;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
-use ringkv_command::words::row_of;
-use ringkv_io::Class;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Args, OwnedArgs};
-use std::collections::BTreeMap;
-use std::rc::Rc;
 
 /// Memory that a transaction asks for at a time. The first of it is free.
 const RESERVED_AT_ONCE: usize = 256 * 1024;
-/// The memory of a larger transaction is given back in pieces.
-const LARGE_BYTES: usize = 4 * 1024 * 1024;
-const SELECTS_SWAPPED: &str = "EXECABORT Transaction discarded: it selects a database that SWAPDB has brought to another core meanwhile.";
 
-impl Session {
-    pub(super) fn enqueue(&mut self, row: &'static CommandSpec, args: Args<'_>) {
+/// A key whose change makes the next EXEC fail.
+pub(super) struct Watched {
+    pub touched: Touched,
+    /// When the key expires, which counts as a change. 0 means never.
+    pub deadline_ms: WallMs,
+}
+
+/// The part of a session that holds its transaction. The methods also keep the figures that CLIENT LIST shows up to date.
+#[derive(Default)]
+pub(super) struct Transaction {
+    /// Set from MULTI until EXEC or DISCARD.
+    pub queue: Option<Queue>,
+    pub watched: Vec<Watched>,
+}
+
+impl Transaction {
+    #[inline]
+    pub(super) fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// MULTI.
+    pub(super) fn begin(&mut self, client: &Client) {
+        self.queue = Some(Queue::default());
+        client.queued.set(Some(0));
+    }
+
+    /// Makes EXEC fail, if a transaction is open.
+    pub(super) fn void(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.queued.is_void = true;
+        }
+    }
+
+    /// Adds a command to the open transaction.
+    ///
+    /// # Errors
+    /// The command is not allowed in a transaction, or there is no memory for it.
+    pub(super) fn enqueue(
+        &mut self,
+        redis: &Redis,
+        client: &Client,
+        row: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), &'static str> {
         if row.has_flag(Flag::NoMulti) {
-            return self.refuse("ERR Command not allowed inside a transaction");
+            return Err("ERR Command not allowed inside a transaction");
         }
-        if let Some(why) = self.cannot_join(row, args) {
-            return self.refuse(why);
+        if let Some(why) = cannot_join(redis, client, row, args) {
+            return Err(why);
         }
-        let admit = self.shard.common.admit.clone();
-        let Some(queue) = &mut self.queue else { return };
-        if !queue.is_covered(&admit) {
-            return self
-                .refuse("ERR the transaction is too large: others have queued commands, too, or it takes half of the node's memory");
+        let queue = self.queue.as_mut().expect("the caller has seen that a transaction is open");
+        if !queue.is_covered(&redis.common.admit) {
+            return Err("ERR the transaction is too large: others have queued commands, too, or it takes half of the node's memory");
         }
-        queue.queued.checked.get_or_insert(self.shard.common.users.generation());
-        queue.queued.add(row, args, self.client.about.borrow().user);
-        self.client.queued.set(Some(queue.len()));
-        self.client.tally.queue_bytes.set(queue.bytes());
-        self.answer().status("QUEUED");
+        queue.queued.checked.get_or_insert(redis.common.users.generation());
+        queue.queued.add(row, args, client.about.borrow().user);
+        client.queued.set(Some(queue.len()));
+        client.tally.queue_bytes.set(queue.bytes());
+        Ok(())
     }
 
-    /// Why a transaction cannot have this command: it would happen by itself, before or after the others.
-    fn cannot_join(&self, row: &CommandSpec, args: Args<'_>) -> Option<&'static str> {
-        let is_other = |at: usize| args.get(at).is_some_and(|text| parse_i64(text) != Some(i64::from(self.client.about.borrow().database)));
-        match row.how {
-            How::Own(Server::Select) if !is_same_core(&self.shard, args) => {
-                Some("ERR SELECT inside a transaction is not supported for a database of another core")
-            }
-            How::Own(Server::Flushall) => Some("ERR FLUSHALL is not supported inside a transaction"),
-            How::Own(Server::Migrate) => Some("ERR MIGRATE is not supported inside a transaction"),
-            How::Own(Server::Swapdb) => Some("ERR SWAPDB is not supported inside a transaction"),
-            How::Between(_) if row.action == Action::Move || (3..args.len()).any(|at| args.is(at, "db") && is_other(at + 1)) => {
-                Some("ERR MOVE, and COPY to another database, are not supported inside a transaction")
-            }
-            _ => None,
-        }
-    }
-
-    pub(super) fn forget_transaction(&mut self) {
+    /// Drops the queued commands and the watched keys.
+    pub(super) fn forget(&mut self, client: &Client) {
         self.queue = None;
-        self.slots.iter_mut().for_each(|slots| (slots.key, slots.guards) = Default::default());
-        self.watched.clear();
-        self.client.tally.watched.borrow_mut().clear();
-        self.client.tally.queue_bytes.set(0);
-        self.client.about.borrow_mut().has_lost_watch = false;
-        self.client.queued.set(None);
+        self.unwatch(client);
+        client.tally.queue_bytes.set(0);
+        client.queued.set(None);
     }
 
-    pub(super) async fn watch(&mut self, args: Args<'_>) -> Carried {
+    pub(super) async fn watch(&mut self, executor: &mut Executor, args: Args<'_>) -> Carried {
         for key in args.from(1).iter() {
-            let touched = self.database.watchers.watch(Space::Keys, key);
+            let touched = executor.database.watchers.watch(Space::Keys, key);
             let mut asked = OwnedArgs::default();
             [b"watch", key].into_iter().for_each(|word| asked.push(word));
-            let at = self.run(&[Step { run: Work::Pure(pexpiretime), args: asked.args() }], None).await?;
-            let said = self.out.split_off(at);
+            let at = executor.run(&[Step { run: Work::Pure(pexpiretime), args: asked.args() }], None).await?;
+            let said = executor.output.bytes.split_off(at);
             let deadline_ms =
                 std::str::from_utf8(said.get(1..).unwrap_or_default()).ok().and_then(|text| text.trim_end().parse().ok()).unwrap_or(0);
             if said == b":-2\r\n" {
-                self.database.watchers.note_absent(&touched);
+                executor.database.watchers.note_absent(&touched);
             }
-            self.client.tally.watched.borrow_mut().push(touched.clone());
+            executor.client.tally.watched.borrow_mut().push(touched.clone());
             self.watched.push(Watched { touched, deadline_ms });
-            self.yield_within(args).await;
+            yield_within(&executor.redis, args).await;
         }
-        self.answer().ok();
+        executor.output.answer().ok();
         Ok(())
     }
 
-    /// Whether a transaction may run now: its databases have room for what it writes, and no script keeps them for too long. If not, the
-    /// client was told, and nothing will run.
-    pub(super) async fn can_exec(&mut self) -> bool {
-        let Some(queue) = self.queue.as_ref().map(|queue| &queue.queued).filter(|queue| !queue.is_void) else { return true };
-        let unchecked = if queue.checked == Some(self.shard.common.users.generation()) { 0 } else { queue.program.len() };
-        let lost = queue.program.steps(0..unchecked).find_map(|step| self.lost_right(step.args));
-        if let Some(why) = lost {
-            self.forget_transaction();
-            self.answer().error(&why);
-            return false;
-        }
-        let (may_add, needs_all) = (queue.may_add, queue.is_write || !queue.own.is_empty());
-        let shard = self.shard.clone();
-        let selected = queue.databases.iter().filter_map(|number| shard.redis.databases.get(*number));
-        let databases: Vec<_> = selected.chain([&self.database]).cloned().collect();
-        for database in databases {
-            let mut ready = if may_add { self.find_room(&database, false).await } else { Ok(()) };
-            if ready.is_ok() && needs_all && !database.turns.admits(true) {
-                self.give();
-                ready = match database.wait_for_script().await {
-                    Err(CommandError::Reply(text)) => Err(text.to_string()),
-                    _ => Ok(()),
-                };
-            }
-            if let Err(text) = ready {
-                self.forget_transaction();
-                self.answer().error(&format!("EXECABORT Transaction discarded because of: {text}"));
-                return false;
-            }
-        }
-        true
+    pub(super) fn unwatch(&mut self, client: &Client) {
+        self.watched.clear();
+        client.tally.watched.borrow_mut().clear();
+        client.about.borrow_mut().has_lost_watch = false;
     }
+}
 
-    pub(super) async fn exec(&mut self) -> Carried {
-        let Some(mut queue) = self.queue.take() else {
-            self.answer().error("ERR EXEC without MULTI");
-            return Ok(());
-        };
-        let program = Rc::new(std::mem::take(&mut queue.queued.program));
-        let done = self.run_queue(&queue.queued, &program).await;
-        if matches!(done, Err(SessionError::Swapped)) {
-            // It runs when the session has the other database.
-            queue.queued.program = Rc::into_inner(program).expect("nobody runs it any more");
-            self.queue = Some(queue);
-        } else if program.bytes() > LARGE_BYTES
-            && let Some(mut program) = Rc::into_inner(program)
-        {
-            let io = self.shard.common.io.clone();
-            drop(self.shard.common.io.spawn(Class::Background, async move {
-                while program.dismantle() {
-                    io.yield_now().await;
-                }
-                // Its share of the budget.
-                drop(queue);
-            }));
+/// Why a transaction cannot have this command: it would happen by itself, before or after the others.
+fn cannot_join(redis: &Redis, client: &Client, row: &CommandSpec, args: Args<'_>) -> Option<&'static str> {
+    let is_other = |at: usize| args.get(at).is_some_and(|text| parse_i64(text) != Some(i64::from(client.about.borrow().database)));
+    match row.how {
+        How::Own(Server::Select) if !is_same_core(redis, args) => {
+            Some("ERR SELECT inside a transaction is not supported for a database of another core")
         }
-        done
-    }
-
-    async fn run_queue(&mut self, queue: &Queued, program: &Rc<Program>) -> Carried {
-        let (shard, watched) = (self.shard.clone(), std::mem::take(&mut self.watched));
-        let has_expired = |watched: &Watched| watched.deadline_ms != 0 && watched.deadline_ms <= shard.common.io.wall_ms();
-        // Others may change a watched key until the moment in which the commands run.
-        let is_changed = || watched.iter().any(|watched| watched.touched.get() || has_expired(watched));
-        let is_lost = self.client.about.borrow().has_lost_watch || is_changed();
-        self.forget_transaction();
-        if queue.is_void {
-            self.answer().error("EXECABORT Transaction discarded because of previous errors.");
-            return Ok(());
+        How::Own(Server::Flushall) => Some("ERR FLUSHALL is not supported inside a transaction"),
+        How::Own(Server::Migrate) => Some("ERR MIGRATE is not supported inside a transaction"),
+        How::Own(Server::Swapdb) => Some("ERR SWAPDB is not supported inside a transaction"),
+        How::Between(_) if row.action == Action::Move || (3..args.len()).any(|at| args.is(at, "db") && is_other(at + 1)) => {
+            Some("ERR MOVE, and COPY to another database, are not supported inside a transaction")
         }
-        if is_lost {
-            self.answer().null_array();
-            return Ok(());
-        }
-        let bytes = queue.is_write.then(|| program.bytes());
-        if shard.redis.monitors.is_on() {
-            for Step { args, .. } in program.steps(0..program.len()) {
-                row_of(args)
-                    .iter()
-                    .for_each(|row| shard.redis.monitors.show(Giver::Client(&self.client), self.database.number.get(), row, args));
-            }
-        }
-        if queue.own.is_empty() {
-            let portion = Portion { range: 0..program.len(), program: program.clone() };
-            let len = portion.range.len();
-            match self.run_unless(&is_changed, false, Steps::Many(&portion), bytes).await? {
-                Some(at) => self.answer().array_from(at, len),
-                None => self.answer().null_array(),
-            }
-            return Ok(());
-        }
-        // Commands about the server or a whole database stand among them: nobody else has the databases until all are through.
-        self.give();
-        let alone = self.take_all(&queue.databases).await;
-        if is_changed() {
-            self.answer().null_array();
-            return Ok(());
-        }
-        let Some(alone) = alone? else {
-            self.answer().error(SELECTS_SWAPPED);
-            return Ok(());
-        };
-        self.answer().array(program.len());
-        let mut at = 0;
-        for end in queue.own.iter().copied().chain([program.len()]) {
-            if end > at {
-                let portion = Portion { range: at..end, program: program.clone() };
-                self.run_alone(Steps::Many(&portion), bytes).await?;
-            }
-            if end < program.len()
-                && let Step { run: Work::Own(row), args } = program.step(end)
-            {
-                self.own_queued(row, args).await?;
-            }
-            at = end + 1;
-        }
-        drop(alone);
-        Ok(())
-    }
-
-    /// Has the client's database alone, and those that it selects. None: SWAPDB has brought one of them to another core.
-    async fn take_all(&self, selected: &[u8]) -> Result<Option<Vec<Alone>>, SessionError> {
-        let redis = &self.shard.redis;
-        loop {
-            let numbers = || selected.iter().copied().filter(|number| *number < DATABASES);
-            let Some(databases) = numbers().map(|number| redis.databases.get(number)).collect::<Option<Vec<_>>>() else { return Ok(None) };
-            // In the order of volumes, as SWAPDB does, so that two who do so never wait for each other.
-            let in_order: BTreeMap<u8, _> = databases.into_iter().chain([&self.database]).map(|found| (found.volume, found)).collect();
-            let mut alone = Vec::new();
-            for database in in_order.values() {
-                alone.push(database.turns.take().await);
-            }
-            if self.is_swapped() {
-                return Err(SessionError::Swapped);
-            }
-            if numbers().all(|number| redis.databases.get(number).is_some_and(|database| in_order.contains_key(&database.volume))) {
-                return Ok(Some(alone));
-            }
-        }
-    }
-
-    async fn own_queued(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
-        match row.how {
-            How::Own(Server::Flushdb) => {
-                let (shard, database) = (self.shard.clone(), self.database.clone());
-                let emptied = database.empty().await;
-                shard.redis.tracking.void_all();
-                self.needed = self.needed.and(emptied?);
-                serve_all_waiters(&shard.redis, &database);
-                self.answer().ok();
-                Ok(())
-            }
-            How::Own(what) => Box::pin(self.own(what, row, args)).await,
-            _ => Ok(()),
-        }
+        _ => None,
     }
 }
 
 /// The commands of a transaction that is being told.
 #[derive(Default)]
 pub(super) struct Queued {
-    program: Program,
+    pub program: Program,
     /// Something in it may write.
-    is_write: bool,
+    pub is_write: bool,
     /// Something in it may need room.
-    may_add: bool,
+    pub may_add: bool,
     /// It may write, or it may tell others something: CLIENT PAUSE holds it back with the writes.
     pub may_write: bool,
     /// A command could not be queued: none will run.
     pub is_void: bool,
     /// The places of those that the session carries out by itself.
-    own: Vec<usize>,
+    pub own: Vec<usize>,
     /// Those that it selects.
-    databases: Vec<u8>,
+    pub databases: Vec<u8>,
     /// The generation of the users by which its first command was allowed.
-    checked: Option<u64>,
+    pub checked: Option<u64>,
 }
 
 /// The same with its share of the core's budget for transactions.
@@ -341,9 +224,9 @@ impl Queued {
     }
 }
 
-fn is_same_core(shard: &Shard, args: Args<'_>) -> bool {
+fn is_same_core(redis: &Redis, args: Args<'_>) -> bool {
     integer(&args[1])
         .ok()
         .and_then(|number| u8::try_from(number).ok())
-        .is_none_or(|number| number >= DATABASES || shard.redis.databases.get(number).is_some())
+        .is_none_or(|number| number >= DATABASES || redis.databases.get(number).is_some())
 }

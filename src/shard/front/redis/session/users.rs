@@ -1,22 +1,22 @@
-//! The rights of a Redis client, and the command ACL. A change is answered when it is on disk, in a cluster at most nodes.
+//! The command ACL. A change is answered when it is on disk, in a cluster at most nodes.
 
-use super::{End, Session};
+use super::access::Access;
+use super::executor::Executor;
+use super::output::End;
 use crate::common::users::Known;
-use crate::front::redis::server::clients::line_of;
-use crate::front::rights::as_it_came;
-use crate::front::rights::end_forbidden;
-use crate::front::rights::may_stay;
+use crate::front::redis::Redis;
+use crate::front::redis::server::cut;
+use crate::front::rights::{end_forbidden, may_stay};
 use ring::rand::SecureRandom;
-use ringkv_acl::UserId;
 use ringkv_acl::commands::{self, CATEGORIES};
 use ringkv_acl::files::file_hash;
-use ringkv_acl::selector::{AclRequest, Denial, Selector};
+use ringkv_acl::selector::Selector;
 use ringkv_acl::table::UserTable;
 use ringkv_acl::user::{User, hash_of};
 use ringkv_base::limits::USERS_BYTES_MAX;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::strings::integer;
-use ringkv_command::table::{Action, CommandSpec, How, Server};
+use ringkv_command::table::{Action, CommandSpec};
 use ringkv_command::words::row_of;
 use ringkv_io::host;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -74,224 +74,169 @@ fn password(bits: i64) -> Result<Vec<u8>, &'static str> {
     Ok(digits.into_iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
 }
 
-impl Session {
-    pub(super) fn user(&self) -> UserId {
-        self.client.about.borrow().user
+pub(super) async fn acl(executor: &mut Executor, access: &Access, row: &CommandSpec, args: Args<'_>) {
+    let done = match row.action {
+        Action::AclSetuser | Action::AclDeluser | Action::AclLoad | Action::AclSave => change_users(executor, row, args).await,
+        _ => show_users(executor, access, row, args),
+    };
+    if let Err(CommandError::Reply(text)) = done {
+        executor.output.answer().error(&text);
     }
+}
 
-    /// Shows a command as rules see it in the client's database.
-    #[inline]
-    fn with_acl_request<R>(&self, row: &CommandSpec, args: Args<'_>, look: impl FnOnce(AclRequest<'_>) -> R) -> R {
-        let table = (self.is_merging() || self.shows_slots()).then(|| self.shard.common.namespaces());
-        let (database, strict) = (self.client.about.borrow().database, self.shard.common.node.redis().slots.namespace.as_deref());
-        let found = table.as_ref().map(|table| if self.shows_slots() { table.strict(strict) } else { table.behind(database) });
-        let namespace = found.map(|found| found.map_or("", |row| &row.name));
-        look(AclRequest { row, args, namespace })
+/// `CONFIG SET requirepass`: the user `default` has this password and no other. An empty one lets everybody in.
+pub(super) async fn require_password(executor: &mut Executor, access: &Access, password: &[u8]) {
+    if access.password().is_some() {
+        let why = "the password comes from a file; change that, and restart the node";
+        return executor.output.answer().error(&format!("ERR CONFIG SET failed (possibly related to argument 'requirepass') - {why}"));
     }
+    let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
+    let words: OwnedArgs = [&b"acl"[..], b"setuser", b"default", b"resetpass", &rule].into_iter().collect();
+    acl(executor, access, row_of(words.args()).expect("there is ACL SETUSER"), words.args()).await;
+}
 
-    #[inline]
-    pub(super) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        let (users, user) = (&self.shard.common.users, self.user());
-        users.is_unbounded(user) || self.with_acl_request(row, args, |acl_request| users.check(user, acl_request).is_ok())
-    }
-
-    /// The client as ACL LOG shows it. The log also learns how long it may be.
-    pub(super) fn line_for_log(&self) -> String {
-        self.shard.common.users.known().log.entries_max = self.shard.redis.settings.text_of("acllog-max-len").parse().unwrap_or(usize::MAX);
-        line_of(&self.client, &self.shard.redis)
-    }
-
-    /// Logs why a command is not allowed, and gives the error.
-    pub(super) fn denial(&self, row: &CommandSpec, args: Args<'_>) -> String {
-        let (users, context) = (&self.shard.common.users, if self.queue.is_some() { "multi" } else { "toplevel" });
-        self.with_acl_request(row, args, |acl_request| {
-            let denial = users.check(self.user(), acl_request).err().unwrap_or(Denial::Command);
-            let why = users.deny(self.user(), acl_request, denial, (context, &self.line_for_log()), self.shard.common.io.wall_ms());
-            format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
-        })
-    }
-
-    pub(super) fn refuse_for_rights(&mut self, row: &CommandSpec, args: Args<'_>) {
-        if self.shard.common.users.table().get(self.user()).is_none() {
-            self.end = Some(End::Broken);
+fn show_users(executor: &mut Executor, access: &Access, row: &CommandSpec, args: Args<'_>) -> Done {
+    let (redis, table, text) = (executor.redis.clone(), executor.redis.common.users.table(), |at| cut(&args[at]));
+    // The password of the port's file is one of the user `default`.
+    let shown = |user: &User| {
+        let mut user = user.clone();
+        if let Some(password) = redis.common.node.redis().password.as_ref().filter(|_| user.name == b"default") {
+            user.hashes.extend(Some(hash_of(password)).filter(|_| !user.has_password(password)));
+            user.takes_any_password = false;
         }
-        let why = self.denial(row, args);
-        if matches!(row.how, How::Own(Server::Exec)) {
-            self.forget_transaction();
-            return self.refuse(&format!("EXECABORT Transaction discarded because of: {why}"));
+        user
+    };
+    match (row.action, args.len()) {
+        (Action::AclWhoami, _) => {
+            let name = redis.common.users.name(access.user());
+            executor.output.answer().bulk(&name);
         }
-        self.refuse(&why);
-    }
-
-    /// Why a command of a transaction is allowed no longer.
-    pub(super) fn lost_right(&self, args: Args<'_>) -> Option<String> {
-        let (row, words) = as_it_came(args)?;
-        (!self.has_rights(row, words.args())).then(|| self.denial(row, words.args()))
-    }
-
-    pub(super) async fn acl(&mut self, row: &CommandSpec, args: Args<'_>) {
-        let done = match row.action {
-            Action::AclSetuser | Action::AclDeluser | Action::AclLoad | Action::AclSave => self.change_users(row, args).await,
-            _ => self.show_users(row, args),
-        };
-        if let Err(CommandError::Reply(text)) = done {
-            self.answer().error(&text);
+        (Action::AclUsers, _) => put_list(table.all().iter().map(|user| &user.name), &mut executor.output.answer()),
+        (Action::AclList, _) => put_list(table.all().iter().map(|user| shown(user).line()), &mut executor.output.answer()),
+        (Action::AclGetuser, _) => match table.named(&args[2]) {
+            Some((_, user)) => put_user(&shown(user), &mut executor.output.answer()),
+            None => executor.output.answer().null(),
+        },
+        (Action::AclCat, 2) => put_list(CATEGORIES.split(' '), &mut executor.output.answer()),
+        (Action::AclCat, 3) => {
+            let name = CATEGORIES.split(' ').find(|name| args.is(2, name)).ok_or_else(|| format!("ERR Unknown category '{}'", text(2)))?;
+            put_list(
+                commands::all().filter(|row| row.categories().any(|has| has == name)).map(|row| row.name),
+                &mut executor.output.answer(),
+            );
         }
-    }
-
-    /// `CONFIG SET requirepass`: the user `default` has this password and no other. An empty one lets everybody in.
-    pub(super) async fn require_password(&mut self, password: &[u8]) {
-        if self.password().is_some() {
-            let why = "the password comes from a file; change that, and restart the node";
-            return self.answer().error(&format!("ERR CONFIG SET failed (possibly related to argument 'requirepass') - {why}"));
+        (Action::AclGenpass, 2 | 3) => executor.output.answer().bulk(&password(args.get(2).map_or(Ok(256), integer)?)?),
+        (Action::AclLog, 3) if args.is(2, "reset") => {
+            redis.common.users.known().log.clear();
+            executor.output.answer().ok();
         }
-        let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
-        let words: OwnedArgs = [&b"acl"[..], b"setuser", b"default", b"resetpass", &rule].into_iter().collect();
-        self.acl(row_of(words.args()).expect("there is ACL SETUSER"), words.args()).await;
-    }
-
-    fn show_users(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
-        let (shard, table, text) = (self.shard.clone(), self.shard.common.users.table(), |at| super::cut(&args[at]));
-        // The password of the port's file is one of the user `default`.
-        let shown = |user: &User| {
-            let mut user = user.clone();
-            if let Some(password) = shard.common.node.redis().password.as_ref().filter(|_| user.name == b"default") {
-                user.hashes.extend(Some(hash_of(password)).filter(|_| !user.has_password(password)));
-                user.takes_any_password = false;
+        (Action::AclLog, 2 | 3) => {
+            let count = args.get(2).map_or(Ok(10), integer)?.max(0) as usize;
+            redis.common.users.known().log.answer(count, redis.common.io.wall_ms(), &mut executor.output.answer());
+        }
+        (Action::AclDryrun, _) => {
+            let (_, user) = table.named(&args[2]).ok_or_else(|| format!("ERR User '{}' not found", text(2)))?;
+            let tried = row_of(args.from(3)).ok_or_else(|| format!("ERR Command '{}' not found", text(3)))?;
+            if !tried.takes(args.len() - 3) {
+                return Err(format!("ERR wrong number of arguments for '{}' command", tried.name).into());
             }
-            user
-        };
-        match (row.action, args.len()) {
-            (Action::AclWhoami, _) => {
-                let name = shard.common.users.name(self.user());
-                self.answer().bulk(&name);
+            match access.with_acl_request(tried, args.from(3), |acl_request| {
+                user.check(acl_request).map_err(|denial| denial.sentence(&user.name, acl_request, true))
+            }) {
+                Ok(()) => executor.output.answer().ok(),
+                Err(why) => executor.output.answer().bulk(why.as_bytes()),
             }
-            (Action::AclUsers, _) => put_list(table.all().iter().map(|user| &user.name), &mut self.answer()),
-            (Action::AclList, _) => put_list(table.all().iter().map(|user| shown(user).line()), &mut self.answer()),
-            (Action::AclGetuser, _) => match table.named(&args[2]) {
-                Some((_, user)) => put_user(&shown(user), &mut self.answer()),
-                None => self.answer().null(),
-            },
-            (Action::AclCat, 2) => put_list(CATEGORIES.split(' '), &mut self.answer()),
-            (Action::AclCat, 3) => {
-                let name =
-                    CATEGORIES.split(' ').find(|name| args.is(2, name)).ok_or_else(|| format!("ERR Unknown category '{}'", text(2)))?;
-                put_list(commands::all().filter(|row| row.categories().any(|has| has == name)).map(|row| row.name), &mut self.answer());
-            }
-            (Action::AclGenpass, 2 | 3) => self.answer().bulk(&password(args.get(2).map_or(Ok(256), integer)?)?),
-            (Action::AclLog, 3) if args.is(2, "reset") => {
-                shard.common.users.known().log.clear();
-                self.answer().ok();
-            }
-            (Action::AclLog, 2 | 3) => {
-                let count = args.get(2).map_or(Ok(10), integer)?.max(0) as usize;
-                shard.common.users.known().log.answer(count, shard.common.io.wall_ms(), &mut self.answer());
-            }
-            (Action::AclDryrun, _) => {
-                let (_, user) = table.named(&args[2]).ok_or_else(|| format!("ERR User '{}' not found", text(2)))?;
-                let tried = row_of(args.from(3)).ok_or_else(|| format!("ERR Command '{}' not found", text(3)))?;
-                if !tried.takes(args.len() - 3) {
-                    return Err(format!("ERR wrong number of arguments for '{}' command", tried.name).into());
-                }
-                match self.with_acl_request(tried, args.from(3), |acl_request| {
-                    user.check(acl_request).map_err(|denial| denial.sentence(&user.name, acl_request, true))
-                }) {
-                    Ok(()) => self.answer().ok(),
-                    Err(why) => self.answer().bulk(why.as_bytes()),
-                }
-            }
-            _ => return Err(format!("ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.", text(1)).into()),
         }
-        Ok(())
+        _ => return Err(format!("ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.", text(1)).into()),
     }
+    Ok(())
+}
 
-    /// Waits for core 0, which stores the users and talks to the other nodes. False: it has taken too long.
-    async fn await_users(&self, is_done: impl Fn(&Known) -> bool) -> bool {
-        let (shard, until) = (&self.shard, self.shard.common.io.now().plus(SETTLE_MAX));
-        while !is_done(&shard.common.users.known()) && shard.common.io.now() < until && !shard.common.is_ending() {
-            shard.common.io.sleep(SETTLE_PAUSE).await;
-        }
-        is_done(&shard.common.users.known())
+/// Waits for core 0, which stores the users and talks to the other nodes. False: it has taken too long.
+async fn await_users(redis: &Redis, is_done: impl Fn(&Known) -> bool) -> bool {
+    let until = redis.common.io.now().plus(SETTLE_MAX);
+    while !is_done(&redis.common.users.known()) && redis.common.io.now() < until && !redis.common.is_ending() {
+        redis.common.io.sleep(SETTLE_PAUSE).await;
     }
+    is_done(&redis.common.users.known())
+}
 
-    /// Makes sure that this node knows every `ACL SAVE` that was acknowledged, and has written its file.
-    async fn fetch_users(&self) -> Done {
-        let asked = {
-            let mut known = self.shard.common.users.known();
-            known.fetches_asked += 1;
-            known.fetches_asked
-        };
-        if self.await_users(|known| known.fetches_done >= asked).await {
-            return Ok(());
-        }
-        Err("ERR most nodes do not answer, so the aclfile may be out of date. Nothing has changed".into())
+/// Makes sure that this node knows every `ACL SAVE` that was acknowledged, and has written its file.
+async fn fetch_users(redis: &Redis) -> Done {
+    let asked = {
+        let mut known = redis.common.users.known();
+        known.fetches_asked += 1;
+        known.fetches_asked
+    };
+    if await_users(redis, |known| known.fetches_done >= asked).await {
+        return Ok(());
     }
+    Err("ERR most nodes do not answer, so the aclfile may be out of date. Nothing has changed".into())
+}
 
-    async fn change_users(&mut self, row: &CommandSpec, args: Args<'_>) -> Done {
-        if row.action == Action::AclLoad && self.shard.common.users.file.is_some() {
-            self.fetch_users().await?;
-        }
-        let (shard, deleted) = (self.shard.clone(), self.changed_users(row, args).map_err(|why| format!("ERR {why}"))?);
-        let generation = shard.common.users.generation();
-        self.client.tally.changes_users.set(true);
-        end_forbidden(&shard.redis);
-        let is_settled = self.await_users(|known| known.settled >= generation).await;
-        if !may_stay(&shard.redis, &self.client) {
-            self.end = Some(End::Done);
-        }
-        self.client.tally.changes_users.set(self.end.is_some());
-        if !is_settled {
-            return Err("ERR the change holds at this node, but it is not on the disks of most nodes yet".into());
-        }
-        if let Some(why) = shard.common.users.known().save_error.as_ref().filter(|_| row.action == Action::AclSave) {
-            return Err(format!("ERR {why}").into());
-        }
-        if row.action == Action::AclDeluser {
-            self.answer().count(deleted)
-        } else {
-            self.answer().ok()
-        }
-        Ok(())
+async fn change_users(executor: &mut Executor, row: &CommandSpec, args: Args<'_>) -> Done {
+    if row.action == Action::AclLoad && executor.redis.common.users.file.is_some() {
+        fetch_users(&executor.redis).await?;
     }
+    let redis = executor.redis.clone();
+    let deleted = changed_users(&redis, row, args).map_err(|why| format!("ERR {why}"))?;
+    let generation = redis.common.users.generation();
+    executor.client.tally.changes_users.set(true);
+    end_forbidden(&redis);
+    let is_settled = await_users(&redis, |known| known.settled >= generation).await;
+    if !may_stay(&redis, &executor.client) {
+        executor.output.end = Some(End::Done);
+    }
+    executor.client.tally.changes_users.set(executor.output.end.is_some());
+    if !is_settled {
+        return Err("ERR the change holds at this node, but it is not on the disks of most nodes yet".into());
+    }
+    if let Some(why) = redis.common.users.known().save_error.as_ref().filter(|_| row.action == Action::AclSave) {
+        return Err(format!("ERR {why}").into());
+    }
+    if row.action == Action::AclDeluser {
+        executor.output.answer().count(deleted)
+    } else {
+        executor.output.answer().ok()
+    }
+    Ok(())
+}
 
-    /// Gives how many users it has deleted.
-    fn changed_users(&self, row: &CommandSpec, args: Args<'_>) -> Result<usize, String> {
-        let (users, now_ms) = (&self.shard.common.users, self.shard.common.io.host_wall_ms());
-        let has_all_channels = self.shard.redis.settings.text_of("acl-pubsub-default") == "allchannels";
-        let file = users.file.as_ref().map(|(path, _)| path).ok_or(NO_FILE);
-        match row.action {
-            Action::AclSetuser => users.change(None, |table: &mut UserTable| {
-                let user = table.named(&args[2]).map_or_else(|| User::new(&args[2], has_all_channels), |(_, user)| User::clone(user));
-                table.set(&args[2], Some(user.with(args.from(3).iter(), has_all_channels)?), now_ms);
-                table.check_size().map(|()| 0)
-            }),
-            Action::AclDeluser if args.from(2).iter().any(|name| name == b"default") => {
-                Err("The 'default' user cannot be removed".to_owned())
+/// Gives how many users it has deleted.
+fn changed_users(redis: &Redis, row: &CommandSpec, args: Args<'_>) -> Result<usize, String> {
+    let (users, now_ms) = (&redis.common.users, redis.common.io.host_wall_ms());
+    let has_all_channels = redis.settings.text_of("acl-pubsub-default") == "allchannels";
+    let file = users.file.as_ref().map(|(path, _)| path).ok_or(NO_FILE);
+    match row.action {
+        Action::AclSetuser => users.change(None, |table: &mut UserTable| {
+            let user = table.named(&args[2]).map_or_else(|| User::new(&args[2], has_all_channels), |(_, user)| User::clone(user));
+            table.set(&args[2], Some(user.with(args.from(3).iter(), has_all_channels)?), now_ms);
+            table.check_size().map(|()| 0)
+        }),
+        Action::AclDeluser if args.from(2).iter().any(|name| name == b"default") => Err("The 'default' user cannot be removed".to_owned()),
+        Action::AclDeluser => users.change(None, |table| {
+            let before = table.all().len();
+            args.from(2).iter().for_each(|name| table.set(name, None, now_ms));
+            Ok(before - table.all().len())
+        }),
+        Action::AclLoad => {
+            let (path, text) = (file?, host::read_text(file?, 2 * USERS_BYTES_MAX)?);
+            let (table, hash) = (users.table(), file_hash(&text));
+            let may_be_outdated = {
+                let known = users.known();
+                known.is_shared && known.file_hash == hash
+            };
+            if may_be_outdated && table.is_file_outdated(hash) && table.differs_from(&text, has_all_channels) {
+                return Err(format!("{} {OUTDATED}", path.display()));
             }
-            Action::AclDeluser => users.change(None, |table| {
-                let before = table.all().len();
-                args.from(2).iter().for_each(|name| table.set(name, None, now_ms));
-                Ok(before - table.all().len())
-            }),
-            Action::AclLoad => {
-                let (path, text) = (file?, host::read_text(file?, 2 * USERS_BYTES_MAX)?);
-                let (table, hash) = (users.table(), file_hash(&text));
-                let may_be_outdated = {
-                    let known = users.known();
-                    known.is_shared && known.file_hash == hash
-                };
-                if may_be_outdated && table.is_file_outdated(hash) && table.differs_from(&text, has_all_channels) {
-                    return Err(format!("{} {OUTDATED}", path.display()));
-                }
-                let loaded = users.change(Some(&text), |table| table.load_file(&text, has_all_channels, now_ms));
-                loaded.map(|()| 0).map_err(|why| format!("{}, {why}. Nothing has changed", path.display()))
-            }
-            _ => {
-                // Core 0 of each node writes the file.
-                file.and(users.table().text())?;
-                users.edit(None, |table| table.note_save(now_ms));
-                Ok(0)
-            }
+            let loaded = users.change(Some(&text), |table| table.load_file(&text, has_all_channels, now_ms));
+            loaded.map(|()| 0).map_err(|why| format!("{}, {why}. Nothing has changed", path.display()))
+        }
+        _ => {
+            // Core 0 of each node writes the file.
+            file.and(users.table().text())?;
+            users.edit(None, |table| table.note_save(now_ms));
+            Ok(0)
         }
     }
 }

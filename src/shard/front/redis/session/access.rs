@@ -1,0 +1,114 @@
+//! Who a client is, where its keys are, and which commands it may run on them.
+
+use crate::front::redis::Redis;
+use crate::front::redis::client::Client;
+use crate::front::redis::server::clients::line_of;
+use crate::front::shard::Shard;
+use ringkv_acl::UserId;
+use ringkv_acl::selector::{AclRequest, Denial};
+use ringkv_command::db::Done;
+use ringkv_command::table::CommandSpec;
+use ringkv_command::words::row_of;
+use ringkv_wire::resp::Args;
+use std::rc::Rc;
+
+/// The part of a session that authenticates the client and checks its commands against the ACL.
+pub(super) struct Access {
+    redis: Rc<Redis>,
+    client: Rc<Client>,
+    /// The client came through the port for Redis Cluster clients.
+    pub shows_slots: bool,
+    /// See `Shard::has_databases_elsewhere`.
+    pub has_databases_elsewhere: bool,
+}
+
+impl Access {
+    pub(super) fn new(shard: &Shard, client: Rc<Client>) -> Access {
+        let shows_slots = client.about.borrow().shows_slots;
+        Access { redis: shard.redis.clone(), client, shows_slots, has_databases_elsewhere: shard.has_databases_elsewhere() }
+    }
+
+    #[inline]
+    pub(super) fn is_merging(&self) -> bool {
+        self.redis.common.node.redis().has_merging()
+            && self.redis.common.node.redis().is_merging(self.client.about.borrow().database)
+            && !self.shows_slots
+    }
+
+    /// The client's keys are not in a database of this core.
+    #[inline]
+    pub(super) fn is_elsewhere(&self) -> bool {
+        self.has_databases_elsewhere || self.is_merging() || self.shows_slots
+    }
+
+    #[inline]
+    pub(super) fn may_be_elsewhere(&self) -> bool {
+        self.redis.common.node.redis().has_merging() || self.has_databases_elsewhere || self.shows_slots
+    }
+
+    pub(super) fn user(&self) -> UserId {
+        self.client.about.borrow().user
+    }
+
+    /// Shows a command as rules see it in the client's database.
+    #[inline]
+    pub(super) fn with_acl_request<R>(&self, row: &CommandSpec, args: Args<'_>, look: impl FnOnce(AclRequest<'_>) -> R) -> R {
+        let table = (self.is_merging() || self.shows_slots).then(|| self.redis.common.namespaces());
+        let (database, strict) = (self.client.about.borrow().database, self.redis.common.node.redis().slots.namespace.as_deref());
+        let found = table.as_ref().map(|table| if self.shows_slots { table.strict(strict) } else { table.behind(database) });
+        let namespace = found.map(|found| found.map_or("", |row| &row.name));
+        look(AclRequest { row, args, namespace })
+    }
+
+    #[inline]
+    pub(super) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
+        let (users, user) = (&self.redis.common.users, self.user());
+        users.is_unbounded(user) || self.with_acl_request(row, args, |acl_request| users.check(user, acl_request).is_ok())
+    }
+
+    /// The client as ACL LOG shows it. The log also learns how long it may be.
+    fn line_for_log(&self) -> String {
+        self.redis.common.users.known().log.entries_max = self.redis.settings.text_of("acllog-max-len").parse().unwrap_or(usize::MAX);
+        line_of(&self.client, &self.redis)
+    }
+
+    /// Logs why a command is not allowed, and gives the error.
+    pub(super) fn denial(&self, row: &CommandSpec, args: Args<'_>, is_in_transaction: bool) -> String {
+        let users = &self.redis.common.users;
+        let context = if is_in_transaction { "multi" } else { "toplevel" };
+        self.with_acl_request(row, args, |acl_request| {
+            let denial = users.check(self.user(), acl_request).err().unwrap_or(Denial::Command);
+            let why = users.deny(self.user(), acl_request, denial, (context, &self.line_for_log()), self.redis.common.io.wall_ms());
+            format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
+        })
+    }
+
+    /// The user of this name and password.
+    pub(super) fn log_in(&self, name: &[u8], password: &[u8]) -> Result<UserId, &'static str> {
+        // Hashes are compared in constant time.
+        let by_file = self.password().map(|wanted| blake3::hash(password) == wanted);
+        self.redis.common.users.table().log_in(name, password, by_file).ok_or_else(|| {
+            let from = self.client.about.borrow().address;
+            self.redis.common.users.note_refused_login(name, from, ("toplevel", &self.line_for_log()), self.redis.common.io.wall_ms());
+            "WRONGPASS invalid username-password pair or user is disabled."
+        })
+    }
+
+    /// A new client is the user `default` without a password.
+    pub(super) fn is_open(&self) -> bool {
+        self.password().is_none() && self.redis.common.users.table().is_open()
+    }
+
+    /// The hash of the password that the client's own node asks for.
+    pub(super) fn password(&self) -> Option<[u8; 32]> {
+        self.client.relayed.as_ref().map_or_else(|| self.redis.common.node.redis().password_hash(), |relayed| relayed.password)
+    }
+
+    /// The user may have lost a right since the command came.
+    pub(super) fn check_rights(&self, args: Args<'_>) -> Done {
+        match row_of(args) {
+            Some(row) if !self.has_rights(row, args) => Err(self.denial(row, args, false).into()),
+            _ => Ok(()),
+        }
+    }
+}
