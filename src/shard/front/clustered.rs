@@ -1,7 +1,7 @@
-//! Commands in a cluster: which of them are carried out by the replicas of their keys, and how.
+//! Decides which native requests of a cluster go to the replicas of their keys, and starts them.
 //!
-//! A get, a put and a delete begin in the connection's turn; what needs more than one step is a task of `perform`. A get at ONE of a key
-//! that this node has itself is answered as on a node that is alone.
+//! A get, a put or a delete starts in the connection's turn. A request with several steps becomes a task of `perform`. A get at level ONE
+//! of a key that this node stores is answered as on a single node.
 
 use super::execute::{Progress, execute};
 use super::perform;
@@ -16,10 +16,10 @@ use ringkv_wire::command::{Command, Condition, Delete, ErrorCode, Put, Request};
 use ringkv_wire::native::Form;
 use std::rc::Rc;
 
-/// A condition needs one leader, who judges it and writes.
+/// A conditional write needs one leader that checks the condition and writes.
 const NO_CONDITIONS: &str = "in a cluster, conditions such as --if-absent need a strict namespace: ringkv namespace create NAME --strict";
 
-/// Carries a request out that this core owns the key of.
+/// Coordinates a request whose key this core owns.
 pub(crate) fn coordinate(
     shard: &Rc<Shard>,
     cluster: &Rc<Cluster>,
@@ -36,7 +36,7 @@ pub(crate) fn coordinate(
             Progress::Wait | Progress::WaitTurn { .. } => later(ticket),
         },
         Command::Get { key } => match &ticket.origin {
-            // As on a node that is alone: no answer is made for which its client has no room.
+            // As on a single node, room for the answer is reserved before the answer is made.
             Origin::Connection(conn) => match conn.try_promise(ANSWER_BYTES_GUESS) {
                 Some(room) => cluster.quorum_get(ticket, request, (key, Detail::Value), Some(room), deadline),
                 None => later(ticket),
@@ -45,9 +45,10 @@ pub(crate) fn coordinate(
         },
         Command::Ttl { key } => cluster.quorum_get(ticket, request, (key, Detail::Ttl), None, deadline),
         Command::Put(Put { condition: Condition::Always, .. }) | Command::Delete(Delete { condition: Condition::Always, .. }) => {
-            match cluster.may_stamp() && shard.common.may_write(pace::cost(body.len(), 1)) {
-                true => cluster.coordinate_write(ticket, request, token, deadline),
-                false => cluster.write_later(ticket, form, body.to_vec(), deadline),
+            if cluster.may_stamp() && shard.common.may_write(pace::cost(body.len(), 1)) {
+                cluster.coordinate_write(ticket, request, token, deadline)
+            } else {
+                cluster.write_later(ticket, form, body.to_vec(), deadline)
             }
         }
         Command::Put(_) | Command::Delete(_) => shard.common.fail(&ticket, ErrorCode::Failed, NO_CONDITIONS),

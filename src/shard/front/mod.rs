@@ -1,4 +1,4 @@
-//! Connections and what their clients ask for. This room sees all others of a core, and none of them sees it.
+//! The top layer of a core: connections, and the requests of their clients. It imports all other layers, and none of them imports it.
 
 mod catalog;
 pub(crate) mod census;

@@ -1,4 +1,4 @@
-//! Whose request is it? Decides for one frame: refuse it, carry it out here, send it to the core that owns the key, or take it apart.
+//! Routes native requests. Each is refused, run on this core, forwarded to the core that owns its key, or split among several cores.
 
 use super::clustered::coordinate;
 use super::execute::Progress;
@@ -28,12 +28,12 @@ use ringkv_wire::native::{Form, WireError, decode_request, encode_request};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// A request's frame, taken apart.
+/// A decoded request, with the frame that it came in.
 pub(crate) struct RequestFrame<'a> {
     pub form: Form,
     body: &'a [u8],
     pub(super) request: Result<Request<'a>, WireError>,
-    /// Of its key; 0 where it has none or several.
+    /// The token of its key, or 0 if it has no key or several.
     token: Token,
 }
 
@@ -44,7 +44,7 @@ impl<'a> RequestFrame<'a> {
         RequestFrame { form, body, token: key.map_or(0, token_of), request }
     }
 
-    /// Of the frame's body.
+    /// The size of the frame's body.
     pub(crate) fn body_bytes(&self) -> usize {
         self.body.len()
     }
@@ -60,7 +60,7 @@ impl<'a> RequestFrame<'a> {
     }
 }
 
-/// Requests that `core` sent on. Lookups are prefetched for some at a time, as those of a connection are.
+/// Runs the requests that `core` has forwarded. Their lookups are prefetched in batches, as for a connection.
 pub(crate) fn carry_out_forwarded(shard: &Rc<Shard>, core: u16, requests: &Bundle<RequestRow>) {
     let mut rows = requests.iter();
     loop {
@@ -78,7 +78,7 @@ pub(crate) fn carry_out_forwarded(shard: &Rc<Shard>, core: u16, requests: &Bundl
 }
 
 impl Shard {
-    /// One request, from a client of this core or from another core.
+    /// Routes one request from a client of this core, or from another core.
     pub(crate) fn handle_asked(self: &Rc<Shard>, ticket: Ticket, asked: &RequestFrame<'_>) {
         let &RequestFrame { form, body, ref request, token } = asked;
         if self.common.is_closing() {
@@ -103,7 +103,7 @@ impl Shard {
             Command::Scan(scan) => core_of(scan.vnode, self.common.node.cores),
             Command::Call(call) => return serve_call(self, ticket, request.deadline_ms, call),
             Command::Snapshot { .. } if self.is_part(&ticket) => self.common.core(),
-            // What the whole node has one of.
+            // Core 0 handles what concerns the whole node.
             Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,
             Command::NamespaceMake(_) | Command::NamespaceChange(_) | Command::Snapshot { .. } | Command::Cluster { .. } => 0,
             command => command.key().map_or(self.common.core(), |_| self.common.owner(token)),
@@ -115,9 +115,9 @@ impl Shard {
         }
     }
 
-    /// A client calls a database behind which a namespace stands.
+    /// Whether a client calls a database behind which a namespace stands.
     fn is_for_namespace(&self, ticket: &Ticket, call: &Call<'_>) -> bool {
-        // Without the password, it goes the way of the other databases and is refused there.
+        // A call that lacks the password takes the route of the other databases, and is refused there.
         let is_refused =
             || matches!(&ticket.origin, Origin::Connection(conn) if conn.login.get().is_some_and(|(user, _)| lacks_password(self, user)));
         !ticket.is_from_within()
@@ -131,14 +131,14 @@ impl Shard {
         self.handle_own(ticket, &Request { deadline_ms, namespace, levels: LevelsAsked::default(), command });
     }
 
-    /// A request that the node has made itself.
+    /// Routes a request that the node itself has made.
     pub(crate) fn handle_own(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>) {
         let mut frame = Vec::new();
         encode_request(&mut frame, 0, request);
         self.handle_asked(ticket, &RequestFrame::new(Form::from(request), &frame[ringkv_wire::frame::HEADER_BYTES..]));
     }
 
-    /// What is wrong with any request of this kind, whoever carries it out.
+    /// Validates a request, whichever core will run it.
     fn check(&self, request: &Request<'_>) -> Result<(), (ErrorCode, &'static str)> {
         if matches!(request.command, Command::Hello(_)) {
             return Err((ErrorCode::BadRequest, "a second hello"));
@@ -197,7 +197,7 @@ impl Shard {
         }
     }
 
-    /// Puts a write into the line of those that flushes and merges have to keep up with.
+    /// Queues a write until flushes and compactions have caught up.
     fn wait_turn(self: &Rc<Shard>, ticket: Ticket, (form, body): (Form, &[u8]), token: Token, deadline: Mono, bytes: usize) {
         let Some(guard) = self.common.locks.share(token) else {
             return perform::spawn(self, ticket, form, body.to_vec(), deadline);
@@ -209,7 +209,7 @@ impl Shard {
         self.common.pace.defer(PacedWrite { ticket, form, body: body.to_vec(), token, deadline, bytes, kept, guard });
     }
 
-    /// Its turn has come, or its deadline has passed.
+    /// Runs a queued write when its turn has come, or fails it if its deadline has passed.
     pub(crate) fn write_now(&self, later: PacedWrite) {
         let PacedWrite { ticket, form, body, token, deadline, kept, guard, .. } = later;
         self.common.admit.end();
@@ -222,7 +222,7 @@ impl Shard {
         drop((kept, guard));
     }
 
-    /// How many replicas a level wants, where that is more than a node that is alone has.
+    /// The number of replicas that the request's consistency level needs, if that is more than the one of a single node.
     fn too_high(&self, request: &Request<'_>) -> Option<u16> {
         let LevelsAsked { read, write } = request.levels;
         let level = match request.command.row().access {
@@ -245,7 +245,7 @@ impl Shard {
         let bytes = match ticket.origin {
             Origin::Part(_) => ticket.room(),
             _ if room.is_some() => CHUNK_BYTES,
-            // Small enough that as many as may be under way do no harm.
+            // This is small enough that the maximum number of forwarded requests does no harm.
             _ => ANSWER_BYTES_GUESS,
         };
         let held = Holds { kept: self.common.keep(&ticket, body.len()), room, bytes };
@@ -254,13 +254,13 @@ impl Shard {
         }
     }
 
-    /// The owner found that an answer is larger than it may be: asks again once the client's connection has room for it. Without this,
-    /// clients that read nothing would have the other cores fill this one's memory.
+    /// Called when the owning core reports that an answer exceeds the room reserved for it. Repeats the request once the client's
+    /// connection has enough room. Otherwise clients that read nothing could make the other cores fill this core's memory.
     pub(crate) fn ask_again(self: &Rc<Shard>, owner: usize, ticket: Ticket, bytes: usize, form: Form, body: Vec<u8>) {
         if let Origin::Part(gather) = &ticket.origin {
             return gather.needs_room(ticket.id as usize, bytes);
         }
-        // What a call has done is done, whether or not its answer can be given.
+        // A call has already taken effect, even if its answer cannot be sent.
         let refuse = move |shard: &Shard, ticket: &Ticket, code, why| match form.kind {
             call::KIND => shard.common.unknown(ticket, Version::ZERO, why),
             _ => shard.common.fail(ticket, code, why),
@@ -285,7 +285,7 @@ impl Shard {
         }));
     }
 
-    /// A part of a request, here or at another core.
+    /// Runs one part of a split request, on this core or another.
     fn run_part(self: &Rc<Shard>, core: u16, gather: &Rc<Gather>, part: usize, request: &Request<'_>) {
         let ticket = Ticket { origin: Origin::Part(gather.clone()), id: part as u64 };
         let mut frame = Vec::new();
@@ -295,7 +295,7 @@ impl Shard {
         if core == self.common.core() { self.run_here(ticket, request, 0, form, body) } else { self.pass_on(core, ticket, form, body) }
     }
 
-    /// A request about the whole node was taken apart by core 0, and this is one core's part of it.
+    /// Whether this is one core's part of a request about the whole node, which core 0 has split.
     pub(crate) fn is_part(&self, ticket: &Ticket) -> bool {
         match ticket.origin {
             Origin::Part(_) => true,
@@ -304,7 +304,7 @@ impl Shard {
         }
     }
 
-    /// Every core does its part of a request about the whole node; `Gather::wait` says when all have.
+    /// Sends a request about the whole node to every core. `Gather::wait` returns when all have answered.
     pub(crate) fn ask_all(self: &Rc<Shard>, ticket: &Ticket, request: &Request<'_>) -> Rc<Gather> {
         assert!(self.common.core() == 0, "what the node has one of is core 0's");
         let gather = Rc::new(Gather::new(
@@ -320,7 +320,7 @@ impl Shard {
         gather
     }
 
-    /// Which cores own the keys of a request, and the places in it of each one's keys.
+    /// Returns the cores that own the keys, and for each of them the indexes of its keys.
     fn split(&self, keys: &[&[u8]]) -> (Vec<u16>, Vec<Vec<u32>>) {
         let mut places: Vec<Vec<u32>> = vec![Vec::new(); usize::from(self.common.node.cores)];
         for (place, key) in keys.iter().enumerate() {
@@ -331,7 +331,7 @@ impl Shard {
         (owners, places)
     }
 
-    /// A request of many keys. Where one core owns them all, it goes there whole; else each owner gets its part.
+    /// Routes a request with many keys. If one core owns all of them, it gets the whole request. Otherwise each owner gets its part.
     fn take_apart(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>, form: Form, body: &[u8]) {
         let keys: Vec<&[u8]> = match &request.command {
             Command::MultiGet { keys } => keys.to_vec(),
@@ -364,7 +364,7 @@ impl Shard {
         }
     }
 
-    /// At once where there is room for small values, else when there is.
+    /// Splits a multi-get: at once if the connection has room for small values, else when it has.
     fn split_gets(
         self: &Rc<Shard>,
         ticket: Ticket,
@@ -394,7 +394,7 @@ impl Shard {
         }
     }
 
-    /// Carries out a multi-get over several cores once there is room for its answer.
+    /// Runs a multi-get over several cores once there is room for its answer.
     pub(crate) fn gather_later(self: &Rc<Shard>, ticket: Ticket, asked: MultiGet, kept: Option<Kept>) {
         if !self.common.admit.begin() {
             return self.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
@@ -420,7 +420,7 @@ impl Shard {
         }));
     }
 
-    /// Sends the parts of a multi-get out.
+    /// Sends the parts of a multi-get to their cores.
     fn scatter(
         self: &Rc<Shard>,
         ticket: Ticket,
@@ -438,12 +438,14 @@ impl Shard {
         }
     }
 
-    /// Tells the version before any part is sent; none of the parts tells it again.
+    /// Chooses the version of a multi-put, announces it if the client asked for that, and then sends the parts. The parts do not announce
+    /// it.
     fn announce_and_split(self: &Rc<Shard>, ticket: Ticket, form: Form, body: Vec<u8>, owners: Vec<u16>, places: Vec<Vec<u32>>) {
         if !self.common.admit.begin() {
             return self.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
-        let (shard, kept) = (self.clone(), self.common.keep(&ticket, body.len()));
+        let shard = self.clone();
+        let kept = self.common.keep(&ticket, body.len());
         drop(self.common.io.spawn(Class::Foreground, async move {
             let _kept = kept;
             let request = decode_request(form, &body).expect("decoded once before");
@@ -458,7 +460,7 @@ impl Shard {
         }));
     }
 
-    /// The version of a put of many keys; none, and answered, where it cannot have one.
+    /// The version for a multi-put. Returns `None`, after answering with the error, if it cannot get one.
     async fn version_of_all(self: &Rc<Shard>, ticket: &Ticket, request: &Request<'_>, put: &MultiPut<'_>) -> Option<Version> {
         if put.write.version.is_some() {
             return put.write.version;
@@ -472,7 +474,7 @@ impl Shard {
         told.map_err(|error| self.common.fail_by_engine(ticket, &error)).ok().map(|()| version)
     }
 
-    /// All parts carry one version, so that a retry of the whole is the same write everywhere.
+    /// Sends the parts of a multi-put. They share one version, so a retry of the whole request is the same write on every core.
     fn split_puts(
         self: &Rc<Shard>,
         ticket: Ticket,

@@ -1,5 +1,5 @@
-//! Connections: accepted on core 0, which reads the hello and hands the connection to the core it wants; then a task each, which reads, on
-//! that core.
+//! Connections of the native protocol. Core 0 accepts them, reads the hello, and hands each to the core that it asks for. There, one task
+//! per connection reads its requests.
 
 use super::rights::check_rights;
 use super::route::RequestFrame;
@@ -36,7 +36,7 @@ use std::cmp::Reverse;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Takes connections in until the shard closes.
+/// Accepts connections until the shard closes.
 pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
     let io = shard.common.io.clone();
     let mut next_core = 0u16;
@@ -52,7 +52,7 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
                 shard.common.stats.refusals.add(Reason::Connections);
                 io.close(&socket);
             }
-            // Out of descriptors or the like: existing connections go on, and new ones are tried again after a pause.
+            // For example, there are no file descriptors left. Existing connections go on; accepting is retried after a pause.
             Err(_) if !shard.common.is_closing() => {
                 shard.common.stats.refusals.add(Reason::Connections);
                 io.sleep(Duration::from_millis(10)).await;
@@ -62,7 +62,7 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
     }
 }
 
-/// The first frame of a connection: who it is and which core it wants. Whoever says no hello in time is cut.
+/// Reads the hello, which says who the caller is and which core it wants. A connection that sends none in time is closed.
 async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
     let io = shard.common.io.clone();
     let is_full = shard.common.connections.count() >= CORE_CONNECTIONS_MAX;
@@ -116,7 +116,7 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
             } else if let Ok((parcel, unread)) = io.detach(socket).await {
                 let mut rest = rest;
                 rest.extend_from_slice(&unread);
-                // A core that does not take connections in as fast as they come loses some, which ends them.
+                // If that core is behind with taking connections over, this one is dropped, which closes it.
                 if shard.common.mailbox.has_room_for_connections(usize::from(core)) {
                     shard.common.mailbox.send(usize::from(core), Mail::Connection { parcel, greeting, rest });
                 }
@@ -130,14 +130,15 @@ struct Caller {
     from: SocketAddr,
     /// The core that it gets if it names none.
     turn: u16,
-    /// It lacks TLS; it has TLS without a certificate.
+    /// It has no TLS, although the node requires it.
     is_refused: bool,
+    /// It has TLS, but showed no certificate.
     is_anonymous: bool,
 }
 
 enum Welcomed {
     Refuse(Vec<u8>),
-    /// The core that serves it, and how many bytes the hello took.
+    /// A client. `core` will serve it, and its hello took `used` bytes.
     Welcome {
         core: u16,
         greeting: Greeting,
@@ -153,7 +154,7 @@ enum Welcomed {
 }
 
 impl Welcomed {
-    /// The same where this core has as many connections as it may. Others judge for themselves.
+    /// The verdict if this core has reached its limit of connections. Other cores check their own limits.
     fn refuse_for_number(self, shard: &Shard) -> Welcomed {
         match self {
             Welcomed::Welcome { core, greeting, .. } if core == shard.common.core() => Welcomed::Refuse(too_many(shard, greeting)),
@@ -162,7 +163,7 @@ impl Welcomed {
     }
 }
 
-/// The answer to a client that is one too many.
+/// The answer to a client above the limit of connections.
 fn too_many(shard: &Shard, greeting: Greeting) -> Vec<u8> {
     shard.common.stats.refusals.add(Reason::Connections);
     let mut bytes = Vec::new();
@@ -170,7 +171,7 @@ fn too_many(shard: &Shard, greeting: Greeting) -> Vec<u8> {
     bytes
 }
 
-/// None: the hello has not all arrived.
+/// Decides about a connection by its first frame. Returns `None` if that frame is incomplete.
 fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymous }: Caller) -> Option<Welcomed> {
     let mut reader = FrameReader::new(HELLO_BYTES_MAX);
     let frame = match reader.feed(said).next()? {
@@ -230,7 +231,7 @@ fn check_hello(shard: &Shard, hello: &Hello<'_>, from: SocketAddr) -> Result<Use
     Ok(user)
 }
 
-/// A connection from core 0.
+/// Takes over a connection from core 0.
 pub(crate) async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, rest: Vec<u8>) {
     let _counted = Counted::new(&shard.common);
     match shard.common.io.attach(parcel).await {
@@ -244,7 +245,7 @@ pub(crate) async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, 
     }
 }
 
-/// Serves a connection that said hello: reads and carries out until either side ends.
+/// Serves a connection after its hello, until either side closes it.
 async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<u8>) {
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((shard.common.io.clone(), socket.clone()))));
     conn.is_client.set(true);
@@ -255,24 +256,24 @@ async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<
     let is_whole = read(shard, &socket, &conn, rest).await;
     end_calls(shard, &conn);
     if is_whole {
-        // The client ended its side: what it asked for is still answered.
+        // The client has closed its sending side. Its pending requests are still answered.
         conn.drained.until(|| conn.closed.get() || conn.pending() == 0 && conn.out_bytes() == 0).await;
     }
     conn.close();
-    // What the driver has may still arrive; who does not take it in time does not keep the connection.
+    // Give the last send a second to finish. A client that does not read cannot keep the connection longer.
     let until = shard.common.io.now().plus(Duration::from_secs(1));
     let _ = within(&shard.common.io, until, conn.drained.until(|| !conn.is_sending())).await;
     shard.common.io.close(&socket);
 }
 
-/// A connection's requests as they come in.
+/// The receiving state of a connection.
 struct Intake {
     reader: FrameReader,
-    /// The share of the core's budget that the large request has whose end has not come.
+    /// The memory reserved for a large request that is still arriving.
     reservation: Option<Reservation>,
 }
 
-/// Takes requests in until the stream ends (true) or cannot be read on (false).
+/// Reads and runs requests. Returns true if the client ended its stream, and false if the connection failed or was closed.
 async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>) -> bool {
     let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), reservation: None };
     if !take_in(shard, conn, &mut intake, &rest).await {
@@ -294,7 +295,7 @@ async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>
     }
 }
 
-/// The requests that a chunk completes. False: the framing is lost, and the client was told.
+/// Runs the requests that a chunk completes. Returns false if the connection has to end; the client was told why, if possible.
 async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk: &[u8]) -> bool {
     conn.has_heard.set(true);
     if let Some(incoming) = conn.incoming.get() {
@@ -318,11 +319,11 @@ async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk:
     room_for_the_rest(shard, conn, intake).await
 }
 
-/// Why no more of a chunk's requests are carried out.
+/// Why `carry_out` stopped.
 enum ChunkEnd {
-    /// There are none.
+    /// The chunk has no further complete request.
     End,
-    /// The next one, of so many bytes, has no room yet.
+    /// There is no room yet for the next request, which has this many bytes.
     Full {
         bytes: usize,
     },
@@ -330,11 +331,11 @@ enum ChunkEnd {
     Closed,
 }
 
-/// Carries out a chunk's requests, as many as there is room for.
+/// Runs a chunk's requests while there is room for them.
 fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reservation>, frames: &mut Frames<'_>) -> ChunkEnd {
     loop {
         let mut at = frames.clone();
-        // What a lookup touches is loaded for some requests at a time: a miss costs as much as all else that a small request does.
+        // Prefetch for several requests at a time: a CPU cache miss costs as much as the rest of a small request.
         let mut ahead = [const { None }; PREFETCH_MAX];
         let mut error = None;
         for slot in &mut ahead {
@@ -356,7 +357,8 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reserv
                 return ChunkEnd::Full { bytes };
             }
             at.next();
-            (*reservation, _) = (None, conn.incoming.take());
+            conn.incoming.set(None);
+            *reservation = None;
             conn.begin_request();
             if conn.timed.get().is_none() {
                 conn.timed.set(Some(Timed { id: *id, kind: asked.form.kind, since: shard.common.io.now() }));
@@ -376,8 +378,8 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reserv
     }
 }
 
-/// A large request has its share of the core's budget before more than its beginning is read, so that requests whose ends never come hold
-/// little together. Small ones are free. False: there was no room for it in time, and the client was told.
+/// Reserves memory for a large request before the rest of it is read, so that unfinished requests cannot exhaust the core's memory. Small
+/// requests are free. Returns false, after sending an error, if no memory became available in time.
 async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake) -> bool {
     let Some((id, bytes)) = intake.reader.unfinished().filter(|(_, bytes)| *bytes > UNFINISHED_BYTES_FREE && intake.reservation.is_none())
     else {
@@ -385,7 +387,7 @@ async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Inta
     };
     intake.reservation = shard.common.admit.unfinished.try_take(bytes);
     if intake.reservation.is_none() && shard.common.admit.unfinished.waiters() < CORE_UNFINISHED_WAIT_MAX {
-        // Longer than who holds it may stall.
+        // Wait longer than the current holder may stall.
         let until = shard.common.io.now().plus(Duration::from_millis(2 * STALLED_MS_MAX));
         intake.reservation = within(&shard.common.io, until, shard.common.admit.unfinished.take(bytes)).await.flatten();
     }
@@ -398,10 +400,11 @@ async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Inta
     true
 }
 
-/// Ends the connections that others wait for: whose large request does not come to its end, or whose client does not take its answers. Of
-/// the latter those go first that hold most, and no more than have to.
+/// Closes connections that hold memory which others wait for: those with a stalled large request, and those that do not read their answers.
+/// Of the latter it closes the largest first, and only as many as needed.
 pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
-    let (mut excess, requests) = (shard.common.admit.answers.excess(), shard.common.admit.unfinished.has_waiters());
+    let mut excess = shard.common.admit.answers.excess();
+    let requests = shard.common.admit.unfinished.has_waiters();
     let now = shard.common.io.now();
     shard.redis.clients.cut_unread();
     shard.redis.tracking.keep_table_small();
@@ -418,7 +421,8 @@ pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
             shard.common.io.close(&socket);
         } else if requests && conn.incoming.get().is_some_and(|incoming| incoming.is_stuck(now)) {
             shard.common.stats.cut();
-            let (shard, incoming) = (shard.clone(), conn.incoming.take().expect("just seen"));
+            let shard = shard.clone();
+            let incoming = conn.incoming.take().expect("just seen");
             drop(shard.common.io.clone().spawn(Class::Foreground, async move {
                 refuse_rest(&shard, &conn, incoming.id, "others wait, and the rest of the request did not come").await;
                 conn.close();
@@ -428,7 +432,7 @@ pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
     }
 }
 
-/// Ends the clients' connections that have asked for nothing for so long.
+/// Closes client connections that have been idle for `idle_max`.
 pub(crate) fn cut_idle(shard: &Rc<Shard>, idle_max: Duration) {
     let now = shard.common.io.now();
     for (conn, socket) in shard.common.connections.all().into_iter().filter(|(conn, _)| conn.is_idle(now, idle_max)) {
@@ -437,7 +441,7 @@ pub(crate) fn cut_idle(shard: &Rc<Shard>, idle_max: Duration) {
     }
 }
 
-/// Tells why a request is not read to its end; its connection ends with it.
+/// Answers an unfinished request with an error. The caller then closes the connection.
 async fn refuse_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, id: u64, message: &str) {
     shard.common.stats.error(ErrorCode::Overloaded);
     encode_reply(&mut conn.out.borrow_mut(), id, &Reply::Error(ErrorReply::new(ErrorCode::Overloaded, message)));
@@ -449,7 +453,7 @@ async fn say_goodbye(shard: &Rc<Shard>, conn: &Rc<Conn>, error: &FrameError) {
     send_last(shard, conn).await;
 }
 
-/// Sends what there is before a connection ends.
+/// Flushes the output before a connection closes, for at most a second.
 async fn send_last(shard: &Rc<Shard>, conn: &Rc<Conn>) {
     shard.common.mark_dirty(conn);
     let until = shard.common.io.now().plus(Duration::from_secs(1));

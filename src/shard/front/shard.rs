@@ -1,4 +1,4 @@
-//! What one core owns, as the requests of its clients find it. Parts, not facts: each is a type of its own file.
+//! The parts that one core owns. Each is a type with its own file; `route` passes native requests to them.
 
 use super::census::Census;
 use super::redis::Redis;
@@ -12,10 +12,10 @@ use ringkv_base::time::WallMs;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// See the module.
+/// Everything that one core owns. `start` assembles it.
 pub struct Shard {
     pub(crate) common: Rc<Common>,
-    /// None where the node is alone.
+    /// `None` on a single node.
     pub(crate) cluster: Option<Rc<Cluster>>,
     pub redis: Rc<Redis>,
     pub(crate) census: Rc<Census>,
@@ -25,12 +25,12 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// The node is in a cluster, whose databases have a thread of their own at their leader.
+    /// Whether the node is in a cluster. The Redis databases then run on a thread of their own at their leader.
     pub(crate) fn has_databases_elsewhere(&self) -> bool {
         self.cluster.is_some()
     }
 
-    /// Milliseconds since 1970, as most nodes of the cluster have it.
+    /// Milliseconds since 1970. In a cluster, a wall clock that is far off is corrected by those of the other nodes.
     pub(crate) fn now_ms(&self) -> WallMs {
         self.cluster.as_ref().map_or_else(|| self.common.io.wall_ms(), |cluster| cluster.now_ms())
     }
@@ -42,7 +42,7 @@ impl Shard {
         }
     }
 
-    /// Tells every core the namespaces as they are now.
+    /// Installs a new table of namespaces on every core.
     pub(crate) fn publish_namespaces(&self, table: Arc<NamespaceTable>) {
         self.common.tell_namespaces(&table);
         self.set_namespaces(table);

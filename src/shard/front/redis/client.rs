@@ -1,7 +1,7 @@
-//! A client of the Redis port, and its answers on their way.
+//! A client of the Redis port: its settings, and its answers between the session and the socket.
 //!
-//! Answers leave in the order of the requests, and none before the log has what it depends on: so what a read shows is never newer on the
-//! wire than on the disk, and a worker never sees a job before the job's data.
+//! Answers leave in the order of the requests. None leaves before the commits that it depends on are durable. So a read never shows what a
+//! crash could lose, and a worker never sees a job before the job's data.
 
 use super::relayed::{Notes, Relayed};
 use super::times::Meter;
@@ -25,13 +25,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-/// While the core holds all answers that it may, a client that wants more looks again after this long.
+/// While the core's budget for answers is used up, a waiting client checks again after this pause.
 const FULL_PAUSE: Duration = Duration::from_millis(5);
 
-/// Commands that a client has carried out before others have their turn: less than a millisecond of small ones.
+/// A client yields to others after this many commands. If they are small, that is less than a millisecond.
 const COMMANDS_IN_A_ROW: usize = 128;
 
-/// Longer names do not travel to another leader.
+/// A client with a longer name cannot be carried over to another leader.
 const NAME_BYTES_MAX: usize = 1024;
 
 /// Which answers a client wants (CLIENT REPLY).
@@ -45,21 +45,21 @@ pub(crate) enum Wants {
     Skip,
 }
 
-/// What a client listens to. Each kind has names of its own.
+/// The kinds of subscription. Each kind has its own set of names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
     Channel,
     Pattern,
-    /// A sharded channel. On a node by itself it differs from others in nothing but its commands.
+    /// A sharded channel. On a single node it differs from a channel only in its commands.
     Shard,
-    /// The beginning of keys whose changes a client wants to know (CLIENT TRACKING with BCAST).
+    /// A prefix of keys whose invalidations a client wants (CLIENT TRACKING with BCAST).
     Prefix,
 }
 
 impl Topic {
     pub(crate) const ALL: [Topic; 4] = [Topic::Channel, Topic::Pattern, Topic::Shard, Topic::Prefix];
 
-    /// The word of its command, behind `un` for the opposite.
+    /// The name of the command that subscribes, or with `is_end` of the one that unsubscribes.
     pub(crate) fn word(self, is_end: bool) -> &'static [u8] {
         match (self, is_end) {
             (Topic::Pattern, false) => b"psubscribe",
@@ -72,33 +72,34 @@ impl Topic {
     }
 }
 
-/// Which of the keys that a client reads it keeps.
+/// Which of its reads a client caches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Keeps {
     #[default]
     All,
-    /// Those that it reads after CLIENT CACHING YES.
+    /// OPTIN: only reads that follow CLIENT CACHING YES.
     Named,
-    /// All but those that it reads after CLIENT CACHING NO.
+    /// OPTOUT: all reads but those that follow CLIENT CACHING NO.
     Others,
 }
 
-/// How a client wants to be told.
+/// The options of CLIENT TRACKING.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mode {
-    /// The client that is told in its place; 0: none.
+    /// The id of the client that receives the invalidations instead. 0 means none.
     pub redirect: u64,
     pub is_broadcast: bool,
     pub keeps: Keeps,
-    /// It is not told of its own changes.
+    /// NOLOOP: the client's own writes send it no invalidation.
     pub skips_own: bool,
     pub prefixes: BTreeSet<Vec<u8>>,
-    /// The client that is told in its place has gone, and it knows that.
+    /// The target of `redirect` has disconnected.
     pub is_target_gone: bool,
+    /// An invalidation could not be delivered to that target.
     pub is_broken: bool,
 }
 
-/// What a client has said about itself; it goes along when its connection moves to another core.
+/// The state of a client that moves with its connection to another core.
 #[derive(Clone, Debug)]
 pub(crate) struct About {
     pub id: u64,
@@ -108,27 +109,27 @@ pub(crate) struct About {
     pub library: Vec<u8>,
     pub library_version: Vec<u8>,
     pub is_resp3: bool,
-    /// It has said the password, or there is none.
+    /// The client has authenticated, or needs no password.
     pub is_known: bool,
     pub user: UserId,
     pub database: u8,
     pub channels: BTreeSet<Vec<u8>>,
     pub patterns: BTreeSet<Vec<u8>>,
     pub shard_channels: BTreeSet<Vec<u8>>,
-    /// It keeps copies of keys, and is told of their changes.
+    /// Set if client-side caching is on.
     pub tracking: Option<Mode>,
-    /// It is told in the place of others.
+    /// Other clients redirect their invalidations to this one.
     pub is_target: bool,
-    /// It is shown all commands.
+    /// The client has sent MONITOR.
     pub is_monitor: bool,
-    /// It watched keys on the core that it left: its next transaction fails.
+    /// The client watched keys on the core that it left, so its next EXEC fails.
     pub has_lost_watch: bool,
     /// It came through the port for Redis Cluster clients.
     pub shows_slots: bool,
 }
 
 impl About {
-    /// A client that has said nothing yet.
+    /// A client that has just connected.
     pub(crate) fn new(id: u64, address: SocketAddr, since: Mono) -> About {
         About {
             id,
@@ -158,7 +159,7 @@ impl About {
         About { database, is_resp3, is_known, user, has_lost_watch: watches, name, library, library_version, ..self }
     }
 
-    /// What it listens to, by kind.
+    /// The names of its subscriptions of one kind.
     pub(crate) fn names(&mut self, kind: Topic) -> &mut BTreeSet<Vec<u8>> {
         match kind {
             Topic::Channel => &mut self.channels,
@@ -168,7 +169,7 @@ impl About {
         }
     }
 
-    /// All of it.
+    /// All of its subscriptions.
     pub(crate) fn all_names(&self) -> Vec<(Topic, Vec<u8>)> {
         let prefixes = self.tracking.iter().flat_map(|mode| &mode.prefixes).map(|name| (Topic::Prefix, name.clone()));
         let named = |kind| move |name: &Vec<u8>| (kind, name.clone());
@@ -177,7 +178,10 @@ impl About {
     }
 }
 
-/// See the head of this file.
+/// A connected client, as its session and the rest of the core see it.
+///
+/// The session calls `begin_answer` and `end_answer` around each command, and `give` with the answers. Others call `push` to send it
+/// messages. `Clients::on_fulfilled` releases what waited for the log.
 pub(crate) struct Client {
     clients: Rc<Clients>,
     pub about: RefCell<About>,
@@ -185,44 +189,44 @@ pub(crate) struct Client {
     pub wants: Cell<Wants>,
     pub last: Cell<Mono>,
     pub last_command: Cell<Option<&'static CommandSpec>>,
-    /// Commands that its transaction has so far.
+    /// The number of queued commands, while a transaction is open.
     pub queued: Cell<Option<usize>>,
-    /// It stands in a line for what others write (`wait`).
+    /// The client is blocked on keys (`wait`).
     pub is_waiting: Cell<bool>,
-    /// Somebody ends its waiting: with an error, or as if time were up.
+    /// Set by CLIENT UNBLOCK: true for ERROR, false for TIMEOUT.
     pub unblocked: Cell<Option<bool>>,
     pub woken: Signal,
-    /// When the commands came that are carried out now.
+    /// When the running commands arrived.
     pub asked: Cell<Mono>,
-    /// Answers that wait for their receipts, each with when it was asked for.
+    /// Answers that wait for their receipts, each with the time at which its requests arrived.
     held: RefCell<VecDeque<(Receipt, Mono, Vec<u8>)>>,
-    /// One of its commands is carried out: what is pushed to it follows the answer.
+    /// A command is running. Push messages wait in `pushed` and follow its answer.
     is_answering: Cell<bool>,
     pushed: RefCell<Vec<u8>>,
-    /// It is sent once this is fulfilled.
+    /// The receipt that `pushed` waits for.
     pushed_after: Cell<Receipt>,
-    /// What the command answers are pushes, which come even where no answers are wanted.
+    /// The running command answers with push messages. They are sent even after CLIENT REPLY OFF.
     pub answers_by_push: Cell<bool>,
-    /// CLIENT CACHING was said about the next command.
+    /// CLIENT CACHING applies to the next command.
     pub names_kept: Cell<bool>,
-    /// Commands since others had their turn.
+    /// Commands since the client last yielded.
     in_a_row: Cell<usize>,
-    /// Since when it leaves more unread than the soft limit of its class.
+    /// Since when its unread output has been above the soft limit of its class.
     past_limit_since: Cell<Option<Mono>>,
     pub meter: Meter,
     pub tally: Tally,
     /// Set if another node has the client's connection.
     pub relayed: Option<Rc<Relayed>>,
-    /// Its command that waits for others has been given an answer.
+    /// Its blocked command has been served.
     pub is_served: Cell<bool>,
 }
 
-/// What only CLIENT LIST shows of a client, and settings of its connection.
+/// Figures and flags of a client, mostly for CLIENT LIST.
 #[derive(Default)]
 pub(crate) struct Tally {
-    /// Bytes that came and were not carried out yet.
+    /// Bytes of requests that have arrived and not run yet.
     pub input_bytes: Cell<usize>,
-    /// Those of the command that runs now, and of those in its transaction.
+    /// Bytes of the running command. `queue_bytes` are those of the queued ones.
     pub argument_bytes: Cell<usize>,
     pub queue_bytes: Cell<usize>,
     /// The keys that it watches.
@@ -232,7 +236,7 @@ pub(crate) struct Tally {
     pub is_no_evict: Cell<bool>,
     /// Its commands do not count as a use of their keys.
     pub is_no_touch: Cell<bool>,
-    /// It gets its answer, even if it deletes its own user.
+    /// The client is changing users. It stays connected until it has the answer, even if it deletes its own user.
     pub changes_users: Cell<bool>,
 }
 
@@ -266,7 +270,7 @@ impl Client {
         }
     }
 
-    /// Sends answers once the receipt is fulfilled, behind all that were given before. A client past its limit is disconnected instead.
+    /// Sends answers after all earlier ones, once the receipt is fulfilled. A client above its output limit is disconnected.
     pub(crate) fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
         match &self.relayed {
             Some(relayed) => self.send(receipt, &mut relayed.frames_of(answers)),
@@ -302,9 +306,10 @@ impl Client {
         self.keep_within_limits();
     }
 
-    /// More receipts are fulfilled. False: some answers still wait.
+    /// Sends the held answers whose receipts are fulfilled. Returns false if some still wait.
     fn release(&self) -> bool {
-        let (common, mut held) = (&self.clients.common, self.held.borrow_mut());
+        let common = &self.clients.common;
+        let mut held = self.held.borrow_mut();
         while held.front().is_some_and(|(receipt, ..)| receipt.is_fulfilled(&common.engine)) {
             let Some((_, asked, mut answers)) = held.pop_front() else { break };
             self.conn.held_bytes.set(self.conn.held_bytes.get() - answers.len());
@@ -318,7 +323,7 @@ impl Client {
         held.is_empty()
     }
 
-    /// The log has failed: what waits for it is never answered.
+    /// Called when the log has failed. Drops the held answers, sends an error and closes the connection.
     fn give_up(&self, why: &str) {
         self.forget_held();
         self.conn.append(&mut format!("-MISCONF {why}\r\n").into_bytes());
@@ -330,10 +335,12 @@ impl Client {
         let held = self.held.take();
         let bytes: usize = held.iter().map(|(.., answers)| answers.len()).sum();
         self.conn.held_bytes.set(self.conn.held_bytes.get() - bytes);
-        held.iter().for_each(|_| self.conn.end_request());
+        for _ in &held {
+            self.conn.end_request();
+        }
     }
 
-    /// Sends what the client did not ask for. It never comes between the parts of an answer.
+    /// Sends a push message. It never lands in the middle of an answer.
     pub(crate) fn push(self: &Rc<Client>, receipt: Receipt, words: &mut Vec<u8>) {
         if !self.is_answering.get() {
             return self.give(receipt, words);
@@ -344,12 +351,12 @@ impl Client {
         self.keep_within_limits();
     }
 
-    /// One of its commands is carried out from now on.
+    /// Called when a command starts.
     pub(crate) fn begin_answer(&self) {
         self.is_answering.set(true);
     }
 
-    /// The answer is whole, or the client waits for something that may take long: what was pushed meanwhile, and its receipt.
+    /// Called when the answer is complete or the command blocks. Returns the push messages that arrived meanwhile, with their receipt.
     pub(crate) fn end_answer(&self) -> (Receipt, Vec<u8>) {
         self.is_answering.set(false);
         if self.conn.is_listening() && !self.hears() {
@@ -360,8 +367,8 @@ impl Client {
         (self.pushed_after.take(), pushed)
     }
 
-    /// Disconnects a client that leaves too much unread, or the subscriber that holds most where all of them hold too much: messages cannot
-    /// wait until there is room.
+    /// Disconnects this client if it is above its output limit. If subscribers together are above their budget, disconnects the one that
+    /// holds most, because a publisher cannot wait for room.
     fn keep_within_limits(&self) {
         if self.conn.out_bytes() <= CONNECTION_OUT_BYTES_FREE {
             return self.past_limit_since.set(None);
@@ -378,11 +385,13 @@ impl Client {
             self.cut();
         } else if self.conn.is_listening() && messages.held() > messages.max() {
             let listening = clients.all().into_iter().filter(|client| client.conn.is_listening());
-            listening.max_by_key(|client| client.conn.shared_bytes()).iter().for_each(|client| client.cut());
+            if let Some(largest) = listening.max_by_key(|client| client.conn.shared_bytes()) {
+                largest.cut();
+            }
         }
     }
 
-    /// Disconnects a client that does not read, so that it notices.
+    /// Disconnects a client that does not read, and drops its unsent output.
     pub(crate) fn cut(&self) {
         self.clients.common.stats.cut();
         self.forget_held();
@@ -390,15 +399,17 @@ impl Client {
         self.end();
     }
 
-    /// Ends its connection; its reader sees that at once.
+    /// Closes the connection and its socket, so that the session's read returns at once.
     pub(crate) fn end(&self) {
         let common = &self.clients.common;
         self.conn.close();
-        common.connections.socket_of(&self.conn).iter().for_each(|socket| common.io.close(socket));
+        if let Some(socket) = common.connections.socket_of(&self.conn) {
+            common.io.close(&socket);
+        }
     }
 
-    /// Waits until more answers may be made. They are kept for a client that does not read yet, as long as the core has room for them.
-    /// Then it is not read from, either, until it or somebody else takes some; `cut_stalled` ends those that take none.
+    /// Waits until the session may make more answers. A slow reader's answers are buffered while the core's budget lasts. After that the
+    /// session stops reading requests until some client takes answers. `cut_stalled` disconnects clients that take none.
     pub(crate) async fn room(&self) {
         let (conn, io) = (&self.conn, &self.clients.common.io);
         conn.drained.until(|| conn.pending() < CONNECTION_REQUESTS_MAX || conn.closed.get()).await;
@@ -407,7 +418,7 @@ impl Client {
         }
     }
 
-    /// How many pieces of answers wait for the log, and their bytes.
+    /// How many batches of answers wait for the log, and their bytes.
     pub(crate) fn held(&self) -> (usize, usize) {
         (self.held.borrow().len(), self.conn.held_bytes.get())
     }
@@ -422,7 +433,7 @@ impl Client {
         !about.channels.is_empty() || !about.patterns.is_empty() || !about.shard_channels.is_empty()
     }
 
-    /// Something may be sent to it that it did not ask for.
+    /// Whether the client may receive push messages.
     fn hears(&self) -> bool {
         let about = self.about.borrow();
         about.tracking.is_some()
@@ -433,7 +444,7 @@ impl Client {
             || !about.shard_channels.is_empty()
     }
 
-    /// Has carried out some commands. Lets others have their turn after every so many: a pipeline of a million takes a second.
+    /// Counts commands that have run, and yields now and then. Otherwise a pipeline of a million would block the core for a second.
     pub(crate) async fn take_turns(&self, commands: usize) {
         self.in_a_row.set(self.in_a_row.get() + commands);
         if self.in_a_row.get() >= COMMANDS_IN_A_ROW {
@@ -443,9 +454,9 @@ impl Client {
     }
 }
 
-/// For a client that another node relays; for others these do nothing.
+/// These methods do nothing unless another node relays the client.
 impl Client {
-    /// Tells the client's node something, behind all answers that were given.
+    /// Sends a message to the relaying node, after all earlier answers.
     pub(crate) fn tell_node(self: &Rc<Client>, reply: &Reply<'_>) {
         if self.relayed.is_some() {
             let mut frame = Vec::new();
@@ -456,17 +467,21 @@ impl Client {
 
     /// See `Notes::wrote`.
     pub(crate) fn note_answers(&self, requests: usize, pending: &[u8]) {
-        self.relayed.iter().for_each(|relayed| self.clients.notes.wrote(relayed, requests, pending, self.state()));
+        if let Some(relayed) = &self.relayed {
+            self.clients.notes.wrote(relayed, requests, pending, self.state());
+        }
     }
 
     /// See `Notes::doubt`.
     pub(crate) fn note_doubt(&self) {
-        self.relayed.iter().for_each(|relayed| self.clients.notes.doubt(relayed));
+        if let Some(relayed) = &self.relayed {
+            self.clients.notes.doubt(relayed);
+        }
     }
 }
 
 impl Client {
-    /// What another leader needs to go on with this client.
+    /// The state that another leader needs to continue with this client.
     pub(crate) fn state(&self) -> SessionState {
         let about = self.about.borrow();
         let names = [&about.name, &about.library, &about.library_version];
@@ -484,9 +499,9 @@ impl Client {
         }
     }
 
-    /// The client keeps copies of what its next command reads.
+    /// Whether the client caches what its next command reads.
     pub(crate) fn keeps_reads(&self) -> bool {
-        // All who track hear of changes, so this costs others nothing.
+        // Every tracking client is listening, so other clients skip the borrow.
         self.conn.is_listening()
             && self.about.borrow().tracking.as_ref().is_some_and(|mode| {
                 let is_kept = match mode.keeps {
@@ -499,7 +514,7 @@ impl Client {
     }
 }
 
-/// The core holds all answers that it may. Half of what there is for messages is for nothing else.
+/// Whether the budget that this connection draws on is used up. Listening clients stop at half of theirs; the rest is kept for messages.
 fn is_full(conn: &Conn) -> bool {
     let budget = conn.shared_budget();
     budget.held() >= if conn.is_listening() { budget.max() / 2 } else { budget.max() }
@@ -509,23 +524,30 @@ fn is_full(conn: &Conn) -> bool {
 pub(crate) struct Clients {
     pub common: Rc<Common>,
     pub shared: Rc<Shared>,
-    /// By their numbers.
+    /// All clients, by id.
     all: RefCell<BTreeMap<u64, Weak<Client>>>,
     last: Cell<u64>,
-    /// Those whose answers wait for their receipts.
+    /// The clients that have answers waiting for a receipt.
     waiting: RefCell<Vec<Rc<Client>>>,
     pub notes: Notes,
 }
 
 impl Clients {
     pub(crate) fn new(shared: &Rc<Shared>) -> Clients {
-        let (all, last, waiting) = (RefCell::default(), Cell::new(0), RefCell::default());
-        Clients { common: shared.common.clone(), shared: shared.clone(), all, last, waiting, notes: Notes::default() }
+        Clients {
+            common: shared.common.clone(),
+            shared: shared.clone(),
+            all: RefCell::default(),
+            last: Cell::new(0),
+            waiting: RefCell::default(),
+            notes: Notes::default(),
+        }
     }
 
-    /// A number that no client of this node had.
+    /// An id that no client of this node has had.
     pub(crate) fn next_id(&self) -> u64 {
-        let (core, cores) = (u64::from(self.common.core()), u64::from(self.common.node.cores));
+        let core = u64::from(self.common.core());
+        let cores = u64::from(self.common.node.cores);
         self.last.set(self.last.get() + 1);
         self.shared.figures.add(Count::Connections, 1);
         self.last.get() * cores + core + 1 - cores
@@ -537,7 +559,7 @@ impl Clients {
         all.insert(client.about.borrow().id, Rc::downgrade(client));
     }
 
-    /// A client by its number.
+    /// The connected client with this id.
     pub(crate) fn get(&self, id: u64) -> Option<Rc<Client>> {
         self.all.borrow().get(&id).and_then(Weak::upgrade).filter(|client| !client.conn.closed.get())
     }
@@ -546,7 +568,7 @@ impl Clients {
         self.all.borrow().values().filter_map(Weak::upgrade).filter(|client| !client.conn.closed.get()).collect()
     }
 
-    /// Ends the wait of a client: how many that were.
+    /// CLIENT UNBLOCK. Returns how many clients were unblocked: 0 or 1.
     pub(crate) fn unblock(&self, id: i64, is_error: bool) -> usize {
         let is_meant = |client: &&Rc<Client>| client.is_waiting.get() && client.about.borrow().id as i64 == id;
         let clients = self.all();
@@ -556,7 +578,7 @@ impl Clients {
         1
     }
 
-    /// More receipts are fulfilled, or the log has failed.
+    /// Called when more receipts are fulfilled, or when the log has failed.
     pub(crate) fn on_fulfilled(&self, failed: Option<&str>) {
         if self.waiting.borrow().is_empty() {
             return;
@@ -575,7 +597,7 @@ impl Clients {
         self.waiting.replace(waiting);
     }
 
-    /// Disconnects clients that have been past a soft limit for too long, and subscribers that take nothing while others need the room.
+    /// Disconnects clients that have been above a soft limit for too long, and stalled subscribers whose memory others need.
     pub(crate) fn cut_unread(&self) {
         let now = self.common.io.now();
         for client in self.all() {

@@ -69,30 +69,30 @@ pub(super) fn answer_script(redis: &Redis, database: u8, what: Server, args: Arg
 
 pub(super) fn script_word(redis: &Redis, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     let scripts = redis.scripts()?;
-    match () {
-        () if args.is(1, "load") => {
-            let name = scripts.load(&args[2])?;
-            Word::Script { text: args[2].into(), is_loaded: true }.tell_others(&redis.common);
-            answer.bulk(name.as_bytes());
+    if args.is(1, "load") {
+        let name = scripts.load(&args[2])?;
+        Word::Script { text: args[2].into(), is_loaded: true }.tell_others(&redis.common);
+        answer.bulk(name.as_bytes());
+    } else if args.is(1, "exists") {
+        answer.array(args.len() - 2);
+        args.from(2).iter().for_each(|name| answer.int(i64::from(scripts.has(name))));
+    } else if args.is(1, "flush") {
+        if args.len() > 3 || args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async") {
+            return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
         }
-        () if args.is(1, "exists") => {
-            answer.array(args.len() - 2);
-            args.from(2).iter().for_each(|name| answer.int(i64::from(scripts.has(name))));
-        }
-        () if args.is(1, "flush") => {
-            if args.len() > 3 || args.len() == 3 && !args.is(2, "sync") && !args.is(2, "async") {
-                return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
-            }
-            scripts.forget();
-            Word::ForgetScripts.tell_others(&redis.common);
+        scripts.forget();
+        Word::ForgetScripts.tell_others(&redis.common);
+        answer.ok();
+    } else if args.is(1, "debug") {
+        if args.is(2, "no") {
             answer.ok();
+        } else if args.is(2, "yes") || args.is(2, "sync") {
+            return Err("ERR SCRIPT DEBUG is not supported".into());
+        } else {
+            return Err("ERR Use SCRIPT DEBUG YES/SYNC/NO".into());
         }
-        () if args.is(1, "debug") => match () {
-            () if args.is(2, "no") => answer.ok(),
-            () if args.is(2, "yes") || args.is(2, "sync") => return Err("ERR SCRIPT DEBUG is not supported".into()),
-            () => return Err("ERR Use SCRIPT DEBUG YES/SYNC/NO".into()),
-        },
-        () => return Err(unknown_word(args)),
+    } else {
+        return Err(unknown_word(args));
     }
     Ok(())
 }
@@ -114,14 +114,15 @@ pub(super) async fn function_word(redis: &Rc<Redis>, args: Args<'_>, answer: &mu
     know_functions(redis).await?;
     let libraries = redis.scripts().map(|scripts| scripts.libraries().unwrap_or_default());
     Ok(libraries.and_then(|libraries| {
-        match () {
-            () if args.is(1, "list") => return list(&libraries, args, answer),
-            () if args.is(1, "dump") => answer.bulk(&libraries.dump()),
-            () if args.is(1, "stats") => put_stats(redis, &libraries, answer),
-            () => {
-                let word = args[1].escape_ascii();
-                return Err(format!("ERR unknown subcommand or wrong number of arguments for '{word}'. Try FUNCTION HELP.").into());
-            }
+        if args.is(1, "list") {
+            return list(&libraries, args, answer);
+        } else if args.is(1, "dump") {
+            answer.bulk(&libraries.dump());
+        } else if args.is(1, "stats") {
+            put_stats(redis, &libraries, answer);
+        } else {
+            let word = args[1].escape_ascii();
+            return Err(format!("ERR unknown subcommand or wrong number of arguments for '{word}'. Try FUNCTION HELP.").into());
         }
         Ok(())
     }))

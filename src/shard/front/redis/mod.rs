@@ -12,7 +12,8 @@
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `ask` | what cores ask each other |
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
-//! | `operate` | what operators ask of all cores: `pause`, `monitor`, `slowlog`, `latency`, and `times` of commands |
+//! | `operate` | what operators ask of all cores: `pause` and `monitor` |
+//! | `measure` | how long commands take: `times`, `slowlog` and `latency` |
 
 pub(crate) mod ask;
 pub(crate) mod calls;
@@ -65,7 +66,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use words::Pairs;
 
-/// What a core has of the port.
+/// One core's part of the Redis port: its databases, its clients, and what they wait for or subscribe to.
 pub struct Redis {
     pub(crate) common: Rc<Common>,
     pub(crate) databases: Rc<Databases>,
@@ -73,24 +74,24 @@ pub struct Redis {
     pub(crate) swaps: changes::Swaps,
     pub(crate) clients: Rc<Clients>,
     pub(crate) channels: Rc<Channels>,
-    /// Who keeps copies of which keys.
+    /// Which clients cache which keys.
     pub(crate) tracking: tracking::Tracking,
     pub(crate) waiters: wait::Waiters,
-    /// Of clients of the native protocol.
+    /// Calls of native clients.
     pub(crate) calls: calls::Calls,
     pub(crate) settings: settings::Settings,
     pub(crate) figures: Rc<Figures>,
-    /// What TIME said last.
+    /// The last answer to TIME.
     told_us: Cell<u64>,
     pub(crate) started_ms: WallMs,
     function_changes: changes::Changes,
-    /// Keys that have expired, by volume, and nobody has told of.
+    /// Expired keys, with their volumes, of which clients have not been notified yet.
     expired: RefCell<Vec<(u8, Vec<u8>)>>,
     has_expired: Signal,
     pub(crate) pause: pause::Pause,
     pub(crate) monitors: monitor::Monitors,
     pub(crate) profiler: measure::Profiler,
-    /// What other cores were asked.
+    /// Open questions to other cores.
     pub(crate) asked: words::Questions,
 }
 
@@ -145,7 +146,7 @@ impl Redis {
         self.shared.scripting.machine()
     }
 
-    /// A key has expired. Clients are told in a turn of its own.
+    /// Called when a key has expired. Clients are notified in a later turn.
     pub(crate) fn on_expired(&self, namespace: NamespaceId, key: &[u8]) {
         let Some(volume) = volume_of(namespace) else { return };
         self.figures.add(Count::Expired, 1);

@@ -1,6 +1,6 @@
-//! A connection of the Redis port: reads requests, carries them out one after the other, and answers in their order.
+//! One connection of the Redis port. The session reads requests, runs them one after the other, and answers in the same order.
 //!
-//! A connection lies on the core that has its database, and moves there when it selects another one.
+//! A session runs on the core that owns its database. The connection moves to another core when the client selects a database there.
 
 pub mod accept;
 mod access;
@@ -64,18 +64,18 @@ use ringkv_wire::resp::{Answer, Args, OwnedArgs, RequestReader};
 use rounds::Rounds;
 use scripting::yield_between_scripts;
 use slots::Slots;
+use std::fmt::Display;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 use transaction::Transaction;
 
-/// So long is a client heard whose requests make no sense, and so long after its last bytes.
+/// After a protocol error, input is drained for at most 10 s, or until the client is silent for 100 ms.
 const LISTEN_ON_MAX: Duration = Duration::from_secs(10);
 const LISTEN_ON_PAUSE: Duration = Duration::from_millis(100);
 
-/// Takes in what a client goes on sending after a request that makes no sense: a connection that is closed with unread bytes is reset, and
-/// the client would not see why.
+/// Drains the client's input after a protocol error. Closing a socket with unread bytes resets it, and the client would miss the error.
 async fn listen_on(io: &Io, socket: &Socket) {
     let until = io.now().plus(LISTEN_ON_MAX);
     while io.now() < until
@@ -83,7 +83,7 @@ async fn listen_on(io: &Io, socket: &Socket) {
     {}
 }
 
-/// The state of a command that is carried out is moved with each command. What may wait for long, and seldom does, is boxed.
+/// The future of `handle` is moved for each command, so it must stay small. Rare waits are boxed for that reason.
 const HANDLED_BYTES_MAX: usize = 1280;
 
 #[inline(always)]
@@ -131,7 +131,7 @@ impl Session {
         }
     }
 
-    /// Carries one command out: its answer, and the receipt that holds it. None: nothing was done, since another core has
+    /// Runs one command of a native `call`, and returns the receipt and the answer. Returns `None`, with nothing done, if another core owns
     /// the database now.
     async fn run_call(shard: &Rc<Shard>, client: Rc<Client>, deadline: Mono, args: &OwnedArgs) -> Option<(Receipt, Vec<u8>)> {
         let number = client.about.borrow().database;
@@ -149,8 +149,10 @@ impl Session {
     }
 
     async fn read(&mut self, socket: &Socket, mut rounds: Option<&mut Rounds>, reader: &mut RequestReader) -> End {
-        let (redis, conn) = (self.redis.clone(), self.client.conn.clone());
-        let (mut reservation, mut prefetched) = (None::<Reservation>, 0);
+        let redis = self.redis.clone();
+        let conn = self.client.conn.clone();
+        let mut reservation = None::<Reservation>;
+        let mut prefetched = 0;
         loop {
             loop {
                 if (self.access.is_merging() || self.access.shows_slots)
@@ -189,12 +191,7 @@ impl Session {
                         self.take_turns().await;
                     }
                     Ok(None) => break,
-                    Err(error) => {
-                        self.answer().error(&format!("ERR Protocol error: {}", error.0));
-                        self.executor.output.give();
-                        listen_on(&redis.common.io, socket).await;
-                        return End::Done;
-                    }
+                    Err(error) => return self.refuse_protocol(socket, error.0).await,
                 }
                 if let Some(end) = self.executor.output.end_or_give().await {
                     return end;
@@ -205,7 +202,7 @@ impl Session {
             }
             redis.profiler.settle(&self.client.meter);
             self.executor.output.give();
-            // What a large request takes while it comes in counts against what the core has for these.
+            // A large request that is still arriving counts against the core's budget for unfinished requests.
             if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
                 reservation = redis.common.admit.unfinished.take(reader.unfinished()).await;
             }
@@ -219,7 +216,15 @@ impl Session {
         }
     }
 
-    /// As `handle`. If the command writes, the same turn notes its answer, or that it has none yet.
+    /// Answers a request that is not valid RESP. The session ends, because it cannot find the start of the next request.
+    async fn refuse_protocol(&mut self, socket: &Socket, why: impl Display) -> End {
+        self.answer().error(&format!("ERR Protocol error: {why}"));
+        self.executor.output.give();
+        listen_on(&self.redis.common.io, socket).await;
+        End::Done
+    }
+
+    /// `handle` for a relayed client. A write must be noted for the next leader in the same turn: with its answer, or as in doubt.
     async fn handle_relayed(&mut self, args: Args<'_>) {
         let (redis, client) = (self.redis.clone(), self.client.clone());
         let mut has_written = false;
@@ -228,7 +233,7 @@ impl Session {
             poll_fn(|context| {
                 let before = redis.common.engine.last();
                 let polled = handled.as_mut().poll(context);
-                // A command that waits for others notes its answer when it is given one.
+                // A blocked command notes its own answer when it is served.
                 if redis.common.engine.last() != before && !(polled.is_pending() && client.is_served.get()) {
                     has_written = true;
                     client.note_doubt();
@@ -243,12 +248,12 @@ impl Session {
         }
     }
 
-    /// Carries out the next commands side by side, where a namespace answers them.
+    /// Runs the next pipelined commands concurrently, for a client whose keys are in a namespace.
     async fn ask_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
         if self.access.shows_slots { self.slots_ahead(reader).await } else { self.merge_ahead(reader).await }
     }
 
-    /// After a command that has run by itself: lets other clients work now and then.
+    /// Called after a command that ran outside a bundle. Yields to other clients now and then.
     async fn take_turns(&self) {
         self.client.take_turns(1).await;
         yield_between_scripts(&self.redis.common.io, self.pipeline.last_row).await;
@@ -271,7 +276,7 @@ impl Session {
         Ok(())
     }
 
-    /// Tells a native client where it is, in its own protocol.
+    /// If the input is a hello of the native protocol, answers in that protocol that this is the wrong port, and returns true.
     fn refuses_native(&mut self, said: &[u8]) -> bool {
         let Some(id) = hello_id(said) else { return false };
         let why = format!("this port is for Redis clients; connect to port {}", self.redis.common.node.port());
@@ -307,13 +312,13 @@ impl Session {
         self.redis.figures.add(Count::Commands, 1);
         self.client.last.set(self.redis.common.io.now());
         if self.client.wants.get() != Wants::All {
-            // What is there was wanted, and may go out while the command waits.
+            // The client wanted the earlier answers. They may be sent while this command waits.
             self.executor.output.give();
         }
         self.executor.output.begun = self.executor.output.bytes.len();
         self.client.begin_answer();
         let (redis, client) = (self.redis.clone(), self.client.clone());
-        // Many clients say the same again and again.
+        // Clients often repeat a command, so try the last row before the table.
         self.pipeline.last_row = self.pipeline.last_row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
         match self.pipeline.last_row {
             Some(row) => {
@@ -326,10 +331,10 @@ impl Session {
             None => self.refuse_unknown(args),
         }
         if self.blocking.again.is_some() {
-            // It has no answer yet.
+            // The command will restart, and has no answer yet.
             return self.executor.output.end_answer(self.transaction.is_open());
         }
-        // What was given out meanwhile stood before it.
+        // If the output was handed over while the command ran, `begun` was reset with it.
         let at = self.executor.output.begun.min(self.executor.output.bytes.len());
         self.redis.figures.answered(&self.executor.output.bytes[at..]);
         let is_push = self.client.answers_by_push.take();
@@ -349,7 +354,7 @@ impl Session {
     }
 
     fn refuse_unknown(&mut self, args: Args<'_>) {
-        // A web page made a browser send this. What follows in it may be commands.
+        // This is an HTTP request, which a hostile web page can make a browser send. Its body must not run as commands.
         if self.executor.deadline.is_none() && (args.is(0, "post") || args.is(0, "host:")) {
             self.executor.output.end = Some(End::Broken);
             return;
@@ -358,7 +363,8 @@ impl Session {
         self.refuse(&format!("ERR unknown command '{}', with args beginning with: {shown}", cut(&args[0])));
     }
 
-    /// Whether a client may say this now. If not, it was told why.
+    /// Checks the subcommand, the login, the arity, the ACL, and the limits on subscribers and monitors. On failure it answers with the
+    /// error.
     fn is_allowed(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         if row.has_words && args.len() > 1 {
             let command = row.name.to_ascii_uppercase();
@@ -446,7 +452,7 @@ impl Session {
                 return self.refuse(&text);
             }
         }
-        // Monitors see a transaction behind its commands, and who is one no longer does not see how it ended.
+        // Monitors see EXEC after the commands of its transaction. A monitor does not see its own RESET or QUIT.
         let is_shown_later = matches!(row.how, How::Own(Server::Exec | Server::Reset | Server::Quit));
         if self.redis.monitors.is_on() && !is_shown_later {
             self.redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
@@ -461,7 +467,7 @@ impl Session {
             How::Eval => self.executor.run(&[Step { run: Work::Script(self.access.user()), args }], Some(args.bytes())).await.map(drop),
             How::Wait(run, place) => {
                 let seconds = wait_seconds(&args[if place == 0 { args.len() - 1 } else { place }]);
-                // The form that does not wait, whose time limit does not stand in front.
+                // The non-blocking form has no timeout in front of its keys.
                 let asked = if place == 0 { args.to_owned() } else { without(args, place) };
                 Box::pin(self.blocking.run_or_wait(&mut self.executor, row, run, seconds.map(Some), (args, asked))).await
             }
@@ -485,10 +491,10 @@ impl Session {
         }
     }
 
-    // Commands about the connection, the server and whole databases.
+    // Commands about the connection, the server or a whole database.
 
     async fn own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
-        // Many of these are told to other cores.
+        // Many of these commands send mail to other cores, so wait until none of them is far behind.
         while (0..self.redis.common.mailbox.cores()).any(|core| self.redis.common.mailbox.is_far_behind(core)) {
             self.redis.common.io.sleep(Duration::from_millis(1)).await;
         }
@@ -557,7 +563,7 @@ impl Session {
         Ok(())
     }
 
-    /// What needs neither keys nor others.
+    /// Runs a command that needs no keys and waits for nothing.
     fn at_once(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Done {
         let (redis, client, output) = (&self.redis, &self.client, &mut self.executor.output);
         match what {
@@ -604,7 +610,9 @@ impl Session {
             about.tracking = None;
             about.is_monitor = false;
             about.name.clear();
-            (about.is_resp3, about.is_known, about.user) = (false, self.access.is_open(), DEFAULT);
+            about.is_resp3 = false;
+            about.is_known = self.access.is_open();
+            about.user = DEFAULT;
         }
         self.client.conn.set_listening(false);
         self.client.wants.set(Wants::All);
@@ -618,7 +626,7 @@ fn is_never_queued(row: &CommandSpec) -> bool {
     matches!(row.how, How::Own(Server::Exec | Server::Discard | Server::Multi | Server::Watch | Server::Quit | Server::Reset))
 }
 
-/// The words of a command but one.
+/// The words of a command, without the one at `place`.
 fn without(args: Args<'_>, place: usize) -> OwnedArgs {
     let mut rest = OwnedArgs::default();
     args.iter().enumerate().filter(|(at, _)| *at != place).for_each(|(_, word)| rest.push(word));

@@ -1,5 +1,5 @@
-//! What clients hear of commits: messages that scripts publish, events of keys, changes of keys that they keep copies of, commands of
-//! scripts. Waiting clients are served. All of it is held by the commit's receipt.
+//! Notifies clients of commits: Pub/Sub messages of scripts, keyspace notifications, invalidations for client-side caching, and the
+//! commands of scripts for MONITOR. It also serves blocked clients. Messages and answers wait for the commit's receipt.
 
 use super::Redis;
 use super::client::Topic;
@@ -22,7 +22,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Expired keys of which clients are not told yet because of CLIENT PAUSE.
+/// During CLIENT PAUSE, notifications are held back for at most this many expired keys.
 const EXPIRED_MAX: usize = 100_000;
 
 impl Observer for Redis {
@@ -54,7 +54,7 @@ impl Observer for Redis {
     }
 
     fn learned(&self, script: Arc<[u8]>) {
-        // Clients of databases on other cores call it by its name, too.
+        // Clients on other cores may call the script by its hash, too.
         Word::Script { text: script, is_loaded: false }.tell_others(&self.common);
     }
 
@@ -63,11 +63,11 @@ impl Observer for Redis {
     }
 }
 
-/// Tells clients of keys that have expired, as long as the core lives.
+/// Notifies clients of expired keys, until the core ends.
 pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
     while !redis.common.is_ending() {
         redis.has_expired.until(|| !redis.expired.borrow().is_empty()).await;
-        // A pause holds back what expires, too, unless that becomes too much.
+        // CLIENT PAUSE also holds these notifications back, unless there are too many.
         let are_few = |_: &Mono| redis.expired.borrow().len() < EXPIRED_MAX;
         while let Some(until) = redis.pause.until(redis.common.io.now()).filter(are_few) {
             let changed = race(redis.pause.changed.wait(), redis.has_expired.wait());

@@ -29,10 +29,12 @@ pub(in crate::front::redis) fn client_word(redis: &Redis, client: &Rc<Client>, a
             if !has_no_space(&args[3]) {
                 return Err(format!("ERR {} cannot contain spaces, newlines or special characters.", args[2].escape_ascii()).into());
             }
-            match () {
-                () if args.is(2, "lib-name") => own(&|about| about.library = args[3].to_vec()),
-                () if args.is(2, "lib-ver") => own(&|about| about.library_version = args[3].to_vec()),
-                () => return Err(format!("ERR Unrecognized option '{}'", args[2].escape_ascii()).into()),
+            if args.is(2, "lib-name") {
+                own(&|about| about.library = args[3].to_vec());
+            } else if args.is(2, "lib-ver") {
+                own(&|about| about.library_version = args[3].to_vec());
+            } else {
+                return Err(format!("ERR Unrecognized option '{}'", args[2].escape_ascii()).into());
             }
             answer.ok();
         }
@@ -160,24 +162,24 @@ impl KillWho {
         }
         for at in (2..args.len()).step_by(2) {
             let Some(value) = args.get(at + 1) else { return Err(SYNTAX.to_owned()) };
-            match () {
-                () if args.is(at, "addr") => who.address = Some(value.to_vec()),
-                () if args.is(at, "laddr") => who.own_address = Some(value.to_vec()),
-                () if args.is(at, "id") => {
-                    who.id = Some(number(value).filter(|id| *id > 0).ok_or("ERR client-id should be greater than 0")?);
-                }
-                () if args.is(at, "maxage") => {
-                    let age_s = parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
-                    who.age_s = Some(u64::try_from(age_s).ok().filter(|age_s| *age_s > 0).ok_or("ERR maxage should be greater than 0")?);
-                }
-                () if args.is(at, "type") => who.kind = Some(ClientType::parse(value)?),
-                () if args.is(at, "skipme") && (args.is(at + 1, "yes") || args.is(at + 1, "no")) => who.spares_me = args.is(at + 1, "yes"),
-                () if args.is(at, "user") => {
-                    who.user = Some(
-                        redis.common.users.table().named(value).ok_or_else(|| format!("ERR No such user '{}'", value.escape_ascii()))?.0,
-                    )
-                }
-                () => return Err(SYNTAX.to_owned()),
+            if args.is(at, "addr") {
+                who.address = Some(value.to_vec());
+            } else if args.is(at, "laddr") {
+                who.own_address = Some(value.to_vec());
+            } else if args.is(at, "id") {
+                who.id = Some(number(value).filter(|id| *id > 0).ok_or("ERR client-id should be greater than 0")?);
+            } else if args.is(at, "maxage") {
+                let age_s = parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
+                who.age_s = Some(u64::try_from(age_s).ok().filter(|age_s| *age_s > 0).ok_or("ERR maxage should be greater than 0")?);
+            } else if args.is(at, "type") {
+                who.kind = Some(ClientType::parse(value)?);
+            } else if args.is(at, "skipme") && (args.is(at + 1, "yes") || args.is(at + 1, "no")) {
+                who.spares_me = args.is(at + 1, "yes");
+            } else if args.is(at, "user") {
+                who.user =
+                    Some(redis.common.users.table().named(value).ok_or_else(|| format!("ERR No such user '{}'", value.escape_ascii()))?.0)
+            } else {
+                return Err(SYNTAX.to_owned());
             }
         }
         Ok(who)
@@ -259,15 +261,17 @@ pub(crate) fn line_of(client: &Rc<Client>, redis: &Redis) -> String {
 }
 
 fn reply_mode(client: &Client, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
-    match () {
-        () if args.is(2, "on") => {
-            client.wants.set(Wants::All);
-            answer.ok();
+    if args.is(2, "on") {
+        client.wants.set(Wants::All);
+        answer.ok();
+    } else if args.is(2, "off") {
+        client.wants.set(Wants::None);
+    } else if args.is(2, "skip") {
+        if client.wants.get() != Wants::None {
+            client.wants.set(Wants::SkipNext);
         }
-        () if args.is(2, "off") => client.wants.set(Wants::None),
-        () if args.is(2, "skip") && client.wants.get() == Wants::None => {}
-        () if args.is(2, "skip") => client.wants.set(Wants::SkipNext),
-        () => return Err(SYNTAX.into()),
+    } else {
+        return Err(SYNTAX.into());
     }
     Ok(())
 }

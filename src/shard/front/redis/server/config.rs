@@ -41,31 +41,29 @@ fn decode(bytes: &[u8]) -> Result<Pairs, Malformed> {
 /// # Errors
 /// Of the disk.
 pub(in crate::front::redis) async fn config_command(redis: &Rc<Redis>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
-    let refused = match () {
-        () if args.is(1, "get") => {
-            // All patterns together are bounded as one is.
-            match glob::check(&args.from(2).iter().collect::<Vec<_>>().join(&b'*')) {
-                Ok(()) => show_settings(redis, args.from(2), answer),
-                Err(why) => answer.error(why),
-            }
-            return Ok(());
+    let refused = if args.is(1, "get") {
+        // All patterns together are bounded as one is.
+        match glob::check(&args.from(2).iter().collect::<Vec<_>>().join(&b'*')) {
+            Ok(()) => show_settings(redis, args.from(2), answer),
+            Err(why) => answer.error(why),
         }
-        () if args.is(1, "set") && args.len().is_multiple_of(2) => {
-            let word = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
-            let pairs = (2..args.len()).step_by(2).map(|at| (word(at), word(at + 1))).collect();
-            let refused = redis.ask_core(0, Question::Configure(Arc::new(pairs))).await?.text;
-            // The next leader is to have them, too.
-            if refused.is_empty() && redis.common.engine.has_journal() {
-                keep_settings(redis).await?;
-            }
-            refused
+        return Ok(());
+    } else if args.is(1, "set") && args.len().is_multiple_of(2) {
+        let word = |at: usize| String::from_utf8_lossy(&args[at]).into_owned();
+        let pairs = (2..args.len()).step_by(2).map(|at| (word(at), word(at + 1))).collect();
+        let refused = redis.ask_core(0, Question::Configure(Arc::new(pairs))).await?.text;
+        // The next leader is to have them, too.
+        if refused.is_empty() && redis.common.engine.has_journal() {
+            keep_settings(redis).await?;
         }
-        () if args.is(1, "resetstat") => {
-            redis.ask_cores(Question::ResetStats).await?;
-            Vec::new()
-        }
-        () if args.is(1, "rewrite") => redis.ask_core(0, Question::KeepSettings).await?.text,
-        () => SYNTAX.into(),
+        refused
+    } else if args.is(1, "resetstat") {
+        redis.ask_cores(Question::ResetStats).await?;
+        Vec::new()
+    } else if args.is(1, "rewrite") {
+        redis.ask_core(0, Question::KeepSettings).await?.text
+    } else {
+        SYNTAX.into()
     };
     if refused.is_empty() {
         answer.ok();

@@ -28,6 +28,7 @@ impl Access {
         Access { redis: shard.redis.clone(), client, shows_slots, has_databases_elsewhere: shard.has_databases_elsewhere() }
     }
 
+    /// Whether a namespace with a conflict policy stands behind the client's database.
     #[inline]
     pub(super) fn is_merging(&self) -> bool {
         self.redis.common.node.redis().has_merging()
@@ -35,12 +36,13 @@ impl Access {
             && !self.shows_slots
     }
 
-    /// The client's keys are not in a database of this core.
+    /// Whether the client's keys are somewhere else than in a database of this core.
     #[inline]
     pub(super) fn is_elsewhere(&self) -> bool {
         self.has_databases_elsewhere || self.is_merging() || self.shows_slots
     }
 
+    /// Whether some of the client's commands may have to go to a namespace or to another node.
     #[inline]
     pub(super) fn may_be_elsewhere(&self) -> bool {
         self.redis.common.node.redis().has_merging() || self.has_databases_elsewhere || self.shows_slots
@@ -50,11 +52,12 @@ impl Access {
         self.client.about.borrow().user
     }
 
-    /// Shows a command as rules see it in the client's database.
+    /// Calls `look` with the request as the ACL sees it, including the namespace behind the client's database.
     #[inline]
     pub(super) fn with_acl_request<R>(&self, row: &CommandSpec, args: Args<'_>, look: impl FnOnce(AclRequest<'_>) -> R) -> R {
         let table = (self.is_merging() || self.shows_slots).then(|| self.redis.common.namespaces());
-        let (database, strict) = (self.client.about.borrow().database, self.redis.common.node.redis().slots.namespace.as_deref());
+        let database = self.client.about.borrow().database;
+        let strict = self.redis.common.node.redis().slots.namespace.as_deref();
         let found = table.as_ref().map(|table| if self.shows_slots { table.strict(strict) } else { table.behind(database) });
         let namespace = found.map(|found| found.map_or("", |row| &row.name));
         look(AclRequest { row, args, namespace })
@@ -62,17 +65,18 @@ impl Access {
 
     #[inline]
     pub(super) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        let (users, user) = (&self.redis.common.users, self.user());
+        let users = &self.redis.common.users;
+        let user = self.user();
         users.is_unbounded(user) || self.with_acl_request(row, args, |acl_request| users.check(user, acl_request).is_ok())
     }
 
-    /// The client as ACL LOG shows it. The log also learns how long it may be.
+    /// Describes the client for ACL LOG. It also passes the current `acllog-max-len` to the log.
     fn line_for_log(&self) -> String {
         self.redis.common.users.known().log.entries_max = self.redis.settings.text_of("acllog-max-len").parse().unwrap_or(usize::MAX);
         line_of(&self.client, &self.redis)
     }
 
-    /// Logs why a command is not allowed, and gives the error.
+    /// Records a denied command in ACL LOG, and returns the error for the client.
     pub(super) fn denial(&self, row: &CommandSpec, args: Args<'_>, is_in_transaction: bool) -> String {
         let users = &self.redis.common.users;
         let context = if is_in_transaction { "multi" } else { "toplevel" };
@@ -83,7 +87,7 @@ impl Access {
         })
     }
 
-    /// The user of this name and password.
+    /// Returns the user with this name and password. A failure is recorded in ACL LOG.
     pub(super) fn log_in(&self, name: &[u8], password: &[u8]) -> Result<UserId, &'static str> {
         // Hashes are compared in constant time.
         let by_file = self.password().map(|wanted| blake3::hash(password) == wanted);
@@ -94,7 +98,7 @@ impl Access {
         })
     }
 
-    /// A new client is the user `default` without a password.
+    /// Whether a new client is logged in as `default` without a password.
     pub(super) fn is_open(&self) -> bool {
         self.password().is_none() && self.redis.common.users.table().is_open()
     }
@@ -104,7 +108,7 @@ impl Access {
         self.client.relayed.as_ref().map_or_else(|| self.redis.common.node.redis().password_hash(), |relayed| relayed.password)
     }
 
-    /// The user may have lost a right since the command came.
+    /// Checks a command again outside a transaction, because the user may have lost a right since it arrived.
     pub(super) fn check_rights(&self, args: Args<'_>) -> Done {
         match row_of(args) {
             Some(row) if !self.has_rights(row, args) => Err(self.denial(row, args, false).into()),

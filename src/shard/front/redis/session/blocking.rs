@@ -1,4 +1,4 @@
-//! Commands that wait for data: BLPOP and its kin, XREAD and XREADGROUP with BLOCK.
+//! Blocking commands (BLPOP and the like, XREAD and XREADGROUP with BLOCK), and waiting for the end of CLIENT PAUSE.
 
 use super::executor::{Carried, Executor, SessionError, Steps};
 use super::output::End;
@@ -23,16 +23,16 @@ use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-/// Bytes that a client may send behind a command that waits. More stays in the socket until the wait is over.
+/// At most this much input is buffered while a command blocks. The rest stays in the socket.
 const BEHIND_BYTES_MAX: usize = 1024 * 1024;
-/// Keys at which one command waits. Each takes about a KiB meanwhile.
+/// One command blocks on at most this many keys. Each takes about a KiB meanwhile.
 const WAITED_KEYS_MAX: usize = 32_768;
-/// Longer than anybody waits, and within what clocks can count.
+/// Timeouts are capped at this, so that the clock cannot overflow.
 const SECONDS_MAX: f64 = 1e9;
-/// The end of a wait that has none.
+/// The deadline of a wait without a timeout.
 const FOREVER: Mono = Mono(u64::MAX);
 
-/// How long a command waits, as it says.
+/// Parses the timeout of a blocking command.
 pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
     match parse_f64(text).ok_or("ERR timeout is not a float or out of range")? {
         seconds if seconds < 0.0 => Err("ERR timeout is negative"),
@@ -41,7 +41,7 @@ pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
     }
 }
 
-/// The words of XREAD, with ids for `$` and `+`: what comes while it waits lies behind them.
+/// Replaces `$` and `+` in XREAD by ids, so that entries added during the wait come after them.
 pub(super) async fn with_last_ids(executor: &mut Executor, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
     if args.is(0, "xreadgroup") || !args.iter().any(|word| matches!(word, b"$" | b"+")) {
         return Ok(args.to_owned());
@@ -49,7 +49,7 @@ pub(super) async fn with_last_ids(executor: &mut Executor, args: Args<'_>) -> Re
     let at = executor.run(&[Step { run: Work::Pure(streams::last_ids), args }], None).await?;
     let said = executor.output.bytes.split_off(at);
     if !said.starts_with(b"*") {
-        // An error, which the command itself gives.
+        // This is an error. The command itself will report it.
         return Ok(args.to_owned());
     }
     let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
@@ -60,10 +60,10 @@ pub(super) async fn with_last_ids(executor: &mut Executor, args: Args<'_>) -> Re
     Ok(asked)
 }
 
-/// A command that begins anew in another database.
+/// A command that restarts, for example in another database.
 pub(super) struct Restart {
     pub words: OwnedArgs,
-    /// It waits for others until then (BLPOP), however long it says.
+    /// A blocking command times out then, whatever its own timeout says.
     pub until: Mono,
 }
 
@@ -78,14 +78,16 @@ pub(super) struct Blocking {
 }
 
 impl Blocking {
-    /// Carries this command out next.
+    /// Makes this command the next one to run.
     pub(super) fn begin_anew(&mut self, args: Args<'_>) {
         let until = self.resumed.unwrap_or(FOREVER);
         self.again.get_or_insert_with(|| Restart { words: args.to_owned(), until });
     }
 
-    /// BLPOP and its kin: at once if there is something, else when there is. `seconds`: how long it waits, 0 for ever, none not at all.
-    /// `args` are the words as they came, `asked` those of the form that does not wait.
+    /// Runs a blocking command: at once if there is data, else when data arrives.
+    ///
+    /// `seconds` is the timeout; 0 means none, and `None` means that it does not block. `args` is the request, `asked` its non-blocking
+    /// form.
     pub(super) async fn run_or_wait(
         &mut self,
         executor: &mut Executor,
@@ -108,27 +110,27 @@ impl Blocking {
         }
         let (client, redis, database) = (executor.client.clone(), executor.redis.clone(), executor.database.clone());
         let lines = redis.waiters.of(database.volume);
-        // Those who came before are served before.
+        // Clients that blocked earlier are served first.
         let has_others_before = || lines.are_loading(&wishes);
         let bytes = row.is_write.then_some(args.bytes());
         let steps = [Step { run: Work::Pure(run), args: asked.args() }];
         let ran = executor.run_unless(&has_others_before, false, Steps::Few(&steps), bytes).await?;
         let at = match ran {
             Some(at) => at,
-            // It stands in line at once, unless it makes no sense.
+            // Only check the command for errors. If it has none, it joins the queue.
             None => executor.run(&[Step { run: Work::Trial(run), args: asked.args() }], bytes).await?,
         };
         let output = &mut executor.output;
         let is_refused = output.bytes[at..].starts_with(b"-");
         let is_answered = if ran.is_some() { !is_nothing(&output.bytes[at..]) } else { is_refused };
-        // What was popped can go back until the log has it, as for a client that has waited.
+        // Until the pop is durable, it is undone if the client leaves, just as for a client that blocked.
         let is_popped = is_answered && !is_refused && can_go_back(row.action) && executor.deadline.is_none();
         let popped = (is_popped && !output.needed.is_fulfilled(&redis.common.engine)).then(|| (output.needed, output.bytes.split_off(at)));
         let Some(seconds) = seconds.filter(|_| !is_answered || popped.is_some()) else { return Ok(()) };
         output.bytes.truncate(at);
         output.end_answer(false);
         output.give();
-        // Ids that stand for the last ones do not change any more.
+        // A restarted XREAD keeps the ids that replaced `$` and `+`.
         let words = if matches!(row.how, How::WaitIf(_)) { asked.clone() } else { args.to_owned() };
         let waiter = Waiter::new(client.clone(), row, run, asked, wishes);
         client.unblocked.set(None);
@@ -163,7 +165,7 @@ impl Blocking {
         until.min(self.resumed.unwrap_or(FOREVER))
     }
 
-    /// Waits for an answer, until the log has what it shows. Meanwhile the client's stream is read: if that ends, the client is gone.
+    /// Waits until the client is served and its answer is durable. It keeps reading the socket, to notice when the client leaves.
     async fn wait(&mut self, executor: &Executor, waiter: &Waiter, until: Mono) -> WaitEnd {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
         let until = if until < FOREVER { Some(until.min(executor.deadline.unwrap_or(FOREVER))) } else { executor.deadline };
@@ -255,7 +257,7 @@ async fn end_wait(executor: &mut Executor, waiter: &Waiter, end: WaitEnd) -> Car
         WaitEnd::Unblocked => executor.output.answer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
         WaitEnd::SentAway => {}
         WaitEnd::Gone => {
-            // What it asked for before is still sent; what it asked for behind this is not carried out.
+            // Earlier answers are still sent. Later requests do not run.
             executor.output.end = Some(End::Done);
             if let Some((_, taken)) = waiter.take() {
                 executor.client.note_doubt();
@@ -266,11 +268,11 @@ async fn end_wait(executor: &mut Executor, waiter: &Waiter, end: WaitEnd) -> Car
     Ok(())
 }
 
-/// How a client's wait ends.
+/// How a wait ends.
 enum WaitEnd {
-    /// With an answer, and the receipt that holds it.
+    /// The client was served. The answer must wait for the receipt.
     Given(Receipt, Vec<u8>),
-    /// Its time is up, or somebody says so.
+    /// The timeout has passed, or CLIENT UNBLOCK simulates that.
     Over,
     Unblocked,
     /// SWAPDB has given the client another database, where the command begins anew.
@@ -279,16 +281,16 @@ enum WaitEnd {
     Gone,
 }
 
-/// What a client sends behind a command that waits.
+/// The input that arrives while a command blocks.
 #[derive(Default)]
 pub(super) struct Behind {
     pub bytes: Vec<u8>,
-    /// The share of the core's budget that it takes, if it is much.
+    /// Its part of the core's memory budget, if it is large.
     reservation: Option<Reservation>,
 }
 
 impl Behind {
-    /// Takes it in, as far as there is room, until the client's stream ends.
+    /// Buffers input as far as the budget allows, and returns when the client's stream ends.
     pub(super) async fn take_in(&mut self, common: &Common, conn: &Conn) {
         if self.bytes.len() < UNFINISHED_BYTES_FREE
             && self.reservation.is_none()

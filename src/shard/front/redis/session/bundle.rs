@@ -1,6 +1,8 @@
-//! Small commands that a client sends one behind the other run together. Writes are one record of the log then, and one step of the
-//! memtable: half of what a small write costs. Each is still a command by itself, with an answer of its own. Where a write fails or lacks
-//! something, none of them has happened, and they run one by one; reads run up to that place. Scripts count as writes.
+//! Runs consecutive small commands of a pipeline as one bundle.
+//!
+//! A bundle of writes is one record of the WAL and one step of the memtable, which halves the cost of a small write. Each command still
+//! gets its own answer. If one write fails or needs the disk, none has happened, and they run one by one. A bundle of reads runs up to the
+//! first such read. Scripts count as writes.
 
 use super::access::Access;
 use super::executor::{Executor, Steps};
@@ -19,13 +21,13 @@ use ringkv_command::words::row_of;
 use ringkv_engine::PREFETCH_MAX;
 use ringkv_wire::resp::{Ahead, RequestReader};
 
-/// Commands that run together at most, and bytes of their requests.
+/// The limits of a bundle: its commands, and the bytes of their requests.
 const COMMANDS_MAX: usize = 16;
 const BYTES_MAX: usize = 16 * 1024;
-/// After writes that could not run together, so many commands run one by one.
+/// After a bundle of writes has failed, this many commands run one by one.
 const APART: usize = 16;
 
-/// With which others a command may run. None: it always runs by itself.
+/// The kind of bundle that a command may join. `None` means that it always runs by itself.
 fn kind_of(row: &CommandSpec) -> Option<Bundle> {
     match row.how {
         How::Run(_) if !row.is_write => Some(Bundle::Reads),
@@ -34,8 +36,8 @@ fn kind_of(row: &CommandSpec) -> Option<Bundle> {
     }
 }
 
-/// Whether the client may send such commands now, and nobody would notice that they run together: it has no transaction, and nobody
-/// watches its commands or waits for what they write.
+/// Whether the client may run such commands now, and nobody could tell that they ran as a bundle. That excludes transactions, monitors and,
+/// for writes, blocked clients.
 fn may_bundle(executor: &Executor, access: &Access, transaction: &Transaction, kind: Bundle) -> bool {
     let (client, database, redis) = (&executor.client, &executor.database, &executor.redis);
     let is_plain = !transaction.is_open() && client.wants.get() == Wants::All && !client.conn.is_listening();
@@ -57,17 +59,19 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Begins to load what the next requests look up: a miss costs as much as all else that a small request does. That is done already
-    /// for `prefetched` of them. Gives for how many it is done behind the next one. `ahead` keeps the words that were read for it.
+    /// Prefetches the keys of the next requests into the CPU cache, because a cache miss costs as much as the rest of a small request.
+    ///
+    /// `prefetched` requests are covered already. Returns how many are covered after the next one. The parsed words stay in `ahead`.
     pub(super) fn prefetch(&mut self, database: &Database, reader: &RequestReader, prefetched: usize) -> usize {
         self.ahead.clear();
         if prefetched > 0 {
             return prefetched - 1;
         }
         while self.ahead.count() < PREFETCH_MAX && reader.look_ahead(&mut self.ahead, BYTES_MAX) {}
-        let (mut keys, count) = ([&[][..]; PREFETCH_MAX], self.ahead.count());
+        let mut keys = [&[][..]; PREFETCH_MAX];
+        let count = self.ahead.count();
         (0..count).for_each(|at| keys[at] = reader.args_ahead(&self.ahead, at).likely_key());
-        // Of a queue or a rank index, memory has what the request before has used.
+        // Do not prefetch a key that the previous request used: it is in the CPU cache.
         let other = |at: &usize| !is_same(keys[*at], keys[at.wrapping_sub(1) % PREFETCH_MAX]);
         if (1..count).any(|at| other(&at)) {
             let is_written = self.last_row.is_some_and(|row| row.is_write || matches!(row.how, How::Eval));
@@ -76,7 +80,7 @@ impl Pipeline {
         count.saturating_sub(1)
     }
 
-    /// Carries out the small commands that come next, up to `count` of them. How many these were; 0: the next one runs by itself.
+    /// Runs up to `count` of the next requests as a bundle, and returns how many ran. 0 means that the next one must run by itself.
     pub(super) fn run_bundle(
         &mut self,
         executor: &mut Executor,
@@ -85,7 +89,7 @@ impl Pipeline {
         reader: &mut RequestReader,
         count: usize,
     ) -> usize {
-        // A client whose last command was a small one will mostly send more of them.
+        // Try only after a command that could be bundled: such a client usually sends more of them.
         if count < 2 || self.last_row.and_then(kind_of).is_none() {
             return 0;
         }
@@ -105,7 +109,7 @@ impl Pipeline {
         reader.skip(&ahead, ran);
         self.apart = match kind {
             _ if ran > 0 => 0,
-            // The next read lacks something. Those behind it may not.
+            // The next read needs the disk. The reads after it may not.
             Some(Bundle::Reads) if rows.len() > 1 => 1,
             _ => APART,
         };
@@ -113,7 +117,7 @@ impl Pipeline {
         ran
     }
 
-    /// The commands of the next requests, as long as they are small ones of the same kind.
+    /// The rows of the next requests, up to the first that is not small or is of another kind.
     fn look_ahead(
         &self,
         redis: &Redis,
@@ -139,7 +143,7 @@ impl Pipeline {
         rows
     }
 
-    /// Gives how many have run.
+    /// Runs the bundle, and returns how many of its commands ran.
     fn run_these(
         &mut self,
         executor: &mut Executor,
@@ -152,7 +156,9 @@ impl Pipeline {
         let work = |row: &CommandSpec| if let How::Run(run) = row.how { Work::Pure(run) } else { Work::Script(access.user()) };
         let steps: Vec<Step<'_>> =
             rows.iter().enumerate().map(|(at, row)| Step { run: work(row), args: reader.args_ahead(ahead, at) }).collect();
-        let (redis, database, at) = (executor.redis.clone(), executor.database.clone(), executor.output.bytes.len());
+        let redis = executor.redis.clone();
+        let database = executor.database.clone();
+        let at = executor.output.bytes.len();
         let cost = || pace::cost(steps.iter().map(|step| step.args.bytes()).sum(), steps.len());
         if kind == Bundle::Writes && !redis.common.may_write(cost()) {
             return 0;
@@ -166,7 +172,7 @@ impl Pipeline {
         if beyond > 0 {
             let reservation = redis.common.admit.answers.try_take(beyond);
             if reservation.is_none() && kind == Bundle::Reads {
-                // One by one they wait for memory.
+                // Run them one by one, so that each can wait for memory.
                 executor.output.bytes.truncate(at);
                 return 0;
             }

@@ -32,23 +32,25 @@ impl TrackingOptions {
         let (mut asked, mut at) = (TrackingOptions::default(), 3);
         while at < args.len() {
             let value = args.get(at + 1);
-            match () {
-                () if args.is(at, "redirect") && value.is_some() => {
-                    if asked.redirect.is_some() {
-                        return Err("ERR A client can only redirect to a single other client".into());
-                    }
-                    asked.redirect = Some(integer(&args[at + 1])?.unsigned_abs()).filter(|id| *id > 0);
-                    at += 1;
+            if args.is(at, "redirect") && value.is_some() {
+                if asked.redirect.is_some() {
+                    return Err("ERR A client can only redirect to a single other client".into());
                 }
-                () if args.is(at, "prefix") && value.is_some() => {
-                    asked.prefixes.push(args[at + 1].to_vec());
-                    at += 1;
-                }
-                () if args.is(at, "bcast") => asked.is_broadcast = true,
-                () if args.is(at, "optin") => asked.named = true,
-                () if args.is(at, "optout") => asked.others = true,
-                () if args.is(at, "noloop") => asked.skips_own = true,
-                () => return Err(SYNTAX.into()),
+                asked.redirect = Some(integer(&args[at + 1])?.unsigned_abs()).filter(|id| *id > 0);
+                at += 1;
+            } else if args.is(at, "prefix") && value.is_some() {
+                asked.prefixes.push(args[at + 1].to_vec());
+                at += 1;
+            } else if args.is(at, "bcast") {
+                asked.is_broadcast = true;
+            } else if args.is(at, "optin") {
+                asked.named = true;
+            } else if args.is(at, "optout") {
+                asked.others = true;
+            } else if args.is(at, "noloop") {
+                asked.skips_own = true;
+            } else {
+                return Err(SYNTAX.into());
             }
             at += 1;
         }
@@ -150,15 +152,14 @@ pub(super) fn caching(client: &Rc<Client>, output: &mut Output, args: Args<'_>) 
     let Some(keeps) = keeps else {
         return Err("ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled".into());
     };
-    match () {
-        () if args.is(2, "yes") && keeps != Keeps::Named => {
-            return Err("ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.".into());
-        }
-        () if args.is(2, "no") && keeps != Keeps::Others => {
-            return Err("ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.".into());
-        }
-        () if args.is(2, "yes") || args.is(2, "no") => client.names_kept.set(true),
-        () => return Err(SYNTAX.into()),
+    if args.is(2, "yes") && keeps != Keeps::Named {
+        return Err("ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.".into());
+    } else if args.is(2, "no") && keeps != Keeps::Others {
+        return Err("ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.".into());
+    } else if args.is(2, "yes") || args.is(2, "no") {
+        client.names_kept.set(true);
+    } else {
+        return Err(SYNTAX.into());
     }
     output.answer().ok();
     Ok(())

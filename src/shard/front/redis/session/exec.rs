@@ -14,13 +14,13 @@ use ringkv_io::Class;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
-/// The memory of a larger transaction is given back in pieces.
+/// A larger transaction is freed in pieces, in the background.
 const LARGE_BYTES: usize = 4 * 1024 * 1024;
 const SELECTS_SWAPPED: &str = "EXECABORT Transaction discarded: it selects a database that SWAPDB has brought to another core meanwhile.";
 
 impl Session {
-    /// Whether a transaction may run now: its databases have room for what it writes, and no script keeps them for too long. If not, the
-    /// client was told, and nothing will run.
+    /// Whether the transaction may run: its user still has the rights, its databases have room, and no busy script holds them. If not, the
+    /// transaction is discarded and the client gets the error.
     pub(super) async fn can_exec(&mut self) -> bool {
         let Some(queue) = self.transaction.queue.as_ref().map(|queue| &queue.queued).filter(|queue| !queue.is_void) else { return true };
         let unchecked = if queue.checked == Some(self.redis.common.users.generation()) { 0 } else { queue.program.len() };
@@ -33,7 +33,8 @@ impl Session {
             self.answer().error(&why);
             return false;
         }
-        let (may_add, needs_all) = (queue.may_add, queue.is_write || !queue.own.is_empty());
+        let may_add = queue.may_add;
+        let needs_all = queue.is_write || !queue.own.is_empty();
         let redis = self.redis.clone();
         let selected = queue.databases.iter().filter_map(|number| redis.databases.get(*number));
         let databases: Vec<_> = selected.chain([&self.executor.database]).cloned().collect();
@@ -63,7 +64,7 @@ impl Session {
         let program = Rc::new(std::mem::take(&mut queue.queued.program));
         let done = self.run_queue(&queue.queued, &program).await;
         if matches!(done, Err(SessionError::Swapped)) {
-            // It runs when the session has the other database.
+            // EXEC restarts once the session has the other database.
             queue.queued.program = Rc::into_inner(program).expect("nobody runs it any more");
             self.transaction.queue = Some(queue);
         } else if program.bytes() > LARGE_BYTES
@@ -74,7 +75,7 @@ impl Session {
                 while program.dismantle() {
                     io.yield_now().await;
                 }
-                // Its share of the budget.
+                // This releases its part of the memory budget.
                 drop(queue);
             }));
         }
@@ -82,7 +83,8 @@ impl Session {
     }
 
     async fn run_queue(&mut self, queue: &Queued, program: &Rc<Program>) -> Carried {
-        let (redis, watched) = (self.redis.clone(), std::mem::take(&mut self.transaction.watched));
+        let redis = self.redis.clone();
+        let watched = std::mem::take(&mut self.transaction.watched);
         let has_expired = |watched: &Watched| watched.deadline_ms != 0 && watched.deadline_ms <= redis.common.io.wall_ms();
         // Others may change a watched key until the moment in which the commands run.
         let is_changed = || watched.iter().any(|watched| watched.touched.get() || has_expired(watched));
@@ -113,7 +115,7 @@ impl Session {
             }
             return Ok(());
         }
-        // Commands about the server or a whole database stand among them: nobody else has the databases until all are through.
+        // Some commands are about the server or a whole database. The databases stay locked until all commands are done.
         self.executor.output.give();
         let alone = self.executor.take_all(&queue.databases).await;
         if is_changed() {
@@ -145,7 +147,8 @@ impl Session {
     async fn own_queued(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
         match row.how {
             How::Own(Server::Flushdb) => {
-                let (redis, database) = (self.redis.clone(), self.executor.database.clone());
+                let redis = self.redis.clone();
+                let database = self.executor.database.clone();
                 let emptied = database.empty().await;
                 redis.tracking.void_all();
                 self.executor.output.depend_on(emptied?);

@@ -19,19 +19,19 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Steps of a transaction that run within one turn.
+/// A transaction with more steps runs as a long command, in slices.
 const STEPS_AT_ONCE: usize = 4096;
-/// A command that still misses something after so many loads waits in place for what it needs, and other writers wait with it. A new
-/// score in a large sorted set takes a dozen loads where only the disk has the set.
+/// After this many loads a command runs as a long command, which loads in place and blocks other writers meanwhile. For scale: a new score
+/// in a large sorted set that is only on disk takes a dozen loads.
 const LOADS_MAX: usize = 24;
-/// A write that cannot go on because merges are behind is tried again after this long.
+/// A write that is stalled by compaction is retried after this pause.
 const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 
-/// Why a command was not carried out. Nothing of it has happened.
+/// Why a command did not run. It has had no effect.
 #[derive(Debug)]
 pub(super) enum SessionError {
     Failed(EngineError),
-    /// SWAPDB has given its client another database meanwhile. It begins anew there.
+    /// SWAPDB gave the client another database meanwhile. The command restarts there.
     Swapped,
 }
 
@@ -43,7 +43,7 @@ impl From<EngineError> for SessionError {
 
 pub(super) type Carried = Result<(), SessionError>;
 
-/// What runs as one.
+/// Commands that run atomically.
 #[derive(Clone, Copy)]
 pub(super) enum Steps<'a> {
     Few(&'a [Step<'a>]),
@@ -78,11 +78,11 @@ impl Executor {
         Executor { redis, client, database, output, may_be_older: false, deadline: None }
     }
 
-    /// Makes room in a database that has reached its limit. Who asks for each command looks first whether it has. A script may run in a
-    /// full one, and its commands are looked at one by one.
+    /// Evicts keys from a database that has reached its memory limit. Callers on the hot path check `room.is_enough` first. A script may
+    /// start in a full database, because its commands are checked one by one.
     ///
     /// # Errors
-    /// No key may go.
+    /// The database is full and no key may be evicted, or the disk failed.
     pub(super) async fn find_room(&mut self, database: &Rc<Database>, is_script: bool) -> Result<(), String> {
         if database.room.is_enough(self.redis.shared.limit.get()) {
             return Ok(());
@@ -95,26 +95,27 @@ impl Executor {
         }
     }
 
-    /// Runs pure commands together, and waits for what they need. `bytes`: of a write. Gives the place in `out` where the answer begins:
-    /// those before it may have been given out meanwhile.
+    /// Runs commands atomically, and waits for what they need. `bytes` is the size of a write, and `None` for a read.
+    ///
+    /// Returns the offset of the answer in `output.bytes`. Earlier answers may have been handed to the client meanwhile.
     pub(super) async fn run(&mut self, steps: &[Step<'_>], bytes: Option<usize>) -> Result<usize, SessionError> {
         self.run_unless(&|| false, false, Steps::Few(steps), bytes).await.map(Option::unwrap_or_default)
     }
 
-    /// The same for who has the database alone.
+    /// `run` for a caller that holds the database's lock.
     pub(super) async fn run_alone(&mut self, steps: Steps<'_>, bytes: Option<usize>) -> Carried {
         self.run_unless(&|| false, true, steps, bytes).await.map(drop)
     }
 
-    /// The last durable value of a key is as good to the client as a newer one that no answer has shown yet. It is not where the client
-    /// has seen or written something newer, where it wants to know of changes from now on, and where it is shown what is not durable.
+    /// Whether a read may return a key's last durable value while a newer write waits for the log. It may not if the client has seen or
+    /// written something that is not durable yet, if the client caches its reads, or if answers do not wait for the disk anyway.
     fn sees_durable(&self) -> bool {
         self.output.is_all_durable(&self.redis.common.engine)
             && !self.client.keeps_reads()
             && self.redis.shared.durability() == Durability::Sync
     }
 
-    /// Tries to run steps with what memory has.
+    /// Tries to run the steps from memory alone. `loads` counts the loads from disk that were done for them.
     pub(super) fn try_steps(
         &mut self,
         database: &Rc<Database>,
@@ -136,7 +137,8 @@ impl Executor {
         tried
     }
 
-    /// The same, unless `is_lost` says at that moment that they are not to run.
+    /// Like `run`, but asks `is_lost` just before each try, and returns `None` without running if that says true. `is_alone` means that the
+    /// caller holds the database's lock.
     pub(super) async fn run_unless(
         &mut self,
         is_lost: &dyn Fn() -> bool,
@@ -152,11 +154,13 @@ impl Executor {
                 Box::pin(redis.common.pace.join(cost, redis.common.io.now(), &redis.common.engine).come()).await;
             }
         }
-        // Who has the database alone waits for no client, and the answer to a call counts where it waits.
+        // The holder of the lock must not wait for other clients to free memory. A native call accounts for its answer itself.
         let is_counted = !is_alone && self.deadline.is_none();
-        let (mut attempt, mut reservation, mut loads) = (Attempt::new(&database), None, 0);
+        let mut attempt = Attempt::new(&database);
+        let mut reservation = None;
+        let mut loads = 0;
         loop {
-            // Somebody may have taken the database while this waited for the disk, too.
+            // Check in each round: another client may have locked the database while this one waited for the disk.
             if !is_alone && !database.turns.admits(bytes.is_some()) {
                 self.output.give();
                 drop(attempt);
@@ -176,7 +180,7 @@ impl Executor {
                     if beyond > 0 && is_counted && reservation.is_none() {
                         reservation = redis.common.admit.answers.try_take(beyond);
                         if reservation.is_none() && bytes.is_none() {
-                            // A read takes no memory while it waits for some, and is done again.
+                            // Drop the answer while waiting for memory, and repeat the read afterwards.
                             self.output.bytes.truncate(at);
                             self.output.bytes.shrink_to(GATHERED_BYTES_MAX);
                             self.output.give();
@@ -210,7 +214,8 @@ impl Executor {
             Steps::Few(steps) => Portion::of(steps),
             Steps::Many(portion) => portion.clone(),
         };
-        let (database, is_resp3) = (self.database.clone(), self.client.about.borrow().is_resp3);
+        let database = self.database.clone();
+        let is_resp3 = self.client.about.borrow().is_resp3;
         let is_swapped = Cell::new(false);
         let is_off = || {
             is_lost() || {
@@ -232,7 +237,7 @@ impl Executor {
         Ok(Some(at))
     }
 
-    /// These are about to run: what they read is remembered if the client keeps copies.
+    /// Called before the steps run. With client-side caching, the keys that they read are tracked.
     fn begin_reads(&self, steps: Steps<'_>) {
         let tracking = &self.redis.tracking;
         match steps {
@@ -241,38 +246,38 @@ impl Executor {
         }
     }
 
-    /// A long command has run. Others may have changed what it read since, so the client is to keep nothing.
+    /// Called after a long command. Others may have changed what it read, so the client's whole cache is invalidated.
     fn void_long_reads(&self) {
         if self.client.keeps_reads() {
             self.redis.tracking.void(&self.client, None, Receipt::FULFILLED);
         }
     }
 
-    /// In a cluster: the answer waits until all that the command can have seen or written is decided.
+    /// In a cluster, holds the answer back until everything that the command may have read or written is committed.
     pub(super) fn wait_for_all(&mut self) {
         if self.redis.common.engine.has_journal() {
             self.output.needed = Receipt::of_all(&self.redis.common.engine);
         }
     }
 
-    /// SWAPDB has given the client's number to another database than this session has.
+    /// Whether SWAPDB has given the client's database number to another database than the one held here.
     pub(super) fn is_swapped(&self) -> bool {
         self.database.number.get() != self.client.about.borrow().database
     }
 
-    /// Has the client's database alone.
+    /// Locks the client's database.
     pub(super) async fn take_alone(&self) -> Result<Alone, SessionError> {
         let alone = self.database.turns.take().await;
         if self.is_swapped() { Err(SessionError::Swapped) } else { Ok(alone) }
     }
 
-    /// Has the client's database alone, and those that it selects. None: SWAPDB has brought one of them to another core.
+    /// Locks the client's database and the `selected` ones. Returns `None` if SWAPDB has moved one of those to another core.
     pub(super) async fn take_all(&self, selected: &[u8]) -> Result<Option<Vec<Alone>>, SessionError> {
         let redis = &self.redis;
         loop {
             let numbers = || selected.iter().copied().filter(|number| *number < DATABASES);
             let Some(databases) = numbers().map(|number| redis.databases.get(number)).collect::<Option<Vec<_>>>() else { return Ok(None) };
-            // In the order of volumes, as SWAPDB does, so that two who do so never wait for each other.
+            // Lock in the order of volumes, as SWAPDB does, to avoid deadlock.
             let in_order: BTreeMap<u8, _> = databases.into_iter().chain([&self.database]).map(|found| (found.volume, found)).collect();
             let mut alone = Vec::new();
             for database in in_order.values() {

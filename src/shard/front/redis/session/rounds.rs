@@ -1,4 +1,4 @@
-//! The session of a client that another node relays: its requests come in rounds (`wire::relay`), and what they write is noted for the next
+//! The input of a client that another node relays. Its requests arrive in rounds (`wire::relay`). Their writes are noted for the next
 //! leader (`relayed`).
 
 use super::executor::Executor;
@@ -18,14 +18,14 @@ use std::time::Duration;
 pub(super) struct Rounds {
     pub line: Line,
     pub relayed: Rc<Relayed>,
-    /// What earlier leaders have done of the first round, until that has come.
+    /// How far earlier leaders got with the first round. It is taken when that round arrives.
     first: Option<Progress>,
-    /// A native call waits for others no longer than this.
+    /// A native call blocks no longer than this.
     patience: Option<Duration>,
 }
 
 impl Rounds {
-    /// Answers a node that introduces a client. None: the client cannot go on.
+    /// Answers a node that introduces a client. Returns `None` if the client cannot continue.
     pub(super) async fn welcome(shard: &Shard, line: Line, client: &Introduction, term: u64) -> Option<(About, Rounds)> {
         let Ok(Some(progress)) = progress_of(&shard.common.engine, client).await else {
             line.send(|out| Reply::Bye.put(out)).await;
@@ -38,7 +38,7 @@ impl Rounds {
         Some((about, Rounds { line, relayed: Rc::new(Relayed::new(client, progress.requests)), first: Some(progress), patience }))
     }
 
-    /// Ends the round, and takes in the next one: how many bytes it has.
+    /// Ends the current round, receives the next one, and returns its size in bytes.
     pub(super) async fn next_round(
         &mut self,
         executor: &mut Executor,

@@ -107,7 +107,7 @@ impl Slots {
 
     /// The level at which a command reads now. None: the namespace's.
     fn read_level(&self) -> Option<Level> {
-        // EXEC vouches for what was read since WATCH, so that must be the newest, also after READONLY.
+        // EXEC guarantees that reads since WATCH are current, so they go to the leader even after READONLY.
         if self.guards.is_empty() { self.reads_anywhere.then_some(Level::One) } else { AT_LEADER }
     }
 
@@ -165,7 +165,7 @@ impl Slots {
         Ok(())
     }
 
-    /// Asks again and again until there is something. Nothing is taken for a client that has gone. `seconds`: 0 for ever.
+    /// Repeats a blocking command until it returns data. It stops when the client has left. `seconds` is the timeout; 0 means none.
     async fn wait(
         &self,
         access: &Access,

@@ -18,7 +18,7 @@ use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Args, OwnedArgs};
 
-/// Memory that a transaction asks for at a time. The first of it is free.
+/// A transaction reserves memory in steps of this size. The first step is free.
 const RESERVED_AT_ONCE: usize = 256 * 1024;
 
 /// A key whose change makes the next EXEC fail.
@@ -118,7 +118,7 @@ impl Transaction {
     }
 }
 
-/// Why a transaction cannot have this command: it would happen by itself, before or after the others.
+/// Why this command is not allowed in a transaction: it could not be atomic with the other commands.
 fn cannot_join(redis: &Redis, client: &Client, row: &CommandSpec, args: Args<'_>) -> Option<&'static str> {
     let is_other = |at: usize| args.get(at).is_some_and(|text| parse_i64(text) != Some(i64::from(client.about.borrow().database)));
     match row.how {
@@ -135,27 +135,27 @@ fn cannot_join(redis: &Redis, client: &Client, row: &CommandSpec, args: Args<'_>
     }
 }
 
-/// The commands of a transaction that is being told.
+/// The commands that a transaction has queued so far.
 #[derive(Default)]
 pub(super) struct Queued {
     pub program: Program,
-    /// Something in it may write.
+    /// Some command may write.
     pub is_write: bool,
-    /// Something in it may need room.
+    /// Some command may add data.
     pub may_add: bool,
-    /// It may write, or it may tell others something: CLIENT PAUSE holds it back with the writes.
+    /// Some command may write or publish, so CLIENT PAUSE WRITE holds EXEC back.
     pub may_write: bool,
     /// A command could not be queued: none will run.
     pub is_void: bool,
-    /// The places of those that the session carries out by itself.
+    /// The indexes of the commands that the session runs itself (`How::Own`).
     pub own: Vec<usize>,
-    /// Those that it selects.
+    /// The databases that it selects.
     pub databases: Vec<u8>,
-    /// The generation of the users by which its first command was allowed.
+    /// The generation of the user table when the first command was allowed. EXEC checks the rights again if it has changed.
     pub checked: Option<u64>,
 }
 
-/// The same with its share of the core's budget for transactions.
+/// The queued commands, with their part of the core's memory budget for transactions.
 #[derive(Default)]
 pub(super) struct Queue {
     pub queued: Queued,
@@ -165,7 +165,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// On another core. Where there is no room for it, none of it will run.
+    /// Rebuilds the queue after a move to this core. If there is no memory for it here, EXEC will fail.
     pub(crate) fn of(queued: Queued, admit: &Admit) -> Queue {
         let mut queue = Queue { queued, ..Queue::default() };
         if !queue.is_covered(admit) {
@@ -174,7 +174,7 @@ impl Queue {
         queue
     }
 
-    /// The words of its commands. None: it is void.
+    /// The words of the commands, or `None` if the transaction is void.
     pub(crate) fn into_steps(self) -> Option<Vec<OwnedArgs>> {
         let Queued { program, is_void, .. } = self.queued;
         (!is_void).then(|| program.steps(0..program.len()).filter_map(|step| Some(as_it_came(step.args)?.1)).collect())
@@ -188,7 +188,7 @@ impl Queue {
         self.queued.program.bytes()
     }
 
-    /// Covers the memory that it takes. False: there is none.
+    /// Reserves memory for what is queued. Returns false if the budget is used up.
     fn is_covered(&mut self, admit: &Admit) -> bool {
         while self.bytes() > self.reserved {
             if self.reserved > 0 {
@@ -208,7 +208,7 @@ impl Queued {
         self.may_write |= row.is_write || row.has_flag(Flag::MayWrite);
         let work = match row.how {
             How::Eval => Work::Script(user),
-            // The form that does not wait, whose time limit does not stand in front.
+            // The non-blocking form has no timeout in front of its keys.
             How::Wait(run, place) if place > 0 => {
                 return self.program.push(Work::Pure(run), args.iter().enumerate().filter(|(at, _)| *at != place).map(|(_, word)| word));
             }
