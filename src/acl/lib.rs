@@ -1,8 +1,22 @@
-//! Users and what they may do, as in the ACL of Redis 7.4, for all ports. No I/O.
+//! Users and their permissions, modelled on the ACL of Redis 7.4. The same rules apply on every port of a node.
 //!
-//! A `user` has passwords and selectors. A `selector` allows commands (`commands`) on keys (`patterns`), channels and namespaces. The
-//! `table` has all users, and merges with those of other nodes. `files` tells old aclfiles from new ones. The `log` keeps what
-//! was refused.
+//! The crate only decides: it does no I/O and reads no clock. It is internal to ringkv and has no stable API.
+//!
+//! # Main types
+//!
+//! - [`UserTable`](table::UserTable) holds all users. Nodes merge their tables user by user, and the later change wins.
+//! - [`User`](user::User) has password hashes and one or more selectors.
+//! - [`Selector`](selector::Selector) is one set of rules for commands, keys, channels and namespaces.
+//! - [`Log`](log::Log) records denied requests and failed logins for ACL LOG.
+//!
+//! # Order of calls
+//!
+//! 1. At the start, `UserTable::merge` reads the stored users, and `UserTable::load_file` reads an aclfile.
+//! 2. When a client authenticates, `UserTable::log_in` returns its [`UserId`].
+//! 3. For a request, `UserTable::get` finds the user, and `User::check` allows the request if one selector allows all of it. Otherwise it
+//!    returns a [`Denial`](selector::Denial), which the caller records with `Log::add`.
+//! 4. ACL SETUSER applies rules with `User::with` and stores the result with `UserTable::set`. `UserTable::encode` gives the bytes for the
+//!    disk and for other nodes.
 
 pub mod commands;
 pub mod files;

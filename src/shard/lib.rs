@@ -1,18 +1,41 @@
-//! A shard: everything one core owns, and the life of a request on it.
+//! Everything that one core of a node owns, and the path of a request through it.
 //!
-//! | rooms | what they have |
+//! A node runs one shard per core, each on its own thread with its own storage engine. A shard serves the native and the Redis protocol.
+//! It forwards a request to another core by mail, and to other nodes over links. This crate is internal to ringkv and has no stable API.
+//!
+//! # Main types
+//!
+//! - [`Plan`](common::plan::Plan) says what to start: the data folder, the ports, the memory and the cluster.
+//! - [`Shard`](front::shard::Shard) holds the parts of one core, and routes native requests to them.
+//! - [`Common`](common::Common) is the part that all others use: the engine, memory budgets, mail, and the way back to a client.
+//! - [`Redis`](front::redis::Redis) is the part for the Redis port: its databases, its clients and their subscriptions.
+//!
+//! # Order of calls
+//!
+//! 1. The node makes one `Plan`, connects the cores with `common::mailbox::mesh`, and calls [`start::run`] on each core.
+//! 2. `run` opens the engine, builds `Common`, then `Redis` and the other parts, and then the `Shard`. Core 0 starts to listen.
+//! 3. Each connection is a task. A native one passes its requests to `Shard::handle_asked`; a Redis one passes them to its `Session`.
+//! 4. An answer waits until the writes that it depends on are durable. At the end of each turn of the core, `start::settle` sends the
+//!    answers that are ready and wakes the cores that have new mail.
+//! 5. When the node stops, `run` answers the requests in flight, closes the engine and returns.
+//!
+//! The leader of a cluster's Redis databases has one more shard, which listens on no port. [`start::serve_alone`] builds it.
+//!
+//! # Layers
+//!
+//! A layer imports only layers below it. `tests/style.rs` has the exact rule.
+//!
+//! | layer | contents |
 //! | --- | --- |
-//! | `front` | connections; native and Redis clients, and what they ask for |
+//! | `start` | opens, runs and closes a shard |
+//! | `adopt` | hands the databases of a single node over to its new cluster |
+//! | `front` | connections, and the requests of native and Redis clients |
 //! | `partitions` | strict namespaces: a Raft group for each vnode, and commands at its leader |
-//! | `keyspace` | databases: running commands, storing what they come to |
+//! | `keyspace` | Redis databases: runs commands and stores their writes |
 //! | `merging` | namespaces with a conflict policy: their keys in memory, and commands at a replica |
-//! | `replica` | other nodes: requests that this core coordinates, what it answers as a replica, repair and moves |
-//! | `common` | what all of them use: the engine, answers on their way, mail to other cores |
-//! | `flow` | what may run now: budgets, locks, the pace of writes; receipts of commits |
-//!
-//! A room sees those below it, and none above. `start` opens and ends it all, and `adopt` hands the databases of a lone node to its new
-//! cluster. Answers are encoded straight into the connection's outgoing bytes; `settle` ends each turn of the core: it sends them and wakes
-//! the cores that were written to.
+//! | `replica` | replication: quorum reads and writes, hinted handoff, repair, and moving vnodes |
+//! | `common` | the engine, pending answers, and mail to other cores |
+//! | `flow` | memory budgets, key locks, write pacing, and receipts of commits |
 
 mod adopt;
 pub mod common;
