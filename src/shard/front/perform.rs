@@ -134,7 +134,7 @@ impl Task<'_> {
             }
             Command::NamespaceChange(change) => self.change_namespace(change).await,
             Command::Snapshot { name } => self.snapshot(name).await,
-            Command::Catalog { words } => return answer_catalog(&self.shard, self.ticket, words, self.deadline).await,
+            Command::Catalog { words } => return answer_catalog(self.shard, self.ticket, words, self.deadline).await,
             Command::Cluster { words: "partitions" } if self.shard.common.namespaces().has_strict() => {
                 self.shard.common.answer(self.ticket, &Reply::Text(&self.shard.partitions.describe().await.0));
                 Ok(())
@@ -162,7 +162,7 @@ impl Task<'_> {
             }
         };
         if let Err(trouble) = outcome {
-            tell_trouble(&self.shard, self.ticket, trouble);
+            tell_trouble(self.shard, self.ticket, trouble);
         }
     }
 

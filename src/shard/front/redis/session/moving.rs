@@ -148,6 +148,7 @@ fn numbers_of(args: Args<'_>) -> Result<(u8, u8), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringkv_wire::resp::OwnedArgs;
 
     #[test]
     fn swapdb_takes_two_databases_and_says_as_redis_what_is_wrong() {
