@@ -110,7 +110,7 @@ class Writer:
                 return f"&{to['lifetime'] + ' ' if to['lifetime'] else ''}{'mut ' * to['is_mutable']}{f'({inner})' if ' + ' in inner else inner}"
             case "slice", inner:
                 return f"[{self.type(inner)}]"
-            case "array", array if array["len"].isdigit():
+            case "array", array if array["len"].isalnum():
                 return f"[{self.type(array['type'])}; {array['len']}]"
             case "tuple", parts:
                 return f"({''.join(self.type(part) + ',' for part in parts)})"
@@ -148,6 +148,9 @@ class Writer:
             parameters = f"<'s, {parameters[1:] or '>'}"
         arguments = ", ".join(f"a{at}" for at in range(len(inputs)))
         signature = ", ".join(f"a{at}: {given}" for at, given in enumerate(inputs))
+        # A constant that is no argument's cannot be inferred.
+        constants = [one["name"] for one in function["generics"]["params"] if "const" in one["kind"]]
+        path += f"::<{', '.join(constants)}>" if constants else ""
         is_async = function["header"]["is_async"]
         return f"{'async ' * is_async}fn f{parameters}({signature}){output}{clause} {{ {path}({arguments}){'.await' * is_async} }}"
 

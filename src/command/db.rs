@@ -475,6 +475,7 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// `Retry`: the command must start again as a long command. `Reply`: it was killed, or it writes too much.
+    #[inline]
     pub fn work(&mut self, cost: u32) -> Done {
         if self.writes.memory > self.writes.memory_max {
             return Err(TOO_MUCH.into());

@@ -103,6 +103,12 @@ impl Tasks {
             let result = future.await;
             shared.set(result);
         });
+        self.schedule(class, future, is_main);
+        Task { join }
+    }
+
+    /// The part of `insert` that is the same for every future, and so is compiled once.
+    fn schedule(&self, class: Class, future: Pin<Box<dyn Future<Output = ()>>>, is_main: bool) {
         let mut table = self.table.borrow_mut();
         table.generation += 1;
         table.count += 1;
@@ -116,7 +122,6 @@ impl Tasks {
         let waker = Waker::from(header);
         waker.wake_by_ref();
         table.slots[index] = Some(Slot { generation, is_main, body: Some(Body { future, waker }) });
-        Task { join }
     }
 
     pub(super) fn count(&self) -> usize {

@@ -12,7 +12,8 @@
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `ask` | what cores ask each other |
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
-//! | `operate` | what operators ask of all cores: `pause`, `monitor`, `slowlog`, `latency`, and `times` of commands |
+//! | `operate` | what operators ask of all cores: `pause` and `monitor` |
+//! | `measure` | how long commands take: `times`, `slowlog` and `latency` |
 
 pub(crate) mod ask;
 pub(crate) mod calls;
@@ -37,7 +38,7 @@ pub mod session;
 pub(crate) mod settings;
 mod slot_map;
 pub(crate) mod slowlog;
-mod stored_scripts;
+pub(crate) mod stored_scripts;
 pub(crate) mod swap;
 pub(crate) mod target;
 pub(crate) mod tell;
@@ -47,6 +48,7 @@ pub(crate) mod unread;
 pub(crate) mod wait;
 pub(crate) mod words;
 
+use crate::common::Common;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::figures::{Count, Figures};
 use crate::keyspace::places::volume_of;
@@ -64,33 +66,32 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use words::Pairs;
 
-/// What a core has of the port.
+/// One core's part of the Redis port: its databases, its clients, and what they wait for or subscribe to.
 pub struct Redis {
+    pub(crate) common: Rc<Common>,
     pub(crate) databases: Rc<Databases>,
     pub shared: Rc<Shared>,
     pub(crate) swaps: changes::Swaps,
     pub(crate) clients: Rc<Clients>,
     pub(crate) channels: Rc<Channels>,
-    /// Who keeps copies of which keys.
+    /// Which clients cache which keys.
     pub(crate) tracking: tracking::Tracking,
     pub(crate) waiters: wait::Waiters,
-    /// Of clients of the native protocol.
+    /// Calls of native clients.
     pub(crate) calls: calls::Calls,
     pub(crate) settings: settings::Settings,
     pub(crate) figures: Rc<Figures>,
-    /// What TIME said last.
+    /// The last answer to TIME.
     told_us: Cell<u64>,
     pub(crate) started_ms: WallMs,
     function_changes: changes::Changes,
-    /// Keys that have expired, by volume, and nobody has told of.
+    /// Expired keys, with their volumes, of which clients have not been notified yet.
     expired: RefCell<Vec<(u8, Vec<u8>)>>,
     has_expired: Signal,
     pub(crate) pause: pause::Pause,
     pub(crate) monitors: monitor::Monitors,
-    pub(crate) times: times::Times,
-    pub(crate) slow: slowlog::SlowLog,
-    pub(crate) latency: latency::Latency,
-    /// What other cores were asked.
+    pub(crate) profiler: measure::Profiler,
+    /// Open questions to other cores.
     pub(crate) asked: words::Questions,
 }
 
@@ -100,6 +101,7 @@ impl Redis {
         let shared = databases.shared.clone();
         let (clients, channels) = (Rc::new(Clients::new(&shared)), Rc::new(Channels::new(&shared.common)));
         let redis = Redis {
+            common: shared.common.clone(),
             swaps: Default::default(),
             tracking: tracking::Tracking::new(&clients, &channels),
             clients,
@@ -115,15 +117,19 @@ impl Redis {
             has_expired: Signal::default(),
             pause: Default::default(),
             monitors: monitor::Monitors::new(&shared),
-            times: Default::default(),
-            slow: Default::default(),
-            latency: Default::default(),
+            profiler: measure::Profiler::new(&shared),
             asked: words::Questions::default(),
             databases,
             shared,
         };
         redis.settings.change(settings, Source::Operator).expect("the configuration was checked");
         redis
+    }
+
+    /// CONFIG RESETSTAT.
+    fn reset_stats(&self) {
+        self.profiler.times.reset();
+        self.figures.reset();
     }
 
     /// The time of day in microseconds. It never goes back, also where the clock was set back.
@@ -140,11 +146,11 @@ impl Redis {
         self.shared.scripting.machine()
     }
 
-    /// A key has expired. Clients are told in a turn of its own.
+    /// Called when a key has expired. Clients are notified in a later turn.
     pub(crate) fn on_expired(&self, namespace: NamespaceId, key: &[u8]) {
         let Some(volume) = volume_of(namespace) else { return };
         self.figures.add(Count::Expired, 1);
-        self.shared.kept.borrow_mut().expire_head(volume, key, self.shared.common.io.wall_ms());
+        self.shared.kept.borrow_mut().expire_head(volume, key, self.common.io.wall_ms());
         let is_tracked = || self.tracking.is_on();
         if self.shared.events.borrow().contains('x') || self.waiters.of(volume).has_group_at(key) || is_tracked() {
             self.expired.borrow_mut().push((volume, key.to_vec()));

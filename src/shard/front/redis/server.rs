@@ -4,20 +4,27 @@
 pub(crate) mod alone;
 pub(super) mod clients;
 mod commands;
-mod config;
+pub(crate) mod config;
 pub(crate) mod debug;
-mod info;
+pub(crate) mod info;
 pub(crate) mod lolwut;
 pub(crate) mod memory;
 
 pub(crate) use clients::{KillWho, ListWho, in_order};
 pub(crate) use commands::command;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
+use ringkv_command::table::{Action, Server};
 use ringkv_wire::resp::{Answer, Args};
 
 pub(super) fn unknown_word(args: Args<'_>) -> CommandError {
     let (command, word) = (args[0].to_ascii_uppercase(), args[1].escape_ascii());
     format!("ERR unknown subcommand '{word}'. Try {} HELP.", command.escape_ascii()).into()
+}
+
+/// A word as errors show it: 128 bytes, and nothing behind a zero.
+pub(super) fn cut(word: &[u8]) -> String {
+    let end = word.iter().take(128).position(|byte| *byte == 0).unwrap_or(word.len().min(128));
+    String::from_utf8_lossy(&word[..end]).into_owned()
 }
 
 /// TIME: seconds since 1970, and microseconds of the next one.
@@ -28,24 +35,23 @@ pub(crate) fn time(now_us: u64, answer: &mut Answer<'_>) {
 }
 
 /// Commands that answer at once and need nothing but their arguments.
-pub(crate) fn small_talk(name: &str, args: Args<'_>, now_ms: u64, answer: &mut Answer<'_>) -> Done {
-    match name {
-        "echo" => answer.bulk(&args[1]),
-        "role" => {
+pub(crate) fn small_talk(what: Server, action: Action, args: Args<'_>, now_ms: u64, answer: &mut Answer<'_>) -> Done {
+    match (what, action) {
+        (Server::Echo, _) => answer.bulk(&args[1]),
+        (Server::Role, _) => {
             answer.array(3);
             answer.bulk(b"master");
             answer.int(0);
             answer.array(0);
         }
         // All is on disk at any time.
-        "lastsave" => answer.int((now_ms / 1000) as i64),
-        "bgrewriteaof" => answer.status("Background append only file rewriting started"),
-        "replicaof" | "slaveof" => return alone::replicaof(args, answer),
-        "sync" | "psync" | "replconf" => return alone::replicate(),
-        "failover" => return alone::failover(args),
-        "asking" | "readonly" | "readwrite" => return alone::cluster(),
-        _ if args.is(0, "cluster") => return alone::cluster(),
-        _ if args.is(0, "module") => return alone::module(args, answer),
+        (Server::Lastsave, _) => answer.int((now_ms / 1000) as i64),
+        (Server::Bgrewriteaof, _) => answer.status("Background append only file rewriting started"),
+        (_, Action::Replicaof) => return alone::replicaof(args, answer),
+        (_, Action::Sync) => return alone::replicate(),
+        (_, Action::Failover) => return alone::failover(args),
+        (Server::Cluster, _) => return alone::cluster(),
+        (Server::Module, _) => return alone::module(args, answer),
         _ => return Err(SYNTAX.into()),
     }
     Ok(())

@@ -1,0 +1,294 @@
+//! Runs a client's commands against its database, and waits for what they need: the disk, memory, write pacing, or the database's lock.
+
+use super::output::{GATHERED_BYTES_MAX, Output};
+use crate::flow::pace;
+use crate::flow::receipt::Receipt;
+use crate::front::redis::Redis;
+use crate::front::redis::client::Client;
+use crate::keyspace::database::Database;
+use crate::keyspace::evict::NO_ROOM;
+use crate::keyspace::program::{Portion, Step};
+use crate::keyspace::run::{Attempt, Retry, RunError, storage_error};
+use crate::keyspace::turns::Alone;
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, DATABASES};
+use ringkv_base::time::Mono;
+use ringkv_engine::EngineError;
+use ringkv_wire::command::Durability;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A transaction with more steps runs as a long command, in slices.
+const STEPS_AT_ONCE: usize = 4096;
+/// After this many loads a command runs as a long command, which loads in place and blocks other writers meanwhile. For scale: a new score
+/// in a large sorted set that is only on disk takes a dozen loads.
+const LOADS_MAX: usize = 24;
+/// A write that is stalled by compaction is retried after this pause.
+const BEHIND_PAUSE: Duration = Duration::from_millis(5);
+
+/// Why a command did not run. It has had no effect.
+#[derive(Debug)]
+pub(super) enum SessionError {
+    Failed(EngineError),
+    /// SWAPDB gave the client another database meanwhile. The command restarts there.
+    Swapped,
+}
+
+impl From<EngineError> for SessionError {
+    fn from(error: EngineError) -> SessionError {
+        SessionError::Failed(error)
+    }
+}
+
+pub(super) type Carried = Result<(), SessionError>;
+
+/// Commands that run atomically.
+#[derive(Clone, Copy)]
+pub(super) enum Steps<'a> {
+    Few(&'a [Step<'a>]),
+    Many(&'a Portion),
+}
+
+impl Steps<'_> {
+    fn len(&self) -> usize {
+        match self {
+            Steps::Few(steps) => steps.len(),
+            Steps::Many(portion) => portion.range.len(),
+        }
+    }
+}
+
+/// The part of a session that commands run in. `run` is the usual entry; it calls `try_steps` until nothing is missing.
+pub(super) struct Executor {
+    pub redis: Rc<Redis>,
+    pub client: Rc<Client>,
+    /// The selected database.
+    pub database: Rc<Database>,
+    pub output: Output,
+    /// Set while a read-only command runs for a client that watches no key. It may then see a key's last durable value, not the newest.
+    pub may_be_older: bool,
+    /// The deadline of a native `call`. Blocking commands stop waiting then.
+    pub deadline: Option<Mono>,
+}
+
+impl Executor {
+    pub(super) fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<Database>) -> Executor {
+        let output = Output::new(client.clone(), &redis.common.engine);
+        Executor { redis, client, database, output, may_be_older: false, deadline: None }
+    }
+
+    /// Evicts keys from a database that has reached its memory limit. Callers on the hot path check `room.is_enough` first. A script may
+    /// start in a full database, because its commands are checked one by one.
+    ///
+    /// # Errors
+    /// The database is full and no key may be evicted, or the disk failed.
+    pub(super) async fn find_room(&mut self, database: &Rc<Database>, is_script: bool) -> Result<(), String> {
+        if database.room.is_enough(self.redis.shared.limit.get()) {
+            return Ok(());
+        }
+        self.output.give();
+        match database.make_room().await {
+            Ok(fits) if fits || is_script => Ok(()),
+            Ok(_) => Err(NO_ROOM.into()),
+            Err(error) => Err(storage_error(&error)),
+        }
+    }
+
+    /// Runs commands atomically, and waits for what they need. `bytes` is the size of a write, and `None` for a read.
+    ///
+    /// Returns the offset of the answer in `output.bytes`. Earlier answers may have been handed to the client meanwhile.
+    pub(super) async fn run(&mut self, steps: &[Step<'_>], bytes: Option<usize>) -> Result<usize, SessionError> {
+        self.run_unless(&|| false, false, Steps::Few(steps), bytes).await.map(Option::unwrap_or_default)
+    }
+
+    /// `run` for a caller that holds the database's lock.
+    pub(super) async fn run_alone(&mut self, steps: Steps<'_>, bytes: Option<usize>) -> Carried {
+        self.run_unless(&|| false, true, steps, bytes).await.map(drop)
+    }
+
+    /// Whether a read may return a key's last durable value while a newer write waits for the log. It may not if the client has seen or
+    /// written something that is not durable yet, if the client caches its reads, or if answers do not wait for the disk anyway.
+    fn sees_durable(&self) -> bool {
+        self.output.is_all_durable(&self.redis.common.engine)
+            && !self.client.keeps_reads()
+            && self.redis.shared.durability() == Durability::Sync
+    }
+
+    /// Tries to run the steps from memory alone. `loads` counts the loads from disk that were done for them.
+    pub(super) fn try_steps(
+        &mut self,
+        database: &Rc<Database>,
+        steps: Steps<'_>,
+        attempt: &Attempt,
+        loads: usize,
+    ) -> Result<Receipt, RunError> {
+        self.begin_reads(steps);
+        attempt.may_be_older.set(self.may_be_older && loads == 0 && self.sees_durable());
+        database.room.is_untouched.set(self.client.tally.is_no_touch.get());
+        let tried = match steps {
+            _ if loads > LOADS_MAX => Err(RunError::Retry(Retry::Yield)),
+            Steps::Few(steps) => database.run(steps.iter().copied(), attempt, &mut self.output.answer()),
+            Steps::Many(portion) if portion.range.len() > STEPS_AT_ONCE => Err(RunError::Retry(Retry::Yield)),
+            Steps::Many(portion) => database.run(portion.steps(), attempt, &mut self.output.answer()),
+        };
+        database.room.is_untouched.set(false);
+        self.redis.tracking.end(database);
+        tried
+    }
+
+    /// Like `run`, but asks `is_lost` just before each try, and returns `None` without running if that says true. `is_alone` means that the
+    /// caller holds the database's lock.
+    pub(super) async fn run_unless(
+        &mut self,
+        is_lost: &dyn Fn() -> bool,
+        is_alone: bool,
+        steps: Steps<'_>,
+        bytes: Option<usize>,
+    ) -> Result<Option<usize>, SessionError> {
+        let (redis, database) = (self.redis.clone(), self.database.clone());
+        if let Some(bytes) = bytes {
+            let cost = pace::cost(bytes, steps.len());
+            if !redis.common.may_write(cost) {
+                self.output.give();
+                Box::pin(redis.common.pace.join(cost, redis.common.io.now(), &redis.common.engine).come()).await;
+            }
+        }
+        // The holder of the lock must not wait for other clients to free memory. A native call accounts for its answer itself.
+        let is_counted = !is_alone && self.deadline.is_none();
+        let mut attempt = Attempt::new(&database);
+        let mut reservation = None;
+        let mut loads = 0;
+        loop {
+            // Check in each round: another client may have locked the database while this one waited for the disk.
+            if !is_alone && !database.turns.admits(bytes.is_some()) {
+                self.output.give();
+                drop(attempt);
+                Box::pin(database.turns.admitted(bytes.is_some())).await;
+                attempt = Attempt::new(&database);
+            }
+            if is_lost() {
+                return Ok(None);
+            }
+            if !is_alone && self.is_swapped() {
+                return Err(SessionError::Swapped);
+            }
+            let at = self.output.bytes.len();
+            match self.try_steps(&database, steps, &attempt, loads) {
+                Ok(receipt) => {
+                    let beyond = (self.output.bytes.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
+                    if beyond > 0 && is_counted && reservation.is_none() {
+                        reservation = redis.common.admit.answers.try_take(beyond);
+                        if reservation.is_none() && bytes.is_none() {
+                            // Drop the answer while waiting for memory, and repeat the read afterwards.
+                            self.output.bytes.truncate(at);
+                            self.output.bytes.shrink_to(GATHERED_BYTES_MAX);
+                            self.output.give();
+                            drop(attempt);
+                            reservation = Box::pin(redis.common.admit.answers.take(beyond)).await;
+                            attempt = Attempt::new(&database);
+                            continue;
+                        }
+                    }
+                    self.output.reservations.extend(reservation);
+                    self.output.depend_on(receipt);
+                    return Ok(Some(at));
+                }
+                Err(RunError::Retry(Retry::Load(missing))) => {
+                    Box::pin(attempt.load(&database, missing)).await?;
+                    loads += 1;
+                }
+                Err(RunError::Retry(Retry::Yield)) => {
+                    drop(attempt);
+                    return Box::pin(self.run_long(is_lost, is_alone, steps)).await;
+                }
+                Err(RunError::Retry(Retry::Backoff)) => Box::pin(redis.common.io.sleep(BEHIND_PAUSE)).await,
+                Err(RunError::Failed(error)) => return Err(error.into()),
+            }
+        }
+    }
+
+    async fn run_long(&mut self, is_lost: &dyn Fn() -> bool, is_alone: bool, steps: Steps<'_>) -> Result<Option<usize>, SessionError> {
+        self.output.give();
+        let portion = match steps {
+            Steps::Few(steps) => Portion::of(steps),
+            Steps::Many(portion) => portion.clone(),
+        };
+        let database = self.database.clone();
+        let is_resp3 = self.client.about.borrow().is_resp3;
+        let is_swapped = Cell::new(false);
+        let is_off = || {
+            is_lost() || {
+                is_swapped.set(!is_alone && self.is_swapped());
+                is_swapped.get()
+            }
+        };
+        let Some((receipt, mut answers)) = database.run_long(portion, (is_alone, is_resp3), &is_off).await? else {
+            return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) };
+        };
+        self.output.depend_on(receipt);
+        self.void_long_reads();
+        let at = self.output.bytes.len();
+        if at == 0 {
+            self.output.bytes = answers
+        } else {
+            self.output.bytes.append(&mut answers)
+        }
+        Ok(Some(at))
+    }
+
+    /// Called before the steps run. With client-side caching, the keys that they read are tracked.
+    fn begin_reads(&self, steps: Steps<'_>) {
+        let tracking = &self.redis.tracking;
+        match steps {
+            Steps::Few(steps) => tracking.begin(&self.client, &self.database, steps.iter().copied()),
+            Steps::Many(portion) => tracking.begin(&self.client, &self.database, portion.steps()),
+        }
+    }
+
+    /// Called after a long command. Others may have changed what it read, so the client's whole cache is invalidated.
+    fn void_long_reads(&self) {
+        if self.client.keeps_reads() {
+            self.redis.tracking.void(&self.client, None, Receipt::FULFILLED);
+        }
+    }
+
+    /// In a cluster, holds the answer back until everything that the command may have read or written is committed.
+    pub(super) fn wait_for_all(&mut self) {
+        if self.redis.common.engine.has_journal() {
+            self.output.needed = Receipt::of_all(&self.redis.common.engine);
+        }
+    }
+
+    /// Whether SWAPDB has given the client's database number to another database than the one held here.
+    pub(super) fn is_swapped(&self) -> bool {
+        self.database.number.get() != self.client.about.borrow().database
+    }
+
+    /// Locks the client's database.
+    pub(super) async fn take_alone(&self) -> Result<Alone, SessionError> {
+        let alone = self.database.turns.take().await;
+        if self.is_swapped() { Err(SessionError::Swapped) } else { Ok(alone) }
+    }
+
+    /// Locks the client's database and the `selected` ones. Returns `None` if SWAPDB has moved one of those to another core.
+    pub(super) async fn take_all(&self, selected: &[u8]) -> Result<Option<Vec<Alone>>, SessionError> {
+        let redis = &self.redis;
+        loop {
+            let numbers = || selected.iter().copied().filter(|number| *number < DATABASES);
+            let Some(databases) = numbers().map(|number| redis.databases.get(number)).collect::<Option<Vec<_>>>() else { return Ok(None) };
+            // Lock in the order of volumes, as SWAPDB does, to avoid deadlock.
+            let in_order: BTreeMap<u8, _> = databases.into_iter().chain([&self.database]).map(|found| (found.volume, found)).collect();
+            let mut alone = Vec::new();
+            for database in in_order.values() {
+                alone.push(database.turns.take().await);
+            }
+            if self.is_swapped() {
+                return Err(SessionError::Swapped);
+            }
+            if numbers().all(|number| redis.databases.get(number).is_some_and(|database| in_order.contains_key(&database.volume))) {
+                return Ok(Some(alone));
+            }
+        }
+    }
+}
