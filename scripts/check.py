@@ -27,9 +27,11 @@ NODE = str(TARGET / "debug" / "ringkv")
 BUILT = ["--locked", "--workspace", "--features", "ringkv/tokio"]
 # CI compiles with clippy, and needs no step for it.
 BUILD_LINTS = os.environ.get("RUSTC_WORKSPACE_WRAPPER", "").endswith("/.ci/rustc")
+# In CI nothing may be skipped.
+IS_CI = os.environ.get("CI") == "true"
 # Python scripts that are typed throughout; the others are older.
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
-TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py"]
+TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py", "scripts/record_api.py"]
 TYPED += [f"scripts/{name}.py" for name in ["failover_programs", "failover_redis", "failover_slots", "histories", "history_check"]]
 # Steps that run at once beside those that wait.
 AT_ONCE = (os.cpu_count() or 1) + 2
@@ -40,7 +42,7 @@ NOT_ON_EPOLL.append("a_backup_has_the_databases")
 # What is locked counts for the user, so two runs of this at a time take it from each other.
 NOT_ON_EPOLL.append("where_little_memory_may_be_locked")
 # What takes longest starts first.
-LONGEST_FIRST = ["cluster", "cluster-epoll", "ringkv", "node", "simulator", "hostile", "host_scripts", "clusters", "simulator-seeds"]
+LONGEST_FIRST = ["cluster", "cluster-epoll", "node", "simulator", "hostile", "host_scripts", "clusters", "simulator-seeds"]
 
 
 @dataclass(frozen=True)
@@ -70,6 +72,7 @@ class Verdict:
     said: str
     passed: int
     failed: int
+    skipped: int = 0
 
 
 class Check:
@@ -96,7 +99,7 @@ class Check:
         lacking = [program for program in step.needs if shutil.which(program) is None]
         if not lacking:
             return False
-        if os.environ.get("CI") == "true":
+        if IS_CI:
             print(f"{step.name}: FAILED, must not be skipped here: there is no {lacking[0]}", flush=True)
             self.verdicts.append(Verdict(step, 0, 0, "FAILED", 0, 1))
         else:
@@ -114,8 +117,8 @@ class Check:
             tests = f"  {verdict.passed} passed, {verdict.failed} failed" if verdict.passed + verdict.failed > 1 else ""
             print(f"{verdict.seconds:6.0f} s {verdict.cpu_seconds:5.0f} s of CPU  {verdict.step.name:<24} {verdict.said}{tests}")
         passed, failed = (sum(counts) for counts in zip(*((v.passed, v.failed) for v in self.verdicts), strict=True))
-        if self.skipped:
-            print(f"{self.skipped} skipped")
+        if skipped := self.skipped + sum(verdict.skipped for verdict in self.verdicts):
+            print(f"{skipped} skipped")
         print(f"{passed} passed, {failed} failed")
         return 0 if failed == 0 else 1
 
@@ -140,13 +143,17 @@ def run_step(step: Step) -> Verdict:
     text = log.read_text(errors="replace")
     counts = re.findall(r"^test result: .*? (\d+) passed; (\d+) failed", text, re.MULTILINE)
     passed, failed = sum(int(count[0]) for count in counts), sum(int(count[1]) for count in counts)
+    # A test that cannot run here says so (tests/program/skip.rs), and its harness counts it as passed.
+    skips = dict(re.findall(r"^SKIPPED (\S+): (.*)", text, re.MULTILINE))
     # A step without tests counts as one; a step whose tests failed is counted by them.
     if code == 0:
-        passed = max(passed, 1)
+        passed = max(passed, 1) - len(skips)
     elif failed == 0:
         failed = 1
-    verdict = Verdict(step, seconds, usage.ru_utime + usage.ru_stime, said, passed, failed)
-    print(f"{step.name}: {said}, {verdict.seconds:.0f} s", flush=True)
+    if skips and IS_CI:
+        said, failed = "FAILED, must not skip tests here", failed + len(skips)
+    verdict = Verdict(step, seconds, usage.ru_utime + usage.ru_stime, said, passed, failed, 0 if IS_CI else len(skips))
+    print(f"{step.name}: {said}, {verdict.seconds:.0f} s", *(f"  skipped {test}: {why}" for test, why in skips.items()), sep="\n", flush=True)
     if code != 0:
         show_failure(step.name, text)
     return verdict
@@ -183,8 +190,10 @@ def builds() -> list[Step]:
     client = ["cargo", "check", "--locked", "-p", "ringkv", "--no-default-features", "--features"]
     clippy = Step("clippy", 900, ["cargo", "clippy", *BUILT, "--all-targets", "--", "-D", "warnings"])
     return ([] if BUILD_LINTS else [clippy]) + [
-        Step("client", 300, [*client, "client"]),
+        Step("client-alone", 300, [*client, "client"]),
         Step("tokio", 300, [*client, "tokio", "--examples"]),
+        # A program that uses everything the last release offered.
+        Step("api", 300, [*client, "tokio", "--test", "api"]),
         Step("package", 300, ["cargo", "package", "--workspace", "--no-verify", "--allow-dirty"]),
     ]
 
@@ -200,24 +209,43 @@ def test_binaries() -> Iterator[tuple[str, str, str]]:
         folder, target = os.path.dirname(artifact["manifest_path"]), artifact["target"]
         if target["kind"] in (["bench"], ["example"]):
             continue
-        package = os.path.basename(folder) if folder != os.getcwd() else ""
-        kind = "" if "test" in target["kind"] else "-main" if "bin" in target["kind"] else ""
-        yield "-".join(part for part in (package, target["name"] + kind) if part), artifact["executable"], folder
+        if target["name"] == "api":
+            continue
+        name = target["name"].replace("_", "-") + "-main" * ("bin" in target["kind"])
+        is_elsewhere = "test" in target["kind"] and folder != os.getcwd()
+        yield f"{os.path.basename(folder)}-" * is_elsewhere + name, artifact["executable"], folder
+
+
+def modules(binary: str) -> dict[str, list[str]]:
+    """The tests of a binary, by the module at its top."""
+    listed = subprocess.run([binary, "--list", "--format", "terse"], capture_output=True, text=True, check=True).stdout
+    found: dict[str, list[str]] = {}
+    for test in re.findall(r"^(\S+): test$", listed, re.MULTILINE):
+        found.setdefault(test.split("::")[0], []).append(test)
+    return found
+
+
+def module_steps(binary: str) -> Iterator[Step]:
+    """A step for each module of `tests/program` or `tests/library`."""
+    for name, listed in modules(binary).items():
+        yield Step(name, 1200, [binary, "--exact", *listed], "tests")
+        if name == "import":
+            yield Step("redis-import", 600, [binary, "--ignored", "--exact", *listed], "redis", needs=("redis-server",))
+        if name in ON_EPOLL:
+            again = [test for test in listed if not any(word in test for word in NOT_ON_EPOLL)]
+            yield Step(f"{name}-epoll", 1200, [binary, "--exact", *again], "tests-epoll", {"RINGKV_IO": "epoll"})
 
 
 def tests() -> list[Step]:
-    """A step for each test binary."""
+    """A step for each crate's tests, and for each module of the large test programs."""
     steps = []
     for name, binary, folder in test_binaries():
-        if name.endswith("real_servers"):
+        if name == "loadgen-real-servers":
             steps.append(Step("peers", 600, [binary, "--ignored"], folder=folder, needs=("redis-server", "memcached")))
-            continue
-        steps.append(Step(name, 1200, [binary], "tests", folder=folder))
-        if name == "import":
-            steps.append(Step("redis-import", 600, [binary, "--ignored"], "redis", folder=folder, needs=("redis-server",)))
-        if name in ON_EPOLL:
-            skips = [word for test in NOT_ON_EPOLL for word in ("--skip", test)]
-            steps.append(Step(f"{name}-epoll", 1200, [binary, *skips], "tests-epoll", {"RINGKV_IO": "epoll"}, folder))
+        elif name in ("program", "library"):
+            steps.extend(module_steps(binary))
+        else:
+            steps.append(Step(name, 1200, [binary], "tests", folder=folder))
     steps.append(Step("doc", 600, ["cargo", "test", *BUILT, "--doc"], "tests"))
     return steps
 
@@ -248,7 +276,7 @@ def on_a_node() -> list[Step]:
         Step("clusters-next", 1500, [*cluster, seeds["NEXT_"], "--upgrades"], "simulator"),
     ]
     if os.geteuid() == 0:
-        steps.append(Step("service", 300, ["scripts/check_service.sh", NODE], needs=("systemd-nspawn",)))
+        steps.append(Step("systemd", 300, ["scripts/check_service.sh", NODE], needs=("systemd-nspawn",)))
         secured = ["unshare", "--net", "python3", "-B", "tests/secured.py", os.path.dirname(NODE)]
         steps.append(Step("secured", 900, secured, needs=("ip", "redis-server")))
     return steps

@@ -5,10 +5,10 @@
 #   scripts/check.sh NAME...    only these steps or groups of steps, as in `scripts/check.sh clippy tests`
 #
 # Each step's output goes to check/NAME.log in cargo's target folder, and is shown when the step fails; the others run on. At the end
-# stands the time of each step, the slowest last, and "N passed, N failed" over all tests and steps. With CI=true a skipped step is a
-# failed one.
+# stands the time of each step, the slowest last, and "N passed, N failed" over all tests and steps. With CI=true a skipped step or
+# test is a failed one.
 #
-#   RINGKV_SEEDS           seeds that the simulator runs (60)
+#   RINGKV_SEEDS           seeds that the simulator runs (40)
 #   RINGKV_CLUSTER_SEEDS   seeds of clusters (40)
 #   RINGKV_NEXT_SEEDS      seeds of clusters of programs of two versions (20)
 #   RINGKV_DATABASE_SEEDS  seeds of a cluster's databases (20)

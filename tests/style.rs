@@ -392,6 +392,8 @@ fn the_code_keeps_to_its_style() {
         sources(&root.join(folder), &mut files);
     }
     assert!(files.len() > 20, "the sources should lie around {}", root.display());
+    // A script writes this one.
+    files.retain(|file| !file.ends_with("tests/api/released.rs"));
     files.sort();
     let mut found = Vec::new();
     for file in &files {

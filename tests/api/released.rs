@@ -21,7 +21,7 @@ const _: () = { fn f<'a>(a0: &'a [u8]) -> ringkv::base::codec::Reader<'a> { ring
 const _: () = { fn f<'s, 'a>(a0: &'s ringkv::base::codec::Reader<'a>) -> &'a [u8] { ringkv::base::codec::Reader::rest(a0) } };
 const _: () = { fn f<'s, 'a>(a0: &'s ringkv::base::codec::Reader<'a>) -> bool { ringkv::base::codec::Reader::is_empty(a0) } };
 const _: () = { fn f<'s, 'a>(a0: &'s mut ringkv::base::codec::Reader<'a>, a1: usize) -> std::result::Result<&'a [u8], ringkv::base::codec::Malformed> { ringkv::base::codec::Reader::take(a0, a1) } };
-const _: () = { fn f() { let _ = ringkv::base::codec::Reader::array; } };
+const _: () = { fn f<'s, 'a, const N: usize>(a0: &'s mut ringkv::base::codec::Reader<'a>) -> std::result::Result<[u8; N], ringkv::base::codec::Malformed> { ringkv::base::codec::Reader::array::<N>(a0) } };
 const _: () = { fn f<'s, 'a>(a0: &'s mut ringkv::base::codec::Reader<'a>) -> std::result::Result<u8, ringkv::base::codec::Malformed> { ringkv::base::codec::Reader::u8(a0) } };
 const _: () = { fn f<'s, 'a>(a0: &'s mut ringkv::base::codec::Reader<'a>) -> std::result::Result<u16, ringkv::base::codec::Malformed> { ringkv::base::codec::Reader::u16(a0) } };
 const _: () = { fn f<'s, 'a>(a0: &'s mut ringkv::base::codec::Reader<'a>) -> std::result::Result<u32, ringkv::base::codec::Malformed> { ringkv::base::codec::Reader::u32(a0) } };
