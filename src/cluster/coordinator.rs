@@ -31,7 +31,7 @@ const PARTY_MAX: usize = 2 * RF_MAX;
 /// A replica that has yet to learn the topology is asked again after this time.
 pub const BEHIND_RETRY: Duration = Duration::from_millis(5);
 
-/// Bugs that the simulator must find. Never reachable from a configuration file or a command line.
+/// Bugs that the simulator must find. A shard takes them only from `Io::planted`, so a serving node has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// A put that met something newer is stamped again.

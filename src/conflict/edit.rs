@@ -67,6 +67,7 @@ pub struct Writer<'a> {
     /// 0: none.
     pub default_ttl_ms: u64,
     pub merger: Option<Merger<'a>>,
+    /// The shard takes it from `Io::planted`, so it is always `None` in a serving node.
     pub planted: Option<Planted>,
 }
 

@@ -182,7 +182,7 @@ pub(crate) struct Recovered {
 pub(crate) async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Recovered, EngineError> {
     let (dir, mut records, mut places) = (root.join(LOG), Vec::new(), VecDeque::new());
     let file = dir.display().to_string();
-    let mut reader = WalReader::open(io, &dir, start.identity(), start.released, None).await?;
+    let mut reader = WalReader::open(io, &dir, start.identity(), start.released).await?;
     let mut take = |seq, bytes: &[u8]| {
         let record = read_record(bytes).map_err(|what| EngineError::corrupt(&file, seq, what))?;
         if let Change::Entry { index, .. } = record.change {

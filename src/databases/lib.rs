@@ -46,7 +46,7 @@ pub trait Host {
     fn publish(&self, report: Report, memory_bytes: usize);
 }
 
-/// Bugs that the simulator plants, to check its checker.
+/// Bugs that the simulator plants, to check its checker. They come only from `Io::planted`, so a serving node has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// A leader answers reads without a lease.
@@ -73,5 +73,4 @@ pub struct Setup {
     pub bridge: Arc<DatabasesBridge>,
     /// False only right after `Ended::Founded`: no lease of an earlier life is in force.
     pub may_have_granted: bool,
-    pub planted: Option<Planted>,
 }

@@ -188,7 +188,7 @@ impl Life {
                 }
             }
             Purpose::Client(mut client) => {
-                client.is_repeated &= replica.setup.planted != Some(Planted::NoteIgnored);
+                client.is_repeated &= replica.planted != Some(Planted::NoteIgnored);
                 accept::take_relayed(self.serving()?.clone(), line, &client, replica.status().term).await;
             }
         }

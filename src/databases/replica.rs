@@ -69,6 +69,7 @@ pub(crate) struct Replica {
     pub io: Io,
     pub me: NodeId,
     pub setup: Setup,
+    pub planted: Option<Planted>,
     pub store: Arc<NodeStore>,
     /// Where this life began.
     begun: Start,
@@ -97,7 +98,8 @@ impl Replica {
     /// Damage, with file and offset; of the disk.
     pub(crate) async fn open(io: &Io, setup: &Setup) -> Result<Rc<Replica>, EngineError> {
         let (me, root, config) = (setup.nodes.me(), &setup.plan.data, &setup.plan.engine);
-        if setup.planted != Some(Planted::OwnClock) {
+        let planted = io.planted();
+        if planted != Some(Planted::OwnClock) {
             io.bound_wall(0, 0);
         }
         let begun = folder::open(io, root, me).await?;
@@ -111,7 +113,6 @@ impl Replica {
             segments_max: config.wal_segments_max,
             pending_bytes_max: config.wal_pending_bytes_max,
             released: begun.released,
-            planted: None,
         };
         let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
         let leases = Leases::new(io.read_clock(), begun.lives, setup.may_have_granted && begun.lives > 1);
@@ -121,6 +122,7 @@ impl Replica {
             io: io.clone(),
             me,
             setup: setup.clone(),
+            planted,
             store,
             log,
             lines: Lines::new(io, setup.nodes.clone()),
@@ -260,7 +262,7 @@ impl Replica {
 
     /// Logs and sends what the group wants, and what becomes possible by that.
     fn carry_out(&self, state: &mut State) -> Result<(), EngineError> {
-        let is_early = self.setup.planted == Some(Planted::AcknowledgesEarly);
+        let is_early = self.planted == Some(Planted::AcknowledgesEarly);
         loop {
             state.promises.extend(state.group.persist(&mut state.out, |record| {
                 let mut bytes = Vec::new();
@@ -324,7 +326,7 @@ impl Replica {
     /// The node has no log, and does not own the databases yet. It may have lost its disk as a voter, so it is silent until it has a copy.
     pub(crate) fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
         let is_owner = || self.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&node));
-        !has_data && !is_owner() && self.setup.planted != Some(Planted::NewcomerVotes)
+        !has_data && !is_owner() && self.planted != Some(Planted::NewcomerVotes)
     }
 
     /// Whether a newcomer may have a copy now. Without a lease, this node may not know that it has been a voter.

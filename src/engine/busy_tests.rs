@@ -21,10 +21,11 @@ struct Met {
 
 fn live(seed: u64, planted: Option<Planted>) -> Met {
     let world = World::new(seed);
+    world.plant(planted);
     let machine = world.add_machine(Faults::default());
     let met = on(&world, machine, move |io| async move {
         // So little memory that it is flushed now and then.
-        let config = EngineConfig { memtable_bytes: 64 << 10, memtable_chunk_bytes: 4096, planted, ..EngineConfig::new(0, 1 << 20, 7) };
+        let config = EngineConfig { memtable_bytes: 64 << 10, memtable_chunk_bytes: 4096, ..EngineConfig::new(0, 1 << 20, 7) };
         let engine = open_alone(&io, config).await;
         let key = KeyRef { namespace: 1, token: token_of(b"busy"), key: b"busy" };
         let mut prng = Prng::new(seed);

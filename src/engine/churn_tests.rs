@@ -23,7 +23,7 @@ const VNODE: u32 = 3;
 const KEYS: u64 = 300;
 const WRITES: u64 = 1_500;
 
-async fn open(io: &Io, planted: Option<Planted>) -> Result<Engine, EngineError> {
+async fn open(io: &Io) -> Result<Engine, EngineError> {
     let node = NodeConfig { cores: 1, vnodes: VNODES, identity: None, core_of: |_, _| 0 };
     let store = NodeStore::open(io, Path::new("/data"), node).await?;
     let config = EngineConfig {
@@ -35,7 +35,6 @@ async fn open(io: &Io, planted: Option<Planted>) -> Result<Engine, EngineError> 
         table_bytes_max: 64 << 10,
         block_bytes: 1024,
         policy: Policy { level0_runs: 2, level1_runs: 2, dead_bytes_min: 4096, ..Policy::default() },
-        planted,
         ..EngineConfig::new(0, 1 << 20, 7)
     };
     let (engine, _) = Engine::open(io, &store, config).await?;
@@ -146,10 +145,11 @@ impl Churn {
 /// Lets all of them work at once; what the first one that failed says.
 fn churn(seed: u64, planted: Option<Planted>) -> Result<(), EngineError> {
     let world = World::new(seed);
+    world.plant(planted);
     let machine = world.add_machine(Faults::rough());
     let mut prng = Prng::new(seed);
     let ended = on(&world, machine, move |io| async move {
-        let (engine, none) = (open(&io, planted).await?, || Cell::new(0));
+        let (engine, none) = (open(&io).await?, || Cell::new(0));
         let (is_over, pages, evicted, snapshots) = (Cell::new(false), none(), none(), none());
         let churn = Rc::new(Churn { io: io.clone(), engine, keys: keys(), is_over, pages, evicted, snapshots });
         let mut tasks = Vec::new();

@@ -96,7 +96,7 @@ use ringkv_io::trouble::explain;
 /// A sequence of the write-ahead log: dense, from 1; 0 is nothing.
 pub type Seq = u64;
 
-/// Bugs that the simulator must find. Never reachable from a configuration file or a command line.
+/// Bugs that the simulator must find. They come only from `Io::planted`, so a serving node has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// The log is written without sync.

@@ -99,7 +99,7 @@ impl Moving {
         let dirs = store.previous_dirs();
         for share in shares(config.core, dirs.len() as u16, store.cores()) {
             let log = usize::from(share.log);
-            let reader = WalReader::open(io, &dirs[log], store.identity(), self.states[log].released, None).await?;
+            let reader = WalReader::open_old(io, &dirs[log], store.identity(), self.states[log].released).await?;
             reading.read(reader, share, &mut report).await?;
         }
         let found = Found { next_table: reading.numbers.get(), ..reading.found };

@@ -233,7 +233,6 @@ impl Salvage<'_> {
             table_bytes: TABLE_BYTES_MAX / 4,
             policy: Policy::default(),
             block_bytes: BLOCK_BYTES,
-            planted: None,
             is_folder_lost: Default::default(),
         };
         let cache = Rc::new(BlockCache::new(1 << 20, 0));

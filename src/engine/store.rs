@@ -70,7 +70,6 @@ pub struct EngineConfig {
     pub hash_seed: u64,
     /// When tables are merged.
     pub policy: Policy,
-    pub planted: Option<Planted>,
 }
 
 impl EngineConfig {
@@ -93,7 +92,6 @@ impl EngineConfig {
             reclaim_after_ms: 0,
             hash_seed,
             policy: Policy::new(memtable_bytes as u64),
-            planted: None,
         }
     }
 }
@@ -146,6 +144,7 @@ pub(super) struct Core {
     pub(super) io: Io,
     pub(super) store: Arc<NodeStore>,
     pub(super) config: EngineConfig,
+    pub(super) planted: Option<Planted>,
     pub(super) wal: Log,
     pub(super) tables: Tables,
     pub(super) mems: RefCell<Mems>,
@@ -306,7 +305,7 @@ impl Engine {
 
     /// When a put with this version expires that is to live for `ttl_ms`.
     pub fn deadline_ms(&self, version: Version, ttl_ms: u64) -> WallMs {
-        let begun_ms = match self.core.config.planted {
+        let begun_ms = match self.core.planted {
             Some(Planted::TtlFromHybridClock) => hlc_ms(version.hlc()),
             _ => version.begun_ms(),
         };

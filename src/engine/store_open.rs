@@ -115,8 +115,7 @@ impl Engine {
         let released = manifest.state().released;
         let tables = open_tables(io, store, &config, manifest).await?;
         report.tables = tables.tree().tables().count();
-        let planted = config.planted.filter(|planted| *planted == Planted::TornTailAccepted);
-        let mut reader = WalReader::open(io, &dir, store.identity(), released, planted).await?;
+        let mut reader = WalReader::open(io, &dir, store.identity(), released).await?;
         let mut replayed = Replayed::new(&config, store.vnodes());
         let vnodes = store.vnodes();
         while reader.next_group(&mut |seq, record| replayed.take(seq, record)).await? {
@@ -137,7 +136,6 @@ impl Engine {
             segments_max: config.wal_segments_max,
             pending_bytes_max: config.wal_pending_bytes_max,
             released,
-            planted: config.planted,
         };
         let (wal, wal_report) = Wal::start(io, &dir, wal_config, reader).await?;
         report.wal = wal_report;
@@ -226,7 +224,8 @@ pub(super) fn assemble(
     replayed: Replayed,
     ceiling: u64,
 ) -> Core {
-    let above = if config.planted == Some(Planted::ClockRestartedLow) { 0 } else { ceiling };
+    let planted = io.planted();
+    let above = if planted == Some(Planted::ClockRestartedLow) { 0 } else { ceiling };
     wal.raise_clock(above);
     let state = tables.manifest().state().clone();
     let has_floors = state.vnodes.iter().any(|(_, _, _, record)| record.floor > Version::ZERO);
@@ -268,6 +267,7 @@ pub(super) fn assemble(
         spare_batch: Cell::default(),
         next_write: Cell::default(),
         config,
+        planted,
     }
 }
 
@@ -281,7 +281,6 @@ pub(super) fn tables_config(store: &NodeStore, config: &EngineConfig) -> TablesC
         reclaim_after_ms: config.reclaim_after_ms,
         policy: config.policy,
         block_bytes: config.block_bytes,
-        planted: config.planted,
         is_folder_lost: store.is_folder_lost(),
     }
 }

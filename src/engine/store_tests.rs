@@ -20,7 +20,7 @@ use std::time::Duration;
 
 const VNODES: u32 = 16;
 
-fn config(core: u16, planted: Option<Planted>) -> EngineConfig {
+fn config(core: u16) -> EngineConfig {
     EngineConfig {
         memtable_bytes: 160 << 10,
         memtable_chunk_bytes: 4096,
@@ -33,7 +33,6 @@ fn config(core: u16, planted: Option<Planted>) -> EngineConfig {
         policy: Policy { level0_runs: 3, level1_runs: 2, dead_bytes_min: 4096, ..Policy::default() },
         // Soon enough for tombstones to be forgotten within a life.
         forget_after_ms: Some(400),
-        planted,
         ..EngineConfig::new(core, 1 << 20, 7)
     }
 }
@@ -48,19 +47,19 @@ fn core_of(vnode: u32, cores: u16) -> u16 {
 }
 
 impl Node {
-    async fn open(io: &Io, cores: u16, planted: Option<Planted>) -> Result<(Node, u32), EngineError> {
-        Node::open_at(io, Path::new("/data"), cores, planted).await
+    async fn open(io: &Io, cores: u16) -> Result<(Node, u32), EngineError> {
+        Node::open_at(io, Path::new("/data"), cores).await
     }
 
-    async fn open_at(io: &Io, data: &Path, cores: u16, planted: Option<Planted>) -> Result<(Node, u32), EngineError> {
+    async fn open_at(io: &Io, data: &Path, cores: u16) -> Result<(Node, u32), EngineError> {
         let node = NodeConfig { cores, vnodes: VNODES, identity: None, core_of };
         let store = NodeStore::open(io, data, node).await?;
         let (mut engines, mut torn) = (Vec::new(), 0);
         for core in 0..cores {
-            torn += Engine::read_old_logs(io, &store, &config(core, planted)).await?.wal.torn_groups;
+            torn += Engine::read_old_logs(io, &store, &config(core)).await?.wal.torn_groups;
         }
         for core in 0..cores {
-            let (engine, report) = Engine::open(io, &store, config(core, planted)).await?;
+            let (engine, report) = Engine::open(io, &store, config(core)).await?;
             torn += report.wal.torn_groups;
             engines.push(engine);
         }
@@ -96,7 +95,7 @@ fn a_namespace_that_becomes_packed_shrinks_as_merges_rewrite_it_and_grows_back()
     let world = World::new(4);
     let machine = world.add_machine(Faults::default());
     let sizes = on(&world, machine, |io| async move {
-        let (node, _) = Node::open(&io, 1, None).await.unwrap();
+        let (node, _) = Node::open(&io, 1).await.unwrap();
         let engine = &node.engines[0];
         let keys: Vec<Vec<u8>> = (0..2000).map(|n| format!("key {n}").into_bytes()).collect();
         let value = |key: &[u8]| [key, &b"the same words again and again, ".repeat(9)].concat();
@@ -137,7 +136,7 @@ fn writes_that_keep_the_engines_pace_are_never_refused() {
     let world = World::new(11);
     let machine = world.add_machine(Faults::default());
     let (slowed, behind, stats) = on(&world, machine, |io| async move {
-        let (node, _) = Node::open(&io, 1, None).await.unwrap();
+        let (node, _) = Node::open(&io, 1).await.unwrap();
         let engine = &node.engines[0];
         let (mut prng, mut credit, mut slowed, mut behind) = (Prng::new(3), 0.0, 0, 0);
         for _ in 0..3000 {
@@ -320,8 +319,8 @@ impl Model {
 }
 
 /// One life of a node.
-async fn live(io: Io, model: Rc<Model>, mut prng: Prng, cores: u16, ops: u32, planted: Option<Planted>) -> Result<(), EngineError> {
-    let (node, _) = Node::open(&io, cores, planted).await?;
+async fn live(io: Io, model: Rc<Model>, mut prng: Prng, cores: u16, ops: u32) -> Result<(), EngineError> {
+    let (node, _) = Node::open(&io, cores).await?;
     for (shard, engine) in node.engines.iter().enumerate() {
         let told = model.clone();
         engine.on_durable(Box::new(move |durable| drop(durable.map(|seq| told.acknowledge(shard, seq)))));
@@ -363,6 +362,7 @@ const SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, CrashSite::
 
 fn lives(seed: u64, lives: &[Life], planted: Option<Planted>) -> Result<(World, Rc<Model>), EngineError> {
     let world = World::new(seed);
+    world.plant(planted);
     let machine = world.add_machine(Faults::default());
     let model = Rc::new(Model::default());
     let mut prng = Prng::new(seed);
@@ -370,7 +370,7 @@ fn lives(seed: u64, lives: &[Life], planted: Option<Planted>) -> Result<(World, 
         world.set_wall_offset_ms(machine, life.wall_offset_ms);
         world.crash_at_op(machine, world.disk_ops(machine) + life.crash_op, life.site);
         let (known, fork, cores) = (model.clone(), prng.fork(), life.cores);
-        let ended = on(&world, machine, move |io| live(io, known, fork, cores, 250, planted));
+        let ended = on(&world, machine, move |io| live(io, known, fork, cores, 250));
         match ended {
             Some(result) => result?,
             None if !world.is_up(machine) => {}
@@ -408,7 +408,7 @@ fn what_a_failed_sync_left_in_the_cache_only_is_not_built_upon() {
         let (model, mut prng) = (Rc::new(Model::default()), Prng::new(seed));
         failed += lives_with_failing_syncs(seed, 40, 8, "/data", |io| {
             let cores = 1 + prng.below(3) as u16;
-            live(io, model.clone(), prng.fork(), cores, 100, None)
+            live(io, model.clone(), prng.fork(), cores, 100)
         });
         checked += *model.checked.borrow();
     }
@@ -458,7 +458,7 @@ fn a_snapshot_is_a_node_folder_that_opens_with_what_was_there() {
         let store = NodeStore::open(&io, Path::new("/data"), NodeConfig { cores: 2, vnodes: VNODES, identity: None, core_of }).await?;
         let mut engines = Vec::new();
         for core in 0..2 {
-            engines.push(Engine::open(&io, &store, config(core, None)).await?.0);
+            engines.push(Engine::open(&io, &store, config(core)).await?.0);
         }
         store.commit(&io).await?;
         let node = Node { engines };
@@ -478,7 +478,7 @@ fn a_snapshot_is_a_node_folder_that_opens_with_what_was_there() {
             engine.compact_all().await?;
             engine.close().await?;
         }
-        let (copy, _) = Node::open_at(&io, Path::new("/copy"), 2, None).await?;
+        let (copy, _) = Node::open_at(&io, Path::new("/copy"), 2).await?;
         for n in 0..100 {
             let key = format!("key {n}").into_bytes();
             let value = copy.engine(&key).read_value(key_ref(&key), io.wall_ms()).await?;
@@ -509,7 +509,7 @@ fn a_clock_that_was_ahead_lets_no_merge_drop_later_values_early() {
     world.set_wall_offset_ms(machine, 3_600_000);
     let clock = world.clone();
     let found = on(&world, machine, |io| async move {
-        let (node, _) = Node::open(&io, 1, None).await.unwrap();
+        let (node, _) = Node::open(&io, 1).await.unwrap();
         let engine = &node.engines[0];
         io.sleep(Duration::from_millis(50)).await;
         clock.set_wall_offset_ms(machine, 0);
@@ -533,7 +533,7 @@ fn a_full_disk_refuses_writes_takes_deletes_and_recovers_without_a_restart() {
     let machine = world.add_machine(Faults::default());
     let inside = world.clone();
     let result = on(&world, machine, move |io| async move {
-        let (node, _) = Node::open(&io, 1, None).await?;
+        let (node, _) = Node::open(&io, 1).await?;
         let engine = &node.engines[0];
         let put = |n: u64, value: &[u8]| {
             let key = format!("key {n}").into_bytes();
@@ -577,7 +577,7 @@ fn fill_and_delete(faults: Faults) -> (u64, Duration) {
     let machine = world.add_machine(faults);
     world.set_capacity(machine, 8 << 20);
     let result = on(&world, machine, move |io| async move {
-        let (node, _) = Node::open(&io, 1, None).await?;
+        let (node, _) = Node::open(&io, 1).await?;
         let engine = &node.engines[0];
         let told = Rc::new(RefCell::new(Vec::new()));
         let hear = told.clone();
@@ -652,7 +652,7 @@ fn a_merge_that_finds_no_room_lets_writes_in_again_when_there_is_some() {
     let machine = world.add_machine(Faults::default());
     let inside = world.clone();
     let result = on(&world, machine, move |io| async move {
-        let (node, _) = Node::open(&io, 1, None).await?;
+        let (node, _) = Node::open(&io, 1).await?;
         let engine = &node.engines[0];
         let put = |n: u64| {
             let key = format!("key {n}").into_bytes();
@@ -689,7 +689,7 @@ fn what_is_not_durable_yet_says_so() {
     let world = World::new(4);
     let machine = world.add_machine(Faults::default());
     let result = on(&world, machine, move |io| async move {
-        let (node, _) = Node::open(&io, 1, None).await?;
+        let (node, _) = Node::open(&io, 1).await?;
         let engine = &node.engines[0];
         let mut batch = Batch::new(false);
         let version = engine.stamp(io.wall_ms());

@@ -54,7 +54,6 @@ pub(crate) struct TablesConfig {
     pub policy: Policy,
     /// A block of a table is closed when it reaches this.
     pub block_bytes: usize,
-    pub planted: Option<Planted>,
     /// A sync of the folder of tables failed, whichever shard asked for it: names that were waiting are lost, and no later sync says so.
     pub is_folder_lost: Arc<AtomicBool>,
 }
@@ -83,6 +82,7 @@ pub(crate) trait Memory {
 pub(crate) struct Tables {
     pub(super) io: Io,
     pub(super) config: TablesConfig,
+    pub(super) planted: Option<Planted>,
     pub(super) manifest: Manifest,
     pub(super) levels: Levels<Table>,
     pub(super) expiry: DiskExpiry,
@@ -154,6 +154,7 @@ impl Tables {
         let (io, packed, overwritten_share) = (io.clone(), RefCell::new(Rc::from([])), Cell::new(0.0));
         let (flushing, merging) = (Meter::new(FLUSHES_OVER), Meter::new(MERGES_OVER));
         let tables = Tables {
+            planted: io.planted(),
             io,
             slice_bytes: Cell::new(config.table_bytes),
             config,
@@ -336,7 +337,7 @@ impl Tables {
     /// this (btrfs): the next call tries again.
     pub(crate) async fn reap(&self) -> Result<(), EngineError> {
         let mut outcome = self.remove_files().await;
-        let is_careless = self.config.planted == Some(Planted::FrontGivenBackEarly);
+        let is_careless = self.planted == Some(Planted::FrontGivenBackEarly);
         // A place that is not found holds everything.
         let is_front_read = |table: &TableRef<Table>| {
             !is_careless && table.table.front.is_read_below(table.table.offset_of(table.start()).unwrap_or(u64::MAX))

@@ -43,7 +43,6 @@ fn config(dir: &str, table_bytes: u64) -> TablesConfig {
         table_bytes,
         policy,
         block_bytes: 1024,
-        planted: None,
         is_folder_lost: Default::default(),
     }
 }

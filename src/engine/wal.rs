@@ -59,7 +59,6 @@ pub struct WalConfig {
     pub pending_bytes_max: usize,
     /// Everything up to here is in tables.
     pub released: Seq,
-    pub planted: Option<Planted>,
 }
 
 /// What opening a log found.
@@ -110,6 +109,7 @@ struct Inner {
     io: Io,
     dir: PathBuf,
     config: WalConfig,
+    planted: Option<Planted>,
     state: RefCell<State>,
     /// There is work for the writer.
     work: Signal,
@@ -173,7 +173,7 @@ impl Wal {
         config: WalConfig,
         replay: &mut super::wal_replay::Replay<'_>,
     ) -> Result<(Wal, WalReport), EngineError> {
-        let mut reader = WalReader::open(io, dir, config.identity, config.released, config.planted).await?;
+        let mut reader = WalReader::open(io, dir, config.identity, config.released).await?;
         while reader.next_group(replay).await? {}
         Wal::start(io, dir, config, reader).await
     }
@@ -196,7 +196,8 @@ impl Wal {
             segments: reader.segments.len(),
         };
         let state = RefCell::new(State::from(reader, &config));
-        let inner = Inner { io: io.clone(), dir: dir.to_owned(), config, state, work: Signal::new(), progress: Signal::new() };
+        let planted = io.planted();
+        let inner = Inner { io: io.clone(), dir: dir.to_owned(), config, planted, state, work: Signal::new(), progress: Signal::new() };
         let inner = Rc::new(inner);
         if inner.state.borrow().ring.room_blocks() == 0 {
             match inner.prepare_one().await {
@@ -569,7 +570,7 @@ impl Inner {
         let bytes = head.blocks as usize * BLOCK_BYTES;
         let mut buf = self.io.buf_to_fill(bytes);
         fill_group(&mut buf, payload, head, segment.seed, *start);
-        let sync = self.config.planted != Some(Planted::SyncSkipped);
+        let sync = self.planted != Some(Planted::SyncSkipped);
         self.io.write(&segment.file, u64::from(*start) * BLOCK_BYTES as u64, buf, sync).await?;
         Ok(bytes as u64)
     }

@@ -41,8 +41,16 @@ impl WalReader {
     ///
     /// # Errors
     /// `Corrupt` with file and offset where something acknowledged is damaged; `Unsupported`; I/O errors.
-    pub async fn open(io: &Io, dir: &Path, identity: Identity, released: u64, planted: Option<Planted>) -> Result<WalReader, EngineError> {
-        WalReader::open_how(io, dir, (identity, released), planted, OpenHow::ReadWrite).await
+    pub async fn open(io: &Io, dir: &Path, identity: Identity, released: u64) -> Result<WalReader, EngineError> {
+        WalReader::open_how(io, dir, (identity, released), io.planted(), OpenHow::ReadWrite).await
+    }
+
+    /// Opens the log of an old shard, whose data moves to another list of cores. No bug is planted in this path.
+    ///
+    /// # Errors
+    /// As `open`.
+    pub(crate) async fn open_old(io: &Io, dir: &Path, identity: Identity, released: u64) -> Result<WalReader, EngineError> {
+        WalReader::open_how(io, dir, (identity, released), None, OpenHow::ReadWrite).await
     }
 
     /// The same for somebody who will not write, perhaps must not.

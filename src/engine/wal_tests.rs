@@ -22,14 +22,13 @@ use std::time::Duration;
 
 const SEGMENT_BYTES: usize = 64 * 1024;
 
-fn config(released: Seq, planted: Option<Planted>) -> WalConfig {
+fn config(released: Seq) -> WalConfig {
     WalConfig {
         identity: Identity { cluster: 5, node: 6 },
         segment_bytes: SEGMENT_BYTES,
         segments_max: 8,
         pending_bytes_max: 256 * 1024,
         released,
-        planted,
     }
 }
 
@@ -50,7 +49,7 @@ fn record_of(prng: &mut Prng) -> Vec<u8> {
 }
 
 /// Opens the log, checks what it replays against the model, and cuts the model to it.
-async fn reopen(io: &Io, model: &Rc<Model>, planted: Option<Planted>) -> Result<(Wal, WalReport), EngineError> {
+async fn reopen(io: &Io, model: &Rc<Model>) -> Result<(Wal, WalReport), EngineError> {
     let released = model.released.get();
     let mut next = released + 1;
     let mut wrong = None;
@@ -62,7 +61,7 @@ async fn reopen(io: &Io, model: &Rc<Model>, planted: Option<Planted>) -> Result<
         next = seq + 1;
         Ok(())
     };
-    let (wal, report) = Wal::open(io, Path::new("/wal"), config(released, planted), &mut check).await?;
+    let (wal, report) = Wal::open(io, Path::new("/wal"), config(released), &mut check).await?;
     if let Some(wrong) = wrong {
         return Err(EngineError::Stopped(wrong));
     }
@@ -75,10 +74,10 @@ async fn reopen(io: &Io, model: &Rc<Model>, planted: Option<Planted>) -> Result<
 }
 
 /// One life: opens, checks, appends, waits and releases at random.
-async fn live(io: Io, model: Rc<Model>, mut prng: Prng, planted: Option<Planted>) -> Result<(), EngineError> {
+async fn live(io: Io, model: Rc<Model>, mut prng: Prng) -> Result<(), EngineError> {
     io.make_dir(Path::new("/wal")).await?;
     io.sync_dir(Path::new("/")).await?;
-    let (wal, _) = reopen(&io, &model, planted).await?;
+    let (wal, _) = reopen(&io, &model).await?;
     let seen = model.clone();
     wal.on_durable(Box::new(move |durable| {
         if let Ok(seq) = durable {
@@ -110,13 +109,14 @@ async fn live(io: Io, model: Rc<Model>, mut prng: Prng, planted: Option<Planted>
 /// Several lives, each but the last ended by a crash at the given operation.
 fn lives(seed: u64, crashes: &[(u64, CrashSite)], planted: Option<Planted>) -> Result<(Rc<Model>, u64), EngineError> {
     let world = World::new(seed);
+    world.plant(planted);
     let machine = world.add_machine(Faults::default());
     let model = Rc::new(Model::default());
     let mut prng = Prng::new(seed);
     for &(op, site) in crashes {
         world.crash_at_op(machine, world.disk_ops(machine) + op, site);
         let (known, fork) = (model.clone(), prng.fork());
-        if let Some(ended) = on(&world, machine, |io| live(io, known, fork, planted)) {
+        if let Some(ended) = on(&world, machine, |io| live(io, known, fork)) {
             ended?;
             world.crash(machine);
         }
@@ -124,7 +124,7 @@ fn lives(seed: u64, crashes: &[(u64, CrashSite)], planted: Option<Planted>) -> R
     let (known, fork) = (model.clone(), prng.fork());
     world.crash_at_op(machine, u64::MAX, CrashSite::Before);
     let before = world.disk_ops(machine);
-    on(&world, machine, |io| live(io, known, fork, planted)).expect("nothing crashes the last life")?;
+    on(&world, machine, |io| live(io, known, fork)).expect("nothing crashes the last life")?;
     Ok((model, world.disk_ops(machine) - before))
 }
 
@@ -159,7 +159,7 @@ fn many_crashes_in_a_row_are_survived() {
 fn what_a_failed_sync_left_in_the_cache_only_is_not_built_upon() {
     let lives = |seed| {
         let (model, mut prng) = (Rc::new(Model::default()), Prng::new(seed));
-        lives_with_failing_syncs(seed, 25, 10, "/wal", |io| live(io, model.clone(), prng.fork(), None))
+        lives_with_failing_syncs(seed, 25, 10, "/wal", |io| live(io, model.clone(), prng.fork()))
     };
     let failed: u32 = seeds(80).map(lives).sum();
     assert!(failed > 200, "{failed}");
@@ -186,7 +186,7 @@ fn filled(seed: u64, records: usize) -> (World, MachineId, Rc<Model>) {
     let filled = on(&world, machine, move |io| async move {
         io.make_dir(Path::new("/wal")).await?;
         io.sync_dir(Path::new("/")).await?;
-        let (wal, _) = reopen(&io, &known, None).await?;
+        let (wal, _) = reopen(&io, &known).await?;
         let mut prng = Prng::new(seed);
         for _ in 0..records {
             let record = record_of(&mut prng);
@@ -208,7 +208,7 @@ fn rot_before_the_last_group_is_refused_with_file_and_offset_and_rot_in_it_is_cu
         let block = 1 + world.random_u64() % 15;
         world.rot(machine, Path::new("/wal/wal-1.seg"), block * 4096 + world.random_u64() % 4096).unwrap();
         let known = model.clone();
-        let opened = on(&world, machine, |io| async move { reopen(&io, &known, None).await.map(|(_, report)| report) });
+        let opened = on(&world, machine, |io| async move { reopen(&io, &known).await.map(|(_, report)| report) });
         match opened.unwrap() {
             Ok(report) => assert!(report.last >= 11, "only the last group may be cut"),
             Err(EngineError::Corrupt { file, offset, .. }) => {
@@ -225,7 +225,7 @@ fn rot_before_the_last_group_is_refused_with_file_and_offset_and_rot_in_it_is_cu
 fn rot_in_a_segment_header_is_refused() {
     let (world, machine, model) = filled(1, 3);
     world.rot(machine, Path::new("/wal/wal-1.seg"), 33).unwrap();
-    let opened = on(&world, machine, |io| async move { reopen(&io, &model, None).await.map(|(_, report)| report) });
+    let opened = on(&world, machine, |io| async move { reopen(&io, &model).await.map(|(_, report)| report) });
     assert!(matches!(opened.unwrap(), Err(EngineError::Corrupt { offset: 0, .. })));
 }
 
@@ -237,7 +237,7 @@ fn a_full_disk_refuses_appends_and_takes_them_again_when_there_is_room() {
     let (inside, model) = (world.clone(), Rc::new(Model::default()));
     let result = on(&world, machine, move |io| async move {
         io.make_dir(Path::new("/wal")).await?;
-        let (wal, _) = reopen(&io, &model, None).await?;
+        let (wal, _) = reopen(&io, &model).await?;
         let record = vec![7; 2 * WAL_BLOCK_PAYLOAD_BYTES];
         let mut full = false;
         for _ in 0..40 {
@@ -265,7 +265,7 @@ fn a_failed_write_stops_the_log_for_good() {
     let hear = told.clone();
     let result = on(&world, machine, move |io| async move {
         io.make_dir(Path::new("/wal")).await?;
-        let (wal, _) = reopen(&io, &model, None).await?;
+        let (wal, _) = reopen(&io, &model).await?;
         io.sleep(Duration::from_millis(50)).await;
         wal.on_durable(Box::new(move |durable| *hear.borrow_mut() = Some(durable)));
         inside.faults(machine, |faults| faults.sync_error_one_in = 1);
@@ -286,7 +286,7 @@ fn what_is_not_urgent_is_durable_within_the_interval() {
     let model = Rc::new(Model::default());
     let result = on(&world, machine, move |io| async move {
         io.make_dir(Path::new("/wal")).await?;
-        let (wal, _) = reopen(&io, &model, None).await?;
+        let (wal, _) = reopen(&io, &model).await?;
         for _ in 0..20 {
             let start = io.now();
             let seq = wal.append(b"lazy", false)?;
@@ -314,7 +314,7 @@ fn segments_at_their_bound_refuse_until_something_is_released() {
     let model = Rc::new(Model::default());
     let result = on(&world, machine, move |io| async move {
         io.make_dir(Path::new("/wal")).await?;
-        let (wal, _) = reopen(&io, &model, None).await?;
+        let (wal, _) = reopen(&io, &model).await?;
         let record = vec![1; 10_000];
         let mut stored = 0;
         loop {
@@ -375,7 +375,7 @@ fn every_prefix(backend: Backend) {
     let (records, noted) = (Rc::new(RefCell::new(Vec::new())), Rc::new(RefCell::new(vec![(0, 0)])));
     let (put, note, seen, dir) = (records.clone(), noted.clone(), recording.clone(), source.clone());
     on_real(backend, Some(&recording), move |io| async move {
-        let (wal, _) = Wal::open(&io, &dir, config(0, None), &mut |_, _| Ok(())).await.unwrap();
+        let (wal, _) = Wal::open(&io, &dir, config(0), &mut |_, _| Ok(())).await.unwrap();
         wal.on_durable(Box::new(move |durable| note.borrow_mut().push((seen.len(), durable.unwrap()))));
         let mut prng = Prng::new(1);
         for _ in 0..30 {
@@ -402,7 +402,7 @@ fn every_prefix(backend: Backend) {
                 due += 1;
                 Ok(())
             };
-            let (wal, report) = Wal::open(&io, &copy, config(0, None), &mut check).await.unwrap();
+            let (wal, report) = Wal::open(&io, &copy, config(0), &mut check).await.unwrap();
             assert!(report.last >= acknowledged, "prefix {n}: {} of {acknowledged}", report.last);
             wal.close().await.unwrap();
             remove_all(&io, &copy).await;

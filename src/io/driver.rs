@@ -220,6 +220,14 @@ impl Driver {
         }
     }
 
+    /// The planted bug. Only the simulated world has a place for one.
+    pub(crate) fn planted<B: Copy + 'static>(&self) -> Option<B> {
+        match self {
+            Driver::Uring(_) | Driver::Epoll(_) => None,
+            Driver::Sim(driver) => driver.planted(),
+        }
+    }
+
     /// The pool of this core's disk buffers.
     pub(super) fn pool(&self) -> Rc<Pool> {
         match self {

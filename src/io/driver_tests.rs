@@ -4,6 +4,7 @@ use super::contract::{PATIENCE, SCENARIOS, Scenario, pair, receive_up_to};
 use super::driver::{Backend, Driver};
 use super::epoll::{EpollConfig, EpollDriver};
 use super::executor::Executor;
+use super::sim::{Faults, World};
 use super::uring::{UringConfig, UringDriver, slabs_fit};
 use super::wakers::Wakers;
 use super::{Class, Io};
@@ -91,6 +92,22 @@ fn run(name: &str, config: UringConfig, scenario: Scenario) {
 fn io_uring_keeps_the_contract() {
     for (name, scenario) in SCENARIOS {
         run_on(Backend::Uring, name, small(), *scenario);
+    }
+}
+
+#[test]
+fn only_a_simulated_world_has_a_planted_bug() {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    struct Bug;
+    let (world, wakers) = (World::new(1), Wakers::new(1));
+    let simulated = world.spawn_core(world.add_machine(Faults::default()), 0, &wakers);
+    assert_eq!(simulated.planted::<Bug>(), None);
+    world.plant(Some(Bug));
+    assert_eq!(simulated.planted(), Some(Bug));
+    assert_eq!(simulated.planted::<u8>(), None, "another component does not see it");
+    for backend in BACKENDS {
+        let real = executor(backend, 0, &Wakers::new(1));
+        assert_eq!(real.handle().planted::<Bug>(), None, "{}", backend.name());
     }
 }
 

@@ -199,6 +199,12 @@ impl Io {
     pub fn random_u64(&self) -> u64 {
         self.inner.driver.borrow_mut().random_u64()
     }
+    /// The bug of type `B` that a simulation has planted (`sim::World::plant`). Always `None` on io_uring and epoll.
+    ///
+    /// This is the only source of planted bugs, so a serving node cannot have one. Components ask once, when they open.
+    pub fn planted<B: Copy + 'static>(&self) -> Option<B> {
+        self.inner.driver.borrow().planted()
+    }
     /// This core's number among the node's shards.
     pub fn core(&self) -> usize {
         self.inner.core

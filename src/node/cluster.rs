@@ -110,7 +110,6 @@ impl Membership {
             boot,
             registry,
             warn: say,
-            planted: None,
             taken,
             forget,
             late: None,

@@ -117,7 +117,7 @@ async fn open_store(io: &Io, plan: &Plan) -> Result<Arc<NodeStore>, EngineError>
 async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Shard>, StartFailure> {
     let others = 1..usize::from(plan.cores);
     let layout = agree_on_layout(io, mailbox, plan).await?;
-    let config = EngineConfig { core: io.core() as u16, planted: plan.planted, ..plan.engine.clone() };
+    let config = EngineConfig { core: io.core() as u16, ..plan.engine.clone() };
     let engine = open_engine(io, mailbox, plan, &layout, config).await?;
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
@@ -137,7 +137,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         if let Some(cluster) = &plan.cluster {
             let (namespaces, version) = (&shard.namespaces(), shard.namespaces_version.get());
             let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
-            let (topology, register) = decisions::load(&shard.engine, cluster, whose, shard.io.wall_ms()).await?;
+            let (topology, register) = decisions::load(&shard.io, &shard.engine, cluster, whose).await?;
             past::load(&shard.engine, cluster, shard.io.wall_ms()).await?;
             let topology = Arc::new(topology);
             shard.cluster.iter().for_each(|cluster| cluster.moves.set_register(register.clone()));
@@ -167,7 +167,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     mailbox.flush();
     match shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.bridge.as_ref()?))) {
         Some((cluster, bridge)) => adopt_databases(cluster, bridge, plan).await?,
-        None => make_changes(&shard, plan).await?,
+        None => make_changes(&shard).await?,
     }
     Ok(shard)
 }
@@ -196,8 +196,8 @@ async fn agree_on_layout(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Re
 }
 
 /// Collections get the last changes that are stored apart.
-async fn make_changes(shard: &Shard, plan: &Plan) -> Result<(), EngineError> {
-    if plan.planted != Some(Planted::ChangesForgotten) {
+async fn make_changes(shard: &Shard) -> Result<(), EngineError> {
+    if shard.io.planted() != Some(Planted::ChangesForgotten) {
         for database in shard.redis.databases.all() {
             database.make_changes().await?;
         }
@@ -320,7 +320,7 @@ pub async fn serve_alone(io: &Io, plan: &Arc<Plan>, engine: Engine, layout: &Arc
     shard.load_settings().await?;
     shard.load_scripts().await?;
     shard.load_volumes().await?;
-    make_changes(&shard, plan).await?;
+    make_changes(&shard).await?;
     spawn_services(&shard, plan);
     Ok(shard)
 }

@@ -376,11 +376,11 @@ impl Run {
         let mut setup = setup.clone();
         setup.faults.moves &= prng.one_in(2);
         let world = World::new(prng.next_u64());
+        world.plant(setup.planted);
         let pace = Pace::draw(&mut prng);
         let count = prng.between(3, 5) as usize;
         let strangers = if setup.faults.moves { prng.between(1, 3) as usize } else { 0 };
-        let alike = prng.one_in(2).then(|| prng.between(1, 3) as u16);
-        let alike = setup.cores.or(alike);
+        let alike = setup.cores.or(prng.one_in(2).then(|| prng.between(1, 3) as u16));
         let mut nodes = Vec::new();
         for number in 0..count + strangers {
             let machine = world.add_machine(Faults::default());
@@ -547,7 +547,6 @@ impl Run {
             boot: self.prng.next_u64(),
             registry,
             warn: Box::new(|_| {}),
-            planted: self.setup.planted,
             taken: Arc::default(),
             forget: ForgetTimes { lag_ms: self.pace.lag_ms, pause: FORGET_PAUSE, dwell: self.pace.dwell },
             late: Some(self.late.clone()),
@@ -574,7 +573,6 @@ impl Run {
             drained: 0.into(),
             ready: Box::new(move |_| ready.store(true, Ordering::Release)),
             has_census: false,
-            planted: None,
         }
     }
 

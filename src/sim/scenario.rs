@@ -108,6 +108,7 @@ impl Run {
     fn new(setup: &Setup) -> Run {
         let mut prng = Prng::new(setup.seed);
         let world = World::new(prng.next_u64());
+        world.plant(setup.planted);
         let drawn = faults(&mut prng, setup.faults);
         // Quiet until the first node is up and its namespaces are made.
         let node = world.add_machine(Faults::default());
@@ -269,7 +270,6 @@ impl Run {
             drained: 0.into(),
             ready: Box::new(move |_| ready.store(true, Ordering::Release)),
             has_census: false,
-            planted: self.setup.planted,
         }
     }
 

@@ -131,8 +131,9 @@ impl Run {
     fn new(setup: &Setup) -> Run {
         let mut prng = Prng::new(setup.seed);
         let world = World::new(prng.next_u64());
+        world.plant(setup.planted);
         let history = Rc::new(History::new(&world, setup.seed));
-        let nodes = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), setup.planted, &mut prng)).collect();
+        let nodes = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), &mut prng)).collect();
         let sites = (0..SITES).map(|_| Machine::new(&world, 0, &history)).map(|machine| (machine.clone(), machine.gateway())).collect();
         let (owners, all) = (vec![1, 2, 3], (1..=NODES as u64).collect());
         let placement = Arc::new(Placement { epoch: 2, since: 1, destination: owners.clone(), owners, nodes: all, leaving: None });

@@ -72,7 +72,7 @@ impl Replica {
 
     /// Whether a crash has left it free to vote for a log that ends at `last`.
     pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
-        self.state.borrow().interval.lets_vote(last) || self.setup.planted == Some(Planted::KilledVotes)
+        self.state.borrow().interval.lets_vote(last) || self.planted == Some(Planted::KilledVotes)
     }
 
     /// The engine's records so far are in the entry at `index`.

@@ -66,7 +66,7 @@ impl Journal for Replica {
     }
 
     fn is_newest(&self) -> bool {
-        self.has_lease() || self.setup.planted == Some(Planted::LeaseIgnored)
+        self.has_lease() || self.planted == Some(Planted::LeaseIgnored)
     }
 
     fn copies(&self, seq: Seq) -> (usize, usize) {

@@ -91,7 +91,7 @@ impl Replica {
             if self.has_lease() && self.setup.host.clock_trouble().is_none() {
                 self.io.bound_wall(self.io.wall_ms(), self.io.host_wall_ms() + AHEAD_MS);
             }
-        } else if self.setup.planted != Some(Planted::OwnClock) {
+        } else if self.planted != Some(Planted::OwnClock) {
             self.io.bound_wall(0, hlc_ms(self.engine().clock()));
         }
     }

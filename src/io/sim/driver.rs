@@ -86,6 +86,10 @@ impl SimDriver {
         state.wall_ms(state.cores[self.slot].machine)
     }
 
+    pub(crate) fn planted<B: Copy + 'static>(&self) -> Option<B> {
+        self.state.borrow().planted.as_deref()?.downcast_ref().copied()
+    }
+
     pub(crate) fn random_u64(&mut self) -> u64 {
         self.rng.next_u64()
     }

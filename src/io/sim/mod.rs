@@ -21,6 +21,8 @@
 //! Operations under way when the power fails have each begun or not; none of what they did is durable, whatever it may look like.
 //! Everything that happens is counted in `World::stats`: a fault that is never counted was not tested.
 //!
+//! A world can also carry a planted bug (`World::plant`), which tests the checkers. The real drivers cannot.
+//!
 //! Datagrams are not simulated here: only gossip has any, and `sim::air` carries those.
 
 mod disk;

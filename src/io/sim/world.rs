@@ -17,6 +17,7 @@ use crate::{Io, Task};
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::{Mono, WallMs};
+use std::any::Any;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -154,6 +155,8 @@ pub(super) struct State {
     /// A machine is to fall.
     doomed: bool,
     pub(super) pool: Rc<Pool>,
+    /// See `World::plant`.
+    pub(super) planted: Option<Box<dyn Any>>,
 }
 
 impl State {
@@ -345,12 +348,20 @@ impl World {
             turns: 0,
             doomed: false,
             pool: Rc::new(Pool::new()),
+            planted: None,
         };
         World { shared: Rc::new(Shared { state: Rc::new(RefCell::new(state)), executors: RefCell::new(Vec::new()) }) }
     }
 
     fn with<T>(&self, run: impl FnOnce(&mut State) -> T) -> T {
         run(&mut self.shared.state.borrow_mut())
+    }
+
+    /// Plants a bug in all machines of this world, to check that a checker finds it. `None` plants nothing.
+    ///
+    /// `B` is a component's enum of bugs. The component asks `Io::planted` when it opens, so call this before any core starts.
+    pub fn plant<B: Copy + 'static>(&self, bug: Option<B>) {
+        self.with(|state| state.planted = bug.map(|bug| Box::new(bug) as Box<dyn Any>));
     }
 
     /// A machine with an empty disk, at `World::ip(machine)`.

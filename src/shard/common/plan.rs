@@ -5,13 +5,12 @@ use super::namespaces::Durability;
 use super::stats::StatsRegistry;
 use super::users::Users;
 use ringkv_base::limits::FORGET_PAUSE_MS;
-use ringkv_cluster::coordinator;
 use ringkv_cluster::forget::FORGET_LAG_MS;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::registry::MemberRegistry;
 use ringkv_cluster::takeover::TakenOver;
 use ringkv_cluster::topology::Topology;
-use ringkv_engine::{EngineConfig, EngineError, Planted};
+use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::SocketAddr;
 use ringkv_io::trouble::at;
 use std::path::{Path, PathBuf};
@@ -52,8 +51,6 @@ pub struct Plan {
     pub ready: Box<dyn Fn(SocketAddr) + Send + Sync>,
     /// Keys are counted, for the operator. Simulations do without: it changes nothing, and their seeds would take longer.
     pub has_census: bool,
-    /// A bug for the simulator to find.
-    pub planted: Option<Planted>,
 }
 
 /// What a node is told of its cluster when it starts.
@@ -75,7 +72,6 @@ pub struct ClusterPlan {
     pub registry: Option<Arc<MemberRegistry>>,
     /// Where sentences about peers go.
     pub warn: Box<dyn Fn(&str) + Send + Sync>,
-    pub planted: Option<coordinator::Planted>,
     /// Of all cores.
     pub taken: Arc<TakenOver>,
     /// When the dead are forgotten.
@@ -177,7 +173,6 @@ impl Plan {
             drained: 0.into(),
             ready: Box::new(|_| ()),
             has_census: false,
-            planted: None,
         }
     }
 }

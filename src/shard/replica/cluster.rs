@@ -49,7 +49,8 @@ pub(crate) struct Cluster {
     pub key: Key,
     /// Tells this process from another that claims the same id.
     pub boot: u64,
-    pub planted: Option<Planted>,
+    /// From `Io::planted`, so always `None` in a serving node.
+    pub(crate) planted: Option<Planted>,
     /// What the whole node has taken over.
     pub taken: Arc<TakenOver>,
     pub links: Links,
@@ -113,6 +114,7 @@ impl Cluster {
     /// `memory_bytes`: the core's budget, of which values of gets, hash trees and copies have their shares.
     pub(crate) fn new(common: Rc<Common>, plan: &ClusterPlan, topology: Arc<Topology>, memory_bytes: usize, handoff: Handoff) -> Cluster {
         let seed = common.io.random_u64();
+        let planted = common.io.planted();
         common.epoch.set(topology.epoch());
         let nodes = |bridge| Rc::new(Published { io: common.io.clone(), me: plan.node, bridge });
         Cluster {
@@ -121,7 +123,7 @@ impl Cluster {
             me: plan.node,
             key: plan.key.clone(),
             boot: plan.boot,
-            planted: plan.planted,
+            planted,
             taken: plan.taken.clone(),
             links: Links::new(seed),
             requests: Requests::new(seed, memory_bytes / GATHERED_SHARE),
@@ -129,7 +131,7 @@ impl Cluster {
             handoff,
             repair: Repair::new(topology.cluster(), topology.vnodes(), seed, memory_bytes / REPAIR_SHARE),
             moves: Moves::default(),
-            forget: Forgetting::new(plan.forget, plan.planted),
+            forget: Forgetting::new(plan.forget, planted),
             late: plan.late.clone(),
             bridge: plan.bridge.clone(),
             on_errand: OnceCell::new(),

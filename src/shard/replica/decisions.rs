@@ -19,7 +19,7 @@ use ringkv_cluster::topology::{Change, Topology};
 use ringkv_cluster::topology_codec;
 use ringkv_cluster::topology_codec::DecodeError;
 use ringkv_engine::{Batch, Engine, EngineError, KeyRef, Seq};
-use ringkv_io::Class;
+use ringkv_io::{Class, Io};
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::peer::{Holds, Message, Refusal, decode};
 use std::rc::Rc;
@@ -58,7 +58,8 @@ fn corrupt(what: &str, error: &dyn std::fmt::Display) -> EngineError {
 /// # Errors
 /// Of the disk; `Corrupt` where what is stored is no topology or no register; `Contradiction` where there is no topology at all, or one
 /// that says that the node has lost what it had.
-pub(crate) async fn load(engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>, now_ms: u64) -> Result<(Topology, Register), StartFailure> {
+pub(crate) async fn load(io: &Io, engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>) -> Result<(Topology, Register), StartFailure> {
+    let now_ms = io.wall_ms();
     let register = load_register(engine, now_ms).await?;
     if whose.drawn != plan.node {
         check_name(engine, plan, &whose, now_ms).await?;
@@ -87,7 +88,7 @@ pub(crate) async fn load(engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>, 
     }
     let said_yes = Acceptor::new(register.clone()).has_accepted(before.epoch());
     if told.is_founded()
-        && let Some(why) = lost_disk((&before, told), plan.node, said_yes, &plan.taken, plan.planted)
+        && let Some(why) = lost_disk((&before, told), plan.node, said_yes, &plan.taken, io.planted())
     {
         return Err(StartFailure::Contradiction(why));
     }

@@ -6,7 +6,7 @@ use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_
 use ringkv_base::metrics::Report;
 use ringkv_base::prng::Prng;
 use ringkv_cluster::databases::Placement;
-use ringkv_databases::{Ended, Host, Planted, Setup, live};
+use ringkv_databases::{Ended, Host, Setup, live};
 use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
@@ -119,17 +119,16 @@ pub(crate) struct Node {
     /// It is started whenever it does not run.
     pub is_wanted: bool,
     plan: Arc<Plan>,
-    planted: Option<Planted>,
     bridge: Arc<DatabasesBridge>,
     life: Option<Task<Result<Ended, StartFailure>>>,
 }
 
 impl Node {
-    pub(crate) fn new(machine: Rc<Machine>, planted: Option<Planted>, prng: &mut Prng) -> Node {
+    pub(crate) fn new(machine: Rc<Machine>, prng: &mut Prng) -> Node {
         let (writer, forget_after_ms) = (machine.me as u16, Some(10_000));
         let engine = EngineConfig { writer, forget_after_ms, reclaim_after_ms: RECLAIM_AFTER_MS, ..small_engine(prng, 1) };
         let plan = Arc::new(Plan::of_replica("/databases".into(), address_of(machine.me), 4 << 20, engine));
-        Node { machine, is_wanted: true, plan, planted, bridge: Arc::default(), life: None }
+        Node { machine, is_wanted: true, plan, bridge: Arc::default(), life: None }
     }
 
     /// Begins the next life, if the last one is over.
@@ -149,11 +148,11 @@ impl Node {
             machine.warn(&format!("begins, after {last:?}"));
             let Plan { data, listen: address, memory_bytes, engine, .. } = &*self.plan;
             (self.plan, self.bridge) = (Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone())), Arc::default());
-            let (plan, bridge, planted) = (self.plan.clone(), self.bridge.clone(), self.planted);
+            let (plan, bridge) = (self.plan.clone(), self.bridge.clone());
             self.life = Some(world.start(machine.id, 0, &self.bridge.wakers, |io| {
                 drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, bridge.clone())));
                 let nodes = Rc::new(Dialler { io: io.clone(), machine: machine.clone() });
-                live(io, Setup { plan, nodes, host: machine, bridge, may_have_granted: last != Some(Ended::Founded), planted })
+                live(io, Setup { plan, nodes, host: machine, bridge, may_have_granted: last != Some(Ended::Founded) })
             }));
         }
         Ok(())
