@@ -1,21 +1,22 @@
-//! Leases: with them a leader answers reads from its own memory (Gray and Cheriton, "Leases", 1989; Ongaro's thesis, section 6.4.1). Pure:
-//! clocks come in as arguments.
+//! Leases, which let a leader answer reads from its own memory (Gray and Cheriton, "Leases", 1989; Ongaro's thesis, section 6.4.1). This
+//! module is pure: times are arguments.
 //!
-//! A lease is a promise of one core to a core of another node, for all groups that they share: "until then I vote against none of the
-//! leaders of yours that I follow". Both count the time by their own clocks, which may run apart by `DRIFT_PER_MILLE`. The leader counts
-//! from when it sent the request, the other side from when that arrived, so the leader's time ends first.
+//! A core (the grantor) grants a lease to a core of another node (the holder), for all groups that they share. Until the lease ends, the
+//! grantor votes against no leader on that core that it follows. Each side measures the time with its own clock, which may drift by
+//! `DRIFT_PER_MILLE`. The holder counts from when it sent the request, and the grantor from when the request arrived. So the lease ends at
+//! the holder first.
 //!
 //! | when | call |
 //! | --- | --- |
 //! | every `GRANTED` / 4, to each core of a peer | `ask`; there `on_ask`; back here `on_grant` |
-//! | a group is about to send an answer to its leader | attach `vouches`, if the group still follows that leader in the message's term |
-//! | such an answer arrives, in the group's term | `Vouchers::told` |
-//! | a read has arrived, **then** the clock was read | `Vouchers::may_read`; if not, `Group::confirm`, which also renews vouchers |
+//! | a group is about to answer its leader | attach `granted_to`, if the group still follows that leader in the message's term |
+//! | such an answer arrives, in the group's term | `LeaseAcks::on_ack` |
+//! | a read has arrived, **then** the clock was read | `LeaseAcks::may_read`; if not, `Group::confirm`, which brings new acks |
 //! | a group is asked for a vote or a pre-vote, or is to stand for election | only if `lets_vote` |
 //!
-//! If a lease lapses, the other side may have voted for somebody else in any group. Each unbroken row of promises is therefore an *era*,
-//! and an answer counts only in the era in which it was given. A node that restarts has forgotten whom it promised what, so it votes for
-//! nobody until all that it can have promised is over.
+//! After a lease has lapsed, the grantor may have voted for another candidate in any group. So each unbroken series of grants has a
+//! *generation*, and a follower's answer counts only while its generation lasts. A node that restarts has forgotten its grants, so it does
+//! not vote until all of them must have ended.
 
 use super::plant::Plant;
 use super::raft::Group;
@@ -24,11 +25,11 @@ use ringkv_base::time::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The length of a promise, by the clock of whoever gives it. Keys of a lost node are without a leader for about this long.
+/// The length of a lease by the grantor's clock. The groups of a lost node have no leader for about this long.
 pub const GRANTED: Duration = Duration::from_millis(1000);
-/// How fast or slow a clock may run. Those of computers are off by 0.1 at most.
+/// How fast or slow a clock may run. Real clocks drift by at most 0.1 per mille.
 const DRIFT_PER_MILLE: u64 = 10;
-/// The length by the clock of whoever holds it.
+/// The length of a lease by the holder's clock.
 const HELD: Duration = Duration::from_nanos(GRANTED.as_nanos() as u64 / (1000 + DRIFT_PER_MILLE) * (1000 - DRIFT_PER_MILLE));
 
 const _: () = assert!(
@@ -43,49 +44,49 @@ pub(super) enum Planted {
     VoteIgnoresLease,
     CountsFromReply,
     ForgottenAtRestart,
-    IgnoresEra,
+    IgnoresGeneration,
 }
 
-/// An unbroken row of promises.
+/// Numbers an unbroken series of grants. It rises after each lapse and each restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Era(pub u64);
+pub struct Generation(pub u64);
 
-/// "Promise me." The other side returns it as it is.
+/// A request for a lease. The grantor returns it unchanged in its `Grant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ask {
     pub start: u32,
     pub(crate) sent: Mono,
 }
 
-/// "I promise."
+/// The answer to an `Ask`, which grants or renews the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     pub(crate) ask: Ask,
-    pub(crate) era: Era,
+    pub(crate) generation: Generation,
 }
 
-/// What this core has promised to another, and the other way round.
+/// The lease granted to a peer and the lease held from it, each with its generation and its end.
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
-    given: Option<(Era, Mono)>,
-    held: Option<(Era, Mono)>,
+    given: Option<(Generation, Mono)>,
+    held: Option<(Generation, Mono)>,
 }
 
 /// All leases of one core.
 #[derive(Clone, Debug)]
 pub struct Leases {
     start: u32,
-    eras: u32,
-    /// Until then promises from before the start may last.
+    generations: u32,
+    /// Leases that were granted before this start may last until then.
     silent_until: Option<Mono>,
     peers: BTreeMap<NodeId, Peer>,
     pub(super) planted: Plant<Planted>,
 }
 
 impl Leases {
-    /// `start` rises each time this node starts. `has_peers`: it may have promised something before, as every member of a cluster.
+    /// `start` rises each time this node starts. `has_peers`: the node may have granted leases before, as any member of a cluster may.
     pub fn new(now: Mono, start: u32, has_peers: bool) -> Leases {
-        Leases { start, eras: 0, silent_until: has_peers.then(|| now.plus(GRANTED)), peers: BTreeMap::new(), planted: Plant::none() }
+        Leases { start, generations: 0, silent_until: has_peers.then(|| now.plus(GRANTED)), peers: BTreeMap::new(), planted: Plant::none() }
     }
 
     pub fn ask(&self, now: Mono) -> Ask {
@@ -93,81 +94,82 @@ impl Leases {
     }
 
     pub fn on_ask(&mut self, now: Mono, from: NodeId, ask: Ask) -> Grant {
-        let era = match self.peers.get(&from).and_then(|peer| peer.given) {
-            Some((era, until)) if now <= until => era,
+        let generation = match self.peers.get(&from).and_then(|peer| peer.given) {
+            Some((generation, until)) if now <= until => generation,
             _ => {
-                self.eras += 1;
-                Era(u64::from(self.start) << 32 | u64::from(self.eras))
+                self.generations += 1;
+                Generation(u64::from(self.start) << 32 | u64::from(self.generations))
             }
         };
-        self.peers.entry(from).or_default().given = Some((era, now.plus(GRANTED)));
-        Grant { ask, era }
+        self.peers.entry(from).or_default().given = Some((generation, now.plus(GRANTED)));
+        Grant { ask, generation }
     }
 
-    /// Answers to requests from before a restart, or from the future, say nothing.
+    /// Takes a grant. It is ignored if its request dates from before a restart or from the future.
     pub fn on_grant(&mut self, now: Mono, from: NodeId, grant: Grant) {
-        let Grant { ask, era } = grant;
+        let Grant { ask, generation } = grant;
         if ask.start != self.start || ask.sent > now {
             return;
         }
         let sent = if self.planted.has(Planted::CountsFromReply) { now } else { ask.sent };
         let held = &mut self.peers.entry(from).or_default().held;
-        *held = (*held).max(Some((era, sent.plus(HELD))));
+        *held = (*held).max(Some((generation, sent.plus(HELD))));
     }
 
-    /// The era of the promise to `to` that is in force; attach it to what a group says to its leader there.
-    pub fn vouches(&self, now: Mono, to: NodeId) -> Option<Era> {
-        self.peers.get(&to)?.given.filter(|(_, until)| now <= *until).map(|(era, _)| era)
+    /// The generation of the lease granted to `to`, if it is in force. A group attaches it to its answers to a leader there.
+    pub fn granted_to(&self, now: Mono, to: NodeId) -> Option<Generation> {
+        self.peers.get(&to)?.given.filter(|(_, until)| now <= *until).map(|(generation, _)| generation)
     }
 
-    /// Whether `from` still keeps what it vouched for in `era`.
-    fn holds(&self, now: Mono, from: NodeId, era: Era) -> bool {
+    /// Whether the lease held from `from` is in force and still has this generation.
+    fn holds(&self, now: Mono, from: NodeId, generation: Generation) -> bool {
         let held = self.peers.get(&from).and_then(|peer| peer.held);
         held.is_some_and(|(newest, until)| {
-            (newest == era || self.planted.has(Planted::IgnoresEra)) && (now < until || self.planted.has(Planted::LapsedCounts))
+            (newest == generation || self.planted.has(Planted::IgnoresGeneration))
+                && (now < until || self.planted.has(Planted::LapsedCounts))
         })
     }
 
-    /// Whether a group may vote for `candidate`, itself included. `follows` is `Group::follows`. A candidate whom the leader named as its
-    /// successor (`Body::AskVote`) needs no leave.
+    /// Whether a group may vote for `candidate`, which may be itself. `follows` is `Group::follows`. Skip this check for a candidate that
+    /// the leader named as its successor (`Body::RequestVote`).
     pub fn lets_vote(&self, now: Mono, follows: Option<NodeId>, candidate: NodeId) -> bool {
         if self.silent_until.is_some_and(|until| now <= until) && !self.planted.has(Planted::ForgottenAtRestart) {
             return false;
         }
-        let is_free = |leader| leader == candidate || self.vouches(now, leader).is_none();
+        let is_free = |leader| leader == candidate || self.granted_to(now, leader).is_none();
         follows.is_none_or(is_free) || self.planted.has(Planted::VoteIgnoresLease)
     }
 }
 
-/// What the other replicas of a group vouched for, at its leader.
+/// At a leader: the lease generation under which each follower last answered in this term.
 #[derive(Clone, Debug, Default)]
-pub struct Vouchers {
+pub struct LeaseAcks {
     term: u64,
-    eras: Vec<(NodeId, Era)>,
+    generations: Vec<(NodeId, Generation)>,
 }
 
-impl Vouchers {
-    /// `from` answered the leader of `term`, and vouched for it if `era` is there.
-    pub fn told(&mut self, term: u64, from: NodeId, era: Option<Era>) {
+impl LeaseAcks {
+    /// Notes an answer of `from` to the leader of `term`. `generation` is set if `from` gave it under a lease.
+    pub fn on_ack(&mut self, term: u64, from: NodeId, generation: Option<Generation>) {
         if term > self.term {
-            *self = Vouchers { term, eras: Vec::new() };
+            *self = LeaseAcks { term, generations: Vec::new() };
         }
-        let Some(era) = era.filter(|_| term == self.term) else { return };
-        match self.eras.iter_mut().find(|(node, _)| *node == from) {
-            Some((_, newest)) => *newest = era.max(*newest),
-            None => self.eras.push((from, era)),
+        let Some(generation) = generation.filter(|_| term == self.term) else { return };
+        match self.generations.iter_mut().find(|(node, _)| *node == from) {
+            Some((_, newest)) => *newest = generation.max(*newest),
+            None => self.generations.push((from, generation)),
         }
     }
 
-    /// Whether the group may answer a read from its applied data. `now` was read after the read had arrived: the core may have stood still
-    /// in between.
+    /// Whether the group may answer a read from its applied data. Read `now` after the read has arrived, because the core may have been
+    /// paused in between.
     pub fn may_read<P: Clone>(&self, now: Mono, leases: &Leases, group: &Group<P>) -> bool {
         self.may_read_by(now, leases, group, |node| node)
     }
 
-    /// The same where `leases` knows cores: `grantor` names the one that has the group at a node.
+    /// The same for leases that are kept per core. `grantor` maps a node to its core that has the group.
     pub fn may_read_by<P: Clone>(&self, now: Mono, leases: &Leases, group: &Group<P>, grantor: impl Fn(NodeId) -> u64) -> bool {
-        let holds = |node| self.eras.iter().any(|(from, era)| *from == node && leases.holds(now, grantor(node), *era));
+        let holds = |node| self.generations.iter().any(|(from, generation)| *from == node && leases.holds(now, grantor(node), *generation));
         let is_current = |node| self.term == group.term() && holds(node);
         group.is_ready() && group.members().agree(|node| node == group.me() || is_current(node))
     }

@@ -4,7 +4,7 @@
 //! order; nodes are cut off. A node stands still for up to two leases, also between the arrival of a read and its answer. Everybody wants
 //! to lead all the time, and leaders hand over. Logs are durable at once, since `raft::checker` has the others, but answers leave late.
 
-use super::lease::{Ask, Era, GRANTED, Grant, Leases, Planted, Vouchers};
+use super::lease::{Ask, GRANTED, Generation, Grant, LeaseAcks, Leases, Planted};
 use super::plant::Plant;
 use super::raft::Group;
 use super::raft::members::Members;
@@ -27,7 +27,7 @@ const ACTIONS: [(u64, Action); 12] = [
     (200, World::ask),
     (10, World::read_late),
     (200, World::propose),
-    (100, |world, at| _ = world.nodes[at].nudge()),
+    (100, |world, at| _ = world.nodes[at].heartbeat()),
     (100, |world, at| _ = world.nodes[at].confirm()),
     (200, World::campaign),
     (20, World::hand_over),
@@ -49,8 +49,8 @@ enum Bug {
 enum Mail {
     Ask(Ask),
     Grant(Grant),
-    /// With what the sender vouches for.
-    Raft(Message<u64>, Option<Era>),
+    /// With the generation of the lease that the sender has granted.
+    Raft(Message<u64>, Option<Generation>),
 }
 
 struct Node {
@@ -60,7 +60,7 @@ struct Node {
     held: Vec<Sealed<u64>>,
     applied: usize,
     leases: Leases,
-    vouchers: Vouchers,
+    lease_acks: LeaseAcks,
     starts: u32,
     /// The clock: where it began, and how many thousandths it runs at.
     began: u64,
@@ -81,7 +81,7 @@ struct World {
     nodes: Vec<Node>,
     mail: Vec<(u64, usize, usize, Mail)>,
     cut: Option<usize>,
-    decided: Vec<Data<u64>>,
+    committed: Vec<Data<u64>>,
     reads: u32,
     leaders: u32,
     wrong: Option<String>,
@@ -96,8 +96,8 @@ fn start() -> Start {
 }
 
 impl Node {
-    fn nudge(&mut self) -> bool {
-        self.group.nudge(&mut self.out)
+    fn heartbeat(&mut self) -> bool {
+        self.group.heartbeat(&mut self.out)
     }
 
     fn confirm(&mut self) -> bool {
@@ -115,7 +115,7 @@ impl World {
             held: Vec::new(),
             applied: 0,
             leases: Leases::new(Mono(0), 0, true),
-            vouchers: Vouchers::default(),
+            lease_acks: LeaseAcks::default(),
             starts: 0,
             began: 0,
             rate: 990 + prng.below(21),
@@ -131,7 +131,7 @@ impl World {
             nodes,
             mail: Vec::new(),
             cut: None,
-            decided: Vec::new(),
+            committed: Vec::new(),
             reads: 0,
             leaders: 0,
             wrong: None,
@@ -241,13 +241,13 @@ impl World {
         self.answer(at, now);
     }
 
-    /// Answers a read that arrives now, if it may. Clients know everything in `decided`.
+    /// Answers a read that arrives now, if it may. Clients know everything in `committed`.
     fn answer(&mut self, at: usize, now: Mono) {
         let node = &self.nodes[at];
-        if node.vouchers.may_read(now, &node.leases, &node.group) {
+        if node.lease_acks.may_read(now, &node.leases, &node.group) {
             self.reads += 1;
-            if node.applied < self.decided.len() {
-                self.wrong = Some(format!("{} answers a read from {} entries of {}", id(at), node.applied, self.decided.len()));
+            if node.applied < self.committed.len() {
+                self.wrong = Some(format!("{} answers a read from {} entries of {}", id(at), node.applied, self.committed.len()));
             }
         }
     }
@@ -262,7 +262,7 @@ impl World {
         node.leases = Leases::new(Mono(now + self.now / 1000 * node.rate), node.starts, true);
         node.group = Group::recover(id(at), start(), node.log.iter().cloned()).expect("sound records");
         node.applied = 0;
-        node.vouchers = Vouchers::default();
+        node.lease_acks = LeaseAcks::default();
         match self.bug {
             Some(Bug::Lease(planted)) => node.leases.planted = Plant::of(planted),
             Some(Bug::ResumesAfterHandOver) => node.group.plant_resuming(),
@@ -301,15 +301,15 @@ impl World {
                 self.post(to, from, Mail::Grant(grant));
             }
             Mail::Grant(grant) => node.leases.on_grant(now, id(from), grant),
-            Mail::Raft(message, era) => {
-                if matches!(message.body, Body::AskPreVote { .. }) && self.prng.one_in(2) {
+            Mail::Raft(message, generation) => {
+                if matches!(message.body, Body::RequestPreVote { .. }) && self.prng.one_in(2) {
                     node.group.disclaim(id(from), &mut node.out);
                 }
-                let needs_leave = matches!(message.body, Body::AskPreVote { .. } | Body::AskVote { is_successor: false, .. });
+                let needs_leave = matches!(message.body, Body::RequestPreVote { .. } | Body::RequestVote { is_successor: false, .. });
                 if needs_leave && !node.leases.lets_vote(now, node.group.follows(), id(from)) {
                     return;
                 }
-                node.vouchers.told(message.term, id(from), era);
+                node.lease_acks.on_ack(message.term, id(from), generation);
                 let was_leader = node.group.leads();
                 node.group.on_message(id(from), message, &mut node.out).expect("a sound message");
                 self.leaders += u32::from(!was_leader && node.group.leads());
@@ -340,8 +340,8 @@ impl World {
         for (to, message) in messages {
             let node = &self.nodes[at];
             let is_its = node.group.term() == message.term && node.group.follows() == Some(to);
-            let era = node.leases.vouches(now, to).filter(|_| is_its);
-            self.post(at, to as usize - 1, Mail::Raft(message, era));
+            let generation = node.leases.granted_to(now, to).filter(|_| is_its);
+            self.post(at, to as usize - 1, Mail::Raft(message, generation));
         }
         let node = &mut self.nodes[at];
         if let Some(missing) = node.group.missing() {
@@ -349,12 +349,12 @@ impl World {
             node.applied = missing as usize;
             node.group.on_copied(missing, &mut node.out);
         }
-        while let Some((id, data)) = node.group.next_decided() {
+        while let Some((id, data)) = node.group.next_committed() {
             node.applied = id.index as usize;
-            match self.decided.get(node.applied - 1) {
+            match self.committed.get(node.applied - 1) {
                 Some(old) if old != data => self.wrong = Some(format!("entry {} changed", node.applied)),
                 Some(_) => {}
-                None => self.decided.push(data.clone()),
+                None => self.committed.push(data.clone()),
             }
         }
     }
@@ -362,12 +362,12 @@ impl World {
 
 #[test]
 fn reads_from_a_leaders_memory_are_current() {
-    let (mut reads, mut leaders, mut decided) = (0, 0, 0);
+    let (mut reads, mut leaders, mut committed) = (0, 0, 0);
     for seed in seeds(60) {
         let world = World::new(seed, None).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-        (reads, leaders, decided) = (reads + world.reads, leaders + world.leaders, decided + world.decided.len());
+        (reads, leaders, committed) = (reads + world.reads, leaders + world.leaders, committed + world.committed.len());
     }
-    assert!(reads > 30_000 && leaders > 300 && decided > 5000, "{reads} reads, {leaders} leaders, {decided} entries");
+    assert!(reads > 30_000 && leaders > 300 && committed > 5000, "{reads} reads, {leaders} leaders, {committed} entries");
 }
 
 /// One of some 70 seeds finds the rarest, and one of two the most frequent.
@@ -378,7 +378,7 @@ fn every_planted_bug_is_found() {
         Bug::Lease(Planted::VoteIgnoresLease),
         Bug::Lease(Planted::CountsFromReply),
         Bug::Lease(Planted::ForgottenAtRestart),
-        Bug::Lease(Planted::IgnoresEra),
+        Bug::Lease(Planted::IgnoresGeneration),
         Bug::ResumesAfterHandOver,
         Bug::ClockBeforeRequest,
     ] {
@@ -402,5 +402,5 @@ fn a_lone_node_leads_and_reads_at_once() {
             }
         }
     }
-    assert!(Vouchers::default().may_read(Mono(0), &leases, &group));
+    assert!(LeaseAcks::default().may_read(Mono(0), &leases, &group));
 }

@@ -1,6 +1,8 @@
-//! The replicas of one partition agree on the order of its batches: Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus
-//! Algorithm", 2014; changes of members and hand-over as in Ongaro's thesis, chapters 3, 4 and 9). No I/O, no clock, no randomness: events
-//! go in, and an `Output` says what to log and to send. `strict` drives the group of a cluster's databases.
+//! Raft: the replicas of a group agree on the order of its batches (Ongaro and Ousterhout, "In Search of an Understandable Consensus
+//! Algorithm", 2014). Membership changes, leadership transfer and pre-vote follow Ongaro's thesis, chapters 3, 4 and 9.
+//!
+//! This module has no I/O, no clock and no randomness. Events go in, and an `Output` says what to log and what to send. The crate
+//! `ringkv-databases` drives the group of a cluster's databases.
 //!
 //! # How a node drives a group
 //!
@@ -9,25 +11,25 @@
 //! | the node starts | `new` or `recover` |
 //! | a client's batch is ready, at the leader | `propose` |
 //! | a message arrives | `on_message` |
-//! | after each of these and those below | `persist`: appends the records, returns the promises, sealed |
+//! | after each of these and those below | `persist`: appends the records, and returns the promises that wait for the log |
 //! | the log was flushed | `Sealed::open`; then send, or `on_durable` |
-//! | then | `next_decided` until it has nothing more: apply it, answer its client |
+//! | then | `next_committed` until it returns `None`: apply the entry, answer its client |
 //! | the leader's node is silent, has restarted or says that it does not lead | `on_silent`, and soon `campaign` on one of the replicas |
-//! | now and then until it returns true, and when a link is new | `nudge`: sends again what may be lost |
-//! | the topology names other owners | `reconfigure`, again and again until it is done |
-//! | the node is to stop | `hand_over` |
+//! | periodically until it returns true, and when a link is new | `heartbeat`: also resends entries that may be lost |
+//! | the topology names other owners | `reconfigure`, repeatedly until it is done |
+//! | the node is about to stop | `hand_over` (leadership transfer) |
 //!
-//! A group alone on its node is led by it and sends nothing. An idle group costs nothing but its memory.
+//! A group with one member is led by that member and sends nothing. An idle group sends no heartbeats, so it costs only its memory.
 //!
 //! # What differs from the paper
 //!
-//! - A replica asks whether it would be elected before it stands for election, and nobody who knows a live leader says yes. So a node that
-//!   comes back does not depose anyone (thesis, section 9.6).
-//! - Decided entries stay in memory until all replicas have them, and at most `KEPT_MAX` of them. A replica that lacks more gets its
-//!   place in the log without the data (`Body::Install`), takes new batches, and copies the data meanwhile. Until then (`missing`) it
-//!   cannot lead, and entries that it has do not count.
-//! - A leader that hands over stops for good in its term, and says so until a newer term answers.
-//! - A leader may answer batches before they are decided (`interval`).
+//! - Pre-vote (thesis, section 9.6): a replica first asks whether it would be elected. A replica that knows a live leader does not agree.
+//!   So a node that comes back deposes nobody.
+//! - Committed entries stay in memory until all replicas have them, up to `KEPT_MAX` entries. A replica that is further behind gets a log
+//!   position without the data (`Body::Install`). It accepts new batches and copies the data meanwhile. Until the copy is done (`missing`),
+//!   it cannot lead, and its entries do not count towards a majority.
+//! - A leader that hands over never resumes in its term. It repeats `Body::Freed` until it learns of a newer term.
+//! - A leader may answer batches before they are committed (`interval`).
 
 #[cfg(test)]
 mod checker;
@@ -55,16 +57,16 @@ use seal::{Output, Own, OwnPart, Promise, Sealed, Seq};
 use std::rc::Rc;
 use std::vec::Drain;
 
-/// A leader takes no more batches while this many are undecided: enough to fill the time of a flush and a round trip.
-const UNDECIDED_MAX: u64 = 8;
-/// Applied entries that are kept for replicas that lack them. The node bounds their bytes (`Group::forget_upto`).
+/// A leader refuses batches while this many entries are uncommitted. That is enough to cover a flush and a round trip.
+const UNCOMMITTED_MAX: u64 = 8;
+/// How many applied entries are kept for replicas that lag. The node bounds their bytes (`Group::forget_upto`).
 const KEPT_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
-/// No elections lead to a term this far ahead of one that is known. A peer that claims it is broken.
+/// Elections cannot raise a known term by this much. A peer that claims such a term is broken.
 const TERM_STEP_MAX: u64 = 1 << 32;
-/// No log is this long.
+/// No log is this long. A peer that claims such an index is broken.
 const INDEX_MAX: u64 = 1 << 56;
 
-/// Bugs that tests plant to check the checker. In the product nobody can.
+/// Bugs that tests plant to check the checker. They exist only with `cfg(test)`; see `Plant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Planted {
     CountsOldTerm,
@@ -89,30 +91,30 @@ enum Role {
     Leader(Box<Leadership>),
 }
 
-/// One replica of one partition. The table above says who calls what.
+/// One replica of a Raft group. The table at the top of this module says when to call what.
 #[derive(Clone, Debug)]
 pub struct Group<P> {
     me: NodeId,
     term: u64,
     vote: Option<NodeId>,
-    /// Whom this replica follows; itself if it leads.
+    /// The leader of this term, if it is known and not silent. It is `me` if this replica leads.
     leader: Option<NodeId>,
-    /// The last leader that it obeyed, and that has not stopped since.
+    /// The last leader that this replica accepted, unless that leader has stepped down since. See `Group::follows`.
     follows: Option<NodeId>,
     role: Role,
     log: Log<P>,
-    /// Everything up to here is decided.
+    /// The commit index.
     commit: u64,
     applied: u64,
-    /// The log equals that of this term's leader up to here.
-    verified: u64,
-    /// All replicas have the log up to here.
-    all_have: u64,
-    /// Data of entries up to here may be missing; 0 if none is.
+    /// The follower's own match index: its log equals that of this term's leader up to here.
+    match_index: u64,
+    /// The lowest match index of all replicas: every replica has the log up to here.
+    min_match_index: u64,
+    /// The data of entries up to this index may be missing; 0 if none is missing.
     missing: u64,
-    /// The place behind this group's last record.
+    /// The log sequence of this group's last record.
     logged: Seq,
-    /// The newest configuration in the log, decided or not, and its place.
+    /// The newest configuration in the log, committed or not, and its index.
     members: Rc<Members>,
     members_index: u64,
     /// The configuration as of the log's base.
@@ -120,8 +122,8 @@ pub struct Group<P> {
     planted: Plant<Planted>,
 }
 
-/// An idle group has nothing on the heap but `Members`, which groups with the same owners can share, and at its leader some 230 bytes for
-/// what it knows of two others. Tests have one more field.
+/// An idle group has only `Members` on the heap, and groups with the same owners can share that. A leader also needs about 230 bytes for
+/// two peers. Test builds have one more field.
 #[cfg(not(test))]
 const _: () = assert!(size_of::<Group<Rc<[u8]>>>() <= 200, "a node has thousands of idle groups");
 
@@ -143,8 +145,8 @@ impl<P: Clone> Group<P> {
         self.leader == Some(self.me)
     }
 
-    /// The leader that this replica has acknowledged last, even if it is silent or the term is over; none if that one has stopped. A lease
-    /// protects it from votes for others (`cluster::lease`).
+    /// The last leader that this replica accepted, even if it is silent or its term is over. `None` if that leader has stepped down. A
+    /// lease keeps this replica from voting against it (`crate::lease`).
     pub fn follows(&self) -> Option<NodeId> {
         self.follows
     }
@@ -161,40 +163,40 @@ impl<P: Clone> Group<P> {
         self.commit
     }
 
-    /// The members are decided, and no change of them is under way.
+    /// Whether the configuration is committed and no membership change is under way.
     pub fn is_settled(&self) -> bool {
         self.members_index <= self.commit && !self.members.is_joint() && self.members.learners.is_empty()
     }
 
-    /// The log in memory has all entries behind this index.
+    /// The log in memory has all entries after this index.
     pub fn base(&self) -> u64 {
         self.log.base().index
     }
 
-    /// The entries that `next_decided` has not returned, decided or not: for a replica that founds the group anew.
+    /// The entries that `next_committed` has not returned yet, committed or not. A replica that founds the group anew needs them.
     pub fn unapplied(&self) -> impl Iterator<Item = &Data<P>> {
         (self.applied + 1..=self.log.last_index()).filter_map(|index| self.log.get(index)).map(|entry| &entry.data)
     }
 
-    /// Everything that is decided was returned by `next_decided`.
+    /// Whether `next_committed` has returned every committed entry.
     pub fn has_applied_all(&self) -> bool {
         self.applied == self.commit
     }
 
-    /// Whether an `Install` of this base would leave the replica without data: what comes behind `base` says nothing of what is before.
+    /// Whether an `Install` of this base would leave the replica without data: the base is neither committed here nor in the log.
     pub fn lacks(&self, base: EntryId) -> bool {
         base.index > self.commit && !self.log.has(base)
     }
 
-    /// If set, data of entries up to this index may be missing. Compare the partition with a replica that lacks nothing and has applied
-    /// this index, then call `on_copied`. Meanwhile new batches are only copies for this comparison to join.
+    /// If set, the data of entries up to this index may be missing. Copy it from a replica that has all data and has applied this index,
+    /// then call `on_copied`.
     #[cfg(test)]
     pub(crate) fn missing(&self) -> Option<u64> {
         (self.missing > 0).then_some(self.missing)
     }
 
-    /// The next entry to apply to the data. Each is returned once.
-    pub fn next_decided(&mut self) -> Option<(EntryId, &Data<P>)> {
+    /// The next committed entry to apply. Each entry is returned once, in the order of the log.
+    pub fn next_committed(&mut self) -> Option<(EntryId, &Data<P>)> {
         if self.applied == self.commit {
             self.release();
             return None;
@@ -204,9 +206,9 @@ impl<P: Clone> Group<P> {
         Some((EntryId { term: entry.term, index: self.applied }, &entry.data))
     }
 
-    /// Appends what `out` has for the log: `append` returns the place behind a record. Returns the promises that depend on it.
+    /// Logs the records of `out` with `append`, which returns a record's sequence. Returns the promises that wait for those records.
     ///
-    /// After an error the group is ahead of its log: drop it and recover it from there.
+    /// After an error the group is ahead of its log. Drop the group and recover it from the log.
     pub fn persist<'a, E>(
         &mut self,
         out: &'a mut Output<P>,
@@ -224,7 +226,7 @@ impl<P: Clone> Group<P> {
         Ok(out.seal(after))
     }
 
-    /// What this replica itself promised counts now.
+    /// Counts this replica's own vote or own entries, which are durable now.
     pub fn on_durable(&mut self, own: Own, out: &mut Output<P>) {
         if own.term != self.term {
             return;
@@ -235,8 +237,8 @@ impl<P: Clone> Group<P> {
         }
     }
 
-    /// `node` is silent, has restarted, or says that it does not lead this group. True if the group has no leader now: `campaign` soon.
-    /// A group that nobody tells this may be without a leader for as long as it is idle.
+    /// Notes that `node` is silent, has restarted, or says that it does not lead this group. Returns true if the group has no leader now:
+    /// call `campaign` soon. The group has no election timer, so without this call it never notices a lost leader.
     pub fn on_silent(&mut self, node: NodeId) -> bool {
         if self.leader == Some(node) && node != self.me {
             self.leader = None;
@@ -244,7 +246,7 @@ impl<P: Clone> Group<P> {
         self.leader.is_none()
     }
 
-    /// The data up to `upto`, as `missing` had it when the comparison began, is here and durable.
+    /// Notes that the data up to `upto` has been copied and is durable. `upto` is the value of `missing` when the copy began.
     #[cfg(test)]
     pub(crate) fn on_copied(&mut self, upto: u64, out: &mut Output<P>) {
         if self.missing == upto && upto > 0 {
@@ -256,23 +258,23 @@ impl<P: Clone> Group<P> {
         }
     }
 
-    /// Follows `from` as the leader of `term`, before a copy of its data comes. False: the term is over.
-    pub fn meet(&mut self, from: NodeId, term: u64, out: &mut Output<P>) -> bool {
+    /// Accepts `from` as the leader of `term`, before its data is copied. Returns false if the term is over or has another leader.
+    pub fn recognize_leader(&mut self, from: NodeId, term: u64, out: &mut Output<P>) -> bool {
         let before = self.ballot();
         if term > self.term && term <= self.term.saturating_add(TERM_STEP_MAX) {
-            self.follow(term);
+            self.become_follower(term);
         }
-        let leads = term == self.term && self.obey(from).is_ok();
+        let leads = term == self.term && self.accept_leader(from).is_ok();
         self.log_ballot(before, out);
         leads
     }
 
-    /// A message from another replica. An error says that the sender is broken; what is decided here stays as it is.
+    /// Handles a message from another replica. An error means that the sender is broken. Committed entries never change.
     pub fn on_message(&mut self, from: NodeId, message: Message<P>, out: &mut Output<P>) -> Result<(), Ignored> {
         self.check(from, &message)?;
         let Message { term, body } = message;
         match body {
-            Body::AskPreVote { last } => return self.on_ask_pre_vote(from, term, last, out),
+            Body::RequestPreVote { last } => return self.on_request_pre_vote(from, term, last, out),
             Body::PreVote => return self.on_pre_vote(from, term, out),
             _ if term < self.term => {
                 if body.is_request() {
@@ -284,7 +286,7 @@ impl<P: Clone> Group<P> {
         }
         let before = self.ballot();
         if term > self.term {
-            self.follow(term);
+            self.become_follower(term);
         }
         let done = self.dispatch(from, body, out);
         self.log_ballot(before, out);
@@ -293,39 +295,40 @@ impl<P: Clone> Group<P> {
 
     fn dispatch(&mut self, from: NodeId, body: Body<P>, out: &mut Output<P>) -> Result<(), Ignored> {
         match body {
-            Body::AskVote { last, .. } => self.on_ask_vote(from, last, out),
+            Body::RequestVote { last, .. } => self.on_request_vote(from, last, out),
             Body::Vote => self.on_vote(from, out),
-            Body::Append { prev, entry, commit, all_have } => {
-                self.obey(from)?;
-                self.all_have = self.all_have.max(all_have);
+            Body::Append { prev, entry, commit, min_match_index } => {
+                self.accept_leader(from)?;
+                self.min_match_index = self.min_match_index.max(min_match_index);
                 self.on_append(from, prev, entry, commit, out)?;
             }
             Body::Install { base, members } => {
-                self.obey(from)?;
+                self.accept_leader(from)?;
                 self.on_install(from, base, members, out);
             }
-            Body::Appended { matched, commit, is_whole } => return self.on_appended(from, matched, commit, is_whole, out),
+            Body::Appended { match_index, commit, has_all_data } => return self.on_appended(from, match_index, commit, has_all_data, out),
             Body::Mismatch { prev, retry } => return self.on_mismatch(from, prev, retry, out),
             Body::Confirm { round } => {
-                self.obey(from)?;
-                // It promises nothing: if a newer leader was elected before the question, a majority knows its term durably.
-                self.say(from, Body::Confirmed { round }, out);
+                self.accept_leader(from)?;
+                // This answer need not wait for the log. If a newer leader was elected before the question, a majority has that term on
+                // disk.
+                self.send_now(from, Body::Confirmed { round }, out);
             }
             Body::Confirmed { round } => return self.on_confirmed(from, round),
             Body::Freed { successor } => self.on_freed(from, successor, out),
-            Body::Newer | Body::AskPreVote { .. } | Body::PreVote => {}
+            Body::Newer | Body::RequestPreVote { .. } | Body::PreVote => {}
         }
         Ok(())
     }
 
-    /// What no correct peer sends, whatever was lost, late or repeated.
+    /// Rejects messages that a correct peer never sends, even if messages are lost, late or repeated.
     fn check(&self, from: NodeId, message: &Message<P>) -> Result<(), Ignored> {
         let term = message.term;
         if from == self.me {
             return Err(Ignored::FromItself);
         }
         let (newest, highest) = match &message.body {
-            Body::AskPreVote { last } | Body::AskVote { last, .. } => (last.term, last.index),
+            Body::RequestPreVote { last } | Body::RequestVote { last, .. } => (last.term, last.index),
             Body::Append { prev, entry, .. } => {
                 let newest = entry.as_ref().map_or(prev.term, |entry| entry.term);
                 if newest < prev.term {
@@ -342,8 +345,8 @@ impl<P: Clone> Group<P> {
         if highest >= INDEX_MAX { Err(Ignored::ImpossibleIndex) } else { Ok(()) }
     }
 
-    /// `from` leads this term.
-    fn obey(&mut self, from: NodeId) -> Result<(), Ignored> {
+    /// Accepts `from` as the leader of the current term.
+    fn accept_leader(&mut self, from: NodeId) -> Result<(), Ignored> {
         if matches!(self.role, Role::Leader(_)) || self.leader.is_some_and(|leader| leader != from) {
             return Err(Ignored::TwoLeaders);
         }
@@ -353,62 +356,63 @@ impl<P: Clone> Group<P> {
     }
 
     fn on_append(&mut self, from: NodeId, prev: EntryId, entry: Option<Entry<P>>, commit: u64, out: &mut Output<P>) -> Result<(), Ignored> {
-        let (base, last) = (self.log.base().index, self.log.last_index());
-        // Entries before the base are decided, so they are the same.
+        let base = self.log.base().index;
+        let last = self.log.last_index();
+        // Entries before the base are committed, so they match the leader's.
         if prev.index >= base && !self.log.has(prev) && !(self.planted.has(Planted::IgnoresPrevious) && prev.index <= last) {
             if prev.index <= self.commit {
-                return Err(Ignored::ChangesDecided);
+                return Err(Ignored::ChangesCommitted);
             }
             let retry = last.min(prev.index - 1).max(self.commit);
             self.promise(from, Body::Mismatch { prev: prev.index, retry }, out);
             return Ok(());
         }
-        self.verify(prev.index, commit);
+        self.note_match(prev.index, commit);
         if let Some(entry) = entry {
             let index = prev.index + 1;
             if index > base && self.log.term_at(index) != Some(entry.term) {
                 if index <= self.commit {
-                    return Err(Ignored::ChangesDecided);
+                    return Err(Ignored::ChangesCommitted);
                 }
                 self.truncate(index);
                 self.push(entry, out);
             }
-            self.verify(index, commit);
+            self.note_match(index, commit);
         }
         self.promise_appended(from, out);
         Ok(())
     }
 
-    /// The log equals the leader's up to `index`, and what the leader decided of that is decided here, too.
-    fn verify(&mut self, index: u64, commit: u64) {
-        self.verified = self.verified.max(index);
-        self.commit = self.commit.max(commit.min(self.verified));
+    /// Notes that the log matches the leader's up to `index`, and follows the leader's commit index as far as the log matches.
+    fn note_match(&mut self, index: u64, commit: u64) {
+        self.match_index = self.match_index.max(index);
+        self.commit = self.commit.max(commit.min(self.match_index));
     }
 
     fn on_install(&mut self, from: NodeId, base: EntryId, members: Rc<Members>, out: &mut Output<P>) {
         if base.index > self.commit {
             if self.log.has(base) && !self.planted.has(Planted::InstallClears) {
-                // Entries behind it stay: this replica may have acknowledged them.
+                // The entries after the base stay, because this replica may have acknowledged them.
                 self.commit = base.index;
             } else {
                 self.log = Log::new(base);
-                (self.commit, self.applied, self.verified, self.missing) = (base.index, base.index, base.index, base.index);
+                (self.commit, self.applied, self.match_index, self.missing) = (base.index, base.index, base.index, base.index);
                 (self.base_members, self.members, self.members_index) = (members.clone(), members.clone(), base.index);
                 out.records.push(self.record(Change::Base { base, members }));
             }
-            self.verified = self.verified.max(base.index);
+            self.match_index = self.match_index.max(base.index);
         }
         self.promise_appended(from, out);
     }
 
-    /// Follows whoever leads `term`, which is newer.
-    fn follow(&mut self, term: u64) {
+    /// Becomes a follower in a newer term, whose leader is not known yet.
+    fn become_follower(&mut self, term: u64) {
         (self.term, self.vote, self.leader) = (term, None, None);
         self.role = Role::Follower;
-        self.verified = self.commit;
+        self.match_index = self.commit;
     }
 
-    /// Removes undecided entries from `index` on.
+    /// Removes the uncommitted entries from `index` on.
     fn truncate(&mut self, index: u64) {
         self.log.truncate(index);
         if self.members_index >= index {
@@ -427,7 +431,7 @@ impl<P: Clone> Group<P> {
         newest.unwrap_or(&self.base_members)
     }
 
-    /// Appends an entry here and on disk.
+    /// Appends an entry to the log in memory, and queues its record for the disk.
     fn push(&mut self, entry: Entry<P>, out: &mut Output<P>) {
         let index = self.log.last_index() + 1;
         if let Data::Members(members) = &entry.data {
@@ -438,20 +442,19 @@ impl<P: Clone> Group<P> {
     }
 
     fn record(&self, change: Change<P>) -> Record<P> {
-        // Whoever decides alone has decided as soon as the record is durable.
-        let decides = matches!(self.role, Role::Leader(_)) && self.members.is_alone(self.me);
-        let commit = if decides { self.log.last_index() } else { self.commit };
+        // If the leader is the only voter, an entry is committed as soon as its record is durable.
+        let commits_alone = matches!(self.role, Role::Leader(_)) && self.members.is_alone(self.me);
+        let commit = if commits_alone { self.log.last_index() } else { self.commit };
         Record { term: self.term, vote: self.vote, commit, missing: self.missing, change }
     }
 
-    /// Forgets applied entries even if other replicas lack them, because the node is short of memory. Those replicas then have to copy
-    /// data.
+    /// Forgets all applied entries, even if other replicas lack them. Those replicas then have to copy the data.
     #[cfg(test)]
     fn forget_applied(&mut self) {
         self.release_down_to(0);
     }
 
-    /// The same for those up to `index`.
+    /// Forgets the applied entries up to `index` to save memory. Replicas that lack them then have to copy the data.
     pub fn forget_upto(&mut self, index: u64) {
         while self.log.base().index < self.applied.min(index) {
             self.release_first();
@@ -464,13 +467,13 @@ impl<P: Clone> Group<P> {
         }
     }
 
-    /// Forgets applied entries that nobody needs.
+    /// Forgets applied entries that all replicas have, and those beyond `KEPT_MAX`.
     fn release(&mut self) {
         self.release_down_to(KEPT_MAX);
     }
 
     fn release_down_to(&mut self, kept: usize) {
-        while self.log.base().index < self.applied && (self.log.base().index < self.all_have || self.log.len() > kept) {
+        while self.log.base().index < self.applied && (self.log.base().index < self.min_match_index || self.log.len() > kept) {
             self.release_first();
         }
     }
@@ -480,7 +483,7 @@ impl<P: Clone> Group<P> {
         (self.term, self.vote)
     }
 
-    /// A new term or vote is logged, unless a record of this turn has it.
+    /// Logs a new term or vote, unless the last record of this turn already has it.
     fn log_ballot(&self, before: (u64, Option<NodeId>), out: &mut Output<P>) {
         let ballot = self.ballot();
         if ballot != before && out.records.last().is_none_or(|record| (record.term, record.vote) != ballot) {
@@ -488,8 +491,8 @@ impl<P: Clone> Group<P> {
         }
     }
 
-    /// Sends something that promises nothing.
-    fn say(&self, to: NodeId, body: Body<P>, out: &mut Output<P>) {
+    /// Queues a message that need not wait for the log.
+    fn send_now(&self, to: NodeId, body: Body<P>, out: &mut Output<P>) {
         out.messages.push((to, Message { term: self.term, body }));
     }
 
@@ -498,9 +501,9 @@ impl<P: Clone> Group<P> {
     }
 
     fn promise_appended(&self, to: NodeId, out: &mut Output<P>) {
-        let is_whole = self.missing == 0 || self.planted.has(Planted::MissingDataCounts);
-        let body = Body::Appended { matched: self.verified, commit: self.commit, is_whole };
-        // The last one of a turn says it all.
+        let has_all_data = self.missing == 0 || self.planted.has(Planted::MissingDataCounts);
+        let body = Body::Appended { match_index: self.match_index, commit: self.commit, has_all_data };
+        // A later acknowledgement in the same turn replaces the earlier one.
         if let Some(Promise::Send { to: same, message: Message { term, body: said @ Body::Appended { .. } } }) = out.last_promise()
             && (*same, *term) == (to, self.term)
         {

@@ -1,7 +1,7 @@
-//! A replica that lacks too much of the log gets the leader's data: a snapshot of its tables, file by file.
+//! Snapshot transfer: a replica that is too far behind for the log gets a copy of the leader's tables, file by file.
 //!
-//! The leader may have forgotten the entries behind the snapshot by the time it is sent. Then it sends another one, without the tables that
-//! the replica has got already. So each pass is shorter than the last, as long as the network is faster than the writes.
+//! By the time a snapshot is sent, the leader may have dropped the entries after it. It then sends another snapshot, without the tables
+//! that it has sent already. Each pass is shorter than the last, as long as the network is faster than the writes.
 
 use super::folder::Start;
 use super::founding;
@@ -23,7 +23,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Bytes of a file that go at once.
+/// Files are sent in parts of this size.
 const PART_BYTES: usize = 1 << 20;
 const NAME_BYTES_MAX: usize = 255;
 /// A copy is given up when one part takes this long. The first one waits for a flush.
@@ -31,11 +31,11 @@ const PART_MAX: Duration = Duration::from_secs(30);
 
 /// A frame of a copy.
 enum Part<'a> {
-    /// A snapshot begins. Of an earlier one, only the tables stay.
+    /// A snapshot begins. The receiver keeps only the tables of earlier passes.
     Pass,
     File(&'a str),
     Bytes(&'a [u8]),
-    /// The last snapshot has all up to this entry.
+    /// The copy is complete, and includes all entries up to this one.
     End(EntryId, Members),
 }
 
@@ -74,7 +74,7 @@ impl Part<'_> {
     }
 }
 
-/// Whether this names a file of a data folder, or of one of its folders.
+/// Whether this path stays within a data folder, at most one folder deep.
 fn is_inside(name: &str) -> bool {
     let is_plain = |part: &str| !part.is_empty() && part != "." && part != "..";
     name.len() <= NAME_BYTES_MAX && name.split('/').count() <= 2 && name.split('/').all(is_plain) && !name.contains('\0')
@@ -85,11 +85,12 @@ fn is_inside(name: &str) -> bool {
 /// # Errors
 /// Of the disk, or of the connection.
 pub(crate) async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(), EngineError> {
-    // If it gets none, it asks again when it hears the leader.
+    // A replica that gets no copy asks again when it next hears from the leader.
     if founding::ask(replica, to).await.is_none_or(|(_, status)| replica.is_newcomer(to, status.has_data()) && !replica.admits(to)) {
         return Ok(());
     }
-    let (io, mut tables) = (&replica.io, BTreeSet::new());
+    let io = &replica.io;
+    let mut tables = BTreeSet::new();
     let snapshot = replica.setup.plan.data.join(format!("copy-{:016x}", io.random_u64()));
     while replica.leader() == Some(replica.me) {
         Part::Pass.send(replica, line).await?;
@@ -103,9 +104,10 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(
     Ok(())
 }
 
-/// `tables`: those that were sent.
+/// `tables` names the tables that earlier passes have sent.
 async fn send_snapshot(replica: &Replica, line: &Line, snapshot: &Path, tables: &mut BTreeSet<String>) -> Result<(), EngineError> {
-    let (io, mut files) = (&replica.io, Vec::new());
+    let io = &replica.io;
+    let mut files = Vec::new();
     replica.link_data(snapshot).await?;
     for entry in io.list(snapshot).await? {
         if entry.is_dir {
@@ -134,7 +136,7 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
         let Some(from) = replica.copy_from.get() else { continue };
         let start = Start { data: replica.start().data + 1, ..replica.start() };
         match fetch(&replica, from, &replica.setup.plan.data.join(start.data_name())).await {
-            // If it has caught up meanwhile, it may have acknowledged more than the copy has.
+            // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
             Ok(Some((applied, members))) if replica.lacks(applied) => replica.end(Over::Replaced(Start { applied, members, ..start })),
             Ok(_) => replica.copy_from.set(None),
             Err(error) => replica.end(Over::Failed(error)),
@@ -142,7 +144,7 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
     }
 }
 
-/// None: the copy did not come whole.
+/// Returns `None` if the copy is incomplete.
 async fn fetch(replica: &Replica, from: NodeId, data: &Path) -> Result<Option<(EntryId, Members)>, EngineError> {
     let io = &replica.io;
     let Ok(mut line) = Line::open(&*replica.setup.nodes, from, &Purpose::Copy).await else { return Ok(None) };

@@ -13,9 +13,10 @@ static INDEX: Meaning = gauge("databases_log_index", "The last entry in this nod
 static TABLES: Meaning = gauge("databases_table_bytes", "Bytes of the tables of this node's replica of the databases.");
 static MEMORY: Meaning = gauge("databases_memory_bytes", "Memory that this node's replica of the databases uses.");
 
-/// `shard`: if this node leads.
+/// `shard` is set if this node leads.
 pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
-    let (status, stats) = (replica.status(), replica.engine().stats());
+    let status = replica.status();
+    let stats = replica.engine().stats();
     let mut figures = shard.map_or_else(Report::new, report);
     figures.retain(|name| name.starts_with("redis_") || ["refused_total", "request_duration_seconds", "connections"].contains(&name));
     let of_engine = stats.memtable_bytes + stats.table_memory_bytes + stats.cache.bytes + stats.cells.bytes;

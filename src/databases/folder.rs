@@ -1,5 +1,5 @@
-//! The folder of a replica. `data-N` has an engine's tables, and `log` what the group has logged since. `START` names the data that counts
-//! and says where the log begins. It is replaced in one step, and with it the data.
+//! The folder of a replica. `data-N` has an engine's tables, and `log` has the Raft log since then. The file `START` names the current data
+//! folder and says where the log begins. Replacing `START` is atomic, so it also switches to other data atomically.
 
 use super::replica::Replica;
 use ringkv_base::checksum::hash64;
@@ -27,28 +27,29 @@ const START: &str = "START";
 const START_NEW: &str = "START.new";
 pub(crate) const LOG: &str = "log";
 const MAGIC: &[u8; 8] = b"RKSTART1";
-/// The same with the mark of `interval`. An older program must refuse it: it would vote as if it had lost nothing.
+/// The magic of a `START` that has the mark of `interval`. An older version must refuse it, because it would vote as if it had lost
+/// nothing.
 const MAGIC_MARKED: &[u8; 8] = b"RKSTART2";
 /// How a replica's data is laid out.
 pub(crate) const LAYOUT: NodeConfig = NodeConfig { cores: 1, vnodes: VNODES_DEFAULT, identity: None, core_of };
 
-/// Where a replica begins.
+/// The content of `START`: the state from which a replica recovers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Start {
     pub node: NodeId,
-    /// How often this replica has begun.
+    /// How often this replica has started.
     pub lives: u32,
-    /// The number of its data.
+    /// The N of its folder `data-N`.
     pub data: u64,
     /// Records of the log up to here are not needed.
     pub released: Seq,
     /// The term, and the vote in it. Records of the log may have newer ones.
     pub ballot: (u64, Option<NodeId>),
-    /// Tables have all up to this entry, and perhaps more.
+    /// The tables include all entries up to this one, and perhaps more.
     pub applied: EntryId,
-    /// The last entry that it had when it dropped its data. It votes for nobody with an older log, as if it still had that.
+    /// The last entry that the replica had when it dropped its data. It still refuses its vote to candidates with an older log.
     pub dropped: EntryId,
-    /// As of `applied`. None: the replica knows no group.
+    /// The configuration as of `applied`. It is empty if the replica knows no group.
     pub members: Members,
     /// The log may lack entries that the replica has sent receipts for (`cluster::raft::interval`).
     pub is_marked: bool,
@@ -59,7 +60,7 @@ impl Start {
         format!("data-{}", self.data)
     }
 
-    /// Whose the log is.
+    /// The identity that the log's files carry.
     pub(crate) fn identity(&self) -> Identity {
         Identity { cluster: 0, node: self.node }
     }
@@ -85,9 +86,14 @@ impl Start {
             MAGIC_MARKED => true,
             _ => return Err(Malformed("another magic, or a later format")),
         };
-        let (node, lives) = (reader.varint()?, u32::try_from(reader.varint()?).map_err(|_| Malformed("an impossible number of lives"))?);
-        let (data, released, ballot) = (reader.varint()?, reader.varint()?, (reader.varint()?, read_some(reader)?));
-        let (applied, dropped, members) = (read_id(reader)?, read_id(reader)?, read_members(reader)?);
+        let node = reader.varint()?;
+        let lives = u32::try_from(reader.varint()?).map_err(|_| Malformed("an impossible number of lives"))?;
+        let data = reader.varint()?;
+        let released = reader.varint()?;
+        let ballot = (reader.varint()?, read_some(reader)?);
+        let applied = read_id(reader)?;
+        let dropped = read_id(reader)?;
+        let members = read_members(reader)?;
         let covered = bytes.len() - reader.rest().len();
         if reader.u64()? != hash64(&bytes[..covered]) {
             return Err(Malformed("checksum"));
@@ -95,9 +101,11 @@ impl Start {
         Ok(Start { node, lives, data, released, ballot, applied, dropped, members, is_marked })
     }
 
-    /// From here on the replica in `root` begins there. Durable when it returns.
+    /// Replaces `START` in `root`. It is durable when this returns.
     pub(crate) async fn write(&self, io: &Io, root: &Path) -> Result<(), EngineError> {
-        let (new, bytes, mut block) = (root.join(START_NEW), self.encode(), io.buf(BLOCK_BYTES));
+        let new = root.join(START_NEW);
+        let bytes = self.encode();
+        let mut block = io.buf(BLOCK_BYTES);
         remove_all(io, &new).await?;
         let file = io.open(&new, OpenHow::Create).await?;
         block[..bytes.len()].copy_from_slice(&bytes);
@@ -106,7 +114,7 @@ impl Start {
         Ok(io.sync_dir(root).await?)
     }
 
-    /// None: no replica has begun there.
+    /// Returns `None` if no replica has started in `root` yet.
     async fn read(io: &Io, root: &Path) -> Result<Option<Start>, EngineError> {
         let path = root.join(START);
         let damaged = |what| EngineError::corrupt(&path.display().to_string(), 0, what);
@@ -119,7 +127,7 @@ impl Start {
     }
 }
 
-/// Begins a life of node `me` in `root`, and removes what earlier ones have left over.
+/// Begins a life of node `me` in `root`, and removes files that earlier lives have left over.
 ///
 /// # Errors
 /// Damage; of the disk.
@@ -132,7 +140,7 @@ pub(crate) async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, Engi
         Some(start) => start,
         None => Start { node: me, data: 1, ..Start::default() },
     };
-    // A `START` that the last process only renamed must be durable before the data goes that the one before it names.
+    // The last process may have renamed `START` without a sync. It must be durable before the data of the previous `START` is removed.
     io.sync_dir(root).await?;
     for entry in io.list(root).await? {
         if ![START, LOG, &start.data_name()].contains(&entry.name.as_str()) {
@@ -145,8 +153,8 @@ pub(crate) async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, Engi
     Ok(start)
 }
 
-/// Makes the snapshot of a node that was alone into the data of a replica: one shard, no plain values, and no log of its own.
-/// False: there is none. Else this life must end, since the engine's tasks end only with their executor.
+/// Turns the snapshot of a formerly single node into the data of a replica: one shard, no plain values, and no log of its own. Returns
+/// false if there is no such snapshot. Otherwise this life must end, because the engine's tasks end only with their executor.
 ///
 /// # Errors
 /// Damage; of the disk.
@@ -167,7 +175,7 @@ pub(crate) async fn adopt(io: &Io, root: &Path, me: NodeId, config: &EngineConfi
     Ok(true)
 }
 
-/// What the log has.
+/// What was recovered from the log.
 pub(crate) struct Recovered {
     pub group: Group<Payload>,
     /// Indexes of entries, each with the sequence of its record.
@@ -180,7 +188,9 @@ pub(crate) struct Recovered {
 /// # Errors
 /// Damage, and records that contradict each other; of the disk.
 pub(crate) async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Recovered, EngineError> {
-    let (dir, mut records, mut places) = (root.join(LOG), Vec::new(), VecDeque::new());
+    let dir = root.join(LOG);
+    let mut records = Vec::new();
+    let mut places = VecDeque::new();
     let file = dir.display().to_string();
     let mut reader = WalReader::open(io, &dir, start.identity(), start.released).await?;
     let mut take = |seq, bytes: &[u8]| {
@@ -204,14 +214,15 @@ pub(crate) async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Reco
 /// # Errors
 /// Of the disk.
 pub(crate) async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineError> {
-    let (io, root) = (&replica.io, to.join(DATABASES_FOLDER));
+    let io = &replica.io;
+    let root = to.join(DATABASES_FOLDER);
     let start = Start { released: 0, members: Members::default(), is_marked: false, ..replica.start() };
     io.make_durable_dir(&root).await?;
     replica.link_data(&root.join(start.data_name())).await?;
     start.write(io, &root).await
 }
 
-/// Reads all that a node's data folder has of a cluster's databases, and adds what it finds to `report`.
+/// Verifies the databases in a node's data folder, and adds the findings to `report`.
 ///
 /// # Errors
 /// Of the disk.

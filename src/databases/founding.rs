@@ -1,4 +1,4 @@
-//! What a replica without a leader finds out by asking other nodes: that it is to found the group (`cluster::databases`), or that the
+//! A replica without a leader polls the other nodes. It may find that it has to found the group (`ringkv_cluster::databases`), or that the
 //! databases have moved away from it.
 
 use super::folder::Start;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The pause doubles while asking leads to nothing.
+/// The pause between polls. It doubles while they have no result.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -44,11 +44,12 @@ async fn look(replica: &Replica, placement: &Placement) {
         let asked = some.iter().filter(|node| **node != replica.me).map(|node| ask(replica, *node));
         said.extend(all(asked.collect()).await.into_iter().flatten());
     }
-    // From here to the end of its life, the replica says nothing to anybody.
+    // The replica must not have changed during the poll. If it acts on the result, it sends nothing more in this life.
     if replica.status() != before || !replica.is_free() {
         return;
     }
-    let (start, host) = (replica.start(), &replica.setup.host);
+    let start = replica.start();
+    let host = &replica.setup.host;
     let is_settled = |status: &Status| status.serves && status.epoch == placement.epoch && status.settled_epoch >= placement.since;
     if let Some((applied, members)) = placement.founding(replica.me, &replica.members(), &said) {
         if before.has_data() {
@@ -58,7 +59,7 @@ async fn look(replica: &Replica, placement: &Placement) {
     } else if !placement.holders().contains(&replica.me) && said.values().any(is_settled) {
         host.warn("the databases have moved to other nodes, so this node drops its copy");
         let dropped = start.dropped.max(EntryId { term: before.last.0, index: before.last.1 });
-        // The next number may have a part of a copy.
+        // The folder with the next number may hold a partial copy.
         replica.end(Over::Replaced(Start {
             data: start.data + 2,
             applied: EntryId::default(),
@@ -69,7 +70,7 @@ async fn look(replica: &Replica, placement: &Placement) {
     }
 }
 
-/// What a node says of its replica, if it answers in time.
+/// The status of a node's replica, if the node answers in time.
 pub(crate) async fn ask(replica: &Replica, node: NodeId) -> Option<(NodeId, Status)> {
     let asked = async {
         let mut line = Line::open(&*replica.setup.nodes, node, &Purpose::Status).await.ok()?;

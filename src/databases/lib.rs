@@ -5,7 +5,7 @@
 //! | files | what they have |
 //! | --- | --- |
 //! | `life` | a replica from opening to closing, and the connections that come to it |
-//! | `replica` | the group's log, elections, leases and clock; decided entries go to the engine |
+//! | `replica` | the group's log, elections, leases and clock; committed entries go to the engine |
 //! | `lines` | connections between replicas |
 //! | `copy` | data for a replica that lacks too much of the log |
 //! | `founding` | a new group where none can elect a leader; dropping data that has moved |

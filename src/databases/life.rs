@@ -1,14 +1,14 @@
-//! One life of a replica, on an executor of its own.
+//! One *life* of a replica: the time from opening its folder to closing it, on an executor of its own.
 //!
-//! A leader's engine has its writes before they are decided. So its life ends when it is deposed, and the next one begins with what is on
-//! disk, as after a restart. Tables never hold what is undecided. A life also ends when the replica goes on with other data.
+//! A leader's engine holds writes before they are committed. So the life ends when the leader is deposed, and the next life recovers from
+//! disk, as after a restart. Tables never hold uncommitted writes. A life also ends when the replica switches to other data.
 
 use super::folder::Start;
 use super::lines::keep_pulsing;
 use super::replica::{Over, Replica};
 use super::{Planted, Setup, copy, figures, folder, founding};
 use ringkv_base::limits::HELLO_MS_MAX;
-use ringkv_cluster::raft::codec::read_letter;
+use ringkv_cluster::raft::codec::read_envelope;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Either, either, race};
@@ -26,24 +26,24 @@ use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Time for the last answers and letters to leave.
-const LAST_WORDS: Duration = Duration::from_millis(10);
-/// Before a replica without room on its disk begins anew.
+/// Time for the last answers and messages to leave.
+const DRAIN_PAUSE: Duration = Duration::from_millis(10);
+/// The pause before a replica starts again after its disk or log was full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 
 /// How a life has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     Stopped,
-    /// Another one is to begin.
+    /// The caller must start another life.
     Again,
-    /// The same, as the first member of a new group.
+    /// The caller must start another life, as the first member of a new group.
     Founded,
 }
 
 struct Life {
     replica: Rc<Replica>,
-    /// Once this node leads.
+    /// Set once this node leads.
     shard: OnceCell<Rc<Shard>>,
 }
 
@@ -80,8 +80,10 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
         served?;
     }
     is_over().await;
-    io.sleep(LAST_WORDS).await;
-    life.shard.get().iter().for_each(|shard| start::disconnect(shard));
+    io.sleep(DRAIN_PAUSE).await;
+    if let Some(shard) = life.shard.get() {
+        start::disconnect(shard);
+    }
     // Only one task at a time writes `START`.
     noting.await;
     replica.close_log().await?;
@@ -130,10 +132,13 @@ impl Life {
     }
 
     async fn keep_taking_in(self: Rc<Life>) {
-        let (io, bridge, is_told) = (&self.replica.io, &self.replica.setup.bridge, Rc::new(Cell::new(false)));
-        let (inbox, told) = (bridge.clone(), is_told.clone());
+        let io = &self.replica.io;
+        let bridge = &self.replica.setup.bridge;
+        let is_told = Rc::new(Cell::new(false));
+        let inbox = bridge.clone();
+        let told = is_told.clone();
         io.set_inbox(Box::new(move || !told.get() && (inbox.is_stopping() || inbox.has_deliveries())));
-        // What comes after the end waits for the next life.
+        // Connections that arrive after this life has ended wait for the next one.
         while !bridge.is_stopping() && !self.replica.is_over() {
             match bridge.take() {
                 Some(delivery) => drop(io.spawn(Class::Foreground, self.clone().take_in(delivery))),
@@ -162,15 +167,16 @@ impl Life {
     }
 
     async fn serve_line(&self, from: u64, mut line: Line) -> Option<()> {
-        let (replica, io) = (&self.replica, &self.replica.io);
+        let replica = &self.replica;
+        let io = &self.replica.io;
         match Purpose::read(io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??).ok()? {
             Purpose::Letters => {
                 drop(io.spawn(Class::Foreground, keep_pulsing(io.clone(), line.socket.clone())));
                 loop {
                     let frame = line.receive().await?;
                     match Note::read(frame).ok()? {
-                        Some(note) => replica.hear_note(from, note),
-                        None => replica.hear(from, read_letter(frame).ok()?),
+                        Some(note) => replica.on_note(from, note),
+                        None => replica.on_envelope(from, read_envelope(frame).ok()?),
                     }
                 }
             }

@@ -1,9 +1,9 @@
-//! The connections over which a replica sends letters to the others. Letters on a broken connection are lost; the group repeats what
-//! matters. The receiver sends a pulse back, so a path that has gone silent is dialled anew without waiting for TCP.
+//! The connections over which a replica sends messages to the others. Messages on a broken connection are lost, and Raft resends what
+//! matters. The receiver sends keepalives (*pulses*) back, so a silent connection is replaced without waiting for TCP's timeout.
 //!
-//! A pulse also says whether the receiver reads the notes of `interval`. That of an older program is empty, and it is sent none.
+//! A pulse also says whether the receiver understands the notes of `interval`. An older version sends empty pulses and gets no notes.
 
-use ringkv_cluster::raft::codec::{Letter, put_letter};
+use ringkv_cluster::raft::codec::{Envelope, put_envelope};
 use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_io::signal::{Signal, race};
@@ -15,32 +15,32 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Entries are dropped while so many bytes wait for a node. Other letters are small, and are dropped at the second bound.
+/// Messages with entries are dropped while this many bytes are queued for a node. Other messages are small, and have the higher bound.
 const ENTRIES_BYTES_MAX: usize = 8 << 20;
 const WAITING_BYTES_MAX: usize = 32 << 20;
 const RETRY: Duration = Duration::from_millis(50);
 const PULSE_EVERY: Duration = Duration::from_millis(500);
 const SILENT_AFTER: Duration = Duration::from_secs(2);
-/// The first byte of a pulse, from this program on.
+/// The first byte of a pulse from a version that understands notes.
 const READS_NOTES: u8 = 1;
 
-/// Letters for one node.
+/// The messages that are queued for one node.
 #[derive(Default)]
 struct Outbox {
     frames: RefCell<Vec<u8>>,
     work: Signal,
-    /// A note has asked for a connection.
+    /// A note was to be sent, so a connection is wanted.
     is_wanted: Cell<bool>,
     /// Whether the receiver reads notes. None until the first pulse of the connection.
     reads_notes: Cell<Option<bool>>,
 }
 
-/// The lines to all others.
+/// The connections to all other replicas.
 pub(crate) struct Lines {
     io: Io,
     nodes: Rc<dyn Nodes>,
     outboxes: RefCell<BTreeMap<NodeId, Rc<Outbox>>>,
-    /// A line is new, so letters may have been lost.
+    /// A connection is new, so messages may have been lost.
     pub is_renewed: Cell<bool>,
 }
 
@@ -59,17 +59,17 @@ impl Lines {
         outbox.clone()
     }
 
-    /// Sends a letter as soon as there is a connection.
-    pub(crate) fn say(self: &Rc<Lines>, to: NodeId, letter: &Letter) {
+    /// Sends an envelope as soon as there is a connection.
+    pub(crate) fn send(self: &Rc<Lines>, to: NodeId, envelope: &Envelope) {
         let outbox = self.outbox(to);
-        if outbox.frames.borrow().len() < if letter.entry_bytes().is_some() { ENTRIES_BYTES_MAX } else { WAITING_BYTES_MAX } {
-            put_frame(&mut outbox.frames.borrow_mut(), |out| put_letter(out, letter));
+        if outbox.frames.borrow().len() < if envelope.entry_bytes().is_some() { ENTRIES_BYTES_MAX } else { WAITING_BYTES_MAX } {
+            put_frame(&mut outbox.frames.borrow_mut(), |out| put_envelope(out, envelope));
             outbox.work.raise();
         }
     }
 
     /// Sends a note if the receiver is known to read it. Else the note is lost, but the node is dialled.
-    pub(crate) fn tell(self: &Rc<Lines>, to: NodeId, note: &Note) {
+    pub(crate) fn send_note(self: &Rc<Lines>, to: NodeId, note: &Note) {
         let outbox = self.outbox(to);
         if outbox.reads_notes.get() == Some(true) && outbox.frames.borrow().len() < WAITING_BYTES_MAX {
             put_frame(&mut outbox.frames.borrow_mut(), |out| note.put(out));
@@ -87,7 +87,7 @@ impl Lines {
         self.reads_notes(node).is_some()
     }
 
-    /// Whether the program at the other end of that connection knows no `interval`.
+    /// Whether the node runs a version that does not know `interval`.
     pub(crate) fn is_older(&self, node: NodeId) -> bool {
         self.reads_notes(node) == Some(false)
     }
@@ -120,7 +120,7 @@ impl Lines {
     }
 }
 
-/// Sends pulses over a line that brings letters, until it ends.
+/// Sends pulses back over an incoming connection, until it ends.
 pub(crate) async fn keep_pulsing(io: Io, socket: Socket) {
     let mut pulse = Vec::new();
     put_frame(&mut pulse, |out| out.push(READS_NOTES));

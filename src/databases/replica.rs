@@ -1,8 +1,7 @@
-//! One replica. `cluster::raft` and `cluster::lease` decide; this gives them a log, connections and clocks.
+//! One replica. `ringkv_cluster::raft` and `ringkv_cluster::lease` hold the rules; this module gives them a log, connections and clocks.
 //!
-//! Every event goes through `drive`, which logs and sends what the group wants and applies what it has decided. `journal` makes entries of
-//! the leader's writes, `apply` brings entries to the engine, `timers` has all that depends on time, and `early` answers
-//! before the disk.
+//! Every event goes through `drive`, which logs records, sends messages and applies committed entries. `journal` turns the leader's writes
+//! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, and `early` has `interval` durability.
 
 mod apply;
 mod early;
@@ -16,9 +15,9 @@ use apply::Applied;
 use early::Early;
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
-use ringkv_cluster::lease::{Era, Leases, Vouchers};
+use ringkv_cluster::lease::{Generation, LeaseAcks, Leases};
 use ringkv_cluster::raft::Group;
-use ringkv_cluster::raft::codec::{Letter, Payload, put_record};
+use ringkv_cluster::raft::codec::{Envelope, Payload, put_record};
 use ringkv_cluster::raft::interval::Interval;
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{Body, Change, EntryId, Message, NodeId};
@@ -39,11 +38,11 @@ use timers::Timers;
 /// Why a life is over.
 #[derive(Debug)]
 pub(crate) enum Over {
-    /// The node stops, or leads no more.
+    /// The node stops, or no longer leads.
     Resigned,
-    /// The next life begins there, with other data.
+    /// The next life begins at this `Start`, with other data.
     Replaced(Start),
-    /// The next life begins there, with all that this one has logged.
+    /// The next life founds a new group at this `Start`, with all entries that this life has logged.
     Founds(Start),
     Failed(EngineError),
 }
@@ -53,14 +52,14 @@ struct State {
     out: Output<Payload>,
     interval: Interval,
     leases: Leases,
-    vouchers: Vouchers,
-    /// They wait for the log.
+    lease_acks: LeaseAcks,
+    /// Promises that wait until the log is durable, oldest first.
     promises: VecDeque<Sealed<Payload>>,
     /// Indexes of entries, each with the sequence of its record in the log.
     places: VecDeque<(u64, Seq)>,
-    /// The engine's records that no entry has yet.
+    /// The engine's records that have not been proposed yet.
     pending: Vec<u8>,
-    /// When each node was last heard.
+    /// When the last message from each node arrived.
     heard: BTreeMap<NodeId, Mono>,
 }
 
@@ -71,7 +70,7 @@ pub(crate) struct Replica {
     pub setup: Setup,
     pub planted: Option<Planted>,
     pub store: Arc<NodeStore>,
-    /// Where this life began.
+    /// What `START` had when this life began.
     begun: Start,
     /// What `START` has now.
     written: RefCell<Start>,
@@ -85,19 +84,21 @@ pub(crate) struct Replica {
     /// This node leads, and the engine takes its writes.
     is_serving: Cell<bool>,
     over: RefCell<Option<Over>>,
-    /// The replica lacks too much of the log, and is to copy this node's data.
+    /// Set if the replica is too far behind for the log, and has to copy the data of this node.
     pub copy_from: Cell<Option<NodeId>>,
     /// Raised when the leader changes, a copy is needed, the mark is to change, the replica may serve, or its life is over.
     pub changed: Signal,
 }
 
 impl Replica {
-    /// Reads the folder, and applies what is known to be decided.
+    /// Reads the folder, and applies what is known to be committed.
     ///
     /// # Errors
     /// Damage, with file and offset; of the disk.
     pub(crate) async fn open(io: &Io, setup: &Setup) -> Result<Rc<Replica>, EngineError> {
-        let (me, root, config) = (setup.nodes.me(), &setup.plan.data, &setup.plan.engine);
+        let me = setup.nodes.me();
+        let root = &setup.plan.data;
+        let config = &setup.plan.engine;
         let planted = io.planted();
         if planted != Some(Planted::OwnClock) {
             io.bound_wall(0, 0);
@@ -117,7 +118,7 @@ impl Replica {
         let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
         let leases = Leases::new(io.read_clock(), begun.lives, setup.may_have_granted && begun.lives > 1);
         let interval = Interval::new(&group, begun.lives, begun.is_marked);
-        let (out, vouchers, promises, pending, heard) = Default::default();
+        let (out, lease_acks, promises, pending, heard) = Default::default();
         let replica = Rc::new(Replica {
             io: io.clone(),
             me,
@@ -127,7 +128,7 @@ impl Replica {
             log,
             lines: Lines::new(io, setup.nodes.clone()),
             engine: OnceCell::new(),
-            state: RefCell::new(State { group, out, interval, leases, vouchers, promises, places, pending, heard }),
+            state: RefCell::new(State { group, out, interval, leases, lease_acks, promises, places, pending, heard }),
             applied: Applied::new(&begun),
             timers: Timers::default(),
             early: Early::default(),
@@ -140,7 +141,7 @@ impl Replica {
         });
         let weak = Rc::downgrade(&replica);
         let engine = Engine::open_with(io, &replica.store, config.clone(), weak.clone() as Weak<dyn Journal>).await?;
-        // The last life may have ended between a flush and the note of it.
+        // The last life may have ended after a flush, but before `START` recorded it.
         replica.release(replica.engine.get_or_init(|| engine).last());
         replica.log.on_durable(Box::new(move |outcome| match (weak.upgrade(), outcome) {
             (Some(replica), Ok(_)) => replica.drive(|_, _| ()),
@@ -160,28 +161,28 @@ impl Replica {
         self.state.borrow().group.leader()
     }
 
-    /// The newest in its log.
+    /// The newest configuration in the log.
     pub(crate) fn members(&self) -> Rc<Members> {
         self.state.borrow().group.members().clone()
     }
 
-    /// Whether its log does not reach this decided entry.
+    /// Whether the replica lacks this committed entry.
     pub(crate) fn lacks(&self, entry: EntryId) -> bool {
         self.state.borrow().group.lacks(entry)
     }
 
-    /// Whether it can send all entries behind this one.
+    /// Whether the log in memory has all entries after this one.
     pub(crate) fn has_entries_behind(&self, entry: EntryId) -> bool {
         self.state.borrow().group.base() <= entry.index
     }
 
-    /// It hears no leader, and has granted no lease that is still in force.
+    /// Whether the replica knows no leader, and no lease keeps it from standing for election.
     pub(crate) fn is_free(&self) -> bool {
         let State { group, leases, .. } = &*self.state.borrow();
         group.leader().is_none() && leases.lets_vote(self.io.now(), group.follows(), self.me)
     }
 
-    /// All but `serves`, which the replica's life knows.
+    /// The replica's status. `serves` is left false, because only `Life` knows it.
     pub(crate) fn status(&self) -> Status {
         let group = &self.state.borrow().group;
         Status {
@@ -195,18 +196,18 @@ impl Replica {
         }
     }
 
-    /// This node leads with a lease, and its engine has everything that was decided before.
+    /// Whether this node leads with a lease, and its engine has all committed entries.
     pub(crate) fn may_serve(&self) -> bool {
         let has_all = self.state.borrow().group.has_applied_all() && !self.engine().is_voiding();
         has_all && self.has_lease() && !self.is_resigning() && self.setup.host.clock_trouble().is_none()
     }
 
     fn has_lease(&self) -> bool {
-        let State { group, leases, vouchers, .. } = &*self.state.borrow();
-        !self.is_over() && vouchers.may_read(self.io.read_clock(), leases, group)
+        let State { group, leases, lease_acks, .. } = &*self.state.borrow();
+        !self.is_over() && lease_acks.may_read(self.io.read_clock(), leases, group)
     }
 
-    /// Ends this life. From here on the replica logs nothing and says nothing. The first reason counts.
+    /// Ends this life. From here on the replica logs and sends nothing. The first reason counts.
     pub(crate) fn end(&self, why: Over) {
         self.over.borrow_mut().get_or_insert(why);
         self.changed.raise();
@@ -216,17 +217,17 @@ impl Replica {
         self.over.borrow().is_some()
     }
 
-    /// Why the life is over. It stays so.
+    /// Takes the reason why the life is over. The life stays over.
     pub(crate) fn take_reason(&self) -> Over {
         self.over.replace(Some(Over::Resigned)).unwrap_or(Over::Resigned)
     }
 
-    /// Waits until the log has all records, and ends it.
+    /// Waits until all records are durable, and closes the log.
     pub(crate) async fn close_log(&self) -> Result<(), EngineError> {
         self.log.close().await
     }
 
-    /// One event of the group, and all that follows from it. Nothing happens once the life is over.
+    /// Runs one event of the group, then logs, sends and applies what follows from it. Does nothing once the life is over.
     fn drive(&self, event: impl FnOnce(&mut Group<Payload>, &mut Output<Payload>)) {
         self.drive_all(|state| event(&mut state.group, &mut state.out));
     }
@@ -242,16 +243,17 @@ impl Replica {
             event(state);
             self.carry_out(state)
         };
-        let (leader, leads) = (self.leader(), self.leader() == Some(self.me));
+        let leader = self.leader();
+        let leads = self.leader() == Some(self.me);
         if let Err(error) = carried_out {
             return self.end(Over::Failed(error));
         }
-        // The entries of another leader must not be taken for the writes that the engine has.
+        // The engine may hold uncommitted writes. Another leader's entries must not be mistaken for them, so this life ends.
         if self.is_serving.get() && !leads {
             return self.end(Over::Resigned);
         }
         self.apply();
-        self.go_ahead();
+        self.advance_interval();
         if leader != before || leads && !self.is_serving.get() {
             self.changed.raise();
         }
@@ -260,7 +262,7 @@ impl Replica {
         }
     }
 
-    /// Logs and sends what the group wants, and what becomes possible by that.
+    /// Logs the group's records, sends its messages, and releases the promises whose records are durable.
     fn carry_out(&self, state: &mut State) -> Result<(), EngineError> {
         let is_early = self.planted == Some(Planted::AcknowledgesEarly);
         loop {
@@ -274,7 +276,7 @@ impl Replica {
                 Ok::<Seq, EngineError>(seq)
             })?);
             for (to, message) in std::mem::take(&mut state.out.messages) {
-                self.say(state, to, message);
+                self.send(state, to, message);
             }
             let durable = Durable::up_to(if is_early { self.log.last() } else { self.log.durable() });
             match state.promises.pop_front().map(|sealed| sealed.open(durable)) {
@@ -283,53 +285,54 @@ impl Replica {
                     state.promises.push_front(sealed);
                     return Ok(());
                 }
-                Some(Ok(Promise::Send { to, message })) => self.say(state, to, message),
+                Some(Ok(Promise::Send { to, message })) => self.send(state, to, message),
                 Some(Ok(Promise::Own(own))) => state.group.on_durable(own, &mut state.out),
             }
         }
     }
 
-    fn say(&self, state: &State, to: NodeId, message: Message<Payload>) {
+    fn send(&self, state: &State, to: NodeId, message: Message<Payload>) {
         let follows = state.group.follows() == Some(to) && message.term == state.group.term();
-        let era = if follows { state.leases.vouches(self.io.read_clock(), to) } else { None };
-        self.lines.say(to, &Letter::Raft { era, message });
+        let generation = if follows { state.leases.granted_to(self.io.read_clock(), to) } else { None };
+        self.lines.send(to, &Envelope::Raft { generation, message });
     }
 
-    /// A letter from another replica.
-    pub(crate) fn hear(&self, from: NodeId, letter: Letter) {
+    /// Handles a message from another replica.
+    pub(crate) fn on_envelope(&self, from: NodeId, envelope: Envelope) {
         let now = self.io.read_clock();
         self.state.borrow_mut().heard.insert(from, now);
-        // An entry without room is as if it were lost: it comes again.
-        if self.is_over() || letter.entry_bytes().is_some_and(|bytes| self.log_takes(bytes).is_err()) {
+        // An entry that the log has no room for is dropped. The leader sends it again.
+        if self.is_over() || envelope.entry_bytes().is_some_and(|bytes| self.log_takes(bytes).is_err()) {
             return;
         }
         let had_lease = self.has_lease();
-        match letter {
-            Letter::Ask { ask, wall_ms } => {
+        match envelope {
+            Envelope::Ask { ask, wall_ms } => {
                 if self.leader() == Some(from) {
                     self.timers.leader_clock.set(Some((now, wall_ms)));
                 }
                 let grant = self.state.borrow_mut().leases.on_ask(now, from, ask);
-                self.lines.say(from, &Letter::Grant(grant));
+                self.lines.send(from, &Envelope::Grant(grant));
             }
-            Letter::Grant(grant) => self.state.borrow_mut().leases.on_grant(now, from, grant),
-            Letter::Raft { era, message } => self.hear_of_group(from, era, message, now),
+            Envelope::Grant(grant) => self.state.borrow_mut().leases.on_grant(now, from, grant),
+            Envelope::Raft { generation, message } => self.on_raft_message(from, generation, message, now),
         }
         if !had_lease && self.has_lease() {
-            // Answers have waited for it.
+            // Answers to clients may be waiting for the lease.
             self.set_clock();
             self.engine().decide(0);
             self.changed.raise();
         }
     }
 
-    /// The node has no log, and does not own the databases yet. It may have lost its disk as a voter, so it is silent until it has a copy.
+    /// Whether a node has no log and does not own the databases yet. Such a node may be a voter that has lost its disk, so it must not vote
+    /// or acknowledge until it has a copy.
     pub(crate) fn is_newcomer(&self, node: NodeId, has_data: bool) -> bool {
         let is_owner = || self.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&node));
         !has_data && !is_owner() && self.planted != Some(Planted::NewcomerVotes)
     }
 
-    /// Whether a newcomer may have a copy now. Without a lease, this node may not know that it has been a voter.
+    /// Whether a newcomer may have a copy now. That needs a lease: a deposed leader may not know that the newcomer has been a voter.
     pub(crate) fn admits(&self, newcomer: NodeId) -> bool {
         let mut is_admitted = false;
         let is_lost = |placement: Arc<Placement>| !placement.can_elect_without(&self.members(), |node| node == newcomer);
@@ -342,7 +345,7 @@ impl Replica {
         is_admitted
     }
 
-    fn hear_of_group(&self, from: NodeId, era: Option<Era>, message: Message<Payload>, now: Mono) {
+    fn on_raft_message(&self, from: NodeId, generation: Option<Generation>, message: Message<Payload>, now: Mono) {
         let has_data = self.state.borrow().group.last().index > 0;
         if self.is_newcomer(self.me, has_data) {
             if matches!(message.body, Body::Append { .. } | Body::Install { .. }) {
@@ -350,33 +353,33 @@ impl Replica {
             }
             return;
         }
-        if matches!(message.body, Body::AskPreVote { last } | Body::AskVote { last, .. } if !self.may_vote_for(last)) {
+        if matches!(message.body, Body::RequestPreVote { last } | Body::RequestVote { last, .. } if !self.may_vote_for(last)) {
             return;
         }
         {
-            let State { group, leases, vouchers, .. } = &mut *self.state.borrow_mut();
-            if let Body::AskPreVote { last } | Body::AskVote { last, .. } = message.body {
+            let State { group, leases, lease_acks, .. } = &mut *self.state.borrow_mut();
+            if let Body::RequestPreVote { last } | Body::RequestVote { last, .. } = message.body {
                 // A successor was named by the leader that holds the lease.
-                let is_successor = matches!(message.body, Body::AskVote { is_successor: true, .. });
+                let is_successor = matches!(message.body, Body::RequestVote { is_successor: true, .. });
                 if last < self.begun.dropped || !is_successor && !leases.lets_vote(now, group.follows(), from) {
                     return;
                 }
             }
             if group.leads() && message.term == group.term() {
-                vouchers.told(message.term, from, era);
+                lease_acks.on_ack(message.term, from, generation);
             }
         }
         self.drive(|group, out| match message.body {
             Body::Install { base, .. } if message.term >= group.term() && group.lacks(base) => {
                 self.want_copy(group, from, message.term, out)
             }
-            // An error says that the sender is broken. What is decided here stays as it is.
+            // An error means that the sender is broken. The message is dropped.
             _ => drop(group.on_message(from, message, out)),
         });
     }
 
     fn want_copy(&self, group: &mut Group<Payload>, leader: NodeId, term: u64, out: &mut Output<Payload>) {
-        if group.meet(leader, term, out) {
+        if group.recognize_leader(leader, term, out) {
             self.copy_from.set(Some(leader));
             self.changed.raise();
         }

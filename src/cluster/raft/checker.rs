@@ -5,10 +5,10 @@
 //! restarted, and sometimes believe it wrongly. Meanwhile the topology names other owners, often again before the last change is done, and
 //! leaders ask for changes that are out of date. Leaders hand over. Older records leave the log when the data has them.
 //!
-//! Checked at each step: one leader a term; what is decided never changes; equal index and term mean equal data; only a replica that has
-//! all data leads; a read that a majority confirmed sees everything that was decided before it; a leader that has freed its followers does
-//! nothing more in its term; members follow the topology, and never an older one. At the end faults stop: within a bounded number of rounds
-//! there is a leader, the newest owners have everything, a new batch is decided, and the group falls silent.
+//! Checked at each step: one leader a term; what is committed never changes; equal index and term mean equal data; only a replica that has
+//! all data leads; a read that a majority confirmed sees everything that was committed before it; a leader that has freed its followers
+//! does nothing more in its term; members follow the topology, and never an older one. At the end faults stop: within a bounded number of
+//! rounds there is a leader, the newest owners have everything, a new batch is committed, and the group falls silent.
 //!
 //! `early` adds `interval`, and `wipe` a node that loses its disk while it joins.
 
@@ -61,7 +61,7 @@ const ACTIONS: [([u64; THEMES.len()], Action); 19] = [
     ([6000, 6000, 6000, 6000], |world, _| world.deliver_any()),
     ([1800, 1800, 1800, 1800], |world, at| world.flush(at, false)),
     ([1000, 600, 600, 800], World::propose),
-    ([300, 100, 200, 500], World::nudge),
+    ([300, 100, 200, 500], World::heartbeat),
     ([200, 200, 200, 200], World::look_around),
     ([200, 0, 0, 0], World::read),
     ([50, 0, 100, 100], World::copy),
@@ -100,7 +100,7 @@ pub(super) struct Node {
     data: Vec<Option<Data<Batch>>>,
     /// The same on disk.
     stored: (Start, Vec<Option<Data<Batch>>>),
-    /// Reads that wait for their round: the term, the round, and what was decided when they arrived.
+    /// Reads that wait for their round: the term, the round, and what was committed when they arrived.
     reads: Vec<(u64, u64, usize)>,
 }
 
@@ -119,13 +119,13 @@ pub(super) struct World {
     /// The owners that the topology names, by epoch.
     owners: Vec<Vec<NodeId>>,
     batches: Batch,
-    pub(super) decided: Vec<Data<Batch>>,
+    pub(super) committed: Vec<Data<Batch>>,
     /// All entries that ever were in a log.
     entries: BTreeMap<EntryId, Data<Batch>>,
     pub(super) leaders: BTreeMap<u64, NodeId>,
     /// Leaders that have freed their followers, with their terms.
     freed: BTreeSet<(u64, NodeId)>,
-    /// The epoch of the last members that were decided.
+    /// The epoch of the last members that were committed.
     epoch: u64,
     early: Early,
     wipes: Wipes,
@@ -169,7 +169,7 @@ impl World {
             side: [false; NODES],
             owners: vec![first.clone()],
             batches: 0,
-            decided: Vec::new(),
+            committed: Vec::new(),
             entries: BTreeMap::new(),
             leaders: BTreeMap::new(),
             freed: BTreeSet::new(),
@@ -248,7 +248,8 @@ impl World {
 
     fn deliver(&mut self, from: NodeId, to: NodeId, message: Message<Batch>) {
         let at = to as usize - 1;
-        let is_refused = matches!(message.body, Body::AskPreVote { last } | Body::AskVote { last, .. } if !self.lets_vote(at, last));
+        let is_refused =
+            matches!(message.body, Body::RequestPreVote { last } | Body::RequestVote { last, .. } if !self.lets_vote(at, last));
         if !self.nodes[at].is_up || is_refused || self.is_newcomer(at) {
             return;
         }
@@ -267,7 +268,7 @@ impl World {
 
     // What an engine does.
 
-    /// Logs and sends what the group wants, and applies what is decided.
+    /// Logs and sends what the group wants, and applies what is committed.
     fn settle(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         let (log, first) = (&mut node.log, node.first);
@@ -316,8 +317,8 @@ impl World {
             let node = &mut self.nodes[at];
             match sealed.open(durable) {
                 Ok(Promise::Send { to, message }) => {
-                    if let Body::Appended { matched, .. } = message.body {
-                        node.acknowledged = node.acknowledged.max((message.term, matched));
+                    if let Body::Appended { match_index, .. } = message.body {
+                        node.acknowledged = node.acknowledged.max((message.term, match_index));
                     }
                     self.send(id(at), to, message);
                 }
@@ -335,21 +336,21 @@ impl World {
         if self.nodes[at].data.len() < missing {
             self.nodes[at].data.resize(missing, None);
         }
-        while let Some((id, data)) = self.nodes[at].group.next_decided() {
+        while let Some((id, data)) = self.nodes[at].group.next_committed() {
             let (index, data) = (id.index as usize, data.clone());
             let node = &mut self.nodes[at];
             node.data.resize(index - 1, None);
             node.data.push(Some(data.clone()));
-            match self.decided.get(index - 1) {
+            match self.committed.get(index - 1) {
                 Some(old) if *old != data => self.fail(format!("entry {index} was {old:?} and is {data:?}")),
                 Some(_) => {}
-                None if index == self.decided.len() + 1 => {
+                None if index == self.committed.len() + 1 => {
                     if let Data::Members(members) = &data {
                         self.check_members(members);
                     }
-                    self.decided.push(data);
+                    self.committed.push(data);
                 }
-                None => self.fail(format!("entry {index} is decided before {}", self.decided.len() + 1)),
+                None => self.fail(format!("entry {index} is committed before {}", self.committed.len() + 1)),
             }
         }
     }
@@ -370,17 +371,17 @@ impl World {
         }
     }
 
-    fn nudge(&mut self, at: usize) {
+    fn heartbeat(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if node.is_up {
-            node.group.nudge(&mut node.out);
+            node.group.heartbeat(&mut node.out);
             self.settle(at);
         }
     }
 
     /// Begins a read, and ends those that are confirmed.
     fn read(&mut self, at: usize) {
-        let decided = self.decided.len();
+        let committed = self.committed.len();
         let node = &mut self.nodes[at];
         if !node.is_up {
             return;
@@ -390,7 +391,7 @@ impl World {
         let done = node.reads.iter().filter(|(of, round, _)| *of == term && *round <= confirmed).count();
         node.reads.retain(|(of, round, _)| *of == term && *round > confirmed);
         if let Ok(round) = node.group.confirm(&mut node.out) {
-            node.reads.push((term, round, decided));
+            node.reads.push((term, round, committed));
             self.settle(at);
         }
         if done > 0 {
@@ -603,7 +604,7 @@ impl World {
         self.side = [false; NODES];
         (0..NODES).for_each(|at| self.restart(at));
         let (newest, batch) = (self.owners.len() - 1, self.batches + 1);
-        let mut is_decided = false;
+        let mut is_committed = false;
         for round in 0..ROUNDS_MAX {
             for (from, to, message) in std::mem::take(&mut self.net) {
                 self.deliver(from, to, message);
@@ -618,16 +619,16 @@ impl World {
                     self.look_around_well(at);
                 }
                 let node = &mut self.nodes[at];
-                is_silent &= node.group.nudge(&mut node.out) && node.held.is_empty();
+                is_silent &= node.group.heartbeat(&mut node.out) && node.held.is_empty();
                 self.settle(at);
                 // A new leader may not know of the last one.
-                if self.become_owners(at, newest) && !is_decided {
+                if self.become_owners(at, newest) && !is_committed {
                     self.propose(at);
                 }
             }
-            is_decided |= self.decided.iter().any(|data| matches!(data, Data::Batch(value) if *value >= batch));
+            is_committed |= self.committed.iter().any(|data| matches!(data, Data::Batch(value) if *value >= batch));
             let has_leader = self.nodes.iter().any(|node| node.group.leads());
-            if self.wrong.is_some() || (is_decided && is_silent && has_leader && self.net.is_empty()) {
+            if self.wrong.is_some() || (is_committed && is_silent && has_leader && self.net.is_empty()) {
                 self.rounds = round;
                 return self.check_end();
             }
@@ -635,7 +636,7 @@ impl World {
         let state = |node: &Node| {
             let group = &node.group;
             let (term, last, commit) = (group.term(), group.last(), group.commit());
-            format!("leader {:?}, {term}, {last:?}, {commit} decided, {:?}, missing {:?}", group.leader(), group.members, group.missing())
+            format!("leader {:?}, {term}, {last:?}, {commit} committed, {:?}, missing {:?}", group.leader(), group.members, group.missing())
         };
         let states: Vec<String> = self.nodes.iter().map(state).collect();
         self.fail(format!("no rest after {ROUNDS_MAX} rounds, owners {:?}: {states:#?}", self.owners[newest]));
@@ -654,9 +655,9 @@ impl World {
     fn check_end(&mut self) {
         for owner in self.owners.last().expect("there are some").clone() {
             let node = &self.nodes[owner as usize - 1];
-            let is_same = node.data.len() == self.decided.len() && node.data.iter().flatten().eq(&self.decided);
+            let is_same = node.data.len() == self.committed.len() && node.data.iter().flatten().eq(&self.committed);
             if !is_same {
-                let why = format!("{owner} has {} entries of {} in the end", node.data.iter().flatten().count(), self.decided.len());
+                let why = format!("{owner} has {} entries of {} in the end", node.data.iter().flatten().count(), self.committed.len());
                 self.fail(why);
             }
         }

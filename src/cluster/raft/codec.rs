@@ -1,29 +1,29 @@
-//! The bytes of what replicas log and say. Numbers are varints (`base::codec`); `docs/format.md` has the records.
+//! The encoding of Raft's records and messages. Numbers are varints (`ringkv_base::codec`). `docs/format.md` describes the records.
 
-use crate::lease::{Ask, Era, Grant};
+use crate::lease::{Ask, Generation, Grant};
 use crate::raft::members::Members;
 use crate::raft::message::{Body, Change, Data, Entry, EntryId, Message, NodeId, Record};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::time::{Mono, WallMs};
 use std::rc::Rc;
 
-/// What an entry of the log has: records of an engine, see `put_batch`.
+/// The content of a batch: records of an engine. See `put_batch`.
 pub type Payload = Rc<[u8]>;
 
 /// The first byte of a logged record.
 const FORMAT: u8 = 1;
-/// More members than a group can have say that the bytes are no list of them.
+/// A longer list of members is malformed.
 const MEMBERS_MAX: u64 = 64;
 
-/// What one replica says to another.
+/// A message between replicas: of Raft, or of leases.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Letter {
-    /// `era`: of the promise to the receiver that is in force, if the sender follows it.
+pub enum Envelope {
+    /// If the sender follows the receiver, `generation` is that of the lease which it has granted to the receiver.
     Raft {
-        era: Option<Era>,
+        generation: Option<Generation>,
         message: Message<Payload>,
     },
-    /// With the leader's clock.
+    /// A request for a lease, with the leader's wall clock.
     Ask {
         ask: Ask,
         wall_ms: WallMs,
@@ -31,15 +31,15 @@ pub enum Letter {
     Grant(Grant),
 }
 
-impl Letter {
-    /// The bytes of the records, if it brings an entry.
+impl Envelope {
+    /// The size of the entry's payload, if the envelope carries an entry.
     pub fn entry_bytes(&self) -> Option<usize> {
-        let Letter::Raft { message: Message { body: Body::Append { entry, .. }, .. }, .. } = self else { return None };
+        let Envelope::Raft { message: Message { body: Body::Append { entry, .. }, .. }, .. } = self else { return None };
         entry.as_ref().map(|entry| if let Data::Batch(payload) = &entry.data { payload.len() } else { 0 })
     }
 }
 
-/// Begins a batch: the sequence of its first record.
+/// Begins a batch with the sequence of its first record.
 pub fn begin_batch(out: &mut Vec<u8>, first: u64) {
     put_varint(out, first);
 }
@@ -62,7 +62,9 @@ pub fn read_batch(payload: &[u8], mut take: impl FnMut(u64, &[u8])) -> Result<()
 
 pub fn put_some(out: &mut Vec<u8>, value: Option<u64>) {
     out.push(u8::from(value.is_some()));
-    value.iter().for_each(|value| put_varint(out, *value));
+    if let Some(value) = value {
+        put_varint(out, value);
+    }
 }
 
 pub fn read_some(reader: &mut Reader<'_>) -> Result<Option<u64>, Malformed> {
@@ -99,7 +101,7 @@ pub fn put_members(out: &mut Vec<u8>, members: &Members) {
     }
 }
 
-/// Reads one.
+/// Reads a configuration.
 pub fn read_members(reader: &mut Reader<'_>) -> Result<Members, Malformed> {
     let epoch = reader.varint()?;
     let mut nodes = || -> Result<Box<[NodeId]>, Malformed> {
@@ -159,7 +161,7 @@ pub fn put_record(out: &mut Vec<u8>, record: &Record<Payload>) {
     }
 }
 
-/// Reads one.
+/// Reads a record of the log.
 pub fn read_record(bytes: &[u8]) -> Result<Record<Payload>, Malformed> {
     let mut reader = Reader::new(bytes);
     if reader.u8()? != FORMAT {
@@ -177,23 +179,23 @@ pub fn read_record(bytes: &[u8]) -> Result<Record<Payload>, Malformed> {
     Ok(Record { term, vote, commit, missing, change })
 }
 
-/// Appends a letter.
-pub fn put_letter(out: &mut Vec<u8>, letter: &Letter) {
-    match letter {
-        Letter::Raft { era, message } => {
+/// Appends an envelope.
+pub fn put_envelope(out: &mut Vec<u8>, envelope: &Envelope) {
+    match envelope {
+        Envelope::Raft { generation, message } => {
             out.push(0);
-            put_some(out, era.map(|era| era.0));
+            put_some(out, generation.map(|generation| generation.0));
             put_message(out, message);
         }
-        Letter::Ask { ask, wall_ms } => {
+        Envelope::Ask { ask, wall_ms } => {
             out.push(1);
             put_ask(out, ask);
             put_varint(out, *wall_ms);
         }
-        Letter::Grant(grant) => {
+        Envelope::Grant(grant) => {
             out.push(2);
             put_ask(out, &grant.ask);
-            put_varint(out, grant.era.0);
+            put_varint(out, grant.generation.0);
         }
     }
 }
@@ -208,17 +210,17 @@ fn read_ask(reader: &mut Reader<'_>) -> Result<Ask, Malformed> {
     Ok(Ask { start, sent: Mono(reader.varint()?) })
 }
 
-/// Reads one.
-pub fn read_letter(bytes: &[u8]) -> Result<Letter, Malformed> {
+/// Reads an envelope.
+pub fn read_envelope(bytes: &[u8]) -> Result<Envelope, Malformed> {
     let mut reader = Reader::new(bytes);
-    let letter = match reader.u8()? {
-        0 => Letter::Raft { era: read_some(&mut reader)?.map(Era), message: read_message(&mut reader)? },
-        1 => Letter::Ask { ask: read_ask(&mut reader)?, wall_ms: reader.varint()? },
-        2 => Letter::Grant(Grant { ask: read_ask(&mut reader)?, era: Era(reader.varint()?) }),
+    let envelope = match reader.u8()? {
+        0 => Envelope::Raft { generation: read_some(&mut reader)?.map(Generation), message: read_message(&mut reader)? },
+        1 => Envelope::Ask { ask: read_ask(&mut reader)?, wall_ms: reader.varint()? },
+        2 => Envelope::Grant(Grant { ask: read_ask(&mut reader)?, generation: Generation(reader.varint()?) }),
         _ => return Err(Malformed("an unknown letter")),
     };
     reader.end()?;
-    Ok(letter)
+    Ok(envelope)
 }
 
 fn put_message(out: &mut Vec<u8>, message: &Message<Payload>) {
@@ -228,20 +230,22 @@ fn put_message(out: &mut Vec<u8>, message: &Message<Payload>) {
         numbers.iter().for_each(|number| put_varint(out, *number));
     };
     match &message.body {
-        Body::AskPreVote { last } => tagged(0, &[last.term, last.index]),
+        Body::RequestPreVote { last } => tagged(0, &[last.term, last.index]),
         Body::PreVote => tagged(1, &[]),
-        Body::AskVote { last, is_successor } => tagged(2, &[last.term, last.index, u64::from(*is_successor)]),
+        Body::RequestVote { last, is_successor } => tagged(2, &[last.term, last.index, u64::from(*is_successor)]),
         Body::Vote => tagged(3, &[]),
-        Body::Append { prev, entry, commit, all_have } => {
-            tagged(4, &[prev.term, prev.index, *commit, *all_have]);
+        Body::Append { prev, entry, commit, min_match_index } => {
+            tagged(4, &[prev.term, prev.index, *commit, *min_match_index]);
             out.push(u8::from(entry.is_some()));
-            entry.iter().for_each(|entry| put_entry(out, entry));
+            if let Some(entry) = entry {
+                put_entry(out, entry);
+            }
         }
         Body::Install { base, members } => {
             tagged(5, &[base.term, base.index]);
             put_members(out, members);
         }
-        Body::Appended { matched, commit, is_whole } => tagged(6, &[*matched, *commit, u64::from(*is_whole)]),
+        Body::Appended { match_index, commit, has_all_data } => tagged(6, &[*match_index, *commit, u64::from(*has_all_data)]),
         Body::Mismatch { prev, retry } => tagged(7, &[*prev, *retry]),
         Body::Newer => tagged(8, &[]),
         Body::Confirm { round } => tagged(9, &[*round]),
@@ -253,17 +257,17 @@ fn put_message(out: &mut Vec<u8>, message: &Message<Payload>) {
 fn read_message(reader: &mut Reader<'_>) -> Result<Message<Payload>, Malformed> {
     let term = reader.varint()?;
     let body = match reader.u8()? {
-        0 => Body::AskPreVote { last: read_id(reader)? },
+        0 => Body::RequestPreVote { last: read_id(reader)? },
         1 => Body::PreVote,
-        2 => Body::AskVote { last: read_id(reader)?, is_successor: read_bool(reader)? },
+        2 => Body::RequestVote { last: read_id(reader)?, is_successor: read_bool(reader)? },
         3 => Body::Vote,
         4 => {
-            let (prev, commit, all_have) = (read_id(reader)?, reader.varint()?, reader.varint()?);
+            let (prev, commit, min_match_index) = (read_id(reader)?, reader.varint()?, reader.varint()?);
             let entry = if read_bool(reader)? { Some(read_entry(reader)?) } else { None };
-            Body::Append { prev, entry, commit, all_have }
+            Body::Append { prev, entry, commit, min_match_index }
         }
         5 => Body::Install { base: read_id(reader)?, members: Rc::new(read_members(reader)?) },
-        6 => Body::Appended { matched: reader.varint()?, commit: reader.varint()?, is_whole: read_bool(reader)? },
+        6 => Body::Appended { match_index: reader.varint()?, commit: reader.varint()?, has_all_data: read_bool(reader)? },
         7 => Body::Mismatch { prev: reader.varint()?, retry: reader.varint()? },
         8 => Body::Newer,
         9 => Body::Confirm { round: reader.varint()? },
@@ -291,19 +295,19 @@ mod tests {
         data.into_iter().map(|data| Entry { term: 5, data }).collect()
     }
 
-    fn letters() -> Vec<Letter> {
+    fn envelopes() -> Vec<Envelope> {
         let (id, round) = (EntryId { term: 2, index: 1 << 40 }, 7);
         let (ask, mut bodies) = (Ask { start: 3, sent: Mono(u64::MAX) }, Vec::new());
         for entry in entries().into_iter().map(Some).chain([None]) {
-            bodies.push(Body::Append { prev: id, entry, commit: 3, all_have: 2 });
+            bodies.push(Body::Append { prev: id, entry, commit: 3, min_match_index: 2 });
         }
-        bodies.extend([Body::AskPreVote { last: id }, Body::PreVote, Body::AskVote { last: id, is_successor: true }, Body::Vote]);
-        bodies.extend([Body::Install { base: id, members: members(1) }, Body::Appended { matched: 1, commit: 0, is_whole: true }]);
+        bodies.extend([Body::RequestPreVote { last: id }, Body::PreVote, Body::RequestVote { last: id, is_successor: true }, Body::Vote]);
+        bodies.extend([Body::Install { base: id, members: members(1) }, Body::Appended { match_index: 1, commit: 0, has_all_data: true }]);
         bodies.extend([Body::Mismatch { prev: 5, retry: 4 }, Body::Newer, Body::Confirm { round }, Body::Confirmed { round }]);
         bodies.push(Body::Freed { successor: 2 });
-        let raft = |(at, body)| Letter::Raft { era: (at % 2 == 0).then_some(Era(9)), message: Message { term: 5, body } };
+        let raft = |(at, body)| Envelope::Raft { generation: (at % 2 == 0).then_some(Generation(9)), message: Message { term: 5, body } };
         let said = bodies.into_iter().enumerate().map(raft);
-        said.chain([Letter::Ask { ask, wall_ms: 5 }, Letter::Grant(Grant { ask, era: Era(1) })]).collect()
+        said.chain([Envelope::Ask { ask, wall_ms: 5 }, Envelope::Grant(Grant { ask, generation: Generation(1) })]).collect()
     }
 
     fn records() -> Vec<Record<Payload>> {
@@ -315,10 +319,10 @@ mod tests {
 
     #[test]
     fn everything_comes_back_as_it_was() {
-        for letter in letters() {
+        for envelope in envelopes() {
             let mut bytes = Vec::new();
-            put_letter(&mut bytes, &letter);
-            assert_eq!(read_letter(&bytes), Ok(letter));
+            put_envelope(&mut bytes, &envelope);
+            assert_eq!(read_envelope(&bytes), Ok(envelope));
         }
         for record in records() {
             let mut bytes = Vec::new();
@@ -341,14 +345,14 @@ mod tests {
     #[test]
     fn bytes_that_were_cut_or_changed_panic_nobody() {
         let mut prng = Prng::new(1);
-        for letter in letters() {
+        for envelope in envelopes() {
             let mut bytes = Vec::new();
-            put_letter(&mut bytes, &letter);
-            (0..bytes.len()).for_each(|len| assert!(read_letter(&bytes[..len]).is_err(), "{letter:?} cut to {len}"));
+            put_envelope(&mut bytes, &envelope);
+            (0..bytes.len()).for_each(|len| assert!(read_envelope(&bytes[..len]).is_err(), "{envelope:?} cut to {len}"));
             for _ in 0..200 {
                 let mut changed = bytes.clone();
                 changed[prng.below(bytes.len() as u64) as usize] = prng.next_u64() as u8;
-                let _ = read_letter(&changed);
+                let _ = read_envelope(&changed);
                 let _ = read_record(&changed);
             }
         }

@@ -70,7 +70,7 @@ impl Nodes {
         });
         self.held.extend(sealed.expect("it cannot fail").map(|sealed| (node, sealed)));
         self.net.extend(self.out.messages.drain(..).map(|(to, message)| (node, to, message)));
-        while let Some((id, data)) = group.next_decided() {
+        while let Some((id, data)) = group.next_committed() {
             _ = writeln!(text, "> {node} applies {}: {}", place(id), what(data));
         }
     }
@@ -100,17 +100,17 @@ fn record(record: &Record<Batch>) -> String {
 
 fn body(body: &Body<Batch>) -> String {
     match body {
-        Body::AskPreVote { last } => format!("would you vote for me? I have {}", place(*last)),
+        Body::RequestPreVote { last } => format!("would you vote for me? I have {}", place(*last)),
         Body::PreVote => "I would".to_owned(),
-        Body::AskVote { last, .. } => format!("vote for me, I have {}", place(*last)),
+        Body::RequestVote { last, .. } => format!("vote for me, I have {}", place(*last)),
         Body::Vote => "you have my vote".to_owned(),
-        Body::Append { prev, entry: None, commit, .. } => format!("I have {}, decided up to {commit}", place(*prev)),
+        Body::Append { prev, entry: None, commit, .. } => format!("I have {}, committed up to {commit}", place(*prev)),
         Body::Append { prev, entry: Some(entry), commit, .. } => {
-            format!("behind {} comes {}.{}: {}; decided up to {commit}", place(*prev), entry.term, prev.index + 1, what(&entry.data))
+            format!("behind {} comes {}.{}: {}; committed up to {commit}", place(*prev), entry.term, prev.index + 1, what(&entry.data))
         }
         Body::Install { base, .. } => format!("begin behind {}", place(*base)),
-        Body::Appended { matched, is_whole: true, .. } => format!("I have all up to {matched}"),
-        Body::Appended { matched, .. } => format!("I have the log up to {matched}, but not all data"),
+        Body::Appended { match_index, has_all_data: true, .. } => format!("I have all up to {match_index}"),
+        Body::Appended { match_index, .. } => format!("I have the log up to {match_index}, but not all data"),
         Body::Mismatch { prev, retry } => format!("I lack {prev}, try {retry}"),
         Body::Newer => "my term is newer".to_owned(),
         Body::Confirm { round } => format!("do you follow me? ({round})"),
@@ -130,7 +130,7 @@ fn a_dialogue_of_a_group() {
     nodes.say("nodes 1, 2 and 3 have a new group; entries are told as term.index");
     nodes.at(1, "1 stands for election", |group, out| group.campaign(out).expect("a voter"));
     nodes.at(1, "1 is given `a`", |group, out| _ = group.propose("a", out).expect("it leads"));
-    nodes.at(1, "1 has time", |group, out| _ = group.nudge(out));
+    nodes.at(1, "1 has time", |group, out| _ = group.heartbeat(out));
     nodes.away = Some(1);
     nodes.at(1, "1 is cut off and is given `b`", |group, out| _ = group.propose("b", out).expect("it leads"));
     nodes.at(3, "3 notices and stands for election, but 2 has not noticed", |group, out| {
@@ -142,7 +142,7 @@ fn a_dialogue_of_a_group() {
         group.campaign(out).expect("a voter");
     });
     nodes.away = None;
-    nodes.at(2, "1 is back; 2 has time", |group, out| _ = group.nudge(out));
+    nodes.at(2, "1 is back; 2 has time", |group, out| _ = group.heartbeat(out));
     let change = |group: &mut Group<Batch>, out: &mut Output<Batch>| group.reconfigure(2, &[2, 3, 4], out).expect("it leads");
     nodes.at(2, "epoch 2 of the topology names the owners 2, 3 and 4", |group, out| assert_eq!(change(group, out), Progress::UnderWay));
     nodes.at(4, "4 has copied the data from 3", |group, out| group.on_copied(group.missing().expect("it lacks some"), out));

@@ -1,7 +1,8 @@
-//! `interval` durability: a leader answers a batch once a majority has it in memory. Pure, beside a `Group`.
+//! `interval` durability: a leader answers a batch once a majority has it in memory. This module is pure, and works beside a `Group`.
 //!
-//! Raft itself stays as it is. An entry is *decided* when a majority has it on disk, and only decided entries reach tables and the data of
-//! followers. So replicas never differ, whatever is lost. An entry is *answerable* earlier, when a majority has sent a receipt for it.
+//! Raft itself is unchanged. An entry is *committed* when a majority has it on disk, and only committed entries reach tables and the data
+//! of followers. So replicas never diverge, whatever is lost. An entry is *answerable* earlier, when a majority has sent a *receipt*, which
+//! says that it has the entry in memory.
 //!
 //! A replica puts a *mark* on its disk before its first receipt, and removes it when its log is synced. A replica that starts with the mark
 //! was killed, and is *in doubt*: it may have lost answered entries. It votes as if its log still ended at a *floor*, and does not stand
@@ -21,7 +22,7 @@
 //! | the group logs a record | `log` |
 //! | after each event of the group | `review`, `receipt`, and at the leader `answerable` |
 //! | the group is asked for a vote or a pre-vote, or is to stand for election | only if `lets_vote` |
-//! | now and then while `is_in_doubt` | `ask` |
+//! | periodically while `is_in_doubt` | `ask` |
 //! | another note arrives | `on_note` |
 
 use super::Group;
@@ -31,24 +32,24 @@ use super::seal::{Durable, Output, Seq};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use std::collections::BTreeMap;
 
-/// A leader takes no more batches while this many are undecided.
+/// A leader refuses batches while this many entries are uncommitted.
 pub(crate) const AHEAD_MAX: u64 = 1024;
-/// One of so many batches is synced at once. A follower applies all that a sync decides in one go, and sends no receipts meanwhile.
+/// Every 64th batch is synced at once. A follower applies all that one sync commits without a pause, and sends no receipts meanwhile.
 const SYNC_EVERY: u64 = 64;
 const _: () = assert!(4 * SYNC_EVERY <= AHEAD_MAX, "a leader goes on while a sync is under way");
-/// The first byte of a note. That of a `codec::Letter` is lower.
+/// The first byte of a note. The first byte of a `codec::Envelope` is lower.
 const NOTE: u8 = 0x40;
 
-/// What replicas say to each other beside the messages of Raft.
+/// The messages of `interval`, which replicas exchange beside those of Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Note {
     /// The leader of `term` wants receipts, or no longer does.
     Mode { term: u64, is_on: bool },
     /// The sender's log in memory equals that of the leader of `term` up to `index`.
     Receipt { term: u64, index: u64 },
-    /// "Where does your log end?"
+    /// Asks for the id of the receiver's last entry.
     AskLast { round: u64 },
-    /// `leads`: the term that the sender leads.
+    /// The answer to `AskLast`. `leads` is the term in which the sender leads, if it does.
     Last { round: u64, last: EntryId, leads: Option<u64> },
 }
 
@@ -70,7 +71,7 @@ impl Note {
         }
     }
 
-    /// None: the bytes are something else, such as a letter.
+    /// Returns `None` if the bytes are something else, such as an envelope.
     pub fn read(bytes: &[u8]) -> Result<Option<Note>, Malformed> {
         let reader = &mut Reader::new(bytes);
         if reader.u8()? != NOTE {
@@ -87,13 +88,13 @@ impl Note {
     }
 }
 
-/// What a replica that was killed has found out.
+/// What a replica in doubt has found out so far.
 #[derive(Clone, Debug)]
 struct Doubt {
-    /// It has sent no receipt in a later term.
+    /// The term in which the replica was killed. It has sent no receipt in a later term.
     term: u64,
     floor: EntryId,
-    /// The rounds of questions of this life, from the first to the current one.
+    /// The first and the current round of `AskLast` since this start.
     first_round: u64,
     round: u64,
     answers: BTreeMap<NodeId, EntryId>,
@@ -102,7 +103,7 @@ struct Doubt {
     newest_before: Option<EntryId>,
 }
 
-/// One replica's part in `interval`. The table above says who calls what.
+/// One replica's state for `interval`. The table at the top of this module says when to call what.
 #[derive(Clone, Debug)]
 pub struct Interval {
     doubt: Option<Doubt>,
@@ -112,8 +113,8 @@ pub struct Interval {
     term: Option<u64>,
     /// The term of the last record.
     logged_term: u64,
-    /// The place of the last record that has a new term or is no batch. Receipts wait for it: after a crash the replica must know its
-    /// term, and whom to ask.
+    /// The sequence of the last record that has a new term or is not a batch. Receipts wait until it is durable, because after a crash the
+    /// replica must know its term and the members.
     firm: Seq,
     /// Term and index of the last receipt.
     told: (u64, u64),
@@ -128,7 +129,7 @@ impl Interval {
         Interval { doubt, is_marked, term: None, logged_term: term, firm: 0, told: (0, 0) }
     }
 
-    /// The leader of `term` wants receipts; or nobody does.
+    /// Sets the term whose leader wants receipts, or `None` if no leader does.
     pub fn set_term(&mut self, term: Option<u64>) {
         self.term = term;
     }
@@ -148,7 +149,7 @@ impl Interval {
         self.is_marked = true;
     }
 
-    /// Ends the receipts. The mark may go once all that is logged by now is durable.
+    /// Stops sending receipts. The mark may be removed once all that is logged by now is durable.
     pub fn unmark(&mut self) {
         self.is_marked = false;
     }
@@ -157,7 +158,7 @@ impl Interval {
         self.is_marked && self.term == Some(term)
     }
 
-    /// Has `append` log a record, and tells it whether to sync at once. Returns the place behind the record.
+    /// Logs a record with `append`, whose argument says whether to sync at once. Returns the record's sequence.
     pub fn log<P, E>(&mut self, record: &Record<P>, append: impl FnOnce(bool) -> Result<Seq, E>) -> Result<Seq, E> {
         let batch = match record.change {
             Change::Entry { index, entry: Entry { data: Data::Batch(_), .. } } if record.term == self.logged_term => Some(index),
@@ -170,21 +171,21 @@ impl Interval {
         Ok(seq)
     }
 
-    /// Whether entries count here that are only in memory.
+    /// Whether this replica may count entries that are only in its memory.
     fn counts_memory<P: Clone>(&self, group: &Group<P>, durable: Durable) -> bool {
         self.is_on_in(group.term) && durable >= Durable::up_to(self.firm) && group.missing == 0
     }
 
     /// A new receipt for the leader. The group's records must have been logged.
     pub fn receipt<P: Clone>(&mut self, group: &Group<P>, durable: Durable) -> Option<(NodeId, Note)> {
-        let (term, index) = (group.term, group.verified);
+        let (term, index) = (group.term, group.match_index);
         let leader =
             group.leader.filter(|leader| *leader != group.me && self.counts_memory(group, durable) && (term, index) > self.told)?;
         self.told = (term, index);
         Some((leader, Note::Receipt { term, index }))
     }
 
-    /// At the leader: the index up to which entries may be answered. While the members change, only decided ones may.
+    /// At the leader: the index up to which entries may be answered. While the members change, only committed ones may.
     pub fn answerable<P: Clone>(&self, group: &Group<P>, durable: Durable) -> u64 {
         let is_early = self.counts_memory(group, durable) && group.is_ready() && group.is_settled();
         if is_early { group.received().max(group.commit) } else { group.commit }
@@ -205,8 +206,8 @@ impl Interval {
         self.doubt.as_ref().is_none_or(|doubt| last >= doubt.floor)
     }
 
-    /// The question of a replica in doubt, and the voters that have yet to answer it. A voter `is_excused` if it is given up, or if its
-    /// program sends no receipts.
+    /// The question of a replica in doubt, and the voters that have not answered it yet. A voter `is_excused` if it is being removed, or
+    /// runs a version that sends no receipts.
     pub fn ask<P: Clone>(&mut self, group: &Group<P>, is_excused: impl Fn(NodeId) -> bool) -> Option<(Note, Vec<NodeId>)> {
         let (doubt, members) = (self.doubt.as_mut()?, &group.members);
         let asked = || members.all().filter(|node| *node != group.me && members.is_voter(*node) && !is_excused(*node));
@@ -220,14 +221,14 @@ impl Interval {
         Some((Note::AskLast { round: doubt.round }, asked().filter(|node| !doubt.answers.contains_key(node)).collect()))
     }
 
-    /// A note from another replica. Returns the answer to it. `Note::Mode` is left to the caller, who lets it lapse.
+    /// Handles a note from another replica, and returns the answer. The caller handles `Note::Mode`, because the mode expires with time.
     pub fn on_note<P: Clone>(&mut self, group: &mut Group<P>, from: NodeId, note: Note, out: &mut Output<P>) -> Option<Note> {
         match (note, &mut self.doubt) {
             (Note::Receipt { term, index }, _) if term == group.term => group.on_receipt(from, index, out),
             (Note::AskLast { round }, _) => {
-                // A replica in doubt does not lead, and does not say so by standing for election.
+                // The sender is in doubt, so it does not lead. No pre-vote will reveal that, because it may not stand for election.
                 group.on_silent(from);
-                // A replica that cannot lead has counted only for entries that are decided, and nobody could elect its log.
+                // A replica that cannot lead has counted only for committed entries, and its log cannot win an election.
                 let last = if group.leads() || group.check_can_lead().is_ok() { group.last() } else { EntryId::default() };
                 return Some(Note::Last { round, last, leads: group.leads().then_some(group.term) });
             }
@@ -248,7 +249,7 @@ impl Interval {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::codec::read_letter;
+    use crate::raft::codec::read_envelope;
     use crate::raft::members::Members;
     use crate::raft::recover::Start;
     use std::rc::Rc;
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_keep_their_bytes_and_are_no_letters() {
+    fn notes_keep_their_bytes_and_are_no_envelopes() {
         let notes: [(Note, &[u8]); 5] = [
             (Note::Mode { term: 7, is_on: false }, &[0x40, 0, 7]),
             (Note::Mode { term: 7, is_on: true }, &[0x40, 1, 7]),
@@ -270,7 +271,7 @@ mod tests {
             let mut put = Vec::new();
             note.put(&mut put);
             assert_eq!((&put[..], Note::read(bytes)), (bytes, Ok(Some(note))));
-            assert!(read_letter(bytes).is_err() && Note::read(&[bytes, &[0]].concat()).is_err());
+            assert!(read_envelope(bytes).is_err() && Note::read(&[bytes, &[0]].concat()).is_err());
             assert!((0..bytes.len()).all(|len| Note::read(&bytes[..len]).is_err()));
         }
         assert!(Note::read(&[0, 1]) == Ok(None) && Note::read(&[0x40, 5, 0]).is_err());

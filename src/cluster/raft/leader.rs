@@ -1,26 +1,26 @@
-//! What a leader does: it sends entries, counts who has them, changes the members and hands over.
+//! The leader's part: log replication, the commit index, membership changes and leadership transfer.
 
 use super::interval::AHEAD_MAX;
 use super::members::Members;
 use super::message::{Body, Data, Entry, EntryId, Ignored, NodeId, Refused};
 use super::seal::{Output, Own, OwnPart, Promise};
-use super::{Group, Message, Planted, Role, UNDECIDED_MAX};
+use super::{Group, Message, Planted, Role, UNCOMMITTED_MAX};
 use crate::quorum::majority;
 use std::rc::Rc;
 
-/// Entries that a peer is sent before it answers. More than can be undecided, so only one that catches up has to wait.
-const UNANSWERED_MAX: u64 = 2 * UNDECIDED_MAX;
+/// How many entries a peer is sent before it has to answer. This is above `UNCOMMITTED_MAX`, so only a peer that catches up waits.
+const UNANSWERED_MAX: u64 = 2 * UNCOMMITTED_MAX;
 
 #[derive(Clone, Debug)]
 pub(super) struct Leadership {
-    /// The index of the term's first entry. Once it is decided, the leader knows everything that is.
-    began: u64,
+    /// The index of this term's first entry. Once it is committed, the leader's commit index covers all that earlier leaders committed.
+    first_index: u64,
     /// This replica's own log is durable up to here.
     durable: u64,
-    /// Rounds of `Group::confirm`.
+    /// The last round of `Group::confirm`.
     round: u64,
     stage: Stage,
-    /// The place of the configuration whose members `peers` has.
+    /// The index of the configuration from which `peers` was built.
     members_index: Option<u64>,
     peers: Vec<Peer>,
 }
@@ -28,9 +28,9 @@ pub(super) struct Leadership {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Leads,
-    /// Takes no more batches, to hand over when all are decided: to this node, or to any.
+    /// Refuses new batches, and hands over once all are committed: to this node, or with `None` to any voter.
     Finishes(Option<NodeId>),
-    /// Leads no more in this term, whatever happens.
+    /// Has stepped down, and never resumes in this term.
     Stopped {
         successor: NodeId,
     },
@@ -40,32 +40,45 @@ enum Stage {
 #[derive(Clone, Debug)]
 struct Peer {
     id: NodeId,
-    /// Its log may match before this entry. It does if `matched` says so.
-    from: u64,
-    /// The next entry to send.
-    next: u64,
-    /// Where `next` was when entries were last sent again. Answers to what was sent before that say nothing new.
+    /// The index from which entries are resent. The peer's log is assumed to match before it; `match_index` says how far that is known.
+    probe_index: u64,
+    /// The index of the next entry to send.
+    next_index: u64,
+    /// The highest `next_index` from which the leader has rewound. Rejections of entries that were sent before that are stale.
     resent: u64,
-    matched: u64,
-    /// As `matched`, and it lacked no data then. Only this counts.
-    counted: u64,
-    /// As `counted`, but perhaps only in its memory (`interval`). It falls when the peer has lost entries.
+    /// The peer's log is durable and equals the leader's up to here.
+    match_index: u64,
+    /// The highest match index that the peer reported while it had all data. Only this counts towards a majority.
+    counted_index: u64,
+    /// The same for entries that may be only in the peer's memory (`interval`). It falls when the peer has lost entries.
     received: u64,
+    /// The commit index that the peer has reported.
     commit: u64,
-    /// The last `all_have` that it was sent.
-    told: u64,
+    /// The last `min_match_index` that the peer was sent.
+    sent_min_match: u64,
     round: u64,
 }
 
 impl Peer {
-    /// Goes on with `next`, which was sent before.
-    fn go_back(&mut self, next: u64) {
-        self.resent = self.resent.max(self.next);
-        self.next = next;
+    /// Rewinds to an index that was sent before.
+    fn rewind(&mut self, next: u64) {
+        self.resent = self.resent.max(self.next_index);
+        self.next_index = next;
     }
 
     fn new(id: NodeId, next: u64) -> Peer {
-        Peer { id, from: next, next, resent: 0, matched: 0, counted: 0, received: 0, commit: 0, told: 0, round: 0 }
+        Peer {
+            id,
+            probe_index: next,
+            next_index: next,
+            resent: 0,
+            match_index: 0,
+            counted_index: 0,
+            received: 0,
+            commit: 0,
+            sent_min_match: 0,
+            round: 0,
+        }
     }
 }
 
@@ -78,29 +91,30 @@ pub enum Progress {
 }
 
 impl<P: Clone> Group<P> {
-    /// Puts a batch into the log. When `next_decided` returns this id, it is decided; if another entry has the index, it never will be.
+    /// Appends a batch to the log. The batch is committed when `next_committed` returns this id. If it returns another entry with the same
+    /// index, the batch never will be.
     pub fn propose(&mut self, batch: P, out: &mut Output<P>) -> Result<EntryId, Refused> {
-        self.propose_within(UNDECIDED_MAX, batch, out)
+        self.propose_within(UNCOMMITTED_MAX, batch, out)
     }
 
-    /// The same under `interval`, where up to `AHEAD_MAX` batches may be undecided.
+    /// The same under `interval`, where up to `AHEAD_MAX` batches may be uncommitted.
     pub fn propose_ahead(&mut self, batch: P, out: &mut Output<P>) -> Result<EntryId, Refused> {
         self.propose_within(AHEAD_MAX, batch, out)
     }
 
-    fn propose_within(&mut self, undecided_max: u64, batch: P, out: &mut Output<P>) -> Result<EntryId, Refused> {
+    fn propose_within(&mut self, uncommitted_max: u64, batch: P, out: &mut Output<P>) -> Result<EntryId, Refused> {
         self.leading()?;
         if !self.is_ready() {
             return Err(Refused::NotReady);
         }
-        if self.log.last_index() - self.commit >= undecided_max {
+        if self.log.last_index() - self.commit >= uncommitted_max {
             return Err(Refused::Full);
         }
         Ok(self.append_own(Data::Batch(batch), out))
     }
 
-    /// Asks a majority whether this node still leads, for reads that arrived before. They may be answered from applied data once
-    /// `confirmed` has reached the round that this returns.
+    /// Asks a majority whether this node still leads (thesis, section 6.4). Reads that arrived before this call may be answered from
+    /// applied data once `confirmed` has reached the returned round.
     pub fn confirm(&mut self, out: &mut Output<P>) -> Result<u64, Refused> {
         if !self.leads() {
             return Err(Refused::NotLeader { leader: self.leader });
@@ -112,7 +126,7 @@ impl<P: Clone> Group<P> {
         lead.round += 1;
         let round = lead.round;
         for to in self.members.all().filter(|node| *node != self.me && self.members.is_voter(*node)) {
-            self.say(to, Body::Confirm { round }, out);
+            self.send_now(to, Body::Confirm { round }, out);
         }
         Ok(round)
     }
@@ -127,8 +141,9 @@ impl<P: Clone> Group<P> {
         }
     }
 
-    /// Sends again what may be lost. True if all replicas have everything and know it: then the group is silent until something happens.
-    pub fn nudge(&mut self, out: &mut Output<P>) -> bool {
+    /// Sends each peer that is not up to date its unacknowledged entries, or else a heartbeat. Returns true if all peers have all entries
+    /// and know the commit index. The group then needs no heartbeats until something happens.
+    pub fn heartbeat(&mut self, out: &mut Output<P>) -> bool {
         self.log.shrink();
         let resumes = self.planted.has(Planted::ResumesAfterHandOver);
         let Role::Leader(lead) = &mut self.role else { return true };
@@ -136,7 +151,7 @@ impl<P: Clone> Group<P> {
             if resumes {
                 (lead.stage, self.leader) = (Stage::Leads, Some(self.me));
             }
-            self.free(successor, out);
+            self.send_freed(successor, out);
             return false;
         }
         let last = self.log.last_index();
@@ -144,33 +159,34 @@ impl<P: Clone> Group<P> {
         for at in 0..lead.peers.len() {
             let Role::Leader(lead) = &mut self.role else { break };
             let peer = &mut lead.peers[at];
-            if peer.counted < last || peer.commit < self.commit || peer.told < self.all_have {
+            if peer.counted_index < last || peer.commit < self.commit || peer.sent_min_match < self.min_match_index {
                 is_quiet = false;
-                peer.go_back(peer.from);
-                if peer.next > last { self.send_state(at, out) } else { self.send(at, out) }
+                peer.rewind(peer.probe_index);
+                if peer.next_index > last { self.send_heartbeat(at, out) } else { self.send_entries(at, out) }
             }
         }
         is_quiet
     }
 
-    /// Finishes the undecided batches and makes `to` the leader. Another call names another successor, until this node has stopped.
+    /// Transfers leadership to `to` once all batches are committed (thesis, section 3.10). A later call may name another successor, until
+    /// this node has stepped down.
     pub fn hand_over(&mut self, to: NodeId, out: &mut Output<P>) -> Result<(), Refused> {
         if !self.leads() {
             return Err(Refused::NotLeader { leader: self.leader });
         }
         let last = self.log.last_index();
         let Role::Leader(lead) = &mut self.role else { unreachable!("it leads") };
-        let is_ready = lead.peers.iter().any(|peer| peer.id == to && peer.counted + UNDECIDED_MAX >= last);
+        let is_ready = lead.peers.iter().any(|peer| peer.id == to && peer.counted_index + UNCOMMITTED_MAX >= last);
         if !is_ready || !self.members.is_voter(to) {
             return Err(Refused::CannotLead);
         }
         lead.stage = Stage::Finishes(Some(to));
-        self.go_on(out);
+        self.after_commit(out);
         Ok(())
     }
 
-    /// Makes `voters` the members, as the topology of `epoch` names them: new ones learn first, then a joint configuration leads over. Any
-    /// leader can go on where another stopped, so call it again and again.
+    /// Changes the voters to those that the topology of `epoch` names. New nodes join as learners, then a joint configuration follows. Call
+    /// this repeatedly until it is done. A new leader continues where the last one stopped.
     pub fn reconfigure(&mut self, epoch: u64, voters: &[NodeId], out: &mut Output<P>) -> Result<Progress, Refused> {
         let lead = self.leading()?;
         let now = &*self.members;
@@ -181,7 +197,7 @@ impl<P: Clone> Group<P> {
         if epoch < now.epoch && !self.planted.has(Planted::IgnoresEpoch) {
             return Err(Refused::OldEpoch { epoch: now.epoch });
         }
-        if self.commit < lead.began || self.members_index > self.commit || now.is_joint() {
+        if self.commit < lead.first_index || self.members_index > self.commit || now.is_joint() {
             return Ok(Progress::UnderWay);
         }
         if epoch == now.epoch {
@@ -189,8 +205,9 @@ impl<P: Clone> Group<P> {
         }
         let is_old = |node: &NodeId| now.voters.contains(node);
         let learners: Box<[NodeId]> = voters.iter().copied().filter(|node| !is_old(node)).collect();
-        // It has the entry that made it a learner, and is not far behind.
-        let is_ready = |peer: &Peer| peer.counted >= self.members_index && peer.counted + UNDECIDED_MAX >= self.log.last_index();
+        // A learner is ready if it has the entry that made it a learner and is not far behind.
+        let is_ready =
+            |peer: &Peer| peer.counted_index >= self.members_index && peer.counted_index + UNCOMMITTED_MAX >= self.log.last_index();
         let next = if voters.len() == now.voters.len() && learners.is_empty() {
             Members::new(epoch, voters)
         } else if learners != now.learners {
@@ -204,22 +221,25 @@ impl<P: Clone> Group<P> {
         Ok(Progress::UnderWay)
     }
 
-    /// Whether a node that has nothing may be given the data: it is a learner, and has acknowledged nothing. If it has lost what it had, it
-    /// must not keep its place, for it has forgotten its votes too. So this removes it, and `reconfigure` brings it back as a new learner.
+    /// Whether an empty node may be given the data. It may if it is a learner and has acknowledged nothing.
+    ///
+    /// Any other empty member has lost its disk, and with it its votes, so it must not stay a member. This call removes it, and
+    /// `reconfigure` brings it back as a new learner.
     pub fn admit_empty(&mut self, node: NodeId, out: &mut Output<P>) -> bool {
-        // It cannot be the successor. No follower has been freed yet, so the leader may go on.
+        // An empty node cannot be the successor. No follower has been freed yet, so the leader may resume.
         if let Role::Leader(lead) = &mut self.role
             && lead.stage == Stage::Finishes(Some(node))
         {
             lead.stage = Stage::Leads;
         }
         let Ok(lead) = self.leading() else { return false };
-        let (now, matched) = (&*self.members, lead.peers.iter().find(|peer| peer.id == node).map(|peer| peer.matched));
-        if self.commit < lead.began || self.members_index > self.commit || now.is_joint() {
+        let now = &*self.members;
+        let match_index = lead.peers.iter().find(|peer| peer.id == node).map(|peer| peer.match_index);
+        if self.commit < lead.first_index || self.members_index > self.commit || now.is_joint() {
             return false;
         }
         let without = |nodes: &[NodeId]| nodes.iter().copied().filter(|other| *other != node).collect();
-        let next = match matched {
+        let next = match match_index {
             Some(_) if now.is_voter(node) => Members { epoch: now.epoch.saturating_sub(1), next: without(&now.voters), ..now.clone() },
             Some(1..) => Members { learners: without(&now.learners), ..now.clone() },
             Some(0) => return true,
@@ -242,12 +262,12 @@ impl<P: Clone> Group<P> {
     /// At the leader: the other voters, each with the index up to which its log is known to be durable.
     pub fn followers(&self) -> impl Iterator<Item = (NodeId, u64)> {
         let peers = if let Role::Leader(lead) = &self.role { &lead.peers[..] } else { &[] };
-        peers.iter().filter(|peer| self.members.is_voter(peer.id)).map(|peer| (peer.id, peer.counted))
+        peers.iter().filter(|peer| self.members.is_voter(peer.id)).map(|peer| (peer.id, peer.counted_index))
     }
 
     /// Whether `propose` takes a batch now.
     pub fn has_room(&self) -> bool {
-        self.leading().is_ok() && self.is_ready() && self.log.last_index() - self.commit < UNDECIDED_MAX
+        self.leading().is_ok() && self.is_ready() && self.log.last_index() - self.commit < UNCOMMITTED_MAX
     }
 
     /// Whether `propose_ahead` takes a batch now.
@@ -255,23 +275,25 @@ impl<P: Clone> Group<P> {
         self.leading().is_ok() && self.is_ready() && self.log.last_index() - self.commit < AHEAD_MAX
     }
 
-    /// Whether it leads, and its data has everything that earlier leaders decided.
+    /// Whether this replica leads and has committed an entry of its own term, and with it all that earlier leaders committed.
     pub fn is_ready(&self) -> bool {
-        self.leads() && matches!(&self.role, Role::Leader(lead) if self.commit >= lead.began)
+        self.leads() && matches!(&self.role, Role::Leader(lead) if self.commit >= lead.first_index)
     }
 
-    /// It is elected. Its log is durable: the votes had to wait for that.
-    pub(super) fn lead(&mut self, out: &mut Output<P>) {
+    /// Becomes the leader. The log is durable, because the requests for votes waited for it.
+    pub(super) fn become_leader(&mut self, out: &mut Output<P>) {
         let last = self.log.last_index();
-        let lead = Leadership { began: last + 1, durable: last, round: 0, stage: Stage::Leads, members_index: None, peers: Vec::new() };
+        let lead =
+            Leadership { first_index: last + 1, durable: last, round: 0, stage: Stage::Leads, members_index: None, peers: Vec::new() };
         (self.role, self.leader, self.follows) = (Role::Leader(Box::new(lead)), Some(self.me), None);
         self.append_own(Data::Empty, out);
     }
 
-    /// Makes the list of peers that of the members. New ones begin with the last entry, and say so if they lack others.
-    fn meet_members(&mut self) {
+    /// Updates `peers` to the current configuration. A new peer is first sent the last entry, and rejects it if it lacks earlier ones.
+    fn update_peers(&mut self) {
         let Role::Leader(lead) = &mut self.role else { return };
-        let (members, next) = (&self.members, self.log.last_index());
+        let members = &self.members;
+        let next = self.log.last_index();
         if lead.members_index == Some(self.members_index) {
             return;
         }
@@ -288,51 +310,53 @@ impl<P: Clone> Group<P> {
 
     fn append_own(&mut self, data: Data<P>, out: &mut Output<P>) -> EntryId {
         self.push(Entry { term: self.term, data }, out);
-        self.meet_members();
+        self.update_peers();
         let last = self.log.last();
         match out.last_promise() {
             Some(Promise::Own(Own { term, what: OwnPart::Log(index) })) if *term == self.term => *index = last.index,
             _ => out.promise(Promise::Own(Own { term: self.term, what: OwnPart::Log(last.index) })),
         }
         let Role::Leader(lead) = &self.role else { unreachable!("only a leader appends its own") };
-        (0..lead.peers.len()).for_each(|at| self.send(at, out));
+        for at in 0..lead.peers.len() {
+            self.send_entries(at, out);
+        }
         last
     }
 
-    /// Sends a peer entries that it has not been sent; the next ones when it has answered.
-    fn send(&mut self, at: usize, out: &mut Output<P>) {
+    /// Sends a peer the entries from its `next_index` on, until `UNANSWERED_MAX` are unacknowledged.
+    fn send_entries(&mut self, at: usize, out: &mut Output<P>) {
         let Role::Leader(lead) = &mut self.role else { return };
         let peer = &mut lead.peers[at];
         let base = self.log.base();
-        while peer.next <= self.log.last_index() && peer.next < peer.from + UNANSWERED_MAX {
-            let index = peer.next - 1;
+        while peer.next_index <= self.log.last_index() && peer.next_index < peer.probe_index + UNANSWERED_MAX {
+            let index = peer.next_index - 1;
             let body = if let Some(term) = self.log.term_at(index) {
-                let entry = self.log.get(peer.next).cloned();
-                peer.told = self.all_have;
-                Body::Append { prev: EntryId { term, index }, entry, commit: self.commit, all_have: self.all_have }
+                let entry = self.log.get(peer.next_index).cloned();
+                peer.sent_min_match = self.min_match_index;
+                Body::Append { prev: EntryId { term, index }, entry, commit: self.commit, min_match_index: self.min_match_index }
             } else {
-                peer.next = base.index;
+                peer.next_index = base.index;
                 Body::Install { base, members: self.base_members.clone() }
             };
             out.messages.push((peer.id, Message { term: self.term, body }));
-            peer.next += 1;
+            peer.next_index += 1;
         }
     }
 
-    /// Tells a peer how far the leader is.
-    fn send_state(&mut self, at: usize, out: &mut Output<P>) {
+    /// Sends a peer a heartbeat: an `Append` without an entry, which carries the commit index.
+    fn send_heartbeat(&mut self, at: usize, out: &mut Output<P>) {
         let Role::Leader(lead) = &mut self.role else { return };
         let peer = &mut lead.peers[at];
-        peer.told = self.all_have;
-        let body = Body::Append { prev: self.log.last(), entry: None, commit: self.commit, all_have: self.all_have };
+        peer.sent_min_match = self.min_match_index;
+        let body = Body::Append { prev: self.log.last(), entry: None, commit: self.commit, min_match_index: self.min_match_index };
         out.messages.push((peer.id, Message { term: self.term, body }));
     }
 
-    /// Says to one that looks for a leader that there is one.
-    pub(super) fn greet(&mut self, node: NodeId, out: &mut Output<P>) {
+    /// Sends a heartbeat to a node that has asked for a pre-vote, so that it learns who leads.
+    pub(super) fn announce_leader(&mut self, node: NodeId, out: &mut Output<P>) {
         let Role::Leader(lead) = &self.role else { return };
         if let Some(at) = lead.peers.iter().position(|peer| peer.id == node) {
-            self.send_state(at, out);
+            self.send_heartbeat(at, out);
         }
     }
 
@@ -346,46 +370,46 @@ impl<P: Clone> Group<P> {
     pub(super) fn on_appended(
         &mut self,
         from: NodeId,
-        matched: u64,
+        match_index: u64,
         commit: u64,
-        is_whole: bool,
+        has_all_data: bool,
         out: &mut Output<P>,
     ) -> Result<(), Ignored> {
         let Some(at) = self.peer(from)? else { return Ok(()) };
-        if matched.max(commit) > self.log.last_index() {
+        if match_index.max(commit) > self.log.last_index() {
             return Err(Ignored::ImpossibleIndex);
         }
         let Role::Leader(lead) = &mut self.role else { return Ok(()) };
         let peer = &mut lead.peers[at];
-        peer.matched = peer.matched.max(matched);
+        peer.match_index = peer.match_index.max(match_index);
         peer.commit = peer.commit.max(commit);
-        if is_whole {
-            peer.counted = peer.counted.max(matched);
+        if has_all_data {
+            peer.counted_index = peer.counted_index.max(match_index);
         } else {
-            // It may know of entries that an earlier leader decided. It can copy them only when this replica has applied them.
-            self.commit = self.commit.max(commit.min(matched));
+            // The peer may know that an earlier leader committed more. It can copy that data only after this replica has applied it.
+            self.commit = self.commit.max(commit.min(match_index));
         }
-        peer.from = peer.matched.max(peer.received) + 1;
-        peer.next = peer.next.max(peer.from);
-        self.send(at, out);
-        self.advance(out);
+        peer.probe_index = peer.match_index.max(peer.received) + 1;
+        peer.next_index = peer.next_index.max(peer.probe_index);
+        self.send_entries(at, out);
+        self.advance_commit(out);
         Ok(())
     }
 
-    /// A peer has the log of this term up to `index` in memory. That decides nothing, but more entries may follow.
+    /// Notes that a peer has this term's log up to `index` in memory. That commits nothing, but allows more entries to be sent.
     pub(super) fn on_receipt(&mut self, from: NodeId, index: u64, out: &mut Output<P>) {
         let (Ok(Some(at)), Role::Leader(lead)) = (self.peer(from), &mut self.role) else { return };
         let peer = &mut lead.peers[at];
-        if (peer.received.max(peer.matched) + 1..=self.log.last_index()).contains(&index) {
-            (peer.received, peer.from, peer.next) = (index, index + 1, peer.next.max(index + 1));
-            self.send(at, out);
+        if (peer.received.max(peer.match_index) + 1..=self.log.last_index()).contains(&index) {
+            (peer.received, peer.probe_index, peer.next_index) = (index, index + 1, peer.next_index.max(index + 1));
+            self.send_entries(at, out);
         }
     }
 
     /// The index up to which a majority has the log, in memory or on disk; 0 if this node does not lead.
     pub(super) fn received(&self) -> u64 {
         let Role::Leader(lead) = &self.role else { return 0 };
-        let of_peer = |node| lead.peers.iter().find(|peer| peer.id == node).map_or(0, |peer| peer.received.max(peer.counted));
+        let of_peer = |node| lead.peers.iter().find(|peer| peer.id == node).map_or(0, |peer| peer.received.max(peer.counted_index));
         self.members.reached(|node| if node == self.me { self.log.last_index() } else { of_peer(node) })
     }
 
@@ -397,16 +421,17 @@ impl<P: Clone> Group<P> {
         }
         let Role::Leader(lead) = &mut self.role else { return Ok(()) };
         let peer = &mut lead.peers[at];
-        // If one entry does not match, neither do those behind it. The first answer is enough.
-        if prev + 1 == peer.from || prev >= peer.resent {
-            // It lacks what it has acknowledged: its disk has lied, or this answer is late. To know less of a peer is always safe.
-            if prev == peer.matched {
-                (peer.matched, peer.counted, peer.commit) = (0, 0, 0);
+        // If one entry is rejected, so are all that were sent after it. Only the first rejection matters.
+        if prev + 1 == peer.probe_index || prev >= peer.resent {
+            // The peer lacks an entry that it has acknowledged: its disk has lost it, or this answer is late. Lowering a match index is
+            // always safe.
+            if prev == peer.match_index {
+                (peer.match_index, peer.counted_index, peer.commit) = (0, 0, 0);
             }
-            peer.go_back(retry.max(peer.matched) + 1);
-            peer.from = peer.from.min(peer.next);
+            peer.rewind(retry.max(peer.match_index) + 1);
+            peer.probe_index = peer.probe_index.min(peer.next_index);
             peer.received = peer.received.min(retry);
-            self.send(at, out);
+            self.send_entries(at, out);
         }
         Ok(())
     }
@@ -424,18 +449,18 @@ impl<P: Clone> Group<P> {
     pub(super) fn on_own_log(&mut self, index: u64, out: &mut Output<P>) {
         if let Role::Leader(lead) = &mut self.role {
             lead.durable = lead.durable.max(index);
-            self.advance(out);
+            self.advance_commit(out);
         }
     }
 
-    /// Looks for what is decided now.
-    fn advance(&mut self, out: &mut Output<P>) {
+    /// Advances the commit index to what a majority has.
+    fn advance_commit(&mut self, out: &mut Output<P>) {
         let Role::Leader(lead) = &self.role else { return };
         if matches!(lead.stage, Stage::Stopped { .. }) {
             return;
         }
         let counted = |node| {
-            if node == self.me { lead.durable } else { lead.peers.iter().find(|peer| peer.id == node).map_or(0, |peer| peer.counted) }
+            if node == self.me { lead.durable } else { lead.peers.iter().find(|peer| peer.id == node).map_or(0, |peer| peer.counted_index) }
         };
         let reached = if self.planted.has(Planted::LearnerCounts) {
             let mut all: Vec<u64> = self.members.all().map(counted).collect();
@@ -444,20 +469,21 @@ impl<P: Clone> Group<P> {
         } else {
             self.members.reached(counted)
         };
-        self.all_have = lead.peers.iter().map(|peer| peer.matched).fold(lead.durable, u64::min).max(self.all_have);
+        self.min_match_index = lead.peers.iter().map(|peer| peer.match_index).fold(lead.durable, u64::min).max(self.min_match_index);
         // An entry of an older term can still be replaced, even if a majority has it (figure 8 of the paper).
         if reached > self.commit && (self.log.term_at(reached) == Some(self.term) || self.planted.has(Planted::CountsOldTerm)) {
             self.commit = reached;
         }
-        self.go_on(out);
+        self.after_commit(out);
     }
 
-    /// Steps that wait until something is decided: leaving a joint configuration, and handing over.
-    fn go_on(&mut self, out: &mut Output<P>) {
+    /// Takes the steps that wait for a commit: leaving a joint configuration, and handing over.
+    fn after_commit(&mut self, out: &mut Output<P>) {
         if self.members.is_joint() && (self.members_index <= self.commit || self.planted.has(Planted::LeavesJointEarly)) {
             self.append_own(Data::Members(Rc::new(self.members.after_joint())), out);
         }
-        let (me, last) = (self.me, self.log.last_index());
+        let me = self.me;
+        let last = self.log.last_index();
         let is_settled = self.members_index <= self.commit;
         let members = &self.members;
         let Role::Leader(lead) = &mut self.role else { return };
@@ -468,18 +494,18 @@ impl<P: Clone> Group<P> {
             stage => stage,
         };
         let Stage::Finishes(to) = lead.stage else { return };
-        let is_ready = |peer: &&Peer| peer.counted == last && self.members.is_voter(peer.id) && to.is_none_or(|to| to == peer.id);
+        let is_ready = |peer: &&Peer| peer.counted_index == last && self.members.is_voter(peer.id) && to.is_none_or(|to| to == peer.id);
         if self.commit == last
             && let Some(successor) = lead.peers.iter().find(is_ready).map(|peer| peer.id)
         {
             lead.stage = Stage::Stopped { successor };
             self.leader = None;
-            self.free(successor, out);
+            self.send_freed(successor, out);
         }
     }
 
-    /// Frees the followers for the successor.
-    fn free(&self, successor: NodeId, out: &mut Output<P>) {
-        self.members.all().filter(|node| *node != self.me).for_each(|to| self.say(to, Body::Freed { successor }, out));
+    /// Tells all followers that this leader has stepped down, and who the successor is.
+    fn send_freed(&self, successor: NodeId, out: &mut Output<P>) {
+        self.members.all().filter(|node| *node != self.me).for_each(|to| self.send_now(to, Body::Freed { successor }, out));
     }
 }

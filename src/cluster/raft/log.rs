@@ -1,11 +1,11 @@
-//! The part of a group's log that is in memory: undecided entries, and decided ones that other replicas may still lack.
+//! The part of a group's log that is in memory: uncommitted entries, and committed ones that other replicas may still lack.
 
 use super::message::{Entry, EntryId};
 use std::collections::VecDeque;
 
 #[derive(Clone, Debug)]
 pub(super) struct Log<P> {
-    /// The last entry that is no longer here. It is decided and applied.
+    /// The newest entry that has been dropped from memory. It is committed and applied.
     base: EntryId,
     entries: VecDeque<Entry<P>>,
 }
@@ -35,7 +35,7 @@ impl<P> Log<P> {
         self.entries.get(usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?)
     }
 
-    /// Of the entries that are here, and of the base.
+    /// The term of an entry in memory, or of the base.
     pub(super) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.base.index { Some(self.base.term) } else { self.get(index).map(|entry| entry.term) }
     }
@@ -48,13 +48,13 @@ impl<P> Log<P> {
         self.entries.push_back(entry);
     }
 
-    /// Removes the entry at `index`, which is behind the base, and all behind it.
+    /// Removes the entry at `index` and all later ones. `index` must be after the base.
     pub(super) fn truncate(&mut self, index: u64) {
-        assert!(index > self.base.index, "the base is decided");
+        assert!(index > self.base.index, "the base is committed");
         self.entries.truncate((index - self.base.index - 1) as usize);
     }
 
-    /// Moves the base over the oldest entry.
+    /// Drops the oldest entry, which becomes the base.
     pub(super) fn release_first(&mut self) -> Option<Entry<P>> {
         let entry = self.entries.pop_front()?;
         self.base = EntryId { term: entry.term, index: self.base.index + 1 };
@@ -68,7 +68,7 @@ impl<P> Log<P> {
         }
     }
 
-    /// Each with its index, from the newest on.
+    /// The entries with their indexes, newest first.
     pub(super) fn newest_first(&self) -> impl Iterator<Item = (u64, &Entry<P>)> {
         self.entries.iter().enumerate().rev().map(|(at, entry)| (self.base.index + 1 + at as u64, entry))
     }

@@ -1,5 +1,5 @@
-//! Who belongs to a group, and what a majority of them is. While a change is under way the configuration is *joint*: a decision needs a
-//! majority of the old voters and one of the new (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", section 6).
+//! The members of a group, and what counts as a majority. During a membership change the configuration is *joint*: a commit or an election
+//! needs a majority of the old voters and a majority of the new ones (section 6 of the Raft paper).
 
 use super::message::NodeId;
 use crate::quorum;
@@ -10,9 +10,9 @@ pub struct Members {
     /// The epoch of the topology that named the newest voters.
     pub epoch: u64,
     pub(crate) voters: Box<[NodeId]>,
-    /// The voters that are to follow; empty unless the configuration is joint.
+    /// The new voters; empty unless the configuration is joint.
     pub(crate) next: Box<[NodeId]>,
-    /// Get all entries, but have no vote and count for nothing.
+    /// Learners receive all entries, but do not vote and do not count towards a majority.
     pub(crate) learners: Box<[NodeId]>,
 }
 
@@ -30,7 +30,7 @@ impl Members {
         self.voters.contains(&node) || self.next.contains(&node)
     }
 
-    /// Whether `node` decides everything by itself.
+    /// Whether `node` is the only voter.
     pub fn is_alone(&self, node: NodeId) -> bool {
         !self.is_joint() && *self.voters == [node]
     }
@@ -54,7 +54,7 @@ impl Members {
         is_majority(&self.voters) && (!self.is_joint() || is_majority(&self.next))
     }
 
-    /// The configuration behind a joint one.
+    /// The configuration that follows a joint one.
     pub(super) fn after_joint(&self) -> Members {
         Members::new(self.epoch, &self.next)
     }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 /// A node of the topology.
 pub type NodeId = u64;
 
-/// Where an entry stands in the log. The order is that of the election rule: the later term is newer, then the higher index.
+/// The term and index of an entry. Ids are ordered as elections compare logs: by term, then by index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
     pub term: u64,
@@ -16,10 +16,10 @@ pub struct EntryId {
 /// What an entry holds. `P` is a batch of changes; it should be cheap to clone, like an `Rc`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Data<P> {
-    /// A new leader's first entry, with which everything before it is decided.
+    /// A new leader's no-op entry. Committing it commits all earlier entries.
     Empty,
     Batch(P),
-    /// Takes effect as soon as it is in the log.
+    /// A configuration. It takes effect as soon as it is in the log.
     Members(Rc<Members>),
 }
 
@@ -29,12 +29,12 @@ pub struct Entry<P> {
     pub data: Data<P>,
 }
 
-/// What a group appends to the log of its core. Each record also repeats the small facts, so the newest one has them all.
+/// What a group appends to the log on disk. Every record repeats term, vote and commit index, so the newest record has them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record<P> {
     pub term: u64,
     pub vote: Option<NodeId>,
-    /// All entries up to this index are decided, provided that this record is durable.
+    /// All entries up to this index are committed, provided that this record is durable.
     pub commit: u64,
     /// Data of entries up to this index may be missing here (`Group::missing`); 0 if none is.
     pub missing: u64,
@@ -44,12 +44,12 @@ pub struct Record<P> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change<P> {
     None,
-    /// Replaces another entry at this index, and then also everything behind it.
+    /// An entry. If the log has a different entry at this index, that one and all later ones are dropped.
     Entry {
         index: u64,
         entry: Entry<P>,
     },
-    /// The log is empty and goes on behind `base`.
+    /// The log is emptied, and continues after `base`.
     Base {
         base: EntryId,
         members: Rc<Members>,
@@ -58,57 +58,58 @@ pub enum Change<P> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message<P> {
-    /// The sender's term; in an answer to `AskPreVote` the asker's.
+    /// The sender's term; in an answer to `RequestPreVote` the asker's.
     pub term: u64,
     pub body: Body<P>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body<P> {
-    /// "Would you vote for me?" Changes nothing at the receiver.
-    AskPreVote {
+    /// Asks whether the receiver would vote for the sender. The receiver's term and vote do not change.
+    RequestPreVote {
         last: EntryId,
     },
     PreVote,
-    /// `is_successor`: the last leader named the sender, so nobody has to protect that leader.
-    AskVote {
+    /// `is_successor`: the last leader named the sender as its successor, so leases need not protect that leader.
+    RequestVote {
         last: EntryId,
         is_successor: bool,
     },
     Vote,
-    /// The entry behind `prev`, or none: then it only tells how far the leader is. All replicas have everything up to `all_have`.
+    /// AppendEntries, with the entry after `prev`. Without an entry it is a heartbeat. All replicas have the log up to `min_match_index`.
     Append {
         prev: EntryId,
         entry: Option<Entry<P>>,
         commit: u64,
-        all_have: u64,
+        min_match_index: u64,
     },
-    /// The leader no longer has the entries that the receiver lacks. The log goes on behind `base`, the data comes another way.
+    /// InstallSnapshot without the data, for a receiver that lacks entries which the leader has dropped. The log continues after `base`,
+    /// and the data is copied separately.
     Install {
         base: EntryId,
         members: Rc<Members>,
     },
-    /// The sender's log is durable and equals the leader's up to `matched`.
+    /// Acknowledges an `Append` or `Install`. The sender's log is durable and equals the leader's up to `match_index`.
     Appended {
-        matched: u64,
+        match_index: u64,
         commit: u64,
-        is_whole: bool,
+        has_all_data: bool,
     },
-    /// The sender's log does not have the leader's entry at `prev`. It may match at `retry`.
+    /// Rejects an `Append`: the sender's log lacks the leader's entry at `prev`. It may match at `retry`.
     Mismatch {
         prev: u64,
         retry: u64,
     },
-    /// The sender's term is newer than that of a request.
+    /// Rejects a request of an older term.
     Newer,
-    /// "Do you still follow me?" for reads.
+    /// Asks whether the receiver still follows the sender, before the sender answers reads.
     Confirm {
         round: u64,
     },
     Confirmed {
         round: u64,
     },
-    /// The leader has stopped for good in this term, and `successor` should stand for election now.
+    /// The sender will not lead in this term any more. For `successor` this is the thesis's TimeoutNow: it starts an election at once.
     Freed {
         successor: NodeId,
     },
@@ -128,25 +129,25 @@ pub enum Ignored {
     FromItself,
     /// An answer from a node that was not asked.
     UnknownSender,
-    /// Terms that contradict each other, or one that no number of elections leads to.
+    /// The terms contradict each other, or one is too far ahead to come from elections.
     ImpossibleTerm,
     ImpossibleIndex,
     /// Two nodes claim to lead in one term.
     TwoLeaders,
-    /// It would change an entry that is decided.
-    ChangesDecided,
+    /// It would change an entry that is committed.
+    ChangesCommitted,
 }
 
-/// Why a group does not do what its own node asks for.
+/// Why a group refuses a call of its own node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// `leader` is the last one that was heard of, if it is not known to be gone.
+    /// `leader` is the last known leader, unless it is known to be gone.
     NotLeader { leader: Option<NodeId> },
-    /// Too many batches are undecided; try again when one is decided.
+    /// Too many batches are uncommitted; try again when one is committed.
     Full,
-    /// The leader has yet to decide its first entry. Until then its data may lack what others decided.
+    /// The leader has not committed its first entry yet. Until then its data may lack what earlier leaders committed.
     NotReady,
-    /// Another node takes the group over.
+    /// Leadership is being transferred to another node.
     HandingOver,
     /// The node has no vote, or lacks data, so it cannot lead.
     CannotLead,
@@ -154,7 +155,7 @@ pub enum Refused {
     OldEpoch { epoch: u64 },
     /// It leads already.
     Leads,
-    /// There are none, or one is there twice.
+    /// The list of voters is empty or names a node twice.
     BadVoters,
 }
 
@@ -168,7 +169,7 @@ pub enum Corrupt {
     TwoVotes {
         term: u64,
     },
-    /// Entries are missing behind `after`.
+    /// Entries are missing after the index `after`.
     Gap {
         after: u64,
     },

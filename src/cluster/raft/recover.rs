@@ -1,4 +1,4 @@
-//! A group's state from what the disk has, and the records that replace older ones in the log.
+//! Recovery of a group from its records on disk, and the records that make older ones unnecessary.
 
 use super::log::Log;
 use super::members::Members;
@@ -11,11 +11,11 @@ use crate::plant::Plant;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// What the data itself says of the group: it lies beside the data and changes with it.
+/// The state of the group as of the applied data. It is stored with the data and changes with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Start {
-    /// The last entry that the data includes. If there was data before the group, begin at index 1: then replicas that join know that
-    /// the log alone is not enough.
+    /// The last entry that the data includes. If there was data before the group, begin at index 1. Joining replicas then know that the log
+    /// alone is not enough.
     pub applied: EntryId,
     /// The configuration as of that entry; empty for a replica that has yet to hear from the group.
     pub members: Rc<Members>,
@@ -32,7 +32,7 @@ impl<P> Replay<P> {
     fn put(&mut self, index: u64, entry: Entry<P>) {
         let at = index.checked_sub(self.first).map_or(usize::MAX, |at| usize::try_from(at).unwrap_or(usize::MAX));
         if at > self.entries.len() {
-            // Older records are gone. They were applied, or stand further behind once more.
+            // The records in between are gone. Their entries were applied, or are logged again further on.
             self.first = index;
             self.entries.clear();
         } else if self.entries.get(at).is_some_and(|old| old.term == entry.term) {
@@ -43,7 +43,7 @@ impl<P> Replay<P> {
         self.entries.push_back(entry);
     }
 
-    /// The entries behind `start`.
+    /// The entries after `start`.
     fn behind(mut self, start: EntryId) -> Result<VecDeque<Entry<P>>, Corrupt> {
         if self.entries.is_empty() {
             return Ok(self.entries);
@@ -76,8 +76,8 @@ impl<P: Clone> Group<P> {
             log: Log::new(applied),
             commit: applied.index,
             applied: applied.index,
-            verified: applied.index,
-            all_have: 0,
+            match_index: applied.index,
+            min_match_index: 0,
             missing: 0,
             logged: 0,
             members: members.clone(),
@@ -87,8 +87,8 @@ impl<P: Clone> Group<P> {
         }
     }
 
-    /// A group as it was when the last of `records` became durable. They come in the order in which they were appended. Those from before
-    /// the last `relog` may be missing.
+    /// Recovers a group from its durable records, in the order in which they were appended. Records from before the last `relog` may be
+    /// missing.
     pub fn recover(me: NodeId, start: Start, records: impl IntoIterator<Item = Record<P>>) -> Result<Group<P>, Corrupt> {
         let mut start = start;
         let (mut term, mut vote, mut commit, mut missing) = (0, None, 0, 0);
@@ -127,12 +127,12 @@ impl<P: Clone> Group<P> {
             group.log.push(entry);
         }
         group.commit = commit.clamp(group.applied, group.log.last_index());
-        group.verified = group.commit;
+        group.match_index = group.commit;
         Ok(group)
     }
 
-    /// What to store with the data once it includes everything that `next_decided` returned. `None` while the log is behind the group:
-    /// data on disk must not be ahead of it.
+    /// What to store with the data once it includes all that `next_committed` returned. `None` while records are not durable yet, because
+    /// data on disk must not be ahead of the log.
     #[cfg(test)]
     pub(crate) fn start(&self, durable: Durable) -> Option<Start> {
         if durable < Durable::up_to(self.logged) {
@@ -142,7 +142,7 @@ impl<P: Clone> Group<P> {
         Some(Start { applied, members: self.members_at(self.applied).clone() })
     }
 
-    /// Takes up a term and a vote that were stored beside the log, whose records of them may be gone.
+    /// Restores a term and a vote that were stored outside the log. The log's own records of them may be gone.
     pub fn remember(&mut self, (term, vote): (u64, Option<NodeId>)) {
         if term > self.term {
             (self.term, self.vote) = (term, vote);
@@ -151,7 +151,7 @@ impl<P: Clone> Group<P> {
         }
     }
 
-    /// Logs again all that is not in the data. Once this is durable, and `start` with the data, older records may go.
+    /// Logs the term, the vote and all unapplied entries again. Older records may be dropped once these and the data's `Start` are durable.
     pub fn relog(&self, out: &mut Output<P>) {
         out.records.push(self.record(Change::None));
         for index in self.applied + 1..=self.log.last_index() {

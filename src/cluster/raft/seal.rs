@@ -1,15 +1,17 @@
-//! "Durable before said" as types. What a replica promises (votes, terms, acknowledgements, and what its own log counts for)
-//! leaves a group only as `Sealed`, and `Sealed` opens only with a `Durable` that covers everything that the group had logged by then.
+//! Types that enforce Raft's rule that state is on disk before a message depends on it.
+//!
+//! A *promise* is a vote, a term, an acknowledgement, or the leader's own count towards a majority. It leaves a group only as `Sealed`.
+//! `Sealed` opens only with a `Durable` that covers all that the group had logged by then.
 //!
 //! `Output` → `Group::persist` appends the records and returns the promises, sealed → `Sealed::open` when the log has been flushed.
 
 use super::message::{Message, NodeId, Record};
 use std::vec::Drain;
 
-/// A place in the log of a core, as the engine counts.
+/// The sequence of a record in the log on disk.
 pub(crate) type Seq = u64;
 
-/// The proof that the log of this core is durable up to a place. Make it from what the log says, and nowhere else.
+/// Proof that the log is durable up to a sequence. Build it only from what the log reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Durable(Seq);
 
@@ -34,7 +36,7 @@ impl<P> Sealed<P> {
         self.after
     }
 
-    /// The promise, or itself again if the log is not there yet.
+    /// Returns the promise, or `self` again if the log is not durable far enough.
     pub fn open(self, durable: Durable) -> Result<Promise<P>, Sealed<P>> {
         if self.after <= durable.0 { Ok(self.promise) } else { Err(self) }
     }
@@ -65,10 +67,10 @@ pub(super) enum OwnPart {
     Log(u64),
 }
 
-/// What events of one group lead to. Use it again and again, but for one group at a time until `Group::persist`.
+/// The records and messages that events produce. It can be reused, but serves one group at a time until `Group::persist`.
 #[derive(Debug)]
 pub struct Output<P> {
-    /// These promise nothing and may leave at once.
+    /// Messages that need not wait for the log.
     pub messages: Vec<(NodeId, Message<P>)>,
     pub(super) records: Vec<Record<P>>,
     promises: Vec<Sealed<P>>,

@@ -1,13 +1,13 @@
 //! Runs of the checker, bugs that it has to find, bad input, and the size of a group.
 //!
-//! `RINGKV_SEEDS=0..100000 cargo test -p ringkv --lib cluster::raft::tests::decided` runs other seeds than the usual ones.
+//! `RINGKV_SEEDS=0..100000 cargo test -p ringkv-cluster raft::tests::committed` runs other seeds than the usual ones.
 
 use super::checker::{Batch, ROUNDS_MAX, THEMES, Theme, World};
 use super::members::Members;
 use super::message::{Body, Change, Corrupt, Data, Entry, EntryId, Message, NodeId, Record, Refused};
 use super::recover::Start;
 use super::seal::{Durable, Output, Promise, Sealed, Seq};
-use super::{Group, INDEX_MAX, Planted, UNDECIDED_MAX};
+use super::{Group, INDEX_MAX, Planted, UNCOMMITTED_MAX};
 use ringkv_base::prng::{Prng, seeds};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -15,15 +15,18 @@ use std::rc::Rc;
 const PLANTED_SEEDS: u64 = 400;
 
 #[test]
-fn decided_entries_stay_and_faults_end() {
-    let (mut decided, mut leaders, mut rounds, mut seen) = (0, 0, 0, BTreeMap::new());
+fn committed_entries_stay_and_faults_end() {
+    let (mut committed, mut leaders, mut rounds, mut seen) = (0, 0, 0, BTreeMap::new());
     for seed in seeds(1200) {
         let theme = THEMES[(seed % THEMES.len() as u64) as usize];
         let world = World::new(seed, theme, None).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         world.seen.iter().for_each(|(what, times)| *seen.entry(*what).or_insert(0) += times);
-        (decided, leaders, rounds) = (decided + world.decided.len(), leaders + world.leaders.len(), rounds.max(world.rounds));
+        (committed, leaders, rounds) = (committed + world.committed.len(), leaders + world.leaders.len(), rounds.max(world.rounds));
     }
-    assert!(decided > 20_000 && leaders > 2000 && rounds < ROUNDS_MAX, "{decided} entries, {leaders} leaders, {rounds} rounds, {seen:?}");
+    assert!(
+        committed > 20_000 && leaders > 2000 && rounds < ROUNDS_MAX,
+        "{committed} entries, {leaders} leaders, {rounds} rounds, {seen:?}"
+    );
     assert!(seen.len() == 10 && seen.values().all(|times| *times > 100), "{seen:?}");
 }
 
@@ -46,7 +49,7 @@ fn a_killed_replica_that_votes_is_found() {
 }
 
 #[test]
-fn decided_entries_stay_when_a_joining_node_loses_its_disk() {
+fn committed_entries_stay_when_a_joining_node_loses_its_disk() {
     let mut seen = BTreeMap::new();
     for seed in seeds(200) {
         let world = World::with_wipes(seed, false).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
@@ -57,7 +60,7 @@ fn decided_entries_stay_when_a_joining_node_loses_its_disk() {
 }
 
 /// Schedules that few seeds have. The node loses its disk while a leader hands over to it (1018, 1244); while it leads, and only a learner
-/// has its last entries (59659); while the other follower lacks data that the leader does not know to be decided (94898, 251208).
+/// has its last entries (59659); while the other follower lacks data that the leader does not know to be committed (94898, 251208).
 #[test]
 fn a_group_goes_on_whenever_a_joining_node_loses_its_disk() {
     for seed in [1018, 1244, 59659, 94898, 251208] {
@@ -67,7 +70,7 @@ fn a_group_goes_on_whenever_a_joining_node_loses_its_disk() {
 
 #[test]
 fn the_same_seed_gives_the_same_history() {
-    let history = |seed| World::new(seed, Theme::Any, None).run().map(|world| (world.decided, world.leaders)).ok();
+    let history = |seed| World::new(seed, Theme::Any, None).run().map(|world| (world.committed, world.leaders)).ok();
     assert!((0..10).all(|seed| history(seed).is_some() && history(seed) == history(seed)));
 }
 
@@ -107,13 +110,13 @@ fn garbage(prng: &mut Prng, group: &Group<Batch>) -> (NodeId, Message<Batch>) {
     let data = if other.term % 2 == 0 { Data::Batch(other.index) } else { Data::Members(members.clone()) };
     let entry = Some(Entry { term: other.term, data }).filter(|_| at.index % 2 == 0);
     let body = match prng.below(13) {
-        0 => Body::AskPreVote { last: at },
+        0 => Body::RequestPreVote { last: at },
         1 => Body::PreVote,
-        2 => Body::AskVote { last: at, is_successor: true },
+        2 => Body::RequestVote { last: at, is_successor: true },
         3 => Body::Vote,
-        4..7 => Body::Append { prev: at, entry, commit: other.index, all_have: other.term },
+        4..7 => Body::Append { prev: at, entry, commit: other.index, min_match_index: other.term },
         7 => Body::Install { base: at, members },
-        8 => Body::Appended { matched: at.index, commit: other.index, is_whole: true },
+        8 => Body::Appended { match_index: at.index, commit: other.index, has_all_data: true },
         9 => Body::Mismatch { prev: at.index, retry: other.index },
         10 => Body::Newer,
         11 => Body::Confirmed { round: at.index },
@@ -140,7 +143,7 @@ fn settle(group: &mut Group<Batch>, out: &mut Output<Batch>, logged: &mut Seq) {
         }
     }
     out.messages.clear();
-    while group.next_decided().is_some() {}
+    while group.next_committed().is_some() {}
 }
 
 #[test]
@@ -163,7 +166,7 @@ fn garbage_from_peers_does_no_harm() {
                 match step % 10 {
                     0 => _ = group.campaign(&mut out),
                     1 => _ = group.propose(step, &mut out),
-                    2 => _ = group.nudge(&mut out),
+                    2 => _ = group.heartbeat(&mut out),
                     3 => _ = group.reconfigure(step, &[1, 2 + step % 3], &mut out),
                     4 => _ = group.on_silent(from),
                     _ => {}
@@ -180,11 +183,11 @@ fn alone() -> (Group<Batch>, Output<Batch>) {
 }
 
 #[test]
-fn a_group_alone_decides_when_its_log_is_durable() {
+fn a_group_alone_commits_when_its_log_is_durable() {
     let (mut group, mut out) = alone();
     group.campaign(&mut out).expect("it may lead");
     settle(&mut group, &mut out, &mut 0);
-    let ids: Vec<EntryId> = (0..UNDECIDED_MAX).map(|batch| group.propose(batch, &mut out).expect("there is room")).collect();
+    let ids: Vec<EntryId> = (0..UNCOMMITTED_MAX).map(|batch| group.propose(batch, &mut out).expect("there is room")).collect();
     assert_eq!(group.propose(9, &mut out), Err(Refused::Full));
     let mut records = Vec::new();
     let sealed = group.persist(&mut out, |record| {
@@ -193,16 +196,16 @@ fn a_group_alone_decides_when_its_log_is_durable() {
     });
     let sealed = sealed.expect("it cannot fail").next().expect("its own log counts");
     let sealed = sealed.open(Durable::up_to(17)).expect_err("the last record is not durable");
-    assert!(group.next_decided().is_none() && sealed.after() == 18);
+    assert!(group.next_committed().is_none() && sealed.after() == 18);
     let Ok(Promise::Own(own)) = sealed.open(Durable::up_to(18)) else { panic!("it is durable") };
     group.on_durable(own, &mut out);
-    assert!(ids.iter().all(|id| group.next_decided().is_some_and(|(decided, _)| decided == *id)));
+    assert!(ids.iter().all(|id| group.next_committed().is_some_and(|(committed, _)| committed == *id)));
     assert!(out.messages.is_empty());
     assert_eq!(
         (group.reconfigure(2, &[], &mut out), group.reconfigure(2, &[1, 1], &mut out)),
         (Err(Refused::BadVoters), Err(Refused::BadVoters))
     );
-    // After a restart it knows what was decided from the records alone.
+    // After a restart it knows what was committed from the records alone.
     let start = Start { applied: EntryId { term: 1, index: 1 }, members: group.members().clone() };
     let group = Group::recover(1, start, records).expect("sound records");
     assert_eq!((group.commit(), group.last().index), (9, 9));

@@ -1,4 +1,4 @@
-//! Decided entries go to the engine, and leave the log once tables have them.
+//! Applies committed entries to the engine, and releases them from the log once tables have them.
 
 use super::{Over, Replica};
 use crate::folder::Start;
@@ -14,25 +14,25 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// While a copy is sent, and so long after it, so many times more entries are kept in memory.
+/// While a copy is sent and for `HELD` after it, `HELD_FACTOR` times as many bytes of entries are kept in memory.
 const HELD: Duration = Duration::from_secs(30);
 const HELD_FACTOR: usize = 4;
 /// What an entry takes in memory beside its records.
 const ENTRY_BYTES: usize = 64;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// An entry that the engine has.
+/// An entry that has been applied to the engine.
 #[derive(Clone)]
 struct Covered {
     id: EntryId,
-    /// The engine's last record up to there.
+    /// The sequence of the engine's last record as of this entry.
     last: Seq,
     members: Rc<Members>,
 }
 
-/// What the engine has of the log.
+/// How far the log has been applied and flushed.
 pub(super) struct Applied {
-    /// From the entry that `START` names on. Never empty.
+    /// The applied entries, from the one that `START` names on. Never empty.
     covered: RefCell<VecDeque<Covered>>,
     /// Tables have the engine's records up to here.
     pub flushed: Cell<Seq>,
@@ -53,14 +53,14 @@ impl Applied {
         self.covered.borrow().back().expect("never empty").clone()
     }
 
-    /// The index of an entry up to which the log has the engine's record `seq`. None: that is not decided.
+    /// The index of an applied entry at or before which the log has the engine's record `seq`. `None` if that record is not committed.
     pub(crate) fn index_of(&self, seq: Seq) -> Option<u64> {
         let covered = self.covered.borrow();
         let found = covered.get(covered.partition_point(|covered| covered.last < seq));
         found.or(covered.back().filter(|_| seq <= self.flushed.get())).map(|covered| covered.id.index)
     }
 
-    /// The last entry of which tables have everything, if it is a new one.
+    /// The last entry that is completely in tables, if that has advanced since the last call.
     fn take_flushed(&self) -> Option<Covered> {
         let mut covered = self.covered.borrow_mut();
         let at = covered.partition_point(|covered| covered.last <= self.flushed.get()).checked_sub(1).filter(|at| *at > 0)?;
@@ -70,11 +70,12 @@ impl Applied {
 }
 
 impl Replica {
-    /// Brings what is decided to the engine, as far as it has room. The timer brings the rest.
+    /// Applies committed entries while the engine has memory for them. The timer applies the rest later.
     pub(super) fn apply(&self) {
-        let (engine, mut upto) = (self.engine(), None);
+        let engine = self.engine();
+        let mut upto = None;
         while self.is_serving.get() || engine.has_memory() {
-            let next = self.state.borrow_mut().group.next_decided().map(|(id, data)| (id, data.clone()));
+            let next = self.state.borrow_mut().group.next_committed().map(|(id, data)| (id, data.clone()));
             let Some((id, data)) = next else { break };
             let mut covered = Covered { id, ..self.applied.newest() };
             let mut bytes = ENTRY_BYTES;
@@ -90,12 +91,15 @@ impl Replica {
             self.applied.covered.borrow_mut().push_back(covered);
             self.keep(id.index, bytes);
         }
-        upto.iter().for_each(|upto| engine.decide(*upto));
+        if let Some(upto) = upto {
+            engine.decide(upto);
+        }
     }
 
     /// Gives the engine the records that it lacks. Returns the sequence of the batch's last one.
     fn take_batch(&self, payload: &Payload) -> Result<Seq, EngineError> {
-        let (engine, mut taken) = (self.engine(), Ok(0));
+        let engine = self.engine();
+        let mut taken = Ok(0);
         let has = engine.last();
         let read = read_batch(payload, |seq, record| {
             if taken.is_ok() {
@@ -105,9 +109,10 @@ impl Replica {
         read.map_err(|what| EngineError::corrupt("an entry of the databases' log", 0, what)).and(taken)
     }
 
-    /// Keeps an applied entry for others, and forgets the oldest beyond the bound.
+    /// Keeps an applied entry in memory for replicas that lag, and forgets the oldest entries beyond the bound.
     fn keep(&self, index: u64, bytes: usize) {
-        let (Applied { kept, kept_bytes, held_until, .. }, config) = (&self.applied, &self.setup.plan.engine);
+        let Applied { kept, kept_bytes, held_until, .. } = &self.applied;
+        let config = &self.setup.plan.engine;
         let most = config.memtable_bytes.max(config.wal_segment_bytes / 8) * if self.io.now() < held_until.get() { HELD_FACTOR } else { 1 };
         // The newest always stays: the slower follower may not have been sent it yet.
         while kept_bytes.get() > most
@@ -120,12 +125,12 @@ impl Replica {
         kept_bytes.set(kept_bytes.get() + bytes);
     }
 
-    /// A replica copies the data, and will need the entries behind it.
+    /// Keeps more entries for a while: a replica is copying the data, and will need the entries after the copy.
     pub(crate) fn hold_entries(&self) {
         self.applied.held_until.set(self.io.now().plus(HELD));
     }
 
-    /// Where a replica would begin whose tables have all that this engine has.
+    /// The `Start` of a replica whose tables have all entries that were applied here.
     pub(crate) fn start(&self) -> Start {
         self.start_at(&self.applied.newest())
     }
@@ -135,7 +140,7 @@ impl Replica {
         Start { ballot, is_marked, applied: entry.id, members: (*entry.members).clone(), ..self.begun.clone() }
     }
 
-    /// Only one task at a time writes `START`.
+    /// Replaces `START`. Only one task at a time may do so.
     pub(super) async fn write_start(&self, start: Start) -> Result<(), EngineError> {
         start.write(&self.io, &self.setup.plan.data).await?;
         self.written.replace(start);
@@ -164,7 +169,8 @@ impl Replica {
     }
 
     async fn note_start(&self, entry: &Covered) -> Result<(), EngineError> {
-        // Others may have decided the entry first. Until the log has it, entries that it replaces could come back after a crash.
+        // Other replicas may have committed the entry before it is durable here. Until it is, a crash could bring back entries that it
+        // replaced.
         self.log.wait(self.log.last()).await?;
         let released = {
             let places = &mut self.state.borrow_mut().places;
@@ -177,7 +183,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Puts all entries into tables, also those that it does not know to be decided: a leader that is lost may have answered them.
+    /// Puts all entries into tables, even those not known to be committed. A lost leader may have answered them.
     pub(crate) async fn store_whole_log(&self) -> Result<(), EngineError> {
         let (engine, entries): (_, Vec<_>) = (self.engine(), self.state.borrow().group.unapplied().cloned().collect());
         for data in entries {
@@ -191,7 +197,7 @@ impl Replica {
         engine.flush().await
     }
 
-    /// The next life begins there, with an empty log. This one's log is closed.
+    /// Makes the next life begin at `start`, with an empty log. This life's log must be closed.
     pub(crate) async fn begin_anew_at(&self, start: Start) -> Result<(), EngineError> {
         self.write_start(Start { released: self.log.last(), ballot: self.start().ballot, ..start }).await
     }

@@ -1,5 +1,5 @@
-//! `interval` durability: answers before the disk. `cluster::raft::interval` decides; this gives it the setting, the mark in `START`, and
-//! clocks.
+//! `interval` durability: the leader answers before its entries are on disk. `ringkv_cluster::raft::interval` holds the rules; this module
+//! gives them the setting, the mark in `START`, and clocks.
 //!
 //! The leader's `appendfsync` counts for the whole group. Followers send receipts for as long as the leader keeps asking for them.
 
@@ -17,35 +17,35 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Answers wait once the oldest undecided entry is this old. It is under `INTERVAL_MS_MAX`, since an answer takes a moment to arrive.
+/// Answers wait once the oldest uncommitted entry is this old. It is under `INTERVAL_MS_MAX`, since an answer takes a moment to arrive.
 const AHEAD: Duration = Duration::from_millis(INTERVAL_MS_MAX * 9 / 10);
-/// How often a leader tells that it wants receipts.
+/// How often a leader repeats that it wants receipts.
 const TELL_EVERY: Duration = Duration::from_millis(GRANTED.as_millis() as u64 / 4);
 /// How often a replica in doubt asks the others.
 const ASK_EVERY: Duration = Duration::from_millis(40);
-/// After so long in doubt it tells the operator whom it waits for, and stops waiting for a node that is being removed.
+/// After this long in doubt, a replica warns the operator, and stops waiting for a node that is being removed.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// An entry of this leader that is not decided.
-struct Undecided {
+/// An entry of this leader that is not committed.
+struct Uncommitted {
     index: u64,
-    /// The engine's last record in it.
+    /// The sequence of the engine's last record in this entry.
     last: Seq,
     since: Mono,
 }
 
 #[derive(Default)]
 pub(super) struct Early {
-    /// Whether the setting says `interval`. It is there once this node serves.
+    /// Tells whether the setting is `interval`. It is set once this node serves.
     is_asked: OnceCell<Box<dyn Fn() -> bool>>,
-    undecided: RefCell<VecDeque<Undecided>>,
-    /// The index of the last entry that was answered before it was decided.
+    uncommitted: RefCell<VecDeque<Uncommitted>>,
+    /// The index of the last entry that was answered before it was committed.
     pub answered: Cell<u64>,
     tell_at: Cell<Mono>,
     /// When the leader last asked for receipts.
     told_at: Cell<Mono>,
     ask_at: Cell<Mono>,
-    /// When it first asked the others, and whether it has warned since.
+    /// When the replica in doubt first asked the others, and whether it has warned the operator since.
     doubts_since: Cell<Option<Mono>>,
     has_warned: Cell<bool>,
 }
@@ -65,36 +65,36 @@ impl Replica {
         state.interval.term().is_some() && self.is_asked_early()
     }
 
-    /// Whether it may have lost entries that were answered.
+    /// Whether this replica may have lost entries that were answered.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.state.borrow().interval.is_in_doubt()
     }
 
-    /// Whether a crash has left it free to vote for a log that ends at `last`.
+    /// Whether the replica may vote for a log that ends at `last`, given what it may have lost in a crash.
     pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
         self.state.borrow().interval.lets_vote(last) || self.planted == Some(Planted::KilledVotes)
     }
 
-    /// The engine's records so far are in the entry at `index`.
+    /// Notes that the entry at `index` ends with the engine's newest record.
     pub(super) fn note_proposed(&self, index: u64) {
-        self.early.undecided.borrow_mut().push_back(Undecided { index, last: self.engine().last(), since: self.io.now() });
+        self.early.uncommitted.borrow_mut().push_back(Uncommitted { index, last: self.engine().last(), since: self.io.now() });
     }
 
     /// After each event of the group: sends a receipt, or lets the engine answer what a majority has in memory.
-    pub(super) fn go_ahead(&self) {
+    pub(super) fn advance_interval(&self) {
         let answerable = {
             let (state, durable) = (&mut *self.state.borrow_mut(), Durable::up_to(self.log.durable()));
             state.interval.review(&state.group);
             if let Some((leader, receipt)) = state.interval.receipt(&state.group, durable) {
-                self.lines.tell(leader, &receipt);
+                self.lines.send_note(leader, &receipt);
             }
-            let undecided = &mut *self.early.undecided.borrow_mut();
-            undecided.drain(..undecided.partition_point(|entry| entry.index <= state.group.commit()));
-            if !self.is_early(state) || undecided.front().is_none_or(|oldest| self.io.read_clock().since(oldest.since) >= AHEAD) {
+            let uncommitted = &mut *self.early.uncommitted.borrow_mut();
+            uncommitted.drain(..uncommitted.partition_point(|entry| entry.index <= state.group.commit()));
+            if !self.is_early(state) || uncommitted.front().is_none_or(|oldest| self.io.read_clock().since(oldest.since) >= AHEAD) {
                 return;
             }
             let index = state.interval.answerable(&state.group, durable);
-            let newest = undecided.iter().rev().find(|entry| entry.index <= index);
+            let newest = uncommitted.iter().rev().find(|entry| entry.index <= index);
             newest.filter(|entry| entry.index > self.early.answered.get()).map(|entry| (entry.index, entry.last))
         };
         if let Some((index, last)) = answerable {
@@ -103,8 +103,8 @@ impl Replica {
         }
     }
 
-    /// A note from another replica.
-    pub(crate) fn hear_note(&self, from: NodeId, note: Note) {
+    /// Handles a note from another replica.
+    pub(crate) fn on_note(&self, from: NodeId, note: Note) {
         if self.is_over() {
             return;
         }
@@ -116,7 +116,9 @@ impl Replica {
             return;
         }
         self.drive_all(|State { group, interval, out, .. }| {
-            interval.on_note(group, from, note, out).iter().for_each(|answer| self.lines.tell(from, answer));
+            if let Some(answer) = interval.on_note(group, from, note, out) {
+                self.lines.send_note(from, &answer);
+            }
         });
     }
 
@@ -129,10 +131,10 @@ impl Replica {
         }
     }
 
-    /// At each tick.
+    /// Called at each tick: renews or expires the mode, and repeats the question of a replica in doubt.
     pub(super) fn keep_early_time(&self, now: Mono) {
         if self.leader() == Some(self.me) {
-            self.tell_mode(now);
+            self.announce_mode(now);
         } else if now.since(self.early.told_at.get()) > GRANTED {
             self.set_early_term(None);
         }
@@ -142,8 +144,9 @@ impl Replica {
         }
     }
 
-    /// An older program sends no receipts, and would fall behind a leader that goes ahead. So would a new member.
-    fn tell_mode(&self, now: Mono) {
+    /// Tells the followers whether to send receipts. The mode is off during a membership change, or if a member runs an older version. A
+    /// new or an older member would fall behind a leader that answers early.
+    fn announce_mode(&self, now: Mono) {
         let (term, is_settled, was_on) = {
             let State { group, interval, .. } = &*self.state.borrow();
             (group.term(), group.is_settled(), interval.term() == Some(group.term()))
@@ -153,14 +156,15 @@ impl Replica {
         self.set_early_term(is_on.then_some(term));
         if is_on != was_on || is_on && now >= self.early.tell_at.get() {
             self.early.tell_at.set(now.plus(TELL_EVERY));
-            members.all().filter(|node| *node != self.me).for_each(|node| self.lines.tell(node, &Note::Mode { term, is_on }));
+            members.all().filter(|node| *node != self.me).for_each(|node| self.lines.send_note(node, &Note::Mode { term, is_on }));
         }
     }
 
     fn ask_for_last(&self, now: Mono) {
         let Early { doubts_since, has_warned, .. } = &self.early;
         doubts_since.set(doubts_since.get().or(Some(now)));
-        let (is_late, placement) = (doubts_since.get().is_some_and(|since| now.since(since) > PATIENCE), self.setup.nodes.placement());
+        let is_late = doubts_since.get().is_some_and(|since| now.since(since) > PATIENCE);
+        let placement = self.setup.nodes.placement();
         let is_removed = |node| placement.as_ref().is_some_and(|it| is_late && (!it.nodes.contains(&node) || it.leaving == Some(node)));
         let is_excused = |node| self.lines.is_older(node) || is_removed(node) && !self.lines.is_up(node);
         let asked = {
@@ -168,7 +172,7 @@ impl Replica {
             interval.ask(group, is_excused)
         };
         let Some((question, nodes)) = asked else { return };
-        nodes.iter().for_each(|node| self.lines.tell(*node, &question));
+        nodes.iter().for_each(|node| self.lines.send_note(*node, &question));
         let silent: Vec<String> = nodes.iter().filter(|node| !self.lines.is_up(**node)).map(NodeId::to_string).collect();
         if is_late && !silent.is_empty() && self.leader().is_none() && !has_warned.replace(true) {
             self.setup.host.warn(&format!(
@@ -184,7 +188,7 @@ impl Replica {
         self.state.borrow().interval.wants_mark()
     }
 
-    /// Writes `START` as it is, but with the mark if it had none, and the other way round.
+    /// Sets or clears the mark in `START`, and changes nothing else.
     pub(super) async fn change_mark(&self) -> Result<(), EngineError> {
         let is_marked = !self.written.borrow().is_marked;
         if !is_marked {
@@ -199,7 +203,8 @@ impl Replica {
         Ok(())
     }
 
-    /// The log is closed, so this life has lost nothing. The mark stays only for what an earlier one may have lost.
+    /// Removes the mark after the log was closed, since this life has lost nothing. The mark stays if an earlier life may have lost
+    /// entries.
     pub(crate) async fn remove_mark(&self) -> Result<(), EngineError> {
         if self.written.borrow().is_marked && !self.is_in_doubt() { self.change_mark().await } else { Ok(()) }
     }

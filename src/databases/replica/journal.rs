@@ -1,4 +1,4 @@
-//! The leader's side of the log. Its engine has its own writes at once; those of one or more turns become one entry.
+//! The leader's side of the log. Its engine applies writes at once, and the writes of one or more turns become one entry.
 
 use super::{Over, Replica};
 use crate::Planted;
@@ -7,13 +7,13 @@ use ringkv_engine::format::wal::RECORD_BYTES_MAX;
 use ringkv_engine::log::Journal;
 use ringkv_engine::{EngineError, Seq};
 
-/// Writers wait while so many bytes wait for an entry.
+/// Writers wait while this many bytes have not been proposed yet.
 const PENDING_BYTES_MAX: usize = 2 << 20;
-/// Entries that are not answered. One is written while the next travels; more would only make them smaller.
-const UNDECIDED_MAX: u64 = 2;
+/// How many entries may be unanswered. One is written while the next is on the network; more would only make each entry smaller.
+const UNCOMMITTED_MAX: u64 = 2;
 /// What an entry takes in the log beside its records, and room for a vote behind it.
 const ENTRY_BYTES: usize = 1024;
-/// The log takes no more entries at this share of its room.
+/// The log refuses entries when it is this full.
 const FULL: f64 = 0.95;
 
 impl Replica {
@@ -33,7 +33,7 @@ impl Replica {
 
 impl Journal for Replica {
     fn admits(&self, bytes: usize) -> Result<(), EngineError> {
-        // The rest is for what is written beside the records.
+        // The last 1/32 of an entry is reserved for `Engine::write_beside`.
         let (pending, most) = (self.state.borrow().pending.len(), self.entry_bytes_max() / 32 * 31);
         if bytes > most {
             return Err(EngineError::TooLarge);
@@ -80,9 +80,11 @@ impl Journal for Replica {
         if state.pending.is_empty() {
             return;
         }
-        let (group, is_early) = (&state.group, self.is_early(&state));
-        let (last, answered) = (group.last().index, group.commit().max(self.early.answered.get()));
-        if last - answered >= UNDECIDED_MAX || !if is_early { group.has_room_ahead() } else { group.has_room() } {
+        let group = &state.group;
+        let is_early = self.is_early(&state);
+        let last = group.last().index;
+        let answered = group.commit().max(self.early.answered.get());
+        if last - answered >= UNCOMMITTED_MAX || !if is_early { group.has_room_ahead() } else { group.has_room() } {
             return;
         }
         match self.log.may_append(state.pending.len() + ENTRY_BYTES) {
@@ -95,7 +97,7 @@ impl Journal for Replica {
                 self.drive(|group, out| _ = group.propose_ahead(payload, out).expect("the group has room"));
             }
             Err(EngineError::Overloaded) => {}
-            // The engine has writes that can never be decided.
+            // The engine has writes that can never be committed.
             Err(_) => self.end(Over::Resigned),
         }
     }

@@ -1,15 +1,15 @@
-//! What a replica does by the clock: leases, elections, changes of members, hand-over, and the time by which keys expire.
+//! A replica's timers: leases, heartbeats, elections, membership changes, hand-over, and the clock by which keys expire.
 //!
-//! **The group's clock.** An engine reclaims values that have expired, but an entry that it has yet to get may give them another deadline.
-//! So a follower's wall clock is held at the newest stamp that it has applied. A leader's goes on only while it has its lease. A new leader
-//! begins no earlier than the last one can have got, so an expired key does not come back.
+//! **The group's clock.** An engine reclaims expired values, but an entry that it has not applied yet may extend their deadline. So a
+//! follower's wall clock is held at the newest timestamp that it has applied. A leader's clock advances only while it has its lease. A new
+//! leader's clock starts no earlier than the last leader's can have reached, so an expired key does not come back.
 
 use super::{Over, Replica};
 use crate::Planted;
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::time::{Mono, WallMs, hlc_ms};
 use ringkv_cluster::lease::GRANTED;
-use ringkv_cluster::raft::codec::Letter;
+use ringkv_cluster::raft::codec::Envelope;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::race;
@@ -18,35 +18,35 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(20);
-/// While a hand-over or the engine is waited for.
+/// The tick during a hand-over, or while committed entries wait for the engine.
 const QUICK_TICK: Duration = Duration::from_millis(1);
 /// How often a leader asks for leases.
 const ASK_EVERY: Duration = Duration::from_millis(GRANTED.as_millis() as u64 / 4);
-/// How often it repeats what may be lost, and looks whether the members are to change.
-const NUDGE_EVERY: Duration = Duration::from_millis(400);
-/// Between two attempts to be elected, and up to as much again. It grows with each attempt: a slow disk needs time for its vote.
+/// How often a leader calls `Group::heartbeat`.
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(400);
+/// The election timeout is random, between this and twice this. It grows with each failed term, because a slow disk needs time for a vote.
 const CAMPAIGN_MS: u64 = 100;
 const CAMPAIGN_MS_MAX: u64 = 1000;
-/// A leader that hears no majority for this long gives up. Where their connections are broken, it waits only as long as a lease lasts.
+/// A leader that hears from no majority for this long resigns. If it has no connections to a majority, it waits only for `GRANTED`.
 const ALONE_MAX: Duration = Duration::from_secs(3);
-/// A leader that resigns waits so long for a successor.
+/// A leader that resigns waits at most this long for a successor.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
-/// How far a leader's clock may go on until it is looked at again.
+/// How far a leader's wall clock may advance before its lease is checked again.
 const AHEAD_MS: u64 = 250;
 
 #[derive(Default)]
 pub(super) struct Timers {
     ask_at: Cell<Mono>,
-    nudge_at: Cell<Mono>,
-    /// None while it follows a leader.
+    heartbeat_at: Cell<Mono>,
+    /// When the next election starts. `None` while the replica may not stand.
     campaign_at: Cell<Option<Mono>>,
-    /// The term in which it last had a leader.
+    /// The term in which the replica became free to stand for election.
     led_term: Cell<Option<u64>>,
-    /// It resigns, and its life ends by then.
+    /// Set if the replica resigns: its life ends by then.
     resigns_by: Cell<Option<Mono>>,
-    /// It leads, and has no connections to a majority.
+    /// Whether the replica leads but has no connections to a majority.
     is_alone: Cell<bool>,
-    /// When the last leader was heard, and what its clock showed.
+    /// When the last leader's lease request arrived, and the wall clock that it carried.
     pub leader_clock: Cell<Option<(Mono, WallMs)>>,
 }
 
@@ -57,7 +57,7 @@ impl Replica {
             if let Some(why) = self.engine().stopped().or_else(|| self.setup.host.folder_trouble()) {
                 return self.end(Over::Failed(EngineError::Stopped(why)));
             }
-            // A full log takes nothing, and then nothing else leads to a flush.
+            // A full log refuses writes, so no write would trigger the flush that frees it.
             self.engine().flush_if_due();
             self.drive(|_, _| ());
             self.set_clock();
@@ -85,7 +85,7 @@ impl Replica {
         self.set_clock();
     }
 
-    /// See the module.
+    /// Bounds the wall clock, as described at the top of this module.
     pub(super) fn set_clock(&self) {
         if self.is_serving.get() {
             if self.has_lease() && self.setup.host.clock_trouble().is_none() {
@@ -106,7 +106,7 @@ impl Replica {
         self.timers.resigns_by.get().is_some() || self.is_over()
     }
 
-    /// This leader could answer nothing now, so new clients are better told which nodes are missing.
+    /// Whether this leader has no connections to a majority. New clients are then told which nodes are missing.
     pub(crate) fn is_alone(&self) -> bool {
         self.timers.is_alone.get()
     }
@@ -119,8 +119,8 @@ impl Replica {
         let now = self.io.read_clock();
         self.timers.ask_at.set(now.plus(ASK_EVERY));
         let wall_ms = self.io.wall_ms().max(self.io.host_wall_ms());
-        let ask = Letter::Ask { ask: self.state.borrow().leases.ask(now), wall_ms };
-        self.members().all().filter(|node| *node != self.me).for_each(|node| self.lines.say(node, &ask));
+        let ask = Envelope::Ask { ask: self.state.borrow().leases.ask(now), wall_ms };
+        self.members().all().filter(|node| *node != self.me).for_each(|node| self.lines.send(node, &ask));
     }
 
     fn lead(&self, now: Mono) {
@@ -143,9 +143,9 @@ impl Replica {
         if !self.has_lease() {
             self.drive(|group, out| _ = group.confirm(out));
         }
-        if is_renewed || now >= self.timers.nudge_at.get() {
-            self.timers.nudge_at.set(now.plus(NUDGE_EVERY));
-            self.drive(|group, out| _ = group.nudge(out));
+        if is_renewed || now >= self.timers.heartbeat_at.get() {
+            self.timers.heartbeat_at.set(now.plus(HEARTBEAT_EVERY));
+            self.drive(|group, out| _ = group.heartbeat(out));
         }
         match (self.timers.resigns_by.get(), self.setup.nodes.placement()) {
             (Some(by), _) if now >= by => self.end(Over::Resigned),
@@ -155,7 +155,7 @@ impl Replica {
         }
     }
 
-    /// Names the follower with the longest log, once all writes are decided and answered.
+    /// Hands over to the live follower with the longest log, once all writes are answered.
     fn hand_over(&self) {
         let heard = self.state.borrow().group.followers().filter(|(node, _)| self.has_heard(*node, 2 * ASK_EVERY)).max_by_key(|it| it.1);
         match heard {

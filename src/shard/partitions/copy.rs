@@ -181,7 +181,7 @@ impl Partitions {
             let applied = Applied { whole_at: state.applied.whole_at, dropped: state.applied.dropped, ..first };
             drop(state);
             self.begin_anew(replica, applied);
-            self.drive(replica, |group, out| group.meet(leader, term, out));
+            self.drive(replica, |group, out| group.recognize_leader(leader, term, out));
             self.work.copies.update(|copies| copies + 1);
         }
         Some(())

@@ -3,7 +3,7 @@
 use super::row::Moment;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::{Mono, WallMs};
-use ringkv_cluster::lease::Vouchers;
+use ringkv_cluster::lease::LeaseAcks;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Encoded cells by namespace and key, each with the number of its batch; 0: it is applied.
@@ -39,7 +39,7 @@ pub(crate) struct Lead {
     indexes: VecDeque<u64>,
     /// Of the newest batch.
     pub moment: Moment,
-    pub vouchers: Vouchers,
+    pub vouchers: LeaseAcks,
     /// Since when it hands the group over. It takes no more requests.
     pub handing_since: Option<Mono>,
     /// From when on there may be something to sweep.

@@ -12,8 +12,8 @@ use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::record::core_of;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::lease::{Era, GRANTED, Leases};
-use ringkv_cluster::raft::codec::{Letter, put_letter, read_letter};
+use ringkv_cluster::lease::{GRANTED, Generation, Leases};
+use ringkv_cluster::raft::codec::{Envelope, put_envelope, read_envelope};
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_wire::peer::Message;
 use std::cell::{Cell, RefCell};
@@ -104,8 +104,8 @@ impl Partitions {
     }
 
     /// The era of this core's promise to the leader of a vnode.
-    pub(super) fn vouches(&self, leader: NodeId, vnode: u32) -> Option<Era> {
-        self.post.leases.borrow().vouches(self.io.read_clock(), name_of(self.core_at(leader, vnode)))
+    pub(super) fn vouches(&self, leader: NodeId, vnode: u32) -> Option<Generation> {
+        self.post.leases.borrow().granted_to(self.io.read_clock(), name_of(self.core_at(leader, vnode)))
     }
 
     /// As `Leases::lets_vote`.
@@ -121,11 +121,11 @@ impl Partitions {
         holds || self.is_planted(Planted::PartitionIgnoresLease)
     }
 
-    pub(super) fn send_letter(&self, to: NodeId, vnode: u32, letter: &Letter) {
+    pub(super) fn send_letter(&self, to: NodeId, vnode: u32, letter: &Envelope) {
         self.post_letter(self.core_at(to, vnode), vnode, letter);
     }
 
-    fn post_letter(&self, at: At, vnode: u32, letter: &Letter) {
+    fn post_letter(&self, at: At, vnode: u32, letter: &Envelope) {
         let Some(cluster) = &self.cluster else { return };
         let mut outboxes = self.post.outboxes.borrow_mut();
         let out = outboxes.entry((at.node, at.core)).or_default();
@@ -137,7 +137,7 @@ impl Partitions {
         put_varint(out, vnode.into());
         let start = out.len() + size_of::<u32>();
         out.resize(start, 0);
-        put_letter(out, letter);
+        put_envelope(out, letter);
         let len = (out.len() - start) as u32;
         out[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
         if out.len() >= MESSAGE_BYTES {
@@ -158,7 +158,7 @@ impl Partitions {
     pub(super) fn beat(&self) {
         let Some(cluster) = &self.cluster else { return };
         let (topology, mut known) = (cluster.topology(), self.post.peers.take());
-        let ask = Letter::Ask { ask: self.post.leases.borrow().ask(self.io.read_clock()), wall_ms: 0 };
+        let ask = Envelope::Ask { ask: self.post.leases.borrow().ask(self.io.read_clock()), wall_ms: 0 };
         for node in topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != self.me) {
             // Vnodes go round the cores of both nodes, so the first few of this core meet all.
             let vnodes = (u32::from(self.core())..self.node.vnodes).step_by(self.node.cores.into()).take(cluster.cores_of(node).into());
@@ -183,16 +183,16 @@ impl Partitions {
         }
         while !reader.is_empty() {
             let (vnode, len) = (reader.varint()?, reader.u32()?);
-            match read_letter(reader.take(len as usize)?)? {
-                Letter::Ask { ask, .. } => {
+            match read_envelope(reader.take(len as usize)?)? {
+                Envelope::Ask { ask, .. } => {
                     self.note_start(from, ask.start);
                     let grant = self.post.leases.borrow_mut().on_ask(self.io.read_clock(), name_of(from), ask);
-                    self.post_letter(from, 0, &Letter::Grant(grant));
+                    self.post_letter(from, 0, &Envelope::Grant(grant));
                 }
-                Letter::Grant(grant) => self.post.leases.borrow_mut().on_grant(self.io.read_clock(), name_of(from), grant),
+                Envelope::Grant(grant) => self.post.leases.borrow_mut().on_grant(self.io.read_clock(), name_of(from), grant),
                 // Both nodes must agree on the cores that have the group, or their leases would not cover it.
-                Letter::Raft { era, message } if self.is_here(vnode) && self.core_at(from.node, vnode as u32) == from => {
-                    self.hear(&self.meet(vnode as u32), from.node, era, message);
+                Envelope::Raft { generation, message } if self.is_here(vnode) && self.core_at(from.node, vnode as u32) == from => {
+                    self.hear(&self.meet(vnode as u32), from.node, generation, message);
                 }
                 _ => {}
             }

@@ -8,9 +8,9 @@ use super::stored::{Applied, Stored, outside};
 use crate::common::leaders::Seat;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::lease::Era;
+use ringkv_cluster::lease::Generation;
 use ringkv_cluster::raft::Group;
-use ringkv_cluster::raft::codec::{Letter, Payload};
+use ringkv_cluster::raft::codec::{Envelope, Payload};
 use ringkv_cluster::raft::message::{Body, Change, Corrupt, Entry, EntryId, Message, NodeId};
 use ringkv_cluster::raft::seal::{Durable, Output, Promise, Sealed};
 use ringkv_io::signal::Signal;
@@ -216,19 +216,19 @@ impl Partitions {
 
     fn say(&self, vnode: u32, group: &Group<Payload>, to: NodeId, message: Message<Payload>) {
         let follows = group.follows() == Some(to) && message.term == group.term();
-        let era = if follows { self.vouches(to, vnode) } else { None };
-        self.send_letter(to, vnode, &Letter::Raft { era, message });
+        let generation = if follows { self.vouches(to, vnode) } else { None };
+        self.send_letter(to, vnode, &Envelope::Raft { generation, message });
     }
 
     /// A message from another replica.
-    pub(super) fn hear(&self, replica: &Rc<Replica>, from: NodeId, era: Option<Era>, message: Message<Payload>) {
+    pub(super) fn hear(&self, replica: &Rc<Replica>, from: NodeId, generation: Option<Generation>, message: Message<Payload>) {
         let (is_stuck, chore, dropped) = {
             let state = &mut *replica.state.borrow_mut();
             if state.chore == Some(Chore::Dropping) || state.journal.is_stuck && state.promises.len() >= PROMISES_MAX {
                 return;
             }
             if let Some(lead) = state.lead.as_mut().filter(|lead| lead.term == message.term) {
-                lead.vouchers.told(message.term, from, era);
+                lead.vouchers.on_ack(message.term, from, generation);
             }
             (state.journal.is_stuck, state.chore, state.applied.dropped)
         };
@@ -237,20 +237,22 @@ impl Partitions {
             _ if is_newcomer => matches!(message.body, Body::Append { .. } | Body::Install { .. }),
             // An entry without room is as if it were lost: it comes again.
             Body::Append { entry: Some(_), .. } => !is_stuck && chore.is_none(),
-            Body::AskPreVote { last } => {
+            Body::RequestPreVote { last } => {
                 self.drive(replica, |group, out| group.disclaim(from, out));
                 last >= dropped && self.is_free_for(replica, from)
             }
             // A successor was named by the leader that holds the lease.
-            Body::AskVote { last, is_successor } => last >= dropped && (is_successor || self.is_free_for(replica, from)),
+            Body::RequestVote { last, is_successor } => last >= dropped && (is_successor || self.is_free_for(replica, from)),
             _ => true,
         };
         if !is_heard {
             return;
         }
         let lags = self.drive(replica, |group, out| match message.body {
-            _ if is_newcomer => group.meet(from, message.term, out),
-            Body::Install { base, .. } if message.term >= group.term() && group.lacks(base) => group.meet(from, message.term, out),
+            _ if is_newcomer => group.recognize_leader(from, message.term, out),
+            Body::Install { base, .. } if message.term >= group.term() && group.lacks(base) => {
+                group.recognize_leader(from, message.term, out)
+            }
             // An error says that the sender is broken. What is decided here stays as it is.
             _ => {
                 let _ = group.on_message(from, message, out);
@@ -277,8 +279,8 @@ impl Partitions {
         let (vnode, group) = (replica.token_range.vnode, &replica.state.borrow().group);
         let is_free = self.lets_vote(vnode, group.follows(), candidate);
         if let Some(holder) = group.follows().filter(|holder| !is_free && *holder != candidate && self.hears(*holder, vnode)) {
-            let message = Message { term: group.term(), body: Body::AskPreVote { last: group.last() } };
-            self.send_letter(holder, vnode, &Letter::Raft { era: None, message });
+            let message = Message { term: group.term(), body: Body::RequestPreVote { last: group.last() } };
+            self.send_letter(holder, vnode, &Envelope::Raft { generation: None, message });
         }
         is_free
     }

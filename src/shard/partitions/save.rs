@@ -126,7 +126,7 @@ impl Partitions {
             let bytes = ENTRY_BYTES + if let Data::Batch(payload) = &entry.data { payload.len() } else { 0 };
             kept.push_back((index, bytes));
             self.work.kept_bytes.update(|all| all + bytes);
-            group.next_decided();
+            group.next_committed();
         }
         journal.garbage.clear();
         (journal.logged, state.applied) = (logged - taken, stored.applied);
@@ -141,7 +141,7 @@ impl Partitions {
     pub(super) fn trim(&self, state: &mut State) {
         let (State { group, kept, held_until, .. }, all) = (state, &self.work.kept_bytes);
         if group.has_applied_all() {
-            group.next_decided();
+            group.next_committed();
         }
         let most = self.memory_bytes / KEPT_SHARE * if self.io.now() < *held_until { HELD_FACTOR } else { 1 };
         // The newest stays: the slower follower may not have been sent it yet.

@@ -77,7 +77,7 @@ impl Partitions {
         let tries = replica.state.borrow().tries;
         let pause = match replica.leader() {
             Some(leader) if leader == self.me => self.lead(replica, &placement, tries),
-            Some(_) => self.drive(replica, |group, out| (!group.nudge(out)).then_some(NUDGE_AFTER)),
+            Some(_) => self.drive(replica, |group, out| (!group.heartbeat(out)).then_some(NUDGE_AFTER)),
             None => self.campaign(replica, &placement, tries),
         };
         let state = &mut *replica.state.borrow_mut();
@@ -101,7 +101,7 @@ impl Partitions {
             // It wakes when the silent member is back.
             let is_in_vain = tries >= NUDGES_IN_VAIN && !group.members().all().all(hears);
             let can_decide = group.members().agree(hears) && (group.commit() < group.last().index || !is_settled);
-            let is_quiet = group.nudge(out);
+            let is_quiet = group.heartbeat(out);
             can_decide || !is_quiet && !is_in_vain
         });
         (is_busy || is_handing).then_some(NUDGE_AFTER * (1 << tries.min(DOUBLINGS_MAX)))
@@ -144,7 +144,7 @@ impl Partitions {
     fn campaign(&self, replica: &Rc<Replica>, placement: &Placement, tries: u32) -> Option<Duration> {
         let vnode = replica.token_range.vnode;
         // A leader that has handed over says so until a newer term answers.
-        let is_quiet = tries == 0 || self.drive(replica, |group, out| group.nudge(out));
+        let is_quiet = tries == 0 || self.drive(replica, |group, out| group.heartbeat(out));
         let state = replica.state.borrow();
         let members = state.group.members().clone();
         if self.life.is_leaving.get() || state.applied.is_restored || !members.agree(|node| self.hears(node, vnode)) {

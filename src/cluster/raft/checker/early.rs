@@ -21,7 +21,7 @@ pub(super) struct Early {
     notes: Vec<(NodeId, NodeId, Note)>,
     /// Whose disk has the mark.
     pub marks: [bool; NODES],
-    /// Entries that were answered before they were decided, with the members of that time.
+    /// Entries that were answered before they were committed, with the members of that time.
     answered: BTreeMap<EntryId, Rc<Members>>,
     /// The entries that each node had in memory when it crashed, and who has lost which.
     had: [Vec<EntryId>; NODES],
@@ -175,11 +175,11 @@ impl World {
             if entry.term >= group.term() {
                 continue;
             }
-            let is_decided = self.decided.get(entry.index as usize - 1) == self.entries.get(&entry);
+            let is_committed = self.committed.get(entry.index as usize - 1) == self.entries.get(&entry);
             let has_lost = |node| self.early.lost.contains(&(entry, node));
             // A node that is down may have lost it, too.
             let may_have_lost = |node| !self.nodes[node as usize - 1].is_up && self.early.had[node as usize - 1].contains(&entry);
-            if group.log.has(entry) || entry.index <= group.base() && is_decided {
+            if group.log.has(entry) || entry.index <= group.base() && is_committed {
                 let is_rescued = members.all().any(has_lost);
                 self.saw(if is_rescued { "answered, and lost by some" } else { "answered" });
             } else if members.agree(|node| has_lost(node) || may_have_lost(node)) {
@@ -187,7 +187,7 @@ impl World {
             } else {
                 return self.fail(format!("{entry:?} was answered, and {} leads term {} without it", id(at), group.term()));
             }
-            if is_decided {
+            if is_committed {
                 self.early.answered.remove(&entry);
             }
         }
