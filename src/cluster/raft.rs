@@ -415,6 +415,8 @@ impl<P: Clone> Group<P> {
     /// Removes the uncommitted entries from `index` on.
     fn truncate(&mut self, index: u64) {
         self.log.truncate(index);
+        // Only a broken leader replaces entries that matched in its term. The commit index must not follow it beyond the log.
+        self.match_index = self.match_index.min(index - 1);
         if self.members_index >= index {
             self.members = self.members_at(index).clone();
             let is_it = |(index, entry): (u64, &Entry<P>)| matches!(entry.data, Data::Members(_)).then_some(index);

@@ -178,6 +178,23 @@ fn garbage_from_peers_does_no_harm() {
     assert!(ignored.len() == 6 && taken > 10_000, "{taken} taken, ignored: {ignored:?}");
 }
 
+#[test]
+fn a_leader_that_replaces_its_own_entries_commits_nothing_beyond_the_log() {
+    let mut group: Group<Batch> = Group::new(1, Start { members: Rc::new(Members::new(1, &[1, 2, 3])), ..Start::default() });
+    let mut out = Output::default();
+    let mut append = |prev, term, commit| {
+        let body = Body::Append { prev, entry: Some(Entry { term, data: Data::Batch(0) }), commit, min_match_index: 0 };
+        group.on_message(2, Message { term: 2, body }, &mut out).expect("each message is sound by itself");
+        settle(&mut group, &mut out, &mut 0);
+    };
+    append(EntryId::default(), 1, 0);
+    append(EntryId { term: 1, index: 1 }, 1, 0);
+    append(EntryId { term: 1, index: 2 }, 1, 0);
+    append(EntryId::default(), 2, 0);
+    append(EntryId { term: 2, index: 1 }, 2, 3);
+    assert_eq!((group.commit(), group.last()), (2, EntryId { term: 2, index: 2 }));
+}
+
 fn alone() -> (Group<Batch>, Output<Batch>) {
     (Group::new(1, Start { members: Rc::new(Members::new(1, &[1])), ..Start::default() }), Output::default())
 }
