@@ -101,7 +101,10 @@ impl Leases {
                 Generation(u64::from(self.start) << 32 | u64::from(self.generations))
             }
         };
-        self.peers.entry(from).or_default().given = Some((generation, now.plus(GRANTED)));
+        let given = &mut self.peers.entry(from).or_default().given;
+        let renewed = Some((generation, now.plus(GRANTED)));
+        debug_assert!(renewed >= *given, "a granted lease went back from {given:?} to {renewed:?}");
+        *given = renewed;
         Grant { ask, generation }
     }
 
@@ -114,6 +117,7 @@ impl Leases {
         let sent = if self.planted.has(Planted::CountsFromReply) { now } else { ask.sent };
         let held = &mut self.peers.entry(from).or_default().held;
         *held = (*held).max(Some((generation, sent.plus(HELD))));
+        debug_assert!(held.is_some_and(|(_, until)| until <= now.plus(HELD)), "at {now:?}, a held lease lasts too long: {held:?}");
     }
 
     /// The generation of the lease granted to `to`, if it is in force. A group attaches it to its answers to a leader there.

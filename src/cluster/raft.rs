@@ -214,6 +214,7 @@ impl<P: Clone> Group<P> {
         out: &'a mut Output<P>,
         mut append: impl FnMut(Record<P>) -> Result<Seq, E>,
     ) -> Result<Drain<'a, Sealed<P>>, E> {
+        self.check_invariants();
         let done = out.records.drain(..).try_for_each(|record| {
             self.logged = append(record)?;
             Ok(())
@@ -224,6 +225,28 @@ impl<P: Clone> Group<P> {
         }
         let after = if self.planted.has(Planted::AcknowledgesEarly) { 0 } else { self.logged };
         Ok(out.seal(after))
+    }
+
+    /// Asserts what must hold after every event, in debug builds. `persist` calls it.
+    fn check_invariants(&self) {
+        if !cfg!(debug_assertions) {
+            return;
+        }
+        let last = self.log.last();
+        debug_assert!(self.log.base().index <= self.applied, "entry {} left the log before it was applied", self.log.base().index);
+        debug_assert!(self.applied <= self.commit, "entry {} is applied, but the commit index is {}", self.applied, self.commit);
+        debug_assert!(self.commit <= last.index, "the commit index {} is beyond the last entry {last:?}", self.commit);
+        debug_assert!(last.term <= self.term, "the last entry {last:?} is newer than the term {}", self.term);
+        debug_assert!(self.members_index <= last.index, "the configuration at {} is beyond the last entry {last:?}", self.members_index);
+        match &self.role {
+            Role::Follower => {}
+            Role::Candidate(_) => debug_assert_eq!(self.leader, None, "a candidate has a leader"),
+            Role::Leader(lead) => {
+                debug_assert_eq!(last.term, self.term, "a leader's log does not end in its own term");
+                debug_assert!(self.vote == Some(self.me) || self.planted.has(Planted::VotesTwice), "a leader has not voted for itself");
+                lead.check_invariants(last.index);
+            }
+        }
     }
 
     /// Counts this replica's own vote or own entries, which are durable now.
@@ -288,7 +311,9 @@ impl<P: Clone> Group<P> {
         if term > self.term {
             self.become_follower(term);
         }
+        let commit = self.commit;
         let done = self.dispatch(from, body, out);
+        debug_assert!(self.commit >= commit, "the commit index fell from {commit} to {}", self.commit);
         self.log_ballot(before, out);
         done
     }
@@ -407,6 +432,7 @@ impl<P: Clone> Group<P> {
 
     /// Becomes a follower in a newer term, whose leader is not known yet.
     fn become_follower(&mut self, term: u64) {
+        debug_assert!(term > self.term, "term {term} is not newer than {}", self.term);
         (self.term, self.vote, self.leader) = (term, None, None);
         self.role = Role::Follower;
         self.match_index = self.commit;
@@ -414,6 +440,8 @@ impl<P: Clone> Group<P> {
 
     /// Removes the uncommitted entries from `index` on.
     fn truncate(&mut self, index: u64) {
+        debug_assert!(index > self.commit, "the committed entry {index} would be removed");
+        debug_assert!(!matches!(self.role, Role::Leader(_)), "a leader would remove its own entry {index}");
         self.log.truncate(index);
         // Only a broken leader replaces entries that matched in its term. The commit index must not follow it beyond the log.
         self.match_index = self.match_index.min(index - 1);
@@ -488,6 +516,13 @@ impl<P: Clone> Group<P> {
     /// Logs a new term or vote, unless the last record of this turn already has it.
     fn log_ballot(&self, before: (u64, Option<NodeId>), out: &mut Output<P>) {
         let ballot = self.ballot();
+        debug_assert!(
+            ballot == before
+                || ballot.0 > before.0
+                || (ballot.0 == before.0 && before.1.is_none())
+                || self.planted.has(Planted::VotesTwice),
+            "the term fell, or the vote changed within a term: from {before:?} to {ballot:?}"
+        );
         if ballot != before && out.records.last().is_none_or(|record| (record.term, record.vote) != ballot) {
             out.records.push(self.record(Change::None));
         }

@@ -240,8 +240,13 @@ impl Replica {
         let before = self.leader();
         let carried_out = {
             let state = &mut *self.state.borrow_mut();
+            let term = state.group.term();
+            let commit = state.group.commit();
             event(state);
-            self.carry_out(state)
+            let carried_out = self.carry_out(state);
+            debug_assert!(state.group.term() >= term, "the term fell from {term} to {}", state.group.term());
+            debug_assert!(state.group.commit() >= commit, "the commit index fell from {commit} to {}", state.group.commit());
+            carried_out
         };
         let leader = self.leader();
         let leads = self.leader() == Some(self.me);

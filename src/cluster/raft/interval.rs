@@ -188,7 +188,9 @@ impl Interval {
     /// At the leader: the index up to which entries may be answered. While the members change, only committed ones may.
     pub fn answerable<P: Clone>(&self, group: &Group<P>, durable: Durable) -> u64 {
         let is_early = self.counts_memory(group, durable) && group.is_ready() && group.is_settled();
-        if is_early { group.received().max(group.commit) } else { group.commit }
+        let index = if is_early { group.received().max(group.commit) } else { group.commit };
+        debug_assert!(index <= group.last().index, "entry {index} is answerable, but the log ends at {:?}", group.last());
+        index
     }
 
     /// Whether the replica may have lost entries that were answered.

@@ -25,6 +25,20 @@ pub(super) struct Leadership {
     peers: Vec<Peer>,
 }
 
+impl Leadership {
+    /// Asserts that nothing the leader knows of its peers is beyond its own log, whose last index is `last`.
+    pub(super) fn check_invariants(&self, last: u64) {
+        debug_assert!(self.first_index <= last, "the term's first entry {} is beyond the last entry {last}", self.first_index);
+        for peer in &self.peers {
+            debug_assert!(peer.match_index <= last, "a match index is beyond the last entry {last}: {peer:?}");
+            debug_assert!(peer.counted_index <= peer.match_index, "more entries count than match: {peer:?}");
+            debug_assert!(peer.received <= last, "a receipt is beyond the last entry {last}: {peer:?}");
+            debug_assert!((1..=last + 1).contains(&peer.next_index), "a next index is outside a log that ends at {last}: {peer:?}");
+            debug_assert!(peer.round <= self.round, "a peer has confirmed a round after {}: {peer:?}", self.round);
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Leads,

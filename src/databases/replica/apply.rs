@@ -77,7 +77,9 @@ impl Replica {
         while self.is_serving.get() || engine.has_memory() {
             let next = self.state.borrow_mut().group.next_committed().map(|(id, data)| (id, data.clone()));
             let Some((id, data)) = next else { break };
-            let mut covered = Covered { id, ..self.applied.newest() };
+            let previous = self.applied.newest();
+            debug_assert_eq!(id.index, previous.id.index + 1, "entries are applied out of order");
+            let mut covered = Covered { id, ..previous };
             let mut bytes = ENTRY_BYTES;
             match data {
                 Data::Empty => {}
@@ -142,6 +144,7 @@ impl Replica {
 
     /// Replaces `START`. Only one task at a time may do so.
     pub(super) async fn write_start(&self, start: Start) -> Result<(), EngineError> {
+        debug_assert!(start.ballot.0 >= self.written.borrow().ballot.0, "the term in START would fall to {}", start.ballot.0);
         start.write(&self.io, &self.setup.plan.data).await?;
         self.written.replace(start);
         Ok(())
@@ -169,6 +172,8 @@ impl Replica {
     }
 
     async fn note_start(&self, entry: &Covered) -> Result<(), EngineError> {
+        debug_assert!(entry.id.index > self.written.borrow().applied.index, "START would not advance with {:?}", entry.id);
+        debug_assert!(entry.id.index <= self.state.borrow().group.commit(), "START would name the uncommitted entry {:?}", entry.id);
         // Other replicas may have committed the entry before it is durable here. Until it is, a crash could bring back entries that it
         // replaced.
         self.log.wait(self.log.last()).await?;

@@ -94,7 +94,10 @@ impl Journal for Replica {
                 state.pending.shrink_to(PENDING_BYTES_MAX);
                 drop(state);
                 self.note_proposed(last + 1);
-                self.drive(|group, out| _ = group.propose_ahead(payload, out).expect("the group has room"));
+                self.drive(|group, out| {
+                    let id = group.propose_ahead(payload, out).expect("the group has room");
+                    debug_assert_eq!(id.index, last + 1, "the batch got another index than was noted for it");
+                });
             }
             Err(EngineError::Overloaded) => {}
             // The engine has writes that can never be committed.

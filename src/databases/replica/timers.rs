@@ -77,6 +77,8 @@ impl Replica {
 
     /// From here on the engine takes this node's writes.
     pub(crate) fn begin_serving(&self) {
+        debug_assert!(self.state.borrow().group.is_ready(), "a replica serves before it has committed an entry as the leader");
+        debug_assert!(self.state.borrow().group.has_applied_all(), "a leader serves before it has applied all committed entries");
         let last = self.timers.leader_clock.get();
         let reached = last.map_or(0, |(heard, wall_ms)| wall_ms.saturating_add(self.io.now().since(heard).min(GRANTED).as_millis() as u64));
         let reached = reached.max(hlc_ms(self.engine().clock())).min(self.io.host_wall_ms() + 2 * CLOCK_SKEW_MS_MAX);
