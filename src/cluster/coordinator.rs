@@ -1,18 +1,19 @@
 //! The coordinator: one request against the replicas of its vnode, as a state machine. `put` and `get` hold the rules P1 to P6 of
 //! docs/replication.md, `clocks` gathers the first rounds of many puts.
 //!
-//! No hands: events come in (an answer, a refusal, a broken link, a wake, a newer topology), effects go out. Bytes of a put stay with the
-//! driver, which knows the request; an effect only says to whom they go. A get keeps the newest cell, the one copy that there is.
+//! This module does no I/O. Events go in: an answer, a refusal, a broken link, a tick or a newer topology. Effects come out, and the
+//! *driver* (the shard) carries them out. The driver keeps a put's bytes, and an effect only names their receiver. A get keeps the only
+//! copy of the newest record.
 //!
-//! - **Epochs** (M1). A request is made for one topology. What replicas say is counted for the attempt that asked it: when a newer topology
-//!   changed the vnode, the next attempt begins, under the same version where there is one. A clock (P1, first round) is no answer about a
-//!   vnode, so its node cannot tell whether the coordinator's epoch will do for it; a clock from a newer epoch counts only once the
-//!   coordinator has seen that topology. The rule matters: else a coordinator that missed a flip could stamp below what the new owners
-//!   have acknowledged, and be acknowledged itself.
-//! - **Levels.** A put and a get name R and W. Where R + W > N, a put takes two rounds, the first one from R replicas or a majority,
-//!   whichever is more, so that puts of all such levels see each other. With both at a majority or more, puts and gets of a key are a
-//!   linearizable register; below that a get may go back to an older value that no put's answer has ruled out.
-//! - **Time.** A request knows its deadline and says when it wants to be woken. Every wait ends there.
+//! - **Epochs** (M1). A request is made for one topology, and an answer counts only for the attempt that asked for it. When a newer
+//!   topology changes the vnode's replicas, a new attempt begins, with the same version if the put has one. A request for a clock (P1,
+//!   first round) names no vnode, so the replica cannot check the coordinator's epoch. A clock from a newer epoch therefore counts only
+//!   once the coordinator has that topology. Otherwise a coordinator that missed a change of owners could choose a version below one that
+//!   the new owners have acknowledged, and its put would still succeed.
+//! - **Levels.** A put and a get name R and W. If R + W > N, a put takes two rounds. The first reads the clocks of R replicas or of a
+//!   majority, whichever is more, so that puts of all such levels see each other. If both R and W are at least a majority, the puts and
+//!   gets of a key are linearizable. Otherwise a get may return an older value than an earlier get, if no acknowledged put has replaced it.
+//! - **Time.** A request has a deadline, and tells the driver when it needs a tick. No wait lasts beyond the deadline.
 
 pub mod clocks;
 pub mod get;
@@ -26,7 +27,7 @@ use ringkv_base::time::{HybridClock, Mono, WallMs};
 use ringkv_wire::peer::{Refusal, Road};
 use std::time::Duration;
 
-/// The most nodes of one request: owners, and as many pending ones.
+/// The most replicas that one request can have: the owners, and as many pending owners.
 const PARTY_MAX: usize = 2 * RF_MAX;
 /// A replica that has yet to learn the topology is asked again after this time.
 pub const BEHIND_RETRY: Duration = Duration::from_millis(5);
@@ -34,7 +35,7 @@ pub const BEHIND_RETRY: Duration = Duration::from_millis(5);
 /// Bugs that the simulator must find. A shard takes them only from `Io::planted`, so a serving node has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// A put that met something newer is stamped again.
+    /// A put that finds a newer version is stamped again.
     PutRestamps,
     /// A duplicate of what is there is taken for something newer, and the put stamped again.
     DupIsSuperseded,
@@ -48,19 +49,19 @@ pub enum Planted {
     HintCountedToW,
     /// A replica answers before what it says is durable.
     AckBeforeSync,
-    /// Nobody minds that a coordinator missed a change of the vnode.
+    /// Replicas serve a coordinator that has missed a change of the vnode's owners.
     OldEpochObeyed,
-    /// The pending owners are not asked for their part.
+    /// A quorum does not include the pending owners.
     PendingNotInQuorum,
-    /// Nobody compares replicas in the background.
+    /// Background repair is off.
     RepairOff,
     /// A pending owner takes over after it has joined one old owner.
     FlipAfterOneSource,
     /// Tombstones are dropped after a comparison without a fence (`forget`).
     DropWithoutFence,
-    /// The leader of a session asks nobody but itself.
+    /// The leader of a session raises the floor without asking the other replicas.
     FloorLocalOnly,
-    /// A copy of a comparison is taken whatever the fence and the floor.
+    /// A record from repair is stored regardless of fence and floor.
     RepairCopyBelowFloor,
     /// An absent key has no version in answers.
     AbsentIsVersionZero,
@@ -68,13 +69,13 @@ pub enum Planted {
     FloorNotInherited,
     /// A founder that comes back without its disk votes.
     RestoredReplicaVotes,
-    /// A link that brings nothing is kept for as long as TCP keeps it.
+    /// A silent link is kept for as long as TCP keeps it.
     SilentLinkKept,
     /// A folder that was set back to an older copy votes and serves.
     OlderFolderServes,
     /// A change may take away a live majority.
     MajorityNotAsked,
-    /// These three are of namespaces with a conflict policy; see `conflict::edit::Planted`.
+    /// These three apply to namespaces with a conflict policy; see `ringkv_conflict::edit::Planted`.
     PlainVersionVectors,
     DotUsedTwice,
     RemoveTakesUnseen,
@@ -118,7 +119,7 @@ impl Planted {
         Planted::MajorityNotAsked,
     ];
 
-    /// As docs/replication.md calls it.
+    /// The bug's name in docs/replication.md.
     pub fn name(self) -> &'static str {
         match self {
             Planted::PutRestamps => "put_restamps",
@@ -155,7 +156,7 @@ impl Planted {
     }
 }
 
-/// The levels of a request.
+/// The consistency levels of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Levels {
     pub read: Level,
@@ -163,67 +164,67 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// The same for both.
+    /// The same level for reads and writes.
     pub fn both(level: Level) -> Levels {
         Levels { read: level, write: level }
     }
 }
 
-/// What is known of a node's health. A shard makes it of gossip's members and its own detector.
+/// The health of nodes. A shard derives it from gossip and from its own failure detector.
 pub trait View {
     fn is_alive(&self, node: u64) -> bool;
     /// The time within which 99 of 100 reads of `node` were answered; `None` while that is not known.
     fn p99(&self, node: u64) -> Option<Duration>;
-    /// Puts the fastest first.
+    /// Sorts the nodes, fastest first.
     fn order(&self, nodes: &mut [u64]);
 }
 
-/// What one call is given, and where its effects go.
+/// The context of one event, and the list that receives its effects.
 pub struct Turn<'a> {
     pub now: Mono,
     pub now_ms: WallMs,
-    /// Of the coordinating core.
+    /// The hybrid logical clock of the coordinating core.
     pub clock: &'a mut HybridClock,
-    /// No restart stamps at or below it, so whatever is stamped now must lie below.
+    /// After a restart the clock starts above this value, so every new version must be below it.
     pub ceiling: u64,
     pub view: &'a dyn View,
     pub out: &'a mut Vec<Effect>,
 }
 
-/// From whom an answer came, with what it says of itself.
+/// The sender of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct From {
     pub node: u64,
-    /// Of the node's topology.
+    /// The epoch of the sender's topology.
     pub epoch: u64,
     /// The request's attempt that asked (`Put::attempt`, `Get::attempt`). The driver keeps it with the id of the frame.
     pub attempt: u32,
 }
 
-/// What the driver does.
+/// An action for the driver to carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Ask `to` for its clock, with the others of this turn (`clocks`).
+    /// Ask `to` for its clock. Such requests of one turn are sent together (`clocks`).
     AskClock { to: u64 },
-    /// Send the request's cell to `to`: of a put the client's under `Put::version`, of a get `Get::cell`.
+    /// Send `to` a record: for a put the client's, with `Put::version`; for a get `Get::cell`.
     Store { to: u64, road: Road },
     /// Ask `to` for the cell or for its digest.
     Read { to: u64, full: bool },
-    /// The put has its version: for clients that want to hear of it before the answer.
+    /// The put has its version. Clients may ask to be told it before the answer.
     Stamped { version: Version },
-    /// Tell the client. Once a request, unless the driver lets go of it before.
+    /// Answer the client. This comes at most once for each request.
     Answer(Outcome),
-    /// Keep the cell for a replica that has not said that it has it.
+    /// Keep a hint for a replica that has not acknowledged the put.
     Hint { to: u64 },
-    /// `to` is stale: it gets the get's cell as a copy, in the background.
+    /// Read repair: `to` is stale, so send it the get's record in the background.
     Repair { to: u64 },
     /// For the detector: a read was answered.
     Answered { node: u64, took: Duration },
-    /// For the detector: nobody waits for this read any more.
+    /// For the detector: the request has stopped waiting for this read.
     GaveUp { node: u64, waited: Duration },
-    /// The hybrid clocks of `node` and of this one are further apart than sound clocks are: report it.
+    /// Report that the hybrid clocks of `node` and of this node are too far apart.
     Skewed { node: u64, ahead_ms: u64 },
-    /// What the put is to be stamped with lies above the ceiling: raise that, then `Put::on_ceiling`.
+    /// The put's version would be above `Turn::ceiling`. Raise the ceiling, then call `Put::on_ceiling`.
     RaiseCeiling,
     /// `node` has an older topology: tell it so.
     Correct { node: u64 },
@@ -238,21 +239,21 @@ pub enum Outcome {
     Done { version: Version },
     /// The put was sent under this version and may take effect, now, later or never. A retry carries the version.
     Unknown { version: Version, why: Option<Refusal> },
-    /// The version that a put with `stamp_only` was to find; nothing is stored under it.
+    /// A put with `stamp_only` has found its version. Nothing was stored.
     Stamped { version: Version },
-    /// The coordinating core has taken on what it can: no machine says this, its driver does.
+    /// The coordinating core is overloaded. Only the driver produces this outcome.
     Overloaded,
     /// `Get::cell` is the answer.
     Read,
-    /// The level cannot be met. Nothing was sent to be stored by a put; its version is there if it brought one.
+    /// Too few replicas are reachable for the level. A put has sent nothing to be stored. `version` is set if the put had one.
     Unavailable { need: u16, alive: u16, version: Option<Version> },
-    /// The time was over before anything was sent to be stored.
+    /// The deadline passed before anything was sent to be stored.
     DeadlinePassed,
-    /// The version that a retry brings is none that a put was given lately.
+    /// A retry carries a version that this cluster cannot have issued.
     BadVersion { ahead_ms: u64 },
 }
 
-/// Replicas that have to learn something before they can answer: they are asked again in a moment, all at once.
+/// Replicas that cannot answer until they have caught up. They are all asked again together, after `BEHIND_RETRY`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Behind {
     who: Set,
@@ -271,19 +272,19 @@ impl Behind {
         self.who.remove(at);
     }
 
-    /// When somebody is to be asked again.
+    /// When the next retry is due.
     fn next(&self) -> Option<Mono> {
         (!self.who.is_empty()).then_some(self.retry_at)
     }
 
-    /// Those that are to be asked again now; they are behind no more.
+    /// Removes and returns the replicas whose retry is due.
     fn due(&mut self, now: Mono) -> Set {
         let is_due = self.next().is_some_and(|at| now >= at);
         if is_due { std::mem::take(&mut self.who) } else { Set::default() }
     }
 }
 
-/// Some of a roster's nodes.
+/// A set of a roster's nodes, with one bit for each position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Set(u16);
 
@@ -372,7 +373,7 @@ impl Roster {
         &self.nodes[..self.len]
     }
 
-    /// Those that have all of the vnode.
+    /// The current owners, which have all of the vnode's data.
     pub fn owners(&self) -> &[u64] {
         &self.nodes[..self.owners.len()]
     }
@@ -382,12 +383,12 @@ impl Roster {
         self.need(level, Access::Read, None).owners
     }
 
-    /// If too few are alive for a write: how many it needs, and how many there are.
+    /// If too few replicas are alive for a write, returns how many are needed and how many are alive.
     pub fn lacks_writers(&self, level: Level, is_alive: impl Fn(u64) -> bool) -> Option<(u16, u16)> {
         self.lacks(self.need(level, Access::Write, None), self.everybody().filter(|at| is_alive(self.nodes[at])))
     }
 
-    /// Takes a newer topology in. Whether the vnode's replicas are others now.
+    /// Adopts a newer topology. Returns whether the vnode's replicas have changed.
     fn renew(&mut self, topology: &Topology) -> bool {
         let knows = topology.standing(self.vnode, self.epoch) == Standing::Knows;
         if knows {
@@ -418,7 +419,7 @@ impl Roster {
         Replicas { owners: &ANY[..self.owners.len()], pending: group }.need(level, access)
     }
 
-    /// What the first round of a put needs; nothing where R + W does not reach beyond N: such a put is stamped by the own clock.
+    /// How many clocks the first round of a put needs. It needs none if R + W ≤ N: the coordinator's own clock then gives the version.
     fn need_clocks(&self, levels: Levels, planted: Option<Planted>) -> Need {
         let need = |level| self.need(level, Access::Write, planted);
         let (read, write) = (need(levels.read), need(levels.write));
@@ -433,7 +434,7 @@ impl Roster {
         need.is_met(answers.and(self.owners).len(), answers.and(self.pending).len())
     }
 
-    /// Where `possible` cannot meet `need`: how many were needed and how many there are, of the group that lacks them.
+    /// If `possible` cannot meet `need`, returns how many are needed and how many there are, among the owners or the pending owners.
     fn lacks(&self, need: Need, possible: Set) -> Option<(u16, u16)> {
         let (owners, pending) = (possible.and(self.owners).len(), possible.and(self.pending).len());
         match need {
@@ -444,14 +445,15 @@ impl Roster {
     }
 }
 
-/// What an answer's epoch asks for, beside the answer. An older one that serves us is behind on other vnodes only; gossip tells it.
+/// Fetches the topology if an answer has a newer epoch. An older epoch needs nothing: a replica that served the request is behind only on
+/// other vnodes, and gossip updates it.
 fn look_at_epoch(turn: &mut Turn<'_>, roster: &Roster, from: From, planted: Option<Planted>) {
     if from.epoch > roster.epoch && planted != Some(Planted::OldEpochObeyed) {
         turn.out.push(Effect::FetchTopology { node: from.node, epoch: from.epoch });
     }
 }
 
-/// By how much a stamp lies beyond what a clock may show.
+/// How far a version is ahead of the wall clock, if it is too far ahead for any correct clock to have issued it.
 fn ahead_ms(turn: &mut Turn<'_>, version: Version) -> Option<u64> {
     turn.clock.look(turn.now_ms);
     let ahead = version.begun_ms().saturating_sub(turn.now_ms);

@@ -1,11 +1,11 @@
-//! A replica: what a node does with what coordinators of other nodes, and its own, ask of it.
+//! The rules by which a replica accepts or refuses the requests of coordinators.
 //!
-//! Each question is judged first (`on_store`, `on_read`), by what the node knows without storage: whether the asker knows the vnode's
-//! replicas (M1), whether the node is one of them and may vote (M3), whether the version can be true. What is refused costs nothing more.
-//! What passes is for storage, and its answer waits until what it says is durable: an acknowledgement, also one for what was there
-//! before, and a read alike. Nobody is shown what a power loss could take back.
+//! Each request is first checked without storage (`on_store`, `on_read`): whether the coordinator knows the vnode's current replicas (M1),
+//! whether this node is one of them and may vote (M3), and whether the version is plausible. A request that passes goes to storage. Its
+//! answer waits until the data that it reports is durable. That holds for reads too, and for a write that was already there. So no answer
+//! shows data that a power loss could undo.
 //!
-//! The fences of L4 and G1 are a function that comes in: whoever keeps terms and floors says what they let through, on every road.
+//! The fences of rules L4 and G1 are passed in as a function, because the caller keeps the terms and floors. They apply to every `Road`.
 
 use super::coordinator::Planted;
 use super::topology::{Standing, Topology};
@@ -14,51 +14,51 @@ use ringkv_base::record::{Body, Record, Version, token_of, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs};
 use ringkv_wire::peer::{Digest, Head, Holds, Message, Place, Refusal, Road};
 
-/// A sequence of the node's log: what it carries is durable once the log is, up to there. 0 is durable already.
+/// A position in the node's log. A record is durable once the log is durable up to its position. 0 is always durable.
 pub(crate) type Seq = u64;
 
-/// What the fences say of a cell.
+/// Whether the fences let a record through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fence {
     Open,
-    /// Refused, unless it, or something newer, is there (G1).
+    /// Refused, unless the replica holds this version or a newer one (G1).
     UnlessHeld,
-    /// Refused before that is considered (L4).
+    /// Refused, whatever the replica holds (L4).
     Closed,
 }
 
-/// What memory knows of the cell's place, and when that is durable. Nothing known is no reason to look on disk: the cell is stored, and the
-/// join finds the newer one.
+/// The versions that memory holds for a record's place, and the sequence at which they are durable. If memory holds none, the disk is not
+/// read: the record is stored anyway, and a later read or compaction keeps the newer version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
     pub version: Version,
     pub expiry: Version,
-    /// A tombstone: deleted, or what an expired value left.
+    /// Whether it is a tombstone, left by a delete or by an expired value.
     pub is_gone: bool,
     pub seq: Seq,
 }
 
 impl Held {
-    /// Of what is known from two places.
+    /// Combines what two sources know, such as memory and disk.
     pub fn join(self, other: Held) -> Held {
-        // Of equal versions a value goes before what is left of it.
+        // At equal versions, a value wins over the tombstone that its expiry left.
         let newest = if (self.version, !self.is_gone) >= (other.version, !other.is_gone) { self } else { other };
         Held { expiry: self.expiry.max(other.expiry), seq: self.seq.max(other.seq), ..newest }
     }
 
-    /// Nothing of the cell is missing here. What an expired value left lacks the value.
+    /// Whether storing the record would add nothing. The tombstone of an expired value does not stand for the value itself.
     fn has(&self, cell: &Record<'_>) -> bool {
         let lacks_value = self.is_gone && self.version == cell.version && !matches!(cell.body, Body::Tombstone | Body::Silent);
         self.version >= cell.version && self.expiry >= cell.expiry.version && !lacks_value
     }
 }
 
-/// What happens to a cell.
+/// What the replica does with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
-    /// Append it to the log, and answer `Stored` when the log is durable up to where it lies.
+    /// Append it to the log, and answer `Stored` once it is durable.
     Append,
-    /// It, or something newer, is there: answer when the log is durable up to `seq`.
+    /// The replica holds this version or a newer one. Answer once the log is durable up to `seq`.
     AnswerWhenDurable {
         seq: Seq,
         holds: Holds,
@@ -68,22 +68,22 @@ pub enum Act {
     },
 }
 
-/// What else a question leads to.
+/// A side effect of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The asker has a newer topology: get it.
+    /// The coordinator has a newer topology. Fetch it.
     FetchTopology { epoch: u64 },
-    /// The version that came lies too far ahead of this node's clock: report it, with the node it came from.
+    /// The request's version is too far ahead of this node's clock. Report that.
     Skewed { ahead_ms: u64 },
 }
 
-/// A node's core, as far as it answers for its vnodes.
+/// One core in its role as a replica. It is built anew for each request.
 pub struct Replica<'a> {
     pub me: u64,
     pub topology: &'a Topology,
-    /// Replicas of the namespace.
+    /// The replication factor of the namespace.
     pub rf: usize,
-    /// It has all that it once acknowledged (M3). Of the vnode in question; for its clock, of all vnodes of the core.
+    /// Whether the core still has all that it has acknowledged (M3): in the request's vnode, or for `on_ask_clock` in all its vnodes.
     pub votes: bool,
     pub clock: &'a mut HybridClock,
     pub now_ms: WallMs,
@@ -91,15 +91,12 @@ pub struct Replica<'a> {
 }
 
 impl Replica<'_> {
-    /// P1, first round: the core's clock. It names no vnode, so no epoch is refused; the asker looks at that of the answer. The clock
-    /// is at or above every version that the core stored, as `on_store` made it follow each of them, and as it starts above the log's
-    /// newest after a restart.
+    /// Answers with the core's clock (P1, first round). The request names no vnode, so no epoch is refused; the coordinator checks the
+    /// answer's epoch. The clock is at or above every version that the core has stored: `on_store` advances it, and after a restart it
+    /// starts above the log's newest version.
     pub fn on_ask_clock(&mut self, head: Head) -> (Message<'static>, Option<Side>) {
         self.clock.look(self.now_ms);
-        let answer = match self.votes {
-            true => Message::Clock { hlc: self.clock.last() },
-            false => Message::Refused { why: Refusal::NotVoting },
-        };
+        let answer = if self.votes { Message::Clock { hlc: self.clock.last() } } else { Message::Refused { why: Refusal::NotVoting } };
         (answer, self.learns(head.epoch))
     }
 
@@ -109,7 +106,7 @@ impl Replica<'_> {
         self.learns(head.epoch)
     }
 
-    /// A cell, on whatever road (P2, M1, G1, L4).
+    /// Checks a request to store a record, whichever `Road` it came by (P2, M1, G1, L4).
     pub fn on_store(
         &mut self,
         head: Head,
@@ -125,7 +122,8 @@ impl Replica<'_> {
         }
         let newest = cell.newest();
         self.clock.look(self.now_ms);
-        // What was stored somewhere already, on the other roads, is taken whatever its version: without it no read of the key could end.
+        // A record on any other road is already stored somewhere, so it is accepted whatever its version. Otherwise no read of the key
+        // could finish.
         if road == Road::Put && !self.clock.may_have_given(newest, CLOCK_SKEW_MS_MAX) {
             let ahead_ms = newest.begun_ms().saturating_sub(self.now_ms);
             return refuse(Refusal::ClockAhead { ms: ahead_ms }, Some(Side::Skewed { ahead_ms }));
@@ -148,23 +146,24 @@ impl Replica<'_> {
         }
     }
 
-    /// Whether a read may go to storage, for the cell as of the asker's `now_ms`.
+    /// Checks whether a read may go to storage.
     pub fn on_read(&self, head: Head, place: &Place<'_>) -> (Result<(), Refusal>, Option<Side>) {
         (self.serves(head, place), self.learns(head.epoch))
     }
 
-    /// The answer that a cell, or the floor of an absent one, makes; to be sent when the log is durable up to what was seen.
-    /// A value that is expired by the asker's clock is of no use to it, whether this replica has reclaimed it or not.
+    /// Builds the answer to a read from a record, or from the floor if the key is absent. Send it once what was read is durable. A value
+    /// that has expired by the coordinator's clock is left out, whether or not this replica has reclaimed it.
     pub fn read_answer<'c>(full: bool, cell: Result<Record<'c>, Version>, now_ms: WallMs, scratch: &mut Vec<u8>) -> Message<'c> {
         let cell = cell.map(|cell| if cell.is_expired(now_ms) { cell.remnant() } else { cell });
-        match full {
-            true => Message::ReadFull { cell },
-            false => Message::ReadDigest { digest: Digest::of(cell.as_ref().map_err(|floor| *floor), scratch) },
+        if full {
+            Message::ReadFull { cell }
+        } else {
+            Message::ReadDigest { digest: Digest::of(cell.as_ref().map_err(|floor| *floor), scratch) }
         }
     }
 
-    /// What a replica shows of a place: the dead at or below the floor are the same as absent, whether a merge has dropped them or not
-    /// (G4). So replicas of which one has dropped them and another has not agree. `absent` gives the floor.
+    /// What a replica reports for a place. A tombstone or expired value at or below the floor is reported as absent (G4). So replicas agree
+    /// whether or not compaction has dropped it. `absent` gives the floor.
     pub fn shown(cell: Option<Record<'_>>, now_ms: WallMs, absent: impl FnOnce() -> Version) -> Result<Record<'_>, Version> {
         match cell {
             Some(cell) if cell.is_live(now_ms) => Ok(cell),
@@ -185,12 +184,16 @@ impl Replica<'_> {
         }
         let nodes = self.topology.nodes();
         let is_mine = self.topology.replicas(vnode, self.rf).everybody().any(|index| nodes[usize::from(index)].spec.id == self.me);
-        match () {
-            () if head.deadline_ms == 0 => Err(Refusal::DeadlinePassed),
-            () if !is_mine && self.planted != Some(Planted::OldEpochObeyed) => Err(Refusal::NotReplica),
-            () if !self.votes => Err(Refusal::NotVoting),
-            () => Ok(()),
+        if head.deadline_ms == 0 {
+            return Err(Refusal::DeadlinePassed);
         }
+        if !is_mine && self.planted != Some(Planted::OldEpochObeyed) {
+            return Err(Refusal::NotReplica);
+        }
+        if !self.votes {
+            return Err(Refusal::NotVoting);
+        }
+        Ok(())
     }
 
     fn learns(&self, epoch: u64) -> Option<Side> {

@@ -1,8 +1,8 @@
-//! A put: P1 to P4 and P6. Deletes and new deadlines are puts of other cells.
+//! The state machine of a put: rules P1 to P4 and P6 of docs/replication.md. Deletes and changes of expiry are puts too.
 //!
-//! Asking (first round: clocks) → storing (second round: acknowledgements) → over. A retry that brings its version, and a put that needs no
-//! clocks, begin at the second round. The put is answered once, and stays after that until every replica has spoken or the deadline has
-//! come: who has not said that it holds the version gets a hint.
+//! The phases are `Asking` (first round: collect clocks), `Storing` (second round: collect acknowledgements) and `Over`. A retry that
+//! carries its version, and a put that needs no clocks, begin with the second round. The client is answered once. After that the put waits
+//! until every replica has answered or the deadline has passed. If it succeeded, each replica that has not acknowledged gets a hint.
 
 use super::{Behind, Effect, From, Levels, Outcome, Planted, Roster, Set, Turn, ahead_ms, look_at_epoch};
 use crate::quorum::{Access, Need};
@@ -11,17 +11,17 @@ use ringkv_base::record::Version;
 use ringkv_base::time::{HLC_COUNTER_BITS, Mono};
 use ringkv_wire::peer::{Holds, Refusal, Road};
 
-/// What a put is made of, beside its cell.
+/// The parameters of a put. The driver keeps its record.
 #[derive(Clone, Copy, Debug)]
 pub struct PutStart {
     pub roster: Roster,
     pub levels: Levels,
-    /// A retry's: of the attempt that ended in `Unknown`.
+    /// For a retry: the version of the try that ended in `Unknown`.
     pub version: Option<Version>,
-    /// Of the coordinating node.
+    /// The id of the coordinating node, which becomes part of the version.
     pub writer: u16,
     pub deadline: Mono,
-    /// Ends with the version, before anything is stored under it: for several puts that are to have one.
+    /// Stop once the version is chosen, and store nothing. This is for several puts that share one version.
     pub stamp_only: bool,
     pub planted: Option<Planted>,
 }
@@ -33,7 +33,7 @@ enum Phase {
     Over,
 }
 
-/// See the head of this file.
+/// One put in flight. Call `start`, then the `on_*` methods as events arrive, until `is_over`.
 #[derive(Clone, Debug)]
 pub struct Put {
     start: PutStart,
@@ -42,18 +42,18 @@ pub struct Put {
     version: Option<Version>,
     /// The highest clock of the first round.
     highest: u64,
-    /// Whose clocks count.
+    /// Replicas whose clocks have arrived and count.
     clocks: Set,
-    /// Whose clocks came from an epoch that we have not seen, and the newest such.
+    /// Replicas whose clocks came with an epoch that this node has not seen yet, and the newest such epoch.
     early: Set,
     early_epoch: u64,
-    /// Whose clocks are so far ahead that they count only if the others are too few, and the highest of them.
+    /// Replicas whose clocks are so far ahead that they count only if the others are too few, and the highest such clock.
     far: Set,
     far_highest: u64,
     acked: Set,
-    /// Of whom nothing is awaited in this phase: down, link broken, refused.
+    /// Replicas that will not answer in this phase: they are down, their link broke, or they refused.
     gone: Set,
-    /// Who has to learn the topology first, and when they are asked again.
+    /// Replicas that must catch up first, and when they are asked again.
     behind: Behind,
     /// The ceiling is being raised.
     raising: bool,
@@ -63,7 +63,7 @@ pub struct Put {
 }
 
 impl Put {
-    /// Begins; `is_over` at once where the level cannot be met.
+    /// Begins a put. It `is_over` at once if too few replicas are alive, or if its version is invalid.
     pub fn start(turn: &mut Turn<'_>, start: PutStart) -> Put {
         let mut put = Put {
             start,
@@ -108,12 +108,12 @@ impl Put {
         &self.start.roster
     }
 
-    /// Nothing more will come of it.
+    /// Whether the put has ended, and produces no more effects.
     pub fn is_over(&self) -> bool {
         self.phase == Phase::Over
     }
 
-    /// When it wants `on_tick`.
+    /// When to call `on_tick`.
     pub fn next_wake(&self) -> Option<Mono> {
         let retry = self.behind.next().unwrap_or(self.start.deadline);
         (self.phase != Phase::Over).then(|| self.start.deadline.min(retry))
@@ -127,7 +127,7 @@ impl Put {
         self.start.roster.need(self.start.levels.write, Access::Write, self.start.planted)
     }
 
-    /// The first attempt, or one more after the topology changed: whoever is alive is asked, from the round that is due.
+    /// Begins the first attempt, or another one after the topology has changed. It asks all live replicas, in whichever round is due.
     fn begin_attempt(&mut self, turn: &mut Turn<'_>) {
         let roster = self.start.roster;
         let alive = roster.alive(turn.view);
@@ -138,7 +138,7 @@ impl Put {
             None => roster.lacks(self.need_clocks(), alive),
             Some(_) => None,
         });
-        // What was sent to be stored goes on as far as it gets: it may be executed.
+        // A put that was sent to be stored may still take effect, so it must not be answered with `Unavailable`.
         let unsent = self.attempt == 0 || self.version.is_none();
         match (lacking, self.version) {
             (Some((need, alive)), version) if unsent => self.end(turn, Outcome::Unavailable { need, alive, version }),
@@ -151,8 +151,8 @@ impl Put {
         }
     }
 
-    /// Above every clock that counts, and the own one. A clock that was once ahead by hours may carry the others along: only the order of
-    /// versions matters, and what is to last for some time counts from `Version::begun_ms`.
+    /// Chooses a version above the coordinator's clock and every clock that counts. A clock that was once hours ahead may pull the others
+    /// along. That is harmless: only the order of versions matters, and a time to live counts from `Version::begun_ms`.
     fn stamp(&mut self, turn: &mut Turn<'_>) {
         turn.clock.observe(self.highest);
         if turn.clock.last().max(turn.now_ms << HLC_COUNTER_BITS).saturating_add(1 << HLC_COUNTER_BITS) > turn.ceiling {
@@ -170,7 +170,7 @@ impl Put {
         self.send(turn);
     }
 
-    /// Second round, to all that are alive: who refused its clock may yet take the cell.
+    /// Sends the second round to all live replicas. One that refused to give its clock may still store the record.
     fn send(&mut self, turn: &mut Turn<'_>) {
         let roster = self.start.roster;
         let alive = roster.alive(turn.view);
@@ -183,7 +183,7 @@ impl Put {
         self.settle(turn);
     }
 
-    /// A node's clock.
+    /// Handles a replica's answer in the first round.
     pub fn on_clock(&mut self, turn: &mut Turn<'_>, from: From, hlc: u64) {
         let Some(at) = self.position(from).filter(|_| self.phase == Phase::Asking) else { return };
         look_at_epoch(turn, &self.start.roster, from, self.start.planted);
@@ -212,7 +212,7 @@ impl Put {
         }
     }
 
-    /// A replica holds the version, or a newer one: counted either way (P2).
+    /// Handles an acknowledgement. It counts whether the replica holds this version or a newer one (P2).
     pub fn on_stored(&mut self, turn: &mut Turn<'_>, from: From, holds: Holds) {
         let Some(at) = self.position(from).filter(|_| self.phase == Phase::Storing) else { return };
         look_at_epoch(turn, &self.start.roster, from, self.start.planted);
@@ -230,11 +230,11 @@ impl Put {
         self.settle(turn);
     }
 
-    /// A node did not do it.
+    /// Handles a replica's refusal.
     pub fn on_refused(&mut self, turn: &mut Turn<'_>, from: From, why: Refusal) {
         let Some(at) = self.position(from).filter(|_| self.phase != Phase::Over) else { return };
         match why {
-            // One that knows more is worth waiting for: its topology is on the way.
+            // The replica has a newer topology. Fetch it, and keep waiting.
             Refusal::EpochOld { epoch } => {
                 self.why = self.why.or(Some(why));
                 return turn.out.push(Effect::FetchTopology { node: from.node, epoch });
@@ -243,7 +243,7 @@ impl Put {
                 turn.out.push(Effect::Correct { node: from.node });
                 return self.behind.add(turn.now, at);
             }
-            // It learns what it lacks by itself.
+            // The replica catches up by itself, so it is only asked again later.
             Refusal::NotVoting => return self.behind.add(turn.now, at),
             Refusal::ClockAhead { ms } => turn.out.push(Effect::Skewed { node: from.node, ahead_ms: ms }),
             _ => {}
@@ -253,7 +253,7 @@ impl Put {
         self.settle(turn);
     }
 
-    /// The link to `node` broke, or the node is down: it will not answer what it was asked.
+    /// Notes that `node` will not answer, because it is down or its link broke.
     pub fn on_gone(&mut self, turn: &mut Turn<'_>, node: u64) {
         let Some(at) = self.start.roster.position(node).filter(|_| self.phase != Phase::Over) else { return };
         self.gone.add(at);
@@ -261,7 +261,7 @@ impl Put {
         self.settle(turn);
     }
 
-    /// A newer topology. Where it changed the vnode, all begins again, but for the version.
+    /// Handles a newer topology. If the vnode's replicas have changed, an unanswered put starts again, and keeps its version.
     pub fn on_topology(&mut self, turn: &mut Turn<'_>, topology: &Topology) {
         if self.phase == Phase::Over {
             return;
@@ -282,7 +282,7 @@ impl Put {
         }
     }
 
-    /// Time passed.
+    /// Ends the put at its deadline, and asks replicas again that were behind.
     pub fn on_tick(&mut self, turn: &mut Turn<'_>) {
         if self.phase == Phase::Over {
             return;
@@ -301,7 +301,7 @@ impl Put {
         }
     }
 
-    /// Whoever has not answered by now gets a hint, if the put was answered: its memory is wanted for others.
+    /// Ends an answered put early, to free its memory. If it succeeded, replicas that have not acknowledged get a hint.
     pub fn let_go(&mut self, turn: &mut Turn<'_>) {
         if self.phase != Phase::Over && self.answered {
             self.finish(turn);
@@ -318,7 +318,7 @@ impl Put {
         self.start.roster.position(from.node).filter(|_| from.attempt == self.attempt)
     }
 
-    /// Goes on where enough is known.
+    /// Moves on if enough answers have arrived, or can no longer arrive.
     fn settle(&mut self, turn: &mut Turn<'_>) {
         let roster = self.start.roster;
         match self.phase {
@@ -361,7 +361,7 @@ impl Put {
         self.phase = Phase::Over;
     }
 
-    /// Hints for whom an acknowledged put has not reached (P6: they counted for nothing).
+    /// Ends the put. If it succeeded, each replica that has not acknowledged gets a hint. Hints never count towards W (P6).
     fn finish(&mut self, turn: &mut Turn<'_>) {
         self.phase = Phase::Over;
         if self.acknowledged {

@@ -1,4 +1,4 @@
-//! The way back to whoever asked: answers go out at the end of a turn, once their receipts are fulfilled.
+//! Sends answers to clients, other cores and peers. An answer leaves at the end of a turn, once its receipt is fulfilled.
 
 use super::Common;
 use super::conn::{Conn, Kept, Promise};
@@ -21,18 +21,17 @@ use std::rc::Rc;
 pub(crate) const TOO_MANY_FORWARDS: &str = "too many requests are on their way to the owning core";
 pub(crate) const TOO_MANY_WAIT: &str = "too many requests wait";
 pub(crate) const TOO_LATE: &str = "the deadline passed before anything was done";
-/// What a lookup reserves on its connection before it knows: most values are below it, and none that is read in one piece is over
-/// `CHUNK_BYTES`.
+/// The bytes that a lookup reserves on its connection before it knows the value's size. Most values are smaller.
 pub(crate) const ANSWER_BYTES_GUESS: usize = 4096;
 /// Why a read was not carried out in time.
 pub(crate) const NO_ROOM: &str = "answers wait to be read, and there was no room for another in time";
 
-/// The receipt that holds the answer to a read. Under `interval`, what is in memory may be shown at once.
+/// The receipt that the answer to a read waits for. Under `interval`, data in memory may be shown at once.
 pub(crate) fn shown_after(durability: Durability, settled: Seq) -> Receipt {
     if durability == Durability::Interval { Receipt::FULFILLED } else { Receipt::of(settled) }
 }
 
-/// See the module.
+/// The answers of one core that have not been sent yet.
 #[derive(Default)]
 pub(crate) struct Answers {
     commits: RefCell<Commits<Ticket>>,
@@ -43,15 +42,15 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    /// The next answer of this core to itself.
+    /// The next answer of this core's replica to its own coordinator.
     pub(crate) fn next_local(&self) -> Option<(RequestId, u32, Vec<u8>)> {
         self.local.borrow_mut().pop_front()
     }
 
-    /// Sends what the turn has left, a send a connection. Answers that wait for others of their connection (`Conn::waits_for_more`) stay
-    /// until a turn in which there was nothing else to do. True: there are some.
+    /// Sends the answers of this turn, with one send per connection. A connection that expects more answers (`Conn::waits_for_more`) is
+    /// held back until an idle turn. Returns true if any connection still has answers to send.
     pub(crate) fn flush(&self, now: Mono, has_worked: bool) -> bool {
-        // Taken out for the while: a send that cannot begin ends its connection at once.
+        // The list must not stay borrowed, because a send that fails at once closes its connection.
         let mut dirty = self.dirty.take();
         dirty.retain(|conn| {
             let waits = has_worked && conn.waits_for_more(now);
@@ -69,7 +68,7 @@ impl Answers {
 }
 
 impl Common {
-    /// The connection has something to send at the end of this turn.
+    /// Notes that the connection has something to send at the end of this turn.
     pub(crate) fn mark_dirty(&self, conn: &Rc<Conn>) {
         if !conn.dirty.replace(true) {
             conn.dirty_since.set(self.io.now());
@@ -77,7 +76,7 @@ impl Common {
         }
     }
 
-    /// Counts the bytes of a request that will wait against its connection; what another core or a whole stands for is counted there.
+    /// Charges a waiting request's bytes to its connection. A forwarded request, or a part of a larger one, is charged at its origin.
     pub(crate) fn keep(&self, ticket: &Ticket, bytes: usize) -> Option<Kept> {
         match &ticket.origin {
             Origin::Connection(conn) => Some(Kept::new(&self.admit, conn, bytes)),
@@ -85,10 +84,10 @@ impl Common {
         }
     }
 
-    /// Waits for room on the client's connection, where it is a connection of this core.
+    /// Reserves room for an answer on the client's connection, if that connection is on this core.
     ///
     /// # Errors
-    /// There was none in time, or the client has gone.
+    /// The deadline passed first, or the client has disconnected.
     pub(crate) async fn room_for(
         &self,
         ticket: &Ticket,
@@ -103,7 +102,7 @@ impl Common {
         }
     }
 
-    /// Answers a request, for good.
+    /// Gives the final answer to a request.
     pub(crate) fn answer(&self, ticket: &Ticket, reply: &Reply<'_>) {
         if let Origin::Connection(conn) = &ticket.origin {
             encode_reply(&mut conn.out.borrow_mut(), ticket.id, reply);
@@ -134,7 +133,7 @@ impl Common {
                 self.mailbox.reply(usize::from(*core), *ticket, last, |out| out.extend_from_slice(frame.as_ref()));
             }
             Origin::Part(whole) => whole.take(ticket.id as usize, frame.as_ref(), last),
-            // Not from here: whoever coordinates may be in the middle of a turn.
+            // Queued, because the coordinator may be in the middle of handling an event.
             Origin::Local(id) => self.answers.local.borrow_mut().push_back((*id, ticket.id as u32, frame.into())),
             Origin::Nobody => {}
         }
@@ -149,7 +148,7 @@ impl Common {
         self.mark_dirty(conn);
     }
 
-    /// Tells a write's version before it is stored; the final answer follows.
+    /// Sends the client a write's version before it is stored. The final answer follows.
     pub(crate) fn announce(&self, ticket: &Ticket, version: Version) {
         let mut frame = Vec::new();
         encode_reply(&mut frame, ticket.id, &Reply::Announced { version });
@@ -161,7 +160,7 @@ impl Common {
         self.answer(ticket, &Reply::Error(ErrorReply::new(code, message)));
     }
 
-    /// Answers with what went wrong below.
+    /// Answers with an error of the engine.
     pub(crate) fn fail_by_engine(&self, ticket: &Ticket, error: &EngineError) {
         let code = code_of(error);
         if code == ErrorCode::Failed {
@@ -170,7 +169,7 @@ impl Common {
         self.fail(ticket, code, &error.to_string());
     }
 
-    /// A write whose outcome nobody knows, with the stamp for a retry.
+    /// Answers that a write's outcome is unknown, with the version that a retry must carry.
     pub(crate) fn unknown(&self, ticket: &Ticket, version: Version, message: &str) {
         self.stats.error(ErrorCode::Unknown);
         let error = ErrorReply { version: Some(version), ..ErrorReply::new(ErrorCode::Unknown, message) };
@@ -204,7 +203,7 @@ impl Common {
         }
     }
 
-    /// The log went on, or failed: answers what waited for it.
+    /// Sends the answers that waited for the log, after it has advanced or failed.
     pub(crate) fn on_durable(&self, outcome: &Result<Seq, String>) {
         let durable = outcome.as_ref().map_or(Receipt::LAST, |seq| Receipt::of(*seq));
         self.answer_pending(
@@ -216,14 +215,14 @@ impl Common {
         );
     }
 
-    /// Answers what waited for the log longer than its client would.
+    /// Fails the answers whose deadline has passed while they waited for the log.
     pub(crate) fn expire_pending(&self) {
         let now = self.io.now();
         let late = |pending: &Pending<Ticket>, _: &[u8]| self.give_up(pending, ErrorCode::DeadlinePassed, "the log was too slow");
         self.answer_pending(|commits| commits.overdue(now), late);
     }
 
-    /// Until `take` gives no more. Nothing is borrowed while an answer is given, since another may be held for it.
+    /// Calls `answer` for all that `take` returns. Nothing is borrowed during that call, because it may hold another answer.
     fn answer_pending(&self, take: impl Fn(&mut Commits<Ticket>) -> Bundle<Pending<Ticket>>, answer: impl Fn(&Pending<Ticket>, &[u8])) {
         let commits = &self.answers.commits;
         loop {
@@ -246,9 +245,10 @@ impl Common {
         }
     }
 
-    /// Answers a question of a link or of this core, once the receipt is fulfilled.
+    /// Answers a coordinator, remote or on this core, once the receipt is fulfilled.
     pub(crate) fn answer_peer(&self, ticket: &Ticket, receipt: Receipt, deadline: Mono, message: &Message<'_>) {
-        let (mut frame, head) = (Vec::new(), Head { epoch: self.epoch.get(), deadline_ms: 0 });
+        let mut frame = Vec::new();
+        let head = Head { epoch: self.epoch.get(), deadline_ms: 0 };
         encode(&mut frame, if matches!(ticket.origin, Origin::Local(_)) { 0 } else { ticket.id }, head, message);
         self.answer_frames_when(ticket, receipt, deadline, &frame);
     }
@@ -257,7 +257,7 @@ impl Common {
         self.answer_peer(ticket, Receipt::FULFILLED, Mono::default(), &Message::Refused { why });
     }
 
-    /// A node's error, in the words that nodes have for it.
+    /// Sends a coordinator the refusal that corresponds to a client's error code.
     fn refuse_as(&self, ticket: &Ticket, code: ErrorCode) {
         let why = match code {
             ErrorCode::DiskFull => Refusal::DiskFull,
@@ -269,7 +269,7 @@ impl Common {
     }
 }
 
-/// What clients are told of an error of the engine.
+/// The error code that clients get for an error of the engine.
 pub(crate) fn code_of(error: &EngineError) -> ErrorCode {
     match error {
         EngineError::DiskFull => ErrorCode::DiskFull,

@@ -1,12 +1,12 @@
-//! Requests that this shard coordinates: the state machines of `cluster::coordinator` with hands.
+//! Runs the requests that this shard coordinates. `ringkv_cluster::coordinator` has their state machines; this module does their I/O.
 //!
-//! Each request in flight has a slot. An event (an answer from a link, from this core's own log or disk, a broken link, time, a topology)
-//! goes to its machine, and what comes out is done at once: a message is written to a link and leaves at the end of the turn; what concerns
-//! this node itself is done here, by the same rules (`replicate`), and comes back as an event. A put that was answered stays until every
-//! replica has spoken or its deadline has come, unless slots are short.
+//! Each request in flight has a slot. Events go to its state machine: an answer, a broken link, a tick or a new topology. The resulting
+//! effects are carried out at once. A message for another node is written to a link and leaves at the end of the turn. An effect for this
+//! node's own replica goes to `replicate`, and its result comes back as an event. An answered put keeps its slot until every replica has
+//! answered or its deadline has passed, unless slots are short.
 //!
-//! The id of a frame names slot, generation and attempt, so an answer that is late meets nobody. Clocks (P1, first round) are asked for in
-//! one frame a link a turn.
+//! A frame's id holds slot, generation and attempt, so a late answer is recognized and dropped. All requests for clocks (P1, first round)
+//! of one turn share one frame per link.
 
 use super::cluster::Cluster;
 use super::links::{At, Link};
@@ -31,9 +31,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often requests in flight are looked through for what is due.
+/// How often the requests in flight are checked for retries and deadlines.
 const TICK: Duration = Duration::from_millis(1);
-/// Tasks of one core that wait for answers.
+/// How many tasks of one core may wait in `ask_by`.
 const ASKS_MAX: usize = RUNNING_MAX;
 
 impl Requests {
@@ -94,7 +94,7 @@ impl Requests {
         }
     }
 
-    /// Something happened to a request.
+    /// Passes an event to a request, if it is still in flight, and carries out the effects.
     fn drive(&self, cluster: &Rc<Cluster>, id: RequestId, event: impl FnOnce(&mut Machine, &mut Turn<'_>)) {
         let Some(mut running) = self.take(id) else { return };
         let mut out = self.spare.take();
@@ -110,7 +110,7 @@ impl Requests {
         });
     }
 
-    /// Does what came out, and what comes of that, until nothing does; then the request goes back into its slot, or ends.
+    /// Carries out the effects, and those that they cause. Then puts the request back into its slot, or frees the slot if it is over.
     fn carry_out(&self, cluster: &Rc<Cluster>, id: RequestId, mut running: Box<Running>, mut out: Vec<Effect>) {
         let mut at = 0;
         while let Some(&effect) = out.get(at) {
@@ -197,7 +197,7 @@ impl Requests {
         }
     }
 
-    /// Sends a message about a request; false: the node cannot be told.
+    /// Sends a message of a request. Returns false if the node is unreachable.
     fn tell(&self, cluster: &Rc<Cluster>, running: &Running, to: u64, frame: u64, message: &Message<'_>) -> bool {
         let Some(core) = cluster.core_at(to, running.token) else { return false };
         let Ok(link) = cluster.link(At { node: to, core }) else { return false };
@@ -235,11 +235,12 @@ impl Requests {
         }
     }
 
-    /// This node is a replica itself.
+    /// Stores the record in this core's own replica.
     fn store_here(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, road: Road, out: &mut Vec<Effect>) {
         let Some(cell) = running.cell() else { return };
         let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
-        let (attempt, deadline) = (running.attempt(), running.deadline);
+        let attempt = running.attempt();
+        let deadline = running.deadline;
         let incoming = Incoming { head, place: &running.place(), road, cell: &cell };
         let later = || (Ticket { origin: Origin::Local(id), id: u64::from(attempt) }, deadline);
         let Some((message, receipt)) = cluster.replicate_store(&incoming, later) else { return };
@@ -258,9 +259,11 @@ impl Requests {
             return cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, &Message::Refused { why }));
         }
         let key = cluster.key(running.namespace, &running.bytes[..running.key_len]);
-        let (deadline, durability) = (running.deadline, cluster.namespace_durability(running.namespace).unwrap_or_default());
+        let deadline = running.deadline;
+        let durability = cluster.namespace_durability(running.namespace).unwrap_or_default();
         let now_ms = cluster.now_ms();
-        let (machine, place) = (&mut running.machine, Place { namespace: running.namespace, key: key.key, kind: Kind::Head, element: b"" });
+        let machine = &mut running.machine;
+        let place = Place { namespace: running.namespace, key: key.key, kind: Kind::Head, element: b"" };
         let peeked = cluster.engine.peek(key, |cell, settled| {
             if full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
                 return false;
@@ -282,7 +285,7 @@ impl Requests {
         }
     }
 
-    /// Tells whoever asked.
+    /// Gives the outcome to the client or to the waiting task.
     fn answer(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, outcome: Outcome) {
         match (std::mem::replace(&mut running.then, Then::Nothing), &running.machine) {
             (Then::Nothing, _) => {}
@@ -295,7 +298,8 @@ impl Requests {
             }
             (Then::Reply { ticket, told, held }, Machine::Get(get)) if outcome == Outcome::Read => {
                 let asked = AsRead { told, levels: running.levels, namespace: running.namespace, deadline: running.deadline };
-                let (key, gathered) = (&running.bytes[..running.key_len], running.gathered.take());
+                let key = &running.bytes[..running.key_len];
+                let gathered = running.gathered.take();
                 cluster.show_gathered(Gathered { ticket, held, gathered }, asked, key, get.cell());
             }
             (Then::Reply { ticket, held, .. }, _) => {
@@ -309,7 +313,7 @@ impl Requests {
         }
     }
 
-    /// The turn ends: the clocks that were asked for are asked for.
+    /// At the end of the turn, sends the collected requests for clocks.
     pub(crate) fn flush(&self, cluster: &Cluster) {
         if !self.asked.replace(false) {
             return;
@@ -317,13 +321,13 @@ impl Requests {
         let head = cluster.head(cluster.io.now(), None);
         self.clocks.borrow_mut().flush(|index, turn| {
             if let Some(link) = cluster.links.by_index(index as u32) {
-                // Not zero: somebody waits.
+                // A deadline of zero would mean that no answer is wanted.
                 cluster.say(&link, CLOCK_BIT | turn, Head { deadline_ms: 1, ..head }, &Message::AskClock);
             }
         });
     }
 
-    /// Asks a core of another node and waits: the answer's frame, `None` where none comes in time.
+    /// Sends a request to a core of another node, and waits for the answer's frame. Returns `None` if none arrives in time.
     pub(crate) async fn ask(&self, cluster: &Rc<Cluster>, at: At, message: &Message<'_>, deadline: Mono) -> Option<Vec<u8>> {
         let say = |link: &Rc<Link>, id, head| cluster.say(link, id, head, message);
         match self.ask_by(cluster, at, deadline, say).await? {
@@ -332,7 +336,7 @@ impl Requests {
         }
     }
 
-    /// The same for a message of repair. A refusal, too, is no answer.
+    /// The same for a repair message. A refusal also gives `None`.
     pub(crate) async fn ask_repair(
         &self,
         cluster: &Rc<Cluster>,
@@ -347,7 +351,7 @@ impl Requests {
         }
     }
 
-    /// The same for a message of moves.
+    /// The same for a message about moving vnodes.
     pub(crate) async fn ask_move(&self, cluster: &Rc<Cluster>, at: At, message: &MoveMessage, deadline: Mono) -> Option<MoveMessage> {
         let say = |link: &Rc<Link>, id, head| cluster.say_move(link, id, head, message);
         match self.ask_by(cluster, at, deadline, say).await? {
@@ -384,7 +388,7 @@ impl Requests {
         answer.await.and_then(|()| asked.answer.take().flatten())
     }
 
-    /// A message came over a link.
+    /// Handles an answer that arrived over a link.
     pub(crate) fn on_answer(&self, cluster: &Rc<Cluster>, link: &Rc<Link>, frame: u64, head: Head, message: &Message<'_>) {
         let node = link.at.node;
         if let Message::Topology { bytes } = message {
@@ -414,12 +418,12 @@ impl Requests {
         self.on_own(cluster, id, From { node, epoch: head.epoch, attempt }, message);
     }
 
-    /// A message of repair came over a link.
+    /// Handles the answer to a repair message.
     pub(crate) fn on_repair_answer(&self, frame: u64, head: Head, message: RepairMessage) {
         self.on_asked(frame, Answered::Repair(head, message));
     }
 
-    /// A message of moves came over a link.
+    /// Handles the answer to a message about moving vnodes.
     pub(crate) fn on_move_answer(&self, cluster: &Rc<Cluster>, link: &Link, frame: u64, head: Head, message: MoveMessage) {
         if head.epoch > cluster.epoch() {
             cluster.fetch_topology(link.at.node);
@@ -427,7 +431,7 @@ impl Requests {
         self.on_asked(frame, Answered::Move(message));
     }
 
-    /// What a task asked for is there, if it still waits.
+    /// Gives an answer to the task that asked, if it still waits.
     fn on_asked(&self, frame: u64, answer: Answered) {
         let mut asks = self.asks.borrow_mut();
         if let Some((_, asked)) = asks.waiting.remove(&frame) {
@@ -437,7 +441,7 @@ impl Requests {
     }
 
     fn on_own(&self, cluster: &Rc<Cluster>, id: RequestId, from: From, message: &Message<'_>) {
-        // A large value counts before it is kept; where there is no room its node is as good as overloaded.
+        // A large value needs a memory reservation before it is kept. Without one, the answer counts as a refusal for overload.
         if let Message::ReadFull { cell: Ok(cell) } = message
             && let Body::Bytes(bytes) = cell.body
             && bytes.len() > CHUNK_BYTES
@@ -457,13 +461,13 @@ impl Requests {
         running.gathered.is_some()
     }
 
-    /// What this node's own replica answers, once it is durable or read.
+    /// Handles a delayed answer of this core's own replica, which waited for the log or for a disk read.
     pub(crate) fn on_local(&self, cluster: &Rc<Cluster>, id: RequestId, attempt: u32, message: &Message<'_>) {
         let from = From { node: cluster.me, epoch: cluster.epoch(), attempt };
         self.on_own(cluster, id, from, message);
     }
 
-    /// A link is no more: nobody waits for what was asked over it.
+    /// Tells all that wait for an answer over a broken link that none will come.
     pub(crate) fn on_broken_link(&self, cluster: &Rc<Cluster>, link: &Link) {
         cluster.handoff.lost(cluster.io.now(), link.at.node);
         self.clocks.borrow_mut().gone(u64::from(link.index));
@@ -475,7 +479,7 @@ impl Requests {
         self.tell_gone(cluster, node, |running| running.concerns(node) && cluster.core_at(node, running.token) == Some(core));
     }
 
-    /// A node will not answer.
+    /// Tells all requests that wait for a node that it will not answer.
     pub(crate) fn on_gone(&self, cluster: &Rc<Cluster>, node: u64) {
         self.tell_gone(cluster, node, |running| running.concerns(node));
     }
@@ -489,7 +493,7 @@ impl Requests {
         }
     }
 
-    /// A newer topology is in use.
+    /// Passes a newer topology to all requests in flight.
     pub(crate) fn on_topology(&self, cluster: &Rc<Cluster>, topology: &Arc<Topology>) {
         for id in self.ids(|_| true) {
             self.drive(cluster, id, |machine, turn| match machine {
@@ -505,7 +509,7 @@ impl Requests {
         running.map(|(number, slot)| RequestId { slot: number, generation: slot.generation }).collect()
     }
 
-    /// Wakes machines when they asked to be woken, as long as the shard lives.
+    /// Calls `on_tick` of each request whose wake time has come. Runs until the shard stops.
     pub(crate) async fn keep_time(&self, cluster: &Rc<Cluster>) {
         while !cluster.io.is_shutting_down() {
             self.began.until(|| self.running.get() > 0 || cluster.io.is_shutting_down()).await;
@@ -529,12 +533,12 @@ impl Requests {
     }
 }
 
-/// The core that asks is the replica itself. (Another core of this node is asked over a link, as any other.)
+/// Whether this core is itself the replica. Another core of this node is reached over a link, like any remote core.
 fn is_here(cluster: &Cluster, running: &Running, to: u64) -> bool {
     to == cluster.me && cluster.owner(running.token) == cluster.core()
 }
 
-/// Nothing was begun.
+/// Refuses a request because too many are in flight.
 fn refuse(cluster: &Cluster, then: Then) {
     match then {
         Then::Nothing => {}
@@ -546,7 +550,7 @@ fn refuse(cluster: &Cluster, then: Then) {
     }
 }
 
-/// A replica's answer, on whatever road it came.
+/// Passes a replica's answer, local or remote, to the state machine.
 fn on_message(machine: &mut Machine, turn: &mut Turn<'_>, from: From, message: &Message<'_>) {
     // A frame's id has the low bits of the attempt.
     let attempt = match machine {
@@ -562,7 +566,7 @@ fn on_message(machine: &mut Machine, turn: &mut Turn<'_>, from: From, message: &
         (Machine::Get(get), Message::ReadDigest { digest }) => get.on_digest(turn, from, *digest),
         (Machine::Get(get), Message::Stored { .. }) => get.on_stored(turn, from),
         (Machine::Get(get), Message::Refused { why }) => get.on_refused(turn, from, *why),
-        // An answer to another question: of no meaning to this one.
+        // This kind of answer does not fit the request, so it is ignored.
         _ => {}
     }
 }

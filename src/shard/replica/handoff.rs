@@ -1,9 +1,10 @@
-//! Hinted handoff on one core: what a replica missed is kept in a log and sent to it when it is there again. `cluster::hints` decides what
-//! is kept, and in which order and at what pace it goes; `engine::hint_log` keeps it; here are the hands.
+//! Hinted handoff on one core: a write that a replica missed is kept in a log, and sent when the replica is back. `ringkv_cluster::hints`
+//! decides which hints are kept, and in which order and at what rate they are sent. `ringkv_engine::hint_log` stores them. This module does
+//! the I/O.
 //!
-//! A hint is a message of its own (`Road::Hint`), encoded when it is kept, and gets the epoch of the day when it is sent. An answer that
-//! says "I hold it", or that the replica will never want it, ends it; any other, and none, leaves it for another time. Nothing waits for a
-//! hint, and what is not kept, or lost, is repair's.
+//! A hint is a `Store` message with `Road::Hint`. It is encoded when it is kept, and gets the current epoch when it is sent. It is dropped
+//! when the replica holds the write or will never want it. After any other answer, or none, it is sent again later. No request waits for a
+//! hint, and repair makes up for hints that are lost or not kept.
 
 use super::cluster::Cluster;
 use super::hints::Handoff;
@@ -17,17 +18,17 @@ use ringkv_wire::peer::{Head, Message, Place, Road, decode, encode};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How often hints are sent, where there are any, and the bytes that each peer gets at a time: all that is kept for one within a minute.
+/// How often hints are sent, and how many bytes each peer gets each time. That clears a peer's backlog within a minute.
 const REPLAY_EVERY: Duration = Duration::from_millis(10);
 const REPLAY_BYTES: usize = 48 * 1024;
-/// How often the log is written and tidied, and hints that are too old are looked for.
+/// How often the hint log is written and cleaned up. Every `EXPIRE_EVERY`th time, hints that are too old are dropped.
 const MAINTAIN_EVERY: Duration = Duration::from_millis(50);
 const EXPIRE_EVERY: u32 = 100;
 /// How long a replica may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 impl Handoff {
-    /// Keeps a cell for a replica that has not said that it holds it.
+    /// Keeps a hint for a replica that has not acknowledged a record.
     pub(crate) fn keep(&self, cluster: &Cluster, to: u64, place: &Place<'_>, cell: &Record<'_>) {
         let mut message = Vec::new();
         encode(&mut message, 0, Head { epoch: 0, deadline_ms: 0 }, &Message::Store { place: *place, road: Road::Hint, cell: *cell });
@@ -44,7 +45,7 @@ impl Handoff {
         }
     }
 
-    /// Sends what is due to the peers that are there.
+    /// Sends the hints that are due to the peers that are alive.
     async fn replay(&self, cluster: &Rc<Cluster>) {
         let nodes: Vec<u64> = cluster.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me).collect();
         for node in nodes {
@@ -54,10 +55,10 @@ impl Handoff {
             let numbers = self.hints.borrow_mut().next(cluster.io.now(), node, REPLAY_BYTES);
             let mut each = |number, bytes: Option<&[u8]>| match bytes {
                 Some(bytes) => self.send(cluster, node, number, bytes),
-                // Lost by the disk: repair's.
+                // The disk has lost the hint. Repair makes up for it.
                 None => _ = self.hints.borrow_mut().done(cluster.io.now(), node, number),
             };
-            // What could not be read goes again after a silence.
+            // Hints that could not be read get no answer, so they are tried again after a timeout.
             let _ = self.log.read_each(&numbers, &mut each).await;
         }
     }
@@ -74,7 +75,7 @@ impl Handoff {
         }
     }
 
-    /// Drops the hints of nodes that are no more.
+    /// Drops the hints for nodes that have left the cluster.
     fn forget_strangers(&self, cluster: &Cluster) {
         let topology = cluster.topology();
         let strangers: Vec<u64> = self.hints.borrow().peers().filter(|peer| topology.index_of(*peer).is_none()).collect();
@@ -83,7 +84,7 @@ impl Handoff {
         }
     }
 
-    /// As long as the shard lives.
+    /// Sends hints until the shard stops.
     pub(crate) async fn keep_sending(&self, cluster: &Rc<Cluster>) {
         while !cluster.is_closing() && !cluster.io.is_shutting_down() {
             let has_any = self.hints.borrow().figures().hints > 0;
@@ -94,7 +95,7 @@ impl Handoff {
         }
     }
 
-    /// The same: the log's files, and what is too old.
+    /// Maintains the hint log and drops old hints, until the shard stops.
     pub(crate) async fn keep_tidy(&self, cluster: &Rc<Cluster>) {
         let mut round = 0u32;
         while !cluster.is_closing() && !cluster.io.is_shutting_down() {
@@ -104,7 +105,7 @@ impl Handoff {
                 self.hints.borrow_mut().expire(cluster.io.wall_ms()).into_iter().for_each(|number| self.log.done(number));
                 self.forget_strangers(cluster);
             }
-            // What could not be written is lost and counted: hints are only a faster repair.
+            // Hints that could not be written are lost and counted. Repair makes up for them.
             let _ = self.log.maintain().await;
         }
     }

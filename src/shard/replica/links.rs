@@ -1,4 +1,4 @@
-//! Links to the cores of other nodes, as a core keeps them. `peers` dials and listens.
+//! The state of a core's links to the cores of other nodes. `peers` connects them and reads from them.
 
 use ringkv_base::limits::LINKS_MAX;
 use ringkv_base::map::{Map, Seeded};
@@ -10,9 +10,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A sentence about one peer is said again after this long.
+/// A warning about one peer is repeated at most this often.
 const NOTICE_EVERY: Duration = Duration::from_secs(10);
-/// Peers and reasons that are remembered for that.
+/// How many recent warnings are remembered for that.
 const NOTICES_MAX: usize = 256;
 /// A buffer that grew for one large message is not kept for small ones.
 const SPARE_BYTES_MAX: usize = 1024 * 1024;
@@ -26,22 +26,22 @@ pub(crate) struct At {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkState {
-    /// Nobody wanted it yet.
+    /// Not in use.
     Idle,
-    /// What is written waits for it.
+    /// The first connection is being made. Messages are buffered meanwhile.
     Connecting,
     Up,
-    /// It broke or cannot be had; it is tried again and again.
+    /// The connection broke or could not be made. It is retried in the background.
     Down,
 }
 
-/// One link. What is written to it goes out at the end of the turn, or when it is up.
+/// One link. Messages written to it leave at the end of the turn, or as soon as it is up.
 pub(crate) struct Link {
     pub at: At,
     /// Its number among the core's links.
     pub index: u32,
     pub(super) state: Cell<LinkState>,
-    /// Counts the connections that it had, so that what ends late is told from what is there.
+    /// Rises when a connection begins or ends, so that a late completion from an old connection can be ignored.
     pub(super) life: Cell<u32>,
     pub(super) out: RefCell<Vec<u8>>,
     spare: Cell<Vec<u8>>,
@@ -49,13 +49,13 @@ pub(crate) struct Link {
     pub(super) socket: RefCell<Option<(Io, Socket)>>,
     dirty: Cell<bool>,
     pub(super) pulse: Cell<Pulse>,
-    /// Somebody finds out why it is silent.
+    /// A task is checking why the link is silent.
     pub(super) doubted: Cell<bool>,
-    /// Its node is said to be there: no need to wait for the next attempt.
+    /// Raised when the node is reported alive, to end the pause before the next attempt.
     pub(super) redial: Signal,
 }
 
-/// A send of one life of a link.
+/// A send in progress, and the `life` of the link in which it began.
 struct Sending {
     link: Rc<Link>,
     life: u32,
@@ -80,7 +80,7 @@ impl Link {
         felt
     }
 
-    /// Ends its connection, if it has one: its reader sees the end, and tells.
+    /// Closes the connection, if there is one. Its reader then sees the end and reports the broken link.
     pub(super) fn close(&self) {
         if let Some((io, socket)) = &*self.socket.borrow() {
             io.close(socket);
@@ -116,16 +116,16 @@ pub(crate) struct Links {
     by_place: RefCell<Map<(u64, u64), u32>>,
     all: RefCell<Vec<Rc<Link>>>,
     dirty: RefCell<Vec<Rc<Link>>>,
-    /// How many are down.
+    /// How many links are down.
     down: Cell<usize>,
 }
 
-/// The node cannot be told anything now.
+/// No message can be sent to the node now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unreachable;
 
 impl Links {
-    /// `seed` of the table, see `base::map`.
+    /// `seed` seeds the hash table; see `ringkv_base::map`.
     pub(crate) fn new(seed: u64) -> Links {
         Links {
             by_place: RefCell::new(Map::with_hasher(Seeded(seed))),
@@ -135,7 +135,7 @@ impl Links {
         }
     }
 
-    /// No link to the node is known to be broken.
+    /// Whether no link to the node is down.
     pub(crate) fn is_reachable(&self, node: u64) -> bool {
         self.down.get() == 0 || !self.all.borrow().iter().any(|link| link.at.node == node && link.state.get() == LinkState::Down)
     }
@@ -145,17 +145,17 @@ impl Links {
         self.down.set(self.down.get() + usize::from(state == LinkState::Down) - usize::from(before == LinkState::Down));
     }
 
-    /// A link to the node is up, so their clocks were compared.
+    /// Whether a link to the node is up. If so, the two nodes have compared their clocks.
     pub(crate) fn is_up(&self, node: u64) -> bool {
         self.all.borrow().iter().any(|link| link.at.node == node && link.state.get() == LinkState::Up)
     }
 
-    /// Somebody wants a link to the node, and none is up yet.
+    /// Whether a link to the node is being connected, and none is up yet.
     pub(crate) fn is_connecting(&self, node: u64) -> bool {
         !self.is_up(node) && self.all.borrow().iter().any(|link| link.at.node == node && link.state.get() == LinkState::Connecting)
     }
 
-    /// Links that are up.
+    /// How many links are up.
     pub(crate) fn up(&self) -> usize {
         self.all.borrow().iter().filter(|link| link.state.get() == LinkState::Up).count()
     }
@@ -197,7 +197,7 @@ impl Links {
         }
     }
 
-    /// The turn ends: what was written goes out.
+    /// Sends the buffered messages at the end of the turn.
     pub(crate) fn flush(&self) {
         if self.dirty.borrow().is_empty() {
             return;
@@ -208,17 +208,17 @@ impl Links {
         }
     }
 
-    /// A node is said to be there again.
+    /// Retries the links to a node at once, because it is reported alive.
     pub(crate) fn redial(&self, node: u64) {
         self.all.borrow().iter().filter(|link| link.at.node == node).for_each(|link| link.redial.raise());
     }
 
-    /// Ends the connections to a node: it is dead, or another one has its place.
+    /// Closes the connections to a node that is dead or has been replaced.
     pub(crate) fn cut(&self, node: u64) {
         self.all.borrow().iter().filter(|link| link.at.node == node).for_each(|link| link.close());
     }
 
-    /// Links that are up and want something, by their pulse.
+    /// Checks the pulse of each link that is up. Returns those that need a ping or have gone silent.
     pub(super) fn look(&self) -> Vec<(Rc<Link>, Beat)> {
         let all = self.all.borrow();
         let up = all.iter().filter(|link| link.state.get() == LinkState::Up);
@@ -226,7 +226,7 @@ impl Links {
     }
 }
 
-/// What was said about whom lately.
+/// Recent warnings about peers, kept to limit how often each is repeated.
 #[derive(Default)]
 pub(crate) struct Notices {
     said: RefCell<Vec<(u64, &'static str, Mono)>>,

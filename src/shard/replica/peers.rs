@@ -1,10 +1,11 @@
-//! Links to the cores of other nodes: opened when somebody has something to say, all of a turn's messages in one send.
+//! Outgoing links to the cores of other nodes. A link is opened on first use, and sends all messages of a turn at once.
 //!
-//! A link carries this core's questions and their answers; what the other core asks comes over a link of its own (`replicate`). Its first
-//! three frames show both sides that the other has the cluster's key (`wire::peer_hello`). A link that breaks, or cannot be had, is told
-//! to every request that waits for its node. It is tried again after a pause, and until it is up no request waits for it. A link that
-//! stays silent is looked into, and replaced if it is stuck (`cluster::pulse`). What waits to be sent is bounded: beyond the bound the
-//! node counts as gone for the message.
+//! A link carries this core's requests and their answers. The other core's requests come over a link of its own (`replicate`). In the first
+//! three frames both sides prove that they have the cluster key (`ringkv_wire::peer_hello`).
+//!
+//! When a link breaks or cannot be opened, every request that waits on it is told. The link is retried after a pause, and no request waits
+//! for it meanwhile. A link that stays silent is checked, and replaced if it is stuck (`ringkv_cluster::pulse`). The send buffer is
+//! bounded: while it is full, the node counts as unreachable.
 
 use super::cluster::Cluster;
 use super::links::{At, Link, LinkState, Unreachable};
@@ -25,14 +26,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 impl Cluster {
-    /// The link to a core, which begins to connect where it does not already.
+    /// The link to a core. An idle link begins to connect.
     pub(crate) fn link(self: &Rc<Cluster>, at: At) -> Result<Rc<Link>, Unreachable> {
         let link = self.links.get(at).ok_or(Unreachable)?;
         match link.state.get() {
             LinkState::Down => return Err(Unreachable),
             LinkState::Idle => {
                 self.links.set_state(&link, LinkState::Connecting);
-                let (cluster, dialled) = (self.clone(), link.clone());
+                let cluster = self.clone();
+                let dialled = link.clone();
                 drop(self.io.spawn(Class::Replication, async move { keep_up(cluster, dialled).await }));
             }
             LinkState::Connecting | LinkState::Up => {}
@@ -46,19 +48,19 @@ impl Cluster {
         self.links.mark_dirty(link);
     }
 
-    /// The same for a message of repair.
+    /// The same for a repair message.
     pub(crate) fn say_repair(&self, link: &Rc<Link>, id: u64, head: Head, message: &RepairMessage) {
         encode_repair(&mut link.out.borrow_mut(), id, head, message);
         self.links.mark_dirty(link);
     }
 
-    /// The same for a message of moves.
+    /// The same for a message about moving vnodes.
     pub(crate) fn say_move(&self, link: &Rc<Link>, id: u64, head: Head, message: &MoveMessage) {
         encode_move(&mut link.out.borrow_mut(), id, head, message);
         self.links.mark_dirty(link);
     }
 
-    /// Says something about a peer, once in a while.
+    /// Logs a warning about a peer, unless it was logged recently.
     pub(crate) fn notice(&self, about: u64, what: &'static str, sentence: impl FnOnce() -> String) {
         if self.notices.is_due(self.io.now(), about, what) {
             self.node.warn(&sentence());
@@ -66,13 +68,13 @@ impl Cluster {
     }
 }
 
-/// Asks links that bring nothing, and looks into those that stay silent, as long as the shard lives.
+/// Pings quiet links, and checks those that stay silent. Runs until the shard stops.
 pub(crate) async fn watch(cluster: Rc<Cluster>) {
     while !cluster.is_closing() && !cluster.io.is_shutting_down() {
         cluster.io.sleep(LOOK_EVERY).await;
         for (link, beat) in cluster.links.look() {
             match beat {
-                // Every version answers this at once, from memory. The deadline says that an answer is wanted.
+                // Every version of ringkv answers this at once, from memory. A deadline above zero says that an answer is wanted.
                 Beat::Ask => {
                     let head = Head { deadline_ms: 1, ..cluster.head(cluster.io.now(), None) };
                     cluster.say(&link, NOBODY, head, &Message::AskClock);
@@ -92,8 +94,8 @@ pub(crate) async fn watch(cluster: Rc<Cluster>) {
     }
 }
 
-/// Whether a silent link is to be replaced: its path is lost, or its node answers over a new connection and still not over this one. A node
-/// that is only slow answers over neither.
+/// Whether a silent link must be replaced: the network path is lost, or the node answers on a new connection but still not on this one. A
+/// node that is only slow answers on neither, and keeps its link.
 async fn is_stuck(cluster: &Rc<Cluster>, link: &Rc<Link>) -> bool {
     let (life, Some(address)) = (link.life.get(), cluster.address_of(link.at.node)) else { return true };
     let until = cluster.io.now().plus(CONNECTED_WITHIN);
@@ -108,7 +110,7 @@ async fn is_stuck(cluster: &Rc<Cluster>, link: &Rc<Link>) -> bool {
     link.life.get() == life && link.feel(|pulse| pulse.is_silent())
 }
 
-/// Dials again and again while the shard lives and the node has such a core and an address.
+/// Keeps a link connected, as long as the shard runs and the node has that core and an address.
 async fn keep_up(cluster: Rc<Cluster>, link: Rc<Link>) {
     let mut pause_ms = LINK_RETRY_MS;
     while !cluster.is_closing() && !cluster.io.is_shutting_down() && cluster.has_place(link.at) {
@@ -119,7 +121,7 @@ async fn keep_up(cluster: Rc<Cluster>, link: Rc<Link>) {
     cluster.links.set_state(&link, LinkState::Idle);
 }
 
-/// A link's life from the dial to its end; whether it was up.
+/// Connects a link and reads from it until it breaks. Returns whether the connection was made.
 async fn dial(cluster: &Rc<Cluster>, link: &Rc<Link>) -> bool {
     let mut was_up = false;
     match greet_soon(cluster, link.at).await {
@@ -148,7 +150,7 @@ async fn dial(cluster: &Rc<Cluster>, link: &Rc<Link>) -> bool {
     was_up
 }
 
-/// Attempts to open one link, beside each other; the first that ends counts.
+/// Concurrent attempts to open one link. The first one to finish counts.
 #[derive(Default)]
 struct Attempts {
     first: Cell<Option<Attempt>>,
@@ -156,12 +158,13 @@ struct Attempts {
     ended: Signal,
 }
 
-/// Connects and says hello, with another attempt beside those that take long. None: nobody answered in time.
+/// Connects and sends the hello. While attempts take long, starts further ones beside them. Returns `None` if none finishes in time.
 async fn greet_soon(cluster: &Rc<Cluster>, at: At) -> Option<Attempt> {
     let until = cluster.io.now().plus(Duration::from_millis(LINK_CONNECT_MS_MAX));
     let attempts = Rc::new(Attempts::default());
     while !attempts.is_over.get() && cluster.io.now() < until {
-        let (too, ours) = (cluster.clone(), attempts.clone());
+        let too = cluster.clone();
+        let ours = attempts.clone();
         drop(cluster.io.spawn(Class::Replication, async move {
             match within(&too.io, until, greet(&too, at)).await {
                 Some(greeting) if !ours.is_over.replace(true) => {
@@ -181,7 +184,9 @@ async fn greet_soon(cluster: &Rc<Cluster>, at: At) -> Option<Attempt> {
 impl Cluster {
     pub(crate) fn caller(&self) -> Caller {
         let topology = self.topology();
-        let (cluster, vnodes, epoch) = (topology.cluster(), topology.vnodes(), topology.epoch());
+        let cluster = topology.cluster();
+        let vnodes = topology.vnodes();
+        let epoch = topology.epoch();
         Caller { me: self.me, boot: self.boot, key: self.key.clone(), cluster, vnodes, epoch }
     }
 }
@@ -191,7 +196,7 @@ async fn greet(cluster: &Rc<Cluster>, at: At) -> Attempt {
     call(&cluster.io, &cluster.caller(), address, (at.node, at.core)).await
 }
 
-/// Takes answers in until the link ends.
+/// Reads answers until the link ends.
 async fn listen(cluster: &Rc<Cluster>, link: &Rc<Link>, socket: &Socket, mut reader: FrameReader, rest: Vec<u8>) {
     if !take_in(cluster, link, &mut reader, &rest) {
         return;
@@ -204,7 +209,7 @@ async fn listen(cluster: &Rc<Cluster>, link: &Rc<Link>, socket: &Socket, mut rea
     }
 }
 
-/// False: the stream cannot be trusted any more.
+/// Handles the answers in a chunk. Returns false if one is malformed, and the link must be closed.
 fn take_in(cluster: &Rc<Cluster>, link: &Rc<Link>, reader: &mut FrameReader, chunk: &[u8]) -> bool {
     link.feel(Pulse::heard);
     for frame in reader.feed(chunk) {

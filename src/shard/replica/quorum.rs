@@ -1,7 +1,7 @@
-//! Commands in a cluster: which of them are carried out by the replicas of their keys, and how.
+//! Client commands that go to a quorum of their key's replicas.
 //!
-//! A get, a put and a delete begin in the connection's turn (`coordinate`); what needs more than one step is a task of `perform`, which
-//! comes here for each step. A get at ONE of a key that this node has itself is answered as on a node that is alone.
+//! A get, a put or a delete starts at once, in the connection's turn (`coordinate`). A command with several steps runs as a task of
+//! `perform`, which calls this module for each step. A get at ONE of a key that this node owns is answered locally.
 
 use super::cluster::Cluster;
 use super::requests::{AsRead, Begin, BeginPut, Detail, Gathered, OnBehalf, Stored, Then, Waiting};
@@ -25,12 +25,12 @@ use ringkv_wire::peer::OwnedCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Why a task ends without its own answer.
+/// Why a command of several steps failed.
 pub(crate) enum Trouble {
     Engine(EngineError),
-    /// A key's replicas did not do it.
+    /// The request to a key's replicas failed.
     Outcome(Outcome),
-    /// This node's clock is wrong, in words.
+    /// This node's clock is wrong. The text says how.
     Clock(String),
 }
 
@@ -46,19 +46,19 @@ impl From<Outcome> for Trouble {
     }
 }
 
-/// How one key of a request ended.
+/// The result of reading one key.
 type OneKey = Result<Option<OwnedCell>, Outcome>;
-/// Keys of one request that are asked for, or put, at a time.
+/// How many keys of one request are in flight at a time.
 const AT_ONCE: usize = 32;
 
 impl Cluster {
-    /// A get at ONE of a key that this node has itself needs nobody else.
+    /// Whether this is a get at ONE of a key that this node owns, which needs no other node.
     pub(crate) fn reads_here(&self, request: &Request<'_>, token: Token) -> bool {
         let level = self.levels(request).read;
         level == Level::One && self.is_owner(request.namespace, vnode_of(token, self.node.vnodes))
     }
 
-    /// Begins a get whose answer has `room` on its client's connection.
+    /// Begins a get. `room` is the space reserved for its answer on the client's connection.
     pub(crate) fn quorum_get(
         self: &Rc<Cluster>,
         ticket: Ticket,
@@ -73,9 +73,11 @@ impl Cluster {
         }
     }
 
-    /// Answers a get with what its replicas gave. A value that is larger than there is room for waits, or is asked for again.
+    /// Answers a get with the result from its replicas. A large value first waits for space on the connection. If the client is on another
+    /// core, that core is told to reserve the space and repeat the get.
     pub(crate) fn show_gathered(self: &Rc<Cluster>, gathered: Gathered, asked: AsRead, key: &[u8], cell: Option<Record<'_>>) {
-        let (Gathered { ticket, held, gathered }, now_ms) = (gathered, self.now_ms());
+        let Gathered { ticket, held, gathered } = gathered;
+        let now_ms = self.now_ms();
         let reply = match asked.told {
             Detail::Ttl => Some(ttl_reply(cell.as_ref(), now_ms)),
             _ => value_reply(cell.as_ref(), now_ms),
@@ -84,7 +86,8 @@ impl Cluster {
         match (&ticket.origin, reply, cell) {
             (Origin::Connection(_), Some(_), Some(cell)) if bytes > CHUNK_BYTES => {
                 drop(held);
-                let (cluster, cell) = (self.clone(), OwnedCell::new(&cell));
+                let cluster = self.clone();
+                let cell = OwnedCell::new(&cell);
                 drop(self.io.spawn(Class::Foreground, async move {
                     let _gathered = gathered;
                     match cluster.room_for(&ticket, bytes, asked.deadline).await {
@@ -105,7 +108,8 @@ impl Cluster {
                 let request = Request { deadline_ms, namespace: asked.namespace, levels, command: Command::Get { key } };
                 let mut frame = Vec::new();
                 encode_request(&mut frame, 0, &request);
-                let (form, body) = (Form::from(&request), frame.split_off(HEADER_BYTES));
+                let form = Form::from(&request);
+                let body = frame.split_off(HEADER_BYTES);
                 self.mailbox.send(usize::from(core), Mail::NeedsRoom { ticket: number, bytes, form, body });
             }
             (_, Some(reply), _) => self.answer(&ticket, &reply),
@@ -135,7 +139,7 @@ impl Cluster {
         }
     }
 
-    /// Milliseconds to live of a put; 0 is for ever.
+    /// The time to live of a put in ms, with the namespace's default filled in. 0 means that it never expires.
     fn ttl_of(&self, namespace: NamespaceId, ttl_ms: u64) -> u64 {
         match ttl_ms {
             0 => self.namespace(namespace).map_or(0, |row| row.default_ttl_ms),
@@ -144,7 +148,7 @@ impl Cluster {
         }
     }
 
-    /// A client's request takes its place; none where the core has taken on what it can.
+    /// Admits a client's request. If the core is overloaded, fails the request and returns `None`.
     fn reply_then(&self, ticket: Ticket, told: Detail, held: OnBehalf) -> Option<Then> {
         if !self.admit.begin() {
             self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
@@ -153,12 +157,13 @@ impl Cluster {
         Some(Then::Reply { ticket, told, held })
     }
 
-    /// The write waits until merges keep up with it, and until its stamp may be given.
+    /// Delays a write until compaction has caught up and it is safe to issue a version.
     pub(crate) fn write_later(self: &Rc<Cluster>, ticket: Ticket, form: Form, body: Vec<u8>, deadline: Mono) {
         if !self.admit.begin() {
             return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
         }
-        let (cluster, kept) = (self.clone(), self.keep(&ticket, body.len()));
+        let cluster = self.clone();
+        let kept = self.keep(&ticket, body.len());
         let turn = self.pace.join(pace::cost(body.len(), 1), self.io.now(), &self.engine);
         drop(self.io.spawn(Class::Foreground, async move {
             let _kept = kept;
@@ -177,7 +182,7 @@ impl Cluster {
         }));
     }
 
-    /// The cells of keys, each by its own replicas, in the order of the keys.
+    /// Reads each key from its own replicas. The results are in the order of the keys.
     pub(crate) async fn quorum_cells(
         self: &Rc<Cluster>,
         namespace: NamespaceId,
@@ -200,7 +205,7 @@ impl Cluster {
         cells
     }
 
-    /// Begins something for each, and waits for all: how each ended, in their order.
+    /// Begins a request for each item, and waits for all. The outcomes are in the order of the items.
     async fn all_of<T>(&self, all: &[T], begin: impl Fn(&T, Rc<Waiting>)) -> Vec<Outcome> {
         let waiting: Vec<Rc<Waiting>> = all.iter().map(|_| Rc::default()).collect();
         all.iter().zip(&waiting).for_each(|(one, waiting)| begin(one, waiting.clone()));
@@ -211,7 +216,7 @@ impl Cluster {
         outcomes
     }
 
-    /// One version above the clocks of all replicas of these keys, for puts that are to have one (P1, first round).
+    /// Finds one version above the clocks of these keys' replicas, for puts that share a version (P1, first round).
     pub(crate) async fn quorum_stamp(
         self: &Rc<Cluster>,
         request: &Request<'_>,
@@ -242,8 +247,8 @@ impl Cluster {
         Ok(highest)
     }
 
-    /// Puts under one version, each to its own replicas. All are in, or how the first that is not ended; where some may be in, that is
-    /// not known.
+    /// Puts each item to its own replicas, all with one version. Returns `Done` if all succeeded, and the first failure if certainly none
+    /// was stored. Otherwise the outcome is `Unknown`.
     pub(crate) async fn quorum_puts(
         self: &Rc<Cluster>,
         request: &Request<'_>,
@@ -275,7 +280,7 @@ impl Cluster {
         }
     }
 
-    /// Only a key's deadline, answered to the client.
+    /// Changes only a key's expiry, and answers the client.
     pub(crate) fn quorum_expire(
         self: &Rc<Cluster>,
         ticket: &Ticket,

@@ -1,7 +1,7 @@
-//! The other side of a link: what cores of other nodes ask of this one as a replica, and what this core asks of itself.
+//! The replica's side of a request: stores and reads for coordinators on other cores and on this one.
 //!
-//! `cluster::replica` judges; here is what it needs of storage. Answers are encoded at once and wait in `commits` until the log has what
-//! they say. What memory cannot answer is read in a task.
+//! `ringkv_cluster::replica` holds the rules; this module gives them storage. An answer is encoded at once, and waits in `commits` until
+//! the data that it reports is durable. A read that memory cannot answer runs as a task.
 
 use super::cluster::Cluster;
 use super::forgetting::Verdict;
@@ -36,12 +36,12 @@ use ringkv_wire::peer_repair::{ForgetBody, RepairMessage};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How a cell is read: whole or for its digest, and as of which clock.
+/// How a record is read: in full or as a digest, and at which wall time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AsAsked {
     pub full: bool,
     pub now_ms: WallMs,
-    /// The version of what is not there, from before it was looked for (G4).
+    /// The version to report for an absent key, taken before the lookup (G4).
     pub absent: Version,
 }
 
@@ -51,7 +51,7 @@ impl AsAsked {
     }
 }
 
-/// A cell on its way to a replica.
+/// A record that a replica is asked to store.
 #[derive(Clone, Copy)]
 pub(crate) struct Incoming<'a> {
     pub head: Head,
@@ -63,7 +63,7 @@ pub(crate) struct Incoming<'a> {
 /// Why a version from a client is refused.
 pub(crate) const BAD_VERSION: &str = "this version was not issued by this cluster";
 
-/// What a cell holds, beside its versions.
+/// The size of a record's value.
 fn cell_bytes(cell: &Record<'_>) -> usize {
     if let Body::Bytes(value) = cell.body { value.len() } else { 0 }
 }
@@ -72,12 +72,12 @@ fn held_of(cell: &Record<'_>, seq: Seq) -> Held {
     Held { version: cell.version, expiry: cell.expiry.version, is_gone: cell.body == Body::Tombstone, seq }
 }
 
-/// A link is read on after this long, however far behind merges are: what cannot be stored is refused.
+/// Reading from a link pauses at most this long when compaction is behind. Writes that cannot be stored then are refused.
 pub(crate) const PACE_MAX: Duration = Duration::from_millis(50);
 
-/// What a link's first frame leads to.
+/// The response to the hello, which is a link's first frame.
 pub(crate) enum FirstFrame {
-    /// The error to send, and close.
+    /// Send this error and close the link.
     Refuse(Vec<u8>),
     Welcome {
         hello: PeerHello,
@@ -87,7 +87,7 @@ pub(crate) enum FirstFrame {
 }
 
 impl Cluster {
-    /// Judges a link's first frame.
+    /// Checks the hello of an incoming link.
     pub(crate) fn greet_peer(&self, frame: &Frame<'_>) -> FirstFrame {
         let refuse = |message: &str| {
             let mut bytes = Vec::new();
@@ -107,46 +107,58 @@ impl Cluster {
         nonce[8..].copy_from_slice(&self.io.random_u64().to_le_bytes());
         let proof = self.key.prove(&transcript(false, &hello, &nonce));
         let version = negotiate(hello.version_min, hello.version_max).expect("just judged");
-        let (epoch, wall_ms) = (self.epoch(), self.io.wall_ms());
+        let epoch = self.epoch();
+        let wall_ms = self.io.wall_ms();
         let mut welcome = Vec::new();
         peer_hello::encode_welcome(&mut welcome, &PeerWelcome { version, from: self.me, boot: self.boot, epoch, wall_ms, nonce, proof });
         FirstFrame::Welcome { hello, nonce, welcome }
     }
 
-    /// Why a link is refused, in a sentence for both sides.
+    /// Checks whether a link is acceptable. The error is shown on both nodes.
     fn judge_peer(&self, hello: &PeerHello) -> Result<(), String> {
-        let (topology, me) = (self.topology(), self.me);
+        let topology = self.topology();
+        let me = self.me;
         let off_ms = hello.wall_ms.abs_diff(self.io.wall_ms());
-        match () {
-            () if drill::is_cut_off() => Err("`ringkv local --cut` has cut it off".into()),
-            () if negotiate(hello.version_min, hello.version_max).is_none() => {
-                Err("no version of the messages between nodes in common".into())
-            }
-            () if off_ms > GOSSIP_CLOCK_MS_MAX => {
-                Err(format!("the clocks differ by {off_ms} ms: set them (at most {GOSSIP_CLOCK_MS_MAX} ms)"))
-            }
-            // Who is of no cluster yet asks for the topology; that it has the key is seen behind this.
-            () if (hello.cluster, hello.from, hello.to, hello.core) == (CLUSTER_UNKNOWN, ANY_NODE, ANY_NODE, 0) => Ok(()),
-            () if hello.cluster != topology.cluster() => Err(format!(
+        if drill::is_cut_off() {
+            return Err("`ringkv local --cut` has cut it off".into());
+        }
+        if negotiate(hello.version_min, hello.version_max).is_none() {
+            return Err("no version of the messages between nodes in common".into());
+        }
+        if off_ms > GOSSIP_CLOCK_MS_MAX {
+            return Err(format!("the clocks differ by {off_ms} ms: set them (at most {GOSSIP_CLOCK_MS_MAX} ms)"));
+        }
+        // A node without a cluster may connect to ask for the topology. Its cluster key is checked afterwards.
+        if (hello.cluster, hello.from, hello.to, hello.core) == (CLUSTER_UNKNOWN, ANY_NODE, ANY_NODE, 0) {
+            return Ok(());
+        }
+        if hello.cluster != topology.cluster() {
+            return Err(format!(
                 "this is a node of cluster {:016x}, not of {:016x}; were both founded with the same list?",
                 topology.cluster(),
                 hello.cluster
-            )),
-            () if hello.vnodes != topology.vnodes() => {
-                Err(format!("this cluster has {} vnodes, not {}, and keeps them for its life", topology.vnodes(), hello.vnodes))
-            }
-            () if hello.to != me => Err(format!("this is node {me}, not {}: the address in the topology is another node's", hello.to)),
-            () if hello.from == me && hello.boot != self.boot => Err(format!("node id {me} is taken: this node has it")),
-            () if hello.core == DATABASES_CORE && self.bridge.is_some() => Ok(()),
-            () if hello.core >= self.node.cores => {
-                Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core))
-            }
-            () => Ok(()),
+            ));
         }
+        if hello.vnodes != topology.vnodes() {
+            return Err(format!("this cluster has {} vnodes, not {}, and keeps them for its life", topology.vnodes(), hello.vnodes));
+        }
+        if hello.to != me {
+            return Err(format!("this is node {me}, not {}: the address in the topology is another node's", hello.to));
+        }
+        if hello.from == me && hello.boot != self.boot {
+            return Err(format!("node id {me} is taken: this node has it"));
+        }
+        let is_for_databases = hello.core == DATABASES_CORE && self.bridge.is_some();
+        if !is_for_databases && hello.core >= self.node.cores {
+            return Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core));
+        }
+        Ok(())
     }
 
-    /// A cell for this core as a replica: what to answer, and when the log has what that says. None: only the disk knows whether it may be
-    /// stored, as it is so old; `later` says whom to answer then.
+    /// Stores a record in this core's replica. Returns the answer, and the receipt that it must wait for.
+    ///
+    /// Returns `None` if the record is so old that only a disk read can tell whether it may be stored. A task then answers the ticket that
+    /// `later` gives.
     pub(crate) fn replicate_store(
         self: &Rc<Cluster>,
         incoming: &Incoming<'_>,
@@ -168,19 +180,20 @@ impl Cluster {
         }
     }
 
-    /// What memory knows of a place, but for what may be forgotten any moment.
+    /// The versions that memory holds for a place, unless they are of a tombstone or expired value that may be dropped at any moment.
     fn known_of(&self, key: KeyRef<'_>, kind: Kind, element: &[u8]) -> Option<Held> {
         let vnode = self.engine.vnode_of(key);
         let kept = |cell: &Record<'_>, seq| (!self.engine.may_forget(key.namespace, vnode, cell)).then(|| held_of(cell, seq));
         self.engine.held(key, kind, element, kept).flatten()
     }
 
-    /// `held`: what is known of the place; all that there is where `is_all`. None: that is not enough.
+    /// Checks and stores a record. `held` is what is known of its place, and `is_all` says whether that includes the disk. Returns `None`
+    /// if the disk must be read first.
     fn store_judged(&self, incoming: &Incoming<'_>, held: Option<Held>, is_all: bool) -> Option<(Message<'static>, Receipt)> {
         let &Incoming { head, place, road, cell } = incoming;
         let refused = |why| Some((Message::Refused { why }, Receipt::FULFILLED));
         let Some(durability) = self.namespace_durability(place.namespace).filter(|_| place.namespace != NAMESPACE_SYSTEM) else {
-            // Its table is on the way.
+            // This node has not received the namespace's definition yet.
             return refused(Refusal::Behind { epoch: self.epoch() });
         };
         let key = self.key(place.namespace, place.key);
@@ -192,7 +205,7 @@ impl Cluster {
         let verdict = self.forget.verdict(&self.engine, pair, told, (road, cell), held, is_all);
         let (fence, kept, held) = match verdict {
             Verdict::Take(kept) => (Fence::Open, kept, held),
-            // A tombstone that was forgotten here is here in its absence.
+            // This replica has already dropped the tombstone, which counts as holding it.
             Verdict::IsHere => {
                 (Fence::UnlessHeld, *cell, held.map(|held| if held.version < cell.version { held_of(cell, held.seq) } else { held }))
             }
@@ -229,11 +242,15 @@ impl Cluster {
         }
     }
 
-    /// Judges a cell by what the disk holds, too; and answers.
+    /// In a task, reads the record's place from disk, then checks and stores the record, and answers.
     fn store_when_read(self: &Rc<Cluster>, incoming: &Incoming<'_>, ticket: Ticket, deadline: Mono, reservation: Reservation) {
-        let (cluster, &Incoming { head, place, road, cell }) = (self.clone(), incoming);
-        let (namespace, kind, cell) = (place.namespace, place.kind, OwnedCell::new(cell));
-        let (key, element) = (place.key.to_vec(), place.element.to_vec());
+        let cluster = self.clone();
+        let &Incoming { head, place, road, cell } = incoming;
+        let namespace = place.namespace;
+        let kind = place.kind;
+        let cell = OwnedCell::new(cell);
+        let key = place.key.to_vec();
+        let element = place.element.to_vec();
         drop(self.io.spawn(Class::Replication, async move {
             let _reservation = reservation;
             let place = Place { namespace, key: &key, kind, element: &element };
@@ -258,7 +275,7 @@ impl Cluster {
         }));
     }
 
-    /// Whether this core may be asked for a cell.
+    /// Checks whether this core may serve a read of the place.
     pub(crate) fn may_read(&self, head: Head, place: &Place<'_>) -> Result<(), Refusal> {
         if self.namespace_durability(place.namespace).is_none() || place.namespace == NAMESPACE_SYSTEM {
             return Err(Refusal::Behind { epoch: self.epoch() });
@@ -299,14 +316,14 @@ impl Cluster {
         }
     }
 
-    /// This core's own answer to itself, told when its receipt is fulfilled.
+    /// Holds an answer to this core's own coordinator until its receipt is fulfilled.
     pub(crate) fn hold_local(&self, id: RequestId, attempt: u32, deadline: Mono, receipt: Receipt, message: &Message<'_>) {
         let mut frame = Vec::new();
         encode(&mut frame, 0, Head { epoch: 0, deadline_ms: 0 }, message);
         self.answer_frames_when(&Ticket { origin: Origin::Local(id), id: u64::from(attempt) }, receipt, deadline, &frame);
     }
 
-    /// An answer of this core to itself.
+    /// Passes a held answer to this core's own coordinator.
     pub(crate) fn on_local_frame(self: &Rc<Cluster>, id: RequestId, attempt: u32, frame: &[u8]) {
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         for frame in reader.feed(frame) {
@@ -316,7 +333,7 @@ impl Cluster {
         }
     }
 
-    /// Reads what memory does not hold, for a request of this core.
+    /// Reads from disk in a task, for a request that this core coordinates.
     pub(crate) fn read_later(
         self: &Rc<Cluster>,
         id: RequestId,
@@ -334,7 +351,7 @@ impl Cluster {
         }));
     }
 
-    /// Reads a cell for a replica's answer, and gives that when it may be shown.
+    /// Reads a record, and answers once it is durable.
     async fn read_for(&self, ticket: &Ticket, place: &Place<'_>, asked: AsAsked, deadline: Mono) {
         let permit = self.admit.read(CHUNK_BYTES).await;
         if self.io.now() >= deadline {
@@ -360,7 +377,7 @@ impl Cluster {
         }
     }
 
-    /// A string in chunks, once there is room for it.
+    /// Reads a large string that is stored in chunks, once the connection has room for it.
     async fn read_large(&self, ticket: &Ticket, place: &Place<'_>, (len, asked): (usize, AsAsked), deadline: Mono) {
         let room = match &ticket.origin {
             Origin::Peer(conn) => match within(&self.io, deadline, conn.promise(len)).await {
@@ -388,12 +405,13 @@ impl Cluster {
         self.answer_peer(ticket, receipt, deadline, &message);
     }
 
-    /// The version of a place where nothing is, now.
+    /// The version that an absent key has now.
     pub(crate) fn absent(&self, place: &Place<'_>) -> Version {
         self.forget.absent(&self.engine, place.namespace, self.engine.vnode_of(self.key(place.namespace, place.key)))
     }
 
-    /// Refuses a version from a client that no clock can have given. A node that does not know whether its own clock is right cannot tell.
+    /// Refuses a client's version that no clock of the cluster can have issued. A node that has not verified its own clock cannot tell
+    /// that, and answers `Unavailable`.
     pub(crate) fn refuse_version(&self, ticket: &Ticket) {
         if self.knows_clocks() {
             self.fail(ticket, ErrorCode::BadRequest, BAD_VERSION);
@@ -402,7 +420,7 @@ impl Cluster {
         }
     }
 
-    /// How a coordinated request ended, in the words of the native protocol.
+    /// Answers a client of the native protocol with the outcome of its request.
     pub(crate) fn answer_outcome(&self, ticket: &Ticket, outcome: Outcome) {
         match outcome {
             Outcome::Done { version } | Outcome::Stamped { version } => self.answer(ticket, &Reply::Done { version }),
@@ -445,7 +463,7 @@ pub(crate) fn refusal_of(error: &EngineError) -> Refusal {
     }
 }
 
-/// A link from core 0.
+/// Takes over an incoming link that core 0 has accepted.
 pub(crate) async fn adopt(cluster: Rc<Cluster>, peer: PeerConnection) {
     let PeerConnection { parcel, hello, nonce, rest } = peer;
     let _counted = Counted::new(cluster.common());
@@ -456,7 +474,7 @@ pub(crate) async fn adopt(cluster: Rc<Cluster>, peer: PeerConnection) {
     }
 }
 
-/// Serves a link whose hello was answered: its proof first, then messages until it ends.
+/// Serves a link after its hello: checks the proof of the cluster key, then handles messages until the link ends.
 pub(crate) async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
     let until = cluster.io.now().plus(Duration::from_millis(HELLO_MS_MAX));
     let proven = within(&cluster.io, until, prove(cluster, &socket, hello, nonce, rest)).await;
@@ -476,12 +494,12 @@ pub(crate) async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHel
     cluster.io.close(&socket);
 }
 
-/// Whether a dialler has the cluster's key.
+/// Whether the connecting node has proven that it has the cluster key.
 pub(super) enum Proven {
-    /// With the bytes behind its proof.
+    /// It has. These are the bytes that followed the proof.
     Yes(Vec<u8>),
     No,
-    /// It went away before it said.
+    /// The connection ended before the proof.
     Gone,
 }
 
@@ -517,7 +535,7 @@ async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64
         }
         match cluster.io.receive_chunk(socket).await {
             Ok(Some(chunk)) if take_in(cluster, conn, &mut reader, from, &chunk) => {
-                // What came is stored already; the next has to wait for what that took. Others' writes are paced at their coordinators too.
+                // These writes are stored already, so the next read from the link pays for them. Their coordinators pace them too.
                 let turn = cluster.pace.join(chunk.len(), cluster.io.now(), &cluster.engine);
                 reader.release();
                 drop(chunk);
@@ -528,14 +546,14 @@ async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64
     }
 }
 
-/// False: what came is no message.
+/// Handles the requests in a chunk. Returns false if it has a malformed frame or one that is not a request.
 fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, from: u64, chunk: &[u8]) -> bool {
     if drill::is_cut_off() {
         return false;
     }
     let mut frames = reader.feed(chunk);
     loop {
-        // As with requests of clients, lookups are prefetched for some questions at a time.
+        // As for clients, the lookups of several requests are prefetched together.
         let mut ahead = [const { None }; PREFETCH_MAX];
         let mut is_sound = true;
         for slot in &mut ahead {
@@ -567,7 +585,7 @@ fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, fro
     }
 }
 
-/// The cell that a question looks up in memory.
+/// The record that a request looks up in memory.
 fn lookup_of<'a>(message: &AnyMessage<'a>) -> Option<Wanted<'a>> {
     match message {
         AnyMessage::Plain(asked @ (Message::Store { place, .. } | Message::Read { place, .. })) => {
@@ -578,7 +596,7 @@ fn lookup_of<'a>(message: &AnyMessage<'a>) -> Option<Wanted<'a>> {
     }
 }
 
-/// What may be asked. A large string comes whole, never as a head that names chunks, and chunks never come alone.
+/// Whether a message is a valid request. A large string must come whole: never as a head that refers to chunks, or as a single chunk.
 fn is_question(message: &AnyMessage<'_>) -> bool {
     let message = match message {
         AnyMessage::Plain(message) => message,
@@ -646,11 +664,14 @@ impl Cluster {
                 self.fetch_topology(from);
                 self.end_question(&ticket);
             }
-            // Who came since the topology that is known here: it can be asked over its own link only.
-            Message::Correct => match self.may_ask_topology() {
-                true => self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::FetchTopology),
-                false => self.end_question(&ticket),
-            },
+            // The sender is not in this node's topology, so it can be asked only over the link that it opened.
+            Message::Correct => {
+                if self.may_ask_topology() {
+                    self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::FetchTopology);
+                } else {
+                    self.end_question(&ticket);
+                }
+            }
             Message::Topology { bytes } => {
                 self.on_topology_bytes(bytes);
                 self.end_question(&ticket);
@@ -688,8 +709,11 @@ impl Cluster {
         if !self.admit.begin() {
             return self.refuse_peer(&ticket, Refusal::Overloaded);
         }
-        let (cluster, namespace, kind) = (self.clone(), place.namespace, place.kind);
-        let (key, element) = (place.key.to_vec(), place.element.to_vec());
+        let cluster = self.clone();
+        let namespace = place.namespace;
+        let kind = place.kind;
+        let key = place.key.to_vec();
+        let element = place.element.to_vec();
         drop(self.io.spawn(Class::Replication, async move {
             let place = Place { namespace, key: &key, kind, element: &element };
             cluster.read_for(&ticket, &place, asked, deadline).await;
@@ -697,7 +721,7 @@ impl Cluster {
         }));
     }
 
-    /// A message that nobody waits for an answer to.
+    /// Ends a request that gets no answer.
     fn end_question(&self, ticket: &Ticket) {
         self.answer_frame(ticket, Vec::new(), true);
     }
