@@ -51,8 +51,8 @@ fn a_torn_end_that_is_accepted_is_found() {
 
 #[test]
 fn databases_of_a_cluster_repeat_their_runs_and_planted_bugs_are_found() {
+    use ringkv::sim::replicated::{FaultSet, Setup};
     use ringkv::sim::seeds::Kind;
-    use ringkv::sim::strict::{FaultSet, Setup};
     let short = Setup { commands: 1_000, ..Setup::of(1, None) };
     assert_eq!(FaultSet::run(&short).fingerprint, FaultSet::run(&short).fingerprint);
     // The seeds that show them are tried first. What a seed does changes with the code: then the test prints what to write here.

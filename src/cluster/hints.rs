@@ -280,7 +280,7 @@ impl Peer {
     }
 }
 
-/// A hint as the log holds it. Place and cell are encoded, and for this room only bytes.
+/// A hint as the log holds it. Place and cell are encoded, and for this module only bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HintRecord<'a> {
     pub number: u64,

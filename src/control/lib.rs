@@ -1,12 +1,16 @@
-//! The control core: what a node does beside its data, on glommio: the admin port, and in a cluster gossip's sockets.
+//! The control core of a node: one thread that serves the admin port and, in a cluster, runs gossip. It never touches data, and shares only
+//! `ringkv_cluster::registry` with the shards.
 //!
-//! One named thread with one small executor. It never touches data: what it shows, a `Source` gives as finished text, and with the shards
-//! it meets only in `cluster::registry`. Everything a stranger can make grow is bounded: connections, bytes of a head, time without a
-//! request. Stopping is one signal that every task of the core awaits.
+//! A node implements [`Source`], which supplies the metrics, the health and the overview page. It puts that into a [`ControlConfig`], in a
+//! cluster together with a [`gossip::GossipSetup`], and calls [`start`]. The returned [`ControlHandle`] has the bound addresses, and its
+//! `stop` signals every task of the core to end.
 //!
-//! Only this room names glommio. Its rings are made small, because nothing here is fast and locked memory is scarce. Where a node
-//! runs without io_uring, glommio cannot: the same pages are then served on an executor like a data core's, over epoll, and gossip runs on
-//! a plain thread.
+//! All that a client can make grow is bounded: connections, the size of a request's head, and idle time.
+//!
+//! Only this crate uses glommio. Its rings are small, because nothing here needs speed and locked memory is scarce. glommio needs io_uring.
+//! On a node without it, the admin port runs on ringkv's own executor over epoll, and gossip runs on a plain thread.
+//!
+//! This crate is internal to ringkv and has no stable API.
 
 mod admin;
 pub mod gossip;

@@ -1,16 +1,23 @@
-//! The databases of a cluster: one Raft group on three nodes (`cluster::databases` says which). Each replica has an engine and a thread of
-//! its own, beside the node's cores. The leader serves the databases as a node by itself would, and answers once a majority has the change
-//! on disk, or under `interval` in memory. Other nodes relay their clients to it (`shard::common::upstream`).
+//! The Redis databases of a cluster, replicated by one Raft group on three nodes (`ringkv_cluster::databases` chooses them). Each replica
+//! has its own engine and its own thread, beside the node's cores. The leader serves the databases as a single node would. It answers a
+//! write once a majority has it on disk, or under `interval` in memory. Other nodes relay their clients to the leader
+//! (`ringkv_shard::common::upstream`).
 //!
-//! | files | what they have |
+//! A node implements [`Host`], fills a [`Setup`], and calls [`live`] on a new executor. That recovers the replica from its folder and runs
+//! it for one *life*. [`Ended`] then says whether to stop or to call `live` again, as after losing the leadership. [`verify`] checks the
+//! folder of a replica that is not running.
+//!
+//! | module | content |
 //! | --- | --- |
-//! | `life` | a replica from opening to closing, and the connections that come to it |
-//! | `replica` | the group's log, elections, leases and clock; committed entries go to the engine |
-//! | `lines` | connections between replicas |
-//! | `copy` | data for a replica that lacks too much of the log |
-//! | `founding` | a new group where none can elect a leader; dropping data that has moved |
+//! | `life` | a replica from opening to closing, and its incoming connections |
+//! | `replica` | drives the Raft group: log, elections, leases and clock; applies committed entries to the engine |
+//! | `lines` | outgoing connections to the other replicas |
+//! | `copy` | snapshot transfer to a replica that is too far behind for the log |
+//! | `founding` | founding a new group if none can elect a leader; dropping data that has moved away |
 //! | `folder` | the files of a replica, its snapshots, and their verification |
 //! | `figures` | metrics |
+//!
+//! This crate is internal to ringkv and has no stable API.
 
 mod copy;
 mod figures;

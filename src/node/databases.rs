@@ -1,5 +1,5 @@
-//! The thread that has this node's replica of a cluster's databases (`strict`). Each life of the replica has an executor of its own. If the
-//! replica fails, the node goes on: it serves plain values, and relays Redis clients to the other replicas.
+//! The thread that has this node's replica of a cluster's databases (`ringkv-databases`). Each life of the replica has an executor of its
+//! own. If the replica fails, the node goes on: it serves plain values, and relays Redis clients to the other replicas.
 
 use super::{FORGET_AFTER_MS, Failure};
 use ringkv_base::limits::RECLAIM_AFTER_MS;

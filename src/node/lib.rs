@@ -1,4 +1,16 @@
-//! A node of threads: one pinned thread a data core, the control core beside them, and the process's beginning and end.
+//! The process of a serving node: its threads, its start and its shutdown. It has one thread for each data core, a control core, and in a
+//! cluster a thread for the replicated databases.
+//!
+//! The only entry point is [`serve`], which takes these steps:
+//!
+//! - It locks the data folder (`folder`), reads certificates and users (`security`), and chooses io_uring or epoll.
+//! - In a cluster, `Membership` finds the node's identity, the cluster key and the first topology.
+//! - It builds the `Plan` that all cores share, and starts each core's thread, which runs `ringkv_shard::start`.
+//! - In a cluster, `DatabasesThread` runs the node's replica of the databases.
+//! - The main thread starts the control core, whose admin port shows the node's `Figures`. It then watches the cores until a signal or a
+//!   failure ends the node, and keeps the service manager informed (`service`).
+//!
+//! This crate is internal to ringkv and has no stable API.
 
 mod cluster;
 mod databases;

@@ -1,4 +1,4 @@
-//! A cluster of whole nodes from a seed: production code of every room on one simulated world, clients that ask any node, and the checker.
+//! A cluster of whole nodes from a seed: production code of every crate on one simulated world, clients that ask any node, and the checker.
 //!
 //! The fault model. Nodes lose power at any disk operation or between them, or their processes are killed; they come back with what was
 //! durable. Several may be down at once, all of them too. Links are cut, one way or both, one by one or all of a node's; connections are

@@ -1,10 +1,23 @@
-//! Whole nodes in one thread, from a seed, under a checker: production code of every room over `io::sim`.
+//! The deterministic simulator, `ringkv sim`. It runs whole nodes and clusters in one thread, with the production code on the simulated
+//! disk, network and clock of `ringkv_io::sim`. It injects faults, and checks every answer that clients get. The same seed gives the same
+//! run, so a seed is a bug report.
 //!
-//! `scenario` is one run; `workload` its clients; `checker` knows what answers may be; `final_look` reads everything at the end; `rot`
-//! flips bits. `cluster` is a run of several nodes, `fates` what befalls them, `air` carries their gossip, `programs` gives them versions;
-//! `operator` orders moves, `folders` sets data back, `agree`, `buried` and `revenants` look at its end. `seeds` runs many seeds of either
-//! and makes a failing one smaller. `strict` is the databases of a cluster. `gossip` is membership alone, for clusters of any size. A seed
-//! is a bug report: the same seed gives the same bytes.
+//! [`run`] picks a [`seeds::Kind`] of run from the command line, and builds a [`seeds::Setup`] for each seed. `Kind::run` creates the
+//! world, runs clients and faults, and returns a [`seeds::Outcome`] with the failures. `seeds` shrinks a failing setup. A setup may name a
+//! planted bug, which the checker must then find; it reaches the nodes only through `World::plant`.
+//!
+//! | module | what it simulates | its parts |
+//! | --- | --- | --- |
+//! | `scenario` | one node | `workload` (clients), `checker`, `final_look` (last reads), `rot` (flips bits), `databases` (Redis) |
+//! | `cluster` | quorum replication | `fates` (faults), `air` (gossip), `programs` (upgrades), `operator` (moves), `folders` (old data) |
+//! | `conflicts` | a cluster with conflict policies | `writers` (clients) |
+//! | `partitions` | a cluster with strict namespaces | `tellers` (clients) |
+//! | `replicated` | the replicated databases of a cluster | |
+//! | `gossip` | membership alone, for clusters of any size | |
+//!
+//! `agree`, `buried` and `revenants` check the replicas of a cluster at the end of a run.
+//!
+//! This crate is internal to ringkv and has no stable API.
 
 mod agree;
 mod air;
@@ -28,12 +41,12 @@ mod one_fault;
 mod operator;
 pub mod partitions;
 mod programs;
+pub mod replicated;
 mod revenants;
 mod rot;
 pub mod scenario;
 mod scenario_run;
 pub mod seeds;
-pub mod strict;
 mod tellers;
 mod workload;
 mod writers;
@@ -53,7 +66,7 @@ pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
         return seeds::run::<conflicts::Conflicts>(asked, say);
     }
     if asked.databases {
-        return seeds::run::<strict::FaultSet>(asked, say);
+        return seeds::run::<replicated::FaultSet>(asked, say);
     }
     if asked.cluster { seeds::run::<cluster::FaultSet>(asked, say) } else { seeds::run::<scenario::FaultSet>(asked, say) }
 }

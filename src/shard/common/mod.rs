@@ -1,4 +1,4 @@
-//! What all rooms of a core have in common: its driver, its engine, its budgets, mail to other cores, and the way back to whoever asked.
+//! What all modules of a core have in common: its driver, its engine, its budgets, mail to other cores, and the way back to whoever asked.
 
 pub(crate) mod answers;
 pub mod bridge;

@@ -1,4 +1,4 @@
-//! Namespaces with a conflict policy, on the core that has a key. `conflict` decides; this room reads, stores and sends.
+//! Namespaces with a conflict policy, on the core that has a key. `conflict` decides; this module reads, stores and sends.
 //!
 //! A request goes to a replica of its key (`serve`). That has the key in memory (`open`), compares it with as many others as the read level
 //! says (`sync`), runs the command, makes its shares durable and sends them on (`run`). `sweep` tidies up in the background.
