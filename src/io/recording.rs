@@ -52,7 +52,7 @@ impl Recording {
     }
 
     /// How many entries there are.
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.log().entries.len()
     }
 

@@ -1,5 +1,5 @@
-//! The thread that has this node's replica of a cluster's databases (`strict`). Each life of the replica has an executor of its own. If the
-//! replica fails, the node goes on: it serves plain values, and relays Redis clients to the other replicas.
+//! The thread that has this node's replica of a cluster's databases (`ringkv-databases`). Each life of the replica has an executor of its
+//! own. If the replica fails, the node goes on: it serves plain values, and relays Redis clients to the other replicas.
 
 use super::{FORGET_AFTER_MS, Failure};
 use ringkv_base::limits::RECLAIM_AFTER_MS;
@@ -88,8 +88,7 @@ impl DatabasesThread {
         executor.set_spin(Duration::ZERO);
         let io = executor.handle();
         let nodes = Rc::new(Published { io: io.clone(), me: self.me, bridge: bridge.clone() });
-        let setup =
-            Setup { plan: plan.clone(), nodes, host: self.clone(), bridge, may_have_granted: last != Ended::Founded, planted: None };
+        let setup = Setup { plan: plan.clone(), nodes, host: self.clone(), bridge, may_have_granted: last != Ended::Founded };
         executor.run(live(io, setup)).map_err(|failure| failure.about(&plan.data).into())
     }
 

@@ -125,7 +125,7 @@ async fn open_store(io: &Io, plan: &Plan) -> Result<Arc<NodeStore>, EngineError>
 async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Shard>, StartFailure> {
     let others = 1..usize::from(plan.cores);
     let layout = agree_on_layout(io, mailbox, plan).await?;
-    let config = EngineConfig { core: io.core() as u16, planted: plan.planted, ..plan.engine.clone() };
+    let config = EngineConfig { core: io.core() as u16, ..plan.engine.clone() };
     let engine = open_engine(io, mailbox, plan, &layout, config).await?;
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
@@ -145,7 +145,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         if let Some(cluster) = &plan.cluster {
             let (namespaces, version) = (&shard.common.namespaces(), shard.common.namespaces_version.get());
             let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
-            let (topology, register) = decisions::load(&shard.common.engine, cluster, whose, shard.common.io.wall_ms()).await?;
+            let (topology, register) = decisions::load(&shard.common.io, &shard.common.engine, cluster, whose).await?;
             past::load(&shard.common.engine, cluster, shard.common.io.wall_ms()).await?;
             let topology = Arc::new(topology);
             shard.cluster.iter().for_each(|cluster| cluster.moves.set_register(register.clone()));
@@ -175,7 +175,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     mailbox.flush();
     match shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.bridge.as_ref()?))) {
         Some((cluster, bridge)) => adopt_databases(cluster, bridge, plan).await?,
-        None => make_changes(&shard, plan).await?,
+        None => make_changes(&shard).await?,
     }
     Ok(shard)
 }
@@ -204,8 +204,8 @@ async fn agree_on_layout(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Re
 }
 
 /// Collections get the last changes that are stored apart.
-async fn make_changes(shard: &Shard, plan: &Plan) -> Result<(), EngineError> {
-    if plan.planted != Some(Planted::ChangesForgotten) {
+async fn make_changes(shard: &Shard) -> Result<(), EngineError> {
+    if shard.common.io.planted() != Some(Planted::ChangesForgotten) {
         for database in shard.redis.databases.all() {
             database.make_changes().await?;
         }
@@ -334,7 +334,7 @@ pub fn serve_alone<'a>(
         load_settings(&shard.redis).await?;
         load_scripts(&shard.redis).await?;
         load_volumes(&shard.redis).await?;
-        make_changes(&shard, plan).await?;
+        make_changes(&shard).await?;
         spawn_services(&shard, plan);
         Ok(shard)
     })

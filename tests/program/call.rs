@@ -235,7 +235,7 @@ fn all_commands_answer_the_same_through_both_ports() {
 
 #[test]
 fn what_clients_try_again_only_reads() {
-    let reads = |name: &&str| find(name.as_bytes()).is_some_and(|row| row.has_flag("readonly"));
+    let reads = |name: &&str| find(name.as_bytes()).is_some_and(|row| row.has_flag(ringkv::command::table::Flag::ReadOnly));
     assert_eq!(READS.iter().find(|name| !reads(name)), None);
 }
 

@@ -1,6 +1,6 @@
 //! Transactions and commands that take longer than one turn of a core.
 
-use super::{Typed, common};
+use super::Typed;
 use crate::common::{Folder, Node, one_core, two_cores};
 use std::io::Write;
 

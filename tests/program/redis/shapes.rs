@@ -1,6 +1,6 @@
 //! Requests of odd shapes and sizes: each gets an answer or an error, and the node goes on.
 
-use super::{Typed, common};
+use super::Typed;
 use crate::common::{Folder, Node};
 use std::io::Write;
 

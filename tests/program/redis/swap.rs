@@ -5,8 +5,8 @@ use crate::common::{Folder, Node, one_core, two_cores};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A node whose databases 0 and 1 lie on different cores, if there are two.
-fn start(folder: &Folder, about: &str) -> Node {
-    let cores = two_cores(about).unwrap_or_else(one_core);
+fn start(folder: &Folder) -> Node {
+    let cores = two_cores().unwrap_or_else(one_core);
     Node::start(&folder.data(), &["--cores", &cores])
 }
 
@@ -29,7 +29,7 @@ fn talk(client: &mut Typed, lines: &[(&str, &str)]) {
 #[test]
 fn clients_of_both_databases_see_the_other_one_at_once_and_after_kill_9() {
     let folder = Folder::new();
-    let node = start(&folder, "databases on different cores are swapped");
+    let node = start(&folder);
     let [mut zero, mut one, mut two] = clients(&node);
     talk(&mut zero, &[("mset name zero a 1 b 2", "+OK"), ("config set notify-keyspace-events KEA", "+OK")]);
     talk(&mut one, &[("set name one", "+OK")]);
@@ -60,7 +60,7 @@ fn clients_of_both_databases_see_the_other_one_at_once_and_after_kill_9() {
 #[test]
 fn a_transaction_goes_along_and_fails_only_if_it_watches_a_key() {
     let folder = Folder::new();
-    let node = start(&folder, "a transaction is swapped to another core");
+    let node = start(&folder);
     let [mut zero, mut one, mut two] = clients(&node);
     talk(&mut one, &[("set count 41", "+OK")]);
     talk(&mut zero, &[("multi", "+OK"), ("incr count", "+QUEUED")]);
@@ -81,7 +81,7 @@ fn a_transaction_goes_along_and_fails_only_if_it_watches_a_key() {
 #[test]
 fn clients_that_wait_go_on_waiting_in_the_other_database() {
     let folder = Folder::new();
-    let node = start(&folder, "waiting clients are swapped to another core");
+    let node = start(&folder);
     let [mut zero, mut one, mut two] = clients(&node);
     let [mut first, mut second] = [(); 2].map(|()| Typed::connect(node.redis));
     first.send("blpop jobs 0");
@@ -105,7 +105,7 @@ fn clients_that_wait_go_on_waiting_in_the_other_database() {
 #[test]
 fn copies_of_clients_are_void_after_a_swap() {
     let folder = Folder::new();
-    let node = start(&folder, "clients that track keys are told of a swap");
+    let node = start(&folder);
     let mut client = Typed::connect_resp3(node.redis);
     talk(&mut client, &[("client tracking on", "+OK"), ("get a", "_")]);
     assert_eq!(Typed::connect(node.redis).ask("swapdb 0 1"), "+OK");
@@ -116,7 +116,7 @@ fn copies_of_clients_are_void_after_a_swap() {
 fn nothing_is_lost_or_done_twice_while_databases_are_swapped() {
     const EACH: usize = 400;
     let folder = Folder::new();
-    let node = start(&folder, "clients work while databases are swapped");
+    let node = start(&folder);
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let work = |number: usize| {
