@@ -1,4 +1,4 @@
-//! What the fuzzer calls (`fuzz/`), and every check for a small budget (`tests/library/fuzz_budget.rs`): bytes that a peer or a disk could hold.
+//! What the fuzzer calls (`fuzz/`), and every check for a small budget: bytes that a peer or a disk could hold.
 
 use super::hints::HintRecord;
 use super::merkle::{Level, Tree};

@@ -376,7 +376,7 @@ fn every_prefix(backend: Backend) {
     let (put, note, seen, dir) = (records.clone(), noted.clone(), recording.clone(), source.clone());
     on_real(backend, Some(&recording), move |io| async move {
         let (wal, _) = Wal::open(&io, &dir, config(0), &mut |_, _| Ok(())).await.unwrap();
-        wal.on_durable(Box::new(move |durable| note.borrow_mut().push((seen.len(), durable.unwrap()))));
+        wal.on_durable(Box::new(move |durable| note.borrow_mut().push((seen.count(), durable.unwrap()))));
         let mut prng = Prng::new(1);
         for _ in 0..30 {
             let record = record_of(&mut prng);

@@ -309,7 +309,7 @@ impl EpollDriver {
 
     /// The call that an operation on files is, and what its outcome is made into.
     fn file_call(&self, op: Op) -> io::Result<(Option<Fd>, Call, Job)> {
-        let (covers, is_recorded) = (self.recording.as_ref().map_or(0, Recording::len), self.recording.is_some());
+        let (covers, is_recorded) = (self.recording.as_ref().map_or(0, Recording::count), self.recording.is_some());
         let raw = |fd: Fd| self.descriptor(fd).raw.clone();
         let number = |fd: Fd| self.descriptor(fd).recorded;
         let unit = |recorded: Recorded| Job::Unit(is_recorded.then_some(recorded));

@@ -475,7 +475,7 @@ impl UringDriver {
     }
 
     fn recorded_len(&self) -> usize {
-        self.recording.as_ref().map_or(0, Recording::len)
+        self.recording.as_ref().map_or(0, Recording::count)
     }
 
     fn note(&self, note: impl FnOnce(&Recording)) -> Done {
