@@ -153,7 +153,8 @@ def run_step(step: Step) -> Verdict:
     if skips and IS_CI:
         said, failed = "FAILED, must not skip tests here", failed + len(skips)
     verdict = Verdict(step, seconds, usage.ru_utime + usage.ru_stime, said, passed, failed, 0 if IS_CI else len(skips))
-    print(f"{step.name}: {said}, {verdict.seconds:.0f} s", *(f"  skipped {test}: {why}" for test, why in skips.items()), sep="\n", flush=True)
+    reasons = "".join(f"\n  skipped {test}: {why}" for test, why in skips.items())
+    print(f"{step.name}: {said}, {verdict.seconds:.0f} s{reasons}", flush=True)
     if code != 0:
         show_failure(step.name, text)
     return verdict

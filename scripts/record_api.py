@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -39,7 +40,8 @@ def documents(checkout: Path, target: str) -> Iterator[Json]:
     flags = {"RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": "-Z unstable-options --output-format json", "CARGO_TARGET_DIR": target}
     packages = [name for name in ROOTS if name == "ringkv" or (checkout / "src/base/Cargo.toml").exists()]
     command = ["cargo", "doc", "--lib", "--no-deps", "--no-default-features", "--features", "ringkv/tokio"]
-    subprocess.run([*command, *(f"--package={name.replace('_', '-')}" for name in packages)], cwd=checkout, env=os.environ | flags, check=True)
+    command += [f"--package={name.replace('_', '-')}" for name in packages]
+    subprocess.run(command, cwd=checkout, env=os.environ | flags, check=True)
     for name in packages:
         yield json.loads(Path(target, "doc", f"{name}.json").read_text())
 
@@ -107,7 +109,8 @@ class Writer:
                 return self.path(path)
             case "borrowed_ref", to:
                 inner = self.type(to["type"])
-                return f"&{to['lifetime'] + ' ' if to['lifetime'] else ''}{'mut ' * to['is_mutable']}{f'({inner})' if ' + ' in inner else inner}"
+                lifetime = f"{to['lifetime']} " if to["lifetime"] else ""
+                return f"&{lifetime}{'mut ' * to['is_mutable']}" + (f"({inner})" if " + " in inner else inner)
             case "slice", inner:
                 return f"[{self.type(inner)}]"
             case "array", array if array["len"].isalnum():
@@ -144,7 +147,8 @@ class Writer:
         parameters, clause = self.generics(*outer, function["generics"])
         if inputs and function["sig"]["inputs"][0][0] == "self" and inputs[0].startswith("&") and not inputs[0].startswith("&'"):
             # Outside of a method, the result's lifetime is not taken from `self`.
-            inputs[0], output = "&'s " + inputs[0][1:], output.replace("'_", "'s").replace("&'", "\0").replace("&", "&'s ").replace("\0", "&'")
+            inputs[0] = "&'s " + inputs[0][1:]
+            output = re.sub("&(?!')", "&'s ", output.replace("'_", "'s"))
             parameters = f"<'s, {parameters[1:] or '>'}"
         arguments = ", ".join(f"a{at}" for at in range(len(inputs)))
         signature = ", ".join(f"a{at}: {given}" for at, given in enumerate(inputs))
@@ -192,7 +196,8 @@ class Writer:
                 yield f"fn f() {{ let _ = {name}; }}"
 
     def uses(self, path: str, item: Json | None) -> Iterator[str]:
-        kind, inner = next(iter(item["inner"].items())) if item else ("", {})
+        kinds: Json = item["inner"] if item else {"extern": {}}
+        kind, inner = next(iter(kinds.items()))
         try:
             if kind == "function":
                 yield self.call(path, inner)
@@ -210,7 +215,7 @@ def main(checkout: Path) -> None:
     with tempfile.TemporaryDirectory() as target:
         crates = list(documents(checkout, os.environ.get("CARGO_TARGET_DIR", target)))
     roots = [crate["index"][str(crate["root"])] for crate in crates]
-    items = [(crate, path, item) for crate, root in zip(crates, roots, strict=True) for path, item in walk(crate, root, ROOTS[root["name"]])]
+    items = [(crate, *found) for crate, root in zip(crates, roots, strict=True) for found in walk(crate, root, ROOTS[root["name"]])]
     defined = [(crate["paths"].get(str(item["id"])), path) for crate, path, item in items if item]
     public = {"::".join(entry["path"]): path for entry, path in defined if entry}
     print(HEAD)

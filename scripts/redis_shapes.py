@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 
-# Bounds of src/limits.rs, of the trees in src/command/, and of Redis's own short forms.
+# Bounds of src/base/limits.rs, of the trees in src/command/, and of Redis's own short forms.
 SMALL_BOUNDS = [22, 64, 128, 256, 448, 512, 640, 896, 1024, 2048, 3584, 4096]
 LARGE_BOUNDS = [16_378, 16_384, 32_768, 65_536]
 ELEMENT_BYTES_MAX = 1 << 20

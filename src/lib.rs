@@ -1,33 +1,17 @@
-//! ringkv: a distributed key-value store for Linux with one pinned thread a core. This page shows how the code is divided and what happens
-//! to a request. `docs/code.md` says which file has which feature.
+//! ringkv: a distributed key-value store for Linux with one pinned thread a core.
 //!
-//! # Rooms
+//! This crate has the program. Rust programs that talk to a node use the crate `ringkv-client`, or this one with only the feature `client`
+//! or `tokio`. What those features export keeps working in every later release. The server's modules are internal and hidden.
 //!
-//! | room | what it has | imports |
-//! | --- | --- | --- |
-//! | [`base`] | time, random numbers, the record model (places, versions, cells, their join), checksums, codecs | nothing of ours |
-//! | [`limits`] | every bound, with its reason | base |
-//! | [`wire`] | the vocabulary of clients (`command`), frames, the native encoding, messages between nodes | base, limits |
-//! | [`tls`] | sessions and certificates, without sockets; rooms that have sockets import it | base |
-//! | [`client`] | the native client: its protocol without I/O, and a blocking and a tokio client over it | base, limits, wire |
-//! | [`cluster`] | decisions about ring, members, topology, replicas, repair and moves, without I/O | base, limits, wire |
-//! | [`io`] | everything outside the process: operations, an executor, and drivers for io_uring, epoll and simulation | base, limits |
-//! | [`engine`] | storage of one core: WAL, memtable, tables, compaction, recovery; `format`: every byte on disk | base, limits, io |
-//! | [`command`] | what each Redis command means: pure functions of what they see; how collections are stored | base, limits, wire |
-//! | [`script`] | Lua scripts, as EVAL runs them | base, limits, wire, command |
-//! | [`acl`] | users and their rules, without I/O | base, limits, wire, command |
-//! | [`conflict`] | siblings, merge functions and CRDTs: what concurrent writes leave, without I/O | base, limits, wire, command, script |
-//! | [`shard`] | one core of a node: sessions, commands, mail to other cores and nodes; does what `cluster` says | all above but client |
-//! | [`strict`] | the databases of a cluster: their replicas, and which of them serves | all above but client |
-//! | [`control`] | the control core, on glommio: the admin port and gossip's sockets | base, limits, wire, cluster, io |
-//! | [`node`], [`config`], [`shell`] | the process: threads, flags, the shell client | what they start |
-//! | [`local`] | `ringkv local`: a cluster of processes on one machine | base, wire, io, config, client |
-//! | [`backup`] | `ringkv backup` and `restore`: all data into a file and back, through the client | base, limits, wire, client, command |
-//! | [`import`] | `ringkv import`: the databases of a Redis server into a node | base, limits, wire, io, command, config, local, client |
-//! | [`verify`], [`probe`] | `ringkv verify` and `inspect`, `ringkv probe` | what they start |
-//! | [`sim`] | whole nodes and clusters in one thread from a seed, under a checker | everything |
+//! Each folder of `src/` is a crate. `docs/code.md` has their map, and says which file has which feature. In short:
 //!
-//! `tests/style.rs` checks the imports.
+//! | crates | what they have |
+//! | --- | --- |
+//! | [`base`], [`wire`], `tls`, `client` | records, limits and protocols; the client |
+//! | `io`, `engine` | the executor and its drivers; the storage of one core |
+//! | `cluster`, `command`, `script`, `acl`, `conflict` | rules without I/O: replication, Redis commands, Lua, users, CRDTs |
+//! | `shard`, `databases` | one core of a node; the replicated databases of a cluster |
+//! | `config`, `control`, `node`, `tools`, `sim` | flags, the admin port, the process, the other commands, the simulator |
 //!
 //! # The life of a GET
 //!

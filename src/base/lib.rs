@@ -1,4 +1,14 @@
-//! What every room stands on: time, random numbers, the record model, checksums, maps, byte codecs, credentials. Imports nothing of ours.
+//! The foundation of ringkv: time, random numbers, the record model, checksums, maps, byte codecs and limits. It imports no other crate of
+//! the project. Programs reach it as `ringkv::base`, and its public items keep working in every later release.
+//!
+//! The main types, in the order in which a write meets them:
+//!
+//! - [`record::Token`] is the hash of a key. It gives the key's vnode, and so its nodes and its core.
+//! - [`time::HybridClock`] stamps the write. The stamp becomes a [`record::Version`].
+//! - [`record::Record`] is what is stored: a version, a body and a deadline. [`record::join`] merges two records of one place.
+//! - [`codec::Reader`] reads such bytes back, and returns an error for malformed ones.
+//!
+//! [`limits`] has every bound of the program, with its reason.
 
 pub mod bar;
 pub mod bytes;

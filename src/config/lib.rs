@@ -1,8 +1,9 @@
-//! What an operator decides: flags over a TOML file over defaults, and the words of the shell client.
+//! The command line and the configuration file. This crate is internal to ringkv and has no stable API.
 //!
-//! Everything here is a pure function of the arguments, of the file's text and of what the host says about itself (`Read` and
-//! `Host` are handed in). So every refusal has a test. A refusal is one sentence that names the
-//! key, and ends the process with `exit::CONFIG`; a configuration that stands is a plain `Config`.
+//! `main` calls [`load`] once. It merges flags over a TOML file over defaults, and returns a [`Command`]: a node's [`Config`], or the
+//! arguments of a tool. Otherwise it returns a [`Refusal`]: one sentence that names the setting, and an exit code.
+//!
+//! The crate does no I/O. The caller passes in a function that reads files and a [`Host`], so every refusal has a test.
 //!
 //! `tuning.md` has one row for each key; a test holds the table and the keys together.
 

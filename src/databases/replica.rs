@@ -325,7 +325,7 @@ impl Replica {
         if !had_lease && self.has_lease() {
             // Answers to clients may be waiting for the lease.
             self.set_clock();
-            self.engine().decide(0);
+            self.engine().commit(0);
             self.changed.raise();
         }
     }

@@ -1,5 +1,5 @@
 //! Where an engine's records go: into its own log (`wal`), or to somebody else who keeps a log (`Journal`). Replicas of databases keep one
-//! together (`strict`): there a record counts as durable once most of them have it, and tables never hold what may yet be undone.
+//! together (`databases`): there a record counts as durable once most of them have it, and tables never hold what may yet be undone.
 //! Under `interval` it is enough that they have it in memory. Tables still wait for their disks.
 
 use super::wal::{DurableHook, FullHook, Wal, WalStats};
@@ -8,7 +8,7 @@ use ringkv_io::signal::Signal;
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 
-/// A log that replicas keep together. It tells the engine how far its records are decided (`Engine::decide`).
+/// A log that replicas keep together. It tells the engine how far its records are committed (`Engine::commit`).
 pub trait Journal {
     /// Whether a record of this size is taken now.
     ///
@@ -16,7 +16,7 @@ pub trait Journal {
     /// `Overloaded`, `DiskFull`, `TooLarge`.
     fn admits(&self, bytes: usize) -> Result<(), EngineError>;
 
-    /// Queues a record under its sequence, which is one above that of the last one. All records of a turn are decided together.
+    /// Queues a record under its sequence, which is one above that of the last one. All records of a turn are committed together.
     fn append(&self, seq: Seq, record: &[u8]);
 
     /// Bytes that still fit beside the records of this turn, whatever `admits` says.
@@ -31,7 +31,7 @@ pub trait Journal {
     /// No other node can have changed the data by now, so what is read here is the newest.
     fn is_newest(&self) -> bool;
 
-    /// How many other replicas have the decided record `seq` on disk, and how many others there are.
+    /// How many other replicas have the committed record `seq` on disk, and how many others there are.
     fn copies(&self, seq: Seq) -> (usize, usize);
 
     /// A turn of the core ends: what was queued in it goes out.
@@ -43,8 +43,8 @@ type SharedHook = Rc<dyn Fn(Result<Seq, String>)>;
 #[derive(Default)]
 struct KeptState {
     last: Seq,
-    decided: Seq,
-    /// Up to here records count as durable. Only under `interval` is it ahead of `decided`.
+    committed: Seq,
+    /// Up to here records count as durable. Only under `interval` is it ahead of `committed`.
     answered: Seq,
     stopped: Option<String>,
     hook: Option<SharedHook>,
@@ -61,7 +61,7 @@ pub(super) struct Kept {
 impl Kept {
     /// Tables hold everything up to `released`.
     pub(crate) fn new(journal: Weak<dyn Journal>, released: Seq) -> Kept {
-        let state = KeptState { last: released, decided: released, answered: released, ..KeptState::default() };
+        let state = KeptState { last: released, committed: released, answered: released, ..KeptState::default() };
         Kept { journal, state: RefCell::new(state), progress: Signal::new() }
     }
 
@@ -86,10 +86,10 @@ impl Kept {
         state.stats.record_bytes += bytes as u64;
     }
 
-    /// Everything up to `upto` is decided.
-    pub(crate) fn decide(&self, upto: Seq) {
-        let decided = self.state.borrow().decided.max(upto);
-        self.state.borrow_mut().decided = decided;
+    /// Everything up to `upto` is committed.
+    pub(crate) fn commit(&self, upto: Seq) {
+        let committed = self.state.borrow().committed.max(upto);
+        self.state.borrow_mut().committed = committed;
         self.answer(upto);
     }
 
@@ -122,7 +122,7 @@ impl Kept {
         self.state.borrow().stopped.clone()
     }
 
-    /// Nothing is taken or decided any more.
+    /// Nothing is taken or committed any more.
     fn stop(&self, why: &str) {
         self.state.borrow_mut().stopped.get_or_insert_with(|| why.to_owned());
         self.progress.raise();
@@ -157,7 +157,7 @@ impl Log {
     pub(crate) fn synced(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.durable(),
-            Log::Kept(kept) => kept.state.borrow().decided,
+            Log::Kept(kept) => kept.state.borrow().committed,
         }
     }
 
@@ -169,7 +169,7 @@ impl Log {
         }
     }
 
-    /// As `Wal::last_group`. Records of a journal are decided one by one.
+    /// As `Wal::last_group`. Records of a journal are committed one by one.
     pub(crate) fn last_group(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.last_group(),

@@ -45,7 +45,7 @@ impl Engine {
         })
     }
 
-    /// Takes the next record, which is decided. Only while it `has_memory`.
+    /// Takes the next record, which is committed. Only while it `has_memory`.
     ///
     /// # Errors
     /// It makes no sense.
@@ -57,7 +57,7 @@ impl Engine {
         self.join_record(seq, record)
     }
 
-    /// Stores a batch that must be decided together with the records of this turn, however full memory and disk are. It has to fit into
+    /// Stores a batch that must be committed together with the records of this turn, however full memory and disk are. It has to fit into
     /// `Journal::room_bytes`.
     pub fn write_beside(&self, batch: &Batch) {
         if let (Some(kept), Some(journal)) = (self.core.wal.kept(), self.journal()) {
@@ -110,9 +110,9 @@ impl Engine {
         }
     }
 
-    /// The journal's records up to `upto` are decided. Also called when `is_newest` has changed.
-    pub fn decide(&self, upto: Seq) {
-        self.core.wal.kept().iter().for_each(|kept| kept.decide(upto));
+    /// The journal's records up to `upto` are committed. Also called when `is_newest` has changed.
+    pub fn commit(&self, upto: Seq) {
+        self.core.wal.kept().iter().for_each(|kept| kept.commit(upto));
     }
 
     /// Under `interval`: most replicas have the journal's records up to `upto` in memory. They count as durable, but enter no table.

@@ -29,7 +29,7 @@ use std::time::Duration;
 const POLLS_A_ROUND_MAX: usize = 256;
 /// How long `run` looks for work before it parks, unless told otherwise.
 const SPIN_DEFAULT: Duration = Duration::from_micros(20);
-/// Operations in flight on one core. Everything above this room is bounded far below it.
+/// Operations in flight on one core. The other crates have much lower bounds.
 const OPERATIONS_MAX: usize = 1 << 24;
 
 /// What a turn left.

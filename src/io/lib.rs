@@ -1,5 +1,13 @@
-//! The seam to the world: files, sockets, clocks, randomness, tasks. One `Io` a core; nothing above this room names io_uring,
-//! libc, or `std::{fs, net, thread, time}`.
+//! Files, sockets, clocks, randomness and tasks. No other crate of the server names io_uring, libc, or `std::{fs, net, thread, time}`, so
+//! the simulator can replace them all. This crate is internal to ringkv and has no stable API.
+//!
+//! The main types, in the order in which a core needs them:
+//!
+//! 1. [`driver::Driver`] carries out operations: with io_uring, with epoll and file threads, or in a simulated [`sim::World`].
+//! 2. [`executor::Executor`] owns a driver, and runs the tasks of one thread until the main one ends.
+//! 3. [`Io`] is the handle that tasks use. It spawns a [`Task`] of a [`Class`], sleeps, and opens a [`File`] or a [`Socket`].
+//!
+//! [`host`] has blocking calls for code that runs outside an executor.
 
 pub mod admin;
 pub mod allocator;

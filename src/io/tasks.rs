@@ -22,7 +22,7 @@ const CHARGE_NS_MIN: u64 = 1000;
 /// And at most this: what took longer was mostly not the poll's doing (the thread was preempted, the machine stood still), and a class
 /// that paid for it in full would stand still for many times as long.
 const CHARGE_NS_MAX: u64 = 1_000_000;
-/// Tasks of one core. Everything above this room is bounded far below it.
+/// Tasks of one core. The other crates have much lower bounds.
 const TASKS_MAX: usize = 1 << 22;
 
 type Queues = [VecDeque<Arc<Header>>; CLASSES];

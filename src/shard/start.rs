@@ -317,7 +317,7 @@ async fn assemble(
     Ok(shard)
 }
 
-/// The shard that serves the databases of a cluster at their leader (`strict`). Its engine is open, and it listens on no port.
+/// The shard that serves the databases of a cluster at their leader (`databases`). Its engine is open, and it listens on no port.
 ///
 /// # Errors
 /// Of the disk; the engine takes no writes any more.

@@ -1,5 +1,9 @@
-//! TLS 1.2 and 1.3 by rustls, without sockets. `session` turns bytes into records and back, and `pipe` does that over any stream. `pem`
-//! reads certificates and keys, `node` checks those of a node, and `issue` makes new ones.
+//! TLS 1.2 and 1.3 by rustls, without sockets. Programs reach it as `ringkv::tls`. What it exports without the feature `server` keeps
+//! working in every later release.
+//!
+//! 1. [`pem`] reads certificates and keys. For a node, `node::Credentials` checks them, and `issue` makes new ones.
+//! 2. [`session::Session`] is one connection. It turns plain bytes into records and back.
+//! 3. [`pipe::Secured`] does that over any stream, and [`pipe::Pipe`] holds the bytes in between.
 
 #[cfg(feature = "server")]
 pub mod issue;

@@ -1,4 +1,15 @@
-//! The commands of the program other than the node and the simulator. This crate is internal to ringkv.
+//! The commands of the program other than the node and the simulator. This crate is internal to ringkv and has no stable API.
+//!
+//! `main` gets a command from `ringkv-config`, calls one function here, and prints what that reports. The modules do not share state.
+//!
+//! | module | entry | talks to |
+//! | --- | --- | --- |
+//! | [`shell`] | `run`, for `put`, `get`, `cluster` and the like | a node, through the client |
+//! | [`backup`] | `save_with`, `restore` | a node, through the client |
+//! | [`import`] | `run` | a Redis server and a node, over RESP |
+//! | [`local`] | `run` | the node processes that it starts |
+//! | [`verify`] | `run`, `salvage`, `inspect` | a data folder, through the engine |
+//! | [`probe`] | `run` | the kernel |
 
 pub mod backup;
 pub mod import;

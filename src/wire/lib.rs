@@ -1,7 +1,17 @@
-//! Bytes ⇄ requests and replies; pure. `command` is the one vocabulary, `frame` cuts a stream into frames, `native` is the rkyv encoding
-//! (docs/protocol.md spells out every byte), `peer`, `peer_hello`, `peer_moves` and `peer_repair` what the cores of different nodes say to
-//! each other, `resp`, `reply` and `number` are the protocol of Redis as a server and a client see it, `fuzz` are the entry points that
-//! must survive anything. `relay` is what nodes say to the databases of a cluster.
+//! The protocols of ringkv: bytes to requests and replies, and back. The crate does no I/O. Programs reach it as `ringkv::wire`, and its
+//! public items keep working in every later release.
+//!
+//! A native request passes these in order; `docs/protocol.md` spells out every byte:
+//!
+//! 1. [`frame::FrameReader`] cuts a stream into frames.
+//! 2. [`native::decode_request`] reads a frame as a [`command::Request`], which holds a [`command::Command`].
+//! 3. [`native::encode_reply`] writes the [`command::Reply`].
+//!
+//! A Redis request is cut into [`resp::Args`] by [`resp::RequestReader`], and answered through [`resp::Answer`]. `reply` reads such answers
+//! for a client.
+//!
+//! The modules `peer*` are the messages between the cores of different nodes, and `relay` those to the databases of a cluster. `fuzz` has
+//! the entry points that must survive any input.
 
 pub mod call;
 pub mod command;

@@ -64,7 +64,7 @@ pub const ENTRY_BYTES: usize = 40;
 const DIFF_BYTES_MAX: usize = VALUE_BYTES_MAX + CELL_OVERHEAD_BYTES + REPAIR_PAGE_BYTES + 3 * PLACE_BYTES_MAX;
 const _: () = assert!(DIFF_BYTES_MAX + 4096 <= PEER_FRAME_BYTES_MAX, "every message of repair is one frame");
 
-/// An encoded place: bytes that order as places do, and for this room nothing more.
+/// An encoded place: bytes that order as places do, and opaque to this crate.
 pub type Place = Vec<u8>;
 
 /// What is compared.

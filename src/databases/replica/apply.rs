@@ -94,7 +94,7 @@ impl Replica {
             self.keep(id.index, bytes);
         }
         if let Some(upto) = upto {
-            engine.decide(upto);
+            engine.commit(upto);
         }
     }
 
@@ -193,7 +193,7 @@ impl Replica {
         let (engine, entries): (_, Vec<_>) = (self.engine(), self.state.borrow().group.unapplied().cloned().collect());
         for data in entries {
             if let Data::Batch(payload) = data {
-                engine.decide(self.take_batch(&payload)?);
+                engine.commit(self.take_batch(&payload)?);
             }
             if !engine.has_memory() {
                 engine.flush().await?;

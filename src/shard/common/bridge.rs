@@ -1,4 +1,4 @@
-//! The databases of a cluster have a thread of their own beside the cores (`strict`). This is what the two sides share. Core 0 says where
+//! The databases of a cluster have a thread of their own beside the cores (`databases`). This is what the two sides share. Core 0 says where
 //! the other nodes are, and passes on the connections that are for the databases.
 
 use ringkv_cluster::databases::Placement;
