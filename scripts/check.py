@@ -33,8 +33,10 @@ IS_CI = os.environ.get("CI") == "true"
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
 TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py", "scripts/record_api.py"]
 TYPED += [f"scripts/{name}.py" for name in ["failover_programs", "failover_redis", "failover_slots", "histories", "history_check"]]
-# Steps that run at once beside those that wait.
-AT_ONCE = (os.cpu_count() or 1) + 2
+# Steps that mostly wait run so many at once.
+AT_ONCE = (os.cpu_count() or 1) + 3
+# These tests and the group `simulator` use all CPUs that they get. They run one after another, beside the steps that wait.
+COMPUTING = ["simulator", "ringkv-engine", "ringkv-cluster", "ringkv-command", "ringkv-script", "ringkv-sim"]
 # Whole nodes run once more on the driver for hosts that forbid io_uring, except for tests that take long and are decided above any driver.
 ON_EPOLL = ["node", "session", "client", "cli", "control", "hostile", "tokio_node", "cluster"]
 NOT_ON_EPOLL = ["a_node_joins_under_load", "a_node_with_another_list_of_founders", "a_copy_of_a_nodes_data", "nodes_are_upgraded"]
@@ -42,7 +44,7 @@ NOT_ON_EPOLL.append("a_backup_has_the_databases")
 # What is locked counts for the user, so two runs of this at a time take it from each other.
 NOT_ON_EPOLL.append("where_little_memory_may_be_locked")
 # What takes longest starts first.
-LONGEST_FIRST = ["cluster", "cluster-epoll", "node", "simulator", "hostile", "host_scripts", "clusters", "simulator-seeds"]
+LONGEST_FIRST = ["cluster", "cluster-epoll", "node-epoll", "redis", "node", "session", "session-epoll", "redis-answers", "backup"]
 
 
 @dataclass(frozen=True)
@@ -300,7 +302,11 @@ def main(only: list[str]) -> int:
         return check.report()
     running = tests() + on_a_node()
     running.sort(key=lambda step: LONGEST_FIRST.index(step.name) if step.name in LONGEST_FIRST else len(LONGEST_FIRST))
-    check.run(running, AT_ONCE)
+    computing = [step for step in running if step.group == "simulator" or step.name in COMPUTING]
+    with ThreadPoolExecutor(1) as beside:
+        computed = beside.submit(check.run, computing, 1)
+        check.run([step for step in running if step not in computing], AT_ONCE)
+        computed.result()
     return check.report()
 
 
