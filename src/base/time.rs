@@ -62,6 +62,7 @@ impl HybridClock {
     }
 
     /// Notes what the wall clock shows. It may be set back later: what it showed once, a core of this node may have stamped.
+    #[inline]
     pub fn look(&mut self, now_ms: WallMs) {
         self.seen_ms = self.seen_ms.max(now_ms);
     }

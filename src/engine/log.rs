@@ -200,6 +200,7 @@ impl Log {
     }
 
     /// As `Wal::raise_clock`. A journal's next leader finds the clock in its records.
+    #[inline]
     pub(crate) fn raise_clock(&self, hlc: u64) {
         if let Log::Own(wal) = self {
             wal.raise_clock(hlc);

@@ -136,10 +136,12 @@ impl Arena {
         u64::from_le_bytes(*self.at(addr).first_chunk().expect("8 bytes"))
     }
 
+    #[inline(always)]
     fn place_len(&self, addr: Addr) -> usize {
         self.u32(addr, PLACE_LEN_AT) as usize
     }
 
+    #[inline(always)]
     fn cell_len(&self, addr: Addr) -> usize {
         self.u32(addr, CELL_LEN_AT) as usize
     }

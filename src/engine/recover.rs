@@ -327,6 +327,7 @@ impl NodeStore {
     }
 
     /// Rows of changes may be written: see `Layout::has_changes`.
+    #[inline]
     pub(crate) fn has_changes(&self) -> bool {
         self.has_changes.load(Ordering::Acquire)
     }

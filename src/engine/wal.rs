@@ -246,6 +246,7 @@ impl Wal {
     }
 
     /// All records up to this sequence are on disk.
+    #[inline]
     pub fn durable(&self) -> Seq {
         self.inner.state.borrow().durable
     }

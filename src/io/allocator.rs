@@ -84,7 +84,7 @@ fn class_of(layout: Layout) -> Option<(usize, Layout)> {
 // a class have one layout, which covers each layout of that class.
 unsafe impl GlobalAlloc for BySize {
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
-    #[inline]
+    #[inline(always)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some((class, whole)) = class_of(layout) else {
             // SAFETY: both ask of the layout what our caller promises.

@@ -326,6 +326,7 @@ impl Inner {
     }
 
     /// Read once for each reading of `now`, if at all.
+    #[inline]
     pub(super) fn wall_ms(&self) -> WallMs {
         self.wall_ms.get().unwrap_or_else(|| {
             let ms = self.driver.borrow().wall_ms();

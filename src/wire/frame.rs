@@ -254,10 +254,12 @@ fn frame_len(bytes: &[u8]) -> Option<usize> {
     (bytes.len() >= HEADER_BYTES).then(|| HEADER_BYTES + length_field(bytes) as usize)
 }
 
+#[inline]
 fn id_field(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(bytes[8..HEADER_BYTES].try_into().expect("8 bytes"))
 }
 
+#[inline]
 fn length_field(bytes: &[u8]) -> u32 {
     u32::from_le_bytes(bytes[..4].try_into().expect("4 bytes"))
 }

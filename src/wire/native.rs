@@ -716,6 +716,7 @@ pub fn levels_of(flags: u16) -> Result<LevelsAsked, WireError> {
 }
 
 /// Takes a request's body apart, in place. A refusal is answered with `WireError::reply`; the connection goes on.
+#[inline]
 pub fn decode_request(form: impl Into<Form>, body: &[u8]) -> Result<Request<'_>, WireError> {
     let form = form.into();
     let mut request = decode_command(form.kind, body)?;

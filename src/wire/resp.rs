@@ -78,6 +78,7 @@ impl<'a> Args<'a> {
     }
 
     /// Bytes of all arguments.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.spans.iter().map(|span| (span.end - span.start) as usize).sum()
     }
@@ -569,6 +570,7 @@ impl Answer<'_> {
         self.head(b':', count as i64);
     }
 
+    #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.head(b'$', bytes.len() as i64);
         self.out.extend_from_slice(bytes);

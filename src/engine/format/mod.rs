@@ -83,6 +83,7 @@ fn put_escaped(out: &mut Vec<u8>, mut rest: &[u8]) {
 }
 
 /// Appends an encoded place.
+#[inline(always)]
 pub fn put_place(out: &mut Vec<u8>, namespace: NamespaceId, token: Token, key: &[u8], kind: Kind, element: &[u8]) {
     put_key_prefix(out, namespace, token, key);
     out.push(kind as u8);
@@ -121,6 +122,7 @@ pub(crate) fn parse_place(place: &[u8]) -> Result<Place<'_>, Malformed> {
 }
 
 /// The namespace and token of an encoded place; cheap, for a place that was checked before.
+#[inline]
 pub fn place_namespace_token(place: &[u8]) -> (NamespaceId, Token) {
     let namespace = NamespaceId::from_be_bytes(place[..4].try_into().expect("4 bytes"));
     let token = Token::from_be_bytes(place[4..12].try_into().expect("8 bytes"));

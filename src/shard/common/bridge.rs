@@ -1,5 +1,5 @@
-//! The databases of a cluster have a thread of their own beside the cores (`databases`). This is what the two sides share. Core 0 says where
-//! the other nodes are, and passes on the connections that are for the databases.
+//! The databases of a cluster have a thread of their own beside the cores (`databases`). This is what the two sides share. Core 0 says
+//! where the other nodes are, and passes on the connections that are for the databases.
 
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::gossip::wire::Key;

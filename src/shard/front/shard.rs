@@ -31,6 +31,7 @@ impl Shard {
     }
 
     /// Milliseconds since 1970. In a cluster, a wall clock that is far off is corrected by those of the other nodes.
+    #[inline]
     pub(crate) fn now_ms(&self) -> WallMs {
         self.cluster.as_ref().map_or_else(|| self.common.io.wall_ms(), |cluster| cluster.now_ms())
     }

@@ -45,6 +45,7 @@ impl Room {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn use_key(&self, key: &[u8], now_ms: WallMs) {
         if self.is_untouched.get() {
             return;
