@@ -1,7 +1,7 @@
 """The row `instructions` of scripts/bench.sh: the instructions that a node runs for a request, counted by callgrind.
 
-Counts hardly depend on the machine or on its load, so they show differences of a percent between two programs. `RINGKV_EARLIER` names
-the program to compare with. The profiles stay in the folder of the figures, for `callgrind_annotate`.
+`RINGKV_EARLIER` names a program to compare with. Timers count too, so a busy machine adds a few percent: compare only within one run.
+The profiles stay in the folder of the figures, for `callgrind_annotate`.
 """
 
 from __future__ import annotations
