@@ -29,6 +29,9 @@ pub fn know_next_version() {
     KNOWS_NEXT_VERSION.store(true, Ordering::Relaxed);
 }
 
+/// A disk counts as hung when a write has waited this long (`Io::disk_wait`). That is as long as an election takes.
+pub const DISK_WAIT_MS_MAX: u64 = 1_000;
+
 /// The longest key.
 pub const KEY_BYTES_MAX: usize = 32 * 1024;
 /// The largest value.

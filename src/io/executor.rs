@@ -136,6 +136,8 @@ pub(super) struct Inner {
     asleep: Cell<bool>,
     /// Durable writes and syncs in flight.
     pub(super) syncing: Cell<usize>,
+    /// When each awaited write to the disk began, oldest first.
+    pub(super) writing: RefCell<Vec<Mono>>,
     completions: RefCell<Vec<Completion>>,
     pub(super) pool: Rc<Pool>,
     /// Bytes that came in on sockets and were not taken.
@@ -446,6 +448,7 @@ impl Executor {
             dead: Cell::new(false),
             asleep: Cell::new(false),
             syncing: Cell::new(0),
+            writing: RefCell::default(),
             completions: RefCell::default(),
             pool,
             unread: Rc::default(),
@@ -566,14 +569,19 @@ pub(super) struct OpFuture {
     id: OpId,
     file: Option<Rc<FileHandle>>,
     cancel_on_drop: bool,
+    /// Set for a write to the disk: its entry in `Inner::writing`.
+    writing_since: Option<Mono>,
     taken: bool,
 }
 
 impl OpFuture {
     pub(super) fn new(inner: &Rc<Inner>, op: Op, file: Option<&Rc<FileHandle>>) -> OpFuture {
         let cancel_on_drop = matches!(op, Op::Connect { .. });
+        // Freeing the blocks of a large file takes long on a healthy disk, too.
+        let writing_since = (op.changes_disk() && !matches!(op, Op::Unlink { .. } | Op::Punch { .. })).then(|| inner.now.get());
+        inner.writing.borrow_mut().extend(writing_since);
         let id = inner.start(op, Waiting::Future(None));
-        OpFuture { inner: inner.clone(), id, file: file.cloned(), cancel_on_drop, taken: false }
+        OpFuture { inner: inner.clone(), id, file: file.cloned(), cancel_on_drop, writing_since, taken: false }
     }
 }
 
@@ -603,6 +611,11 @@ impl Future for OpFuture {
 
 impl Drop for OpFuture {
     fn drop(&mut self) {
+        if let Some(since) = self.writing_since {
+            let mut writing = self.inner.writing.borrow_mut();
+            let at = writing.partition_point(|began| *began < since);
+            writing.remove(at);
+        }
         if self.taken {
             return;
         }

@@ -296,6 +296,11 @@ impl Io {
         Buf::stale(&self.inner.pool, bytes)
     }
 
+    /// How long this core's oldest unfinished write to the disk has been waiting; zero if there is none.
+    pub fn disk_wait(&self) -> Duration {
+        self.inner.writing.borrow().first().map_or(Duration::ZERO, |began| self.now().since(*began))
+    }
+
     async fn perform(&self, op: Op) -> io::Result<Done> {
         OpFuture::new(&self.inner, op, None).await
     }

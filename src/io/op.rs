@@ -150,6 +150,20 @@ pub(crate) enum Op {
     },
 }
 
+impl Op {
+    /// Whether the operation changes a file or a folder.
+    pub(crate) fn changes_disk(&self) -> bool {
+        match self {
+            Op::Write { .. } | Op::Sync { .. } | Op::Resize { .. } | Op::Allocate { .. } | Op::Punch { .. } => true,
+            Op::Rename { .. } | Op::Link { .. } | Op::Unlink { .. } | Op::MakeDir { .. } | Op::RemoveDir { .. } | Op::SyncDir { .. } => {
+                true
+            }
+            Op::Open { how, .. } => *how == OpenHow::Create,
+            _ => false,
+        }
+    }
+}
+
 /// What an operation gave.
 #[derive(Debug)]
 pub(crate) enum Done {

@@ -54,9 +54,9 @@ fn clock(which: libc::clockid_t) -> libc::timespec {
     }
 }
 
-/// CLOCK_MONOTONIC: the same on all cores of the process.
+/// CLOCK_BOOTTIME: the same on all cores of the process. It runs during a suspend, so a lease does not outlast one.
 pub(super) fn mono() -> Mono {
-    let time = clock(libc::CLOCK_MONOTONIC);
+    let time = clock(libc::CLOCK_BOOTTIME);
     Mono(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
 }
 

@@ -14,6 +14,9 @@ use std::io;
 use std::path::Path;
 use std::rc::Rc;
 
+/// How often a hung operation checks whether the disk is back.
+const HUNG_RETRY_NS: u64 = 20_000_000;
+
 /// What a descriptor names.
 #[derive(Clone)]
 pub(super) enum Handle {
@@ -340,6 +343,10 @@ impl State {
         let at = core.machine;
         if !core.alive || self.machines[at].doom.is_some() {
             return;
+        }
+        if self.machines[at].faults.disk_hangs && matches!(core.ops.get(&id), Some(InFlight::Disk(it)) if it.op.changes_disk()) {
+            self.stats.add("hung io");
+            return self.at(self.now + HUNG_RETRY_NS, Event::Disk { slot, id });
         }
         let Some(InFlight::Disk(operation)) = core.ops.remove(&id) else { return };
         let DiskOp { op, ino, mark, site, kind } = operation;

@@ -17,6 +17,8 @@ pub struct Faults {
     /// A disk operation takes up to `slow_us_max` instead.
     pub slow_one_in: u64,
     pub slow_us_max: u64,
+    /// Operations that change the disk do not end until this is cleared, as on a frozen file system. Reads go on.
+    pub disk_hangs: bool,
     /// A read fails (EIO).
     pub read_error_one_in: u64,
     /// A write fails (EIO); nothing, a part or all of it got there.
@@ -57,6 +59,7 @@ impl Default for Faults {
             name_us: 20,
             slow_one_in: 0,
             slow_us_max: 200_000,
+            disk_hangs: false,
             read_error_one_in: 0,
             write_error_one_in: 0,
             sync_error_one_in: 0,

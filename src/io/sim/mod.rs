@@ -9,10 +9,10 @@
 //! - **name**: created, renamed, linked, removed or not, each by itself, until `SyncDir` of its folder; a file without a durable name is
 //!   gone with its data. Never: a rename by halves; a change of a name without the earlier ones of that name.
 //! - **read**: fails with EIO; shows a bit that a test flipped. Never: other bytes than were written.
-//! - **any disk operation**: takes long; is the one at which the power fails: before it, in it, after it.
+//! - **any disk operation**: takes long; hangs, if it changes the disk; is the one at which the power fails: before it, in it, after it.
 //! - **stream**: late, in pieces cut anywhere, stalled by a cut link (each direction by itself) and then reset; reset at any time. Never:
 //!   bytes lost, doubled, swapped or changed within a stream.
-//! - **connect**: refused, or not answered at all.
+//! - **connect**: refused, or not answered at all. A firewall closes a machine's ports, while its own connections work.
 //! - **machine**: the power fails, or its processes are killed, at any moment; its peers learn it late. Never: a core goes on where another
 //!   of the machine has fallen.
 //! - **core**: held up for milliseconds.

@@ -35,6 +35,8 @@ pub(super) struct Net {
     /// By machine and port.
     listeners: BTreeMap<(usize, u16), Listening>,
     cuts: BTreeSet<(usize, usize)>,
+    /// Machines whose firewall drops what is sent to their listening ports.
+    walls: BTreeSet<usize>,
     ports_drawn: u16,
     /// Streams between two cores, and those of them that nobody will take.
     parcels: usize,
@@ -110,6 +112,13 @@ fn next_retry(since: u64, now: u64) -> u64 {
     at
 }
 
+impl Net {
+    /// Whether packets from end `side` of a connection are dropped. End 0 has connected, and end 1 has accepted.
+    fn drops(&self, from: usize, to: usize, side: usize) -> bool {
+        self.cuts.contains(&(from, to)) || side == 0 && from != to && self.walls.contains(&to)
+    }
+}
+
 impl End {
     fn new(machine: usize, slot: usize, address: SocketAddr) -> End {
         End { machine, slot, address, receive: None, gone: false, dead: false, reset: false }
@@ -177,7 +186,7 @@ impl State {
         }
         let from = self.cores[slot].machine;
         let delay = self.net_delay_ns(machine, from);
-        if self.net.cuts.contains(&(from, machine)) || self.net.cuts.contains(&(machine, from)) || !self.machines[machine].up {
+        if self.net.drops(from, machine, 0) || self.net.drops(machine, from, 1) || !self.machines[machine].up {
             let timeout_ms = self.machines[from].faults.connect_timeout_ms;
             self.stats.add("connect timed out");
             return self.at(self.now + timeout_ms * 1_000_000, Event::ConnectFailed { slot, id, code: libc::ETIMEDOUT });
@@ -369,11 +378,12 @@ impl State {
         let Some(there) = self.net.conns.get_mut(&conn) else { return };
         let (from, to) = (there.ends[side].machine, there.ends[1 - side].machine);
         let timeout_ns = self.machines[from].faults.stall_timeout_ms * 1_000_000;
-        let pipe = &mut there.pipes[side];
+        let (is_dropped, is_ack_dropped) = (self.net.drops(from, to, side), self.net.drops(to, from, 1 - side));
+        let pipe = &mut self.net.conns.get_mut(&conn).expect("looked up above").pipes[side];
         if pipe.resumes_at > now || pipe.transit.front().is_none_or(|(at, _)| *at > now) {
             return;
         }
-        if self.net.cuts.contains(&(from, to)) {
+        if is_dropped {
             if pipe.stalled.is_none() {
                 pipe.stalled = Some(now);
                 self.stats.add("stalled by a partition");
@@ -382,7 +392,7 @@ impl State {
             return;
         }
         pipe.stalled = None;
-        if self.net.cuts.contains(&(to, from)) && pipe.unacked.is_none() {
+        if is_ack_dropped && pipe.unacked.is_none() {
             pipe.unacked = Some(now);
             self.at(now + timeout_ns, Event::StallCheck { conn, side, since: now });
         }
@@ -565,9 +575,21 @@ impl State {
     }
 
     pub(super) fn net_heal(&mut self, a: usize, b: usize) {
-        if !self.net.cuts.remove(&(a, b)) {
-            return;
+        if self.net.cuts.remove(&(a, b)) {
+            self.net_resume(a, b);
         }
+    }
+
+    pub(super) fn net_firewall(&mut self, machine: usize, is_closed: bool) {
+        if is_closed && self.net.walls.insert(machine) {
+            self.stats.add("firewall");
+        } else if !is_closed && self.net.walls.remove(&machine) {
+            (0..self.machines.len()).for_each(|from| self.net_resume(from, machine));
+        }
+    }
+
+    /// Sends again what was stuck on the way from `a` to `b`.
+    fn net_resume(&mut self, a: usize, b: usize) {
         for conn in self.conns_between(a, b) {
             for side in 0..2 {
                 let delay = self.net_delay_ns(a, b);

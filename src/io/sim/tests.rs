@@ -500,6 +500,44 @@ fn a_cut_link_stalls_bytes_until_it_heals_or_resets_them_after_a_while() {
 }
 
 #[test]
+fn a_firewall_closes_a_machines_ports_and_leaves_its_own_connections() {
+    let (world, walled) = world(5);
+    let other = world.add_machine(Faults::default());
+    let (inward, outward) = (echo(&world, walled, Duration::ZERO), echo(&world, other, Duration::ZERO));
+    world.firewall(walled, true);
+    assert_eq!(code(world.run_task(other, LONG, |io| talk(io, inward, 10))), libc::ETIMEDOUT);
+    world.run_task(walled, LONG, |io| talk(io, outward, 10)).unwrap();
+    world.firewall(walled, false);
+    let inner = world.clone();
+    world.run_task(other, LONG, |io| async move {
+        let socket = io.connect(inward).await.unwrap();
+        inner.firewall(walled, true);
+        io.send(&socket, vec![1; 10]).await.unwrap();
+        assert!(io.within(Duration::from_secs(1), io.receive(&socket)).await.is_none());
+        inner.firewall(walled, false);
+        assert!(!io.receive(&socket).await.unwrap().is_empty());
+    });
+}
+
+#[test]
+fn a_hung_disk_holds_writes_and_the_core_knows_for_how_long() {
+    let (world, machine) = world(5);
+    let inner = world.clone();
+    world.run_task(machine, LONG, |io| async move {
+        let file = make(&io, 1).await;
+        inner.faults(machine, |faults| faults.disk_hangs = true);
+        let (writer, written) = (io.clone(), file.clone());
+        let write = io.spawn(Class::Foreground, async move { put(&writer, &written, 0, 1, 2, true).await });
+        io.sleep(Duration::from_secs(2)).await;
+        assert_eq!(io.read(&file, 0, BLOCK_BYTES).await.unwrap()[0], 1);
+        assert_eq!(io.disk_wait().as_secs(), 2);
+        inner.faults(machine, |faults| faults.disk_hangs = false);
+        write.await.unwrap();
+        assert_eq!(io.disk_wait(), Duration::ZERO);
+    });
+}
+
+#[test]
 fn a_closed_stream_ends_after_its_last_byte_and_answers_data_with_a_reset() {
     let (world, server) = world(6);
     let client = world.add_machine(Faults::default());

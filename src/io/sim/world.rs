@@ -693,6 +693,12 @@ impl World {
         self.with(|state| state.net_heal(a.0, b.0));
     }
 
+    /// Closes or opens the machine's listening ports for other machines. A closed port drops all packets, also those of connections that it
+    /// has accepted. Connections that the machine makes itself keep working.
+    pub fn firewall(&self, machine: MachineId, is_closed: bool) {
+        self.with(|state| state.net_firewall(machine.0, is_closed));
+    }
+
     /// Resets every connection between two machines (which may be the same).
     pub fn reset_connections(&self, a: MachineId, b: MachineId) {
         self.with(|state| state.net_reset_between(a.0, b.0));
