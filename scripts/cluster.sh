@@ -8,6 +8,9 @@
 #   scripts/cluster.sh restart I      ends node I if it runs, and starts it again on its data
 #   scripts/cluster.sh partition I    cuts node I off from the others and from clients, silently; `heal I` joins it again
 #   scripts/cluster.sh partition I J  loses, silently, what node I sends to node J, and nothing else; `heal I J` ends that
+#   scripts/cluster.sh wall I         a firewall closes the native port of node I, whose own connections work; `unwall I` opens it
+#   scripts/cluster.sh freeze I       the disk of node I hangs; `thaw I` ends that. Needs RINGKV_CLUSTER_DISKS
+#   scripts/cluster.sh fill I         the disk of node I is full; `free I` ends that. Needs RINGKV_CLUSTER_DISKS
 #   scripts/cluster.sh clock I +S     steps the wall clock of node I to S seconds ahead; -S: behind. Needs RINGKV_CLUSTER_CLOCKS
 #   scripts/cluster.sh wipe I         kills node I and removes its data
 #   scripts/cluster.sh status         a line a node
@@ -15,13 +18,15 @@
 #
 # Each returns when its effect is there: `up` when every node gets answers from all replicas, `restart` when QUORUM works through the
 # node, `heal` likewise. Where root may make network namespaces, each node has one, with a veth on a bridge; elsewhere all are on loopback,
-# and `partition` exits with 3, as `clock` does without libfaketime. Other exit codes: 1 failed, 2 wrong words.
+# and `partition` exits with 3. So do `clock` without libfaketime, `wall` without nft, and `freeze` and `fill` without loop devices.
+# Other exit codes: 1 failed, 2 wrong words.
 #
 #   RINGKV_CLUSTER         DIR for the words after `up`; without it the last `up` of this user counts
 #   RINGKV_CLUSTER_NET     netns or loopback, instead of what is possible
 #   RINGKV_CLUSTER_FLAGS   more flags for each node; the default memory is 64MiB, on one core each
 #   RINGKV_CLUSTER_SLOTS   if set, each node has a port for Redis Cluster clients, 78 above its own
 #   RINGKV_CLUSTER_CLOCKS  if set, nodes read their wall clocks through libfaketime (package faketime)
+#   RINGKV_CLUSTER_DISKS   if set, each node has a file system of its own, in DIR/nodeI.disk, where root may mount one
 #   RINGKV_BINARY          the program (target/release/ringkv, built if it is not there)
 set -euo pipefail
 last_up=${XDG_RUNTIME_DIR:-${TMPDIR:-/tmp}}/ringkv-cluster.$UID
@@ -225,6 +230,50 @@ remove_net() {
 
 is_cut() { [ "$net" = netns ] && ! ip -o link show "$(veth_of "$1")" | grep -q " master $bridge "; }
 
+# wall_rules I RULES: replaces the firewall of node I.
+wall_rules() {
+    if [ "$net" != netns ] || ! command -v nft >/dev/null; then
+        echo "cluster.sh: no firewall without network namespaces and nft" >&2
+        exit 3
+    fi
+    printf 'flush ruleset\n%s\n' "$2" | ip netns exec "$(space_of "$1")" nft -f -
+}
+
+# The disks: a sparse file with ext4 for each node, mounted as its data folder.
+
+make_disks() {
+    local i
+    [ -n "${RINGKV_CLUSTER_DISKS:-}" ] && [ "$(id -u)" -eq 0 ] || return 0
+    for ((i = 1; i <= nodes; i++)); do
+        mkdir -p "$dir/node$i"
+        [ -e "$dir/node$i.disk" ] || { truncate -s 3G "$dir/node$i.disk" && mkfs.ext4 -q -m 0 "$dir/node$i.disk"; } || return 0
+        mount -o loop "$dir/node$i.disk" "$dir/node$i" || return 0
+        rm -rf "$dir/node$i/lost+found"
+    done
+}
+
+has_disk() { [ -e "$dir/node$1.disk" ] && mountpoint -q "$dir/node$1"; }
+thaw() { ! has_disk "$1" || fsfreeze -u "$dir/node$1" 2>/dev/null || true; }
+
+remove_disks() {
+    local i
+    for ((i = 1; i <= nodes; i++)); do
+        if has_disk "$i"; then umount -l "$dir/node$i"; fi
+    done
+}
+
+# on_disk WORD I
+on_disk() {
+    has_disk "$2" || { echo "cluster.sh: node $2 has no disk of its own" >&2; exit 3; }
+    case $1 in
+        freeze) fsfreeze -f "$dir/node$2" ;;
+        thaw) thaw "$2" ;;
+        # The file keeps what it got before the disk was full.
+        fill) fallocate -l 4G "$dir/node$2/ballast" 2>/dev/null || true ;;
+        free) rm -f "$dir/node$2/ballast" ;;
+    esac
+}
+
 # A port such that all that the nodes need on loopback is free.
 find_port() {
     local tries i above
@@ -270,6 +319,7 @@ up() {
     else
         find_port
     fi
+    make_disks
     save_state
     local i addresses=""
     for ((i = 1; i <= nodes; i++)); do start_node "$i"; done
@@ -288,6 +338,7 @@ give_up() {
     local i
     for ((i = 1; i <= nodes; i++)); do end_node "$i"; done
     remove_net
+    remove_disks
     rm -f "$dir/cluster"
 }
 
@@ -339,12 +390,14 @@ heal() {
 down() {
     local i
     for ((i = 1; i <= nodes; i++)); do
+        thaw "$i"
         process_of "$i" || continue
         kill -TERM "$pid" 2>/dev/null || true
         kill -CONT "$pid" 2>/dev/null || true
     done
     for ((i = 1; i <= nodes; i++)); do within 15 is_gone "$i" || end_node "$i"; done
     remove_net
+    remove_disks
     rm -f "$dir/cluster" "$dir"/node*.pid "$dir/key"
     if [ -r "$last_up" ] && [ "$(<"$last_up")" = "$dir" ]; then rm -f "$last_up"; fi
 }
@@ -354,6 +407,7 @@ case $word:$# in
     up:3) up "$2" "$3"; exit ;;
     status:1 | down:1) load_state; "$word"; exit ;;
     kill:2 | end:2 | stop:2 | cont:2 | restart:2 | partition:2 | heal:2 | wipe:2 | partition:3 | heal:3 | clock:3) ;;
+    wall:2 | unwall:2 | freeze:2 | thaw:2 | fill:2 | free:2) ;;
     *) usage ;;
 esac
 load_state
@@ -393,8 +447,11 @@ case $word in
         if ! is_cut "$i"; then wait_answers "$i" quorum; fi
         ;;
     partition | heal) "$word" "$i" ;;
+    wall) wall_rules "$i" "table inet wall { chain in { type filter hook input priority 0; iif eth0 tcp dport $port drop; }; }" ;;
+    unwall) wall_rules "$i" "" ;;
+    freeze | thaw | fill | free) on_disk "$word" "$i" ;;
     wipe)
         end_node "$i"
-        rm -rf "${dir:?}/node$i"
+        if has_disk "$i"; then find "$dir/node$i" -mindepth 1 -delete; else rm -rf "${dir:?}/node$i"; fi
         ;;
 esac

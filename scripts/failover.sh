@@ -5,6 +5,7 @@
 #
 #   scripts/failover.sh
 #   scripts/failover.sh --strict     the same for Redis clients, while the leader of the databases fails: see failover_redis.py
+#   scripts/failover.sh --clients    whether any of 1,000 Redis clients is disconnected meanwhile: see failover_clients.py
 #   scripts/failover.sh --slots      the same for clients of Redis Cluster and a strict namespace: see failover_slots.py
 #   scripts/failover.sh --histories  random faults and clock steps under clients of both protocols, each answer checked: see histories.py
 #   scripts/failover.sh --programs   the differential test and client libraries, while their leader is killed: see failover_programs.py
@@ -22,10 +23,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 case "$*" in
-    "" | --strict | --programs) ;;
-    --slots) export RINGKV_CLUSTER_SLOTS=1 ;;
+    "" | --programs | --clients) ;;
+    --strict) export RINGKV_CLUSTER_DISKS=1 RINGKV_CLUSTER_FLAGS=${RINGKV_CLUSTER_FLAGS:---memory 512MiB} ;;
+    --slots) export RINGKV_CLUSTER_DISKS=1 RINGKV_CLUSTER_SLOTS=1 ;;
     --histories) export RINGKV_CLUSTER_SLOTS=1 RINGKV_CLUSTER_CLOCKS=1 ;;
-    *) echo "usage: scripts/failover.sh [--strict | --slots | --histories | --programs]" >&2; exit 2 ;;
+    *) echo "usage: scripts/failover.sh [--strict | --clients | --slots | --histories | --programs]" >&2; exit 2 ;;
 esac
 rate=${RINGKV_FAILOVER_RATE:-2000}
 patience=${RINGKV_FAILOVER_PATIENCE:-300ms}
@@ -50,6 +52,7 @@ scripts/cluster.sh up 3 "$RINGKV_CLUSTER" | tee "$folder/up"
 target=$(awk '/^ready / { print $2 }' "$folder/up")
 case "$*" in
     --strict) python3 -B scripts/failover_redis.py "$target"; exit ;;
+    --clients) python3 -B scripts/failover_clients.py "$target"; exit ;;
     --slots) python3 -B scripts/failover_slots.py "$target"; exit ;;
     --histories) python3 -B scripts/histories.py "$target"; exit ;;
     --programs) python3 -B scripts/failover_programs.py "$target"; exit ;;

@@ -17,7 +17,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from failover_redis import CUT, FAULTS, Address, cluster
+from failover_redis import Address, cluster, possible_faults
 from redis_diff import Answer, NoAnswerError, read_answer
 
 CLIENTS = 12
@@ -113,10 +113,7 @@ def main(target: str) -> int:
     time.sleep(3)
     subprocess.run(words, check=True, capture_output=True)
     nodes = [(host, int(port) + SLOTS_PORT_ABOVE) for host, port in native]
-    can_cut = cluster("heal", "1")
-    if not can_cut:
-        print("no network namespaces here: no node is cut off")
-    verdicts = [try_fault(nodes, 1 + at % len(nodes), *fault) for at, fault in enumerate(FAULTS + [CUT] * can_cut)]
+    verdicts = [try_fault(nodes, 1 + at % len(nodes), *fault) for at, fault in enumerate(possible_faults())]
     print("every gap is within its bound; nothing lost, nothing twice" if all(verdicts) else "a gap is too long, or a list is wrong")
     return 0 if all(verdicts) else 1
 

@@ -7,6 +7,9 @@
 //! anew. A **proposer** asks a majority to promise, takes over the topology of the highest ballot that any of them had accepted, else its
 //! own, and has a majority accept it. So what is chosen may be another's change; the proposer then makes its own for the epoch behind that.
 //!
+//! The table of namespaces is decided in the same way, with registers of its own. Its epoch is the clock value in its version, and the
+//! fields named `topology` hold the next table.
+//!
 //! A node that lost its disk has forgotten its promises: it must come back under another id (rule M3). To found a cluster (`topology`) all
 //! founders have to accept, so that each of them can tell ever after that it did (`Acceptor::has_accepted`).
 
@@ -188,11 +191,24 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    /// Proposes that `value`, an encoded topology, follows `topology`. `nonce` is drawn for this proposal.
-    pub fn new(now: Mono, (me, nonce): (u64, u64), topology: &Topology, value: Vec<u8>, deadline: Mono, out: &mut Vec<Effect>) -> Proposer {
+    /// Proposes that `value`, an encoded topology, follows `topology`.
+    #[cfg(test)]
+    pub(crate) fn new(now: Mono, who: (u64, u64), topology: &Topology, value: Vec<u8>, deadline: Mono, out: &mut Vec<Effect>) -> Proposer {
+        Proposer::among(now, who, (topology.epoch(), acceptors(topology)), value, deadline, out)
+    }
+
+    /// Proposes to these acceptors that `value` follows `epoch`. `nonce` is drawn for this proposal.
+    pub fn among(
+        now: Mono,
+        (me, nonce): (u64, u64),
+        (epoch, acceptors): (u64, Vec<u64>),
+        value: Vec<u8>,
+        deadline: Mono,
+        out: &mut Vec<Effect>,
+    ) -> Proposer {
         let mut proposer = Proposer {
-            epoch: topology.epoch(),
-            acceptors: acceptors(topology),
+            epoch,
+            acceptors,
             value,
             deadline,
             ballot: Ballot { round: 0, node: me, nonce },

@@ -67,6 +67,7 @@ mod repair_world;
 pub mod replica;
 mod ring;
 pub mod ring_table;
+pub mod stopping;
 pub mod takeover;
 mod targets;
 pub mod topology;

@@ -12,6 +12,8 @@ pub enum Words {
     Status,
     /// Which nodes have the databases, and which of them leads.
     Databases,
+    /// Whether this node, or else the one that is asked, can be stopped now.
+    CanStop(Option<u64>),
     /// The topology itself, encoded, in hexadecimal digits: for tools.
     Topology,
     /// What a change would move.
@@ -57,6 +59,9 @@ pub fn parse(words: &str) -> Result<Words, String> {
     match (verb, &rest[..]) {
         ("status", []) => Ok(Words::Status),
         ("databases", []) => Ok(Words::Databases),
+        ("can-stop", []) => Ok(Words::CanStop(None)),
+        ("can-stop", [node]) => Ok(Words::CanStop(Some(number(node)?))),
+        ("can-stop", _) => Err("can-stop is followed by at most one node's id".to_owned()),
         ("topology", []) => Ok(Words::Topology),
         ("repair", []) => Ok(Words::Repair),
         ("lost", nodes) => lost(nodes, false),
@@ -94,7 +99,7 @@ fn change(verb: &str, rest: &[&str]) -> Result<Asked, String> {
         ("replace", _) => Err("replace is followed by the dead node's id and the new one's".to_owned()),
         ("weight", _) => Err("weight is followed by a node's id and its new weight".to_owned()),
         _ => {
-            let known = "status, plan, join, leave, replace, weight, rack, cancel, lost, repair, databases";
+            let known = "status, plan, join, leave, replace, weight, rack, cancel, lost, repair, databases, can-stop";
             Err(format!("`{verb}` is nothing that a cluster does: {known}"))
         }
     }

@@ -486,6 +486,7 @@ enum Verb {
     /// plan CHANGE         Print what one of these changes would move
     /// cancel              Stop a change; what has not moved stays
     /// databases           Which nodes have the databases of Redis clients, and which leads
+    /// can-stop [ID]       Exit code 0 if the others can go on without this node now
     /// repair              Compare this node's replicas with the others'
     /// lost ID...          Go on without nodes that never come back
     #[command(verbatim_doc_comment)]

@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;
 
-const START: &str = "START";
+pub(crate) const START: &str = "START";
 const START_NEW: &str = "START.new";
 pub(crate) const LOG: &str = "log";
 const MAGIC: &[u8; 8] = b"RKSTART1";

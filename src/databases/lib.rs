@@ -78,6 +78,6 @@ pub struct Setup {
     pub nodes: Rc<dyn Nodes>,
     pub host: Rc<dyn Host>,
     pub bridge: Arc<DatabasesBridge>,
-    /// False only right after `Ended::Founded`: no lease of an earlier life is in force.
-    pub may_have_granted: bool,
+    /// How the life before this one ended; `Ended::Again` for the first life of a process.
+    pub last_life: Ended,
 }

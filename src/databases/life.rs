@@ -37,6 +37,8 @@ pub enum Ended {
     Stopped,
     /// The caller must start another life.
     Again,
+    /// The caller must start another life. This one ended because the disk hung or was full.
+    Sick,
     /// The caller must start another life, as the first member of a new group.
     Founded,
 }
@@ -61,7 +63,7 @@ pub fn live(io: Io, setup: Setup) -> Boxed<'static, Result<Ended, StartFailure>>
             Ok(_) if setup.bridge.is_stopping() => {}
             ended => return ended,
         }
-        Ok(if setup.bridge.is_stopping() { Ended::Stopped } else { Ended::Again })
+        Ok(if setup.bridge.is_stopping() { Ended::Stopped } else { Ended::Sick })
     })
 }
 
@@ -76,6 +78,7 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
     drop(io.spawn(Class::Foreground, life.clone().keep_taking_in()));
     drop(io.spawn(Class::Replication, copy::keep_fetching(replica.clone())));
     drop(io.spawn(Class::Replication, founding::keep_looking(replica.clone())));
+    drop(io.spawn(Class::Background, replica.clone().keep_checking_space()));
     drop(io.spawn(Class::Background, life.clone().keep_publishing()));
     let is_over = || replica.changed.until(|| replica.is_over());
     if let Either::Other(served) = either(is_over(), life.serve()).await {
@@ -91,7 +94,7 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
     replica.close_log().await?;
     let unmarked = replica.remove_mark().await;
     match replica.take_reason() {
-        Over::Resigned => Ok(unmarked.map(|()| Ended::Again)?),
+        Over::Resigned => Ok(unmarked.map(|()| if replica.has_given_up() { Ended::Sick } else { Ended::Again })?),
         Over::Failed(error) => Err(error.into()),
         Over::Replaced(start) => {
             replica.begin_anew_at(Start { is_marked: replica.is_in_doubt(), ..start }).await?;
@@ -173,7 +176,7 @@ impl Life {
         let io = &self.replica.io;
         match Purpose::read(io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??).ok()? {
             Purpose::Letters => {
-                drop(io.spawn(Class::Foreground, keep_pulsing(io.clone(), line.socket.clone())));
+                drop(io.spawn(Class::Foreground, keep_pulsing(replica.clone(), line.socket.clone())));
                 loop {
                     let frame = line.receive().await?;
                     match Note::read(frame).ok()? {

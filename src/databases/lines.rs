@@ -1,15 +1,17 @@
 //! The connections over which a replica sends messages to the others. Messages on a broken connection are lost, and Raft resends what
 //! matters. The receiver sends keepalives (*pulses*) back, so a silent connection is replaced without waiting for TCP's timeout.
 //!
-//! A pulse also says whether the receiver understands the notes of `interval`. An older version sends empty pulses and gets no notes.
+//! A pulse also says whether the receiver understands the notes of `interval`, and how its disk is doing. An older version sends shorter
+//! pulses. One that sends empty pulses gets no notes.
 
+use super::replica::Replica;
 use ringkv_cluster::raft::codec::{Envelope, put_envelope};
 use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Class, Io, Socket};
 use ringkv_shard::common::line::{Line, Nodes};
-use ringkv_wire::relay::{Purpose, put_frame};
+use ringkv_wire::relay::{Disk, Purpose, put_frame};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -33,6 +35,8 @@ struct Outbox {
     is_wanted: Cell<bool>,
     /// Whether the receiver reads notes. None until the first pulse of the connection.
     reads_notes: Cell<Option<bool>>,
+    /// The receiver's disk, as of its last pulse.
+    disk: Cell<Disk>,
 }
 
 /// The connections to all other replicas.
@@ -87,6 +91,11 @@ impl Lines {
         self.reads_notes(node).is_some()
     }
 
+    /// The state of a node's disk, as of its last pulse.
+    pub(crate) fn disk(&self, node: NodeId) -> Disk {
+        self.outboxes.borrow().get(&node).map_or(Disk::Well, |outbox| outbox.disk.get())
+    }
+
     /// Whether the node runs a version that does not know `interval`.
     pub(crate) fn is_older(&self, node: NodeId) -> bool {
         self.reads_notes(node) == Some(false)
@@ -108,11 +117,13 @@ impl Lines {
                 let listening = async {
                     while let Some(pulse) = io.within(SILENT_AFTER, line.receive()).await.flatten() {
                         outbox.reads_notes.set(Some(pulse.first().is_some_and(|byte| *byte >= READS_NOTES)));
+                        outbox.disk.set(Disk::of_byte(pulse.get(1).copied()));
                     }
                 };
                 race(sending, listening).await;
             }
             outbox.reads_notes.set(None);
+            outbox.disk.take();
             outbox.is_wanted.set(false);
             outbox.frames.take();
             io.sleep(RETRY).await;
@@ -120,11 +131,14 @@ impl Lines {
     }
 }
 
-/// Sends pulses back over an incoming connection, until it ends.
-pub(crate) async fn keep_pulsing(io: Io, socket: Socket) {
-    let mut pulse = Vec::new();
-    put_frame(&mut pulse, |out| out.push(READS_NOTES));
-    while io.send(&socket, pulse.clone()).await.is_ok() {
-        io.sleep(PULSE_EVERY).await;
+/// Sends pulses back over an incoming connection, until it ends. A change of the disk's state is sent at once.
+pub(crate) async fn keep_pulsing(replica: Rc<Replica>, socket: Socket) {
+    loop {
+        let (disk, mut pulse) = (replica.disk(), Vec::new());
+        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8]));
+        if replica.io.send(&socket, pulse).await.is_err() {
+            return;
+        }
+        race(replica.io.sleep(PULSE_EVERY), replica.changed.until(|| replica.disk() != disk)).await;
     }
 }

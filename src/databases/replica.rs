@@ -1,17 +1,20 @@
 //! One replica. `ringkv_cluster::raft` and `ringkv_cluster::lease` hold the rules; this module gives them a log, connections and clocks.
 //!
 //! Every event goes through `drive`, which logs records, sends messages and applies committed entries. `journal` turns the leader's writes
-//! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, and `early` has `interval` durability.
+//! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, `disk` judges the disks, and `early` has
+//! `interval` durability.
 
 mod apply;
+mod disk;
 mod early;
 mod journal;
 mod timers;
 
 use super::folder::{self, LAYOUT, LOG, Recovered, Start};
 use super::lines::Lines;
-use super::{Planted, Setup};
+use super::{Ended, Planted, Setup};
 use apply::Applied;
+use disk::DiskWatch;
 use early::Early;
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
@@ -81,12 +84,13 @@ pub(crate) struct Replica {
     applied: Applied,
     timers: Timers,
     early: Early,
+    watch: DiskWatch,
     /// This node leads, and the engine takes its writes.
     is_serving: Cell<bool>,
     over: RefCell<Option<Over>>,
     /// Set if the replica is too far behind for the log, and has to copy the data of this node.
     pub copy_from: Cell<Option<NodeId>>,
-    /// Raised when the leader changes, a copy is needed, the mark is to change, the replica may serve, or its life is over.
+    /// Raised when the leader changes, a copy is needed, the mark or the disk's state changes, the replica may serve, or its life is over.
     pub changed: Signal,
 }
 
@@ -116,7 +120,7 @@ impl Replica {
             released: begun.released,
         };
         let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
-        let leases = Leases::new(io.read_clock(), begun.lives, setup.may_have_granted && begun.lives > 1);
+        let leases = Leases::new(io.read_clock(), begun.lives, setup.last_life != Ended::Founded && begun.lives > 1);
         let interval = Interval::new(&group, begun.lives, begun.is_marked);
         let (out, lease_acks, promises, pending, heard) = Default::default();
         let replica = Rc::new(Replica {
@@ -132,6 +136,7 @@ impl Replica {
             applied: Applied::new(&begun),
             timers: Timers::default(),
             early: Early::default(),
+            watch: DiskWatch::new(io.now(), setup.last_life),
             is_serving: Cell::new(false),
             over: RefCell::default(),
             copy_from: Cell::new(None),
@@ -193,6 +198,7 @@ impl Replica {
             has_leader: group.leader().is_some(),
             settled_epoch: if group.is_settled() { group.members().epoch } else { 0 },
             is_in_doubt: self.is_in_doubt(),
+            disk: self.disk(),
         }
     }
 
@@ -238,11 +244,18 @@ impl Replica {
             return;
         }
         let before = self.leader();
+        let (term, commit) = {
+            let state = &mut *self.state.borrow_mut();
+            let earlier = (state.group.term(), state.group.commit());
+            event(state);
+            earlier
+        };
+        if before != Some(self.me) && self.leader() == Some(self.me) {
+            // This request goes ahead of the new leader's first entry, so the answers to that entry already carry a lease.
+            self.ask_for_leases();
+        }
         let carried_out = {
             let state = &mut *self.state.borrow_mut();
-            let term = state.group.term();
-            let commit = state.group.commit();
-            event(state);
             let carried_out = self.carry_out(state);
             debug_assert!(state.group.term() >= term, "the term fell from {term} to {}", state.group.term());
             debug_assert!(state.group.commit() >= commit, "the commit index fell from {commit} to {}", state.group.commit());
@@ -263,6 +276,7 @@ impl Replica {
             self.changed.raise();
         }
         if leader != before && leads {
+            // Followers take the clock only from a leader that they know.
             self.ask_for_leases();
         }
     }

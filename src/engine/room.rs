@@ -43,6 +43,8 @@ pub(crate) type RoomHook = Box<dyn Fn(bool)>;
 pub(super) struct Room {
     reserve_bytes: u64,
     is_lacking: Cell<bool>,
+    /// See `Engine::set_replicas_full`.
+    pub are_replicas_full: Cell<bool>,
     /// The last flush found no room, and nothing was given up since.
     is_stuck: Cell<bool>,
     /// `is_lacking` has changed.
@@ -58,6 +60,7 @@ impl Room {
         Room {
             reserve_bytes,
             is_lacking: Cell::default(),
+            are_replicas_full: Cell::default(),
             is_stuck: Cell::default(),
             changed: Signal::new(),
             hook: RefCell::default(),

@@ -456,13 +456,23 @@ impl Engine {
     /// Fails unless the engine can take more data: it runs, the disk has space, and compactions keep up.
     pub fn may_grow(&self) -> Result<(), EngineError> {
         self.is_running()?;
-        if self.core.room.is_lacking() {
+        if self.core.room.is_lacking() || self.core.room.are_replicas_full.get() {
             Err(EngineError::DiskFull)
         } else if self.core.tables.is_stalled() {
             Err(self.behind())
         } else {
             Ok(())
         }
+    }
+
+    /// Whether this engine has found its disk full, and has not found space since.
+    pub fn is_disk_full(&self) -> bool {
+        self.core.room.is_lacking()
+    }
+
+    /// While this is set, writes are refused as on a full disk, because too few replicas could store them.
+    pub fn set_replicas_full(&self, are_full: bool) {
+        self.core.room.are_replicas_full.set(are_full);
     }
 
     fn behind(&self) -> EngineError {

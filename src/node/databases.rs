@@ -88,7 +88,7 @@ impl DatabasesThread {
         executor.set_spin(Duration::ZERO);
         let io = executor.handle();
         let nodes = Rc::new(Published { io: io.clone(), me: self.me, bridge: bridge.clone() });
-        let setup = Setup { plan: plan.clone(), nodes, host: self.clone(), bridge, may_have_granted: last != Ended::Founded };
+        let setup = Setup { plan: plan.clone(), nodes, host: self.clone(), bridge, last_life: last };
         executor.run(live(io, setup)).map_err(|failure| failure.about(&plan.data).into())
     }
 

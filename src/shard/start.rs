@@ -148,7 +148,10 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
             let (topology, register) = decisions::load(&shard.common.io, &shard.common.engine, cluster, whose).await?;
             past::load(&shard.common.engine, cluster, shard.common.io.wall_ms()).await?;
             let topology = Arc::new(topology);
-            shard.cluster.iter().for_each(|cluster| cluster.moves.set_register(register.clone()));
+            if let Some(cluster) = &shard.cluster {
+                cluster.moves.set_register(register);
+                cluster.load_namespaces_register().await?;
+            }
             others.clone().for_each(|core| mailbox.send(core, Mail::Topology(topology.clone())));
             learn_topology(&shard, &topology);
         } else {
@@ -486,6 +489,9 @@ fn spawn_errands(shard: &Rc<Shard>) {
                         shard.cluster.iter().for_each(|cluster| replica::users::give(cluster, &ticket, hash))
                     }
                     Ok(Errand::Partitions { bytes }) => shard.partitions.on_errand(ticket, head, bytes),
+                    Ok(Errand::DecideNamespaces { bytes }) => {
+                        shard.cluster.iter().for_each(|cluster| cluster.answer_about_namespaces(&ticket, head, bytes));
+                    }
                     _ => shard.merging.on_errand(ticket, head, bytes),
                 }
             }

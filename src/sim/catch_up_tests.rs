@@ -18,7 +18,7 @@ const KEYS: i64 = 12;
 const CAUGHT_UP: Duration = Duration::from_secs(3);
 
 /// Three nodes with a `crdt` namespace and no faults.
-fn three_nodes() -> Run {
+pub(super) fn three_nodes() -> Run {
     let faults = FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
     let mut run = Run::new(&Setup { cores: Some(1), faults, ..Setup::of(1, None) });
     run.founding = Topology::found(CLUSTER, VNODES_DEFAULT, run.specs[..3].to_vec()).unwrap();

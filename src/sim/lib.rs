@@ -36,6 +36,8 @@ mod folders;
 pub mod gossip;
 #[cfg(test)]
 mod gossip_tests;
+#[cfg(test)]
+mod namespace_tests;
 mod off_clocks;
 mod one_fault;
 mod operator;

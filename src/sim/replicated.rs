@@ -1,5 +1,6 @@
 //! The databases of a simulated cluster: five replicas, of which a placement names three, and clients that are relayed to the leader. Nodes
-//! lose power, stand still, are cut off and get wrong clocks, and the databases move. At the end all owners but one are given up.
+//! lose power, stand still, are cut off or firewalled, get wrong clocks and hung or full disks, and the databases move. At the end all
+//! owners but one are given up.
 //! Every third seed has `interval` durability, and in another third a joining node loses its disk.
 //!
 //! Replicas, gateways and upstreams are production code. The topology is played here: each machine learns a placement a little later.
@@ -10,6 +11,8 @@ mod machines;
 mod newcomer;
 #[cfg(test)]
 mod refusal_tests;
+#[cfg(test)]
+mod sick_tests;
 
 use super::seeds::{self, Kind, Outcome, Summary, Switch};
 use clients::History;
@@ -262,7 +265,15 @@ impl Run {
                 self.nodes[at].stop();
                 self.wait("a node does not stop", |run| run.world.cores(machine.id) == 0)?;
             }
+            4 if faults.cut && self.prng.one_in(2) => {
+                self.note("firewall", format!("a firewall closes the port of node {me}"));
+                world.firewall(machine.id, true);
+            }
             4 | 5 if faults.cut => return self.cut_off(&machine, long_ms),
+            6 if faults.slow && self.prng.one_in(2) => {
+                self.note("hung", format!("the disk of node {me} hangs"));
+                world.faults(machine.id, |it| it.disk_hangs = true);
+            }
             6 if faults.slow => {
                 self.note("slow", format!("node {me} stands still now and then, and its disk is slow"));
                 world.faults(machine.id, |it| (it.pause_one_in, it.pause_us_max, it.slow_one_in) = (300, 4_000_000, 20));
@@ -288,7 +299,8 @@ impl Run {
             _ => {}
         }
         self.pass(long_ms)?;
-        world.faults(machine.id, |it| (it.pause_one_in, it.slow_one_in) = (0, 0));
+        world.faults(machine.id, |it| (it.pause_one_in, it.slow_one_in, it.disk_hangs) = (0, 0, false));
+        world.firewall(machine.id, false);
         world.set_capacity(machine.id, u64::MAX);
         machine.set_clock_off(if faults.clock { self.prng.below(500) as i64 - 250 } else { 0 });
         self.nodes[at].is_wanted = true;

@@ -125,6 +125,37 @@ impl Purpose {
     }
 }
 
+/// How a replica's disk is doing, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Disk {
+    #[default]
+    Well,
+    /// It works, but it has little space, or it has recently hung or been full.
+    Doubtful,
+    Full,
+    /// A write is taking unusually long.
+    Slow,
+    /// A write has waited for so long that nobody counts on the replica.
+    Stuck,
+}
+
+impl Disk {
+    /// Reads the byte that `as u8` gives. An older program sends none, and its disk counts as well.
+    pub fn of_byte(byte: Option<u8>) -> Disk {
+        let known = [Disk::Well, Disk::Doubtful, Disk::Full, Disk::Slow, Disk::Stuck];
+        byte.map_or(Disk::Well, |byte| known.get(usize::from(byte)).copied().unwrap_or(Disk::Doubtful))
+    }
+
+    /// Why the disk takes no writes now, as the end of a sentence about it.
+    pub fn trouble(self) -> Option<&'static str> {
+        match self {
+            Disk::Well | Disk::Doubtful => None,
+            Disk::Full => Some("is full"),
+            Disk::Slow | Disk::Stuck => Some("hangs"),
+        }
+    }
+}
+
 /// What a replica says of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
@@ -141,6 +172,7 @@ pub struct Status {
     pub settled_epoch: u64,
     /// It was killed under `interval`, and votes only once a leader or all other replicas have answered it.
     pub is_in_doubt: bool,
+    pub disk: Disk,
 }
 
 impl Status {
@@ -151,13 +183,14 @@ impl Status {
     pub fn put(&self, out: &mut Vec<u8>) {
         [self.epoch, self.term, self.last.0, self.last.1, self.settled_epoch].into_iter().for_each(|number| put_varint(out, number));
         put_flags(out, &[self.serves, self.has_leader, self.is_in_doubt]);
+        out.push(self.disk as u8);
     }
 
     pub fn read(body: &[u8]) -> Result<Status, Malformed> {
         let mut reader = Reader::new(body);
         let (epoch, term, last) = (reader.varint()?, reader.varint()?, (reader.varint()?, reader.varint()?));
         let (settled_epoch, [serves, has_leader, is_in_doubt]) = (reader.varint()?, read_flags(&mut reader)?);
-        Ok(Status { epoch, term, last, serves, has_leader, settled_epoch, is_in_doubt })
+        Ok(Status { epoch, term, last, serves, has_leader, settled_epoch, is_in_doubt, disk: Disk::of_byte(reader.u8().ok()) })
     }
 }
 

@@ -214,16 +214,10 @@ fn many_keys_at_once_and_deadlines_hold_at_every_node() {
 }
 
 #[test]
-fn a_namespace_is_made_at_the_first_node_and_known_at_all() {
+fn a_namespace_is_made_at_any_node_and_known_at_all() {
     let cluster = Cluster::start();
     let mut clients = cluster.clients(Level::Quorum);
-    for client in &mut clients[1..] {
-        let refused = client.namespace_create("texts", Duration::ZERO, Durability::Sync);
-        let Err(ClientError::Failed { message, .. }) = refused else { panic!("made at another node: {refused:?}") };
-        let first = format!("changed at its first node, 1 at 127.0.0.1:{}", cluster.ports[0]);
-        assert!(message.contains(&first), "{message}");
-    }
-    let made = clients[0].namespace_create("texts", Duration::ZERO, Durability::Sync).expect("the first node makes it");
+    let made = clients[1].namespace_create("texts", Duration::ZERO, Durability::Sync).expect("any node makes it");
     for client in &mut clients {
         let known = becomes(PATIENCE, || client.namespaces().expect("a list").contains(&made));
         assert!(known, "a node does not know it");
@@ -270,13 +264,13 @@ fn what_names_no_level_has_those_of_its_namespace() {
     let mut cluster = Cluster::start();
     let mut first = cluster.client(0, Level::Quorum);
     let options = NamespaceOptions { levels: LevelsAsked { read: Some(Level::One), write: None }, ..NamespaceOptions::default() };
-    let made = first.namespace_create_with("fast", options).expect("the first node makes it");
+    let made = first.namespace_create_with("fast", options).expect("it is made");
     assert_eq!(made.levels, options.levels);
     let made = first.namespace_alter_with(
         "fast",
         NamespaceChanges { levels: LevelsAsked { read: None, write: Some(Level::One) }, ..NamespaceChanges::default() },
     );
-    let made = made.expect("the first node changes it");
+    let made = made.expect("it is changed");
     assert_eq!(made.levels, LevelsAsked::both(Level::One), "what is not named stays");
     let mut second = cluster.client(1, Level::Quorum);
     assert!(becomes(PATIENCE, || second.namespaces().expect("a list").contains(&made)), "the second does not know it");
@@ -644,7 +638,7 @@ fn client_in(namespace: &str, config: ClientConfig) -> Client {
 fn make_of_one_and_of_five(cluster: &Cluster, first: &mut Client) {
     let replicas = |replicas| NamespaceOptions { replicas: Some(replicas), ..NamespaceOptions::default() };
     for (name, count) in [("single", 1), ("five", 5)] {
-        let made = first.namespace_create_with(name, replicas(count)).expect("the first node makes it");
+        let made = first.namespace_create_with(name, replicas(count)).expect("it is made");
         assert_eq!(made.replicas, count);
         let mut client = client_in(name, cluster.node(0).config());
         (0..300u32).for_each(|number| _ = client.put(&moved(number), &number.to_le_bytes()).expect("a put"));
@@ -923,8 +917,7 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
         assert!(status(&mut cluster.client(1, Level::Quorum)).contains(", version 2\n"));
     });
     // What the nodes say to each other from now on only the newer ones understand.
-    let made =
-        cluster.client(0, Level::Quorum).namespace_create_with("later", NamespaceOptions::default()).expect("the first node makes it");
+    let made = cluster.client(0, Level::Quorum).namespace_create_with("later", NamespaceOptions::default()).expect("it is made");
     for at in 0..NODES {
         assert!(becomes(PATIENCE, || cluster.client(at, Level::Quorum).namespaces().expect("a list").contains(&made)), "node {}", at + 1);
         assert_eq!(cluster.node(at).metric("ringkv_peer_frames_malformed_total"), 0.0, "node {}", at + 1);

@@ -10,7 +10,7 @@ use ringkv_engine::{EngineError, Seq};
 /// Writers wait while this many bytes have not been proposed yet.
 const PENDING_BYTES_MAX: usize = 2 << 20;
 /// How many entries may be unanswered. One is written while the next is on the network; more would only make each entry smaller.
-const UNCOMMITTED_MAX: u64 = 2;
+pub(super) const UNCOMMITTED_MAX: u64 = 2;
 /// What an entry takes in the log beside its records, and room for a vote behind it.
 const ENTRY_BYTES: usize = 1024;
 /// The log refuses entries when it is this full.
@@ -24,6 +24,12 @@ impl Replica {
             true => Err(EngineError::Overloaded),
             false => self.log.may_append(bytes + ENTRY_BYTES),
         }
+    }
+
+    /// Whether writes are waiting for room in the log.
+    pub(super) fn is_log_blocked(&self) -> bool {
+        let pending = self.state.borrow().pending.len();
+        pending > 0 && self.log.may_append(pending + ENTRY_BYTES).is_err()
     }
 
     fn entry_bytes_max(&self) -> usize {

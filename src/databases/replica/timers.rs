@@ -3,7 +3,11 @@
 //! **The group's clock.** An engine reclaims expired values, but an entry that it has not applied yet may extend their deadline. So a
 //! follower's wall clock is held at the newest timestamp that it has applied. A leader's clock advances only while it has its lease. A new
 //! leader's clock starts no earlier than the last leader's can have reached, so an expired key does not come back.
+//!
+//! **A leader that hears nobody** may still be heard, as behind a firewall. So it sends no more lease requests and heartbeats until a
+//! majority has answered the last request. The followers then elect another leader as quickly as if it had died.
 
+use super::journal::UNCOMMITTED_MAX;
 use super::{Over, Replica};
 use crate::Planted;
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
@@ -13,7 +17,9 @@ use ringkv_cluster::raft::codec::Envelope;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::race;
+use ringkv_wire::relay::Disk;
 use std::cell::Cell;
+use std::cmp::Reverse;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -27,6 +33,8 @@ const HEARTBEAT_EVERY: Duration = Duration::from_millis(400);
 /// The election timeout is random, between this and twice this. It grows with each failed term, because a slow disk needs time for a vote.
 const CAMPAIGN_MS: u64 = 100;
 const CAMPAIGN_MS_MAX: u64 = 1000;
+/// A replica whose disk is full or doubtful stands this much later, so that another one wins if it can.
+const SICK_CAMPAIGN_MS: u64 = 3 * CAMPAIGN_MS;
 /// A leader that hears from no majority for this long resigns. If it has no connections to a majority, it waits only for `GRANTED`.
 const ALONE_MAX: Duration = Duration::from_secs(3);
 /// A leader that resigns waits at most this long for a successor.
@@ -36,7 +44,8 @@ const AHEAD_MS: u64 = 250;
 
 #[derive(Default)]
 pub(super) struct Timers {
-    ask_at: Cell<Mono>,
+    /// When the leader last asked for leases.
+    asked_at: Cell<Mono>,
     heartbeat_at: Cell<Mono>,
     /// When the next election starts. `None` while the replica may not stand.
     campaign_at: Cell<Option<Mono>>,
@@ -62,6 +71,7 @@ impl Replica {
             self.drive(|_, _| ());
             self.set_clock();
             self.keep_early_time(now);
+            self.watch_disk(now);
             if self.leader() == Some(self.me) {
                 self.lead(now)
             } else {
@@ -119,7 +129,7 @@ impl Replica {
 
     pub(super) fn ask_for_leases(&self) {
         let now = self.io.read_clock();
-        self.timers.ask_at.set(now.plus(ASK_EVERY));
+        self.timers.asked_at.set(now);
         let wall_ms = self.io.wall_ms().max(self.io.host_wall_ms());
         let ask = Envelope::Ask { ask: self.state.borrow().leases.ask(now), wall_ms };
         self.members().all().filter(|node| *node != self.me).for_each(|node| self.lines.send(node, &ask));
@@ -130,16 +140,56 @@ impl Replica {
         if self.timers.is_alone.replace(is_alone) != is_alone {
             self.changed.raise();
         }
-        if !self.members().agree(|node| self.has_heard(node, if is_alone { GRANTED } else { ALONE_MAX })) {
-            self.setup.host.warn("this node no longer leads the databases: it hears no majority of their nodes");
+        if let Some(why) = self.reason_to_stop(if is_alone { GRANTED } else { ALONE_MAX }) {
+            self.setup.host.warn(&format!("this node no longer leads the databases: {why}"));
             return self.end(Over::Resigned);
         }
-        if let Some(why) = self.setup.host.clock_trouble().filter(|_| !self.is_resigning()) {
+        if let Some(why) = self.reason_to_hand_over() {
             self.setup.host.warn(&format!("this node no longer leads the databases: {why}"));
             self.resign();
         }
+        self.keep_in_touch(now);
+        match (self.timers.resigns_by.get(), self.setup.nodes.placement()) {
+            (Some(by), _) if now >= by => self.end(Over::Resigned),
+            (Some(_), _) => self.hand_over(),
+            (None, Some(it)) if self.log_takes(0).is_ok() => self.drive(|group, out| _ = group.reconfigure(it.since, &it.destination, out)),
+            (None, _) => {}
+        }
+    }
+
+    /// Why this leader cannot go on, whether or not another one could.
+    fn reason_to_stop(&self, silence_max: Duration) -> Option<&'static str> {
+        if !self.members().agree(|node| self.has_heard(node, silence_max)) {
+            Some("it hears no majority of their nodes")
+        } else if self.disk() == Disk::Stuck {
+            Some("its disk hangs")
+        } else if !self.members().agree(|node| self.has_heard(node, silence_max) && self.disk_of(node) != Disk::Stuck) {
+            Some("too few of their nodes have a disk that answers")
+        } else {
+            None
+        }
+    }
+
+    /// Why another node should lead.
+    fn reason_to_hand_over(&self) -> Option<String> {
+        if self.is_resigning() {
+            return None;
+        }
+        self.setup.host.clock_trouble().or_else(|| {
+            let trouble = self.disk_reason_to_resign(|node| self.has_heard(node, 2 * ASK_EVERY))?;
+            self.watch.has_given_up.set(true);
+            Some(format!("its disk {trouble}"))
+        })
+    }
+
+    /// Sends the lease requests and heartbeats that are due, unless the last request is unanswered.
+    fn keep_in_touch(&self, now: Mono) {
+        let asked_at = self.timers.asked_at.get();
         let is_renewed = self.lines.is_renewed.take();
-        if is_renewed || now >= self.timers.ask_at.get() {
+        if !is_renewed && !self.members().agree(|node| self.has_heard(node, now.since(asked_at))) {
+            return;
+        }
+        if is_renewed || now >= asked_at.plus(ASK_EVERY) {
             self.ask_for_leases();
         }
         if !self.has_lease() {
@@ -149,20 +199,23 @@ impl Replica {
             self.timers.heartbeat_at.set(now.plus(HEARTBEAT_EVERY));
             self.drive(|group, out| _ = group.heartbeat(out));
         }
-        match (self.timers.resigns_by.get(), self.setup.nodes.placement()) {
-            (Some(by), _) if now >= by => self.end(Over::Resigned),
-            (Some(_), _) => self.hand_over(),
-            (None, Some(it)) if self.log_takes(0).is_ok() => self.drive(|group, out| _ = group.reconfigure(it.since, &it.destination, out)),
-            (None, _) => {}
-        }
     }
 
-    /// Hands over to the live follower with the longest log, once all writes are answered.
+    /// The live follower with the best disk, among those whose logs are about the longest.
+    fn successor(&self) -> Option<NodeId> {
+        let live: Vec<_> = self.state.borrow().group.followers().filter(|(node, _)| self.has_heard(*node, 2 * ASK_EVERY)).collect();
+        let longest = live.iter().map(|(_, index)| *index).max()?;
+        let near = live.into_iter().filter(|(_, index)| index + UNCOMMITTED_MAX >= longest);
+        near.min_by_key(|(node, index)| (self.disk_of(*node), Reverse(*index))).map(|(node, _)| node)
+    }
+
+    /// Hands over once all writes are answered. Writes for which the log has no room are left to the successor.
     fn hand_over(&self) {
-        let heard = self.state.borrow().group.followers().filter(|(node, _)| self.has_heard(*node, 2 * ASK_EVERY)).max_by_key(|it| it.1);
-        match heard {
-            _ if self.engine().durable() < self.engine().last() => {}
-            Some((successor, _)) => self.drive(|group, out| _ = group.hand_over(successor, out)),
+        if self.engine().durable() < self.engine().last() && !self.is_log_blocked() {
+            return;
+        }
+        match self.successor() {
+            Some(successor) => self.drive(|group, out| _ = group.hand_over(successor, out)),
             None => self.end(Over::Resigned),
         }
     }
@@ -176,7 +229,8 @@ impl Replica {
         }
         let (Timers { campaign_at, led_term, .. }, term) = (&self.timers, self.state.borrow().group.term());
         let last = self.state.borrow().group.last();
-        if !self.is_free() || !self.may_vote_for(last) || self.setup.host.clock_trouble().is_some() {
+        let disk = self.disk();
+        if !self.is_free() || !self.may_vote_for(last) || self.setup.host.clock_trouble().is_some() || disk >= Disk::Slow {
             led_term.set(None);
             return campaign_at.set(None);
         }
@@ -184,7 +238,8 @@ impl Replica {
         let pause_ms = CAMPAIGN_MS.saturating_mul(1 + term - led_term.get().unwrap_or(term)).min(CAMPAIGN_MS_MAX);
         let is_due = campaign_at.get().is_some_and(|at| now >= at);
         if is_due || campaign_at.get().is_none() {
-            campaign_at.set(Some(now.plus(Duration::from_millis(pause_ms + self.io.random_u64() % pause_ms))));
+            let delay_ms = if disk == Disk::Well { 0 } else { SICK_CAMPAIGN_MS };
+            campaign_at.set(Some(now.plus(Duration::from_millis(delay_ms + pause_ms + self.io.random_u64() % pause_ms))));
         }
         if is_due {
             self.drive(|group, out| _ = group.campaign(out));

@@ -4,6 +4,9 @@ use ringkv_base::codec::{Malformed, Reader, put_bytes};
 use ringkv_base::record::NamespaceId;
 use ringkv_wire::native::Form;
 
+/// The first byte of the answer to `Errand::Probe`, from a node that understands `Errand::DecideNamespaces`. Older programs send no byte.
+pub(crate) const DECIDES_NAMESPACES: u8 = 1;
+
 /// See the module.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Errand<'a> {
@@ -19,6 +22,8 @@ pub(crate) enum Errand<'a> {
     FetchUsers { hash: u64 },
     /// About the partitions of strict namespaces: see `shard::partitions`.
     Partitions { bytes: &'a [u8] },
+    /// A proposer's question about the next table of namespaces: see `replica::namespace_changes`.
+    DecideNamespaces { bytes: &'a [u8] },
 }
 
 impl Errand<'_> {
@@ -28,6 +33,7 @@ impl Errand<'_> {
             Errand::Users { table } => [&[3], table].concat(),
             Errand::FetchUsers { hash } => [&[5][..], &hash.to_le_bytes()].concat(),
             Errand::Partitions { bytes } => [&[4], bytes].concat(),
+            Errand::DecideNamespaces { bytes } => [&[6], bytes].concat(),
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
                 put_bytes(&mut out, key);
@@ -47,6 +53,7 @@ impl Errand<'_> {
             3 => Errand::Users { table: reader.rest() },
             4 => Errand::Partitions { bytes: reader.rest() },
             5 => Errand::FetchUsers { hash: reader.u64()? },
+            6 => Errand::DecideNamespaces { bytes: reader.rest() },
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

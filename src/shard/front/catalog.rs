@@ -6,6 +6,7 @@ use crate::common::errand::Errand;
 use crate::common::namespaces::{NamespaceError, NamespaceTable};
 use crate::common::ticket::{Origin, Ticket};
 use crate::merging::failure::Failure;
+use crate::replica::namespace_changes::{Deciders, TableChange};
 use ringkv_base::drill;
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
@@ -21,8 +22,6 @@ use std::time::Duration;
 const AGAIN: Duration = Duration::from_millis(10);
 const PROBE_MAX: Duration = Duration::from_secs(2);
 
-type Change<'a> = &'a dyn Fn(&NamespaceTable) -> Result<NamespaceTable, NamespaceError>;
-
 fn parsed<T: FromStr<Err: ToString>>(word: &[u8]) -> Result<T, Failure> {
     String::from_utf8_lossy(word).parse().map_err(|why: T::Err| Failure::new(ErrorCode::BadRequest, why.to_string()))
 }
@@ -33,9 +32,10 @@ fn optional<T: FromStr<Err: ToString>>(word: &[u8]) -> Result<Option<T>, Failure
 }
 
 /// Stores a changed table, then tells all cores and nodes.
-pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Change<'_>) -> Result<(), Failure> {
+pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: TableChange<'_>) -> Result<(), Failure> {
+    let mut deciders = Deciders::ThisNode;
     if let Some(cluster) = &shard.cluster {
-        cluster.changes_namespaces()?;
+        deciders = cluster.namespace_deciders(deadline).await?;
         let before = shard.common.namespaces();
         let after = change(&before).map_err(NamespaceError::sentence)?;
         if after.has_policies() && !before.has_policies() {
@@ -49,16 +49,19 @@ pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Ch
             cluster.decide_factor(new.replicas.into(), deadline).await?;
         }
     }
-    let guard = shard.common.locks.lock(0).await;
-    let table = change(&shard.common.namespaces()).map_err(NamespaceError::sentence)?;
-    shard.common.store_namespaces(&table, shard.common.engine.stamp(shard.now_ms())).await?;
-    shard.publish_namespaces(Arc::new(table));
+    if let (Some(cluster), Deciders::Members(members)) = (&shard.cluster, &deciders) {
+        cluster.decide_namespaces(members, change, deadline).await?;
+    } else {
+        let _guard = shard.common.locks.lock(0).await;
+        let table = change(&shard.common.namespaces()).map_err(NamespaceError::sentence)?;
+        shard.common.store_namespaces(&table, shard.common.engine.stamp(shard.now_ms())).await?;
+        shard.publish_namespaces(Arc::new(table));
+    }
     // Mail is read in order: a core that answers a ping knows the table.
     let ping = Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command: Command::Ping };
     while let Err((ErrorCode::Overloaded, _)) = shard.ask_all(&Ticket { origin: Origin::Nobody, id: 0 }, &ping).wait().await {
         shard.common.io.sleep(AGAIN).await;
     }
-    drop(guard);
     if let Some(cluster) = &shard.cluster {
         cluster.spread_namespaces().await;
     }

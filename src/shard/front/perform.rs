@@ -1,5 +1,6 @@
 //! What has to wait: for a disk, a key's lock, the clock's ceiling. One task a request, over its own copy of the frame's body.
 
+use super::can_stop::can_stop;
 use super::catalog::{answer_catalog, change_catalog};
 use super::execute;
 use super::execute::Write;
@@ -19,6 +20,7 @@ use ringkv_base::limits::{CHUNK_BYTES, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES
 use ringkv_base::record::{Body, Record, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Levels;
+use ringkv_cluster::words::{self, Words};
 use ringkv_engine::{EngineError, KeyRef, Seq, Value as Found};
 use ringkv_io::{Class, within};
 use ringkv_wire::command::{
@@ -144,10 +146,7 @@ impl Task<'_> {
                 Ok(())
             }
             Command::Cluster { words } => {
-                match &self.shard.cluster {
-                    Some(cluster) => cluster.answer_words(self.ticket, words, self.deadline).await,
-                    None => self.shard.common.fail(self.ticket, ErrorCode::Failed, "this node is in no cluster"),
-                }
+                self.answer_words(words).await;
                 Ok(())
             }
             Command::Hello(_)
@@ -517,6 +516,19 @@ impl Task<'_> {
 
     async fn make_namespace(&self, spec: &NamespaceSpec<'_>) -> Result<(), Trouble> {
         self.change_namespaces(spec.name, |table| table.with(spec)).await
+    }
+
+    /// Answers an operator's words to the cluster.
+    async fn answer_words(&self, text: &str) {
+        let said = match (&self.shard.cluster, words::parse(text)) {
+            (None, _) => Err("this node is in no cluster".to_owned()),
+            (Some(cluster), Ok(Words::CanStop(node))) => can_stop(self.shard, cluster, node, self.deadline).await,
+            (Some(cluster), _) => return cluster.answer_words(self.ticket, text, self.deadline).await,
+        };
+        match said {
+            Ok(text) => self.shard.common.answer(self.ticket, &Reply::Text(&text)),
+            Err(why) => self.shard.common.fail(self.ticket, ErrorCode::Failed, &why),
+        }
     }
 
     async fn change_namespace(&self, change: &NamespaceChange<'_>) -> Result<(), Trouble> {

@@ -48,6 +48,7 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
         Command::NamespaceCall { words } => words,
         Command::Snapshot { .. } => &[b"save"],
         Command::Info | Command::Cluster { words: "status" | "databases" | "partitions" } => &[b"info"],
+        Command::Cluster { words } if words.split_ascii_whitespace().next() == Some("can-stop") => &[b"info"],
         Command::Catalog { words } if words[0] == b"policies" => return None,
         Command::Catalog { words } if words[0] == b"functions" => &[b"function", b"list"],
         Command::Catalog { .. }

@@ -4,7 +4,7 @@ use super::Merging;
 use super::failure::Failure;
 use super::run::Ran;
 use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
-use crate::common::errand::Errand;
+use crate::common::errand::{DECIDES_NAMESPACES, Errand};
 use crate::common::mailbox::Mail;
 use crate::common::replies::remaining;
 use crate::common::ticket::{Origin, Ticket};
@@ -136,7 +136,7 @@ impl Merging {
         let (merging, bytes) = (self.clone(), bytes.to_vec());
         drop(self.io.spawn(Class::Replication, async move {
             let answer = match Errand::decode(&bytes) {
-                Ok(Errand::Probe) => Ok(Vec::new()),
+                Ok(Errand::Probe) => Ok(vec![DECIDES_NAMESPACES]),
                 Ok(Errand::Compare { namespace, key, above, question }) => {
                     merging.answer_compare(&cluster, head, merging.key(namespace, key), (above, question)).await
                 }

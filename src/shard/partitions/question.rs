@@ -104,7 +104,7 @@ impl Partitions {
     }
 
     /// The statuses of vnodes that one core of another node has.
-    pub(super) async fn statuses_of(&self, node: NodeId, vnodes: &[u32]) -> Option<Vec<Status>> {
+    pub(crate) async fn statuses_of(&self, node: NodeId, vnodes: &[u32]) -> Option<Vec<Status>> {
         let mut question = vec![STATUSES];
         vnodes.iter().for_each(|vnode| put_varint(&mut question, (*vnode).into()));
         let answer = self.ask(node, *vnodes.first()?, &question, self.io.now().plus(ANSWER_MAX)).await.ok()?;

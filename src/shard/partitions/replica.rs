@@ -136,7 +136,7 @@ impl Partitions {
             serves: state.serves(),
             has_leader: group.leader().is_some_and(|leader| leader == self.me || Some(leader) == leaving),
             settled_epoch: if group.is_settled() { group.members().epoch } else { 0 },
-            is_in_doubt: false,
+            ..Status::default()
         }
     }
 

@@ -76,6 +76,7 @@ impl Cluster {
                 within(&self.io, deadline, gateway.hear_all()).await;
                 gateway.describe()
             }
+            Words::CanStop(_) => Err("only a client can ask this".to_owned()),
             Words::Topology => {
                 let mut bytes = Vec::new();
                 topology_codec::encode(&topology, &mut bytes);
@@ -143,7 +144,7 @@ impl Cluster {
     }
 
     /// Finds out which nodes answer. Who has just started takes the others for alive, and the dead among them, too.
-    async fn try_all(self: &Rc<Cluster>, topology: &Topology) {
+    pub(crate) async fn try_all(self: &Rc<Cluster>, topology: &Topology) {
         let others: Vec<u64> = topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != self.me).collect();
         for &node in &others {
             // One that is down is known to be.

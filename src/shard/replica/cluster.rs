@@ -22,6 +22,7 @@ use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, GATHERED_SHARE
 use ringkv_base::record::{NamespaceId, Token, vnode_of};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::coordinator::{Effect, Planted, Roster, Turn, View};
+use ringkv_cluster::decide::Acceptor;
 use ringkv_cluster::detector::Detector;
 use ringkv_cluster::gossip::member::Profile;
 use ringkv_cluster::gossip::wire::Key;
@@ -66,6 +67,8 @@ pub(crate) struct Cluster {
     pub gateway: Option<Rc<Gateway>>,
     /// Answers what other nodes ask in `Message::Errand`.
     pub on_errand: OnceCell<ErrandHook>,
+    /// Core 0: this node's part in decisions about namespaces.
+    pub(super) namespaces_acceptor: RefCell<Acceptor>,
     /// The partitions of strict namespaces move before their vnodes do.
     pub may_flip: OnceCell<FlipHook>,
     pub detector: RefCell<Detector>,
@@ -135,6 +138,7 @@ impl Cluster {
             late: plan.late.clone(),
             bridge: plan.bridge.clone(),
             on_errand: OnceCell::new(),
+            namespaces_acceptor: RefCell::default(),
             may_flip: OnceCell::new(),
             detector: RefCell::new(Detector::new(seed)),
             wants_topology: Cell::new(0),

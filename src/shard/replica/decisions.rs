@@ -19,7 +19,7 @@ use ringkv_cluster::topology::{Change, Topology};
 use ringkv_cluster::topology_codec;
 use ringkv_cluster::topology_codec::DecodeError;
 use ringkv_engine::{Batch, Engine, EngineError, KeyRef, Seq};
-use ringkv_io::{Class, Io};
+use ringkv_io::{Class, Io, Task};
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::peer::{Holds, Message, Refusal, decode};
 use std::rc::Rc;
@@ -31,7 +31,9 @@ const TOPOLOGY_KEY: &[u8] = b"topology";
 /// Beside it, the node's id in its cluster, where the data folder was made by a node alone, which drew another.
 const NAME_KEY: &[u8] = b"name";
 /// And what this node promised and accepted of the decision about the next one.
-const DECISION_KEY: &[u8] = b"decision";
+pub(super) const DECISION_KEY: &[u8] = b"decision";
+/// The same for the next table of namespaces.
+pub(super) const NAMESPACES_DECISION_KEY: &[u8] = b"namespaces decision";
 /// A topology is not asked for more often.
 const FETCH_EVERY: Duration = Duration::from_millis(5);
 /// How often the namespaces are compared with the other nodes', and where nobody could be asked; how long one of them may take to answer.
@@ -60,7 +62,7 @@ fn corrupt(what: &str, error: &dyn std::fmt::Display) -> EngineError {
 /// that says that the node has lost what it had.
 pub(crate) async fn load(io: &Io, engine: &Engine, plan: &ClusterPlan, whose: Whose<'_>) -> Result<(Topology, Register), StartFailure> {
     let now_ms = io.wall_ms();
-    let register = load_register(engine, now_ms).await?;
+    let register = load_register(engine, DECISION_KEY, now_ms).await?;
     if whose.drawn != plan.node {
         check_name(engine, plan, &whose, now_ms).await?;
     }
@@ -140,17 +142,17 @@ fn store_name(engine: &Engine, node: u64) -> Result<Seq, EngineError> {
 ///
 /// # Errors
 /// Of the disk; `Corrupt` where what is stored is no register.
-async fn load_register(engine: &Engine, now_ms: u64) -> Result<Register, EngineError> {
-    match engine.read_value(key_of(DECISION_KEY), now_ms).await? {
-        Some(value) => Register::decode(&value.bytes).map_err(|error| corrupt("what was promised of the next topology", &error)),
+async fn load_register(engine: &Engine, key: &'static [u8], now_ms: u64) -> Result<Register, EngineError> {
+    match engine.read_value(key_of(key), now_ms).await? {
+        Some(value) => Register::decode(&value.bytes).map_err(|error| corrupt("what was promised in a decision", &error)),
         None => Ok(Register::default()),
     }
 }
 
 /// Stores a register; durable when the log is, up to what this gives.
-pub(crate) fn store_register(engine: &Engine, register: &[u8]) -> Result<Seq, EngineError> {
+pub(crate) fn store_register(engine: &Engine, key: &'static [u8], register: &[u8]) -> Result<Seq, EngineError> {
     let mut batch = Batch::new(true);
-    batch.put_value(key_of(DECISION_KEY), register, engine.next_version(), 0);
+    batch.put_value(key_of(key), register, engine.next_version(), 0);
     engine.write(&batch)
 }
 
@@ -162,6 +164,12 @@ async fn store_topology(engine: &Engine, topology: &Topology) -> Result<(), Engi
     let mut batch = Batch::new(true);
     batch.put_value(key_of(TOPOLOGY_KEY), &bytes, engine.next_version(), 0);
     engine.wait_durable(engine.write(&batch)?).await
+}
+
+/// Reads a table of namespaces behind its version, as nodes send it.
+pub(super) fn read_namespaces(bytes: &[u8]) -> Option<(Version, NamespaceTable)> {
+    let (version, table) = bytes.split_first_chunk()?;
+    Some((Version::from_bytes(*version), NamespaceTable::decode(table).ok()?))
 }
 
 /// How nodes tell each other the namespaces in a cluster of this version.
@@ -269,8 +277,7 @@ impl Cluster {
 
     /// Namespaces from another node: stored, and told to all cores, if they are newer.
     pub(crate) fn take_namespaces(self: &Rc<Cluster>, ticket: Ticket, bytes: &[u8], deadline: Mono) {
-        let table = bytes.split_first_chunk::<16>().map(|(version, rest)| (Version::from_bytes(*version), NamespaceTable::decode(rest)));
-        let Some((version, Ok(table))) = table else {
+        let Some((version, table)) = read_namespaces(bytes) else {
             self.stats.malformed();
             return self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Refused { why: Refusal::NotReplica });
         };
@@ -338,27 +345,32 @@ impl Cluster {
         Ok(())
     }
 
-    /// Why this node does not change namespaces: one does, so that two changes cannot miss each other.
-    pub(crate) fn changes_namespaces(&self) -> Result<(), String> {
-        let topology = self.topology();
-        // Who joins may not have heard of all namespaces yet.
-        match topology.members().min_by_key(|node| node.spec.id) {
-            Some(first) if first.spec.id != self.me => {
-                Err(format!("namespaces of a cluster are changed at its first node, {} at {}", first.spec.id, first.spec.native))
-            }
-            _ => Ok(()),
-        }
+    /// Core 0, at its start: reads what this node has promised and accepted of the next table.
+    pub(crate) async fn load_namespaces_register(&self) -> Result<(), EngineError> {
+        let register = load_register(&self.engine, NAMESPACES_DECISION_KEY, self.io.wall_ms()).await?;
+        self.namespaces_acceptor.replace(Acceptor::new(register));
+        Ok(())
+    }
+
+    /// Stores a table that came from another node or from a decision, unless ours is as new. False: it cannot be taken now.
+    pub(super) async fn take_newer_namespaces(self: &Rc<Cluster>, bytes: &[u8], deadline: Mono) -> bool {
+        let Some((version, table)) = read_namespaces(bytes) else { return false };
+        self.await_factors(&table, deadline).await;
+        let _guard = self.locks.lock(0).await;
+        self.knows_factors(&table) && (version <= self.namespaces_version.get() || self.adopt_namespaces(table, version).await.is_ok())
+    }
+
+    /// Begins `compare_namespaces` as a task.
+    pub(super) fn begin_comparing_namespaces(self: &Rc<Cluster>, node: u64) -> Task<bool> {
+        let cluster = self.clone();
+        self.io.spawn(Class::Foreground, async move { cluster.compare_namespaces(node).await })
     }
 
     /// Tells every other node the namespaces; those that could not be told now are told when the nodes compare. False: none of
     /// them could be.
     pub(crate) async fn spread_namespaces(self: &Rc<Cluster>) -> bool {
         let nodes: Vec<u64> = self.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != self.me).collect();
-        let tell = |node| {
-            let cluster = self.clone();
-            self.io.spawn(Class::Foreground, async move { cluster.compare_namespaces(node).await })
-        };
-        let told: Vec<_> = nodes.into_iter().map(tell).collect();
+        let told: Vec<_> = nodes.into_iter().map(|node| self.begin_comparing_namespaces(node)).collect();
         let mut any = told.is_empty();
         for task in told {
             any |= task.await;
@@ -376,19 +388,9 @@ impl Cluster {
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         for frame in reader.feed(&answer).flatten() {
             if let Ok((_, Message::Namespaces { bytes })) = decode(&frame)
-                && let Some((version, rest)) = bytes.split_first_chunk::<16>()
-                && let Ok(table) = NamespaceTable::decode(rest)
+                && !self.take_newer_namespaces(bytes, deadline).await
             {
-                self.await_factors(&table, deadline).await;
-                let _guard = self.locks.lock(0).await;
-                let version = Version::from_bytes(*version);
-                if !self.knows_factors(&table) {
-                    return false;
-                }
-                // A failure of the disk is told by who writes data.
-                if version > self.namespaces_version.get() {
-                    let _ = self.adopt_namespaces(table, version).await;
-                }
+                return false;
             }
         }
         true

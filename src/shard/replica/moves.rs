@@ -5,8 +5,9 @@
 //! and proposes changes: an operator's (`admin`), and where it is the steward the flips of what has been taken over.
 
 use super::cluster::Cluster;
-use super::decisions::store_register;
+use super::decisions::{DECISION_KEY, store_register};
 use super::links::At;
+use super::proposer::{ANSWER_MAX, Subject, TICK};
 use super::repair::Comparison;
 use super::replicate::refusal_of;
 use super::takeovers::{CHASES_MAX, OwnedVnode, place_of};
@@ -15,7 +16,7 @@ use crate::flow::receipt::Receipt;
 use ringkv_base::limits::{DEADLINE_MS_MAX, MOVE_BYTES_A_SECOND, PARTITION_NAMESPACES};
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version, core_of};
 use ringkv_base::time::Mono;
-use ringkv_cluster::decide::{Accepted, Answer, Ask, Effect, Outcome, Proposer, Question, Step};
+use ringkv_cluster::decide::{Accepted, Ask, Outcome, Question, Step};
 use ringkv_cluster::forget::Marks;
 use ringkv_cluster::repair_plan::Pair;
 use ringkv_cluster::takeover::{MarksIn, MarksOf, Move, Part, Stage, TakeOver, all_takers, is_given_up, ready, steward};
@@ -23,7 +24,6 @@ use ringkv_cluster::topology::{Change, Proposal, Topology};
 use ringkv_cluster::{databases, decide, takeover, topology_codec, words};
 use ringkv_engine::store_marks::VnodeMarks;
 use ringkv_io::Class;
-use ringkv_io::signal::{Signal, race};
 use ringkv_wire::peer::{Head, Refusal, encode_move};
 use ringkv_wire::peer_moves::{MARKS_VNODES_MAX, MoveMessage};
 use std::cell::RefCell;
@@ -56,12 +56,8 @@ const COMPLETE_EVERY: Duration = Duration::from_millis(500);
 const COMPLETE_AFTER: Duration = Duration::from_secs(3);
 /// Until a topology that somebody knows has come, it is asked for this often, so many times.
 const CHASE_EVERY: Duration = Duration::from_millis(25);
-/// How long another node may take to answer a question of a move.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// How long a change may take to be decided.
 const DECIDE_MAX: Duration = Duration::from_secs(10);
-/// Between two looks at a proposal.
-const TICK: Duration = Duration::from_millis(10);
 
 /// Begins to take over, to look for newer topologies, and on core 0 to flip, for as long as the shard lives.
 pub(crate) fn start(cluster: &Rc<Cluster>) {
@@ -468,13 +464,6 @@ async fn ask_taken(cluster: &Rc<Cluster>, topology: &Topology) -> BTreeMap<u64, 
     taken
 }
 
-/// Answers of acceptors to one proposal.
-#[derive(Default)]
-struct Inbox {
-    answers: RefCell<VecDeque<(u64, Answer)>>,
-    came: Signal,
-}
-
 impl Cluster {
     /// What the topology says is coming to this core: whenever it changes.
     pub(crate) fn begin_moves(&self) {
@@ -551,7 +540,7 @@ impl Cluster {
             Step::Persist { register, then } => (register, then),
         };
         let now = self.io.now();
-        match store_register(&self.engine, &register) {
+        match store_register(&self.engine, DECISION_KEY, &register) {
             Err(error) => self.refuse_peer(&ticket, refusal_of(&error)),
             Ok(seq) => {
                 let mut frame = Vec::new();
@@ -626,7 +615,7 @@ impl Cluster {
         value: Vec<u8>,
         deadline: Mono,
     ) -> Result<Option<Arc<Topology>>, String> {
-        match self.decide(ours, value, deadline).await {
+        match self.decide(Subject::Topology, (ours.epoch(), decide::acceptors(ours)), value, deadline).await {
             Outcome::Chosen(chosen) => {
                 let topology = topology_codec::decode(&chosen).ok().filter(|next| ours.may_precede(next));
                 let Some(topology) = topology.map(Arc::new) else { return Err("what was decided is no topology".to_owned()) };
@@ -645,43 +634,6 @@ impl Cluster {
                 Err(format!("{answered} of the nodes that decide answered in time, and {need} are needed; it may still happen"))
             }
         }
-    }
-
-    async fn decide(self: &Rc<Cluster>, ours: &Topology, value: Vec<u8>, deadline: Mono) -> Outcome {
-        let (inbox, mut effects) = (Rc::new(Inbox::default()), Vec::new());
-        let nonce = self.io.random_u64();
-        let mut proposer = Proposer::new(self.io.now(), (self.me, nonce), ours, value, deadline, &mut effects);
-        loop {
-            for effect in effects.drain(..) {
-                match effect {
-                    Effect::Ask { to, ask } => self.ask_acceptor(to, ask, &inbox),
-                    Effect::Correct { node } => self.correct(node),
-                    Effect::Over(outcome) => return outcome,
-                }
-            }
-            race(inbox.came.wait(), self.io.sleep(TICK)).await;
-            while let Some((node, answer)) = { inbox.answers.borrow_mut().pop_front() } {
-                proposer.on_answer(self.io.now(), node, answer, self.io.random_u64(), &mut effects);
-            }
-            proposer.on_tick(self.io.now(), &mut effects);
-            if self.epoch() > ours.epoch() && !effects.iter().any(|effect| matches!(effect, Effect::Over(_))) {
-                // What was decided has come by another road.
-                return Outcome::Newer { node: self.me };
-            }
-        }
-    }
-
-    fn ask_acceptor(self: &Rc<Cluster>, to: u64, ask: Ask, inbox: &Rc<Inbox>) {
-        let (cluster, inbox) = (self.clone(), inbox.clone());
-        drop(self.io.spawn(Class::Foreground, async move {
-            let deadline = cluster.io.now().plus(ANSWER_MAX);
-            let question = MoveMessage::Decide(ask);
-            let answer = cluster.requests.ask_move(&cluster, At { node: to, core: 0 }, &question, deadline).await;
-            if let Some(MoveMessage::Decided(answer)) = answer {
-                inbox.answers.borrow_mut().push_back((to, answer));
-                inbox.came.raise();
-            }
-        }));
     }
 
     /// Tells all nodes, those of the topology before too, that there is a newer one.

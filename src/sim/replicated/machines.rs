@@ -152,7 +152,7 @@ impl Node {
             self.life = Some(world.start(machine.id, 0, &self.bridge.wakers, |io| {
                 drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, bridge.clone())));
                 let nodes = Rc::new(Dialler { io: io.clone(), machine: machine.clone() });
-                live(io, Setup { plan, nodes, host: machine, bridge, may_have_granted: last != Some(Ended::Founded) })
+                live(io, Setup { plan, nodes, host: machine, bridge, last_life: last.unwrap_or(Ended::Again) })
             }));
         }
         Ok(())

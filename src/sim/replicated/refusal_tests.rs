@@ -11,7 +11,11 @@ use std::time::Duration;
 
 /// A cluster without faults, and the node that leads it.
 fn led() -> (Run, u64) {
-    let mut run = Run::new(&Setup::of(1, None));
+    led_with(1)
+}
+
+pub(super) fn led_with(seed: u64) -> (Run, u64) {
+    let mut run = Run::new(&Setup::of(seed, None));
     let gateway = run.sites[0].1.clone();
     watch(&gateway);
     run.wait("nobody leads", |_| gateway.leader().is_some()).unwrap();
@@ -61,7 +65,7 @@ fn a_node_whose_clock_is_far_off_says_so_at_once() {
 }
 
 /// Sends a request as a relay does, to one leader after the other. The task ends with the answers, or with the reason why there are none.
-fn relay(gateway: &Rc<Gateway>, request: String) -> Task<Result<Vec<u8>, Stranded>> {
+pub(super) fn relay(gateway: &Rc<Gateway>, request: String) -> Task<Result<Vec<u8>, Stranded>> {
     let state = SessionState { is_known: true, ..SessionState::default() };
     let mut upstream = Upstream::new(gateway, Introduction { state, ..Introduction::default() });
     gateway.io.spawn(Class::Foreground, async move {

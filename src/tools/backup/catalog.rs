@@ -70,7 +70,7 @@ pub(super) fn restore_options(job: &mut Job<'_>, client: &mut Client, name: &str
     }
 }
 
-/// Only the first node of a cluster changes the catalog, so all are asked.
+/// Among older programs only the first node of a cluster changes the catalog, so all are asked.
 fn change(config: &ClientConfig, client: &mut Client, change: &dyn Fn(&mut Client) -> Result<(), ClientError>) -> Result<(), String> {
     let Err(refused) = change(client) else { return Ok(()) };
     if nodes(config, client, "default").any(|mut node| change(&mut node).is_ok()) { Ok(()) } else { Err(say(refused)) }

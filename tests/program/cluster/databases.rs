@@ -70,11 +70,16 @@ fn connections_outlive_the_leader_and_without_a_majority_the_missing_nodes_are_n
     // An election between the look at the leader and its end would spoil a round.
     fail_over(&mut cluster, 1).or_else(|_| fail_over(&mut cluster, 2)).expect("only the subscriber is disconnected");
     (0..NODES).for_each(|at| is_filled(cluster.node(at)));
+    let can_stop = |port: u16, node: usize| run(&["cluster", "can-stop", &(node + 1).to_string(), "--port", &port.to_string()]);
+    assert!(becomes(PATIENCE, || can_stop(cluster.ports[0], 1).code == exit::CLEAN), "{:?}", can_stop(cluster.ports[0], 1));
     assert!(becomes(PATIENCE, || (0..NODES).map(|at| cluster.node(at).metric("ringkv_databases_leading")).sum::<f64>() == 1.0));
     // SHUTDOWN means the node that a client talks to, and so does a password.
     let other = (leader(&cluster) + 1) % NODES;
     Typed::connect(cluster.node(other).redis).try_ask("shutdown");
     assert_eq!(cluster.nodes[other].take().expect("it ran").ends().code, exit::CLEAN);
+    let left = (other + 1) % NODES;
+    let refused = can_stop(cluster.ports[left], left);
+    assert!(refused.code == exit::FAILED && refused.err.contains(&format!("node {}", other + 1)), "{refused:?}");
     let verified = run(&["verify", cluster.data(other).to_str().unwrap()]);
     assert!(verified.code == exit::CLEAN && verified.out.contains("databases/log: up to entry"), "{verified:?}");
     let password = cluster.folder.file("password", "sesame");

@@ -1,0 +1,160 @@
+//! A leader that is half dead gives way, and clients of the other nodes go on. All times are simulated.
+
+use super::Run;
+use super::refusal_tests::{led_with, relay};
+use ringkv_base::time::Mono;
+use ringkv_io::Class;
+use ringkv_io::sim::MachineId;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+const GAP_MAX: Duration = Duration::from_secs(2);
+
+/// What a client sees that writes without a pause.
+#[derive(Default)]
+struct Writer {
+    written: Cell<u64>,
+    /// Writes that were answered by an error.
+    refused: Cell<u64>,
+    last_written: Cell<Mono>,
+    longest_gap: Cell<Duration>,
+}
+
+impl Writer {
+    fn start(run: &Run) -> Rc<Writer> {
+        let (writer, gateway) = (Rc::new(Writer::default()), run.sites[0].1.clone());
+        writer.last_written.set(run.world.now());
+        let seen = writer.clone();
+        drop(gateway.io.clone().spawn(Class::Foreground, async move {
+            for number in 0_u64.. {
+                let value: String = (0..60).map(|_| format!("{:016x}", gateway.io.random_u64())).collect();
+                match relay(&gateway, format!("set k{number} {value}\r\n")).await {
+                    Ok(answer) if answer == b"+OK\r\n" => {
+                        let now = gateway.io.now();
+                        seen.longest_gap.update(|gap| gap.max(now.since(seen.last_written.replace(now))));
+                        seen.written.update(|count| count + 1);
+                    }
+                    _ => seen.refused.update(|count| count + 1),
+                }
+                gateway.io.sleep(Duration::from_millis(if seen.refused.get() > 20 { 500 } else { 10 })).await;
+            }
+        }));
+        writer
+    }
+
+    /// The longest time without a write, up to now.
+    fn gap(&self, run: &Run) -> Duration {
+        self.longest_gap.get().max(run.world.now().since(self.last_written.get()))
+    }
+}
+
+fn machine(run: &Run, node: u64) -> MachineId {
+    run.nodes[node as usize - 1].machine.id
+}
+
+fn hang(run: &Run, node: u64, hangs: bool) {
+    run.world.faults(machine(run, node), |faults| faults.disk_hangs = hangs);
+}
+
+fn fill(run: &Run, node: u64) {
+    run.world.set_capacity(machine(run, node), run.world.disk_bytes(machine(run, node)));
+}
+
+fn term(run: &Run) -> Option<u64> {
+    run.sites[0].1.leader().map(|leader| leader.term)
+}
+
+/// The fault strikes the leader under load, with several seeds and at several moments. Exactly one other leader follows, in time.
+fn leader_gives_way(fault: fn(&Run, u64)) {
+    for seed in 1..=4 {
+        let (mut run, leader) = led_with(seed);
+        let writer = Writer::start(&run);
+        run.pass(300 + 70 * seed).unwrap();
+        fault(&run, leader);
+        run.wait("the sick leader stays", |run| run.sites[0].1.leader().is_some_and(|next| next.node != leader)).unwrap();
+        let next = term(&run);
+        run.pass(4_000).unwrap();
+        assert!(writer.gap(&run) < GAP_MAX, "seed {seed}: no write for {:?}", writer.gap(&run));
+        assert_eq!(term(&run), next, "seed {seed}: the sick node has disturbed the next leader");
+        run.world.end();
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_gives_way() {
+    leader_gives_way(|run, node| hang(run, node, true));
+}
+
+#[test]
+fn a_leader_whose_disk_is_full_gives_way() {
+    leader_gives_way(fill);
+}
+
+#[test]
+fn a_leader_behind_a_firewall_gives_way() {
+    leader_gives_way(|run, node| run.world.firewall(machine(run, node), true));
+}
+
+#[test]
+fn a_leader_that_is_heard_and_hears_nothing_gives_way() {
+    leader_gives_way(|run, node| (1..=3).filter(|other| *other != node).for_each(|it| run.world.cut(machine(run, it), machine(run, node))));
+}
+
+#[test]
+fn leadership_stays_if_all_disks_stall_together() {
+    let (mut run, _) = led_with(1);
+    let (writer, first) = (Writer::start(&run), term(&run));
+    for _ in 0..4 {
+        run.pass(300).unwrap();
+        (1..=3).for_each(|node| hang(&run, node, true));
+        run.pass(3_000).unwrap();
+        (1..=3).for_each(|node| hang(&run, node, false));
+    }
+    run.pass(300).unwrap();
+    assert_eq!((term(&run), writer.refused.get()), (first, 0));
+    run.world.end();
+}
+
+#[test]
+fn leadership_stays_if_all_disks_are_full() {
+    let (mut run, _) = led_with(1);
+    let (writer, first) = (Writer::start(&run), term(&run));
+    (1..=3).for_each(|node| fill(&run, node));
+    run.wait("no write is refused", |_| writer.refused.get() > 0).unwrap();
+    run.pass(3_000).unwrap();
+    let settled = term(&run);
+    assert!(settled <= first.map(|term| term + 2), "the replicas notice within a second of each other, and yet the term is {settled:?}");
+    run.pass(70_000).unwrap();
+    assert_eq!(term(&run), settled);
+    let deleting = relay(&run.sites[0].1, "del k0\r\n".to_owned());
+    run.wait("a delete hangs", |_| deleting.is_done()).unwrap();
+    assert_eq!(deleting.take_result(), Some(Ok(b":1\r\n".to_vec())));
+    run.world.end();
+}
+
+#[test]
+fn writes_are_refused_while_the_disks_of_both_followers_are_full() {
+    let (mut run, leader) = led_with(1);
+    let writer = Writer::start(&run);
+    let followers: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    followers.iter().for_each(|node| fill(&run, *node));
+    run.wait("writes hang", |_| writer.refused.get() > 10).unwrap();
+    let written = writer.written.get();
+    run.world.set_capacity(machine(&run, followers[0]), u64::MAX);
+    run.wait("writes do not resume", |_| writer.written.get() > written + 10).unwrap();
+    run.world.end();
+}
+
+#[test]
+fn writers_are_let_go_if_the_disks_of_both_followers_hang_for_long() {
+    let (mut run, leader) = led_with(1);
+    let writer = Writer::start(&run);
+    (1..=3).filter(|node| *node != leader).for_each(|node| hang(&run, node, true));
+    run.pass(14_000).unwrap();
+    assert!(writer.refused.get() > 0, "the writer still waits");
+    let written = writer.written.get();
+    (1..=3).for_each(|node| hang(&run, node, false));
+    run.wait("writes do not resume", |_| writer.written.get() > written).unwrap();
+    run.world.end();
+}
