@@ -123,6 +123,7 @@ impl Arena {
         &mut self.chunks[chunk].pages[offset..]
     }
 
+    #[inline(always)]
     fn u32(&self, addr: Addr, offset: usize) -> u32 {
         u32::from_le_bytes(self.at(addr)[offset..offset + 4].try_into().expect("4 bytes"))
     }
