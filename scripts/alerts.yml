@@ -9,7 +9,8 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           remedy: "Look at its service and its log. The others serve its keys meanwhile."
       - alert: RingkvNodeDead
-        expr: max(ringkv_gossip_members{state="dead"}) > 0
+        # A node that is cut off takes all others for dead.
+        expr: max(ringkv_gossip_members{state="dead"} unless on (instance) ringkv_unhealthy{reason="cut_off"} == 1) > 0
         for: 5m
         annotations:
           summary: "{{ $value }} nodes of the cluster are dead"
@@ -26,6 +27,42 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} partitions of strict namespaces without a leader"
           remedy: "ringkv cluster partitions names the nodes that are missing. Start them again."
+      # Why /health says 503.
+      - alert: RingkvCutOff
+        expr: ringkv_unhealthy{reason="cut_off"} == 1
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} hears no majority of its cluster, and may be cut off"
+          remedy: "Ask another node with ringkv cluster status. If that one sees a majority, mend this node's network."
+      - alert: RingkvDatabasesUnreached
+        expr: ringkv_unhealthy{reason="databases"} == 1 unless on (instance) ringkv_unhealthy{reason="cut_off"} == 1
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} reaches no leader of the databases of Redis clients"
+          remedy: "Ask the other nodes with ringkv cluster databases. Start those that are down, or mend the way to them."
+      - alert: RingkvDiskHangs
+        expr: ringkv_unhealthy{reason="disk_hangs"} == 1
+        for: 1m
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not answer"
+          remedy: "Look at the disk and at the system log. The node goes on when the disk answers."
+      - alert: RingkvCertificateEnded
+        expr: ringkv_unhealthy{reason="certificate"} == 1
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} has ended"
+          remedy: "Replace its files. The node takes them without a restart."
+      - alert: RingkvClockWrong
+        expr: ringkv_unhealthy{reason="clock"} == 1
+        for: 1m
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is far from those of the other nodes"
+          remedy: "Set the clock, as with chrony or systemd-timesyncd."
+      - alert: RingkvUnfounded
+        expr: ringkv_unhealthy{reason="unfounded"} == 1
+        for: 10m
+        annotations:
+          summary: "{{ $labels.instance }} waits for the founders of its cluster"
+          remedy: "Start all founders, and check their ports, key and clocks."
       # What a node refuses. A single refusal raises a rate for three minutes, so only what lasts for longer fires.
       - alert: RingkvStopped
         expr: sum by (instance) (rate(ringkv_refused_total{reason="stopped"}[3m])) > 0
@@ -86,6 +123,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses requests: too few replicas answer"
           remedy: "Start the nodes that are down, or replace them: ringkv cluster replace DEAD NEW."
+      - alert: RingkvNoLeader
+        expr: sum by (instance) (rate(ringkv_refused_total{reason="no_leader"}[3m])) > 0
+        for: 3m
+        annotations:
+          summary: "{{ $labels.instance }} refuses clients with CLUSTERDOWN: it reaches no leader of the databases"
+          remedy: "ringkv cluster databases says why. Ask another node too."
+      - alert: RingkvNoStrictNamespace
+        expr: sum by (instance) (rate(ringkv_refused_total{reason="no_namespace"}[3m])) > 0
+        for: 3m
+        annotations:
+          summary: "{{ $labels.instance }} refuses clients of Redis Cluster: there is no strict namespace"
+          remedy: "Make one: ringkv namespace create NAME --strict."
       - alert: RingkvLate
         expr: sum by (instance) (rate(ringkv_refused_total{reason="late"}[3m])) > 0
         for: 3m

@@ -1,4 +1,4 @@
-//! The admin port: HTTP/1.1 by hyper over an executor's streams; GET and HEAD of four paths, each a page made anew.
+//! The admin port: HTTP/1.1 by hyper over an executor's streams; GET and HEAD of five paths, each a page made anew.
 //!
 //! Bounds: `CONNECTIONS_MAX` connections (one more is closed at once), `HEAD_BYTES_MAX` bytes of a request's head, and
 //! `IDLE_MAX` without a finished head, which ends idle connections, clients that drip bytes and clients that never read alike.
@@ -35,6 +35,8 @@ const FIELDS_MAX: usize = 64;
 const IDLE_LOOKS: u32 = 4;
 /// After a failed accept (no descriptors left), before the next.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Load balancers and orchestrators ask for these without a login.
+const OPEN_PATHS: [&str; 2] = ["/health", "/alive"];
 
 pub(super) type Shown = Arc<dyn Source + Send + Sync>;
 
@@ -52,7 +54,9 @@ where
         counted.set(counted.get() + 1);
         let response = match () {
             () if is_refused => text(StatusCode::FORBIDDEN, page::PLAIN, format!("{PLAIN_REFUSED}\n")),
-            () if request.uri().path() == "/health" || is_admitted(&request, from, source.as_ref()) => answer(&request, source.as_ref()),
+            () if OPEN_PATHS.contains(&request.uri().path()) || is_admitted(&request, from, source.as_ref()) => {
+                answer(&request, source.as_ref())
+            }
             () => ask_for_login(),
         };
         async move { Ok::<_, Infallible>(response) }
@@ -87,13 +91,19 @@ fn answer(request: &Request<Incoming>, source: &dyn Source) -> Response<Full<Byt
             text(StatusCode::OK, page::PROMETHEUS, source.metrics() + &source.former_metrics())
         }
         "/metrics" => text(StatusCode::OK, page::PROMETHEUS, source.metrics()),
-        "/health" => match source.health() {
-            Ok(()) => text(StatusCode::OK, page::PLAIN, "ok\n".to_owned()),
-            Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, page::PLAIN, format!("{why}\n")),
-        },
+        "/health" if request.uri().query() == Some("without=databases") => verdict(source.health_without_databases()),
+        "/health" => verdict(source.health()),
+        "/alive" => verdict(Ok(())),
         "/info" if wants_json(request) => text(StatusCode::OK, page::JSON, page::json(&source.info())),
         "/info" => text(StatusCode::OK, page::PLAIN, source.info()),
-        _ => text(StatusCode::NOT_FOUND, page::PLAIN, "there is / and /metrics, /health, /info\n".to_owned()),
+        _ => text(StatusCode::NOT_FOUND, page::PLAIN, "there is / and /metrics, /health, /alive, /info\n".to_owned()),
+    }
+}
+
+fn verdict(health: Result<(), String>) -> Response<Full<Bytes>> {
+    match health {
+        Ok(()) => text(StatusCode::OK, page::PLAIN, "ok\n".to_owned()),
+        Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, page::PLAIN, format!("{why}\n")),
     }
 }
 

@@ -52,6 +52,10 @@ pub trait Source {
     fn metrics(&self) -> String;
     /// `Err` says in one sentence why this node should not be asked.
     fn health(&self) -> Result<(), String>;
+    /// The same for clients that do not use the databases of the Redis port.
+    fn health_without_databases(&self) -> Result<(), String> {
+        self.health()
+    }
     /// `name:value`, one a line.
     fn info(&self) -> String;
     /// What `metrics` had under other names before.

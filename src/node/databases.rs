@@ -9,7 +9,7 @@ use ringkv_databases::{Ended, Host, Setup, live};
 use ringkv_engine::EngineConfig;
 use ringkv_io::driver::{Backend, Driver};
 use ringkv_io::executor::Executor;
-use ringkv_io::host;
+use ringkv_io::{Class, Io, host};
 use ringkv_shard::common::bridge::{DATABASES_CORE, DATABASES_FOLDER, DatabasesBridge};
 use ringkv_shard::common::dial::Published;
 use ringkv_shard::common::plan::Plan;
@@ -26,6 +26,7 @@ const BORROWED_STEP: usize = 1 << 20;
 const SEGMENT_BYTES: usize = 20 << 20;
 const SEGMENTS: (usize, usize) = (4, 16);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+const BEAT_EVERY: Duration = Duration::from_millis(100);
 
 /// See the module.
 pub(super) struct DatabasesThread {
@@ -77,6 +78,7 @@ impl DatabasesThread {
             }
             thread.publish(Report::new(), 0);
         }
+        thread.node.registry.health.forget(DATABASES_CORE);
     }
 
     fn run_life(self: &Rc<DatabasesThread>, last: Ended) -> Result<Ended, Failure> {
@@ -87,6 +89,7 @@ impl DatabasesThread {
         let mut executor = Executor::new(driver, 0, bridge.wakers.clone());
         executor.set_spin(Duration::ZERO);
         let io = executor.handle();
+        drop(io.spawn(Class::Foreground, keep_beating(io.clone(), self.node.clone())));
         let nodes = Rc::new(Published { io: io.clone(), me: self.me, bridge: bridge.clone() });
         let setup = Setup { plan: plan.clone(), nodes, host: self.clone(), bridge, may_have_granted: last != Ended::Founded };
         executor.run(live(io, setup)).map_err(|failure| failure.about(&plan.data).into())
@@ -109,6 +112,14 @@ impl DatabasesThread {
             port: node.port.load(Ordering::Relaxed).into(),
             ..Plan::of_replica(node.data.join(DATABASES_FOLDER), node.listen, self.memory_bytes, engine)
         }
+    }
+}
+
+/// Tells the node's health that this thread turns, and how long its disk takes.
+pub(super) async fn keep_beating(io: Io, node: Arc<Plan>) {
+    loop {
+        node.registry.health.beat(DATABASES_CORE, &io);
+        io.sleep(BEAT_EVERY).await;
     }
 }
 

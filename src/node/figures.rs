@@ -11,6 +11,7 @@ use ringkv_control::overview::{Card, NodeRow, Overview, Trouble};
 use ringkv_io::SocketAddr;
 use ringkv_io::host;
 use ringkv_io::tls::NodeTls;
+use ringkv_shard::common::health::{self, Ailment, Cause};
 use ringkv_shard::common::plan::Plan;
 use ringkv_shard::common::refusals::{REASONS, Reason, Row};
 use ringkv_tls::node::date;
@@ -32,6 +33,7 @@ const REFUSED_FOR: Duration = Duration::from_secs(60);
 
 static UPTIME: Meaning = gauge("uptime_seconds", "How long the node has run.");
 static BUILD: Meaning = Meaning { name: "build_info", help: "1, with the version as its label.", kind: Kind::Gauge };
+static UNHEALTHY: Meaning = gauge("unhealthy", "1 for each reason for which this node cannot serve, and /health says 503.");
 static DISK_FREE: Meaning = gauge("disk_free_bytes", "Bytes of the data folder's file system that are free for data.");
 static DISK_USED: Meaning = gauge("disk_used_bytes", "Bytes that the data folder takes on its file system.");
 static DISK_SIZE: Meaning = gauge("disk_size_bytes", "Bytes of the data folder's file system.");
@@ -147,12 +149,16 @@ impl Figures {
         }
     }
 
-    fn report(&self) -> Report {
+    pub(crate) fn report(&self, now: Mono) -> Report {
         let mut report = self.plan.registry.report();
         if let Some(gossip) = &self.gossip {
             gossip.report(&mut report);
         }
-        report.number(&UPTIME, &[], host::mono().since(self.since).as_secs_f64().round());
+        let ailments = self.ailments(now);
+        for (cause, name) in Cause::ALL {
+            report.count(&UNHEALTHY, &[("reason", name)], u64::from(ailments.iter().any(|ailment| ailment.cause == cause)));
+        }
+        report.number(&UPTIME, &[], now.since(self.since).as_secs_f64().round());
         report.count(&BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
         report.count(&MEMORY_LIMIT, &[], self.memory_bytes);
         host::resident_bytes().iter().for_each(|bytes| report.count(&MEMORY_RESIDENT, &[], *bytes));
@@ -168,38 +174,35 @@ impl Figures {
     /// Looks at everything now and then, for the lines of the page.
     pub(crate) fn turn(&self, now: Mono) {
         let registry = &self.plan.registry;
-        self.history.turn(now, || sample(&self.report(), registry.vnodes(), registry.take_longest()));
+        self.history.turn(now, || sample(&self.report(now), registry.vnodes(), registry.take_longest()));
     }
 
-    /// Shards that stopped, a full disk, or a clock that is wrong.
-    fn trouble(&self) -> Option<String> {
-        let members = self.plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref());
-        let clock = || members.and_then(|members| members.clock_trouble(host::mono(), host::wall_ms()));
-        let room = || {
-            let data = self.data.display();
-            let is_full = self.plan.registry.is_full();
-            is_full.then(|| {
-                format!("the disk of {data} is full: writes are refused, reads and deletes go on; make room there, or delete keys")
-            })
-        };
-        self.plan.registry.trouble().or_else(room).or_else(clock)
+    /// Why the node cannot serve.
+    pub(crate) fn ailments(&self, now: Mono) -> Vec<Ailment> {
+        health::ailments(&self.plan, now, host::wall_ms())
     }
 
-    fn nodes(&self) -> Vec<NodeRow> {
+    /// What `/health` says. `ignored` is a cause that does not count.
+    pub(crate) fn health_at(&self, now: Mono, ignored: Option<Cause>) -> Result<(), String> {
+        self.ailments(now).into_iter().find(|ailment| Some(ailment.cause) != ignored).map_or(Ok(()), |ailment| Err(ailment.why))
+    }
+
+    /// A node in the minority cannot tell whether the others are dead.
+    fn nodes(&self, is_minority: bool) -> Vec<NodeRow> {
         let Some(registry) = self.plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref()) else { return Vec::new() };
         let members = registry.get();
         let shown = members.list().iter().filter(|member| member.state != State::Left);
         let row = |member: &ringkv_cluster::registry::Member| NodeRow {
             name: if member.node == members.me() { format!("{} (this one)", member.node) } else { member.node.to_string() },
             address: member.profile.native.to_string(),
-            state: member.state.to_string(),
+            state: if is_minority && member.state != State::Alive { "not heard".to_owned() } else { member.state.to_string() },
             is_well: member.state == State::Alive,
         };
         shown.map(row).collect()
     }
 
     /// What this node refuses, or has refused within the last minute.
-    fn refusals(&self, now: Mono, report: &Report) -> Vec<Trouble> {
+    fn refusals(&self, now: Mono, report: &Report, is_minority: bool) -> Vec<Trouble> {
         let (data, registry) = (self.data.display(), &self.plan.registry);
         let before = self.history.all().into_iter().rfind(|sample| now.since(sample.at) >= REFUSED_FOR);
         let before = before.map_or([0.0; REASONS.len()], |sample| sample.refused);
@@ -210,7 +213,10 @@ impl Figures {
                 Reason::Stopped => (registry.trouble()?, row.remedy.to_owned()),
                 Reason::DiskFull if registry.is_full() => (row.what.to_owned(), format!("{} The data is in {data}.", row.remedy)),
                 Reason::DiskFull => return None,
-                _ if count > 0.0 => (format!("{} {} in the last minute.", row.what, whole(count)), row.remedy.to_owned()),
+                _ if count > 0.0 => {
+                    let remedy = Cause::CutOff.remedy().filter(|_| is_minority && row.reason == Reason::Replicas).unwrap_or(row.remedy);
+                    (format!("{} {} in the last minute.", row.what, whole(count)), remedy.to_owned())
+                }
                 _ => return None,
             };
             Some(Trouble { what, remedy })
@@ -218,14 +224,17 @@ impl Figures {
         REASONS.iter().zip(lately).filter_map(told).collect()
     }
 
-    /// What users notice comes first.
-    fn troubles(&self, now: Mono, report: &Report, nodes: &[NodeRow]) -> Vec<Trouble> {
-        let mut all = self.refusals(now, report);
+    /// Why the node cannot serve comes first, then what users notice. `minority`: see `Health::minority`.
+    fn troubles(&self, now: Mono, report: &Report, nodes: &[NodeRow], minority: Option<String>) -> Vec<Trouble> {
+        let (is_minority, mut ailments) = (minority.is_some(), self.ailments(now));
+        // The page says it at once, and `/health` only if it lasts.
+        ailments.retain(|ailment| ailment.cause != Cause::CutOff);
+        ailments.extend(minority.map(|why| Ailment { cause: Cause::CutOff, why }));
+        ailments.sort_by_key(|ailment| ailment.cause);
+        let trouble = |ailment: &Ailment| Some(Trouble { what: sentence(&ailment.why), remedy: ailment.cause.remedy()?.to_owned() });
+        let mut all: Vec<Trouble> = ailments.iter().filter_map(trouble).chain(self.refusals(now, report, is_minority)).collect();
         let mut tell = |what: String, remedy: String| all.push(Trouble { what, remedy });
         let (data, registry) = (self.data.display(), &self.plan.registry);
-        if report.total("databases_leaderless") > 0.0 {
-            tell("The databases of Redis clients have no leader.".into(), "Start the nodes that ringkv cluster databases names.".into());
-        }
         let (free, size) = (report.total("disk_free_bytes"), report.total("disk_size_bytes"));
         if !registry.is_full() && size > 0.0 && free / size < FREE_SHARE_MIN {
             tell(format!("The disk has only {} left.", bytes(free)), format!("Make room beside {data}, or add a node."));
@@ -235,7 +244,7 @@ impl Figures {
                 tell(trouble, "Set the clock, as with chrony or systemd-timesyncd.".into());
             }
         }
-        for NodeRow { name, address, state, .. } in nodes.iter().filter(|node| !node.is_well) {
+        for NodeRow { name, address, state, .. } in nodes.iter().filter(|node| !node.is_well && !is_minority) {
             tell(
                 format!("Node {name} at {address} does not answer ({state})."),
                 format!("Start it again. If it never comes back, a new node takes its place: ringkv cluster replace {name} NEW."),
@@ -250,27 +259,32 @@ impl Figures {
 
 impl Source for Figures {
     fn metrics(&self) -> String {
-        self.report().prometheus()
+        self.report(host::mono()).prometheus()
     }
 
     fn former_metrics(&self) -> String {
-        self.report().prometheus_ms()
+        self.report(host::mono()).prometheus_ms()
     }
 
     fn health(&self) -> Result<(), String> {
-        self.trouble().map_or(Ok(()), Err)
+        self.health_at(host::mono(), None)
+    }
+
+    fn health_without_databases(&self) -> Result<(), String> {
+        self.health_at(host::mono(), Some(Cause::Databases))
     }
 
     fn info(&self) -> String {
-        let state = self.trouble().unwrap_or_else(|| "ok".to_owned());
-        format!("state:{state}\ncores:{}\n{}", self.plan.cores, self.report().info())
+        let state = self.health().err().unwrap_or_else(|| "ok".to_owned());
+        format!("state:{state}\ncores:{}\n{}", self.plan.cores, self.report(host::mono()).info())
     }
 
     fn overview(&self) -> Overview {
         let mut overview = self.overview_at(host::mono());
         if let Some(ends_s) = NodeTls::current().map(|tls| tls.credentials.ends_s) {
             overview.about += &format!(", certificate until {}", date(ends_s));
-            if ends_s < (host::wall_ms() / 1000) as i64 + CERTIFICATE_WARNING_S {
+            // One that has ended is among the troubles already.
+            if (0..CERTIFICATE_WARNING_S).contains(&(ends_s - (host::wall_ms() / 1000) as i64)) {
                 let remedy = "Replace its files; the node takes them without a restart.".to_owned();
                 overview.troubles.push(Trouble { what: format!("The certificate is valid only until {}.", date(ends_s)), remedy });
             }
@@ -286,7 +300,8 @@ impl Source for Figures {
 impl Figures {
     /// The page as it is at that time.
     pub(crate) fn overview_at(&self, now: Mono) -> Overview {
-        let (report, nodes) = (self.report(), self.nodes());
+        let minority = self.plan.registry.health.minority();
+        let (report, nodes) = (self.report(now), self.nodes(minority.is_some()));
         let uptime = age(now.since(self.since));
         Overview {
             title: format!("at {}", self.native),
@@ -296,12 +311,18 @@ impl Figures {
                 self.plan.cores,
                 if self.plan.cores == 1 { "" } else { "s" }
             ),
-            troubles: self.troubles(now, &report, &nodes),
+            troubles: self.troubles(now, &report, &nodes, minority),
             nodes,
             cards: cards(&self.history.all(), &report, self.memory_bytes),
             rows: holdings(&report),
         }
     }
+}
+
+/// With a capital and a full stop.
+fn sentence(words: &str) -> String {
+    let mut letters = words.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }
 
 /// Namespaces and databases.

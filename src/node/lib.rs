@@ -16,6 +16,9 @@ mod cluster;
 mod databases;
 mod figures;
 mod folder;
+mod health_log;
+#[cfg(test)]
+mod health_tests;
 #[cfg(test)]
 mod refusals_tests;
 mod resident;
@@ -25,6 +28,7 @@ mod service;
 use cluster::Membership;
 use databases::DatabasesThread;
 use figures::Figures;
+use health_log::HealthLog;
 use resident::Resident;
 use ringkv_base::credential;
 use ringkv_base::limits::BEGUN_IS_OVER_MS;
@@ -357,12 +361,13 @@ fn watch(
             (0..cores).for_each(|core| node.wakers.wake_from_outside(core));
         }
     };
-    let (mut is_full, mut resident) = (false, Resident::new(node.config.memory_bytes));
+    let (mut is_full, mut resident, mut health_log) = (false, Resident::new(node.config.memory_bytes), HealthLog::default());
     while ended < cores {
         guard.turn(host::mono(), warn);
         resident.turn(host::mono());
         service.turn(host::mono(), || plan.registry.beats(cores));
         node.figures.get().iter().for_each(|figures| figures.turn(host::mono()));
+        node.figures.get().iter().for_each(|figures| health_log.look(figures, host::mono(), warn));
         if std::mem::replace(&mut is_full, plan.registry.is_full()) != is_full {
             warn(&about_room(&node.config.data, is_full));
         }

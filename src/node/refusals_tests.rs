@@ -2,6 +2,7 @@
 //! metric, and an alert with the same remedy.
 
 use super::figures::{Figures, History};
+use super::health_tests::join;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, FRAME_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_control::Source;
@@ -11,8 +12,7 @@ use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Socket, SocketAddr};
 use ringkv_shard::common::mailbox;
-use ringkv_shard::common::plan::Plan;
-use ringkv_shard::common::plan::RedisPlan;
+use ringkv_shard::common::plan::{Plan, RedisPlan, SlotsPlan};
 use ringkv_shard::common::refusals::{REASONS, Reason, Row};
 use ringkv_shard::common::stats::StatsRegistry;
 use ringkv_shard::start;
@@ -27,11 +27,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const NATIVE: u16 = 7400;
-const REDIS: u16 = 7379;
-const VNODES: u32 = 16;
-const PATIENCE: Duration = Duration::from_secs(30);
-const ALERTS: &str = include_str!("../../scripts/alerts.yml");
+pub(super) const NATIVE: u16 = 7400;
+pub(super) const REDIS: u16 = 7379;
+pub(super) const SLOTS: u16 = 7478;
+pub(super) const VNODES: u32 = 16;
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const ALERTS: &str = include_str!("../../scripts/alerts.yml");
 
 /// A node, and a client on another machine.
 struct Stage {
@@ -56,17 +57,7 @@ impl Stage {
         world.run_until(PATIENCE, || ready.load(Ordering::Acquire));
         assert!(ready.load(Ordering::Acquire), "the node does not serve: {:?}", life.take_result());
         let client = world.spawn_core(other, 0, &Wakers::new(1));
-        let figures = Figures {
-            native: plan.listen,
-            admin_login: Default::default(),
-            // Not on the machine that runs this test.
-            data: PathBuf::from("/no/such/folder"),
-            memory_bytes: 1 << 20,
-            since: Mono::default(),
-            gossip: None,
-            history: History::default(),
-            plan,
-        };
+        let figures = figures(plan);
         figures.turn(world.now());
         Stage { world, node, other, client, figures }
     }
@@ -137,14 +128,28 @@ impl Stage {
         self.hear(&both[0])
     }
 
-    /// What the page shows first.
+    /// What the page shows first, after it has said that a cluster waits for its founders.
     fn first(&self) -> Option<Trouble> {
         self.world.run_for(Duration::from_millis(100));
-        self.figures.overview_at(self.world.now()).troubles.into_iter().next()
+        self.figures.overview_at(self.world.now()).troubles.into_iter().find(|trouble| !trouble.what.starts_with("The cluster waits"))
     }
 }
 
-fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
+pub(super) fn figures(plan: Arc<Plan>) -> Figures {
+    Figures {
+        native: plan.listen,
+        admin_login: Default::default(),
+        // Not on the machine that runs this test.
+        data: PathBuf::from("/no/such/folder"),
+        memory_bytes: 1 << 20,
+        since: Mono::default(),
+        gossip: None,
+        history: History::default(),
+        plan,
+    }
+}
+
+pub(super) fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
     let engine = EngineConfig {
         memtable_bytes: 128 * 1024,
         memtable_chunk_bytes: 4 * 1024,
@@ -155,6 +160,7 @@ fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
         table_bytes_max: 256 * 1024,
         ..EngineConfig::new(0, 1 << 20, 7)
     };
+    let slots = SlotsPlan { listen: Some(SocketAddr::new(ip, SLOTS)), namespace: None, bound: Arc::default() };
     Plan {
         data: PathBuf::from("/data"),
         listen: SocketAddr::new(ip, NATIVE),
@@ -167,7 +173,7 @@ fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
         engine,
         registry: Arc::new(StatsRegistry::default()),
         cluster: None,
-        redis: RedisPlan { listen: Some(SocketAddr::new(ip, REDIS)), ..RedisPlan::off() },
+        redis: RedisPlan { listen: Some(SocketAddr::new(ip, REDIS)), slots, ..RedisPlan::off() },
         redis_port: 0.into(),
         publish_every: Duration::from_millis(8),
         port: 0.into(),
@@ -178,12 +184,12 @@ fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
     }
 }
 
-fn hello() -> Hello<'static> {
+pub(super) fn hello() -> Hello<'static> {
     let wants = HelloWants::default();
     Hello { version_min: 1, version_max: PROTOCOL_VERSION, core: CORE_ANY, credential: b"", client_name: "test", wants }
 }
 
-fn frame(levels: LevelsAsked, deadline_ms: u32, command: Command<'_>) -> Vec<u8> {
+pub(super) fn frame(levels: LevelsAsked, deadline_ms: u32, command: Command<'_>) -> Vec<u8> {
     let namespace = if command.row().has_keys { 1 } else { 0 };
     let mut out = Vec::new();
     encode_request(&mut out, 1, &Request { deadline_ms, namespace, levels, command });
@@ -251,6 +257,12 @@ fn provoke(reason: Reason) -> Stage {
             let answer = stage.ask(hello(), LevelsAsked { read: None, write: Some(Level::Exactly(3)) }, 0);
             (stage, answer, "there is one replica")
         }
+        Reason::NoLeader => write_to(|plan| join(plan, 1), "-CLUSTERDOWN the cluster waits for its founders"),
+        Reason::NoNamespace => {
+            let stage = Stage::new(|_| {});
+            let answer = stage.say(&stage.connect(SLOTS), b"get a\r\n".to_vec());
+            (stage, answer, "-CLUSTERDOWN there is no strict namespace")
+        }
         Reason::Late => {
             let stage = Stage::new(|_| {});
             stage.world.faults(stage.node, |faults| (faults.write_us, faults.sync_us) = (1_000_000, 1_000_000));
@@ -281,8 +293,9 @@ fn check(row: &Row) {
     assert!(counted.is_some_and(|line| !line.ends_with(" 0")), "{name}: {counted:?}");
     let alert = alert(name).unwrap_or_else(|| panic!("{name} has no alert"));
     assert!(alert.contains(row.remedy), "{name}: its alert has another remedy: {alert}");
-    let refuses_writes = matches!(row.reason, Reason::Stopped | Reason::DiskFull);
-    assert_eq!(stage.figures.health().is_err(), refuses_writes, "{name}: {:?}", stage.figures.health());
+    let refuses_writes = matches!(row.reason, Reason::Stopped | Reason::DiskFull | Reason::NoLeader);
+    let health = stage.figures.health_at(stage.world.now(), None);
+    assert_eq!(health.is_err(), refuses_writes, "{name}: {health:?}");
 }
 
 #[test]

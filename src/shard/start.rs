@@ -450,11 +450,12 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     }));
 }
 
-/// Periodic work: fails requests past their deadline, applies changes of users, and samples the rates for INFO.
+/// Periodic work: shows that the core turns, fails requests past their deadline, applies changes of users, and samples the rates for INFO.
 async fn tick(shard: Rc<Shard>) {
     let mut generation = 0;
     while !shard.common.is_closing() {
         shard.common.io.sleep(OVERDUE_EVERY).await;
+        shard.common.node.health().beat(shard.common.core(), &shard.common.io);
         shard.common.expire_pending();
         if std::mem::replace(&mut generation, shard.common.users.generation()) != generation {
             end_forbidden(&shard.redis);
@@ -472,6 +473,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
     drop(shard.common.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
     drop(shard.common.io.spawn(Class::Foreground, shard.partitions.clone().keep_running()));
     if let Some(cluster) = &shard.cluster {
+        drop(shard.common.io.spawn(Class::Foreground, shard.partitions.clone().keep_asking_members()));
         let weak = Rc::downgrade(&shard.partitions);
         let _ = cluster.may_flip.set(Box::new(move |vnodes| {
             let partitions = weak.upgrade();

@@ -84,6 +84,7 @@ fn every_path_answers_and_nothing_but_looking_is_allowed() {
     source.ill.store(true, Ordering::Relaxed);
     let ill = ask(&handle, "GET /health HTTP/1.1");
     assert!(ill.starts_with("HTTP/1.1 503") && ill.ends_with("shard 3 stopped\n"), "{ill}");
+    assert!(ask(&handle, "GET /alive HTTP/1.1").starts_with("HTTP/1.1 200"), "an orchestrator must not restart it");
     assert!(ask(&handle, "GET /info HTTP/1.1").ends_with("keys:12\nversion:0.1.0\n"));
     assert!(ask(&handle, "GET /info?json HTTP/1.1").ends_with("{\"keys\":12,\"version\":\"0.1.0\"}\n"));
     assert!(ask(&handle, "GET /info HTTP/1.1\r\nAccept: application/json").ends_with("}\n"));

@@ -39,8 +39,10 @@ pub(crate) struct Directory {
     pub caller: Caller,
     pub addresses: Vec<(u64, SocketAddr)>,
     pub placement: Option<Arc<Placement>>,
-    /// See `Nodes::wrong_clock`.
-    pub wrong_clock: Option<String>,
+    /// See `Nodes::why_refused`.
+    pub why_refused: Option<String>,
+    /// The nodes that gossip does not hold for alive.
+    pub doubted: Vec<u64>,
 }
 
 /// Work for the databases. `rest` is what came over a connection already.

@@ -22,8 +22,8 @@ pub(crate) async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, c
     if drill::is_cut_off() {
         return Err(None);
     }
-    let socket = io.connect_node(address).await;
-    let socket = socket.map_err(|why| matches!(why.kind(), ErrorKind::Unsupported | ErrorKind::InvalidData).then(|| why.to_string()))?;
+    let of_tls = |why: std::io::Error| matches!(why.kind(), ErrorKind::Unsupported | ErrorKind::InvalidData).then(|| why.to_string());
+    let socket = io.connect_node(address).await.map_err(of_tls)?;
     let (one, two) = (io.random_u64().to_le_bytes(), io.random_u64().to_le_bytes());
     let mut nonce = [0; 16];
     nonce[..8].copy_from_slice(&one);
@@ -46,7 +46,8 @@ pub(crate) async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, c
     io.send(&socket, bytes).await.map_err(|_| None)?;
     let mut said = Vec::new();
     let welcome = loop {
-        let chunk = io.receive_chunk(&socket).await.map_err(|_| None)?.ok_or(None)?;
+        // With TLS 1.3, the other side rejects this node's certificate only after the handshake.
+        let chunk = io.receive_chunk(&socket).await.map_err(of_tls)?.ok_or(None)?;
         said.extend_from_slice(&chunk);
         let mut reader = FrameReader::new(HELLO_BYTES_MAX);
         let Some(frame) = reader.feed(&said).next() else { continue };
@@ -91,8 +92,12 @@ impl Nodes for Published {
         self.bridge.directory()?.placement.clone()
     }
 
-    fn wrong_clock(&self) -> Option<String> {
-        self.bridge.directory()?.wrong_clock.clone()
+    fn why_refused(&self) -> Option<String> {
+        self.bridge.directory()?.why_refused.clone()
+    }
+
+    fn is_alive(&self, node: u64) -> bool {
+        self.bridge.directory().is_some_and(|directory| !directory.doubted.contains(&node))
     }
 
     fn dial(&self, node: u64) -> Dialled<'_> {
@@ -104,7 +109,8 @@ impl Nodes for Published {
                 Some(Ok((socket, _, rest))) => Ok(Line::new(&self.io, socket, &rest)),
                 // Released programs say it with these words.
                 Some(Err(Some(why))) if why.ends_with(&format!("core {DATABASES_CORE} is wanted")) => Err(Unreached::Older),
-                _ => Err(Unreached::Silent),
+                Some(Err(Some(why))) if why.starts_with("TLS: ") => Err(Unreached::Tls),
+                _ => Err(Unreached::Blocked),
             }
         })
     }

@@ -2,6 +2,9 @@
 //!
 //! From its first use on, a core listens to the status of each node that has the databases. The leader is the node that serves in the
 //! highest term. This is only a hint: a leader that was deposed answers nothing.
+//!
+//! A leader may serve the others while this node cannot connect to it, as behind a firewall or with a certificate that has ended. No
+//! election mends that, so clients are refused. An old connection may outlive the trouble, so core 0 also dials the leader now and then.
 
 use super::line::{Line, Nodes, Unreached};
 use ringkv_base::time::Mono;
@@ -24,6 +27,11 @@ const OLDER_PAUSE: Duration = Duration::from_secs(1);
 const MISSING_MAX: Duration = Duration::from_secs(1);
 /// Clients wait so long for an election, and for the new leader to read its log.
 const ELECTION_MAX: Duration = Duration::from_secs(15);
+/// Clients are refused once a node that runs has taken no connection for this long. A leader that has died is known to be gone by then.
+const BLOCKED_MAX: Duration = SILENT_AFTER.saturating_add(Duration::from_millis(500));
+/// How often core 0 dials the leader. In a cluster of more than `PROBING_NODES` nodes, each node dials less often.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBING_NODES: usize = 50;
 
 /// A node that serves the databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,17 +49,74 @@ pub struct Gateway {
     leader: Cell<Option<Leader>>,
     /// When there last was a leader, and a majority. None before the first use.
     last_seen: Cell<Option<(Mono, Mono)>>,
+    /// A client has asked for the leader, or there has been one.
+    is_awaited: Cell<bool>,
+    /// Nodes that run, and to which dials fail: since when, and why.
+    blocked: RefCell<BTreeMap<u64, (Mono, Unreached)>>,
     /// Raised when the leader changes, and again and again while there is none.
     pub(crate) changed: Signal,
 }
 
 impl Gateway {
     pub fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Gateway> {
-        let (said, leader, last_seen, changed) = Default::default();
-        Rc::new(Gateway { io: io.clone(), nodes, said, leader, last_seen, changed })
+        let (said, leader, last_seen, is_awaited, blocked, changed) = Default::default();
+        Rc::new(Gateway { io: io.clone(), nodes, said, leader, last_seen, is_awaited, blocked, changed })
     }
 
     fn begin(self: &Rc<Gateway>) {
+        self.begin_watching();
+        // The first client of a cluster that is starting gets its full time to wait.
+        if !self.is_awaited.replace(true) {
+            self.last_seen.set(Some((self.io.now(), self.io.now())));
+        }
+    }
+
+    /// Watches the replicas without a client, and tries again and again whether the leader takes new connections.
+    pub(crate) fn begin_probing(self: &Rc<Gateway>) {
+        self.begin_watching();
+        drop(self.io.spawn(Class::Foreground, self.clone().keep_probing()));
+    }
+
+    async fn keep_probing(self: Rc<Gateway>) {
+        loop {
+            if let Some(Leader { node, .. }) = self.leader().filter(|leader| leader.node != self.nodes.me()) {
+                self.note_dial(node, self.nodes.dial(node)).await.ok();
+            }
+            let nodes = self.nodes.placement().map_or(1, |placement| placement.nodes.len());
+            self.io.sleep(PROBE_EVERY * nodes.div_ceil(PROBING_NODES).max(1) as u32).await;
+        }
+    }
+
+    /// Waits for a dial, and remembers whether the way to the node is blocked.
+    async fn note_dial(&self, node: u64, dial: impl Future<Output = Result<Line, Unreached>>) -> Result<Line, Unreached> {
+        let began = self.io.now();
+        let dialled = dial.await;
+        let mut blocked = self.blocked.borrow_mut();
+        let since = blocked.remove(&node).map_or(began, |(since, _)| since);
+        if let Err(why @ (Unreached::Blocked | Unreached::Tls)) = dialled {
+            blocked.insert(node, (since, why));
+        }
+        dialled
+    }
+
+    /// Why this node cannot connect to a leader that serves others.
+    pub(crate) fn why_blocked(&self) -> Option<String> {
+        let now = self.io.now();
+        let may_lead = |node: u64| match self.leader() {
+            Some(leader) => leader.node == node,
+            // A hand-over between two nodes that answer takes less.
+            None => {
+                self.last_seen.get().is_some_and(|(led, _)| now.since(led) > MISSING_MAX)
+                    && self.said.borrow().values().flatten().flatten().any(|status| status.has_leader)
+            }
+        };
+        let blocked = self.blocked.borrow();
+        let (node, (_, why)) = blocked.iter().find(|(node, (since, _))| now.since(*since) > BLOCKED_MAX && may_lead(**node))?;
+        let hint = if *why == Unreached::Tls { "TLS fails; check the certificates of both" } else { "check the network between them" };
+        Some(format!("this node cannot connect to node {node}, which runs and has the databases: {hint}"))
+    }
+
+    fn begin_watching(self: &Rc<Gateway>) {
         if self.last_seen.get().is_none() {
             self.last_seen.set(Some((self.io.now(), self.io.now())));
             drop(self.io.spawn(Class::Foreground, self.clone().keep_watching()));
@@ -78,7 +143,7 @@ impl Gateway {
             self.judge();
         };
         while is_holder() {
-            let mut opened = Line::open(&*self.nodes, node, &Purpose::Status).await;
+            let mut opened = self.note_dial(node, Line::open(&*self.nodes, node, &Purpose::Status)).await;
             while let Ok(line) = &mut opened
                 && let Some(Ok(status)) = self.io.within(SILENT_AFTER, line.receive()).await.flatten().map(Status::read)
                 && (status.serves || is_holder())
@@ -123,6 +188,10 @@ impl Gateway {
         // Time without a majority does not count against the election that follows it.
         let led = if leader.is_some() || self.leader.get().is_some() || !has_majority { now } else { led };
         self.last_seen.set(Some((led, if has_majority { now } else { majority })));
+        self.is_awaited.update(|is_awaited| is_awaited || leader.is_some());
+        // Only the leader and missing nodes are dialled again.
+        let is_dialled = |node: u64| self.is_missing(node) || leader.is_some_and(|leader| leader.node == node);
+        self.blocked.borrow_mut().retain(|node, _| is_dialled(*node) && self.nodes.is_alive(*node));
         if self.leader.replace(leader) != leader || leader.is_none() {
             self.changed.raise();
         }
@@ -136,7 +205,7 @@ impl Gateway {
     /// No leader is to be expected soon.
     pub fn is_down(&self) -> bool {
         let is_late = |(led, majority)| self.io.now().since(led) > ELECTION_MAX || self.io.now().since(majority) > MISSING_MAX;
-        self.leader().is_none() && (self.last_seen.get().is_some_and(is_late) || self.has_older())
+        self.leader().is_none() && (self.last_seen.get().is_some_and(is_late) || self.has_older() || self.why_blocked().is_some())
     }
 
     /// The group cannot be founded, because a node runs an older program.
@@ -178,7 +247,7 @@ impl Gateway {
     /// Why there is no leader, for people.
     pub fn trouble(&self) -> String {
         let Some(placement) = self.nodes.placement() else { return "the cluster waits for its founders".to_owned() };
-        if let Some(why) = self.nodes.wrong_clock() {
+        if let Some(why) = self.nodes.why_refused().or_else(|| self.why_blocked()) {
             return why;
         }
         let missing = listed(placement.holders().into_iter().filter(|node| self.is_missing(*node)));
@@ -206,6 +275,6 @@ impl Gateway {
     }
 }
 
-fn listed(nodes: impl IntoIterator<Item = u64>) -> String {
+pub(crate) fn listed(nodes: impl IntoIterator<Item = u64>) -> String {
     nodes.into_iter().map(|node| node.to_string()).collect::<Vec<_>>().join(", ")
 }

@@ -11,6 +11,10 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreached {
     Silent,
+    /// No connection to it can be made, or it refuses the hello.
+    Blocked,
+    /// The TLS handshake fails.
+    Tls,
     /// Its program knows no databases in clusters.
     Older,
 }
@@ -24,8 +28,13 @@ pub trait Nodes {
     /// None until the cluster is founded.
     fn placement(&self) -> Option<Arc<Placement>>;
 
-    /// Why the others refuse new connections of this node: its wall clock is far from theirs.
-    fn wrong_clock(&self) -> Option<String>;
+    /// Why this node gets no new connection to the leader: its wall clock is far off, its certificate has ended, or the way is blocked.
+    fn why_refused(&self) -> Option<String>;
+
+    /// Whether a node is known to run, even if this one cannot reach it.
+    fn is_alive(&self, _node: u64) -> bool {
+        false
+    }
 
     /// Connects to a node's databases, within a second.
     fn dial(&self, node: u64) -> Dialled<'_>;

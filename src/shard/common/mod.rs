@@ -7,6 +7,7 @@ pub(crate) mod connections;
 pub mod dial;
 pub(crate) mod errand;
 pub mod gateway;
+pub mod health;
 pub(crate) mod leaders;
 pub mod line;
 pub mod mailbox;

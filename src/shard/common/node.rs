@@ -1,9 +1,11 @@
 //! What a shard knows of its node.
 
+use super::health::{Health, ailments};
 use super::namespaces::Durability;
 use super::plan::{Plan, RedisPlan};
 use ringkv_base::metrics::Report;
 use ringkv_engine::recover::NodeStore;
+use ringkv_io::Io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +18,6 @@ pub(crate) struct NodeInfo {
     pub cluster_id: [u8; 16],
     pub host: String,
     pub secret: Option<Vec<u8>>,
-    pub info: Box<dyn Fn() -> String>,
     /// The layout of the data folder.
     pub store: Arc<NodeStore>,
     data: PathBuf,
@@ -25,16 +26,9 @@ pub(crate) struct NodeInfo {
 
 impl NodeInfo {
     pub(crate) fn new(plan: &Arc<Plan>, layout: &Arc<NodeStore>) -> NodeInfo {
-        let registry = plan.registry.clone();
-        registry.set_vnodes(layout.vnodes());
+        plan.registry.set_vnodes(layout.vnodes());
         let identity = layout.identity();
         let node_id = plan.cluster.as_ref().map_or(identity.node, |cluster| cluster.node);
-        let head = format!("node_id:{node_id:016x}\nvnodes:{}\ncores:{}\n", layout.vnodes(), plan.cores);
-        let info = move || {
-            let full = || registry.is_full().then(|| "the disk is full, so writes are refused".to_owned());
-            let trouble = format!("state:{}\n", registry.trouble().or_else(full).unwrap_or_else(|| "ok".to_owned()));
-            format!("{head}{trouble}{}", registry.report().info())
-        };
         NodeInfo {
             vnodes: layout.vnodes(),
             cores: plan.cores,
@@ -42,11 +36,17 @@ impl NodeInfo {
             cluster_id: u128::from(identity.cluster).to_be_bytes(),
             host: plan.host.clone(),
             secret: plan.secret.clone(),
-            info: Box::new(info),
             store: layout.clone(),
             data: plan.data.clone(),
             plan: plan.clone(),
         }
+    }
+
+    /// What `ringkv info` begins with. Its state is what `/health` says.
+    pub(crate) fn info(&self, io: &Io) -> String {
+        let ailments = ailments(&self.plan, io.read_clock(), io.host_wall_ms());
+        let state = ailments.first().map_or("ok", |ailment| &ailment.why);
+        format!("node_id:{:016x}\nvnodes:{}\ncores:{}\nstate:{state}\n{}", self.node_id, self.vnodes, self.cores, self.report().info())
     }
 
     /// Of the namespace that a fresh node begins with.
@@ -83,6 +83,10 @@ impl NodeInfo {
 
     pub(crate) fn leaders(&self) -> &super::leaders::Leaders {
         &self.plan.registry.leaders
+    }
+
+    pub(crate) fn health(&self) -> &Health {
+        &self.plan.registry.health
     }
 
     /// All figures of the node, as they were published last.

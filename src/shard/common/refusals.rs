@@ -21,6 +21,8 @@ pub enum Reason {
     Credentials,
     Protocol,
     Replicas,
+    NoLeader,
+    NoNamespace,
     Late,
 }
 
@@ -40,7 +42,7 @@ const fn row(reason: Reason, name: &'static str, what: &'static str, remedy: &'s
 }
 
 /// In the order in which the page shows them.
-pub static REASONS: [Row; 11] = [
+pub static REASONS: [Row; 13] = [
     row(
         Reason::Stopped,
         "stopped",
@@ -102,6 +104,18 @@ pub static REASONS: [Row; 11] = [
         "Start the nodes that are down, or replace them: ringkv cluster replace DEAD NEW.",
     ),
     row(
+        Reason::NoLeader,
+        "no_leader",
+        "Clients are refused with CLUSTERDOWN: this node reaches no leader of the databases.",
+        "ringkv cluster databases says why. Ask another node too.",
+    ),
+    row(
+        Reason::NoNamespace,
+        "no_namespace",
+        "Clients of Redis Cluster are refused: there is no strict namespace for them.",
+        "Make one: ringkv namespace create NAME --strict.",
+    ),
+    row(
         Reason::Late,
         "late",
         "Requests fail: their deadlines pass before they are carried out.",
@@ -144,6 +158,8 @@ impl Reason {
             () if begins("MISCONF overloaded") => Some(Reason::Overloaded),
             () if begins("MISCONF ") => Some(Reason::Damaged),
             () if begins("NOAUTH ") || begins("WRONGPASS ") => Some(Reason::Credentials),
+            // Other causes of CLUSTERDOWN are counted where they arise.
+            () if begins("CLUSTERDOWN there is no strict namespace") => Some(Reason::NoNamespace),
             () => None,
         }
     }

@@ -217,6 +217,7 @@ const _: () = {
 pub struct StatsRegistry {
     rows: Mutex<Rows>,
     pub(crate) leaders: super::leaders::Leaders,
+    pub health: super::health::Health,
 }
 
 #[derive(Default)]

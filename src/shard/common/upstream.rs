@@ -123,7 +123,7 @@ impl Upstream {
         }
         let gateway = self.gateway.clone();
         let (io, until) = (&gateway.io, gateway.io.now().plus(CONNECT_MAX));
-        while let Some(leader) = gateway.find().await.filter(|_| io.now() < until && gateway.nodes.wrong_clock().is_none()) {
+        while let Some(leader) = gateway.find().await.filter(|_| io.now() < until && gateway.nodes.why_refused().is_none()) {
             let introduced = io.within(CONNECT_MAX, in_term(&gateway, leader.term, self.introduce(leader))).await;
             if let Some(welcomed) = introduced.flatten() {
                 self.line = Some(welcomed?);

@@ -168,7 +168,7 @@ fn multi_put(shard: &Shard, ticket: &Ticket, request: &Request<'_>, put: &MultiP
 
 /// What the node tells about itself, and its namespaces.
 fn info(shard: &Shard) -> String {
-    let mut text = (shard.common.node.info)();
+    let mut text = shard.common.node.info(&shard.common.io);
     for Namespace { id, name, default_ttl_ms, durability, compression, levels, .. } in shard.common.namespaces().rows() {
         let compression = match compression {
             Compression::None => "",

@@ -15,6 +15,7 @@
 //! | `post`, `question` | letters, heartbeats and leases between cores; what cores ask each other |
 //! | `upkeep`, `tend` | start and stop; elections, changes of members and hand-over |
 //! | `founding`, `copy` | a new group where none can elect a leader; data for a replica that lacks too much of the log |
+//! | `masters` | where clients of Redis Cluster are sent |
 //! | `sweep`, `figures` | removing what large collections leave behind; metrics |
 
 mod absent;
@@ -25,6 +26,7 @@ mod founding;
 pub(crate) mod job;
 mod lead;
 mod long;
+mod masters;
 mod native;
 mod post;
 mod question;

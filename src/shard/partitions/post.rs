@@ -103,6 +103,12 @@ impl Partitions {
             .filter(|(port, _)| *port != 0)
     }
 
+    /// The port that a node named last, and whether all its cores have fallen silent since. None: no heartbeat of it is expected yet.
+    pub(super) fn last_heard(&self, node: NodeId) -> Option<(u16, bool)> {
+        let (peers, cores) = (self.post.peers.borrow(), name_of(At { node, core: 0 })..=name_of(At { node, core: u16::MAX }));
+        peers.range(cores).map(|(_, peer)| peer).min_by_key(|peer| peer.quiet).map(|peer| (peer.port, peer.quiet >= GRANTED))
+    }
+
     /// The era of this core's promise to the leader of a vnode.
     pub(super) fn vouches(&self, leader: NodeId, vnode: u32) -> Option<Generation> {
         self.post.leases.borrow().granted_to(self.io.read_clock(), name_of(self.core_at(leader, vnode)))
@@ -125,14 +131,26 @@ impl Partitions {
         self.post_letter(self.core_at(to, vnode), vnode, letter);
     }
 
+    /// What every message says of its sender, before its letters.
+    fn put_heartbeat(&self, out: &mut Vec<u8>) {
+        let (is_unwilling, port) = (self.post.is_unwilling.get(), self.node.redis().slots.port());
+        [self.me, self.core().into(), is_unwilling.into(), port.into()].into_iter().for_each(|number| put_varint(out, number));
+    }
+
+    /// A message without letters.
+    pub(super) fn heartbeat(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.put_heartbeat(&mut out);
+        out
+    }
+
     fn post_letter(&self, at: At, vnode: u32, letter: &Envelope) {
         let Some(cluster) = &self.cluster else { return };
         let mut outboxes = self.post.outboxes.borrow_mut();
         let out = outboxes.entry((at.node, at.core)).or_default();
         if out.is_empty() {
             out.extend(errand(LETTERS));
-            let (is_unwilling, port) = (self.post.is_unwilling.get(), self.node.redis().slots.port());
-            [self.me, self.core().into(), is_unwilling.into(), port.into()].into_iter().for_each(|number| put_varint(out, number));
+            self.put_heartbeat(out);
         }
         put_varint(out, vnode.into());
         let start = out.len() + size_of::<u32>();

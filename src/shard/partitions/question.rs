@@ -24,6 +24,8 @@ const STATUSES: u8 = 2;
 pub(crate) const JOB: u8 = 3;
 /// A page of a copy.
 pub(crate) const COPY: u8 = 4;
+/// A heartbeat for a node that is no member. An older program refuses this.
+pub(crate) const HEARTBEAT: u8 = 5;
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
@@ -45,6 +47,7 @@ impl Partitions {
                 }
                 return self.answer_frame(&ticket, Vec::new(), true);
             }
+            HEARTBEAT if is_on => Ok(self.heartbeat()),
             SEATS => Ok(self.seats_here()),
             STATUSES if self.life.is_loaded.get() => self.statuses(Reader::new(body)).map_err(|_| Refusal::NotReplica),
             JOB | COPY if is_on && self.admit.begin() => {

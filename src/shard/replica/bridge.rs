@@ -1,8 +1,10 @@
 //! What the cores of a cluster's node do for its databases: see `common::bridge`.
 
 use super::cluster::Cluster;
+use super::health;
 use super::replicate::{Proven, prove};
 use crate::common::bridge::{DatabasesBridge, Delivery, Directory};
+use crate::common::health::ended_certificate;
 use ringkv_base::limits::HELLO_MS_MAX;
 use ringkv_cluster::databases::Placement;
 use ringkv_io::Socket;
@@ -43,10 +45,15 @@ pub(crate) async fn keep_serving(cluster: Rc<Cluster>, bridge: Arc<DatabasesBrid
 fn publish(cluster: &Cluster, bridge: &DatabasesBridge) {
     let topology = cluster.topology();
     let addresses: Vec<_> = topology.nodes().iter().filter_map(|node| Some((node.spec.id, cluster.address_of(node.spec.id)?))).collect();
-    let wrong_clock = cluster.clock_is_refused(cluster.io.now(), cluster.io.host_wall_ms());
-    let is_same =
-        |last: Arc<Directory>| last.caller.epoch == topology.epoch() && last.addresses == addresses && last.wrong_clock == wrong_clock;
+    let (now, wall_ms) = (cluster.io.now(), cluster.io.host_wall_ms());
+    let why_refused =
+        cluster.clock_is_refused(now, wall_ms).or_else(|| ended_certificate(wall_ms)).or_else(|| cluster.gateway.as_ref()?.why_blocked());
+    let doubted = health::doubted(cluster, &topology);
+    let is_same = |last: Arc<Directory>| {
+        last.caller.epoch == topology.epoch() && last.addresses == addresses && last.why_refused == why_refused && last.doubted == doubted
+    };
     if !bridge.directory().is_some_and(is_same) {
-        bridge.publish(Directory { caller: cluster.caller(), addresses, placement: Placement::of(&topology).map(Arc::new), wrong_clock });
+        let placement = Placement::of(&topology).map(Arc::new);
+        bridge.publish(Directory { caller: cluster.caller(), addresses, placement, why_refused, doubted });
     }
 }

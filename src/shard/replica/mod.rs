@@ -14,6 +14,7 @@ pub(crate) mod decisions;
 pub(crate) mod forget;
 pub(crate) mod forgetting;
 pub(crate) mod handoff;
+pub(crate) mod health;
 pub(crate) mod hints;
 pub(crate) mod late;
 pub(crate) mod links;

@@ -1,7 +1,7 @@
 //! What a core of a cluster does beside answering, for as long as it lives.
 
 use super::cluster::Cluster;
-use super::{bridge, catch_up, forget, moves, past, peers, repair};
+use super::{bridge, catch_up, forget, health, moves, past, peers, repair};
 use ringkv_io::Class;
 use std::rc::Rc;
 
@@ -25,6 +25,9 @@ pub(crate) fn begin(cluster: &Rc<Cluster>) {
         drop(io.spawn(Class::Foreground, bridge::keep_serving(cluster.clone(), bridge.clone())));
     }
     if cluster.core() == 0 {
+        if let Some(gateway) = &cluster.gateway {
+            drop(io.spawn(Class::Foreground, health::keep_watching(cluster.clone(), gateway.clone())));
+        }
         cluster.registry.iter().for_each(|registry| past::start(cluster, registry));
         let ours = cluster.clone();
         drop(io.spawn(Class::Background, async move { ours.compare_with_all().await }));

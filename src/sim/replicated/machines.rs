@@ -84,7 +84,7 @@ impl Nodes for Dialler {
         self.machine.placement.borrow().clone()
     }
 
-    fn wrong_clock(&self) -> Option<String> {
+    fn why_refused(&self) -> Option<String> {
         self.machine.clock_trouble().filter(|_| self.machine.clock_off_ms.get().unsigned_abs() > GOSSIP_CLOCK_MS_MAX)
     }
 

@@ -5,6 +5,7 @@ use super::client::{About, Client};
 use crate::common::bridge::Delivery;
 use crate::common::conn::Conn;
 use crate::common::gateway::Gateway;
+use crate::common::refusals::Reason;
 use crate::common::upstream::{Event, Stranded, Upstream};
 use crate::flow::receipt::Receipt;
 use crate::front::shard::Shard;
@@ -52,6 +53,7 @@ pub(crate) async fn serve(
     };
     // An error would say that an open round has not happened, and nobody knows that.
     if ended == Err(Stranded::NoLeader) && !upstream.is_busy() {
+        shard.common.stats.refusals.add(Reason::NoLeader);
         client.give(Receipt::FULFILLED, &mut format!("-CLUSTERDOWN {}\r\n", gateway.trouble()).into_bytes());
         io.within(LINGER, async { while let Ok(Some(_)) = io.receive_chunk(&socket).await {} }).await;
     }

@@ -2,6 +2,7 @@
 
 use super::call::show;
 use crate::common::gateway::Gateway;
+use crate::common::refusals::Reason;
 use crate::common::upstream::{Event, Upstream};
 use crate::flow::receipt::Receipt;
 use crate::front::redis::calls::{Job, Lane};
@@ -37,6 +38,7 @@ pub(super) async fn relay_calls(shard: &Rc<Shard>, gateway: &Rc<Gateway>, lane: 
     let may_wait = first.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_)));
     let Some(mut upstream) = within(&shard.common.io, first.deadline, upstream_for(shard, gateway, &first, may_wait)).await.flatten()
     else {
+        shard.common.stats.refusals.add(Reason::NoLeader);
         return shard.common.fail(&first.ticket, ErrorCode::Failed, &format!("CLUSTERDOWN {}", gateway.trouble()));
     };
     let (mut jobs, mut requests, mut next) = (VecDeque::new(), Vec::new(), Some(first));

@@ -5,6 +5,7 @@ use super::Session;
 use super::access::Access;
 use super::blocking::wait_seconds;
 use super::output::{End, Output};
+use crate::common::health::ended_certificate;
 use crate::front::own::OwnRequest;
 use crate::front::redis::client::{Client, Wants};
 use crate::front::redis::server::info::info_text;
@@ -41,9 +42,12 @@ const AT_LEADER: Option<Level> = Some(Level::Quorum);
 type Answers = Option<Vec<Vec<u8>>>;
 
 /// Clients repeat a command after `TRYAGAIN` and `CLUSTERDOWN`, so these say that nothing has happened.
-fn in_words(failure: &Failure) -> String {
+fn in_words(shard: &Shard, failure: &Failure) -> String {
     match failure.code {
-        ErrorCode::Unavailable => format!("CLUSTERDOWN {}", failure.message),
+        ErrorCode::Unavailable => {
+            let cause = ended_certificate(shard.common.io.host_wall_ms()).map_or(String::new(), |why| format!("; {why}"));
+            format!("CLUSTERDOWN {}{cause}", failure.message)
+        }
         ErrorCode::ShuttingDown => format!("TRYAGAIN {}", failure.message),
         ErrorCode::DiskFull => format!("OOM {}", failure.message),
         _ => failure.in_redis_words(),
@@ -118,7 +122,7 @@ impl Slots {
 
     async fn run_program(&self, key: &[u8], program: &Program, read: Option<Level>) -> Result<Answers, CommandError> {
         let request = self.begin_program(self.strict_namespace()?, key, program, read);
-        Ok(answers_of(&request).await.map_err(|failure| in_words(&failure))?)
+        Ok(answers_of(&request).await.map_err(|failure| in_words(&self.shard, &failure))?)
     }
 
     async fn run_one(&self, key: &[u8], program: &Program) -> Result<Vec<u8>, CommandError> {
@@ -226,9 +230,11 @@ impl Slots {
                 let words: OwnedArgs = std::iter::once(name.as_bytes()).chain(args.from(1).iter()).collect();
                 // Clients ask every master, and add up what they say.
                 let is_ours = |vnode| shard.partitions.usual_node(vnode) == Some(shard.partitions.me());
-                output
-                    .bytes
-                    .extend(several::answer_of(&shard, namespace, words.args(), &is_ours).await.map_err(|failure| in_words(&failure))?);
+                output.bytes.extend(
+                    several::answer_of(&shard, namespace, words.args(), &is_ours)
+                        .await
+                        .map_err(|failure| in_words(&self.shard, &failure))?,
+                );
                 return Ok(());
             }
             _ => {
@@ -273,7 +279,7 @@ impl Session {
                     Ok(all) => places.iter().zip(all.unwrap_or_default()).for_each(|(at, answer)| answers[*at] = Some(Ok(answer))),
                     // Nothing of it has happened. Each runs by itself.
                     Err(failure) if matches!(failure.code, ErrorCode::TooLarge | ErrorCode::Failed) => {}
-                    Err(failure) => places.iter().for_each(|at| answers[*at] = Some(Err(in_words(&failure)))),
+                    Err(failure) => places.iter().for_each(|at| answers[*at] = Some(Err(in_words(&self.slots.shard, &failure)))),
                 }
             }
             for (at, answer) in answers.into_iter().enumerate() {

@@ -1,0 +1,335 @@
+//! What whole simulated nodes say of themselves under faults: `/health`, the page, refusals, and the map of slots. They have no gossip.
+
+use super::databases::keep_beating;
+use super::figures::Figures;
+use super::refusals_tests::{ALERTS, NATIVE, PATIENCE, REDIS, SLOTS, VNODES, figures, frame, hello, plan};
+use ringkv_base::metrics::Report;
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::topology::{NodeSpec, Topology};
+use ringkv_databases::{Ended, Host, Setup, live};
+use ringkv_io::sim::{Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, SocketAddr, Task};
+use ringkv_shard::common::dial::Published;
+use ringkv_shard::common::health::Cause;
+use ringkv_shard::common::mailbox;
+use ringkv_shard::common::plan::{ClusterPlan, ForgetTimes, Plan, StartFailure};
+use ringkv_shard::start;
+use ringkv_wire::command::{Command, LevelsAsked};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const STEP: Duration = Duration::from_millis(50);
+
+/// Makes the plan that of a node of the cluster that nodes 1 to 3 found. Nodes are the world's first machines.
+pub(super) fn join(plan: &mut Plan, node: u64) {
+    let address = |id, port| format!("10.0.0.{id}:{port}");
+    let spec = |id| NodeSpec { id, native: address(id, NATIVE), gossip: address(id, 7490), cores: 1, weight: 1, rack: String::new() };
+    plan.engine.writer = node as u16;
+    plan.engine.forget_after_ms = None;
+    plan.cluster = Some(ClusterPlan {
+        is_restored: false,
+        node,
+        founding: Topology::found(7, VNODES, (1..=3).map(spec).collect()).expect("three nodes"),
+        alone: None,
+        asks_in: false,
+        key: Key::new(b""),
+        boot: node,
+        registry: None,
+        warn: Box::new(|_| {}),
+        taken: Arc::default(),
+        forget: ForgetTimes::default(),
+        bridge: Some(Arc::default()),
+        late: None,
+    });
+}
+
+struct Node {
+    id: u64,
+    machine: MachineId,
+    figures: Figures,
+    /// Of its replica of the databases.
+    life: Option<Task<Result<Ended, StartFailure>>>,
+}
+
+struct ReplicaHost(Arc<Plan>);
+
+impl Host for ReplicaHost {
+    fn clock_trouble(&self) -> Option<String> {
+        None
+    }
+
+    fn folder_trouble(&self) -> Option<String> {
+        None
+    }
+
+    fn warn(&self, _: &str) {}
+
+    fn publish(&self, report: Report, _: usize) {
+        self.0.registry.publish_databases(report);
+    }
+}
+
+impl Node {
+    fn start(world: &World, id: u64, machine: MachineId) -> Node {
+        let mut plan = plan(World::ip(machine), Arc::default());
+        plan.publish_every = 2 * STEP;
+        join(&mut plan, id);
+        let plan = Arc::new(plan);
+        let served = plan.clone();
+        drop(world.start(machine, 0, &Wakers::new(1), move |io| start::run(io, mailbox::mesh(1).remove(0), served)));
+        Node { id, machine, figures: figures(plan), life: None }
+    }
+
+    /// Does what the databases' thread does.
+    fn keep_alive(&mut self, world: &World) {
+        let node = self.figures.plan.clone();
+        if node.port.load(Ordering::Acquire) == 0 || !world.is_up(self.machine) || world.cores(self.machine) > 1 {
+            return;
+        }
+        let last = self.life.take().and_then(|life| life.take_result()).map(|ended| ended.expect("the replica does not fail"));
+        let bridge = node.cluster.as_ref().and_then(|cluster| cluster.bridge.clone()).expect("it has databases");
+        let plan = Arc::new(Plan::of_replica("/data/databases".into(), node.listen, node.memory_bytes, node.engine.clone()));
+        self.life = Some(world.start(self.machine, 0, &bridge.wakers.clone(), |io| {
+            drop(io.spawn(Class::Foreground, keep_beating(io.clone(), node.clone())));
+            let nodes = Rc::new(Published { io: io.clone(), me: self.id, bridge: bridge.clone() });
+            live(io, Setup { plan, nodes, host: Rc::new(ReplicaHost(node)), bridge, may_have_granted: last != Some(Ended::Founded) })
+        }));
+    }
+}
+
+/// Three members, node 4 on standby, and a client.
+struct Cluster {
+    world: World,
+    nodes: Vec<Node>,
+    client: (MachineId, Io),
+}
+
+impl Cluster {
+    /// No client has come yet.
+    fn healthy() -> Cluster {
+        let world = World::new(7);
+        let nodes = (1..=4).map(|id| Node::start(&world, id, world.add_machine(Faults::default()))).collect();
+        let machine = world.add_machine(Faults::default());
+        let client = (machine, world.spawn_core(machine, 0, &Wakers::new(1)));
+        let mut cluster = Cluster { world, nodes, client };
+        cluster.within(30, |it| (1..=3).all(|id| it.causes(id).is_empty()) && it.leader().is_some());
+        cluster
+    }
+
+    fn node(&self, id: u64) -> &Node {
+        &self.nodes[id as usize - 1]
+    }
+
+    fn step(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.keep_alive(&self.world));
+        self.world.run_for(STEP);
+    }
+
+    /// Runs until this holds, which takes no longer than so many simulated seconds.
+    #[track_caller]
+    fn within(&mut self, seconds: u64, holds: impl Fn(&Cluster) -> bool) {
+        let until = self.world.now().plus(Duration::from_secs(seconds));
+        while !holds(self) {
+            let ailments = || self.nodes.iter().map(|node| node.figures.ailments(self.world.now())).collect::<Vec<_>>();
+            assert!(self.world.now() < until, "{:?}", ailments());
+            self.step();
+        }
+    }
+
+    /// These nodes are healthy all the time.
+    #[track_caller]
+    fn stay_healthy(&mut self, seconds: u64, ids: &[u64]) {
+        let until = self.world.now().plus(Duration::from_secs(seconds));
+        while self.world.now() < until {
+            self.step();
+            ids.iter().for_each(|id| assert_eq!(self.node(*id).figures.health_at(self.world.now(), None), Ok(()), "node {id}"));
+        }
+    }
+
+    fn causes(&self, id: u64) -> Vec<Cause> {
+        self.node(id).figures.ailments(self.world.now()).iter().map(|ailment| ailment.cause).collect()
+    }
+
+    fn figure(&self, id: u64, name: &str, reason: &str) -> f64 {
+        let report = self.node(id).figures.report(self.world.now());
+        report.by_label(name, "reason").filter(|(label, _)| *label == reason).map(|(_, count)| count).sum()
+    }
+
+    fn leader(&self) -> Option<u64> {
+        (1..=3).find(|id| self.node(*id).figures.plan.registry.report().total("databases_leading") > 0.0)
+    }
+
+    /// The leader and the two others.
+    fn roles(&self) -> [u64; 3] {
+        let leader = self.leader().expect("a node leads");
+        [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+    }
+
+    fn set_cut(&self, id: u64, others: &[u64], is_cut: bool) {
+        let here = self.node(id).machine;
+        for (from, to) in others.iter().map(|other| self.node(*other).machine).flat_map(|there| [(here, there), (there, here)]) {
+            if is_cut { self.world.cut(from, to) } else { self.world.heal(from, to) }
+        }
+    }
+
+    /// Sends requests over a new connection. The last answer must come within so many seconds.
+    #[track_caller]
+    fn talk(&mut self, seconds: u64, (id, port): (u64, u16), requests: Vec<Vec<u8>>) -> String {
+        let (io, address) = (self.client.1.clone(), SocketAddr::new(World::ip(self.node(id).machine), port));
+        let task = self.client.1.spawn(Class::Foreground, async move {
+            let (socket, mut answer) = (io.connect(address).await.expect("the port is open"), String::new());
+            for request in requests {
+                io.send(&socket, request).await.expect("it is taken in");
+                answer = String::from_utf8_lossy(&io.receive_chunk(&socket).await.ok().flatten().expect("an answer")).into_owned();
+            }
+            answer
+        });
+        self.world.wake(self.client.0, 0);
+        self.within(seconds, |_| task.is_done());
+        task.take_result().expect("it is done")
+    }
+
+    #[track_caller]
+    fn ask(&mut self, at: (u64, u16), line: &str) -> String {
+        self.talk(1, at, vec![format!("{line}\r\n").into_bytes()])
+    }
+
+    #[track_caller]
+    fn ask_native(&mut self, seconds: u64, id: u64, command: Command<'_>) -> String {
+        self.talk(seconds, (id, NATIVE), [Command::Hello(hello()), command].map(|it| frame(LevelsAsked::default(), 0, it)).into())
+    }
+
+    fn with_strict_namespace() -> Cluster {
+        let mut cluster = Cluster::healthy();
+        let words = ["create", "shop", "strict", "", "0", "sync", "none", "", "3"].map(str::as_bytes);
+        cluster.ask_native(PATIENCE.as_secs(), 1, Command::Catalog { words: words[..].into() });
+        cluster.stay_healthy(4, &[1, 2, 3]);
+        cluster
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.world.end();
+    }
+}
+
+#[test]
+fn a_node_that_is_cut_off_says_so_and_the_others_stay_healthy() {
+    for role in [0, 1] {
+        let mut cluster = Cluster::healthy();
+        let id = cluster.roles()[role];
+        let others: Vec<u64> = (1..=3).filter(|other| *other != id).collect();
+        cluster.set_cut(id, &others, true);
+        cluster.stay_healthy(2, &others);
+        assert_eq!(cluster.figure(id, "unhealthy", "cut_off"), 1.0);
+        cluster.stay_healthy(4, &others);
+        assert_eq!(cluster.causes(id), [Cause::CutOff, Cause::Databases]);
+        assert!(cluster.ask((id, REDIS), "get a").starts_with("-CLUSTERDOWN "));
+        assert!(cluster.ask_native(1, id, Command::Cluster { words: "status" }).contains("may be the one that is cut off"));
+        assert!(cluster.ask_native(1, id, Command::Info).contains("state:this node hears no majority"));
+        cluster.ask_native(5, id, Command::Get { key: b"k" });
+        cluster.stay_healthy(1, &others);
+        assert_eq!(["no_leader", "replicas"].map(|reason| cluster.figure(id, "refused_total", reason)), [1.0; 2]);
+        let page = cluster.node(id).figures.overview_at(cluster.world.now()).troubles;
+        assert!(page[0].what.contains("may be the one that is cut off") && !format!("{page:?}").contains("replace"), "{page:?}");
+        cluster.set_cut(id, &others, false);
+        cluster.within(3, |it| it.causes(id).is_empty());
+        assert_eq!(cluster.ask((id, REDIS), "set a 1"), "+OK\r\n");
+    }
+}
+
+#[test]
+fn a_failover_leaves_the_others_healthy() {
+    let mut cluster = Cluster::healthy();
+    let [leader, one, other] = cluster.roles();
+    cluster.world.kill(cluster.node(leader).machine);
+    cluster.stay_healthy(6, &[one, other]);
+    assert_eq!(cluster.ask((one, REDIS), "set a 1"), "+OK\r\n");
+    cluster.node(one).figures.plan.stop.store(true, Ordering::Release);
+    assert_eq!(cluster.causes(one), [Cause::Stopping]);
+}
+
+#[test]
+fn a_node_that_cannot_reach_only_the_leader_refuses_its_clients() {
+    let mut cluster = Cluster::healthy();
+    let [leader, id, other] = cluster.roles();
+    cluster.world.cut(cluster.node(id).machine, cluster.node(leader).machine);
+    let said = cluster.talk(4, (id, REDIS), vec![b"get a\r\n".to_vec()]);
+    assert!(said.starts_with(&format!("-CLUSTERDOWN this node cannot connect to node {leader}")), "{said}");
+    cluster.stay_healthy(1, &[leader, other]);
+    assert_eq!(cluster.causes(id), [Cause::Databases]);
+    assert_eq!(cluster.node(id).figures.health_at(cluster.world.now(), Some(Cause::Databases)), Ok(()), "plain keys work");
+    cluster.set_cut(id, &[leader], false);
+    cluster.within(3, |it| it.causes(id).is_empty());
+}
+
+#[test]
+fn a_node_that_hears_the_leader_but_gets_no_new_connection_finds_out_without_a_client() {
+    let mut cluster = Cluster::healthy();
+    let [leader, id, _] = cluster.roles();
+    // Like a certificate that has ended, this clock fails new connections and leaves the old ones. Without gossip nobody knows of it.
+    cluster.world.set_wall_offset_ms(cluster.node(id).machine, -20_000);
+    cluster.within(4, |it| it.causes(id) == [Cause::Databases]);
+    assert!(cluster.ask((id, REDIS), "get a").starts_with(&format!("-CLUSTERDOWN this node cannot connect to node {leader}")));
+    cluster.world.set_wall_offset_ms(cluster.node(id).machine, 0);
+    cluster.within(2, |it| it.causes(id).is_empty());
+}
+
+#[test]
+fn a_disk_that_hangs_and_a_thread_that_stands_still_make_a_node_unhealthy() {
+    let mut cluster = Cluster::healthy();
+    let [leader, id, other] = cluster.roles();
+    cluster.world.faults(cluster.node(id).machine, |faults| faults.disk_hangs = true);
+    cluster.stay_healthy(3, &[leader, other]);
+    assert_eq!(cluster.causes(id), [Cause::DiskHangs]);
+    cluster.world.faults(cluster.node(id).machine, |faults| faults.disk_hangs = false);
+    cluster.within(1, |it| it.causes(id).is_empty());
+    // The reader's clock goes on, and no thread turns.
+    let said = cluster.node(id).figures.health_at(cluster.world.now().plus(Duration::from_secs(3)), None);
+    assert!(said.as_ref().is_err_and(|why| why.contains("core 0 has stood still")), "{said:?}");
+}
+
+#[test]
+fn silent_nodes_stay_in_the_map_of_slots() {
+    let mut cluster = Cluster::with_strict_namespace();
+    cluster.set_cut(2, &[1, 3], true);
+    cluster.stay_healthy(3, &[1, 3]);
+    let mut flags = |id| {
+        let nodes = cluster.ask((id, SLOTS), "cluster nodes");
+        let fields = nodes.lines().map(|line| line.split(' ').collect::<Vec<_>>()).filter(|fields| fields.len() > 7);
+        fields.map(|it| format!("{} {} {}", it[2], it[7], if it.len() > 8 { "slots" } else { "none" })).collect::<Vec<_>>()
+    };
+    assert_eq!(flags(1), ["myself,master connected slots", "master,fail disconnected none", "master connected slots"]);
+    assert_eq!(flags(2), ["master,fail? disconnected slots", "myself,master connected none", "master,fail? disconnected slots"]);
+    let mut info = |id| cluster.ask((id, SLOTS), "cluster info").replace("cluster_", "").replace("\r\n", " ");
+    assert!(info(1).contains("state:ok slots_assigned:16384 slots_ok:16384 slots_pfail:0 slots_fail:0 known_nodes:3 size:2 "));
+    assert!(info(2).contains("state:fail slots_assigned:16384 slots_ok:0 slots_pfail:16384 slots_fail:0 known_nodes:3 size:2 "));
+    assert_eq!(cluster.ask((1, SLOTS), "cluster shards").matches("\r\nfail\r\n").count(), 1);
+    let slots = cluster.ask((2, SLOTS), "cluster slots");
+    assert!(["10.0.0.1", "10.0.0.2", "10.0.0.3"].iter().all(|host| slots.contains(host)), "{slots}");
+    assert!(cluster.ask((2, SLOTS), "set a 1").starts_with("-CLUSTERDOWN "));
+    cluster.step();
+    cluster.stay_healthy(1, &[1, 3]);
+    assert_eq!(cluster.figure(2, "refused_total", "replicas"), 1.0);
+}
+
+#[test]
+fn a_node_that_is_no_member_takes_no_load_and_sends_clients_on() {
+    let mut cluster = Cluster::with_strict_namespace();
+    assert_eq!(cluster.causes(4), [Cause::NoMember]);
+    assert!(cluster.ask((4, SLOTS), "cluster info").contains("cluster_state:ok"));
+    assert!(cluster.ask((4, SLOTS), "set a 1").starts_with("-MOVED 15495 10.0.0."));
+}
+
+#[test]
+fn causes_that_need_an_operator_have_alerts_with_the_same_remedy() {
+    let needs_operator = |(cause, _): &(Cause, &str)| !matches!(cause, Cause::NoMember);
+    for (remedy, name) in Cause::ALL.into_iter().filter(needs_operator).filter_map(|(cause, name)| Some((cause.remedy()?, name))) {
+        let expression = format!("expr: ringkv_unhealthy{{reason=\"{name}\"}}");
+        assert!(ALERTS.split("- alert: ").any(|alert| alert.contains(&expression) && alert.contains(remedy)), "{name}");
+    }
+}
