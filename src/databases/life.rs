@@ -176,7 +176,7 @@ impl Life {
         let io = &self.replica.io;
         match Purpose::read(io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??).ok()? {
             Purpose::Letters => {
-                drop(io.spawn(Class::Foreground, keep_pulsing(replica.clone(), line.socket.clone())));
+                drop(io.spawn(Class::Foreground, keep_pulsing(replica.clone(), from, line.socket.clone())));
                 loop {
                     let frame = line.receive().await?;
                     match Note::read(frame).ok()? {

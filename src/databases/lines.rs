@@ -1,8 +1,8 @@
 //! The connections over which a replica sends messages to the others. Messages on a broken connection are lost, and Raft resends what
 //! matters. The receiver sends keepalives (*pulses*) back, so a silent connection is replaced without waiting for TCP's timeout.
 //!
-//! A pulse also says whether the receiver understands the notes of `interval`, and how its disk is doing. An older version sends shorter
-//! pulses. One that sends empty pulses gets no notes.
+//! A pulse also says whether the receiver understands the notes of `interval`, how its disk is doing, and whether its node fails to open new
+//! connections to the sender. An older version sends shorter pulses. One that sends empty pulses gets no notes.
 
 use super::replica::Replica;
 use ringkv_cluster::raft::codec::{Envelope, put_envelope};
@@ -37,6 +37,8 @@ struct Outbox {
     reads_notes: Cell<Option<bool>>,
     /// The receiver's disk, as of its last pulse.
     disk: Cell<Disk>,
+    /// The receiver's node cannot open new connections to this one.
+    is_blocked: Cell<bool>,
 }
 
 /// The connections to all other replicas.
@@ -96,6 +98,11 @@ impl Lines {
         self.outboxes.borrow().get(&node).map_or(Disk::Well, |outbox| outbox.disk.get())
     }
 
+    /// Whether a node says that it cannot open new connections to this one.
+    pub(crate) fn is_blocked(&self, node: NodeId) -> bool {
+        self.outboxes.borrow().get(&node).is_some_and(|outbox| outbox.is_blocked.get())
+    }
+
     /// Whether the node runs a version that does not know `interval`.
     pub(crate) fn is_older(&self, node: NodeId) -> bool {
         self.reads_notes(node) == Some(false)
@@ -118,12 +125,14 @@ impl Lines {
                     while let Some(pulse) = io.within(SILENT_AFTER, line.receive()).await.flatten() {
                         outbox.reads_notes.set(Some(pulse.first().is_some_and(|byte| *byte >= READS_NOTES)));
                         outbox.disk.set(Disk::of_byte(pulse.get(1).copied()));
+                        outbox.is_blocked.set(pulse.get(2) == Some(&1));
                     }
                 };
                 race(sending, listening).await;
             }
             outbox.reads_notes.set(None);
             outbox.disk.take();
+            outbox.is_blocked.set(false);
             outbox.is_wanted.set(false);
             outbox.frames.take();
             io.sleep(RETRY).await;
@@ -132,10 +141,11 @@ impl Lines {
 }
 
 /// Sends pulses back over an incoming connection, until it ends. A change of the disk's state is sent at once.
-pub(crate) async fn keep_pulsing(replica: Rc<Replica>, socket: Socket) {
+pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socket) {
     loop {
         let (disk, mut pulse) = (replica.disk(), Vec::new());
-        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8]));
+        let is_blocked = replica.setup.bridge.blocked_leader() == Some(to);
+        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into()]));
         if replica.io.send(&socket, pulse).await.is_err() {
             return;
         }

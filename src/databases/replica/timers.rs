@@ -175,6 +175,9 @@ impl Replica {
         if self.is_resigning() {
             return None;
         }
+        if self.members().agree(|node| self.lines.is_blocked(node) && self.disk_of(node) == Disk::Well) {
+            return Some("the other nodes cannot open new connections to it; check its firewall and its certificate".to_owned());
+        }
         self.setup.host.clock_trouble().or_else(|| {
             let trouble = self.disk_reason_to_resign(|node| self.has_heard(node, 2 * ASK_EVERY))?;
             self.watch.has_given_up.set(true);

@@ -60,6 +60,7 @@ pub struct DatabasesBridge {
     directory: Mutex<Option<Arc<Directory>>>,
     deliveries: Mutex<VecDeque<Delivery>>,
     is_stopping: AtomicBool,
+    blocked_leader: Mutex<Option<u64>>,
     /// Of the databases' thread.
     pub wakers: Wakers,
     /// Memory that the databases take from the caches of the cores.
@@ -71,8 +72,16 @@ pub struct DatabasesBridge {
 
 impl Default for DatabasesBridge {
     fn default() -> DatabasesBridge {
-        let (directory, deliveries, is_stopping, borrowed_bytes, adopting, adoption_steps) = Default::default();
-        DatabasesBridge { directory, deliveries, is_stopping, wakers: Wakers::new(1), borrowed_bytes, adopting, adoption_steps }
+        DatabasesBridge {
+            directory: Mutex::default(),
+            deliveries: Mutex::default(),
+            is_stopping: AtomicBool::default(),
+            blocked_leader: Mutex::default(),
+            wakers: Wakers::new(1),
+            borrowed_bytes: AtomicUsize::default(),
+            adopting: AtomicUsize::default(),
+            adoption_steps: AtomicUsize::default(),
+        }
     }
 }
 
@@ -84,6 +93,15 @@ impl DatabasesBridge {
     /// None until the cores have opened the data folder.
     pub(crate) fn directory(&self) -> Option<Arc<Directory>> {
         self.directory.lock().expect("nobody panics with it").clone()
+    }
+
+    /// Core 0 names the leader while it cannot open connections to it. The replica tells that leader over a connection that still works.
+    pub fn set_blocked_leader(&self, node: Option<u64>) {
+        *self.blocked_leader.lock().expect("nobody panics with it") = node;
+    }
+
+    pub fn blocked_leader(&self) -> Option<u64> {
+        *self.blocked_leader.lock().expect("nobody panics with it")
     }
 
     pub fn deliver(&self, delivery: Delivery) {

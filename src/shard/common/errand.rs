@@ -33,7 +33,7 @@ impl Errand<'_> {
             Errand::Users { table } => [&[3], table].concat(),
             Errand::FetchUsers { hash } => [&[5][..], &hash.to_le_bytes()].concat(),
             Errand::Partitions { bytes } => [&[4], bytes].concat(),
-            Errand::DecideNamespaces { bytes } => [&[6], bytes].concat(),
+            Errand::DecideNamespaces { bytes } => [&[7], bytes].concat(),
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
                 put_bytes(&mut out, key);
@@ -53,7 +53,7 @@ impl Errand<'_> {
             3 => Errand::Users { table: reader.rest() },
             4 => Errand::Partitions { bytes: reader.rest() },
             5 => Errand::FetchUsers { hash: reader.u64()? },
-            6 => Errand::DecideNamespaces { bytes: reader.rest() },
+            7 => Errand::DecideNamespaces { bytes: reader.rest() },
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

@@ -11,7 +11,7 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_io::signal::Signal;
 use ringkv_io::{Class, Io};
-use ringkv_wire::relay::{Purpose, Status};
+use ringkv_wire::relay::{Disk, Purpose, Status};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -116,6 +116,11 @@ impl Gateway {
         Some(format!("this node cannot connect to node {node}, which runs and has the databases: {hint}"))
     }
 
+    /// The leader, if it takes no new connections of this node, and this node knows of no fault of its own.
+    pub(crate) fn blocked_leader(&self) -> Option<u64> {
+        self.leader().filter(|_| self.why_blocked().is_some() && self.nodes.why_refused().is_none()).map(|leader| leader.node)
+    }
+
     fn begin_watching(self: &Rc<Gateway>) {
         if self.last_seen.get().is_none() {
             self.last_seen.set(Some((self.io.now(), self.io.now())));
@@ -171,10 +176,15 @@ impl Gateway {
         matches!(self.said_by(node), Some(Err(_)))
     }
 
-    /// Whether enough owners answer for an election. Those that were killed under `interval` vote only if all answer.
+    fn is_stuck(&self, node: u64) -> bool {
+        matches!(self.said_by(node), Some(Ok(Status { disk: Disk::Stuck, .. })))
+    }
+
+    /// Whether enough owners answer for an election, and can store a vote. Those that were killed under `interval` vote only if all answer.
     fn has_voters(&self, placement: &Placement) -> bool {
-        let votes = |node| !self.is_missing(node) && !matches!(self.said_by(node), Some(Ok(Status { is_in_doubt: true, .. })));
-        placement.most_owners(votes) || placement.owners.iter().all(|node| !self.is_missing(*node))
+        let can_store = |node| !self.is_missing(node) && !self.is_stuck(node);
+        let votes = |node| can_store(node) && !matches!(self.said_by(node), Some(Ok(Status { is_in_doubt: true, .. })));
+        placement.most_owners(votes) || placement.most_owners(can_store) && placement.owners.iter().all(|node| !self.is_missing(*node))
     }
 
     fn judge(&self) {
@@ -251,8 +261,10 @@ impl Gateway {
             return why;
         }
         let missing = listed(placement.holders().into_iter().filter(|node| self.is_missing(*node)));
+        let stuck = listed(placement.holders().into_iter().filter(|node| self.is_stuck(*node)));
         match () {
             () if self.is_unfounded() => "the databases begin when all nodes run, with a program that has databases in clusters".to_owned(),
+            () if !stuck.is_empty() => format!("the databases need a majority whose disks answer; the disk hangs at {stuck}"),
             () if missing.is_empty() => "the databases have no leader that this node reaches".to_owned(),
             () if placement.most_owners(|node| !self.is_missing(node)) && !self.has_voters(&placement) => {
                 format!("the databases need all their nodes after a crash under durability interval; no answer from {missing}")
@@ -266,6 +278,7 @@ impl Gateway {
         let (Leader { term, node }, placement) = self.leader().zip(self.nodes.placement()).ok_or_else(|| self.trouble())?;
         let state = |holder| match self.said_by(holder) {
             _ if holder == node => format!("leads in term {term}"),
+            Some(Ok(Status { disk, .. })) if disk.trouble().is_some() => format!("has a disk that {}", disk.trouble().unwrap_or_default()),
             Some(Ok(status)) if status.is_in_doubt => "catches up after a crash".to_owned(),
             Some(Ok(status)) if status.has_data() => format!("has the log up to entry {}", status.last.1),
             Some(Ok(_)) => "waits for a copy".to_owned(),

@@ -119,7 +119,7 @@ pub(crate) struct Node {
     /// It is started whenever it does not run.
     pub is_wanted: bool,
     plan: Arc<Plan>,
-    bridge: Arc<DatabasesBridge>,
+    pub bridge: Arc<DatabasesBridge>,
     life: Option<Task<Result<Ended, StartFailure>>>,
 }
 

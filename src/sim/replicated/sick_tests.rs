@@ -102,6 +102,21 @@ fn a_leader_that_is_heard_and_hears_nothing_gives_way() {
 }
 
 #[test]
+fn a_leader_to_which_no_other_node_can_connect_gives_way() {
+    leader_gives_way(|run, leader| run.nodes.iter().for_each(|node| node.bridge.set_blocked_leader(Some(leader))));
+}
+
+#[test]
+fn a_leader_stays_if_only_one_node_cannot_connect_to_it() {
+    let (mut run, leader) = led_with(1);
+    let first = term(&run);
+    run.nodes[leader as usize % 3].bridge.set_blocked_leader(Some(leader));
+    run.pass(3_000).unwrap();
+    assert_eq!(term(&run), first);
+    run.world.end();
+}
+
+#[test]
 fn leadership_stays_if_all_disks_stall_together() {
     let (mut run, _) = led_with(1);
     let (writer, first) = (Writer::start(&run), term(&run));
@@ -153,6 +168,7 @@ fn writers_are_let_go_if_the_disks_of_both_followers_hang_for_long() {
     (1..=3).filter(|node| *node != leader).for_each(|node| hang(&run, node, true));
     run.pass(14_000).unwrap();
     assert!(writer.refused.get() > 0, "the writer still waits");
+    assert!(run.sites[0].1.trouble().contains("the disk hangs at"), "{}", run.sites[0].1.trouble());
     let written = writer.written.get();
     (1..=3).for_each(|node| hang(&run, node, false));
     run.wait("writes do not resume", |_| writer.written.get() > written).unwrap();
