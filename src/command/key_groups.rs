@@ -5,7 +5,7 @@
 //! | text | the keys |
 //! | --- | --- |
 //! | `1 0 1` | begin at place 1; the last one is 0 places behind the first, or counts from the end if negative; each is 1 place on |
-//! | `2 n` | their number stands at place 2, and they follow |
+//! | `2 n`, `1 n 2` | their number stands at that place, and they follow; each is 1 place on, or 2 |
 //! | `STREAMS@1 -1 1 2` | follow a word that is looked for from place 1 on (negative: from the end); only the first half of what comes |
 //! | `STORE?` | one follows the word, which may be anywhere. Clients are told that the place is unknown |
 //! | `?` | are not known before the command runs |
@@ -28,7 +28,7 @@ enum Begin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Span {
     Range { last: i64, step: i64, limit: i64 },
-    Counted,
+    Counted { step: usize },
     Unknown,
 }
 
@@ -54,7 +54,7 @@ impl KeyGroup {
         };
         let span = match words.next() {
             None => Span::Unknown,
-            Some("n") => Span::Counted,
+            Some("n") => Span::Counted { step: number(words.next()).max(1) as usize },
             last => Span::Range { last: number(last), step: number(words.next()), limit: number(words.next()) },
         };
         KeyGroup { flags: flags.trim_end(), begin, span }
@@ -75,9 +75,9 @@ impl KeyGroup {
         let behind = args.len() - first;
         match self.span {
             Span::Unknown => vec![first],
-            Span::Counted => {
+            Span::Counted { step } => {
                 let count = args.get(first).and_then(parse_i64).and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-                if count < behind { (first + 1..=first + count).collect() } else { Vec::new() }
+                if count.saturating_mul(step) < behind { (first + 1..).step_by(step).take(count).collect() } else { Vec::new() }
             }
             Span::Range { last, step, limit } => {
                 let count = match (last, limit) {
@@ -109,7 +109,7 @@ impl KeyGroup {
         answer.bulk(b"find_keys");
         match self.span {
             Span::Range { last, step, limit } => put_kind("range", &[("lastkey", last), ("keystep", step), ("limit", limit)], answer),
-            Span::Counted => put_kind("keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)], answer),
+            Span::Counted { step } => put_kind("keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step as i64)], answer),
             Span::Unknown => put_kind("unknown", &[], answer),
         }
     }
@@ -156,13 +156,13 @@ impl CommandSpec {
         let mut found = Vec::new();
         for group in self.groups() {
             let flags = match self.action {
-                Action::Set if !has(&["get"]) => "OW update",
+                Action::Set if !has(&["get", "ifeq", "ifne", "ifdeq", "ifdne"]) => "OW update",
                 Action::Bitfield if !has(&["set", "incrby"]) => "RO access",
                 Action::Set | Action::Bitfield => "RW access update",
                 _ => group.flags,
             };
             let places = group.places(args);
-            if places.is_empty() && group.span == Span::Counted {
+            if places.is_empty() && matches!(group.span, Span::Counted { .. }) {
                 // The request makes no sense, so none of its words is a key.
                 return Vec::new();
             }

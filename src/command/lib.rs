@@ -23,6 +23,7 @@
 pub mod ahead;
 mod bits;
 mod collection;
+mod compare;
 pub mod db;
 pub mod describe;
 pub mod docs;
@@ -66,6 +67,7 @@ pub mod small;
 mod sort;
 pub mod sorted_sets;
 pub mod stream;
+mod stream_deletes;
 pub mod streams;
 pub mod strings;
 pub mod table;

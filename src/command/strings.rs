@@ -1,5 +1,6 @@
 //! Strings and counters.
 
+use super::compare::Comparison;
 use super::db::{Class, CommandError, Db, Done, NOT_FLOAT, NOT_INTEGER, SYNTAX};
 use super::expiry::{Unit, deadline_of};
 use ringkv_base::limits::VALUE_BYTES_MAX;
@@ -40,7 +41,7 @@ pub(crate) fn get(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     })?
 }
 
-/// What SET and GETEX may say beside key and value.
+/// What SET, MSETEX and GETEX may say beside key and value.
 #[derive(Default)]
 struct Options {
     only_new: bool,
@@ -49,6 +50,8 @@ struct Options {
     keep_ttl: bool,
     persist: bool,
     expires: Option<(Unit, usize)>,
+    /// With the place of the value or digest.
+    comparison: Option<(Comparison, usize)>,
 }
 
 impl Options {
@@ -65,12 +68,18 @@ impl Options {
                     at += 1;
                 }
                 Some(_) => return Err(SYNTAX.into()),
-                None if is_set && args.is(at, "nx") && !options.only_old => options.only_new = true,
-                None if is_set && args.is(at, "xx") && !options.only_new => options.only_old = true,
+                None if is_set && args.is(at, "nx") && !options.only_old && options.comparison.is_none() => options.only_new = true,
+                None if is_set && args.is(at, "xx") && !options.only_new && options.comparison.is_none() => options.only_old = true,
                 None if is_set && args.is(at, "get") => options.get = true,
                 None if is_set && args.is(at, "keepttl") && (!has_time || options.keep_ttl) => options.keep_ttl = true,
                 None if !is_set && args.is(at, "persist") && (!has_time || options.persist) => options.persist = true,
-                None => return Err(SYNTAX.into()),
+                None => {
+                    let is_only = |new: &Comparison| options.comparison.is_none_or(|(old, _)| old == *new);
+                    let is_allowed = is_set && !options.only_new && !options.only_old && at + 1 < args.len();
+                    let comparison = Comparison::at(args, at).filter(|new| is_allowed && is_only(new)).ok_or(SYNTAX)?;
+                    options.comparison = Some((comparison, at + 1));
+                    at += 1;
+                }
             }
             at += 1;
         }
@@ -87,13 +96,21 @@ pub(crate) fn set(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     let deadline_ms = options.deadline(db, args, "set")?;
     check_len(args[2].len())?;
     let key = &args[1];
-    if options.get {
+    if options.get || options.comparison.is_some() {
         let before = db.string(key)?;
-        let is_held = options.only_new && before.is_some() || options.only_old && before.is_none();
+        let before = before.as_ref().map(|(value, _)| &value[..]);
+        let is_held = match options.comparison {
+            Some((comparison, at)) => !comparison.holds(before, &args[at])?,
+            None => options.only_new && before.is_some() || options.only_old && before.is_none(),
+        };
         if !is_held {
             store(db, key, &args[2], &options, deadline_ms)?;
         }
-        out.bulk_or_null(before.as_ref().map(|(value, _)| &value[..]));
+        match (options.get, is_held) {
+            (true, _) => out.bulk_or_null(before),
+            (false, true) => out.null(),
+            (false, false) => out.ok(),
+        }
         return Ok(());
     }
     if (options.only_new || options.only_old) && db.exists(key)? == options.only_new {
@@ -229,6 +246,35 @@ pub(crate) fn msetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
     for (key, value) in pairs {
         db.work(0)?;
         store(db, key, value, &Options::default(), None)?;
+    }
+    out.int(1);
+    Ok(())
+}
+
+pub(crate) fn msetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let count = parse_i64(&args[1]).filter(|count| (1..=i64::from(i32::MAX)).contains(count)).ok_or("ERR invalid numkeys value")?;
+    let end = 2 + 2 * count as usize;
+    if end > args.len() {
+        return Err("ERR wrong number of key-value pairs".into());
+    }
+    let options = Options::parse(args, end, true)?;
+    if options.get || options.comparison.is_some() {
+        return Err(SYNTAX.into());
+    }
+    let (deadline_ms, places) = (options.deadline(db, args, "msetex")?, (2..end).step_by(2));
+    places.clone().try_for_each(|at| check_len(args[at + 1].len()))?;
+    if options.only_new || options.only_old || options.keep_ttl {
+        db.want(places.clone().map(|at| &args[at]))?;
+    }
+    for at in places.clone().filter(|_| options.only_new || options.only_old) {
+        if db.exists(&args[at])? == options.only_new {
+            out.int(0);
+            return Ok(());
+        }
+    }
+    for at in places {
+        db.work(0)?;
+        store(db, &args[at], &args[at + 1], &options, deadline_ms)?;
     }
     out.int(1);
     Ok(())

@@ -6,7 +6,7 @@ pub use facts::{Action, Flag};
 
 use super::db::{Db, Done};
 use super::migrate::{dump_piece::dump_piece, restore_piece::restore_piece};
-use super::{bits, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf};
+use super::{bits, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
 use super::{set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 use facts::Flags;
@@ -311,6 +311,9 @@ pub static TABLE: &[CommandSpec] = &[
     row("decr", 2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::decr)),
     row("decrby", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::decrby)),
     row("del", -2, "write", (1, -1, 1), "keyspace", "RM delete 1 -1 1", ("generic", "1.0.0"), Run(keys::del)).quick(),
+    row("delex", -2, "write fast", (1, 1, 1), "string", "RW delete 1 0 1", ("string", "8.4.0"), Run(compare::delex)),
+    row("delifeq", 3, "write fast", (1, 1, 1), "string", "RM delete 1 0 1", ("string", "9.0.0"), Run(compare::delifeq)),
+    row("digest", 2, "readonly fast", (1, 1, 1), "string", "RO access 1 0 1", ("string", "8.4.0"), Run(compare::digest)),
     row("discard", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction",
         "", ("transactions", "2.0.0"), Own(Server::Discard)).with(Flag::OnClusterPort),
     row("dump", 2, "readonly", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "2.6.0"), Run(dump::dump)),
@@ -428,6 +431,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("move", 3, "write fast", (1, 1, 1), "keyspace", "RW access update 1 0 1", ("generic", "1.0.0"), Between(dump::move_at_once))
         .does(Action::Move),
     row("mset", -3, "write denyoom", (1, -1, 2), "string", "OW update 1 -1 2", ("string", "1.0.1"), Run(strings::mset)),
+    row("msetex", -4, "write denyoom movablekeys", (0, 0, 0), "string", "OW update 1 n 2", ("string", "8.4.0"), Run(strings::msetex)),
     row("msetnx", -3, "write denyoom", (1, -1, 2), "string", "OW insert 1 -1 2", ("string", "1.0.1"), Run(strings::msetnx)),
     row("multi", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction", "", ("transactions", "1.2.0"), Own(Server::Multi)),
     row("object", -2, "", (0, 0, 0), "", "", ("generic", "2.2.3"), Run(keys::object)).with_words(),
@@ -544,10 +548,12 @@ pub static TABLE: &[CommandSpec] = &[
     row("watch", -2, "noscript loading stale fast allow_busy", (1, -1, 1), "transaction",
         "RO 1 -1 1", ("transactions", "2.2.0"), Own(Server::Watch)),
     row("xack", -4, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(groups::xack)),
+    row("xackdel", -6, "write fast", (1, 1, 1), "stream", "RW update delete 1 0 1", ("stream", "8.2.0"), Run(stream_deletes::xackdel)),
     row("xadd", -5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(streams::xadd)),
     row("xautoclaim", -6, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "6.2.0"), Run(groups::xautoclaim)),
     row("xclaim", -6, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(groups::xclaim)),
     row("xdel", -3, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "5.0.0"), Run(streams::xdel)),
+    row("xdelex", -5, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "8.2.0"), Run(stream_deletes::xdelex)),
     row("xgroup", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xgroup)).with_words(),
     row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)).with_words(),
     row("xlen", 2, "readonly fast", (1, 1, 1), "stream", "RO 1 0 1", ("stream", "5.0.0"), Run(streams::xlen)),

@@ -17,6 +17,7 @@ mod bounds;
 mod ends;
 mod extremes;
 mod fields;
+mod newer;
 mod queues;
 mod ranked;
 mod shapes;
