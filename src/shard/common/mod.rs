@@ -30,7 +30,7 @@ use mailbox::{Mail, Mailbox};
 use namespaces::{Namespace, NamespaceTable, TABLE_KEY};
 use node::NodeInfo;
 use plan::StartFailure;
-use ringkv_base::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, INTERVAL_MS_MAX};
+use ringkv_base::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, DISK_WAIT_MS_MAX, INTERVAL_MS_MAX};
 use ringkv_base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Levels;
@@ -122,6 +122,17 @@ impl Common {
     /// The core ends, or its driver does: background work stops.
     pub(crate) fn is_ending(&self) -> bool {
         self.is_closing() || self.io.is_shutting_down()
+    }
+
+    /// Why this core cannot store anything, in words that follow "the disk".
+    pub(crate) fn disk_fault(&self) -> Option<&'static str> {
+        if self.engine.stopped().is_some() {
+            Some("has failed")
+        } else if self.io.disk_wait() >= Duration::from_millis(DISK_WAIT_MS_MAX) {
+            Some("hangs")
+        } else {
+            matches!(self.engine.may_grow(), Err(EngineError::DiskFull)).then_some("is full")
+        }
     }
 
     /// Core 0: the node does not go on, and its process says why.

@@ -160,6 +160,7 @@ impl Partitions {
                 // If it fails, the leader asks for it again.
                 this.copy(&replica).await;
                 replica.state.borrow_mut().chore = None;
+                this.wake(replica.token_range.vnode, &mut replica.state.borrow_mut());
                 drop(turn);
             }));
         }
@@ -212,6 +213,7 @@ impl Partitions {
         }
         if !batch.is_empty() {
             self.store_page(replica, leader, &batch, after).await?;
+            self.work.pages.update(|pages| pages + 1);
         }
         Some((before, next))
     }

@@ -8,7 +8,9 @@ static HELD: Meaning = gauge("partitions", "Partitions of strict namespaces that
 static LEADING: Meaning = gauge("partitions_leading", "Partitions that this node leads.");
 static LEADERLESS: Meaning = gauge("partitions_leaderless", "Partitions of this node that have no leader that it hears.");
 static AWAKE: Meaning = gauge("partitions_awake", "Partitions of this node that have a timer. Idle ones have none.");
+static TERMS: Meaning = gauge("partition_terms", "The sum of the Raft terms of this node's partitions. It rises with each election.");
 static COPIES: Meaning = counter("partition_copies_total", "Times that a replica lacked too much of its log, and copied its partition.");
+static PAGES: Meaning = counter("partition_copy_pages_total", "Pages of partitions that this node has copied and stored.");
 static SWEPT: Meaning = counter("partition_swept_total", "Steps that removed expired fields, or nodes of large collections that are gone.");
 
 impl Partitions {
@@ -16,17 +18,19 @@ impl Partitions {
         if !self.life.is_on.get() {
             return;
         }
-        let (mut held, mut leading, mut leaderless) = (0, 0, 0);
+        let (mut held, mut leading, mut leaderless, mut terms) = (0, 0, 0, 0u64);
         for state in self.replicas.borrow().iter().flatten().map(|replica| replica.state.borrow()) {
             held += u64::from(state.has_data());
+            terms = terms.saturating_add(state.group.term());
             leading += u64::from(state.group.leads());
             leaderless += u64::from(state.group.leader().is_none() && state.group.members().is_voter(self.me));
         }
         let awake = self.work.awake.borrow().len() as u64;
-        for (meaning, count) in [(&HELD, held), (&LEADING, leading), (&LEADERLESS, leaderless), (&AWAKE, awake)] {
+        for (meaning, count) in [(&HELD, held), (&LEADING, leading), (&LEADERLESS, leaderless), (&AWAKE, awake), (&TERMS, terms)] {
             report.count(meaning, &[], count);
         }
         report.count(&COPIES, &[], self.work.copies.get());
+        report.count(&PAGES, &[], self.work.pages.get());
         report.count(&SWEPT, &[], self.work.swept.get());
     }
 

@@ -14,6 +14,7 @@
 //! | `row`, `stored` | the bytes of batches and of a group's state; where cells lie |
 //! | `post`, `question` | letters, heartbeats and leases between cores; what cores ask each other |
 //! | `upkeep`, `tend` | start and stop; elections, changes of members and hand-over |
+//! | `fitness` | whether a core can lead, and when a leader resigns |
 //! | `founding`, `copy` | a new group where none can elect a leader; data for a replica that lacks too much of the log |
 //! | `sweep`, `figures` | removing what large collections leave behind; metrics |
 
@@ -21,6 +22,7 @@ mod absent;
 mod compute;
 mod copy;
 mod figures;
+mod fitness;
 mod founding;
 pub(crate) mod job;
 mod lead;
@@ -45,7 +47,7 @@ use crate::flow::locks::KeyLocks;
 use crate::keyspace::scripting::Scripting;
 use crate::replica::cluster::Cluster;
 use replica::Replica;
-use ringkv_base::time::{Mono, WallMs};
+use ringkv_base::time::WallMs;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::raft::message::NodeId;
@@ -66,6 +68,7 @@ pub(crate) struct Partitions {
     me: NodeId,
     memory_bytes: usize,
     life: Life,
+    health: fitness::Health,
     /// By vnode; empty until there is one.
     replicas: RefCell<Vec<Option<Rc<Replica>>>>,
     work: Work,
@@ -88,8 +91,6 @@ struct Life {
     is_on: Cell<bool>,
     /// The node stops, and hands its groups over.
     is_leaving: Cell<bool>,
-    /// When the engine last refused a write for a reason that lasts.
-    failed_at: Cell<Option<Mono>>,
 }
 
 /// The replicas that something is to be done for. An idle one is in none of these.
@@ -110,8 +111,9 @@ struct Work {
     kept_bytes: Cell<usize>,
     /// Hand-overs that were begun in this tick.
     handed: Cell<usize>,
-    /// Copies that were made, and rows of lists that were swept.
+    /// Copies that were made, their pages that were stored, and rows of lists that were swept.
     copies: Cell<u64>,
+    pages: Cell<u64>,
     swept: Cell<u64>,
 }
 
@@ -132,6 +134,7 @@ impl Partitions {
             me: cluster.map_or(ALONE, |cluster| cluster.me),
             memory_bytes,
             life: Life::default(),
+            health: fitness::Health::default(),
             replicas: RefCell::default(),
             work: Work::default(),
             post: post::Post::new(common.io.now()),

@@ -4,9 +4,10 @@
 //! its heartbeat.
 
 use super::Partitions;
+use super::fitness::Fitness;
 use super::question::{LETTERS, errand};
 use crate::replica::cluster::Cluster;
-use crate::replica::links::At;
+use crate::replica::links::{At, Link};
 use crate::replica::requests::NOBODY;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::record::core_of;
@@ -30,8 +31,7 @@ const MESSAGE_BYTES: usize = 256 * 1024;
 struct Peer {
     /// For how long it has said nothing. Time in which this core stood still does not count.
     quiet: Duration,
-    /// It wants to lead nothing.
-    is_unwilling: bool,
+    fitness: Fitness,
     /// Its node's port for Redis Cluster clients; 0: none.
     port: u16,
     /// Which of its starts it is in; 0: not known.
@@ -44,16 +44,20 @@ pub(crate) struct Post {
     /// By `name_of`.
     peers: RefCell<BTreeMap<u64, Peer>>,
     outboxes: RefCell<BTreeMap<(NodeId, u16), Vec<u8>>>,
-    /// What this core says of itself.
-    pub is_unwilling: Cell<bool>,
     /// A core has fallen silent, is back, or has changed its mind about leading.
     pub has_news: Cell<bool>,
 }
 
 impl Post {
     pub(crate) fn new(now: Mono) -> Post {
-        let (peers, outboxes, is_unwilling, has_news) = Default::default();
-        Post { leases: RefCell::new(Leases::new(now, 0, true)), peers, outboxes, is_unwilling, has_news }
+        let (peers, outboxes, has_news) = Default::default();
+        Post { leases: RefCell::new(Leases::new(now, 0, true)), peers, outboxes, has_news }
+    }
+
+    /// There are other cores, and all are silent.
+    pub(super) fn hears_nobody(&self) -> bool {
+        let peers = self.peers.borrow();
+        !peers.is_empty() && peers.values().all(|peer| peer.quiet >= GRANTED)
     }
 
     /// So much time has passed.
@@ -85,9 +89,14 @@ impl Partitions {
         node == self.me || self.heard(node, vnode, |_| ()).is_some()
     }
 
+    /// What that replica's core says of itself. None: it is silent.
+    pub(super) fn fitness_of(&self, node: NodeId, vnode: u32) -> Option<Fitness> {
+        if node == self.me { Some(self.health.fitness.get()) } else { self.heard(node, vnode, |peer| peer.fitness) }
+    }
+
     /// It is alive, and would lead.
     pub(super) fn is_willing(&self, node: NodeId, vnode: u32) -> bool {
-        if node == self.me { !self.post.is_unwilling.get() } else { self.heard(node, vnode, |peer| !peer.is_unwilling) == Some(true) }
+        self.fitness_of(node, vnode) == Some(Fitness::Well)
     }
 
     /// The port for Redis Cluster clients of a node that is alive and has one.
@@ -98,9 +107,10 @@ impl Partitions {
     /// That port, and whether the node wants to lead nothing.
     pub(super) fn offer_of(&self, node: NodeId) -> Option<(u16, bool)> {
         let (peers, cores) = (self.post.peers.borrow(), name_of(At { node, core: 0 })..=name_of(At { node, core: u16::MAX }));
-        let heard = || peers.range(cores).find(|(_, peer)| peer.quiet < GRANTED).map(|(_, peer)| (peer.port, peer.is_unwilling));
-        if node == self.me { Some((self.node.redis().slots.port(), self.post.is_unwilling.get())) } else { heard() }
+        let heard = || peers.range(cores).find(|(_, peer)| peer.quiet < GRANTED).map(|(_, peer)| (peer.port, peer.fitness));
+        if node == self.me { Some((self.node.redis().slots.port(), self.health.fitness.get())) } else { heard() }
             .filter(|(port, _)| *port != 0)
+            .map(|(port, fitness)| (port, fitness != Fitness::Well))
     }
 
     /// The era of this core's promise to the leader of a vnode.
@@ -131,8 +141,8 @@ impl Partitions {
         let out = outboxes.entry((at.node, at.core)).or_default();
         if out.is_empty() {
             out.extend(errand(LETTERS));
-            let (is_unwilling, port) = (self.post.is_unwilling.get(), self.node.redis().slots.port());
-            [self.me, self.core().into(), is_unwilling.into(), port.into()].into_iter().for_each(|number| put_varint(out, number));
+            let (fitness, port) = (self.health.fitness.get(), self.node.redis().slots.port());
+            [self.me, self.core().into(), fitness as u64, port.into()].into_iter().for_each(|number| put_varint(out, number));
         }
         put_varint(out, vnode.into());
         let start = out.len() + size_of::<u32>();
@@ -176,18 +186,22 @@ impl Partitions {
     /// A message from another core.
     pub(super) fn take_letters(&self, mut reader: Reader<'_>) -> Result<(), Malformed> {
         let from = At { node: reader.varint()?, core: reader.varint()? as u16 };
-        let (is_unwilling, port) = (reader.varint()? != 0, reader.varint()? as u16);
-        if let Some(peer) = self.post.peers.borrow_mut().get_mut(&name_of(from)) {
-            self.post.has_news.update(|has_news| has_news || peer.quiet >= GRANTED || peer.is_unwilling != is_unwilling);
-            *peer = Peer { quiet: Duration::ZERO, is_unwilling, port, start: peer.start };
+        let (fitness, port) = (Fitness::from_number(reader.varint()?), reader.varint()? as u16);
+        // A core that cannot be answered counts as silent, and gets no lease. Otherwise a deaf leader would keep its followers.
+        let is_reached = self.cluster.as_ref().is_some_and(|cluster| link_to(cluster, from).is_some());
+        if is_reached && let Some(peer) = self.post.peers.borrow_mut().get_mut(&name_of(from)) {
+            self.post.has_news.update(|has_news| has_news || peer.quiet >= GRANTED || peer.fitness != fitness);
+            *peer = Peer { quiet: Duration::ZERO, fitness, port, start: peer.start };
         }
         while !reader.is_empty() {
             let (vnode, len) = (reader.varint()?, reader.u32()?);
             match read_envelope(reader.take(len as usize)?)? {
                 Envelope::Ask { ask, .. } => {
                     self.note_start(from, ask.start);
-                    let grant = self.post.leases.borrow_mut().on_ask(self.io.read_clock(), name_of(from), ask);
-                    self.post_letter(from, 0, &Envelope::Grant(grant));
+                    if is_reached {
+                        let grant = self.post.leases.borrow_mut().on_ask(self.io.read_clock(), name_of(from), ask);
+                        self.post_letter(from, 0, &Envelope::Grant(grant));
+                    }
                 }
                 Envelope::Grant(grant) => self.post.leases.borrow_mut().on_grant(self.io.read_clock(), name_of(from), grant),
                 // Both nodes must agree on the cores that have the group, or their leases would not cover it.
@@ -217,11 +231,13 @@ impl Partitions {
     }
 }
 
+fn link_to(cluster: &Rc<Cluster>, at: At) -> Option<Rc<Link>> {
+    if cluster.has_place(at) { cluster.link(at).ok() } else { None }
+}
+
 /// Without a link the letters are lost. Groups repeat what matters.
 fn send(cluster: &Rc<Cluster>, at: At, bytes: &[u8]) {
-    if cluster.has_place(at)
-        && let Ok(link) = cluster.link(at)
-    {
+    if let Some(link) = link_to(cluster, at) {
         cluster.say(&link, NOBODY, cluster.head(cluster.io.now(), None), &Message::Errand { bytes });
     }
 }

@@ -76,6 +76,8 @@ pub(crate) struct State {
     promises: VecDeque<Sealed<Payload>>,
     /// While it leads.
     pub lead: Option<Box<Lead>>,
+    /// The last term in which it led and resigned.
+    pub resigned_term: Option<u64>,
     pub chore: Option<Chore>,
     /// Indexes and sizes of the applied entries that the group keeps for others. Until `held_until`, a replica that copies needs them.
     pub kept: VecDeque<(u64, usize)>,
@@ -114,8 +116,9 @@ impl Replica {
     pub(crate) fn new(token_range: TokenRange, me: NodeId, stored: Stored) -> Result<Rc<Replica>, Corrupt> {
         let group = stored.group(me)?;
         let journal = Journal { logged: stored.entries.len(), entries: stored.entries.into(), ..Journal::default() };
-        let (out, promises, lead, chore, kept, held_until, due, tries) = Default::default();
-        let state = State { group, out, applied: stored.applied, journal, promises, lead, chore, kept, held_until, due, tries };
+        let (out, promises, lead, resigned_term, chore, kept, held_until, due, tries) = Default::default();
+        let state =
+            State { group, out, applied: stored.applied, journal, promises, lead, resigned_term, chore, kept, held_until, due, tries };
         Ok(Rc::new(Replica { token_range, state: RefCell::new(state), changed: Signal::new() }))
     }
 
@@ -224,7 +227,8 @@ impl Partitions {
     pub(super) fn hear(&self, replica: &Rc<Replica>, from: NodeId, generation: Option<Generation>, message: Message<Payload>) {
         let (is_stuck, chore, dropped) = {
             let state = &mut *replica.state.borrow_mut();
-            if state.chore == Some(Chore::Dropping) || state.journal.is_stuck && state.promises.len() >= PROMISES_MAX {
+            let stores_nothing = state.journal.is_stuck || self.health.has_disk_fault();
+            if state.chore == Some(Chore::Dropping) || stores_nothing && state.promises.len() >= PROMISES_MAX {
                 return;
             }
             if let Some(lead) = state.lead.as_mut().filter(|lead| lead.term == message.term) {
@@ -285,7 +289,7 @@ impl Partitions {
         is_free
     }
 
-    /// The leader goes on as after a restart.
+    /// The leader resigns, and goes on as after a restart.
     pub(super) fn step_down(&self, replica: &Rc<Replica>) {
         let stored = {
             let State { group, applied, journal, .. } = &*replica.state.borrow();
@@ -294,8 +298,22 @@ impl Partitions {
         self.drive(replica, |group, out| {
             *group = stored.group(self.me).expect("its own log");
             group.relog(out);
-            group.members().all().filter(|node| *node != self.me).for_each(|node| group.disclaim(node, out));
         });
+        replica.state.borrow_mut().resigned_term = Some(stored.ballot.0);
+        self.tell_resignation(replica);
+    }
+
+    /// Frees the followers from their leases, if this replica has resigned in its current term. As in a hand-over, that need not wait for
+    /// the disk: a leader's term is durable, so it cannot lead in that term again.
+    pub(super) fn tell_resignation(&self, replica: &Replica) {
+        let State { group, resigned_term, .. } = &*replica.state.borrow();
+        if *resigned_term != Some(group.term()) {
+            return;
+        }
+        for node in group.members().all().filter(|node| *node != self.me) {
+            let message = Message { term: group.term(), body: Body::Freed { successor: self.me } };
+            self.send_letter(node, replica.token_range.vnode, &Envelope::Raft { generation: None, message });
+        }
     }
 
     /// The replica goes on with other data, and an empty log. It keeps its term and its vote, and promises nothing until that is durable.

@@ -16,6 +16,7 @@ use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_engine::EngineError;
+use ringkv_io::signal::{Either, either};
 use ringkv_io::within;
 use ringkv_wire::command::Command;
 use std::rc::Rc;
@@ -80,8 +81,12 @@ impl Partitions {
         let turn = self.order.lock(job.vnode.into()).await;
         let may_begin = |state: &State| state.serves() && state.lead.as_ref().is_some_and(|lead| lead.open_bytes() < OPEN_BYTES_MAX);
         self.wait_in_term(replica, term, deadline, may_begin).await?;
-        if let Some(failure) = self.hindrance(job, deadline).await {
-            return Some(Verdict::Failed(failure));
+        let is_deposed = || replica.state.borrow().leads_in(term).is_none();
+        let Either::One(hindrance) = either(self.hindrance(job, deadline), replica.changed.until(is_deposed)).await else { return None };
+        if let Some(failure) = hindrance {
+            // If this leader is about to resign, the next one runs the job.
+            let resigns = self.disk_fault().is_some() && self.can_be_replaced(job.vnode, replica.state.borrow().group.members());
+            return (!resigns).then_some(Verdict::Failed(failure));
         }
         let computed = self.attempt(replica, job, Basis::Leader(term), deadline).await;
         let (has_lease, newest) = {

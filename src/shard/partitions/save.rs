@@ -81,7 +81,9 @@ impl Partitions {
         if let Err(error) = saved {
             self.work.awake.borrow_mut().insert(replica.token_range.vnode);
             if !matches!(error, EngineError::Overloaded) && !self.is_ending() {
-                self.life.failed_at.set(Some(self.io.now()));
+                if !matches!(error, EngineError::DiskFull) {
+                    self.health.refused_at.set(Some(self.io.now()));
+                }
                 self.notice("partitions", || format!("a partition of the strict namespaces cannot store its log: {error}"));
             }
         }

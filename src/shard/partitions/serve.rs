@@ -3,6 +3,7 @@
 //! so it is not sent to a third one.
 
 use super::Partitions;
+use super::fitness::Fitness;
 use super::job::{Identity, Job, key_asked, may_write};
 use super::question::JOB;
 use super::run::Verdict;
@@ -229,7 +230,12 @@ impl Partitions {
         if let Some(cluster) = self.cluster.as_ref().filter(|_| job.reads_anywhere) {
             cluster.detector.borrow().order(self.io.now(), &mut others);
         }
+        others.sort_by_key(|node| self.is_sick(*node, job.vnode));
         others.get(tries.checked_rem(others.len())?).copied()
+    }
+
+    fn is_sick(&self, node: NodeId, vnode: u32) -> bool {
+        self.fitness_of(node, vnode) == Some(Fitness::Sick)
     }
 
     /// Why another try makes no sense.
@@ -259,12 +265,17 @@ impl Partitions {
         };
         let mut question = vec![JOB];
         job.put(&mut question);
-        let falls_silent = async {
-            while self.hears(node, job.vnode) && !self.is_closing() {
+        let is_given_up = async {
+            // A node whose disk hangs may never answer, and may read its links slowly.
+            let is_replaced = || self.is_sick(node, job.vnode) && self.node.leaders().get(job.vnode).leader.is_some_and(|it| it != node);
+            loop {
                 self.io.sleep(LOOK_EVERY).await;
+                if !self.hears(node, job.vnode) || self.is_closing() || is_replaced() {
+                    return;
+                }
             }
         };
-        match either(self.ask(node, job.vnode, &question, deadline), falls_silent).await {
+        match either(self.ask(node, job.vnode, &question, deadline), is_given_up).await {
             Either::One(Ok(answer)) => Verdict::decode(&answer).unwrap_or(Verdict::Lost),
             Either::One(Err(Some(_))) => Verdict::Elsewhere(None),
             Either::One(Err(None)) | Either::Other(()) => Verdict::Lost,

@@ -4,7 +4,8 @@
 //! comes back, and when the topology changes. The first owner of a vnode leads whenever it can, so clients know where to go.
 
 use super::Partitions;
-use super::replica::{Replica, State};
+use super::fitness::Fitness;
+use super::replica::{Chore, Replica, State};
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::raft::leader::Progress;
@@ -64,10 +65,14 @@ impl Partitions {
     fn tend(&self, replica: &Rc<Replica>) -> bool {
         let vnode = replica.token_range.vnode;
         let Some(placement) = self.placement(vnode) else { return false };
-        // A group that has lost its majority for good is founded anew, once nobody leads it.
-        let is_lost = !placement.can_elect(replica.state.borrow().group.members()) && replica.state.borrow().has_data();
+        let state = replica.state.borrow();
+        // A group that has lost its majority for good is founded anew, once nobody leads it. A replica that copies cannot tell: it learns
+        // the members when the copy ends.
+        let is_lost = !placement.can_elect(state.group.members()) && state.has_data() && state.chore != Some(Chore::Copying);
+        let must_resign = state.group.leads() && (is_lost || self.must_resign(vnode, state.group.members()));
+        drop(state);
         match replica.leader() {
-            Some(leader) if leader == self.me && is_lost => self.step_down(replica),
+            Some(_) if must_resign => self.step_down(replica),
             Some(leader) if is_lost || !self.hears(leader, vnode) => _ = self.drive(replica, |group, _| group.on_silent(leader)),
             _ => {}
         }
@@ -124,7 +129,10 @@ impl Partitions {
         let successor = if is_late {
             // A leader that has begun to hand over cannot go on.
             group.followers().filter(|(node, _)| self.hears(*node, vnode)).max_by_key(|(_, has)| *has)
-        } else if self.post.is_unwilling.get() {
+        } else if self.health.fitness.get() == Fitness::Sick && !self.life.is_leaving.get() {
+            // The successor may need a vote that this disk cannot store. `must_resign` decides.
+            None
+        } else if !self.is_willing(self.me, vnode) {
             others().min_by_key(|(node, has)| (*has < group.commit(), rank(*node)))
         } else {
             others().min_by_key(|(node, _)| rank(*node)).filter(|(node, _)| rank(*node) < rank(self.me))
@@ -145,10 +153,15 @@ impl Partitions {
         let vnode = replica.token_range.vnode;
         // A leader that has handed over says so until a newer term answers.
         let is_quiet = tries == 0 || self.drive(replica, |group, out| group.heartbeat(out));
+        self.tell_resignation(replica);
         let state = replica.state.borrow();
         let members = state.group.members().clone();
         if self.life.is_leaving.get() || state.applied.is_restored || !members.agree(|node| self.hears(node, vnode)) {
             return (!is_quiet && tries < NUDGES_IN_VAIN || tries == 0).then_some(NUDGE_AFTER);
+        }
+        if self.health.has_disk_fault() {
+            // It cannot store its own vote. Each try would only raise its term.
+            return Some(NUDGE_AFTER * (1 << tries.min(DOUBLINGS_MAX)));
         }
         let is_holder_alive = state.group.follows().is_some_and(|holder| self.hears(holder, vnode));
         drop(state);
@@ -158,7 +171,7 @@ impl Partitions {
         }
         let is_before = |node: &&NodeId| members.is_voter(**node) && self.is_willing(**node, vnode);
         let order = preference(placement);
-        let before = order.iter().take_while(|node| **node != self.me || self.post.is_unwilling.get()).filter(is_before).count();
+        let before = order.iter().take_while(|node| **node != self.me || !self.is_willing(self.me, vnode)).filter(is_before).count();
         if tries == 0 && !members.is_alone(self.me) {
             // A successor that was named needs a moment, and so do the promises that others gave to a silent leader.
             return Some(Duration::from_millis(CAMPAIGN_MS / 3 + CAMPAIGN_MS * before as u64));

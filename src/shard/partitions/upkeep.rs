@@ -25,8 +25,6 @@ const READ_AT_ONCE: usize = 32;
 const STARTS_KEY: &[u8] = b"starts";
 /// Starts are counted from the seconds since then on, so that they also rise where the number of cores has changed.
 const YEAR_2020_S: u64 = 1_577_836_800;
-/// A core that could not store something leads nothing for so long.
-const FAILED_FOR: Duration = Duration::from_secs(2);
 
 impl Partitions {
     fn vnodes(&self) -> impl Iterator<Item = u32> + use<> {
@@ -78,12 +76,12 @@ impl Partitions {
         drop(self.io.spawn(Class::Background, self.clone().keep_sweeping()));
         drop(self.io.spawn(Class::Background, self.clone().keep_forgetting()));
         let (mut epoch, mut beat_at, mut last) = (None, Mono::default(), self.io.now());
-        while !self.is_ending() && self.engine.stopped().is_none() {
+        while !self.is_ending() {
             let now = self.io.now();
             self.post.pass(now.since(std::mem::replace(&mut last, now)).min(4 * TICK));
             self.trusted_ms().into_iter().for_each(|now_ms| self.engine.reclaim_until(now_ms));
             let is_new = epoch.replace(self.epoch()) != Some(self.epoch());
-            let is_news = self.mind() || is_new;
+            let is_news = self.check_fitness() || is_new;
             if is_news || now >= beat_at {
                 self.beat();
                 beat_at = now.plus(BEAT_EVERY);
@@ -122,13 +120,6 @@ impl Partitions {
         Ok(())
     }
 
-    /// Looks whether this core should lead. True: that has changed.
-    fn mind(&self) -> bool {
-        let has_failed = self.life.failed_at.get().is_some_and(|at| self.io.now().since(at) < FAILED_FOR);
-        let is_unwilling = self.life.is_leaving.get() || has_failed || self.clock_trouble().is_some();
-        self.post.is_unwilling.replace(is_unwilling) != is_unwilling
-    }
-
     /// The time, once this node has compared its clock with the others'. A wrong clock must not drop values that other replicas keep.
     fn trusted_ms(&self) -> Option<WallMs> {
         self.cluster.as_ref().filter(|cluster| cluster.knows_clocks()).map(|cluster| cluster.now_ms())
@@ -145,7 +136,7 @@ impl Partitions {
             return true;
         }
         if !self.life.is_leaving.replace(true) {
-            self.mind();
+            self.check_fitness();
             self.beat();
         }
         let mut is_done = true;
