@@ -176,6 +176,7 @@ async fn fetch(replica: &Replica, from: NodeId, data: &Path) -> Result<Option<(E
                 buf.copy_from_slice(bytes);
                 io.write(file, *at, buf, false).await?;
                 *at += bytes.len() as u64;
+                replica.setup.host.note_copied();
             }
             Part::End(applied, members) => return sync_folders(io, data).await.map(|()| Some((applied, members))),
         }

@@ -51,6 +51,9 @@ pub trait Host {
 
     /// Takes the replica's figures, and the bytes of memory that it uses.
     fn publish(&self, report: Report, memory_bytes: usize);
+
+    /// The replica has stored a part of a copy, so a move that waits for it makes progress.
+    fn note_copied(&self) {}
 }
 
 /// Bugs that the simulator plants, to check its checker. They come only from `Io::planted`, so a serving node has none.

@@ -125,6 +125,10 @@ impl Host for DatabasesThread {
         self.node.cluster.iter().for_each(|cluster| (cluster.warn)(sentence));
     }
 
+    fn note_copied(&self) {
+        self.bridge.copied_at.store(host::mono().0, Ordering::Relaxed);
+    }
+
     fn publish(&self, report: Report, memory_bytes: usize) {
         self.node.registry.publish_databases(report);
         if self.is_memory_borrowed {

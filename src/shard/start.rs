@@ -473,9 +473,9 @@ fn spawn_errands(shard: &Rc<Shard>) {
     drop(shard.common.io.spawn(Class::Foreground, shard.partitions.clone().keep_running()));
     if let Some(cluster) = &shard.cluster {
         let weak = Rc::downgrade(&shard.partitions);
-        let _ = cluster.may_flip.set(Box::new(move |vnodes| {
-            let partitions = weak.upgrade();
-            Box::pin(async move { if let Some(partitions) = partitions { partitions.moved(vnodes).await } else { Vec::new() } })
+        let _ = cluster.find_unmoved.set(Box::new(move |vnodes| match weak.upgrade() {
+            Some(partitions) => Box::pin(async move { partitions.unmoved(vnodes).await }),
+            None => Box::pin(async { vnodes.into_iter().map(|vnode| replica::progress::Unmoved { vnode, has_leader: false }).collect() }),
         }));
         let weak = Rc::downgrade(shard);
         let _ = cluster.on_errand.set(Box::new(move |ticket, head, bytes| {
@@ -486,6 +486,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
                         shard.cluster.iter().for_each(|cluster| replica::users::give(cluster, &ticket, hash))
                     }
                     Ok(Errand::Partitions { bytes }) => shard.partitions.on_errand(ticket, head, bytes),
+                    Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| cluster.tell_progress(&ticket)),
                     _ => shard.merging.on_errand(ticket, head, bytes),
                 }
             }

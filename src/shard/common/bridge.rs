@@ -8,7 +8,7 @@ use ringkv_io::wakers::Wakers;
 use ringkv_io::{Io, Parcel, SocketAddr};
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -62,6 +62,8 @@ pub struct DatabasesBridge {
     pub wakers: Wakers,
     /// Memory that the databases take from the caches of the cores.
     pub borrowed_bytes: AtomicUsize,
+    /// When the databases last stored a part of a copy, as `Mono`; 0: never.
+    pub copied_at: AtomicU64,
     /// For `shard::adopt`: cores that hold data of databases, and how often a core has ended a step.
     pub(crate) adopting: AtomicUsize,
     pub(crate) adoption_steps: AtomicUsize,
@@ -69,8 +71,8 @@ pub struct DatabasesBridge {
 
 impl Default for DatabasesBridge {
     fn default() -> DatabasesBridge {
-        let (directory, deliveries, is_stopping, borrowed_bytes, adopting, adoption_steps) = Default::default();
-        DatabasesBridge { directory, deliveries, is_stopping, wakers: Wakers::new(1), borrowed_bytes, adopting, adoption_steps }
+        let (directory, deliveries, is_stopping, borrowed_bytes, copied_at, adopting, adoption_steps) = Default::default();
+        DatabasesBridge { directory, deliveries, is_stopping, wakers: Wakers::new(1), borrowed_bytes, copied_at, adopting, adoption_steps }
     }
 }
 

@@ -19,6 +19,8 @@ pub(crate) enum Errand<'a> {
     FetchUsers { hash: u64 },
     /// About the partitions of strict namespaces: see `shard::partitions`.
     Partitions { bytes: &'a [u8] },
+    /// Tell when this core last copied data for a move, and what is wrong with its disk (`replica::stalls`). An older program refuses.
+    Progress,
 }
 
 impl Errand<'_> {
@@ -28,6 +30,7 @@ impl Errand<'_> {
             Errand::Users { table } => [&[3], table].concat(),
             Errand::FetchUsers { hash } => [&[5][..], &hash.to_le_bytes()].concat(),
             Errand::Partitions { bytes } => [&[4], bytes].concat(),
+            Errand::Progress => vec![6],
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
                 put_bytes(&mut out, key);
@@ -47,6 +50,7 @@ impl Errand<'_> {
             3 => Errand::Users { table: reader.rest() },
             4 => Errand::Partitions { bytes: reader.rest() },
             5 => Errand::FetchUsers { hash: reader.u64()? },
+            6 => Errand::Progress,
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

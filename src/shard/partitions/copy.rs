@@ -214,6 +214,10 @@ impl Partitions {
         if !batch.is_empty() {
             self.store_page(replica, leader, &batch, after).await?;
             self.work.pages.update(|pages| pages + 1);
+            // Only a first copy is progress. A replica that cannot keep up with the writes copies again and again.
+            if let Some(cluster) = self.cluster.as_ref().filter(|_| self.is_newcomer(replica)) {
+                cluster.moves.progress.note_copied(self.io.now());
+            }
         }
         Some((before, next))
     }

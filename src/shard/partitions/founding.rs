@@ -8,6 +8,7 @@ use super::row::is_replicated;
 use super::save::apply;
 use super::stored::Applied;
 use super::tend::preference;
+use crate::replica::progress::Unmoved;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
@@ -153,20 +154,21 @@ impl Partitions {
         replicas.iter().for_each(|replica| replica.state.borrow_mut().chore = None);
     }
 
-    /// Of these moving vnodes, those whose groups have the members that they are on their way to. Only they may change hands.
-    pub(crate) async fn moved(&self, mut vnodes: Vec<u32>) -> Vec<u32> {
-        if self.life.is_on.get() || self.namespaces().has_strict() {
-            let nodes = self.nodes();
-            let seats: BTreeMap<_, _> =
-                nodes.iter().copied().zip(all(nodes.iter().map(|node| self.seats_of(*node)).collect()).await).collect();
-            vnodes.retain(|vnode| {
-                let Some(placement) = self.placement(*vnode) else { return false };
-                let is_settled =
-                    |node| matches!(seats.get(&node), Some(Some(seats)) if seats[*vnode as usize].settled_epoch >= placement.since);
-                // A newcomer says so itself, since it may have lost its disk.
-                nodes.iter().copied().any(is_settled) && placement.newcomers().all(is_settled)
-            });
+    /// Of these moving vnodes, those whose groups lack the members that they are on their way to. They may not change hands yet.
+    pub(crate) async fn unmoved(&self, vnodes: Vec<u32>) -> Vec<Unmoved> {
+        if !self.life.is_on.get() && !self.namespaces().has_strict() {
+            return Vec::new();
         }
-        vnodes
+        let nodes = self.nodes();
+        let seats: BTreeMap<_, _> = nodes.iter().copied().zip(all(nodes.iter().map(|node| self.seats_of(*node)).collect()).await).collect();
+        let seat = |node, vnode: u32| seats.get(&node)?.as_ref().map(|seats| seats[vnode as usize]);
+        let has_moved = |vnode| {
+            let Some(placement) = self.placement(vnode) else { return false };
+            let is_settled = |node| seat(node, vnode).is_some_and(|seat| seat.settled_epoch >= placement.since);
+            // A newcomer says so itself, since it may have lost its disk.
+            nodes.iter().copied().any(is_settled) && placement.newcomers().all(is_settled)
+        };
+        let has_leader = |vnode| nodes.iter().any(|node| seat(*node, vnode).is_some_and(|seat| seat.is_ready));
+        vnodes.into_iter().filter(|vnode| !has_moved(*vnode)).map(|vnode| Unmoved { vnode, has_leader: has_leader(vnode) }).collect()
     }
 }

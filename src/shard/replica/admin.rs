@@ -66,6 +66,7 @@ impl Cluster {
             Words::Status => {
                 let status = words::status(&topology, RF_DEFAULT, self.me, |node| self.is_alive(node));
                 let mut notes = self.clock_troubles(self.io.now(), self.io.wall_ms());
+                notes.extend(self.moves.progress.describe(self.io.now()).filter(|_| topology.moving().len() > 0));
                 notes.extend(
                     NodeTls::current().map(|tls| format!("the certificate of node {} ends on {}", self.me, date(tls.credentials.ends_s))),
                 );

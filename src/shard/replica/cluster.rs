@@ -6,6 +6,7 @@
 use super::forgetting::Forgetting;
 use super::hints::Handoff;
 use super::links::{At, Links, Notices};
+use super::progress::Unmoved;
 use super::reach::Reach;
 use super::requests::Requests;
 use super::takeovers::Moves;
@@ -39,8 +40,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 type ErrandHook = Box<dyn Fn(Ticket, Head, &[u8])>;
-/// Of moving vnodes, gives those that may change hands.
-type FlipHook = Box<dyn Fn(Vec<u32>) -> Pin<Box<dyn Future<Output = Vec<u32>>>>>;
+/// Of moving vnodes, gives those that may not change hands yet.
+type FlipHook = Box<dyn Fn(Vec<u32>) -> Pin<Box<dyn Future<Output = Vec<Unmoved>>>>>;
 
 /// See the module.
 pub(crate) struct Cluster {
@@ -67,7 +68,7 @@ pub(crate) struct Cluster {
     /// Answers what other nodes ask in `Message::Errand`.
     pub on_errand: OnceCell<ErrandHook>,
     /// The partitions of strict namespaces move before their vnodes do.
-    pub may_flip: OnceCell<FlipHook>,
+    pub find_unmoved: OnceCell<FlipHook>,
     pub detector: RefCell<Detector>,
     /// A peer knows of an epoch that this core has not: it is to be got.
     pub wants_topology: Cell<u64>,
@@ -135,7 +136,7 @@ impl Cluster {
             late: plan.late.clone(),
             bridge: plan.bridge.clone(),
             on_errand: OnceCell::new(),
-            may_flip: OnceCell::new(),
+            find_unmoved: OnceCell::new(),
             detector: RefCell::new(Detector::new(seed)),
             wants_topology: Cell::new(0),
             asked_topology: Cell::default(),

@@ -7,8 +7,10 @@
 use super::cluster::Cluster;
 use super::decisions::store_register;
 use super::links::At;
+use super::progress::Unmoved;
 use super::repair::Comparison;
 use super::replicate::refusal_of;
+use super::stalls;
 use super::takeovers::{CHASES_MAX, OwnedVnode, place_of};
 use crate::common::ticket::Ticket;
 use crate::flow::receipt::Receipt;
@@ -242,6 +244,9 @@ async fn join(cluster: &Rc<Cluster>, part: Part, peer: u64, namespace: Namespace
             cluster.repair.trees.note_filled(namespace, part.of.vnode, cells);
         }
     }
+    if whole {
+        cluster.moves.progress.note_copied(cluster.io.now());
+    }
     cluster.moves.with(part, |take| if whole { take.joined(peer, namespace) } else { take.failed(peer, namespace) });
     whole
 }
@@ -286,11 +291,12 @@ fn have_databases_moved(cluster: &Cluster, topology: &Topology) -> bool {
     has_moved
 }
 
-/// The steward's work.
+/// The steward's work. Every node watches for stalls.
 async fn keep_flipping(cluster: &Rc<Cluster>) {
     let mut flipped = cluster.io.now();
     while lives(cluster) {
         cluster.io.sleep(FLIP_EVERY).await;
+        stalls::watch(cluster);
         let topology = cluster.topology();
         if topology.moving().len() == 0 || steward(&topology, |node| cluster.is_alive(node)) != Some(cluster.me) {
             continue;
@@ -298,10 +304,9 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
         let taken = ask_taken(cluster, &topology).await;
         let mut moves = ready(&topology, &taken);
         moves.retain(|of| of.vnode != databases::VNODE || have_databases_moved(cluster, &topology));
-        if let Some(may_flip) = cluster.may_flip.get().filter(|_| !moves.is_empty()) {
-            let moved: BTreeSet<u32> = may_flip(moves.iter().map(|of| of.vnode).collect()).await.into_iter().collect();
-            moves.retain(|of| moved.contains(&of.vnode));
-        }
+        let unmoved = cluster.unmoved_partitions(moves.iter().map(|of| of.vnode).collect()).await;
+        let unmoved: BTreeSet<u32> = unmoved.iter().map(|partition| partition.vnode).collect();
+        moves.retain(|of| !unmoved.contains(&of.vnode));
         let waits = moves.len() < topology.moving().len() && cluster.io.now().since(flipped) < FLIP_WAIT;
         if moves.is_empty() || waits {
             continue;
@@ -453,7 +458,7 @@ pub(crate) fn is_under_way(topology: &Topology, of: &Move) -> bool {
 }
 
 /// What each node has taken over, by its own word.
-async fn ask_taken(cluster: &Rc<Cluster>, topology: &Topology) -> BTreeMap<u64, BTreeSet<Part>> {
+pub(super) async fn ask_taken(cluster: &Rc<Cluster>, topology: &Topology) -> BTreeMap<u64, BTreeSet<Part>> {
     let nodes: BTreeSet<u64> = topology.moving().flat_map(|vnode| all_takers(topology, vnode)).collect();
     let mut taken: BTreeMap<u64, BTreeSet<Part>> = BTreeMap::new();
     for node in nodes.into_iter().filter(|node| cluster.is_alive(*node)) {
@@ -490,6 +495,14 @@ impl Cluster {
         *self.moves.takes.borrow_mut() = takes.collect();
         self.moves.to_tidy.set(true);
         self.moves.chased();
+    }
+
+    /// Of these moving vnodes, those whose strict partitions have not moved yet.
+    pub(super) async fn unmoved_partitions(&self, vnodes: Vec<u32>) -> Vec<Unmoved> {
+        match self.find_unmoved.get() {
+            Some(find) if !vnodes.is_empty() => find(vnodes).await,
+            _ => Vec::new(),
+        }
     }
 
     /// A question of a move.

@@ -260,6 +260,9 @@ impl Cluster {
         let refused = store(&self.engine, &self.repair.trees, scope, copies, judge).await?;
         add(&self.repair.received, copies.len().saturating_sub(refused as usize));
         add(&self.repair.refused, refused as usize);
+        if refused == 0 && self.moves.is_joining(scope.vnode, rf) {
+            self.moves.progress.note_copied(self.io.now());
+        }
         Ok(refused)
     }
 

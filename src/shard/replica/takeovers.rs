@@ -1,5 +1,6 @@
 //! The vnodes that a core takes over, and what it has promised of the next topology. `moves` carries them on.
 
+use super::progress::Progress;
 use ringkv_base::record::NamespaceId;
 use ringkv_cluster::decide::{Accepted, Acceptor, Register};
 use ringkv_cluster::forget::Marks;
@@ -22,6 +23,7 @@ pub(crate) struct Moves {
     pub(super) chase: Cell<Option<(u64, u32)>>,
     /// What this core has of vnodes that are none of the node's is to be looked for.
     pub(super) to_tidy: Cell<bool>,
+    pub progress: Progress,
 }
 
 impl Moves {
