@@ -294,7 +294,7 @@ pub(super) struct Run {
     /// Where a bug is planted there is none, but for one of gossip's own, and nodes know of each other by their links: with gossip an old
     /// epoch hardly lives long enough to do harm, and what nodes keep for each other arrives too soon.
     pub(super) air: Option<Air>,
-    /// What gossip told the operator of any node.
+    /// What gossip and the cores told the operator of any node.
     pub(super) said: Arc<Mutex<Vec<String>>>,
     pub(super) shared: Rc<Shared>,
     pub(super) outcome: Outcome,
@@ -538,6 +538,7 @@ impl Run {
         }
         let ready = ready.clone();
         let registry = self.air.is_some().then(|| Arc::new(MemberRegistry::new(Box::new(|| {}))));
+        let said = self.said.clone();
         let cluster = ClusterPlan {
             node: id,
             founding: self.founding.clone(),
@@ -546,7 +547,7 @@ impl Run {
             key: key(),
             boot: self.prng.next_u64(),
             registry,
-            warn: Box::new(|_| {}),
+            warn: Box::new(move |line| said.lock().unwrap_or_else(PoisonError::into_inner).push(format!("node {id}: {line}"))),
             taken: Arc::default(),
             forget: ForgetTimes { lag_ms: self.pace.lag_ms, pause: FORGET_PAUSE, dwell: self.pace.dwell },
             late: Some(self.late.clone()),

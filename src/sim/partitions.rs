@@ -5,6 +5,12 @@
 
 #[cfg(test)]
 pub(super) mod deadly_tests;
+#[cfg(test)]
+mod directed;
+#[cfg(test)]
+mod move_tests;
+#[cfg(test)]
+mod sick_tests;
 
 use super::cluster::{self, COMPARED, FaultSet, Run, VNODES, address};
 use super::cluster_run::few_switches;

@@ -1,0 +1,174 @@
+//! A cluster for directed tests of strict namespaces: no fault happens unless the test causes it.
+
+use crate::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, VNODES, address};
+use crate::conflicts::{make, until_true};
+use crate::final_look::Quiet;
+use ringkv_base::limits::RF_DEFAULT;
+use ringkv_base::record::{NamespaceId, token_of, vnode_of};
+use ringkv_base::time::Mono;
+use ringkv_client::{Answer, ClientError, Data};
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::topology::Topology;
+use ringkv_io::sim::{Faults, MachineId};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io};
+use ringkv_wire::command::{Command, Level, LevelsAsked};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const NAMESPACE: NamespaceId = 2;
+
+pub(super) struct Directed {
+    pub run: Run,
+    /// The machine of the clients, and its core.
+    clients: MachineId,
+    io: Io,
+}
+
+/// A client that increments one key again and again.
+#[derive(Default)]
+pub(super) struct Counter {
+    pub key: String,
+    pub acknowledged: Cell<i64>,
+    pub errors: RefCell<Vec<String>>,
+    answered_at: Cell<Mono>,
+    longest_gap: Cell<Duration>,
+    pub is_stopped: Cell<bool>,
+}
+
+impl Counter {
+    /// The longest time without an acknowledged write.
+    pub(super) fn longest_gap(&self, now: Mono) -> Duration {
+        self.longest_gap.get().max(now.since(self.answered_at.get()))
+    }
+}
+
+/// A key of each vnode, in their order.
+pub(super) fn keys() -> Vec<String> {
+    let key_of = |vnode| (0..).map(|number| format!("k{number}")).find(|key| vnode_of(token_of(key.as_bytes()), VNODES) == vnode);
+    (0..VNODES).filter_map(key_of).collect()
+}
+
+async fn call(quiet: &mut Quiet, words: &[String]) -> Result<Data, String> {
+    let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+    match quiet.ask(NAMESPACE, Command::NamespaceCall { words: words.into() }).await? {
+        Ok(Answer::Called(called)) => called.data().map_err(|error: ClientError| error.to_string()),
+        Ok(other) => Err(format!("{other:?}")),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+impl Directed {
+    /// At least five machines, of which the first `founders` run a cluster with a strict namespace.
+    pub(super) fn new(founders: usize, cores: u16) -> Directed {
+        Directed::with_bug(founders, cores, None)
+    }
+
+    pub(super) fn with_bug(founders: usize, cores: u16, planted: Option<Planted>) -> Directed {
+        // With `moves`, a seed draws spare machines.
+        let faults =
+            FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: true };
+        let setups = (1..50).map(|seed| Setup { seed, cores: Some(cores), planted, commands: 0, faults });
+        let mut run = setups.map(|setup| Run::new(&setup)).find(|run| run.nodes.len() >= 5).expect("a seed with five machines");
+        run.founding = Topology::found(CLUSTER, VNODES, run.specs[..founders].to_vec()).unwrap();
+        run.air = None;
+        run.late.is_over.store(true, Ordering::Relaxed);
+        (0..founders).for_each(|node| run.start(node));
+        let first = address(run.nodes[0].machine);
+        let create = move |io| async move { until_true(&io, async || make(&io, first, "strict", RF_DEFAULT).await).await };
+        run.converse("making a namespace", create).unwrap();
+        run.world.run_for(COMPARED);
+        let clients = run.world.add_machine(Faults::default());
+        let io = run.world.spawn_core(clients, 0, &Wakers::new(1));
+        let cluster = Directed { run, clients, io };
+        cluster.await_that("all partitions have leaders", |it| it.total("partitions_leading") == u64::from(VNODES));
+        cluster
+    }
+
+    pub(super) fn machine(&self, node: usize) -> MachineId {
+        self.run.nodes[node].machine
+    }
+
+    pub(super) fn pass(&self, seconds: u64) {
+        self.run.world.run_for(Duration::from_secs(seconds));
+    }
+
+    /// A figure, summed over all nodes.
+    pub(super) fn total(&self, figure: &str) -> u64 {
+        (0..self.run.nodes.len()).map(|node| self.run.figure(node, figure)).sum()
+    }
+
+    pub(super) fn await_that(&self, what: &str, holds: impl Fn(&Directed) -> bool) {
+        let until = self.run.world.now().plus(Duration::from_secs(30));
+        while !holds(self) {
+            assert!(self.run.world.now() < until, "in vain waited until {what}");
+            self.run.world.run_for(Duration::from_millis(20));
+        }
+    }
+
+    /// Kills a node's process.
+    pub(super) fn kill(&mut self, node: usize) {
+        self.run.world.kill(self.machine(node));
+        self.run.nodes[node].life = None;
+        self.run.world.run_for(Duration::from_millis(1));
+    }
+
+    /// Runs a conversation with a node to its end.
+    fn talk<T: 'static>(&self, node: usize, talk: impl AsyncFnOnce(&mut Quiet) -> Result<T, String> + 'static) -> Result<T, String> {
+        let (io, node) = (self.io.clone(), address(self.machine(node)));
+        let task = self.io.spawn(Class::Foreground, async move { talk(&mut Quiet::open(io, node).await?).await });
+        self.run.world.wake(self.clients, 0);
+        self.run.world.run_until(Duration::from_secs(60), || task.is_done());
+        task.take_result().expect("a node answers in time")
+    }
+
+    /// One command. `read`: its level; none is the namespace's.
+    pub(super) fn call(&self, node: usize, read: Option<Level>, words: &[&str]) -> Result<Data, String> {
+        let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+        self.talk(node, async move |quiet| {
+            quiet.set_levels(LevelsAsked { read, write: None });
+            call(quiet, &words).await
+        })
+    }
+
+    /// The answer to `ringkv cluster WORDS`.
+    pub(super) fn order(&self, node: usize, words: &str) -> String {
+        let words = words.to_owned();
+        let said = self.talk(node, async move |quiet| match quiet.ask(0, Command::Cluster { words: &words }).await? {
+            Ok(Answer::Text(text)) => Ok(text),
+            other => Err(format!("{other:?}")),
+        });
+        said.unwrap()
+    }
+
+    /// Starts a client at a node. It pauses between two writes.
+    pub(super) fn count(&self, node: usize, key: String, pause: Duration) -> Rc<Counter> {
+        let counter = Rc::new(Counter { key, answered_at: self.run.world.now().into(), ..Counter::default() });
+        let (io, node, ours) = (self.io.clone(), address(self.machine(node)), counter.clone());
+        drop(self.io.spawn(Class::Foreground, async move {
+            let mut quiet = Quiet::open(io.clone(), node).await.unwrap();
+            while !ours.is_stopped.get() {
+                match call(&mut quiet, &["incr".to_owned(), ours.key.clone()]).await {
+                    // Any other number shows a write that was lost, or ran twice.
+                    Ok(Data::Number(number)) if number == ours.acknowledged.get() + 1 => {
+                        ours.acknowledged.set(number);
+                        ours.longest_gap.set(ours.longest_gap(io.now()));
+                        ours.answered_at.set(io.now());
+                    }
+                    other => ours.errors.borrow_mut().push(format!("{other:?}")),
+                }
+                io.sleep(pause).await;
+            }
+        }));
+        self.run.world.wake(self.clients, 0);
+        counter
+    }
+}
+
+impl Drop for Directed {
+    fn drop(&mut self) {
+        self.run.world.end();
+    }
+}
