@@ -67,6 +67,7 @@ impl Cluster {
                 let status = words::status(&topology, RF_DEFAULT, self.me, |node| self.is_alive(node));
                 let mut notes = self.clock_troubles(self.io.now(), self.io.wall_ms());
                 notes.extend(self.node.health().minority());
+                notes.extend(self.moves.progress.describe(self.io.now()).filter(|_| topology.moving().len() > 0));
                 notes.extend(
                     NodeTls::current().map(|tls| format!("the certificate of node {} ends on {}", self.me, date(tls.credentials.ends_s))),
                 );
