@@ -39,11 +39,10 @@ pub fn report(shard: &Shard) -> Report {
     for database in shard.redis.databases.all().filter(|database| database.has(Space::Keys)) {
         let number = database.number.get().to_string();
         report.count(&stats::REDIS_DATABASES, &[("database", &number)], 1);
-        report.count(
-            &stats::REDIS_KEYS,
-            &[("database", &number)],
-            shard.redis.shared.counts.size(database.volume, shard.common.io.wall_ms()).keys,
-        );
+        let counts = &shard.redis.shared.counts;
+        if counts.has_estimate(database.volume) {
+            report.count(&stats::REDIS_KEYS, &[("database", &number)], counts.size(database.volume, shard.common.io.wall_ms()).keys);
+        }
     }
     for row in shard.common.namespaces().rows() {
         let keys = shard.census.keys(row.id);

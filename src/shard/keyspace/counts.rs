@@ -9,6 +9,9 @@
 //! error is one in the root of the entries: 0.25 % where one large database has the 200,000 of a core with much memory, 0.5 % with the
 //! 50,000 of a small one (one standard deviation).
 //!
+//! The first count after a start goes on until the sample is whole or has to give way. No size is told before that, so a start or a new
+//! leader does not turn an exact count into an estimate.
+//!
 //! All writes to keys come by `wrote` when they are committed. What changes a database in another way says so: `emptied` and `forget`.
 
 use super::places::PLACES;
@@ -18,8 +21,10 @@ use ringkv_base::map::{Map, Seeded};
 use ringkv_base::record::SLOT_BITS;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{New, Write};
+use ringkv_io::Io;
 use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 /// Entries of a core with little memory, and with much. A table of a power of two is full with seven eighths of that.
 const ENTRIES_MIN: usize = (1 << 16) / 8 * 7;
@@ -35,6 +40,8 @@ const PURGED_AT_ONCE: usize = 16 * 1024;
 const PURGE_EVERY_MS: u64 = 1_000;
 /// Of `entries_max`, so much must be free for bounds to rise.
 const FREE_PART: usize = 4;
+/// A client waits at most this long for a count. A working disk takes a fraction of a second.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How many keys a database has, how many of them expire, and in how many milliseconds on average.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,12 +73,26 @@ struct Sample {
     purged_ms: WallMs,
     /// While a page is read from the bound on: what changes there meanwhile.
     meanwhile: Option<Vec<Change>>,
+    /// It has not given way since it began with no keys.
+    is_new: bool,
+    /// The last page could not be read.
+    has_failed: bool,
 }
 
 impl Sample {
     fn new(seed: u64) -> Sample {
         let deadlines = Map::with_hasher(Seeded(seed));
-        Sample { bound: 0, deadlines, expires: 0, deadline_sum: 0, due_ms: WallMs::MAX, purged_ms: 0, meanwhile: None }
+        Sample {
+            bound: 0,
+            deadlines,
+            expires: 0,
+            deadline_sum: 0,
+            due_ms: WallMs::MAX,
+            purged_ms: 0,
+            meanwhile: None,
+            is_new: true,
+            has_failed: false,
+        }
     }
 
     fn len(&self) -> usize {
@@ -80,6 +101,10 @@ impl Sample {
 
     fn is_whole(&self) -> bool {
         self.bound == PLACES
+    }
+
+    fn is_in_first_count(&self) -> bool {
+        self.is_new && !self.is_whole()
     }
 
     fn change(&mut self, (hash, deadline): Change) {
@@ -138,6 +163,7 @@ impl Sample {
     fn lower(&mut self) {
         self.bound -= self.bound.div_ceil(8);
         self.meanwhile = None;
+        self.is_new = false;
         let bound = self.bound;
         self.retain(|hash, _| hash >> SLOT_BITS < bound);
     }
@@ -145,6 +171,8 @@ impl Sample {
     fn clear(&mut self, bound: u64) {
         self.retain(|_, _| false);
         (self.bound, self.meanwhile) = (bound, None);
+        self.is_new = true;
+        self.has_failed = false;
     }
 
     /// The size of the whole database.
@@ -164,6 +192,10 @@ pub(crate) struct Counts {
     /// A bound may rise; a bound has risen.
     pub has_room: Signal,
     pub risen: Signal,
+    /// Whether `keep_counting` runs. It does not on the cores of a cluster.
+    pub is_kept: Cell<bool>,
+    /// A client has asked for a size that is not known yet.
+    pub is_awaited: Cell<bool>,
 }
 
 impl Counts {
@@ -179,6 +211,8 @@ impl Counts {
             entries_max,
             has_room: Signal::default(),
             risen: Signal::default(),
+            is_kept: Cell::new(false),
+            is_awaited: Cell::new(false),
         }
     }
 
@@ -255,6 +289,10 @@ impl Counts {
 
     /// The database whose bound is to rise: the one that knows least.
     fn next_to_rise(&self, samples: &[Sample]) -> Option<u8> {
+        let first = (0..DATABASES).filter(|number| samples[usize::from(*number)].is_in_first_count());
+        if let Some(least) = first.min_by_key(|number| (samples[usize::from(*number)].has_failed, samples[usize::from(*number)].len())) {
+            return Some(least);
+        }
         let least = (0..DATABASES).filter(|number| !samples[usize::from(*number)].is_whole());
         let least = least.min_by_key(|number| samples[usize::from(*number)].len())?;
         let held: usize = samples.iter().map(Sample::len).sum();
@@ -300,6 +338,7 @@ impl Counts {
             let below = |change: &Change| change.0 >> SLOT_BITS < end;
             keys.chain(meanwhile).filter(below).for_each(|change| sample.change(change));
             sample.bound = end;
+            sample.has_failed = false;
         }
         self.bound_entries(&mut samples, now_ms);
         self.set_filter(database, &samples);
@@ -309,8 +348,11 @@ impl Counts {
     /// The page could not be read.
     pub(crate) fn give_up(&self, database: u8) {
         let mut samples = self.samples.borrow_mut();
-        samples[usize::from(database)].meanwhile = None;
+        let sample = &mut samples[usize::from(database)];
+        sample.meanwhile = None;
+        sample.has_failed = true;
         self.set_filter(database, &samples);
+        self.risen.raise();
     }
 
     /// The database whose bound is to rise now.
@@ -320,10 +362,27 @@ impl Counts {
         self.next_to_rise(&samples)
     }
 
+    /// Whether the size is as good as the manual promises.
     pub(crate) fn is_known(&self, database: u8) -> bool {
         let samples = self.samples.borrow();
         let sample = &samples[usize::from(database)];
-        sample.is_whole() || sample.len() >= KNOWN.min(self.share(&samples) / 2)
+        sample.is_whole() || !sample.is_new && sample.len() >= KNOWN.min(self.share(&samples) / 2)
+    }
+
+    /// Whether any page was read. If not, there is not even an estimate.
+    pub(crate) fn has_estimate(&self, database: u8) -> bool {
+        self.samples.borrow()[usize::from(database)].bound > 0
+    }
+
+    /// Waits until the sizes of these databases are known. It gives up if the disk fails or hangs.
+    pub(crate) async fn wait_for(&self, io: &Io, databases: impl Iterator<Item = u8> + Clone) {
+        let has_failed = |database| self.samples.borrow()[usize::from(database)].has_failed;
+        let is_over = || databases.clone().all(|database| self.is_known(database) || has_failed(database));
+        if self.is_kept.get() && !is_over() {
+            self.is_awaited.set(true);
+            self.has_room.raise();
+            io.within(PATIENCE, self.risen.until(is_over)).await;
+        }
     }
 
     pub(crate) fn size(&self, database: u8, now_ms: WallMs) -> Size {
@@ -427,6 +486,20 @@ mod tests {
             world.write(10, 0);
             world.check("one");
         }
+    }
+
+    #[test]
+    fn after_a_start_a_size_is_known_only_once_it_is_as_exact_as_it_was() {
+        let mut world = World::new(1);
+        let step = u64::MAX / FEW as u64;
+        world.keys = (1..FEW as u64).map(|at| (at * step, 0)).collect();
+        world.counts.forget(0);
+        world.counts.begin(0);
+        world.counts.end(0, PLACES / 8 * 7, world.keys.clone().into_iter(), world.now_ms);
+        assert!(world.counts.has_estimate(0) && !world.counts.is_known(0));
+        world.rise(0);
+        assert!(world.counts.is_known(0));
+        assert_eq!(world.counts.size(0, world.now_ms).keys, FEW as u64 - 1);
     }
 
     #[test]

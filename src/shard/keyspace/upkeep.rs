@@ -25,6 +25,7 @@ pub(crate) fn begin(databases: &Rc<Databases>) {
     let io = &databases.shared.common.io;
     drop(io.spawn(Class::Background, keep_sweeping(databases.clone())));
     drop(io.spawn(Class::Background, allow_changes(databases.clone())));
+    databases.shared.counts.is_kept.set(true);
     drop(io.spawn(Class::Background, keep_counting(databases.clone())));
     drop(io.spawn(Class::Background, keep_ranking(databases.clone())));
     for database in databases.all() {
@@ -71,10 +72,16 @@ async fn keep_counting(databases: Rc<Databases>) {
     while !common.is_ending() {
         let database = counts.next(common.io.wall_ms()).and_then(|volume| databases.volume(volume));
         let is_read = match database {
+            // A busy core leaves the background little time, so a count that a client waits for takes turns with the clients.
+            Some(database) if counts.is_awaited.get() => {
+                let database = database.clone();
+                common.io.spawn(Class::Foreground, async move { count_page(&database).await.is_ok() }).await
+            }
             Some(database) => count_page(database).await.is_ok(),
             None => false,
         };
         if !is_read {
+            counts.is_awaited.set(false);
             // A disk that fails is told by those who ask for data.
             race(common.io.sleep(LOOK_EVERY), counts.has_room.wait()).await;
         }

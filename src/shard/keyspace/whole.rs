@@ -15,7 +15,6 @@ use ringkv_command::scan::{PAGE_KEYS, SCANNED_BYTES_MAX, ScanOptions, answer as 
 use ringkv_engine::EngineError;
 use ringkv_engine::format::wal::VoidRecord;
 use ringkv_engine::store_scan::Head;
-use ringkv_io::signal::race;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,8 +25,6 @@ const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 const EMPTIED_KEYS_MAX: usize = 4096;
 /// The same for the bytes that they take, which are free at once where it is made void.
 const EMPTIED_BYTES_MAX: usize = 16 << 20;
-/// While too little is known of a size, as right after a start, an answer waits for so long at most.
-const PATIENCE: Duration = Duration::from_millis(500);
 
 impl Database {
     /// Keys from a token on, and where the next ones begin.
@@ -125,13 +122,11 @@ impl Database {
         Ok(None)
     }
 
-    /// How many keys it has.
-    pub(crate) async fn size(&self) -> Size {
+    /// How many keys it has. None: the disk has not given any of them to count.
+    pub(crate) async fn size(&self) -> Option<Size> {
         let counts = &self.shared.counts;
-        if !counts.is_known(self.volume) {
-            race(self.io().sleep(PATIENCE), counts.risen.until(|| counts.is_known(self.volume))).await;
-        }
-        counts.size(self.volume, self.io().wall_ms())
+        counts.wait_for(self.io(), [self.volume].into_iter()).await;
+        counts.has_estimate(self.volume).then(|| counts.size(self.volume, self.io().wall_ms()))
     }
 
     /// Removes all keys, for whoever has the database alone.

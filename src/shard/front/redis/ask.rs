@@ -1,7 +1,7 @@
 //! What the cores of a node ask each other, and how they answer.
 
 use super::Redis;
-use super::count::good_facts;
+use super::count::{core_facts, good_facts};
 use super::functions::{change_functions, tell_functions};
 use super::operate::{answer_operator, hear_operator};
 use super::serve::serve_all_waiters;
@@ -89,7 +89,7 @@ impl Redis {
             Question::Configure(pairs) => told.text = change_settings(self, &pairs).await,
             Question::KeepSettings => told.text = keep_settings(self).await?,
             Question::ResetStats => self.reset_stats(),
-            Question::Facts => told.facts.push(good_facts(self).await),
+            Question::Facts { needs_sizes } => told.facts.push(if needs_sizes { good_facts(self).await } else { core_facts(self) }),
             Question::Flush => {
                 for database in self.databases.all() {
                     let alone = database.turns.take().await;

@@ -45,8 +45,7 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
 
 /// The same once the sizes of its databases are known well.
 pub(super) async fn good_facts(redis: &Redis) -> Facts {
-    for database in redis.databases.all() {
-        database.size().await;
-    }
+    let volumes: Vec<u8> = redis.databases.all().map(|database| database.volume).collect();
+    redis.databases.shared.counts.wait_for(&redis.common.io, volumes.iter().copied()).await;
     core_facts(redis)
 }

@@ -105,7 +105,10 @@ pub(crate) enum Question {
     /// Answered once all mail before it was read.
     Nothing,
     /// Your figures.
-    Facts,
+    Facts {
+        /// The answer waits until the sizes of the databases are known.
+        needs_sizes: bool,
+    },
     /// Change settings on all cores. Only core 0 is asked.
     Configure(Arc<Pairs>),
     /// Keep what clients have changed of them. Only core 0 is asked.
@@ -144,7 +147,7 @@ impl Question {
     fn bytes(&self) -> usize {
         match self {
             Question::Nothing
-            | Question::Facts
+            | Question::Facts { .. }
             | Question::Flush
             | Question::KeepSettings
             | Question::ResetStats

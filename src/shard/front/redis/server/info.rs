@@ -70,8 +70,11 @@ pub(in crate::front::redis) fn info_text(redis: &Redis, sections: Args<'_>, othe
 /// The same once all have answered.
 pub(in crate::front::redis) async fn ask_info(redis: &Redis, sections: Args<'_>) -> String {
     let others: Vec<usize> = redis.common.other_cores().collect();
-    let ticket = redis.ask(&others, &Question::Facts);
-    good_facts(redis).await;
+    let needs_sizes = is_wanted(sections, "Keyspace");
+    let ticket = redis.ask(&others, &Question::Facts { needs_sizes });
+    if needs_sizes {
+        good_facts(redis).await;
+    }
     let told = redis.answers(ticket).await;
     info_text(redis, sections, &told.facts)
 }

@@ -197,7 +197,14 @@ async fn node_memory(executor: &mut Executor, args: Args<'_>) -> Result<Done, Se
     let bytes = |word: &str| word.strip_prefix("tot-mem=").and_then(|text| text.parse::<u64>().ok());
     let clients = String::from_utf8_lossy(&lines).split_whitespace().filter_map(bytes).sum();
     let keys = if args.is(1, "stats") {
-        redis.ask_cores(Question::Facts).await?.facts.iter().flat_map(|facts| &facts.sizes).map(|size| size.keys).sum()
+        redis
+            .ask_cores(Question::Facts { needs_sizes: true })
+            .await?
+            .facts
+            .iter()
+            .flat_map(|facts| &facts.sizes)
+            .map(|size| size.keys)
+            .sum()
     } else {
         0
     };

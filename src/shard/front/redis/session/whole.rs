@@ -19,10 +19,10 @@ pub(super) async fn whole(executor: &mut Executor, what: Server, args: Args<'_>)
             Err(CommandError::Reply(text)) => executor.output.answer().error(&text),
             Err(CommandError::Retry) => {}
         },
-        Server::Dbsize => {
-            let size = database.size().await;
-            executor.output.answer().int(size.keys as i64);
-        }
+        Server::Dbsize => match database.size().await {
+            Some(size) => executor.output.answer().int(size.keys as i64),
+            None => executor.output.answer().error("MISCONF the keys cannot be counted, because reads of the disk fail or hang"),
+        },
         Server::Randomkey => {
             let key = database.random_key().await?;
             executor.output.answer().bulk_or_null(key.as_deref());
