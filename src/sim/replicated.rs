@@ -10,6 +10,8 @@ mod machines;
 mod newcomer;
 #[cfg(test)]
 mod refusal_tests;
+#[cfg(test)]
+mod relay_tests;
 
 use super::seeds::{self, Kind, Outcome, Summary, Switch};
 use clients::History;

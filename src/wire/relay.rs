@@ -5,11 +5,13 @@
 //! ```
 //!
 //! A node *relays* a client to the leader in *rounds*. It sends one frame with what the client has said, and gets `Reply` frames up to an
-//! `End`. Only then does the next round begin. So at most one round is in doubt when the leader is lost.
+//! `End`. Only then does the next round begin. So at most one round is in doubt when the leader is lost. If answers are to reach the client
+//! before the `End`, a `Mark` follows them. It says where another leader can go on.
 
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::DATABASES;
+use ringkv_base::time::WallMs;
 
 const HEADER_BYTES: usize = 12;
 /// The largest entry of the log fits, and so does the largest call.
@@ -92,9 +94,12 @@ impl Purpose {
                 put_varint(out, client.round);
                 out.extend_from_slice(&client.patience_ms.to_le_bytes());
                 put_bytes(out, client.address.as_bytes());
-                put_flags(out, &[client.is_repeated, client.password.is_some()]);
+                put_flags(out, &[client.is_repeated, client.password.is_some(), client.reads_marks, client.wait.is_some()]);
                 out.extend(client.password.iter().flatten());
                 client.state.put(out);
+                if let Some(wait) = &client.wait {
+                    wait.put(out);
+                }
             }
         }
     }
@@ -108,7 +113,7 @@ impl Purpose {
             3 => {
                 let (id, round, patience_ms) = (reader.u128()?, reader.varint()?, reader.u32()?);
                 let address = String::from_utf8_lossy(reader.bytes()?).into_owned();
-                let [is_repeated, has_password] = read_flags(&mut reader)?;
+                let [is_repeated, has_password, reads_marks, has_wait] = read_flags(&mut reader)?;
                 let password = has_password.then(|| reader.array()).transpose()?;
                 Purpose::Client(Introduction {
                     id,
@@ -118,6 +123,8 @@ impl Purpose {
                     address,
                     password,
                     state: SessionState::read(&mut reader)?,
+                    reads_marks,
+                    wait: has_wait.then(|| Wait::read(&mut reader)).transpose()?,
                 })
             }
             _ => return Err(Malformed("an unknown purpose")),
@@ -177,6 +184,48 @@ pub struct Introduction {
     pub password: Option<[u8; 32]>,
     /// Before that round.
     pub state: SessionState,
+    /// The node understands `Reply::Mark`. An older program does not.
+    pub reads_marks: bool,
+    /// A request of that round was waiting at an earlier leader.
+    pub wait: Option<Wait>,
+}
+
+/// A request that waits, as another leader has to take it up.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Wait {
+    /// How many requests of its round come before it.
+    pub request: u64,
+    /// The time until it times out. None: it never does.
+    pub left_ms: Option<u64>,
+    /// The words that run in its place, as those of an XREAD with ids for `$`. Empty: it runs as it came.
+    pub words: Vec<Vec<u8>>,
+}
+
+impl Wait {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.request);
+        put_varint(out, self.left_ms.map_or(0, |ms| ms.saturating_add(1)));
+        put_varint(out, self.words.len() as u64);
+        self.words.iter().for_each(|word| put_bytes(out, word));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Wait, Malformed> {
+        let (request, left_ms) = (reader.varint()?, reader.varint()?.checked_sub(1));
+        let words = (0..reader.varint()?).map(|_| reader.bytes().map(<[u8]>::to_vec)).collect::<Result<_, _>>()?;
+        Ok(Wait { request, left_ms, words })
+    }
+}
+
+/// A place between two requests of a round. The requests before it are committed, and all their answers came before the mark.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mark {
+    /// The last `unfinished` bytes that the client has sent come behind it.
+    pub unfinished: u64,
+    pub state: SessionState,
+    /// The leader's clock. No request behind the mark was answered before this time.
+    pub at_ms: WallMs,
+    /// Set if the next request waits.
+    pub wait: Option<Wait>,
 }
 
 /// The state of a Redis connection between two commands, as far as another leader needs it.
@@ -231,6 +280,8 @@ pub enum Reply<'a> {
     Bye,
     /// The client has said SHUTDOWN, which means the node that it is connected to.
     ShutDown,
+    /// Only for a node that `reads_marks`.
+    Mark(Mark),
 }
 
 impl Reply<'_> {
@@ -249,6 +300,14 @@ impl Reply<'_> {
             }
             Reply::Bye => out.push(4),
             Reply::ShutDown => out.push(5),
+            Reply::Mark(Mark { unfinished, state, at_ms, wait }) => {
+                [6, *unfinished, *at_ms].into_iter().for_each(|number| put_varint(out, number));
+                put_flags(out, &[wait.is_some()]);
+                state.put(out);
+                if let Some(wait) = wait {
+                    wait.put(out);
+                }
+            }
         }
     }
 
@@ -261,6 +320,11 @@ impl Reply<'_> {
             3 => Reply::End { unfinished: reader.varint()?, state: SessionState::read(&mut reader)? },
             4 => Reply::Bye,
             5 => Reply::ShutDown,
+            6 => {
+                let (unfinished, at_ms, [has_wait]) = (reader.varint()?, reader.varint()?, read_flags(&mut reader)?);
+                let state = SessionState::read(&mut reader)?;
+                Reply::Mark(Mark { unfinished, state, at_ms, wait: has_wait.then(|| Wait::read(&mut reader)).transpose()? })
+            }
             _ => return Err(Malformed("an unknown reply")),
         })
     }
@@ -302,13 +366,16 @@ mod tests {
     #[test]
     fn messages_keep_their_bytes() {
         let state = SessionState { database: 3, is_known: true, names: [b"a".to_vec(), Vec::new(), Vec::new()], ..SessionState::default() };
-        let replies: [(Reply<'_>, &[u8]); 6] = [
+        let wait = Some(Wait { request: 2, left_ms: Some(0), words: vec![b"x".to_vec()] });
+        let mark = Mark { unfinished: 9, state: state.clone(), at_ms: 8, wait: wait.clone() };
+        let replies: [(Reply<'_>, &[u8]); 7] = [
             (Reply::Welcome { term: 7, kept: 5 }, b"\x00\x07\x05"),
             (Reply::Answers(b"+OK"), b"\x01+OK"),
             (Reply::Waits, b"\x02"),
             (Reply::End { unfinished: 9, state: state.clone() }, b"\x03\x09\x03\x02\x01a\x00\x00\x00"),
             (Reply::Bye, b"\x04"),
             (Reply::ShutDown, b"\x05"),
+            (Reply::Mark(mark), b"\x06\x09\x08\x01\x03\x02\x01a\x00\x00\x00\x02\x01\x01\x01x"),
         ];
         for (reply, bytes) in replies {
             assert_eq!((&body(|out| reply.put(out))[..], Reply::read(bytes)), (bytes, Ok(reply)));
@@ -324,6 +391,8 @@ mod tests {
             address: "127.0.0.1:7".into(),
             password: Some([7; 32]),
             state,
+            reads_marks: true,
+            wait,
         };
         for purpose in [Purpose::Letters, Purpose::Copy, Purpose::Status, Purpose::Client(client)] {
             assert_eq!(Purpose::read(&body(|out| purpose.put(out))), Ok(purpose));

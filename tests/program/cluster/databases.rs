@@ -7,6 +7,7 @@ use crate::common::{Node, becomes, run};
 use ringkv::client::Data;
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
+use std::io::Write;
 
 /// Sends commands over a new connection until they are answered so. A busy machine may have an election at any time, which ends the
 /// connections at the leader, so they must do no harm twice.
@@ -47,8 +48,11 @@ fn leader(cluster: &Cluster) -> usize {
 /// Kills the leader under clients of the other nodes. The error says what one of them has noticed.
 fn fail_over(cluster: &mut Cluster, round: u32) -> Result<(), String> {
     let killed = leader(cluster);
-    let [mut client, mut worker, mut watcher, mut listener] =
-        [1, 2, 1, 2].map(|by| Typed::connect(cluster.node((killed + by) % NODES).redis));
+    let [mut client, mut worker, mut watcher, mut listener, mut uploader] =
+        [1, 2, 1, 2, 1].map(|by| Typed::connect(cluster.node((killed + by) % NODES).redis));
+    // This request takes several rounds, and its last byte comes after the failover.
+    let large = format!("*3\r\n$6\r\nappend\r\n$6\r\nlarge{round}\r\n$600001\r\n{}", "v".repeat(600_000));
+    uploader.reader.get_mut().write_all(large.as_bytes()).map_err(|error| error.to_string())?;
     let script = client.try_ask(&format!("script load \"return redis.call('incr', 'count{round}')\""));
     let count = format!("evalsha {script} 0");
     let mut got = ["select 3", "client setname ada", &count].map(|line| client.try_ask(line)).to_vec();
@@ -57,9 +61,9 @@ fn fail_over(cluster: &mut Cluster, round: u32) -> Result<(), String> {
     cluster.kill(killed);
     got.extend([&count, "client getname", &format!("rpush jobs{round} job")].map(|line| client.try_ask(line)));
     got.extend(["multi", "set key 1", "exec"].map(|line| watcher.try_ask(line)));
-    got.extend([listener.try_ask("ping"), popped.join().expect("the worker")]);
+    got.extend([listener.try_ask("ping"), popped.join().expect("the worker"), uploader.try_ask("v")]);
     cluster.restart(killed);
-    let wanted = format!("+OK,+OK,:1,+OK,+OK,[subscribe news :1],:2,ada,:1,+OK,+QUEUED,*-1,,[jobs{round} job]");
+    let wanted = format!("+OK,+OK,:1,+OK,+OK,[subscribe news :1],:2,ada,:1,+OK,+QUEUED,*-1,,[jobs{round} job],:600001");
     if got.join(",") == wanted { Ok(()) } else { Err(got.join(",")) }
 }
 

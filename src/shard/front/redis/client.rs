@@ -19,7 +19,7 @@ use ringkv_base::time::Mono;
 use ringkv_command::table::CommandSpec;
 use ringkv_io::SocketAddr;
 use ringkv_io::signal::{Signal, race};
-use ringkv_wire::relay::{Reply, SessionState, put_frame};
+use ringkv_wire::relay::{Reply, SessionState, Wait, put_frame};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
@@ -458,10 +458,22 @@ impl Client {
 impl Client {
     /// Sends a message to the relaying node, after all earlier answers.
     pub(crate) fn tell_node(self: &Rc<Client>, reply: &Reply<'_>) {
+        self.tell_node_after(Receipt::FULFILLED, reply);
+    }
+
+    fn tell_node_after(self: &Rc<Client>, receipt: Receipt, reply: &Reply<'_>) {
         if self.relayed.is_some() {
             let mut frame = Vec::new();
             put_frame(&mut frame, |out| reply.put(out));
-            self.send(Receipt::FULFILLED, &mut frame);
+            self.send(receipt, &mut frame);
+        }
+    }
+
+    /// Sends a mark before the running request, once the receipt is fulfilled. All earlier answers must have been given, and no others.
+    pub(crate) fn mark(self: &Rc<Client>, receipt: Receipt, wait: Option<Wait>) {
+        let Some(relayed) = &self.relayed else { return };
+        if let Some(mark) = relayed.mark(|| self.state(), self.clients.common.io.wall_ms(), wait) {
+            self.tell_node_after(receipt, &Reply::Mark(mark));
         }
     }
 

@@ -45,7 +45,8 @@ pub(crate) async fn serve(
     let client = Rc::new(Client::new(about.clone(), conn.clone(), &shard.redis.clients));
     let password = shard.common.node.redis().password_hash();
     let state = client.state();
-    let mut upstream = Upstream::new(gateway, Introduction { address: address.to_string(), password, state, ..Introduction::default() });
+    let introduction = Introduction { address: address.to_string(), password, state, ..Introduction::default() };
+    let mut upstream = Upstream::new(gateway, introduction).with_budget(&shard.common.admit.queued);
     let ended = match upstream.connect().await {
         Ok(()) => relay(shard, &client, &socket, &mut upstream, &mut said).await,
         refused => refused,
@@ -97,10 +98,10 @@ async fn relay(shard: &Shard, client: &Rc<Client>, socket: &Socket, upstream: &m
             Either::One(None) => has_ended = true,
             Either::Other(event) => {
                 waits = event == Event::Waits || waits && event == Event::Answers;
+                client.give(Receipt::FULFILLED, &mut answers);
                 match event {
-                    Event::Answers => client.give(Receipt::FULFILLED, &mut answers),
                     Event::End if upstream.given_back().is_some() => return Ok(()),
-                    Event::Waits | Event::End => {}
+                    Event::Answers | Event::Waits | Event::End => {}
                     Event::ShutDown => drop(nudge(std::process::id(), Nudge::Terminate)),
                     Event::Bye => return Ok(()),
                     Event::Lost => {

@@ -5,6 +5,8 @@
 //! runs only the other requests. Each client has one note, which the next one replaces.
 //!
 //! A note can also say that the round is in doubt: a command has written and is not through, or the answers are too long to keep.
+//!
+//! Reads and waits are not logged. The client's node remembers them instead, from the *marks* that follow answers within a round.
 
 use crate::keyspace::places::NOTES;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
@@ -12,7 +14,7 @@ use ringkv_base::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::record::token_of;
 use ringkv_base::time::WallMs;
 use ringkv_engine::{Engine, EngineError, KeyRef};
-use ringkv_wire::relay::{Introduction, Reply, SessionState, put_frame};
+use ringkv_wire::relay::{Introduction, Mark, Reply, SessionState, Wait, put_frame};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -65,6 +67,8 @@ struct Round {
     given: usize,
     /// Requests, bytes of answers and state at the last write. None: in doubt.
     noted: Option<(u64, usize, SessionState)>,
+    /// Bytes of input from the running request on. None: another leader could not go on from there.
+    unfinished: Option<usize>,
 }
 
 impl Round {
@@ -99,13 +103,17 @@ pub(crate) struct Relayed {
     round: RefCell<Round>,
     /// Its note is stored at the end of this turn.
     is_due: Cell<bool>,
+    reads_marks: bool,
+    /// Its node was told that the running request waits.
+    pub has_waited: Cell<bool>,
 }
 
 impl Relayed {
     /// `requests` of its first round are through already.
     pub(crate) fn new(client: &Introduction, requests: u64) -> Relayed {
         let round = RefCell::new(Round { number: client.round, requests, ..Round::default() });
-        Relayed { id: client.id.to_le_bytes(), password: client.password, round, is_due: Cell::new(false) }
+        let (is_due, has_waited) = Default::default();
+        Relayed { id: client.id.to_le_bytes(), password: client.password, round, is_due, reads_marks: client.reads_marks, has_waited }
     }
 
     /// The next round has come, so the node has all answers of the last one.
@@ -117,6 +125,22 @@ impl Relayed {
     /// So many more requests are through.
     pub(crate) fn ran(&self, requests: usize) {
         self.round.borrow_mut().requests += requests as u64;
+    }
+
+    /// How many requests of the round are through.
+    pub(crate) fn requests(&self) -> u64 {
+        self.round.borrow().requests
+    }
+
+    /// Sets the place of the next marks: before the last `unfinished` bytes of input. None: there are no marks for now.
+    pub(crate) fn place_marks(&self, unfinished: Option<usize>) {
+        self.round.borrow_mut().unfinished = unfinished.filter(|_| self.reads_marks);
+    }
+
+    /// A mark before the running request, if there may be one.
+    pub(crate) fn mark(&self, state: impl FnOnce() -> SessionState, at_ms: WallMs, wait: Option<Wait>) -> Option<Mark> {
+        let unfinished = self.round.borrow().unfinished? as u64;
+        Some(Mark { unfinished, state: state(), at_ms, wait })
     }
 
     /// Takes answers that are given out, and returns their frames.

@@ -183,6 +183,10 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<Database>, waiter: &Waiter)
         Some((_, answer)) => put_back(database, waiter, &answer).await?,
         None => {
             waiter.empty_at.set(changes.get());
+            if waiter.is_in_line.get() {
+                // Nothing was taken, so the next leader may run the command again.
+                waiter.client.note_answers(0, &[]);
+            }
             return Ok(false);
         }
     }

@@ -65,7 +65,6 @@ use rounds::Rounds;
 use scripting::yield_between_scripts;
 use slots::Slots;
 use std::fmt::Display;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -168,7 +167,7 @@ impl Session {
                     if bundled > 0 {
                         prefetched = prefetched + 1 - bundled;
                         self.client.take_turns(bundled).await;
-                        if let Some(end) = self.executor.output.end_or_give().await {
+                        if let Some(end) = self.end_or_give(rounds.as_deref(), reader).await {
                             return end;
                         }
                         continue;
@@ -179,10 +178,9 @@ impl Session {
                 match again.as_ref().map_or_else(|| reader.next_request(), |again| Ok(Some(again.words.args()))) {
                     Ok(Some(args)) => {
                         reservation = None;
-                        if rounds.is_some() {
-                            self.handle_relayed(args).await
-                        } else {
-                            small(self.handle(args)).await
+                        match rounds.as_deref_mut() {
+                            Some(rounds) => self.handle_relayed(rounds, args).await,
+                            None => small(self.handle(args)).await,
                         }
                         let Behind { bytes, .. } = std::mem::take(&mut self.blocking.behind);
                         if !bytes.is_empty() {
@@ -193,9 +191,13 @@ impl Session {
                     Ok(None) => break,
                     Err(error) => return self.refuse_protocol(socket, error.0).await,
                 }
-                if let Some(end) = self.executor.output.end_or_give().await {
+                if let Some(end) = self.end_or_give(rounds.as_deref(), reader).await {
                     return end;
                 }
+            }
+            if let Some(rounds) = &rounds {
+                // The end of the round follows these answers.
+                rounds.relayed.place_marks(None);
             }
             if self.refuses_native(reader.rest()) {
                 return End::Done;
@@ -216,36 +218,24 @@ impl Session {
         }
     }
 
+    /// Called after a request or a bundle. See `Output::end_or_give`.
+    #[inline]
+    async fn end_or_give(&mut self, rounds: Option<&Rounds>, reader: &RequestReader) -> Option<End> {
+        if let Some(rounds) = rounds {
+            self.place_marks(rounds, reader);
+            if rounds.relayed.has_waited.take() && !reader.rest().is_empty() && self.executor.output.end.is_none() {
+                Box::pin(self.tell_end_of_wait()).await;
+            }
+        }
+        self.executor.output.end_or_give().await
+    }
+
     /// Answers a request that is not valid RESP. The session ends, because it cannot find the start of the next request.
     async fn refuse_protocol(&mut self, socket: &Socket, why: impl Display) -> End {
         self.answer().error(&format!("ERR Protocol error: {why}"));
         self.executor.output.give();
         listen_on(&self.redis.common.io, socket).await;
         End::Done
-    }
-
-    /// `handle` for a relayed client. A write must be noted for the next leader in the same turn: with its answer, or as in doubt.
-    async fn handle_relayed(&mut self, args: Args<'_>) {
-        let (redis, client) = (self.redis.clone(), self.client.clone());
-        let mut has_written = false;
-        {
-            let mut handled = pin!(self.handle(args));
-            poll_fn(|context| {
-                let before = redis.common.engine.last();
-                let polled = handled.as_mut().poll(context);
-                // A blocked command notes its own answer when it is served.
-                if redis.common.engine.last() != before && !(polled.is_pending() && client.is_served.get()) {
-                    has_written = true;
-                    client.note_doubt();
-                }
-                polled
-            })
-            .await;
-        }
-        client.is_served.set(false);
-        if self.blocking.again.is_none() && self.executor.output.end.is_none() {
-            self.executor.output.note_requests(1, has_written);
-        }
     }
 
     /// Runs the next pipelined commands concurrently, for a client whose keys are in a namespace.
@@ -261,7 +251,11 @@ impl Session {
 
     async fn receive(&mut self, socket: &Socket, rounds: Option<&mut Rounds>, reader: &mut RequestReader) -> Result<(), End> {
         let bytes = match rounds {
-            Some(rounds) => rounds.next_round(&mut self.executor, &mut self.transaction, reader).await?,
+            Some(rounds) => {
+                let bytes = rounds.next_round(&mut self.executor, &mut self.transaction, reader).await?;
+                self.place_marks(rounds, reader);
+                bytes
+            }
             None => {
                 let chunk = self.redis.common.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
                 reader.feed(&chunk);
@@ -551,6 +545,7 @@ impl Session {
             Server::Client if matches!(row.action, Action::ClientList | Action::ClientKill | Action::ClientUnblock) => {
                 return far::clients(&mut self.executor, args).await;
             }
+            Server::Wait | Server::Waitaof => return self.blocking.wait_for_copies(&mut self.executor, args).await,
             _ if operate::operate(&mut self.executor, what, row, args).await? => {}
             _ => {
                 let at = self.executor.output.bytes.len();

@@ -1,7 +1,8 @@
-//! Blocking commands (BLPOP and the like, XREAD and XREADGROUP with BLOCK), and waiting for the end of CLIENT PAUSE.
+//! Blocking commands (BLPOP and the like, XREAD and XREADGROUP with BLOCK), WAIT, and waiting for the end of CLIENT PAUSE.
 
 use super::executor::{Carried, Executor, SessionError, Steps};
 use super::output::End;
+use super::rounds::Waiting;
 use super::transaction::Transaction;
 use crate::common::Common;
 use crate::common::conn::Conn;
@@ -9,18 +10,22 @@ use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
 use crate::front::redis::put_back::{can_go_back, put_back};
 use crate::front::redis::serve::serve_ready;
+use crate::front::redis::server::alone::Copies;
 use crate::front::redis::wait::{Waiter, wishes_of};
 use crate::keyspace::program::{Step, Work};
 use crate::keyspace::run::{is_nothing, storage_error};
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::Mono;
+use ringkv_command::db::CommandError;
 use ringkv_command::streams;
 use ringkv_command::table::{Command, CommandSpec, How, Server};
-use ringkv_io::signal::race;
+use ringkv_io::signal::{Either, either, race};
+use ringkv_io::within;
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::relay::Reply;
 use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
 use std::cell::{Cell, RefCell};
+use std::pin::pin;
 use std::time::Duration;
 
 /// At most this much input is buffered while a command blocks. The rest stays in the socket.
@@ -30,7 +35,9 @@ const WAITED_KEYS_MAX: usize = 32_768;
 /// Timeouts are capped at this, so that the clock cannot overflow.
 const SECONDS_MAX: f64 = 1e9;
 /// The deadline of a wait without a timeout.
-const FOREVER: Mono = Mono(u64::MAX);
+pub(super) const FOREVER: Mono = Mono(u64::MAX);
+/// How often WAIT looks for replicas beyond the majority.
+const COPIES_EVERY: Duration = Duration::from_millis(1);
 
 /// Parses the timeout of a blocking command.
 pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
@@ -73,7 +80,7 @@ pub(super) struct Blocking {
     pub behind: Behind,
     /// The command that runs next, before any further request.
     pub again: Option<Restart>,
-    /// Set if the running command was restarted. It blocks no longer than until then.
+    /// Set if the running command was restarted, here or by a new leader. It blocks no longer than until then.
     pub resumed: Option<Mono>,
 }
 
@@ -135,10 +142,13 @@ impl Blocking {
         let waiter = Waiter::new(client.clone(), row, run, asked, wishes);
         client.unblocked.set(None);
         client.conn.begin_request();
+        let until = self.end_of_wait(redis.common.io.now(), seconds).min(executor.deadline.unwrap_or(FOREVER));
+        let waiting = Waiting { until, words: args.is(0, "xread").then(|| words.args()) };
         match popped {
             Some((receipt, answer)) => waiter.give(receipt, answer),
             None => {
                 client.tell_node(&Reply::Waits);
+                waiting.mark(executor);
                 redis.waiters.add(database.volume, &waiter);
             }
         }
@@ -146,8 +156,7 @@ impl Blocking {
             lines.these_changed(&waiter);
             serve_ready(&redis, &database);
         }
-        let until = self.end_of_wait(redis.common.io.now(), seconds);
-        let end = self.wait(executor, &waiter, until).await;
+        let end = self.wait(executor, &waiter, waiting).await;
         redis.waiters.remove(database.volume, &waiter);
         client.asked.set(redis.common.io.now());
         client.begin_answer();
@@ -166,9 +175,10 @@ impl Blocking {
     }
 
     /// Waits until the client is served and its answer is durable. It keeps reading the socket, to notice when the client leaves.
-    async fn wait(&mut self, executor: &Executor, waiter: &Waiter, until: Mono) -> WaitEnd {
+    async fn wait(&mut self, executor: &Executor, waiter: &Waiter, waiting: Waiting<'_>) -> WaitEnd {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
-        let until = if until < FOREVER { Some(until.min(executor.deadline.unwrap_or(FOREVER))) } else { executor.deadline };
+        let until = (waiting.until < FOREVER).then_some(waiting.until);
+        let mut marking = pin!(waiting.keep_marking(executor));
         let (is_gone, log_ended) = (Cell::new(false), RefCell::new(None));
         loop {
             if is_gone.get() || client.conn.has_ended() {
@@ -208,8 +218,48 @@ impl Blocking {
                     (None, None) => std::future::pending().await,
                 }
             };
-            race(told, race(taking_in, time)).await;
+            race(race(marking.as_mut(), told), race(taking_in, time)).await;
         }
+    }
+
+    /// WAIT and WAITAOF. They do not wait for more replicas than there are, so a node by itself waits only for its own disk.
+    pub(super) async fn wait_for_copies(&self, executor: &mut Executor, args: Args<'_>) -> Carried {
+        let copies = match Copies::parse(args) {
+            Ok(copies) => copies,
+            Err(error) => {
+                if let CommandError::Reply(text) = error {
+                    executor.output.answer().error(&text);
+                }
+                return Ok(());
+            }
+        };
+        let redis = executor.redis.clone();
+        let (engine, io, conn) = (&redis.common.engine, &redis.common.io, executor.client.conn.clone());
+        let receipt = Receipt::of_all(engine);
+        if copies.local.is_some() || executor.client.relayed.is_some() {
+            executor.output.give();
+        }
+        let copied = async {
+            if copies.local == Some(true) || engine.has_journal() {
+                receipt.synced(engine).await?;
+            }
+            while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
+                io.sleep(COPIES_EVERY).await;
+            }
+            Ok::<(), SessionError>(())
+        };
+        let until = self.end_of_wait(io.now(), copies.timeout_ms as f64 / 1000.0);
+        let limit = until.min(io.now().plus(Duration::from_secs_f64(SECONDS_MAX)));
+        let marking = async {
+            let waiting = Waiting { until, words: None };
+            waiting.mark(executor);
+            waiting.keep_marking(executor).await;
+        };
+        if let Some(Either::One(copied)) = within(io, limit, either(copied, marking)).await {
+            copied?;
+        }
+        copies.put(receipt.is_synced(engine), receipt.copies(engine).0, &mut executor.output.answer());
+        Ok(())
     }
 
     /// Waits while CLIENT PAUSE holds this command back. If its client leaves meanwhile, the session ends.

@@ -88,16 +88,6 @@ async fn answer_calls(shard: &Rc<Shard>, upstream: &mut Upstream, jobs: &mut Vec
     loop {
         let heard = either(upstream.receive(&mut answers), conn.drained.until(|| conn.closed.get()));
         let Either::One(event) = within(&shard.common.io, until, heard).await? else { return None };
-        match event {
-            Event::Answers => {}
-            Event::Waits => client.is_waiting.set(true),
-            Event::End => return Some(()),
-            Event::Bye | Event::ShutDown => return None,
-            Event::Lost => {
-                within(&shard.common.io, until, upstream.connect()).await?.ok().filter(|()| !conn.closed.get())?;
-                upstream.repeat().await;
-            }
-        }
         let mut at = 0;
         while let Some(len) = ends.next(&answers[at..]) {
             // With its room, an answer is never made a second time.
@@ -108,5 +98,15 @@ async fn answer_calls(shard: &Rc<Shard>, upstream: &mut Upstream, jobs: &mut Vec
             at += len;
         }
         answers.drain(..at);
+        match event {
+            Event::Answers => {}
+            Event::Waits => client.is_waiting.set(true),
+            Event::End => return Some(()),
+            Event::Bye | Event::ShutDown => return None,
+            Event::Lost => {
+                within(&shard.common.io, until, upstream.connect()).await?.ok().filter(|()| !conn.closed.get())?;
+                upstream.repeat().await;
+            }
+        }
     }
 }

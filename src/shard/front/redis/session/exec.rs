@@ -98,7 +98,7 @@ impl Session {
             self.answer().null_array();
             return Ok(());
         }
-        let bytes = queue.is_write.then(|| program.bytes());
+        let mut bytes = queue.is_write.then(|| program.bytes());
         if redis.monitors.is_on() {
             for Step { args, .. } in program.steps(0..program.len()) {
                 if let Some(row) = row_of(args) {
@@ -131,7 +131,8 @@ impl Session {
         for end in queue.own.iter().copied().chain([program.len()]) {
             if end > at {
                 let portion = Portion { range: at..end, program: program.clone() };
-                self.executor.run_alone(Steps::Many(&portion), bytes).await?;
+                // Only the first part waits for the pace of writes. A pause between two parts would store them separately.
+                self.executor.run_alone(Steps::Many(&portion), bytes.take()).await?;
             }
             if end < program.len()
                 && let Step { run: Work::Own(row), args } = program.step(end)

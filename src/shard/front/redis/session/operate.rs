@@ -2,10 +2,9 @@
 
 use super::executor::{Executor, SessionError};
 use super::output::End;
-use crate::flow::receipt::Receipt;
 use crate::front::redis::measure::KEEPER;
 use crate::front::redis::operate::tell_all;
-use crate::front::redis::server::alone::{Copies, timeout_of};
+use crate::front::redis::server::alone::timeout_of;
 use crate::front::redis::server::memory::memory;
 use crate::front::redis::server::{debug, lolwut};
 use crate::front::redis::times::add_times;
@@ -15,7 +14,6 @@ use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::describe::describe;
 use ringkv_command::table::{Action, CommandSpec, Server};
 use ringkv_io::host::{Nudge, nudge};
-use ringkv_io::within;
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::relay::Reply;
 use ringkv_wire::resp::{Args, OwnedArgs};
@@ -24,8 +22,6 @@ use std::time::Duration;
 
 /// Seconds that DEBUG SLEEP may take.
 const SLEEP_S_MAX: f64 = 60.0;
-/// How often WAIT looks for replicas beyond the majority.
-const COPIES_EVERY: Duration = Duration::from_millis(1);
 
 /// Carries out commands of this file. False: it is another one.
 pub(super) async fn operate(executor: &mut Executor, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, SessionError> {
@@ -35,7 +31,6 @@ pub(super) async fn operate(executor: &mut Executor, what: Server, row: &Command
         Server::Latency if row.action == Action::LatencyHistogram => histogram(executor, args).await?,
         Server::Latency => ask_log(executor, args).await?,
         Server::Client if matches!(row.action, Action::ClientPause | Action::ClientUnpause) => pause(executor, args).await?,
-        Server::Wait | Server::Waitaof => wait_for_copies(executor, args).await?,
         Server::Save | Server::Bgsave => save(executor, args).await?,
         Server::Shutdown => shut_down(executor, args).await?,
         Server::Debug => debug(executor, args).await?,
@@ -117,36 +112,6 @@ async fn pause(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionE
     executor.output.give();
     tell_all(&executor.redis, word).await?;
     executor.output.answer().ok();
-    Ok(Ok(()))
-}
-
-/// WAIT and WAITAOF. They do not wait for more replicas than there are, so a node by itself waits only for its own disk.
-async fn wait_for_copies(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
-    let copies = match Copies::parse(args) {
-        Ok(copies) => copies,
-        Err(error) => return Ok(Err(error)),
-    };
-    let redis = executor.redis.clone();
-    let receipt = Receipt::of_all(&redis.common.engine);
-    let (engine, conn) = (&redis.common.engine, executor.client.conn.clone());
-    if copies.local.is_some() {
-        executor.output.give();
-    }
-    let copied = async {
-        if copies.local == Some(true) || engine.has_journal() {
-            receipt.synced(engine).await?;
-        }
-        while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
-            redis.common.io.sleep(COPIES_EVERY).await;
-        }
-        Ok::<(), SessionError>(())
-    };
-    let limit = match copies.timeout_ms {
-        0 => Duration::from_secs(u64::from(u32::MAX)),
-        timeout_ms => Duration::from_millis(timeout_ms),
-    };
-    within(&redis.common.io, redis.common.io.now().plus(limit), copied).await.transpose()?;
-    copies.put(receipt.is_synced(engine), receipt.copies(engine).0, &mut executor.output.answer());
     Ok(Ok(()))
 }
 

@@ -63,12 +63,16 @@ impl Output {
     /// Whether all that the client has read or written so far is durable.
     #[inline]
     pub(super) fn is_all_durable(&self, engine: &Engine) -> bool {
-        self.seen.and(self.needed).is_fulfilled(engine)
+        self.all_seen().is_fulfilled(engine)
     }
 
     /// Hands the answers to the client, which sends them when their receipt is fulfilled.
     pub(super) fn give(&mut self) {
-        self.client.give(self.needed, &mut self.bytes);
+        if self.client.relayed.is_some() {
+            self.give_to_node();
+        } else {
+            self.client.give(self.needed, &mut self.bytes);
+        }
         self.seen = self.seen.and(self.needed);
         self.needed = Receipt::FULFILLED;
         self.begun = 0;
@@ -77,6 +81,22 @@ impl Output {
             self.client.conn.recount();
             self.reservations.clear();
         }
+    }
+
+    /// The node of a relayed client passes answers on when a mark follows them. No mark can follow a part of an answer.
+    fn give_to_node(&mut self) {
+        let Some(relayed) = self.client.relayed.as_ref().filter(|_| !self.bytes.is_empty()) else { return };
+        if self.begun != self.bytes.len() || self.end.is_some() {
+            relayed.place_marks(None);
+        }
+        self.client.give(self.needed, &mut self.bytes);
+        self.client.mark(Receipt::FULFILLED, None);
+    }
+
+    /// The receipt of all that the client has read or written so far.
+    #[inline]
+    pub(super) fn all_seen(&self) -> Receipt {
+        self.seen.and(self.needed)
     }
 
     /// Called after a command. Hands the answers over if they are many or the session ends, and says whether it ends.

@@ -1,6 +1,8 @@
 //! The input of a client that another node relays. Its requests arrive in rounds (`wire::relay`). Their writes are noted for the next
-//! leader (`relayed`).
+//! leader (`relayed`), and the node is told where a request waits.
 
+use super::Session;
+use super::blocking::FOREVER;
 use super::executor::Executor;
 use super::output::End;
 use super::transaction::Transaction;
@@ -8,11 +10,35 @@ use crate::common::line::Line;
 use crate::front::redis::client::About;
 use crate::front::redis::relayed::{Progress, Relayed, progress_of};
 use crate::front::shard::Shard;
+use ringkv_base::limits::ROUND_NOTE_MS;
+use ringkv_base::time::Mono;
 use ringkv_io::SocketAddr;
-use ringkv_wire::relay::{Introduction, Reply};
-use ringkv_wire::resp::RequestReader;
+use ringkv_wire::relay::{Introduction, Reply, Wait};
+use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
+
+/// How often the mark of a waiting request is renewed. A round with a recent mark can be repeated, however old it is.
+const MARK_EVERY: Duration = Duration::from_millis(ROUND_NOTE_MS / 5);
+
+/// A request of the first round that was waiting at an earlier leader.
+struct Resumed {
+    /// How many requests come before it.
+    request: u64,
+    until: Mono,
+    /// Empty: it runs as it came.
+    words: OwnedArgs,
+}
+
+impl Resumed {
+    fn new(wait: &Wait, now: Mono) -> Resumed {
+        let mut words = OwnedArgs::default();
+        wait.words.iter().for_each(|word| words.push(word));
+        Resumed { request: wait.request, until: wait.left_ms.map_or(FOREVER, |ms| now.plus(Duration::from_millis(ms))), words }
+    }
+}
 
 /// Where the requests of a relayed client come from.
 pub(super) struct Rounds {
@@ -22,6 +48,7 @@ pub(super) struct Rounds {
     first: Option<Progress>,
     /// A native call blocks no longer than this.
     patience: Option<Duration>,
+    resumed: Option<Resumed>,
 }
 
 impl Rounds {
@@ -35,7 +62,9 @@ impl Rounds {
         let address = client.address.parse().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
         let about = About::new(shard.redis.clients.next_id(), address, shard.common.io.now()).with_state(&progress.state);
         let patience = (client.patience_ms > 0).then(|| Duration::from_millis(client.patience_ms.into()));
-        Some((about, Rounds { line, relayed: Rc::new(Relayed::new(client, progress.requests)), first: Some(progress), patience }))
+        let resumed = client.wait.as_ref().map(|wait| Resumed::new(wait, shard.common.io.now()));
+        let relayed = Rc::new(Relayed::new(client, progress.requests));
+        Some((about, Rounds { line, relayed, first: Some(progress), patience, resumed }))
     }
 
     /// Ends the current round, receives the next one, and returns its size in bytes.
@@ -52,7 +81,10 @@ impl Rounds {
         reader.feed(bytes);
         executor.deadline = self.patience.map(|patience| executor.redis.common.io.now().plus(patience));
         match self.first.take() {
-            None => self.relayed.next_round(),
+            None => {
+                self.relayed.next_round();
+                self.resumed = None;
+            }
             Some(Progress { requests, state, answers }) => {
                 for _ in 0..requests {
                     reader.next_request().ok().flatten().ok_or(End::Broken)?;
@@ -65,5 +97,90 @@ impl Rounds {
             }
         }
         Ok(bytes.len())
+    }
+}
+
+impl Session {
+    /// Called between two requests. Marks stand here until the next request is through.
+    ///
+    /// There are none inside a transaction: another leader has to run it from MULTI on. A request that restarts keeps its place.
+    pub(super) fn place_marks(&mut self, rounds: &Rounds, reader: &RequestReader) {
+        if self.blocking.again.is_none() {
+            self.executor.output.begun = self.executor.output.bytes.len();
+            rounds.relayed.place_marks((!self.transaction.is_open()).then(|| reader.rest().len()));
+        }
+    }
+
+    /// Called after a request that has waited. The node learns that the wait is over before the next request runs, because it counts the
+    /// leaders that are lost under a request.
+    pub(super) async fn tell_end_of_wait(&mut self) {
+        self.executor.output.give();
+        let (client, conn) = (&self.client, &self.client.conn);
+        conn.drained.until(|| conn.closed.get() || client.is_quiet() && !conn.is_sending()).await;
+    }
+
+    /// `handle` for a relayed client. A write must be noted for the next leader in the same turn: with its answer, or as in doubt.
+    pub(super) async fn handle_relayed(&mut self, rounds: &mut Rounds, args: Args<'_>) {
+        let resumed = rounds.resumed.take_if(|resumed| resumed.request == rounds.relayed.requests());
+        if let Some(resumed) = &resumed {
+            self.blocking.resumed = Some(resumed.until);
+        }
+        let args = resumed.as_ref().filter(|resumed| !resumed.words.is_empty()).map_or(args, |resumed| resumed.words.args());
+        let (redis, client) = (self.redis.clone(), self.client.clone());
+        let mut has_written = false;
+        {
+            let mut handled = pin!(self.handle(args));
+            poll_fn(|context| {
+                let before = redis.common.engine.last();
+                let polled = handled.as_mut().poll(context);
+                // A blocked command notes its own answer when it is served.
+                if redis.common.engine.last() != before && !(polled.is_pending() && client.is_served.get()) {
+                    has_written = true;
+                    client.note_doubt();
+                }
+                // A command that blocks has at most created its consumer, so it may run again.
+                if client.is_waiting.get() && std::mem::take(&mut has_written) {
+                    client.note_answers(0, &[]);
+                }
+                polled
+            })
+            .await;
+        }
+        client.is_served.set(false);
+        if self.blocking.again.is_none() && self.executor.output.end.is_none() {
+            self.executor.output.note_requests(1, has_written);
+        }
+    }
+}
+
+/// The running request while it waits, as the node of a relayed client is told of it. Other clients have no marks.
+#[derive(Clone, Copy)]
+pub(super) struct Waiting<'a> {
+    pub until: Mono,
+    /// Another leader runs these in the request's place.
+    pub words: Option<Args<'a>>,
+}
+
+impl Waiting<'_> {
+    /// The answers of earlier requests must have been given.
+    pub(super) fn mark(self, executor: &Executor) {
+        let Some(relayed) = &executor.client.relayed else { return };
+        let left = self.until.since(executor.redis.common.io.now());
+        let left_ms = (self.until < FOREVER).then(|| left.as_nanos().div_ceil(1_000_000) as u64);
+        let words = self.words.iter().flat_map(Args::iter).map(<[u8]>::to_vec).collect();
+        relayed.has_waited.set(true);
+        // The ids for `$` may come from entries that are not committed yet.
+        executor.client.mark(executor.output.all_seen(), Some(Wait { request: relayed.requests(), left_ms, words }));
+    }
+
+    /// Renews the mark until the client is served. It never returns.
+    pub(super) async fn keep_marking(self, executor: &Executor) {
+        while executor.client.relayed.is_some() {
+            executor.redis.common.io.sleep(MARK_EVERY).await;
+            if !executor.client.is_served.get() {
+                self.mark(executor);
+            }
+        }
+        pending().await
     }
 }
