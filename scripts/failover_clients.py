@@ -1,0 +1,150 @@
+"""Whether 1,000 Redis clients of the other nodes go on when the leader of a cluster's databases hands over, or is killed.
+
+    python3 -B scripts/failover_clients.py TARGET
+
+TARGET is what `scripts/cluster.sh up` prints behind "ready", and RINGKV_BINARY names the program. Half of the clients count, with
+pipelines and transactions. The others wait in blocking commands, and their data comes right after the fault. Half of each kind speak RESP3.
+The exit code is 1 if any client is disconnected or gets a wrong answer.
+"""
+
+from __future__ import annotations
+
+import re
+import resource
+import socket
+import sys
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+from failover_redis import PATIENCE_S, REDIS_PORT_ABOVE, Address, cluster, leader_of
+from redis_diff import NoAnswerError, read_answer
+
+CLIENTS = 1000
+THREADS = 10
+# What happens to the leader, and the word of cluster.sh that does it.
+FAULTS = [("SIGTERM", "end"), ("kill -9", "kill")]
+
+# Requests and answers are separated by ";". An answer is given by its strings, and "?" stands for any. "@" is the client's own key.
+# Each of these pipelines adds one to it.
+PIPELINES = [
+    ("multi; incr @; exec", "OK; QUEUED; {new}"),
+    ("get @; incr @", "{old}; {new}"),
+    ("watch @; get @; multi; incr @; exec", "OK; {old}; OK; QUEUED; {new}"),
+    ("incr @; time; wait 1 0; get @", "{new}; ?; ?; {new}"),
+    ("rpush @q x; blpop @q 0; eval return(redis.call('incr','@')) 0", "1; @q x; {new}"),
+]
+GROUP = "xgroup create @ g $ mkstream"
+ENTRIES = "xadd @ 5-0 f first; xadd @ 6-0 f second"
+# What is done first, the command that waits, what another client sends, and the answer.
+WAITS = [
+    ("ping", "blpop @ 0", "rpush @ a b", "@ a"),
+    ("ping", "brpop @ 600", "rpush @ a b", "@ b"),
+    ("ping", "blmove @ @to left right 0", "rpush @ a b", "a"),
+    ("ping", "brpoplpush @ @to 0", "rpush @ a b", "b"),
+    ("ping", "blmpop 0 1 @ left", "rpush @ a b", "@ a"),
+    ("ping", "bzpopmin @ 0", "zadd @ 1 a 2 b", "@ a 1"),
+    ("ping", "bzpopmax @ 0", "zadd @ 1 a 2 b", "@ b 2"),
+    ("ping", "bzmpop 0 1 @ min", "zadd @ 1 a 2 b", "@ a 1"),
+    ("xadd @ 1-0 f old", "xread count 1 block 0 streams @ $", ENTRIES, "@ 5-0 f first"),
+    ("ping", "xread count 1 block 0 streams @ +", ENTRIES, "@ 5-0 f first"),
+    (GROUP, "xreadgroup group g c count 1 block 0 streams @ >", ENTRIES, "@ 5-0 f first"),
+]
+# The requests before a waiting command and behind it, each with their answers.
+AROUND = [("", "", "", ""), ("exists @n", "0", "", ""), ("incr @n; get @n", "1; 1", "incr @n", "2")]
+
+
+def parts(text: str) -> list[str]:
+    return [part.strip() for part in text.split(";") if part.strip()]
+
+
+class Client:
+    """A connection. After its first fault it does nothing more."""
+
+    def __init__(self, nodes: list[Address], number: int, prefix: str) -> None:
+        host, port = nodes[number % len(nodes)]
+        self.link = socket.create_connection((host, port + REDIS_PORT_ABOVE), PATIENCE_S)
+        self.reader = self.link.makefile("rb")
+        self.key = f"{prefix}:{number}"
+        self.fault: str | None = None
+        self.ask("hello 3" if number // len(nodes) % 2 else "hello 2")
+
+    def send(self, *requests: str) -> None:
+        lines = "".join(f"{line}\r\n" for line in parts(";".join(requests)))
+        try:
+            self.link.sendall(lines.replace("@", self.key).encode())
+        except OSError:
+            self.fault = self.fault or "disconnected"
+
+    def expect(self, *answers: str) -> None:
+        for wanted in parts(";".join(answers)):
+            if self.fault:
+                return
+            try:
+                got = b" ".join(read_answer(self.reader).leaves()).decode()
+            except TimeoutError:
+                self.fault = "not answered"
+            except (NoAnswerError, OSError):
+                self.fault = "disconnected"
+            else:
+                if wanted not in ("?", got.replace(self.key, "@")):
+                    self.fault = "answered wrongly"
+                    print(f"{self.key}: `{got}` instead of `{wanted}`")
+
+    def ask(self, requests: str) -> None:
+        self.send(requests)
+        self.expect(*["?"] * len(parts(requests)))
+
+
+def keep_counting(clients: list[Client], is_over: threading.Event) -> int:
+    """All these clients have a pipeline under way at a time. Returns how many pipelines they have sent."""
+    count = 0
+    for client in clients:
+        client.ask("set @ 0")
+    while not is_over.is_set() and not all(client.fault for client in clients):
+        count += 1
+        for at, client in enumerate(clients):
+            client.send(PIPELINES[at % len(PIPELINES)][0])
+        for at, client in enumerate(clients):
+            client.expect(PIPELINES[at % len(PIPELINES)][1].format(old=count - 1, new=count))
+    return count * len(clients)
+
+
+def try_fault(nodes: list[Address], what: str, word: str) -> bool:
+    leader, is_over, prefix = leader_of(nodes), threading.Event(), f"{word}{time.time_ns()}"
+    others = [node for number, node in enumerate(nodes, 1) if number != leader]
+    clients = [Client(others, number, prefix) for number in range(CLIENTS)]
+    feeder = Client(others, CLIENTS, prefix)
+    counters = clients[: CLIENTS // 2]
+    waiters = [(client, WAITS[at % len(WAITS)], AROUND[at % len(AROUND)]) for at, client in enumerate(clients[CLIENTS // 2 :])]
+    for client, (first, wait, _, _), (before, answers, behind, _) in waiters:
+        client.ask(first)
+        client.send(before, wait, behind)
+        client.expect(answers)
+    with ThreadPoolExecutor(THREADS) as threads:
+        counting = [threads.submit(keep_counting, counters[at::THREADS], is_over) for at in range(THREADS)]
+        time.sleep(2)
+        has_happened = cluster(word, str(leader))
+        feeder.ask(";".join(feed.replace("@", client.key) for client, (_, _, feed, _), _ in waiters))
+        time.sleep(2)
+        is_over.set()
+    for client, (_, _, _, answer), (_, _, _, answers) in waiters:
+        client.expect(answer, answers)
+    faults = Counter(client.fault for client in [*clients, feeder] if client.fault)
+    told = " · ".join(f"{fault} {faults[fault]}" for fault in ("disconnected", "not answered", "answered wrongly"))
+    print(f"{what:<10} of node {leader}: of {CLIENTS} clients {told} · pipelines {sum(one.result() for one in counting)}")
+    return cluster("restart", str(leader)) and has_happened and not faults
+
+
+def main(target: str) -> int:
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(4 * CLIENTS, files_max), files_max))
+    nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
+    verdicts = [try_fault(nodes, *fault) for fault in FAULTS]
+    print("every client went on, and counted exactly" if all(verdicts) else "a client was lost or miscounted, or a fault did not happen")
+    return 0 if all(verdicts) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))
