@@ -72,6 +72,7 @@ fn read_flags<const N: usize>(reader: &mut Reader<'_>) -> Result<[bool; N], Malf
 
 /// What a link is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a link has one, and programs match on `Client`")]
 pub enum Purpose {
     /// Messages of the Raft group to the node that was dialled.
     Letters,
@@ -197,7 +198,7 @@ pub struct Wait {
     pub request: u64,
     /// The time until it times out. None: it never does.
     pub left_ms: Option<u64>,
-    /// The words that run in its place, as those of an XREAD with ids for `$`. Empty: it runs as it came.
+    /// If there are any, the node repeats these words in its place: those of an XREAD with ids for `$`. Only a `Mark` has them.
     pub words: Vec<Vec<u8>>,
 }
 

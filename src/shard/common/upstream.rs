@@ -14,10 +14,11 @@ use super::conn::move_behind;
 use super::gateway::{Gateway, Leader};
 use super::line::Line;
 use crate::flow::budget::{Budget, Reservation};
-use ringkv_base::limits::{ROUND_BYTES_MAX, ROUND_NOTE_MS};
+use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, ROUND_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_io::signal::{Either, either};
 use ringkv_wire::relay::{Introduction, Mark, Purpose, Reply, SessionState, Wait};
+use ringkv_wire::resp::{Answer, RequestReader};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -206,6 +207,7 @@ impl Upstream {
         if self.client.state.is_bound || self.has_gap || is_suspect {
             return Err(Stranded::Ended);
         }
+        self.rewrite_waiting_request();
         let gateway = self.gateway.clone();
         let (io, until) = (&gateway.io, gateway.io.now().plus(CONNECT_MAX));
         while let Some(leader) = gateway.find().await.filter(|_| io.now() < until && gateway.nodes.wrong_clock().is_none()) {
@@ -217,6 +219,23 @@ impl Upstream {
             either(gateway.changed.wait(), io.sleep(CONNECT_PAUSE)).await;
         }
         Err(Stranded::NoLeader)
+    }
+
+    /// Replaces the request behind the last mark by the mark's words, if it has any. So a leader of any version gets the ids for `$`.
+    fn rewrite_waiting_request(&mut self) -> Option<()> {
+        let mark = self.round.as_mut()?.mark.as_mut()?;
+        let words = std::mem::take(&mut mark.wait.as_mut().filter(|wait| !wait.words.is_empty())?.words);
+        let from = self.said.len().checked_sub(usize::try_from(mark.unfinished).ok()?)?;
+        let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+        reader.feed(&self.said[from..]);
+        reader.next_request().ok()??;
+        self.said.truncate(from);
+        let mut request = Answer { out: &mut self.said, is_resp3: false };
+        request.array(words.len());
+        words.iter().for_each(|word| request.bulk(word));
+        self.said.extend_from_slice(reader.rest());
+        mark.unfinished = (self.said.len() - from) as u64;
+        Some(())
     }
 
     /// None: that node does not lead.

@@ -5,6 +5,7 @@
 
 use super::{Run, Setup};
 use crate::databases::{encoded, lines};
+use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_base::limits::ROUND_NOTE_MS;
 use ringkv_io::{Class, Task};
 use ringkv_shard::common::gateway::Gateway;
@@ -42,7 +43,11 @@ struct Client {
 impl Client {
     async fn say(&mut self, requests: &str) -> Result<Vec<String>, String> {
         let requests = requests.replace('@', &self.key);
-        self.upstream.send(&encoded(&lines(&requests.split("; ").collect::<Vec<_>>()))).await;
+        self.send(&lines(&requests.split("; ").collect::<Vec<_>>())).await
+    }
+
+    async fn send(&mut self, requests: &[Vec<String>]) -> Result<Vec<String>, String> {
+        self.upstream.send(&encoded(requests)).await;
         let mut bytes = Vec::new();
         loop {
             match self.upstream.receive(&mut bytes).await {
@@ -81,7 +86,7 @@ fn answers_of(mut bytes: &[u8]) -> Vec<String> {
             true => line.split(' ').next().unwrap_or_default(),
             false => line.trim_start_matches([':', '+', ',']),
         });
-        answers.push(words.collect::<Vec<_>>().join(" "));
+        answers.push(words.collect::<Vec<_>>().join(" ").trim_end().to_owned());
         bytes = &bytes[len..];
     }
     assert!(bytes.is_empty(), "a round ends within an answer");
@@ -364,6 +369,28 @@ fn a_connection_keeps_its_state_or_is_told_what_it_has_lost() {
 }
 
 #[test]
+fn a_request_behind_a_wait_ends_at_most_two_leaders() {
+    let mut cluster = Cluster::new(8);
+    cluster.start("k", false, async |client| {
+        let requests = [lines(&["blpop k 0.1"]), vec![vec!["eval".to_owned(), DEADLY_SCRIPT.to_owned(), "0".to_owned()]]].concat();
+        if client.send(&requests).await == Err(ENDED.to_owned()) { Ok(()) } else { Err("it was answered".to_owned()) }
+    });
+    let mut crashes = 0;
+    while !cluster.clients[0].1.is_done() && crashes < 4 {
+        if let Some(victim) = next_victim(&cluster.run.world, Duration::from_millis(50)) {
+            crashes += 1;
+            let node = cluster.run.nodes.iter_mut().find(|node| node.machine.id == victim).expect("only nodes run scripts");
+            node.fall(true);
+            cluster.run.world.run_for(Duration::from_millis(1));
+            node.is_wanted = true;
+        }
+        cluster.run.nodes.iter_mut().for_each(|node| node.keep_alive().unwrap());
+    }
+    assert_eq!(crashes, 2);
+    cluster.finish();
+}
+
+#[test]
 fn a_new_leader_with_a_slow_disk_tells_no_wrong_count_and_serves_others_meanwhile() {
     let mut cluster = Cluster::new(7);
     cluster.start("k", false, async |client| {
@@ -379,9 +406,15 @@ fn a_new_leader_with_a_slow_disk_tells_no_wrong_count_and_serves_others_meanwhil
     cluster.lose_leader(Failure::Stop);
     let is_counted = Rc::new(Cell::new(false));
     let told = is_counted.clone();
-    cluster.start("dbsize", false, async move |client| client.expect("dbsize", "2000").await.map(|()| told.set(true)));
+    cluster.start("dbsize", false, async move |client| {
+        let began = client.gateway.io.now();
+        client.expect("dbsize", "2000").await?;
+        told.set(true);
+        let took = client.gateway.io.now().since(began);
+        if took > Duration::from_secs(1) { Ok(()) } else { Err(format!("the disk is too fast for this test: {took:?}")) }
+    });
     cluster.start("info", false, async |client| {
-        client.expect("info keyspace", "# Keyspace db0:keys=2000,expires=0,avg_ttl=0,subexpiry=0 ").await
+        client.expect("info keyspace", "# Keyspace db0:keys=2000,expires=0,avg_ttl=0,subexpiry=0").await
     });
     cluster.start("others", false, async move |client| {
         client.expect("ping; info server; select 1; get @", "PONG; ?; OK;").await?;

@@ -103,13 +103,7 @@ impl Blocking {
         seconds: Result<Option<f64>, &'static str>,
         (args, asked): (Args<'_>, OwnedArgs),
     ) -> Carried {
-        let seconds = match seconds {
-            Ok(seconds) => seconds,
-            Err(text) => {
-                executor.output.answer().error(text);
-                return Ok(());
-            }
-        };
+        let Ok(seconds) = seconds.inspect_err(|text| executor.output.answer().error(text)) else { return Ok(()) };
         let wishes = if seconds.is_some() { wishes_of(row, args, asked.args()) } else { Vec::new() };
         if wishes.len() > WAITED_KEYS_MAX {
             executor.output.answer().error(&format!("ERR a command waits at {WAITED_KEYS_MAX} keys at most"));

@@ -14,7 +14,7 @@ use ringkv_base::limits::ROUND_NOTE_MS;
 use ringkv_base::time::Mono;
 use ringkv_io::SocketAddr;
 use ringkv_wire::relay::{Introduction, Reply, Wait};
-use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
+use ringkv_wire::resp::{Args, RequestReader};
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
@@ -28,15 +28,11 @@ struct Resumed {
     /// How many requests come before it.
     request: u64,
     until: Mono,
-    /// Empty: it runs as it came.
-    words: OwnedArgs,
 }
 
 impl Resumed {
     fn new(wait: &Wait, now: Mono) -> Resumed {
-        let mut words = OwnedArgs::default();
-        wait.words.iter().for_each(|word| words.push(word));
-        Resumed { request: wait.request, until: wait.left_ms.map_or(FOREVER, |ms| now.plus(Duration::from_millis(ms))), words }
+        Resumed { request: wait.request, until: wait.left_ms.map_or(FOREVER, |ms| now.plus(Duration::from_millis(ms))) }
     }
 }
 
@@ -121,11 +117,9 @@ impl Session {
 
     /// `handle` for a relayed client. A write must be noted for the next leader in the same turn: with its answer, or as in doubt.
     pub(super) async fn handle_relayed(&mut self, rounds: &mut Rounds, args: Args<'_>) {
-        let resumed = rounds.resumed.take_if(|resumed| resumed.request == rounds.relayed.requests());
-        if let Some(resumed) = &resumed {
+        if let Some(resumed) = rounds.resumed.take_if(|resumed| resumed.request == rounds.relayed.requests()) {
             self.blocking.resumed = Some(resumed.until);
         }
-        let args = resumed.as_ref().filter(|resumed| !resumed.words.is_empty()).map_or(args, |resumed| resumed.words.args());
         let (redis, client) = (self.redis.clone(), self.client.clone());
         let mut has_written = false;
         {
