@@ -12,6 +12,8 @@ mod newcomer;
 #[cfg(test)]
 mod refusal_tests;
 #[cfg(test)]
+mod relay_tests;
+#[cfg(test)]
 mod sick_tests;
 
 use super::seeds::{self, Kind, Outcome, Summary, Switch};

@@ -7,8 +7,8 @@
 use super::cluster::Cluster;
 use super::decisions::{DECISION_KEY, store_register};
 use super::links::At;
-use super::proposer::{ANSWER_MAX, Subject, TICK};
 use super::progress::Unmoved;
+use super::proposer::{ANSWER_MAX, Subject, TICK};
 use super::repair::Comparison;
 use super::replicate::refusal_of;
 use super::stalls;
