@@ -1,8 +1,8 @@
 //! The connections over which a replica sends messages to the others. Messages on a broken connection are lost, and Raft resends what
 //! matters. The receiver sends keepalives (*pulses*) back, so a silent connection is replaced without waiting for TCP's timeout.
 //!
-//! A pulse also says whether the receiver understands the notes of `interval`, how its disk is doing, and whether its node fails to open new
-//! connections to the sender. An older version sends shorter pulses. One that sends empty pulses gets no notes.
+//! A pulse also says whether the receiver understands the notes of `interval`, how its disk is doing, and whether its node fails to open
+//! new connections to the sender. An older version sends shorter pulses. One that sends empty pulses gets no notes.
 
 use super::replica::Replica;
 use ringkv_cluster::raft::codec::{Envelope, put_envelope};

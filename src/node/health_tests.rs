@@ -95,16 +95,7 @@ impl Node {
         self.life = Some(world.start(self.machine, 0, &bridge.wakers.clone(), |io| {
             drop(io.spawn(Class::Foreground, keep_beating(io.clone(), node.clone())));
             let nodes = Rc::new(Published { io: io.clone(), me: self.id, bridge: bridge.clone() });
-            live(
-                io,
-                Setup {
-                    plan,
-                    nodes,
-                    host: Rc::new(ReplicaHost(node)),
-                    bridge,
-                    last_life: ringkv_databases::Ended::Again != Some(Ended::Founded),
-                },
-            )
+            live(io, Setup { plan, nodes, host: Rc::new(ReplicaHost(node)), bridge, last_life: last.unwrap_or(Ended::Again) })
         }));
     }
 }

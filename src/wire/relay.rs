@@ -414,9 +414,11 @@ mod tests {
         for (reply, bytes) in replies {
             assert_eq!((&body(|out| reply.put(out))[..], Reply::read(bytes)), (bytes, Ok(reply)));
         }
-        let status = Status { epoch: 1, term: 2, last: (3, 4), settled_epoch: 5, serves: false, has_leader: true, is_in_doubt: false };
+        let status = Status { epoch: 1, term: 2, last: (3, 4), settled_epoch: 5, has_leader: true, ..Status::default() };
         assert_eq!(Status::read(&[1, 2, 3, 4, 5, 6]), Ok(Status { is_in_doubt: true, ..status }));
-        assert_eq!((body(|out| status.put(out)), Status::read(&[1, 2, 3, 4, 5, 2])), (vec![1, 2, 3, 4, 5, 2], Ok(status)));
+        assert_eq!(Status::read(&[1, 2, 3, 4, 5, 2]), Ok(status.clone()), "an older program says nothing of its disk");
+        let full = Status { disk: Disk::Full, ..status };
+        assert_eq!((body(|out| full.put(out)), Status::read(&[1, 2, 3, 4, 5, 2, 2])), (vec![1, 2, 3, 4, 5, 2, 2], Ok(full)));
         let client = Introduction {
             id: 9,
             round: 2,
