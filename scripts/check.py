@@ -44,8 +44,6 @@ NOT_ON_EPOLL = ["a_node_joins_under_load", "a_node_with_another_list_of_founders
 NOT_ON_EPOLL.append("a_backup_has_the_databases")
 # What is locked counts for the user, so two runs of this at a time take it from each other.
 NOT_ON_EPOLL.append("where_little_memory_may_be_locked")
-# The clusters of one process take turns and mostly wait, so these modules run in so many processes.
-PARTS = {"cluster": 3, "cluster-epoll": 2}
 # What takes longest starts first.
 LONGEST_FIRST = ["cluster", "cluster-epoll", "node-epoll", "redis", "node", "session", "session-epoll", "redis-answers", "backup"]
 
@@ -64,11 +62,6 @@ class Step:
     folder: str = "."
     # Programs that must be there; without them the step is skipped.
     needs: tuple[str, ...] = ()
-
-    @property
-    def stem(self) -> str:
-        """The name without the number of a part."""
-        return self.name.partition(".")[0]
 
 
 @dataclass(frozen=True)
@@ -95,9 +88,8 @@ class Check:
         self.skipped = 0
 
     def is_wanted(self, step: Step) -> bool:
-        names = {step.name, step.stem, step.group}
-        self.known |= names
-        return not self.only or not names.isdisjoint(self.only)
+        self.known |= {step.name, step.group}
+        return not self.only or step.name in self.only or step.group in self.only
 
     def run(self, steps: Iterable[Step], at_once: int) -> None:
         """Runs the wanted ones of these steps, so many at a time."""
@@ -237,22 +229,15 @@ def modules(binary: str) -> dict[str, list[str]]:
     return found
 
 
-def in_parts(name: str, binary: str, listed: list[str], group: str, env: dict[str, str]) -> Iterator[Step]:
-    """These tests as one step, or as the steps `NAME.1`, `NAME.2` and so on."""
-    parts = PARTS.get(name, 1)
-    for at in range(parts):
-        yield Step(f"{name}.{at + 1}" if parts > 1 else name, 1200, [binary, "--exact", *listed[at::parts]], group, env)
-
-
 def module_steps(binary: str) -> Iterator[Step]:
     """A step for each module of `tests/program` or `tests/library`."""
     for name, listed in modules(binary).items():
-        yield from in_parts(name, binary, listed, "tests", {})
+        yield Step(name, 1200, [binary, "--exact", *listed], "tests")
         if name == "import":
             yield Step("redis-import", 600, [binary, "--ignored", "--exact", *listed], "redis", needs=("redis-server",))
         if name in ON_EPOLL:
             again = [test for test in listed if not any(word in test for word in NOT_ON_EPOLL)]
-            yield from in_parts(f"{name}-epoll", binary, again, "tests-epoll", {"RINGKV_IO": "epoll"})
+            yield Step(f"{name}-epoll", 1200, [binary, "--exact", *again], "tests-epoll", {"RINGKV_IO": "epoll"})
 
 
 def tests() -> list[Step]:
@@ -317,7 +302,7 @@ def main(only: list[str]) -> int:
     if check.verdicts[-1].failed:
         return check.report()
     running = tests() + on_a_node()
-    running.sort(key=lambda step: LONGEST_FIRST.index(step.stem) if step.stem in LONGEST_FIRST else len(LONGEST_FIRST))
+    running.sort(key=lambda step: LONGEST_FIRST.index(step.name) if step.name in LONGEST_FIRST else len(LONGEST_FIRST))
     computing = [step for step in running if step.group == "simulator" or step.name in COMPUTING]
     with ThreadPoolExecutor(1) as beside:
         computed = beside.submit(check.run, computing, 1)
