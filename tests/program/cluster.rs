@@ -915,6 +915,7 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
         assert!(becomes(PATIENCE, || versions(&cluster) == [2, 2, 2]), "{:?}", versions(&cluster));
         assert_eq!([0, 1, 2].map(|at| folder_version(&cluster, at)), ["2", "2", "2"]);
         assert!(status(&mut cluster.client(1, Level::Quorum)).contains(", version 2\n"));
+        assert!(becomes(PATIENCE, || judge.acknowledged.load(Ordering::SeqCst) > 1_000), "writes do not go on");
     });
     // What the nodes say to each other from now on only the newer ones understand.
     let made = cluster.client(0, Level::Quorum).namespace_create_with("later", NamespaceOptions::default()).expect("it is made");
@@ -927,7 +928,6 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
     let count = |of: &AtomicU64| of.load(Ordering::SeqCst);
     let acknowledged = count(&judge.acknowledged);
     assert_eq!((count(&judge.lost), count(&judge.wrong)), (0, 0), "of {acknowledged} writes");
-    assert!(acknowledged > 1_000, "{acknowledged}");
     // An older program reads none of it, and is not let in.
     cluster.kill(2);
     let ended = try_launch(BINARY, &cluster.data(2), 2, &cluster.ports).err().expect("it does not know this version");
