@@ -56,7 +56,7 @@ fn databases_of_a_cluster_repeat_their_runs_and_planted_bugs_are_found() {
     let short = Setup { commands: 1_000, ..Setup::of(1, None) };
     assert_eq!(FaultSet::run(&short).fingerprint, FaultSet::run(&short).fingerprint);
     // The seeds that show them are tried first. What a seed does changes with the code: then the test prints what to write here.
-    for (planted, first) in FaultSet::PLANTED.iter().zip([1, 45, 2, 2, 9, 2]) {
+    for (planted, first) in FaultSet::PLANTED.iter().zip([1, 45, 2, 3, 9, 2]) {
         let found = (first..first + 200).find(|seed| !FaultSet::run(&Setup::of(*seed, Some(*planted))).failures.is_empty());
         println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
     }
@@ -80,7 +80,7 @@ fn planted_bugs_of_strict_namespaces_are_found() {
     use ringkv::sim::partitions::Partitions;
     use ringkv::sim::seeds::{Kind, Setup};
     // The seeds that show them are tried first.
-    for (planted, first) in Partitions::PLANTED.iter().zip([39, 32, 2, 7, 2, 70, 4]) {
+    for (planted, first) in Partitions::PLANTED.iter().zip([39, 32, 5, 7, 2, 209, 4]) {
         let found = (first..first + 200).find(|seed| !Partitions::run(&Setup::of(*seed, Some(*planted))).failures.is_empty());
         println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
     }
@@ -101,13 +101,13 @@ mod of_a_cluster {
         (Planted::ClocksNotAsked, 1),
         (Planted::FloorLocalOnly, 1),
         (Planted::AbsentIsVersionZero, 3),
-        (Planted::RepairCopyBelowFloor, 18),
+        (Planted::RepairCopyBelowFloor, 10),
         (Planted::HintCountedToW, 10),
-        (Planted::ReadNoWriteback, 6),
+        (Planted::ReadNoWriteback, 10),
         (Planted::RestoredReplicaVotes, 33),
         (Planted::AckBeforeSync, 23),
         (Planted::SilentLinkKept, 2),
-        (Planted::MajorityNotAsked, 8),
+        (Planted::MajorityNotAsked, 9),
     ];
     /// One seed in fifty to a hundred shows one of these, and one in a thousand `DropWithoutFence`. All but the last have quick tests, too,
     /// of what decides and nothing else (`coordinator_sim`, `repair_tests`, `past`).
