@@ -13,6 +13,7 @@ mod conflicts;
 mod cores;
 mod file;
 mod guess;
+mod import;
 pub mod parse;
 mod redis;
 pub mod security;
