@@ -2,7 +2,7 @@
 
 use super::conflicts::{Conflicts, MergeTest, MergeVerb};
 use super::target::{NodeFlags, TargetFlags, behind_word};
-use super::{Access, CertsRun};
+use super::CertsRun;
 use super::{Durability, PORT_DEFAULT, Refusal, Settings, guess, parse};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
