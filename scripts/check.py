@@ -268,6 +268,7 @@ def on_a_node() -> list[Step]:
         Step("redis-clients", 300, ["scripts/redis_clients.sh", NODE], "redis", needs=("python3", "npm")),
         Step("redis-answers", 300, ["scripts/redis_answers.sh", NODE], "redis", needs=("redis-server",)),
         Step("redis-lua", 300, ["scripts/with_node.sh", NODE, *lua], "redis", needs=("redis-server",)),
+        Step("memcached-clients", 300, ["scripts/memcached.sh", NODE], "redis", needs=("memcached", "memccapable")),
         Step("units", 120, ["scripts/check_units.sh", NODE], needs=("systemd-analyze",)),
         # With the assertions of a debug build.
         Step("simulator-seeds", 1500, [NODE, "sim", "--seeds", seeds[""]], "simulator"),

@@ -16,7 +16,7 @@ use super::table::{Command, Server};
 pub use super::writes::{New, Write, Writes};
 use ringkv_base::limits::KEY_BYTES_MAX;
 use ringkv_base::prng::Prng;
-use ringkv_base::record::CollectionType;
+use ringkv_base::record::{CollectionType, Version};
 use ringkv_base::time::WallMs;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::borrow::Cow;
@@ -56,6 +56,7 @@ pub(crate) const NOT_FLOAT: &str = "ERR value is not a valid float";
 pub const NOT_FOR_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
 pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
 pub const TOO_MUCH: &str = "ERR the command or transaction writes more than this node can take at once";
+const NO_VERSIONS: &str = "ERR this command needs a database, not a namespace";
 const SHOWN_ONCE: &str = "a value is shown once";
 const DAMAGED: &str = "ERR what is stored under that key cannot be read";
 
@@ -178,6 +179,22 @@ pub trait Keyspace {
 
     /// A node id that was never used.
     fn new_id(&mut self) -> u64;
+
+    /// The version of the record that holds a key's value, or zero if there is none.
+    ///
+    /// # Errors
+    /// `Retry`.
+    fn version_of(&mut self, _key: &[u8]) -> Result<Version, CommandError> {
+        Err(NO_VERSIONS.into())
+    }
+
+    /// A new version, with which the caller will commit the writes.
+    ///
+    /// # Errors
+    /// The keyspace does not show versions.
+    fn stamp(&mut self) -> Result<Version, CommandError> {
+        Err(NO_VERSIONS.into())
+    }
 
     /// Whether `store_ahead` can be used.
     fn can_store_ahead(&self) -> bool {

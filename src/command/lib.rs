@@ -46,6 +46,7 @@ pub mod keys;
 pub mod lift;
 pub mod lists;
 pub mod members;
+pub mod memcached;
 pub mod migrate;
 pub mod nodes;
 mod order;
@@ -74,6 +75,7 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 pub mod tree;
+mod versions;
 mod whole;
 pub mod words;
 mod writes;

@@ -7,7 +7,7 @@ pub use facts::{Action, Flag};
 use super::db::{Db, Done};
 use super::migrate::{dump_piece::dump_piece, restore_piece::restore_piece};
 use super::{bits, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
-use super::{set_algebra, sets, sort, sorted_sets, streams, strings};
+use super::{memcached, set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 use facts::Flags;
 use ringkv_base::bytes::is_word;
@@ -422,6 +422,11 @@ pub static TABLE: &[CommandSpec] = &[
     row("lrem", 4, "write", (1, 1, 1), "list", "RW delete 1 0 1", ("list", "1.0.0"), Run(lists::lrem)),
     row("lset", 4, "write denyoom", (1, 1, 1), "list", "RW update 1 0 1", ("list", "1.0.0"), Run(lists::lset)).quick(),
     row("ltrim", 4, "write", (1, 1, 1), "list", "RW delete 1 0 1", ("list", "1.0.0"), Run(lists::ltrim)),
+    row("memcached-get", -3, "readonly noscript fast", (1, -2, 1), "string", "RO access 1 -2 1", ("string", "7.4.0"), Run(memcached::get)),
+    row("memcached-set", 4, "write denyoom noscript fast", (1, 1, 1), "string",
+        "RW update 1 0 1", ("string", "7.4.0"), Run(memcached::set)),
+    row("memcached-update", -3, "write noscript fast", (1, -2, 1), "string",
+        "RW access update 1 -2 1", ("string", "7.4.0"), Run(memcached::update)),
     row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)).with_words(),
     row("mget", -2, "readonly fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "1.0.0"), Run(strings::mget)),
     row("migrate", -6, "write movablekeys", (3, 3, 1), "keyspace dangerous",

@@ -6,7 +6,7 @@ use super::tree::is_same;
 use hashbrown::HashTable;
 use ringkv_base::bytes::replace;
 use ringkv_base::limits::REDIS_ANSWER_BYTES_MAX;
-use ringkv_base::record::CollectionType;
+use ringkv_base::record::{CollectionType, Version};
 use ringkv_base::shorten::shorten;
 use ringkv_base::time::WallMs;
 use ringkv_wire::resp::OwnedArgs;
@@ -92,6 +92,8 @@ pub struct Writes {
     pub(super) renamed: BTreeMap<u64, Vec<u8>>,
     /// Whether nodes or expiry rows were written.
     pub(super) has_parts: bool,
+    /// The version that the commit must have, if a command has asked for it.
+    pub stamp: Option<Version>,
     pub events: Vec<Event>,
     /// The messages to publish at the commit: channel, text, and whether SPUBLISH sent it.
     pub messages: Vec<(Vec<u8>, Vec<u8>, bool)>,
@@ -122,6 +124,7 @@ impl Writes {
             revision: 0,
             renamed: BTreeMap::new(),
             has_parts: false,
+            stamp: None,
             events: Vec::new(),
             messages: Vec::new(),
             wants_events,

@@ -14,6 +14,7 @@ mod cores;
 mod file;
 mod guess;
 mod import;
+mod memcached;
 pub mod parse;
 mod redis;
 pub mod security;
@@ -119,6 +120,9 @@ pub struct Config {
     /// Where clients of Redis Cluster connect, and the strict namespace that they see; `None`: nowhere, and the oldest.
     pub redis_cluster: Option<SocketAddr>,
     pub redis_cluster_namespace: Option<String>,
+    /// Where memcached clients connect, and the database that they see; `None`: nowhere.
+    pub memcached: Option<SocketAddr>,
+    pub memcached_database: u8,
     /// Holds the password of the Redis port.
     pub redis_password_file: Option<PathBuf>,
     /// What is said of its settings, in the words of CONFIG SET. `timeout` is that of native clients, too.
@@ -193,6 +197,12 @@ struct Settings {
     /// Events of keys that Redis clients are told of, as in Ex: the letters of Redis's notify-keyspace-events
     #[arg(long, value_name = "LETTERS")]
     pub redis_notify_keyspace_events: Option<String>,
+    /// Port for memcached clients, usually 11211; 0 draws a free one. There is none unless said
+    #[arg(long, value_name = "N")]
+    pub memcached_port: Option<u16>,
+    /// The database of Redis clients that this port shows [default: 15]
+    #[arg(long, value_name = "N")]
+    pub memcached_database: Option<u8>,
     /// CPUs of the data cores, one shard each, as in 0 or 0,2-5
     #[arg(long, value_name = "LIST")]
     pub cores: Option<String>,
@@ -302,6 +312,8 @@ impl Settings {
             redis_port: self.redis_port.or(under.redis_port),
             redis_cluster_port: self.redis_cluster_port.or(under.redis_cluster_port),
             redis_cluster_namespace: self.redis_cluster_namespace.or(under.redis_cluster_namespace),
+            memcached_port: self.memcached_port.or(under.memcached_port),
+            memcached_database: self.memcached_database.or(under.memcached_database),
             redis_password_file: self.redis_password_file.or(under.redis_password_file),
             redis_durability: self.redis_durability.or(under.redis_durability),
             redis_memory: self.redis_memory.or(under.redis_memory),
@@ -350,6 +362,8 @@ impl Settings {
         }
         let redis = self.redis(native, admin)?;
         let redis_cluster = self.redis_cluster(native, admin, redis)?;
+        let others = [("port", Some(native)), ("admin-port", Some(admin)), ("redis-port", redis), ("redis-cluster-port", redis_cluster)];
+        let (memcached, memcached_database) = memcached::resolve(&self, native, &others)?;
         let (insecure, security) = (self.insecure.unwrap_or(false), Security::of(&self)?);
         if insecure && self.secret_file.is_some() {
             return Err(Refusal::config("insecure and secret-file contradict each other; leave one out"));
@@ -380,6 +394,8 @@ impl Settings {
             redis,
             is_redis_optional: self.redis_port.is_none(),
             redis_cluster,
+            memcached,
+            memcached_database,
             redis_cluster_namespace: self.redis_cluster_namespace,
             redis_password_file: self.redis_password_file.or_else(|| self.secret_file.clone()),
             redis_settings,

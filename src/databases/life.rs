@@ -162,9 +162,9 @@ impl Life {
                     self.serve_line(from, Line::new(io, socket, &rest)).await;
                 }
             }
-            Delivery::Client { parcel, address, rest } => {
+            Delivery::Client { parcel, address, translator, rest } => {
                 if let (Ok(socket), Some(shard)) = (io.attach(parcel).await, self.serving()) {
-                    accept::take_in(shard, socket, address, rest);
+                    accept::take_in(shard, socket, address, translator, rest);
                 }
             }
             Delivery::Snapshot { to, done } => drop(done.send(folder::snapshot(&self.replica, &to).await)),

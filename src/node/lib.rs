@@ -46,7 +46,7 @@ use ringkv_shard::common::mailbox;
 use ringkv_shard::common::mailbox::MailboxEnds;
 use ringkv_shard::common::plan::RedisPlan;
 use ringkv_shard::common::plan::SlotsPlan;
-use ringkv_shard::common::plan::{Plan, StartFailure};
+use ringkv_shard::common::plan::{MemcachedPlan, Plan, StartFailure};
 use ringkv_shard::common::stats::StatsRegistry;
 use ringkv_shard::start;
 use service::Service;
@@ -131,13 +131,13 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let guard = security::Guard::new(config).map_err(|why| Failure::new(exit::CONFIG, why))?;
     let (held, is_new) = folder::take(config)?;
     let gossip = config.cluster.as_ref().map(|cluster| cluster.gossip);
-    match host::await_ports(&[Some(config.native), Some(config.admin), config.redis_cluster, gossip], gossip) {
+    match host::await_ports(&[Some(config.native), Some(config.admin), config.redis_cluster, config.memcached, gossip], gossip) {
         PortsWait::Free => {}
         PortsWait::InUse(address) => return Err(port_in_use(config, address)),
         PortsWait::Ended => return Ok(exit::CLEAN),
     }
     let secret = read_secret(config)?;
-    let password = config.redis_password_file.as_deref().filter(|_| config.redis.is_some());
+    let password = config.redis_password_file.as_deref().filter(|_| config.redis.or(config.redis_cluster).or(config.memcached).is_some());
     let password = password.map(|path| read_credential("redis-password-file", path)).transpose()?;
     let backend = choose_backend(config, warn)?;
     let (tell, news) = mpsc::channel();
@@ -175,6 +175,7 @@ fn port_in_use(config: &Config, address: SocketAddr) -> Failure {
         native if native == config.native => "--port",
         admin if admin == config.admin => "--admin-port",
         slots if Some(slots) == config.redis_cluster => "--redis-cluster-port",
+        memcached if Some(memcached) == config.memcached => "--memcached-port",
         _ => "--gossip-port",
     };
     let ours = [("--port", Some(config.native)), ("--admin-port", Some(config.admin)), ("--redis-port", config.redis)];
@@ -265,6 +266,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             settings: config.redis_settings.clone(),
             is_optional: config.is_redis_optional,
             slots: SlotsPlan { listen: config.redis_cluster, namespace: config.redis_cluster_namespace.clone(), bound: Arc::default() },
+            memcached: MemcachedPlan { listen: config.memcached, database: config.memcached_database, bound: Arc::default() },
         },
         redis_port: 0.into(),
         publish_every: Duration::from_millis(500),
@@ -491,7 +493,10 @@ fn announce(node: &Watched<'_>, address: SocketAddr, admin: &str, service: &mut 
     let of_redis = redis.as_ref().map_or(String::new(), |redis| format!(" redis={redis}"));
     let slots = node.config.redis_cluster.map(|wanted| SocketAddr::new(wanted.ip(), node.plan.redis.slots.port()));
     let of_slots = slots.map_or(String::new(), |slots| format!(" redis-cluster={slots}"));
-    say(&format!("ready native={address} admin={admin}{of_redis}{of_slots}"));
+    let memcached =
+        node.config.memcached.map(|wanted| SocketAddr::new(wanted.ip(), node.plan.redis.memcached.bound.load(Ordering::Relaxed)));
+    let of_memcached = memcached.map_or(String::new(), |memcached| format!(" memcached={memcached}"));
+    say(&format!("ready native={address} admin={admin}{of_redis}{of_slots}{of_memcached}"));
     service.ready(host::mono(), &format!("serving, native={address} admin={admin} cores={}", node.config.cores.len()));
     if !node.config.quiet {
         warn(&node.config.cores_said);

@@ -20,7 +20,7 @@ use crate::front::census::Census;
 use crate::front::redis::Redis;
 use crate::front::redis::count::core_memory;
 use crate::front::redis::server::config::load_settings;
-use crate::front::redis::session::accept::{self, Moved};
+use crate::front::redis::session::accept::{self, Moved, Port};
 use crate::front::redis::stored_scripts::{load_scripts, store_scripts};
 use crate::front::redis::swap::load_volumes;
 use crate::front::redis::tell::keep_telling_expired;
@@ -534,7 +534,7 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
         match shard.common.io.listen(address).await {
             Ok(listener) => {
                 plan.redis_port.store(listener.address().port(), Ordering::Relaxed);
-                drop(shard.common.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, false)));
+                drop(shard.common.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, Port::Redis)));
             }
             // Told in the line about the ports.
             Err(error) if plan.redis.is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {}
@@ -545,11 +545,14 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
             }
         }
     }
-    if let Some(address) = plan.redis.slots.listen {
+    let (slots, memcached) = (&plan.redis.slots, &plan.redis.memcached);
+    let memcached_port = Port::Memcached { database: memcached.database };
+    for (address, bound, port) in [(slots.listen, &slots.bound, Port::Slots), (memcached.listen, &memcached.bound, memcached_port)] {
+        let Some(address) = address else { continue };
         let listener = shard.common.io.listen(address).await.map_err(|error| StartFailure::Listen(address, error));
         let listener = listener.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
-        plan.redis.slots.bound.store(listener.address().port(), Ordering::Relaxed);
-        drop(shard.common.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, true)));
+        bound.store(listener.address().port(), Ordering::Relaxed);
+        drop(shard.common.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, port)));
     }
     (plan.ready)(address);
     Ok(())

@@ -281,6 +281,18 @@ fn no_target_of_lua_falls_within_its_budget() {
 }
 
 #[test]
+fn requests_of_memcached_clients() {
+    let long = format!("\x05gat 1 {}\r\nmn\r\n", "key ".repeat(2100));
+    let requests: [&[u8]; 4] = [
+        b"\x09set k 1 0 3 noreply\r\nabc\r\ngets k l\r\ncas k 0 0 1 5\r\nx\r\nincr k 1\r\ndelete k 0\r\nflush_all 0\r\nstats\r\nquit\r\n",
+        b"\x01ms aw== 2 b T5 MA\r\nab\r\nmg k v N3\r\nmd k I\r\nma k\r\nmn\r\n",
+        b"\x04set auth 0 0 5\r\nab cd\r\nget k\r\n",
+        long.as_bytes(),
+    ];
+    run("memcached", ringkv::command::memcached::fuzz_translator, &requests.map(<[u8]>::to_vec));
+}
+
+#[test]
 fn every_target_is_wrapped_for_cargo_fuzz() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/fuzz_targets");
     let mut names: Vec<String> =

@@ -3,6 +3,7 @@
 
 mod databases;
 mod folders;
+mod memcached;
 mod partitions;
 mod users;
 

@@ -9,6 +9,7 @@ mod host_scripts;
 mod hostile;
 mod import;
 mod local;
+mod memcached;
 mod node;
 mod readme;
 mod redis;

@@ -3,6 +3,7 @@
 
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::gossip::wire::Key;
+use ringkv_command::memcached::Translator;
 use ringkv_engine::EngineError;
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Io, Parcel, SocketAddr};
@@ -49,8 +50,8 @@ pub(crate) struct Directory {
 pub enum Delivery {
     /// A link from a node that has shown the cluster's key.
     Peer { from: u64, parcel: Parcel, rest: Vec<u8> },
-    /// A Redis client of the node that leads.
-    Client { parcel: Parcel, address: SocketAddr, rest: Vec<u8> },
+    /// A Redis or memcached client of the node that leads. `rest` is in RESP.
+    Client { parcel: Parcel, address: SocketAddr, translator: Option<Box<Translator>>, rest: Vec<u8> },
     /// The databases' part of a snapshot is to be put into this data folder.
     Snapshot { to: PathBuf, done: mpsc::Sender<Result<(), EngineError>> },
 }

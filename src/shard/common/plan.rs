@@ -130,6 +130,18 @@ pub struct RedisPlan {
     /// Of all ports and threads of the node.
     pub users: Arc<Users>,
     pub slots: SlotsPlan,
+    pub memcached: MemcachedPlan,
+}
+
+/// How the port for memcached clients is to be.
+#[derive(Clone, Debug, Default)]
+pub struct MemcachedPlan {
+    /// None: there is no such port.
+    pub listen: Option<SocketAddr>,
+    /// The database that it shows.
+    pub database: u8,
+    /// Its number, once it listens.
+    pub bound: Arc<AtomicU16>,
 }
 
 /// How the port for Redis Cluster clients is to be.
@@ -208,6 +220,7 @@ impl RedisPlan {
             merging: Arc::default(),
             users: Arc::default(),
             slots: SlotsPlan::default(),
+            memcached: MemcachedPlan::default(),
         }
     }
 }

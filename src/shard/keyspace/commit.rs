@@ -50,7 +50,7 @@ impl Database {
         if writes.has_changes() {
             self.put_changes(&mut batch, now_ms);
         }
-        let version = engine.stamp(now_ms);
+        let version = writes.stamp.unwrap_or_else(|| engine.stamp(now_ms));
         writes.rows().iter().for_each(|write| self.put(&mut batch, write, version));
         if writes.has_changes() {
             self.put_parts(&mut batch, writes, version, now_ms);
@@ -78,7 +78,7 @@ impl Database {
     pub(super) async fn commit_large(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let io = self.io();
         let writes = &computed.writes;
-        let version = self.engine().stamp(now_ms);
+        let version = writes.stamp.unwrap_or_else(|| self.engine().stamp(now_ms));
         writes.check_invariants();
         let mut bulk = self.engine().bulk()?;
         let mut batch = Batch::new(true);

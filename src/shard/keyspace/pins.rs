@@ -4,7 +4,7 @@ use super::database::Database;
 use super::kept::Name;
 use super::watchers::Touched;
 use crate::flow::receipt::Receipt;
-use ringkv_base::record::{Body, Record};
+use ringkv_base::record::{Body, Record, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{New, Page, Space};
 use ringkv_engine::EngineError;
@@ -19,6 +19,8 @@ const PIN_BYTES: usize = 256;
 pub(crate) struct Owned {
     pub new: New,
     pub deadline_ms: WallMs,
+    /// Of its record. It is zero for a part that is kept in memory.
+    pub version: Version,
     pub receipt: Receipt,
 }
 
@@ -92,11 +94,11 @@ impl Database {
         if space == Space::Keys {
             let (head, seq) = kept.head(self.volume, key)?;
             let new = New::Collection(head.of, head.bytes.to_vec());
-            return Some(Owned { new, deadline_ms: head.deadline_ms, receipt: Receipt::of(seq.get()) });
+            return Some(Owned { new, deadline_ms: head.deadline_ms, version: Version::ZERO, receipt: Receipt::of(seq.get()) });
         }
         let id = key.try_into().ok().filter(|_| space == Space::Nodes).map(u64::from_be_bytes)?;
         let (bytes, seq) = kept.node(Name::node(self.volume, id))?;
-        Some(Owned { new: New::String(bytes.to_vec()), deadline_ms: 0, receipt: Receipt::of(seq.get()) })
+        Some(Owned { new: New::String(bytes.to_vec()), deadline_ms: 0, version: Version::ZERO, receipt: Receipt::of(seq.get()) })
     }
 }
 
@@ -153,5 +155,10 @@ fn own(cell: Option<&Record<'_>>, receipt: Receipt) -> Owned {
         Some(Body::Collection { of, context, .. }) => New::Collection(of, context.to_vec()),
         _ => New::Absent,
     };
-    Owned { new, deadline_ms: cell.map_or(0, |cell| cell.expiry.deadline_ms), receipt }
+    Owned {
+        new,
+        deadline_ms: cell.map_or(0, |cell| cell.expiry.deadline_ms),
+        version: cell.map_or(Version::ZERO, |cell| cell.version),
+        receipt,
+    }
 }

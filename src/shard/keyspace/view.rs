@@ -7,7 +7,7 @@ use super::pins::{Owned, Pins};
 use super::places::place_of;
 use super::yielder::Yielder;
 use crate::flow::receipt::Receipt;
-use ringkv_base::record::{Body, CollectionType};
+use ringkv_base::record::{Body, CollectionType, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stored as Seen, Use};
 use ringkv_command::nodes::Subtrees;
@@ -125,7 +125,7 @@ impl View<'_> {
         }
         let pins = self.pins;
         let pins = pins.borrow();
-        let Some(Owned { new, deadline_ms, receipt }) = pins.find(space, key) else {
+        let Some(Owned { new, deadline_ms, receipt, .. }) = pins.find(space, key) else {
             self.missing.push((space, key.to_vec()));
             return Err(CommandError::Retry);
         };
@@ -270,6 +270,24 @@ impl Keyspace for View<'_> {
 
     fn new_id(&mut self) -> u64 {
         self.engine.next_version().hlc()
+    }
+
+    fn version_of(&mut self, key: &[u8]) -> Result<Version, CommandError> {
+        let is_older = Cell::new(false);
+        let durable = (self.visibility != Visibility::Newest).then_some(&is_older);
+        let peeked = self.engine.peek_as(self.database.key(Space::Keys, key), durable, |cell, settled| {
+            (cell.map_or(Version::ZERO, |cell| cell.version), Receipt::of(settled))
+        });
+        let pinned = || self.pins.borrow().find(Space::Keys, key).map(|owned| (owned.version, owned.receipt));
+        let Some((version, receipt)) = peeked.ok().or_else(pinned) else {
+            self.missing.push((Space::Keys, key.to_vec()));
+            return Err(CommandError::Retry);
+        };
+        self.saw(receipt, is_older.get()).map(|()| version)
+    }
+
+    fn stamp(&mut self) -> Result<Version, CommandError> {
+        Ok(self.engine.stamp(self.now_ms))
     }
 
     fn has_nodes(&self) -> bool {

@@ -35,7 +35,7 @@ pub fn is_filled(node: &Node) {
 }
 
 /// The place of the node that leads, once all three replicas have everything.
-fn leader(cluster: &Cluster) -> usize {
+pub fn leader(cluster: &Cluster) -> usize {
     answers(cluster.node(0), &[("set mark 1", "+OK"), ("wait 2 1000", ":2")]);
     let (mut client, mut found) = (cluster.client(0, Level::One), None);
     becomes(PATIENCE, || {

@@ -16,10 +16,12 @@ use crate::keyspace::watchers::Touched;
 use ringkv_acl::{DEFAULT, UserId};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CONNECTION_REQUESTS_MAX};
 use ringkv_base::time::Mono;
+use ringkv_command::memcached::Translator;
 use ringkv_command::table::CommandSpec;
 use ringkv_io::SocketAddr;
 use ringkv_io::signal::{Signal, race};
 use ringkv_wire::relay::{Reply, SessionState, Wait, put_frame};
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
@@ -126,6 +128,8 @@ pub(crate) struct About {
     pub has_lost_watch: bool,
     /// It came through the port for Redis Cluster clients.
     pub shows_slots: bool,
+    /// Set for a client of the memcached port while it is on its way. A `Client` takes it out.
+    pub translator: Option<Box<Translator>>,
 }
 
 impl About {
@@ -150,7 +154,13 @@ impl About {
             is_monitor: false,
             has_lost_watch: false,
             shows_slots: false,
+            translator: None,
         }
+    }
+
+    /// The commands that bytes from the socket mean, for a client that is on its way.
+    pub(crate) fn commands_of(&mut self, bytes: &[u8]) -> Vec<u8> {
+        commands_of(self.translator.as_deref_mut(), bytes).into_owned()
     }
 
     /// The same client in the state that it had at another leader.
@@ -176,6 +186,14 @@ impl About {
         let channels = self.channels.iter().map(named(Topic::Channel)).chain(self.patterns.iter().map(named(Topic::Pattern)));
         channels.chain(self.shard_channels.iter().map(named(Topic::Shard))).chain(prefixes).collect()
     }
+}
+
+#[inline]
+fn commands_of<'a>(translator: Option<&mut Translator>, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+    let Some(translator) = translator else { return bytes.into() };
+    let mut commands = Vec::with_capacity(2 * bytes.len() + 64);
+    translator.requests(bytes, &mut commands);
+    commands.into()
 }
 
 /// A connected client, as its session and the rest of the core see it.
@@ -219,6 +237,8 @@ pub(crate) struct Client {
     pub relayed: Option<Rc<Relayed>>,
     /// Its blocked command has been served.
     pub is_served: Cell<bool>,
+    /// Set for a client of the memcached port. All bytes from and to its socket pass through it.
+    translator: RefCell<Option<Box<Translator>>>,
 }
 
 /// Figures and flags of a client, mostly for CLIENT LIST.
@@ -241,10 +261,11 @@ pub(crate) struct Tally {
 }
 
 impl Client {
-    pub(crate) fn new(about: About, conn: Rc<Conn>, clients: &Rc<Clients>) -> Client {
+    pub(crate) fn new(mut about: About, conn: Rc<Conn>, clients: &Rc<Clients>) -> Client {
         let now = clients.common.io.now();
         Client {
             clients: clients.clone(),
+            translator: RefCell::new(about.translator.take()),
             about: RefCell::new(about),
             conn,
             wants: Cell::new(Wants::All),
@@ -270,11 +291,35 @@ impl Client {
         }
     }
 
+    /// The commands that bytes from the socket mean.
+    #[inline]
+    pub(crate) fn commands_of<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+        commands_of(self.translator.borrow_mut().as_deref_mut(), bytes)
+    }
+
+    /// The state with which the connection goes on elsewhere.
+    pub(crate) fn about_to_leave(&self) -> About {
+        About { translator: self.translator.take(), ..self.about.borrow().clone() }
+    }
+
+    /// Turns RESP answers into the client's protocol.
+    #[inline]
+    fn translate(&self, answers: &mut Vec<u8>) {
+        if let Some(translator) = self.translator.borrow_mut().as_mut().filter(|_| !answers.is_empty()) {
+            let mut replies = Vec::with_capacity(answers.capacity());
+            translator.replies(answers, &mut replies);
+            *answers = replies;
+        }
+    }
+
     /// Sends answers after all earlier ones, once the receipt is fulfilled. A client above its output limit is disconnected.
     pub(crate) fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
         match &self.relayed {
             Some(relayed) => self.send(receipt, &mut relayed.frames_of(answers)),
-            None => self.send(receipt, answers),
+            None => {
+                self.translate(answers);
+                self.send(receipt, answers);
+            }
         }
     }
 
@@ -326,7 +371,8 @@ impl Client {
     /// Called when the log has failed. Drops the held answers, sends an error and closes the connection.
     fn give_up(&self, why: &str) {
         self.forget_held();
-        self.conn.append(&mut format!("-MISCONF {why}\r\n").into_bytes());
+        let kind = if self.translator.borrow().is_some() { "SERVER_ERROR " } else { "-" };
+        self.conn.append(&mut format!("{kind}MISCONF {why}\r\n").into_bytes());
         self.conn.flush();
         self.conn.close();
     }

@@ -26,7 +26,7 @@ pub(crate) async fn serve(
     shard: &Rc<Shard>,
     gateway: &Rc<Gateway>,
     socket: Socket,
-    (about, is_new): (About, bool),
+    (mut about, is_new): (About, bool),
     mut said: Vec<u8>,
 ) -> Option<(Socket, About, Vec<u8>)> {
     let (io, address) = (&shard.common.io, about.address);
@@ -37,13 +37,14 @@ pub(crate) async fn serve(
         && let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref())
     {
         if let Ok((parcel, rest)) = io.detach(socket).await {
-            bridge.deliver(Delivery::Client { parcel, address, rest: [said, rest].concat() });
+            said.append(&mut about.commands_of(&rest));
+            bridge.deliver(Delivery::Client { parcel, address, translator: about.translator, rest: said });
         }
         return None;
     }
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((io.clone(), socket.clone()))));
     shard.common.connections.add(&conn, &socket);
-    let client = Rc::new(Client::new(about.clone(), conn.clone(), &shard.redis.clients));
+    let client = Rc::new(Client::new(about, conn.clone(), &shard.redis.clients));
     let password = shard.common.node.redis().password_hash();
     let state = client.state();
     let introduction = Introduction { address: address.to_string(), password, state, ..Introduction::default() };
@@ -58,7 +59,7 @@ pub(crate) async fn serve(
         client.give(Receipt::FULFILLED, &mut format!("-CLUSTERDOWN {}\r\n", gateway.trouble()).into_bytes());
         io.within(LINGER, async { while let Ok(Some(_)) = io.receive_chunk(&socket).await {} }).await;
     }
-    let back = upstream.given_back().map(|(state, unread)| (about.with_state(state), [unread, &said[..]].concat()));
+    let back = upstream.given_back().map(|(state, unread)| (client.about_to_leave().with_state(state), [unread, &said[..]].concat()));
     drop(upstream);
     conn.drained.until(|| conn.closed.get() || client.is_quiet() && !conn.is_sending()).await;
     let back = back.filter(|_| !conn.closed.get());
@@ -96,7 +97,7 @@ async fn relay(shard: &Shard, client: &Rc<Client>, socket: &Socket, upstream: &m
             }
         };
         match either(heard, upstream.receive(&mut answers)).await {
-            Either::One(Some(chunk)) => said.extend_from_slice(&chunk),
+            Either::One(Some(chunk)) => said.extend_from_slice(&client.commands_of(&chunk)),
             Either::One(None) => has_ended = true,
             Either::Other(event) => {
                 waits = event == Event::Waits || waits && event == Event::Answers;

@@ -184,7 +184,7 @@ impl Session {
                         }
                         let Behind { bytes, .. } = std::mem::take(&mut self.blocking.behind);
                         if !bytes.is_empty() {
-                            reader.feed(&bytes);
+                            reader.feed(&self.client.commands_of(&bytes));
                         }
                         self.take_turns().await;
                     }
@@ -258,7 +258,7 @@ impl Session {
             }
             None => {
                 let chunk = self.redis.common.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
-                reader.feed(&chunk);
+                reader.feed(&self.client.commands_of(&chunk));
                 chunk.len()
             }
         };

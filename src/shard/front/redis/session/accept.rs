@@ -16,6 +16,7 @@ use crate::front::redis::swap::find_database;
 use crate::front::shard::Shard;
 use crate::keyspace::figures::Count;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_command::memcached::Translator;
 use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_wire::relay::{Introduction, Reply};
@@ -28,9 +29,9 @@ const MOVE_PAUSE: Duration = Duration::from_millis(1);
 
 /// A client waits so long at a time while this node and the leader know different namespaces.
 const NEWS_PAUSE: Duration = Duration::from_millis(50);
-const NO_PASSWORD: &str = "-DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \
-                           --redis-password-file\r\n";
-const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
+const NO_PASSWORD: &str = "DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \
+                           --redis-password-file";
+const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 
 /// A connection on its way to another core, with what it has sent and nobody has read.
 pub(crate) struct Moved {
@@ -42,18 +43,36 @@ pub(crate) struct Moved {
 
 impl Letter for Moved {}
 
-/// Takes connections in until the shard closes. `shows_slots`: the port is for clients of Redis Cluster.
-pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bool) {
+/// The port that a client came through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    Redis,
+    /// For clients of Redis Cluster.
+    Slots,
+    Memcached {
+        database: u8,
+    },
+}
+
+impl Port {
+    /// An error of Redis, as clients of this port read it.
+    fn error(self, text: &str) -> Vec<u8> {
+        format!("{}{text}\r\n", if matches!(self, Port::Memcached { .. }) { "SERVER_ERROR " } else { "-" }).into_bytes()
+    }
+}
+
+/// Takes connections in until the shard closes.
+pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, port: Port) {
     let io = shard.common.io.clone();
     while !shard.common.is_closing() {
         match io.accept(&listener).await {
             Ok((socket, address)) if shard.common.node.redis().is_protected && !address.ip().is_loopback() => {
-                drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::NoPassword)));
+                drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, port, Reason::NoPassword)));
             }
             Ok((socket, address)) if NodeTls::current().is_some() && shard.common.connections.count() < CORE_CONNECTIONS_MAX => {
-                drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, (address, shows_slots))));
+                drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, (address, port))));
             }
-            Ok((socket, address)) => begin(&shard, socket, (address, shows_slots), Vec::new()),
+            Ok((socket, address)) => begin(&shard, socket, (address, port), Vec::new()),
             Err(_) if !shard.common.is_closing() => {
                 shard.common.stats.refusals.add(Reason::Connections);
                 io.sleep(Duration::from_millis(10)).await;
@@ -64,48 +83,61 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bo
 }
 
 /// A new connection to a node with TLS.
-async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, shows_slots): (SocketAddr, bool)) {
+async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, port): (SocketAddr, Port)) {
     let Some(entered) = shard.tls_acceptor.enter(&shard.common, &socket, address).await else { return };
     if entered.is_refused {
         shard.redis.figures.add(Count::Rejected, 1);
-        shard
-            .common
-            .io
-            .within(Duration::from_secs(1), shard.common.io.send(&socket, format!("-DENIED {PLAIN_REFUSED}\r\n").into_bytes()))
-            .await;
+        shard.common.io.within(Duration::from_secs(1), shard.common.io.send(&socket, port.error(&format!("DENIED {PLAIN_REFUSED}")))).await;
         return super::listen_on(&shard.common.io, &socket).await;
     }
     drop(counted);
-    begin(&shard, socket, (address, shows_slots), entered.said);
+    begin(&shard, socket, (address, port), entered.said);
 }
 
 /// Says why a client is not served.
-async fn deny(shard: Rc<Shard>, socket: Socket, reason: Reason) {
+async fn deny(shard: Rc<Shard>, socket: Socket, port: Port, reason: Reason) {
     shard.redis.figures.add(Count::Rejected, 1);
     shard.common.stats.refusals.add(reason);
     let why = if reason == Reason::NoPassword { NO_PASSWORD } else { TOO_MANY_CLIENTS };
-    let _ = within(&shard.common.io, shard.common.io.now().plus(Duration::from_secs(1)), shard.common.io.send(&socket, why.into())).await;
+    let _ =
+        within(&shard.common.io, shard.common.io.now().plus(Duration::from_secs(1)), shard.common.io.send(&socket, port.error(why))).await;
     shard.common.io.close(&socket);
 }
 
-/// A new connection, and what came over it already.
-pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, rest: Vec<u8>) {
-    begin(shard, socket, (address, false), rest);
+/// A new connection that another thread has accepted, and the commands that came over it already.
+pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, translator: Option<Box<Translator>>, rest: Vec<u8>) {
+    let port = translator.as_ref().map_or(Port::Redis, |translator| Port::Memcached { database: translator.database() });
+    begin_as(shard, socket, (About { translator, ..about_new(shard, address, port) }, port), rest);
 }
 
-fn begin(shard: &Rc<Shard>, socket: Socket, (address, shows_slots): (SocketAddr, bool), rest: Vec<u8>) {
+/// A new connection, and the bytes that came over it already.
+fn begin(shard: &Rc<Shard>, socket: Socket, (address, port): (SocketAddr, Port), said: Vec<u8>) {
+    let mut about = about_new(shard, address, port);
+    let rest = about.commands_of(&said);
+    begin_as(shard, socket, (about, port), rest);
+}
+
+fn about_new(shard: &Shard, address: SocketAddr, port: Port) -> About {
+    let mut about = About {
+        is_known: shard.common.node.redis().password.is_none() && shard.common.users.table().is_open(),
+        shows_slots: port == Port::Slots,
+        ..About::new(shard.redis.clients.next_id(), address, shard.common.io.now())
+    };
+    if let Port::Memcached { database } = port {
+        about.database = database;
+        about.translator = Some(Box::new(Translator::new(database, !about.is_known)));
+    }
+    about
+}
+
+fn begin_as(shard: &Rc<Shard>, socket: Socket, (about, port): (About, Port), rest: Vec<u8>) {
     let io = &shard.common.io;
     if shard.common.connections.count() >= CORE_CONNECTIONS_MAX {
-        return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::Connections)));
+        return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, port, Reason::Connections)));
     }
     let counted = Counted::new(&shard.common);
-    let about = About {
-        is_known: shard.common.node.redis().password.is_none() && shard.common.users.table().is_open(),
-        shows_slots,
-        ..About::new(shard.redis.clients.next_id(), address, io.now())
-    };
     // Where namespaces stand behind databases, a client logs in and selects one without a leader.
-    if !shows_slots && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging() {
+    if !about.shows_slots && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging() {
         return send_to_leader(shard.clone(), counted, socket, (about, true), rest);
     }
     drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));
@@ -134,7 +166,7 @@ pub fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, term: u
                 .await;
         }
         shard.common.stats.refusals.add(Reason::Connections);
-        for reply in [Reply::Answers(TOO_MANY_CLIENTS.as_bytes()), Reply::Bye] {
+        for reply in [Reply::Answers(&Port::Redis.error(TOO_MANY_CLIENTS)), Reply::Bye] {
             rounds.line.send(|out| reply.put(out)).await;
         }
     })
@@ -147,7 +179,10 @@ pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
         Ok(socket) if shard.common.connections.count() <= CORE_CONNECTIONS_MAX => {
             serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest), None).await;
         }
-        Ok(socket) => deny(shard, socket, Reason::Connections).await,
+        Ok(socket) => {
+            let port = moved.about.translator.map_or(Port::Redis, |translator| Port::Memcached { database: translator.database() });
+            deny(shard, socket, port, Reason::Connections).await;
+        }
         Err(_) => {}
     }
 }
@@ -192,15 +227,15 @@ async fn serve(
     if end == End::Relayed && !conn.closed.get() {
         conn.drained.until(|| conn.closed.get() || !conn.is_sending()).await;
         conn.close();
-        let (about, said) = (client.about.borrow().clone(), [&session_state.request(), reader.rest()].concat());
+        let (about, said) = (client.about_to_leave(), [&session_state.request(), reader.rest()].concat());
         return send_to_leader(shard, counted, socket, (about, false), said);
     }
     if let End::Moves(core) = end
         && has_room_at(&shard, &conn, core).await
     {
-        let about = client.about.borrow().clone();
+        let mut about = client.about_to_leave();
         if let Ok((parcel, unread)) = shard.common.io.detach(socket).await {
-            let rest = [reader.rest(), &unread].concat();
+            let rest = [reader.rest(), &about.commands_of(&unread)].concat();
             shard.common.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state, rest })));
         }
         return conn.close();

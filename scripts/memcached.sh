@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# The memcached port of a node beside memcached itself, and under other people's clients: memccapable, pymemcache and Django.
+#
+#   scripts/memcached.sh NODE [FLAG...]     the flags go to memcached_diff.py
+set -euo pipefail
+binary=$(realpath "$1")
+shift
+cd "$(dirname "$0")/.."
+# shellcheck source=scripts/node.sh
+. scripts/node.sh
+tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/memcached-clients")
+[ -x "$tools/bin/python" ] || python3 -m venv "$tools"
+"$tools/bin/python" -c 'import django, pymemcache' 2>/dev/null ||
+    "$tools/bin/pip" install --quiet --disable-pip-version-check --no-compile 'pymemcache>=4,<5' 'django>=4.2,<6'
+folder=$(mktemp -d "${TMPDIR:-/tmp}/ringkv-memcached.XXXXXX")
+peer=""
+trap 'kill_node; [ -z "$peer" ] || kill "$peer"; rm -rf "$folder"' EXIT
+
+start_node "$binary" "$folder/data" --memory 64MiB --memcached-port 0 --redis-durability interval
+port=$(sed -n 's/^ready .*memcached=[^ ]*:\([0-9]*\).*/\1/p' "$folder/data.log/out")
+# memcached draws a port, and writes it to this file.
+MEMCACHED_PORT_FILENAME=$folder/port memcached -l 127.0.0.1 -p -1 -U 0 -t 1 -u "$(id -un)" &
+peer=$!
+until [ -s "$folder/port" ]; do
+    kill -0 "$peer"
+    sleep 0.05
+done
+python3 -B scripts/memcached_diff.py "$port" "$(sed -n 's/^TCP INET: //p' "$folder/port")" "$@"
+memccapable -a -h 127.0.0.1 -p "$port" -t 60
+"$tools/bin/python" -B scripts/memcached_clients.py "$port"
+stop_node

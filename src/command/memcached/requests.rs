@@ -1,0 +1,307 @@
+//! Cuts a client's bytes into memcached's requests, and writes a Redis command for each. It checks only what it needs to stay in step.
+//!
+//! It holds at most one line. A data block is passed on as it arrives, and a long `get` is passed on in parts.
+
+use super::meta::is_change;
+use super::replies::{Awaited, Replies};
+use super::{BAD_LINE, VALUE_BYTES_MAX, VERSION, Words, number, put_number};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ringkv_wire::resp::Answer;
+use std::borrow::Cow;
+
+const KEY_BYTES_MAX: usize = 250;
+/// The longest line. That of `get` and `gat` may have any length.
+const LINE_BYTES_MAX: usize = 8192;
+/// The longest user name and password together.
+const LOGIN_BYTES_MAX: usize = 2048;
+/// A request of the binary protocol begins with this byte.
+const BINARY_MAGIC: u8 = 0x80;
+const UNKNOWN: &str = "ERROR\r\n";
+const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
+const GET: &[u8] = b"memcached-get";
+const UPDATE: &[u8] = b"memcached-update";
+
+/// What the next bytes are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Line,
+    /// So many bytes of a data block, with its line end.
+    Data(usize),
+    /// The same of a block that is dropped.
+    RefusedData(usize),
+    /// The same of a login.
+    Login(usize),
+    /// The rest of a line that is too long.
+    RefusedLine,
+    /// The connection is closing.
+    Closed,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Requests {
+    state: State,
+    /// The beginning of a line or of a login.
+    begun: Vec<u8>,
+    /// A part of this line's keys was passed on.
+    has_parts: bool,
+}
+
+/// Where commands go, and what their replies will mean.
+struct Commands<'a> {
+    out: &'a mut Vec<u8>,
+    replies: &'a mut Replies,
+}
+
+impl Commands<'_> {
+    fn resp(&mut self) -> Answer<'_> {
+        Answer { out: self.out, is_resp3: false }
+    }
+
+    fn send(&mut self, words: &[&[u8]], awaited: Awaited) {
+        self.resp().array(words.len());
+        words.iter().for_each(|word| self.resp().bulk(word));
+        self.replies.expect(awaited);
+    }
+
+    fn reply(&mut self, text: &'static str) {
+        self.send(&[b"ping"], Awaited::Fixed(Cow::Borrowed(text.as_bytes())));
+    }
+}
+
+/// The key of a meta command. The flag `b` says that it is in base64.
+fn meta_key<'a>(key: Option<&'a [u8]>, mut flags: Words<'_>) -> Result<Cow<'a, [u8]>, &'static str> {
+    let key = key.filter(|key| key.len() <= KEY_BYTES_MAX).ok_or(BAD_LINE)?;
+    if !flags.any(|flag| flag[0] == b'b') {
+        return Ok(key.into());
+    }
+    STANDARD.decode(key).map(Cow::Owned).map_err(|_| "CLIENT_ERROR error decoding key\r\n")
+}
+
+/// Splits the line of a retrieval into what stands before its keys, and the keys.
+fn retrieval(line: &[u8]) -> Option<(&[u8], Words<'_>)> {
+    let mut words = Words(line);
+    match words.next()? {
+        b"get" | b"gets" => {}
+        b"gat" | b"gats" => _ = words.next()?,
+        _ => return None,
+    }
+    Some((line[..line.len() - words.0.len()].trim_ascii_start(), words))
+}
+
+/// The error reply of the binary protocol, with the status "not supported".
+fn binary_refusal() -> Vec<u8> {
+    const WHY: &[u8] = b"ringkv does not speak the binary protocol of memcached; switch the client to the text protocol";
+    [&[0x81, 0, 0, 0, 0, 0, 0, 0x83][..], &(WHY.len() as u32).to_be_bytes(), &[0; 12], WHY].concat()
+}
+
+impl Requests {
+    pub(super) fn feed(&mut self, mut chunk: &[u8], replies: &mut Replies, out: &mut Vec<u8>) {
+        let commands = &mut Commands { out, replies };
+        while !chunk.is_empty() {
+            let used = match self.state {
+                State::Line => self.read_line(chunk, commands),
+                State::Data(left) | State::RefusedData(left) | State::Login(left) => self.read_data(chunk, left, commands),
+                State::RefusedLine => memchr::memchr(b'\n', chunk).map_or(chunk.len(), |end| {
+                    self.state = State::Line;
+                    end + 1
+                }),
+                State::Closed => return,
+            };
+            chunk = &chunk[used..];
+        }
+    }
+
+    /// Returns the bytes that it has used.
+    fn read_data(&mut self, chunk: &[u8], left: usize, commands: &mut Commands<'_>) -> usize {
+        let data = &chunk[..left.min(chunk.len())];
+        let left = left - data.len();
+        self.state = match self.state {
+            State::Data(_) => {
+                commands.out.extend_from_slice(data);
+                commands.out.extend_from_slice(if left == 0 { b"\r\n" } else { b"" });
+                State::Data(left)
+            }
+            State::Login(_) => {
+                self.begun.extend_from_slice(data);
+                if left == 0 {
+                    log_in(&std::mem::take(&mut self.begun), commands);
+                }
+                State::Login(left)
+            }
+            _ => State::RefusedData(left),
+        };
+        if left == 0 {
+            self.state = State::Line;
+        }
+        data.len()
+    }
+
+    /// Returns the bytes that it has used.
+    fn read_line(&mut self, chunk: &[u8], commands: &mut Commands<'_>) -> usize {
+        if self.begun.is_empty() && chunk[0] == BINARY_MAGIC {
+            self.close(binary_refusal(), commands);
+            return 0;
+        }
+        let chunk = &chunk[..chunk.len().min(LINE_BYTES_MAX - self.begun.len())];
+        let Some(end) = memchr::memchr(b'\n', chunk) else {
+            self.begun.extend_from_slice(chunk);
+            if self.begun.len() == LINE_BYTES_MAX {
+                self.long_line(commands);
+            }
+            return chunk.len();
+        };
+        let line = if self.begun.is_empty() {
+            Cow::from(&chunk[..end])
+        } else {
+            [&std::mem::take(&mut self.begun), &chunk[..end]].concat().into()
+        };
+        self.line(line.strip_suffix(b"\r").unwrap_or(&line), commands);
+        end + 1
+    }
+
+    /// The buffer is full. Passes on the complete keys of a retrieval, or refuses the line.
+    fn long_line(&mut self, commands: &mut Commands<'_>) {
+        let line = std::mem::take(&mut self.begun);
+        let (whole, last) = line.split_at(line.iter().rposition(|byte| *byte == b' ').unwrap_or(0));
+        let found = retrieval(whole).filter(|(head, keys)| head.len() + last.len() < line.len() / 2 && keys.clone().next().is_some());
+        match found.filter(|_| !commands.replies.needs_login) {
+            Some((head, keys)) => {
+                retrieve(head, keys, false, commands);
+                self.begun = [head, last].concat();
+                self.has_parts = true;
+            }
+            None => {
+                commands.send(&[b"ping"], Awaited::Refusal { text: "CLIENT_ERROR line too long\r\n", is_last: true });
+                self.has_parts = false;
+                self.state = State::RefusedLine;
+            }
+        }
+    }
+
+    fn close(&mut self, reply: Vec<u8>, commands: &mut Commands<'_>) {
+        commands.send(&[b"quit"], Awaited::Fixed(reply.into()));
+        self.state = State::Closed;
+    }
+
+    fn line(&mut self, line: &[u8], commands: &mut Commands<'_>) {
+        let has_parts = std::mem::take(&mut self.has_parts);
+        // A web page can make a browser post to this port. The body must not run as commands.
+        if line.ends_with(b" HTTP/1.1") || line.ends_with(b" HTTP/1.0") || line.starts_with(b"Host:") {
+            return self.close(Vec::new(), commands);
+        }
+        if let Some((head, keys)) = retrieval(line) {
+            return if has_parts || keys.clone().next().is_some() { retrieve(head, keys, true, commands) } else { commands.reply(UNKNOWN) };
+        }
+        let mut words = Words(line);
+        let verb = words.next().unwrap_or_default();
+        match verb {
+            b"mg" | b"md" | b"ma" => match meta_key(words.next(), words.clone()) {
+                Ok(key) => commands.send(&[if verb == b"mg" && !words.any(is_change) { GET } else { UPDATE }, &key, line], Awaited::Text),
+                Err(why) => commands.reply(why),
+            },
+            b"ms" => {
+                let (key, length) = (words.next(), words.next());
+                self.storage(line, meta_key(key, words), length, false, commands);
+            }
+            b"mn" => commands.reply("MN\r\n"),
+            b"quit" => self.close(Vec::new(), commands),
+            _ => self.classic(line, verb, words, commands),
+        }
+    }
+
+    /// A request that may end with `noreply`.
+    fn classic(&mut self, line: &[u8], verb: &[u8], mut words: Words<'_>, commands: &mut Commands<'_>) {
+        let (count, last) = words.clone().fold((0, &[][..]), |(count, _), word| (count + 1, word));
+        let is_silent = last == b"noreply" && (count > 1 || verb != b"delete");
+        let first = words.next().unwrap_or_default();
+        let key = if first.len() <= KEY_BYTES_MAX { Ok(Cow::from(first)) } else { Err(BAD_LINE) };
+        let unless_silent = |awaited| if is_silent { Awaited::Nothing } else { awaited };
+        let fixed = |text: &'static str| unless_silent(Awaited::Fixed(Cow::Borrowed(text.as_bytes())));
+        match (verb, count) {
+            (b"set", 4 | 5) if commands.replies.needs_login => match words.nth(2).and_then(number::<u32>).map(|len| len as usize + 2) {
+                Some(len) if len <= LOGIN_BYTES_MAX => self.state = State::Login(len),
+                _ => self.close(BAD_LINE.into(), commands),
+            },
+            (b"set" | b"add" | b"replace" | b"append" | b"prepend", 4 | 5) | (b"cas", 5 | 6) => {
+                self.storage(line, key, words.nth(2), is_silent, commands);
+            }
+            (b"delete", 1..=3) | (b"incr" | b"decr" | b"touch", 2 | 3) => match key {
+                Ok(key) => commands.send(&[UPDATE, &key, line], unless_silent(Awaited::Text)),
+                Err(why) => commands.send(&[b"ping"], fixed(why)),
+            },
+            (b"flush_all", 0..=2) => match if count == usize::from(is_silent) { Some(0) } else { number::<i64>(first) } {
+                Some(..=0) => commands.send(&[b"flushdb"], unless_silent(Awaited::Status("OK\r\n"))),
+                Some(_) => commands.send(&[b"ping"], fixed("CLIENT_ERROR ringkv has no flush_all with a delay\r\n")),
+                None => commands.send(&[b"ping"], fixed("CLIENT_ERROR invalid exptime argument\r\n")),
+            },
+            (b"verbosity", 1 | 2) => commands.send(&[b"ping"], fixed("OK\r\n")),
+            (b"version", _) => commands.send(&[b"ping"], Awaited::Fixed(format!("VERSION {VERSION}\r\n").into_bytes().into())),
+            (b"stats", 0) => commands.send(&[b"info"], Awaited::Stats),
+            (b"stats", _) if first == b"reset" => commands.send(&[b"config", b"resetstat"], Awaited::Status("RESET\r\n")),
+            // There are no slabs, and settings have other names.
+            (b"stats", _) if matches!(first, b"settings" | b"items" | b"slabs" | b"sizes" | b"conns") => commands.reply("END\r\n"),
+            _ => commands.reply(UNKNOWN),
+        }
+    }
+
+    /// A line with a data block behind it. The block of a refused line is dropped, so that it does not run as commands.
+    fn storage(
+        &mut self,
+        line: &[u8],
+        key: Result<Cow<'_, [u8]>, &'static str>,
+        length: Option<&[u8]>,
+        is_silent: bool,
+        commands: &mut Commands<'_>,
+    ) {
+        let refusal = |text: &'static str| if is_silent { Awaited::Nothing } else { Awaited::Fixed(Cow::Borrowed(text.as_bytes())) };
+        let Some(length) = length.and_then(number::<i32>).and_then(|length| usize::try_from(length).ok()) else {
+            return commands.send(&[b"ping"], refusal(BAD_LINE));
+        };
+        self.state = State::RefusedData(length + 2);
+        match key {
+            Err(why) => commands.send(&[b"ping"], refusal(why)),
+            // The old value must not outlive a set that failed.
+            Ok(key) if length > VALUE_BYTES_MAX && matches!(Words(line).next(), Some(b"set" | b"ms")) => {
+                commands.send(&[UPDATE, &key, b"delete"], refusal(TOO_LARGE));
+            }
+            Ok(_) if length > VALUE_BYTES_MAX => commands.send(&[b"ping"], refusal(TOO_LARGE)),
+            Ok(key) => {
+                commands.out.extend_from_slice(b"*4\r\n$13\r\nmemcached-set\r\n");
+                commands.resp().bulk(&key);
+                commands.resp().bulk(line);
+                commands.out.push(b'$');
+                put_number(commands.out, length as u64 + 2);
+                commands.out.extend_from_slice(b"\r\n");
+                commands.replies.expect(if is_silent { Awaited::Nothing } else { Awaited::Text });
+                self.state = State::Data(length + 2);
+            }
+        }
+    }
+}
+
+/// `is_last` is false for a part of a long line that has more keys.
+fn retrieve(head: &[u8], keys: Words<'_>, is_last: bool, commands: &mut Commands<'_>) {
+    let (count, longest) = keys.clone().fold((0, 0), |(count, longest), key| (count + 1, key.len().max(longest)));
+    if longest > KEY_BYTES_MAX {
+        return commands.send(&[b"ping"], Awaited::Refusal { text: BAD_LINE, is_last });
+    }
+    if count == 0 {
+        return commands.send(&[b"ping"], Awaited::Refusal { text: "END\r\n", is_last });
+    }
+    commands.resp().array(count + 2);
+    commands.resp().bulk(if head.starts_with(b"gat") { UPDATE } else { GET });
+    keys.for_each(|key| commands.resp().bulk(key));
+    commands.resp().bulk(head);
+    commands.replies.expect(Awaited::Values { is_last });
+}
+
+/// `data` is a user's name, a space, the password and a line end.
+fn log_in(data: &[u8], commands: &mut Commands<'_>) {
+    let login = data.strip_suffix(b"\r\n").and_then(|login| Some(login.split_at(login.iter().position(|byte| *byte == b' ')?)));
+    let Some((user, password)) = login else { return commands.reply("CLIENT_ERROR bad authentication token format\r\n") };
+    // Requests behind the login need not wait for its answer. If it fails, the session refuses them.
+    commands.replies.needs_login = false;
+    commands.send(&[b"auth", user, &password[1..]], Awaited::Login);
+}

@@ -1,0 +1,105 @@
+//! The translator by itself. `tests/program/memcached.rs` has the commands on a node, and `scripts/memcached_diff.py` compares them with
+//! memcached.
+
+use super::{Translator, number};
+use ringkv_wire::resp::RequestReader;
+
+/// The commands for some input, with `|` between their words.
+fn commands(translator: &mut Translator, input: &[u8]) -> Vec<String> {
+    let (mut bytes, mut reader, mut found) = (Vec::new(), RequestReader::new(usize::MAX), Vec::new());
+    input.chunks(1000).for_each(|chunk| translator.requests(chunk, &mut bytes));
+    reader.feed(&bytes);
+    while let Some(args) = reader.next_request().expect("valid RESP") {
+        found.push(args.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join("|"));
+    }
+    found
+}
+
+/// The replies for some answers, which arrive byte by byte.
+fn replies(translator: &mut Translator, answers: &str) -> String {
+    let mut out = Vec::new();
+    answers.as_bytes().chunks(1).for_each(|byte| translator.replies(byte, &mut out));
+    String::from_utf8_lossy(&out).into_owned()
+}
+
+#[test]
+fn each_request_becomes_one_command_and_its_answer_one_reply() {
+    let translator = &mut Translator::new(15, false);
+    let found = commands(translator, b"get a  b\r\nset k 1 0 2 noreply\r\n\r\n\r\nwhat\nmg YQ== b N5\r\ndelete noreply\r\nflush_all 0\r\n");
+    let wanted = [
+        "memcached-get|a|b|get",
+        "memcached-set|k|set k 1 0 2 noreply|\r\n\r\n",
+        "ping",
+        "memcached-update|a|mg YQ== b N5",
+        "memcached-update|noreply|delete noreply",
+        "flushdb",
+    ];
+    assert_eq!(found, wanted);
+    let answers = "$0\r\n\r\n-OOM full\r\n+PONG\r\n-OOM full\r\n$9\r\nDELETED\r\n\r\n+OK\r\n";
+    assert_eq!(replies(translator, answers), "END\r\nERROR\r\nSERVER_ERROR out of memory storing object\r\nDELETED\r\nOK\r\n");
+}
+
+#[test]
+fn a_long_get_runs_in_parts_and_has_one_end_or_one_error() {
+    let keys: Vec<String> = (0..3000).map(|at| format!("key{at}")).collect();
+    let line = format!("gat 5 {}\r\nmn\r\n", keys.join(" "));
+    let part = "$16\r\nVALUE a 0 1\r\nx\r\n\r\n";
+    for (second, wanted) in
+        [(part, "VALUE a 0 1\r\nx\r\n".repeat(4) + "END"), ("-BUSY\r\n", "VALUE a 0 1\r\nx\r\nSERVER_ERROR BUSY".to_owned())]
+    {
+        let translator = &mut Translator::new(15, false);
+        let found = commands(translator, line.as_bytes());
+        let parts = found.iter().filter_map(|command| command.strip_prefix("memcached-update|")?.strip_suffix("|gat 5"));
+        assert_eq!((found.len(), parts.collect::<Vec<_>>().join("|")), (5, keys.join("|")));
+        assert_eq!(replies(translator, &format!("{part}{second}{part}{part}+PONG\r\n")), wanted + "\r\nMN\r\n");
+    }
+}
+
+#[test]
+fn a_request_past_a_limit_is_refused_and_its_data_does_not_run() {
+    let long = "x".repeat(20_000);
+    let large = format!("set k 0 0 16000000\r\n{}\r\n", "flush_all\n".repeat(1_600_000));
+    let requests = [
+        (format!("set {} 0 0 9\r\nflush_all\r\n", &long[..251]), "ping", "CLIENT_ERROR bad command line format"),
+        (format!("touch {long} flush_all\r\n"), "ping", "CLIENT_ERROR line too long"),
+        (format!("get {long}\r\n"), "ping", "CLIENT_ERROR line too long"),
+        (large, "memcached-update|k|delete", "SERVER_ERROR object too large for cache"),
+    ];
+    for (request, command, reply) in requests {
+        let translator = &mut Translator::new(15, false);
+        assert_eq!(commands(translator, format!("{request}mn\r\n").as_bytes()), [command, "ping"]);
+        assert_eq!(replies(translator, "+PONG\r\n+PONG\r\n"), format!("{reply}\r\nMN\r\n"));
+    }
+}
+
+#[test]
+fn a_web_page_and_the_binary_protocol_end_the_connection() {
+    let translator = &mut Translator::new(15, false);
+    assert_eq!(commands(translator, b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nflush_all\r\n"), ["quit"]);
+    assert_eq!(replies(translator, "+OK\r\n"), "");
+    // A browser also sends a path that is too long for a line.
+    let long = format!("POST /{} HTTP/1.1\r\nHost: localhost\r\n\r\nflush_all\r\n", "a".repeat(10_000));
+    assert_eq!(commands(&mut Translator::new(15, false), long.as_bytes()), ["ping", "quit"]);
+    let translator = &mut Translator::new(15, false);
+    assert_eq!(commands(translator, b"\x80\x0b\0\0\nflush_all\n"), ["quit"]);
+    assert!(replies(translator, "+OK\r\n").ends_with("switch the client to the text protocol"));
+}
+
+#[test]
+fn the_first_set_logs_in_until_it_succeeds() {
+    let translator = &mut Translator::new(15, true);
+    for (answer, reply) in [("-WRONGPASS\r\n", "CLIENT_ERROR authentication failure\r\n"), ("+OK\r\n", "STORED\r\n")] {
+        assert_eq!(commands(translator, b"set auth 0 0 9\r\nada a b c\r\n"), ["auth|ada|a b c"]);
+        assert_eq!(replies(translator, answer), reply);
+    }
+    assert_eq!(commands(translator, b"set k 0 0 1\r\nv\r\n"), ["memcached-set|k|set k 0 0 1|v\r\n"]);
+}
+
+#[test]
+fn a_number_fits_its_type_or_is_none() {
+    assert_eq!(
+        [&b"4294967295"[..], b"4294967296", b"-1", b"+7", b"", b"1x"].map(number::<u32>),
+        [Some(u32::MAX), None, None, Some(7), None, None]
+    );
+    assert_eq!([&b"18446744073709551615"[..], b"18446744073709551616"].map(number::<u64>), [Some(u64::MAX), None]);
+}

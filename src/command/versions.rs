@@ -1,0 +1,54 @@
+//! The versions of keys, for commands that show them to clients. A version's hybrid clock is enough to tell two writes apart.
+
+use super::db::{CommandError, Db, Done, New, Space, Write};
+
+impl Db<'_> {
+    /// The clock of the write that gave a key its value. It may be the commit that is still to come.
+    ///
+    /// # Errors
+    /// `Retry`.
+    pub(crate) fn clock_of(&mut self, key: &[u8]) -> Result<u64, CommandError> {
+        if self.has_written(key) {
+            return self.clock_of_commit();
+        }
+        loop {
+            match self.keys.version_of(key) {
+                Err(CommandError::Retry) => self.load()?,
+                found => return found.map(|version| version.hlc()),
+            }
+        }
+    }
+
+    /// The clock that the commit of the buffered writes will have.
+    pub(crate) fn clock_of_commit(&mut self) -> Result<u64, CommandError> {
+        let stamp = match self.writes.stamp {
+            Some(stamp) => stamp,
+            None => *self.writes.stamp.insert(self.keys.stamp()?),
+        };
+        Ok(stamp.hlc())
+    }
+
+    /// Call it before a write whose clock must be new. Two writes of one commit have the same clock, and a client may have been shown that
+    /// of the first.
+    ///
+    /// # Errors
+    /// That is so. The commands of a pipeline then run one by one.
+    pub(crate) fn keep_clocks_apart(&self, key: &[u8]) -> Done {
+        if self.writes.stamp.is_some() && self.has_written(key) {
+            return Err("ERR the transaction has shown the version of this key, and cannot write it again".into());
+        }
+        Ok(())
+    }
+
+    /// Lets a command that was sent as a read write. It starts again as a long command, which has the database's write lock.
+    ///
+    /// # Errors
+    /// `Retry`.
+    pub(crate) fn keep_writers_out(&mut self) -> Done {
+        if self.keys.is_long() { Ok(()) } else { self.pause() }
+    }
+
+    fn has_written(&self, key: &[u8]) -> bool {
+        matches!(self.writes.find(Space::Keys, key), Some(Write { new: New::Absent | New::String(_) | New::Collection(..), .. }))
+    }
+}
