@@ -192,6 +192,24 @@ def cpu_case(servers, kind, conns, pipeline, goal):
         bounded("cpu", what + "server CPU over the best peer's" + note, ratio, high=goal, unit=" ×")
 
 
+def memcached_port() -> None:
+    """The memcached port beside memcached with one thread, in both dialects. Neither waits for a disk."""
+    peer, port = memcached(), free_port()
+    node = Node("bench-cpu", "--memory", "2GiB", "--memcached-port", str(port), "--redis-durability", "interval", fresh=True)
+    ports = {peer: int(peer.target.rpartition(":")[2]), node: port}
+    for dialect in ("memcached", "memcached-meta"):
+        for server, at in ports.items():
+            server.target = f"{dialect}://127.0.0.1:{at}"
+            load(server, "--fill", "--conns", "50", "--pipeline", "16", "--keys", str(scaled(1_000_000, 10_000)), *CPU_KEYS)
+        for kind, pipeline, goal in (("get", 1, 0.95), ("get", 16, 0.6), ("put", 16, 1.0)):
+            flags = cpu_flags(50, pipeline, f"{kind}=100")
+            theirs, ours = zip(*([cpu_of(server, *flags)[0] for server in ports] for _ in range(PASSES)))
+            what = f"{dialect}, {kind} 100 B, P={pipeline}: {spread(ours)} µs of CPU over {spread(theirs)} of {peer.version}"
+            bounded("memcached", what, statistics.median(ours) / statistics.median(theirs), high=goal, unit=" ×")
+    peer.stop()
+    node.stop()
+
+
 # ----------------------------------------------------------------------------------------------------------------------------------
 # hop: a request that another core owns.
 
@@ -853,8 +871,9 @@ def conflicts() -> None:
 
 ROWS = {row.__name__: row for row in (cluster, machine, cpu, hop, million, durable, memory, disk, overwrite, share, knobs, larger, strict)}
 ROWS.update(redis=redis_port, conflicts=conflicts, partitions=partitions, tls=tls, growing=bench_growing.growing)
-ROWS.update(instructions=bench_instructions.instructions)
-BY_NAME = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls", "growing", "instructions")
+ROWS.update(instructions=bench_instructions.instructions, memcached=memcached_port)
+BY_NAME: tuple[str, ...] = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls")
+BY_NAME += ("growing", "instructions", "memcached")
 FOLDERS = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 

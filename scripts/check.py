@@ -33,7 +33,7 @@ IS_CI = os.environ.get("CI") == "true"
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
 TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py", "scripts/record_api.py"]
 TYPED += [f"scripts/{name}.py" for name in ["failover_clients", "failover_programs", "failover_redis", "failover_slots"]]
-TYPED += ["scripts/histories.py", "scripts/history_check.py"]
+TYPED += ["scripts/histories.py", "scripts/history_check.py", "scripts/memcached_clients.py", "scripts/memcached_diff.py"]
 # Steps that mostly wait run so many at once.
 AT_ONCE = (os.cpu_count() or 1) + 3
 # These tests and the group `simulator` use all CPUs that they get. They run one after another, beside the steps that wait.

@@ -3,28 +3,33 @@
 python3 scripts/memcached_clients.py PORT
 """
 
+import importlib
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
-import django
-from django.conf import settings
-from pymemcache import serde
-from pymemcache.client.base import Client
-from pymemcache.exceptions import MemcacheServerError
+
+def library(name: str) -> Any:
+    """The type checker does not have these libraries."""
+    return importlib.import_module(name)
+
+
+def connect(port: int) -> Any:
+    return library("pymemcache").Client(("127.0.0.1", port), serde=library("pymemcache.serde").pickle_serde, default_noreply=False)
 
 
 def counts_with_cas(port: int) -> None:
     """Four clients add to one list. No addition is lost."""
 
     def add(worker: int) -> None:
-        client = Client(("127.0.0.1", port), serde=serde.pickle_serde)
+        client = connect(port)
         for at in range(25):
             while True:
                 items, token = client.gets("list")
                 if client.cas("list", [*items, (worker, at)], token):
                     break
 
-    client = Client(("127.0.0.1", port), serde=serde.pickle_serde, default_noreply=False)
+    client = connect(port)
     client.set("list", [])
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(add, range(4)))
@@ -32,7 +37,7 @@ def counts_with_cas(port: int) -> None:
     assert client.stats()[b"curr_items"] >= 1
     try:
         client.set("list", b"x" * (16 << 20))
-    except MemcacheServerError:
+    except library("pymemcache").MemcacheServerError:
         assert client.get("list") is None
     else:
         raise AssertionError("a value above the limit was stored")
@@ -40,11 +45,9 @@ def counts_with_cas(port: int) -> None:
 
 def with_django(port: int) -> None:
     backend = {"BACKEND": "django.core.cache.backends.memcached.PyMemcacheCache", "LOCATION": f"127.0.0.1:{port}"}
-    settings.configure(CACHES={"default": backend}, SECRET_KEY="test")
-    django.setup()
-    from django.contrib.sessions.backends.cache import SessionStore
-    from django.core.cache import cache
-
+    library("django.conf").settings.configure(CACHES={"default": backend}, SECRET_KEY="test")
+    library("django").setup()
+    cache, store = library("django.core.cache").cache, library("django.contrib.sessions.backends.cache").SessionStore
     many = {f"page:{at}": {"title": "é" * (at % 50)} for at in range(2000)}
     assert cache.set_many(many) == [] and cache.get_many([*many, "none"]) == many
     assert cache.add("count", 41) and not cache.add("count", 0)
@@ -52,10 +55,10 @@ def with_django(port: int) -> None:
     assert cache.touch("count", 60 * 24 * 3600) and cache.get("count") == 2
     cache.set("count", 1, timeout=0)
     assert cache.get_or_set("count", lambda: "new") == "new" and cache.delete("count") and not cache.delete("count")
-    session = SessionStore()
+    session = store()
     session["user"] = "Ada"
     session.create()
-    assert SessionStore(session.session_key)["user"] == "Ada"
+    assert store(session.session_key)["user"] == "Ada"
     cache.clear()
     assert cache.get_many(many) == {}
 

@@ -60,6 +60,7 @@ def exptime(draw: random.Random) -> bytes:
 def classic(draw: random.Random) -> bytes:
     key, value, quiet = draw.choice(KEYS), draw.choice(VALUES), draw.choice([b"", b"", b"", b" noreply"])
     keys = b" ".join(draw.choices(KEYS, k=draw.randint(1, 4)))
+    step = draw.choice([b"incr", b"decr"])
     line = b"%s %s %s %d" % (key, draw.choice(FLAGS), exptime(draw), len(value))
     return draw.choice(
         [
@@ -70,9 +71,9 @@ def classic(draw: random.Random) -> bytes:
             b"%s %s %s" % (draw.choice([b"gat", b"gats"]), draw.choice([b"0", b"3000"]), keys),
             b"touch %s %s%s" % (key, exptime(draw), quiet),
             b"delete %s%s%s" % (key, draw.choice([b"", b" 0"]), quiet),
-            # memcached pads a counter that gets shorter with spaces. These keep their length.
-            b"set n %s 0 2\r\n%d\r\n%s n %d%s\r\nget n" % (draw.choice(FLAGS), 50, draw.choice([b"incr", b"decr"]), draw.randint(0, 40), quiet),
-            b"set n 0 0 %d\r\n%s\r\n%s n %d\r\ndelete n" % (len(value), value, draw.choice([b"incr", b"decr"]), draw.choice([1, 2**64 - 1])),
+            # memcached pads a counter that gets shorter with spaces. This one keeps its length.
+            b"set n %s 0 2\r\n50\r\n%s n %d%s\r\nget n" % (draw.choice(FLAGS), step, draw.randint(0, 40), quiet),
+            b"set n 0 0 %d\r\n%s\r\n%s n %d\r\ndelete n" % (len(value), value, step, draw.choice([1, 2**64 - 1])),
         ]
     )
 
@@ -89,13 +90,14 @@ def meta(draw: random.Random) -> bytes:
         return b" ".join([verb, name + after_key, *chosen])
 
     compare, soon = b"C#%d" % draw.randint(1, 3), draw.choice([b"1000", b"5000"])
+    length = b" %d" % len(value)
     mode = b"M" + draw.choice([b"S", b"E", b"A", b"P", b"R"])
     return draw.choice(
         [
             line(b"mg", [b"N2000", b"R2500", b"v", b"c", b"f", b"s", b"t", b"q", b"u", b"b"]),
             line(b"mg", [b"T" + soon, b"t", b"v", b"c"]),
-            line(b"ms", [mode, compare, b"F" + draw.choice(FLAGS), b"T" + exptime(draw), b"q", b"b"], b" %d" % len(value)) + b"\r\n" + value,
-            line(b"ms", [b"c", b"T" + soon], b" %d" % len(value)) + b"\r\n" + value,
+            line(b"ms", [mode, compare, b"F" + draw.choice(FLAGS), b"T" + exptime(draw), b"q", b"b"], length) + b"\r\n" + value,
+            line(b"ms", [b"c", b"T" + soon], length) + b"\r\n" + value,
             b"ms %s %d I %s\r\n%s" % (key, len(value), compare, value),
             line(b"md", [b"I", b"T" + soon, compare, b"q"]),
             b"md %s I" % key,
