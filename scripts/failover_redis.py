@@ -4,10 +4,12 @@ Clients stay connected to the two other nodes. Each counts up a counter and push
 them. Every number must come once and in order, and no connection may end. Another client keeps large collections of all types busy.
 
 In the end a follower misses 100 MB. `ringkv cluster can-stop` must hold the leader back until that follower has caught up.
+Then the leader is stopped without asking, to show what that costs.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import socket
@@ -119,12 +121,32 @@ def await_whole(nodes: list[Address]) -> bool:
     return True
 
 
-def try_lagging(nodes: list[Address]) -> bool:
+def make_lagging(nodes: list[Address]) -> tuple[int, int]:
+    """Stops a follower and writes much. Returns the leader and that follower."""
     leader = leader_of(nodes)
     lagging, ask = leader % len(nodes) + 1, connect(nodes[leader - 1])
     cluster("end", str(lagging))
     for at in range(BEHIND_MB * 20):
         ask([f"set bulk:{at} {os.urandom(25_000).hex()}"])
+    return leader, lagging
+
+
+def try_hasty(nodes: list[Address]) -> bool:
+    """Stops the leader without asking `can-stop`. The gap is the time that the follower needs to catch up, so it has no bound."""
+    leader, lagging = make_lagging(nodes)
+    cluster("restart", str(lagging))
+    began = time.monotonic()
+    cluster("end", str(leader))
+    is_served = False
+    while not is_served and time.monotonic() < began + 4 * PATIENCE_S:
+        with contextlib.suppress(NoAnswerError, OSError):
+            is_served = connect(nodes[lagging % len(nodes)])(["set mark 2"])[0].raw == b"+OK\r\n"
+    print(f"SIGTERM    of node {leader} while node {lagging} is {BEHIND_MB} MB behind: gap {(time.monotonic() - began) * 1000:.0f} ms")
+    return is_served and cluster("restart", str(leader)) and await_whole(nodes)
+
+
+def try_lagging(nodes: list[Address]) -> bool:
+    leader, lagging = make_lagging(nodes)
     is_held_back = not can_stop(nodes, leader)
     cluster("restart", str(lagging))
     began = time.monotonic()
@@ -171,7 +193,7 @@ def try_fault(nodes: list[Address], what: str, begin: str, end: str, bound_s: fl
 def main(target: str) -> int:
     nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
     fill_collections(connect(nodes[0]))
-    verdicts = [try_fault(nodes, *fault) for fault in possible_faults()] + [try_lagging(nodes)]
+    verdicts = [try_fault(nodes, *fault) for fault in possible_faults()] + [try_lagging(nodes), try_hasty(nodes)]
     print("every gap is within its bound; nothing lost, nothing twice" if all(verdicts) else "a gap is too long, or a client failed")
     return 0 if all(verdicts) else 1
 

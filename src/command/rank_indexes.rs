@@ -13,6 +13,7 @@ use ringkv_base::map::{Map, Seeded};
 use ringkv_base::time::WallMs;
 use std::cell::Cell;
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 /// A set needs `MEMBERS_MIN` members to get a rank index. It loses the index when it shrinks below `MEMBERS_LEAST`.
 pub(crate) const MEMBERS_MIN: u64 = 64;
@@ -33,6 +34,9 @@ const IDLE_MS: u64 = 60_000;
 const LOOKS: usize = 16;
 /// One load should complete an index. If it is incomplete after this many, the set is reported as damaged.
 const LOADS_MAX: usize = 8;
+/// Before a planned hand-over, sets with so many members store their order. The next leader would rebuild a smaller one in a few
+/// milliseconds, and storing a larger one would hold up all writers of its database for too long.
+const HANDED_OVER: RangeInclusive<u64> = 4096..=500_000;
 /// The most queued background tasks. Further ones are dropped; a set in use asks again.
 const WORK_MAX: usize = 1024;
 
@@ -89,6 +93,8 @@ pub struct RankIndexes {
     bytes_max: usize,
     undo: Vec<Undo>,
     work: VecDeque<Work>,
+    /// No set gets a new index.
+    is_closed: bool,
 }
 
 fn number(score: f64) -> Score {
@@ -104,7 +110,7 @@ impl RankIndexes {
     /// `seed` seeds the hash tables: see `base::map`.
     pub fn new(bytes_max: usize, seed: u64) -> RankIndexes {
         let (all, uses) = (Map::with_hasher(Seeded(seed)), Map::with_hasher(Seeded(seed)));
-        RankIndexes { all, ring: VecDeque::new(), uses, bytes: 0, bytes_max, undo: Vec::new(), work: VecDeque::new() }
+        RankIndexes { all, ring: VecDeque::new(), uses, bytes: 0, bytes_max, undo: Vec::new(), work: VecDeque::new(), is_closed: false }
     }
 
     /// The memory of all indexes.
@@ -186,7 +192,7 @@ impl RankIndexes {
     pub(crate) fn admits(&mut self, (members, name_bytes): (u64, usize), now_ms: WallMs) -> bool {
         let bytes = Ranks::bytes_of(members).saturating_add(name_bytes.saturating_mul(members as usize));
         let bytes_max = self.bytes_max - self.bytes_max / FREE_PART;
-        if Ranks::bytes_of(members) > self.bytes_max / SET_PART || bytes > bytes_max {
+        if self.is_closed || Ranks::bytes_of(members) > self.bytes_max / SET_PART || bytes > bytes_max {
             return false;
         }
         let has_room = self.bytes + bytes <= bytes_max;
@@ -217,6 +223,17 @@ impl RankIndexes {
         if self.work.len() < WORK_MAX {
             self.work.push_back(work);
         }
+    }
+
+    /// Called before another leader takes over. Returns the tasks that store the orders of busy large sets, the last used first.
+    pub fn close(&mut self, now_ms: WallMs) -> Vec<Work> {
+        self.is_closed = true;
+        let is_busy = |index: &RankIndex| index.used_ms.get() + IDLE_MS > now_ms && HANDED_OVER.contains(&index.ranks.len());
+        let mut busy: Vec<_> = self.all.iter().filter(|(_, index)| is_busy(index)).collect();
+        busy.sort_by_key(|(index_id, index)| std::cmp::Reverse((index.used_ms.get(), **index_id)));
+        busy.into_iter()
+            .map(|(index_id, index)| Work::Settle { volume: index.volume, key: index.key.clone(), index_id: *index_id })
+            .collect()
     }
 
     /// Takes the next background task.
@@ -318,5 +335,22 @@ impl Db<'_> {
         if let Some((mut rank_indexes, volume)) = self.keys.rank_indexes() {
             rank_indexes.used(volume, key, members);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn before_a_hand_over_busy_large_sets_store_their_order_and_none_gets_an_index() {
+        let mut indexes = RankIndexes::new(1 << 30, 1);
+        for (index_id, members, used_ms) in [(1, 5000, 100_000), (2, 100, 100_000), (3, 5000, 1), (4, 5000, 110_000)] {
+            indexes.begin(index_id, (0, b"key"), used_ms);
+            indexes.add(index_id, (0..members).map(|at: u32| (at.to_string().into_bytes(), f64::from(at))).collect(), PLACES);
+        }
+        assert!(indexes.admits((5000, 0), 120_000));
+        assert_eq!(indexes.close(120_000), [4, 1].map(|index_id| Work::Settle { volume: 0, key: b"key".to_vec(), index_id }));
+        assert!(!indexes.admits((5000, 0), 120_000));
     }
 }

@@ -137,7 +137,7 @@ pub struct Ranks {
 }
 
 impl Ranks {
-    fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.groups.iter().map(|group| group.len as u64).sum()
     }
 

@@ -28,6 +28,8 @@ use std::time::Duration;
 
 /// Time for the last answers and messages to leave.
 const DRAIN_PAUSE: Duration = Duration::from_millis(10);
+/// A leader that is told to stop prepares its hand-over for at most this long.
+const PREPARE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a replica starts again after its disk or log was full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 
@@ -151,6 +153,10 @@ impl Life {
             }
         }
         is_told.set(true);
+        if let Some(shard) = self.serving().filter(|_| !self.replica.is_over()) {
+            let is_over = self.replica.changed.until(|| self.replica.is_over());
+            io.within(PREPARE_MAX, either(is_over, start::prepare_hand_over(shard))).await;
+        }
         self.replica.resign();
     }
 

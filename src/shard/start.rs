@@ -353,6 +353,11 @@ pub fn disconnect(shard: &Shard) {
     shard.redis.clients.on_fulfilled(Some("another node leads"));
 }
 
+/// Prepares the databases of a cluster for another leader. Clients are served meanwhile.
+pub fn prepare_hand_over(shard: &Shard) -> ringkv_io::Boxed<'_, ()> {
+    Box::pin(crate::keyspace::ranking::store_orders(&shard.redis.databases))
+}
+
 async fn next_mail(io: &Io, mailbox: &Mailbox, plan: &Plan) -> Result<(usize, Mail), StartFailure> {
     loop {
         for core in 0..mailbox.cores() {

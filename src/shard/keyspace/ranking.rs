@@ -4,6 +4,7 @@ use super::database::Database;
 use super::databases::Databases;
 use super::program::{Step, Work as Run};
 use super::run::{Attempt, Retry, RunError};
+use crate::flow::receipt::Receipt;
 use ringkv_command::lift::{fill, has_rank_index, lift, settle};
 use ringkv_command::rank_indexes::Work;
 use ringkv_engine::EngineError;
@@ -13,6 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+const COMMIT_PAUSE: Duration = Duration::from_millis(2);
 /// What `lift` and `fill` answer while there is something left to do, and `has_rank_index` for yes.
 const MORE: &[u8] = b":1\r\n";
 
@@ -87,27 +89,41 @@ pub(crate) async fn keep_ranking(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
     while !common.is_ending() {
         let work = shared.rank_indexes.borrow_mut().next_work();
-        // A disk that fails is told by those who ask for data.
         match work {
-            Some(Work::Lift { volume, key }) => {
-                if let Some(database) = databases.volume(volume) {
-                    let _ = database.lift(&key).await;
-                }
-            }
-            Some(Work::Settle { volume, key, index_id }) => {
-                if let Some(database) = databases.volume(volume) {
-                    let _ = database.run_for_node(settle, &words_with(&key, index_id)).await;
-                    database.drop_ranks(index_id).await;
-                }
-            }
-            Some(Work::Check { volume, key, index_id }) => {
-                if let Some(database) = databases.volume(volume)
-                    && !database.run_for_node(has_rank_index, &words_with(&key, index_id)).await.is_ok_and(|said| said == MORE)
-                {
-                    database.drop_ranks(index_id).await;
-                }
-            }
+            Some(work) => carry_out(&databases, work).await,
             None => race(common.io.sleep(LOOK_EVERY), shared.has_ranking.wait()).await,
+        }
+    }
+}
+
+/// Stores the orders of busy large sets, so that the next leader need not read all their members before it answers. Each is committed
+/// before the next begins, so writers wait for one at a time.
+pub(crate) async fn store_orders(databases: &Databases) {
+    let common = &databases.shared.common;
+    let tasks = databases.shared.rank_indexes.borrow_mut().close(common.io.wall_ms());
+    for work in tasks {
+        carry_out(databases, work).await;
+        let stored = Receipt::of_all(&common.engine);
+        while !stored.is_fulfilled(&common.engine) {
+            common.io.sleep(COMMIT_PAUSE).await;
+        }
+    }
+}
+
+/// Errors of the disk are dropped here. Commands that ask for data report them.
+async fn carry_out(databases: &Databases, work: Work) {
+    let (Work::Lift { volume, .. } | Work::Settle { volume, .. } | Work::Check { volume, .. }) = work;
+    let Some(database) = databases.volume(volume) else { return };
+    match work {
+        Work::Lift { key, .. } => _ = database.lift(&key).await,
+        Work::Settle { key, index_id, .. } => {
+            let _ = database.run_for_node(settle, &words_with(&key, index_id)).await;
+            database.drop_ranks(index_id).await;
+        }
+        Work::Check { key, index_id, .. } => {
+            if !database.run_for_node(has_rank_index, &words_with(&key, index_id)).await.is_ok_and(|said| said == MORE) {
+                database.drop_ranks(index_id).await;
+            }
         }
     }
 }
