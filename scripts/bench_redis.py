@@ -5,6 +5,7 @@ The load is redis-benchmark on a CPU of its own. Each figure comes from several 
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import random
 import shlex
@@ -58,14 +59,22 @@ class Pass:
     p99_ms: float
 
 
+def waiting_worker(server: Server) -> socket.socket:
+    """A client that waits in BLPOP, as the workers of every job queue do."""
+    worker = socket.create_connection(("127.0.0.1", server.port))
+    worker.sendall(b"blpop jobs-that-never-come 0\r\n")
+    return worker
+
+
 def bench(server: Server, command: str, pipeline: int, requests: int, keys: int = KEYS, conns: int = 50) -> Pass:
     """One pass of a command. `__data__` is a value of 100 bytes."""
     sizes = {"-p": server.port, "-c": conns, "-P": pipeline, "-n": requests, "-r": keys}
     words = ["redis-benchmark", "--csv", *server.flags, *(str(word) for pair in sizes.items() for word in pair)]
     words += shlex.split(command.replace("__data__", "x" * 100))
-    before = server.cpu_seconds()
-    said = subprocess.run(pinned(words), capture_output=True, timeout=SECONDS_MAX, check=True, text=True).stdout
-    spent = server.cpu_seconds() - before
+    with contextlib.nullcontext() if server.flags else waiting_worker(server):
+        before = server.cpu_seconds()
+        said = subprocess.run(pinned(words), capture_output=True, timeout=SECONDS_MAX, check=True, text=True).stdout
+        spent = server.cpu_seconds() - before
     row = next(csv.DictReader(line for line in said.splitlines() if line.startswith('"')))
     return Pass(1e6 * spent / requests, float(row["rps"]), float(row["p99_latency_ms"]))
 

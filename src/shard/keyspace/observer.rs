@@ -2,7 +2,7 @@
 
 use super::computed::Computed;
 use crate::flow::receipt::Receipt;
-use ringkv_command::db::Done;
+use ringkv_command::db::{Done, Writes};
 use ringkv_command::table::Server;
 use ringkv_engine::EngineError;
 use ringkv_wire::resp::{Answer, Args};
@@ -14,6 +14,9 @@ use std::sync::Arc;
 pub(crate) trait Observer {
     /// Called after each commit. Clients may be notified of the writes once the receipt is fulfilled.
     fn committed(self: Rc<Self>, volume: u8, computed: &Computed, receipt: Receipt);
+
+    /// Whether a blocked client waits at one of the written keys.
+    fn is_awaited(&self, volume: u8, writes: &Writes) -> bool;
 
     /// How many clients would receive a message on this channel.
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize;

@@ -232,6 +232,8 @@ impl Database {
         }
         let begun = answer.out.len();
         let done = self.compute(steps, attempt, None, answer).and_then(|computed| match computed.writes.len() {
+            // A blocked client must be served right after the write that it waits for, before the next command runs.
+            _ if attempt.bundle == Some(Bundle::Writes) && self.is_awaited(&computed.writes) => Err(RunError::Retry(Retry::Yield)),
             0..=WRITTEN_AT_ONCE => Ok(self.commit(&computed, attempt.now_ms)?),
             _ => Err(RunError::Retry(Retry::Yield)),
         });
@@ -239,6 +241,10 @@ impl Database {
             answer.out.truncate(begun);
         }
         done
+    }
+
+    fn is_awaited(&self, writes: &Writes) -> bool {
+        self.shared.observer().is_some_and(|observer| observer.is_awaited(self.volume, writes))
     }
 
     /// Runs commands and collects their writes, without committing them. With a yielder they pause after each slice of work. Without one, a

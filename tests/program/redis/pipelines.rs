@@ -160,11 +160,17 @@ fn a_waiting_client_gets_what_its_pipeline_would_take_next() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &[]);
     let (mut client, mut worker) = (Typed::connect(node.redis), Typed::connect(node.redis));
-    worker.send("blpop queue 0");
-    while !client.ask("info clients").contains("blocked_clients:1\r\n") {}
-    let lines = ["set a 1", "set b 2", "lpush queue job", "rpop queue", "set c 3"].map(str::to_owned);
-    assert_eq!(client.ask_all(&lines), ["+OK", "+OK", ":1", "$-1", "+OK"]);
-    assert_eq!(worker.answer(), "[queue job]");
+    // The last two do not name the queue as their first key.
+    let pushes =
+        [("lpush queue job", ":1"), ("rpoplpush other queue", "job"), (r#"eval "return redis.call('lpush', 'queue', 'job')" 0"#, ":1")];
+    for (push, answer) in pushes {
+        worker.send("blpop queue 0");
+        while !client.ask("info clients").contains("blocked_clients:1\r\n") {}
+        let lines = ["del other", "lpush other job", push, "lmpop 2 none queue left", "set c 3"].map(str::to_owned);
+        // A new connection tries a bundle at once.
+        assert_eq!(Typed::connect(node.redis).ask_all(&lines)[1..], [":1", answer, "*-1", "+OK"]);
+        assert_eq!(worker.answer(), "[queue job]");
+    }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::keyspace::computed::Computed;
 use crate::keyspace::database::Database;
 use crate::keyspace::observer::Observer;
 use ringkv_base::time::Mono;
-use ringkv_command::db::{Class, Done, Event};
+use ringkv_command::db::{Class, Done, Event, Space, Writes};
 use ringkv_command::table::Server;
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
@@ -39,6 +39,11 @@ impl Observer for Redis {
         tell_events(&self, database, &writes.events, receipt);
         self.tracking.wrote(database, writes, receipt);
         serve_waiters(&self, database, writes);
+    }
+
+    fn is_awaited(&self, volume: u8, writes: &Writes) -> bool {
+        let lines = self.waiters.of(volume);
+        !lines.is_empty() && writes.rows().iter().any(|write| write.space == Space::Keys && lines.has_line_at(&write.key))
     }
 
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize {

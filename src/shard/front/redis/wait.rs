@@ -234,6 +234,10 @@ impl Lines {
         wishes.iter().any(|(key, wish)| keys.get(key).is_some_and(|at_key| at_key.is_loading && at_key.lines.contains_key(wish)))
     }
 
+    pub(crate) fn has_line_at(&self, key: &[u8]) -> bool {
+        self.keys.borrow().contains_key(key)
+    }
+
     /// Somebody waits there for what comes to a group.
     pub(crate) fn has_group_at(&self, key: &[u8]) -> bool {
         self.keys.borrow().get(key).is_some_and(AtKey::has_group)

@@ -36,14 +36,13 @@ fn kind_of(row: &CommandSpec) -> Option<Bundle> {
     }
 }
 
-/// Whether the client may run such commands now, and nobody could tell that they ran as a bundle. That excludes transactions, monitors and,
-/// for writes, blocked clients.
+/// Whether the client may run such commands now, and nobody could tell that they ran as a bundle. That excludes transactions and monitors.
 fn may_bundle(executor: &Executor, access: &Access, transaction: &Transaction, kind: Bundle) -> bool {
     let (client, database, redis) = (&executor.client, &executor.database, &executor.redis);
     let is_plain = !transaction.is_open() && client.wants.get() == Wants::All && !client.conn.is_listening();
     let is_served = client.about.borrow().is_known && !access.is_elsewhere() && !executor.is_swapped();
     let is_free = !redis.monitors.is_on() && !redis.pause.is_on() && database.turns.admits(kind == Bundle::Writes);
-    let may_write = || redis.waiters.count() == 0 && database.room.is_enough(redis.shared.limit.get());
+    let may_write = || database.room.is_enough(redis.shared.limit.get());
     is_plain && is_served && is_free && (kind == Bundle::Reads || may_write())
 }
 
@@ -161,6 +160,11 @@ impl Pipeline {
         let at = executor.output.bytes.len();
         let cost = || pace::cost(steps.iter().map(|step| step.args.bytes()).sum(), steps.len());
         if kind == Bundle::Writes && !redis.common.may_write(cost()) {
+            return 0;
+        }
+        // The keyspace refuses a bundle that writes an awaited key. The likely keys show most of those without running it.
+        let lines = redis.waiters.of(database.volume);
+        if kind == Bundle::Writes && !lines.is_empty() && steps.iter().any(|step| lines.has_line_at(step.args.likely_key())) {
             return 0;
         }
         let attempt = Attempt::of_bundle(&database, kind, rows);
