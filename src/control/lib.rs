@@ -66,6 +66,8 @@ pub trait Source {
     fn admits(&self, _from: SocketAddr, _login: Option<(&[u8], &[u8])>) -> bool {
         true
     }
+    /// Told once where the admin port and gossip listen. A port of 0 has been replaced by the real one.
+    fn note_addresses(&self, _admin: SocketAddr, _gossip: Option<SocketAddr>) {}
     /// The page for people.
     fn overview(&self) -> Overview {
         Overview::of_info(self.health(), &self.info())
@@ -192,6 +194,7 @@ pub fn start(mut config: ControlConfig) -> Result<ControlHandle, StartError> {
     let gossip = config.gossip.take().map(bind_gossip).transpose()?;
     let gossip_address = gossip.as_ref().map(|(address, ..)| *address);
     let gossip = gossip.map(|(_, pair, setup)| (pair, setup));
+    let source = config.source.clone();
     let mut handle = match config.backend {
         Backend::Uring => start_on_glommio(config, gossip)?,
         // It has no need of a ring, and the data cores have.
@@ -204,6 +207,7 @@ pub fn start(mut config: ControlConfig) -> Result<ControlHandle, StartError> {
         }
     };
     handle.gossip_address = gossip_address;
+    source.note_addresses(handle.address, gossip_address);
     Ok(handle)
 }
 

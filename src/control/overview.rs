@@ -12,10 +12,11 @@ pub struct Overview {
     /// Its version and age.
     pub about: String,
     pub troubles: Vec<Trouble>,
-    pub nodes: Vec<NodeRow>,
+    /// It stands above the cards.
+    pub nodes: Table,
     pub cards: Vec<Card>,
-    /// What the node holds: names, and a word on each.
-    pub rows: Vec<(String, String)>,
+    /// They stand below the cards.
+    pub tables: Vec<Table>,
 }
 
 /// Something that an operator should look after.
@@ -25,12 +26,36 @@ pub struct Trouble {
     pub remedy: String,
 }
 
+/// A table with neither rows nor a note is left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Table {
+    pub title: &'static str,
+    /// A sentence above the rows.
+    pub note: String,
+    pub heads: &'static [&'static str],
+    pub rows: Vec<Vec<Cell>>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeRow {
-    pub name: String,
-    pub address: String,
-    pub state: String,
-    pub is_well: bool,
+pub struct Cell {
+    pub text: String,
+    /// Of the style sheet.
+    class: Option<&'static str>,
+}
+
+impl Cell {
+    pub fn plain(text: impl Into<String>) -> Cell {
+        Cell { text: text.into(), class: None }
+    }
+
+    pub fn dim(text: impl Into<String>) -> Cell {
+        Cell { text: text.into(), class: Some("dim") }
+    }
+
+    /// Green or red.
+    pub fn judged(text: impl Into<String>, is_well: bool) -> Cell {
+        Cell { text: text.into(), class: Some(if is_well { "good" } else { "bad" }) }
+    }
 }
 
 /// A figure now, and as a line.
@@ -48,9 +73,10 @@ pub struct Card {
 impl Overview {
     /// Of a source that has nothing but these.
     pub(crate) fn of_info(health: Result<(), String>, info: &str) -> Overview {
+        let rows = pairs(info).map(|(name, value)| vec![Cell::plain(name), Cell::plain(value)]).collect();
         Overview {
             troubles: health.err().into_iter().map(|what| Trouble { what, remedy: String::new() }).collect(),
-            rows: pairs(info).map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            tables: vec![Table { title: "Figures", heads: &["name", "value"], rows, note: String::new() }],
             ..Overview::default()
         }
     }
@@ -64,7 +90,7 @@ const HEAD: &str = concat!(
 );
 
 pub(super) fn html(overview: &Overview) -> String {
-    let Overview { title, about, troubles, nodes, cards, rows } = overview;
+    let Overview { title, about, troubles, nodes, cards, tables } = overview;
     let mut out = String::from(HEAD);
     let _ = write!(out, "<h1>ringkv {}</h1><p class=\"dim\">{}</p>", escape(title), escape(about));
     if troubles.is_empty() {
@@ -73,31 +99,42 @@ pub(super) fn html(overview: &Overview) -> String {
     for Trouble { what, remedy } in troubles {
         let _ = write!(out, "<div class=\"wrong\"><strong class=\"bad\">{}</strong><p>{}</p></div>", escape(what), escape(remedy));
     }
-    if !nodes.is_empty() {
-        out.push_str("<h2>Nodes</h2><table><tr><th>node<th>address<th>state");
-        for NodeRow { name, address, state, is_well } in nodes {
-            let class = if *is_well { "good" } else { "bad" };
-            let _ = write!(out, "<tr><td>{}<td>{}<td class=\"{class}\">{}", escape(name), escape(address), escape(state));
-        }
-        out.push_str("</table>");
-    }
+    put_table(&mut out, nodes);
     if !cards.is_empty() {
         out.push_str("<h2>The last 15 minutes</h2><div class=\"cards\">");
         cards.iter().for_each(|card| put_card(&mut out, card));
         out.push_str("</div>");
     }
-    if !rows.is_empty() {
-        out.push_str("<h2>What it holds</h2><table>");
-        for (name, value) in rows {
-            let _ = write!(out, "<tr><td>{}<td>{}", escape(name), escape(value));
-        }
-        out.push_str("</table>");
-    }
+    tables.iter().for_each(|table| put_table(&mut out, table));
     out.push_str(
         "<p class=\"dim\">All figures: <a href=\"/info\">as text</a>, <a href=\"/info?json\">as JSON</a>, \
          <a href=\"/metrics\">for Prometheus</a>; <a href=\"/health\">health</a></html>\n",
     );
     out
+}
+
+fn put_table(out: &mut String, table: &Table) {
+    let Table { title, note, heads, rows } = table;
+    if rows.is_empty() && note.is_empty() {
+        return;
+    }
+    let _ = write!(out, "<h2>{}</h2>", escape(title));
+    if !note.is_empty() {
+        let _ = write!(out, "<p>{}</p>", escape(note));
+    }
+    if rows.is_empty() {
+        return;
+    }
+    out.push_str("<div class=\"wide\"><table><tr>");
+    heads.iter().for_each(|head| _ = write!(out, "<th>{}", escape(head)));
+    for row in rows {
+        out.push_str("<tr>");
+        for Cell { text, class } in row {
+            let class = class.map(|class| format!(" class=\"{class}\"")).unwrap_or_default();
+            let _ = write!(out, "<td{class}>{}", escape(text));
+        }
+    }
+    out.push_str("</table></div>");
 }
 
 /// Size of a drawing, which is stretched to its card.
@@ -142,9 +179,9 @@ mod tests {
 
     #[test]
     fn who_is_gone_is_named_and_lines_have_gaps() {
-        let node = NodeRow { name: "2".into(), address: "10.0.0.2:7400".into(), state: "dead".into(), is_well: false };
+        let nodes = Table { rows: vec![vec![Cell::plain("10.0.0.2:7400"), Cell::judged("dead", false)]], ..Table::default() };
         let card = Card { name: "requests", points: vec![Some(1.0), Some(2.0), None, Some(4.0)], ..Card::default() };
-        let page = html(&Overview { nodes: vec![node], cards: vec![card], ..Overview::default() });
+        let page = html(&Overview { nodes, cards: vec![card], ..Overview::default() });
         assert!(page.contains("10.0.0.2:7400<td class=\"bad\">dead"));
         assert_eq!(page.matches("<polyline").count(), 2);
         assert!(page.contains("0.0,35.0 100.0,24.0 ") && page.contains("300.0,2.0 "), "{page}");

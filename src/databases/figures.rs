@@ -1,8 +1,10 @@
-//! What a replica adds to its node's metrics.
+//! What a replica adds to its node's metrics, and what a leader tells the other nodes for theirs.
 
 use super::replica::Replica;
 use ringkv_base::metrics::{Meaning, Report, gauge};
-use ringkv_shard::front::report::report;
+use ringkv_shard::common::summary::{Summary, Traffic};
+use ringkv_shard::front::redis::origins::traffic_of;
+use ringkv_shard::front::report::{database_keys, report};
 use ringkv_shard::front::shard::Shard;
 
 static LEADS: Meaning = gauge("databases_leading", "1 if this node leads the databases of its cluster.");
@@ -10,6 +12,7 @@ static LEADERLESS: Meaning = gauge("databases_leaderless", "1 if this node has a
 static IN_DOUBT: Meaning = gauge("databases_in_doubt", "1 if this replica was killed under durability interval and has not caught up.");
 static TERM: Meaning = gauge("databases_term", "The Raft term of the databases. It rises with each election.");
 static INDEX: Meaning = gauge("databases_log_index", "The last entry in this node's log of the databases.");
+static LAG: Meaning = gauge("databases_replica_lag_entries", "At the leader: entries of the log that a replica does not have on disk.");
 static TABLES: Meaning = gauge("databases_table_bytes", "Bytes of the tables of this node's replica of the databases.");
 static MEMORY: Meaning = gauge("databases_memory_bytes", "Memory that this node's replica of the databases uses.");
 
@@ -18,7 +21,12 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     let status = replica.status();
     let stats = replica.engine().stats();
     let mut figures = shard.map_or_else(Report::new, report);
-    figures.retain(|name| name.starts_with("redis_") || ["refused_total", "request_duration_seconds", "connections"].contains(&name));
+    figures.retain(|name| {
+        name.starts_with("redis_") || ["refused_total", "request_duration_seconds", "connections", "clients"].contains(&name)
+    });
+    for (node, entries) in replica.lags() {
+        figures.count(&LAG, &[("replica", &node.to_string())], entries);
+    }
     let of_engine = stats.memtable_bytes + stats.table_memory_bytes + stats.cache.bytes + stats.cells.bytes;
     let memory_bytes = of_engine + shard.map_or(0, |shard| shard.redis.shared.lent.get());
     let is_owner = replica.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&replica.me));
@@ -30,4 +38,28 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     figures.count(&TABLES, &[], stats.table_bytes);
     figures.count(&MEMORY, &[], memory_bytes as u64);
     replica.setup.host.publish(figures, memory_bytes);
+}
+
+/// The summaries that go to one node over one connection.
+pub(crate) struct Summaries {
+    node: u64,
+    /// What was counted before the connection began, or has been sent.
+    told: Traffic,
+}
+
+impl Summaries {
+    /// `shard` is set if this node leads.
+    pub(crate) fn new(node: u64, shard: Option<&Shard>) -> Summaries {
+        Summaries { node, told: shard.map(|shard| traffic_of(shard, node)).unwrap_or_default() }
+    }
+
+    pub(crate) fn next(&mut self, replica: &Replica, shard: &Shard) -> Option<Summary> {
+        if !replica.setup.host.has_observers() {
+            return None;
+        }
+        let all = traffic_of(shard, self.node);
+        let before = std::mem::replace(&mut self.told, all);
+        let traffic = Traffic { commands: all.commands - before.commands, errors: all.errors - before.errors };
+        Some(Summary { traffic, keys: database_keys(shard), lags: replica.lags() })
+    }
 }

@@ -15,7 +15,7 @@
 //! | `copy` | snapshot transfer to a replica that is too far behind for the log |
 //! | `founding` | founding a new group if none can elect a leader; dropping data that has moved away |
 //! | `folder` | the files of a replica, its snapshots, and their verification |
-//! | `figures` | metrics |
+//! | `figures` | metrics, and the leader's summary for other nodes |
 //!
 //! This crate is internal to ringkv and has no stable API.
 
@@ -51,6 +51,11 @@ pub trait Host {
 
     /// Takes the replica's figures, and the bytes of memory that it uses.
     fn publish(&self, report: Report, memory_bytes: usize);
+
+    /// Whether people look at the nodes, so that a leader sends them a `Summary`. Simulations do without.
+    fn has_observers(&self) -> bool {
+        false
+    }
 
     /// The replica has stored a part of a copy, so a move that waits for it makes progress.
     fn note_copied(&self) {}

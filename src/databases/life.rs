@@ -3,6 +3,7 @@
 //! A leader's engine holds writes before they are committed. So the life ends when the leader is deposed, and the next life recovers from
 //! disk, as after a restart. Tables never hold uncommitted writes. A life also ends when the replica switches to other data.
 
+use super::figures::Summaries;
 use super::folder::Start;
 use super::lines::keep_pulsing;
 use super::replica::{Over, Replica};
@@ -17,6 +18,8 @@ use ringkv_shard::common::bridge::Delivery;
 use ringkv_shard::common::gateway::STATUS_EVERY;
 use ringkv_shard::common::line::Line;
 use ringkv_shard::common::plan::StartFailure;
+use ringkv_shard::common::summary::put_status;
+use ringkv_shard::front::redis::origins;
 use ringkv_shard::front::redis::session::accept;
 use ringkv_shard::front::shard::Shard;
 use ringkv_shard::start;
@@ -187,9 +190,11 @@ impl Life {
             }
             Purpose::Status => {
                 let serves_now = || self.serving().is_some() && !replica.is_alone();
+                let mut summaries = Summaries::new(from, self.serving().map(|shard| &**shard));
                 while !replica.is_over() {
                     let serves = serves_now();
-                    line.send(|out| Status { serves, ..replica.status() }.put(out)).await?;
+                    let summary = self.serving().and_then(|shard| summaries.next(replica, shard));
+                    line.send(|out| put_status(out, &Status { serves, ..replica.status() }, summary.as_ref())).await?;
                     race(replica.changed.until(|| serves_now() != serves), io.sleep(STATUS_EVERY)).await;
                 }
             }
@@ -200,7 +205,9 @@ impl Life {
             }
             Purpose::Client(mut client) => {
                 client.is_repeated &= replica.planted != Some(Planted::NoteIgnored);
-                accept::take_relayed(self.serving()?.clone(), line, &client, replica.status().term).await;
+                let shard = self.serving()?;
+                let session = accept::take_relayed(shard.clone(), line, &client, replica.status().term);
+                if from == replica.me { session.await } else { origins::count_for(shard, from, session).await }
             }
         }
         Some(())

@@ -171,6 +171,12 @@ impl Replica {
         self.state.borrow().group.members().clone()
     }
 
+    /// At the leader: the other voters that have answered it, each with the number of entries that are not known to be on its disk.
+    pub(crate) fn lags(&self) -> Vec<(NodeId, u64)> {
+        let group = &self.state.borrow().group;
+        group.followers().filter(|(_, index)| *index > 0).map(|(node, index)| (node, group.last().index.saturating_sub(index))).collect()
+    }
+
     /// Whether the replica lacks this committed entry.
     pub(crate) fn lacks(&self, entry: EntryId) -> bool {
         self.state.borrow().group.lacks(entry)

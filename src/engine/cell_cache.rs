@@ -234,6 +234,11 @@ impl CellCache {
         *state = State { stats, ..fresh };
     }
 
+    /// What the cache takes while it is empty.
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.state.borrow().stats.bytes
+    }
+
     /// Counters since the start, and the state now.
     pub(crate) fn stats(&self) -> CacheStats {
         let state = self.state.borrow();

@@ -346,6 +346,7 @@ impl Engine {
             table_memory_bytes: sum(Table::memory_bytes),
             cache: core.tables.cache.stats(),
             cells: core.cells.stats(),
+            cell_index_bytes: core.cells.index_bytes(),
             wal: core.wal.stats(),
             disk_full: core.room.is_lacking() || core.wal.stats().disk_full,
             kept_free_bytes: core.room.kept_free_bytes(core.wal.wanted_bytes()),
@@ -391,6 +392,8 @@ pub struct EngineStats {
     /// Of blocks.
     pub cache: CacheStats,
     pub cells: CacheStats,
+    /// The part of `cells.bytes` that is reserved at the start, whatever the cache holds.
+    pub cell_index_bytes: usize,
     pub(crate) wal: WalStats,
     pub(crate) disk_full: bool,
     /// Free bytes of a full disk that flushes and merges need.

@@ -38,6 +38,8 @@ pub(super) struct DatabasesThread {
     cpu: Option<usize>,
     memory_bytes: usize,
     is_memory_borrowed: bool,
+    /// `--memory` of the whole node.
+    node_bytes: u64,
 }
 
 impl DatabasesThread {
@@ -53,6 +55,7 @@ impl DatabasesThread {
             cpu: config.cores.last().copied().filter(|_| config.is_pinned),
             memory_bytes: config.redis_memory_bytes.unwrap_or(borrowed) as usize,
             is_memory_borrowed: config.redis_memory_bytes.is_none(),
+            node_bytes: config.memory_bytes,
         })
     }
 
@@ -106,12 +109,14 @@ impl DatabasesThread {
             wal_pending_bytes_max: 2 * SEGMENT_BYTES,
             ..EngineConfig::new(0, self.memory_bytes, host::random_u64())
         };
-        Plan {
+        let plan = Plan {
             redis: node.redis.clone(),
             redis_port: node.redis_port.load(Ordering::Relaxed).into(),
             port: node.port.load(Ordering::Relaxed).into(),
             ..Plan::of_replica(node.data.join(DATABASES_FOLDER), node.listen, self.memory_bytes, engine)
-        }
+        };
+        plan.registry.set_memory_limit_bytes(self.node_bytes);
+        plan
     }
 }
 
@@ -134,6 +139,10 @@ impl Host for DatabasesThread {
 
     fn warn(&self, sentence: &str) {
         self.node.cluster.iter().for_each(|cluster| (cluster.warn)(sentence));
+    }
+
+    fn has_observers(&self) -> bool {
+        true
     }
 
     fn note_copied(&self) {

@@ -1,5 +1,9 @@
 //! What the admin port shows of a node: its figures, their last minutes, and what an operator should know of them.
 
+mod ports;
+mod tables;
+
+pub(crate) use ports::Bound;
 use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, gauge};
 use ringkv_base::time::Mono;
 use ringkv_cluster::gossip::member::State;
@@ -7,18 +11,20 @@ use ringkv_config::AdminLogin;
 use ringkv_config::Config;
 use ringkv_control::Source;
 use ringkv_control::gossip::GossipFigures;
-use ringkv_control::overview::{Card, NodeRow, Overview, Trouble};
+use ringkv_control::overview::{Card, Overview, Trouble};
 use ringkv_io::SocketAddr;
 use ringkv_io::host;
 use ringkv_io::tls::NodeTls;
 use ringkv_shard::common::health::{self, Ailment, Cause};
 use ringkv_shard::common::plan::Plan;
 use ringkv_shard::common::refusals::{REASONS, Reason, Row};
+use ringkv_shard::common::summary::DatabasesView;
 use ringkv_tls::node::date;
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
+use tables::NodeRow;
 
 /// The page warns so long before the certificate ends.
 const CERTIFICATE_WARNING_S: i64 = 14 * 24 * 3600;
@@ -45,6 +51,7 @@ static MEMORY_RESIDENT: Meaning = gauge("memory_resident_bytes", "Memory that th
 struct Sample {
     at: Mono,
     requests: f64,
+    clients: f64,
     errors: f64,
     reads: f64,
     misses: f64,
@@ -85,25 +92,23 @@ impl History {
 
 /// `vnodes`: of the data folder.
 fn sample(report: &Report, vnodes: u32, longest: Duration) -> Sample {
-    // Whoever looks through all keys asks once for each vnode. That is one request to a person.
-    let scans: f64 = report.by_label("requests_total", "command").filter(|(name, _)| *name == "scan").map(|(_, count)| count).sum();
+    let native = |command| report.by_label("requests_total", "command").filter(|(name, _)| *name == command).map(|(_, count)| count).sum();
+    // Whoever looks through all keys asks once for each vnode. That is one request to a person. A call counts as a Redis command, too.
+    let (scans, calls): (f64, f64) = (native("scan"), native("call"));
     Sample {
         at: Mono::default(),
-        requests: report.total("requests_total") + report.total("redis_commands_total") - scans + scans / f64::from(vnodes.max(1)),
+        requests: report.total("requests_total") + report.total("redis_commands_total") - calls - scans + scans / f64::from(vnodes.max(1)),
+        clients: report.total("clients"),
         errors: report.total("errors_total") + report.total("redis_errors_total"),
         reads: report.total("peeks_total"),
         misses: report.total("reads_total"),
         times: report.merged("request_duration_seconds"),
         longest: longest.as_secs_f64(),
         memory: report.total("memory_resident_bytes"),
-        keys: keys(report),
+        keys: 0.0,
         used: report.total("disk_used_bytes"),
         refused: refused(report),
     }
-}
-
-fn keys(report: &Report) -> f64 {
-    report.total("keys") + report.total("redis_keys")
 }
 
 fn refused(report: &Report) -> [f64; REASONS.len()] {
@@ -129,6 +134,7 @@ pub(crate) struct Figures {
     pub gossip: Option<Arc<GossipFigures>>,
     pub history: History,
     pub native: SocketAddr,
+    pub bound: OnceLock<Bound>,
     pub data: PathBuf,
     pub memory_bytes: u64,
     pub since: Mono,
@@ -137,11 +143,13 @@ pub(crate) struct Figures {
 
 impl Figures {
     pub(crate) fn new(config: &Config, plan: &Arc<Plan>, gossip: Option<Arc<GossipFigures>>, native: SocketAddr) -> Figures {
+        plan.registry.set_memory_limit_bytes(config.memory_bytes);
         Figures {
             plan: plan.clone(),
             gossip,
             history: History::default(),
             native,
+            bound: OnceLock::new(),
             data: config.data.clone(),
             memory_bytes: config.memory_bytes,
             since: host::mono(),
@@ -174,7 +182,30 @@ impl Figures {
     /// Looks at everything now and then, for the lines of the page.
     pub(crate) fn turn(&self, now: Mono) {
         let registry = &self.plan.registry;
-        self.history.turn(now, || sample(&self.report(now), registry.vnodes(), registry.take_longest()));
+        self.history.turn(now, || {
+            let report = self.report(now);
+            let keys = self.keys(&report, &self.databases(&report));
+            Sample { keys, ..sample(&report, registry.vnodes(), registry.take_longest()) }
+        });
+    }
+
+    /// A node that is alone counts its databases itself. In a cluster the leader does.
+    fn databases(&self, report: &Report) -> DatabasesView {
+        if self.plan.cluster.is_some() {
+            return self.plan.registry.health.databases();
+        }
+        let keys_of =
+            |number: &str| report.by_label("redis_keys", "database").find(|(other, _)| *other == number).map(|(_, keys)| keys as u64);
+        let in_use = report.by_label("redis_database_in_use", "database");
+        let keys = in_use.filter_map(|(number, _)| Some((number.parse().ok()?, keys_of(number)))).collect();
+        DatabasesView { keys: Some(keys), is_current: true, ..DatabasesView::default() }
+    }
+
+    /// The keys of which this node has a copy.
+    fn keys(&self, report: &Report, databases: &DatabasesView) -> f64 {
+        let has_databases = self.plan.cluster.as_ref().is_none_or(|cluster| databases.replicas.iter().any(|it| it.node == cluster.node));
+        let of_databases: f64 = databases.keys.iter().flatten().filter_map(|(_, keys)| *keys).map(|keys| keys as f64).sum();
+        report.total("keys") + if has_databases { of_databases } else { 0.0 }
     }
 
     /// Why the node cannot serve.
@@ -193,7 +224,8 @@ impl Figures {
         let members = registry.get();
         let shown = members.list().iter().filter(|member| member.state != State::Left);
         let row = |member: &ringkv_cluster::registry::Member| NodeRow {
-            name: if member.node == members.me() { format!("{} (this one)", member.node) } else { member.node.to_string() },
+            node: member.node,
+            is_me: member.node == members.me(),
             address: member.profile.native.to_string(),
             state: if is_minority && member.state != State::Alive { "not heard".to_owned() } else { member.state.to_string() },
             is_well: member.state == State::Alive,
@@ -244,7 +276,7 @@ impl Figures {
                 tell(trouble, "Set the clock, as with chrony or systemd-timesyncd.".into());
             }
         }
-        for NodeRow { name, address, state, .. } in nodes.iter().filter(|node| !node.is_well && !is_minority) {
+        for NodeRow { node: name, address, state, .. } in nodes.iter().filter(|node| !node.is_well && !is_minority) {
             tell(
                 format!("Node {name} at {address} does not answer ({state})."),
                 format!("Start it again. If it never comes back, a new node takes its place: ringkv cluster replace {name} NEW."),
@@ -292,6 +324,10 @@ impl Source for Figures {
         overview
     }
 
+    fn note_addresses(&self, admin: SocketAddr, gossip: Option<SocketAddr>) {
+        self.bound.get_or_init(|| Bound { admin, gossip });
+    }
+
     fn admits(&self, from: SocketAddr, login: Option<(&[u8], &[u8])>) -> bool {
         super::security::admits(&self.plan, self.admin_login, from, login)
     }
@@ -302,6 +338,7 @@ impl Figures {
     pub(crate) fn overview_at(&self, now: Mono) -> Overview {
         let minority = self.plan.registry.health.minority();
         let (report, nodes) = (self.report(now), self.nodes(minority.is_some()));
+        let databases = self.databases(&report);
         let uptime = age(now.since(self.since));
         Overview {
             title: format!("at {}", self.native),
@@ -312,9 +349,9 @@ impl Figures {
                 if self.plan.cores == 1 { "" } else { "s" }
             ),
             troubles: self.troubles(now, &report, &nodes, minority),
-            nodes,
-            cards: cards(&self.history.all(), &report, self.memory_bytes),
-            rows: holdings(&report),
+            nodes: tables::nodes(&nodes, &databases),
+            cards: cards(&self.history.all(), &report, self.memory_bytes, self.keys(&report, &databases)),
+            tables: vec![tables::databases(&databases), tables::namespaces(&report, self.plan.cluster.is_some()), ports::table(self)],
         }
     }
 }
@@ -325,23 +362,7 @@ fn sentence(words: &str) -> String {
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }
 
-/// Namespaces and databases.
-fn holdings(report: &Report) -> Vec<(String, String)> {
-    let ttl = |seconds: f64| if seconds == 0.0 { "no default time to live".into() } else { format!("default time to live {seconds} s") };
-    let namespaces = report.by_label("namespace_default_ttl_seconds", "namespace");
-    let databases = report.by_label("redis_keys", "database");
-    let keys_of = |namespace: &str| {
-        let counts = report.by_label("keys", "namespace").filter(|(name, _)| *name == namespace);
-        counts.map(|(_, count)| count).reduce(|sum, count| sum + count).map_or(String::new(), |count| format!("{}, ", amount(count, "key")))
-    };
-    let mut rows: Vec<(String, String)> =
-        namespaces.map(|(name, seconds)| (format!("namespace {name}"), keys_of(name) + &ttl(seconds))).collect();
-    rows.extend(databases.map(|(number, count)| (format!("database {number} of the Redis port"), amount(count, "key"))));
-    rows.push(("tables on disk".into(), bytes(report.total("table_bytes") + report.total("databases_table_bytes"))));
-    rows
-}
-
-fn cards(samples: &[Sample], report: &Report, memory_bytes: u64) -> Vec<Card> {
+fn cards(samples: &[Sample], report: &Report, memory_bytes: u64, keys: f64) -> Vec<Card> {
     // Of each time between two samples; the newest is on the right, wherever the line begins.
     let line = |value: &dyn Fn(&Sample, &Sample) -> Option<f64>| {
         let known = samples.windows(2).map(|pair| value(&pair[0], &pair[1]));
@@ -365,14 +386,22 @@ fn cards(samples: &[Sample], report: &Report, memory_bytes: u64) -> Vec<Card> {
     });
     let (memory, free) = (report.total("memory_resident_bytes"), report.total("disk_free_bytes"));
     let used = report.total("disk_used_bytes");
+    let tables = report.total("table_bytes") + report.total("databases_table_bytes");
     let (size, limit) = (report.total("disk_size_bytes").max(1.0), memory_bytes as f64);
     let percent = |value: f64| format!("{value:.0} %");
     vec![
+        Card {
+            name: "Clients",
+            value: whole(report.total("clients")),
+            note: "connected to this node".to_owned(),
+            share: None,
+            points: line(&|_, b| Some(b.clients)),
+        },
         card("Requests a second", requests.clone(), count, highest(&requests, count)),
-        card("99 of 100 are answered within", slow.clone(), time, highest(&slow, time)),
+        card("Latency, p99", slow.clone(), time, highest(&slow, time)),
         card("Errors a second", errors.clone(), count, highest(&errors, count)),
         card("Reads from memory", hits, percent, "the others read the disk".to_owned()),
-        Card { name: "Keys", value: whole(keys(report)), note: "on this node".to_owned(), share: None, points: line(&|_, b| Some(b.keys)) },
+        Card { name: "Keys", value: whole(keys), note: "on this node".to_owned(), share: None, points: line(&|_, b| Some(b.keys)) },
         Card {
             name: "Memory",
             value: bytes(memory),
@@ -383,7 +412,7 @@ fn cards(samples: &[Sample], report: &Report, memory_bytes: u64) -> Vec<Card> {
         Card {
             name: "Disk used by ringkv",
             value: if used > 0.0 { bytes(used) } else { "–".to_owned() },
-            note: format!("the disk has {}, {} free", bytes(size), bytes(free)),
+            note: format!("tables {}; {} of {} free", bytes(tables), bytes(free), bytes(size)),
             share: Some(1.0 - free / size),
             points: line(&|_, b| Some(b.used)),
         },
@@ -404,10 +433,6 @@ fn whole(value: f64) -> String {
     let digits = format!("{value:.0}");
     let parts: Vec<&str> = digits.as_bytes().rchunks(3).rev().map(|part| std::str::from_utf8(part).unwrap_or_default()).collect();
     parts.join(",")
-}
-
-fn amount(value: f64, of: &str) -> String {
-    format!("{} {of}{}", whole(value), if value == 1.0 { "" } else { "s" })
 }
 
 fn time(seconds: f64) -> String {
@@ -477,9 +502,9 @@ mod tests {
         }
         let samples = history.all();
         assert_eq!(samples.len(), SAMPLES + 1);
-        let cards = cards(&samples, &Report::new(), 1 << 30);
-        assert_eq!((cards[0].value.as_str(), cards[0].points.len()), ("7.0", SAMPLES));
-        let few = super::cards(&samples[..3], &Report::new(), 1 << 30);
-        assert_eq!((few[0].points.len(), few[0].points.iter().flatten().count()), (SAMPLES, 2));
+        let cards = cards(&samples, &Report::new(), 1 << 30, 0.0);
+        assert_eq!((cards[1].value.as_str(), cards[1].points.len()), ("7.0", SAMPLES));
+        let few = super::cards(&samples[..3], &Report::new(), 1 << 30, 0.0);
+        assert_eq!((few[1].points.len(), few[1].points.iter().flatten().count()), (SAMPLES, 2));
     }
 }

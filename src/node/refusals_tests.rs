@@ -138,6 +138,7 @@ impl Stage {
 pub(super) fn figures(plan: Arc<Plan>) -> Figures {
     Figures {
         native: plan.listen,
+        bound: Default::default(),
         admin_login: Default::default(),
         // Not on the machine that runs this test.
         data: PathBuf::from("/no/such/folder"),
@@ -319,12 +320,13 @@ fn the_page_counts_few_keys_exactly_and_estimates_many() {
     let shown = || {
         stage.world.run_for(Duration::from_secs(10));
         let page = stage.figures.overview_at(stage.world.now());
-        page.rows.into_iter().find(|(name, _)| name == "namespace default").expect("there is one").1
+        let mut rows = page.tables.into_iter().flat_map(|table| table.rows);
+        rows.find(|row| row[0].text == "default").expect("there is one")[2].text.clone()
     };
     put(0..1000);
-    assert_eq!(shown(), "1,000 keys, no default time to live");
+    assert_eq!(shown(), "1,000");
     (1..20).for_each(|part| put(part * 1000..(part + 1) * 1000));
-    let keys: f64 = shown().split(' ').next().and_then(|count| count.replace(',', "").parse().ok()).expect("a number");
+    let keys: f64 = shown().replace(',', "").parse().expect("a number");
     assert!((keys - 20_000.0).abs() < 2_000.0, "{keys}");
 }
 

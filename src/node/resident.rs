@@ -5,13 +5,12 @@
 
 use ringkv_base::time::Mono;
 use ringkv_io::host;
+use ringkv_shard::common::stats::BEYOND_LIMIT_BYTES;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Memory is given back when the process has this much more than `--memory`. That holds up the cores for a moment, so not sooner.
 const BEYOND_BYTES: u64 = 40 << 20;
-/// Beyond this, each core gives back its own, too.
-const PROMISED_BYTES: u64 = 64 << 20;
 /// If that was not enough, it is tried again when the process has grown by this much.
 const GROWTH_BYTES: u64 = 4 << 20;
 
@@ -32,7 +31,8 @@ impl Resident {
         if now.since(self.looked) >= LOOK_EVERY {
             self.looked = now;
             let bytes = host::resident_bytes().unwrap_or(0);
-            host::set_memory_short(bytes > self.bytes_max + (PROMISED_BYTES - BEYOND_BYTES));
+            // Beyond the promise, each core gives back its own memory, too.
+            host::set_memory_short(bytes > self.bytes_max + (BEYOND_LIMIT_BYTES - BEYOND_BYTES));
             if self.is_due(bytes) {
                 host::give_memory_back();
             }

@@ -7,6 +7,7 @@
 //! election mends that, so clients are refused. An old connection may outlive the trouble, so core 0 also dials the leader now and then.
 
 use super::line::{Line, Nodes, Unreached};
+use super::summary::{DatabasesView, ReplicaView, Summary, Traffic, read_status};
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_io::signal::Signal;
@@ -55,12 +56,19 @@ pub struct Gateway {
     blocked: RefCell<BTreeMap<u64, (Mono, Unreached)>>,
     /// Raised when the leader changes, and again and again while there is none.
     pub(crate) changed: Signal,
+    /// The last summary, and the leader that sent it.
+    summary: RefCell<Option<(Leader, Summary)>>,
+    /// What the clients of this node have done at all other leaders.
+    traffic: Cell<Traffic>,
+    /// Each relayed client holds a clone.
+    clients: Rc<()>,
 }
 
 impl Gateway {
     pub fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Gateway> {
         let (said, leader, last_seen, is_awaited, blocked, changed) = Default::default();
-        Rc::new(Gateway { io: io.clone(), nodes, said, leader, last_seen, is_awaited, blocked, changed })
+        let (summary, traffic, clients) = Default::default();
+        Rc::new(Gateway { io: io.clone(), nodes, said, leader, last_seen, is_awaited, blocked, changed, summary, traffic, clients })
     }
 
     fn begin(self: &Rc<Gateway>) {
@@ -150,9 +158,12 @@ impl Gateway {
         while is_holder() {
             let mut opened = self.note_dial(node, Line::open(&*self.nodes, node, &Purpose::Status)).await;
             while let Ok(line) = &mut opened
-                && let Some(Ok(status)) = self.io.within(SILENT_AFTER, line.receive()).await.flatten().map(Status::read)
+                && let Some(Ok((status, summary))) = self.io.within(SILENT_AFTER, line.receive()).await.flatten().map(read_status)
                 && (status.serves || is_holder())
             {
+                if let Some(summary) = summary {
+                    self.take_summary(Leader { term: status.term, node }, summary);
+                }
                 note(Ok(status));
             }
             // This node's replica begins a new life when it stops leading, and is not missing for that.
@@ -166,6 +177,26 @@ impl Gateway {
             self.io.sleep(if why == Unreached::Older { OLDER_PAUSE } else { LOOK_EVERY }).await;
         }
         self.said.borrow_mut().remove(&node);
+    }
+
+    fn take_summary(&self, from: Leader, summary: Summary) {
+        self.traffic.set(self.traffic.get().plus(summary.traffic));
+        if self.leader().is_none_or(|leader| leader <= from) {
+            self.summary.replace(Some((from, summary)));
+        }
+    }
+
+    pub(crate) fn traffic(&self) -> Traffic {
+        self.traffic.get()
+    }
+
+    /// Counts a relayed client until the result is dropped.
+    pub(crate) fn count_client(&self) -> Rc<()> {
+        self.clients.clone()
+    }
+
+    pub(crate) fn clients(&self) -> usize {
+        Rc::strong_count(&self.clients) - 1
     }
 
     fn said_by(&self, node: u64) -> Option<Result<Status, Unreached>> {
@@ -273,18 +304,42 @@ impl Gateway {
         }
     }
 
-    /// What `ringkv cluster databases` says.
-    pub(crate) fn describe(&self) -> Result<String, String> {
-        let (Leader { term, node }, placement) = self.leader().zip(self.nodes.placement()).ok_or_else(|| self.trouble())?;
-        let state = |holder| match self.said_by(holder) {
-            _ if holder == node => format!("leads in term {term}"),
+    /// What a holder does, as the end of a sentence about it, and whether that is as it should be.
+    fn state_of(&self, holder: u64) -> (String, bool) {
+        if let Some(Leader { term, .. }) = self.leader().filter(|leader| leader.node == holder) {
+            return (format!("leads in term {term}"), true);
+        }
+        let trouble = match self.said_by(holder) {
             Some(Ok(Status { disk, .. })) if disk.trouble().is_some() => format!("has a disk that {}", disk.trouble().unwrap_or_default()),
             Some(Ok(status)) if status.is_in_doubt => "catches up after a crash".to_owned(),
-            Some(Ok(status)) if status.has_data() => format!("has the log up to entry {}", status.last.1),
+            Some(Ok(status)) if status.has_data() => return (format!("has the log up to entry {}", status.last.1), true),
             Some(Ok(_)) => "waits for a copy".to_owned(),
             _ => "does not answer".to_owned(),
         };
-        Ok(placement.holders().into_iter().map(|holder| format!("node {holder} {}\n", state(holder))).collect())
+        (trouble, false)
+    }
+
+    /// What `ringkv cluster databases` says.
+    pub(crate) fn describe(&self) -> Result<String, String> {
+        let (_, placement) = self.leader().zip(self.nodes.placement()).ok_or_else(|| self.trouble())?;
+        Ok(placement.holders().into_iter().map(|holder| format!("node {holder} {}\n", self.state_of(holder).0)).collect())
+    }
+
+    /// What the operator's page shows.
+    pub(crate) fn view(&self) -> DatabasesView {
+        let (leader, last) = (self.leader(), self.summary.borrow());
+        let current = last.as_ref().filter(|(from, _)| Some(*from) == leader).map(|(_, summary)| summary);
+        let replica = |node| {
+            let (state, is_well) = self.state_of(node);
+            let lag_entries = current.and_then(|summary| summary.lags.iter().find(|(other, _)| *other == node)).map(|(_, lag)| *lag);
+            ReplicaView { node, state, is_well, lag_entries }
+        };
+        DatabasesView {
+            leader: leader.map(|leader| leader.node),
+            replicas: self.nodes.placement().iter().flat_map(|placement| placement.holders()).map(replica).collect(),
+            keys: last.as_ref().map(|(_, summary)| summary.keys.clone()),
+            is_current: current.is_some(),
+        }
     }
 }
 

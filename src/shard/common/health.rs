@@ -6,6 +6,7 @@
 
 use super::bridge::DATABASES_CORE;
 use super::plan::Plan;
+use super::summary::DatabasesView;
 use ringkv_base::limits::DISK_WAIT_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_io::Io;
@@ -79,6 +80,7 @@ pub(crate) struct Standing {
     pub ailments: Vec<Ailment>,
     /// Set as soon as the node hears no majority. That becomes an ailment only if it lasts.
     pub minority: Option<String>,
+    pub databases: DatabasesView,
 }
 
 /// A thread's last sign of life.
@@ -114,6 +116,11 @@ impl Health {
     /// If this node hears no majority, a sentence that says so. What it believes of the other nodes may then be wrong.
     pub fn minority(&self) -> Option<String> {
         lock(&self.standing).minority.clone()
+    }
+
+    /// What this node knows of its cluster's databases.
+    pub fn databases(&self) -> DatabasesView {
+        lock(&self.standing).databases.clone()
     }
 
     fn why_hung(&self, now: Mono) -> Option<String> {

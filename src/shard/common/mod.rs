@@ -17,6 +17,7 @@ pub mod plan;
 pub mod refusals;
 pub(crate) mod replies;
 pub mod stats;
+pub mod summary;
 pub(crate) mod ticket;
 pub mod upstream;
 pub mod users;

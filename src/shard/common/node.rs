@@ -89,6 +89,11 @@ impl NodeInfo {
         &self.plan.registry.health
     }
 
+    /// `--memory`; 0: unknown.
+    pub(crate) fn memory_limit_bytes(&self) -> u64 {
+        self.plan.registry.memory_limit_bytes()
+    }
+
     /// All figures of the node, as they were published last.
     pub(crate) fn report(&self) -> Report {
         self.plan.registry.report()

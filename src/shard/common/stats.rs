@@ -10,6 +10,8 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// `tuning.md` promises that resident memory stays within `--memory` plus this.
+pub const BEYOND_LIMIT_BYTES: u64 = 64 << 20;
 /// Kinds of requests are small numbers; those of no command count at 0.
 const KINDS: usize = 64;
 const CODES: usize = 16;
@@ -239,6 +241,7 @@ struct Rows {
     /// Bytes of the data folder; none: nobody has looked yet.
     used_bytes: Option<u64>,
     vnodes: u32,
+    memory_limit_bytes: u64,
 }
 
 impl StatsRegistry {
@@ -282,6 +285,15 @@ impl StatsRegistry {
 
     pub fn used_bytes(&self) -> Option<u64> {
         self.rows().used_bytes
+    }
+
+    /// `--memory` of the whole node.
+    pub fn set_memory_limit_bytes(&self, bytes: u64) {
+        self.rows().memory_limit_bytes = bytes;
+    }
+
+    pub(crate) fn memory_limit_bytes(&self) -> u64 {
+        self.rows().memory_limit_bytes
     }
 
     /// Of the data folder.

@@ -4,25 +4,42 @@ use super::shard::Shard;
 use crate::common::{refusals, stats};
 use crate::keyspace::figures::Count;
 use ringkv_base::metrics::peak;
-use ringkv_base::metrics::{Meaning, Report, counter};
+use ringkv_base::metrics::{Meaning, Report, counter, gauge};
 use ringkv_command::db::Space;
 use ringkv_io::tls::NodeTls;
 
 static CERTIFICATE_END: Meaning =
     peak("tls_certificate_end_seconds", "When this node's certificate or its CA ends, in seconds since 1970.");
 static DENIED: Meaning = peak("acl_denied", "Logins and requests that were refused since the start, by the reasons of ACL LOG.");
-static REDIS_COMMANDS: Meaning = counter("redis_commands_total", "Commands that came to the Redis port.");
+static REDIS_COMMANDS: Meaning = counter("redis_commands_total", "Commands that came to the Redis port of this node.");
 static REDIS_ERRORS: Meaning = counter("redis_errors_total", "Commands of Redis clients that were answered with an error.");
 static REDIS_EVICTED: Meaning = counter("redis_evicted_total", "Keys of Redis clients that made room for others.");
 static REDIS_REFUSED: Meaning =
     counter("redis_writes_refused_total", "Writes of Redis clients refused because their database has reached its maxmemory.");
-/// What is counted of Redis clients, for INFO too.
-static REDIS_COUNTS: [(&Meaning, Count); 4] = [
-    (&REDIS_COMMANDS, Count::Commands),
-    (&REDIS_ERRORS, Count::Errors),
-    (&REDIS_EVICTED, Count::Evicted),
-    (&REDIS_REFUSED, Count::Refused),
-];
+static CLIENTS: Meaning = gauge("clients", "Clients that are connected to this node, on all ports but the admin port.");
+static NAMESPACE_KINDS: Meaning = gauge("namespace_info", "1 for each namespace, with its kind, replicas and Redis database as labels.");
+
+/// The numbers of this core's databases that hold anything, each with its keys if they have been counted.
+pub fn database_keys(shard: &Shard) -> Vec<(u8, Option<u64>)> {
+    let (counts, now_ms) = (&shard.redis.shared.counts, shard.common.io.wall_ms());
+    let in_use = shard.redis.databases.all().filter(|database| database.has(Space::Keys));
+    let keys = |volume| counts.has_estimate(volume).then(|| counts.size(volume, now_ms).keys);
+    in_use.map(|database| (database.number.get(), keys(database.volume))).collect()
+}
+
+/// A client and its commands count at the node that has its connection, so the figures of all nodes add up.
+fn report_clients(shard: &Shard, report: &mut Report) {
+    let (figures, gateway) = (&shard.redis.figures, shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref()));
+    // Each core hears from the leader what the clients of the whole node have done.
+    let relayed = gateway.filter(|_| shard.common.core() == 0).map(|gateway| gateway.traffic()).unwrap_or_default();
+    report.count(&REDIS_COMMANDS, &[], figures.current.get(Count::Commands) + relayed.commands);
+    report.count(&REDIS_ERRORS, &[], figures.current.get(Count::Errors) + relayed.errors);
+    report.count(&REDIS_EVICTED, &[], figures.total(Count::Evicted));
+    report.count(&REDIS_REFUSED, &[], figures.total(Count::Refused));
+    let served = shard.common.connections.all().iter().filter(|(conn, _)| conn.is_client.get() && !conn.closed.get()).count();
+    let of_others = shard.redis.clients.all().iter().filter(|client| client.relayed.is_some()).count();
+    report.count(&CLIENTS, &[], (served.saturating_sub(of_others) + gateway.map_or(0, |gateway| gateway.clients())) as u64);
+}
 
 /// All figures of this core.
 pub fn report(shard: &Shard) -> Report {
@@ -33,16 +50,11 @@ pub fn report(shard: &Shard) -> Report {
     refusals::report(&[&shard.common.stats.refusals, &shard.redis.figures.refusals], &mut report);
     report.count(&stats::CONNECTIONS, &[], shard.common.connections.count() as u64);
     report.count(&stats::WAITING, &[], shard.common.admit.waiting() as u64);
-    for (meaning, what) in &REDIS_COUNTS {
-        report.count(meaning, &[], shard.redis.figures.total(*what));
-    }
-    for database in shard.redis.databases.all().filter(|database| database.has(Space::Keys)) {
-        let number = database.number.get().to_string();
-        report.count(&stats::REDIS_DATABASES, &[("database", &number)], 1);
-        let counts = &shard.redis.shared.counts;
-        if counts.has_estimate(database.volume) {
-            report.count(&stats::REDIS_KEYS, &[("database", &number)], counts.size(database.volume, shard.common.io.wall_ms()).keys);
-        }
+    report_clients(shard, &mut report);
+    for (number, keys) in database_keys(shard) {
+        let labels = [("database", &*number.to_string())];
+        report.count(&stats::REDIS_DATABASES, &labels, 1);
+        keys.iter().for_each(|keys| report.count(&stats::REDIS_KEYS, &labels, *keys));
     }
     for row in shard.common.namespaces().rows() {
         let keys = shard.census.keys(row.id);
@@ -53,6 +65,13 @@ pub fn report(shard: &Shard) -> Report {
         shard.common.users.known().log.counts.iter().for_each(|(reason, count)| report.count(&DENIED, &[("reason", reason)], *count));
         for row in shard.common.namespaces().rows() {
             report.number(&stats::NAMESPACES, &[("namespace", &row.name)], row.default_ttl_ms as f64 / 1000.0);
+            let (kind, replicas) = (row.policy.to_string(), row.replicas.to_string());
+            let database = row.database.map(|number| number.to_string()).unwrap_or_default();
+            report.count(
+                &NAMESPACE_KINDS,
+                &[("namespace", &row.name), ("kind", &kind), ("replicas", &replicas), ("database", &database)],
+                1,
+            );
         }
     }
     if let Some(cluster) = &shard.cluster {

@@ -7,7 +7,7 @@
 use super::database::Database;
 use super::figures::Count;
 use super::places::PLACES;
-use super::room::LOOK_AGAIN;
+use super::room::{LOOK_AGAIN, Measured};
 use ringkv_base::eviction::{Limit, Policy};
 use ringkv_command::db::Space;
 use ringkv_command::keys::evict;
@@ -35,6 +35,10 @@ const REFUSED: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(2);
 /// Waiting for the background to remove what large collections left, in pauses.
 const SWEEP_PAUSES: usize = 500;
+/// A size for monitoring holds this long, unless the number of keys changes much. Nobody waits longer for a new one, either.
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
+/// A size that was costly to find holds this many times as long as that took.
+const MEASURE_PAUSE_FACTOR: u32 = 20;
 
 #[derive(Default)]
 struct Evicted {
@@ -93,6 +97,25 @@ impl Database {
             }
             self.await_sweep().await?;
         }
+    }
+
+    /// Brings `Room::size` up to date, if there is a limit. If the disk fails or is slow, the estimate of the last writers counts.
+    pub(crate) async fn measure(&self) {
+        let (room, now) = (&self.room, self.io().now());
+        if self.shared.limit.get().bytes_max == 0 {
+            return;
+        }
+        let keys = self.shared.counts.size(self.volume, self.io().wall_ms()).keys;
+        if room.size_holds.get().is_some_and(|(until, had)| now < until && keys.abs_diff(had) <= had / LOOK_AGAIN) {
+            return;
+        }
+        // Others take the last size meanwhile.
+        room.size_holds.set(Some((now.plus(MEASURE_EVERY), keys)));
+        let both = async { Some(self.estimate(Space::Keys).await.ok()? + self.estimate(Space::Nodes).await.ok()?) };
+        let found = self.io().within(MEASURE_EVERY, Box::pin(both)).await.flatten();
+        let bytes = found.unwrap_or(if room.is_known.get() { room.taken.get() + room.written.get() } else { room.size.get().bytes });
+        room.size.set(Measured { bytes, peak_bytes: bytes.max(room.size.get().peak_bytes) });
+        room.size_holds.set(Some((now.plus(MEASURE_EVERY.max(self.io().now().since(now) * MEASURE_PAUSE_FACTOR)), keys)));
     }
 
     /// Bytes of a part of the database, more or less.

@@ -1,4 +1,6 @@
 //! What a core counts of its databases and their clients. Counting is one addition to a plain cell.
+//!
+//! The leader of a cluster's databases counts the clients of each node apart: see `front::redis::origins`.
 
 use crate::common::refusals::{Reason, Refusals};
 use ringkv_base::time::{Mono, WallMs};
@@ -9,6 +11,7 @@ use ringkv_wire::resp::Args;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::time::Duration;
 
 /// What is counted.
@@ -31,7 +34,7 @@ pub(crate) enum Count {
     Errors,
     BytesIn,
     BytesOut,
-    /// Keys written since the last SAVE.
+    /// Keys written since the last SAVE. It must stay the last one.
     Changes,
 }
 
@@ -94,15 +97,72 @@ impl RunCounts {
     }
 }
 
-/// The counters of a core. They only rise; what CONFIG RESETSTAT was told is kept apart.
+/// The counters of one node's clients. They only rise; what CONFIG RESETSTAT was told is kept apart.
 #[derive(Default)]
-pub(crate) struct Figures {
+pub(crate) struct Counters {
     counts: [Cell<u64>; COUNTS],
     /// As they were at the last CONFIG RESETSTAT.
     reset: RefCell<[u64; COUNTS]>,
     errors: RefCell<BTreeMap<String, u64>>,
-    pub refusals: Refusals,
     samples: RefCell<VecDeque<(Mono, [u64; RATES.len()])>>,
+}
+
+impl Counters {
+    /// Since the core began.
+    pub(crate) fn get(&self, what: Count) -> u64 {
+        self.counts[what as usize].get()
+    }
+
+    /// Exchanges all but `Count::Changes`, which is about the data and so the same for all nodes.
+    pub(crate) fn swap(&self, other: &Counters) {
+        self.counts.iter().zip(&other.counts).take(Count::Changes as usize).for_each(|(ours, theirs)| ours.swap(theirs));
+        self.reset.swap(&other.reset);
+        self.errors.swap(&other.errors);
+        self.samples.swap(&other.samples);
+    }
+
+    fn sample(&self, now: Mono) {
+        let mut samples = self.samples.borrow_mut();
+        if samples.back().is_some_and(|(at, _)| now.since(*at) < SAMPLE_EVERY) {
+            return;
+        }
+        samples.push_back((now, RATES.map(|what| self.get(what))));
+        if samples.len() > SAMPLES + 1 {
+            samples.pop_front();
+        }
+    }
+
+    fn rates(&self) -> [f64; RATES.len()] {
+        let samples = self.samples.borrow();
+        let (Some((from, before)), Some((to, after))) = (samples.front(), samples.back()) else { return Default::default() };
+        let seconds = to.since(*from).as_secs_f64().max(SAMPLE_EVERY.as_secs_f64());
+        std::array::from_fn(|at| (after[at] - before[at]) as f64 / seconds)
+    }
+
+    fn since_reset(&self) -> [u64; COUNTS] {
+        let reset = self.reset.borrow();
+        std::array::from_fn(|at| self.counts[at].get() - reset[at])
+    }
+
+    fn reset(&self) {
+        let mut reset = self.reset.borrow_mut();
+        *reset = std::array::from_fn(|at| self.counts[at].get());
+        reset[Count::Changes as usize] = 0;
+        self.errors.borrow_mut().clear();
+        self.samples.borrow_mut().clear();
+    }
+}
+
+/// The counters of a core.
+#[derive(Default)]
+pub(crate) struct Figures {
+    /// Where counts go now.
+    pub current: Counters,
+    /// The other node whose client runs now.
+    pub origin: Cell<Option<u64>>,
+    /// By node. While a node is the `origin`, its place has the counters of this node.
+    others: RefCell<BTreeMap<u64, Rc<Counters>>>,
+    pub refusals: Refusals,
     /// The most memory that was in use.
     peak_bytes: Cell<u64>,
     saved_ms: Cell<WallMs>,
@@ -111,13 +171,18 @@ pub(crate) struct Figures {
 impl Figures {
     #[inline]
     pub(crate) fn add(&self, what: Count, more: u64) {
-        let cell = &self.counts[what as usize];
+        let cell = &self.current.counts[what as usize];
         cell.set(cell.get() + more);
     }
 
-    /// Since the node began.
+    /// Of the clients of all nodes, since the core began.
     pub(crate) fn total(&self, what: Count) -> u64 {
-        self.counts[what as usize].get()
+        self.current.get(what) + self.others.borrow().values().map(|counters| counters.get(what)).sum::<u64>()
+    }
+
+    /// The counters of another node's clients.
+    pub(crate) fn of_node(&self, node: u64) -> Rc<Counters> {
+        self.others.borrow_mut().entry(node).or_default().clone()
     }
 
     /// The answer to a command, or to a part of it: if it is an error, it counts.
@@ -130,7 +195,7 @@ impl Figures {
     fn failed(&self, text: &str) {
         self.add(Count::Errors, 1);
         Reason::of_redis(text).iter().for_each(|reason| self.refusals.add(*reason));
-        let (code, mut errors) = (text.split_whitespace().next().unwrap_or("ERR"), self.errors.borrow_mut());
+        let (code, mut errors) = (text.split_whitespace().next().unwrap_or("ERR"), self.current.errors.borrow_mut());
         if let Some(count) = errors.get_mut(code) {
             *count += 1;
         } else if errors.len() < ERRORS_MAX {
@@ -151,47 +216,32 @@ impl Figures {
 
     /// To be called again and again.
     pub(crate) fn sample(&self, now: Mono) {
-        let mut samples = self.samples.borrow_mut();
-        if samples.back().is_some_and(|(at, _)| now.since(*at) < SAMPLE_EVERY) {
-            return;
-        }
-        samples.push_back((now, RATES.map(|what| self.total(what))));
-        if samples.len() > SAMPLES + 1 {
-            samples.pop_front();
-        }
-    }
-
-    fn rates(&self) -> [f64; RATES.len()] {
-        let samples = self.samples.borrow();
-        let (Some((from, before)), Some((to, after))) = (samples.front(), samples.back()) else { return Default::default() };
-        let seconds = to.since(*from).as_secs_f64().max(SAMPLE_EVERY.as_secs_f64());
-        std::array::from_fn(|at| (after[at] - before[at]) as f64 / seconds)
+        self.current.sample(now);
+        self.others.borrow().values().for_each(|counters| counters.sample(now));
     }
 
     pub(crate) fn note_memory(&self, bytes: u64) {
         self.peak_bytes.set(self.peak_bytes.get().max(bytes));
     }
 
-    /// As they stand now, since the last CONFIG RESETSTAT.
+    /// The current counters, since the last CONFIG RESETSTAT.
     pub(crate) fn counted(&self) -> CoreCounters {
-        let reset = self.reset.borrow();
+        let counts = self.current.since_reset();
+        let of_others: u64 = self.others.borrow().values().map(|counters| counters.since_reset()[Count::Commands as usize]).sum();
         CoreCounters {
-            counts: std::array::from_fn(|at| self.counts[at].get() - reset[at]),
-            errors: self.errors.borrow().clone(),
-            rates: self.rates(),
+            counts,
+            all_commands: counts[Count::Commands as usize] + of_others,
+            errors: self.current.errors.borrow().clone(),
+            rates: self.current.rates(),
             peak_bytes: self.peak_bytes.get(),
             saved_ms: self.saved_ms.get(),
         }
     }
 
-    /// CONFIG RESETSTAT.
+    /// CONFIG RESETSTAT, for all nodes.
     pub(crate) fn reset(&self) {
-        let mut reset = self.reset.borrow_mut();
-        let changes = reset[Count::Changes as usize];
-        *reset = std::array::from_fn(|at| self.counts[at].get());
-        reset[Count::Changes as usize] = changes;
-        self.errors.borrow_mut().clear();
-        self.samples.borrow_mut().clear();
+        self.current.reset();
+        self.others.borrow().values().for_each(|counters| counters.reset());
     }
 }
 
@@ -199,6 +249,8 @@ impl Figures {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CoreCounters {
     counts: [u64; COUNTS],
+    /// Commands of the clients of all nodes.
+    pub all_commands: u64,
     /// Errors by their first word.
     pub errors: BTreeMap<String, u64>,
     rates: [f64; RATES.len()],
@@ -220,6 +272,7 @@ impl CoreCounters {
         self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
         other.errors.iter().for_each(|(code, count)| *self.errors.entry(code.clone()).or_default() += count);
         self.rates.iter_mut().zip(other.rates).for_each(|(sum, rate)| *sum += rate);
+        self.all_commands += other.all_commands;
         self.peak_bytes += other.peak_bytes;
         self.saved_ms = self.saved_ms.max(other.saved_ms);
     }

@@ -12,8 +12,26 @@ use std::cell::Cell;
 /// The estimate is made anew when so large a part of the limit was written since.
 pub(crate) const LOOK_AGAIN: u64 = 16;
 
+/// The size of a database as monitoring sees it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Measured {
+    pub bytes: u64,
+    /// The most that was measured.
+    pub peak_bytes: u64,
+}
+
+impl Measured {
+    pub(crate) fn max(self, other: Measured) -> Measured {
+        Measured { bytes: self.bytes.max(other.bytes), peak_bytes: self.peak_bytes.max(other.peak_bytes) }
+    }
+}
+
 /// See the module.
 pub(crate) struct Room {
+    /// What `Database::measure` found last. Unlike `taken` it also follows deletes and expiry.
+    pub size: Cell<Measured>,
+    /// Until when that holds, and for about how many keys.
+    pub size_holds: Cell<Option<(Mono, u64)>>,
     /// The size as it was last estimated, and what was written since.
     pub taken: Cell<u64>,
     pub written: Cell<u64>,
@@ -33,6 +51,8 @@ pub(crate) struct Room {
 impl Room {
     pub(crate) fn new(core_bytes: usize) -> Room {
         Room {
+            size: Cell::default(),
+            size_holds: Cell::default(),
             taken: Cell::default(),
             written: Cell::default(),
             is_known: Cell::default(),

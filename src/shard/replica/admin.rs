@@ -65,7 +65,12 @@ impl Cluster {
         match words::parse(text)? {
             Words::Status => {
                 let status = words::status(&topology, RF_DEFAULT, self.me, |node| self.is_alive(node));
-                let mut notes = self.clock_troubles(self.io.now(), self.io.wall_ms());
+                let leadership = self.gateway.iter().filter(|_| topology.is_founded()).map(|gateway| match gateway.leader() {
+                    Some(leader) => format!("node {} leads the databases, in term {}", leader.node, leader.term),
+                    None => format!("no leader: {}", gateway.trouble()),
+                });
+                let mut notes: Vec<String> = leadership.collect();
+                notes.extend(self.clock_troubles(self.io.now(), self.io.wall_ms()));
                 notes.extend(self.node.health().minority());
                 notes.extend(self.moves.progress.describe(self.io.now()).filter(|_| topology.moving().len() > 0));
                 notes.extend(

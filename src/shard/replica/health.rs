@@ -40,7 +40,7 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
             vec![(Cause::Unfounded, Some(words::waits_for_founders(&topology, cluster.me, |node| cluster.is_alive(node))))]
         };
         let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
-        cluster.node.health().publish(Standing { ailments, minority });
+        cluster.node.health().publish(Standing { ailments, minority, databases: gateway.view() });
         cluster.bridge.iter().for_each(|bridge| bridge.set_blocked_leader(gateway.blocked_leader()));
         cluster.io.sleep(LOOK_EVERY).await;
     }

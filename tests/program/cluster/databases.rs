@@ -114,3 +114,63 @@ fn a_backup_has_the_databases_and_a_node_with_a_damaged_replica_serves_through_t
     let mut client = cluster.client(0, Level::One);
     assert!(becomes(PATIENCE, || client.database(1).call("zcard", &[&"board"]).is_ok_and(|count| count == Data::Number(2_000))));
 }
+
+/// Sends 100, 200 and 300 commands through the three nodes. The error has what INFO says if it is not the node's own share.
+fn count_apart(cluster: &Cluster) -> Result<(), String> {
+    let mut clients: Vec<Typed> = (0..NODES).map(|at| Typed::connect(cluster.node(at).redis)).collect();
+    clients[0].try_ask("config resetstat");
+    for (at, client) in clients.iter_mut().enumerate() {
+        (0..100 * (at + 1)).for_each(|_| drop(client.try_ask("get text")));
+    }
+    for (at, client) in clients.iter_mut().enumerate() {
+        let (info, own) = (client.try_ask("info everything"), 100 * (at + 1));
+        let lines = [format!("cmdstat_get:calls={own},"), format!("keyspace_hits:{own}\r"), "connected_clients:1\r".to_owned()];
+        if !lines.iter().all(|line| info.contains(line)) || !info.contains("ringkv_clients_of_all_nodes:3\r") {
+            return Err(info);
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn every_node_shows_its_own_clients_the_databases_and_the_leader() {
+    let mut cluster = Cluster::start();
+    fill(cluster.node(0));
+    // An election would spoil a round.
+    let mut counted = Ok(());
+    becomes(PATIENCE, || {
+        counted = count_apart(&cluster);
+        counted.is_ok()
+    });
+    counted.expect("each node counts its own clients");
+    let _client = Typed::connect(cluster.node(1).redis);
+    assert!(becomes(PATIENCE, || cluster.node(1).metric("ringkv_clients") == 1.0));
+    for at in 0..NODES {
+        let node = cluster.node(at);
+        assert!(becomes(PATIENCE, || node.metric("ringkv_redis_commands_total") >= 100.0 * (at + 1) as f64));
+        let (redis, admin) = (node.redis.to_string(), node.admin.to_string());
+        let wanted = ["database 0<td>1<", "database 1<td>1<", "leads the Redis databases", "<td>none", "newest: ", &redis, &admin];
+        assert!(becomes(PATIENCE, || wanted.iter().all(|text| node.ask("/").1.contains(text))), "{}", node.ask("/").1);
+    }
+    let is_named = |at: usize| super::status(&mut cluster.client(0, Level::One)).contains(&format!("node {} leads the databases", at + 1));
+    assert!(becomes(PATIENCE, || is_named(leader(&cluster))));
+
+    let dashboard = include_str!("../../../scripts/deploy/grafana.json");
+    let names: Vec<&str> =
+        dashboard.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| word.starts_with("ringkv_")).collect();
+    let mut missing = names.clone();
+    becomes(PATIENCE, || {
+        let metrics: String = (0..NODES).map(|at| cluster.node(at).ask("/metrics").1).collect();
+        missing.retain(|name| !metrics.lines().any(|line| line.split(['{', ' ']).next() == Some(name)));
+        missing.is_empty()
+    });
+    assert!(!names.is_empty() && missing.is_empty(), "the dashboard names metrics that no node has: {missing:?}");
+
+    let killed = (leader(&cluster) + 1) % NODES;
+    cluster.kill(killed);
+    let node = cluster.node((killed + 1) % NODES);
+    (0..2).for_each(|_| answers(node, &[("set mark 2", "+OK")]));
+    // A leader that is elected meanwhile cannot know it.
+    let is_shown = |page: String| page.contains(" entries<") || page.contains(">unknown<");
+    assert!(becomes(PATIENCE, || is_shown(node.ask("/").1)), "the lag of the lost replica: {}", node.ask("/").1);
+}

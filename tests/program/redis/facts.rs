@@ -84,6 +84,26 @@ fn info_has_true_figures_of_all_cores() {
 }
 
 #[test]
+fn used_memory_is_what_counts_against_maxmemory() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &["--cores", &one_core(), "--memory", "1GiB"]);
+    let mut client = Typed::connect(node.redis);
+    assert!(number(&mut client, "used_memory") < 4 << 20, "memory that is only reserved does not count");
+    assert_eq!(fact(&mut client, "mem_fragmentation_ratio"), "1.00");
+    assert_eq!(client.ask("config set maxmemory 1mb maxmemory-policy allkeys-lru"), "+OK");
+    assert_eq!(number(&mut client, "used_memory"), 0);
+    let mut write = |keys: std::ops::Range<u32>| {
+        keys.for_each(|at| assert_eq!(client.ask(&format!("set k{at} {}", "v".repeat(10_000))), "+OK"));
+        number(&mut client, "used_memory")
+    };
+    let (half, full) = (write(0..50), write(50..300));
+    assert!((500_000..520_000).contains(&half) && (900_000..1_150_000).contains(&full), "{half} {full}");
+    assert!(client.ask("memory stats").contains("ringkv.limit :1073741824"));
+    assert_eq!((client.ask("flushall"), number(&mut client, "used_memory")), ("+OK".to_owned(), 0));
+    assert!(number(&mut client, "used_memory_peak") >= full);
+}
+
+#[test]
 fn settings_change_together_on_all_cores_and_are_kept() {
     let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);

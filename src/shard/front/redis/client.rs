@@ -217,6 +217,8 @@ pub(crate) struct Client {
     pub tally: Tally,
     /// Set if another node has the client's connection.
     pub relayed: Option<Rc<Relayed>>,
+    /// That node, if it is not the leader itself.
+    pub origin: Option<u64>,
     /// Its blocked command has been served.
     pub is_served: Cell<bool>,
 }
@@ -266,6 +268,7 @@ impl Client {
             meter: Meter::default(),
             tally: Tally::default(),
             relayed: None,
+            origin: clients.shared.figures.origin.get(),
             is_served: Cell::new(false),
         }
     }

@@ -2,6 +2,7 @@
 
 use super::Redis;
 use super::facts::{Facts, Memory};
+use crate::keyspace::room::Measured;
 
 /// Memory that this core has in use.
 pub(crate) fn core_memory(redis: &Redis) -> Memory {
@@ -9,7 +10,7 @@ pub(crate) fn core_memory(redis: &Redis) -> Memory {
     let parts = redis.databases.shared.kept.borrow().bytes();
     let uses: usize = redis.databases.all().map(|database| database.room.uses.bytes()).sum();
     Memory {
-        data: (stats.memtable_bytes + stats.cache.bytes + stats.cells.bytes + parts) as u64,
+        data: (stats.memtable_bytes + stats.cache.bytes + stats.cells.bytes - stats.cell_index_bytes + parts) as u64,
         indexes: stats.table_memory_bytes as u64,
         clients: redis.common.admit.answers.held() as u64,
         samples: (redis.databases.shared.counts.bytes() + uses) as u64,
@@ -19,7 +20,9 @@ pub(crate) fn core_memory(redis: &Redis) -> Memory {
 /// The figures of this core.
 pub(super) fn core_facts(redis: &Redis) -> Facts {
     let memory = core_memory(redis);
-    let (figures, clients, databases) = (&redis.figures, redis.clients.all(), &redis.databases);
+    let (figures, databases) = (&redis.figures, &redis.databases);
+    let (clients, others): (Vec<_>, Vec<_>) = redis.clients.all().into_iter().partition(|client| client.origin == figures.origin.get());
+    let blocked_others = others.iter().filter(|client| client.is_waiting.get() || client.tally.is_paused.get()).count();
     figures.note_memory(memory.total());
     let (now_ms, (tracked_keys, tracked_items)) = (redis.common.io.wall_ms(), redis.tracking.sizes());
     let (blocking_keys, group_keys) = redis.waiters.keys();
@@ -27,8 +30,10 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
         counted: figures.counted(),
         sizes: databases.all().map(|database| databases.shared.counts.size(database.volume, now_ms)).collect(),
         memory,
+        fullest: databases.all().map(|database| database.room.size.get()).fold(Measured::default(), Measured::max),
+        all_clients: (clients.len() + others.len()) as u64,
         clients: clients.len() as u64,
-        blocked: redis.waiters.count() as u64 + redis.pause.waiting.get() as u64,
+        blocked: (redis.waiters.count() as u64 + redis.pause.waiting.get() as u64).saturating_sub(blocked_others as u64),
         blocking_keys,
         group_keys,
         watched_keys: databases.all().map(|database| database.watchers.count()).sum::<usize>() as u64,
@@ -47,5 +52,8 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
 pub(super) async fn good_facts(redis: &Redis) -> Facts {
     let volumes: Vec<u8> = redis.databases.all().map(|database| database.volume).collect();
     redis.databases.shared.counts.wait_for(&redis.common.io, volumes.iter().copied()).await;
+    for database in redis.databases.all() {
+        database.measure().await;
+    }
     core_facts(redis)
 }

@@ -3,6 +3,7 @@
 use super::times::{Figure, add_times};
 use crate::keyspace::counts::Size;
 use crate::keyspace::figures::CoreCounters;
+use crate::keyspace::room::Measured;
 
 /// Memory of a core, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,11 +22,6 @@ impl Memory {
     pub(crate) fn total(&self) -> u64 {
         self.data + self.indexes + self.clients + self.samples
     }
-
-    /// All but data.
-    pub(crate) fn overhead(&self) -> u64 {
-        self.total() - self.data
-    }
 }
 
 /// The figures of a core, or of several.
@@ -34,6 +30,10 @@ pub(crate) struct Facts {
     pub counted: CoreCounters,
     pub sizes: Vec<Size>,
     pub memory: Memory,
+    /// See `Room::size`: the greatest of each figure among the databases.
+    pub fullest: Measured,
+    /// Clients of all nodes. The other counts of clients are about the node that was asked.
+    pub all_clients: u64,
     pub clients: u64,
     pub blocked: u64,
     /// Keys at which they wait; those at which somebody waits for what comes to a group, who is told when the key goes.
@@ -63,6 +63,8 @@ impl Facts {
         memory.indexes += more.indexes;
         memory.clients += more.clients;
         memory.samples += more.samples;
+        self.fullest = self.fullest.max(other.fullest);
+        self.all_clients += other.all_clients;
         self.clients += other.clients;
         self.blocked += other.blocked;
         self.blocking_keys += other.blocking_keys;

@@ -12,6 +12,7 @@
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `ask` | what cores ask each other |
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
+//! | `origins` | at the leader of a cluster: the clients of each node are counted apart |
 //! | `operate` | what operators ask of all cores: `pause` and `monitor` |
 //! | `measure` | how long commands take: `times`, `slowlog` and `latency` |
 
@@ -27,6 +28,7 @@ pub(crate) mod latency;
 pub(crate) mod measure;
 pub(crate) mod monitor;
 pub(crate) mod operate;
+pub mod origins;
 pub(crate) mod pause;
 pub(crate) mod put_back;
 pub(crate) mod relay;

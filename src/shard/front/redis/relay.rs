@@ -44,6 +44,7 @@ pub(crate) async fn serve(
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((io.clone(), socket.clone()))));
     shard.common.connections.add(&conn, &socket);
     let client = Rc::new(Client::new(about.clone(), conn.clone(), &shard.redis.clients));
+    let _counted = gateway.count_client();
     let password = shard.common.node.redis().password_hash();
     let state = client.state();
     let introduction = Introduction { address: address.to_string(), password, state, ..Introduction::default() };

@@ -1,6 +1,9 @@
 //! INFO: the figures of all cores together, under the names that dashboards and exporters look for. What a node does not have, such as
 //! replicas or forks, is 0 there, as it is on a Redis server without them.
+//!
+//! In a cluster the leader answers. Figures about clients and commands are those of the node that was asked (`origins`).
 
+use super::memory::MemoryUse;
 use crate::flow::receipt::Receipt;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Topic;
@@ -70,7 +73,7 @@ pub(in crate::front::redis) fn info_text(redis: &Redis, sections: Args<'_>, othe
 /// The same once all have answered.
 pub(in crate::front::redis) async fn ask_info(redis: &Redis, sections: Args<'_>) -> String {
     let others: Vec<usize> = redis.common.other_cores().collect();
-    let needs_sizes = is_wanted(sections, "Keyspace");
+    let needs_sizes = is_wanted(sections, "Keyspace") || is_wanted(sections, "Memory") && redis.shared.limit.get().bytes_max > 0;
     let ticket = redis.ask(&others, &Question::Facts { needs_sizes });
     if needs_sizes {
         good_facts(redis).await;
@@ -144,12 +147,14 @@ fn clients(_: &Redis, facts: &Facts, text: &mut String) {
         "watching_clients": facts.watching,
         "pubsub_clients": facts.subscribed,
         "tracking_clients": facts.tracking,
+        "ringkv_clients_of_all_nodes": facts.all_clients,
     );
 }
 
 fn memory(redis: &Redis, facts: &Facts, text: &mut String) {
-    let (memory, limit, resident, machine) = (facts.memory, redis.shared.limit.get(), usage().resident_bytes, machine_bytes());
-    let (used, peak) = (memory.total(), facts.counted.peak_bytes.max(memory.total()));
+    let (limit, machine) = (redis.shared.limit.get(), machine_bytes());
+    let memory = MemoryUse::of(redis, facts);
+    let MemoryUse { used, peak, dataset, resident, .. } = memory;
     lines!(text,
         "used_memory": used,
         "used_memory_human": human(used),
@@ -158,26 +163,28 @@ fn memory(redis: &Redis, facts: &Facts, text: &mut String) {
         "used_memory_peak": peak,
         "used_memory_peak_human": human(peak),
         "used_memory_peak_perc": format_args!("{:.2}%", 100.0 * share(used, peak)),
-        "used_memory_overhead": memory.overhead(),
+        "used_memory_overhead": used - dataset,
         "used_memory_startup": 0,
-        "used_memory_dataset": memory.data,
-        "used_memory_dataset_perc": format_args!("{:.2}%", 100.0 * share(memory.data, used)),
+        "used_memory_dataset": dataset,
+        "used_memory_dataset_perc": format_args!("{:.2}%", 100.0 * share(dataset, used)),
         "total_system_memory": machine,
         "total_system_memory_human": human(machine),
         "maxmemory": limit.bytes_max,
         "maxmemory_human": human(limit.bytes_max),
         "maxmemory_policy": limit.policy.name(),
         "mem_not_counted_for_evict": 0,
-        "mem_fragmentation_ratio": format_args!("{:.2}", share(resident, used)),
-        "mem_fragmentation_bytes": resident as i64 - used as i64,
+        "mem_fragmentation_ratio": format_args!("{:.2}", memory.fragmentation()),
+        "mem_fragmentation_bytes": memory.excess_bytes(),
         "mem_clients_slaves": 0,
-        "mem_clients_normal": memory.clients,
+        "mem_clients_normal": facts.memory.clients,
         "mem_replication_backlog": 0,
         "mem_cluster_links": 0,
         "mem_allocator": "libc",
         "active_defrag_running": 0,
         "lazyfree_pending_objects": 0,
         "lazyfreed_objects": facts.counted.count(Count::Freed),
+        "ringkv_memory_in_use": facts.memory.total(),
+        "ringkv_memory_limit": memory.limit,
     );
 }
 
@@ -244,6 +251,7 @@ fn stats(redis: &Redis, facts: &Facts, text: &mut String) {
         "acl_access_denied_channel": redis.common.users.known().log.counts.get("channel").copied().unwrap_or(0),
         "total_error_replies": count(Count::Errors),
         "ringkv_refused_writes": count(Count::Refused),
+        "ringkv_commands_of_all_nodes": facts.counted.all_commands,
     );
 }
 

@@ -1,53 +1,63 @@
-//! MEMORY: what the node's memory is used for. MEMORY USAGE, which is about one key, is with the other commands about keys.
+//! What the node's memory is used for: the command MEMORY, and the figures of INFO. MEMORY USAGE is with the other commands about keys.
+//!
+//! Dashboards divide `used_memory` by `maxmemory`, and expect evictions or refused writes at 1. Here `maxmemory` bounds the size of each
+//! database, in memory and on disk. So with a limit, `used_memory` is the size of the fullest one. Without, it is the memory in use.
+//!
+//! They also expect that fragmentation far above 1 is waste, and below 1 is swap. A node fills its `--memory` with caches on purpose. So
+//! only what it holds beyond that counts as fragmentation.
 
+use crate::common::stats::BEYOND_LIMIT_BYTES;
+use crate::front::redis::Redis;
+use crate::front::redis::facts::Facts;
 use ringkv_base::metrics::Report;
 use ringkv_command::db::{Done, SYNTAX};
 use ringkv_io::host;
+use ringkv_io::usage::usage;
 use ringkv_wire::resp::{Answer, Args};
 
-/// A node that has used more than this part of its memory has little room for peaks.
-const FULL: f64 = 0.95;
 /// What clients may take in any case.
 const CLIENTS_FREE: u64 = 16 << 20;
 
-/// NodeMemory of the whole node, in bytes.
+/// See the module. All in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-struct NodeMemory {
+pub(super) struct MemoryUse {
+    pub used: u64,
+    pub peak: u64,
+    /// The part of `used` that is data.
+    pub dataset: u64,
     /// What the process has.
-    resident: u64,
-    /// What it may have.
-    limit: u64,
-    /// Data that was written and is not in tables yet, data that was read, and what finds data on the disk.
-    written: u64,
-    cached: u64,
-    indexes: u64,
+    pub resident: u64,
+    /// `--memory`; 0: unknown.
+    pub limit: u64,
 }
 
-impl NodeMemory {
-    fn of(report: &Report) -> NodeMemory {
-        let sum = |names: &[&str]| -> u64 { names.iter().map(|name| report.total(name) as u64).sum() };
-        let (written, cached) = (sum(&["memtable_bytes"]), sum(&["cache_bytes", "cell_cache_bytes"]));
-        // A node that has just begun has not looked yet.
-        let resident: u64 = sum(&["memory_resident_bytes"]);
-        NodeMemory {
-            resident: resident.max(written + cached),
-            limit: sum(&["memory_limit_bytes"]),
-            written,
-            cached,
-            indexes: sum(&["table_memory_bytes"]),
+impl MemoryUse {
+    pub(super) fn of(redis: &Redis, facts: &Facts) -> MemoryUse {
+        let (resident, limit) = (usage().resident_bytes, redis.common.node.memory_limit_bytes());
+        if redis.shared.limit.get().bytes_max > 0 {
+            let size = facts.fullest;
+            return MemoryUse { used: size.bytes, peak: size.peak_bytes, dataset: size.bytes, resident, limit };
         }
+        let used = facts.memory.total();
+        MemoryUse { used, peak: facts.counted.peak_bytes.max(used), dataset: facts.memory.data, resident, limit }
     }
 
-    fn data(&self) -> u64 {
-        self.written + self.cached
+    /// What the process has beyond what it may have.
+    pub(super) fn excess_bytes(&self) -> u64 {
+        if self.limit == 0 { 0 } else { self.resident.saturating_sub(self.limit + BEYOND_LIMIT_BYTES) }
+    }
+
+    pub(super) fn fragmentation(&self) -> f64 {
+        1.0 + self.excess_bytes() as f64 / (self.limit + BEYOND_LIMIT_BYTES) as f64
     }
 }
 
-/// The words of MEMORY that are about the whole node. `clients`: bytes that they take; `keys`: how many there are.
-pub(crate) fn memory(args: Args<'_>, report: &Report, clients: u64, keys: u64, answer: &mut Answer<'_>) -> Done {
-    let memory = NodeMemory::of(report);
+/// The words of MEMORY that are about the whole node. `clients`: bytes that they take.
+pub(crate) fn memory(redis: &Redis, args: Args<'_>, facts: &Facts, clients: u64, answer: &mut Answer<'_>) -> Done {
+    let memory = MemoryUse::of(redis, facts);
+    let keys = facts.sizes.iter().map(|size| size.keys).sum();
     match () {
-        () if args.is(1, "stats") => stats(&memory, clients, keys, answer),
+        () if args.is(1, "stats") => stats(&memory, &redis.common.node.report(), clients, keys, answer),
         () if args.is(1, "doctor") => answer.text(&advice(&memory, clients)),
         () if args.is(1, "malloc-stats") => answer.bulk(b"Stats not supported for the current allocator"),
         () if args.is(1, "purge") => {
@@ -59,22 +69,23 @@ pub(crate) fn memory(args: Args<'_>, report: &Report, clients: u64, keys: u64, a
     Ok(())
 }
 
-fn stats(memory: &NodeMemory, clients: u64, keys: u64, answer: &mut Answer<'_>) {
-    let overhead = memory.resident.saturating_sub(memory.data());
+fn stats(memory: &MemoryUse, report: &Report, clients: u64, keys: u64, answer: &mut Answer<'_>) {
+    let figure = |name| report.total(name) as u64;
     let numbers = [
-        ("total.allocated", memory.resident),
+        ("peak.allocated", memory.peak),
+        ("total.allocated", memory.used),
         ("replication.backlog", 0),
         ("clients.slaves", 0),
         ("clients.normal", clients),
         ("cluster.links", 0),
-        ("overhead.total", overhead),
+        ("overhead.total", memory.used - memory.dataset),
         ("keys.count", keys),
-        ("keys.bytes-per-key", memory.data().checked_div(keys).unwrap_or(0)),
-        ("dataset.bytes", memory.data()),
+        ("keys.bytes-per-key", memory.dataset.checked_div(keys).unwrap_or(0)),
+        ("dataset.bytes", memory.dataset),
         ("ringkv.limit", memory.limit),
-        ("ringkv.written", memory.written),
-        ("ringkv.cached", memory.cached),
-        ("ringkv.indexes", memory.indexes),
+        ("ringkv.written", figure("memtable_bytes")),
+        ("ringkv.cached", figure("cache_bytes") + figure("cell_cache_bytes")),
+        ("ringkv.indexes", figure("table_memory_bytes")),
     ];
     answer.map(numbers.len() + 1);
     for (name, number) in numbers {
@@ -82,12 +93,12 @@ fn stats(memory: &NodeMemory, clients: u64, keys: u64, answer: &mut Answer<'_>) 
         answer.int(number as i64);
     }
     answer.bulk(b"dataset.percentage");
-    answer.double(100.0 * memory.data() as f64 / memory.resident.max(1) as f64);
+    answer.double(100.0 * memory.dataset as f64 / memory.used.max(1) as f64);
 }
 
-fn advice(memory: &NodeMemory, clients: u64) -> String {
+fn advice(memory: &MemoryUse, clients: u64) -> String {
     let mut found = Vec::new();
-    if memory.limit > 0 && memory.resident as f64 > FULL * memory.limit as f64 {
+    if memory.excess_bytes() > 0 {
         found.push(format!(
             "The node has {} MiB of the {} MiB that it may have. Give it more with --memory, or let it store less.",
             memory.resident >> 20,
@@ -109,9 +120,11 @@ mod tests {
 
     #[test]
     fn advice_names_what_takes_too_much() {
-        let memory = NodeMemory { resident: 100 << 20, limit: 200 << 20, ..NodeMemory::default() };
+        let memory = MemoryUse { resident: 100 << 20, limit: 200 << 20, ..MemoryUse::default() };
         assert_eq!(advice(&memory, 1), "Nothing to report.");
         assert!(advice(&memory, 30 << 20).contains("tot-mem"));
-        assert!(advice(&NodeMemory { limit: 101 << 20, ..memory }, 1).contains("--memory"));
+        let bloated = MemoryUse { limit: 16 << 20, ..memory };
+        assert!(advice(&bloated, 1).contains("--memory"));
+        assert_eq!((memory.fragmentation(), bloated.fragmentation()), (1.0, 1.25));
     }
 }

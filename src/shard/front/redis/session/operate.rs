@@ -2,6 +2,7 @@
 
 use super::executor::{Executor, SessionError};
 use super::output::End;
+use crate::front::redis::facts::Facts;
 use crate::front::redis::measure::KEEPER;
 use crate::front::redis::operate::tell_all;
 use crate::front::redis::server::alone::timeout_of;
@@ -161,19 +162,11 @@ async fn node_memory(executor: &mut Executor, args: Args<'_>) -> Result<Done, Se
     let lines = redis.ask_cores(Question::Clients(Arc::new(all))).await?.text;
     let bytes = |word: &str| word.strip_prefix("tot-mem=").and_then(|text| text.parse::<u64>().ok());
     let clients = String::from_utf8_lossy(&lines).split_whitespace().filter_map(bytes).sum();
-    let keys = if args.is(1, "stats") {
-        redis
-            .ask_cores(Question::Facts { needs_sizes: true })
-            .await?
-            .facts
-            .iter()
-            .flat_map(|facts| &facts.sizes)
-            .map(|size| size.keys)
-            .sum()
-    } else {
-        0
-    };
-    Ok(memory(args, &redis.common.node.report(), clients, keys, &mut executor.output.answer()))
+    let mut facts = Facts::default();
+    if args.is(1, "stats") {
+        redis.ask_cores(Question::Facts { needs_sizes: true }).await?.facts.iter().for_each(|of_core| facts.add(of_core));
+    }
+    Ok(memory(&redis, args, &facts, clients, &mut executor.output.answer()))
 }
 
 async fn debug(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {

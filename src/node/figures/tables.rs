@@ -1,0 +1,91 @@
+//! The page's tables of nodes, databases and namespaces.
+
+use super::whole;
+use ringkv_base::metrics::Report;
+use ringkv_control::overview::{Cell, Table};
+use ringkv_shard::common::summary::DatabasesView;
+
+/// A node as gossip knows it.
+pub(super) struct NodeRow {
+    pub node: u64,
+    pub is_me: bool,
+    pub address: String,
+    pub state: String,
+    pub is_well: bool,
+}
+
+/// A node that is alone has no such table.
+pub(super) fn nodes(nodes: &[NodeRow], databases: &DatabasesView) -> Table {
+    let row = |NodeRow { node, is_me, address, state, is_well }: &NodeRow| {
+        let replica = databases.replicas.iter().find(|replica| replica.node == *node);
+        let lag = match replica.and_then(|replica| replica.lag_entries) {
+            None if replica.is_some() && databases.leader != Some(*node) => Cell::dim("unknown"),
+            None => Cell::dim("–"),
+            Some(0) => Cell::plain("none"),
+            Some(1) => Cell::plain("1 entry"),
+            Some(entries) => Cell::plain(format!("{} entries", whole(entries as f64))),
+        };
+        vec![
+            Cell::plain(if *is_me { format!("{node} (this one)") } else { node.to_string() }),
+            Cell::plain(address),
+            Cell::judged(state, *is_well),
+            replica.map_or_else(|| Cell::dim("has no replica"), |replica| Cell::judged(&replica.state, replica.is_well)),
+            lag,
+        ]
+    };
+    let note = match databases.leader {
+        _ if nodes.is_empty() => String::new(),
+        Some(leader) => format!("Node {leader} leads the Redis databases. The other nodes pass their clients' commands on to it."),
+        None => "This node knows no leader of the Redis databases.".to_owned(),
+    };
+    Table { title: "Nodes", note, heads: &["node", "address", "state", "Redis databases", "lag"], rows: nodes.iter().map(row).collect() }
+}
+
+pub(super) fn databases(databases: &DatabasesView) -> Table {
+    let mut in_use: Vec<_> = databases.keys.iter().flatten().filter(|(_, keys)| *keys != Some(0)).collect();
+    in_use.sort_unstable();
+    let note = match &databases.keys {
+        None if databases.leader.is_some() => "The leader runs an earlier version. Its own page shows the keys.",
+        None => "The keys are shown once there is a leader.",
+        Some(_) if !databases.is_current => "These counts are from the last leader.",
+        Some(_) if in_use.is_empty() => "All databases are empty.",
+        Some(_) => "",
+    };
+    let row = |(number, keys): &(u8, Option<u64>)| vec![Cell::plain(format!("database {number}")), keys_cell(keys.map(|keys| keys as f64))];
+    Table { title: "Redis databases", note: note.to_owned(), heads: &["name", "keys"], rows: in_use.into_iter().map(row).collect() }
+}
+
+fn keys_cell(keys: Option<f64>) -> Cell {
+    keys.map_or_else(|| Cell::dim("not counted yet"), |keys| Cell::plain(whole(keys)))
+}
+
+pub(super) fn namespaces(report: &Report, is_in_cluster: bool) -> Table {
+    let of = |metric, namespace: &str| {
+        report.by_label(metric, "namespace").filter(|(name, _)| *name == namespace).map(|(_, value)| value).reduce(|sum, value| sum + value)
+    };
+    let label = |label| report.by_label("namespace_info", label).map(|(text, _)| text);
+    let mut rows = Vec::new();
+    for (((name, kind), replicas), database) in label("namespace").zip(label("kind")).zip(label("replicas")).zip(label("database")) {
+        let ttl = of("namespace_default_ttl_seconds", name).filter(|seconds| *seconds > 0.0);
+        let shown_as = if database.is_empty() { String::new() } else { format!(", as Redis database {database}") };
+        rows.push(vec![
+            Cell::plain(name),
+            Cell::plain(format!("{kind}: {}{shown_as}", meaning_of(kind))),
+            keys_cell(of("keys", name)),
+            Cell::plain(if is_in_cluster { replicas } else { "1" }),
+            ttl.map_or_else(|| Cell::dim("none"), |seconds| Cell::plain(format!("{seconds} s"))),
+        ]);
+    }
+    Table { title: "Namespaces", note: String::new(), heads: &["name", "kind", "keys on this node", "replicas", "default TTL"], rows }
+}
+
+/// `kind` is a policy as `ringkv ns create` takes it.
+fn meaning_of(kind: &str) -> &'static str {
+    match kind {
+        "newest" => "the last write wins",
+        "siblings" => "concurrent values are all kept",
+        "crdt" => "counters, sets and hashes merge",
+        "strict" => "linearizable",
+        _ => "a function merges concurrent values",
+    }
+}
