@@ -2,8 +2,9 @@
 #
 #   docker run -d -p 127.0.0.1:7400:7400 -p 127.0.0.1:7379:7379 -v ringkv:/data -v ./secret:/secret:ro ringkv --secret-file /secret
 #
-# The file `secret` holds what clients must say; user 10001 must be able to read it. Where the container may not use io_uring (Docker's
-# own rules forbid it), the node runs on epoll; --security-opt seccomp=unconfined gives it io_uring.
+# scripts/deploy/ has clusters of three such containers. The file `secret` holds what clients must say; user 10001 must be able to read
+# it. Where the container may not use io_uring (Docker's own rules forbid it), the node runs on epoll; --security-opt seccomp=unconfined
+# gives it io_uring.
 FROM rust:1.92-trixie AS build
 WORKDIR /source
 COPY . .
@@ -16,6 +17,6 @@ COPY --from=build /out/ringkv /usr/local/bin/ringkv
 COPY LICENSE-MIT LICENSE-APACHE /usr/share/doc/ringkv/
 USER ringkv
 VOLUME /data
-EXPOSE 7400 7379 7480
+EXPOSE 7400 7379 7480 7490 7490/udp 26379
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["ringkv", "--data", "/data/node", "--host", "0.0.0.0"]

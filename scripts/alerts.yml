@@ -21,6 +21,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} hears no leader of the databases of Redis clients"
           remedy: "ringkv cluster databases names the nodes that are missing. Start them again."
+      - alert: RingkvReplicaLags
+        expr: min_over_time(ringkv_databases_replica_lag_entries[5m]) > 10000
+        annotations:
+          summary: "The replica of the databases on node {{ $labels.replica }} stays {{ $value }} entries behind"
+          remedy: "Look at that node's page: it may be down, or its disk or network may be slow."
       - alert: RingkvPartitionsLeaderless
         expr: sum by (instance) (ringkv_partitions_leaderless) > 0
         for: 1m

@@ -33,7 +33,7 @@ IS_CI = os.environ.get("CI") == "true"
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
 TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py", "scripts/record_api.py"]
 TYPED += [f"scripts/{name}.py" for name in ["failover_clients", "failover_programs", "failover_redis", "failover_slots"]]
-TYPED += ["scripts/histories.py", "scripts/history_check.py"]
+TYPED += ["scripts/histories.py", "scripts/history_check.py", "scripts/check_deploy.py", "scripts/check_page.py"]
 # Steps that mostly wait run so many at once.
 AT_ONCE = (os.cpu_count() or 1) + 3
 # These tests and the group `simulator` use all CPUs that they get. They run one after another, beside the steps that wait.
@@ -177,7 +177,7 @@ def show_failure(name: str, text: str) -> None:
 
 def lints() -> list[Step]:
     """What looks at the sources."""
-    scripts = [str(path) for path in sorted(Path("scripts").glob("*.sh"))]
+    scripts = [str(path) for path in sorted([*Path("scripts").glob("*.sh"), *Path("scripts/debian").iterdir()])]
     python = [str(path) for folder in ("scripts", "tests") for path in sorted(Path(folder).glob("*.py"))]
     return [
         Step("format", 60, ["cargo", "fmt", "--all", "--check"]),
@@ -280,7 +280,7 @@ def on_a_node() -> list[Step]:
         Step("clusters-next", 1500, [*cluster, seeds["NEXT_"], "--upgrades"], "simulator"),
     ]
     if os.geteuid() == 0:
-        steps.append(Step("systemd", 300, ["scripts/check_service.sh", NODE], needs=("systemd-nspawn",)))
+        steps.append(Step("systemd", 300, ["scripts/check_service.sh", NODE], needs=("systemd-nspawn", "dpkg-deb")))
         secured = ["unshare", "--net", "python3", "-B", "tests/secured.py", os.path.dirname(NODE)]
         steps.append(Step("secured", 900, secured, needs=("ip", "redis-server")))
     return steps

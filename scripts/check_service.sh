@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Installs a node as a service under a systemd of its own, in a container that forgets everything: it serves, a core that hangs and a
-# process that is killed are started again with their data, and what was installed goes away.
+# process that is killed are started again with their data, and what was installed goes away. The node comes from the tarball of
+# package.sh. Then its .deb is installed, upgraded and purged.
 #
 #   scripts/check_service.sh [NODE]    the program, target/release/ringkv if none is named
 #
-# Needs root and systemd-nspawn (Debian: systemd-container, dbus). Nothing of this machine is changed.
+# Needs root, dpkg and systemd-nspawn (Debian: systemd-container, dbus). Nothing of this machine is changed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -14,7 +15,9 @@ inside() {
     local unit=ringkv.service
     mkdir -p /run/systemd/system/$unit.d
     printf '[Service]\nWatchdogSec=2\n' >/run/systemd/system/$unit.d/watchdog.conf
-    scripts/install.sh --binary "$1"
+    mkdir -p /opt/ringkv
+    tar -xf /run/check/ringkv-*.tar.gz -C /opt/ringkv --strip-components=1
+    /opt/ringkv/scripts/install.sh
     [ "$(systemctl show -P StatusText $unit | cut -d, -f1)" = serving ]
     ringkv put hello world
 
@@ -43,15 +46,44 @@ inside() {
 
     systemctl restart $unit
     [ "$(ringkv get hello)" = world ]
-    scripts/install.sh --uninstall --purge
+    /opt/ringkv/scripts/install.sh --uninstall --purge
     [ "$(systemctl is-active $unit)" = inactive ]
     [ ! -e /var/lib/ringkv ]
     [ ! -e /usr/local/bin/ringkv ]
-    echo passed >/run/check/verdict
+}
+
+package_inside() {
+    local unit=ringkv.service pid
+    hash -r
+    # Indexing all manual pages of the machine would take longer than the rest.
+    rm -f /var/lib/man-db/auto-update
+    # Images of containers tell dpkg to leave manual pages out.
+    dpkg --path-include='/usr/share/*' -i /run/check/ringkv_*.deb
+    [ "$(systemctl is-active $unit)" = inactive ]
+    ls /usr/share/man/man1/ringkv{,-put,-cluster}.1.gz /usr/share/bash-completion/completions/ringkv
+    echo 'quiet = true' >>/etc/ringkv/node.toml
+    systemctl enable --now $unit
+    ringkv put hello package
+
+    # An upgrade restarts the node, and keeps data and settings.
+    pid=$(systemctl show -P MainPID $unit)
+    dpkg -i /run/check/ringkv_*.deb
+    [ "$(systemctl show -P MainPID $unit)" != "$pid" ]
+    [ "$(ringkv get hello)" = package ]
+    grep -qx 'quiet = true' /etc/ringkv/node.toml
+
+    dpkg --purge ringkv
+    [ "$(systemctl is-active $unit)" = inactive ]
+    [ ! -e /usr/bin/ringkv ]
+    [ ! -e /etc/ringkv ]
+    [ ! -L /etc/systemd/system/multi-user.target.wants/$unit ]
+    [ -e /var/lib/ringkv/LAYOUT ]
 }
 
 if [ "${1:-}" = --inside ]; then
-    inside "$2"
+    inside
+    package_inside
+    echo passed >/run/check/verdict
     exit
 fi
 
@@ -64,7 +96,7 @@ trap 'umount -l "$share/root" "$share" 2>/dev/null || true; rmdir "$share"' EXIT
 mount -t tmpfs tmpfs "$share"
 mkdir "$share"/{upper,work,root,check}
 mount -t overlay overlay -o "lowerdir=/,upperdir=$share/upper,workdir=$share/work" "$share/root"
-install -m 0755 "$2" "$share/check/ringkv"
+scripts/package.sh --quick --binary "$2" --out "$share/check"
 cat >"$share/root/etc/systemd/system/check.service" <<END
 [Unit]
 Requires=dbus.service
@@ -73,16 +105,16 @@ After=basic.target dbus.service
 Type=oneshot
 StandardOutput=append:/run/check/log
 StandardError=inherit
-ExecStart=/mnt/scripts/check_service.sh --inside /run/check/ringkv
+ExecStart=/mnt/scripts/check_service.sh --inside
 ExecStopPost=/bin/systemctl --no-block poweroff
-TimeoutStartSec=100
+TimeoutStartSec=200
 END
 # The filter of system calls that counts is the service's own, not the container's.
-SYSTEMD_SECCOMP=0 timeout 150 systemd-nspawn --quiet --directory="$share/root" --register=no --keep-unit --boot --machine=ringkv-check \
+SYSTEMD_SECCOMP=0 timeout 250 systemd-nspawn --quiet --directory="$share/root" --register=no --keep-unit --boot --machine=ringkv-check \
     --console=pipe --private-network --link-journal=no --bind-ro="$PWD:/mnt" --bind="$share/check:/run/check" -- --unit=check.service \
     </dev/null || true
 cat "$share/check/log"
 code=0
 grep -qx passed "$share/check/verdict" || code=1
-[ $code = 1 ] || echo "the service starts, is watched, comes back and goes away"
+[ $code = 1 ] || echo "the service starts, is watched, comes back and goes away, from the tarball and from the .deb"
 exit $code

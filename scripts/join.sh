@@ -95,7 +95,7 @@ until [ -e "$folder/settled-at" ]; do
     run "meanwhile$loads" 5
     ended "meanwhile$loads"
     kill -0 "$node_pid" 2>/dev/null || { echo "the fourth node ended:" >&2; tail "$folder/node4.txt" >&2; exit 1; }
-    [ $(($(date +%s%3N) - began)) -lt 600000 ] || { echo "the join does not end: $(tail -n 1 "$folder/status")" >&2; exit 1; }
+    [ $(($(date +%s%3N) - began)) -lt 600000 ] || { echo "the join does not end: $(cat "$folder/status")" >&2; exit 1; }
 done
 wait "$watch_pid"
 watch_pid=""

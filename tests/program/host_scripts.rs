@@ -330,6 +330,8 @@ fn words_that_no_script_knows_are_refused() {
         ("tune.sh", vec!["--faster"]),
         ("install.sh", vec!["--purge"]),
         ("install.sh", vec!["--root", ""]),
+        ("install.sh", vec!["--prefix", "a b"]),
+        ("package.sh", vec!["--out"]),
     ] {
         let ended = script(name, &words, None);
         assert!(ended.code == 2 && ended.err.starts_with(name), "{name} {words:?}: {ended:?}");
@@ -351,6 +353,9 @@ fn a_node_is_installed_kept_over_a_second_time_and_removed() {
         ("etc/systemd/system/ringkv.service", 0o644),
         ("etc/systemd/system/ringkv-tune.service", 0o644),
         ("etc/ringkv/node.toml", 0o640),
+        ("usr/local/share/man/man1/ringkv.1.gz", 0o644),
+        ("usr/local/share/man/man1/ringkv-backup.1.gz", 0o644),
+        ("usr/local/share/bash-completion/completions/ringkv", 0o644),
     ] {
         let found = std::fs::metadata(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
         assert_eq!(found.permissions().mode() & 0o777, mode, "{path}");
@@ -365,6 +370,7 @@ fn a_node_is_installed_kept_over_a_second_time_and_removed() {
     let removed = script("install.sh", &["--root", place, "--uninstall"], None);
     assert!(removed.code == 0 && removed.out.contains("are kept"), "{removed:?}");
     assert!(!root.join("usr/local/bin/ringkv").exists() && !root.join("etc/systemd/system/ringkv.service").exists());
+    assert_eq!(std::fs::read_dir(root.join("usr/local/share/man/man1")).unwrap().count(), 0);
     assert!(config.exists() && root.join("var/lib/ringkv").exists(), "data and configuration stay");
     assert_eq!(script("install.sh", &["--root", place, "--uninstall", "--purge"], None).code, 0);
     assert!(!config.exists() && !root.join("var/lib/ringkv").exists());
