@@ -1,12 +1,13 @@
 //! A whole value on its way: DUMP and RESTORE, and MOVE and COPY to another database.
 
-use super::collection::{List, Members, SCORE_BYTES, SortedSet};
-use super::db::{Class, CommandError, Content, Db, Done, NOT_INTEGER, SYNTAX, Stored, damaged};
+use super::collection::{List, Members, SortedSet};
+use super::db::{Class, CommandError, Db, Done, NOT_INTEGER, SYNTAX};
 use super::hashes::check_element;
 use super::quota::{Quota, needs_too_much};
-use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices, encode_in_slices};
+use super::rdb::write::{Sink, payload};
+use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices};
 use super::slices::{each, in_slices, mapped, sorted};
-use super::stream::{ENTRIES, Group, Id, Pending, Stream, TOO_MANY_NAMES, entry_of, fields_of};
+use super::stream::{ENTRIES, Group, Pending, Stream, TOO_MANY_NAMES, entry_of};
 use super::strings::{check_len, integer};
 use super::tree::Builder;
 use ringkv_base::limits::{CHUNK_BYTES, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
@@ -14,7 +15,6 @@ use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
-use std::collections::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 const BAD_FORMAT: &str = "ERR Bad data format";
@@ -25,102 +25,24 @@ const ELEMENT_BYTES: usize = 2;
 /// The same of a group, a consumer or a pending entry, at most.
 const PENDING_BYTES: usize = 48;
 
-/// The limits of a value that is gathered for DUMP. They ensure that RESTORE can take it again.
-struct Quotas {
+/// The payload of DUMP while it is written. Its limits ensure that RESTORE can take it again.
+struct Dumped {
+    bytes: Vec<u8>,
     payload: Quota,
     memory: Quota,
 }
 
-impl Quotas {
-    /// Counts one element of `bytes`.
-    fn take(&mut self, bytes: usize) -> Done {
+impl Sink for Dumped {
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    fn count(&mut self, bytes: usize, strings: usize) -> Done {
         self.payload.take(bytes + ELEMENT_BYTES, || {
             format!("ERR the value has more than {} MiB, which is the most that is given out at once", VALUE_BYTES_MAX >> 20).into()
         })?;
-        self.memory.hold(0)
+        (0..strings).try_for_each(|_| self.memory.hold(0))
     }
-}
-
-/// A key's value with all that it has, and when it expires.
-fn gather(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Plain, WallMs)>, CommandError> {
-    let kind = db.look(key, |stored| {
-        stored.map(|Stored { content, deadline_ms }| match content {
-            Content::String(text) => (Err(text.to_vec()), deadline_ms),
-            Content::Collection { of, .. } => (Ok(of), deadline_ms),
-        })
-    })?;
-    let Some((kind, deadline_ms)) = kind else { return Ok(None) };
-    let mut quotas = Quotas { payload: Quota::new(VALUE_BYTES_MAX), memory: Quota::new(REDIS_ANSWER_BYTES_MAX) };
-    let value = match kind {
-        Err(text) => Plain::String(text),
-        Ok(of @ (CollectionType::Hash | CollectionType::Set)) => {
-            let is_hash = of == CollectionType::Hash;
-            let members = if is_hash { Members::hash(db, key)? } else { Members::set(db, key)? };
-            let mut all = Vec::new();
-            members.walk(db, &mut |first, second| {
-                quotas.take(first.len() + second.len())?;
-                all.push((first.to_vec(), second.to_vec()));
-                Ok(true)
-            })?;
-            if is_hash {
-                let times: HashMap<Vec<u8>, WallMs> = members.times(db)?.into_iter().collect();
-                Plain::Hash(mapped(db, all, |(field, value)| {
-                    let at_ms = times.get(&field).copied().unwrap_or(0);
-                    (field, value, at_ms)
-                })?)
-            } else {
-                Plain::Set(mapped(db, all, |(member, _)| member)?)
-            }
-        }
-        Ok(CollectionType::SortedSet) => {
-            let (mut all, set) = (Vec::new(), SortedSet::open(db, key)?.map_or_else(SortedSet::empty, |(set, _)| set));
-            set.walk(db, 0, false, &mut |member, score| {
-                quotas.take(SCORE_BYTES + member.len())?;
-                all.push((member.to_vec(), score));
-                Ok(true)
-            })?;
-            Plain::SortedSet(all)
-        }
-        Ok(CollectionType::List) => {
-            let (mut all, list) = (Vec::new(), List::open(db, key)?.map_or_else(List::empty, |(list, _)| list));
-            list.walk(db, 0, false, &mut |value| {
-                quotas.take(value.len())?;
-                all.push(value.to_vec());
-                Ok(true)
-            })?;
-            Plain::List(all)
-        }
-        Ok(CollectionType::Stream) => {
-            let stream = Stream::open(db, key)?.map_or_else(Stream::empty, |(stream, _)| stream);
-            Plain::Stream(gather_stream(db, &stream, &mut quotas)?)
-        }
-    };
-    Ok(Some((value, deadline_ms)))
-}
-
-fn gather_stream(db: &mut Db<'_>, stream: &Stream, quotas: &mut Quotas) -> Result<PlainStream, CommandError> {
-    let (mut entries, mut groups) = (Vec::new(), Vec::new());
-    stream.each(db, (Id::default(), Id::MAX), false, &mut |id, entry| {
-        quotas.take(entry.len())?;
-        let words = fields_of(entry)?;
-        words.iter().step_by(2).try_for_each(|_| quotas.memory.hold(0))?;
-        entries.push((id, words.into_iter().map(<[u8]>::to_vec).collect()));
-        Ok(true)
-    })?;
-    for group in &stream.groups {
-        let Group { name, last, read, consumers, .. } = group;
-        let mut given = PlainGroup { name: name.clone(), last: *last, read: *read, consumers: consumers.clone(), pending: Vec::new() };
-        let places: HashMap<&[u8], usize> = consumers.iter().enumerate().map(|(at, consumer)| (&consumer.name[..], at)).collect();
-        group.each_pending(db, Id::default(), &mut |id, Pending { consumer, given_ms, times }| {
-            quotas.take(SCORE_BYTES)?;
-            let whose = *places.get(&consumer[..]).ok_or_else(damaged)?;
-            given.pending.push((id, whose, given_ms, times));
-            Ok(true)
-        })?;
-        groups.push(given);
-    }
-    let Stream { last, max_deleted, added, .. } = *stream;
-    Ok(PlainStream { last, max_deleted, added, entries, groups })
 }
 
 /// Some names are the same. They are sorted, since a hash table of a million would touch another page of memory with each name.
@@ -225,8 +147,7 @@ fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, CommandE
 
 /// A key's value as DUMP has it, and when it expires.
 pub(crate) fn pack(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Vec<u8>, WallMs)>, CommandError> {
-    let Some((value, deadline_ms)) = gather(db, key)? else { return Ok(None) };
-    Ok(Some((encoded(db, value)?, deadline_ms)))
+    payload(db, key, &mut Dumped { bytes: Vec::new(), payload: Quota::new(VALUE_BYTES_MAX), memory: Quota::new(REDIS_ANSWER_BYTES_MAX) })
 }
 
 pub(crate) fn dump(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
@@ -235,18 +156,6 @@ pub(crate) fn dump(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
         None => out.null(),
     }
     Ok(())
-}
-
-/// A value as DUMP gives it.
-fn encoded(db: &mut Db<'_>, value: Plain) -> Result<Vec<u8>, CommandError> {
-    let payload = in_slices(db, |pause| encode_in_slices(&value, pause))?;
-    match value {
-        Plain::List(texts) | Plain::Set(texts) => each(db, texts, drop)?,
-        Plain::Hash(fields) => each(db, fields, drop)?,
-        Plain::SortedSet(members) => each(db, members, drop)?,
-        Plain::String(_) | Plain::Stream(_) => {}
-    }
-    Ok(payload)
 }
 
 fn decoded(db: &mut Db<'_>, payload: &[u8]) -> Result<Plain, CommandError> {
@@ -345,4 +254,53 @@ pub fn leave(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 /// MOVE where nothing may be waited for.
 pub(crate) fn move_at_once(_: &mut Db<'_>, _: Args<'_>, _: &mut Answer<'_>) -> Done {
     Err("ERR MOVE is not supported inside a transaction or a script".into())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::db::{Keyspace, Space, Stored, Writes};
+    use crate::rdb::decode;
+    use crate::stream::{Consumer, Id};
+    use ringkv_base::prng::Prng;
+
+    /// A database that has only what the running command writes.
+    struct Empty(u64);
+
+    impl Keyspace for Empty {
+        fn look(&mut self, _: Space, _: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
+            show(None);
+            Ok(())
+        }
+
+        fn new_id(&mut self) -> u64 {
+            self.0 += 1;
+            self.0
+        }
+
+        fn has_nodes(&self) -> bool {
+            false
+        }
+
+        fn has_times(&self) -> bool {
+            false
+        }
+    }
+
+    /// What DUMP answers for a key with this value.
+    pub(crate) fn encode(value: &Plain) -> Vec<u8> {
+        let (mut keys, mut writes, mut random) = (Empty(0), Writes::new(false, 0), Prng::new(0));
+        let db = &mut Db::new(&mut keys, &mut writes, &mut random, 1);
+        spread(db, b"k", value.clone(), 0).unwrap();
+        pack(db, b"k").unwrap().expect("the key was stored").0
+    }
+
+    #[test]
+    fn pending_entries_keep_their_consumers_over_several_passes() {
+        let consumers = (0..7).map(|name| Consumer { name: vec![name], seen_ms: 5, active_ms: 5 }).collect();
+        let pending = (0..24).map(|ms| (Id { ms, seq: 1 }, [0, 2, 2, 2, 3, 5, 2, 6, 2, 2, 2, 2][ms as usize % 12], 9, ms)).collect();
+        let groups = vec![PlainGroup { name: b"g".to_vec(), last: Id::default(), read: None, consumers, pending }];
+        let value = Plain::Stream(PlainStream { last: Id { ms: 30, seq: 0 }, groups, ..PlainStream::default() });
+        assert_eq!(decode(&encode(&value)), Ok(value));
+    }
 }

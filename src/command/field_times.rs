@@ -30,6 +30,11 @@ impl FieldTimes {
         self.by_time.as_ref().is_none_or(|by_time| by_time.is_empty())
     }
 
+    /// Whether some deadline has not passed.
+    pub(crate) fn has_future(&self) -> bool {
+        self.by_time.as_ref().is_some_and(|by_time| by_time.len() > self.due)
+    }
+
     pub(crate) fn due(&self) -> u64 {
         self.due
     }
@@ -94,11 +99,6 @@ impl FieldTimes {
     pub(crate) fn expired(&self, db: &mut Db<'_>, count: u64) -> Result<Vec<Vec<u8>>, CommandError> {
         let Some(by_time) = &self.by_time else { return Ok(Vec::new()) };
         Ok(by_time.range(db, 0, count.min(self.due), false)?.into_iter().map(|(field, _)| field).collect())
-    }
-
-    /// All fields with their deadlines.
-    pub(crate) fn all(&self, db: &mut Db<'_>) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
-        self.by_time.as_ref().map_or(Ok(Vec::new()), |by_time| by_time.range(db, 0, by_time.len(), false))
     }
 
     /// Made of all at once.

@@ -354,10 +354,14 @@ impl Members {
         !self.times.is_empty()
     }
 
-    /// The fields with a deadline in the future, and those deadlines.
-    pub(crate) fn times(&self, db: &mut Db<'_>) -> Result<Vec<(Vec<u8>, WallMs)>, CommandError> {
-        let times = self.times.all(db)?.into_iter().map(|(field, ms)| (field, ms as WallMs));
-        Ok(times.filter(|(_, ms)| *ms > db.now_ms).collect())
+    /// Like `time`, for a field that is known to exist.
+    pub(crate) fn time_of_known(&self, db: &mut Db<'_>, field: &[u8]) -> Result<WallMs, CommandError> {
+        self.times.get(db, field)
+    }
+
+    /// The earliest stored deadline of a field, which may have passed. `None`: no field that is left has a deadline.
+    pub(crate) fn first_time(&self) -> Option<WallMs> {
+        self.times.has_future().then(|| self.times.first_ms())
     }
 
     /// Gives the fields of a new hash their deadlines.

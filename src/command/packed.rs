@@ -156,11 +156,6 @@ pub(crate) struct Listpack {
 }
 
 impl Listpack {
-    /// Of its entries.
-    pub(crate) fn bytes(&self) -> usize {
-        self.entries.len()
-    }
-
     pub(crate) fn number(&mut self, value: u64) {
         match u8::try_from(value) {
             Ok(small) if small < 0x80 => self.entry(&[small], b""),

@@ -1,10 +1,13 @@
 //! A value as Redis writes it into its snapshots, and DUMP gives it: so values move between the servers.
 //!
 //! A byte says the type and its form. Behind the value stand the version of the format (2 bytes) and a CRC64 of all before it. Redis has
-//! many forms, of which all from version 5 to 8.8 are read here, and those of Valkey up to 9. Written are the plain ones, which every
-//! version can read, streams as version 7 has them, and hashes with fields that expire as 7.4 has them.
+//! many forms, of which all from version 5 to 8.8 are read here, and those of Valkey up to 9. `write` writes values, and
+//! `snapshot` whole files.
 
-use super::packed::{Listpack, Words, expanded, intset, listpack, number, signed, ziplist};
+pub mod snapshot;
+pub mod write;
+
+use super::packed::{Words, expanded, intset, listpack, number, signed, ziplist};
 use super::quota::Quota;
 use super::stream::{Consumer, Id};
 use ringkv_base::checksum::crc64;
@@ -30,9 +33,6 @@ const TIMED_HASH_VERSION: u16 = 12;
 /// From here on the versions are Valkey's, and some types are others.
 const VALKEY_VERSION: u16 = 80;
 const FOOT_BYTES: usize = 10;
-/// Entries of a stream lie together in rows of about so many, as in Redis.
-const ROW_ENTRIES_MAX: u64 = 100;
-const ROW_BYTES_MAX: usize = 4096;
 /// Flags of a stream's entry.
 const IS_DELETED: i64 = 1;
 const HAS_SAME_FIELDS: i64 = 2;
@@ -113,64 +113,6 @@ fn put_id(out: &mut Vec<u8>, id: Id) {
     put_len(out, id.seq);
 }
 
-/// What DUMP answers.
-#[cfg(test)]
-fn encode(value: &Plain) -> Vec<u8> {
-    encode_in_slices(value, &mut || true)
-}
-
-/// The same for a large value: `pause` is called before each element, and says whether to go on.
-pub(crate) fn encode_in_slices(value: &Plain, pause: &mut dyn FnMut() -> bool) -> Vec<u8> {
-    let (mut out, mut version) = (Vec::new(), VERSION);
-    let mut texts = |out: &mut Vec<u8>, kind: u8, texts: &[Text]| {
-        out.push(kind);
-        put_len(out, texts.len() as u64);
-        texts.iter().take_while(|_| pause()).for_each(|text| put_text(out, text));
-    };
-    match value {
-        Plain::String(text) => {
-            out.push(STRING);
-            put_text(&mut out, text);
-        }
-        Plain::List(items) => texts(&mut out, LIST, items),
-        Plain::Set(members) => texts(&mut out, SET, members),
-        Plain::Hash(fields) => {
-            let first_ms = fields.iter().map(|(.., at_ms)| *at_ms).filter(|at_ms| *at_ms != 0).min();
-            match first_ms {
-                None => out.push(HASH),
-                Some(first_ms) => {
-                    out.push(TIMED_HASH);
-                    out.extend_from_slice(&first_ms.to_le_bytes());
-                    version = TIMED_HASH_VERSION;
-                }
-            }
-            put_len(&mut out, fields.len() as u64);
-            for (field, value, at_ms) in fields.iter().take_while(|_| pause()) {
-                if let Some(first_ms) = first_ms {
-                    // Deadlines count from the first one, and 0 is none.
-                    put_len(&mut out, if *at_ms == 0 { 0 } else { at_ms - first_ms + 1 });
-                }
-                put_text(&mut out, field);
-                put_text(&mut out, value);
-            }
-        }
-        Plain::SortedSet(members) => {
-            out.push(SORTED_SET);
-            put_len(&mut out, members.len() as u64);
-            for (member, score) in members.iter().take_while(|_| pause()) {
-                put_text(&mut out, member);
-                out.extend_from_slice(&score.to_le_bytes());
-            }
-        }
-        Plain::Stream(stream) => {
-            out.push(STREAM);
-            put_stream(&mut out, stream);
-            version = STREAM_VERSION;
-        }
-    }
-    with_foot(out, version)
-}
-
 /// Puts the version and the checksum behind a payload.
 fn with_foot(mut out: Vec<u8>, version: u16) -> Vec<u8> {
     out.extend_from_slice(&version.to_le_bytes());
@@ -213,67 +155,6 @@ pub fn decode_libraries(bytes: &[u8]) -> Result<Vec<Text>, Refused> {
         codes.push(payload.text()?.into_owned());
     }
     Ok(codes)
-}
-
-fn put_stream(out: &mut Vec<u8>, stream: &PlainStream) {
-    let (mut rows, mut count) = (Vec::new(), 0);
-    let mut entries = &stream.entries[..];
-    while let Some((first, _)) = entries.first() {
-        let taken = put_row(&mut rows, *first, entries);
-        entries = &entries[taken..];
-        count += 1;
-    }
-    put_len(out, count);
-    out.extend_from_slice(&rows);
-    put_len(out, stream.entries.len() as u64);
-    let first = stream.entries.first().map_or(Id::default(), |(id, _)| *id);
-    [stream.last, first, stream.max_deleted].into_iter().for_each(|id| put_id(out, id));
-    put_len(out, stream.added);
-    put_len(out, stream.groups.len() as u64);
-    for group in &stream.groups {
-        put_text(out, &group.name);
-        put_id(out, group.last);
-        put_len(out, group.read.unwrap_or(UNKNOWN));
-        put_len(out, group.pending.len() as u64);
-        for (id, _, given_ms, times) in &group.pending {
-            out.extend_from_slice(&id.bytes());
-            out.extend_from_slice(&given_ms.to_le_bytes());
-            put_len(out, *times);
-        }
-        put_len(out, group.consumers.len() as u64);
-        let mut by_consumer = vec![Vec::new(); group.consumers.len()];
-        group.pending.iter().for_each(|(id, whose, ..)| by_consumer[*whose].push(*id));
-        for (consumer, theirs) in group.consumers.iter().zip(by_consumer) {
-            put_text(out, &consumer.name);
-            out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-            put_len(out, theirs.len() as u64);
-            theirs.iter().for_each(|id| out.extend_from_slice(&id.bytes()));
-        }
-    }
-}
-
-/// Writes the first of these entries together: how many. Ids count from the first one's.
-fn put_row(out: &mut Vec<u8>, first: Id, entries: &[(Id, Vec<Text>)]) -> usize {
-    let (mut row, mut taken) = (Listpack::default(), 0);
-    for (id, words) in entries {
-        if taken == ROW_ENTRIES_MAX || row.bytes() > ROW_BYTES_MAX {
-            break;
-        }
-        row.number(0);
-        row.number(id.ms - first.ms);
-        row.number(id.seq.wrapping_sub(first.seq));
-        row.number(words.len() as u64 / 2);
-        words.iter().for_each(|word| row.text(word));
-        row.number(words.len() as u64 + 4);
-        taken += 1;
-    }
-    // How many there are, how many of them were deleted, and which fields all have: none.
-    let mut whole = Listpack::default();
-    [taken, 0, 0, 0].into_iter().for_each(|value| whole.number(value));
-    whole.append(row);
-    put_text(out, &first.bytes());
-    put_text(out, &whole.finish());
-    taken as usize
 }
 
 /// What RESTORE is given.
@@ -641,6 +522,8 @@ fn entries_of(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::dump::tests::encode;
+    use crate::packed::Listpack;
     use ringkv_base::prng::Prng;
 
     fn unhex(text: &str) -> Vec<u8> {
@@ -754,9 +637,9 @@ mod tests {
         let group = |last, read| PlainGroup { name: b"g".to_vec(), last, read, consumers: Vec::new(), pending: Vec::new() };
         let entries: Vec<_> = [5, 6, 8].map(|ms| (id(ms), texts(&["a", "1"]))).into();
         for (last, read) in [(0, 0), (5, 1), (7, 2), (9, 3)] {
-            let (mut old, mut row) = (vec![15, 1], Vec::new());
-            put_row(&mut row, id(5), &entries);
-            old.extend_from_slice(&row);
+            let (mut old, mut row) = (vec![15, 1], write::Row::new(id(5)));
+            entries.iter().for_each(|(id, words)| row.add(*id, words));
+            row.put(&mut old);
             put_len(&mut old, 3);
             put_id(&mut old, id(9));
             put_len(&mut old, 1);

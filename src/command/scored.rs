@@ -349,6 +349,14 @@ impl SortedSet {
         Ok(())
     }
 
+    /// Shows all members without a rank index, until `show` says false. They are in order only if the set stores its order.
+    pub(crate) fn walk_stored(&self, db: &mut Db<'_>, show: &mut Show<'_>) -> Done {
+        match self.by_member.as_ref().filter(|_| !self.stores_order()) {
+            Some(tree) => tree.walk(db, 0, false, &mut |item| show(item.first, score_of(item.second))),
+            None => self.walk(db, 0, false, show),
+        }
+    }
+
     /// Up to `count` members with their scores, from a rank on.
     pub(crate) fn range(&self, db: &mut Db<'_>, from: u64, count: u64, is_back: bool) -> Result<Vec<(Vec<u8>, f64)>, CommandError> {
         let mut found = Vec::new();

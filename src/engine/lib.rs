@@ -38,6 +38,7 @@ mod expire;
 mod figures;
 pub mod filter;
 pub mod format;
+mod frozen;
 pub mod fuzz;
 pub mod hint_log;
 #[cfg(test)]
@@ -107,6 +108,7 @@ pub mod wal_segments;
 mod wal_tests;
 
 pub use batch::{Batch, KeyRef};
+pub use frozen::Frozen;
 pub use store::{Engine, EngineConfig};
 pub use store_read::{PREFETCH_MAX, Value, Wanted, Whole};
 

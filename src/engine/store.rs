@@ -129,6 +129,11 @@ pub(super) struct Mems {
 }
 
 impl Mems {
+    /// Oldest first.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Memtable> {
+        self.sealed.iter().map(|sealed| &*sealed.table).chain([&self.active])
+    }
+
     /// Whether at most `reserve` bytes can be written before a flush must finish.
     fn is_full(&self, memtable_bytes: usize, reserve: usize) -> bool {
         self.sealed.len() >= SEALED_MAX && self.active.bytes() + reserve >= memtable_bytes

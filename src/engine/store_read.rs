@@ -1,10 +1,11 @@
 //! Reading: what memory can answer at once (`peek`), what may need the disk (`read`), and strings with their chunks (`read_value`).
 
 use super::batch::{KeyRef, key_prefix};
-use super::block::CellBuf;
+use super::block::{BlockCache, CellBuf};
 use super::filter::prefix_hash;
 use super::format::{parse_cell, place_namespace_token, put_cell};
 use super::levels::{TableRef, Tree, is_settled};
+use super::manifest::VnodeRecords;
 use super::memtable::Memtable;
 use super::store::{Core, Engine, NeedsDisk, add};
 use super::table::{Peeked, Table};
@@ -43,12 +44,18 @@ impl ReadCell {
     }
 }
 
+impl From<Option<CellBuf>> for ReadCell {
+    fn from(cell: Option<CellBuf>) -> ReadCell {
+        ReadCell { cell, settled: 0 }
+    }
+}
+
 /// A head with all of its string.
 #[derive(Clone, Debug, Default)]
 pub struct Whole {
-    head: ReadCell,
+    pub(super) head: ReadCell,
     /// The chunks of a large one, put together.
-    chunks: Option<Vec<u8>>,
+    pub(super) chunks: Option<Vec<u8>>,
 }
 
 impl Whole {
@@ -104,6 +111,28 @@ fn join_some<'a>(a: Option<Record<'a>>, b: Option<Record<'a>>) -> Option<Record<
         (Some(a), Some(b)) => Some(join(a, b)),
         (a, b) => a.or(b),
     }
+}
+
+/// What these memtables hold of a place.
+pub(super) fn join_memtables<'m>(memtables: impl Iterator<Item = &'m Memtable>, place: &[u8]) -> Option<CellBuf> {
+    memtables.filter_map(|table| Some(table.get(place)?.0)).reduce(join).map(|cell| copied(&cell))
+}
+
+/// The chunks of one write; `None` if another one has come over them. `read` gives the cell of a place.
+pub(super) async fn read_chunks(
+    key: KeyRef<'_>,
+    version: Version,
+    len: usize,
+    read: impl AsyncFn(Vec<u8>) -> Result<ReadCell, EngineError>,
+) -> Result<Option<Vec<u8>>, EngineError> {
+    let mut bytes = Vec::with_capacity(len.min(ringkv_base::limits::VALUE_BYTES_MAX));
+    for number in 0..len.div_ceil(CHUNK_BYTES) as u32 {
+        match read(key.place(Kind::Chunk, &number.to_be_bytes())).await?.cell() {
+            Some(Record { version: of, body: Body::Bytes(part), .. }) if of == version => bytes.extend_from_slice(part),
+            _ => return Ok(None),
+        }
+    }
+    Ok((bytes.len() == len).then_some(bytes))
 }
 
 impl Core {
@@ -200,22 +229,10 @@ impl Core {
         let (above, seq) = self.in_memory(place, None, |cell, seq| (cell.map(|cell| copied(&cell)), seq));
         let tree = self.tables.tree();
         let lookup = Lookup::new(self, &tree, place);
-        let mut found = above.clone();
         // What memtables have a part of is not remembered below.
         let is_block_cached = above.is_some() || self.cells.has_room() || self.counters.reads.get().is_multiple_of(STRING_BLOCKS_SHARE);
         let kept_bytes_max = if is_block_cached { 0 } else { self.cells.cell_bytes_max(place) };
-        let mut hash = None;
-        for (run, table) in lookup.tables() {
-            if found.as_ref().is_some_and(|cell| lookup.is_settled(run, &cell.cell())) {
-                break;
-            }
-            if !table.table.may_hold(*hash.get_or_insert_with(|| prefix_hash(key_prefix(place)))) {
-                continue;
-            }
-            if let Some(cell) = table.table.get_kept(place, &self.tables.cache, kept_bytes_max).await? {
-                found = Some(join_bufs(found.take(), cell));
-            }
-        }
+        let found = lookup.join(above.clone(), &self.tables.cache, kept_bytes_max).await?;
         // A vnode that was made void meanwhile has forgotten it.
         if let Some(cell) = found.as_ref().filter(|_| above.is_none() && lookup.drop_seq == Lookup::new(self, &tree, place).drop_seq) {
             self.remember(place, cell, &tree);
@@ -238,7 +255,7 @@ impl Core {
 }
 
 /// Where the tables of one tree may hold a place.
-struct Lookup<'a> {
+pub(super) struct Lookup<'a> {
     tree: &'a Tree<Table>,
     place: &'a [u8],
     namespace: NamespaceId,
@@ -248,10 +265,36 @@ struct Lookup<'a> {
 
 impl<'a> Lookup<'a> {
     fn new(core: &'a Core, tree: &'a Tree<Table>, place: &'a [u8]) -> Lookup<'a> {
+        Lookup::of(core, tree, &core.tables.manifest().state().vnodes, place)
+    }
+
+    pub(super) fn of(core: &Core, tree: &'a Tree<Table>, vnodes: &VnodeRecords, place: &'a [u8]) -> Lookup<'a> {
         let (namespace, token) = place_namespace_token(place);
         let vnode = vnode_of(token, core.store.vnodes());
-        let drop_seq = core.tables.manifest().state().vnodes.get(namespace, vnode).drop_seq;
+        let drop_seq = vnodes.get(namespace, vnode).drop_seq;
         Lookup { tree, place, namespace, vnode, drop_seq }
+    }
+
+    /// Joins what the tables hold with what was `found` above them. For `kept_bytes_max` see `Table::get_kept`.
+    pub(super) async fn join(
+        &self,
+        mut found: Option<CellBuf>,
+        cache: &BlockCache,
+        kept_bytes_max: usize,
+    ) -> Result<Option<CellBuf>, EngineError> {
+        let mut hash = None;
+        for (run, table) in self.tables() {
+            if found.as_ref().is_some_and(|cell| self.is_settled(run, &cell.cell())) {
+                break;
+            }
+            if !table.table.may_hold(*hash.get_or_insert_with(|| prefix_hash(key_prefix(self.place)))) {
+                continue;
+            }
+            if let Some(cell) = table.table.get_kept(self.place, cache, kept_bytes_max).await? {
+                found = Some(join_bufs(found.take(), cell));
+            }
+        }
+        Ok(found)
     }
 
     /// Newest run first.
@@ -452,16 +495,7 @@ impl Engine {
         Err(EngineError::Overloaded)
     }
 
-    /// The chunks of one write; `None` if another one has come over them.
     async fn read_chunks(&self, key: KeyRef<'_>, version: Version, len: usize) -> Result<Option<Vec<u8>>, EngineError> {
-        let mut bytes = Vec::with_capacity(len.min(ringkv_base::limits::VALUE_BYTES_MAX));
-        for number in 0..len.div_ceil(CHUNK_BYTES) as u32 {
-            let chunk = self.read_element(key, Kind::Chunk, &number.to_be_bytes()).await?;
-            match chunk.cell() {
-                Some(Record { version: of, body: Body::Bytes(part), .. }) if of == version => bytes.extend_from_slice(part),
-                _ => return Ok(None),
-            }
-        }
-        Ok((bytes.len() == len).then_some(bytes))
+        read_chunks(key, version, len, async |place| self.core.read_place(&place).await).await
     }
 }

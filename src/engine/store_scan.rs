@@ -2,13 +2,17 @@
 
 use super::batch::KeyRef;
 use super::format::{PLACE_HEADER_BYTES, behind_key, parse_cell, parse_place, place_namespace_token, put_cell, put_key_prefix, unescape};
+use super::levels::Tree;
+use super::memtable::Memtable;
 use super::store::{Core, Engine};
+use super::table::Table;
 use super::table_iter::TableIter;
 use super::{EngineError, Seq};
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_base::record::{Body, CollectionType, Kind, NamespaceId, Record, Token, Version, join, token_of};
 use ringkv_base::time::WallMs;
 use ringkv_io::signal::all;
+use std::rc::Rc;
 
 /// A page ends when its values take so much.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -88,55 +92,134 @@ fn is_head(place: &[u8]) -> bool {
     parse_place(place).is_ok_and(|place| place.kind == Kind::Head)
 }
 
-impl Core {
-    /// What lies in memory from `from` on, heads only, at most `keys_max` of each memtable. Also the last place up to which all were
-    /// seen, if not to the end; and the newest log record that touched any of the vnode.
-    fn scan_memory(&self, namespace: NamespaceId, vnode: u32, from: &[u8], keys_max: usize) -> (Vec<Source>, Option<Vec<u8>>, Seq) {
-        let mems = self.mems.borrow();
-        let (mut sources, mut bound, mut seq) = (Vec::new(), None::<Vec<u8>>, 0);
-        for table in mems.sealed.iter().map(|sealed| &*sealed.table).chain([&mems.active]) {
-            let mut heads = table.vnode_entries(namespace, vnode, from).filter(|(place, _)| is_head(place));
-            let entries: Vec<_> = heads.by_ref().take(keys_max).map(|(place, cell)| (place.to_vec(), cell.to_vec())).collect();
-            if heads.next().is_some() {
-                let last = entries.last().map(|(place, _)| place.clone()).unwrap_or_default();
-                bound = Some(bound.map_or(last.clone(), |bound| bound.min(last)));
-            }
-            for (place, _) in &entries {
-                seq = seq.max(table.get(place).map_or(0, |(_, seq)| seq));
-            }
-            sources.push(Source::Memory { entries, at: 0 });
+/// What these memtables hold from `from` on, heads only, at most `keys_max` of each. Also the last place up to which all were seen, if not
+/// to the end; and the newest log record that touched any of the vnode.
+fn scan_memory<'m>(
+    memtables: impl Iterator<Item = &'m Memtable>,
+    (namespace, vnode): (NamespaceId, u32),
+    from: &[u8],
+    keys_max: usize,
+) -> (Vec<Source>, Option<Vec<u8>>, Seq) {
+    let (mut sources, mut bound, mut seq) = (Vec::new(), None::<Vec<u8>>, 0);
+    for table in memtables {
+        let mut heads = table.vnode_entries(namespace, vnode, from).filter(|(place, _)| is_head(place));
+        let entries: Vec<_> = heads.by_ref().take(keys_max).map(|(place, cell)| (place.to_vec(), cell.to_vec())).collect();
+        if heads.next().is_some() {
+            let last = entries.last().map(|(place, _)| place.clone()).unwrap_or_default();
+            bound = Some(bound.map_or(last.clone(), |bound| bound.min(last)));
         }
-        (sources, bound, seq)
+        for (place, _) in &entries {
+            seq = seq.max(table.get(place).map_or(0, |(_, seq)| seq));
+        }
+        sources.push(Source::Memory { entries, at: 0 });
+    }
+    (sources, bound, seq)
+}
+
+/// Adds the tables of a tree that hold something between two places of a vnode. See `Core::scan_tables`.
+async fn scan_tree(
+    (tree, drop_seq): (&Tree<Table>, Seq),
+    vnode: u32,
+    (from, to): (&[u8], &[u8]),
+    (one_key, reading): (Option<u64>, fn(TableIter) -> TableIter),
+    sources: &mut Vec<Source>,
+) -> Result<(), EngineError> {
+    let mut begun = Vec::new();
+    for run in &tree.runs {
+        for table in run.overlapping(from, Some(to)).iter().filter(|table| !table.is_void(drop_seq)) {
+            if one_key.is_some_and(|hash| !table.table.may_hold(hash)) {
+                continue;
+            }
+            let Some(start) = table.record.start_of(vnode).map(|start| start.max(from)) else { continue };
+            let mut source = Source::Table { iter: Box::new(reading(table.table.iter(start, Some(to)))), is_over: false };
+            begun.push(async move { source.advance().await.map(|()| source) });
+        }
+    }
+    // Their first reads are under way together.
+    for source in all(begun).await {
+        sources.push(source?);
+    }
+    Ok(())
+}
+
+/// One page of `Engine::scan_cells`. `begin` looks at the memtables, and `finish` at the tree of the same instant.
+pub(super) struct HeadScan {
+    vnode: u32,
+    from: Vec<u8>,
+    to: Vec<u8>,
+    limit: usize,
+    sources: Vec<Source>,
+    /// Of the token at which memory was seen last, more may follow.
+    bound: Option<Token>,
+}
+
+impl HeadScan {
+    pub(super) fn begin<'m>(
+        core: &Core,
+        memtables: impl Iterator<Item = &'m Memtable>,
+        (namespace, vnode): (NamespaceId, u32),
+        from: Token,
+        limit: usize,
+    ) -> HeadScan {
+        let (start, to) = range_of(namespace, vnode, core.store.vnodes());
+        let from = start.max([&namespace.to_be_bytes()[..], &from.to_be_bytes()[..]].concat());
+        let (sources, bound, _) = scan_memory(memtables, (namespace, vnode), &from, limit.max(MEMORY_KEYS_MIN));
+        HeadScan { vnode, from, to, limit, sources, bound: bound.map(|place| place_namespace_token(&place).1) }
     }
 
+    pub(super) async fn finish<T>(
+        self,
+        core: &Core,
+        tree: Rc<Tree<Table>>,
+        drop_seq: Seq,
+        now_ms: WallMs,
+        take: impl Fn(Head, &Record<'_>) -> T,
+    ) -> Result<(Vec<T>, Option<Token>), EngineError> {
+        let HeadScan { vnode, from, to, limit, mut sources, bound } = self;
+        let keys_max = limit * KEYS_PER_ENTRY;
+        scan_tree((&tree, drop_seq), vnode, (&from, &to), (None, TableIter::without_chunks), &mut sources).await?;
+        drop(tree);
+        let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::new(), 0, None);
+        while walk.next().await? {
+            if core.io.slice_is_over() {
+                core.io.yield_now().await;
+            }
+            let token = place_namespace_token(&walk.place).1;
+            let is_full = last != Some(token) && (found.len() >= limit || keys >= keys_max);
+            if is_full || bound.is_some_and(|bound| bound <= token && keys > 0 && last != Some(token)) {
+                return Ok((found, Some(token)));
+            }
+            if !is_head(&walk.place) {
+                continue;
+            }
+            (keys, last) = (keys + 1, Some(token));
+            let cell = parse_cell(&walk.cell).map_err(|what| EngineError::corrupt("a table", 0, what))?;
+            if cell.is_live(now_ms) {
+                let key = unescape(parse_place(&walk.place).expect("looked at above").escaped_key);
+                let collection = if let Body::Collection { of, .. } = cell.body { Some(of) } else { None };
+                let elsewhere = if let Body::Chunked { len } = cell.body { len as usize } else { 0 };
+                let bytes = walk.place.len() + walk.cell.len() + elsewhere;
+                let head = Head { token, key, collection, version: cell.version, deadline_ms: cell.expiry.deadline_ms, bytes };
+                found.push(take(head, &cell));
+            }
+        }
+        Ok((found, None))
+    }
+}
+
+impl Core {
     /// What lies in tables between two places of a vnode, read as `reading` says. The tree is looked at before anything is waited for,
     /// so in one instant with what the caller has just taken from memory. `one_key`: the filters' hash of the only key between them.
     pub(super) async fn scan_tables(
         &self,
         namespace: NamespaceId,
         vnode: u32,
-        (from, to): (&[u8], &[u8]),
-        (one_key, reading): (Option<u64>, fn(TableIter) -> TableIter),
+        between: (&[u8], &[u8]),
+        how: (Option<u64>, fn(TableIter) -> TableIter),
         sources: &mut Vec<Source>,
     ) -> Result<(), EngineError> {
-        let tree = self.tables.tree();
         let drop_seq = self.tables.manifest().state().vnodes.get(namespace, vnode).drop_seq;
-        let mut begun = Vec::new();
-        for run in &tree.runs {
-            for table in run.overlapping(from, Some(to)).iter().filter(|table| !table.is_void(drop_seq)) {
-                if one_key.is_some_and(|hash| !table.table.may_hold(hash)) {
-                    continue;
-                }
-                let Some(start) = table.record.start_of(vnode).map(|start| start.max(from)) else { continue };
-                let mut source = Source::Table { iter: Box::new(reading(table.table.iter(start, Some(to)))), is_over: false };
-                begun.push(async move { source.advance().await.map(|()| source) });
-            }
-        }
-        // Their first reads are under way together.
-        for source in all(begun).await {
-            sources.push(source?);
-        }
-        Ok(())
+        scan_tree((&self.tables.tree(), drop_seq), vnode, between, how, sources).await
     }
 }
 
@@ -225,7 +308,7 @@ impl Engine {
             put_key_prefix(&mut from, namespace, token_of(after), after);
             from = behind_key(&from).expect("a key's prefix is one");
         }
-        let (mut sources, bound, seq) = core.scan_memory(namespace, vnode, &from, keys_max);
+        let (mut sources, bound, seq) = scan_memory(core.mems.borrow().all(), (namespace, vnode), &from, keys_max);
         core.scan_tables(namespace, vnode, (&from, &to), (None, TableIter::without_chunks), &mut sources).await?;
         let mut walk = Walk::new(sources);
         let mut page = Page { settled: if seq > core.wal.durable() { seq } else { 0 }, ..Page::default() };
@@ -282,38 +365,9 @@ impl Engine {
         take: impl Fn(Head, &Record<'_>) -> T,
     ) -> Result<(Vec<T>, Option<Token>), EngineError> {
         let core = &self.core;
-        let keys_max = limit * KEYS_PER_ENTRY;
-        let (start, to) = range_of(namespace, vnode, core.store.vnodes());
-        let from = start.max([&namespace.to_be_bytes()[..], &from.to_be_bytes()[..]].concat());
-        let (mut sources, bound, _) = core.scan_memory(namespace, vnode, &from, limit.max(MEMORY_KEYS_MIN));
-        core.scan_tables(namespace, vnode, (&from, &to), (None, TableIter::without_chunks), &mut sources).await?;
-        // Of the token at which memory was seen last, more may follow.
-        let bound = bound.map(|place| place_namespace_token(&place).1);
-        let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::new(), 0, None);
-        while walk.next().await? {
-            if core.io.slice_is_over() {
-                core.io.yield_now().await;
-            }
-            let token = place_namespace_token(&walk.place).1;
-            let is_full = last != Some(token) && (found.len() >= limit || keys >= keys_max);
-            if is_full || bound.is_some_and(|bound| bound <= token && keys > 0 && last != Some(token)) {
-                return Ok((found, Some(token)));
-            }
-            if !is_head(&walk.place) {
-                continue;
-            }
-            (keys, last) = (keys + 1, Some(token));
-            let cell = parse_cell(&walk.cell).map_err(|what| EngineError::corrupt("a table", 0, what))?;
-            if cell.is_live(now_ms) {
-                let key = unescape(parse_place(&walk.place).expect("looked at above").escaped_key);
-                let collection = if let Body::Collection { of, .. } = cell.body { Some(of) } else { None };
-                let elsewhere = if let Body::Chunked { len } = cell.body { len as usize } else { 0 };
-                let bytes = walk.place.len() + walk.cell.len() + elsewhere;
-                let head = Head { token, key, collection, version: cell.version, deadline_ms: cell.expiry.deadline_ms, bytes };
-                found.push(take(head, &cell));
-            }
-        }
-        Ok((found, None))
+        let scan = HeadScan::begin(core, core.mems.borrow().all(), (namespace, vnode), from, limit);
+        let drop_seq = core.tables.manifest().state().vnodes.get(namespace, vnode).drop_seq;
+        scan.finish(core, core.tables.tree(), drop_seq, now_ms, take).await
     }
 
     async fn entry_of(

@@ -186,6 +186,11 @@ impl Upstream {
         self.round.is_some()
     }
 
+    /// Whether the leader has said that the request waits, and sends answers all the same, as for an export.
+    pub(crate) fn is_streaming(&self) -> bool {
+        !self.client.state.is_bound && self.round.as_ref().is_some_and(|round| round.is_passing && !round.is_at_work)
+    }
+
     /// The client's state and its requests that have not run, if the leader has given it back.
     pub(crate) fn given_back(&self) -> Option<(&SessionState, &[u8])> {
         (self.client.state.goes_home && !self.has_gap).then_some((&self.client.state, &self.said))

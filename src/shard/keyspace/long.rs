@@ -34,31 +34,29 @@ const RECORD_ROWS_MAX: usize = 8192;
 /// How often a blocked writer checks whether the lock's holder has become a busy script.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-type Finished = (Result<Computed, RunError>, Vec<u8>);
-
-/// A running long command.
-struct CommandCoroutine {
-    coroutine: Coroutine<(), Want, Finished, DefaultStack>,
+/// A running long command, which ends with a `T`.
+pub(super) struct CommandCoroutine<T: 'static> {
+    coroutine: Coroutine<(), Want, T, DefaultStack>,
     /// Set to an error reply to make the command stop.
     ended: Ended,
 }
 
-impl CommandCoroutine {
-    fn begin(database: &Rc<Database>, program: Portion, attempt: Rc<Attempt>, is_resp3: bool) -> std::io::Result<CommandCoroutine> {
+impl<T> CommandCoroutine<T> {
+    pub(super) fn begin(run: impl FnOnce(&Yielder<'_>) -> T + 'static) -> std::io::Result<CommandCoroutine<T>> {
         let ended = Ended::default();
-        let database = database.clone();
         let to_end = ended.clone();
         let coroutine = Coroutine::with_stack(DefaultStack::new(STACK_BYTES)?, move |inner: &corosensei::Yielder<(), Want>, ()| {
-            let mut out = Vec::new();
-            let yielder = Yielder { inner, ended: &to_end };
-            let computed = database.compute(program.steps(), &attempt, Some(&yielder), &mut Answer { out: &mut out, is_resp3 });
-            (computed, out)
+            run(&Yielder { inner, ended: &to_end })
         });
         Ok(CommandCoroutine { coroutine, ended })
     }
+
+    pub(super) fn resume(&mut self) -> CoroutineResult<Want, T> {
+        self.coroutine.resume(())
+    }
 }
 
-impl Drop for CommandCoroutine {
+impl<T> Drop for CommandCoroutine<T> {
     /// Runs the coroutine to its end, so that it drops the values on its stack. Every further step of the command fails.
     fn drop(&mut self) {
         self.ended.set(Some("ERR the command was given up"));
@@ -107,10 +105,15 @@ impl Database {
         let script = program.steps().find(|step| matches!(step.run, Work::Script(_)));
         let is_only = program.range.len() == 1;
         let words = script.map(|step| step.args.to_owned());
-        let mut running = CommandCoroutine::begin(self, program, attempt.clone(), is_resp3)?;
+        let (database, its_attempt) = (self.clone(), attempt.clone());
+        let mut running = CommandCoroutine::begin(move |yielder| {
+            let mut out = Vec::new();
+            let computed = database.compute(program.steps(), &its_attempt, Some(yielder), &mut Answer { out: &mut out, is_resp3 });
+            (computed, out)
+        })?;
         let _running = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
         let (computed, answers) = loop {
-            match running.coroutine.resume(()) {
+            match running.resume() {
                 CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
                 CoroutineResult::Yield(Want::Load(missing)) => self.fetch_some(missing, &attempt.pins).await?,
                 CoroutineResult::Yield(Want::Store(subtrees)) => self.store_ahead(&subtrees).await?,

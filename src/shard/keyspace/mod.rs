@@ -15,6 +15,7 @@
 //! | `ranking`, `read_ahead` | rank indexes of sorted sets; the next leaves of long queues |
 //! | `turns`, `watchers` | the locks of a database; watched keys |
 //! | `whole`, `counts` | operations on all keys; key counts |
+//! | `frozen`, `export` | reading the data of one moment; writing it as an RDB file |
 //! | `room`, `uses`, `evict` | the size of a database and its limit; eviction |
 //! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
 //! | `figures`, `values` | statistics; settings |
@@ -29,7 +30,9 @@ pub(crate) mod due;
 pub(crate) mod edit;
 pub(crate) mod evict;
 pub(crate) mod expiry;
+pub(crate) mod export;
 pub(crate) mod figures;
+mod frozen;
 pub(crate) mod kept;
 #[cfg(test)]
 mod kept_tests;

@@ -13,7 +13,7 @@ use ringkv_base::record::{Body, CollectionType, Kind, Record, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_engine::store_scan::Head as Listed;
-use ringkv_engine::{Batch, EngineError};
+use ringkv_engine::{Batch, EngineError, Frozen};
 use ringkv_io::signal::all;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ const SHELVES: usize = 256;
 type Rows = Vec<(Version, Vec<u8>)>;
 
 /// A change with the version of its row, and the place of its part.
-struct Dated<'r> {
+pub(super) struct Dated<'r> {
     place: u64,
     version: Version,
     change: Change<'r>,
@@ -50,6 +50,13 @@ fn damaged(what: Malformed) -> EngineError {
     EngineError::corrupt("a row of changes", 0, what)
 }
 
+/// The changes of one part, out of all that `Database::by_part` has sorted.
+pub(super) fn changes_of<'a, 'r>(sorted: &'a [Dated<'r>], part: (Space, &[u8])) -> &'a [Dated<'r>] {
+    let wanted = (place_of(part.1), part);
+    let rest = &sorted[sorted.partition_point(|dated| (dated.place, dated.change.of) < wanted)..];
+    &rest[..rest.iter().take_while(|dated| dated.change.of == part).count()]
+}
+
 impl Database {
     /// Makes the changes that only rows have. Before anybody sees the database.
     ///
@@ -59,7 +66,7 @@ impl Database {
         if !self.has(Space::Changes) {
             return Ok(());
         }
-        let (rows, mut keys) = self.rows_of_changes().await?;
+        let (rows, mut keys) = self.rows_of_changes(None).await?;
         let changes = self.by_part(&rows).await?;
         let parts: Vec<&[Dated<'_>]> = changes.chunk_by(|one, next| one.change.of == next.change.of).collect();
         for some in parts.chunks(AT_ONCE) {
@@ -99,13 +106,16 @@ impl Database {
         }
     }
 
-    /// All rows, the oldest first, and their keys.
-    async fn rows_of_changes(&self) -> Result<(Rows, Vec<Vec<u8>>), EngineError> {
+    /// All rows, the oldest first, and their keys. They are those of `frozen`, if it is given.
+    pub(super) async fn rows_of_changes(&self, frozen: Option<&Frozen>) -> Result<(Rows, Vec<Vec<u8>>), EngineError> {
         let (mut rows, mut keys, mut from) = (Vec::new(), Vec::new(), Some(self.token_at(0)));
         let (here, now_ms) = ((self.namespace(Space::Changes), self.vnode), self.io().wall_ms());
         let take = |head: Listed, cell: &Record<'_>| (head, if let Body::Bytes(row) = cell.body { Some(row.to_vec()) } else { None });
         while let Some(token) = from {
-            let (found, next) = self.engine().scan_cells(here, token, LISTED_AT_ONCE, now_ms, take).await?;
+            let (found, next) = match frozen {
+                Some(frozen) => frozen.scan_cells(here, token, LISTED_AT_ONCE, now_ms, take).await?,
+                None => self.engine().scan_cells(here, token, LISTED_AT_ONCE, now_ms, take).await?,
+            };
             for (head, row) in found {
                 rows.push((head.version, row.ok_or_else(|| damaged(Malformed("a row that is no string")))?));
                 keys.push(head.key);
@@ -118,7 +128,7 @@ impl Database {
 
     /// The changes of these rows. Those of one part stand together, the oldest first. Parts come as tables have them, so neighbours share
     /// a read.
-    async fn by_part<'r>(&self, rows: &'r Rows) -> Result<Vec<Dated<'r>>, EngineError> {
+    pub(super) async fn by_part<'r>(&self, rows: &'r Rows) -> Result<Vec<Dated<'r>>, EngineError> {
         let mut shelves: Vec<Vec<Dated<'r>>> = std::iter::repeat_with(Vec::new).take(SHELVES).collect();
         for (version, row) in rows {
             let mut reader = Reader::new(row);
@@ -150,16 +160,21 @@ impl Database {
     async fn changed_part<'r>(&self, changes: &[Dated<'r>]) -> Result<Option<(&'r [u8], Restored)>, EngineError> {
         let (space, key) = changes[0].change.of;
         let Some(mut part) = self.stored_part(space, key).await? else { return Ok(None) };
-        let (stored, mut has_changed) = (part.version, false);
+        Ok(self.apply_changes(changes, part.version, &mut part.bytes)?.then_some((key, part)))
+    }
+
+    /// Makes those changes of a part that are newer than its `stored` version. Returns whether there were any.
+    pub(super) fn apply_changes(&self, changes: &[Dated<'_>], stored: Version, bytes: &mut Vec<u8>) -> Result<bool, EngineError> {
+        let mut has_changed = false;
         for Dated { change, .. } in changes.iter().filter(|dated| dated.version > stored) {
-            match change.make(&mut part.bytes) {
+            match change.make(bytes) {
                 Ok(()) => has_changed = true,
                 // Of what was salvaged, changes between may be missing. Later ones do not fit then.
                 Err(_) if self.engine().is_copy() => break,
                 Err(what) => return Err(damaged(what)),
             }
         }
-        Ok(has_changed.then_some((key, part)))
+        Ok(has_changed)
     }
 
     /// None: it has gone, or nobody can read it, and whoever asks for it is told.

@@ -12,6 +12,7 @@ use crate::flow::receipt::Receipt;
 use crate::front::redis::server::clients::{client_lines, kill_clients};
 use crate::front::redis::server::config::{change_settings, keep_settings};
 use crate::keyspace::run::storage_error;
+use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
 use ringkv_script::Scripts;
@@ -105,6 +106,11 @@ impl Redis {
             Question::Unblock { id, is_error } => told.count = self.clients.unblock(id, is_error),
             Question::Operator(question) => return answer_operator(self, question).await,
             Question::Swap(question) => return Box::pin(answer_swap(self, question)).await,
+            Question::Export(id, step) => match Box::pin(self.exports.step(&self.databases, id, step)).await {
+                Ok(text) => (told.count, told.text) = (1, text),
+                Err(CommandError::Reply(why)) => told.text = format!("{why}\n").into_bytes(),
+                Err(CommandError::Retry) => {}
+            },
             Question::Functions => return tell_functions(self).await,
             Question::EndScript(is_function) => {
                 let (count, why) = self.shared.scripting.end(is_function);

@@ -50,6 +50,7 @@ pub(crate) mod words;
 
 use crate::common::Common;
 use crate::keyspace::databases::Databases;
+use crate::keyspace::export::Exports;
 use crate::keyspace::figures::{Count, Figures};
 use crate::keyspace::places::volume_of;
 use crate::keyspace::shared::Shared;
@@ -72,6 +73,7 @@ pub struct Redis {
     pub(crate) databases: Rc<Databases>,
     pub shared: Rc<Shared>,
     pub(crate) swaps: changes::Swaps,
+    pub(crate) exports: Exports,
     pub(crate) clients: Rc<Clients>,
     pub(crate) channels: Rc<Channels>,
     /// Which clients cache which keys.
@@ -103,6 +105,7 @@ impl Redis {
         let redis = Redis {
             common: shared.common.clone(),
             swaps: Default::default(),
+            exports: Exports::default(),
             tracking: tracking::Tracking::new(&clients, &channels),
             clients,
             channels,

@@ -20,6 +20,9 @@ use std::time::Duration;
 /// How long a refused client may take to read why. A connection that is closed with unread bytes is reset, and the reason is lost.
 const LINGER: Duration = Duration::from_secs(1);
 
+/// More of an export is taken from the leader only while the client has less than this unread.
+const STREAMED_BYTES_MAX: usize = 256 * 1024;
+
 /// Serves a client that has sent `said`, until it goes, or until it selects a database behind which a namespace stands. Then it comes
 /// back with its state and its unread bytes.
 pub(crate) async fn serve(
@@ -95,7 +98,14 @@ async fn relay(shard: &Shard, client: &Rc<Client>, socket: &Socket, upstream: &m
                 std::future::pending().await
             }
         };
-        match either(heard, upstream.receive(&mut answers)).await {
+        // A client that is sending may not read before it is through, so it is never held back.
+        let is_paced = upstream.is_streaming() && said.is_empty();
+        let received = async {
+            let conn = &client.conn;
+            conn.drained.until(|| !is_paced || conn.closed.get() || conn.out_bytes() <= STREAMED_BYTES_MAX).await;
+            upstream.receive(&mut answers).await
+        };
+        match either(heard, received).await {
             Either::One(Some(chunk)) => said.extend_from_slice(&chunk),
             Either::One(None) => has_ended = true,
             Either::Other(event) => {

@@ -11,6 +11,7 @@ pub(crate) mod call;
 mod call_relay;
 mod exec;
 mod executor;
+mod export;
 mod far;
 mod login;
 mod merging;
@@ -105,6 +106,7 @@ struct Session {
     pipeline: Pipeline,
     blocking: Blocking,
     slots: Slots,
+    export: export::Wish,
 }
 
 impl Session {
@@ -123,6 +125,7 @@ impl Session {
             transaction: Transaction::default(),
             pipeline: Pipeline::default(),
             blocking: Blocking::default(),
+            export: export::Wish::default(),
             slots: Slots::new(shard.clone(), client.clone()),
             shard,
             redis,
@@ -514,6 +517,7 @@ impl Session {
                 self.answer().ok();
             }
             Server::Select => self.select(args),
+            Server::Replication if row.action == Action::Sync => export::sync(&mut self.executor, &mut self.export, args).await,
             Server::Migrate => return migrate::migrate(&mut self.executor, args).await,
             Server::Swapdb => return moving::swap_databases(&mut self.executor, args).await,
             Server::Quit => {

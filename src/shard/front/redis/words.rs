@@ -7,6 +7,7 @@ use super::slowlog::Entry;
 use super::times::Figure;
 use crate::common::Common;
 use crate::common::mailbox::{Letter, Sort};
+use crate::keyspace::export::Step;
 use crate::keyspace::volumes::Volumes;
 use ringkv_io::signal::Signal;
 use ringkv_wire::resp::OwnedArgs;
@@ -132,6 +133,8 @@ pub(crate) enum Question {
     /// Take a value from another database: `command::dump::arrive`.
     Take(u8, Arc<OwnedArgs>),
     Swap(SwapQuestion),
+    /// Take a step of the export with this id. `Told::count` is 1 if it succeeded; otherwise the text is a line with the error.
+    Export(u64, Step),
     /// The code of all libraries.
     Functions,
     /// End the script that runs, or the function.
@@ -154,6 +157,7 @@ impl Question {
             | Question::Target(_)
             | Question::Unblock { .. }
             | Question::Swap(_)
+            | Question::Export(..)
             | Question::Functions
             | Question::EndScript(_) => 0,
             Question::Operator(OperatorQuestion::Log(words, _)) => words.args().bytes(),

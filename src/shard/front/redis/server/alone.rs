@@ -6,6 +6,8 @@ use ringkv_wire::resp::{Answer, Args};
 
 const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
 const NO_REPLICATION: &str = "ERR a node by itself does not replicate to or from Redis servers. `ringkv import` copies a Redis server";
+pub(crate) const NO_REPLICAS: &str =
+    "ERR ringkv cannot be the master of a Redis replica. `ringkv export` or `redis-cli --rdb` (6.2 or later) writes an RDB file";
 const NO_MODULES: &str = "ERR MODULE command not allowed. Modules of Redis cannot run here";
 
 const BAD_TIMEOUT: &str = "ERR timeout is not an integer or out of range";
@@ -59,9 +61,9 @@ pub(crate) fn replicaof(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     Err(NO_REPLICATION.into())
 }
 
-/// SYNC, PSYNC and REPLCONF, by which a replica begins.
+/// SYNC, PSYNC and REPLCONF, where `session::export` does not answer them.
 pub(crate) fn replicate() -> Done {
-    Err(NO_REPLICATION.into())
+    Err(NO_REPLICAS.into())
 }
 
 pub(crate) fn failover(args: Args<'_>) -> Done {

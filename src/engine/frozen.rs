@@ -1,0 +1,88 @@
+//! An engine's data as it was at one moment, while writes, flushes and compactions go on.
+//!
+//! Sealed memtables and trees never change, so it is enough to hold on to them. Until the `Frozen` is dropped, its memtables stay in
+//! memory, and its tables stay on disk even if a compaction has replaced them.
+
+use super::EngineError;
+use super::batch::KeyRef;
+use super::levels::Tree;
+use super::manifest::VnodeRecords;
+use super::memtable::Memtable;
+use super::store::Engine;
+use super::store_read::{Lookup, ReadCell, Whole, join_memtables, read_chunks};
+use super::store_scan::{Head, HeadScan};
+use super::table::Table;
+use ringkv_base::codec::Malformed;
+use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token};
+use ringkv_base::time::WallMs;
+use std::rc::Rc;
+
+/// See the module.
+pub struct Frozen {
+    engine: Engine,
+    memtables: Vec<Rc<Memtable>>,
+    tree: Rc<Tree<Table>>,
+    vnodes: VnodeRecords,
+}
+
+impl Engine {
+    /// The data of this moment, durable or not. A `flush` before it keeps the memory small that it holds.
+    ///
+    /// Returns `None` if the memtable cannot be sealed now, because flushes are behind.
+    pub fn freeze(&self) -> Option<Frozen> {
+        let core = &self.core;
+        core.seal().then(|| Frozen {
+            engine: self.clone(),
+            memtables: core.mems.borrow().sealed.iter().map(|sealed| sealed.table.clone()).collect(),
+            tree: core.tables.tree(),
+            vnodes: core.tables.manifest().state().vnodes.clone(),
+        })
+    }
+}
+
+impl Frozen {
+    /// As `Engine::read`.
+    ///
+    /// # Errors
+    /// `Corrupt` naming file and offset; of the disk.
+    pub async fn read(&self, key: KeyRef<'_>) -> Result<ReadCell, EngineError> {
+        self.read_place(&key.place(Kind::Head, b"")).await
+    }
+
+    async fn read_place(&self, place: &[u8]) -> Result<ReadCell, EngineError> {
+        let (core, above) = (&self.engine.core, join_memtables(self.memtables.iter().map(Rc::as_ref), place));
+        // Each string is read once, so its block is not cached.
+        Lookup::of(core, &self.tree, &self.vnodes, place).join(above, &core.tables.cache, usize::MAX).await.map(Into::into)
+    }
+
+    /// As `Engine::read_whole`.
+    ///
+    /// # Errors
+    /// As `read`.
+    pub async fn read_whole(&self, key: KeyRef<'_>) -> Result<Whole, EngineError> {
+        let mut whole = Whole { head: self.read(key).await?, chunks: None };
+        if let Some(Record { version, body: Body::Chunked { len }, .. }) = whole.head.cell() {
+            let missing = || EngineError::corrupt("a table", 0, Malformed("a chunk of a string is missing"));
+            let read = async |place: Vec<u8>| self.read_place(&place).await;
+            whole.chunks = Some(read_chunks(key, version, len as usize, read).await?.ok_or_else(missing)?);
+        }
+        Ok(whole)
+    }
+
+    /// As `Engine::scan_cells`.
+    ///
+    /// # Errors
+    /// As `read_whole`.
+    pub async fn scan_cells<T>(
+        &self,
+        (namespace, vnode): (NamespaceId, u32),
+        from: Token,
+        limit: usize,
+        now_ms: WallMs,
+        take: impl Fn(Head, &Record<'_>) -> T,
+    ) -> Result<(Vec<T>, Option<Token>), EngineError> {
+        let core = &self.engine.core;
+        let scan = HeadScan::begin(core, self.memtables.iter().map(Rc::as_ref), (namespace, vnode), from, limit);
+        scan.finish(core, self.tree.clone(), self.vnodes.get(namespace, vnode).drop_seq, now_ms, take).await
+    }
+}
