@@ -5,6 +5,7 @@ use ringkv::base::credential;
 use ringkv::base::drill;
 use ringkv::client::ClientConfig;
 use ringkv::cluster::ring_table::{RingTable, Sketch};
+use ringkv::config::command::ConfigRun;
 use ringkv::config::{self, Command, exit};
 use ringkv::import::Passwords;
 use ringkv::io::allocator::BySize;
@@ -44,6 +45,11 @@ fn run() -> i32 {
         }
         Ok(Command::Restore { file, users, settings, target }) => restore(&file, Extras { users, settings }, &target),
         Ok(Command::Import(run)) => import(&run),
+        Ok(Command::Export(run)) => {
+            secret_of(run.target.secret_file.as_deref()).map_or_else(|code| code, |password| tell(ringkv::export::run(&run, password)))
+        }
+        Ok(Command::Config(ConfigRun { check: Some(file), .. })) => check_config(&file),
+        Ok(Command::Config(run)) => ringkv::config_files::from_redis(&run.from_redis, &print, &complain),
         Ok(Command::Probe(dir)) => ringkv::probe::run(dir.as_deref(), &print),
         Ok(Command::Verify(dir)) => ringkv::verify::run(&dir, &print, &complain),
         Ok(Command::Salvage { from, to }) => ringkv::verify::salvage(&from, &to, &print, &complain),
@@ -99,6 +105,19 @@ fn serve(config: &config::Config) -> i32 {
         drill::allow();
     }
     ringkv::node::serve(config, &say, &|line| _ = writeln!(std::io::stderr(), "{line}"))
+}
+
+fn check_config(file: &Path) -> i32 {
+    match ringkv::config_files::read(file, &look()).and_then(|config| ringkv::node::check_files(&config)) {
+        Ok(()) => {
+            print(&format!("{} is valid", file.display()));
+            exit::CLEAN
+        }
+        Err(why) => {
+            complain(&why);
+            exit::CONFIG
+        }
+    }
 }
 
 fn local(run: &config::LocalRun) -> i32 {

@@ -1,12 +1,13 @@
 //! The command line: without a word it serves; with one it is the shell client, the verifier or the simulator.
 
+use super::CertsRun;
 use super::conflicts::{Conflicts, MergeTest, MergeVerb};
 use super::target::{NodeFlags, TargetFlags, behind_word};
-use super::CertsRun;
 use super::{Durability, PORT_DEFAULT, Refusal, Settings, guess, parse};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, Parser, Subcommand};
+use export::ExportFlags;
 use ringkv_base::limits::{CORES_MAX, DATABASES, NODES_MAX, RF_MAX, VNODES_DEFAULT};
 use ringkv_base::record::Version;
 use ringkv_wire::command::{Compression, Condition, LevelsAsked};
@@ -14,6 +15,10 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
+
+mod check;
+mod export;
+mod from_redis;
 
 /// What the process is to do.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +41,10 @@ pub enum Command {
     },
     /// Copy a Redis server's databases into a node.
     Import(ImportRun),
+    /// Write the Redis databases to an RDB file.
+    Export(ExportRun),
+    /// Check a configuration file, or make one of those of Redis.
+    Config(ConfigRun),
     /// Read every byte of a data folder that no node holds, and check it.
     Verify(PathBuf),
     /// Copy what is sound of a damaged data folder into a new one.
@@ -85,7 +94,10 @@ pub struct LocalRun {
 }
 
 pub use super::import::ImportRun;
-pub use super::target::{Target, Whole};
+pub use super::target::{Target, Whole, flag_among};
+pub use check::{ConfigRun, check};
+pub use export::ExportRun;
+pub use from_redis::{Converted, Files, convert};
 
 /// One request of the shell client and the node it goes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -434,8 +446,12 @@ enum Verb {
         #[command(flatten)]
         target: NodeFlags,
     },
-    /// Copy the databases of a running Redis server into a running node; run it again to bring them up to date
+    /// Copy a Redis server, or its dump.rdb or append-only files, into a running node
     Import(ImportRun),
+    /// Write the Redis databases and functions of one moment to an RDB file that Redis loads; writers go on
+    Export(ExportFlags),
+    /// Check a node's configuration file, or make one of a redis.conf
+    Config(ConfigRun),
     /// Take a snapshot of the node's files
     Snapshot {
         name: String,
@@ -613,7 +629,8 @@ fn ttl_or_never(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, Refusal> {
-    let line = Line::try_parse_from(behind_word(args.into_iter().collect())).map_err(refusal)?;
+    let args = behind_word(args.into_iter().collect());
+    let line = Line::try_parse_from(&args).map_err(|error| refusal(error, &args))?;
     let Some(verb) = line.verb else {
         return Ok(Parsed::Serve { file: line.config, settings: Box::new(line.settings) });
     };
@@ -638,6 +655,8 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
         Verb::Import(run) => {
             return Ok(Parsed::Done(Command::Import(ImportRun { access: run.access.or(|name| std::env::var_os(name)), ..run })));
         }
+        Verb::Export(flags) => return Ok(Parsed::Done(Command::Export(flags.resolve()?))),
+        Verb::Config(run) => return Ok(Parsed::Done(Command::Config(run))),
         Verb::Certs(run) => return Ok(Parsed::Done(Command::Certs(run))),
         Verb::Sim(run) => return Ok(Parsed::Done(Command::Sim(run))),
         Verb::Local(run) => return Ok(Parsed::Done(Command::Local(run))),
@@ -771,7 +790,7 @@ fn namespaces(verb: NsVerb) -> Result<(TargetFlags, Word), Refusal> {
 }
 
 /// One sentence out of clap's page; its page as it is when help was asked for.
-fn refusal(error: clap::Error) -> Refusal {
+fn refusal(error: clap::Error, args: &[OsString]) -> Refusal {
     let page = error.render().to_string();
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         return Refusal { text: page.trim_end().to_owned(), code: super::exit::CLEAN };
@@ -792,9 +811,12 @@ fn refusal(error: clap::Error) -> Refusal {
             return Refusal::config(format!("there is no command `{word}`; {meant}"));
         }
     }
-    let flags = line.get_subcommands().chain([&line]).flat_map(clap::Command::get_arguments).filter_map(clap::Arg::get_long);
+    // Only the flags of the command that was typed are worth a hint.
+    let command = args.iter().skip(1).try_fold(&line, |command, word| command.find_subcommand(word).ok_or(command));
+    let flags: Vec<&str> = command.unwrap_or_else(|last| last).get_arguments().filter_map(clap::Arg::get_long).collect();
     let meant = typed(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
-    let meant = meant.and_then(|flag| guess::nearest(flag.strip_prefix("--")?, flags)).map(|flag| format!("did you mean --{flag}?"));
+    let meant = meant.and_then(|flag| guess::flag(flag.strip_prefix("--")?, flags.iter().copied()));
+    let meant = meant.map(|flag| format!("did you mean --{flag}?"));
     let said: Vec<&str> = page.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
     let tips: Vec<&str> = page.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
     let sentence = [&[said.join(" ").as_str()][..], &tips, meant.as_deref().as_slice()].concat().join("; ");

@@ -9,8 +9,8 @@ const ELSEWHERE: &[(&[&str], &str)] = &[
     (&["ping", "status", "health", "stats"], "`ringkv info` prints a node's figures, and `ringkv cluster status` the nodes of a cluster"),
     (&["stop", "shutdown", "quit", "kill"], "Ctrl-C, or the signal TERM, ends a node"),
     (&["start", "run", "serve", "server", "up"], "`ringkv` without a command starts a node"),
-    (&["dump", "export", "save"], "`ringkv backup FILE` writes all keys to a file"),
-    (&["load"], "`ringkv restore FILE` puts the keys of a backup"),
+    (&["dump", "save", "bgsave", "rdb"], "`ringkv backup FILE` writes all keys to a file, and `ringkv export dump.rdb` a file for Redis"),
+    (&["load"], "`ringkv restore FILE` puts the keys of a backup, and `ringkv import dump.rdb` those of a file of Redis"),
     (&["namespaces"], "`ringkv ns` lists, makes and changes namespaces"),
 ];
 
@@ -37,6 +37,13 @@ pub(crate) fn command<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> O
     let word = word.to_ascii_lowercase();
     let same = ELSEWHERE.iter().find(|(words, _)| words.contains(&word.as_str())).map(|(_, does)| (*does).to_owned());
     same.or_else(|| nearest(&word, known).map(|name| format!("did you mean `ringkv {name}`?")))
+}
+
+/// The flag among `known` that somebody meant who typed the flag `name`, which is not among them.
+pub(crate) fn flag<'a>(name: &str, mut known: impl Iterator<Item = &'a str> + Clone) -> Option<&'a str> {
+    let all = known.clone();
+    let same = setting_elsewhere(name).and_then(|ours| known.find(|flag| *flag == ours));
+    same.or_else(|| nearest(name, all.filter(|flag| *flag != name)))
 }
 
 /// The name that differs from a word by the fewest letters, if these are few.

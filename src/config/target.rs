@@ -36,15 +36,15 @@ pub struct Whole {
 pub(super) struct NodeFlags {
     /// The node, as in 10.0.0.1 or db1:7400 [default: $RINGKV_ADDRESS, or 127.0.0.1]
     #[arg(long, value_name = "ADDR")]
-    host: Option<String>,
+    pub host: Option<String>,
     /// Its native port [default: 7400]
     #[arg(long, value_name = "N")]
-    port: Option<u16>,
+    pub port: Option<u16>,
     /// File with the node's secret [default: $RINGKV_SECRET_FILE]. Or $RINGKV_SECRET holds the secret itself
     #[arg(long, value_name = "FILE", value_parser = path())]
-    secret_file: Option<PathBuf>,
+    pub secret_file: Option<PathBuf>,
     #[command(flatten)]
-    access: Access,
+    pub access: Access,
 }
 
 #[derive(Args)]
@@ -98,6 +98,20 @@ impl TargetFlags {
     }
 }
 
+/// Whether an address has a port.
+pub(super) fn names_port(address: &str) -> bool {
+    matches!(split(address), Some((_, Some(_))))
+}
+
+/// The first of the words of `call` that looks like one of its flags. Behind the command's name it is sent as a word.
+pub fn flag_among(words: &[Vec<u8>]) -> Option<&'static str> {
+    let name_of = |word: &Vec<u8>| {
+        let name = word.split(|byte| *byte == b'=').next()?;
+        FLAGS.into_iter().chain(["--tls"]).find(|flag| flag.as_bytes() == name)
+    };
+    words.iter().find_map(name_of)
+}
+
 /// A host, and a port where one is named. Colons of an IPv6 address without brackets name none.
 fn split(text: &str) -> Option<(String, Option<u16>)> {
     let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0);
@@ -130,6 +144,8 @@ pub(super) fn behind_word(mut args: Vec<OsString>) -> Vec<OsString> {
     if args.get(at).is_some_and(is_word) {
         // Behind `--` nothing is a flag.
         let end = args.iter().position(|arg| arg == OsStr::new("--")).unwrap_or(args.len());
+        // `call` takes no flags behind its words, so they go right behind its name.
+        let end = if args[at] == "call" { at + 1 } else { end };
         args[1..end].rotate_left(at - 1);
     }
     args
@@ -182,6 +198,7 @@ mod tests {
         };
         assert_eq!(moved("ringkv --port 7 get k"), "ringkv get k --port 7");
         assert_eq!(moved("ringkv --host=h --level one put k -- -v"), "ringkv put k --host=h --level one -- -v");
+        assert_eq!(moved("ringkv --port 7 call get k"), "ringkv call --port 7 get k");
         for stays in
             ["ringkv", "ringkv get k --port 7", "ringkv --port 7", "ringkv --port 7 --data get", "ringkv --data get", "ringkv --port"]
         {

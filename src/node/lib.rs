@@ -12,6 +12,7 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
+mod check;
 mod cluster;
 mod databases;
 mod figures;
@@ -24,6 +25,8 @@ mod refusals_tests;
 mod resident;
 mod security;
 mod service;
+
+pub use check::check_files;
 
 use cluster::Membership;
 use databases::DatabasesThread;

@@ -11,7 +11,7 @@ mod address;
 mod facts;
 mod group;
 mod large;
-mod link;
+pub(crate) mod link;
 mod plan;
 mod rights;
 mod streams;

@@ -9,9 +9,13 @@
 //! | [`import`] | `run` | a Redis server and a node, over RESP |
 //! | [`local`] | `run` | the node processes that it starts |
 //! | [`verify`] | `run`, `salvage`, `inspect` | a data folder, through the engine |
+//! | [`export`] | `run` | a node, over RESP |
+//! | [`config`] | `from_redis`, `read` | configuration files |
 //! | [`probe`] | `run` | the kernel |
 
 pub mod backup;
+pub mod config;
+pub mod export;
 pub mod import;
 pub mod local;
 pub mod probe;

@@ -35,6 +35,14 @@ type Failure = String;
 pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) -> Result<(), Failure> {
     // Before the node is asked: it does not wait for who types a value.
     let input = if let Word::Put { value, .. } = &request.word { value_of(value)? } else { Vec::new() };
+    if let Word::Call { words } = &request.word
+        && let Some(flag) = config::command::flag_among(words)
+    {
+        let Target { host, port, .. } = &request.target;
+        (out.warn)(&format!(
+            "{flag} is sent to {host}:{port} as a word of the command; flags stand before it: ringkv call {flag} ... COMMAND"
+        ));
+    }
     let mut client = connect(&request.target, &credential)?;
     if let Some(number) = request.database {
         return database::run(&mut client, number, &request.word, &input, out);

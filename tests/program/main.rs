@@ -5,6 +5,8 @@ mod call;
 mod cli;
 mod cluster;
 mod common;
+mod config;
+mod export;
 mod host_scripts;
 mod hostile;
 mod import;

@@ -34,7 +34,7 @@ impl Server {
 
 /// A connection that has logged in.
 pub(crate) struct Link {
-    reader: BufReader<Secured<Dialled>>,
+    pub reader: BufReader<Secured<Dialled>>,
     address: String,
     /// Strings above this are not taken in.
     pub bytes_max: usize,

@@ -68,6 +68,13 @@ fn fail_over(cluster: &mut Cluster, round: u32) -> Result<(), String> {
 }
 
 #[test]
+fn a_follower_passes_an_export_on() {
+    let cluster = Cluster::start();
+    let leader = leader(&cluster);
+    crate::export::read_slowly(cluster.node(leader), cluster.node((leader + 1) % NODES), cluster.folder.path());
+}
+
+#[test]
 fn connections_outlive_the_leader_and_without_a_majority_the_missing_nodes_are_named() {
     let mut cluster = Cluster::start();
     fill(cluster.node(0));

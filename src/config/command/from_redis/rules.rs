@@ -1,0 +1,75 @@
+//! The directives of Redis and Valkey that become no setting, each with the reason. `slave` in a name is read as `replica`, and `ziplist`
+//! as `listpack`. A name that ends in `*` stands for all that begin so. The first match counts.
+
+/// Directives that ringkv has no equal for, with the values that make them harmless.
+pub(super) const NO_EQUAL: &[(&str, &[&str], &str)] = &[
+    ("replicaof", &["no one"], "nodes form a cluster with `founders`; `ringkv import --follow` copies a Redis server"),
+    ("cluster-enabled", &["no"], "`redis-cluster-port` shows a strict namespace to clients of Redis Cluster"),
+    ("loadmodule", &[], "modules of Redis cannot run here"),
+    ("rename-command", &[], "forbid the command with an ACL rule instead"),
+    ("user", &[], "move the `user` lines into a file, and name that with `aclfile`"),
+    ("acl-pubsub-default", &["resetchannels"], "give each user its channels, as with `allchannels`"),
+    ("tls-auth-clients", &["no", "optional"], "a node does not check the certificates of clients; use passwords"),
+    ("tls-auth-clients-user", &["off"], "a certificate does not log a user in"),
+    ("tls-key-file-pass", &[], "store the key without a passphrase"),
+    ("tls-ca-cert-dir", &[], "put the certificates into one file, and name that with `tls-ca`"),
+    ("maxmemory-clients", &["0"], "clients share a fixed part of `memory`"),
+    ("proto-max-bulk-len", &["512mb", "536870912"], "a value has at most 16 MiB"),
+    ("sentinel notification-script", &[], "alert on the metrics, or subscribe to +switch-master"),
+    ("sentinel client-reconfig-script", &[], "subscribe to +switch-master"),
+];
+
+/// Directives that only `CONFIG SET` changes, with their defaults.
+pub(super) const AT_RUN_TIME: &[(&str, &[&str])] = &[
+    ("busy-reply-threshold", &["5000"]),
+    ("client-output-buffer-limit", &["normal 0 0 0", "pubsub 33554432 8388608 60"]),
+    ("client-query-buffer-limit", &["1073741824"]),
+    ("latency-monitor-threshold", &["0"]),
+    ("latency-tracking", &["yes"]),
+    ("lfu-decay-time", &["1"]),
+    ("lfu-log-factor", &["10"]),
+    ("lua-time-limit", &["5000"]),
+    ("maxmemory-samples", &["5"]),
+    ("slowlog-log-slower-than", &["10000"]),
+    ("slowlog-max-len", &["128"]),
+    ("tracking-table-max-keys", &["1000000"]),
+];
+
+/// Directives that are not needed, separated by spaces, and why.
+const NOT_NEEDED: &[(&str, &str)] = &[
+    (
+        "save appendonly appendfilename appenddirname dbfilename rdb* aof-* auto-aof-* no-appendfsync-on-rewrite \
+         stop-writes-on-bgsave-error sanitize-dump-payload key-load-delay",
+        "every write goes to disk; `ringkv export` writes an RDB file",
+    ),
+    (
+        "repl-* replica-* min-replicas-* masterauth masteruser primaryauth primaryuser propagation-error-behavior dual-channel-* \
+         tls-replication tls-cluster tls-client-*",
+        "the nodes of a cluster replicate with Raft, and a majority has each write",
+    ),
+    ("cluster-* availability-zone", "it is about Redis Cluster"),
+    (
+        "daemonize supervised pidfile set-proc-title proc-title-template oom-score-adj* shutdown-* always-show-logo ignore-warnings",
+        "a node runs in the foreground, as under systemd",
+    ),
+    ("log* syslog-* crash-* hide-user-data-from-log", "a node logs to standard error"),
+    (
+        "lazyfree-* activedefrag active-* activerehashing jemalloc-* disable-thp hz dynamic-hz maxmemory-eviction-tenacity prefetch-*",
+        "a node does its background work by itself",
+    ),
+    ("hash-max-* list-* set-max-* zset-max-* hll-sparse-* stream-* array-*", "collections are stored in another way"),
+    ("io-threads* server-cpulist server_cpulist bio* aof_rewrite_cpulist bgsave*", "a node uses all cores, unless `cores` names some"),
+    ("tcp-* maxclients max-new-* bind-source-addr socket-mark-id", "a node sets up its connections by itself"),
+    ("tls-*", "a node speaks TLS 1.2 and 1.3 with safe ciphers"),
+    ("enable-* locale-collate extended-redis-compatibility", "it has no effect here"),
+    (
+        "acllog-max-len latency-tracking-info-percentiles slowlog-entry-* commandlog-* key-memory-histograms",
+        "a node has fixed values for it",
+    ),
+];
+
+/// Why a directive is not needed.
+pub(super) fn why_not_needed(name: &str) -> Option<&'static str> {
+    let fits = |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));
+    NOT_NEEDED.iter().find(|(names, _)| names.split_whitespace().any(fits)).map(|(_, why)| *why)
+}
