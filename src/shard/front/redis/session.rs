@@ -520,10 +520,6 @@ impl Session {
             Server::Replication if row.action == Action::Sync => export::sync(&mut self.executor, &mut self.export, args).await,
             Server::Migrate => return migrate::migrate(&mut self.executor, args).await,
             Server::Swapdb => return moving::swap_databases(&mut self.executor, args).await,
-            Server::Quit => {
-                self.answer().ok();
-                self.executor.output.end = Some(End::Done);
-            }
             Server::Reset => self.reset(),
             Server::Subscribe => subscribe(redis, client, &mut self.executor.output, args, Topic::Channel).await,
             Server::Psubscribe => subscribe(redis, client, &mut self.executor.output, args, Topic::Pattern).await,
@@ -580,6 +576,11 @@ impl Session {
                 let kind = if what == Server::Spublish { Topic::Shard } else { Topic::Channel };
                 let heard = redis.channels.publish_as(kind, &args[1], &args[2], output.needed);
                 output.answer().count(heard);
+                Ok(())
+            }
+            Server::Quit => {
+                output.answer().ok();
+                output.end = Some(End::Done);
                 Ok(())
             }
             Server::Pubsub => messages::pubsub(redis, output, args),
