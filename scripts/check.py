@@ -234,8 +234,8 @@ def module_steps(binary: str) -> Iterator[Step]:
     """A step for each module of `tests/program` or `tests/library`."""
     for name, listed in modules(binary).items():
         yield Step(name, 1200, [binary, "--exact", *listed], "tests")
-        if name == "import":
-            yield Step("redis-import", 600, [binary, "--ignored", "--exact", *listed], "redis", needs=("redis-server",))
+        if name in ("import", "export"):
+            yield Step(f"redis-{name}", 600, [binary, "--ignored", "--exact", *listed], "redis", needs=("redis-server",))
         if name in ON_EPOLL:
             again = [test for test in listed if not any(word in test for word in NOT_ON_EPOLL)]
             yield Step(f"{name}-epoll", 1200, [binary, "--exact", *again], "tests-epoll", {"RINGKV_IO": "epoll"})
