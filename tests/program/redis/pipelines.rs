@@ -161,8 +161,7 @@ fn a_waiting_client_gets_what_its_pipeline_would_take_next() {
     let node = Node::start(&folder.data(), &[]);
     let (mut client, mut worker) = (Typed::connect(node.redis), Typed::connect(node.redis));
     // The last two do not name the queue as their first key.
-    let pushes =
-        [("lpush queue job", ":1"), ("rpoplpush other queue", "job"), (r#"eval "return redis.call('lpush', 'queue', 'job')" 0"#, ":1")];
+    let pushes = [("lpush queue job", ":1"), ("rpoplpush other queue", "job"), ("eval return(redis.call('lpush','queue','job')) 0", ":1")];
     for (push, answer) in pushes {
         worker.send("blpop queue 0");
         while !client.ask("info clients").contains("blocked_clients:1\r\n") {}
