@@ -1,16 +1,24 @@
 //! The arguments of `ringkv import`.
 
 use super::command::path;
-use super::{Access, HOST_DEFAULT, REDIS_PORT_DEFAULT};
+use super::{Access, HOST_DEFAULT, REDIS_PORT_DEFAULT, parse};
 use clap::Args;
 use std::path::PathBuf;
+use std::time::Duration;
 
-/// A Redis server that is copied, and the node that takes it in.
+/// A Redis server or file that is copied, and the node that takes it in.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
 pub struct ImportRun {
-    /// The server, as in redis://10.0.0.1:6379 or redis://USER:PASSWORD@HOST:PORT/DATABASE; without a database all are copied
-    #[arg(value_name = "URL")]
+    /// A server, as in redis://10.0.0.1:6379 or redis://USER:PASSWORD@HOST:PORT/DATABASE (without a database all are copied); or a
+    /// dump.rdb, an append-only file, an appendonlydir, or - for standard input
+    #[arg(value_name = "SOURCE")]
     pub source: String,
+    /// Copy the server and then apply its writes, as a replica does, until Ctrl-C or SIGTERM
+    #[arg(long)]
+    pub follow: bool,
+    /// With --follow: end when the node has everything and the server has had no write for so long, as in 2s
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, requires = "follow")]
+    pub until_idle: Option<Duration>,
     /// File with the server's password, which others on this machine could see in the URL
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub source_secret_file: Option<PathBuf>,
@@ -25,7 +33,7 @@ pub struct ImportRun {
     pub source_tls_key: Option<PathBuf>,
     #[command(flatten)]
     pub access: Access,
-    /// Also delete keys of the node that the server does not have, in the copied databases
+    /// Also delete keys of the node that the source does not have, in the copied databases; a file and --follow empty them first
     #[arg(long)]
     pub delete: bool,
     /// Name or address of the node
