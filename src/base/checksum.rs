@@ -62,9 +62,14 @@ const fn crc16_tables() -> [[u16; 256]; 8] {
 
 /// CRC64 with Jones' polynomial, as Redis has it behind what DUMP gives. Eight bytes at a time, too.
 pub fn crc64(bytes: &[u8]) -> u64 {
+    crc64_after(0, bytes)
+}
+
+/// The CRC64 of earlier bytes, whose CRC64 is `before`, together with these.
+pub fn crc64_after(before: u64, bytes: &[u8]) -> u64 {
     static TABLES: [[u64; 256]; 8] = crc64_tables();
     let (eights, rest) = bytes.as_chunks::<8>();
-    let crc = eights.iter().fold(0u64, |crc, eight| {
+    let crc = eights.iter().fold(before, |crc, eight| {
         let mixed = (crc ^ u64::from_le_bytes(*eight)).to_le_bytes();
         (0..8).fold(0, |crc, at| crc ^ TABLES[7 - at][usize::from(mixed[at])])
     });

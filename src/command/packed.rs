@@ -136,9 +136,10 @@ pub(crate) fn expanded(bytes: &[u8], len: usize) -> Result<Vec<u8>, Malformed> {
             let more = if first >> 5 == 7 { usize::from(reader.u8()?) } else { 0 };
             let back = ((first & 0x1F) << 8 | usize::from(reader.u8()?)) + 1;
             let from = out.len().checked_sub(back).ok_or(Malformed("a repetition of what was never there"))?;
-            // It may repeat what it writes itself.
-            for at in from..from + (first >> 5) + more + 2 {
-                out.push(out[at]);
+            // It may repeat what it writes itself. Then each step copies all that the steps before have written.
+            let end = out.len() + (first >> 5) + more + 2;
+            while out.len() < end {
+                out.extend_from_within(from..out.len().min(from + end - out.len()));
             }
         }
         if out.len() > len {

@@ -4,15 +4,14 @@
 //! many forms, of which all from version 5 to 8.8 are read here, and those of Valkey up to 9. Written are the plain ones, which every
 //! version can read, streams as version 7 has them, and hashes with fields that expire as 7.4 has them.
 
-use super::packed::{Listpack, Words, expanded, intset, listpack, number, signed, ziplist};
-use super::quota::Quota;
+pub mod decoder;
+mod payload;
+
+use super::packed::Listpack;
 use super::stream::{Consumer, Id};
 use ringkv_base::checksum::crc64;
-use ringkv_base::codec::{Malformed, Reader};
-use ringkv_base::limits::{FIELD_DEADLINE_MS_MAX, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::codec::Malformed;
 use ringkv_base::time::WallMs;
-use ringkv_wire::number::{parse_f64, parse_i64};
-use std::borrow::Cow;
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
@@ -172,7 +171,7 @@ pub(crate) fn encode_in_slices(value: &Plain, pause: &mut dyn FnMut() -> bool) -
 }
 
 /// Puts the version and the checksum behind a payload.
-fn with_foot(mut out: Vec<u8>, version: u16) -> Vec<u8> {
+pub fn with_foot(mut out: Vec<u8>, version: u16) -> Vec<u8> {
     out.extend_from_slice(&version.to_le_bytes());
     let sum = crc64(&out);
     out.extend_from_slice(&sum.to_le_bytes());
@@ -203,14 +202,13 @@ pub fn encode_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 /// # Errors
 /// See `Refused`.
 pub fn decode_libraries(bytes: &[u8]) -> Result<Vec<Text>, Refused> {
-    let (reader, mut codes) = (Reader::new(without_foot(bytes)?.0), Vec::new());
-    let mut payload =
-        Payload { reader, room: VALUE_BYTES_MAX, quota: Quota::new(REDIS_ANSWER_BYTES_MAX), is_of_valkey: false, pause: &mut || true };
-    while !payload.reader.is_empty() {
-        if payload.reader.u8()? != LIBRARY {
+    let ((body, version), mut go_on) = (without_foot(bytes)?, || true);
+    let (mut decoder, mut codes) = (payload::decoder(body, version, &mut go_on), Vec::new());
+    while !decoder.input.reader.is_empty() {
+        if decoder.u8()? != LIBRARY {
             return Err(Refused::Value);
         }
-        codes.push(payload.text()?.into_owned());
+        codes.push(decoder.text()?.into_owned());
     }
     Ok(codes)
 }
@@ -291,351 +289,10 @@ pub fn decode(bytes: &[u8]) -> Result<Plain, Refused> {
 /// As `decode`, and where it was stopped.
 pub(crate) fn decode_in_slices(bytes: &[u8], pause: &mut dyn FnMut() -> bool) -> Result<Option<Plain>, Refused> {
     let (body, version) = without_foot(bytes)?;
-    let mut payload = Payload {
-        reader: Reader::new(body),
-        room: VALUE_BYTES_MAX,
-        quota: Quota::new(REDIS_ANSWER_BYTES_MAX),
-        is_of_valkey: version >= VALKEY_VERSION,
-        pause,
-    };
-    let value = match payload.value() {
-        Err(TOO_LARGE) => return Ok(None),
-        value => value?,
-    };
-    let is_empty = match &value {
-        Plain::String(_) | Plain::Stream(_) => false,
-        Plain::List(texts) | Plain::Set(texts) => texts.is_empty(),
-        Plain::Hash(fields) => fields.is_empty(),
-        Plain::SortedSet(members) => members.is_empty(),
-    };
-    if is_empty { Err(Refused::Value) } else { Ok(Some(value)) }
-}
-
-struct Payload<'a, 'p> {
-    reader: Reader<'a>,
-    /// Bytes that compressed strings may still take.
-    room: usize,
-    /// Memory that the elements may still take.
-    quota: Quota,
-    is_of_valkey: bool,
-    /// Called before each element; false: to go on is in vain.
-    pause: &'p mut dyn FnMut() -> bool,
-}
-
-fn pairs(words: Words<'_>) -> Result<Vec<(Text, Text)>, Malformed> {
-    if !words.len().is_multiple_of(2) {
-        return Err(Malformed("a field without a value"));
+    match payload::value(payload::decoder(body, version, pause)) {
+        Err(TOO_LARGE) => Ok(None),
+        value => Ok(Some(value?)),
     }
-    let mut words = words.into_iter().map(Cow::into_owned);
-    Ok(std::iter::from_fn(|| words.next().zip(words.next())).collect())
-}
-
-fn lasting(pairs: Vec<(Text, Text)>) -> Plain {
-    Plain::Hash(pairs.into_iter().map(|(field, value)| (field, value, 0)).collect())
-}
-
-/// Fields, values and deadlines of a listpack.
-fn timed(words: Words<'_>) -> Result<Plain, Malformed> {
-    if !words.len().is_multiple_of(3) {
-        return Err(Malformed("a field without a deadline"));
-    }
-    let (mut words, mut fields) = (words.into_iter(), Vec::new());
-    while let (Some(field), Some(value), Some(at_ms)) = (words.next(), words.next(), words.next()) {
-        let at_ms = parse_i64(&at_ms).ok_or(Malformed("a deadline is no number"))?;
-        fields.push((field.into_owned(), value.into_owned(), deadline(at_ms as u64)?));
-    }
-    Ok(Plain::Hash(fields))
-}
-
-fn deadline(at_ms: u64) -> Result<WallMs, Malformed> {
-    if at_ms <= FIELD_DEADLINE_MS_MAX { Ok(at_ms) } else { Err(Malformed("a deadline lies too far ahead")) }
-}
-
-fn scored(pairs: Vec<(Text, Text)>) -> Result<Vec<(Text, f64)>, Malformed> {
-    let score = |text: &[u8]| parse_f64(text).filter(|score| !score.is_nan()).ok_or(Malformed("a score is no number"));
-    pairs.into_iter().map(|(member, text)| Ok((member, score(&text)?))).collect()
-}
-
-fn owned(words: Words<'_>) -> Vec<Text> {
-    words.into_iter().map(Cow::into_owned).collect()
-}
-
-impl<'a> Payload<'a, '_> {
-    fn value(&mut self) -> Result<Plain, Malformed> {
-        Ok(match self.reader.u8()? {
-            STRING => Plain::String(self.text()?.into_owned()),
-            LIST => Plain::List(self.texts()?),
-            SET => Plain::Set(self.texts()?),
-            HASH => Plain::Hash(self.many(|payload| payload.field(0))?),
-            3 => Plain::SortedSet(self.many(|payload| Ok((payload.text()?.into_owned(), payload.old_score()?)))?),
-            SORTED_SET => Plain::SortedSet(self.many(|payload| Ok((payload.text()?.into_owned(), payload.score()?)))?),
-            10 => Plain::List(owned(ziplist(&self.text()?)?)),
-            11 => Plain::Set(owned(intset(&self.text()?)?)),
-            12 => Plain::SortedSet(scored(pairs(ziplist(&self.text()?)?)?)?),
-            13 => lasting(pairs(ziplist(&self.text()?)?)?),
-            14 => Plain::List(self.parts(|payload| Ok(owned(ziplist(&payload.text()?)?)))?),
-            16 => lasting(pairs(listpack(&self.text()?)?)?),
-            17 => Plain::SortedSet(scored(pairs(listpack(&self.text()?)?)?)?),
-            18 => Plain::List(self.parts(Payload::node)?),
-            20 => Plain::Set(owned(listpack(&self.text()?)?)),
-            15 => Plain::Stream(self.stream(1)?),
-            STREAM => Plain::Stream(self.stream(2)?),
-            21 => Plain::Stream(self.stream(3)?),
-            22 if self.is_of_valkey => Plain::Hash(self.many(|payload| {
-                let (field, value, _) = payload.field(0)?;
-                let at_ms = payload.reader.u64()?;
-                Ok((field, value, if at_ms == UNKNOWN { 0 } else { deadline(at_ms)? }))
-            })?),
-            // Of the candidates for Redis 7.4.
-            22 => self.timed_hash(None)?,
-            23 if !self.is_of_valkey => timed(listpack(&self.text()?)?)?,
-            TIMED_HASH if !self.is_of_valkey => {
-                let first_ms = self.reader.u64()?;
-                self.timed_hash(Some(first_ms))?
-            }
-            25 => {
-                self.reader.u64()?;
-                timed(listpack(&self.text()?)?)?
-            }
-            26 => Plain::Stream(self.stream(4)?),
-            27 => Plain::Stream(self.stream(5)?),
-            _ => return Err(Malformed("an unknown type")),
-        })
-    }
-
-    /// A field, its value and what was read of its deadline.
-    fn field(&mut self, at_ms: WallMs) -> Result<(Text, Text, WallMs), Malformed> {
-        Ok((self.text()?.into_owned(), self.text()?.into_owned(), deadline(at_ms)?))
-    }
-
-    /// Deadlines stand before their fields, and count from the first one if that is told.
-    fn timed_hash(&mut self, first_ms: Option<WallMs>) -> Result<Plain, Malformed> {
-        let fields = self.many(|payload| {
-            let after_ms = payload.len()?;
-            let base_ms = if after_ms == 0 { 0 } else { first_ms.map_or(Some(0), |first_ms| first_ms.checked_sub(1)).unwrap_or(0) };
-            payload.field(base_ms.saturating_add(after_ms))
-        });
-        Ok(Plain::Hash(fields?))
-    }
-
-    /// A length, or what the two highest bits of its first byte say else: how a string is written.
-    fn head(&mut self) -> Result<Result<u64, u8>, Malformed> {
-        let first = self.reader.u8()?;
-        Ok(match (first >> 6, first) {
-            (0, _) => Ok(u64::from(first)),
-            (1, _) => Ok(u64::from(first & 0x3F) << 8 | u64::from(self.reader.u8()?)),
-            (2, 0x80) => Ok(u64::from(u32::from_be_bytes(self.reader.array()?))),
-            (2, 0x81) => Ok(u64::from_be_bytes(self.reader.array()?)),
-            (3, _) => Err(first & 0x3F),
-            _ => return Err(Malformed("an unknown length")),
-        })
-    }
-
-    fn len(&mut self) -> Result<u64, Malformed> {
-        self.head()?.map_err(|_| Malformed("a string in place of a length"))
-    }
-
-    fn text(&mut self) -> Result<Cow<'a, [u8]>, Malformed> {
-        Ok(match self.head()? {
-            Ok(len) => self.reader.take(usize::try_from(len).map_err(|_| Malformed("too long"))?)?.into(),
-            Err(form @ 0..=2) => number(signed(self.reader.take(1 << form)?)),
-            Err(3) => {
-                let (packed, len) = (self.len()? as usize, self.len()? as usize);
-                self.room = self.room.checked_sub(len).ok_or(Malformed("too long"))?;
-                expanded(self.reader.take(packed)?, len)?.into()
-            }
-            Err(_) => return Err(Malformed("an unknown form of a string")),
-        })
-    }
-
-    /// What stands behind its count. Each takes a byte at least, so nobody is asked for room that was only claimed.
-    fn many<T>(&mut self, mut next: impl FnMut(&mut Self) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
-        let count = self.len()?;
-        if count > self.reader.rest().len() as u64 {
-            return Err(Malformed("more than there is"));
-        }
-        (0..count).map(|_| self.count_element(0).and_then(|()| next(self))).collect()
-    }
-
-    /// Counts an element that is kept, and lets others work.
-    fn count_element(&mut self, bytes: usize) -> Result<(), Malformed> {
-        self.quota.hold(bytes).map_err(|_| TOO_LARGE)?;
-        if (self.pause)() { Ok(()) } else { Err(Malformed("it was stopped")) }
-    }
-
-    /// The same as `many` of parts that have some each.
-    fn parts<T>(&mut self, mut next: impl FnMut(&mut Self) -> Result<Vec<T>, Malformed>) -> Result<Vec<T>, Malformed> {
-        let mut all = Vec::new();
-        self.many(|payload| next(payload)?.into_iter().try_for_each(|one| payload.count_element(0).map(|()| all.push(one))))?;
-        Ok(all)
-    }
-
-    fn texts(&mut self) -> Result<Vec<Text>, Malformed> {
-        self.many(|payload| payload.text().map(Cow::into_owned))
-    }
-
-    fn score(&mut self) -> Result<f64, Malformed> {
-        let score = f64::from_le_bytes(self.reader.array()?);
-        if score.is_nan() { Err(Malformed("a score is no number")) } else { Ok(score) }
-    }
-
-    /// Digits behind their length, which is one of three numbers where there are none.
-    fn old_score(&mut self) -> Result<f64, Malformed> {
-        Ok(match self.reader.u8()? {
-            253 => return Err(Malformed("a score is no number")),
-            254 => f64::INFINITY,
-            255 => f64::NEG_INFINITY,
-            len => {
-                let score = parse_f64(self.reader.take(usize::from(len))?).filter(|score| !score.is_nan());
-                score.ok_or(Malformed("a score is no number"))?
-            }
-        })
-    }
-
-    /// A part of a list: one long value, or a listpack of some.
-    fn node(&mut self) -> Result<Vec<Text>, Malformed> {
-        match self.len()? {
-            1 => Ok(vec![self.text()?.into_owned()]),
-            2 => Ok(owned(listpack(&self.text()?)?)),
-            _ => Err(Malformed("an unknown part of a list")),
-        }
-    }
-
-    fn id(&mut self) -> Result<Id, Malformed> {
-        Ok(Id { ms: self.len()?, seq: self.len()? })
-    }
-
-    fn whole_id(&mut self) -> Result<Id, Malformed> {
-        let both = u128::from_be_bytes(self.reader.array()?);
-        Ok(Id { ms: (both >> 64) as u64, seq: both as u64 })
-    }
-
-    /// `form`: 1 to 5, each with more than the one before.
-    fn stream(&mut self, form: u8) -> Result<PlainStream, Malformed> {
-        let entries = self.parts(|payload| {
-            let first = payload.text()?;
-            let both = u128::from_be_bytes(*first.first_chunk().ok_or(Malformed("no id"))?);
-            let row = payload.text()?;
-            entries_of(Id { ms: (both >> 64) as u64, seq: both as u64 }, listpack(&row)?, &mut |bytes| payload.count_element(bytes))
-        })?;
-        let (len, last) = (self.len()?, self.id()?);
-        let mut stream = PlainStream { last, added: len, entries, ..PlainStream::default() };
-        if form >= 2 {
-            self.id()?;
-            (stream.max_deleted, stream.added) = (self.id()?, self.len()?);
-        }
-        let is_sorted = stream.entries.is_sorted_by(|(one, _), (next, _)| one < next);
-        if !is_sorted || stream.entries.last().is_some_and(|(id, _)| *id > last) {
-            return Err(Malformed("ids without order"));
-        }
-        stream.groups = self.many(|payload| payload.group(form))?;
-        if form < 2 {
-            // Old versions counted neither what was added nor what was read. What is there stands for all, as in Redis.
-            let entries = &stream.entries;
-            stream.groups.iter_mut().for_each(|group| group.read = Some(entries.partition_point(|(id, _)| *id <= group.last) as u64));
-        }
-        if form >= 4 {
-            self.producers()?;
-        }
-        Ok(stream)
-    }
-
-    /// What Redis 8.6 remembers so that nobody adds an entry twice; a node does not.
-    fn producers(&mut self) -> Result<(), Malformed> {
-        self.len()?;
-        self.len()?;
-        self.many(|payload| {
-            payload.text()?;
-            payload.many(|payload| Ok((payload.text()?, payload.id()?)))
-        })?;
-        self.len()?;
-        self.len()?;
-        Ok(())
-    }
-
-    /// Entries that were given back, and that nobody has: they belong to a consumer without a name, from whom others claim them.
-    fn given_back(&mut self, consumers: &mut Vec<Consumer>, pending: &mut [(Id, usize, WallMs, u64)]) -> Result<(), Malformed> {
-        let ids = self.many(Payload::whole_id)?;
-        if ids.is_empty() {
-            return Ok(());
-        }
-        let nobody = consumers.iter().position(|consumer| consumer.name.is_empty()).unwrap_or(consumers.len());
-        if nobody == consumers.len() {
-            consumers.push(Consumer { name: Text::new(), seen_ms: 0, active_ms: 0 });
-        }
-        for id in ids {
-            let found = pending.binary_search_by_key(&id, |(id, ..)| *id).map_err(|_| Malformed("an entry that nobody was given"))?;
-            pending[found].1 = nobody;
-        }
-        Ok(())
-    }
-
-    fn group(&mut self, form: u8) -> Result<PlainGroup, Malformed> {
-        let (name, last) = (self.text()?.into_owned(), self.id()?);
-        let read = if form >= 2 { Some(self.len()?).filter(|read| *read != UNKNOWN) } else { None };
-        let mut pending = self.many(|payload| Ok((payload.whole_id()?, usize::MAX, payload.reader.u64()?, payload.len()?)))?;
-        pending.sort_by_key(|(id, ..)| *id);
-        let (mut consumers, mut at) = (Vec::new(), 0);
-        self.many(|payload| {
-            let (name, seen_ms) = (payload.text()?.into_owned(), payload.reader.u64()?);
-            let active_ms = if form >= 3 { Some(payload.reader.u64()?).filter(|time| *time != UNKNOWN).unwrap_or(0) } else { seen_ms };
-            consumers.push(Consumer { name, seen_ms, active_ms });
-            payload.many(|payload| {
-                let id = payload.whole_id()?;
-                let found = pending.binary_search_by_key(&id, |(id, ..)| *id).map_err(|_| Malformed("an entry that nobody was given"))?;
-                pending[found].1 = at;
-                Ok(())
-            })?;
-            at += 1;
-            Ok(())
-        })?;
-        if form >= 5 {
-            self.given_back(&mut consumers, &mut pending)?;
-        }
-        if pending.windows(2).any(|two| two[0].0 == two[1].0) {
-            return Err(Malformed("an entry that is pending twice"));
-        }
-        if pending.iter().any(|(_, whose, ..)| *whose == usize::MAX) {
-            return Err(Malformed("an entry without its reader"));
-        }
-        Ok(PlainGroup { name, last, read, consumers, pending })
-    }
-}
-
-/// The entries of a row, whose ids count from `first`. `count` gets the bytes of each field with its value: a row names its fields once.
-fn entries_of(
-    first: Id,
-    words: Words<'_>,
-    count: &mut dyn FnMut(usize) -> Result<(), Malformed>,
-) -> Result<Vec<(Id, Vec<Text>)>, Malformed> {
-    let mut words = words.into_iter();
-    let mut next = || words.next().ok_or(Malformed("an entry without its end"));
-    let whole = |word: Cow<'_, [u8]>| parse_i64(&word).ok_or(Malformed("no number"));
-    let all = whole(next()?)?.checked_add(whole(next()?)?).ok_or(Malformed("too many entries"))?;
-    let fields: Words<'_> = (0..whole(next()?)?).map(|_| next()).collect::<Result<_, _>>()?;
-    next()?;
-    let mut entries = Vec::new();
-    for _ in 0..all {
-        let (flags, ms, seq) = (whole(next()?)?, whole(next()?)?, whole(next()?)?);
-        let id = Id { ms: first.ms.wrapping_add(ms as u64), seq: first.seq.wrapping_add(seq as u64) };
-        let mut own = Vec::new();
-        if flags & HAS_SAME_FIELDS != 0 {
-            for field in &fields {
-                count(field.len())?;
-                own.extend([field.to_vec(), next()?.into_owned()]);
-            }
-        } else {
-            for _ in 0..whole(next()?)? {
-                count(0)?;
-                own.extend([next()?.into_owned(), next()?.into_owned()]);
-            }
-        }
-        next()?;
-        if flags & IS_DELETED == 0 {
-            entries.push((id, own));
-        }
-    }
-    Ok(entries)
 }
 
 #[cfg(test)]
