@@ -1,6 +1,12 @@
-//! `ringkv import`: copies the databases of a running Redis server into a running node, through the Redis port of both.
+//! `ringkv import`: copies the data of Redis into a running node, through its Redis port. There are three sources:
 //!
-//! It reads with ordinary commands. Keys of about a megabyte and less are read whole, many in one transaction, so that value and deadline
+//! | source | reads | writes |
+//! | --- | --- | --- |
+//! | files (`files`) | `input`, `snapshot` | `load`, and `replay` for an AOF |
+//! | a server that is followed (`follow`) | the same, from its replication stream | the same |
+//! | a server that is copied once (this file) | `plan`, `large`, `streams` | `group`, `temporary` |
+//!
+//! A copy reads with ordinary commands. Keys up to about a megabyte are read whole, many in one transaction, so that value and deadline
 //! belong together, and each is written in one step (`plan`). Larger collections, and streams, are read page by page (`large`, `streams`)
 //! into a temporary key of the node, as the pieces that a restore uses, too. That key takes the real name when it is complete. So neither
 //! server is busy for long with one key, memory holds a few megabytes, and clients of the node never see a part of a value.
@@ -8,36 +14,49 @@
 //! A key that the node already has is compared first, and written only if it differs.
 
 mod address;
+mod deadlines;
 mod facts;
+mod files;
+mod follow;
 mod group;
+mod input;
+mod lag;
 mod large;
 mod link;
+mod load;
 mod plan;
+mod replay;
+mod rewrite;
 mod rights;
+mod snapshot;
 mod streams;
 mod tally;
+mod target;
+mod temporary;
 
 use crate::local::Screen;
 use address::Source;
 use facts::Database;
+use files::Files;
 use link::{Link, Server, find};
 use plan::{Kind, PIECE_BYTES, PIECE_ELEMENTS};
 use rights::{FORBIDDEN, Rights, forbids, forbids_command};
 use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::time::Mono;
 use ringkv_client::secure::TlsFiles;
-use ringkv_command::migrate::piece::Progress;
 use ringkv_config::{ImportRun, exit};
 use ringkv_io::dial::IsOver;
 use ringkv_io::host;
 use ringkv_wire::reply::{Batch, Reply};
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 use tally::Tally;
+use target::Target;
+use temporary::Temporary;
 
-/// How temporary keys begin.
-const TEMPORARY: &str = "ringkv-import:";
 /// Keys of one page of a scan.
 const SCAN_KEYS: &[u8] = b"1000";
 /// Keys that are read together.
@@ -50,6 +69,8 @@ const ATTEMPTS: usize = 3;
 const CHANGES: &str = "it changed each time it was read; import again when its writers rest";
 /// Bytes of a text of others that are shown.
 const SHOWN_BYTES: usize = 200;
+/// Signals within this time count as one. `timeout` and some shells send two.
+const SAME_SIGNAL: Duration = Duration::from_millis(500);
 
 /// Passwords that came in files; empty: there is none.
 pub struct Passwords {
@@ -60,21 +81,7 @@ pub struct Passwords {
 /// Copies, and says how it went; the exit code.
 pub fn run(run: &ImportRun, passwords: Passwords, screen: Screen, is_terminal: bool) -> i32 {
     let given = |password: Vec<u8>| Some(password).filter(|password| !password.is_empty());
-    let source = address::parse(&run.source).and_then(|mut source| {
-        source.server.password = given(passwords.source).or(source.server.password);
-        let files = TlsFiles { ca: run.source_tls_ca.clone(), own: run.source_tls_cert.clone().zip(run.source_tls_key.clone()) };
-        if source.server.tls.is_none() && files != TlsFiles::default() {
-            return Err("a source with TLS begins with rediss://".to_owned());
-        }
-        source.server.tls = source.server.tls.and(Some(files));
-        match source.server {
-            Server { user: Some(_), password: None, .. } => {
-                Err("a user name needs a password, as in redis://USER:PASSWORD@HOST, or in --source-secret-file".to_owned())
-            }
-            _ => Ok(source),
-        }
-    });
-    let source = match source {
+    let source = match server_of(run, given(passwords.source)) {
         Ok(source) => source,
         Err(why) => {
             (screen.warn)(&why);
@@ -85,17 +92,52 @@ pub fn run(run: &ImportRun, passwords: Passwords, screen: Screen, is_terminal: b
     let tls = run.access.tls.then(|| TlsFiles { ca: run.access.tls_ca.clone(), own: None });
     let node = Server { host, port: run.port, tls, user: run.access.user.clone().map(String::into_bytes), password: given(passwords.node) };
     let mut tally = Tally::new(screen, is_terminal);
-    let outcome = copy(&source, &node, run.delete, &mut tally);
+    let outcome = Signals::catch().and_then(|signals| match &source {
+        None => Files::find(&run.source)?.import(&mut Target::connect(&node, None, &signals, &mut tally)?, run.delete),
+        Some(source) if run.follow => {
+            let options = follow::Options { deletes: run.delete, until_idle: run.until_idle };
+            follow::follow(source, &mut Target::connect(&node, source.database, &signals, &mut tally)?, options)
+        }
+        Some(source) => copy(source, &node, run.delete, &signals, &mut tally),
+    });
     tally.finish(outcome.is_ok());
     match outcome {
         Ok(()) if tally.skipped == 0 => exit::CLEAN,
         Ok(()) => exit::FAILED,
         Err(why) => {
-            let rest = if tally.done() > 0 { "; what was copied stays, and the same command goes on from there" } else { "" };
+            let rest = match source {
+                _ if tally.done() + tally.commands == 0 || run.follow => "",
+                Some(_) => "; what was copied stays, and the same command goes on from there",
+                None => "; what was copied stays",
+            };
             (screen.warn)(&format!("{why}{rest}"));
             exit::FAILED
         }
     }
+}
+
+/// The server that the arguments name. None: they name a file.
+fn server_of(run: &ImportRun, password: Option<Vec<u8>>) -> Result<Option<Source>, String> {
+    let files = TlsFiles { ca: run.source_tls_ca.clone(), own: run.source_tls_cert.clone().zip(run.source_tls_key.clone()) };
+    let is_missing = run.source != "-" && Path::new(&run.source).try_exists().is_ok_and(|exists| !exists);
+    // A text with `@` may have a password, which no message shows.
+    if !(run.source.contains("://") || is_missing && run.source.contains('@')) {
+        const URL: &str = "a server is named by a URL, as in redis://10.0.0.1:6379";
+        if run.follow || password.is_some() || files != TlsFiles::default() {
+            return Err(format!("--follow and the flags that begin with --source are for a server; {URL}"));
+        }
+        return if is_missing { Err(format!("there is no file {}; {URL}", run.source.escape_debug())) } else { Ok(None) };
+    }
+    let mut source = address::parse(&run.source)?;
+    source.server.password = password.or(source.server.password);
+    if source.server.tls.is_none() && files != TlsFiles::default() {
+        return Err("a source with TLS begins with rediss://".to_owned());
+    }
+    source.server.tls = source.server.tls.and(Some(files));
+    if source.server.user.is_some() && source.server.password.is_none() {
+        return Err("a user name needs a password, as in redis://USER:PASSWORD@HOST, or in --source-secret-file".to_owned());
+    }
+    Ok(Some(source))
 }
 
 /// Bytes of a user, escaped and not too many.
@@ -106,24 +148,51 @@ fn show(bytes: &[u8]) -> String {
     }
 }
 
-/// Becomes true with SIGINT or SIGTERM, and stays so.
-fn until_signal() -> IsOver {
-    let is_over = Cell::new(false);
-    Rc::new(move || {
-        is_over.set(is_over.get() || host::wait_for_signal(Some(Duration::ZERO)).is_some());
-        is_over.get()
-    })
+/// How often SIGINT or SIGTERM has come, and when last. The first asks for an orderly end, and the second for one at once.
+#[derive(Clone)]
+struct Signals(Rc<Cell<(u32, Mono)>>);
+
+impl Signals {
+    /// Call it before any thread starts.
+    fn catch() -> Result<Signals, String> {
+        host::block_signals().map_err(|error| format!("signals: {error}"))?;
+        Ok(Signals(Rc::new(Cell::new((0, host::mono())))))
+    }
+
+    fn count(&self) -> u32 {
+        let (count, last) = self.0.get();
+        if host::wait_for_signal(Some(Duration::ZERO)).is_some() && (count == 0 || host::mono().since(last) > SAME_SIGNAL) {
+            self.0.set((count + 1, host::mono()));
+        }
+        self.0.get().0
+    }
+
+    /// Ends the waiting of a connection after so many signals.
+    fn after(&self, count: u32) -> IsOver {
+        let signals = self.clone();
+        Rc::new(move || signals.count() >= count)
+    }
 }
 
-fn copy(source: &Source, node: &Server, deletes: bool, tally: &mut Tally) -> Result<(), String> {
-    host::block_signals().map_err(|error| format!("signals: {error}"))?;
-    let is_over = until_signal();
+/// Makes sure that the server is a node that takes keys in. `key` is any name that an import may use.
+fn check_node(node: &mut Link, key: &[u8]) -> Result<(), String> {
+    let address = node.address().to_owned();
+    let is_known = match node.one(&[b"EXISTS", key])? {
+        Reply::Error(why) if find(&why, b"one of a cluster") => {
+            return Err(format!("{address} is a node of a cluster that serves no Redis programs; upgrade its nodes"));
+        }
+        Reply::Error(why) => return Err(node.refused(&why)),
+        _ => matches!(node.one(&[b"INFO", b"server"])?, Reply::Bulk(text) if find(&text, b"ringkv_version:")),
+    };
+    if is_known { Ok(()) } else { Err(format!("{address} is not a ringkv node; --host and --port name the Redis port of one")) }
+}
+
+fn copy(source: &Source, node: &Server, deletes: bool, signals: &Signals, tally: &mut Tally) -> Result<(), String> {
+    let is_over = signals.after(1);
     let mut import = Import {
         source: Link::connect(&source.server, is_over.clone())?,
         node: Link::connect(node, is_over.clone()).map_err(|why| format!("the node: {why}"))?,
-        temporary: format!("{TEMPORARY}{:016x}", host::random_u64()).into_bytes(),
-        is_temporary_there: false,
-        progress: Progress::default(),
+        temporary: Temporary::new(),
         tells_deadlines: true,
         knows_field_times: false,
         has_field_times: false,
@@ -134,16 +203,16 @@ fn copy(source: &Source, node: &Server, deletes: bool, tally: &mut Tally) -> Res
         tally,
     };
     let outcome = import.all(source, node, deletes);
-    if import.is_temporary_there {
+    if import.temporary.is_there {
         // In vain if the node is gone: then the key expires.
-        let _ = remove(node, import.database, &import.temporary);
+        let _ = remove(node, import.database, &import.temporary.name, signals);
     }
     outcome
 }
 
 /// Removes a temporary key over a connection of its own: the other one may have ended in the middle of an answer.
-fn remove(node: &Server, database: u8, key: &[u8]) -> Result<(), String> {
-    let mut link = Link::connect(node, until_signal())?;
+fn remove(node: &Server, database: u8, key: &[u8], signals: &Signals) -> Result<(), String> {
+    let mut link = Link::connect(node, signals.after(signals.count() + 1))?;
     link.must(&[b"SELECT", database.to_string().as_bytes()])?;
     link.must(&[b"UNLINK", key]).map(drop)
 }
@@ -175,11 +244,7 @@ enum Fate {
 struct Import<'a> {
     source: Link,
     node: Link,
-    /// The name under which a large collection grows.
-    temporary: Vec<u8>,
-    is_temporary_there: bool,
-    /// What was sent to the temporary key.
-    progress: Progress,
+    temporary: Temporary,
     /// The source knows PEXPIRETIME.
     tells_deadlines: bool,
     /// The source knows HPEXPIRETIME.
@@ -270,32 +335,23 @@ impl Import<'_> {
     /// Makes sure that the node is one that takes keys in, and not the source itself.
     fn check_ends(&mut self, source: &Source, node: &Server) -> Result<(), String> {
         let address = node.address();
-        let is_known = match self.node.one(&[b"EXISTS", &self.temporary])? {
-            Reply::Error(why) if find(&why, b"one of a cluster") => {
-                return Err(format!("{address} is a node of a cluster that serves no Redis programs; upgrade its nodes"));
-            }
-            Reply::Error(why) => return Err(self.node.refused(&why)),
-            _ => matches!(self.node.one(&[b"INFO", b"server"])?, Reply::Bulk(text) if find(&text, b"ringkv_version:")),
-        };
-        if !is_known {
-            return Err(format!("{address} is not a ringkv node; --host and --port name the Redis port of one"));
-        }
-        self.rights = Rights::look(&mut self.source, &self.temporary)?;
+        check_node(&mut self.node, &self.temporary.name)?;
+        self.rights = Rights::look(&mut self.source, &self.temporary.name)?;
         self.select(self.database)?;
         // A key that appears at both ends tells more than addresses.
-        self.is_temporary_there = true;
-        self.node.must(&[b"SET", &self.temporary, b"", b"PX", b"60000"])?;
-        let is_same = self.source.one(&[b"EXISTS", &self.temporary])? == Reply::Int(1);
-        self.node.must(&[b"DEL", &self.temporary])?;
-        self.is_temporary_there = false;
+        self.temporary.is_there = true;
+        self.node.must(&[b"SET", &self.temporary.name, b"", b"PX", b"60000"])?;
+        let is_same = self.source.one(&[b"EXISTS", &self.temporary.name])? == Reply::Int(1);
+        self.node.must(&[b"DEL", &self.temporary.name])?;
+        self.temporary.is_there = false;
         if is_same {
             return Err(format!("{} and {address} are the same server", source.server.address()));
         }
-        let asked = self.source.one(&[b"PEXPIRETIME", &self.temporary])?;
+        let asked = self.source.one(&[b"PEXPIRETIME", &self.temporary.name])?;
         self.tells_deadlines = !matches!(asked, Reply::Error(why) if find(&why, b"unknown command"));
-        let asked = self.source.one(&[b"HPEXPIRETIME", &self.temporary, b"FIELDS", b"1", b"field"])?;
+        let asked = self.source.one(&[b"HPEXPIRETIME", &self.temporary.name, b"FIELDS", b"1", b"field"])?;
         self.knows_field_times = !matches!(&asked, Reply::Error(why) if find(why, b"unknown command"));
-        if self.knows_field_times && (forbids_command(&asked) || forbids_command(&self.source.one(&[b"DUMP", &self.temporary])?)) {
+        if self.knows_field_times && (forbids_command(&asked) || forbids_command(&self.source.one(&[b"DUMP", &self.temporary.name])?)) {
             self.knows_field_times = false;
             self.tally.say("the source's user may not run HPEXPIRETIME and DUMP; fields of hashes that expire are copied as lasting ones");
         }
@@ -447,7 +503,7 @@ impl Import<'_> {
             let answers = self.source.ask(&questions)?;
             self.source.check(&answers)?;
             // Another import may be at work.
-            let is_temporary = |key: &Vec<u8>| key.starts_with(TEMPORARY.as_bytes());
+            let is_temporary = |key: &Vec<u8>| key.starts_with(temporary::PREFIX.as_bytes());
             let vanished = keys.iter().zip(answers).filter(|(key, answer)| *answer == Reply::Int(0) && !is_temporary(key));
             vanished.for_each(|(key, _)| gone.add(&[b"UNLINK", key]));
             let answers = self.node.ask(&gone)?;

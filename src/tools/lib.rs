@@ -6,7 +6,7 @@
 //! | --- | --- | --- |
 //! | [`shell`] | `run`, for `put`, `get`, `cluster` and the like | a node, through the client |
 //! | [`backup`] | `save_with`, `restore` | a node, through the client |
-//! | [`import`] | `run` | a Redis server and a node, over RESP |
+//! | [`import`] | `run` | a Redis server or its files, and a node, over RESP |
 //! | [`local`] | `run` | the node processes that it starts |
 //! | [`verify`] | `run`, `salvage`, `inspect` | a data folder, through the engine |
 //! | [`probe`] | `run` | the kernel |

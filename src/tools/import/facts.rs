@@ -24,7 +24,12 @@ pub(crate) fn databases(info: &str) -> Vec<Database> {
 
 /// Whether the server is one of a Redis Cluster.
 pub(crate) fn is_of_cluster(info: &str) -> bool {
-    info.lines().any(|line| line.trim_end() == "cluster_enabled:1")
+    field(info, "cluster_enabled") == Some("1")
+}
+
+/// The value in a line such as `master_repl_offset:42`.
+pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.trim_end().strip_prefix(name)?.strip_prefix(':'))
 }
 
 /// The cursor of the next page, and the keys of this one.

@@ -174,30 +174,12 @@ impl Import<'_> {
         for Found { item, times, deadline_ms, .. } in found {
             let (mine, others) = rest.split_at(plan::replies_of_write(item.kind, &times, deadline_ms).min(rest.len()));
             rest = others;
-            match self.refusal(mine)? {
+            match self.node.refusal(mine)? {
                 Some(why) => self.tally.skip(&item.key, &why),
                 None => self.tally.copied(item.kind),
             }
         }
         Ok(())
-    }
-
-    /// Why the node did not take a key, if it did not.
-    ///
-    /// # Errors
-    /// It takes none.
-    pub(super) fn refusal(&self, replies: &[Reply]) -> Result<Option<String>, String> {
-        for reply in replies {
-            let inner = match reply {
-                Reply::Array(inner) => inner,
-                _ => std::slice::from_ref(reply),
-            };
-            self.node.check(inner)?;
-            if let Some(Reply::Error(why)) = inner.iter().find(|reply| matches!(reply, Reply::Error(_))) {
-                return Ok(Some(format!("the node refuses it: {}", super::show(why))));
-            }
-        }
-        Ok(None)
     }
 
     /// Asks for deadline and length of a key.

@@ -1,16 +1,13 @@
 //! Large collections: read page by page, written under a temporary name, renamed when they are complete. The source tells by WATCH whether
-//! a key changed meanwhile; then it is read again. The temporary key expires by itself, in case nobody comes to remove it.
+//! a key changed meanwhile; then it is read again.
 
 use super::group::wall_ms;
-use super::plan::{self, Kind, PIECE_BYTES, PIECE_ELEMENTS};
+use super::plan::{self, Kind, PIECE_BYTES};
 use super::rights::{FORBIDDEN, forbids};
 use super::{ATTEMPTS, CHANGES, Fate, Import, Item};
 use ringkv_base::limits::ELEMENT_BYTES_MAX;
-use ringkv_command::migrate::piece::{Cut, Progress};
 use ringkv_wire::reply::{Batch, Reply};
 
-/// How long a temporary key lives after it was last written to.
-const TEMPORARY_MS: u64 = 600_000;
 /// Elements of the first page. With the longest ones it still fits into a transaction of a node.
 const PAGE_FIRST: usize = 4;
 const PAGE_MAX: usize = 2048;
@@ -97,7 +94,6 @@ impl<'a> Import<'a> {
         if item.is_there && self.is_same(item)? {
             return Ok(Fate::Same);
         }
-        self.progress = Progress::default();
         if item.kind == Kind::Stream {
             return self.copy_stream(item);
         }
@@ -172,44 +168,16 @@ impl<'a> Import<'a> {
     }
 
     /// Adds a piece to the temporary key, and lets it live on. Gives the reason if the node refuses.
-    pub(super) fn grow(&mut self, mut piece: &[u8]) -> Result<Option<String>, String> {
-        let mut batch = Batch::default();
-        while !piece.is_empty() {
-            let cut = Cut::of(piece, PIECE_ELEMENTS).expect("the piece was encoded here");
-            batch.add(&self.progress.command(&self.temporary, TEMPORARY_MS, &cut).iter().map(Vec::as_slice).collect::<Vec<_>>());
-            self.progress.add(&cut);
-            self.is_temporary_there = true;
-            piece = &piece[cut.bytes.len()..];
-        }
-        let replies = self.node.ask(&batch)?;
-        self.refusal(&replies)
+    pub(super) fn grow(&mut self, piece: &[u8]) -> Result<Option<String>, String> {
+        self.temporary.grow(&mut self.node, piece)
     }
 
     fn remove_temporary(&mut self) -> Result<(), String> {
-        if self.is_temporary_there {
-            self.node.must(&[b"UNLINK", &self.temporary])?;
-            self.is_temporary_there = false;
-        }
-        Ok(())
+        self.temporary.remove(&mut self.node)
     }
 
-    /// Gives the complete copy its name and deadline, in one step.
     fn publish(&mut self, item: &Item, deadline_ms: u64) -> Result<Fate, String> {
-        let mut batch = Batch::default();
-        batch.add(&[b"MULTI"]);
-        batch.add(&[b"RENAME", &self.temporary, &item.key]);
-        match deadline_ms {
-            0 => batch.add(&[b"PERSIST", &item.key]),
-            _ => batch.add(&[b"PEXPIREAT", &item.key, deadline_ms.to_string().as_bytes()]),
-        }
-        batch.add(&[b"EXEC"]);
-        let replies = self.node.ask(&batch)?;
-        if let Some(why) = self.refusal(&replies)? {
-            self.remove_temporary()?;
-            return Ok(Fate::Skipped(why));
-        }
-        self.is_temporary_there = false;
-        Ok(Fate::Copied)
+        Ok(self.temporary.publish(&mut self.node, &item.key, deadline_ms)?.map_or(Fate::Copied, Fate::Skipped))
     }
 
     /// Whether the node has the same under that name. Looks at deadlines and lengths first.

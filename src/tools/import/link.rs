@@ -7,11 +7,11 @@ use ringkv_io::dial::{Dialled, IsOver, dial};
 use ringkv_io::host;
 use ringkv_tls::pipe::{Pipe, Secured};
 use ringkv_wire::reply::{self, Batch, Reply};
-use std::io::{BufReader, ErrorKind};
+use std::io::{BufReader, ErrorKind, Read};
 use std::time::Duration;
 
 /// A server that says nothing for so long counts as gone.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// So much fits into the kernel's buffers and is sent before anything is read.
 const AT_ONCE_BYTES: usize = 16 * 1024;
 
@@ -76,11 +76,33 @@ impl Link {
     /// # Errors
     /// The connection is lost.
     pub(crate) fn ask(&mut self, batch: &Batch) -> Result<Vec<Reply>, String> {
-        self.exchange(batch).map_err(|error| match error.kind() {
+        self.exchange(batch).map_err(|error| self.lost(&error))
+    }
+
+    /// Sends a batch and does not wait for its answers. The server must keep them until `receive` is called, as a node does.
+    pub(crate) fn send(&mut self, batch: &Batch) -> Result<(), String> {
+        self.reader.get_mut().send(&batch.bytes).map_err(|error| self.lost(&error))
+    }
+
+    pub(crate) fn receive(&mut self, count: usize) -> Result<Vec<Reply>, String> {
+        let replies: std::io::Result<Vec<Reply>> = (0..count).map(|_| reply::read(&mut self.reader, self.bytes_max)).collect();
+        replies.map_err(|error| self.lost(&error))
+    }
+
+    pub(crate) fn close(&self) {
+        self.reader.get_ref().close();
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
+    fn lost(&self, error: &std::io::Error) -> String {
+        match error.kind() {
             ErrorKind::ConnectionAborted => "interrupted".to_owned(),
             ErrorKind::UnexpectedEof => format!("{} closed the connection", self.address),
             _ => format!("the connection to {} is lost: {error}", self.address),
-        })
+        }
     }
 
     fn exchange(&mut self, batch: &Batch) -> std::io::Result<Vec<Reply>> {
@@ -128,10 +150,35 @@ impl Link {
         });
         fatal.map_or(Ok(()), |why| Err(self.refused(why)))
     }
+
+    /// Why a node did not take a key, if it did not.
+    ///
+    /// # Errors
+    /// It takes none.
+    pub(crate) fn refusal(&self, replies: &[Reply]) -> Result<Option<String>, String> {
+        for reply in replies {
+            let inner = match reply {
+                Reply::Array(inner) => inner,
+                _ => std::slice::from_ref(reply),
+            };
+            self.check(inner)?;
+            if let Some(Reply::Error(why)) = inner.iter().find(|reply| matches!(reply, Reply::Error(_))) {
+                return Ok(Some(format!("the node refuses it: {}", show(why))));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The bytes as they come, for a replication stream.
+impl Read for Link {
+    fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
+        self.reader.read(into)
+    }
 }
 
 fn is_about_key(why: &[u8]) -> bool {
-    [&b"ERR"[..], b"WRONGTYPE", b"EXECABORT", b"NOGROUP", b"BUSYGROUP"].iter().any(|word| why.starts_with(word))
+    [&b"ERR"[..], b"WRONGTYPE", b"EXECABORT", b"NOGROUP", b"BUSYGROUP", b"NOSCRIPT", b"INVALIDOBJ"].iter().any(|word| why.starts_with(word))
 }
 
 pub(crate) fn find(text: &[u8], part: &[u8]) -> bool {

@@ -32,12 +32,97 @@ pub(crate) struct Tally {
     pub gone: u64,
     pub deleted: u64,
     pub skipped: u64,
+    /// Keys of a file whose deadline had passed.
+    pub expired: u64,
+    pub libraries: u64,
+    /// Commands that were replayed.
+    pub commands: u64,
+    /// Set if files are read: progress is counted in their bytes.
+    files: Option<FileBytes>,
+    /// How long the copy took, once the source is followed.
+    copy_took: Option<Duration>,
+    /// The last trouble that was told, until it is over.
+    trouble: String,
+    has_warned_of_deadlines: bool,
+}
+
+#[derive(Clone, Copy)]
+struct FileBytes {
+    /// 0: unknown.
+    all: u64,
+    /// Of the files before this one.
+    before: u64,
+    read: u64,
 }
 
 impl Tally {
     pub(crate) fn new(screen: Screen, is_terminal: bool) -> Tally {
-        let (began, copied) = (host::mono(), [0; Kind::ALL.len()]);
-        Tally { screen, is_terminal, began, shown: began, all: 0, database: 0, copied, same: 0, gone: 0, deleted: 0, skipped: 0 }
+        let began = host::mono();
+        Tally {
+            screen,
+            is_terminal,
+            began,
+            shown: began,
+            all: 0,
+            database: 0,
+            copied: [0; Kind::ALL.len()],
+            same: 0,
+            gone: 0,
+            deleted: 0,
+            skipped: 0,
+            expired: 0,
+            libraries: 0,
+            commands: 0,
+            files: None,
+            copy_took: None,
+            trouble: String::new(),
+            has_warned_of_deadlines: false,
+        }
+    }
+
+    /// A new copy takes the place of all that was counted.
+    pub(crate) fn begin_again(&mut self, keys: u64) {
+        *self = Tally { all: keys, ..Tally::new(self.screen, self.is_terminal) };
+    }
+
+    pub(crate) fn begin_bytes(&mut self, all: u64) {
+        self.files = Some(FileBytes { all, before: 0, read: 0 });
+    }
+
+    pub(crate) fn bytes_read(&mut self, offset: u64) {
+        if let Some(files) = &mut self.files {
+            files.read = files.before + offset;
+        }
+    }
+
+    pub(crate) fn end_file(&mut self, len: u64) {
+        if let Some(files) = &mut self.files {
+            files.before += len;
+        }
+    }
+
+    /// The snapshot is loaded, and following begins.
+    pub(crate) fn end_copy(&mut self) {
+        let took = *self.copy_took.insert(host::mono().since(self.began));
+        self.say(&format!("loaded the snapshot of {} keys in {:.1} s; following", self.done(), took.as_secs_f64()));
+    }
+
+    /// Tells a trouble once, however often it comes in a row.
+    pub(crate) fn trouble(&mut self, line: &str) {
+        if self.trouble != line {
+            self.say(line);
+            line.clone_into(&mut self.trouble);
+        }
+    }
+
+    pub(crate) fn recovered(&mut self) {
+        self.trouble.clear();
+    }
+
+    pub(crate) fn warn_of_deadlines(&mut self) {
+        if !std::mem::replace(&mut self.has_warned_of_deadlines, true) {
+            self.say("too many keys have a deadline to watch them all; one that expires here before its extension arrives is lost");
+        }
     }
 
     pub(crate) fn begin(&mut self, keys: u64) {
@@ -53,9 +138,14 @@ impl Tally {
     }
 
     pub(crate) fn skip(&mut self, key: &[u8], why: &str) {
+        self.leave_out(&format!("{} of database {}", show(key), self.database), why);
+    }
+
+    /// Names a key, a command or other data that the node does not get.
+    pub(crate) fn leave_out(&mut self, what: &str, why: &str) {
         self.skipped += 1;
         match self.skipped {
-            ..=NAMED_MAX => self.say(&format!("skipped {} of database {}: {why}", show(key), self.database)),
+            ..=NAMED_MAX => self.say(&format!("skipped {what}: {why}")),
             skipped if skipped == NAMED_MAX + 1 => self.say("more keys are skipped, which are only counted"),
             _ => {}
         }
@@ -69,15 +159,32 @@ impl Tally {
 
     /// Keys that were dealt with.
     pub(crate) fn done(&self) -> u64 {
-        self.copied.iter().sum::<u64>() + self.same + self.gone + self.skipped
+        self.copied.iter().sum::<u64>() + self.same + self.gone + self.skipped + self.expired
+    }
+
+    fn is_time_to_show(&mut self) -> bool {
+        let now = host::mono();
+        let is_time = now.since(self.shown) >= if self.is_terminal { SHOW_EVERY } else { LINE_EVERY };
+        if is_time {
+            self.shown = now;
+        }
+        is_time
     }
 
     /// Shows progress, if it is time to.
     pub(crate) fn show(&mut self) {
-        let now = host::mono();
-        if now.since(self.shown) >= if self.is_terminal { SHOW_EVERY } else { LINE_EVERY } {
-            self.shown = now;
-            (self.screen.show)(&line(self.done(), self.all, now.since(self.began), self.database));
+        if self.is_time_to_show() {
+            let took = self.shown.since(self.began);
+            (self.screen.show)(&match self.files {
+                Some(files) => line_of_files(files, self.done(), self.commands, took),
+                None => line(self.done(), self.all, took, self.database),
+            });
+        }
+    }
+
+    pub(crate) fn show_following(&mut self, lag: impl FnOnce() -> String) {
+        if self.is_time_to_show() {
+            (self.screen.show)(&format!("following: {}; {} commands applied", lag(), self.commands));
         }
     }
 
@@ -86,8 +193,8 @@ impl Tally {
         if self.is_terminal {
             (self.screen.show)("");
         }
-        if is_well || self.done() > 0 {
-            self.say(&self.summary(host::mono().since(self.began)));
+        if is_well || self.done() + self.commands > 0 {
+            self.say(&self.summary(self.copy_took.unwrap_or_else(|| host::mono().since(self.began))));
         }
     }
 
@@ -98,7 +205,15 @@ impl Tally {
         if !kinds.is_empty() {
             text += &format!(": {}", kinds.join(", "));
         }
-        for (count, what) in [(self.same, "were up to date"), (self.deleted, "deleted"), (self.skipped, "skipped")] {
+        let counts = [
+            (self.libraries, "libraries of functions"),
+            (self.commands, "commands applied"),
+            (self.expired, "had expired"),
+            (self.same, "were up to date"),
+            (self.deleted, "deleted"),
+            (self.skipped, "skipped"),
+        ];
+        for (count, what) in counts {
             if count > 0 {
                 text += &format!("; {count} {what}");
             }
@@ -112,6 +227,16 @@ fn line(done: u64, all: u64, took: Duration, database: u8) -> String {
     let all = all.max(done);
     let rate = done as f64 / took.as_secs_f64().max(0.001);
     format!("{} {done} of {all} keys, {rate:.0} a second, database {database}", bar(done as usize, all as usize))
+}
+
+fn line_of_files(FileBytes { all, read, .. }: FileBytes, keys: u64, commands: u64, took: Duration) -> String {
+    let rate = (read >> 20) as f64 / took.as_secs_f64().max(0.001);
+    let commands = if commands > 0 { format!(", {commands} commands") } else { String::new() };
+    let part = match all {
+        0 => (read >> 20).to_string(),
+        _ => format!("{} {} of {}", bar(read as usize, all.max(read) as usize), read >> 20, all.max(read) >> 20),
+    };
+    format!("{part} MiB, {rate:.0} a second; {keys} keys{commands}")
 }
 
 #[cfg(test)]

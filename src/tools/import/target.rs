@@ -1,0 +1,336 @@
+//! The node that takes in a file or a replication stream: its connection, and the deadlines that are held there.
+//!
+//! While a server is followed, each batch of commands is applied exactly once: see `marks`.
+
+mod marks;
+
+use super::deadlines::{Deadlines, Place, SHIFT_MS, released};
+use super::link::{Link, Server};
+use super::tally::Tally;
+use super::temporary::Temporary;
+use super::{SCAN_KEYS, Signals, check_node, facts, show};
+use marks::Marks;
+use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_io::host;
+use ringkv_wire::reply::{Batch, Reply};
+use ringkv_wire::resp::{Args, RequestReader};
+use std::ops::Range;
+use std::time::Duration;
+
+/// Deadlines are looked after so often, and so many together.
+const TEND_EVERY: Duration = Duration::from_millis(250);
+const TENDED_MAX: usize = 2048;
+/// The log counts as far behind from this lag on.
+const BEHIND_MS: u64 = 2_000;
+
+/// Why an import cannot go on as it was.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// The connection to the source has broken.
+    Source(String),
+    /// It is not known what the node has. Only a new copy helps.
+    Node(String),
+    Fatal(String),
+}
+
+impl Stop {
+    /// From an error of the node's connection. Some of them do not pass by themselves.
+    pub(super) fn node(why: String) -> Stop {
+        let is_lasting = ["NOPERM", "NOAUTH", "OOM ", "password", "interrupted"].iter().any(|word| why.contains(word));
+        if is_lasting { Stop::Fatal(why) } else { Stop::Node(why) }
+    }
+
+    pub(super) fn why(self) -> String {
+        let (Stop::Source(why) | Stop::Node(why) | Stop::Fatal(why)) = self;
+        why
+    }
+}
+
+/// One command for the node.
+pub(super) struct Change {
+    request: Batch,
+    /// Where it stands in the file or stream.
+    pub offset: Option<u64>,
+}
+
+impl Change {
+    pub(super) fn of(words: &[&[u8]]) -> Change {
+        let mut request = Batch { bytes: Vec::with_capacity(words.iter().map(|word| word.len() + 12).sum::<usize>() + 8), count: 0 };
+        request.add(words);
+        Change { request, offset: None }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.request.bytes.len()
+    }
+}
+
+/// A command's name and its first argument, which mostly is its key.
+pub(super) fn describe(words: Args<'_>, offset: Option<u64>) -> String {
+    let head: Vec<String> = words.first(2).iter().map(show).collect();
+    format!("{}{}", head.join(" "), offset.map_or(String::new(), |offset| format!(" at offset {offset}")))
+}
+
+pub(super) struct Target<'a> {
+    pub link: Link,
+    server: &'a Server,
+    pub tally: &'a mut Tally,
+    pub signals: Signals,
+    /// The databases that are copied.
+    pub databases: Range<u8>,
+    selected: Option<u8>,
+    pub temporary: Temporary,
+    /// The database in which the temporary key grows.
+    pub growing_in: u8,
+    /// None: no commands follow the snapshot, so no deadline is held.
+    pub deadlines: Option<Deadlines>,
+    tended: Mono,
+    marks: Marks,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn connect(server: &'a Server, only: Option<u8>, signals: &Signals, tally: &'a mut Tally) -> Result<Target<'a>, String> {
+        let mut link = Link::connect(server, signals.after(2)).map_err(|why| format!("the node: {why}"))?;
+        let temporary = Temporary::new();
+        check_node(&mut link, &temporary.name)?;
+        link.bytes_max = KEY_BYTES_MAX;
+        Ok(Target {
+            link,
+            server,
+            tally,
+            signals: signals.clone(),
+            databases: only.map_or(0..DATABASES, |number| number..number + 1),
+            selected: None,
+            temporary,
+            growing_in: 0,
+            deadlines: None,
+            tended: host::mono(),
+            marks: Marks::new(),
+        })
+    }
+
+    pub(super) fn reconnect(&mut self) -> Result<(), String> {
+        self.link.close();
+        self.link = Link::connect(self.server, self.signals.after(2))?;
+        self.link.bytes_max = KEY_BYTES_MAX;
+        self.selected = None;
+        self.marks.watched = None;
+        Ok(())
+    }
+
+    /// The node's number for a database of the source. None: it is not copied.
+    pub(super) fn database(&self, number: u64) -> Option<u8> {
+        u8::try_from(number).ok().filter(|number| self.databases.contains(number))
+    }
+
+    /// Whether the user has asked for all databases.
+    pub(super) fn takes_all(&self) -> bool {
+        self.databases.len() > 1
+    }
+
+    /// Returns true if the caller must send SELECT before its next command.
+    pub(super) fn switches_to(&mut self, database: u8) -> bool {
+        self.selected.replace(database) != Some(database)
+    }
+
+    pub(super) fn select(&mut self, database: u8) -> Result<(), String> {
+        if self.switches_to(database) {
+            self.marks.watched = None;
+            self.link.must(&[b"SELECT", database.to_string().as_bytes()])?;
+        }
+        Ok(())
+    }
+
+    /// Replayed commands give the right result only if the node has nothing else.
+    pub(super) fn check_empty(&mut self) -> Result<(), Stop> {
+        for database in self.databases.clone() {
+            if let Reply::Int(keys @ 1..) = self.select(database).and_then(|()| self.link.must(&[b"DBSIZE"])).map_err(Stop::node)? {
+                let why = "replaying commands needs empty databases, and --delete empties them first";
+                return Err(Stop::Fatal(format!("the node has {keys} keys in database {database}; {why}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes all keys of the copied databases.
+    pub(super) fn empty(&mut self) -> Result<(), Stop> {
+        self.marks.clear();
+        self.deadlines = self.deadlines.take().map(|_| Deadlines::new());
+        self.temporary = Temporary::new();
+        for database in self.databases.clone() {
+            self.select(database).and_then(|()| self.link.must(&[b"FLUSHDB"])).map_err(Stop::node)?;
+        }
+        Ok(())
+    }
+
+    /// Sends requests that may be repeated.
+    fn ask(&mut self, database: u8, batch: &Batch) -> Result<Vec<Reply>, Stop> {
+        loop {
+            let replies = self.select(database).and_then(|()| self.link.ask(batch));
+            match replies.and_then(|replies| self.link.check(&replies).map(|()| replies)) {
+                Ok(replies) => return Ok(replies),
+                Err(why) => _ = self.recover(why, None)?,
+            }
+        }
+    }
+
+    /// Runs commands of one database in their order. Those that the node refuses are named and counted.
+    pub(super) fn apply(&mut self, database: u8, changes: &[Change]) -> Result<(), Stop> {
+        if self.marks.is_on && !changes.is_empty() { self.apply_once(database, changes) } else { self.apply_plainly(database, changes) }
+    }
+
+    /// The same without a transaction. After an error it is not known which commands have run.
+    pub(super) fn apply_plainly(&mut self, database: u8, changes: &[Change]) -> Result<(), Stop> {
+        let mut batch = Batch::default();
+        add_all(&mut batch, changes);
+        let replies = self.select(database).and_then(|()| self.link.ask(&batch)).map_err(Stop::node)?;
+        self.name_refused(database, changes, &replies)
+    }
+
+    fn name_refused(&mut self, database: u8, changes: &[Change], replies: &[Reply]) -> Result<(), Stop> {
+        self.link.check(replies).map_err(Stop::node)?;
+        for (change, reply) in changes.iter().zip(replies) {
+            let Reply::Error(why) = reply else { continue };
+            let mut reader = RequestReader::new(2 * REDIS_REQUEST_BYTES_MAX);
+            reader.feed(&change.request.bytes);
+            let what = reader.next_request().ok().flatten().map_or("a command".to_owned(), |words| describe(words, change.offset));
+            self.tally.leave_out(&format!("{what} of database {database}"), &format!("the node refuses it: {}", show(why)));
+        }
+        Ok(())
+    }
+
+    /// The deadline that the node is to store for a key, or for one of its fields.
+    pub(super) fn stored_deadline(&mut self, database: u8, key: &[u8], field: Option<&[u8]>, at_ms: WallMs) -> WallMs {
+        match &mut self.deadlines {
+            Some(deadlines) if at_ms != 0 => {
+                deadlines.note(Place { field: field.map(Into::into), ..Place::of_key(database, key) }, at_ms, host::wall_ms())
+            }
+            _ => at_ms,
+        }
+    }
+
+    pub(super) fn should_tend(&self) -> bool {
+        self.deadlines.is_some() && host::mono().since(self.tended) >= TEND_EVERY
+    }
+
+    /// Holds deadlines that come near, and releases those that the log has passed. The node must have all that was noted so far.
+    ///
+    /// `passed_ms`: the node has all that the source had at this time; 0 if no such time is known.
+    pub(super) fn tend(&mut self, passed_ms: WallMs) -> Result<(), Stop> {
+        let now_ms = host::wall_ms();
+        let is_behind = passed_ms.saturating_add(BEHIND_MS) < now_ms;
+        while let Some(deadlines) = &mut self.deadlines {
+            if deadlines.unwatched_ms.is_some_and(|at_ms| is_behind && at_ms < now_ms) {
+                self.tally.warn_of_deadlines();
+            }
+            let due = deadlines.to_hold(now_ms).filter(|_| passed_ms != WallMs::MAX).chain(deadlines.to_release(passed_ms));
+            let due: Vec<(WallMs, Place)> = due.take(TENDED_MAX).cloned().collect();
+            if due.is_empty() {
+                break;
+            }
+            self.retime(due)?;
+        }
+        if !is_behind {
+            self.sweep()?;
+        }
+        self.tended = host::mono();
+        Ok(())
+    }
+
+    /// Holds those of these deadlines that are not held, and releases the others.
+    fn retime(&mut self, mut due: Vec<(WallMs, Place)>) -> Result<(), Stop> {
+        due.sort_by_key(|(_, place)| place.database);
+        for some in due.chunk_by(|(_, one), (_, other)| one.database == other.database) {
+            let (database, mut questions, mut changes, mut held) = (some[0].1.database, Batch::default(), Vec::new(), Vec::new());
+            for (_, Place { key, field, .. }) in some {
+                match field {
+                    Some(field) => questions.add(&[b"HPEXPIRETIME", key, b"FIELDS", b"1", field]),
+                    None => questions.add(&[b"PEXPIRETIME", key]),
+                }
+            }
+            for ((noted_ms, place), reply) in some.iter().zip(self.ask(database, &questions)?) {
+                let stored_ms = match if let Reply::Array(fields) = &reply { fields.first() } else { Some(&reply) } {
+                    Some(Reply::Int(stored_ms)) => u64::try_from(*stored_ms).unwrap_or(0),
+                    _ => 0,
+                };
+                let wanted_ms = match *noted_ms {
+                    SHIFT_MS.. => released(stored_ms, host::wall_ms()),
+                    at_ms => (at_ms == stored_ms).then_some(at_ms + SHIFT_MS),
+                };
+                let Some(wanted_ms) = wanted_ms else { continue };
+                let text = wanted_ms.to_string();
+                changes.push(match &place.field {
+                    Some(field) => Change::of(&[b"HPEXPIREAT", &place.key, text.as_bytes(), b"FIELDS", b"1", field]),
+                    None => Change::of(&[b"PEXPIREAT", &place.key, text.as_bytes()]),
+                });
+                held.extend((wanted_ms >= SHIFT_MS).then(|| (place.clone(), wanted_ms)));
+            }
+            self.apply(database, &changes)?;
+            if let Some(deadlines) = &mut self.deadlines {
+                some.iter().for_each(|(_, place)| deadlines.remove(place));
+                held.into_iter().for_each(|(place, stored_ms)| deadlines.insert(place, stored_ms));
+            }
+        }
+        Ok(())
+    }
+
+    /// Scans for a short while for held keys that the index does not have, and releases them.
+    fn sweep(&mut self) -> Result<(), Stop> {
+        let began = host::mono();
+        while let Some((database, cursor)) = self.deadlines.as_ref().and_then(|deadlines| deadlines.sweep.clone())
+            && host::mono().since(began) < TEND_EVERY / 2
+        {
+            let (mut question, mut next) = (Batch::default(), b"0".to_vec());
+            if self.databases.contains(&database) {
+                question.add(&[b"SCAN", &cursor, b"COUNT", SCAN_KEYS]);
+                let keys;
+                (next, keys) = facts::scanned(self.ask(database, &question)?.remove(0)).map_err(Stop::Fatal)?;
+                let keys = keys.iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(Place::of_key(database, key)) } else { None });
+                let unknown = keys.filter(|place| !self.deadlines.as_ref().is_some_and(|deadlines| deadlines.has(place)));
+                self.retime(unknown.map(|place| (SHIFT_MS, place)).collect())?;
+            }
+            if let Some(deadlines) = &mut self.deadlines {
+                let database = database + u8::from(next == b"0");
+                deadlines.sweep = (database < DATABASES).then_some((database, next));
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves nothing of the import's own on the node: no held deadline, no temporary key and no mark.
+    pub(super) fn finish<T>(&mut self, outcome: Result<T, String>) -> Result<T, String> {
+        let cleaned = self.clean(outcome.is_ok()).map_err(Stop::why);
+        let is_held = |deadlines: &Deadlines| deadlines.sweep.is_some() || deadlines.to_release(WallMs::MAX).next().is_some();
+        let rest = match self.deadlines.as_ref().is_some_and(is_held) {
+            true => "; some keys of the node expire far too late, so import again with --delete",
+            false => "",
+        };
+        outcome.and_then(|value| cleaned.map(|()| value)).map_err(|why| why + rest)
+    }
+
+    /// `is_in_order`: no request is on its way, and the node has all that was sent.
+    fn clean(&mut self, is_in_order: bool) -> Result<(), Stop> {
+        if !is_in_order {
+            self.marks.is_on = false;
+            self.reconnect().map_err(Stop::node)?;
+        }
+        if self.temporary.is_there {
+            self.select(self.growing_in).and_then(|()| self.temporary.remove(&mut self.link)).map_err(Stop::node)?;
+        }
+        loop {
+            self.tend(WallMs::MAX)?;
+            if self.deadlines.as_ref().is_none_or(|deadlines| deadlines.sweep.is_none()) {
+                return self.remove_marks();
+            }
+            if self.signals.count() > 1 {
+                return Err(Stop::Fatal("interrupted".to_owned()));
+            }
+        }
+    }
+}
+
+fn add_all(batch: &mut Batch, changes: &[Change]) {
+    changes.iter().for_each(|change| batch.bytes.extend_from_slice(&change.request.bytes));
+    batch.count += changes.len();
+}
