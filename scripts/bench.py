@@ -15,6 +15,7 @@ import sys
 import time
 
 import bench_growing
+import bench_import
 import bench_instructions
 import bench_larger
 import bench_redis
@@ -851,16 +852,35 @@ def conflicts() -> None:
     nodes.stop()
 
 
+# The sizes on the command line, for the row `import`.
+IMPORT_SIZES: list[str] = []
+
+
+def import_row() -> None:
+    """Files of Redis, and following it: see bench_import.py."""
+    def start(*flags: str) -> Peer:
+        port, version = free_port(), version_of("redis-server", "--version")
+        words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", ".", *flags]
+        return Peer("redis import", "redis", words, port, "Redis " + version)
+
+    bench_import.run(start, IMPORT_SIZES)
+
+
 ROWS = {row.__name__: row for row in (cluster, machine, cpu, hop, million, durable, memory, disk, overwrite, share, knobs, larger, strict)}
 ROWS.update(redis=redis_port, conflicts=conflicts, partitions=partitions, tls=tls, growing=bench_growing.growing)
 ROWS.update(instructions=bench_instructions.instructions)
-BY_NAME = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls", "growing", "instructions")
+ROWS["import"] = import_row
+BY_NAME = ("import", "overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls", "growing",
+           "instructions")
 FOLDERS = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
-           "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
+           "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 
 
 def main():
     try:
+        if "import" in sys.argv:
+            IMPORT_SIZES.extend(word for word in sys.argv[1:] if bench_import.SIZE.fullmatch(word))
+            sys.argv = [word for word in sys.argv if word not in IMPORT_SIZES]
         # Twenty minutes long, or no race: only by name.
         if not sys.argv[1:]:
             sys.argv += [name for name in ROWS if name not in BY_NAME]

@@ -49,8 +49,8 @@ def add_long(port: int, front: str, element: str) -> None:
 
 def peak_mib(pid: int) -> float:
     found = re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
-    assert found
-    return int(found[1]) / 1024
+    # A process that has just ended has none.
+    return int(found[1]) / 1024 if found else 0
 
 
 def growing() -> None:

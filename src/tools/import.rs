@@ -18,6 +18,7 @@ mod deadlines;
 mod facts;
 mod files;
 mod follow;
+pub mod fuzz;
 mod group;
 mod input;
 mod lag;

@@ -1,6 +1,9 @@
 //! `ringkv import`: what a node has afterwards is what the source has, and what cannot be done is told. The tests that need `redis-server`
 //! are ignored unless asked for: `cargo test --test import -- --ignored`.
 
+mod files;
+mod follow;
+
 use crate::common::{BINARY, Ended, Folder, Node, becomes, free_ports, run};
 use ringkv::io::host::{self, Nudge};
 use ringkv::wire::number::parse_f64;
@@ -34,6 +37,13 @@ impl Client {
         let reply = self.ask(&words);
         assert!(!matches!(reply, Reply::Error(_)), "{line:.200}: {reply:?}");
         reply
+    }
+
+    /// One value of INFO.
+    fn info(&mut self, name: &str) -> String {
+        let Reply::Bulk(text) = self.type_in("info") else { panic!("no text") };
+        let text = String::from_utf8_lossy(&text);
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).expect("the server tells it").to_owned()
     }
 
     /// All keys of a database with type, deadline and value.
@@ -103,7 +113,7 @@ fn pairs(reply: Reply) -> BTreeMap<Vec<u8>, Reply> {
 struct Redis {
     child: Child,
     address: SocketAddr,
-    _folder: Folder,
+    folder: Folder,
 }
 
 impl Redis {
@@ -114,7 +124,7 @@ impl Redis {
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir"]).arg(folder.path()).args(flags);
         let child = command.stdout(Stdio::null()).spawn().expect("redis-server is installed");
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let redis = Redis { child, address, _folder: folder };
+        let redis = Redis { child, address, folder };
         assert!(becomes(Duration::from_secs(20), || TcpStream::connect(address).is_ok()), "redis-server does not listen");
         redis
     }

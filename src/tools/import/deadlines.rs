@@ -16,6 +16,8 @@ pub(super) const SHIFT_MS: u64 = 1 << 45;
 const NEAR_MS: u64 = 10_000;
 /// The clock of the source may be so far behind ours.
 const SKEW_MS: u64 = 5_000;
+/// Stands for a deadline that only the node knows. It is due at once, so the node is asked soon.
+const UNSURE_MS: WallMs = 0;
 const BYTES_MAX: usize = 96 << 20;
 /// What an entry takes in both trees, beside its names.
 const ENTRY_BYTES: usize = 200;
@@ -43,9 +45,20 @@ impl Place {
 }
 
 /// The real deadline, if the stored one is held.
-pub(super) fn released(stored_ms: WallMs, now_ms: WallMs) -> Option<WallMs> {
+fn released(stored_ms: WallMs, now_ms: WallMs) -> Option<WallMs> {
     // The day allows for a clock that was set back.
     stored_ms.checked_sub(SHIFT_MS).filter(|at_ms| *at_ms < now_ms + 86_400_000).map(|at_ms| at_ms.max(1))
+}
+
+/// What the node should store in place of `stored_ms`, and whether the index must go on watching it.
+///
+/// `passed_ms`: the node has all that the source had at this time.
+pub(super) fn retimed(stored_ms: WallMs, now_ms: WallMs, passed_ms: WallMs) -> (WallMs, bool) {
+    match released(stored_ms, now_ms).unwrap_or(stored_ms) {
+        at_ms if at_ms >= SHIFT_MS || at_ms + SKEW_MS < passed_ms => (at_ms, false),
+        at_ms if at_ms < now_ms + NEAR_MS => (at_ms + SHIFT_MS, true),
+        at_ms => (at_ms, true),
+    }
 }
 
 pub(super) struct Deadlines {
@@ -114,6 +127,18 @@ impl Deadlines {
             self.bytes -= place.bytes();
             self.by_time.remove(&(stored_ms, place));
         }
+    }
+
+    /// The deadline that was noted last may not have been set.
+    pub(super) fn doubt(&mut self, place: Place) {
+        if self.has(&place) {
+            self.insert(place, UNSURE_MS);
+        }
+    }
+
+    /// A deadline has passed without being held.
+    pub(super) fn has_missed(&self, now_ms: WallMs) -> bool {
+        self.to_hold(now_ms).find(|(at_ms, _)| *at_ms != UNSURE_MS).is_some_and(|(at_ms, _)| *at_ms <= now_ms)
     }
 
     pub(super) fn has(&self, place: &Place) -> bool {

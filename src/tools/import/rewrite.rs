@@ -1,14 +1,22 @@
 //! Turns a command of an AOF or a replication stream into those that a node gets.
 //!
-//! A server logs only commands that had an effect, so conditions are dropped. Deadlines become absolute, and go through `deadlines`.
-//! Options that only a replica of Redis accepts are dropped, too.
+//! A server logs only commands that had an effect, so conditions on keys are dropped. Deadlines become absolute, and go through
+//! `deadlines`. Options that only a replica of Redis accepts are dropped, too.
 
-use super::deadlines::{Deadlines, Place};
+use super::deadlines::{Deadlines, Place, SHIFT_MS};
 use super::target::Change;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
 use std::ops::Range;
+
+/// HPEXPIREAT with GT or LT, for fields whose deadlines may be held. Valkey logs it with the fields that it has left unchanged.
+const EXPIRE_FIELDS_IF: &str = "local shift, wanted, is_later = tonumber(ARGV[1]), tonumber(ARGV[2]), ARGV[3] == 'gt'
+for at = 5, #ARGV do
+  local had = redis.call('HPEXPIRETIME', KEYS[1], 'FIELDS', 1, ARGV[at])[1]
+  if had >= shift then had = had - shift elseif had < 0 then had = math.huge end
+  if wanted ~= had and (wanted > had) == is_later then redis.call('HPEXPIREAT', KEYS[1], ARGV[4], 'FIELDS', 1, ARGV[at]) end
+end";
 
 pub(super) struct Rewriter<'d> {
     pub deadlines: &'d mut Deadlines,
@@ -111,8 +119,11 @@ impl Rewriter<'_> {
     /// HPEXPIREAT, whose deadline stands at `time_at`, or HSETEX with PXAT. `step`: the words of each field.
     fn fields(&mut self, args: Args<'_>, mut time_at: Option<usize>, step: usize) -> Option<Vec<Change>> {
         let (mut at, mut fields): (usize, Option<Range<usize>>) = (time_at.map_or(2, |at| at + 1), None);
+        let mut condition = None;
         while at < args.len() {
-            if args.is(at, "fields") {
+            if step == 1 && ["nx", "xx", "gt", "lt"].iter().any(|word| args.is(at, word)) {
+                (condition, at) = (Some(args[at].to_ascii_lowercase()), at + 1);
+            } else if args.is(at, "fields") {
                 let words = usize::try_from(parse_i64(args.get(at + 1)?)?).ok()?.checked_mul(step)?;
                 let end = words.checked_add(at + 2).filter(|end| *end <= args.len())?;
                 (fields, at) = (Some(at + 2..end), end);
@@ -126,6 +137,9 @@ impl Rewriter<'_> {
         let mut groups: Vec<(WallMs, Vec<&[u8]>)> = Vec::new();
         for at in fields?.step_by(step) {
             let stored_ms = self.deadlines.note(key.with_field(&args[at]), at_ms, self.now_ms);
+            if condition.is_some() {
+                self.deadlines.doubt(key.with_field(&args[at]));
+            }
             if groups.last().is_none_or(|(last_ms, _)| *last_ms != stored_ms) {
                 groups.push((stored_ms, Vec::new()));
             }
@@ -133,8 +147,15 @@ impl Rewriter<'_> {
         }
         let change = |(stored_ms, words): (WallMs, Vec<&[u8]>)| {
             let (time, count) = (stored_ms.to_string(), (words.len() / step).to_string());
-            let head: &[&[u8]] = if step == 1 { &[b"HPEXPIREAT", &args[1]] } else { &[b"HSETEX", &args[1], b"PXAT"] };
-            Change::of(&[head, &[time.as_bytes(), b"FIELDS", count.as_bytes()], &words].concat())
+            let (key, time, count) = (&args[1], time.as_bytes(), count.as_bytes());
+            let (shift, wanted) = (SHIFT_MS.to_string(), at_ms.to_string());
+            let head: &[&[u8]] = match condition.as_deref() {
+                None if step == 2 => &[b"HSETEX", key, b"PXAT", time, b"FIELDS", count],
+                None => &[b"HPEXPIREAT", key, time, b"FIELDS", count],
+                Some(word @ (b"nx" | b"xx")) => &[b"HPEXPIREAT", key, time, word, b"FIELDS", count],
+                Some(word) => &[b"EVAL", EXPIRE_FIELDS_IF.as_bytes(), b"1", key, shift.as_bytes(), wanted.as_bytes(), word, time],
+            };
+            Change::of(&[head, &words].concat())
         };
         Some(groups.into_iter().map(change).collect())
     }

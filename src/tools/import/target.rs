@@ -4,7 +4,7 @@
 
 mod marks;
 
-use super::deadlines::{Deadlines, Place, SHIFT_MS, released};
+use super::deadlines::{Deadlines, Place, retimed};
 use super::link::{Link, Server};
 use super::tally::Tally;
 use super::temporary::Temporary;
@@ -224,12 +224,12 @@ impl<'a> Target<'a> {
             if deadlines.unwatched_ms.is_some_and(|at_ms| is_behind && at_ms < now_ms) {
                 self.tally.warn_of_deadlines();
             }
-            let due = deadlines.to_hold(now_ms).filter(|_| passed_ms != WallMs::MAX).chain(deadlines.to_release(passed_ms));
-            let due: Vec<(WallMs, Place)> = due.take(TENDED_MAX).cloned().collect();
+            let due = deadlines.to_hold(now_ms).chain(deadlines.to_release(passed_ms));
+            let due: Vec<Place> = due.take(TENDED_MAX).map(|(_, place)| place.clone()).collect();
             if due.is_empty() {
                 break;
             }
-            self.retime(due)?;
+            self.retime(due, passed_ms)?;
         }
         if !is_behind {
             self.sweep()?;
@@ -238,38 +238,32 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    /// Holds those of these deadlines that are not held, and releases the others.
-    fn retime(&mut self, mut due: Vec<(WallMs, Place)>) -> Result<(), Stop> {
-        due.sort_by_key(|(_, place)| place.database);
-        for some in due.chunk_by(|(_, one), (_, other)| one.database == other.database) {
-            let (database, mut questions, mut changes, mut held) = (some[0].1.database, Batch::default(), Vec::new(), Vec::new());
-            for (_, Place { key, field, .. }) in some {
+    /// Asks the node for these deadlines, and holds or releases them.
+    fn retime(&mut self, mut due: Vec<Place>, passed_ms: WallMs) -> Result<(), Stop> {
+        due.sort_by_key(|place| place.database);
+        for some in due.chunk_by(|one, other| one.database == other.database) {
+            let (database, mut questions, mut changes, mut watched) = (some[0].database, Batch::default(), Vec::new(), Vec::new());
+            for Place { key, field, .. } in some {
                 match field {
                     Some(field) => questions.add(&[b"HPEXPIRETIME", key, b"FIELDS", b"1", field]),
                     None => questions.add(&[b"PEXPIRETIME", key]),
                 }
             }
-            for ((noted_ms, place), reply) in some.iter().zip(self.ask(database, &questions)?) {
-                let stored_ms = match if let Reply::Array(fields) = &reply { fields.first() } else { Some(&reply) } {
-                    Some(Reply::Int(stored_ms)) => u64::try_from(*stored_ms).unwrap_or(0),
-                    _ => 0,
-                };
-                let wanted_ms = match *noted_ms {
-                    SHIFT_MS.. => released(stored_ms, host::wall_ms()),
-                    at_ms => (at_ms == stored_ms).then_some(at_ms + SHIFT_MS),
-                };
-                let Some(wanted_ms) = wanted_ms else { continue };
+            for (place, reply) in some.iter().zip(self.ask(database, &questions)?) {
+                let told = if let Reply::Array(fields) = &reply { fields.first() } else { Some(&reply) };
+                let Some(&Reply::Int(stored_ms @ 1..)) = told else { continue };
+                let (wanted_ms, is_watched) = retimed(stored_ms as u64, host::wall_ms(), passed_ms);
                 let text = wanted_ms.to_string();
-                changes.push(match &place.field {
+                changes.extend((wanted_ms != stored_ms as u64).then(|| match &place.field {
                     Some(field) => Change::of(&[b"HPEXPIREAT", &place.key, text.as_bytes(), b"FIELDS", b"1", field]),
                     None => Change::of(&[b"PEXPIREAT", &place.key, text.as_bytes()]),
-                });
-                held.extend((wanted_ms >= SHIFT_MS).then(|| (place.clone(), wanted_ms)));
+                }));
+                watched.extend(is_watched.then(|| (place.clone(), wanted_ms)));
             }
             self.apply(database, &changes)?;
             if let Some(deadlines) = &mut self.deadlines {
-                some.iter().for_each(|(_, place)| deadlines.remove(place));
-                held.into_iter().for_each(|(place, stored_ms)| deadlines.insert(place, stored_ms));
+                some.iter().for_each(|place| deadlines.remove(place));
+                watched.into_iter().for_each(|(place, stored_ms)| deadlines.insert(place, stored_ms));
             }
         }
         Ok(())
@@ -288,7 +282,7 @@ impl<'a> Target<'a> {
                 (next, keys) = facts::scanned(self.ask(database, &question)?.remove(0)).map_err(Stop::Fatal)?;
                 let keys = keys.iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(Place::of_key(database, key)) } else { None });
                 let unknown = keys.filter(|place| !self.deadlines.as_ref().is_some_and(|deadlines| deadlines.has(place)));
-                self.retime(unknown.map(|place| (SHIFT_MS, place)).collect())?;
+                self.retime(unknown.collect(), WallMs::MAX)?;
             }
             if let Some(deadlines) = &mut self.deadlines {
                 let database = database + u8::from(next == b"0");

@@ -224,8 +224,7 @@ impl Target<'_> {
                 return Err(Stop::Node(format!("database {database} of the node has lost writes, or was emptied")));
             }
         }
-        let now_ms = host::wall_ms();
-        if self.deadlines.as_ref().is_some_and(|deadlines| deadlines.to_hold(now_ms).next().is_some_and(|(at_ms, _)| *at_ms <= now_ms)) {
+        if self.deadlines.as_ref().is_some_and(|deadlines| deadlines.has_missed(host::wall_ms())) {
             return Err(Stop::Node("keys have expired on the node while it was away".to_owned()));
         }
         self.tally.recovered();
