@@ -164,7 +164,13 @@ impl Deadlines {
         self.delete(to);
         let is_unknown = self.sweep.is_some() && entries.first().is_none_or(|(place, _)| place.field.is_some());
         for (place, stored_ms) in entries {
-            self.insert(Place { field: place.field, ..to.clone() }, stored_ms);
+            let place = Place { field: place.field, ..to.clone() };
+            // No scan would find a held field.
+            if self.make_room(place.bytes(), 0) || place.field.is_some() && stored_ms >= SHIFT_MS {
+                self.insert(place, stored_ms);
+            } else {
+                self.sweep_again();
+            }
         }
         if is_unknown {
             // The key may be held, and may have gone where the scan has been.

@@ -7,12 +7,15 @@ use super::replay::Replay;
 use super::snapshot::{Snapshot, is_snapshot};
 use super::target::{Stop, Target};
 use super::{Signals, show};
+use ringkv_command::rdb::decoder::Input as _;
 use ringkv_io::{draft, host};
 use ringkv_wire::resp::{OwnedArgs, RequestReader};
+use std::cell::Cell;
 use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
@@ -63,11 +66,10 @@ impl Files {
 
     /// `deletes`: the node's databases are emptied first.
     pub(super) fn import(&self, target: &mut Target<'_>, deletes: bool) -> Result<(), String> {
-        target.tally.begin_bytes(self.bytes);
+        let read = target.tally.begin_bytes(self.bytes);
         let outcome = self.paths.iter().enumerate().try_for_each(|(at, path)| {
-            let mut input = Input::new(Feed::open(path.clone(), target.signals.clone()).map_err(|error| error.to_string())?);
+            let mut input = Input::new(Feed::open(path.clone(), target.signals.clone(), read.clone()).map_err(|error| error.to_string())?);
             let outcome = self.one(&mut input, target, deletes && at == 0);
-            target.tally.end_file(input.offset());
             outcome.map_err(|failure| match failure {
                 Failure::Input(fault) => format!("{}: {fault}", name_of(path.as_deref())),
                 Failure::Node(stop) => stop.why(),
@@ -130,7 +132,6 @@ fn commands(input: &mut Input<Feed>, replay: &mut Replay, target: &mut Target<'_
         replay.take(target, words.args(), fits, offset)?;
         if offset - looked_at > BUFFER_BYTES as u64 / 4 {
             looked_at = offset;
-            target.tally.bytes_read(offset);
             target.tally.show();
             if target.should_tend() {
                 replay.flush(target)?;
@@ -143,7 +144,6 @@ fn commands(input: &mut Input<Feed>, replay: &mut Replay, target: &mut Target<'_
 }
 
 fn check_end_mark(input: &mut Input<Feed>) -> Result<(), Fault> {
-    use ringkv_command::rdb::decoder::Input as _;
     let offset = input.offset();
     let is_mark = (&mut *input).array::<END_MARK_BYTES>().is_ok_and(|mark| mark.iter().all(u8::is_ascii_hexdigit));
     if is_mark && !input.fill().map_err(Fault::Read)? {
@@ -203,10 +203,12 @@ fn listed_in(manifest: &Path) -> Result<Vec<PathBuf>, String> {
 struct Feed {
     chunks: Receiver<io::Result<Vec<u8>>>,
     signals: Signals,
+    /// The bytes of all files so far.
+    read: Rc<Cell<u64>>,
 }
 
 impl Feed {
-    fn open(path: Option<PathBuf>, signals: Signals) -> io::Result<Feed> {
+    fn open(path: Option<PathBuf>, signals: Signals, read: Rc<Cell<u64>>) -> io::Result<Feed> {
         let (sender, chunks) = sync_channel(CHUNKS_MAX);
         host::spawn_thread("import-read", move || {
             let read_all = || -> io::Result<()> {
@@ -225,7 +227,7 @@ impl Feed {
                 let _ = sender.send(Err(error));
             }
         })?;
-        Ok(Feed { chunks, signals })
+        Ok(Feed { chunks, signals, read })
     }
 }
 
@@ -234,7 +236,7 @@ impl Read for Feed {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.signals.count() == 0 {
             match self.chunks.recv_timeout(LOOK_EVERY) {
-                Ok(chunk) => return (&chunk?[..]).read(into),
+                Ok(chunk) => return (&chunk?[..]).read(into).inspect(|len| self.read.set(self.read.get() + *len as u64)),
                 Err(RecvTimeoutError::Disconnected) => return Ok(0),
                 Err(RecvTimeoutError::Timeout) => {}
             }

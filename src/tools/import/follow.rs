@@ -1,4 +1,4 @@
-//! `ringkv import --follow`: acts as a replica of a Redis server. It asks with PSYNC, loads the snapshot, and replays the commands after it.
+//! `ringkv import --follow`: acts as a replica of a Redis server. It asks with PSYNC, loads the snapshot, and replays what follows.
 //!
 //! After a broken connection it asks for the stream from where it was. If the source has that no more, the node is emptied and copied
 //! again. The source sees a replica without a port, which Sentinel can never promote.
@@ -155,7 +155,7 @@ impl Follower<'_, '_> {
     fn give_up_copy(&mut self, stop: Stop) -> Result<String, String> {
         self.position = None;
         match stop {
-            Stop::Node(why) if self.has_begun => Ok(format!("{why}; a new copy is needed")),
+            Stop::Node(why) if self.has_begun => Ok(format!("{why}, so a new copy is needed")),
             Stop::Fatal(why) if why == "interrupted" => Err("interrupted; the copy is incomplete".to_owned()),
             stop => Err(stop.why()),
         }
@@ -353,6 +353,7 @@ impl Follower<'_, '_> {
             filled => filled.map_err(|error| self.broken(Fault::Read(error)))?,
         };
         input.from.wait = Wait::ForRestOfCommand;
+        self.target.check_deadlines()?;
         let (mut words, mut is_asked) = (OwnedArgs::default(), false);
         let end = input.offset() + input.buffered().len() as u64;
         while input.offset() < end {

@@ -108,7 +108,6 @@ impl Loader<'_, '_> {
             let (number, offset) = (snapshot.database, snapshot.offset);
             let (database, is_asked_for) = (self.target.database(number), self.target.takes_all());
             let name = |key: &[u8]| format!("{} of database {number} at offset {offset}", show(key));
-            self.target.tally.bytes_read(offset);
             match (record, database) {
                 (Record::End, _) => return Ok(()),
                 (Record::Key(key), Some(database)) if key.name.len() <= KEY_BYTES_MAX => {

@@ -8,6 +8,8 @@ use ringkv_base::bar::bar;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
 use ringkv_io::host;
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// How often progress is shown, on a terminal and elsewhere.
@@ -46,13 +48,10 @@ pub(crate) struct Tally {
     has_warned_of_deadlines: bool,
 }
 
-#[derive(Clone, Copy)]
 struct FileBytes {
     /// 0: unknown.
     all: u64,
-    /// Of the files before this one.
-    before: u64,
-    read: u64,
+    read: Rc<Cell<u64>>,
 }
 
 impl Tally {
@@ -85,20 +84,9 @@ impl Tally {
         *self = Tally { all: keys, ..Tally::new(self.screen, self.is_terminal) };
     }
 
-    pub(crate) fn begin_bytes(&mut self, all: u64) {
-        self.files = Some(FileBytes { all, before: 0, read: 0 });
-    }
-
-    pub(crate) fn bytes_read(&mut self, offset: u64) {
-        if let Some(files) = &mut self.files {
-            files.read = files.before + offset;
-        }
-    }
-
-    pub(crate) fn end_file(&mut self, len: u64) {
-        if let Some(files) = &mut self.files {
-            files.before += len;
-        }
+    /// Gives the count of bytes that were read, for the reader to raise.
+    pub(crate) fn begin_bytes(&mut self, all: u64) -> Rc<Cell<u64>> {
+        self.files.insert(FileBytes { all, read: Rc::default() }).read.clone()
     }
 
     /// The snapshot is loaded, and following begins.
@@ -175,7 +163,7 @@ impl Tally {
     pub(crate) fn show(&mut self) {
         if self.is_time_to_show() {
             let took = self.shown.since(self.began);
-            (self.screen.show)(&match self.files {
+            (self.screen.show)(&match &self.files {
                 Some(files) => line_of_files(files, self.done(), self.commands, took),
                 None => line(self.done(), self.all, took, self.database),
             });
@@ -229,7 +217,8 @@ fn line(done: u64, all: u64, took: Duration, database: u8) -> String {
     format!("{} {done} of {all} keys, {rate:.0} a second, database {database}", bar(done as usize, all as usize))
 }
 
-fn line_of_files(FileBytes { all, read, .. }: FileBytes, keys: u64, commands: u64, took: Duration) -> String {
+fn line_of_files(files: &FileBytes, keys: u64, commands: u64, took: Duration) -> String {
+    let (all, read) = (files.all, files.read.get());
     let rate = (read >> 20) as f64 / took.as_secs_f64().max(0.001);
     let commands = if commands > 0 { format!(", {commands} commands") } else { String::new() };
     let part = match all {

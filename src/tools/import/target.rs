@@ -210,6 +210,14 @@ impl<'a> Target<'a> {
         }
     }
 
+    /// Fails if the import has stood still for so long that a key has expired on the node. The source may have extended it.
+    pub(super) fn check_deadlines(&self) -> Result<(), Stop> {
+        if self.marks.is_on && self.deadlines.as_ref().is_some_and(|deadlines| deadlines.has_missed(host::wall_ms())) {
+            return Err(Stop::Node("keys have expired on the node while the import stood still".to_owned()));
+        }
+        Ok(())
+    }
+
     pub(super) fn should_tend(&self) -> bool {
         self.deadlines.is_some() && host::mono().since(self.tended) >= TEND_EVERY
     }
@@ -218,6 +226,7 @@ impl<'a> Target<'a> {
     ///
     /// `passed_ms`: the node has all that the source had at this time; 0 if no such time is known.
     pub(super) fn tend(&mut self, passed_ms: WallMs) -> Result<(), Stop> {
+        self.check_deadlines()?;
         let now_ms = host::wall_ms();
         let is_behind = passed_ms.saturating_add(BEHIND_MS) < now_ms;
         while let Some(deadlines) = &mut self.deadlines {

@@ -134,7 +134,7 @@ impl Target<'_> {
 
     /// After an error it is not known whether the transaction was applied.
     fn transact(&mut self, database: u8, changes: &[Change]) -> Result<Outcome, String> {
-        const CHANGED: &str = "the import's mark on the node has changed";
+        const CHANGED: &str = "the import's own key has changed";
         self.mark(database)?;
         let before = self.marks.batches[usize::from(database)];
         let watch = |batch: &mut Batch| {
@@ -174,7 +174,7 @@ impl Target<'_> {
             (Reply::Error(why), _) if find(&why, b"because of: ") => Err(self.link.refused(&why)),
             (Reply::Array(mut replies), _) if !replies.is_empty() => Ok(Outcome::Aborted(replies.swap_remove(0))),
             (_, Some(error)) => Ok(Outcome::Aborted(error)),
-            (_, None) => Err("the node has dropped a transaction, as it does when the leader changes".to_owned()),
+            (_, None) => Err("a transaction was dropped, as happens when the leader changes".to_owned()),
         }
     }
 
@@ -224,9 +224,7 @@ impl Target<'_> {
                 return Err(Stop::Node(format!("database {database} of the node has lost writes, or was emptied")));
             }
         }
-        if self.deadlines.as_ref().is_some_and(|deadlines| deadlines.has_missed(host::wall_ms())) {
-            return Err(Stop::Node("keys have expired on the node while it was away".to_owned()));
-        }
+        self.check_deadlines()?;
         self.tally.recovered();
         self.tally.say("the node answers again");
         Ok(was_applied)
