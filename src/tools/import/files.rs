@@ -98,11 +98,7 @@ impl Files {
                 return Ok(check_end_mark(input)?);
             }
             target.deadlines.get_or_insert_with(Deadlines::new);
-        } else if matches!(head.first(), Some(b'*' | b'#')) || head.is_empty() && self.is_log {
-            // Nothing is deleted for a text that only begins like an AOF.
-            if !self.is_log && !(head.starts_with(b"#TS:") || head[0] == b'*' && head.get(1).is_none_or(u8::is_ascii_digit)) {
-                return Err(other_file(head).into());
-            }
+        } else if self.is_log || matches!(head, [b'*'] | [b'*', b'1'..=b'9', ..] | [b'#', b'T', b'S', b':', ..]) {
             prepare(target, true)?;
         } else {
             return Err(other_file(head).into());
