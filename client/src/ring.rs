@@ -59,9 +59,10 @@ impl Ring {
     }
 
     /// Whether what a server says changes what is known: every node of a cluster says the same of an epoch, but a node alone may have
-    /// started anew.
+    /// started anew, and a node may have learned what the others announce.
     pub(super) fn is_news(&self, told: &ServerInfo, known: &ServerInfo) -> bool {
-        told.cluster_id != known.cluster_id || told.epoch > known.epoch || told.epoch == known.epoch && !self.is_cluster()
+        let is_revised = !self.is_cluster() || told.node_id == known.node_id && told.nodes != known.nodes;
+        told.cluster_id != known.cluster_id || told.epoch > known.epoch || told.epoch == known.epoch && is_revised
     }
 
     /// How many places there are.
@@ -254,6 +255,9 @@ mod tests {
         let ring = Ring::of(&known, &config);
         let at = |epoch| ServerInfo { epoch, ..told_by(2) };
         assert_eq!([4, 5, 6].map(|epoch| ring.is_news(&at(epoch), &known)), [false, false, true]);
+        let mut renamed = known.clone();
+        renamed.nodes[1].host = "two.example.net".into();
+        assert!(ring.is_news(&renamed, &known) && !ring.is_news(&ServerInfo { node_id: 3, ..renamed }, &known), "only from the same node");
         assert!(ring.is_news(&ServerInfo { cluster_id: [1; 16], ..at(1) }, &known), "another cluster has its place");
         let alone = ServerInfo { owners: Vec::new(), ..told_by(1) };
         let (ring, restarted) = (Ring::of(&alone, &config), ServerInfo { cores: 2, ..alone.clone() });

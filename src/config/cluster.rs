@@ -1,6 +1,6 @@
 //! What an operator says about the cluster that a node belongs to: who founds it, or whom to ask.
 
-use super::{GOSSIP_PORT_DEFAULT, Lookup, Refusal, Settings, parse};
+use super::{Announce, GOSSIP_PORT_DEFAULT, Lookup, Refusal, Settings, parse};
 use ringkv_base::limits::{RACK_BYTES_MAX, SEEDS_MAX, WEIGHT_MAX};
 use ringkv_io::{IpAddr, SocketAddr};
 use std::fmt;
@@ -84,6 +84,7 @@ pub(super) fn resolve(
     settings: &Settings,
     native: SocketAddr,
     admin: SocketAddr,
+    announce: &Announce,
     (cores, lookup): (usize, Lookup),
 ) -> Result<Option<ClusterConfig>, Refusal> {
     let (founders, join) = match (&settings.founders, &settings.join) {
@@ -95,14 +96,14 @@ pub(super) fn resolve(
         return Err(Refusal::config("node-id must not be 0"));
     }
     let gossip = SocketAddr::new(native.ip(), settings.gossip_port.unwrap_or(GOSSIP_PORT_DEFAULT));
-    for (name, other) in [("port", native.port()), ("admin-port", admin.port())] {
+    for (name, other) in [("port", native.port()), ("admin-port", admin.port()), ("sentinel-port", settings.sentinel_port.unwrap_or(0))] {
         if gossip.port() == other && other != 0 {
             return Err(Refusal::config(format!("{name} and gossip-port are both {other}; give them different ones")));
         }
     }
     let (founders, seeds, ip) = match founders {
         Some(list) => founding(list, settings.node_id, (native, gossip), lookup)?,
-        None => (Vec::new(), joining(join.unwrap_or(""))?, reachable(native)?),
+        None => (Vec::new(), joining(join.unwrap_or(""))?, reachable(announced(native, announce, lookup))?),
     };
     if settings.cluster_key.is_none() && !native.ip().is_loopback() {
         return Err(Refusal::config(format!("host {} is reachable from other machines, so cluster-key must name a key", native.ip())));
@@ -203,10 +204,17 @@ fn joining(list: &str) -> Result<Vec<HostPort>, Refusal> {
     Ok(seeds)
 }
 
+/// A node that listens on every address is called at the host that it announces, unless its native port is another one there.
+fn announced(native: SocketAddr, announce: &Announce, lookup: Lookup) -> SocketAddr {
+    let is_needed = native.ip().is_unspecified() && announce.native.is_none_or(|port| port == native.port());
+    let host = announce.host.clone().filter(|_| is_needed);
+    host.and_then(|host| HostPort { host, port: native.port() }.resolve(lookup)).unwrap_or(native)
+}
+
 /// An address that others can call.
 fn reachable(native: SocketAddr) -> Result<IpAddr, Refusal> {
     if native.ip().is_unspecified() {
-        let why = "and a node that joins must be told by which of them it is reached";
+        let why = "and a node that joins must be told by which of them it is reached: name it in host or announce";
         return Err(Refusal::config(format!("host {} is every address of this machine, {why}", native.ip())));
     }
     Ok(native.ip())

@@ -1,8 +1,8 @@
 //! The command line: without a word it serves; with one it is the shell client, the verifier or the simulator.
 
+use super::CertsRun;
 use super::conflicts::{Conflicts, MergeTest, MergeVerb};
 use super::target::{NodeFlags, TargetFlags, behind_word};
-use super::{Access, CertsRun};
 use super::{Durability, PORT_DEFAULT, Refusal, Settings, guess, parse};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};

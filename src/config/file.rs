@@ -5,9 +5,10 @@ use super::guess::{nearest, setting_elsewhere};
 use super::parse::Port;
 
 /// Settings that are numbers, sizes, and true or false. All others are text.
-const NUMBERS: &[&str] = &["port", "admin-port", "spin-us", "idle-seconds", "vnodes", "node-id", "weight", "gossip-port"];
+const NUMBERS: &[&str] =
+    &["port", "admin-port", "spin-us", "idle-seconds", "vnodes", "node-id", "weight", "gossip-port", "redis-cluster-port", "sentinel-port"];
 const SIZES: &[&str] = &["memory", "redis-memory", "redis-maxmemory"];
-const SWITCHES: &[&str] = &["insecure", "strict-start", "quiet", "standby", "restored"];
+const SWITCHES: &[&str] = &["insecure", "strict-start", "quiet", "standby", "restored", "sentinel-open"];
 const QUOTES: [char; 4] = ['"', '\'', '“', '”'];
 
 /// `names`: all settings.

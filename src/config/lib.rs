@@ -7,6 +7,7 @@
 //!
 //! `tuning.md` has one row for each key; a test holds the table and the keys together.
 
+mod announce;
 pub mod cluster;
 pub mod command;
 mod conflicts;
@@ -19,10 +20,12 @@ mod redis;
 pub mod security;
 mod target;
 
+pub use announce::Announce;
 pub use cluster::{ClusterConfig, Founder, HostPort};
 pub use command::{Client, Command, ImportRun, Input, Inspect, KeyForm, LocalRun, Namespaces, RingRun, SimRun, Target, Whole, Word};
 pub use conflicts::{Conflicts, MergeTest};
 pub use cores::spell;
+pub use redis::Sentinel;
 pub use ringkv_io::driver::Backend;
 pub use ringkv_wire::command::{Condition, Durability};
 pub use security::{Access, AdminLogin, CertsRun, Security};
@@ -30,6 +33,7 @@ pub use security::{Access, AdminLogin, CertsRun, Security};
 use parse::{Size, size};
 use ringkv_base::limits::VNODES_DEFAULT;
 use ringkv_io::trouble::explain_at;
+use ringkv_io::unix::UnixSocket;
 use ringkv_io::{IpAddr, SocketAddr};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -119,6 +123,12 @@ pub struct Config {
     /// Where clients of Redis Cluster connect, and the strict namespace that they see; `None`: nowhere, and the oldest.
     pub redis_cluster: Option<SocketAddr>,
     pub redis_cluster_namespace: Option<String>,
+    /// Where clients of Redis Sentinel connect, and what they find.
+    pub sentinel: Sentinel,
+    /// Where Redis clients of this machine connect without TCP.
+    pub unixsocket: Option<UnixSocket>,
+    /// What clients are told about this node.
+    pub announce: Announce,
     /// Holds the password of the Redis port.
     pub redis_password_file: Option<PathBuf>,
     /// What is said of its settings, in the words of CONFIG SET. `timeout` is that of native clients, too.
@@ -150,131 +160,157 @@ impl Config {
     }
 }
 
+// The headings of `--help`.
+const NODE: &str = "The node";
+const NETWORK: &str = "Network";
+const REDIS: &str = "Redis clients";
+const DISCOVERY: &str = "Clients of Sentinel and of Redis Cluster";
+const SECURITY: &str = "Security";
+const CLUSTER: &str = "Cluster";
+
 /// The keys of the configuration file, and with dashes before them the flags. The file's spelling is the flag's.
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 struct Settings {
     /// Folder of the node's data
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = NODE)]
     pub data: Option<PathBuf>,
-    /// Address to listen on, or a name that leads to one of this machine's
-    #[arg(long, value_name = "ADDR")]
-    pub host: Option<String>,
-    /// Native port; 0 draws a free one
-    #[arg(long, value_name = "N")]
-    pub port: Option<u16>,
-    /// Port of metrics, health and the admin page; 0 draws a free one
-    #[arg(long, value_name = "N")]
-    pub admin_port: Option<u16>,
-    /// Port for Redis clients; 0 draws a free one, off leaves it out
-    #[arg(long, value_name = "N")]
-    pub redis_port: Option<parse::Port>,
-    /// Port that shows a strict namespace to clients of Redis Cluster; 0 draws a free one. There is none unless said
-    #[arg(long, value_name = "N")]
-    pub redis_cluster_port: Option<u16>,
-    /// The strict namespace that this port shows; the oldest unless said
-    #[arg(long, value_name = "NAME")]
-    pub redis_cluster_namespace: Option<String>,
-    /// File with the password of the Redis port; the one of secret-file unless said
-    #[arg(long, value_name = "FILE")]
-    pub redis_password_file: Option<PathBuf>,
-    /// When a write of the Redis port is acknowledged: sync (on disk) or interval (in memory, on disk within 100 ms)
-    #[arg(long, value_name = "WHEN")]
-    pub redis_durability: Option<String>,
-    /// In a cluster: the part of memory that is for the databases, as in 6GiB or 75%; they borrow up to a quarter unless said
-    #[arg(long, value_name = "SIZE")]
-    pub redis_memory: Option<String>,
-    /// What each database of Redis clients may take, as in 10GiB; no limit unless said
-    #[arg(long, value_name = "SIZE")]
-    pub redis_maxmemory: Option<String>,
-    /// Which keys make room: noeviction, allkeys-lru, allkeys-random, volatile-lru, volatile-random or volatile-ttl
-    #[arg(long, value_name = "NAME")]
-    pub redis_maxmemory_policy: Option<String>,
-    /// Events of keys that Redis clients are told of, as in Ex: the letters of Redis's notify-keyspace-events
-    #[arg(long, value_name = "LETTERS")]
-    pub redis_notify_keyspace_events: Option<String>,
-    /// CPUs of the data cores, one shard each, as in 0 or 0,2-5
-    #[arg(long, value_name = "LIST")]
-    pub cores: Option<String>,
     /// Memory budget of the node, as in 256MiB, 2G or 25%
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", help_heading = NODE)]
     pub memory: Option<String>,
+    /// CPUs of the data cores, one shard each, as in 0 or 0,2-5
+    #[arg(long, value_name = "LIST", help_heading = NODE)]
+    pub cores: Option<String>,
     /// When a write of the default namespace is acknowledged: sync (on disk) or interval (in memory, on disk within 100 ms)
-    #[arg(long, value_name = "WHEN")]
+    #[arg(long, value_name = "WHEN", help_heading = NODE)]
     pub durability: Option<String>,
-    /// File with the credential that every client must present
-    #[arg(long, value_name = "FILE")]
-    pub secret_file: Option<PathBuf>,
-    /// Listen beyond loopback without a credential
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub insecure: Option<bool>,
-    /// Folder with tls.crt, tls.key and ca.crt, as `ringkv certs` makes it; switches TLS on for all ports
-    #[arg(long, value_name = "D")]
-    pub tls_dir: Option<PathBuf>,
-    /// This node's certificate, and those between it and its CA; read again when it changes
-    #[arg(long, value_name = "FILE")]
-    pub tls_cert: Option<PathBuf>,
-    /// The key of that certificate
-    #[arg(long, value_name = "FILE")]
-    pub tls_key: Option<PathBuf>,
-    /// The CA of the cluster's certificates
-    #[arg(long, value_name = "FILE")]
-    pub tls_ca: Option<PathBuf>,
-    /// Users as Redis keeps them; loaded at a start if it has changed, and by ACL LOAD
-    #[arg(long, value_name = "FILE")]
-    pub aclfile: Option<PathBuf>,
-    /// With TLS: where connections without it are allowed [default: local]
-    #[arg(long, value_name = "WHERE")]
-    pub tls_plain: Option<security::TlsPlain>,
-    /// When the admin port asks for a login. auto: other machines, once the node has TLS or users [default: auto]
-    #[arg(long, value_name = "WHEN")]
-    pub admin_login: Option<AdminLogin>,
+    /// Microseconds that an idle data core looks for work before it sleeps
+    #[arg(long, value_name = "N", help_heading = NODE)]
+    pub spin_us: Option<u64>,
+    /// What carries the I/O: uring, epoll, or auto, which is uring where the host has it
+    #[arg(long, value_name = "WHAT", help_heading = NODE)]
+    pub io: Option<String>,
     /// Refuse to start where the host would make the node slower than it could be
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = NODE)]
     pub strict_start: Option<bool>,
     /// Beside the ready line say only what goes wrong or changes, no hints
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = NODE)]
     pub quiet: Option<bool>,
-    /// Microseconds that an idle data core looks for work before it sleeps
-    #[arg(long, value_name = "N")]
-    pub spin_us: Option<u64>,
+    /// Address to listen on, or a name that leads to one of this machine's
+    #[arg(long, value_name = "ADDR", help_heading = NETWORK)]
+    pub host: Option<String>,
+    /// The name and the ports by which clients reach this node, as in db1.example.net or db1.example.net,redis=16379,sentinel=26379
+    #[arg(long, value_name = "HOST", help_heading = NETWORK)]
+    pub announce: Option<String>,
+    /// Native port; 0 draws a free one
+    #[arg(long, value_name = "N", help_heading = NETWORK)]
+    pub port: Option<u16>,
+    /// Port of metrics, health and the admin page; 0 draws a free one
+    #[arg(long, value_name = "N", help_heading = NETWORK)]
+    pub admin_port: Option<u16>,
     /// Seconds after which a client's connection without a request is closed; 0: never
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", help_heading = NETWORK)]
     pub idle_seconds: Option<u32>,
-    /// What carries the I/O: uring, epoll, or auto, which is uring where the host has it
-    #[arg(long, value_name = "WHAT")]
-    pub io: Option<String>,
-    /// Equal arcs of the ring, a power of two; only when the data folder is made
-    #[arg(long, value_name = "N")]
-    pub vnodes: Option<u32>,
-    /// This node's id in its cluster, not 0; only when the data folder is made
-    #[arg(long, value_name = "N")]
-    pub node_id: Option<u64>,
+    /// Port for Redis clients; 0 draws a free one, off leaves it out
+    #[arg(long, value_name = "N", help_heading = REDIS)]
+    pub redis_port: Option<parse::Port>,
+    /// Unix socket for Redis clients, beside the Redis port
+    #[arg(long, value_name = "PATH", help_heading = REDIS)]
+    pub unixsocket: Option<PathBuf>,
+    /// Permissions of that socket in octal, as in 770; by the umask unless said
+    #[arg(long, value_name = "MODE", help_heading = REDIS)]
+    pub unixsocketperm: Option<String>,
+    /// File with the password of the Redis port; the one of secret-file unless said
+    #[arg(long, value_name = "FILE", help_heading = REDIS)]
+    pub redis_password_file: Option<PathBuf>,
+    /// When a write of the Redis port is acknowledged: sync (on disk) or interval (in memory, on disk within 100 ms)
+    #[arg(long, value_name = "WHEN", help_heading = REDIS)]
+    pub redis_durability: Option<String>,
+    /// In a cluster: the part of memory that is for the databases, as in 6GiB or 75%; they borrow up to a quarter unless said
+    #[arg(long, value_name = "SIZE", help_heading = REDIS)]
+    pub redis_memory: Option<String>,
+    /// What each database of Redis clients may take, as in 10GiB; no limit unless said
+    #[arg(long, value_name = "SIZE", help_heading = REDIS)]
+    pub redis_maxmemory: Option<String>,
+    /// Which keys make room: noeviction, allkeys-lru, allkeys-random, volatile-lru, volatile-random or volatile-ttl
+    #[arg(long, value_name = "NAME", help_heading = REDIS)]
+    pub redis_maxmemory_policy: Option<String>,
+    /// Events of keys that Redis clients are told of, as in Ex: the letters of Redis's notify-keyspace-events
+    #[arg(long, value_name = "LETTERS", help_heading = REDIS)]
+    pub redis_notify_keyspace_events: Option<String>,
+    /// Port for clients of Redis Sentinel; 0 draws a free one. There is none unless said
+    #[arg(long, value_name = "N", help_heading = DISCOVERY)]
+    pub sentinel_port: Option<u16>,
+    /// The name by which these clients ask for the master [default: mymaster]
+    #[arg(long, value_name = "NAME", help_heading = DISCOVERY)]
+    pub sentinel_name: Option<String>,
+    /// The Sentinel port tells addresses without a login, as a Sentinel without a password does
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = DISCOVERY)]
+    pub sentinel_open: Option<bool>,
+    /// Port that shows a strict namespace to clients of Redis Cluster; 0 draws a free one. There is none unless said
+    #[arg(long, value_name = "N", help_heading = DISCOVERY)]
+    pub redis_cluster_port: Option<u16>,
+    /// The strict namespace that this port shows; the oldest unless said
+    #[arg(long, value_name = "NAME", help_heading = DISCOVERY)]
+    pub redis_cluster_namespace: Option<String>,
+    /// File with the credential that every client must present
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
+    pub secret_file: Option<PathBuf>,
+    /// Listen beyond loopback without a credential
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = SECURITY)]
+    pub insecure: Option<bool>,
+    /// Folder with tls.crt, tls.key and ca.crt, as `ringkv certs` makes it; switches TLS on for all ports
+    #[arg(long, value_name = "D", help_heading = SECURITY)]
+    pub tls_dir: Option<PathBuf>,
+    /// This node's certificate, and those between it and its CA; read again when it changes
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
+    pub tls_cert: Option<PathBuf>,
+    /// The key of that certificate
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
+    pub tls_key: Option<PathBuf>,
+    /// The CA of the cluster's certificates
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
+    pub tls_ca: Option<PathBuf>,
+    /// With TLS: where connections without it are allowed [default: local]
+    #[arg(long, value_name = "WHERE", help_heading = SECURITY)]
+    pub tls_plain: Option<security::TlsPlain>,
+    /// Users as Redis keeps them; loaded at a start if it has changed, and by ACL LOAD
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
+    pub aclfile: Option<PathBuf>,
+    /// When the admin port asks for a login. auto: other machines, once the node has TLS or users [default: auto]
+    #[arg(long, value_name = "WHEN", help_heading = SECURITY)]
+    pub admin_login: Option<AdminLogin>,
     /// All nodes that a cluster begins with, this one among them, as in 1=10.0.0.1:7400,2=db2:7400; the same list for each. Once the
     /// cluster exists, only addresses at which it is looked for
-    #[arg(long, value_name = "LIST")]
+    #[arg(long, value_name = "LIST", help_heading = CLUSTER)]
     pub founders: Option<String>,
     /// Join the running cluster of which these are some nodes, by the addresses that clients use, as in 10.0.0.1:7400,db2:7400
-    #[arg(long, value_name = "LIST")]
+    #[arg(long, value_name = "LIST", help_heading = CLUSTER)]
     pub join: Option<String>,
+    /// This node's id in its cluster, not 0; only when the data folder is made
+    #[arg(long, value_name = "N", help_heading = CLUSTER)]
+    pub node_id: Option<u64>,
+    /// File with the key that all nodes of the cluster share
+    #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
+    pub cluster_key: Option<PathBuf>,
+    /// Port of gossip, UDP and TCP; 0 draws a free one
+    #[arg(long, value_name = "N", help_heading = CLUSTER)]
+    pub gossip_port: Option<u16>,
     /// With join: hold no data until an operator says `ringkv cluster join` or `ringkv cluster replace`
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = CLUSTER)]
     pub standby: Option<bool>,
-    /// In a cluster: take the data folder, a snapshot or what was salvaged, for this node's, since all nodes are set back to such copies
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub restored: Option<bool>,
     /// What this node may fail together with
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = CLUSTER)]
     pub rack: Option<String>,
     /// This node's capacity against the others'; its number of cores unless said
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", help_heading = CLUSTER)]
     pub weight: Option<u32>,
-    /// Port of gossip, UDP and TCP; 0 draws a free one
-    #[arg(long, value_name = "N")]
-    pub gossip_port: Option<u16>,
-    /// File with the key that all nodes of the cluster share
-    #[arg(long, value_name = "FILE")]
-    pub cluster_key: Option<PathBuf>,
+    /// Equal arcs of the ring, a power of two; only when the data folder is made
+    #[arg(long, value_name = "N", help_heading = CLUSTER)]
+    pub vnodes: Option<u32>,
+    /// In a cluster: take the data folder, a snapshot or what was salvaged, for this node's, since all nodes are set back to such copies
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = CLUSTER)]
+    pub restored: Option<bool>,
 }
 
 impl Settings {
@@ -302,6 +338,12 @@ impl Settings {
             redis_port: self.redis_port.or(under.redis_port),
             redis_cluster_port: self.redis_cluster_port.or(under.redis_cluster_port),
             redis_cluster_namespace: self.redis_cluster_namespace.or(under.redis_cluster_namespace),
+            sentinel_port: self.sentinel_port.or(under.sentinel_port),
+            sentinel_name: self.sentinel_name.or(under.sentinel_name),
+            sentinel_open: self.sentinel_open.or(under.sentinel_open),
+            unixsocket: self.unixsocket.or(under.unixsocket),
+            unixsocketperm: self.unixsocketperm.or(under.unixsocketperm),
+            announce: self.announce.or(under.announce),
             redis_password_file: self.redis_password_file.or(under.redis_password_file),
             redis_durability: self.redis_durability.or(under.redis_durability),
             redis_memory: self.redis_memory.or(under.redis_memory),
@@ -350,6 +392,8 @@ impl Settings {
         }
         let redis = self.redis(native, admin)?;
         let redis_cluster = self.redis_cluster(native, admin, redis)?;
+        let taken = [("port", Some(native)), ("admin-port", Some(admin)), ("redis-port", redis), ("redis-cluster-port", redis_cluster)];
+        let sentinel = redis::sentinel(&self, native.ip(), redis.is_some(), &taken)?;
         let (insecure, security) = (self.insecure.unwrap_or(false), Security::of(&self)?);
         if insecure && self.secret_file.is_some() {
             return Err(Refusal::config("insecure and secret-file contradict each other; leave one out"));
@@ -360,7 +404,9 @@ impl Settings {
             )));
         }
         let cores::Cores { cpus: cores, is_pinned, said: cores_said } = cores::choose(self.cores.as_deref(), host)?;
-        let cluster = cluster::resolve(&self, native, admin, (cores.len(), host.lookup))?;
+        let (announce, unixsocket) = (Announce::of(&self)?, redis::unixsocket(&self)?);
+        let cluster = cluster::resolve(&self, native, admin, &announce, (cores.len(), host.lookup))?;
+        let announce = announce.or_own_host(named, native, cluster.as_ref());
         let redis_settings = redis::settings(&self)?;
         let memory_bytes = check_memory(self.memory.as_deref(), host.memory_bytes, cores.len() as u64)?;
         let redis_memory_bytes = redis::memory(&self, memory_bytes, cores.len() as u64)?.filter(|_| cluster.is_some());
@@ -378,7 +424,10 @@ impl Settings {
                 None => Durability::Sync,
             },
             redis,
-            is_redis_optional: self.redis_port.is_none(),
+            is_redis_optional: self.redis_port.is_none() && sentinel.listen.is_none(),
+            sentinel,
+            unixsocket,
+            announce,
             redis_cluster,
             redis_cluster_namespace: self.redis_cluster_namespace,
             redis_password_file: self.redis_password_file.or_else(|| self.secret_file.clone()),
@@ -411,6 +460,7 @@ impl Settings {
             ("aclfile", &mut self.aclfile),
             ("redis-password-file", &mut self.redis_password_file),
             ("cluster-key", &mut self.cluster_key),
+            ("unixsocket", &mut self.unixsocket),
         ] {
             if path.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
                 return Err(Refusal::config(format!("{key} is empty; name a path, or leave it out")));
@@ -444,10 +494,19 @@ impl Settings {
             let why = "redis-cluster-namespace needs a redis-cluster-port";
             return if self.redis_cluster_namespace.is_some() { Err(Refusal::config(why)) } else { Ok(None) };
         };
-        match others.into_iter().find(|(_, other)| port != 0 && other.is_some_and(|other| other.port() == port)) {
-            Some((name, _)) => Err(Refusal::config(format!("{name} and redis-cluster-port are both {port}; give them different ones"))),
-            None => Ok(Some(SocketAddr::new(native.ip(), port))),
-        }
+        check_port("redis-cluster-port", port, &others)?;
+        Ok(Some(SocketAddr::new(native.ip(), port)))
+    }
+}
+
+/// The ports of a node, each with the name of its setting.
+type Ports<'a> = &'a [(&'a str, Option<SocketAddr>)];
+
+/// Refuses a port that is one of `others`.
+fn check_port(setting: &str, port: u16, others: Ports<'_>) -> Result<(), Refusal> {
+    match others.iter().find(|(_, other)| port != 0 && other.is_some_and(|other| other.port() == port)) {
+        Some((name, _)) => Err(Refusal::config(format!("{name} and {setting} are both {port}; give them different ones"))),
+        None => Ok(()),
     }
 }
 

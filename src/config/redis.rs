@@ -1,9 +1,58 @@
-//! What flags and the configuration file say of the Redis port's settings, in the words of CONFIG SET.
+//! What flags and the configuration file say about Redis clients: the settings of CONFIG SET, the Sentinel port, and the Unix socket.
 
 use super::parse::{self, Size, size};
-use super::{Durability, MEMORY_BYTES_MIN_PER_CORE, Refusal, Settings};
+use super::{Durability, MEMORY_BYTES_MIN_PER_CORE, Ports, Refusal, Settings, check_port};
 use ringkv_base::events;
 use ringkv_base::eviction::Policy;
+use ringkv_io::unix::UnixSocket;
+use ringkv_io::{IpAddr, SocketAddr};
+
+const SENTINEL_NAME_DEFAULT: &str = "mymaster";
+const SENTINEL_NAME_BYTES_MAX: usize = 256;
+
+/// The port for clients of Redis Sentinel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sentinel {
+    /// None: there is no such port.
+    pub listen: Option<SocketAddr>,
+    /// The name of the master.
+    pub name: String,
+    /// It tells addresses without a login.
+    pub is_open: bool,
+}
+
+pub(super) fn sentinel(said: &Settings, ip: IpAddr, has_redis_port: bool, taken: Ports<'_>) -> Result<Sentinel, Refusal> {
+    let name = said.sentinel_name.as_deref().unwrap_or(SENTINEL_NAME_DEFAULT);
+    // Events and INFO separate their fields by these signs.
+    if !(1..=SENTINEL_NAME_BYTES_MAX).contains(&name.len()) || name.contains(|c: char| c.is_whitespace() || c.is_control() || c == ',') {
+        let why = format!("must have 1 to {SENTINEL_NAME_BYTES_MAX} bytes, and no spaces or commas");
+        return Err(Refusal::config(format!("sentinel-name `{}` {why}", name.escape_debug())));
+    }
+    match said.sentinel_port {
+        Some(_) if !has_redis_port => {
+            return Err(Refusal::config("sentinel-port sends clients to the Redis port, so it needs a redis-port"));
+        }
+        Some(port) => check_port("sentinel-port", port, taken)?,
+        None if said.sentinel_name.is_some() => return Err(Refusal::config("sentinel-name needs a sentinel-port")),
+        None if said.sentinel_open == Some(true) => return Err(Refusal::config("sentinel-open needs a sentinel-port")),
+        None => {}
+    }
+    let listen = said.sentinel_port.map(|port| SocketAddr::new(ip, port));
+    Ok(Sentinel { listen, name: name.to_owned(), is_open: said.sentinel_open.unwrap_or(false) })
+}
+
+pub(super) fn unixsocket(said: &Settings) -> Result<Option<UnixSocket>, Refusal> {
+    let octal = |text: &String| {
+        let mode = u32::from_str_radix(text.trim().trim_start_matches("0o"), 8).ok().filter(|mode| *mode <= 0o777);
+        mode.ok_or_else(|| Refusal::config(format!("unixsocketperm: `{text}` is no octal mode; write 700 or 770")))
+    };
+    let mode = said.unixsocketperm.as_ref().map(octal).transpose()?;
+    if mode.is_some() && said.unixsocket.is_none() {
+        return Err(Refusal::config("unixsocketperm needs a unixsocket"));
+    }
+    // In redis.conf, 0 leaves the mode to the umask.
+    Ok(said.unixsocket.clone().map(|path| UnixSocket { path, mode: mode.filter(|mode| *mode != 0) }))
+}
 
 /// Only what is said: for the rest there are defaults, and what clients have kept by CONFIG REWRITE.
 pub(super) fn settings(said: &Settings) -> Result<Vec<(String, String)>, Refusal> {

@@ -323,6 +323,51 @@ fn help_manual_and_completion_are_printed_for_each_command() {
     assert!(run("put k -abc", &[]).is_err_and(|refusal| refusal.text.contains("'-- -a'")), "how to write it");
 }
 
+#[test]
+fn a_node_announces_what_is_said_or_its_name_and_never_every_address() {
+    let host = |words: &str| config(words, &[]).announce.host;
+    let (all, cluster) = ("--host 0.0.0.0 --insecure", "--cluster-key k --node-id 1");
+    assert_eq!(host("").as_deref(), Some("127.0.0.1"));
+    assert_eq!(host("--host localhost").as_deref(), Some("localhost"));
+    assert_eq!(host(all), None);
+    assert_eq!(host(&format!("{all} {cluster} --founders 1=db1.example.net:7400")).as_deref(), Some("db1.example.net"));
+    assert_eq!(host(&format!("{all} {cluster} --founders 1=10.0.0.7:7400")).as_deref(), Some("10.0.0.7"));
+    assert_eq!(host("--announce fd00::1").as_deref(), Some("fd00::1"));
+    let joining = config(&format!("{all} {cluster} --join 10.0.0.2:7400 --announce db1.example.net"), &[]);
+    assert_eq!(joining.cluster.map(|cluster| cluster.ip), "10.0.0.1".parse().ok());
+    let said = config("--config f", &[("f", "sentinel_port = 26379\r\nannounce = \"[fd00::1]:1, Sentinel_Port=2\"\n")]);
+    assert_eq!(said.announce, Announce { host: Some("fd00::1".into()), native: Some(1), sentinel: Some(2), ..Announce::default() });
+    for (wrong, why) in [
+        ("0.0.0.0", "no client can connect"),
+        ("[::]:7400", "no client can connect"),
+        ("redis://db1:1", "neither a host name"),
+        ("a,b", "two hosts"),
+        ("a,redis=0", "no port"),
+        ("a,admin=1", "none of"),
+        ("a:1,native=2", "twice"),
+        ("a,sentinel=1", "no sentinel-port"),
+    ] {
+        assert!(refused(&format!("--announce {wrong}"), "").contains(why), "{wrong}");
+    }
+}
+
+#[test]
+fn the_sentinel_port_and_the_unix_socket_are_checked() {
+    let said = config("--config f", &[("f", "sentinel-port = 26379\nsentinel-open = yes\nunixsocket = /run/kv\nunixsocketperm = 770\n")]);
+    assert_eq!(said.sentinel, Sentinel { listen: Some(at("127.0.0.1:26379")), name: "mymaster".into(), is_open: true });
+    assert_eq!((said.is_redis_optional, said.unixsocket), (false, Some(UnixSocket { path: "/run/kv".into(), mode: Some(0o770) })));
+    for (wrong, why) in [
+        ("--sentinel-port 7379", "both 7379"),
+        ("--sentinel-port 1 --redis-port off", "needs a redis-port"),
+        ("--sentinel-name a", "needs a sentinel-port"),
+        ("--sentinel-port 1 --sentinel-name a,b", "no spaces or commas"),
+        ("--unixsocketperm 700", "needs a unixsocket"),
+        ("--unixsocket s --unixsocketperm 888", "no octal mode"),
+    ] {
+        assert!(refused(wrong, "").contains(why), "{wrong}");
+    }
+}
+
 /// The first table of `tuning.md`: flag and default of each row.
 fn rows() -> Vec<(String, String)> {
     let table = include_str!("../../tuning.md").lines().filter(|line| line.starts_with("| `--"));

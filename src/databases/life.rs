@@ -167,6 +167,8 @@ impl Life {
                     accept::take_in(shard, socket, address, rest);
                 }
             }
+            Delivery::HandOver if self.serving().is_some() => self.replica.resign(),
+            Delivery::HandOver => {}
             Delivery::Snapshot { to, done } => drop(done.send(folder::snapshot(&self.replica, &to).await)),
         }
     }

@@ -7,6 +7,7 @@ use super::files::{Call, Lent, Outcome};
 use super::op::{Done, Fd, Op, OpId, OpenHow, Parcel, Parcelled, cancelled};
 use super::recording::{Recorded, Recording};
 use super::sys::{self, c_path};
+use super::unix::UNIX_ADDRESS;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -66,6 +67,9 @@ impl EpollDriver {
         let at_once = match op {
             Op::Size { file } => sys::stat(&self.descriptor(file).raw).map(|stat| Done::Size(stat.bytes)),
             Op::Free { file } => sys::free_bytes(&self.descriptor(file).raw).map(Done::Size),
+            Op::ListenUnix { socket } => {
+                socket.listen().and_then(|raw| self.install(raw, Kind::Listener)).map(|fd| Done::Bound(fd, UNIX_ADDRESS))
+            }
             Op::Listen { address } => self.listen(address),
             Op::Connect { address } => match self.connect(id, address) {
                 Ok(None) => return,

@@ -44,6 +44,7 @@ mod sys;
 mod tasks;
 pub mod tls;
 pub mod trouble;
+pub mod unix;
 mod uring;
 mod uring_ops;
 pub mod usage;
@@ -103,7 +104,7 @@ pub struct Socket {
     handle: Rc<SocketHandle>,
 }
 
-/// A TCP listener.
+/// A listener, of TCP or of a Unix socket.
 pub struct Listener {
     io: Io,
     arrivals: Rc<Arrivals<(Fd, SocketAddr)>>,
@@ -432,7 +433,14 @@ impl Io {
 
     /// Listens for connections, port 0 draws one. `AddrInUse` if the port is taken.
     pub async fn listen(&self, address: SocketAddr) -> io::Result<Listener> {
-        match self.perform(Op::Listen { address }).await? {
+        self.listener(Op::Listen { address }).await
+    }
+    /// Listens on a Unix socket. `AddrInUse` if another process listens there. Clients have the address `UNIX_ADDRESS`.
+    pub async fn listen_unix(&self, socket: &unix::UnixSocket) -> io::Result<Listener> {
+        self.listener(Op::ListenUnix { socket: socket.clone() }).await
+    }
+    async fn listener(&self, op: Op) -> io::Result<Listener> {
+        match self.perform(op).await? {
             Done::Bound(fd, address) => {
                 Ok(Listener { io: self.clone(), arrivals: Rc::new(Arrivals::new(fd, &self.inner.unread)), address })
             }

@@ -1,7 +1,7 @@
 //! Addresses of names, for who must not wait for them: the system's resolver blocks, so a thread of its own asks it.
 
 use super::{Io, host};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -23,6 +23,15 @@ impl Drop for Asking {
     fn drop(&mut self) {
         ASKING.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// The address of this machine from which packets go to `other`; loopback if there is no route. It sends nothing, and does not wait.
+pub fn own_address_for(other: IpAddr) -> IpAddr {
+    let other = other.to_canonical();
+    let any = if other.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
+    // Connecting a UDP socket only chooses a route. Any port but 0 will do.
+    let routed = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((other, 1)).and_then(|()| socket.local_addr()));
+    routed.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip())
 }
 
 /// The address that a name leads to, or that it is. None: there is none, nobody answers in time, or too many others ask.

@@ -5,6 +5,7 @@
 //! cancelled, and also at shutdown: its buffers may not be reused before its completion came.
 
 use super::buffer::{Buf, Chunk};
+use super::unix::UnixSocket;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -113,6 +114,10 @@ pub(crate) enum Op {
     /// → `Opened`, and the address that was bound (port 0 draws one) in `Bound`
     Listen {
         address: SocketAddr,
+    },
+    /// → `Bound`, with `UNIX_ADDRESS`
+    ListenUnix {
+        socket: UnixSocket,
     },
     /// Multishot. → `Accepted` each; an error with `more` concerns one connection
     Accept {

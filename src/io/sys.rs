@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-const LISTEN_BACKLOG: i32 = 4096;
+pub(super) const LISTEN_BACKLOG: i32 = 4096;
 /// A peer that says nothing for so many seconds is asked whether it is there, then so many times again at this interval. One that vanished
 /// without a word is gone after two minutes.
 const KEEPALIVE: [(i32, i32); 3] = [(libc::TCP_KEEPIDLE, 60), (libc::TCP_KEEPINTVL, 10), (libc::TCP_KEEPCNT, 6)];
@@ -125,6 +125,7 @@ fn to_address(storage: &libc::sockaddr_storage) -> io::Result<SocketAddr> {
                 let ip = Ipv6Addr::from(raw.sin6_addr.s6_addr);
                 Ok(SocketAddr::V6(SocketAddrV6::new(ip, u16::from_be(raw.sin6_port), 0, raw.sin6_scope_id)))
             }
+            libc::AF_UNIX => Ok(super::unix::UNIX_ADDRESS),
             family => Err(io::Error::other(format!("an address of family {family}"))),
         }
     }

@@ -9,6 +9,7 @@ use super::files::{PUNCH, TRUNCATE_STEP_BYTES, list, make_dir, open_flags};
 use super::op::{Done, Fd, Op, OpId, OpenHow, Parcel, Parcelled, cancelled};
 use super::recording::{Recorded, Recording};
 use super::sys::{self, RawAddress, c_path};
+use super::unix::UNIX_ADDRESS;
 use super::uring::{BUFFER_GROUP, SLAB_BUFFER, UringDriver};
 use io_uring::{cqueue, opcode, squeue, types};
 use ringkv_base::limits::BLOCK_BYTES;
@@ -160,6 +161,9 @@ impl UringDriver {
             Op::Free { file } => sys::free_bytes(&self.descriptor(file).raw).map(Done::Size),
             Op::MakeDir { path } => self.make_dir(&path).map(|()| Done::Unit),
             Op::List { path } => list(&path).map(Done::Entries),
+            Op::ListenUnix { socket } => {
+                socket.listen().and_then(|raw| self.install(raw, Kind::Listener)).map(|fd| Done::Bound(fd, UNIX_ADDRESS))
+            }
             Op::Listen { address } => {
                 sys::listen(address).and_then(|(raw, bound)| self.install(raw, Kind::Listener).map(|fd| Done::Bound(fd, bound)))
             }

@@ -3,7 +3,7 @@
 
 use super::{Failure, News};
 use ringkv_base::time::Mono;
-use ringkv_config::{Config, exit};
+use ringkv_config::{Config, exit, in_shell};
 use ringkv_engine::live_files::LiveFiles;
 use ringkv_engine::recover::lasting_parts;
 use ringkv_io::folder::{HeldFolder, Purpose, Watch, hold};
@@ -20,6 +20,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often the folder is measured, at most, and how many times as long as that took it rests.
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 const MEASURE_REST: u32 = 100;
+/// The file that SAVE and BGSAVE write in Redis.
+const REDIS_DUMP: &str = "dump.rdb";
+/// The warning at a start names at most this many files of Redis.
+const REDIS_FILES_MAX: usize = 4;
 
 /// Locks the data folder; makes it if it is not there. Also gives whether nothing was ever stored in it.
 pub(super) fn take(config: &Config) -> Result<(HeldFolder, bool), Failure> {
@@ -31,6 +35,26 @@ pub(super) fn take(config: &Config) -> Result<(HeldFolder, bool), Failure> {
     })?;
     let is_new = host::read(&config.data.join("LAYOUT")).is_err_and(|error| error.kind() == ErrorKind::NotFound);
     Ok((held, is_new))
+}
+
+/// Warns of data that a Redis server has left in the folder. The node does not read it.
+pub(super) fn tell_of_redis_files(plan: &Plan, warn: &dyn Fn(&str)) {
+    let is_of_redis = |name: &&String| name.ends_with(".rdb") || name.ends_with(".aof") || *name == "appendonlydir";
+    for name in note_redis_dump(plan).iter().filter(is_of_redis).take(REDIS_FILES_MAX) {
+        let path = in_shell(&plan.data.join(name).to_string_lossy());
+        let about_save = if name == REDIS_DUMP { "; until then SAVE and BGSAVE fail" } else { "" };
+        warn(&format!(
+            "{path} is data of Redis, which this node neither loads nor updates. `ringkv import {path}` loads it, and `ringkv export FILE` \
+             writes a current RDB file. Move it out of the data folder afterwards{about_save}"
+        ));
+    }
+}
+
+/// Tells the cores whether the folder has `REDIS_DUMP`, and returns all names in it.
+fn note_redis_dump(plan: &Plan) -> BTreeSet<String> {
+    let found = names(&plan.data).unwrap_or_default();
+    plan.redis.has_redis_dump.store(found.contains(REDIS_DUMP), Ordering::Relaxed);
+    found
 }
 
 /// Looks after the folder from when the node serves, on a thread of its own, since a disk that is gone may let it wait for ever. The lock
@@ -47,6 +71,7 @@ pub(super) fn look_after(held: HeldFolder, plan: Arc<Plan>, tell: mpsc::Sender<N
             }
             let found = if is_known { watch.look() } else { learn(&mut watch, &plan.data) };
             is_known = true;
+            note_redis_dump(&plan);
             if host::mono() >= measure_at {
                 measure_at = measure(&plan);
             }

@@ -41,12 +41,13 @@ use ringkv_io::executor::Executor;
 use ringkv_io::host::{self, PortsWait};
 use ringkv_io::trouble::explain_at;
 use ringkv_io::wakers::Wakers;
+use ringkv_shard::common::announce::{Announcement, Announcements};
 use ringkv_shard::common::bridge::DATABASES_FOLDER;
 use ringkv_shard::common::mailbox;
 use ringkv_shard::common::mailbox::MailboxEnds;
 use ringkv_shard::common::plan::RedisPlan;
 use ringkv_shard::common::plan::SlotsPlan;
-use ringkv_shard::common::plan::{Plan, StartFailure};
+use ringkv_shard::common::plan::{Plan, SentinelPlan, StartFailure};
 use ringkv_shard::common::stats::StatsRegistry;
 use ringkv_shard::start;
 use service::Service;
@@ -93,10 +94,12 @@ impl Failure {
 impl From<StartFailure> for Failure {
     fn from(failure: StartFailure) -> Failure {
         let code = match &failure {
-            StartFailure::Listen(_, error) if error.kind() == ErrorKind::AddrInUse => exit::ADDRESS_IN_USE,
+            StartFailure::Listen(_, error) | StartFailure::ListenUnix(_, error) if error.kind() == ErrorKind::AddrInUse => {
+                exit::ADDRESS_IN_USE
+            }
             StartFailure::Engine(EngineError::Corrupt { .. } | EngineError::Unsupported { .. }) => exit::DATA_DAMAGED,
             StartFailure::Contradiction(_) => exit::CONFIG,
-            StartFailure::Engine(_) | StartFailure::Listen(..) | StartFailure::NoRoom { .. } => exit::FAILED,
+            StartFailure::Engine(_) | StartFailure::Listen(..) | StartFailure::ListenUnix(..) | StartFailure::NoRoom { .. } => exit::FAILED,
             StartFailure::Other(_) | StartFailure::Stopped => exit::FAILED,
         };
         let text = match &failure {
@@ -131,19 +134,24 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let guard = security::Guard::new(config).map_err(|why| Failure::new(exit::CONFIG, why))?;
     let (held, is_new) = folder::take(config)?;
     let gossip = config.cluster.as_ref().map(|cluster| cluster.gossip);
-    match host::await_ports(&[Some(config.native), Some(config.admin), config.redis_cluster, gossip], gossip) {
+    // Sentinel's answers need the Redis port.
+    let redis = config.sentinel.listen.and(config.redis);
+    match host::await_ports(&[Some(config.native), Some(config.admin), redis, config.redis_cluster, config.sentinel.listen, gossip], gossip)
+    {
         PortsWait::Free => {}
         PortsWait::InUse(address) => return Err(port_in_use(config, address)),
         PortsWait::Ended => return Ok(exit::CLEAN),
     }
     let secret = read_secret(config)?;
-    let password = config.redis_password_file.as_deref().filter(|_| config.redis.is_some());
+    let password =
+        config.redis_password_file.as_deref().filter(|_| config.redis.or(config.redis_cluster).is_some() || config.unixsocket.is_some());
     let password = password.map(|path| read_credential("redis-password-file", path)).transpose()?;
     let backend = choose_backend(config, warn)?;
     let (tell, news) = mpsc::channel();
     let wakers = Wakers::new(config.cores.len());
     let membership = Membership::prepare(config, backend, &wakers, warn)?;
     let plan = Arc::new(plan(config, (secret, password, guard.users.clone()), membership.as_ref(), tell.clone()));
+    folder::tell_of_redis_files(&plan, warn);
     membership.iter().for_each(|membership| membership.go_on_asking(&tell));
     folder::look_after(held, plan.clone(), tell.clone()).map_err(|error| os("a thread", error))?;
     let mut threads = Vec::new();
@@ -167,6 +175,10 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     for thread in threads {
         let _ = thread.join();
     }
+    // If the node never listened, the socket may be another node's.
+    if let Some(socket) = config.unixsocket.as_ref().filter(|_| plan.announcements.own().is_some()) {
+        socket.remove();
+    }
     outcome
 }
 
@@ -175,9 +187,16 @@ fn port_in_use(config: &Config, address: SocketAddr) -> Failure {
         native if native == config.native => "--port",
         admin if admin == config.admin => "--admin-port",
         slots if Some(slots) == config.redis_cluster => "--redis-cluster-port",
+        redis if Some(redis) == config.redis => "--redis-port",
+        sentinel if Some(sentinel) == config.sentinel.listen => "--sentinel-port",
         _ => "--gossip-port",
     };
-    let ours = [("--port", Some(config.native)), ("--admin-port", Some(config.admin)), ("--redis-port", config.redis)];
+    let ours = [
+        ("--port", Some(config.native)),
+        ("--admin-port", Some(config.admin)),
+        ("--redis-port", config.redis),
+        ("--sentinel-port", config.sentinel.listen),
+    ];
     let ours: Vec<(&str, SocketAddr)> =
         ours.into_iter().filter_map(|(flag, wanted)| Some((flag, wanted.filter(|at| at.port() != 0)?))).collect();
     let also: Vec<String> = ours
@@ -247,7 +266,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
     Plan {
         data: config.data.clone(),
         listen: config.native,
-        host: config.native.ip().to_string(),
+        announcements: announcements(&config.announce),
         cores: cores as u16,
         vnodes: config.vnodes,
         durability: config.durability,
@@ -265,6 +284,14 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             settings: config.redis_settings.clone(),
             is_optional: config.is_redis_optional,
             slots: SlotsPlan { listen: config.redis_cluster, namespace: config.redis_cluster_namespace.clone(), bound: Arc::default() },
+            sentinel: SentinelPlan {
+                listen: config.sentinel.listen,
+                name: config.sentinel.name.clone(),
+                is_open: config.sentinel.is_open,
+                bound: Arc::default(),
+            },
+            unixsocket: config.unixsocket.clone(),
+            has_redis_dump: Arc::default(),
         },
         redis_port: 0.into(),
         publish_every: Duration::from_millis(500),
@@ -274,6 +301,16 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         ready: Box::new(move |address| drop(tell.send(News::Serving(address)))),
         has_census: true,
     }
+}
+
+fn announcements(said: &config::Announce) -> Announcements {
+    Announcements::new(Announcement {
+        host: said.host.clone().unwrap_or_default(),
+        native: said.native.unwrap_or(0),
+        redis: said.redis.unwrap_or(0),
+        redis_cluster: said.redis_cluster.unwrap_or(0),
+        sentinel: said.sentinel.unwrap_or(0),
+    })
 }
 
 /// How a data core's thread runs.
@@ -491,7 +528,9 @@ fn announce(node: &Watched<'_>, address: SocketAddr, admin: &str, service: &mut 
     let of_redis = redis.as_ref().map_or(String::new(), |redis| format!(" redis={redis}"));
     let slots = node.config.redis_cluster.map(|wanted| SocketAddr::new(wanted.ip(), node.plan.redis.slots.port()));
     let of_slots = slots.map_or(String::new(), |slots| format!(" redis-cluster={slots}"));
-    say(&format!("ready native={address} admin={admin}{of_redis}{of_slots}"));
+    let sentinel = node.config.sentinel.listen.map(|wanted| SocketAddr::new(wanted.ip(), node.plan.redis.sentinel.port()));
+    let of_sentinel = sentinel.map_or(String::new(), |sentinel| format!(" sentinel={sentinel}"));
+    say(&format!("ready native={address} admin={admin}{of_redis}{of_slots}{of_sentinel}"));
     service.ready(host::mono(), &format!("serving, native={address} admin={admin} cores={}", node.config.cores.len()));
     if !node.config.quiet {
         warn(&node.config.cores_said);

@@ -11,6 +11,7 @@ use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Socket, SocketAddr};
+use ringkv_shard::common::announce::Announcements;
 use ringkv_shard::common::mailbox;
 use ringkv_shard::common::plan::{Plan, RedisPlan, SlotsPlan};
 use ringkv_shard::common::refusals::{REASONS, Reason, Row};
@@ -164,7 +165,7 @@ pub(super) fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
     Plan {
         data: PathBuf::from("/data"),
         listen: SocketAddr::new(ip, NATIVE),
-        host: ip.to_string(),
+        announcements: Announcements::at(ip),
         cores: 1,
         vnodes: Some(VNODES),
         durability: Durability::Sync,

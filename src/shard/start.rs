@@ -9,6 +9,7 @@ use super::flow::admit::Admit;
 use super::keyspace::databases::Databases;
 use super::keyspace::shared::Shared;
 use super::keyspace::upkeep;
+use crate::common::announce::Announcement;
 use crate::common::conn::Conn;
 use crate::common::errand::Errand;
 use crate::common::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
@@ -17,7 +18,7 @@ use crate::common::node::NodeInfo;
 use crate::common::plan::{Plan, StartFailure};
 use crate::common::table_key;
 use crate::front::census::Census;
-use crate::front::redis::Redis;
+use crate::front::redis::client::Port;
 use crate::front::redis::count::core_memory;
 use crate::front::redis::server::config::load_settings;
 use crate::front::redis::session::accept::{self, Moved};
@@ -25,6 +26,7 @@ use crate::front::redis::stored_scripts::{load_scripts, store_scripts};
 use crate::front::redis::swap::load_volumes;
 use crate::front::redis::tell::keep_telling_expired;
 use crate::front::redis::words::Word;
+use crate::front::redis::{Redis, sentinel};
 use crate::front::report::report;
 use crate::front::rights::end_forbidden;
 use crate::front::route::carry_out_forwarded;
@@ -44,9 +46,10 @@ use ringkv_cluster::words;
 use ringkv_engine::format::Identity;
 use ringkv_engine::recover::{NodeConfig, NodeStore};
 use ringkv_engine::{Engine, EngineConfig, EngineError, Planted};
-use ringkv_io::{Boxed, Class, Io};
+use ringkv_io::{Boxed, Class, Io, SocketAddr};
 use std::any::Any;
 use std::cell::Cell;
+use std::io::ErrorKind;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -495,6 +498,10 @@ fn spawn_errands(shard: &Rc<Shard>) {
                         shard.cluster.iter().for_each(|cluster| cluster.answer_about_namespaces(&ticket, head, bytes));
                     }
                     Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| cluster.tell_progress(&ticket)),
+                    Ok(Errand::Announcement) => shard.cluster.iter().for_each(|cluster| replica::announce::give(cluster, &ticket)),
+                    Ok(Errand::HandOver) => {
+                        shard.cluster.iter().for_each(|cluster| sentinel::answers::hand_over_for_peer(cluster, &ticket))
+                    }
                     _ => shard.merging.on_errand(ticket, head, bytes),
                 }
             }
@@ -519,40 +526,52 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
         load_settings(&shard.redis).await?;
         load_volumes(&shard.redis).await?;
     }
-    let listener = match shard.common.io.listen(plan.listen).await {
-        Ok(listener) => listener,
-        Err(error) => {
-            let failure = StartFailure::Listen(plan.listen, error);
-            shard.common.mailbox.tell_failure(&failure);
-            return Err(failure);
-        }
-    };
-    let address = listener.address();
-    plan.port.store(address.port(), Ordering::Relaxed);
-    drop(shard.common.io.spawn(Class::Foreground, session::listen(shard.clone(), listener)));
-    if let Some(address) = plan.redis.listen {
-        match shard.common.io.listen(address).await {
-            Ok(listener) => {
-                plan.redis_port.store(listener.address().port(), Ordering::Relaxed);
-                drop(shard.common.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, false)));
-            }
-            // Told in the line about the ports.
-            Err(error) if plan.redis.is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {}
-            Err(error) => {
-                let failure = StartFailure::Listen(address, error);
-                shard.common.mailbox.tell_failure(&failure);
-                return Err(failure);
-            }
-        }
-    }
-    if let Some(address) = plan.redis.slots.listen {
-        let listener = shard.common.io.listen(address).await.map_err(|error| StartFailure::Listen(address, error));
-        let listener = listener.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
-        plan.redis.slots.bound.store(listener.address().port(), Ordering::Relaxed);
-        drop(shard.common.io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, true)));
-    }
+    let address = open_ports(shard, plan).await.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
     (plan.ready)(address);
     Ok(())
+}
+
+/// Binds all ports, and then takes clients: their first answers may name any port. Returns the address of the native one.
+async fn open_ports(shard: &Rc<Shard>, plan: &Plan) -> Result<SocketAddr, StartFailure> {
+    let (io, redis) = (&shard.common.io, &plan.redis);
+    let native = io.listen(plan.listen).await.map_err(|error| StartFailure::Listen(plan.listen, error))?;
+    let mut listeners = Vec::new();
+    for (port, address, bound) in [
+        (Port::Redis, redis.listen, &plan.redis_port),
+        (Port::Cluster, redis.slots.listen, &*redis.slots.bound),
+        (Port::Sentinel, redis.sentinel.listen, &*redis.sentinel.bound),
+    ] {
+        let Some(address) = address else { continue };
+        match io.listen(address).await {
+            Ok(listener) => {
+                bound.store(listener.address().port(), Ordering::Relaxed);
+                listeners.push((listener, port));
+            }
+            // Told in the line about the ports.
+            Err(error) if port == Port::Redis && redis.is_optional && error.kind() == ErrorKind::AddrInUse => {}
+            Err(error) => return Err(StartFailure::Listen(address, error)),
+        }
+    }
+    if let Some(socket) = &redis.unixsocket {
+        listeners.push((io.listen_unix(socket).await.map_err(|error| StartFailure::ListenUnix(socket.path.clone(), error))?, Port::Redis));
+    }
+    let address = native.address();
+    plan.announcements.set_bound(&Announcement {
+        host: String::new(),
+        native: address.port(),
+        redis: plan.redis_port.load(Ordering::Relaxed),
+        redis_cluster: redis.slots.port(),
+        sentinel: redis.sentinel.port(),
+    });
+    plan.port.store(address.port(), Ordering::Release);
+    drop(io.spawn(Class::Foreground, session::listen(shard.clone(), native)));
+    for (listener, port) in listeners {
+        drop(io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, port)));
+    }
+    if redis.sentinel.listen.is_some() && shard.cluster.is_some() {
+        drop(io.spawn(Class::Foreground, sentinel::events::keep_telling(shard.clone())));
+    }
+    Ok(address)
 }
 
 /// Carries out what other cores send, until the node is stopped.

@@ -47,6 +47,7 @@ use ringkv_engine::EngineError;
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr, Task};
+use ringkv_shard::common::announce::Announcements;
 use ringkv_shard::common::mailbox;
 use ringkv_shard::common::plan::ClusterPlan;
 use ringkv_shard::common::plan::ForgetTimes;
@@ -557,7 +558,7 @@ impl Run {
         Plan {
             data: PathBuf::from(self.nodes[node].data()),
             listen: address(machine),
-            host: World::ip(machine).to_string(),
+            announcements: Announcements::at(World::ip(machine)),
             cores,
             vnodes: Some(self.founding.vnodes()),
             durability: Durability::Sync,

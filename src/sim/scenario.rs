@@ -13,6 +13,7 @@ use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, SocketAddr, Task};
+use ringkv_shard::common::announce::Announcements;
 use ringkv_shard::common::mailbox;
 use ringkv_shard::common::plan::RedisPlan;
 use ringkv_shard::common::plan::{Plan, StartFailure};
@@ -253,7 +254,7 @@ impl Run {
         Plan {
             data: self.data(),
             listen: SocketAddr::new(World::ip(self.node), PORT),
-            host: World::ip(self.node).to_string(),
+            announcements: Announcements::at(World::ip(self.node)),
             cores,
             vnodes: Some(VNODES),
             durability: Durability::Sync,

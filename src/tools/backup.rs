@@ -145,9 +145,13 @@ fn connect(config: &ClientConfig, namespace: &str) -> Result<Client, String> {
 
 /// A client of each node that answers, over one connection, so that it alone is asked.
 fn nodes<'a>(config: &'a ClientConfig, client: &Client, namespace: &'a str) -> impl Iterator<Item = Client> + use<'a> {
-    let addresses: Vec<String> = client.server().nodes.iter().map(|node| format!("{}:{}", node.host, node.port)).collect();
-    addresses.into_iter().filter_map(move |address| {
-        let alone = ClientConfig { single_connection: true, follow_ring: false, retries: 0, ..config.clone().with_address(&address) };
+    let configs: Vec<ClientConfig> = match &client.server().nodes[..] {
+        // The user's address has reached this node. Its own idea of it may be wrong behind NAT.
+        [_] => vec![config.clone()],
+        nodes => nodes.iter().map(|node| config.clone().with_address(&format!("{}:{}", node.host, node.port))).collect(),
+    };
+    configs.into_iter().filter_map(move |config| {
+        let alone = ClientConfig { single_connection: true, follow_ring: false, retries: 0, ..config };
         connect(&alone, namespace).ok()
     })
 }

@@ -17,6 +17,7 @@ use torture::Torture;
 
 /// From one node's ports to the next one's.
 const PORT_STEP: u16 = 100;
+const SENTINEL_ABOVE: u16 = 77;
 const SLOTS_ABOVE: u16 = 78;
 const REDIS_ABOVE: u16 = 79;
 const ADMIN_ABOVE: u16 = 80;
@@ -79,13 +80,16 @@ impl Plan<'_> {
             warn(&format!("port {} is in use, so node {node} serves no Redis clients; --port moves all ports", address.port()));
             self.taken.push(address.port());
         }
-        for port in (1..=self.run.nodes).map(|node| self.port(node) + SLOTS_ABOVE).collect::<Vec<_>>() {
-            if host::await_ports(&[Some(SocketAddr::from(([127, 0, 0, 1], port)))], None) == PortsWait::Ended {
-                return false;
-            }
-            if !host::is_port_free(SocketAddr::from(([127, 0, 0, 1], port))) {
-                warn(&format!("port {port} is in use, so its node serves no clients of Redis Cluster; --port moves all ports"));
-                self.taken.push(port);
+        for (above, clients) in [(SLOTS_ABOVE, "Redis Cluster"), (SENTINEL_ABOVE, "Sentinel")] {
+            for port in (1..=self.run.nodes).map(|node| self.port(node) + above).collect::<Vec<_>>() {
+                match host::await_ports(&[Some(SocketAddr::from(([127, 0, 0, 1], port)))], None) {
+                    PortsWait::Free => {}
+                    PortsWait::Ended => return false,
+                    PortsWait::InUse(_) => {
+                        warn(&format!("port {port} is in use, so its node serves no clients of {clients}; --port moves all ports"));
+                        self.taken.push(port);
+                    }
+                }
             }
         }
         true
@@ -106,6 +110,9 @@ impl Plan<'_> {
         command.args(["--redis-port", &if self.taken.contains(&redis) { "off".to_owned() } else { redis.to_string() }]);
         if !self.taken.contains(&(port + SLOTS_ABOVE)) {
             command.args(["--redis-cluster-port", &(port + SLOTS_ABOVE).to_string()]);
+        }
+        if !self.taken.contains(&(port + SENTINEL_ABOVE)) && !self.taken.contains(&redis) {
+            command.args(["--sentinel-port", &(port + SENTINEL_ABOVE).to_string()]);
         }
         command.args(["--cores", &cpu.to_string(), "--spin-us", "0", "--quiet", "--memory", &format!("{memory_mib}MiB")]);
         if let Some(dir) = &self.run.tls_dir {
@@ -218,7 +225,7 @@ fn start_all(
     }
     for (node, line) in nodes.iter().zip(lines.into_iter().flatten()) {
         // Scripts read this line, so it keeps its fields.
-        let addresses = line.strip_prefix("ready ").unwrap_or(&line).split(" redis-cluster=").next().unwrap_or_default();
+        let addresses = line.split(' ').skip(1).filter(|field| !field.starts_with("redis-cluster=")).collect::<Vec<_>>().join(" ");
         say(&format!("node {} pid={} {addresses} data={}", node.id, node.child.id(), plan.data(node.id).display()));
     }
     say("ready");

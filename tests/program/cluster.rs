@@ -4,6 +4,7 @@
 mod databases;
 mod folders;
 mod partitions;
+mod sentinel;
 mod users;
 
 use crate::common::{BINARY, Ended, Folder, NEXT_VERSION, Node, becomes, run, run_program};
@@ -55,7 +56,8 @@ fn flags(at: usize, ports: &[u16]) -> Vec<String> {
     let cpus = host::allowed_cpus();
     let (port, gossip) = (ports[at], ports[at] + 1);
     let line = format!(
-        "--node-id {} --founders {} --port {port} --gossip-port {gossip} --cores {} --spin-us 0 --memory 64MiB --redis-cluster-port 0",
+        "--node-id {} --founders {} --port {port} --gossip-port {gossip} --cores {} --spin-us 0 --memory 64MiB \
+         --redis-cluster-port 0 --sentinel-port 0",
         at + 1,
         founders(ports),
         cpus[at % cpus.len()]

@@ -10,7 +10,7 @@ const NODES: u16 = 3;
 
 /// A first port whose cluster finds all of its own free.
 fn free_port() -> u16 {
-    let above: Vec<u16> = (0..NODES).flat_map(|node| [0, 78, 79, 80, 90].map(|port| 100 * node + port)).collect();
+    let above: Vec<u16> = (0..NODES).flat_map(|node| [0, 77, 78, 79, 80, 90].map(|port| 100 * node + port)).collect();
     free_ports(1, &above)[0]
 }
 
@@ -36,8 +36,8 @@ impl Local {
             let rest = line.strip_prefix(&format!("node {node} pid=")).unwrap_or_else(|| panic!("{line}"));
             let (pid, rest) = rest.split_once(' ').unwrap();
             let data = dir.join(format!("node{node}"));
-            let said =
-                format!("native=127.0.0.1:{port} admin=127.0.0.1:{} redis=127.0.0.1:{} data={}", port + 80, port + 79, data.display());
+            let [native, admin, redis, sentinel] = [0, 80, 79, 77].map(|above| format!("127.0.0.1:{}", port + above));
+            let said = format!("native={native} admin={admin} redis={redis} sentinel={sentinel} data={}", data.display());
             assert_eq!(rest, said);
             local.pids.push(pid.to_owned());
         }

@@ -14,6 +14,7 @@ mod migrate;
 mod operate;
 mod pipelines;
 mod scripts;
+mod sentinel;
 mod shapes;
 mod slots;
 mod swap;

@@ -232,6 +232,7 @@ impl State {
         core.in_flight += 1;
         let outcome = match op {
             Op::Listen { address } => self.net_listen(slot, address).map(Some),
+            Op::ListenUnix { .. } => Err(std::io::ErrorKind::Unsupported.into()),
             Op::Accept { listener } => self.submit_accept(slot, id, listener),
             Op::Connect { address } => self.net_connect(slot, id, address),
             Op::Receive { socket } => self.socket(slot, socket).and_then(|(conn, side)| self.net_receive(slot, id, conn, side)),

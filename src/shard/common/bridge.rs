@@ -51,6 +51,8 @@ pub enum Delivery {
     Peer { from: u64, parcel: Parcel, rest: Vec<u8> },
     /// A Redis client of the node that leads.
     Client { parcel: Parcel, address: SocketAddr, rest: Vec<u8> },
+    /// If this node leads, it is to hand over to another.
+    HandOver,
     /// The databases' part of a snapshot is to be put into this data folder.
     Snapshot { to: PathBuf, done: mpsc::Sender<Result<(), EngineError>> },
 }

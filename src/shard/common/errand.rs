@@ -26,6 +26,10 @@ pub(crate) enum Errand<'a> {
     DecideNamespaces { bytes: &'a [u8] },
     /// Tell when this core last copied data for a move, and what is wrong with its disk (`replica::stalls`). An older program refuses.
     Progress,
+    /// Tell how clients reach the node (`replica::announce`). An older program refuses.
+    Announcement,
+    /// If the node leads the databases, let another one lead (SENTINEL FAILOVER). An older program refuses.
+    HandOver,
 }
 
 impl Errand<'_> {
@@ -37,6 +41,8 @@ impl Errand<'_> {
             Errand::Partitions { bytes } => [&[4], bytes].concat(),
             Errand::DecideNamespaces { bytes } => [&[7], bytes].concat(),
             Errand::Progress => vec![6],
+            Errand::Announcement => vec![8],
+            Errand::HandOver => vec![9],
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
                 put_bytes(&mut out, key);
@@ -58,6 +64,8 @@ impl Errand<'_> {
             5 => Errand::FetchUsers { hash: reader.u64()? },
             7 => Errand::DecideNamespaces { bytes: reader.rest() },
             6 => Errand::Progress,
+            8 => Errand::Announcement,
+            9 => Errand::HandOver,
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

@@ -21,6 +21,8 @@ use std::time::Duration;
 pub const STATUS_EVERY: Duration = Duration::from_millis(250);
 /// A replica counts as missing after this long without a status.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
+/// New clients are not sent to a replica after this long without a status.
+const LATE_AFTER: Duration = STATUS_EVERY.saturating_mul(3);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const OLDER_PAUSE: Duration = Duration::from_secs(1);
 /// Clients are refused once a majority has been missing for this long: a restart of a replica takes less.
@@ -46,6 +48,8 @@ pub struct Gateway {
     pub(crate) nodes: Rc<dyn Nodes>,
     /// What each watched node said last. None: it is being dialled, and has not failed yet.
     said: RefCell<BTreeMap<u64, Option<Result<Status, Unreached>>>>,
+    /// When each watched node sent its last status.
+    heard_at: RefCell<BTreeMap<u64, Mono>>,
     leader: Cell<Option<Leader>>,
     /// When there last was a leader, and a majority. None before the first use.
     last_seen: Cell<Option<(Mono, Mono)>>,
@@ -59,8 +63,8 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Gateway> {
-        let (said, leader, last_seen, is_awaited, blocked, changed) = Default::default();
-        Rc::new(Gateway { io: io.clone(), nodes, said, leader, last_seen, is_awaited, blocked, changed })
+        let (said, heard_at, leader, last_seen, is_awaited, blocked, changed) = Default::default();
+        Rc::new(Gateway { io: io.clone(), nodes, said, heard_at, leader, last_seen, is_awaited, blocked, changed })
     }
 
     fn begin(self: &Rc<Gateway>) {
@@ -153,6 +157,7 @@ impl Gateway {
                 && let Some(Ok(status)) = self.io.within(SILENT_AFTER, line.receive()).await.flatten().map(Status::read)
                 && (status.serves || is_holder())
             {
+                self.heard_at.borrow_mut().insert(node, self.io.now());
                 note(Ok(status));
             }
             // This node's replica begins a new life when it stops leading, and is not missing for that.
@@ -166,6 +171,12 @@ impl Gateway {
             self.io.sleep(if why == Unreached::Older { OLDER_PAUSE } else { LOOK_EVERY }).await;
         }
         self.said.borrow_mut().remove(&node);
+        self.heard_at.borrow_mut().remove(&node);
+    }
+
+    /// Whether a node with the databases sends its status in time. This notices a frozen or cut-off node sooner than an election does.
+    pub(crate) fn hears(&self, node: u64) -> bool {
+        node == self.nodes.me() || self.heard_at.borrow().get(&node).is_some_and(|at| self.io.now().since(*at) <= LATE_AFTER)
     }
 
     fn said_by(&self, node: u64) -> Option<Result<Status, Unreached>> {

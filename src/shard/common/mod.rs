@@ -1,5 +1,6 @@
 //! What all modules of a core have in common: its driver, its engine, its budgets, mail to other cores, and the way back to whoever asked.
 
+pub mod announce;
 pub(crate) mod answers;
 pub mod bridge;
 pub(crate) mod conn;

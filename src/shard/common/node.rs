@@ -1,11 +1,12 @@
 //! What a shard knows of its node.
 
+use super::announce::Announcements;
 use super::health::{Health, ailments};
 use super::namespaces::Durability;
 use super::plan::{Plan, RedisPlan};
 use ringkv_base::metrics::Report;
 use ringkv_engine::recover::NodeStore;
-use ringkv_io::Io;
+use ringkv_io::{Io, IpAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +17,6 @@ pub(crate) struct NodeInfo {
     pub cores: u16,
     pub node_id: u64,
     pub cluster_id: [u8; 16],
-    pub host: String,
     pub secret: Option<Vec<u8>>,
     /// The layout of the data folder.
     pub store: Arc<NodeStore>,
@@ -34,7 +34,6 @@ impl NodeInfo {
             cores: plan.cores,
             node_id,
             cluster_id: u128::from(identity.cluster).to_be_bytes(),
-            host: plan.host.clone(),
             secret: plan.secret.clone(),
             store: layout.clone(),
             data: plan.data.clone(),
@@ -69,6 +68,20 @@ impl NodeInfo {
     /// The port of the native protocol.
     pub(crate) fn port(&self) -> u16 {
         self.plan.port.load(Ordering::Relaxed)
+    }
+
+    /// The address on which the node listens.
+    pub(crate) fn listen_ip(&self) -> IpAddr {
+        self.plan.listen.ip()
+    }
+
+    pub(crate) fn announcements(&self) -> &Announcements {
+        &self.plan.announcements
+    }
+
+    /// The port for Redis Cluster clients, as they are told it; 0: there is none.
+    pub(crate) fn announced_slots_port(&self) -> u16 {
+        self.plan.announcements.own().map_or(0, |own| own.redis_cluster)
     }
 
     /// How the Redis port is to be.

@@ -1,5 +1,6 @@
 //! What a node is to be, as its shards are told, and why one did not start.
 
+use super::announce::Announcements;
 use super::bridge::DatabasesBridge;
 use super::namespaces::Durability;
 use super::stats::StatsRegistry;
@@ -13,6 +14,7 @@ use ringkv_cluster::topology::Topology;
 use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::SocketAddr;
 use ringkv_io::trouble::at;
+use ringkv_io::unix::UnixSocket;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
@@ -22,8 +24,8 @@ use std::time::Duration;
 pub struct Plan {
     pub data: PathBuf,
     pub listen: SocketAddr,
-    /// The host that clients are told.
-    pub host: String,
+    /// The names and ports that clients are told.
+    pub announcements: Announcements,
     pub cores: u16,
     /// Of a data folder that does not exist yet; None: the default, and whatever an existing folder has.
     pub vnodes: Option<u32>,
@@ -130,6 +132,30 @@ pub struct RedisPlan {
     /// Of all ports and threads of the node.
     pub users: Arc<Users>,
     pub slots: SlotsPlan,
+    pub sentinel: SentinelPlan,
+    pub unixsocket: Option<UnixSocket>,
+    /// The data folder has a `dump.rdb`, which this program does not write.
+    pub has_redis_dump: Arc<AtomicBool>,
+}
+
+/// How the port for Redis Sentinel clients is to be.
+#[derive(Clone, Debug, Default)]
+pub struct SentinelPlan {
+    /// None: there is no such port.
+    pub listen: Option<SocketAddr>,
+    /// The name of the master.
+    pub name: String,
+    /// Clients may ask and subscribe without a login.
+    pub is_open: bool,
+    /// Its number, once it listens.
+    pub bound: Arc<AtomicU16>,
+}
+
+impl SentinelPlan {
+    /// 0: there is none.
+    pub fn port(&self) -> u16 {
+        self.bound.load(Ordering::Relaxed)
+    }
 }
 
 /// How the port for Redis Cluster clients is to be.
@@ -156,7 +182,7 @@ impl Plan {
         Plan {
             data,
             listen,
-            host: listen.ip().to_string(),
+            announcements: Announcements::at(listen.ip()),
             cores: 1,
             vnodes: None,
             durability: Durability::Sync,
@@ -208,6 +234,9 @@ impl RedisPlan {
             merging: Arc::default(),
             users: Arc::default(),
             slots: SlotsPlan::default(),
+            sentinel: SentinelPlan::default(),
+            unixsocket: None,
+            has_redis_dump: Arc::default(),
         }
     }
 }
@@ -218,6 +247,8 @@ pub enum StartFailure {
     Engine(EngineError),
     /// The address that could not be bound.
     Listen(SocketAddr, std::io::Error),
+    /// The Unix socket that could not be bound.
+    ListenUnix(PathBuf, std::io::Error),
     /// The disk has no room for moving the data from so many cores to so many; nothing has changed.
     NoRoom {
         before: u16,
@@ -255,6 +286,7 @@ impl std::fmt::Display for StartFailure {
         match self {
             StartFailure::Engine(error) => error.fmt(f),
             StartFailure::Listen(address, error) => write!(f, "cannot listen on {address}: {error}"),
+            StartFailure::ListenUnix(path, error) => write!(f, "cannot listen on {}: {error}; --unixsocket moves it", path.display()),
             StartFailure::NoRoom { before, cores } => write!(
                 f,
                 "the disk is full: moving the data from {before} cores to {cores} takes room for what the logs hold; nothing has changed, \

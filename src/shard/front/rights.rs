@@ -1,7 +1,7 @@
 //! What a native client may do. Each request counts as the command of Redis that does the same, so one set of rules holds for both ports.
 
 use super::redis::Redis;
-use super::redis::client::{Client, Topic};
+use super::redis::client::{Client, Port, Topic};
 use super::redis::wait::Waiter;
 use super::shard::Shard;
 use crate::common::conn::Conn;
@@ -106,6 +106,6 @@ pub(crate) fn may_stay(redis: &Redis, client: &Client) -> bool {
     let about = client.about.borrow();
     redis.common.users.table().get(about.user).is_some_and(|user| {
         let allows = |kind, name: &[u8]| user.selectors.iter().any(|rules| rules.allows_channel(name, kind == Topic::Pattern));
-        about.all_names().iter().all(|(kind, name)| *kind == Topic::Prefix || allows(*kind, name))
+        about.port == Port::Sentinel || about.all_names().iter().all(|(kind, name)| *kind == Topic::Prefix || allows(*kind, name))
     })
 }

@@ -250,7 +250,7 @@ async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((shard.common.io.clone(), socket.clone()))));
     conn.is_client.set(true);
     conn.login.set(Some(greeting.login));
-    welcome(shard, &conn, greeting.id, greeting.wants);
+    welcome(shard, &conn, greeting.id, greeting.wants, greeting.login.1.ip());
     shard.common.mark_dirty(&conn);
     shard.common.connections.add(&conn, &socket);
     let is_whole = read(shard, &socket, &conn, rest).await;

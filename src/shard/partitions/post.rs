@@ -108,7 +108,7 @@ impl Partitions {
     pub(super) fn offer_of(&self, node: NodeId) -> Option<(u16, bool)> {
         let (peers, cores) = (self.post.peers.borrow(), name_of(At { node, core: 0 })..=name_of(At { node, core: u16::MAX }));
         let heard = || peers.range(cores).find(|(_, peer)| peer.quiet < GRANTED).map(|(_, peer)| (peer.port, peer.fitness));
-        if node == self.me { Some((self.node.redis().slots.port(), self.health.fitness.get())) } else { heard() }
+        if node == self.me { Some((self.node.announced_slots_port(), self.health.fitness.get())) } else { heard() }
             .filter(|(port, _)| *port != 0)
             .map(|(port, fitness)| (port, fitness != Fitness::Well))
     }
@@ -143,7 +143,7 @@ impl Partitions {
 
     /// What every message says of its sender, before its letters.
     fn put_heartbeat(&self, out: &mut Vec<u8>) {
-        let (fitness, port) = (self.health.fitness.get(), self.node.redis().slots.port());
+        let (fitness, port) = (self.health.fitness.get(), self.node.announced_slots_port());
         [self.me, self.core().into(), fitness as u64, port.into()].into_iter().for_each(|number| put_varint(out, number));
     }
 

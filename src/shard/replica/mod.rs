@@ -2,6 +2,7 @@
 //! moves. `ringkv_cluster` decides; here are the hands.
 
 pub(crate) mod admin;
+pub(crate) mod announce;
 pub(crate) mod antientropy;
 #[cfg(test)]
 mod antientropy_tests;

@@ -1,7 +1,7 @@
 //! What a core of a cluster does beside answering, for as long as it lives.
 
 use super::cluster::Cluster;
-use super::{bridge, catch_up, forget, health, moves, past, peers, repair};
+use super::{announce, bridge, catch_up, forget, health, moves, past, peers, repair};
 use ringkv_io::Class;
 use std::rc::Rc;
 
@@ -27,6 +27,9 @@ pub(crate) fn begin(cluster: &Rc<Cluster>) {
     if cluster.core() == 0 {
         if let Some(gateway) = &cluster.gateway {
             drop(io.spawn(Class::Foreground, health::keep_watching(cluster.clone(), gateway.clone())));
+            if let Some(registry) = &cluster.registry {
+                drop(io.spawn(Class::Foreground, announce::keep_fetching(cluster.clone(), registry.clone())));
+            }
         }
         cluster.registry.iter().for_each(|registry| past::start(cluster, registry));
         let ours = cluster.clone();

@@ -153,6 +153,7 @@ pub struct Node {
     pub redis: SocketAddr,
     /// For clients of Redis Cluster.
     pub slots: SocketAddr,
+    pub sentinel: SocketAddr,
 }
 
 impl Node {
@@ -187,8 +188,8 @@ impl Node {
         loop {
             match process.lines.recv_timeout(by.saturating_duration_since(Instant::now())) {
                 Ok(line) if line.starts_with("ready ") => {
-                    let [native, admin, redis, slots] = addresses(&line);
-                    return Ok(Node { process, native, admin, redis, slots });
+                    let [native, admin, redis, slots, sentinel] = addresses(&line);
+                    return Ok(Node { process, native, admin, redis, slots, sentinel });
                 }
                 Ok(_) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => return Err(process.wait()),
@@ -282,13 +283,14 @@ impl Node {
     }
 }
 
-/// Those of the native port, the admin port, the Redis port and the one for slots; the last two are port 0 where they are off.
-fn addresses(line: &str) -> [SocketAddr; 4] {
+/// Those of the native port, the admin port, and the ports for Redis, slots and Sentinel; the last three are port 0 where they are off.
+fn addresses(line: &str) -> [SocketAddr; 5] {
     let find = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse::<SocketAddr>().ok());
     match (find("native="), find("admin=")) {
         (Some(native), Some(admin)) => {
-            let [redis, slots] = ["redis=", "redis-cluster="].map(|name| find(name).unwrap_or(SocketAddr::new(admin.ip(), 0)));
-            [native, admin, redis, slots]
+            let [redis, slots, sentinel] =
+                ["redis=", "redis-cluster=", "sentinel="].map(|name| find(name).unwrap_or(SocketAddr::new(admin.ip(), 0)));
+            [native, admin, redis, slots, sentinel]
         }
         _ => panic!("a ready line names the addresses: {line}"),
     }

@@ -6,7 +6,7 @@
 //! Too much may wait for a core that is busy. PUBLISH waits then. Scripts and events of keys cannot: their messages are lost, and the core
 //! disconnects its subscribers, who subscribe again. None stays connected and misses something.
 
-use super::client::{Client, Topic};
+use super::client::{Client, Port, Topic};
 use super::words::Word;
 use crate::common::Common;
 use crate::flow::receipt::Receipt;
@@ -105,6 +105,10 @@ impl Channels {
 
     /// A client listens from now on.
     pub(crate) fn listen_to(&self, client: &Rc<Client>, kind: Topic, name: &[u8]) {
+        // The Sentinel port has channels of its own (`sentinel::events`).
+        if client.about.borrow().port == Port::Sentinel {
+            return client.conn.set_listening(true);
+        }
         let mut here = self.here.borrow_mut();
         let clients = here[kind as usize].entry(name.to_vec()).or_default();
         if !clients.iter().any(|other| Rc::ptr_eq(other, client)) {

@@ -99,6 +99,16 @@ pub(crate) struct Mode {
     pub is_broken: bool,
 }
 
+/// The port through which a client came.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    /// The Redis port, or the Unix socket.
+    Redis,
+    /// The port for clients of Redis Cluster.
+    Cluster,
+    Sentinel,
+}
+
 /// The state of a client that moves with its connection to another core.
 #[derive(Clone, Debug)]
 pub(crate) struct About {
@@ -124,8 +134,7 @@ pub(crate) struct About {
     pub is_monitor: bool,
     /// The client watched keys on the core that it left, so its next EXEC fails.
     pub has_lost_watch: bool,
-    /// It came through the port for Redis Cluster clients.
-    pub shows_slots: bool,
+    pub port: Port,
 }
 
 impl About {
@@ -149,7 +158,7 @@ impl About {
             is_target: false,
             is_monitor: false,
             has_lost_watch: false,
-            shows_slots: false,
+            port: Port::Redis,
         }
     }
 

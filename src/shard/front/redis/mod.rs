@@ -10,6 +10,7 @@
 //! | `functions` | scripts and functions of a node |
 //! | `relay`, `relayed`, `stored_scripts` | in a cluster: clients of other nodes than the leader, and what the next leader needs for them |
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
+//! | `sentinel` | what clients of Redis Sentinel are told |
 //! | `ask` | what cores ask each other |
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
 //! | `operate` | what operators ask of all cores: `pause` and `monitor` |
@@ -32,6 +33,7 @@ pub(crate) mod put_back;
 pub(crate) mod relay;
 pub(crate) mod relayed;
 pub(crate) mod secrets;
+pub(crate) mod sentinel;
 pub(crate) mod serve;
 pub(crate) mod server;
 pub mod session;

@@ -21,6 +21,7 @@ mod operate;
 mod output;
 mod rounds;
 mod scripting;
+mod sentinel;
 mod slots;
 mod transaction;
 mod users;
@@ -315,6 +316,7 @@ impl Session {
         // Clients often repeat a command, so try the last row before the table.
         self.pipeline.last_row = self.pipeline.last_row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
         match self.pipeline.last_row {
+            _ if self.access.is_sentinel => Box::pin(self.answer_as_sentinel(args)).await,
             Some(row) => {
                 redis.profiler.measured(&client, row, args, pin!(self.carry_out(row, args))).await;
                 if self.executor.output.bytes.get(self.executor.output.begun) == Some(&b'-') {

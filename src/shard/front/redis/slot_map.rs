@@ -9,6 +9,7 @@ use crate::front::shard::Shard;
 use ringkv_base::record::{SLOT_BITS, slot_of};
 use ringkv_command::db::Done;
 use ringkv_command::table::{Action, CommandSpec};
+use ringkv_io::IpAddr;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeMap;
 
@@ -31,32 +32,35 @@ struct SlotMap {
     masters: BTreeMap<u64, Master>,
 }
 
-fn host_of(shard: &Shard, node: u64) -> Option<String> {
-    let known = shard.cluster.as_ref().and_then(|cluster| cluster.address_of(node)).map(|address| address.ip().to_string());
-    known.or_else(|| (node == shard.partitions.me()).then(|| shard.common.node.host.clone()))
+/// The host that a node announces to a client at `client`. Until that is known, it is the address at which this node calls it.
+fn host_of(shard: &Shard, node: u64, client: IpAddr) -> Option<String> {
+    let announcements = shard.common.node.announcements();
+    if node == shard.partitions.me() {
+        return Some(announcements.own_host(client));
+    }
+    let announced = announcements.others().get(&node).map(|announced| announced.host.clone());
+    announced.or_else(|| Some(shard.cluster.as_ref()?.address_of(node)?.ip().to_string()))
 }
 
 /// Where the clients of Redis Cluster reach a node that is alive.
-pub(super) fn slots_address(shard: &Shard, node: u64) -> Option<(String, u16)> {
-    host_of(shard, node).zip(shard.partitions.port_of(node))
+pub(super) fn slots_address(shard: &Shard, node: u64, client: IpAddr) -> Option<(String, u16)> {
+    host_of(shard, node, client).zip(shard.partitions.port_of(node))
 }
 
-/// Forty hexadecimal digits.
-fn slots_name(shard: &Shard, node: u64) -> String {
+/// A node's id as Redis has them: forty hexadecimal digits.
+pub(super) fn run_id(shard: &Shard, node: u64) -> String {
     format!("{:024x}{node:016x}", u128::from_be_bytes(shard.common.node.cluster_id) as u64)
 }
 
 impl SlotMap {
-    fn of(shard: &Shard) -> SlotMap {
+    fn of(shard: &Shard, client: IpAddr) -> SlotMap {
         let (partitions, vnodes) = (&shard.partitions, shard.common.node.vnodes);
         let (me, has_majority, each) = (partitions.me(), partitions.hears_most_members(), SLOTS / vnodes);
         let master = |node| {
             let is_silent = partitions.is_silent(node);
             let port = partitions.last_port_of(node).or(is_silent.then_some(0))?;
-            Some((
-                node,
-                Master { name: slots_name(shard, node), host: host_of(shard, node).unwrap_or_default(), port, is_silent, runs: vec![] },
-            ))
+            let host = host_of(shard, node, client).unwrap_or_default();
+            Some((node, Master { name: run_id(shard, node), host, port, is_silent, runs: vec![] }))
         };
         let mut masters: BTreeMap<_, _> = partitions.nodes().into_iter().chain([me]).filter_map(master).collect();
         for vnode in 0..vnodes {
@@ -153,20 +157,20 @@ impl SlotMap {
 }
 
 /// CLUSTER, on the port that shows slots.
-pub(super) fn answer_cluster(shard: &Shard, row: &CommandSpec, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub(super) fn answer_cluster(shard: &Shard, client: IpAddr, row: &CommandSpec, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (me, epoch) = (shard.partitions.me(), shard.common.epoch.get());
     match row.action {
         Action::ClusterKeyslot => out.int(slot_of(&args[2]).into()),
-        Action::ClusterMyid => out.bulk(slots_name(shard, me).as_bytes()),
+        Action::ClusterMyid => out.bulk(run_id(shard, me).as_bytes()),
         Action::ClusterReplicas | Action::ClusterLinks => out.array(0),
         Action::ClusterSlots => {
             let each = SLOTS / shard.common.node.vnodes;
             // One look for each vnode is enough.
-            return SlotMap::of(shard).slots(|slot| slot % each != 0 || shard.partitions.is_owner(slot / each), out);
+            return SlotMap::of(shard, client).slots(|slot| slot % each != 0 || shard.partitions.is_owner(slot / each), out);
         }
-        Action::ClusterShards => SlotMap::of(shard).shards(out),
-        Action::ClusterNodes => out.text(&SlotMap::of(shard).nodes()),
-        Action::ClusterInfo => out.text(&SlotMap::of(shard).info(epoch)),
+        Action::ClusterShards => SlotMap::of(shard, client).shards(out),
+        Action::ClusterNodes => out.text(&SlotMap::of(shard, client).nodes()),
+        Action::ClusterInfo => out.text(&SlotMap::of(shard, client).info(epoch)),
         Action::ClusterKeysInSlot => return Err("ERR keys are not listed by slot; use SCAN".into()),
         _ => return Err("ERR slots move by themselves here; `ringkv cluster` adds and removes nodes".into()),
     }

@@ -73,7 +73,7 @@ pub(in crate::front::redis) fn kill_clients(redis: &Redis, args: Args<'_>, but: 
 
 /// Where the Redis port listens, as clients see it.
 fn own_address(redis: &Redis) -> String {
-    format!("{}:{}", redis.common.node.host, redis.common.node.redis_port())
+    format!("{}:{}", redis.common.node.listen_ip(), redis.common.node.redis_port())
 }
 
 fn is_on(args: Args<'_>) -> Result<bool, &'static str> {

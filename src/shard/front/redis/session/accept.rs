@@ -10,13 +10,14 @@ use crate::common::connections::Counted;
 use crate::common::line::Line;
 use crate::common::mailbox::{Letter, Mail};
 use crate::common::refusals::Reason;
-use crate::front::redis::client::{About, Client};
+use crate::front::redis::client::{About, Client, Port};
 use crate::front::redis::relay;
 use crate::front::redis::swap::find_database;
 use crate::front::shard::Shard;
 use crate::keyspace::figures::Count;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
 use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
+use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_wire::relay::{Introduction, Reply};
 use ringkv_wire::resp::RequestReader;
@@ -42,18 +43,20 @@ pub(crate) struct Moved {
 
 impl Letter for Moved {}
 
-/// Takes connections in until the shard closes. `shows_slots`: the port is for clients of Redis Cluster.
-pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bool) {
+/// Takes connections in until the shard closes.
+pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, port: Port) {
     let io = shard.common.io.clone();
     while !shard.common.is_closing() {
         match io.accept(&listener).await {
             Ok((socket, address)) if shard.common.node.redis().is_protected && !address.ip().is_loopback() => {
                 drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::NoPassword)));
             }
+            // A Unix socket has no TLS.
+            Ok((socket, UNIX_ADDRESS)) => begin(&shard, socket, (UNIX_ADDRESS, port), Vec::new()),
             Ok((socket, address)) if NodeTls::current().is_some() && shard.common.connections.count() < CORE_CONNECTIONS_MAX => {
-                drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, (address, shows_slots))));
+                drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, (address, port))));
             }
-            Ok((socket, address)) => begin(&shard, socket, (address, shows_slots), Vec::new()),
+            Ok((socket, address)) => begin(&shard, socket, (address, port), Vec::new()),
             Err(_) if !shard.common.is_closing() => {
                 shard.common.stats.refusals.add(Reason::Connections);
                 io.sleep(Duration::from_millis(10)).await;
@@ -64,7 +67,7 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, shows_slots: bo
 }
 
 /// A new connection to a node with TLS.
-async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, shows_slots): (SocketAddr, bool)) {
+async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, port): (SocketAddr, Port)) {
     let Some(entered) = shard.tls_acceptor.enter(&shard.common, &socket, address).await else { return };
     if entered.is_refused {
         shard.redis.figures.add(Count::Rejected, 1);
@@ -76,7 +79,7 @@ async fn enter(shard: Rc<Shard>, counted: Counted, socket: Socket, (address, sho
         return super::listen_on(&shard.common.io, &socket).await;
     }
     drop(counted);
-    begin(&shard, socket, (address, shows_slots), entered.said);
+    begin(&shard, socket, (address, port), entered.said);
 }
 
 /// Says why a client is not served.
@@ -90,10 +93,10 @@ async fn deny(shard: Rc<Shard>, socket: Socket, reason: Reason) {
 
 /// A new connection, and what came over it already.
 pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, rest: Vec<u8>) {
-    begin(shard, socket, (address, false), rest);
+    begin(shard, socket, (address, Port::Redis), rest);
 }
 
-fn begin(shard: &Rc<Shard>, socket: Socket, (address, shows_slots): (SocketAddr, bool), rest: Vec<u8>) {
+fn begin(shard: &Rc<Shard>, socket: Socket, (address, port): (SocketAddr, Port), rest: Vec<u8>) {
     let io = &shard.common.io;
     if shard.common.connections.count() >= CORE_CONNECTIONS_MAX {
         return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, Reason::Connections)));
@@ -101,11 +104,11 @@ fn begin(shard: &Rc<Shard>, socket: Socket, (address, shows_slots): (SocketAddr,
     let counted = Counted::new(&shard.common);
     let about = About {
         is_known: shard.common.node.redis().password.is_none() && shard.common.users.table().is_open(),
-        shows_slots,
+        port,
         ..About::new(shard.redis.clients.next_id(), address, io.now())
     };
     // Where namespaces stand behind databases, a client logs in and selects one without a leader.
-    if !shows_slots && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging() {
+    if port == Port::Redis && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging() {
         return send_to_leader(shard.clone(), counted, socket, (about, true), rest);
     }
     drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));

@@ -1,7 +1,7 @@
 //! Who a client is, where its keys are, and which commands it may run on them.
 
 use crate::front::redis::Redis;
-use crate::front::redis::client::Client;
+use crate::front::redis::client::{Client, Port};
 use crate::front::redis::server::clients::line_of;
 use crate::front::shard::Shard;
 use ringkv_acl::UserId;
@@ -18,14 +18,17 @@ pub(super) struct Access {
     client: Rc<Client>,
     /// The client came through the port for Redis Cluster clients.
     pub shows_slots: bool,
+    /// The client came through the Sentinel port.
+    pub is_sentinel: bool,
     /// See `Shard::has_databases_elsewhere`.
     pub has_databases_elsewhere: bool,
 }
 
 impl Access {
     pub(super) fn new(shard: &Shard, client: Rc<Client>) -> Access {
-        let shows_slots = client.about.borrow().shows_slots;
-        Access { redis: shard.redis.clone(), client, shows_slots, has_databases_elsewhere: shard.has_databases_elsewhere() }
+        let port = client.about.borrow().port;
+        let (shows_slots, is_sentinel) = (port == Port::Cluster, port == Port::Sentinel);
+        Access { redis: shard.redis.clone(), client, shows_slots, is_sentinel, has_databases_elsewhere: shard.has_databases_elsewhere() }
     }
 
     /// Whether a namespace with a conflict policy stands behind the client's database.
@@ -34,18 +37,24 @@ impl Access {
         self.redis.common.node.redis().has_merging()
             && self.redis.common.node.redis().is_merging(self.client.about.borrow().database)
             && !self.shows_slots
+            && !self.is_sentinel
     }
 
     /// Whether the client's keys are somewhere else than in a database of this core.
     #[inline]
     pub(super) fn is_elsewhere(&self) -> bool {
-        self.has_databases_elsewhere || self.is_merging() || self.shows_slots
+        self.has_databases_elsewhere || self.is_merging() || self.shows_slots || self.is_sentinel
     }
 
     /// Whether some of the client's commands may have to go to a namespace or to another node.
     #[inline]
     pub(super) fn may_be_elsewhere(&self) -> bool {
         self.redis.common.node.redis().has_merging() || self.has_databases_elsewhere || self.shows_slots
+    }
+
+    /// Whether the client has logged in, or is at a Sentinel port that asks for no login.
+    pub(super) fn may_ask(&self) -> bool {
+        self.client.about.borrow().is_known || self.is_sentinel && self.redis.common.node.redis().sentinel.is_open
     }
 
     pub(super) fn user(&self) -> UserId {

@@ -2,7 +2,7 @@
 
 use super::access::Access;
 use super::output::Output;
-use crate::front::redis::client::Client;
+use crate::front::redis::client::{Client, Port};
 use ringkv_command::REDIS_VERSION;
 use ringkv_command::db::{Done, SYNTAX};
 use ringkv_command::strings::integer;
@@ -66,20 +66,24 @@ pub(super) fn hello(access: &Access, client: &Client, output: &mut Output, args:
         }
     }
     let user = login.map(|at| access.log_in(&args[at + 1], &args[at + 2])).transpose()?;
-    if user.is_none() && !client.about.borrow().is_known {
+    if user.is_none() && !access.may_ask() {
         return Err("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> \
                     option can be used to authenticate the client and select the RESP protocol version at the same time"
             .into());
     }
     let id = {
         let mut about = client.about.borrow_mut();
-        (about.is_known, about.user) = (true, user.unwrap_or(about.user));
+        (about.is_known, about.user) = (about.is_known || user.is_some(), user.unwrap_or(about.user));
         about.is_resp3 = version.map_or(about.is_resp3, |version| version == 3);
         about.name = name.unwrap_or_else(|| about.name.clone());
         about.id
     };
     let proto = if client.about.borrow().is_resp3 { 3 } else { 2 };
-    let mode = if access.shows_slots { "cluster" } else { "standalone" };
+    let (mode, role) = match client.about.borrow().port {
+        Port::Redis => ("standalone", "master"),
+        Port::Cluster => ("cluster", "master"),
+        Port::Sentinel => ("sentinel", "sentinel"),
+    };
     let mut answer = output.answer();
     answer.map(7);
     for (word, text) in [("server", "redis"), ("version", REDIS_VERSION)] {
@@ -90,7 +94,7 @@ pub(super) fn hello(access: &Access, client: &Client, output: &mut Output, args:
         answer.bulk(word.as_bytes());
         answer.int(number);
     }
-    for (word, text) in [("mode", mode), ("role", "master")] {
+    for (word, text) in [("mode", mode), ("role", role)] {
         answer.bulk(word.as_bytes());
         answer.bulk(text.as_bytes());
     }

@@ -18,10 +18,13 @@ use ringkv_wire::number::parse_f64;
 use ringkv_wire::relay::Reply;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Seconds that DEBUG SLEEP may take.
 const SLEEP_S_MAX: f64 = 60.0;
+const OLD_DUMP: &str = "ERR the dump.rdb in the data folder is not updated by this server; all writes are in its own files. Use `ringkv \
+                        export FILE` for an RDB backup, and move dump.rdb away";
 
 /// Carries out commands of this file. False: it is another one.
 pub(super) async fn operate(executor: &mut Executor, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, SessionError> {
@@ -117,6 +120,10 @@ async fn pause(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionE
 
 /// SAVE and BGSAVE. All is in the log anyway; SAVE waits until it is on the disk, too.
 async fn save(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
+    // After an answer of success, a backup job would copy the old file.
+    if executor.redis.common.node.redis().has_redis_dump.load(Ordering::Relaxed) {
+        return Ok(Err(OLD_DUMP.into()));
+    }
     if args.is(0, "bgsave") {
         if args.len() > 2 || args.len() == 2 && !args.is(1, "schedule") {
             return Ok(Err(SYNTAX.into()));

@@ -99,7 +99,8 @@ impl Slots {
         if only_reads && self.reads_anywhere {
             return Ok(());
         }
-        let other = shard.partitions.better_node(vnode).and_then(|node| slots_address(shard, node));
+        let other =
+            shard.partitions.better_node(vnode).and_then(|node| slots_address(shard, node, self.client.about.borrow().address.ip()));
         other.map_or(Ok(()), |(host, port)| Err(format!("MOVED {} {host}:{port}", slot_of(key)).into()))
     }
 
@@ -209,7 +210,9 @@ impl Slots {
             (_, Action::Asking) => {}
             (Server::Select, _) if &args[1] == b"0" => {}
             (Server::Select, _) => return Err("ERR SELECT is not allowed in cluster mode".into()),
-            (Server::Cluster, _) => return answer_cluster(&shard, row, args, &mut output.answer()),
+            (Server::Cluster, _) => {
+                return answer_cluster(&shard, self.client.about.borrow().address.ip(), row, args, &mut output.answer());
+            }
             (Server::Info, _) => {
                 // This core has all connections of the port. `ask_info` would wait for the sizes of databases that a cluster has elsewhere.
                 let text = info_text(&shard.redis, args.from(1), &[]);

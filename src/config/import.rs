@@ -1,0 +1,40 @@
+//! The arguments of `ringkv import`.
+
+use super::command::path;
+use super::{Access, HOST_DEFAULT, REDIS_PORT_DEFAULT};
+use clap::Args;
+use std::path::PathBuf;
+
+/// A Redis server that is copied, and the node that takes it in.
+#[derive(Args, Clone, Debug, PartialEq, Eq)]
+pub struct ImportRun {
+    /// The server, as in redis://10.0.0.1:6379 or redis://USER:PASSWORD@HOST:PORT/DATABASE; without a database all are copied
+    #[arg(value_name = "URL")]
+    pub source: String,
+    /// File with the server's password, which others on this machine could see in the URL
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    pub source_secret_file: Option<PathBuf>,
+    /// For rediss://: trust this CA, and not those of this system
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    pub source_tls_ca: Option<PathBuf>,
+    /// For rediss://: a certificate to show, if the server asks for one
+    #[arg(long, value_name = "FILE", value_parser = path(), requires = "source_tls_key")]
+    pub source_tls_cert: Option<PathBuf>,
+    /// Its key
+    #[arg(long, value_name = "FILE", value_parser = path(), requires = "source_tls_cert")]
+    pub source_tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub access: Access,
+    /// Also delete keys of the node that the server does not have, in the copied databases
+    #[arg(long)]
+    pub delete: bool,
+    /// Name or address of the node
+    #[arg(long, value_name = "ADDR", default_value = HOST_DEFAULT)]
+    pub host: String,
+    /// Its Redis port
+    #[arg(long, value_name = "N", default_value_t = REDIS_PORT_DEFAULT)]
+    pub port: u16,
+    /// File with the password of that port
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    pub secret_file: Option<PathBuf>,
+}

@@ -1,0 +1,97 @@
+//! Clients of Sentinel find the leader at every node, under the name that it announces. `scripts/failover_sentinel.py` has real libraries.
+
+use super::{Cluster, NODES, PATIENCE, TURN, data_of, flags, free_ports, start_with};
+use crate::common::typed::Typed;
+use crate::common::{Folder, Node, becomes, run};
+use ringkv::wire::command::Level;
+use std::sync::PoisonError;
+
+const ASK: &str = "sentinel get-master-addr-by-name mymaster";
+
+/// It has few vnodes, so that a strict namespace is ready soon.
+fn start_cluster() -> Cluster {
+    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cluster = Cluster { nodes: Vec::new(), ports: free_ports(NODES), folder: Folder::new(), _turn: turn };
+    cluster.nodes = std::thread::scope(|scope| {
+        let (folder, ports) = (cluster.folder.path(), &cluster.ports);
+        let start = move |at| {
+            let flags = flags(at, ports);
+            Node::start(&data_of(folder, at), &flags.iter().map(String::as_str).chain(["--vnodes", "16"]).collect::<Vec<_>>())
+        };
+        let started: Vec<_> = (0..NODES).map(|at| scope.spawn(move || start(at))).collect();
+        started.into_iter().map(|node| Some(node.join().expect("the node starts"))).collect()
+    });
+    cluster.is_whole_again();
+    cluster
+}
+
+fn ask(cluster: &Cluster, at: usize, line: &str) -> String {
+    Typed::connect(cluster.node(at).sentinel).ask(line)
+}
+
+/// Waits until all nodes that run name the same one of them, and returns its place.
+fn master(cluster: &Cluster) -> usize {
+    let running = || (0..NODES).filter(|at| cluster.nodes[*at].is_some());
+    let mut found = None;
+    let is_agreed = becomes(PATIENCE, || {
+        let told: Vec<_> = running().map(|at| ask(cluster, at, ASK)).collect();
+        found = running().find(|at| told.iter().all(|told| told.ends_with(&format!(" {}]", cluster.node(*at).redis.port()))));
+        found.is_some()
+    });
+    assert!(is_agreed, "the nodes name no master, or different ones");
+    found.expect("they agree")
+}
+
+#[test]
+fn every_node_names_the_leader_and_one_without_a_majority_names_none() {
+    let mut cluster = start_cluster();
+    let first = master(&cluster);
+    let (second, third) = ((first + 1) % NODES, (first + 2) % NODES);
+    let is_whole = |text: String| text.contains(" num-slaves 2 num-other-sentinels 2 quorum 2 ");
+    assert!(becomes(PATIENCE, || is_whole(ask(&cluster, second, "sentinel master mymaster"))));
+    assert!(ask(&cluster, second, "sentinel sentinels mymaster").contains(&format!(" port {} ", cluster.node(third).sentinel.port())));
+
+    // On a busy machine a node may miss the majority for a moment, and end its subscribers.
+    assert!(becomes(PATIENCE, || {
+        let mut listener = Typed::connect(cluster.node(second).sentinel);
+        listener.try_ask("subscribe +switch-master") == "[subscribe +switch-master :1]"
+            && ask(&cluster, third, "sentinel failover mymaster") == "+OK"
+            && listener.answer().starts_with("[message +switch-master mymaster 127.0.0.1 ")
+    }));
+
+    let killed = master(&cluster);
+    cluster.kill(killed);
+    let next = master(&cluster);
+    assert!(becomes(PATIENCE, || Typed::connect(cluster.node(next).redis).try_ask("set a 1") == "+OK"));
+    assert!(becomes(PATIENCE, || ask(&cluster, next, "sentinel replicas mymaster").contains("s_down,slave")));
+
+    let last = (0..NODES).find(|at| ![killed, next].contains(at)).expect("three nodes");
+    let mut listener = Typed::connect(cluster.node(last).sentinel);
+    listener.dialogue("subscribe none -> [subscribe none :1]");
+    cluster.kill(next);
+    assert_eq!(listener.answer(), "", "a subscriber must look for another Sentinel");
+    assert!(becomes(PATIENCE, || ask(&cluster, last, ASK) == "*-1"));
+    Typed::connect(cluster.node(last).sentinel)
+        .dialogue("sentinel masters -> []; sentinel master mymaster -> MASTERDOWN; sentinel ckquorum mymaster -> NOQUORUM");
+}
+
+#[test]
+fn what_a_node_announces_is_told_by_the_others_on_every_port() {
+    let mut cluster = start_cluster();
+    cluster.kill(2);
+    let announce = ["--announce", "three.example.net,native=17400,redis=16379,redis-cluster=16378,sentinel=26379"];
+    cluster.nodes[2] = start_with(&cluster, 2, &cluster.ports, &announce).ok();
+    let is_in_ring =
+        || cluster.client(0, Level::One).server().nodes.iter().any(|node| node.host == "three.example.net" && node.port == 17400);
+    assert!(becomes(PATIENCE, is_in_ring));
+    assert!(ask(&cluster, 0, "sentinel sentinels mymaster").contains(" ip three.example.net port 26379 "));
+    let all_nodes = || ask(&cluster, 0, "sentinel masters") + &ask(&cluster, 0, "sentinel replicas mymaster");
+    assert!(becomes(PATIENCE, || all_nodes().contains(" ip three.example.net port 16379 ")));
+    let port = cluster.ports[0].to_string();
+    assert!(becomes(PATIENCE, || {
+        run(&["namespace", "create", "shop", "--strict", "--port", &port]);
+        Typed::connect(cluster.node(0).slots).ask("cluster slots").contains("[three.example.net :16378 ")
+    }));
+    let mut client = Typed::connect(cluster.node(0).slots);
+    assert!(becomes(PATIENCE, || (0..50).any(|key| client.ask(&format!("get {key}")).ends_with(" three.example.net:16378"))));
+}
