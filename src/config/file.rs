@@ -14,11 +14,13 @@ const NUMBERS: &[&str] = &[
     "node-id",
     "weight",
     "gossip-port",
+    "redis-cluster-port",
+    "sentinel-port",
     "memcached-port",
     "memcached-database",
 ];
 const SIZES: &[&str] = &["memory", "redis-memory", "redis-maxmemory"];
-const SWITCHES: &[&str] = &["insecure", "strict-start", "quiet", "standby", "restored"];
+const SWITCHES: &[&str] = &["insecure", "strict-start", "quiet", "standby", "restored", "sentinel-open"];
 const QUOTES: [char; 4] = ['"', '\'', '“', '”'];
 
 /// `names`: all settings.

@@ -156,11 +156,16 @@ impl Life {
             }
         }
         is_told.set(true);
-        if let Some(shard) = self.serving().filter(|_| !self.replica.is_over()) {
-            let is_over = self.replica.changed.until(|| self.replica.is_over());
-            io.within(PREPARE_MAX, either(is_over, start::prepare_hand_over(shard))).await;
+        self.hand_over().await;
+    }
+
+    /// Resigns as planned. A leader first stores what its successor would have to rebuild.
+    async fn hand_over(&self) {
+        let replica = &self.replica;
+        if let Some(shard) = self.serving().filter(|_| !replica.is_over()) {
+            replica.io.within(PREPARE_MAX, either(replica.changed.until(|| replica.is_over()), start::prepare_hand_over(shard))).await;
         }
-        self.replica.resign();
+        replica.resign();
     }
 
     async fn take_in(self: Rc<Life>, delivery: Delivery) {
@@ -176,6 +181,8 @@ impl Life {
                     accept::take_in(shard, socket, address, translator, rest);
                 }
             }
+            Delivery::HandOver if self.serving().is_some() => self.hand_over().await,
+            Delivery::HandOver => {}
             Delivery::Snapshot { to, done } => drop(done.send(folder::snapshot(&self.replica, &to).await)),
         }
     }

@@ -25,6 +25,16 @@ const PORTS: &[Port] = &[
         address: |node| at(node.plan.redis.listen, node.plan.redis_port.load(Ordering::Relaxed)),
     },
     Port {
+        serves: "Redis clients on this machine",
+        flag: "--unixsocket",
+        address: |node| Some(node.plan.redis.unixsocket.as_ref()?.path.display().to_string()),
+    },
+    Port {
+        serves: "Sentinel clients",
+        flag: "--sentinel-port",
+        address: |node| at(node.plan.redis.sentinel.listen, node.plan.redis.sentinel.port()),
+    },
+    Port {
         serves: "Redis Cluster clients",
         flag: "--redis-cluster-port",
         address: |node| at(node.plan.redis.slots.listen, node.plan.redis.slots.port()),
@@ -32,7 +42,7 @@ const PORTS: &[Port] = &[
     Port {
         serves: "memcached clients",
         flag: "--memcached-port",
-        address: |node| at(node.plan.redis.memcached.listen, node.plan.redis.memcached.bound.load(Ordering::Relaxed)),
+        address: |node| at(node.plan.redis.memcached.listen, node.plan.redis.memcached.port()),
     },
     Port { serves: "native clients and other nodes", flag: "--port", address: |node| Some(node.native.to_string()) },
     Port { serves: "gossip between nodes", flag: "--gossip-port", address: |node| Some(node.bound.get()?.gossip?.to_string()) },

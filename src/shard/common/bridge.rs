@@ -52,6 +52,8 @@ pub enum Delivery {
     Peer { from: u64, parcel: Parcel, rest: Vec<u8> },
     /// A Redis or memcached client of the node that leads. `rest` is in RESP.
     Client { parcel: Parcel, address: SocketAddr, translator: Option<Box<Translator>>, rest: Vec<u8> },
+    /// If this node leads, it is to hand over to another.
+    HandOver,
     /// The databases' part of a snapshot is to be put into this data folder.
     Snapshot { to: PathBuf, done: mpsc::Sender<Result<(), EngineError>> },
 }

@@ -154,6 +154,7 @@ pub struct Node {
     /// For clients of Redis Cluster.
     pub slots: SocketAddr,
     pub memcached: SocketAddr,
+    pub sentinel: SocketAddr,
 }
 
 impl Node {
@@ -188,8 +189,8 @@ impl Node {
         loop {
             match process.lines.recv_timeout(by.saturating_duration_since(Instant::now())) {
                 Ok(line) if line.starts_with("ready ") => {
-                    let [native, admin, redis, slots, memcached] = addresses(&line);
-                    return Ok(Node { process, native, admin, redis, slots, memcached });
+                    let [native, admin, redis, slots, sentinel, memcached] = addresses(&line);
+                    return Ok(Node { process, native, admin, redis, slots, sentinel, memcached });
                 }
                 Ok(_) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => return Err(process.wait()),
@@ -283,14 +284,14 @@ impl Node {
     }
 }
 
-/// Those of the native port, the admin port, the Redis port and the one for slots; the last two are port 0 where they are off.
-fn addresses(line: &str) -> [SocketAddr; 5] {
+/// The ports of a ready line, in the order of the fields of `Node`. One that is off is port 0.
+fn addresses(line: &str) -> [SocketAddr; 6] {
     let find = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name)?.parse::<SocketAddr>().ok());
     match (find("native="), find("admin=")) {
         (Some(native), Some(admin)) => {
-            let [redis, slots, memcached] =
-                ["redis=", "redis-cluster=", "memcached="].map(|name| find(name).unwrap_or(SocketAddr::new(admin.ip(), 0)));
-            [native, admin, redis, slots, memcached]
+            let [redis, slots, sentinel, memcached] =
+                ["redis=", "redis-cluster=", "sentinel=", "memcached="].map(|name| find(name).unwrap_or(SocketAddr::new(admin.ip(), 0)));
+            [native, admin, redis, slots, sentinel, memcached]
         }
         _ => panic!("a ready line names the addresses: {line}"),
     }

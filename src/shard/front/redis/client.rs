@@ -101,6 +101,31 @@ pub(crate) struct Mode {
     pub is_broken: bool,
 }
 
+/// The port through which a client came.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    /// The Redis port, or the Unix socket.
+    Redis,
+    /// The port for clients of Redis Cluster.
+    Cluster,
+    Sentinel,
+    Memcached {
+        database: u8,
+    },
+}
+
+impl Port {
+    /// Whether its clients use the databases, so that in a cluster the leader serves them.
+    pub(crate) fn shows_databases(self) -> bool {
+        matches!(self, Port::Redis | Port::Memcached { .. })
+    }
+
+    /// An error of Redis, as clients of this port read it.
+    pub(crate) fn error(self, text: &str) -> Vec<u8> {
+        format!("{}{text}\r\n", if matches!(self, Port::Memcached { .. }) { "SERVER_ERROR " } else { "-" }).into_bytes()
+    }
+}
+
 /// The state of a client that moves with its connection to another core.
 #[derive(Clone, Debug)]
 pub(crate) struct About {
@@ -126,8 +151,7 @@ pub(crate) struct About {
     pub is_monitor: bool,
     /// The client watched keys on the core that it left, so its next EXEC fails.
     pub has_lost_watch: bool,
-    /// It came through the port for Redis Cluster clients.
-    pub shows_slots: bool,
+    pub port: Port,
     /// Set for a client of the memcached port while it is on its way. A `Client` takes it out.
     pub translator: Option<Box<Translator>>,
 }
@@ -153,7 +177,7 @@ impl About {
             is_target: false,
             is_monitor: false,
             has_lost_watch: false,
-            shows_slots: false,
+            port: Port::Redis,
             translator: None,
         }
     }
@@ -374,8 +398,7 @@ impl Client {
     /// Called when the log has failed. Drops the held answers, sends an error and closes the connection.
     fn give_up(&self, why: &str) {
         self.forget_held();
-        let kind = if self.translator.borrow().is_some() { "SERVER_ERROR " } else { "-" };
-        self.conn.append(&mut format!("{kind}MISCONF {why}\r\n").into_bytes());
+        self.conn.append(&mut self.about.borrow().port.error(&format!("MISCONF {why}")));
         self.conn.flush();
         self.conn.close();
     }

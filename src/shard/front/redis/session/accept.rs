@@ -10,7 +10,7 @@ use crate::common::connections::Counted;
 use crate::common::line::Line;
 use crate::common::mailbox::{Letter, Mail};
 use crate::common::refusals::Reason;
-use crate::front::redis::client::{About, Client};
+use crate::front::redis::client::{About, Client, Port};
 use crate::front::redis::relay;
 use crate::front::redis::swap::find_database;
 use crate::front::shard::Shard;
@@ -18,6 +18,7 @@ use crate::keyspace::figures::Count;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
 use ringkv_command::memcached::Translator;
 use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
+use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_wire::relay::{Introduction, Reply};
 use ringkv_wire::resp::RequestReader;
@@ -43,24 +44,6 @@ pub(crate) struct Moved {
 
 impl Letter for Moved {}
 
-/// The port that a client came through.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Port {
-    Redis,
-    /// For clients of Redis Cluster.
-    Slots,
-    Memcached {
-        database: u8,
-    },
-}
-
-impl Port {
-    /// An error of Redis, as clients of this port read it.
-    fn error(self, text: &str) -> Vec<u8> {
-        format!("{}{text}\r\n", if matches!(self, Port::Memcached { .. }) { "SERVER_ERROR " } else { "-" }).into_bytes()
-    }
-}
-
 /// Takes connections in until the shard closes.
 pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, port: Port) {
     let io = shard.common.io.clone();
@@ -69,6 +52,8 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener, port: Port) {
             Ok((socket, address)) if shard.common.node.redis().is_protected && !address.ip().is_loopback() => {
                 drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, port, Reason::NoPassword)));
             }
+            // A Unix socket has no TLS.
+            Ok((socket, UNIX_ADDRESS)) => begin(&shard, socket, (UNIX_ADDRESS, port), Vec::new()),
             Ok((socket, address)) if NodeTls::current().is_some() && shard.common.connections.count() < CORE_CONNECTIONS_MAX => {
                 drop(io.spawn(Class::Foreground, enter(shard.clone(), Counted::new(&shard.common), socket, (address, port))));
             }
@@ -107,20 +92,20 @@ async fn deny(shard: Rc<Shard>, socket: Socket, port: Port, reason: Reason) {
 /// A new connection that another thread has accepted, and the commands that came over it already.
 pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, translator: Option<Box<Translator>>, rest: Vec<u8>) {
     let port = translator.as_ref().map_or(Port::Redis, |translator| Port::Memcached { database: translator.database() });
-    begin_as(shard, socket, (About { translator, ..about_new(shard, address, port) }, port), rest);
+    begin_as(shard, socket, About { translator, ..about_new(shard, address, port) }, rest);
 }
 
 /// A new connection, and the bytes that came over it already.
 fn begin(shard: &Rc<Shard>, socket: Socket, (address, port): (SocketAddr, Port), said: Vec<u8>) {
     let mut about = about_new(shard, address, port);
     let rest = about.commands_of(&said);
-    begin_as(shard, socket, (about, port), rest);
+    begin_as(shard, socket, about, rest);
 }
 
 fn about_new(shard: &Shard, address: SocketAddr, port: Port) -> About {
     let mut about = About {
         is_known: shard.common.node.redis().password.is_none() && shard.common.users.table().is_open(),
-        shows_slots: port == Port::Slots,
+        port,
         ..About::new(shard.redis.clients.next_id(), address, shard.common.io.now())
     };
     if let Port::Memcached { database } = port {
@@ -130,14 +115,15 @@ fn about_new(shard: &Shard, address: SocketAddr, port: Port) -> About {
     about
 }
 
-fn begin_as(shard: &Rc<Shard>, socket: Socket, (about, port): (About, Port), rest: Vec<u8>) {
+fn begin_as(shard: &Rc<Shard>, socket: Socket, about: About, rest: Vec<u8>) {
+    let port = about.port;
     let io = &shard.common.io;
     if shard.common.connections.count() >= CORE_CONNECTIONS_MAX {
         return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, port, Reason::Connections)));
     }
     let counted = Counted::new(&shard.common);
     // Where namespaces stand behind databases, a client logs in and selects one without a leader.
-    if !about.shows_slots && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging() {
+    if port.shows_databases() && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging() {
         return send_to_leader(shard.clone(), counted, socket, (about, true), rest);
     }
     drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));
@@ -179,10 +165,7 @@ pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
         Ok(socket) if shard.common.connections.count() <= CORE_CONNECTIONS_MAX => {
             serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest), None).await;
         }
-        Ok(socket) => {
-            let port = moved.about.translator.map_or(Port::Redis, |translator| Port::Memcached { database: translator.database() });
-            deny(shard, socket, port, Reason::Connections).await;
-        }
+        Ok(socket) => deny(shard, socket, moved.about.port, Reason::Connections).await,
         Err(_) => {}
     }
 }
