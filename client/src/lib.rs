@@ -20,8 +20,3 @@ pub use database::Database;
 pub use request::{ClientConfig, DeleteOptions, NEVER, NamespaceChanges, NamespaceOptions, PutOptions};
 pub use ringkv_base::record::{NamespaceId, Version};
 pub use ringkv_wire::command::{Command, Compression, Condition, Durability, ErrorCode, Level, LevelsAsked};
-
-/// The code of the whole project's README is compiled with the documentation's tests.
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-pub struct Readme;

@@ -1,8 +1,10 @@
 //! The README as its reader meets it: its commands run in order in an empty folder, and what they print is compared with what it says.
 //!
-//! The test reads the README itself and relies on three habits of it:
+//! The test reads the README itself and relies on these habits of it:
 //!
 //! - A block `sh` holds commands. The comment behind a command is what it prints. After `like` stands an example, whose numbers may differ.
+//!   `…` is any output of a command that succeeds.
+//! - A command that ends with `&` runs in the background, and `kill -9 4711` kills node 1.
 //! - `cargo run --release` starts a program that keeps running, in place of the one before it.
 //! - The next block `text` is what that program prints. Process ids may differ.
 //!
@@ -21,10 +23,15 @@ const README: &str = include_str!("../../README.md");
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The first port of the README; the others lie above it: native, Redis, admin and gossip of three nodes.
 const PORT: u16 = 7400;
-const ABOVE: [u16; 15] = [0, 78, 79, 80, 90, 100, 178, 179, 180, 190, 200, 278, 279, 280, 290];
-/// Its port for Redis clients, and where this test has it.
-const REDIS_PORT: &str = "7379";
+const ABOVE: [u16; 18] = [0, 77, 78, 79, 80, 90, 100, 177, 178, 179, 180, 190, 200, 277, 278, 279, 280, 290];
+/// Its port for Redis clients, and those of real Redis servers: each with the place where this test has it.
 const REDIS_ABOVE: u16 = 85;
+const OTHERS: [(u16, u16); 3] = [(7379, REDIS_ABOVE), (6390, 86), (6391, 87)];
+
+/// Each port of the pages, and how far above the first one this test has it.
+fn ports() -> impl Iterator<Item = (u16, u16)> {
+    ABOVE.into_iter().map(|above| (PORT + above, above)).chain(OTHERS)
+}
 
 /// Language and text of each block of code, in order.
 fn blocks(page: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -66,6 +73,9 @@ impl Drop for Running {
 /// Who follows the README.
 struct Reader {
     running: Option<Running>,
+    background: Vec<Running>,
+    /// Of node 1, once it was printed.
+    pid: Option<String>,
     folder: Folder,
     /// Where the running program has the README's first port.
     port: u16,
@@ -79,7 +89,7 @@ impl Reader {
         let built = folder.path().join("target/release");
         std::fs::create_dir_all(&built).expect("a folder can be made");
         std::os::unix::fs::symlink(BINARY, built.join("ringkv")).expect("a link can be made");
-        Reader { running: None, folder, port: PORT, exports: String::new() }
+        Reader { running: None, background: Vec::new(), pid: None, folder, port: PORT, exports: String::new() }
     }
 
     /// Follows a page that begins with `ringkv local`.
@@ -87,8 +97,7 @@ impl Reader {
         let mut reader = Reader::new();
         for line in blocks(page).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
             reader.follow(line);
-            let running = reader.running.as_ref().expect("the page begins with its nodes");
-            while line.starts_with("cargo") && running.lines.recv_timeout(PATIENCE).expect("they get ready") != "ready" {}
+            while line.starts_with("cargo") && reader.next_line().expect("they get ready") != "ready" {}
         }
         reader
     }
@@ -96,17 +105,15 @@ impl Reader {
     /// The text with this test's ports in place of the README's.
     fn with_ports(&self, text: &str) -> String {
         // By way of a mark, for a new port may contain an old one.
-        let text = text.replace(REDIS_PORT, "<redis>");
-        let marked = ABOVE.iter().fold(text, |text, above| text.replace(&(PORT + above).to_string(), &format!("<{above}>")));
-        let text = ABOVE.iter().fold(marked, |text, above| text.replace(&format!("<{above}>"), &(self.port + above).to_string()));
-        text.replace("<redis>", &(self.port + REDIS_ABOVE).to_string())
+        let marked = ports().fold(text.to_owned(), |text, (port, above)| text.replace(&port.to_string(), &format!("<{above}>")));
+        ports().fold(marked, |text, (_, above)| text.replace(&format!("<{above}>"), &(self.port + above).to_string()))
     }
 
     /// `cargo run --release -- WORDS`.
     fn start(&mut self, words: &str) {
         self.running = None;
         // Drawn right before they are used, since other tests draw, too.
-        self.port = free_ports(1, &[&ABOVE[..], &[REDIS_ABOVE]].concat())[0];
+        self.port = free_ports(1, &ports().map(|(_, above)| above).collect::<Vec<_>>())[0];
         let mut command = Command::new(BINARY);
         command.current_dir(self.folder.path()).args(words.split_whitespace()).args(["--port", &self.port.to_string()]);
         if words.is_empty() {
@@ -115,11 +122,19 @@ impl Reader {
         self.running = Some(Running::start(command));
     }
 
+    /// The next line that the running program prints.
+    fn next_line(&mut self) -> Option<String> {
+        let line = self.running.as_ref().expect("a program runs").lines.recv_timeout(PATIENCE).ok()?;
+        if let Some(rest) = line.strip_prefix("node 1 pid=") {
+            self.pid = rest.split(' ').next().map(str::to_owned);
+        }
+        Some(line)
+    }
+
     /// A block `text`.
-    fn expect_lines(&self, text: &str) {
-        let running = self.running.as_ref().expect("a program runs");
+    fn expect_lines(&mut self, text: &str) {
         for said in self.with_ports(text).lines() {
-            let printed = running.lines.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("the program never says: {said}"));
+            let printed = self.next_line().unwrap_or_else(|| panic!("the program never says: {said}"));
             assert!(is_as_said(said, &printed), "the README says: {said}\nthe program:    {printed}");
         }
     }
@@ -138,10 +153,11 @@ impl Reader {
         loop {
             let output = Command::new("sh").current_dir(self.folder.path()).args(["-c", &script]).output().expect("there is a shell");
             let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-            if is_as_said(said.trim(), printed.trim()) {
+            if is_as_said(said.trim(), printed.trim()) || said.trim() == "…" && output.status.success() {
                 return;
             }
-            assert!(!output.status.success() && Instant::now() < by, "the README says: {line}\nthe command prints: {printed}");
+            let is_refused = !output.status.success() || printed.starts_with("CLUSTERDOWN") || printed.starts_with("LOADING");
+            assert!(is_refused && Instant::now() < by, "the README says: {line}\nthe command prints: {printed}");
         }
     }
 
@@ -150,6 +166,15 @@ impl Reader {
         match line.strip_prefix("cargo run --release") {
             Some(words) => self.start(words.trim_start_matches(" --").trim()),
             None if first == "export" => self.exports += &self.with_ports(&format!("{line}\n")),
+            None if line == "kill -9 4711" => {
+                let killed = Command::new("kill").args(["-9", self.pid.as_ref().expect("the nodes were started")]).status();
+                assert!(killed.is_ok_and(|status| status.success()));
+            }
+            None if line.ends_with(" &") => {
+                let mut command = Command::new("sh");
+                command.current_dir(self.folder.path()).args(["-c", &format!("exec {}", self.with_ports(line.trim_end_matches('&')))]);
+                self.background.push(Running::start(command));
+            }
             None if first == "ringkv" || first == "redis-cli" => self.run(line),
             None if first == "apt-get" => are_known_packages(line),
             None => assert!(Path::new(ROOT).join(line).is_file(), "no test knows what this does: {line}"),
@@ -176,6 +201,16 @@ fn every_command_of_the_readme_prints_what_it_says() {
         }
     }
     assert!(reader.running.is_some() && !reader.exports.is_empty(), "the README starts nodes and asks them");
+    assert!(README.split_whitespace().filter(|word| word.contains(char::is_alphanumeric)).count() < 800, "the README is short");
+}
+
+#[test]
+fn redis_is_replaced_and_comes_back_as_the_page_says() {
+    if Command::new("redis-server").arg("--version").output().is_err() {
+        return crate::skip::skip("redis-server is not installed");
+    }
+    let reader = Reader::of_page(include_str!("../../docs/replacing-redis.md"));
+    assert!(reader.background.len() == 2 && reader.folder.path().join("back.rdb").exists());
 }
 
 #[test]
