@@ -4,7 +4,7 @@
 //!
 //! - A block `sh` holds commands. The comment behind a command is what it prints. After `like` stands an example, whose numbers may differ.
 //!   `…` is any output of a command that succeeds.
-//! - A command that ends with `&` runs in the background, and `kill -9 4711` kills node 1.
+//! - A command that ends with `&` runs in the background, and `kill -9 4713` kills node 3.
 //! - `cargo run --release` starts a program that keeps running, in place of the one before it.
 //! - The next block `text` is what that program prints. Process ids may differ.
 //!
@@ -74,7 +74,7 @@ impl Drop for Running {
 struct Reader {
     running: Option<Running>,
     background: Vec<Running>,
-    /// Of node 1, once it was printed.
+    /// Of node 3, once it was printed.
     pid: Option<String>,
     folder: Folder,
     /// Where the running program has the README's first port.
@@ -125,7 +125,7 @@ impl Reader {
     /// The next line that the running program prints.
     fn next_line(&mut self) -> Option<String> {
         let line = self.running.as_ref().expect("a program runs").lines.recv_timeout(PATIENCE).ok()?;
-        if let Some(rest) = line.strip_prefix("node 1 pid=") {
+        if let Some(rest) = line.strip_prefix("node 3 pid=") {
             self.pid = rest.split(' ').next().map(str::to_owned);
         }
         Some(line)
@@ -166,7 +166,7 @@ impl Reader {
         match line.strip_prefix("cargo run --release") {
             Some(words) => self.start(words.trim_start_matches(" --").trim()),
             None if first == "export" => self.exports += &self.with_ports(&format!("{line}\n")),
-            None if line == "kill -9 4711" => {
+            None if line == "kill -9 4713" => {
                 let killed = Command::new("kill").args(["-9", self.pid.as_ref().expect("the nodes were started")]).status();
                 assert!(killed.is_ok_and(|status| status.success()));
             }
