@@ -7,10 +7,11 @@
 //! | command | requests |
 //! | --- | --- |
 //! | `MEMCACHED-GET key... line` | `get`, `gets`, and `mg` without flags that change the item |
-//! | `MEMCACHED-SET key line data` | `set`, `add`, `replace`, `append`, `prepend`, `cas`, `ms`; `data` has its line end |
-//! | `MEMCACHED-UPDATE key... line` | `delete`, `incr`, `decr`, `touch`, `gat`, `gats`, `md`, `ma`, and any other `mg` |
+//! | `MEMCACHED-SET key line data` | `set`, `add`, `replace`, `append`, `prepend`, `cas`, `ms`; `data` has its line end. Also `mg` and `ma` with `N` |
+//! | `MEMCACHED-UPDATE key... line` | `delete`, `incr`, `decr`, `touch`, `gat`, `gats`, `md`, and any other `mg` or `ma` |
 //!
-//! `line` is the request's line. That of `get` and `gat` lacks the keys.
+//! `line` is the request's line. That of `get` and `gat` lacks the keys. Only the second command creates items, so only it
+//! evicts keys, and is refused in a full database.
 
 mod classic;
 mod item;
@@ -127,6 +128,8 @@ pub(crate) fn set(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     let (key, mut words, data) = (&args[1], Words(&args[2]), &args[3]);
     answer(out, |out| match words.next().unwrap_or_default() {
         b"ms" => meta::set(db, key, words, data, out),
+        b"mg" => meta::get(db, key, words, meta::Access::Write, out),
+        b"ma" => meta::count(db, key, words, out),
         verb => classic::store(db, key, verb, words, data, out),
     })
 }

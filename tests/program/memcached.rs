@@ -113,3 +113,16 @@ fn a_client_logs_in_as_one_of_the_users_and_keeps_to_its_rules() {
         assert!(reader.ask(line).starts_with("CLIENT_ERROR NOPERM"), "{line}");
     }
 }
+
+#[test]
+fn a_full_database_refuses_new_items_and_still_serves_and_deletes() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &PORT);
+    let mut cache = Cache::connect(node.memcached);
+    assert_eq!(cache.ask("set k 0 0 1|x"), "STORED");
+    assert_eq!(Typed::connect(node.redis).ask("config set maxmemory 1"), "+OK");
+    for line in ["set new 0 0 1|x", "mg new N10", "ma new N10"] {
+        assert_eq!(cache.ask(line), "SERVER_ERROR out of memory storing object", "{line}");
+    }
+    assert_eq!(cache.ask("mg k R10 v|delete k"), "VA 1|x|DELETED");
+}

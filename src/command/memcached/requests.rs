@@ -20,6 +20,7 @@ const BINARY_MAGIC: u8 = 0x80;
 const UNKNOWN: &str = "ERROR\r\n";
 const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
 const GET: &[u8] = b"memcached-get";
+const SET: &[u8] = b"memcached-set";
 const UPDATE: &[u8] = b"memcached-update";
 
 /// What the next bytes are.
@@ -198,6 +199,9 @@ impl Requests {
         let verb = words.next().unwrap_or_default();
         match verb {
             b"mg" | b"md" | b"ma" => match meta_key(words.next(), words.clone()) {
+                Ok(key) if verb != b"md" && words.clone().any(|flag| flag[0] == b'N') => {
+                    commands.send(&[SET, &key, line, b""], Awaited::Text)
+                }
                 Ok(key) => commands.send(&[if verb == b"mg" && !words.any(is_change) { GET } else { UPDATE }, &key, line], Awaited::Text),
                 Err(why) => commands.reply(why),
             },
@@ -268,7 +272,8 @@ impl Requests {
             }
             Ok(_) if length > VALUE_BYTES_MAX => commands.send(&[b"ping"], refusal(TOO_LARGE)),
             Ok(key) => {
-                commands.out.extend_from_slice(b"*4\r\n$13\r\nmemcached-set\r\n");
+                commands.resp().array(4);
+                commands.resp().bulk(SET);
                 commands.resp().bulk(&key);
                 commands.resp().bulk(line);
                 commands.out.push(b'$');

@@ -30,7 +30,7 @@ fn each_request_becomes_one_command_and_its_answer_one_reply() {
         "memcached-get|a|b|get",
         "memcached-set|k|set k 1 0 2 noreply|\r\n\r\n",
         "ping",
-        "memcached-update|a|mg YQ== b N5",
+        "memcached-set|a|mg YQ== b N5|",
         "memcached-update|noreply|delete noreply",
         "flushdb",
     ];
