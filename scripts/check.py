@@ -32,7 +32,7 @@ IS_CI = os.environ.get("CI") == "true"
 # Python scripts that are typed throughout; the others are older.
 TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_commands", "redis_diff", "redis_extremes", "redis_programs"]]
 TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py", "scripts/record_api.py"]
-TYPED += [f"scripts/{name}.py" for name in ["failover_clients", "failover_programs", "failover_redis", "failover_sentinel", "failover_slots"]]
+TYPED += [f"scripts/failover_{name}.py" for name in ["clients", "programs", "redis", "sentinel", "slots"]]
 TYPED += ["scripts/histories.py", "scripts/history_check.py", "scripts/check_deploy.py", "scripts/check_page.py"]
 TYPED += ["scripts/memcached_clients.py", "scripts/memcached_diff.py"]
 # Steps that mostly wait run so many at once.
