@@ -45,13 +45,13 @@ fn a_long_get_runs_in_parts_and_has_one_end_or_one_error() {
     let line = format!("gat 5 {}\r\nmn\r\n", keys.join(" "));
     let part = "$16\r\nVALUE a 0 1\r\nx\r\n\r\n";
     for (second, wanted) in
-        [(part, "VALUE a 0 1\r\nx\r\n".repeat(4) + "END"), ("-BUSY\r\n", "VALUE a 0 1\r\nx\r\nSERVER_ERROR BUSY".to_owned())]
+        [(part, "VALUE a 0 1\r\nx\r\n".repeat(3) + "END"), ("-BUSY\r\n", "VALUE a 0 1\r\nx\r\nSERVER_ERROR BUSY".to_owned())]
     {
         let translator = &mut Translator::new(15, false);
         let found = commands(translator, line.as_bytes());
         let parts = found.iter().filter_map(|command| command.strip_prefix("memcached-update|")?.strip_suffix("|gat 5"));
-        assert_eq!((found.len(), parts.collect::<Vec<_>>().join("|")), (5, keys.join("|")));
-        assert_eq!(replies(translator, &format!("{part}{second}{part}{part}+PONG\r\n")), wanted + "\r\nMN\r\n");
+        assert_eq!((found.len(), parts.collect::<Vec<_>>().join("|")), (4, keys.join("|")));
+        assert_eq!(replies(translator, &format!("{part}{second}{part}+PONG\r\n")), wanted + "\r\nMN\r\n");
     }
 }
 
