@@ -156,12 +156,12 @@ impl Arena {
         self.u32(addr, CELL_LEN_AT) == DEAD
     }
 
-    #[inline]
+    #[inline(always)]
     fn place(&self, addr: Addr) -> &[u8] {
         &self.at(addr)[HEADER_BYTES..HEADER_BYTES + self.place_len(addr)]
     }
 
-    #[inline]
+    #[inline(always)]
     fn cell_bytes(&self, addr: Addr) -> &[u8] {
         let start = HEADER_BYTES + self.place_len(addr);
         &self.at(addr)[start..start + self.cell_len(addr)]
@@ -270,6 +270,7 @@ impl Memtable {
         Tag(hash64_seeded(place, self.config.hash_seed) as u32)
     }
 
+    #[inline(always)]
     fn find(&self, tag: Tag, place: &[u8]) -> Option<Addr> {
         self.index.find(tag.0, |addr| self.arena.place(addr) == place)
     }

@@ -59,7 +59,7 @@ fn has_zero(bytes: &[u8]) -> bool {
 }
 
 /// Appends the part of a place that names the key.
-#[inline]
+#[inline(always)]
 pub(crate) fn put_key_prefix(out: &mut Vec<u8>, namespace: NamespaceId, token: Token, key: &[u8]) {
     out.reserve(PLACE_HEADER_BYTES + key.len() + 3);
     let header = (u128::from(namespace) << Token::BITS | u128::from(token)).to_be_bytes();
