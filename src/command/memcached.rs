@@ -7,11 +7,11 @@
 //! | command | requests |
 //! | --- | --- |
 //! | `MEMCACHED-GET key... line` | `get`, `gets`, and `mg` without flags that change the item |
-//! | `MEMCACHED-SET key line data` | `set`, `add`, `replace`, `append`, `prepend`, `cas`, `ms`; `data` has its line end. Also `mg` and `ma` with `N` |
+//! | `MEMCACHED-SET key line data` | `set`, `add`, `replace`, `append`, `prepend`, `cas`, `ms`; `mg` and `ma` with `N` |
 //! | `MEMCACHED-UPDATE key... line` | `delete`, `incr`, `decr`, `touch`, `gat`, `gats`, `md`, and any other `mg` or `ma` |
 //!
-//! `line` is the request's line. That of `get` and `gat` lacks the keys. Only the second command creates items, so only it
-//! evicts keys, and is refused in a full database.
+//! `line` is the request's line. That of `get` and `gat` lacks the keys. `data` is the data block with its line end. Only the
+//! second command creates items, so only it evicts keys, and is refused in a full database.
 
 mod classic;
 mod item;
