@@ -1,18 +1,45 @@
-//! Stampede control and `cas` tokens hold across nodes, and through the loss of the leader.
+//! The memcached port of a cluster: quiet writes need a majority, and stampede control and `cas` tokens outlive the leader.
 
 use super::databases::leader;
-use super::{Cluster, NODES, start_with};
+use super::{Cluster, NODES, PATIENCE, start_with};
 use crate::memcached::Cache;
+use ringkv::io::host::{Nudge, nudge};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::time::Duration;
 
 const CLIENTS: usize = 300;
 
-#[test]
-fn of_many_clients_at_three_nodes_one_computes_a_key_also_when_the_leader_dies() {
+fn start() -> Cluster {
     let mut cluster = Cluster::start();
     for at in 0..NODES {
         cluster.kill(at);
         cluster.nodes[at] = Some(start_with(&cluster, at, &cluster.ports, &["--memcached-port", "0"]).expect("it starts"));
     }
+    cluster
+}
+
+#[test]
+fn a_quiet_write_is_not_acknowledged_without_a_majority() {
+    let cluster = start();
+    let leading = leader(&cluster);
+    let mut stream = TcpStream::connect(cluster.node(leading).memcached).expect("the port is open");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a stream takes a timeout");
+    let mut lines = BufReader::new(stream.try_clone().expect("a stream can be shared")).lines().map_while(Result::ok);
+    stream.write_all(b"mn\r\n").expect("the node takes it");
+    assert!(lines.next().is_some());
+    (1..NODES).for_each(|by| nudge(cluster.node((leading + by) % NODES).pid(), Nudge::Pause).expect("it is ours"));
+    // The pauses let the signals arrive, and make the node read the two requests apart.
+    for request in ["ms k 1 q\r\nx\r\n", "mn\r\n"] {
+        std::thread::sleep(Duration::from_millis(100));
+        let _ = stream.write_all(request.as_bytes());
+    }
+    assert_ne!(lines.next().as_deref(), Some("MN"));
+}
+
+#[test]
+fn of_many_clients_at_three_nodes_one_computes_a_key_also_when_the_leader_dies() {
+    let mut cluster = start();
     let killed = leader(&cluster);
     let connect = |cluster: &Cluster, at: usize| Cache::connect(cluster.node((killed + at) % NODES).memcached);
     let mut clients: Vec<Cache> = (0..CLIENTS).map(|at| connect(&cluster, at)).collect();

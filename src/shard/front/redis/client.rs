@@ -332,7 +332,7 @@ impl Client {
     /// Turns RESP answers into the client's protocol.
     #[inline]
     fn translate(&self, answers: &mut Vec<u8>) {
-        if let Some(translator) = self.translator.borrow_mut().as_mut().filter(|_| !answers.is_empty()) {
+        if let Some(translator) = self.translator.borrow_mut().as_mut() {
             let mut replies = Vec::with_capacity(answers.capacity());
             translator.replies(answers, &mut replies);
             *answers = replies;
@@ -343,10 +343,7 @@ impl Client {
     pub(crate) fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
         match &self.relayed {
             Some(relayed) => self.send(receipt, &mut relayed.frames_of(answers)),
-            None => {
-                self.translate(answers);
-                self.send(receipt, answers);
-            }
+            None => self.send(receipt, answers),
         }
     }
 
@@ -357,6 +354,8 @@ impl Client {
         if answers.is_empty() {
             return;
         }
+        // A quiet write has no reply. It is held all the same, because the next reply acknowledges it.
+        self.translate(answers);
         let (clients, common) = (&self.clients, &self.clients.common);
         clients.shared.figures.add(Count::BytesOut, answers.len() as u64);
         let mut held = self.held.borrow_mut();
