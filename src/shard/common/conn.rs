@@ -175,6 +175,10 @@ impl Conn {
         if later.is_empty() && (out.is_empty() || out.len() + answers.len() <= PIECE_BYTES) {
             return move_behind(&mut out, answers);
         }
+        // An empty piece would look like the end of the output.
+        if answers.is_empty() {
+            return;
+        }
         self.later_bytes.set(self.later_bytes.get() + answers.len());
         match later.back_mut().filter(|last| last.len() + answers.len() <= PIECE_BYTES) {
             Some(last) => move_behind(last, answers),
