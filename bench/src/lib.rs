@@ -42,13 +42,17 @@ impl Suite {
 
 /// Times `work`, which does `ops` operations a call.
 pub fn measure<T>(ops: usize, work: &mut impl FnMut() -> T) -> Timing {
-    assert!(ops > 0);
-    let mut calls = 1u32;
-    let mut round = |calls: u32| {
+    measure_rounds(ops, |calls| {
         let start = Instant::now();
         (0..calls).for_each(|_| _ = black_box(work()));
         start.elapsed()
-    };
+    })
+}
+
+/// `round` makes so many calls, and returns how long they took.
+fn measure_rounds(ops: usize, mut round: impl FnMut(u32) -> Duration) -> Timing {
+    assert!(ops > 0);
+    let mut calls = 1u32;
     // As many calls as fill a round; the way there warms up.
     while calls < 1 << 30 && round(calls) < ROUND {
         calls *= 2;
@@ -63,18 +67,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn twice_the_work_takes_about_twice_the_time() {
-        let mut state = 1u64;
-        let mut spin = |steps: u32| {
-            measure(1, &mut || {
-                for _ in 0..steps {
-                    state = black_box(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
-                }
-                state
-            })
-        };
-        let (one, two) = (spin(2000), spin(4000));
-        assert!(one.best_ns > 0.0 && one.best_ns <= one.median_ns);
-        assert!((1.3..3.5).contains(&(two.best_ns / one.best_ns)), "{one:?} {two:?}");
+    fn the_quickest_round_counts_and_the_median_shows_disturbance() {
+        let mut rounds = 0;
+        let timing = measure_rounds(10, |calls| {
+            rounds += 1;
+            // Three rounds of four are disturbed.
+            calls * Duration::from_micros(if rounds % 4 == 0 { 1 } else { 3 })
+        });
+        assert_eq!(timing, Timing { best_ns: 100.0, median_ns: 300.0 });
     }
 }
