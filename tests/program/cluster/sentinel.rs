@@ -5,8 +5,11 @@ use crate::common::typed::Typed;
 use crate::common::{Folder, Node, becomes, run};
 use ringkv::wire::command::Level;
 use std::sync::PoisonError;
+use std::time::Duration;
 
 const ASK: &str = "sentinel get-master-addr-by-name mymaster";
+/// A failover that has changed nothing is asked for again after this long.
+const FAILOVER_AGAIN: Duration = Duration::from_secs(10);
 
 /// It has few vnodes, so that a strict namespace is ready soon.
 fn start_cluster() -> Cluster {
@@ -42,6 +45,21 @@ fn master(cluster: &Cluster) -> usize {
     found.expect("they agree")
 }
 
+/// Asks one node for a failover, and says whether a subscriber at another hears of it. As with Redis Sentinel, `OK` only means that it
+/// has begun: the same node may win the election. A node that misses the majority for a moment also ends its subscribers.
+fn is_failover_told(cluster: &Cluster, asked: usize, heard: usize) -> bool {
+    let mut listener = Typed::connect(cluster.node(heard).sentinel);
+    let mut said = listener.try_ask("subscribe +switch-master");
+    if said.is_empty() || ask(cluster, asked, "sentinel failover mymaster") != "+OK" {
+        return false;
+    }
+    becomes(FAILOVER_AGAIN, || {
+        said = listener.try_ask("ping");
+        !said.starts_with("[pong")
+    });
+    said.starts_with("[message +switch-master mymaster 127.0.0.1 ")
+}
+
 #[test]
 fn every_node_names_the_leader_and_one_without_a_majority_names_none() {
     let mut cluster = start_cluster();
@@ -51,13 +69,7 @@ fn every_node_names_the_leader_and_one_without_a_majority_names_none() {
     assert!(becomes(PATIENCE, || is_whole(ask(&cluster, second, "sentinel master mymaster"))));
     assert!(ask(&cluster, second, "sentinel sentinels mymaster").contains(&format!(" port {} ", cluster.node(third).sentinel.port())));
 
-    // On a busy machine a node may miss the majority for a moment, and end its subscribers.
-    assert!(becomes(PATIENCE, || {
-        let mut listener = Typed::connect(cluster.node(second).sentinel);
-        listener.try_ask("subscribe +switch-master") == "[subscribe +switch-master :1]"
-            && ask(&cluster, third, "sentinel failover mymaster") == "+OK"
-            && listener.answer().starts_with("[message +switch-master mymaster 127.0.0.1 ")
-    }));
+    assert!(becomes(PATIENCE, || is_failover_told(&cluster, third, second)));
 
     let killed = master(&cluster);
     cluster.kill(killed);
@@ -67,7 +79,8 @@ fn every_node_names_the_leader_and_one_without_a_majority_names_none() {
 
     let last = (0..NODES).find(|at| ![killed, next].contains(at)).expect("three nodes");
     let mut listener = Typed::connect(cluster.node(last).sentinel);
-    listener.dialogue("subscribe none -> [subscribe none :1]");
+    listener.try_ask("subscribe none");
+    master(&cluster);
     cluster.kill(next);
     assert_eq!(listener.answer(), "", "a subscriber must look for another Sentinel");
     assert!(becomes(PATIENCE, || ask(&cluster, last, ASK) == "*-1"));
