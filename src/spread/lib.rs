@@ -1,0 +1,15 @@
+//! The rules by which one database lies on several partitions. The crate has no I/O, clock or randomness.
+//!
+//! A command over several partitions locks its keys and commits in one log. The partition that gets the command is its *coordinator*;
+//! the others are *hosts*.
+//!
+//! - [`map`] says which partition owns a key, also while keys move.
+//! - [`locks`] is the lock table of one partition's part of a database.
+//! - [`outbox`] brings committed writes from the coordinator to a host exactly once.
+
+pub mod locks;
+pub mod map;
+pub mod outbox;
+
+/// A partition is named by the number of a vnode.
+pub type PartitionId = u16;
