@@ -6,10 +6,17 @@
 //! - [`map`] says which partition owns a key, also while keys move.
 //! - [`locks`] is the lock table of one partition's part of a database.
 //! - [`outbox`] brings committed writes from the coordinator to a host exactly once.
+//! - [`mod@line`] recovers from broken connections and lost leaders.
+//!
+//! The tests in `checker/` run all four under random faults, and show how to drive them.
 
+#[cfg(test)]
+mod checker;
+pub mod line;
 pub mod locks;
 pub mod map;
 pub mod outbox;
+mod plant;
 
 /// A partition is named by the number of a vnode.
 pub type PartitionId = u16;

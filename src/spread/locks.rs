@@ -156,7 +156,18 @@ impl Locks {
         }
     }
 
+    /// Releases every owner of one coordinator.
+    pub fn release_coordinator(&mut self, coordinator: PartitionId) {
+        let all = self.holders.keys().chain(self.queue.claims.keys());
+        let owners: BTreeSet<Owner> = all.filter(|owner| owner.coordinator == coordinator).copied().collect();
+        for owner in owners {
+            self.release(owner);
+        }
+    }
+
     /// Whether a command that takes no locks must wait before it reads or writes a place. Queued claims do not stop it.
+    ///
+    /// Such a command has no turn in the queue, so overlapping locks can block it for ever. To get a turn it must `acquire` patiently.
     #[inline]
     pub fn blocks(&self, place: u64, writes: bool) -> bool {
         let stops = |mode| writes || mode == Mode::Exclusive;

@@ -1,0 +1,139 @@
+//! A random checker: three partitions run commands on this crate's maps, locks, outboxes and lines. A seed fixes a run.
+//!
+//! **Commands.** A write appends its name to keys and returns what they held, so a lost, repeated or reordered write shows. There are
+//! reads and writes of one key without locks, of several keys at once, and of one key after another, as in a script. Scans lock a
+//! range. Partition 0 begins, advances and turns moves, one step at a time.
+//!
+//! **Faults.** Raft is taken as given: a successor keeps the decided log and any prefix of the rest. A deposed leader runs on for a
+//! while, but decides nothing and has no lease. Logs, lines and commands stall. A line can break, and a prefix of its messages may still
+//! arrive late. Idle lines close. A client repeats an unanswered command at the next leader of the same partition. In every fourth run
+//! deposed leaders keep their leases; those runs have no read-only commands.
+//!
+//! **Checks.** All commands end. No lock, request or row is left. All maps agree, and each key lies at its owner only. Each write has
+//! happened once, and the answers are strictly serializable.
+//!
+//! Left out are `WATCH`, blocking commands, expiry, full lock tables, and starvation under a load that never ends.
+//! `RINGKV_SEEDS=0..100000 cargo test -p ringkv-spread the_rules_hold` runs more seeds.
+
+mod commands;
+mod history;
+mod leader;
+mod log;
+mod world;
+
+use crate::plant::Planted;
+use world::World;
+
+const PARTITIONS: usize = 3;
+const KEYS: [&[u8]; 9] = [b"a", b"b", b"c", b"d", b"e", b"f", b"g", b"rq:1", b"rq:2"];
+
+/// An index into `KEYS`.
+type Key = usize;
+/// An index into the commands of a run. It is also the command's age.
+type Name = usize;
+/// The commands that have written a key, in order.
+type Value = Vec<Name>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Bug {
+    Line(Planted),
+    /// A younger command waits for an older one's lock.
+    AlwaysWaits,
+    /// A read of one key ignores locks.
+    GetPassesLock,
+    /// The answer is not in the commit's record.
+    NoNote,
+    /// A coordinator answers a read of several keys without its lease.
+    NoLease,
+    /// A host frees locks when the line breaks.
+    UnlocksAtBreak,
+    /// A command that holds nothing asks several hosts patiently.
+    PatientAtSeveral,
+    /// A host checks that it owns the keys before it waits for the lock, and not after.
+    ChecksOwnerEarly,
+    /// A scan asks the partitions of the map that it saw before it had locks.
+    ScansOldPartitions,
+    /// A new leader numbers its rows only above those in its outbox.
+    ForgetsRowNumber,
+    /// A host does not call its missing guests.
+    NeverCalls,
+}
+
+/// What a run has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Violation {
+    NeverEnds,
+    MisplacedKey,
+    NotExactlyOnce,
+    NotSerializable,
+}
+
+#[test]
+fn the_rules_hold() {
+    let mut counts = std::collections::BTreeMap::new();
+    let seeds = ringkv_base::prng::seeds(1000);
+    for seed in seeds.clone() {
+        let mut world = World::new(seed, None);
+        assert_eq!(world.run(), Ok(()), "seed {seed}");
+        for (event, count) in world.context.counts {
+            *counts.entry(event).or_insert(0) += count;
+        }
+    }
+    let events = [
+        "lost leader",
+        "broken line",
+        "closed line",
+        "late message",
+        "repeated row",
+        "note",
+        "wait",
+        "die",
+        "not owner",
+        "moved key",
+        "undo",
+    ];
+    for event in events {
+        assert!(counts.get(event).copied().unwrap_or(0) >= (seeds.end - seeds.start) / 50, "{event} is too rare: {counts:?}");
+    }
+}
+
+#[test]
+fn a_seed_repeats() {
+    let [first, second] = [7, 7].map(|seed| {
+        let mut world = World::new(seed, None);
+        (world.run(), world.context.now, world.context.counts)
+    });
+    assert_eq!(first, second);
+}
+
+#[test]
+fn every_planted_bug_is_found() {
+    use Violation::*;
+    // Each seed shows its bug. After a change of the checker the search goes on from there; the rarest bug shows once in 4,000 runs.
+    for (bug, violation, first_seed) in [
+        (Bug::AlwaysWaits, NeverEnds, 0),
+        (Bug::GetPassesLock, NotSerializable, 0),
+        (Bug::Line(Planted::ShowsUndecided), NotExactlyOnce, 59),
+        (Bug::Line(Planted::GuestNotLogged), NotExactlyOnce, 33),
+        (Bug::NoNote, NotExactlyOnce, 4),
+        (Bug::NoLease, NotSerializable, 616),
+        (Bug::Line(Planted::DeliversUndecided), NotExactlyOnce, 4),
+        (Bug::Line(Planted::NoMark), NotExactlyOnce, 31),
+        (Bug::Line(Planted::AcknowledgesEarly), NotExactlyOnce, 22),
+        (Bug::UnlocksAtBreak, NotExactlyOnce, 4),
+        (Bug::Line(Planted::SettlesEarly), NotExactlyOnce, 31),
+        (Bug::Line(Planted::KeepsRunning), NotExactlyOnce, 25),
+        (Bug::Line(Planted::OldLineTaken), NeverEnds, 0),
+        (Bug::Line(Planted::NoFence), NotExactlyOnce, 1259),
+        (Bug::Line(Planted::ServesUnsettled), NotExactlyOnce, 5),
+        (Bug::PatientAtSeveral, NeverEnds, 0),
+        (Bug::ChecksOwnerEarly, MisplacedKey, 1),
+        (Bug::ScansOldPartitions, MisplacedKey, 128),
+        (Bug::ForgetsRowNumber, NotExactlyOnce, 4),
+        (Bug::NeverCalls, NeverEnds, 18),
+    ] {
+        let seed = (first_seed..30_000).find(|seed| World::new(*seed, Some(bug)).run() == Err(violation));
+        let seed = seed.unwrap_or_else(|| panic!("{bug:?} was not found"));
+        assert_eq!(World::new(seed, None).run(), Ok(()), "seed {seed} fails without {bug:?} too");
+    }
+}
