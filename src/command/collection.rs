@@ -52,7 +52,7 @@ pub(crate) fn body(bytes: &[u8]) -> Result<Reader<'_>, CommandError> {
 }
 
 /// The root and height of each of a collection's trees that has nodes.
-pub(crate) fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, CommandError> {
+pub fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, CommandError> {
     let trees = match of {
         CollectionType::Hash | CollectionType::Set => return Ok(Members::decode(of, bytes)?.roots()),
         CollectionType::SortedSet => return Ok(SortedSet::decode(bytes)?.roots()),

@@ -275,10 +275,26 @@ pub trait Keyspace {
         false
     }
 
-    /// The core's rank indexes, and this database's volume.
-    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u8)> {
+    /// The core's rank indexes, and this database's index on the core.
+    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u16)> {
         None
     }
+
+    /// Called before a command reads the rank index of a sorted set.
+    ///
+    /// # Errors
+    /// `Retry`: another partition has the index, and must store the set's order first.
+    fn need_index(&mut self, _index_id: u64) -> Done {
+        Ok(())
+    }
+
+    /// Whether two keys lie in one partition, so that one can take over the nodes of the other.
+    fn are_together(&mut self, _one: &[u8], _other: &[u8]) -> bool {
+        true
+    }
+
+    /// Says which key will own the nodes that are stored ahead from now on, if that is known.
+    fn build_for(&mut self, _key: Option<&[u8]>) {}
 
     /// Records that the reply depends on log record `seq`.
     ///
@@ -390,6 +406,14 @@ impl<'a> Db<'a> {
             self.writes.abort();
         }
         done
+    }
+
+    /// Runs `build`, whose new trees will all belong to `key`. See `Keyspace::build_for`.
+    pub(crate) fn building<R>(&mut self, key: &[u8], build: impl FnOnce(&mut Self) -> R) -> R {
+        self.keys.build_for(Some(key));
+        let built = build(self);
+        self.keys.build_for(None);
+        built
     }
 
     /// A memory quota for a reply, or for the elements that a command collects.

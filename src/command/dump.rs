@@ -1,4 +1,4 @@
-//! A whole value on its way: DUMP and RESTORE, and MOVE and COPY to another database.
+//! A whole value on its way: DUMP and RESTORE.
 
 use super::collection::{List, Members, SortedSet};
 use super::db::{Class, CommandError, Db, Done, NOT_INTEGER, SYNTAX};
@@ -207,53 +207,16 @@ pub(crate) fn restore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
             db.event(Class::Generic, "del", &args[1]);
         }
     } else {
-        spread(db, &args[1], value, deadline_ms)?;
+        db.building(&args[1], |db| spread(db, &args[1], value, deadline_ms))?;
         db.event(Class::Generic, "restore", &args[1]);
     }
     out.ok();
     Ok(())
 }
 
-// To another database: `send` there, `arrive` here, and for MOVE `leave` there.
-
-/// For MOVE and COPY: the words that `arrive` takes, or 0 where there is no such key.
-pub fn send(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let Some((value, deadline_ms)) = pack(db, &args[1])? else {
-        out.int(0);
-        return Ok(());
-    };
-    let is_move = args.is(0, "move");
-    out.array(5);
-    out.bulk(if is_move { b"move_to" } else { b"copy_to" });
-    out.bulk(&args[if is_move { 1 } else { 2 }]);
-    out.bulk(deadline_ms.to_string().as_bytes());
-    out.bulk(&value);
-    out.bulk(if !is_move && (3..args.len()).any(|at| args.is(at, "replace")) { b"replace" } else { b"" });
-    Ok(())
-}
-
-pub fn arrive(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    if !args.is(4, "replace") && db.exists(&args[1])? {
-        out.int(0);
-        return Ok(());
-    }
-    let value = decoded(db, &args[3])?;
-    spread(db, &args[1], value, integer(&args[2])? as WallMs)?;
-    db.event(Class::Generic, if args.is(0, "move_to") { "move_to" } else { "copy_to" }, &args[1]);
-    out.int(1);
-    Ok(())
-}
-
-pub fn leave(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    db.remove(&args[1])?;
-    db.event(Class::Generic, "move_from", &args[1]);
-    out.int(1);
-    Ok(())
-}
-
-/// MOVE where nothing may be waited for.
+/// MOVE in a script, which has only one database.
 pub(crate) fn move_at_once(_: &mut Db<'_>, _: Args<'_>, _: &mut Answer<'_>) -> Done {
-    Err("ERR MOVE is not supported inside a transaction or a script".into())
+    Err("ERR MOVE is not supported inside a script".into())
 }
 
 #[cfg(test)]

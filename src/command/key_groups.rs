@@ -10,7 +10,7 @@
 //! | `STORE?` | one follows the word, which may be anywhere. Clients are told that the place is unknown |
 //! | `?` | are not known before the command runs |
 
-use super::table::{Action, CommandSpec, How, Server};
+use super::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -148,7 +148,25 @@ impl CommandSpec {
         self.keys_with_flags(args).into_iter().map(|(place, _)| place).collect()
     }
 
-    /// The same, with what the command does with each.
+    /// Calls `each` with the keys of a request. For the usual commands this is quick, and allocates nothing.
+    #[inline]
+    pub fn for_each_key<'a>(&self, args: Args<'a>, each: impl FnMut(&'a [u8])) {
+        let (first, last, step) = self.keys;
+        let (places, step) = match self.how {
+            How::Eval => {
+                let count = args.get(2).and_then(parse_i64).unwrap_or(0).clamp(0, args.len() as i64);
+                (3..3 + count as usize, 1)
+            }
+            How::Own(_) => return,
+            _ if self.has_flag(Flag::MovableKeys) => return self.key_places(args).into_iter().filter_map(|at| args.get(at)).for_each(each),
+            _ if first == 0 => return,
+            _ if last < 0 => (first as usize..args.len().saturating_add_signed(isize::from(last) + 1), step),
+            _ => (first as usize..last as usize + 1, step),
+        };
+        places.step_by(step as usize).filter_map(|at| args.get(at)).for_each(each);
+    }
+
+    /// The same as `key_places`, with what the command does with each.
     pub fn keys_with_flags(&self, args: Args<'_>) -> Vec<(usize, &'static str)> {
         let has = |words: &[&str]| {
             (if self.action == Action::Set { 3 } else { 2 }..args.len()).any(|at| words.iter().any(|word| args.is(at, word)))

@@ -89,12 +89,16 @@ pub fn type_of(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 }
 
 /// A value on its way to another key.
-enum Taken {
+pub enum Taken {
     String(Vec<u8>),
     Collection(CollectionType, Vec<u8>),
 }
 
-fn take(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Taken, WallMs)>, CommandError> {
+/// The value of a key, and its deadline.
+///
+/// # Errors
+/// `Retry`.
+pub fn take(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Taken, WallMs)>, CommandError> {
     db.look(key, |stored| {
         stored.map(|Stored { content, deadline_ms }| match content {
             Content::String(value) => (Taken::String(value.to_vec()), deadline_ms),
@@ -110,10 +114,26 @@ fn put(db: &mut Db<'_>, key: &[u8], (value, deadline_ms): (Taken, WallMs)) -> Do
     }
 }
 
-/// The parts of a large collection stay where they are: only its key changes.
+/// Stores a copy of the value that `from` has, with nodes of its own.
+///
+/// # Errors
+/// `Retry`.
+pub fn put_copy(db: &mut Db<'_>, from: &[u8], to: &[u8], (mut value, deadline_ms): (Taken, WallMs)) -> Done {
+    if let Taken::Collection(of, bytes) = &mut value
+        && !roots_of(*of, bytes)?.is_empty()
+    {
+        *bytes = db.building(to, |db| copied(db, from, *of, bytes))?;
+    }
+    put(db, to, (value, deadline_ms))
+}
+
+/// Within a partition, the nodes of a large collection stay where they are: only its key changes.
 fn move_key(db: &mut Db<'_>, from: &[u8], to: &[u8]) -> Done {
     let value = take(db, from)?.ok_or(NO_SUCH_KEY)?;
-    if from != to {
+    if from == to {
+        return Ok(());
+    }
+    if db.keys.are_together(from, to) {
         let due_ms = if let Taken::Collection(of, bytes) = &value.0 { due_of(*of, bytes).1 } else { 0 };
         let (roots, deadline_ms) = db.roots(from)?;
         if let Taken::Collection(CollectionType::SortedSet, bytes) = &value.0
@@ -125,9 +145,12 @@ fn move_key(db: &mut Db<'_>, from: &[u8], to: &[u8]) -> Done {
         db.list_times(from, due_ms, 0);
         db.unlist_end(from, deadline_ms, &roots);
         db.forget(from);
-        db.event(Class::Generic, "rename_from", from);
-        db.event(Class::Generic, "rename_to", to);
+    } else {
+        put_copy(db, from, to, value)?;
+        db.remove(from)?;
     }
+    db.event(Class::Generic, "rename_from", from);
+    db.event(Class::Generic, "rename_to", to);
     Ok(())
 }
 
@@ -155,7 +178,7 @@ pub(crate) fn copy(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
         if args.is(at, "replace") {
             replaces = true;
         } else if args.is(at, "db") && at + 1 < args.len() {
-            return Err("ERR COPY to another database is not supported inside a transaction or a script".into());
+            return Err("ERR COPY to another database is not supported inside a script".into());
         } else {
             return Err(SYNTAX.into());
         }
@@ -164,7 +187,7 @@ pub(crate) fn copy(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     if args[1] == args[2] {
         return Err("ERR source and destination objects are the same".into());
     }
-    let Some((mut value, deadline_ms)) = take(db, &args[1])? else {
+    let Some(value) = take(db, &args[1])? else {
         out.int(0);
         return Ok(());
     };
@@ -172,10 +195,7 @@ pub(crate) fn copy(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
         out.int(0);
         return Ok(());
     }
-    if let Taken::Collection(of, bytes) = &mut value {
-        *bytes = copied(db, &args[1], *of, bytes)?;
-    }
-    put(db, &args[2], (value, deadline_ms))?;
+    put_copy(db, &args[1], &args[2], value)?;
     db.event(Class::Generic, "copy_to", &args[2]);
     out.int(1);
     Ok(())

@@ -80,5 +80,7 @@ mod whole;
 pub mod words;
 mod writes;
 
+pub use collection::roots_of;
+
 /// The version of Redis whose commands and replies this crate implements. Client libraries refuse versions that are too old.
 pub const REDIS_VERSION: &str = "7.4.0";

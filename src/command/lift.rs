@@ -67,17 +67,22 @@ pub fn fill(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut page = Vec::with_capacity(2 * PAGE as usize);
     let next = set.members_from(db, covered, PAGE, &mut page)?;
     let now_ms = db.now_ms;
-    if let Some((mut rank_indexes, volume)) = db.keys.rank_indexes() {
-        rank_indexes.begin(index_id, (volume, key), now_ms);
+    if let Some((mut rank_indexes, database)) = db.keys.rank_indexes() {
+        rank_indexes.begin(index_id, (database, key), now_ms);
         rank_indexes.add(index_id, page, next);
     }
     out.int(i64::from(next < PLACES));
     Ok(())
 }
 
-/// The set of a key, if it has the order whose number follows the key.
+/// The id of the rank index that the head of a sorted set names.
+pub fn index_of(head: &[u8]) -> Option<u64> {
+    SortedSet::decode(head).ok()?.index_id()
+}
+
+/// The set of a key, if it has the order whose number follows the key. Without a number, any order in memory counts.
 fn with_rank_index(db: &mut Db<'_>, args: Args<'_>) -> Result<Option<(SortedSet, WallMs)>, CommandError> {
-    let is_it = |index_id: u64| args.get(2).is_some_and(|number| number == index_id.to_be_bytes());
+    let is_it = |index_id: u64| args.get(2).is_none_or(|number| number == index_id.to_be_bytes());
     Ok(SortedSet::open(db, &args[1])?.filter(|(set, _)| set.index_id().is_some_and(is_it)))
 }
 

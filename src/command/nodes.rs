@@ -1,6 +1,6 @@
 //! Nodes of large collections, as commands read and write them: each under a number of its own.
 
-use super::db::{CommandError, Db, Done, damaged};
+use super::db::{CommandError, Db, Done, Writes, damaged};
 use hashbrown::HashTable;
 use ringkv_base::bytes::replace;
 use ringkv_base::limits::VALUE_BYTES_MAX;
@@ -74,6 +74,10 @@ impl NodeWrites {
         self.index.clear();
         self.next.clear();
         self.forget_leaves();
+    }
+
+    pub(super) fn take(&mut self) -> Vec<NodeWrite> {
+        std::mem::take(self).rows
     }
 
     /// A tree may have changed its form.
@@ -226,13 +230,13 @@ impl Db<'_> {
     }
 
     pub(crate) fn put_node(&mut self, id: u64, bytes: Vec<u8>) {
-        self.write_node(NodeWrite { id, bytes: Some(bytes), is_full: false });
+        self.writes.put_node(NodeWrite { id, bytes: Some(bytes), is_full: false });
     }
 
     /// Stores a leaf that is full, and lets memory forget it.
     pub(super) fn close_leaf(&mut self, id: u64) -> Done {
         let bytes = self.see_node(id, |bytes| Ok(bytes.to_vec()))?;
-        self.write_node(NodeWrite { id, bytes: Some(bytes), is_full: true });
+        self.writes.put_node(NodeWrite { id, bytes: Some(bytes), is_full: true });
         Ok(())
     }
 
@@ -255,17 +259,25 @@ impl Db<'_> {
     }
 
     pub(crate) fn drop_node(&mut self, id: u64) {
-        self.write_node(NodeWrite { id, bytes: None, is_full: false });
+        self.writes.put_node(NodeWrite { id, bytes: None, is_full: false });
     }
+}
 
-    fn write_node(&mut self, write: NodeWrite) {
-        self.writes.nodes.forget_leaves();
+impl Writes {
+    /// Adds the write of a node, or replaces it.
+    pub fn put_node(&mut self, write: NodeWrite) {
+        self.nodes.forget_leaves();
         let new = len(&write);
         if new > VALUE_BYTES_MAX {
-            self.writes.abort();
+            self.abort();
         }
-        let had = self.writes.nodes.put(write).map(|write| len(&write));
-        self.writes.wrote_node(new, had);
+        let had = self.nodes.put(write).map(|write| len(&write));
+        self.wrote_node(new, had);
+    }
+
+    /// The write of a node, if there is one.
+    pub fn node(&self, id: u64) -> Option<&NodeWrite> {
+        self.nodes.find(id)
     }
 }
 

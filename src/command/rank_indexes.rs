@@ -44,16 +44,16 @@ const WORK_MAX: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Build its rank index.
-    Lift { volume: u8, key: Vec<u8> },
+    Lift { database: u16, key: Vec<u8> },
     /// Store its order again, and drop the index.
-    Settle { volume: u8, key: Vec<u8>, index_id: u64 },
+    Settle { database: u16, key: Vec<u8>, index_id: u64 },
     /// A command has written the set without its index. Drop the index if that command has committed.
-    Check { volume: u8, key: Vec<u8>, index_id: u64 },
+    Check { database: u16, key: Vec<u8>, index_id: u64 },
 }
 
 #[derive(Debug)]
 struct RankIndex {
-    volume: u8,
+    database: u16,
     key: Vec<u8>,
     ranks: Ranks,
     /// The index has all members whose place is below this.
@@ -89,12 +89,18 @@ pub struct RankIndexes {
     /// The ids in the order in which eviction visits them. It may hold ids of removed indexes.
     ring: VecDeque<u64>,
     uses: Map<u64, u64>,
+    /// Sets that get no index until a time: see `keep_stored`.
+    stays_stored: Map<u64, WallMs>,
     bytes: usize,
     bytes_max: usize,
     undo: Vec<Undo>,
     work: VecDeque<Work>,
     /// No set gets a new index.
     is_closed: bool,
+}
+
+fn name_of(database: u16, key: &[u8]) -> u64 {
+    place_of(key) ^ u64::from(database) << 50
 }
 
 fn number(score: f64) -> Score {
@@ -110,7 +116,17 @@ impl RankIndexes {
     /// `seed` seeds the hash tables: see `base::map`.
     pub fn new(bytes_max: usize, seed: u64) -> RankIndexes {
         let (all, uses) = (Map::with_hasher(Seeded(seed)), Map::with_hasher(Seeded(seed)));
-        RankIndexes { all, ring: VecDeque::new(), uses, bytes: 0, bytes_max, undo: Vec::new(), work: VecDeque::new(), is_closed: false }
+        RankIndexes {
+            all,
+            ring: VecDeque::new(),
+            uses,
+            stays_stored: Map::with_hasher(Seeded(seed)),
+            bytes: 0,
+            bytes_max,
+            undo: Vec::new(),
+            work: VecDeque::new(),
+            is_closed: false,
+        }
     }
 
     /// The memory of all indexes.
@@ -174,9 +190,20 @@ impl RankIndexes {
         !self.work.is_empty()
     }
 
+    /// Called when another partition reads a large set. It needs the stored order, so the set gets no index for a while.
+    pub fn keep_stored(&mut self, database: u16, key: &[u8], now_ms: WallMs) {
+        if self.stays_stored.len() >= COUNTED_MAX {
+            self.stays_stored.clear();
+        }
+        self.stays_stored.insert(name_of(database, key), now_ms + IDLE_MS);
+    }
+
     /// Counts a use of a set's stored order, and asks for an index once there were enough.
-    fn used(&mut self, volume: u8, key: &[u8], members: u64) {
-        let place = place_of(key) ^ u64::from(volume) << 56;
+    fn used(&mut self, database: u16, key: &[u8], members: u64, now_ms: WallMs) {
+        let place = name_of(database, key);
+        if self.stays_stored.get(&place).is_some_and(|until_ms| now_ms < *until_ms) {
+            return;
+        }
         if self.uses.len() >= COUNTED_MAX && !self.uses.contains_key(&place) {
             self.uses.clear();
         }
@@ -184,7 +211,7 @@ impl RankIndexes {
         *uses += 1;
         if *uses > USES_MIN.max(members / USED_PART) {
             self.uses.remove(&place);
-            self.ask(Work::Lift { volume, key: key.to_vec() });
+            self.ask(Work::Lift { database, key: key.to_vec() });
         }
     }
 
@@ -214,8 +241,8 @@ impl RankIndexes {
             }
         }
         let Some((_, index_id)) = oldest.filter(|(last_ms, _)| *last_ms < used_ms) else { return };
-        if let Some(RankIndex { volume, key, .. }) = self.all.get(&index_id) {
-            self.ask(Work::Settle { volume: *volume, key: key.clone(), index_id });
+        if let Some(RankIndex { database, key, .. }) = self.all.get(&index_id) {
+            self.ask(Work::Settle { database: *database, key: key.clone(), index_id });
         }
     }
 
@@ -232,7 +259,7 @@ impl RankIndexes {
         let mut busy: Vec<_> = self.all.iter().filter(|(_, index)| is_busy(index)).collect();
         busy.sort_by_key(|(index_id, index)| std::cmp::Reverse((index.used_ms.get(), **index_id)));
         busy.into_iter()
-            .map(|(index_id, index)| Work::Settle { volume: index.volume, key: index.key.clone(), index_id: *index_id })
+            .map(|(index_id, index)| Work::Settle { database: index.database, key: index.key.clone(), index_id: *index_id })
             .collect()
     }
 
@@ -242,14 +269,14 @@ impl RankIndexes {
     }
 
     /// Creates an empty index, unless it exists.
-    pub(crate) fn begin(&mut self, index_id: u64, (volume, key): (u8, &[u8]), now_ms: WallMs) {
+    pub(crate) fn begin(&mut self, index_id: u64, (database, key): (u16, &[u8]), now_ms: WallMs) {
         if self.all.contains_key(&index_id) {
             return;
         }
         let ranks = Ranks::default();
         let changed = Cell::default();
         let used_ms = Cell::new(now_ms);
-        let new = RankIndex { volume, key: key.to_vec(), ranks, covered: 0, changed, used_ms };
+        let new = RankIndex { database, key: key.to_vec(), ranks, covered: 0, changed, used_ms };
         self.bytes += new.bytes();
         self.all.insert(index_id, new);
         self.check_bytes();
@@ -281,9 +308,9 @@ impl RankIndexes {
         found.ranks
     }
 
-    /// The ids of a volume's indexes.
-    pub fn of(&self, volume: u8) -> Vec<u64> {
-        self.all.iter().filter(|(_, found)| found.volume == volume).map(|(index_id, _)| *index_id).collect()
+    /// The ids of a database's indexes.
+    pub fn of(&self, database: u16) -> Vec<u64> {
+        self.all.iter().filter(|(_, found)| found.database == database).map(|(index_id, _)| *index_id).collect()
     }
 }
 
@@ -291,11 +318,11 @@ impl Db<'_> {
     /// Updates the index of a set after a member was added, removed or given a new score.
     pub(super) fn change_rank_index(&mut self, (index_id, key): (u64, &[u8]), member: &[u8], had: Option<f64>, new: Option<f64>) {
         let now_ms = self.now_ms;
-        if let Some((mut rank_indexes, volume)) = self.keys.rank_indexes() {
+        if let Some((mut rank_indexes, database)) = self.keys.rank_indexes() {
             if rank_indexes.covered(index_id).is_none() {
                 // The index was lost in a restart. Rebuild it now, since reads will need it.
-                rank_indexes.begin(index_id, (volume, key), now_ms);
-                rank_indexes.ask(Work::Lift { volume, key: key.to_vec() });
+                rank_indexes.begin(index_id, (database, key), now_ms);
+                rank_indexes.ask(Work::Lift { database, key: key.to_vec() });
             }
             rank_indexes.change(index_id, Name::new(member), had.map(number), new.map(number));
         }
@@ -303,8 +330,8 @@ impl Db<'_> {
 
     /// Records that the set is written without its index.
     pub(super) fn leave_rank_index(&mut self, index_id: u64, key: &[u8]) {
-        if let Some((mut rank_indexes, volume)) = self.keys.rank_indexes() {
-            rank_indexes.ask(Work::Check { volume, key: key.to_vec(), index_id });
+        if let Some((mut rank_indexes, database)) = self.keys.rank_indexes() {
+            rank_indexes.ask(Work::Check { database, key: key.to_vec(), index_id });
         }
     }
 
@@ -314,6 +341,7 @@ impl Db<'_> {
     /// `Retry`.
     pub(super) fn see_rank_index(&mut self, index_id: u64, key: &[u8], show: &mut dyn FnMut(&Ranks)) -> Done {
         self.work(1)?;
+        self.keys.need_index(index_id)?;
         for _ in 0..LOADS_MAX {
             let Some((rank_indexes, _)) = self.keys.rank_indexes() else { return Err(damaged()) };
             let seen = rank_indexes.whole(index_id, self.now_ms).map(|(ranks, changed)| {
@@ -332,8 +360,8 @@ impl Db<'_> {
 
     /// Counts a use of the stored order of a large set.
     pub(super) fn use_order(&mut self, key: &[u8], members: u64) {
-        if let Some((mut rank_indexes, volume)) = self.keys.rank_indexes() {
-            rank_indexes.used(volume, key, members);
+        if let Some((mut rank_indexes, database)) = self.keys.rank_indexes() {
+            rank_indexes.used(database, key, members, self.now_ms);
         }
     }
 }
@@ -350,7 +378,7 @@ mod tests {
             indexes.add(index_id, (0..members).map(|at: u32| (at.to_string().into_bytes(), f64::from(at))).collect(), PLACES);
         }
         assert!(indexes.admits((5000, 0), 120_000));
-        assert_eq!(indexes.close(120_000), [4, 1].map(|index_id| Work::Settle { volume: 0, key: b"key".to_vec(), index_id }));
+        assert_eq!(indexes.close(120_000), [4, 1].map(|index_id| Work::Settle { database: 0, key: b"key".to_vec(), index_id }));
         assert!(!indexes.admits((5000, 0), 120_000));
     }
 }

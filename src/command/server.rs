@@ -5,6 +5,14 @@ use super::table::Server;
 use super::whole;
 use ringkv_wire::resp::{Answer, Args};
 
+/// PUBLISH as a part of a commit.
+///
+/// # Errors
+/// None.
+pub fn publish(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    in_script(db, Server::Publish, args, out)
+}
+
 /// As a script gets it.
 ///
 /// # Errors

@@ -237,7 +237,7 @@ fn store(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, how: Algebra, na
     let found = combine(db, args.from(2), how)?;
     let (was_there, len) = (db.exists(&args[1])?, found.len());
     let members = mapped(db, found, |member| (member, Vec::new()))?;
-    Members::build(db, CollectionType::Set, members)?.replace(db, &args[1])?;
+    db.building(&args[1], |db| Members::build(db, CollectionType::Set, members))?.replace(db, &args[1])?;
     if len > 0 {
         db.event(Class::Set, name, &args[1]);
     } else if was_there {

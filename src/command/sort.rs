@@ -214,7 +214,7 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads: bool) 
     };
     found.iter().flatten().try_for_each(|value| check_element(value))?;
     let (had, len) = (db.exists(target)?, found.len());
-    List::build(db, found.into_iter().map(Option::unwrap_or_default).collect())?.replace(db, target)?;
+    db.building(target, |db| List::build(db, found.into_iter().map(Option::unwrap_or_default).collect()))?.replace(db, target)?;
     match (len == 0, had) {
         (false, _) => db.event(Class::List, "sortstore", target),
         (true, true) => db.event(Class::Generic, "del", target),

@@ -284,7 +284,7 @@ pub(crate) fn zrevrangebylex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'
 /// Stores members as a set of their own, in place of what the key has.
 pub(crate) fn store(db: &mut Db<'_>, key: &[u8], members: Vec<Scored>, name: &'static str) -> Done {
     let (was_there, is_empty) = (db.exists(key)?, members.is_empty());
-    SortedSet::build(db, members)?.replace(db, key)?;
+    db.building(key, |db| SortedSet::build(db, members))?.replace(db, key)?;
     if !is_empty {
         db.event(Class::SortedSet, name, key);
     } else if was_there {

@@ -26,6 +26,7 @@ pub enum Server {
     Cluster,
     Command,
     Config,
+    Database,
     Dbsize,
     Debug,
     Discard,
@@ -306,6 +307,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("config", -2, "", (0, 0, 0), "", "", ("server", "2.0.0"), Own(Server::Config)).with_words(),
     row("copy", -3, "write denyoom", (1, 2, 1), "keyspace", "RO access 1 0 1;OW update 2 0 1", ("generic", "6.2.0"), Between(keys::copy))
         .does(Action::Copy),
+    row("database", -2, "admin noscript no_multi", (0, 0, 0), "", "", ("server", "7.4.0"), Own(Server::Database)),
     row("dbsize", 1, "readonly fast", (0, 0, 0), "keyspace", "", ("server", "1.0.0"), Own(Server::Dbsize)),
     row("debug", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Debug)),
     row("decr", 2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::decr)),

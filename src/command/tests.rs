@@ -125,7 +125,7 @@ impl Keyspace for Memory {
         true
     }
 
-    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u8)> {
+    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u16)> {
         self.rank_indexes.as_ref().map(|rank_indexes| (rank_indexes.borrow_mut(), 0))
     }
 

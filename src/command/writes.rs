@@ -274,7 +274,15 @@ impl Writes {
         true
     }
 
-    pub(super) fn put(&mut self, write: Write) {
+    /// Removes the rows and nodes, and returns them. Events and messages stay.
+    pub fn take_rows(&mut self) -> (Vec<Write>, Vec<NodeWrite>) {
+        self.index.clear();
+        (self.bytes, self.keys, self.has_changed_hash) = (0, 0, false);
+        (std::mem::take(&mut self.rows), self.nodes.take())
+    }
+
+    /// Adds a write, or replaces that of the same key.
+    pub fn put(&mut self, write: Write) {
         self.has_parts |= matches!(write.space, Space::Times | Space::Ends);
         // A deletion does not count: any command may delete an expired key, even one that fails afterwards.
         self.revision = self.revision.wrapping_add(u32::from(write.space == Space::Keys && write.new != New::Absent));

@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 mod check;
+mod database;
 mod export;
 mod from_redis;
 
@@ -150,6 +151,13 @@ pub enum Word {
     Conflicts(Conflicts),
     Snapshot {
         name: String,
+    },
+    /// Sends these words of the command DATABASE, if there are any. Then shows a database, or all that are in use.
+    Database {
+        change: Vec<Vec<u8>>,
+        number: Option<u8>,
+        /// Until the keys have moved.
+        waits: bool,
     },
     /// What is said to the cluster.
     Cluster {
@@ -452,6 +460,11 @@ enum Verb {
     Export(ExportFlags),
     /// Check a node's configuration file, or make one of a redis.conf
     Config(ConfigRun),
+    /// Spread a Redis database over all cores, or gather it again
+    Database {
+        #[command(subcommand)]
+        verb: database::DatabaseVerb,
+    },
     /// Take a snapshot of the node's files
     Snapshot {
         name: String,
@@ -668,6 +681,7 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
         Verb::Merge { verb: MergeVerb::Delete { name, target } } => (target, Word::Conflicts(Conflicts::Function { name, file: None })),
         Verb::Info(target) => (target, Word::Info),
         Verb::Ns { verb } => namespaces(verb)?,
+        Verb::Database { verb } => verb.word(),
         Verb::Snapshot { name, target } => (target, Word::Snapshot { name }),
         Verb::Cluster { words, target } => (target, Word::Cluster { words: words.join(" ") }),
         about_keys => word_about_keys(about_keys, &mut database)?,

@@ -73,7 +73,9 @@ fn setting(line: &str, names: &[String]) -> Result<String, String> {
             _ => return Err(format!("`{bare}` is neither true nor false")),
         },
         () if SIZES.contains(&name.as_str()) && is_number => Some(format!("\"{digits}\"")),
-        () if name == "cores" && bare.starts_with('[') => Some(format!("\"{}\"", bare.trim_matches(['[', ']']).replace(QUOTES, ""))),
+        () if (name == "cores" || name == "spread") && bare.starts_with('[') => {
+            Some(format!("\"{}\"", bare.trim_matches(['[', ']']).replace(QUOTES, "")))
+        }
         () if name == "redis-port" => bare.parse::<Port>().ok().map(|port| match port {
             Port::Off => "\"off\"".to_owned(),
             Port::Number(port) => port.to_string(),

@@ -127,6 +127,8 @@ pub struct Config {
     /// Where memcached clients connect, and the database that they see; `None`: nowhere.
     pub memcached: Option<SocketAddr>,
     pub memcached_database: u8,
+    /// The databases that are spread over the cores if they are new.
+    pub spread: Vec<u8>,
     /// Where clients of Redis Sentinel connect, and what they find.
     pub sentinel: Sentinel,
     /// Where Redis clients of this machine connect without TCP.
@@ -243,6 +245,9 @@ struct Settings {
     /// Events of keys that Redis clients are told of, as in Ex: the letters of Redis's notify-keyspace-events
     #[arg(long, value_name = "LETTERS", help_heading = REDIS)]
     pub redis_notify_keyspace_events: Option<String>,
+    /// Databases of a new data folder that use all cores, as in 0 or 0,15; `ringkv database` changes those in use
+    #[arg(long, value_name = "LIST", help_heading = REDIS)]
+    pub spread: Option<String>,
     /// Port for clients of Redis Sentinel; 0 draws a free one. There is none unless said
     #[arg(long, value_name = "N", help_heading = DISCOVERY)]
     pub sentinel_port: Option<u16>,
@@ -350,6 +355,7 @@ impl Settings {
             redis_cluster_port: self.redis_cluster_port.or(under.redis_cluster_port),
             redis_cluster_namespace: self.redis_cluster_namespace.or(under.redis_cluster_namespace),
             memcached_port: self.memcached_port.or(under.memcached_port),
+            spread: self.spread.or(under.spread),
             memcached_database: self.memcached_database.or(under.memcached_database),
             sentinel_port: self.sentinel_port.or(under.sentinel_port),
             sentinel_name: self.sentinel_name.or(under.sentinel_name),
@@ -426,6 +432,7 @@ impl Settings {
         let memory_bytes = check_memory(self.memory.as_deref(), host.memory_bytes, cores.len() as u64)?;
         let redis_memory_bytes = redis::memory(&self, memory_bytes, cores.len() as u64)?.filter(|_| cluster.is_some());
         Ok(Config {
+            spread: redis::spread(self.spread.as_deref(), cluster.is_some())?,
             data: self.data.unwrap_or_else(|| PathBuf::from(DATA_DEFAULT)),
             native,
             admin,

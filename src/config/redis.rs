@@ -4,6 +4,7 @@ use super::parse::{self, Size, size};
 use super::{Durability, MEMORY_BYTES_MIN_PER_CORE, Ports, Refusal, Settings, check_port};
 use ringkv_base::events;
 use ringkv_base::eviction::Policy;
+use ringkv_base::limits::DATABASES;
 use ringkv_io::unix::UnixSocket;
 use ringkv_io::{IpAddr, SocketAddr};
 
@@ -95,4 +96,18 @@ pub(super) fn memory(said: &Settings, node_bytes: u64, cores: u64) -> Result<Opt
         return Err(Refusal::config(format!("redis-memory {text}: the databases and each core need {least} MiB, and memory is {all} MiB")));
     }
     Ok(Some(bytes))
+}
+
+/// The databases that the setting `spread` names.
+pub(super) fn spread(list: Option<&str>, is_in_cluster: bool) -> Result<Vec<u8>, Refusal> {
+    let number = |word: &str| {
+        let number = word.parse().ok().filter(|number| *number < DATABASES);
+        number.ok_or_else(|| Refusal::config(format!("spread takes databases from 0 to 15, as in 0 or 0,15, and `{word}` is none")))
+    };
+    let numbers: Vec<u8> =
+        list.unwrap_or_default().split([',', ' ']).filter(|word| !word.is_empty()).map(number).collect::<Result<_, _>>()?;
+    if is_in_cluster && !numbers.is_empty() {
+        return Err(Refusal::config("spread is for a single node: the databases of a cluster cannot be spread"));
+    }
+    Ok(numbers)
 }

@@ -88,6 +88,11 @@ impl Batch {
         self.newest = self.newest.max(cell.newest());
     }
 
+    /// Lets the batch through like one that only deletes: on a full disk, and while compactions are behind. Call it after the last cell.
+    pub fn admit_like_deletes(&mut self) {
+        self.payload = false;
+    }
+
     /// Adds a string: its head, and above `CHUNK_BYTES` its chunks, which have no deadline of their own: they die with their head.
     pub fn put_value(&mut self, key: KeyRef<'_>, value: &[u8], version: Version, deadline_ms: WallMs) {
         assert!(value.len() <= VALUE_BYTES_MAX, "{} bytes", value.len());

@@ -100,7 +100,7 @@ impl Engine {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 8] = [
+    pub const ALL: [Planted; 10] = [
         Planted::SyncSkipped,
         Planted::TornTailAccepted,
         Planted::TombstoneDroppedEarly,
@@ -109,6 +109,8 @@ impl Planted {
         Planted::FrontGivenBackEarly,
         Planted::StaleCellShown,
         Planted::ChangesForgotten,
+        Planted::DeliversEarly,
+        Planted::DeliversTwice,
     ];
 
     /// As it is called on the simulator's command line.
@@ -122,6 +124,8 @@ impl Planted {
             Planted::FrontGivenBackEarly => "front_given_back_early",
             Planted::StaleCellShown => "stale_cell_shown",
             Planted::ChangesForgotten => "changes_forgotten",
+            Planted::DeliversEarly => "delivers_early",
+            Planted::DeliversTwice => "delivers_twice",
         }
     }
 }

@@ -137,6 +137,10 @@ pub enum Planted {
     StaleCellShown,
     /// After a restart, nodes of collections lack the changes that only rows of changes have.
     ChangesForgotten,
+    /// An outbox row goes to its host before it is durable.
+    DeliversEarly,
+    /// After a restart, a host stores an outbox row again.
+    DeliversTwice,
 }
 
 /// Why the engine could not do what it was asked.

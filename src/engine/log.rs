@@ -144,6 +144,13 @@ impl Log {
         }
     }
 
+    /// As `Wal::hurry`.
+    pub(crate) fn hurry(&self) {
+        if let Log::Own(wal) = self {
+            wal.hurry();
+        }
+    }
+
     /// Nothing up to here can be lost or undone, unless most replicas of a journal are killed under `interval`.
     #[inline]
     pub(crate) fn durable(&self) -> Seq {

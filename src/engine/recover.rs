@@ -27,7 +27,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 pub const LAYOUT: &str = "LAYOUT";
@@ -122,8 +122,8 @@ pub struct NodeStore {
     layout: Layout,
     /// As `LAYOUT` says now; it only rises.
     format: AtomicU16,
-    /// The same of `has_changes`, and whether a core is writing that.
-    has_changes: AtomicBool,
+    /// The same of the required features, and whether a core is writing them.
+    required: AtomicU64,
     is_marking: AtomicBool,
     /// The generation and cores that the data is still ordered by.
     previous: Option<(u64, u16)>,
@@ -169,7 +169,19 @@ impl NodeStore {
                     let identity = config.identity.unwrap_or_else(drawn);
                     let (cores, vnodes) = (config.cores, config.vnodes);
                     let format = CLUSTER_VERSION_MIN;
-                    (Layout { format, identity, generation: 1, cores, vnodes, is_copy: false, has_changes: false }, None)
+                    (
+                        Layout {
+                            format,
+                            identity,
+                            generation: 1,
+                            cores,
+                            vnodes,
+                            is_copy: false,
+                            has_changes: false,
+                            has_partitions: false,
+                        },
+                        None,
+                    )
                 }
             };
             if found.is_none() || previous.is_some() {
@@ -188,7 +200,7 @@ impl NodeStore {
             Ok(Arc::new(NodeStore {
                 data,
                 format: AtomicU16::new(layout.format),
-                has_changes: AtomicBool::new(layout.has_changes),
+                required: AtomicU64::new(layout.required()),
                 is_marking: AtomicBool::default(),
                 layout,
                 previous,
@@ -297,7 +309,7 @@ impl NodeStore {
     }
 
     fn layout(&self) -> Layout {
-        Layout { format: self.format(), has_changes: self.has_changes(), ..self.layout }
+        Layout { format: self.format(), ..self.layout }.with_required(self.required.load(Ordering::Acquire))
     }
 
     /// The version of what may be written into the folder.
@@ -326,24 +338,35 @@ impl NodeStore {
         self.layout.is_copy
     }
 
-    /// Rows of changes may be written: see `Layout::has_changes`.
+    /// Whether the layout has this bit of its required features.
     #[inline]
-    pub(crate) fn has_changes(&self) -> bool {
-        self.has_changes.load(Ordering::Acquire)
+    pub(crate) fn requires(&self, feature: u64) -> bool {
+        self.required.load(Ordering::Acquire) & feature != 0
     }
 
-    /// Allows rows of changes: from then on, programs that do not know them refuse the folder. Nothing happens while another core does so.
-    /// Not before the node serves, since `raise_format` writes the same file.
+    /// Allows rows of changes: see `require`.
     ///
     /// # Errors
     /// Of the disk.
     pub fn allow_changes<'a>(&'a self, io: &'a Io) -> Boxed<'a, Result<(), EngineError>> {
+        self.require(io, super::format::layout::CHANGES)
+    }
+
+    /// Adds a required feature: from then on, programs that lack it refuse the folder. Nothing happens while another core adds one.
+    /// Not before the node serves, since `raise_format` writes the same file.
+    ///
+    /// # Errors
+    /// Of the disk.
+    pub(crate) fn require<'a>(&'a self, io: &'a Io, feature: u64) -> Boxed<'a, Result<(), EngineError>> {
         Box::pin(async move {
-            if self.has_changes() || self.is_marking.swap(true, Ordering::AcqRel) {
+            if self.requires(feature) || self.is_marking.swap(true, Ordering::AcqRel) {
                 return Ok(());
             }
-            let written = write_layout(io, &self.data, &Layout { has_changes: true, ..self.layout() }).await;
-            self.has_changes.store(written.is_ok(), Ordering::Release);
+            let layout = self.layout();
+            let written = write_layout(io, &self.data, &layout.with_required(layout.required() | feature)).await;
+            if written.is_ok() {
+                self.required.fetch_or(feature, Ordering::AcqRel);
+            }
             self.is_marking.store(false, Ordering::Release);
             written
         })

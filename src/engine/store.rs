@@ -470,6 +470,16 @@ impl Engine {
         }
     }
 
+    /// A batch of at most this many bytes is never `TooLarge`.
+    pub fn record_bytes_max(&self) -> usize {
+        super::format::wal::RECORD_BYTES_MAX.min(self.core.config.wal_segment_bytes / 32 * 31 - 3 * ringkv_base::limits::BLOCK_BYTES)
+    }
+
+    /// Makes all batches so far urgent.
+    pub fn hurry(&self) {
+        self.core.wal.hurry();
+    }
+
     /// Whether this engine has found its disk full, and has not found space since.
     pub fn is_disk_full(&self) -> bool {
         self.core.room.is_lacking()

@@ -4,6 +4,7 @@
 use super::busy::Busy;
 use super::cache::Cache;
 use super::cell_cache::CellCache;
+use super::format::layout::{CHANGES, PARTITIONS};
 use super::format::manifest::Edit;
 use super::format::wal::{LogRecord, VnodesRecord, parse_record};
 use super::log::Log;
@@ -171,10 +172,23 @@ impl Engine {
         self.core.store.is_copy()
     }
 
-    /// As `NodeStore::has_changes`.
+    /// Rows of changes may be written: see `Layout::has_changes`.
     #[inline]
     pub fn has_changes(&self) -> bool {
-        self.core.store.has_changes()
+        self.core.store.requires(CHANGES)
+    }
+
+    /// Maps and outbox rows may be written: see `Layout::has_partitions`.
+    pub fn has_partitions(&self) -> bool {
+        self.core.store.requires(PARTITIONS)
+    }
+
+    /// Allows them, unless another core is writing the layout.
+    ///
+    /// # Errors
+    /// Of the disk.
+    pub fn allow_partitions(&self) -> Boxed<'_, Result<(), EngineError>> {
+        self.core.store.require(&self.core.io, PARTITIONS)
     }
 
     /// As `NodeStore::allow_changes`.

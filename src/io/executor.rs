@@ -12,6 +12,7 @@ use super::op::{Completion, Done, Fd, Op, OpId};
 use super::pool::Pool;
 use super::stream::{Arrival, Arrivals, Next};
 use super::tasks::{Task, Tasks};
+use super::turn_times::TurnTimes;
 use super::wakers::Wakers;
 use super::{Class, FileHandle, Io, OnSent};
 use ringkv_base::limits::SLICE_US;
@@ -123,6 +124,7 @@ pub(super) struct Inner {
     /// See `Io::bound_wall`.
     pub(super) wall_bounds: Cell<(WallMs, WallMs)>,
     slice_start: Cell<Mono>,
+    pub(super) turn_times: TurnTimes,
     pub(super) tasks: Tasks,
     operations: RefCell<Operations>,
     timers: RefCell<Timers>,
@@ -372,7 +374,8 @@ impl Inner {
         }
         let mut completions = self.completions.take();
         self.driver.borrow_mut().poll(&mut completions);
-        self.read_clock();
+        let began = self.read_clock();
+        self.turn_times.end(began);
         let any_completed = !completions.is_empty();
         for completion in completions.drain(..) {
             self.complete(completion);
@@ -382,6 +385,9 @@ impl Inner {
         self.fire_timers();
         self.look_at_inbox();
         let has_worked = self.run_tasks() || any_completed;
+        if has_worked {
+            self.turn_times.has_worked(began);
+        }
         let turn_end = self.turn_end.borrow().clone();
         let goes_on = turn_end.is_some_and(|end| end(has_worked));
         if goes_on || self.tasks.any_ready() || (self.stopping.get() && !self.stopped.get()) {
@@ -396,6 +402,7 @@ impl Inner {
 
     /// Says that this core sleeps, then looks once more: false if there is something to do after all.
     fn lie_down(&self) -> bool {
+        self.turn_times.end(self.now.get());
         self.asleep.set(true);
         self.wakers.lie_down(self.core);
         let waited_for = !self.inbox_waiters.borrow().is_empty();
@@ -437,6 +444,7 @@ impl Executor {
             wall_ms: Cell::new(None),
             wall_bounds: Cell::new((0, WallMs::MAX)),
             slice_start: Cell::new(now),
+            turn_times: TurnTimes::default(),
             tasks: Tasks::default(),
             operations: RefCell::default(),
             timers: RefCell::default(),

@@ -44,6 +44,7 @@ mod sys;
 mod tasks;
 pub mod tls;
 pub mod trouble;
+mod turn_times;
 pub mod unix;
 mod uring;
 mod uring_ops;
@@ -252,6 +253,10 @@ impl Io {
     /// Lets the others of its class run first, and the other classes have their shares.
     pub async fn yield_now(&self) {
         tasks::YieldNow::default().await;
+    }
+    /// The lengths of this core's turns that did some work, in seconds.
+    pub fn turn_times(&self) -> ringkv_base::metrics::Buckets {
+        self.inner.turn_times.buckets()
     }
     /// This task has run for `SLICE_US`: time to `yield_now`.
     pub fn slice_is_over(&self) -> bool {

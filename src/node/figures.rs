@@ -1,5 +1,6 @@
 //! What the admin port shows of a node: its figures, their last minutes, and what an operator should know of them.
 
+mod cores;
 mod ports;
 mod tables;
 
@@ -20,7 +21,7 @@ use ringkv_shard::common::plan::Plan;
 use ringkv_shard::common::refusals::{REASONS, Reason, Row};
 use ringkv_shard::common::summary::DatabasesView;
 use ringkv_tls::node::date;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -50,6 +51,8 @@ static MEMORY_RESIDENT: Meaning = gauge("memory_resident_bytes", "Memory that th
 #[derive(Clone, Debug, Default)]
 struct Sample {
     at: Mono,
+    /// Seconds that each core has worked.
+    busy: Vec<f64>,
     requests: f64,
     clients: f64,
     errors: f64,
@@ -97,6 +100,7 @@ fn sample(report: &Report, vnodes: u32, longest: Duration) -> Sample {
     let (scans, calls): (f64, f64) = (native("scan"), native("call"));
     Sample {
         at: Mono::default(),
+        busy: cores::busy_seconds(report),
         requests: report.total("requests_total") + report.total("redis_commands_total") - calls - scans + scans / f64::from(vnodes.max(1)),
         clients: report.total("clients"),
         errors: report.total("errors_total") + report.total("redis_errors_total"),
@@ -194,10 +198,14 @@ impl Figures {
         if self.plan.cluster.is_some() {
             return self.plan.registry.health.databases();
         }
-        let keys_of =
-            |number: &str| report.by_label("redis_keys", "database").find(|(other, _)| *other == number).map(|(_, keys)| keys as u64);
-        let in_use = report.by_label("redis_database_in_use", "database");
-        let keys = in_use.filter_map(|(number, _)| Some((number.parse().ok()?, keys_of(number)))).collect();
+        // A spread database has keys on several cores.
+        let keys_of = |number: u8| {
+            let of_cores = report.by_label("redis_keys", "database").filter(|(other, _)| other.parse() == Ok(number));
+            of_cores.map(|(_, keys)| keys as u64).reduce(|sum, keys| sum + keys)
+        };
+        let in_use: BTreeSet<u8> =
+            report.by_label("redis_database_in_use", "database").filter_map(|(number, _)| number.parse().ok()).collect();
+        let keys = in_use.into_iter().map(|number| (number, keys_of(number))).collect();
         DatabasesView { keys: Some(keys), is_current: true, ..DatabasesView::default() }
     }
 
@@ -351,7 +359,13 @@ impl Figures {
             troubles: self.troubles(now, &report, &nodes, minority),
             nodes: tables::nodes(&nodes, &databases),
             cards: cards(&self.history.all(), &report, self.memory_bytes, self.keys(&report, &databases)),
-            tables: vec![tables::databases(&databases), tables::namespaces(&report, self.plan.cluster.is_some()), ports::table(self)],
+            tables: vec![
+                cores::table(&self.history.all(), &report, self.plan.cluster.is_none()),
+                tables::databases(&databases),
+                cores::spread(&report),
+                tables::namespaces(&report, self.plan.cluster.is_some()),
+                ports::table(self),
+            ],
         }
     }
 }

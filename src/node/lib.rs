@@ -55,6 +55,7 @@ use ringkv_shard::common::stats::StatsRegistry;
 use ringkv_shard::start;
 use service::Service;
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -280,6 +281,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         registry: Arc::new(StatsRegistry::default()),
         cluster,
         redis: RedisPlan {
+            spread: config.spread.clone(),
             merging: Arc::default(),
             users,
             listen: config.redis,
@@ -387,7 +389,7 @@ fn watch(
     let (plan, cores) = (node.plan, node.config.cores.len());
     let mut control: Option<ControlHandle> = None;
     let mut failure: Option<Failure> = None;
-    let mut said = Vec::new();
+    let mut said = BTreeSet::new();
     let mut ended = 0;
     let mut stopping = false;
     let mut service = Service::of_environment(warn);
@@ -406,6 +408,7 @@ fn watch(
     let (mut is_full, mut resident, mut health_log) = (false, Resident::new(node.config.memory_bytes), HealthLog::default());
     while ended < cores {
         guard.turn(host::mono(), warn);
+        plan.registry.take_warnings().iter().for_each(|line| warn(line));
         resident.turn(host::mono());
         service.turn(host::mono(), || plan.registry.beats(cores));
         node.figures.get().iter().for_each(|figures| figures.turn(host::mono()));
@@ -414,10 +417,7 @@ fn watch(
             warn(&about_room(&node.config.data, is_full));
         }
         match news.recv_timeout(Duration::from_millis(20)) {
-            Ok(News::Degraded(line)) if !said.contains(&line) => {
-                warn(&line);
-                said.push(line);
-            }
+            Ok(News::Degraded(line)) if said.insert(line.clone()) => warn(&line),
             Ok(News::Degraded(_)) => {}
             Ok(News::Said(line)) => warn(&line),
             Ok(News::Failed(why)) => stop(Some(why), &mut failure, &mut service),

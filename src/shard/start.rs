@@ -22,6 +22,7 @@ use crate::front::redis::client::Port;
 use crate::front::redis::count::core_memory;
 use crate::front::redis::server::config::load_settings;
 use crate::front::redis::session::accept::{self, Moved};
+use crate::front::redis::spread::spread_new_databases;
 use crate::front::redis::stored_scripts::{load_scripts, store_scripts};
 use crate::front::redis::swap::load_volumes;
 use crate::front::redis::tell::keep_telling_expired;
@@ -32,6 +33,7 @@ use crate::front::rights::end_forbidden;
 use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::{session, welcome};
+use crate::keyspace::crossing::messages::Message;
 use crate::merging::Merging;
 use crate::partitions::Partitions;
 use crate::replica;
@@ -46,6 +48,7 @@ use ringkv_cluster::words;
 use ringkv_engine::format::Identity;
 use ringkv_engine::recover::{NodeConfig, NodeStore};
 use ringkv_engine::{Engine, EngineConfig, EngineError, Planted};
+use ringkv_io::signal::{Either, either};
 use ringkv_io::{Boxed, Class, Io, SocketAddr};
 use std::any::Any;
 use std::cell::Cell;
@@ -67,6 +70,8 @@ const CLUSTER_CLOCK_WAIT_MS_MAX: u64 = 5_000;
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// How long a closing shard waits for what is under way.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
+const NOT_GATHERED: &str = "a cluster cannot take over a spread database or unfinished crossing commands: start the node without the \
+                            cluster's flags, run `ringkv database gather` for each spread database, and stop it with SIGTERM";
 
 /// One core's whole life: returns when the node was stopped, or could not start.
 pub fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Boxed<'static, Result<(), StartFailure>> {
@@ -133,6 +138,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
     let shard = assemble(io, mailbox, plan, engine, &layout).await?;
+    load_partitions(&shard).await?;
     shard.partitions.load(plan.cluster.as_ref().is_some_and(|cluster| cluster.is_restored)).await?;
     if io.core() == 0 {
         let mut clock = shard.common.engine.clock();
@@ -184,6 +190,14 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         None => make_changes(&shard).await?,
     }
     Ok(shard)
+}
+
+async fn load_partitions(shard: &Shard) -> Result<(), StartFailure> {
+    shard.redis.crossing.load().await?;
+    if shard.cluster.is_some() && !shard.redis.crossing.is_gathered() {
+        return Err(StartFailure::Contradiction(NOT_GATHERED.to_owned()));
+    }
+    Ok(())
 }
 
 /// Core 0 opens the data folder, and tells the others of it.
@@ -306,7 +320,7 @@ async fn assemble(
     let cluster = open_cluster(&common, plan, layout).await?;
     let (core, node) = (common.core(), common.node.clone());
     let shared = Rc::new(Shared::new(common.clone(), seed, plan.memory_bytes));
-    let databases = Rc::new(Databases::new(&shared, (core, node.cores), node.vnodes, seed, plan.memory_bytes));
+    let databases = Rc::new(Databases::new(&shared, (core, node.cores), node.vnodes));
     let redis = Rc::new(Redis::new(databases, common.io.wall_ms(), &plan.redis.settings));
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
@@ -412,6 +426,8 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         }
         if let Some(shard) = weak.upgrade() {
             shard.redis.clients.on_fulfilled(outcome.as_ref().err().map(String::as_str));
+            shard.redis.channels.send_held();
+            shard.redis.crossing.on_durable(outcome.as_ref().err().map(String::as_str));
             shard.common.on_durable(&outcome);
             shard.partitions.on_durable();
         }
@@ -420,7 +436,9 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     shard.common.engine.on_room(Box::new(move |is_full| registry.full(core, is_full)));
     let io = &shard.common.io;
     if shard.cluster.is_none() {
-        upkeep::begin(&shard.redis.databases);
+        if !shard.redis.crossing.needs_recovery {
+            upkeep::begin(&shard.redis.databases);
+        }
         let told = shard.clone();
         drop(io.spawn(Class::Foreground, async move { keep_telling_expired(&told.redis).await }));
         let weak = Rc::downgrade(shard);
@@ -530,9 +548,32 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
     if shard.cluster.is_none() {
         load_settings(&shard.redis).await?;
         load_volumes(&shard.redis).await?;
+        match either(Box::pin(open_partitions(shard)), read_mail_meanwhile(shard, plan)).await {
+            Either::One(opened) => opened.map_err(StartFailure::from).inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?,
+            Either::Other(ended) => return ended,
+        }
     }
     let address = open_ports(shard, plan).await.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
     (plan.ready)(address);
+    Ok(())
+}
+
+/// Delivers what crossing commands have left, and spreads new databases.
+async fn open_partitions(shard: &Shard) -> Result<(), EngineError> {
+    if shard.redis.crossing.needs_recovery {
+        shard.redis.crossing.recover().await?;
+    }
+    spread_new_databases(&shard.redis).await
+}
+
+/// Reads mail before the node serves. Returns if the node is stopped, or another core cannot start.
+async fn read_mail_meanwhile(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
+    while !plan.stop.load(Ordering::Acquire) {
+        if take_mail(shard) == MailEnd::Failed {
+            return Err(StartFailure::Other("another core could not start".to_owned()));
+        }
+        shard.common.io.inbox().await;
+    }
     Ok(())
 }
 
@@ -663,10 +704,14 @@ fn take_mail(shard: &Rc<Shard>) -> MailEnd {
 /// What the clients' side of another core says.
 fn open_letter(shard: &Rc<Shard>, core: usize, letter: Box<dyn Letter>) {
     let letter: Box<dyn Any> = letter;
+    let letter = match letter.downcast::<Message>() {
+        Ok(message) => return shard.redis.crossing.hear(core as u16, *message),
+        Err(other) => other,
+    };
     match letter.downcast::<Word>() {
         Ok(word) => shard.redis.hear(core, *word),
         Err(letter) => {
-            let moved = letter.downcast::<Moved>().expect("there are two sorts of letters");
+            let moved = letter.downcast::<Moved>().expect("there are three sorts of letters");
             drop(shard.common.io.spawn(Class::Foreground, accept::adopt(shard.clone(), *moved)));
         }
     }
@@ -699,7 +744,7 @@ async fn drain(shard: &Rc<Shard>, plan: &Plan) {
     let io = &shard.common.io;
     let until = io.now().plus(DRAIN_MAX);
     let step = Duration::from_millis(1);
-    while shard.common.admit.waiting() > 0 && io.now() < until {
+    while (shard.common.admit.waiting() > 0 || shard.redis.crossing.is_busy()) && io.now() < until {
         take_mail(shard);
         io.sleep(step).await;
     }

@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+mod appends;
 pub(crate) mod shapes;
+pub(crate) mod spread;
 
 pub(crate) const REDIS_PORT: u16 = 7379;
 const LIVES: u64 = 4;
@@ -328,6 +330,12 @@ async fn swap(io: Io, address: SocketAddr, shared: Rc<Shared>) {
     }
 }
 
+/// Spreads and gathers the databases that the other clients use.
+async fn keep_operating(io: Io, address: SocketAddr, mut prng: Prng) {
+    let Some(talk) = Talk::open(&io, address).await else { return };
+    while spread::operate(&talk, &mut prng, &[0, 0, 2]).await.is_some() {}
+}
+
 /// Whether these databases are swapped. The first life names them.
 async fn look_at_swapped(io: Io, address: SocketAddr, is_first: bool) -> Result<bool, String> {
     let talk = Talk::open(&io, address).await.ok_or("no connection at rest")?;
@@ -461,6 +469,9 @@ fn live(run: &mut Run, shape: Shape) -> Result<(), String> {
             drop(io.spawn(Class::Foreground, transact(io.clone(), address, shared.clone(), run.prng.fork())));
         }
         drop(io.spawn(Class::Foreground, swap(io.clone(), address, shared.clone())));
+        if shape.is_spread {
+            drop(io.spawn(Class::Foreground, keep_operating(io.clone(), address, run.prng.fork())));
+        }
         let site = [CrashSite::Before, CrashSite::During, CrashSite::After][run.prng.below(3) as usize];
         run.world.crash_at_op(run.node, run.world.disk_ops(run.node) + run.prng.between(50, 3_000), site);
         let (world, node) = (run.world.clone(), run.node);

@@ -82,7 +82,7 @@ pub(super) struct Run {
 
 /// A node that was started.
 pub(super) struct Life {
-    plan: Arc<Plan>,
+    pub plan: Arc<Plan>,
     wakers: Wakers,
     cores: u16,
     tasks: Vec<Task<Result<(), StartFailure>>>,
@@ -91,13 +91,21 @@ pub(super) struct Life {
 
 /// Runs one seed to its end.
 pub fn run(setup: &Setup) -> Outcome {
+    use ringkv_engine::Planted::{ChangesForgotten, DeliversEarly, DeliversTwice};
+    match setup.planted {
+        Some(ChangesForgotten) => return databases::run(setup),
+        Some(DeliversEarly | DeliversTwice) => return databases::spread::run(setup),
+        _ => {}
+    }
     let mut run = Run::new(setup);
     run.go();
     let mut outcome = run.finish();
-    if outcome.failures.is_empty() && setup.planted.is_none_or(|planted| planted == ringkv_engine::Planted::ChangesForgotten) {
-        let of_databases = databases::run(setup);
-        let answered = of_databases.counts.get(databases::ANSWERED).copied();
-        outcome.counts.insert(databases::ANSWERED, answered.unwrap_or(0));
+    for run_databases in [databases::run, databases::spread::run] {
+        if !outcome.failures.is_empty() || setup.planted.is_some() {
+            break;
+        }
+        let of_databases = run_databases(setup);
+        *outcome.counts.entry(databases::ANSWERED).or_default() += of_databases.counts.get(databases::ANSWERED).unwrap_or(&0);
         if !of_databases.failures.is_empty() {
             (outcome.failures, outcome.timeline) = (of_databases.failures, of_databases.timeline);
         }

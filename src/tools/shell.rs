@@ -6,6 +6,7 @@
 mod certs;
 mod conflicts;
 mod database;
+mod spread;
 
 pub use certs::make_certs;
 pub use conflicts::test_merge;
@@ -76,6 +77,7 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
         Word::Persist { key } => version(client.persist(key).map_err(say)?.ok_or_else(absent)?),
         Word::Info => client.info().map_err(say)?,
         Word::Namespaces(word) => namespaces(&mut client, word)?,
+        Word::Database { change, number, waits } => spread::run(&mut client, change, *number, *waits, out)?,
         Word::Snapshot { name } => client.snapshot(name).map_err(say)?,
         Word::Cluster { words } => client.cluster(words).map_err(say)?,
     };

@@ -122,6 +122,13 @@ pub struct OwnedArgs {
 }
 
 impl OwnedArgs {
+    /// No arguments, and room for so many with so many bytes in all.
+    #[inline]
+    pub fn with_capacity(arguments: usize, bytes: usize) -> OwnedArgs {
+        OwnedArgs { bytes: Vec::with_capacity(bytes), spans: Vec::with_capacity(arguments) }
+    }
+
+    #[inline]
     pub fn push(&mut self, argument: &[u8]) {
         let start = self.bytes.len() as u32;
         self.bytes.extend_from_slice(argument);

@@ -17,6 +17,7 @@ mod scripts;
 mod sentinel;
 mod shapes;
 mod slots;
+mod spread;
 mod swap;
 mod tracking;
 mod unread;

@@ -141,7 +141,7 @@ fn a_set_that_is_used_much_gets_an_order_and_gives_way_to_others() {
     for key in &keys {
         (0..500).for_each(|at| drop(memory.ask(&format!("zadd {key} {at} m{at}"))));
         let work = next(&mut memory).expect("it was used much");
-        assert_eq!(work, Work::Lift { volume: 0, key: key.clone().into() });
+        assert_eq!(work, Work::Lift { database: 0, key: key.clone().into() });
         while next(&mut memory).is_some() {}
         while step(&mut memory, lift, key) {
             while step(&mut memory, fill, key) {}
@@ -190,7 +190,7 @@ fn an_order_that_its_set_has_left_goes_and_spares_the_next_one() {
     while next(&memory).is_some() {}
     assert!(step_with(&mut memory, has_rank_index, "a", first));
     step_with(&mut memory, settle, "a", first);
-    assert_eq!(next(&memory), Some(Work::Check { volume: 0, key: b"a".into(), index_id: first }));
+    assert_eq!(next(&memory), Some(Work::Check { database: 0, key: b"a".into(), index_id: first }));
     while step(&mut memory, lift, "a") {
         load(&mut memory, b"a");
     }

@@ -26,12 +26,26 @@ pub struct Layout {
     pub is_copy: bool,
     /// Collections of databases may lack what only rows of changes have. A required feature: who does not know it would show old values.
     pub has_changes: bool,
+    /// A database may be spread, or an outbox may hold committed writes. A required feature: a program without it would miss keys.
+    pub has_partitions: bool,
 }
 
-/// The bit of the required features that says `has_changes`.
-const CHANGES: u64 = 1;
+/// The bits of the required features that say `has_changes` and `has_partitions`.
+pub(crate) const CHANGES: u64 = 1;
+pub(crate) const PARTITIONS: u64 = 2;
 /// The bit of the optional features that says `is_copy`.
 const COPY: u64 = 1;
+
+impl Layout {
+    /// The bits of its required features.
+    pub(crate) fn required(&self) -> u64 {
+        u64::from(self.has_changes) * CHANGES + u64::from(self.has_partitions) * PARTITIONS
+    }
+
+    pub(crate) fn with_required(self, required: u64) -> Layout {
+        Layout { has_changes: required & CHANGES != 0, has_partitions: required & PARTITIONS != 0, ..self }
+    }
+}
 
 /// The file's only block.
 pub(crate) fn layout_block(layout: &Layout) -> Vec<u8> {
@@ -39,7 +53,7 @@ pub(crate) fn layout_block(layout: &Layout) -> Vec<u8> {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&u32::from(layout.format).to_le_bytes());
     out.extend_from_slice(&[0; 4]);
-    out.extend_from_slice(&if layout.has_changes { CHANGES } else { 0 }.to_le_bytes());
+    out.extend_from_slice(&layout.required().to_le_bytes());
     out.extend_from_slice(&if layout.is_copy { COPY } else { 0 }.to_le_bytes());
     for word in [layout.identity.cluster, layout.identity.node, layout.generation] {
         out.extend_from_slice(&word.to_le_bytes());
@@ -87,8 +101,9 @@ fn parse(bytes: &[u8]) -> Result<Option<Layout>, Malformed> {
     }
     body.take(8)?;
     let (version, _, required, optional) = (body.u32()?, body.u32()?, body.u64()?, body.u64()?);
-    let known =
-        u16::try_from(version).ok().filter(|format| (CLUSTER_VERSION_MIN..=cluster_version()).contains(format) && required & !CHANGES == 0);
+    let known = u16::try_from(version)
+        .ok()
+        .filter(|format| (CLUSTER_VERSION_MIN..=cluster_version()).contains(format) && required & !(CHANGES | PARTITIONS) == 0);
     let Some(format) = known else { return Ok(None) };
     let identity = Identity { cluster: body.u64()?, node: body.u64()? };
     let generation = body.u64()?;
@@ -104,6 +119,7 @@ fn parse(bytes: &[u8]) -> Result<Option<Layout>, Malformed> {
         vnodes,
         is_copy: optional & COPY != 0,
         has_changes: required & CHANGES != 0,
+        has_partitions: required & PARTITIONS != 0,
     }))
 }
 
@@ -115,7 +131,16 @@ mod tests {
     #[test]
     fn the_bytes_of_the_layout_are_frozen_and_damage_is_noticed() {
         let identity = Identity { cluster: 1, node: 2 };
-        let layout = Layout { format: 1, identity, generation: 3, cores: 4, vnodes: 4096, is_copy: false, has_changes: false };
+        let layout = Layout {
+            format: 1,
+            identity,
+            generation: 3,
+            cores: 4,
+            vnodes: 4096,
+            is_copy: false,
+            has_changes: false,
+            has_partitions: false,
+        };
         let block = layout_block(&layout);
         let hex: String = block[..72].iter().map(|b| format!("{b:02x}")).collect();
         let words = ["0100000000000000", "0200000000000000", "0300000000000000", "0400000000100000", "ac72f8433026da1b"];
@@ -131,6 +156,8 @@ mod tests {
         assert_eq!((parse_layout(&layout_block(&copy)), layout_block(&copy)[24]), (Ok(copy), 1));
         let changed = Layout { has_changes: true, ..layout };
         assert_eq!((parse_layout(&layout_block(&changed)), layout_block(&changed)[16]), (Ok(changed), 1));
+        let spread = Layout { has_partitions: true, ..layout };
+        assert_eq!((parse_layout(&layout_block(&spread)), layout_block(&spread)[16]), (Ok(spread), 2));
         let newest = Layout { format: CLUSTER_VERSION, ..layout };
         assert_eq!(parse_layout(&layout_block(&newest)), Ok(newest));
         let later = Layout { format: CLUSTER_VERSION + 1, ..layout };

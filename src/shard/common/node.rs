@@ -55,8 +55,9 @@ impl NodeInfo {
 
     /// Says a sentence to whoever runs the node.
     pub(crate) fn warn(&self, sentence: &str) {
-        if let Some(cluster) = &self.plan.cluster {
-            (cluster.warn)(sentence);
+        match &self.plan.cluster {
+            Some(cluster) => (cluster.warn)(sentence),
+            None => self.plan.registry.warn(sentence),
         }
     }
 

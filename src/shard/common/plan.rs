@@ -131,6 +131,8 @@ pub struct RedisPlan {
     pub merging: Arc<AtomicU16>,
     /// Of all ports and threads of the node.
     pub users: Arc<Users>,
+    /// These databases are spread over the cores, if they are new.
+    pub spread: Vec<u8>,
     pub slots: SlotsPlan,
     pub sentinel: SentinelPlan,
     pub memcached: MemcachedPlan,
@@ -245,6 +247,7 @@ impl RedisPlan {
     /// There is no port.
     pub fn off() -> RedisPlan {
         RedisPlan {
+            spread: Vec::new(),
             listen: None,
             password: None,
             settings: Vec::new(),

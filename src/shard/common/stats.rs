@@ -15,6 +15,9 @@ pub const BEYOND_LIMIT_BYTES: u64 = 64 << 20;
 /// Kinds of requests are small numbers; those of no command count at 0.
 const KINDS: usize = 64;
 const CODES: usize = 16;
+/// The lines that wait for the log, and the length of one.
+const WARNINGS_MAX: usize = 100;
+const WARNING_CHARS_MAX: usize = 1024;
 /// Where times of requests are counted that came to the Redis port.
 pub(crate) const REDIS: u16 = 0;
 /// Bounds of the times of requests, in microseconds.
@@ -232,6 +235,8 @@ struct Rows {
     full: Vec<u16>,
     /// Why the data folder counts as lost.
     lost: Option<String>,
+    /// Lines for the log of a single node.
+    warnings: Vec<String>,
     /// How often each core published.
     beats: Vec<u64>,
     /// What each core has on the disk, and its beats when it said so.
@@ -324,6 +329,18 @@ impl StatsRegistry {
     /// What every core has on the disk, each with a count that rises whenever the core says it anew.
     pub fn files(&self) -> Vec<(u16, u64, Arc<LiveFiles>)> {
         self.rows().files.clone()
+    }
+
+    /// Keeps a sentence for the log, as one line. Scripts can say anything, so long ones are cut and a flood is dropped.
+    pub(crate) fn warn(&self, sentence: &str) {
+        let mut rows = self.rows();
+        if rows.warnings.len() < WARNINGS_MAX {
+            rows.warnings.push(sentence.chars().take(WARNING_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect());
+        }
+    }
+
+    pub fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.rows().warnings)
     }
 
     /// A shard acknowledges nothing any more.

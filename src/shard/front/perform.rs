@@ -571,7 +571,7 @@ impl Task<'_> {
             shard.common.fail(self.ticket, ErrorCode::Failed, "there is a snapshot of that name, or the rest of one");
             return Ok(());
         }
-        match shard.ask_all(self.ticket, self.request).wait().await {
+        match Box::pin(shard.redis.crossing.while_settled(async { shard.ask_all(self.ticket, self.request).wait().await })).await? {
             Err((code, why)) => shard.common.fail(self.ticket, code, &why),
             Ok(()) => {
                 if let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref()) {

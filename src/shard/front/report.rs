@@ -2,9 +2,11 @@
 
 use super::shard::Shard;
 use crate::common::{refusals, stats};
+use crate::front::redis::spread::shown;
 use crate::keyspace::figures::Count;
+use ringkv_base::limits::DATABASES;
 use ringkv_base::metrics::peak;
-use ringkv_base::metrics::{Meaning, Report, counter, gauge};
+use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
 use ringkv_command::db::Space;
 use ringkv_io::tls::NodeTls;
 
@@ -16,15 +18,49 @@ static REDIS_ERRORS: Meaning = counter("redis_errors_total", "Commands of Redis 
 static REDIS_EVICTED: Meaning = counter("redis_evicted_total", "Keys of Redis clients that made room for others.");
 static REDIS_REFUSED: Meaning =
     counter("redis_writes_refused_total", "Writes of Redis clients refused because their database has reached its maxmemory.");
+static PARTITIONS: Meaning = gauge("database_partitions", "Partitions of a spread database.");
+static MOVED: Meaning = gauge("database_move_ratio", "How far the keys of a database have moved, from 0 to 1, while they do.");
+static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions, by the common prefix of their keys.");
+static SUGGESTED: Meaning = gauge("together_suggested", "1 for a prefix whose scripts or transactions often cross partitions.");
+static CONFLICTS: Meaning = counter("crossing_conflicts_total", "Tries of crossing commands that gave way to an older command.");
+static OUTBOX_ROWS: Meaning = gauge("crossing_outbox_rows", "Committed writes for other partitions that these have not acknowledged.");
+static BUSY: Meaning = counter("busy_seconds_total", "Time that the core has worked, without spinning and sleeping.");
+static TURNS: Meaning = Meaning {
+    name: "turn_duration_seconds",
+    help: "How long the core worked before it looked for new requests again.",
+    kind: Kind::Histogram,
+};
 static CLIENTS: Meaning = gauge("clients", "Clients that are connected to this node, on all ports but the admin port.");
 static NAMESPACE_KINDS: Meaning = gauge("namespace_info", "1 for each namespace, with its kind, replicas and Redis database as labels.");
 
 /// The numbers of this core's databases that hold anything, each with its keys if they have been counted.
 pub fn database_keys(shard: &Shard) -> Vec<(u8, Option<u64>)> {
     let (counts, now_ms) = (&shard.redis.shared.counts, shard.common.io.wall_ms());
-    let in_use = shard.redis.databases.all().filter(|database| database.has(Space::Keys));
-    let keys = |volume| counts.has_estimate(volume).then(|| counts.size(volume, now_ms).keys);
-    in_use.map(|database| (database.number.get(), keys(database.volume))).collect()
+    let databases = &shard.redis.databases;
+    let in_use = (0..DATABASES).filter(|volume| databases.parts_of(*volume).any(|part| part.has(Space::Keys)));
+    let keys = |index| counts.has_estimate(index).then(|| counts.size(index, now_ms).keys);
+    in_use.map(|volume| (databases.volumes().number_of(volume), databases.parts_of(volume).map(|part| keys(part.index)).sum())).collect()
+}
+
+fn report_spread(shard: &Shard, report: &mut Report) {
+    let (databases, crossing) = (&shard.redis.databases, &shard.redis.crossing);
+    let map_of = |number| databases.volumes().of(number).map(|volume| databases.map(volume)).filter(|map| !map.is_plain());
+    for (number, map) in (0..DATABASES).filter(|_| shard.common.core() == 0).filter_map(|number| Some((number, map_of(number)?))) {
+        let labels = [("database", &*number.to_string())];
+        report.count(&PARTITIONS, &labels, map.partitions().len() as u64);
+        if map.is_moving() {
+            report.number(&MOVED, &labels, map.progress_percent() / 100.0);
+        }
+    }
+    for counted in &crossing.tally.borrow().prefixes {
+        let labels = [("database", &*counted.database.to_string()), ("prefix", &shown(&counted.prefix))];
+        report.count(&CROSSINGS, &labels, counted.commands);
+        if map_of(counted.database).is_some_and(|map| counted.is_suggested(&map)) {
+            report.count(&SUGGESTED, &labels, 1);
+        }
+    }
+    report.count(&CONFLICTS, &[], crossing.tally.borrow().conflicts);
+    report.count(&OUTBOX_ROWS, &[], crossing.outbox_rows() as u64);
 }
 
 /// A client and its commands count at the node that has its connection, so the figures of all nodes add up.
@@ -51,6 +87,10 @@ pub fn report(shard: &Shard) -> Report {
     report.count(&stats::CONNECTIONS, &[], shard.common.connections.count() as u64);
     report.count(&stats::WAITING, &[], shard.common.admit.waiting() as u64);
     report_clients(shard, &mut report);
+    report_spread(shard, &mut report);
+    let turns = shard.common.io.turn_times();
+    report.number(&BUSY, &[], turns.sum);
+    report.buckets(&TURNS, &[], turns);
     for (number, keys) in database_keys(shard) {
         let labels = [("database", &*number.to_string())];
         report.count(&stats::REDIS_DATABASES, &labels, 1);

@@ -6,7 +6,6 @@ use super::redis::wait::Waiter;
 use super::shard::Shard;
 use crate::common::conn::Conn;
 use ringkv_acl::selector::AclRequest;
-use ringkv_base::limits::DATABASES;
 use ringkv_command::table::{CommandSpec, How, find};
 use ringkv_command::words::row_of;
 use ringkv_wire::command::{Command, Request};
@@ -98,7 +97,7 @@ pub(crate) fn end_forbidden(redis: &Redis) {
         let Some((row, words)) = as_it_came(waiter.args.args()) else { return false };
         redis.common.users.check(waiter.client.about.borrow().user, AclRequest { row, args: words.args(), namespace: None }).is_err()
     };
-    (0..DATABASES).for_each(|volume| redis.waiters.send_away_if(volume, is_forbidden));
+    redis.databases.all().for_each(|database| redis.waiters.send_away_if(database.index, is_forbidden));
 }
 
 /// The client's user exists, and may have all that the client has subscribed to.

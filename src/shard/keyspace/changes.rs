@@ -33,7 +33,7 @@ impl Database {
         Bounds { rows: if self.engine().has_changes() { bounds.rows.min(self.shared.change_rows) } else { 0 }, ..bounds }
     }
 
-    fn turn(&self) -> Turn {
+    pub(super) fn turn(&self) -> Turn {
         self.ring.borrow().turn(self.bounds())
     }
 
@@ -49,17 +49,17 @@ impl Database {
 
     /// Changes a node in memory, if it is there: see `Kept::edit_node`.
     pub(super) fn edit_node(&self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
-        self.shared.kept.borrow_mut().edit_node(Name::node(self.volume, id), place, new, self.turn())
+        self.shared.kept.borrow_mut().edit_node(Name::node(self.index, id), place, new, self.turn())
     }
 
     /// Replaces a head in memory, if it is there.
     pub(super) fn edit_head(&self, head: &Head<'_>) -> bool {
-        self.shared.kept.borrow_mut().edit_head(self.volume, head, self.turn())
+        self.shared.kept.borrow_mut().edit_head(self.index, head, self.turn())
     }
 
     /// Replaces byte ranges of a head in memory, if it is there.
     pub(super) fn edit_head_at(&self, key: &[u8], changes: &[(Range<usize>, &[u8])]) -> bool {
-        self.shared.kept.borrow_mut().edit_head_at((self.volume, key), changes, self.turn())
+        self.shared.kept.borrow_mut().edit_head_at((self.index, key), changes, self.turn())
     }
 
     /// Adds the commit's edits in place to its batch, as change rows. Everything that it stores whole gets a newer version than the rows.
@@ -104,7 +104,7 @@ impl Database {
 
     /// Changes a key's deadline. If the engine lacks the last edits of the key's head, the head is stored too.
     pub(super) fn put_deadline(&self, batch: &mut Batch, key: &[u8], version: Version, deadline_ms: WallMs) {
-        match self.shared.kept.borrow().open_head(self.volume, key) {
+        match self.shared.kept.borrow().open_head(self.index, key) {
             Some(head) => self.put_head(batch, &Head { deadline_ms, ..head }, version),
             None => batch.push(self.key(Space::Keys, key), Kind::Head, b"", &Record::expire(version, deadline_ms)),
         }
@@ -122,9 +122,15 @@ impl Database {
                 self.engine().prefetch_writes(self.key(Space::Changes, &key_of(slot)));
             }
         }
+        self.stored_whole(&mut kept, writes, seq, turn);
+    }
+
+    /// The same for the nodes and heads that were written whole.
+    #[inline]
+    pub(super) fn stored_whole(&self, kept: &mut Kept, writes: &Writes, seq: Seq, turn: Turn) {
         self.watchers.touch_nodes(writes.nodes().iter().map(|node| node.id));
         for node in writes.nodes() {
-            let name = Name::node(self.volume, node.id);
+            let name = Name::node(self.index, node.id);
             match &node.bytes {
                 Some(bytes) if !node.is_full => kept.replace_node(name, bytes, seq, turn.next),
                 _ => kept.remove(name),
@@ -137,15 +143,15 @@ impl Database {
             match new {
                 New::Parts => {}
                 New::Collection(of, bytes) if writes.has_nodes() || keeps_hashes && is_long_hash(*of, bytes) => {
-                    kept.replace_head(self.volume, &Head { key, of: *of, deadline_ms: *deadline_ms, bytes }, seq, turn.next);
+                    kept.replace_head(self.index, &Head { key, of: *of, deadline_ms: *deadline_ms, bytes }, seq, turn.next);
                 }
-                _ => kept.remove_head(self.volume, key),
+                _ => kept.remove_head(self.index, key),
             }
         }
         if (kept.has_heads() || !writes.nodes().is_empty()) && !self.engine().has_changes() {
             self.shared.has_parts.raise();
         }
-        self.lend(&mut kept);
+        self.lend(kept);
     }
 
     /// Divides memory: rank indexes come first, then kept parts, then the engine's block cache.
@@ -161,21 +167,21 @@ impl Database {
     /// Caches a node that was read from the engine.
     pub(super) fn keep_node(&self, id: u64, bytes: Vec<u8>, seq: Seq) {
         let mut kept = self.shared.kept.borrow_mut();
-        kept.add_node(Name::node(self.volume, id), bytes, seq, self.turn().next);
+        kept.add_node(Name::node(self.index, id), bytes, seq, self.turn().next);
         self.lend(&mut kept);
     }
 
     /// Drops nodes from memory. They must be stored whole, or deleted.
     pub(super) fn forget_nodes(&self, ids: impl Iterator<Item = u64>) {
         let mut kept = self.shared.kept.borrow_mut();
-        ids.for_each(|id| kept.remove(Name::node(self.volume, id)));
+        ids.for_each(|id| kept.remove(Name::node(self.index, id)));
     }
 
     /// Drops all parts for which `is_gone` is true: see `Kept::remove_from`.
     pub(super) async fn forget_parts(&self, is_gone: impl Fn(Option<&[u8]>) -> bool) {
         let tables = self.shared.kept.borrow().tables();
         for table in 0..tables {
-            self.shared.kept.borrow_mut().remove_from(table, self.volume, &is_gone);
+            self.shared.kept.borrow_mut().remove_from(table, self.index, &is_gone);
             if self.io().slice_is_over() {
                 self.io().yield_now().await;
             }
@@ -188,7 +194,7 @@ impl Database {
     /// # Errors
     /// A disk read failed.
     pub(super) async fn read_node(&self, id: u64) -> Result<Option<Vec<u8>>, EngineError> {
-        let kept = self.shared.kept.borrow().node(Name::node(self.volume, id)).map(|(bytes, _)| bytes.to_vec());
+        let kept = self.shared.kept.borrow().node(Name::node(self.index, id)).map(|(bytes, _)| bytes.to_vec());
         if kept.is_some() {
             return Ok(kept);
         }

@@ -111,7 +111,7 @@ impl Database {
         written.extend(writes.nodes().iter().map(|node| number_of_node(node.id)));
         // Readers wait, too, while the writes become visible.
         let shown = ready.show(|| self.turns.interrupt()).await;
-        let alone = shown.inspect_err(|_| self.shared.counts.forget(self.volume))?;
+        let alone = shown.inspect_err(|_| self.shared.counts.forget(self.index))?;
         // Keep a head if only its nodes have changed: the engine may lack its last edits.
         self.forget_parts(|key| key.is_some_and(|key| !writes.leaves_value(key))).await;
         for nodes in writes.nodes().chunks(NODES_AT_ONCE) {
@@ -125,6 +125,23 @@ impl Database {
         drop(alone);
         self.tell(computed, Receipt::FULFILLED);
         Ok(computed.seen)
+    }
+
+    /// Adds this part's writes of a crossing command to a batch. They have no edits in place.
+    pub(super) fn put_share(&self, batch: &mut Batch, writes: &Writes, version: Version) {
+        writes.rows().iter().for_each(|write| self.put(batch, write, version));
+        writes.nodes().iter().for_each(|node| self.put_node(batch, node.id, node.bytes.as_deref(), version));
+    }
+
+    /// Updates what memory has, after that batch was stored as log record `seq`.
+    pub(super) fn stored_share(&self, writes: &Writes, version: Version, seq: Seq) {
+        if writes.has_nodes() || self.shared.kept.borrow().has_heads() {
+            self.stored_whole(&mut self.shared.kept.borrow_mut(), writes, seq, self.turn());
+        }
+        self.note(writes.rows(), version, true);
+        self.note_due(writes);
+        self.watchers.touch(writes.rows());
+        self.room.wrote(writes.bytes());
     }
 
     /// Commits internal rows without notifying anyone: the cleanup of deleted collections, marks and functions.
@@ -162,13 +179,13 @@ impl Database {
         Ok(())
     }
 
-    fn tell(&self, computed: &Computed, receipt: Receipt) {
+    fn tell(self: &Rc<Database>, computed: &Computed, receipt: Receipt) {
         self.shared.figures.ran(&computed.ran, &computed.writes);
         if !computed.writes.is_empty() {
             self.room.wrote(computed.writes.bytes());
         }
         if let Some(observer) = self.shared.observer() {
-            observer.committed(self.volume, computed, receipt);
+            observer.committed(self, &computed.writes, receipt);
         }
     }
 
@@ -176,11 +193,11 @@ impl Database {
     fn note(&self, rows: &[Write], version: Version, has_new: bool) {
         let now_ms = hlc_ms(version.hlc());
         if has_new && rows.len() > 1 {
-            self.shared.counts.prefetch(self.volume, rows);
+            self.shared.counts.prefetch(self.index, rows);
         }
         for write in rows.iter().filter(|write| write.space == Space::Keys) {
             if has_new && write.new != New::Parts {
-                self.shared.counts.wrote(self.volume, write, now_ms);
+                self.shared.counts.wrote(self.index, write, now_ms);
             }
             self.room.stored(write, now_ms);
         }

@@ -14,6 +14,7 @@
 //!
 //! All writes to keys come by `wrote` when they are committed. What changes a database in another way says so: `emptied` and `forget`.
 
+use super::places::INDEXES;
 use super::places::PLACES;
 use ringkv_base::checksum::hash64;
 use ringkv_base::limits::DATABASES;
@@ -46,10 +47,20 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// How many keys a database has, how many of them expire, and in how many milliseconds on average.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Size {
-    pub volume: u8,
+    pub database: u16,
     pub keys: u64,
     pub expires: u64,
     pub ttl_ms: u64,
+}
+
+impl Size {
+    /// Adds another part of the same database.
+    pub(crate) fn add(&mut self, other: &Size) {
+        let ttl_sum = u128::from(self.ttl_ms) * u128::from(self.expires) + u128::from(other.ttl_ms) * u128::from(other.expires);
+        self.keys += other.keys;
+        self.expires += other.expires;
+        self.ttl_ms = (ttl_sum / u128::from(self.expires.max(1))) as u64;
+    }
 }
 
 /// A hash, a deadline, and a table that is not quite full.
@@ -176,10 +187,10 @@ impl Sample {
     }
 
     /// The size of the whole database.
-    fn size(&self, volume: u8, now_ms: WallMs) -> Size {
+    fn size(&self, database: u16, now_ms: WallMs) -> Size {
         let whole = |part: u64| (u128::from(part) * u128::from(PLACES)).checked_div(u128::from(self.bound)).unwrap_or(0) as u64;
         let later_ms = self.deadline_sum.checked_div(u128::from(self.expires)).unwrap_or(0) as u64;
-        Size { volume, keys: whole(self.len() as u64), expires: whole(self.expires), ttl_ms: later_ms.saturating_sub(now_ms) }
+        Size { database, keys: whole(self.len() as u64), expires: whole(self.expires), ttl_ms: later_ms.saturating_sub(now_ms) }
     }
 }
 
@@ -187,7 +198,7 @@ impl Sample {
 pub(crate) struct Counts {
     samples: RefCell<Vec<Sample>>,
     /// Writes to places from here on are of no interest, by database.
-    filters: [Cell<u64>; DATABASES as usize],
+    filters: Box<[Cell<u64>]>,
     entries_max: usize,
     /// A bound may rise; a bound has risen.
     pub has_room: Signal,
@@ -207,12 +218,21 @@ impl Counts {
     fn with_entries(seed: u64, entries_max: usize) -> Counts {
         Counts {
             samples: RefCell::new((0..DATABASES).map(|_| Sample::new(seed)).collect()),
-            filters: [const { Cell::new(0) }; DATABASES as usize],
+            filters: vec![Cell::new(0); INDEXES].into(),
             entries_max,
             has_room: Signal::default(),
             risen: Signal::default(),
             is_kept: Cell::new(false),
             is_awaited: Cell::new(false),
+        }
+    }
+
+    /// Adds empty samples, up to that of a new part of a spread database.
+    pub(crate) fn extend_to(&self, database: u16, seed: u64) {
+        let had = self.samples.borrow().len() as u16;
+        for new in had..=database {
+            self.samples.borrow_mut().push(Sample::new(seed));
+            self.emptied(new);
         }
     }
 
@@ -223,26 +243,26 @@ impl Counts {
     }
 
     /// Loads the entries of keys that `wrote` is told of next. Lookups in a row wait for memory together.
-    pub(crate) fn prefetch(&self, database: u8, writes: &[Write]) {
+    pub(crate) fn prefetch(&self, database: u16, writes: &[Write]) {
         let (sample, filter) = (&self.samples.borrow()[usize::from(database)], self.filters[usize::from(database)].get());
         let hashes = writes.iter().filter(|write| write.new != New::Parts).map(|write| hash64(&write.key));
         std::hint::black_box(hashes.filter(|hash| hash >> SLOT_BITS < filter && sample.deadlines.contains_key(hash)).count());
     }
 
     /// A write to a key of a database was stored.
-    pub(crate) fn wrote(&self, database: u8, write: &Write, now_ms: WallMs) {
+    pub(crate) fn wrote(&self, database: u16, write: &Write, now_ms: WallMs) {
         let deadline = if write.new == New::Absent { None } else { Some(write.deadline_ms) };
         self.change(database, (hash64(&write.key), deadline), now_ms);
     }
 
     #[inline]
-    fn change(&self, database: u8, change: Change, now_ms: WallMs) {
+    fn change(&self, database: u16, change: Change, now_ms: WallMs) {
         if change.0 >> SLOT_BITS < self.filters[usize::from(database)].get() {
             self.change_sample(database, change, now_ms);
         }
     }
 
-    fn change_sample(&self, database: u8, change: Change, now_ms: WallMs) {
+    fn change_sample(&self, database: u16, change: Change, now_ms: WallMs) {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
         debug_assert!(self.filters[usize::from(database)].get() >= sample.bound, "the filter passes every write to the sample");
@@ -263,7 +283,7 @@ impl Counts {
         }
     }
 
-    fn set_filter(&self, database: u8, samples: &[Sample]) {
+    fn set_filter(&self, database: u16, samples: &[Sample]) {
         let sample = &samples[usize::from(database)];
         self.filters[usize::from(database)].set(if sample.meanwhile.is_some() { PLACES } else { sample.bound });
     }
@@ -271,7 +291,7 @@ impl Counts {
     /// While there are too many entries, the largest sample gives way.
     fn bound_entries(&self, samples: &mut [Sample], now_ms: WallMs) {
         while samples.iter().map(Sample::len).sum::<usize>() > self.entries_max {
-            let largest = (0..DATABASES).max_by_key(|number| samples[usize::from(*number)].len()).unwrap_or(0);
+            let largest = (0..samples.len() as u16).max_by_key(|number| samples[usize::from(*number)].len()).unwrap_or(0);
             let sample = &mut samples[usize::from(largest)];
             let before = sample.len();
             sample.purge(now_ms, true);
@@ -288,12 +308,12 @@ impl Counts {
     }
 
     /// The database whose bound is to rise: the one that knows least.
-    fn next_to_rise(&self, samples: &[Sample]) -> Option<u8> {
-        let first = (0..DATABASES).filter(|number| samples[usize::from(*number)].is_in_first_count());
+    fn next_to_rise(&self, samples: &[Sample]) -> Option<u16> {
+        let first = (0..samples.len() as u16).filter(|number| samples[usize::from(*number)].is_in_first_count());
         if let Some(least) = first.min_by_key(|number| (samples[usize::from(*number)].has_failed, samples[usize::from(*number)].len())) {
             return Some(least);
         }
-        let least = (0..DATABASES).filter(|number| !samples[usize::from(*number)].is_whole());
+        let least = (0..samples.len() as u16).filter(|number| !samples[usize::from(*number)].is_whole());
         let least = least.min_by_key(|number| samples[usize::from(*number)].len())?;
         let held: usize = samples.iter().map(Sample::len).sum();
         let has_room = held < self.entries_max - self.entries_max / FREE_PART;
@@ -301,17 +321,17 @@ impl Counts {
     }
 
     /// There are no keys.
-    pub(crate) fn emptied(&self, database: u8) {
+    pub(crate) fn emptied(&self, database: u16) {
         self.restart(database, PLACES);
     }
 
     /// The keys have changed in a way that nobody followed: they are looked at anew.
-    pub(crate) fn forget(&self, database: u8) {
+    pub(crate) fn forget(&self, database: u16) {
         self.restart(database, 0);
         self.has_room.raise();
     }
 
-    fn restart(&self, database: u8, bound: u64) {
+    fn restart(&self, database: u16, bound: u64) {
         let mut samples = self.samples.borrow_mut();
         samples[usize::from(database)].clear(bound);
         self.set_filter(database, &samples);
@@ -319,7 +339,7 @@ impl Counts {
     }
 
     /// Begins a page: where it starts.
-    pub(crate) fn begin(&self, database: u8) -> u64 {
+    pub(crate) fn begin(&self, database: u16) -> u64 {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
         sample.meanwhile = Some(Vec::new());
@@ -329,7 +349,7 @@ impl Counts {
     }
 
     /// Ends it. `end`: up to there these are all keys, but for what has changed meanwhile.
-    pub(crate) fn end(&self, database: u8, end: u64, keys: impl Iterator<Item = (u64, WallMs)>, now_ms: WallMs) {
+    pub(crate) fn end(&self, database: u16, end: u64, keys: impl Iterator<Item = (u64, WallMs)>, now_ms: WallMs) {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
         // None: the bound has changed, or too much else.
@@ -346,7 +366,7 @@ impl Counts {
     }
 
     /// The page could not be read.
-    pub(crate) fn give_up(&self, database: u8) {
+    pub(crate) fn give_up(&self, database: u16) {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
         sample.meanwhile = None;
@@ -356,26 +376,26 @@ impl Counts {
     }
 
     /// The database whose bound is to rise now.
-    pub(crate) fn next(&self, now_ms: WallMs) -> Option<u8> {
+    pub(crate) fn next(&self, now_ms: WallMs) -> Option<u16> {
         let mut samples = self.samples.borrow_mut();
         samples.iter_mut().for_each(|sample| sample.purge(now_ms, false));
         self.next_to_rise(&samples)
     }
 
     /// Whether the size is as good as the manual promises.
-    pub(crate) fn is_known(&self, database: u8) -> bool {
+    pub(crate) fn is_known(&self, database: u16) -> bool {
         let samples = self.samples.borrow();
         let sample = &samples[usize::from(database)];
         sample.is_whole() || !sample.is_new && sample.len() >= KNOWN.min(self.share(&samples) / 2)
     }
 
     /// Whether any page was read. If not, there is not even an estimate.
-    pub(crate) fn has_estimate(&self, database: u8) -> bool {
+    pub(crate) fn has_estimate(&self, database: u16) -> bool {
         self.samples.borrow()[usize::from(database)].bound > 0
     }
 
     /// Waits until the sizes of these databases are known. It gives up if the disk fails or hangs.
-    pub(crate) async fn wait_for(&self, io: &Io, databases: impl Iterator<Item = u8> + Clone) {
+    pub(crate) async fn wait_for(&self, io: &Io, databases: impl Iterator<Item = u16> + Clone) {
         let has_failed = |database| self.samples.borrow()[usize::from(database)].has_failed;
         let is_over = || databases.clone().all(|database| self.is_known(database) || has_failed(database));
         if self.is_kept.get() && !is_over() {
@@ -385,7 +405,7 @@ impl Counts {
         }
     }
 
-    pub(crate) fn size(&self, database: u8, now_ms: WallMs) -> Size {
+    pub(crate) fn size(&self, database: u16, now_ms: WallMs) -> Size {
         let mut samples = self.samples.borrow_mut();
         let sample = &mut samples[usize::from(database)];
         sample.purge(now_ms, false);
@@ -412,7 +432,7 @@ mod tests {
     impl World {
         fn new(seed: u64) -> World {
             let counts = Counts::with_entries(seed, FEW);
-            (0..DATABASES).for_each(|number| counts.emptied(number));
+            (0..u16::from(DATABASES)).for_each(|number| counts.emptied(number));
             World { counts, keys: BTreeMap::new(), prng: Prng::new(seed), now_ms: 1_000 }
         }
 
@@ -505,15 +525,15 @@ mod tests {
     #[test]
     fn databases_share_the_entries() {
         let counts = Counts::with_entries(1, FEW);
-        (0..DATABASES).for_each(|number| counts.emptied(number));
+        (0..u16::from(DATABASES)).for_each(|number| counts.emptied(number));
         let mut prng = Prng::new(7);
         let hashes: Vec<u64> = (0..20_000).map(|_| prng.below(u64::MAX)).collect();
         for (at, hash) in hashes.iter().enumerate() {
-            counts.change((at % 2) as u8, (*hash, Some(0)), 0);
+            counts.change((at % 2) as u16, (*hash, Some(0)), 0);
         }
         let lens: Vec<usize> = counts.samples.borrow().iter().map(Sample::len).take(2).collect();
         assert!(lens.iter().all(|len| (600..=1_200).contains(len)), "{lens:?}");
         assert!([0, 1].iter().all(|number| counts.size(*number, 0).keys.abs_diff(10_000) < 2_000));
-        assert_eq!(counts.size(2, 0), Size { volume: 2, ..Size::default() });
+        assert_eq!(counts.size(2, 0), Size { database: 2, ..Size::default() });
     }
 }

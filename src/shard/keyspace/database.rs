@@ -1,10 +1,10 @@
-//! One Redis database: its keys, watchers, locks, size and expiry schedule.
+//! One Redis database, or one part of a spread one: its keys, watchers, locks, size and expiry schedule.
 //!
 //! Nothing else writes its data. Commands run (`run`, `long`), their writes are committed as one log record (`commit`), and the receipt
 //! says when that record is durable. SWAPDB changes which number a database has: see `volumes`.
 
 use super::due::Due;
-use super::places::{PLACES, namespace_of, place_of, time_of, vnode_of_volume};
+use super::places::{PLACES, Part, namespace_of, place_of, time_of, token_at, vnode_of_volume};
 use super::read_ahead::ReadAhead;
 use super::ring::Ring;
 use super::room::Room;
@@ -16,17 +16,29 @@ use ringkv_base::record::{NamespaceId, SLOT_BITS, Token};
 use ringkv_command::db::Space;
 use ringkv_engine::{Engine, KeyRef, Wanted};
 use ringkv_io::Io;
+use ringkv_spread::PartitionId;
+use ringkv_spread::map::KeyMap;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// One Redis database, on the core that owns its volume.
+/// One Redis database, on the core that owns its volume. A spread database has one of these in each of its partitions.
 ///
 /// A caller waits until `turns` admits its commands, creates an `Attempt`, and calls `run`. After `Retry::Load` it calls `Attempt::load`
 /// and runs the commands again. After `Retry::Yield` it calls `run_long`. The other methods serve those two, or background upkeep.
 pub(crate) struct Database {
     pub shared: Rc<Shared>,
-    /// Where its keys are stored, and its index in the core's per-database arrays. It never changes.
+    /// Where its keys are stored. It never changes.
     pub volume: u8,
+    /// Its index in the core's per-database arrays. At home it equals the volume.
+    pub index: u16,
+    /// Which keys it owns. It changes only under a lock on the places that change their owner.
+    map: RefCell<Rc<KeyMap>>,
+    is_spread: Cell<bool>,
+    /// How many crossing commands hold locks here, or wait for some.
+    pub(super) visits: Cell<usize>,
+    /// How many crossing commands have begun to store nodes ahead, and how many of them have ended: see `sweep`.
+    pub(super) builders_begun: Cell<u64>,
+    pub(super) builders_ended: Cell<u64>,
     /// The number by which clients select it. SWAPDB changes it.
     pub number: Cell<u8>,
     vnodes: u32,
@@ -49,16 +61,30 @@ pub(crate) struct Database {
 
 impl Database {
     /// Creates a database whose number equals its volume. `seed` seeds the hash tables: see `base::map`.
-    pub(crate) fn new(shared: &Rc<Shared>, volume: u8, vnodes: u32, seed: u64, core_bytes: usize) -> Database {
+    pub(crate) fn new(
+        shared: &Rc<Shared>,
+        Part { partition, volume }: Part,
+        index: u16,
+        vnodes: u32,
+        seed: u64,
+        core_bytes: usize,
+    ) -> Database {
         assert!(volume < DATABASES);
+        let home = vnode_of_volume(volume, vnodes) as PartitionId;
         Database {
+            index,
+            map: RefCell::new(Rc::new(KeyMap::plain(home))),
+            is_spread: Cell::new(partition != home),
+            visits: Cell::new(0),
+            builders_begun: Cell::new(0),
+            builders_ended: Cell::new(0),
             shared: shared.clone(),
             volume,
             number: Cell::new(volume),
             vnodes,
-            vnode: vnode_of_volume(volume, vnodes),
+            vnode: partition.into(),
             watchers: Watchers::new(seed),
-            turns: Rc::default(),
+            turns: Rc::new(Turns::new(seed)),
             room: Room::new(core_bytes),
             reads: RefCell::default(),
             fields: Due::default(),
@@ -67,6 +93,40 @@ impl Database {
             ahead: RefCell::default(),
             unfinished_from: Cell::new(u64::MAX),
         }
+    }
+
+    pub(crate) fn part(&self) -> Part {
+        Part { partition: self.vnode as PartitionId, volume: self.volume }
+    }
+
+    pub(crate) fn is_home(&self) -> bool {
+        self.index == u16::from(self.volume)
+    }
+
+    /// Whether some keys of the database may lie in other partitions.
+    #[inline]
+    pub(crate) fn is_spread(&self) -> bool {
+        self.is_spread.get()
+    }
+
+    /// Whether a key may be locked, or lie in another partition.
+    #[inline]
+    pub(crate) fn is_guarded(&self) -> bool {
+        self.is_spread() || self.visits.get() > 0
+    }
+
+    pub(crate) fn owns(&self, key: &[u8]) -> bool {
+        !self.is_spread() || u32::from(self.map.borrow().owner(key)) == self.vnode
+    }
+
+    pub(crate) fn map(&self) -> Rc<KeyMap> {
+        self.map.borrow().clone()
+    }
+
+    pub(super) fn set_map(&self, map: Rc<KeyMap>) {
+        self.is_spread.set(!map.is_plain() || !self.is_home());
+        self.room.parts.set(map.partitions().len() as u64);
+        self.map.replace(map);
     }
 
     pub(super) fn engine(&self) -> &Engine {
@@ -87,10 +147,8 @@ impl Database {
         self.engine().has_namespace(self.namespace(space))
     }
 
-    /// The token of a place: the vnode in the high bits, the place below them.
     pub(crate) fn token_at(&self, place: u64) -> Token {
-        let bits = self.vnodes.trailing_zeros();
-        (u64::from(self.vnode) << (64 - bits)) | ((place & (PLACES - 1)) << (SLOT_BITS - bits))
+        token_at(self.vnode, self.vnodes, place)
     }
 
     /// The place of a token.
@@ -108,7 +166,7 @@ impl Database {
     /// Prefetches into the CPU cache what commands on these keys will read.
     #[inline]
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, is_written: bool) {
-        let are_kept = self.shared.kept.borrow().prefetch_heads(self.volume, keys.clone());
+        let are_kept = self.shared.kept.borrow().prefetch_heads(self.index, keys.clone());
         let wanted = |(key, is_kept): (&'k [u8], bool)| {
             let place = place_of(key);
             self.room.uses.prefetch(place);

@@ -1,50 +1,126 @@
 //! The databases of a core, and the routing to those of other cores.
 
 use super::database::Database;
-use super::places::vnode_of_volume;
+use super::places::{INDEXES, Part, vnode_of_volume};
 use super::shared::Shared;
 use super::volumes::Volumes;
 use ringkv_base::eviction::Limit;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::record::core_of;
-use std::cell::Cell;
+use ringkv_spread::PartitionId;
+use ringkv_spread::map::KeyMap;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 
-/// The databases that this core owns. It also maps every database number to its volume and core.
+/// The databases that this core owns, and its parts of spread ones. It also maps every database number to its volume and core.
 pub(crate) struct Databases {
     pub shared: Rc<Shared>,
+    core: u16,
     cores: u16,
     vnodes: u32,
-    /// Indexed by volume. An entry is `None` if another core owns the volume.
-    databases: Vec<Option<Rc<Database>>>,
+    /// By `Database::index`. All entries from `end` on are empty.
+    databases: Box<[OnceCell<Rc<Database>>]>,
+    end: Cell<usize>,
     volumes: Cell<Volumes>,
+    /// The newest map of each volume that this core has heard of. It is for routing: each part checks what it owns.
+    maps: [RefCell<Rc<KeyMap>>; DATABASES as usize],
 }
 
 impl Databases {
-    /// Creates the databases of `core`. `seed` seeds the hash tables: see `base::map`.
-    pub(crate) fn new(shared: &Rc<Shared>, (core, cores): (u16, u16), vnodes: u32, seed: u64, core_bytes: usize) -> Databases {
-        let is_here = |volume: u8| core_of(vnode_of_volume(volume, vnodes), cores) == core;
-        let database = |volume: u8| Rc::new(Database::new(shared, volume, vnodes, seed, core_bytes));
-        let databases = (0..DATABASES).map(|volume| is_here(volume).then(|| database(volume))).collect();
-        Databases { shared: shared.clone(), cores, vnodes, databases, volumes: Cell::default() }
+    /// Creates the databases of `core`.
+    pub(crate) fn new(shared: &Rc<Shared>, (core, cores): (u16, u16), vnodes: u32) -> Databases {
+        let home = |volume: u8| vnode_of_volume(volume, vnodes) as PartitionId;
+        let all = Databases {
+            shared: shared.clone(),
+            core,
+            cores,
+            vnodes,
+            databases: vec![OnceCell::new(); INDEXES].into(),
+            end: Cell::new(DATABASES.into()),
+            volumes: Cell::default(),
+            maps: std::array::from_fn(|volume| RefCell::new(Rc::new(KeyMap::plain(home(volume as u8))))),
+        };
+        for volume in (0..DATABASES).filter(|volume| all.is_here(home(*volume))) {
+            let part = Part { partition: home(volume), volume };
+            all.databases[usize::from(volume)].get_or_init(|| all.create(part));
+        }
+        all
     }
 
-    /// The database that clients know by `number`, if this core owns it.
+    fn index_of(&self, Part { partition, volume }: Part) -> u16 {
+        debug_assert!(self.is_here(partition));
+        let row = if u32::from(partition) == vnode_of_volume(volume, self.vnodes) { 0 } else { 1 + partition / self.cores };
+        row * u16::from(DATABASES) + u16::from(volume)
+    }
+
+    fn create(&self, part: Part) -> Rc<Database> {
+        Rc::new(Database::new(&self.shared, part, self.index_of(part), self.vnodes, self.shared.seed, self.shared.core_bytes))
+    }
+
+    /// A part in one of this core's partitions. A new one owns no key until it gets a map.
+    pub(crate) fn part(&self, part: Part) -> &Rc<Database> {
+        let index = self.index_of(part);
+        self.databases[usize::from(index)].get_or_init(|| {
+            let (database, shared) = (self.create(part), &self.shared);
+            self.end.set(self.end.get().max(usize::from(index) + 1));
+            database.number.set(self.volumes().number_of(part.volume));
+            database.room.limit_to(shared.limit.get());
+            database.room.uses.decay_minutes.set(shared.values.lfu_decay_minutes.get() as u64);
+            database.room.uses.log_factor.set(shared.values.lfu_log_factor.get() as u64);
+            shared.counts.extend_to(index, shared.seed);
+            if shared.counts.is_kept.get() {
+                super::expiry::begin(&database);
+            }
+            database
+        })
+    }
+
+    /// The database that clients know by `number`, or a part of it, if this core has one.
     pub(crate) fn get(&self, number: u8) -> Option<&Rc<Database>> {
-        self.volume(self.volumes.get().of(number)?)
+        self.parts_of(self.volumes.get().of(number)?).next()
     }
 
-    /// The database of a volume, if this core owns it.
-    pub(crate) fn volume(&self, volume: u8) -> Option<&Rc<Database>> {
-        self.databases.get(usize::from(volume))?.as_ref()
+    /// The database with this `Database::index`.
+    pub(crate) fn at(&self, index: u16) -> Option<&Rc<Database>> {
+        self.databases.get(usize::from(index))?.get()
     }
 
-    /// All databases of this core.
+    /// This core's parts of a volume. Its home comes first.
+    pub(crate) fn parts_of(&self, volume: u8) -> impl Iterator<Item = &Rc<Database>> {
+        self.databases[usize::from(volume)..self.end.get()].iter().step_by(DATABASES.into()).filter_map(OnceCell::get)
+    }
+
+    /// All databases and parts of this core.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Rc<Database>> {
-        self.databases.iter().flatten()
+        self.databases[..self.end.get()].iter().filter_map(OnceCell::get)
     }
 
-    /// The core that owns a volume.
+    pub(crate) fn map(&self, volume: u8) -> Rc<KeyMap> {
+        self.maps[usize::from(volume)].borrow().clone()
+    }
+
+    /// Routes by this map from now on, unless a newer one is known.
+    pub(crate) fn learn_map(&self, volume: u8, map: &KeyMap) {
+        if map.epoch > self.map(volume).epoch {
+            self.maps[usize::from(volume)].replace(Rc::new(map.clone()));
+        }
+    }
+
+    /// One partition on each core, for a volume that is to be spread. Its home comes first.
+    pub(crate) fn partitions_for(&self, volume: u8) -> Vec<PartitionId> {
+        let others = (0..self.cores).filter(|core| u32::from(*core) < self.vnodes && *core != self.core_of_volume(volume));
+        std::iter::once(self.map(volume).home()).chain(others).collect()
+    }
+
+    pub(crate) fn core_of_partition(&self, partition: PartitionId) -> u16 {
+        core_of(partition.into(), self.cores)
+    }
+
+    pub(crate) fn is_here(&self, partition: PartitionId) -> bool {
+        self.core_of_partition(partition) == self.core
+    }
+
+    /// The core that has the home of a volume.
     pub(crate) fn core_of_volume(&self, volume: u8) -> u16 {
         core_of(vnode_of_volume(volume, self.vnodes), self.cores)
     }

@@ -3,10 +3,13 @@
 //! Nobody counts bytes as they come and go: what expired or was overwritten leaves with merges. Instead the size is estimated from a part
 //! of the keys. They are spread evenly over the database's tokens, so the whole is to that part as all tokens are to the part's. A
 //! database of a few thousand keys is looked at whole.
+//!
+//! The limit of a spread database holds for all parts together. Its home asks them for their sizes, and has each evict its share.
 
 use super::database::Database;
 use super::figures::Count;
-use super::places::PLACES;
+use super::parts::Evicted;
+use super::places::{PLACES, Part};
 use super::room::{LOOK_AGAIN, Measured};
 use ringkv_base::eviction::{Limit, Policy};
 use ringkv_command::db::Space;
@@ -40,12 +43,6 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// A size that was costly to find holds this many times as long as that took.
 const MEASURE_PAUSE_FACTOR: u32 = 20;
 
-#[derive(Default)]
-struct Evicted {
-    freed: u64,
-    has_nodes: bool,
-}
-
 impl Database {
     /// Lets a write go on when there is room in its database, which it makes if it may. False: there is none.
     ///
@@ -67,18 +64,49 @@ impl Database {
                 return Ok(false);
             }
             let _making = Making::begin(self);
-            let made = self.look_and_evict(limit).await;
+            let made = if self.is_home() { self.look_and_evict(limit).await } else { return self.ask_home_for_room().await };
             room.refused.set(matches!(made, Ok(false)).then(|| self.io().now()));
             shared.figures.add(Count::Refused, u64::from(matches!(made, Ok(false))));
             return made;
         }
     }
 
+    async fn ask_home_for_room(&self) -> Result<bool, EngineError> {
+        let (fits, taken) = self.shared.parts()?.make_room(self.volume, self.room.written.take()).await?;
+        self.room.taken.set(taken);
+        self.room.is_known.set(true);
+        Ok(fits)
+    }
+
+    /// The bytes of this part, more or less.
+    pub(super) async fn own_bytes(&self) -> Result<u64, EngineError> {
+        Ok(self.estimate(Space::Keys).await? + self.estimate(Space::Nodes).await?)
+    }
+
+    /// Has each part free its share of `wanted` bytes.
+    async fn evict_everywhere(&self, policy: Policy, wanted: u64, sizes: &[(Part, u64)]) -> Result<Evicted, EngineError> {
+        let mut all = Evicted::default();
+        let total: u64 = sizes.iter().map(|(_, taken)| taken).sum();
+        // Some parts may have no key that can go. Then the others make up for them, in a second pass.
+        for (at, &(part, taken)) in sizes.iter().chain(sizes.iter().filter(|_| sizes.len() > 1)).enumerate() {
+            let wanted = match wanted.saturating_sub(all.freed) {
+                _ if at < sizes.len() => (u128::from(wanted) * u128::from(taken)).div_ceil(total.into()) as u64,
+                rest @ 1.. if !all.has_nodes => rest,
+                _ => break,
+            };
+            let evicted = self.shared.parts()?.evict(part, policy, wanted, taken).await?;
+            all.freed += evicted.freed;
+            all.has_nodes |= evicted.has_nodes;
+        }
+        Ok(all)
+    }
+
     async fn look_and_evict(self: &Rc<Database>, limit: Limit) -> Result<bool, EngineError> {
         let room = &self.room;
         loop {
             let written = room.written.get();
-            let taken = self.estimate(Space::Keys).await? + self.estimate(Space::Nodes).await?;
+            let sizes = self.shared.parts()?.bytes_of_parts(self.volume).await?;
+            let taken = sizes.iter().map(|(_, bytes)| bytes).sum();
             room.taken.set(taken);
             room.written.set(room.written.get() - written);
             room.is_known.set(true);
@@ -90,28 +118,27 @@ impl Database {
             if limit.policy == Policy::Noeviction {
                 return Ok(false);
             }
-            let Evicted { freed, has_nodes } = self.evict(limit.policy, wanted, taken).await?;
+            let Evicted { freed, has_nodes } = self.evict_everywhere(limit.policy, wanted, &sizes).await?;
             if !has_nodes {
                 room.taken.set(taken.saturating_sub(freed));
                 return Ok(room.taken.get() <= limit.bytes_max);
             }
-            self.await_sweep().await?;
         }
     }
 
     /// Brings `Room::size` up to date, if there is a limit. If the disk fails or is slow, the estimate of the last writers counts.
     pub(crate) async fn measure(&self) {
         let (room, now) = (&self.room, self.io().now());
-        if self.shared.limit.get().bytes_max == 0 {
+        if self.shared.limit.get().bytes_max == 0 || !self.is_home() {
             return;
         }
-        let keys = self.shared.counts.size(self.volume, self.io().wall_ms()).keys;
+        let keys = self.shared.counts.size(self.index, self.io().wall_ms()).keys;
         if room.size_holds.get().is_some_and(|(until, had)| now < until && keys.abs_diff(had) <= had / LOOK_AGAIN) {
             return;
         }
         // Others take the last size meanwhile.
         room.size_holds.set(Some((now.plus(MEASURE_EVERY), keys)));
-        let both = async { Some(self.estimate(Space::Keys).await.ok()? + self.estimate(Space::Nodes).await.ok()?) };
+        let both = async { Some(self.shared.parts().ok()?.bytes_of_parts(self.volume).await.ok()?.iter().map(|(_, bytes)| bytes).sum()) };
         let found = self.io().within(MEASURE_EVERY, Box::pin(both)).await.flatten();
         let bytes = found.unwrap_or(if room.is_known.get() { room.taken.get() + room.written.get() } else { room.size.get().bytes });
         room.size.set(Measured { bytes, peak_bytes: bytes.max(room.size.get().peak_bytes) });
@@ -158,13 +185,13 @@ impl Database {
 
     /// A key may hold more than the engine knows: see `changes`.
     fn add_growth(&self, head: &mut Head) {
-        if let Some(open) = self.shared.kept.borrow().open_head(self.volume, &head.key) {
+        if let Some(open) = self.shared.kept.borrow().open_head(self.index, &head.key) {
             head.bytes = head.bytes.max(open.key.len() + open.bytes.len());
         }
     }
 
     /// Removes keys of about so many bytes in all, if so many may go, up to the first that has nodes: nobody knows their bytes.
-    async fn evict(self: &Rc<Database>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
+    pub(super) async fn evict(self: &Rc<Database>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
         let (mut evicted, mut vain) = (Evicted::default(), 0);
         while evicted.freed < wanted && !evicted.has_nodes {
             let heads = self.next_heads().await?;
@@ -187,6 +214,9 @@ impl Database {
             evicted.has_nodes = self.run_for_node(evict, &words).await? != b":0\r\n";
             evicted.freed += ranked.iter().map(|(_, head)| head.bytes as u64).sum::<u64>();
             self.shared.figures.add(Count::Evicted, ranked.len() as u64);
+        }
+        if evicted.has_nodes {
+            self.await_sweep().await?;
         }
         Ok(evicted)
     }

@@ -12,6 +12,7 @@ use ringkv_command::ends::{list_ended, remove_ended};
 use ringkv_command::field_expiry::remove_expired;
 use ringkv_command::table::Command;
 use ringkv_engine::EngineError;
+use ringkv_io::Class;
 use ringkv_io::signal::race;
 use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
@@ -118,14 +119,18 @@ async fn list_all(database: &Rc<Database>) -> Result<(), EngineError> {
 }
 
 /// The same until it is done.
-pub(crate) async fn keep_listing(database: Rc<Database>) {
+async fn keep_listing(database: Rc<Database>) {
     while !database.shared.common.is_ending() && list_all(&database).await.is_err() {
         database.io().sleep(AGAIN).await;
     }
 }
 
 /// Keeps removing what expires in a database, as long as its core lives.
-pub(crate) fn keep_expiring(database: &Rc<Database>) -> impl Iterator<Item = impl Future<Output = ()> + 'static> {
-    let database = database.clone();
-    LISTS.into_iter().map(move |list| list.keep_going(database.clone()))
+pub(super) fn begin(database: &Rc<Database>) {
+    for list in LISTS {
+        drop(database.io().spawn(Class::Background, list.keep_going(database.clone())));
+    }
+    if database.is_home() {
+        drop(database.io().spawn(Class::Background, keep_listing(database.clone())));
+    }
 }

@@ -7,7 +7,7 @@ use super::database::Database;
 use super::databases::Databases;
 use super::frozen::FrozenDatabase;
 use super::run::storage_error;
-use super::turns::Quiet;
+use super::turns::{Held, OLDEST};
 use super::yielder::Yielder;
 use crate::flow::receipt::Receipt;
 use ringkv_base::time::WallMs;
@@ -69,7 +69,7 @@ impl Moment {
 #[derive(Default)]
 struct Export {
     id: u64,
-    held: RefCell<Vec<Quiet>>,
+    held: RefCell<Vec<Held>>,
     moment: RefCell<Option<Rc<Moment>>>,
     /// Of each database of the moment.
     contents: OnceCell<Vec<Contents>>,
@@ -137,11 +137,11 @@ impl Export {
         let take_all = async {
             let mut held = Vec::new();
             for database in databases.all() {
-                held.push(database.turns.take_writes().await);
+                held.push(database.turns.take_writes(OLDEST).await.map_err(|error| storage_error(&error))?);
             }
-            held
+            Ok::<_, String>(held)
         };
-        let held = databases.shared.common.io.within(HOLD_MAX, take_all).await.ok_or("BUSY a long command or script keeps running")?;
+        let held = databases.shared.common.io.within(HOLD_MAX, take_all).await.ok_or("BUSY a long command or script keeps running")??;
         self.held.replace(held);
         Ok(())
     }

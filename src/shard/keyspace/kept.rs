@@ -47,22 +47,22 @@ const CHANGE_BYTES: usize = 32;
 /// A head's bytes begin with its type and deadline. The key and the content follow.
 const HEAD_BYTES: usize = 1 + size_of::<WallMs>();
 
-/// Identifies a part within a volume: a node by its id, a head by the hash of its key.
+/// Identifies a part within a database: a node by its id, a head by the hash of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Name {
     id: u64,
-    volume: u8,
+    database: u16,
     is_head: bool,
 }
 
 impl Name {
-    pub(crate) fn node(volume: u8, id: u64) -> Name {
-        Name { id, volume, is_head: false }
+    pub(crate) fn node(database: u16, id: u64) -> Name {
+        Name { id, database, is_head: false }
     }
 
     fn hash(self) -> u64 {
         // Ids come from a clock and key hashes are seeded, so no client can choose collisions.
-        let place = u64::from(self.volume) << 56 ^ u64::from(self.is_head) << 48;
+        let place = u64::from(self.database) << 49 ^ u64::from(self.is_head) << 48;
         let wide = (self.id ^ place).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         wide ^ wide >> 32
     }
@@ -272,8 +272,8 @@ impl Kept {
         assert_eq!(self.opened, opened, "the counters of open parts match the parts");
     }
 
-    fn name_of_head(&self, volume: u8, key: &[u8]) -> Name {
-        Name { id: hash64_seeded(key, self.seed), volume, is_head: true }
+    fn name_of_head(&self, database: u16, key: &[u8]) -> Name {
+        Name { id: hash64_seeded(key, self.seed), database, is_head: true }
     }
 
     #[inline]
@@ -296,39 +296,39 @@ impl Kept {
 
     /// The head of a key, and the log record that changed it last.
     #[inline]
-    pub(crate) fn head(&self, volume: u8, key: &[u8]) -> Option<(Head<'_>, &Cell<Seq>)> {
+    pub(crate) fn head(&self, database: u16, key: &[u8]) -> Option<(Head<'_>, &Cell<Seq>)> {
         if self.heads == 0 {
             return None;
         }
-        let part = self.find(self.name_of_head(volume, key))?;
+        let part = self.find(self.name_of_head(database, key))?;
         part.is_used.set(true);
         Some((part.head().filter(|head| head.key == key)?, &part.seq))
     }
 
     /// Prefetches the heads of these keys, and returns which of them are kept.
-    pub(crate) fn prefetch_heads<'k>(&self, volume: u8, keys: impl Iterator<Item = &'k [u8]>) -> [bool; PREFETCH_MAX] {
+    pub(crate) fn prefetch_heads<'k>(&self, database: u16, keys: impl Iterator<Item = &'k [u8]>) -> [bool; PREFETCH_MAX] {
         if self.heads == 0 {
             return [false; PREFETCH_MAX];
         }
         // Each step runs for all keys before the next one, so that the cache misses overlap.
         let mut names = [None; PREFETCH_MAX];
-        names.iter_mut().zip(keys).for_each(|(name, key)| *name = Some(self.name_of_head(volume, key)));
+        names.iter_mut().zip(keys).for_each(|(name, key)| *name = Some(self.name_of_head(database, key)));
         let parts = names.map(|name| self.find(name?));
         parts.map(|part| part.inspect(|part| part.bytes.chunks(1024).take(2).for_each(prefetch_lines)).is_some())
     }
 
     /// Prefetches these nodes.
-    pub(crate) fn prefetch_nodes(&self, volume: u8, ids: &[u64]) {
+    pub(crate) fn prefetch_nodes(&self, database: u16, ids: &[u64]) {
         let mut nodes = [&[][..]; PREFETCH_MAX];
         for (node, id) in nodes.iter_mut().zip(ids) {
-            *node = self.find(Name::node(volume, *id)).map_or(&[], |part| &part.bytes);
+            *node = self.find(Name::node(database, *id)).map_or(&[], |part| &part.bytes);
         }
         nodes.into_iter().filter(|node| node.len() <= FULL_LEAF_BYTES).for_each(prefetch_lines);
     }
 
     /// The head of a key, if the engine lacks its last edits.
-    pub(crate) fn open_head(&self, volume: u8, key: &[u8]) -> Option<Head<'_>> {
-        let part = if self.heads == 0 { None } else { self.find(self.name_of_head(volume, key)) };
+    pub(crate) fn open_head(&self, database: u16, key: &[u8]) -> Option<Head<'_>> {
+        let part = if self.heads == 0 { None } else { self.find(self.name_of_head(database, key)) };
         part.filter(|part| part.open_since != CLOSED)?.head().filter(|head| head.key == key)
     }
 
@@ -386,16 +386,16 @@ impl Kept {
     }
 
     /// Drops the head of a key, like `remove`.
-    pub(crate) fn remove_head(&mut self, volume: u8, key: &[u8]) {
+    pub(crate) fn remove_head(&mut self, database: u16, key: &[u8]) {
         if self.heads > 0 {
-            self.remove(self.name_of_head(volume, key));
+            self.remove(self.name_of_head(database, key));
         }
     }
 
     /// Drops the head of a key that the engine has expired. A head with a later deadline stays: the key was written again.
-    pub(crate) fn expire_head(&mut self, volume: u8, key: &[u8], now_ms: WallMs) {
-        if self.head(volume, key).is_some_and(|(head, _)| head.deadline_ms != 0 && head.deadline_ms <= now_ms) {
-            self.remove_head(volume, key);
+    pub(crate) fn expire_head(&mut self, database: u16, key: &[u8], now_ms: WallMs) {
+        if self.head(database, key).is_some_and(|(head, _)| head.deadline_ms != 0 && head.deadline_ms <= now_ms) {
+            self.remove_head(database, key);
         }
     }
 
@@ -404,9 +404,9 @@ impl Kept {
         self.tables.len()
     }
 
-    /// Drops parts of a volume from one table, which takes well under a millisecond. `is_gone` gets a head's key, or `None` for a node.
-    pub(crate) fn remove_from(&mut self, table: usize, volume: u8, is_gone: impl Fn(Option<&[u8]>) -> bool) {
-        self.remove_where(table, |part| part.name.volume == volume && is_gone(part.head().map(|head| head.key)));
+    /// Drops parts of a database from one table, which takes well under a millisecond. `is_gone` gets a head's key, or `None` for a node.
+    pub(crate) fn remove_from(&mut self, table: usize, database: u16, is_gone: impl Fn(Option<&[u8]>) -> bool) {
+        self.remove_where(table, |part| part.name.database == database && is_gone(part.head().map(|head| head.key)));
     }
 
     // Changes.
@@ -420,8 +420,8 @@ impl Kept {
     }
 
     /// Replaces a head's content, like `edit_node`. Returns false if its type or deadline differs from the kept one.
-    pub(crate) fn edit_head(&mut self, volume: u8, new: &Head<'_>, turn: Turn) -> bool {
-        let name = self.name_of_head(volume, new.key);
+    pub(crate) fn edit_head(&mut self, database: u16, new: &Head<'_>, turn: Turn) -> bool {
+        let name = self.name_of_head(database, new.key);
         let Some(had) = self.find(name).filter(|_| self.heads > 0).and_then(Part::head) else { return false };
         if (had.key, had.of, had.deadline_ms) != (new.key, new.of, new.deadline_ms) {
             return false;
@@ -433,8 +433,8 @@ impl Kept {
     }
 
     /// Changes a head in place: see `command::db::Keyspace::edit_head_at`.
-    pub(crate) fn edit_head_at(&mut self, (volume, key): (u8, &[u8]), changes: &[(Range<usize>, &[u8])], turn: Turn) -> bool {
-        let name = self.name_of_head(volume, key);
+    pub(crate) fn edit_head_at(&mut self, (database, key): (u16, &[u8]), changes: &[(Range<usize>, &[u8])], turn: Turn) -> bool {
+        let name = self.name_of_head(database, key);
         let bytes = changes.iter().map(|(_, new)| key.len() + new.len()).sum();
         if self.heads == 0
             || !self.may_edit(name, 0, bytes, turn)
@@ -623,8 +623,8 @@ impl Kept {
     }
 
     /// Updates the cache after a head was stored whole.
-    pub(crate) fn replace_head(&mut self, volume: u8, head: &Head<'_>, seq: Seq, next: u64) {
-        let name = self.name_of_head(volume, head.key);
+    pub(crate) fn replace_head(&mut self, database: u16, head: &Head<'_>, seq: Seq, next: u64) {
+        let name = self.name_of_head(database, head.key);
         let bytes = head.encode();
         self.remove(name);
         let skip = (HEAD_BYTES + head.key.len()) as u16;

@@ -6,9 +6,10 @@
 use super::computed::Computed;
 use super::database::Database;
 use super::pins::Pins;
-use super::program::{Portion, Step, Work};
-use super::run::{Attempt, Retry, RunError};
+use super::program::{Portion, Work};
+use super::run::{Attempt, Barred, Retry, RunError};
 use super::scripting::Ended;
+use super::view::Guard;
 use super::yielder::{Want, Yielder};
 use crate::flow::receipt::Receipt;
 use corosensei::stack::DefaultStack;
@@ -16,10 +17,9 @@ use corosensei::{Coroutine, CoroutineResult};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{Done, Space};
 use ringkv_command::nodes::Subtrees;
-use ringkv_command::table::Command;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::race;
-use ringkv_wire::resp::{Answer, OwnedArgs};
+use ringkv_wire::resp::Answer;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use std::time::Duration;
 /// The stack of a coroutine. The library functions of scripts can nest deeply.
 const STACK_BYTES: usize = 2 * 1024 * 1024;
 /// The pause before a retry while flushes and compactions are behind.
-const BEHIND_PAUSE: Duration = Duration::from_millis(5);
+pub(super) const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 /// A long command commits as one log record up to this many bytes and writes. Larger commits are written directly as tables.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const RECORD_ROWS_MAX: usize = 8192;
@@ -38,7 +38,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 pub(super) struct CommandCoroutine<T: 'static> {
     coroutine: Coroutine<(), Want, T, DefaultStack>,
     /// Set to an error reply to make the command stop.
-    ended: Ended,
+    pub ended: Ended,
 }
 
 impl<T> CommandCoroutine<T> {
@@ -87,19 +87,33 @@ impl Database {
     /// other writers are kept out. `is_alone` says that the caller already holds the database exclusively.
     ///
     /// # Errors
-    /// Nothing was committed.
+    /// Nothing was committed. The only `Retry` is `Barred::Foreign`.
     pub(crate) async fn run_long(
         self: &Rc<Database>,
         program: Portion,
         (is_alone, is_resp3): (bool, bool),
+        guard: Guard,
         is_lost: &dyn Fn() -> bool,
-    ) -> Result<Option<(Receipt, Vec<u8>)>, EngineError> {
-        let _quiet = if is_alone { None } else { Some(self.turns.take_writes().await) };
+    ) -> Result<Option<(Receipt, Vec<u8>)>, RunError> {
+        let _quiet = if is_alone { None } else { Some(self.turns.take_writes(self.io().wall_ms()).await.map_err(RunError::Failed)?) };
         if is_lost() {
             return Ok(None);
         }
+        let done = self.run_in_slices(program, is_resp3, guard).await.map_err(RunError::Failed)?;
+        done.map(Some).ok_or(RunError::Retry(Retry::Barred(Barred::Foreign)))
+    }
+
+    /// Returns `None` if the commands have met a key of another partition.
+    async fn run_in_slices(
+        self: &Rc<Database>,
+        program: Portion,
+        is_resp3: bool,
+        guard: Guard,
+    ) -> Result<Option<(Receipt, Vec<u8>)>, EngineError> {
         let io = self.io();
-        let attempt = Rc::new(Attempt::new(self));
+        let mut attempt = Attempt::new(self);
+        attempt.guard = guard;
+        let attempt = Rc::new(attempt);
         let now_ms = attempt.now_ms;
         let _unfinished = Unfinished::begin(self);
         let script = program.steps().find(|step| matches!(step.run, Work::Script(_)));
@@ -124,6 +138,7 @@ impl Database {
         let mut computed = match computed {
             Ok(computed) => computed,
             Err(RunError::Failed(error)) => return Err(error),
+            Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(None),
             Err(_) => return Err(EngineError::Overloaded),
         };
         let committed = self.commit_when_possible(&computed, now_ms).await;
@@ -135,7 +150,7 @@ impl Database {
 
     /// Loads the first missing key, and more while memory allows. The command asks again for the rest. No other writer runs, so a released
     /// value can be read again.
-    async fn fetch_some(self: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
+    pub(super) async fn fetch_some(self: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
         let bytes_max = self.shared.pinned_bytes_max();
         if pins.borrow().bytes() > bytes_max {
             pins.borrow_mut().clear();
@@ -145,7 +160,7 @@ impl Database {
         self.fetch(missing, pins, full_at).await
     }
 
-    async fn store_ahead(&self, subtrees: &Subtrees) -> Result<(), EngineError> {
+    pub(super) async fn store_ahead(&self, subtrees: &Subtrees) -> Result<(), EngineError> {
         loop {
             let stored = if self.engine().is_behind() { Err(EngineError::Overloaded) } else { self.commit_subtrees(subtrees) };
             match stored {
@@ -154,6 +169,7 @@ impl Database {
             }
         }
         // Wait for the disk, or the unwritten nodes would pile up in the log's buffer.
+        self.engine().hurry();
         Receipt::of_all(self.engine()).fulfilled(self.engine()).await
     }
 
@@ -166,29 +182,6 @@ impl Database {
             match committed {
                 Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
                 other => return other,
-            }
-        }
-    }
-
-    /// Runs an internal command, however long it takes, and returns its reply.
-    ///
-    /// # Errors
-    /// Nothing was committed.
-    pub(crate) async fn run_for_node(self: &Rc<Database>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
-        let mut attempt = Attempt::new(self);
-        let mut said = Vec::new();
-        loop {
-            self.turns.admitted(true).await;
-            let steps = [Step { run: Work::Pure(run), args: words.args() }];
-            match self.run(steps.into_iter(), &attempt, &mut Answer { out: &mut said, is_resp3: false }) {
-                Ok(_) => return Ok(said),
-                Err(RunError::Retry(Retry::Load(missing))) => attempt.load(self, missing).await?,
-                Err(RunError::Retry(Retry::Yield)) => {
-                    let done = self.run_long(Portion::of(&steps), (false, false), &|| false).await?;
-                    return Ok(done.map(|(_, said)| said).unwrap_or_default());
-                }
-                Err(RunError::Retry(Retry::Backoff)) => self.io().sleep(BEHIND_PAUSE).await,
-                Err(RunError::Failed(error)) => return Err(error),
             }
         }
     }

@@ -10,6 +10,8 @@
 //! | `database`, `shared` | the state of one database; the state that the databases of a core share |
 //! | `run`, `view`, `pins`, `program` | running commands, and what they see |
 //! | `long`, `yielder`, `scripting` | long commands; scripts |
+//! | `unattended` | commands without a session: internal ones, and those that another core forwards |
+//! | `crossing`, `parts` | commands over several partitions; moving keys between partitions |
 //! | `commit`, `computed`, `observer` | storing the writes of commands; notifications |
 //! | `kept`, `edit`, `changes`, `ring`, `replay` | the cache of collection parts, and the rows that store their edits |
 //! | `ranking`, `read_ahead` | rank indexes of sorted sets; the next leaves of long queues |
@@ -24,6 +26,7 @@ pub(crate) mod changes;
 pub(crate) mod commit;
 pub(crate) mod computed;
 pub(crate) mod counts;
+pub(crate) mod crossing;
 pub(crate) mod database;
 pub(crate) mod databases;
 pub(crate) mod due;
@@ -38,6 +41,7 @@ pub(crate) mod kept;
 mod kept_tests;
 pub(crate) mod long;
 pub(crate) mod observer;
+pub(crate) mod parts;
 pub(crate) mod pins;
 pub(crate) mod places;
 pub(crate) mod program;
@@ -51,6 +55,7 @@ pub(crate) mod scripting;
 pub(crate) mod shared;
 pub(crate) mod sweep;
 pub(crate) mod turns;
+pub(crate) mod unattended;
 pub(crate) mod upkeep;
 pub(crate) mod uses;
 pub(crate) mod values;

@@ -1,22 +1,38 @@
 //! The interface from databases to the client side: commit notifications, and the questions of scripts about the server.
 
-use super::computed::Computed;
+use super::database::Database;
 use crate::flow::receipt::Receipt;
 use ringkv_command::db::{Done, Writes};
 use ringkv_command::table::Server;
 use ringkv_engine::EngineError;
 use ringkv_wire::resp::{Answer, Args};
+use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// What a database needs from the client side. The Redis port implements it. Databases are identified by their volume.
+/// What a database needs from the client side. The Redis port implements it.
 pub(crate) trait Observer {
     /// Called after each commit. Clients may be notified of the writes once the receipt is fulfilled.
-    fn committed(self: Rc<Self>, volume: u8, computed: &Computed, receipt: Receipt);
+    fn committed(self: Rc<Self>, database: &Rc<Database>, writes: &Writes, receipt: Receipt);
+
+    /// Called at the coordinator after a crossing command has committed, with its messages and events.
+    fn announced(&self, volume: u8, writes: &Writes, receipt: Receipt);
+
+    /// Called at each part that has stored writes of a crossing command. `by` is the id of its client.
+    fn delivered(self: Rc<Self>, database: &Rc<Database>, writes: &Writes, by: u64, receipt: Receipt);
+
+    /// Called after all keys of a part were removed.
+    fn emptied(self: Rc<Self>, database: &Rc<Database>);
+
+    /// Called when the keys at these places may have got another owner.
+    fn moved(&self, database: &Database, places: &Range<u64>);
+
+    /// Called when a client that caches its reads has read a key in a crossing command.
+    fn has_read(&self, client: u64, key: &[u8]);
 
     /// Whether a blocked client waits at one of the written keys.
-    fn is_awaited(&self, volume: u8, writes: &Writes) -> bool;
+    fn is_awaited(&self, index: u16, writes: &Writes) -> bool;
 
     /// How many clients would receive a message on this channel.
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize;

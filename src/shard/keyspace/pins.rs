@@ -92,12 +92,12 @@ impl Database {
     fn kept_part(&self, space: Space, key: &[u8]) -> Option<Owned> {
         let kept = self.shared.kept.borrow();
         if space == Space::Keys {
-            let (head, seq) = kept.head(self.volume, key)?;
+            let (head, seq) = kept.head(self.index, key)?;
             let new = New::Collection(head.of, head.bytes.to_vec());
             return Some(Owned { new, deadline_ms: head.deadline_ms, version: Version::ZERO, receipt: Receipt::of(seq.get()) });
         }
         let id = key.try_into().ok().filter(|_| space == Space::Nodes).map(u64::from_be_bytes)?;
-        let (bytes, seq) = kept.node(Name::node(self.volume, id))?;
+        let (bytes, seq) = kept.node(Name::node(self.index, id))?;
         Some(Owned { new: New::String(bytes.to_vec()), deadline_ms: 0, version: Version::ZERO, receipt: Receipt::of(seq.get()) })
     }
 }

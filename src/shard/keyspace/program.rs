@@ -1,7 +1,9 @@
 //! Commands that run as one: a single one, a script, or all of a transaction.
 
 use ringkv_base::shorten::shorten;
-use ringkv_command::table::{Command, CommandSpec};
+use ringkv_command::table::{Command, CommandSpec, How};
+use ringkv_command::words::row_of;
+use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::ops::Range;
 use std::rc::Rc;
@@ -41,6 +43,21 @@ pub(crate) struct Step<'a> {
     pub args: Args<'a>,
 }
 
+impl<'a> Step<'a> {
+    /// Calls `each` with the keys that the command names.
+    pub(crate) fn for_each_key(&self, each: impl FnMut(&'a [u8])) {
+        match row_of(self.args) {
+            // The form that does not wait has no timeout before the number of its keys.
+            Some(CommandSpec { how: How::Wait(_, 1..), .. }) => {
+                let count = self.args.get(1).and_then(parse_i64).and_then(|count| usize::try_from(count).ok());
+                self.args.iter().skip(2).take(count.unwrap_or(0)).for_each(each);
+            }
+            Some(row) => row.for_each_key(self.args, each),
+            None => {}
+        }
+    }
+}
+
 /// Commands that run as one, with their words in one piece of memory: a bulk job sends a million of them.
 #[derive(Default)]
 pub(crate) struct Program {
@@ -52,6 +69,15 @@ pub(crate) struct Program {
 }
 
 impl Program {
+    pub(crate) fn with_capacity(steps: usize, words: usize, bytes: usize) -> Program {
+        Program { works: Vec::new(), steps: Vec::with_capacity(steps), words: OwnedArgs::with_capacity(words, bytes) }
+    }
+
+    /// The bytes of all its words.
+    pub(crate) fn word_bytes(&self) -> usize {
+        self.words.args().span_bytes()
+    }
+
     pub(crate) fn push<'a>(&mut self, work: Work, words: impl Iterator<Item = &'a [u8]>) {
         let known = self.works.iter().position(|known| known.is(work)).unwrap_or_else(|| {
             self.works.push(work);
@@ -96,7 +122,8 @@ pub(crate) struct Portion {
 impl Portion {
     /// A copy of a few steps.
     pub(crate) fn of(steps: &[Step<'_>]) -> Portion {
-        let mut program = Program::default();
+        let (words, bytes) = steps.first().map_or((0, 0), |step| (step.args.len(), step.args.span_bytes()));
+        let mut program = Program::with_capacity(steps.len(), words, bytes);
         steps.iter().for_each(|step| program.push(step.run, step.args.iter()));
         Portion { range: 0..program.len(), program: Rc::new(program) }
     }

@@ -4,6 +4,7 @@ use super::database::Database;
 use super::databases::Databases;
 use super::program::{Step, Work as Run};
 use super::run::{Attempt, Retry, RunError};
+use super::view::Guard;
 use crate::flow::receipt::Receipt;
 use ringkv_command::lift::{fill, has_rank_index, lift, settle};
 use ringkv_command::rank_indexes::Work;
@@ -29,6 +30,7 @@ impl Database {
             said.clear();
             // A page of members is bounded by itself.
             attempt.bytes_max = usize::MAX;
+            attempt.guard = Guard::None;
             let steps = [Step { run: Run::Pure(fill), args: words.args() }];
             match self.run(steps.into_iter(), &attempt, &mut Answer { out: &mut said, is_resp3: false }) {
                 Ok(_) if said == MORE => attempt = attempt.lightened(self),
@@ -38,7 +40,7 @@ impl Database {
                 }
                 Err(RunError::Retry(Retry::Load(missing))) => Box::pin(attempt.load(self, missing)).await?,
                 Err(RunError::Failed(error)) => return Err(error),
-                Err(RunError::Retry(Retry::Yield | Retry::Backoff)) => return Err(EngineError::Overloaded),
+                Err(RunError::Retry(_)) => return Err(EngineError::Overloaded),
             }
             if self.io().slice_is_over() {
                 self.io().yield_now().await;
@@ -54,6 +56,13 @@ impl Database {
         Ok(())
     }
 
+    /// Stores the order of a set, so that another partition can read it.
+    pub(super) async fn store_order(self: &Rc<Database>, key: &[u8]) -> Result<(), EngineError> {
+        self.shared.rank_indexes.borrow_mut().keep_stored(self.index, key, self.io().wall_ms());
+        let said = self.run_for_node(settle, &words_of(key)).await?;
+        if said.starts_with(b"-ERR") { Err(EngineError::TooLarge) } else { Ok(()) }
+    }
+
     /// Gives the memory of an order back.
     async fn drop_ranks(&self, index_id: u64) {
         let mut ranks = self.shared.rank_indexes.borrow_mut().take(index_id);
@@ -65,7 +74,7 @@ impl Database {
 
     /// The same for all of this database.
     pub(super) async fn drop_all_ranks(&self) {
-        let all = self.shared.rank_indexes.borrow().of(self.volume);
+        let all = self.shared.rank_indexes.borrow().of(self.index);
         for index_id in all {
             self.drop_ranks(index_id).await;
         }
@@ -112,8 +121,8 @@ pub(crate) async fn store_orders(databases: &Databases) {
 
 /// Errors of the disk are dropped here. Commands that ask for data report them.
 async fn carry_out(databases: &Databases, work: Work) {
-    let (Work::Lift { volume, .. } | Work::Settle { volume, .. } | Work::Check { volume, .. }) = work;
-    let Some(database) = databases.volume(volume) else { return };
+    let (Work::Lift { database, .. } | Work::Settle { database, .. } | Work::Check { database, .. }) = work;
+    let Some(database) = databases.at(database) else { return };
     match work {
         Work::Lift { key, .. } => _ = database.lift(&key).await,
         Work::Settle { key, index_id, .. } => {

@@ -50,7 +50,7 @@ impl Database {
     }
 
     fn has_node_in_memory(&self, id: u64) -> bool {
-        self.shared.kept.borrow().node(Name::node(self.volume, id)).is_some()
+        self.shared.kept.borrow().node(Name::node(self.index, id)).is_some()
             || self.engine().peek(self.key(Space::Nodes, &id.to_be_bytes()), |_, _| ()).is_ok()
     }
 }

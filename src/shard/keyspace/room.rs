@@ -36,6 +36,8 @@ pub(crate) struct Room {
     pub taken: Cell<u64>,
     pub written: Cell<u64>,
     pub is_known: Cell<bool>,
+    /// The number of parts of the database. `taken` is the size of all, and `written` counts the writes to this one.
+    pub parts: Cell<u64>,
     /// Somebody makes room; others wait until it is `made`.
     pub is_making: Cell<bool>,
     pub made: Signal,
@@ -56,6 +58,7 @@ impl Room {
             taken: Cell::default(),
             written: Cell::default(),
             is_known: Cell::default(),
+            parts: Cell::new(1),
             is_making: Cell::default(),
             made: Signal::default(),
             refused: Cell::default(),
@@ -83,7 +86,7 @@ impl Room {
 
     /// The database is within its limit, as far as is known.
     pub(crate) fn is_enough(&self, limit: Limit) -> bool {
-        let is_fresh = || self.is_known.get() && self.written.get() <= limit.bytes_max / LOOK_AGAIN;
+        let is_fresh = || self.is_known.get() && self.written.get() * self.parts.get() <= limit.bytes_max / LOOK_AGAIN;
         limit.bytes_max == 0 || is_fresh() && self.taken.get() + self.written.get() <= limit.bytes_max
     }
 

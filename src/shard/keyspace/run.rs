@@ -4,10 +4,12 @@
 use super::computed::{Computed, Edits};
 use super::database::Database;
 use super::figures::{Looks, RunCounts};
+use super::long::BEHIND_PAUSE;
 use super::pins::Pins;
 use super::program::{Step, Work};
 use super::scripting::gate_of;
-use super::view::{View, Visibility};
+use super::shared::Shared;
+use super::view::{Guard, View, Visibility};
 use super::yielder::Yielder;
 use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
@@ -25,7 +27,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// A command may hold this many loaded bytes without a reservation.
-const LOADED_BYTES_FREE: usize = 64 * 1024;
+pub(super) const LOADED_BYTES_FREE: usize = 64 * 1024;
 /// A bundle ends once its client has this many bytes of unsent replies.
 const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
 /// If the scripts of a bundle take longer in total, they run one by one. Then other clients are served in between, and the slow log gets
@@ -59,6 +61,9 @@ pub(crate) struct Attempt {
     has_elements: bool,
     /// How many commands of the bundle have run.
     pub ran: Cell<usize>,
+    /// If it is set, it gets the offset at which each reply ends.
+    pub(super) ends: Option<RefCell<Vec<usize>>>,
+    pub(super) guard: Guard,
 }
 
 impl Attempt {
@@ -76,6 +81,8 @@ impl Attempt {
             bundle: None,
             has_elements: false,
             ran: Cell::new(0),
+            ends: None,
+            guard: Guard::Owner,
         }
     }
 
@@ -85,13 +92,15 @@ impl Attempt {
     }
 
     /// The view through which its commands read.
-    fn view<'a>(&'a self, database: &'a Database, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
+    pub(super) fn view<'a>(&'a self, database: &'a Database, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
         View {
             engine: &database.shared.common.engine,
             database,
             pins: &self.pins,
             yielder,
             is_long: false,
+            guard: if database.is_guarded() { self.guard } else { Guard::None },
+            barred: None,
             missing: Vec::new(),
             seen: Receipt::FULFILLED,
             now_ms: self.now_ms,
@@ -100,9 +109,39 @@ impl Attempt {
         }
     }
 
+    #[inline]
+    fn count_step(&self, reply_end: usize) {
+        self.ran.set(self.ran.get() + 1);
+        if let Some(ends) = &self.ends {
+            ends.borrow_mut().push(reply_end);
+        }
+    }
+
     /// Reuses the attempt for another command, or starts a new one if this one has loaded much.
     pub(crate) fn lightened(self, database: &Database) -> Attempt {
         if self.pins.borrow().bytes() > LOADED_BYTES_FREE { Attempt::new(database) } else { self }
+    }
+
+    /// Waits for what a command needs before it runs here again. Returns 1 if it may find something else missing then, and else 0.
+    ///
+    /// # Errors
+    /// A disk has failed.
+    pub(crate) async fn prepare(&mut self, database: &Rc<Database>, retry: Retry) -> Result<usize, EngineError> {
+        match retry {
+            Retry::Load(missing) => self.load(database, missing).await?,
+            Retry::Barred(Barred::Locked { place, writes }) => {
+                self.pins.borrow_mut().clear();
+                self.reservation = None;
+                database.turns.wait_for_place(place, writes, self.now_ms).await?;
+                self.now_ms = database.io().wall_ms();
+            }
+            Retry::Backoff => {
+                database.io().sleep(BEHIND_PAUSE).await;
+                return Ok(0);
+            }
+            Retry::Yield | Retry::Barred(Barred::Foreign) => unreachable!("such a command runs in another way"),
+        }
+        Ok(1)
     }
 
     /// Loads the keys that a command missed. If the core's budget is used up, the attempt releases its pins, waits for memory and starts
@@ -135,7 +174,7 @@ impl Attempt {
             if self.reservation.is_none() {
                 self.pins.borrow_mut().clear();
                 let reservation = admit.loaded.take(bytes).await.map(|reservation| (bytes, reservation));
-                *self = Attempt { reservation, bytes_max: self.bytes_max, ..Attempt::new(database) };
+                *self = Attempt { reservation, bytes_max: self.bytes_max, guard: self.guard, ..Attempt::new(database) };
                 return Ok(());
             }
         }
@@ -156,6 +195,16 @@ pub(crate) enum Retry {
     Yield,
     /// Pause, because flushes or compactions are behind.
     Backoff,
+    Barred(Barred),
+}
+
+/// Why a command may not use a key here and now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Barred {
+    /// A crossing command has locked it. Wait with `Turns::wait_for_place`.
+    Locked { place: u64, writes: bool },
+    /// Another partition owns it. Run the commands with `Crossing::run`.
+    Foreign,
 }
 
 /// Why commands were not committed.
@@ -189,7 +238,9 @@ pub(crate) fn is_nothing(answer: &[u8]) -> bool {
 
 /// What must happen before a command that stopped with `CommandError::Retry` runs again.
 fn retry_of(view: View<'_>) -> Retry {
-    if view.visibility == Visibility::Mixed {
+    if let Some(barred) = view.barred {
+        Retry::Barred(barred)
+    } else if view.visibility == Visibility::Mixed {
         Retry::Load(Vec::new())
     } else if view.is_long {
         Retry::Yield
@@ -198,14 +249,21 @@ fn retry_of(view: View<'_>) -> Retry {
     }
 }
 
-/// Whether an older value was read together with a newer one, or with a write. Then the commands run again and read the newest values.
+/// The last checks before a commit: the written keys pass the guard, and no older value was read together with a newer one or a write.
 #[inline]
-fn has_read_too_old(view: &View<'_>, writes: &Writes) -> bool {
-    view.visibility == Visibility::Mixed || view.visibility == Visibility::Older && !writes.is_empty()
+fn check_outcome(view: &mut View<'_>, writes: &Writes) -> Result<(), Retry> {
+    if view.guard != Guard::None
+        && writes.rows().iter().any(|write| write.space == Space::Keys && view.check(&write.key, true).is_err())
+        && let Some(barred) = view.barred
+    {
+        return Err(Retry::Barred(barred));
+    }
+    let is_too_old = view.visibility == Visibility::Mixed || view.visibility == Visibility::Older && !writes.is_empty();
+    if is_too_old { Err(Retry::Load(Vec::new())) } else { Ok(()) }
 }
 
 /// Emits a `keymiss` event for each missing key of a read-only command.
-fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
+pub(super) fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
     let Some(row) = row_of(args).filter(|row| row.has_flag(Flag::ReadOnly) && row.takes(args.len())) else { return };
     for place in row.key_places(args) {
         if db.exists(&args[place]) == Ok(false) {
@@ -244,7 +302,7 @@ impl Database {
     }
 
     fn is_awaited(&self, writes: &Writes) -> bool {
-        self.shared.observer().is_some_and(|observer| observer.is_awaited(self.volume, writes))
+        self.shared.observer().is_some_and(|observer| observer.is_awaited(self.index, writes))
     }
 
     /// Runs commands and collects their writes, without committing them. With a yielder they pause after each slice of work. Without one, a
@@ -257,7 +315,7 @@ impl Database {
         answer: &mut Answer<'_>,
     ) -> Result<Computed, RunError> {
         let is_only = steps.len() == 1;
-        let (mut writes, wants_misses) = self.empty_writes(steps.len(), attempt.random);
+        let (mut writes, wants_misses) = self.shared.empty_writes(steps.len(), attempt.random);
         let mut random = Prng::new(attempt.random);
         let mut ran = RunCounts::default();
         let edits = self.begin_edits();
@@ -272,7 +330,7 @@ impl Database {
             }
             view.looks = Looks::default();
             let mut db = Db::new(&mut view, &mut writes, &mut random, attempt.now_ms);
-            let done = self.run_step(&mut db, run, args, answer);
+            let done = self.shared.run_step(&mut db, run, args, answer);
             if wants_misses {
                 note_misses(&mut db, args);
             }
@@ -305,7 +363,7 @@ impl Database {
             if scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX) {
                 return Err(RunError::Retry(Retry::Yield));
             }
-            attempt.ran.set(attempt.ran.get() + 1);
+            attempt.count_step(answer.out.len());
             if attempt.bundle.is_some() && answer.out.len() >= BUNDLE_ANSWERS_BYTES {
                 break;
             }
@@ -314,9 +372,7 @@ impl Database {
                 attempt.pins.borrow_mut().clear();
             }
         }
-        if has_read_too_old(&view, &writes) {
-            return Err(RunError::Retry(Retry::Load(Vec::new())));
-        }
+        check_outcome(&mut view, &writes).map_err(RunError::Retry)?;
         Ok(Computed { writes, seen: view.seen, ran, edits })
     }
 
@@ -336,37 +392,6 @@ impl Database {
         };
         if attempt.has_elements && self.shared.kept.borrow().has_heads() {
             find_leaves(db, steps.filter_map(key_and_element));
-        }
-    }
-
-    /// An empty set of writes, and whether `keymiss` events are enabled.
-    fn empty_writes(&self, commands: usize, seed: u64) -> (Writes, bool) {
-        let shared = &self.shared;
-        let events = self.shared.events.borrow();
-        let mut writes = Writes::new(!events.is_empty(), seed);
-        let wants = |class: Class| events.contains(class as u8 as char);
-        writes.memory_max = shared.common.admit.written_max;
-        writes.quota_bytes = shared.quota_bytes();
-        writes.expect(commands);
-        writes.wants_new = wants(Class::New);
-        writes.shown = shared.are_scripts_shown.get().then(Vec::new);
-        (writes, wants(Class::Miss))
-    }
-
-    fn run_step(&self, db: &mut Db<'_>, run: Work, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
-        db.work(1)?;
-        match run {
-            Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
-            Work::Script(user) => {
-                db.gate = (!self.shared.common.users.is_unbounded(user)).then(|| gate_of(self.shared.common.clone(), user, args));
-                if let Some(script) = self.shared.scripting.run(db, args, answer)?
-                    && let Some(observer) = self.shared.observer()
-                {
-                    observer.learned(script);
-                }
-                Ok(())
-            }
-            Work::Own(row) => Err(format!("ERR {} is carried out by its session", row.name).into()),
         }
     }
 
@@ -413,5 +438,39 @@ impl Database {
             }
         }
         Ok(())
+    }
+}
+
+impl Shared {
+    /// An empty set of writes, and whether `keymiss` events are enabled.
+    #[inline]
+    pub(super) fn empty_writes(&self, commands: usize, seed: u64) -> (Writes, bool) {
+        let events = self.events.borrow();
+        let mut writes = Writes::new(!events.is_empty(), seed);
+        let wants = |class: Class| events.contains(class as u8 as char);
+        writes.memory_max = self.common.admit.written_max;
+        writes.quota_bytes = self.quota_bytes();
+        writes.expect(commands);
+        writes.wants_new = wants(Class::New);
+        writes.shown = self.are_scripts_shown.get().then(Vec::new);
+        (writes, wants(Class::Miss))
+    }
+
+    #[inline]
+    pub(super) fn run_step(&self, db: &mut Db<'_>, run: Work, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+        db.work(1)?;
+        match run {
+            Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
+            Work::Script(user) => {
+                db.gate = (!self.common.users.is_unbounded(user)).then(|| gate_of(self.common.clone(), user, args));
+                if let Some(script) = self.scripting.run(db, args, answer)?
+                    && let Some(observer) = self.observer()
+                {
+                    observer.learned(script);
+                }
+                Ok(())
+            }
+            Work::Own(row) => Err(format!("ERR {} is carried out by its session", row.name).into()),
+        }
     }
 }

@@ -10,7 +10,7 @@ use ringkv_command::table::Gate;
 use ringkv_script::{News, Scripts};
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::{Cell, OnceCell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const PART_OF_TRANSACTION: &str = "UNKILLABLE Sorry the script is a part of a transaction, which runs whole or not at all.";
@@ -50,7 +50,7 @@ pub(crate) struct Scripting {
     machine: OnceCell<Scripts>,
     /// A script runs, or has stopped between two slices.
     is_running: Cell<bool>,
-    long: RefCell<Vec<Rc<RunningScript>>>,
+    long: RefCell<Vec<Weak<RunningScript>>>,
 }
 
 impl Scripting {
@@ -84,27 +84,29 @@ impl Scripting {
         done
     }
 
-    /// Notes a script that takes long, as long as it runs. `words`: of the command; `is_only`: it is no part of a transaction.
-    pub(crate) fn note(&self, volume: u8, since: Mono, (words, is_only): (OwnedArgs, bool), ended: &Ended) -> Noted<'_> {
+    /// Notes a script that takes long, until the result is dropped. `words`: of the command; `is_only`: it is no part of a transaction.
+    pub(crate) fn note(&self, volume: u8, since: Mono, (words, is_only): (OwnedArgs, bool), ended: &Ended) -> Rc<RunningScript> {
         let running = Rc::new(RunningScript { volume, since, words, is_only, ended: ended.clone() });
-        self.long.borrow_mut().push(running.clone());
-        Noted { scripting: self, running }
+        let mut long = self.long.borrow_mut();
+        long.retain(|noted| noted.strong_count() > 0);
+        long.push(Rc::downgrade(&running));
+        running
     }
 
     /// The script that takes long in a database.
     pub(crate) fn running_in(&self, volume: u8) -> Option<Rc<RunningScript>> {
-        self.long.borrow().iter().find(|running| running.volume == volume).cloned()
+        self.long.borrow().iter().filter_map(Weak::upgrade).find(|running| running.volume == volume)
     }
 
     /// A function that takes long.
     pub(crate) fn running_function(&self) -> Option<Rc<RunningScript>> {
-        self.long.borrow().iter().find(|running| running.is_function()).cloned()
+        self.long.borrow().iter().filter_map(Weak::upgrade).find(|running| running.is_function())
     }
 
     /// Ends the scripts, or the functions: how many, or why not.
     pub(crate) fn end(&self, is_function: bool) -> (usize, &'static str) {
         let (mut count, mut why) = (0, "");
-        for running in self.long.borrow().iter() {
+        for running in self.long.borrow().iter().filter_map(Weak::upgrade) {
             match () {
                 () if running.is_function() != is_function => why = running.busy(),
                 () if !running.is_only => why = PART_OF_TRANSACTION,
@@ -115,18 +117,6 @@ impl Scripting {
             }
         }
         (count, why)
-    }
-}
-
-/// A script that takes long runs until this is dropped.
-pub(crate) struct Noted<'a> {
-    scripting: &'a Scripting,
-    running: Rc<RunningScript>,
-}
-
-impl Drop for Noted<'_> {
-    fn drop(&mut self) {
-        self.scripting.long.borrow_mut().retain(|running| !Rc::ptr_eq(running, &self.running));
     }
 }
 

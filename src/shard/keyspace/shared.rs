@@ -4,13 +4,16 @@ use super::counts::Counts;
 use super::figures::Figures;
 use super::kept::Kept;
 use super::observer::Observer;
+use super::parts::Parts;
 use super::places::ALL_CHANGES;
 use super::scripting::Scripting;
 use super::values::SettingValues;
 use crate::common::Common;
+use crate::flow::receipt::Receipt;
 use ringkv_base::eviction::Limit;
 use ringkv_base::limits::REDIS_ANSWER_BYTES_MAX;
 use ringkv_command::rank_indexes::RankIndexes;
+use ringkv_engine::EngineError;
 use ringkv_io::signal::Signal;
 use ringkv_wire::command::Durability;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -44,7 +47,9 @@ pub struct Shared {
     /// Parts of collections in memory, and what the engine's cache gives for them.
     pub(crate) kept: Rc<RefCell<Kept>>,
     pub lent: Cell<usize>,
-    core_bytes: usize,
+    pub(super) core_bytes: usize,
+    /// Seeds hash tables: see `base::map`.
+    pub(super) seed: u64,
     /// Orders of sorted sets in memory, and a signal that something is to be done for them.
     pub(crate) rank_indexes: Rc<RefCell<RankIndexes>>,
     pub(crate) has_ranking: Signal,
@@ -53,6 +58,10 @@ pub struct Shared {
     /// A start has memory for so many rows of changes of a database.
     pub(crate) change_rows: u64,
     pub(crate) scripting: Scripting,
+    /// Covers the writes here that crossing commands have made or read. Clients of other partitions may depend on them before they are
+    /// durable here, so no read may skip them.
+    pub(super) exposed: Cell<Receipt>,
+    pub(super) parts: OnceCell<Weak<dyn Parts>>,
     observer: OnceCell<Weak<dyn Observer>>,
 }
 
@@ -71,6 +80,9 @@ impl Shared {
             kept: Rc::new(RefCell::new(Kept::new(core_bytes / EACH_PART, seed))),
             lent: Cell::default(),
             core_bytes,
+            seed,
+            exposed: Cell::default(),
+            parts: OnceCell::new(),
             rank_indexes: Rc::new(RefCell::new(RankIndexes::new(core_bytes / EACH_PART, seed))),
             has_ranking: Signal::new(),
             has_parts: Signal::new(),
@@ -103,6 +115,11 @@ impl Shared {
     /// None: the core has ended, or nobody has clients.
     pub(crate) fn observer(&self) -> Option<Rc<dyn Observer>> {
         self.observer.get()?.upgrade()
+    }
+
+    /// The way to other partitions.
+    pub(super) fn parts(&self) -> Result<Rc<dyn Parts>, EngineError> {
+        self.parts.get().and_then(Weak::upgrade).ok_or_else(|| EngineError::Stopped("the node stops".to_owned()))
     }
 
     /// When a write is acknowledged.

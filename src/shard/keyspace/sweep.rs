@@ -80,7 +80,12 @@ pub(crate) async fn sweep(database: &Database) -> Result<(), EngineError> {
     while let Some(token) = from {
         // Before the page is read: a command may commit meanwhile, and then the page has rows that are gone.
         let finished_below = database.unfinished_from.get().min(database.engine().next_version().hlc());
+        let builders_ended = database.builders_ended.get();
         let (heads, next) = database.page(Space::Remains, token, AT_ONCE).await?;
+        // The nodes of a crossing command have ids from another clock.
+        if database.builders_begun.get() != builders_ended {
+            return Ok(());
+        }
         for head in heads {
             let (Some(id), Some(height)) = (head.key.first_chunk(), head.key.get(8)) else { continue };
             if u64::from_be_bytes(*id) >= finished_below {

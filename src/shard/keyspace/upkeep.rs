@@ -2,7 +2,7 @@
 
 use super::database::Database;
 use super::databases::Databases;
-use super::expiry::{keep_expiring, keep_listing};
+use super::expiry;
 use super::places::PLACES;
 use super::ranking::keep_ranking;
 use super::sweep::sweep;
@@ -28,10 +28,7 @@ pub(crate) fn begin(databases: &Rc<Databases>) {
     databases.shared.counts.is_kept.set(true);
     drop(io.spawn(Class::Background, keep_counting(databases.clone())));
     drop(io.spawn(Class::Background, keep_ranking(databases.clone())));
-    for database in databases.all() {
-        keep_expiring(database).for_each(|work| drop(io.spawn(Class::Background, work)));
-        drop(io.spawn(Class::Background, keep_listing(database.clone())));
-    }
+    databases.all().for_each(expiry::begin);
 }
 
 /// Allows rows of changes as soon as there is a large collection, or a long hash that changes: see `changes`.
@@ -64,13 +61,13 @@ async fn keep_sweeping(databases: Rc<Databases>) {
 /// Raises the bounds of samples where there is room: see `counts`.
 async fn keep_counting(databases: Rc<Databases>) {
     let (counts, common) = (&databases.shared.counts, &databases.shared.common);
-    for volume in 0..DATABASES {
-        if databases.volume(volume).is_none_or(|database| !database.has(Space::Keys)) {
-            counts.emptied(volume);
+    for index in 0..u16::from(DATABASES) {
+        if databases.at(index).is_none_or(|database| !database.has(Space::Keys)) {
+            counts.emptied(index);
         }
     }
     while !common.is_ending() {
-        let database = counts.next(common.io.wall_ms()).and_then(|volume| databases.volume(volume));
+        let database = counts.next(common.io.wall_ms()).and_then(|index| databases.at(index));
         let is_read = match database {
             // A busy core leaves the background little time, so a count that a client waits for takes turns with the clients.
             Some(database) if counts.is_awaited.get() => {
@@ -89,17 +86,17 @@ async fn keep_counting(databases: Rc<Databases>) {
 }
 
 async fn count_page(database: &Database) -> Result<(), EngineError> {
-    let (counts, volume) = (&database.shared.counts, database.volume);
-    let from = database.token_at(counts.begin(volume));
+    let (counts, index) = (&database.shared.counts, database.index);
+    let from = database.token_at(counts.begin(index));
     match database.page(Space::Keys, from, PAGE_KEYS).await {
         Ok((heads, next)) => {
             let end = next.map_or(PLACES, |token| database.place_at(token));
             let keys = heads.iter().map(|head| (hash64(&head.key), head.deadline_ms));
-            counts.end(volume, end, keys, database.io().wall_ms());
+            counts.end(index, end, keys, database.io().wall_ms());
             Ok(())
         }
         Err(error) => {
-            counts.give_up(volume);
+            counts.give_up(index);
             Err(error)
         }
     }

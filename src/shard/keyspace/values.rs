@@ -20,6 +20,8 @@ pub struct SettingValues {
     pub(crate) latency_threshold_ms: Cell<i64>,
     /// Whether times of commands are kept for LATENCY HISTOGRAM and INFO.
     pub(crate) latency_tracking: Cell<i64>,
+    pub(crate) lfu_decay_minutes: Cell<i64>,
+    pub(crate) lfu_log_factor: Cell<i64>,
     /// Elements, or one of five sizes in bytes as a negative number.
     pub(crate) list_size_max: Cell<i64>,
     pub(crate) output_limits: Cell<OutputLimits>,

@@ -5,6 +5,7 @@ use super::figures::Looks;
 use super::kept::{Head, Name};
 use super::pins::{Owned, Pins};
 use super::places::place_of;
+use super::run::Barred;
 use super::yielder::Yielder;
 use crate::flow::receipt::Receipt;
 use ringkv_base::record::{Body, CollectionType, Version};
@@ -31,6 +32,16 @@ pub(crate) enum Visibility {
     Mixed,
 }
 
+/// What is checked before a command uses a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Guard {
+    None,
+    /// No crossing command has locked it. This is for upkeep, which works on whatever the partition stores.
+    Locks,
+    /// That, and this partition owns it.
+    Owner,
+}
+
 /// The `Keyspace` of one run of commands. It looks in the kept parts, the engine's memory and the pins, and never waits for the disk
 /// itself.
 pub(crate) struct View<'a> {
@@ -49,9 +60,31 @@ pub(crate) struct View<'a> {
     /// The hit and miss counts of the running command.
     pub looks: Looks,
     pub visibility: Visibility,
+    pub guard: Guard,
+    /// Why the guard has stopped the command.
+    pub barred: Option<Barred>,
 }
 
 impl View<'_> {
+    #[inline]
+    fn may_read(&mut self, key: &[u8]) -> Done {
+        if self.guard == Guard::None { Ok(()) } else { self.check(key, false) }
+    }
+
+    /// Stops a command that may not use a key now.
+    #[inline(never)]
+    pub(super) fn check(&mut self, key: &[u8], writes: bool) -> Done {
+        let database = self.database;
+        if database.visits.get() > 0 && database.turns.blocks(place_of(key), writes) {
+            self.barred.get_or_insert(Barred::Locked { place: place_of(key), writes });
+        } else if self.guard == Guard::Owner && !database.owns(key) {
+            self.barred = Some(Barred::Foreign);
+        } else {
+            return Ok(());
+        }
+        Err(CommandError::Retry)
+    }
+
     /// Records that a value was read.
     ///
     /// # Errors
@@ -100,7 +133,7 @@ impl View<'_> {
             // A kept head may be newer than the engine's copy.
             if may_be_kept
                 && let Some(Body::Collection { .. }) = cell.map(|cell| cell.body)
-                && let Some((Head { of, bytes, deadline_ms, .. }, seq)) = kept.head(self.database.volume, key)
+                && let Some((Head { of, bytes, deadline_ms, .. }, seq)) = kept.head(self.database.index, key)
             {
                 is_older.set(false);
                 show(Some(Seen { content: Content::Collection { of, bytes }, deadline_ms }));
@@ -145,6 +178,9 @@ impl View<'_> {
 
 impl Keyspace for View<'_> {
     fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
+        if space == Space::Keys {
+            self.may_read(key)?;
+        }
         self.look_in_engine((space, key), space == Space::Keys, show)
     }
 
@@ -154,7 +190,7 @@ impl Keyspace for View<'_> {
 
     fn node(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Done {
         let database = self.database;
-        if let Some((bytes, seq)) = database.shared.kept.borrow().node(Name::node(database.volume, id)) {
+        if let Some((bytes, seq)) = database.shared.kept.borrow().node(Name::node(database.index, id)) {
             show(Some(bytes));
             return self.saw(self.receipt_of(seq), false);
         }
@@ -188,18 +224,19 @@ impl Keyspace for View<'_> {
     }
 
     fn prefetch_nodes(&self, ids: &[u64]) {
-        self.database.shared.kept.borrow().prefetch_nodes(self.database.volume, ids);
+        self.database.shared.kept.borrow().prefetch_nodes(self.database.index, ids);
     }
 
     fn peek_head(&self, key: &[u8], show: &mut dyn FnMut(CollectionType, &[u8])) {
-        if let Some((head, _)) = self.database.shared.kept.borrow().head(self.database.volume, key) {
+        if let Some((head, _)) = self.database.shared.kept.borrow().head(self.database.index, key) {
             show(head.of, head.bytes);
         }
     }
 
     fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Seen<'_>)) -> Result<bool, CommandError> {
+        self.may_read(key)?;
         let kept = self.database.shared.kept.borrow();
-        let Some((head, seq)) = kept.head(self.database.volume, key) else { return Ok(false) };
+        let Some((head, seq)) = kept.head(self.database.index, key) else { return Ok(false) };
         show(Seen { content: Content::Collection { of: head.of, bytes: head.bytes }, deadline_ms: head.deadline_ms });
         let is_there = head.deadline_ms == 0 || head.deadline_ms > self.now_ms;
         let receipt = self.receipt_of(seq);
@@ -229,7 +266,7 @@ impl Keyspace for View<'_> {
     }
 
     fn load(&mut self) -> Done {
-        let Some(yielder) = self.yielder else { return Err(CommandError::Retry) };
+        let Some(yielder) = self.yielder.filter(|_| self.barred.is_none()) else { return Err(CommandError::Retry) };
         yielder.load(std::mem::take(&mut self.missing))
     }
 
@@ -243,6 +280,10 @@ impl Keyspace for View<'_> {
 
     /// Only long commands may page through keys. They keep writers out, so the pages are consistent.
     fn page(&mut self, from: u64, limit: usize) -> Result<Page, CommandError> {
+        if self.database.is_spread() {
+            self.barred = Some(Barred::Foreign);
+            return Err(CommandError::Retry);
+        }
         let Some(yielder) = self.yielder else {
             self.is_long = true;
             return Err(CommandError::Retry);
@@ -273,6 +314,7 @@ impl Keyspace for View<'_> {
     }
 
     fn version_of(&mut self, key: &[u8]) -> Result<Version, CommandError> {
+        self.may_read(key)?;
         let is_older = Cell::new(false);
         let durable = (self.visibility != Visibility::Newest).then_some(&is_older);
         let peeked = self.engine.peek_as(self.database.key(Space::Keys, key), durable, |cell, settled| {
@@ -326,8 +368,8 @@ impl Keyspace for View<'_> {
         self.yielder.is_some()
     }
 
-    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u8)> {
-        Some((self.database.shared.rank_indexes.borrow_mut(), self.database.volume))
+    fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u16)> {
+        Some((self.database.shared.rank_indexes.borrow_mut(), self.database.index))
     }
 
     fn saw_change(&mut self, seq: Seq) -> Done {

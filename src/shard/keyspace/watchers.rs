@@ -2,13 +2,39 @@
 
 use ringkv_base::checksum::hash64;
 use ringkv_base::map::{Map, Seeded};
+use ringkv_base::record::SLOT_BITS;
 use ringkv_command::db::{Space, Write};
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 /// A flag that is raised when somebody writes to a key.
-pub(crate) type Touched = Rc<Cell<bool>>;
+pub(crate) type Touched = Rc<Flag>;
+
+#[derive(Default)]
+pub(crate) struct Flag {
+    is_raised: Cell<bool>,
+    on_raise: Cell<Option<Box<dyn FnOnce()>>>,
+}
+
+impl Flag {
+    pub(crate) fn get(&self) -> bool {
+        self.is_raised.get()
+    }
+
+    pub(crate) fn raise(&self) {
+        self.is_raised.set(true);
+        if let Some(on_raise) = self.on_raise.take() {
+            on_raise();
+        }
+    }
+
+    /// Calls `tell` when the flag is raised, or now if it is. It may run in the midst of a commit, and must not use the database.
+    pub(crate) fn on_raise(&self, tell: impl FnOnce() + 'static) {
+        if self.get() { tell() } else { self.on_raise.set(Some(Box::new(tell))) }
+    }
+}
 
 /// The number under which the key of a write is watched.
 pub(crate) fn number_of(write: &Write) -> u64 {
@@ -22,9 +48,9 @@ pub(crate) fn number_of_node(id: u64) -> u64 {
 
 /// The watched keys of a database. `watch` returns a flag, and a commit raises it with `touch`.
 pub(crate) struct Watchers {
-    flags: RefCell<Map<u64, Vec<Weak<Cell<bool>>>>>,
+    flags: RefCell<Map<u64, Vec<Weak<Flag>>>>,
     /// Flags of keys that did not exist.
-    absent: RefCell<Vec<Weak<Cell<bool>>>>,
+    absent: RefCell<Vec<Weak<Flag>>>,
 }
 
 impl Watchers {
@@ -77,8 +103,17 @@ impl Watchers {
 
     /// The same for very many, by their numbers.
     pub(crate) fn touch_these(&self, written: &HashSet<u64>) {
+        self.touch_where(|number| written.contains(&number));
+    }
+
+    /// The keys at these places may have another owner now.
+    pub(crate) fn touch_places(&self, places: &Range<u64>) {
+        self.touch_where(|number| places.contains(&(number >> SLOT_BITS)));
+    }
+
+    fn touch_where(&self, is_meant: impl Fn(u64) -> bool) {
         self.flags.borrow_mut().retain(|number, flags| {
-            let is_written = written.contains(number);
+            let is_written = is_meant(*number);
             flags.iter().filter(|_| is_written).for_each(raise);
             !is_written
         });
@@ -86,7 +121,7 @@ impl Watchers {
 
     /// All keys that exist go.
     pub(crate) fn touch_existing(&self) {
-        let absent: HashSet<*const Cell<bool>> = self.absent.borrow().iter().map(Weak::as_ptr).collect();
+        let absent: HashSet<*const Flag> = self.absent.borrow().iter().map(Weak::as_ptr).collect();
         self.flags.borrow_mut().retain(|_, flags| {
             flags.retain(|flag| {
                 let is_absent = absent.contains(&flag.as_ptr());
@@ -114,7 +149,7 @@ impl Watchers {
 }
 
 /// Dropped flags are removed only when the list is full, so that adding many takes linear time.
-fn add(flags: &mut Vec<Weak<Cell<bool>>>, touched: &Touched) {
+fn add(flags: &mut Vec<Weak<Flag>>, touched: &Touched) {
     if flags.len() == flags.capacity() {
         flags.retain(|flag| flag.strong_count() > 0);
         flags.reserve(flags.len());
@@ -122,6 +157,6 @@ fn add(flags: &mut Vec<Weak<Cell<bool>>>, touched: &Touched) {
     flags.push(Rc::downgrade(touched));
 }
 
-fn raise(flag: &Weak<Cell<bool>>) {
-    flag.upgrade().inspect(|flag| flag.set(true));
+fn raise(flag: &Weak<Flag>) {
+    flag.upgrade().inspect(|flag| flag.raise());
 }

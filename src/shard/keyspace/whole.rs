@@ -3,20 +3,17 @@
 
 use super::counts::Size;
 use super::database::Database;
-use super::evict::NO_ROOM;
-use super::places::place_of;
+use super::places::{PLACES, place_of};
 use crate::flow::receipt::Receipt;
 use ringkv_base::record::{Kind, Record, Token};
 use ringkv_command::db::{CommandError, Listed, Page, Space};
-use ringkv_command::dump::arrive;
 use ringkv_command::glob::{self, fits};
 use ringkv_command::quota::Quota;
 use ringkv_command::scan::{PAGE_KEYS, SCANNED_BYTES_MAX, ScanOptions, answer as put_scan};
 use ringkv_engine::EngineError;
 use ringkv_engine::format::wal::VoidRecord;
 use ringkv_engine::store_scan::Head;
-use ringkv_wire::resp::{Answer, OwnedArgs};
-use std::rc::Rc;
+use ringkv_wire::resp::Answer;
 use std::time::Duration;
 
 /// While flushes and merges do not keep up.
@@ -33,6 +30,26 @@ impl Database {
     /// Of the disk.
     pub(crate) async fn page(&self, space: Space, from: Token, limit: usize) -> Result<(Vec<Head>, Option<Token>), EngineError> {
         self.engine().scan_heads(self.namespace(space), self.vnode, from, limit, self.io().wall_ms()).await
+    }
+
+    /// Whether a look at all keys needs locks: other partitions have some, or writes that were acknowledged may be on their way here.
+    /// Nothing is on its way while somebody keeps writers out.
+    fn needs_locks(&self) -> bool {
+        self.is_spread() || self.visits.get() > 0 && self.turns.admits(true)
+    }
+
+    /// The keys of this part from a place on, and the place where the next ones begin.
+    pub(super) async fn own_keys_from(&self, from: u64, limit: usize) -> Result<(Vec<Head>, Option<u64>), EngineError> {
+        let (heads, next) = self.page(Space::Keys, self.token_at(from), limit).await?;
+        Ok((heads, next.map(|token| self.place_at(token))))
+    }
+
+    /// The same for all parts of the database.
+    async fn keys_from(&self, from: u64, limit: usize) -> Result<(Vec<Head>, Option<u64>), EngineError> {
+        if self.needs_locks() {
+            return self.shared.parts()?.page(self.volume, from % PLACES, limit).await;
+        }
+        self.own_keys_from(from, limit).await
     }
 
     /// Where a page begins and how many keys it has, from its name: see `Space::Pages`.
@@ -58,10 +75,10 @@ impl Database {
             answer.error(why);
             return Ok(());
         }
-        let (at, mut count, mut from) = (answer.out.len(), 0, Some(self.token_at(0)));
+        let (at, mut count, mut from) = (answer.out.len(), 0, Some(0));
         let mut quota = Quota::new(self.shared.quota_bytes());
-        while let Some(token) = from {
-            let (heads, next) = self.page(Space::Keys, token, PAGE_KEYS).await?;
+        while let Some(place) = from {
+            let (heads, next) = self.keys_from(place, PAGE_KEYS).await?;
             for head in self.filter(heads, |head| fits(pattern, &head.key)).await {
                 if let Err(CommandError::Reply(why)) = quota.answer(head.key.len()) {
                     answer.out.truncate(at);
@@ -94,18 +111,18 @@ impl Database {
     /// # Errors
     /// Of the disk.
     pub(crate) async fn scan_keys(&self, options: &ScanOptions, answer: &mut Answer<'_>) -> Result<(), EngineError> {
-        let (mut items, mut found, mut from) = (Vec::new(), 0, Some(self.token_at(options.cursor)));
+        let (mut items, mut found, mut from) = (Vec::new(), 0, Some(options.cursor));
         let mut part = Answer { out: &mut items, is_resp3: false };
         for limit in options.key_pages() {
-            let Some(token) = from.filter(|_| part.out.len() < SCANNED_BYTES_MAX) else { break };
-            let (heads, next) = self.page(Space::Keys, token, limit).await?;
+            let Some(place) = from.filter(|_| part.out.len() < SCANNED_BYTES_MAX) else { break };
+            let (heads, next) = self.keys_from(place, limit).await?;
             for head in self.filter(heads, |head| options.wants_type(head.collection) && options.wants(&head.key)).await {
                 part.bulk(&head.key);
                 found += 1;
             }
             from = next;
         }
-        put_scan(answer, from.map_or(0, |token| self.place_at(token)), found, &items);
+        put_scan(answer, from.unwrap_or(0), found, &items);
         Ok(())
     }
 
@@ -114,11 +131,11 @@ impl Database {
     /// # Errors
     /// Of the disk.
     pub(crate) async fn random_key(&self) -> Result<Option<Vec<u8>>, EngineError> {
-        let drawn = self.token_at(place_of(&self.io().random_u64().to_le_bytes()));
-        for from in [drawn, self.token_at(0)] {
+        let drawn = place_of(&self.io().random_u64().to_le_bytes());
+        for from in [drawn, 0] {
             let mut next = Some(from);
             while let Some(from) = next {
-                let (heads, behind) = self.page(Space::Keys, from, 16).await?;
+                let (heads, behind) = self.keys_from(from, 16).await?;
                 if let Some(at) = (self.io().random_u64() as usize).checked_rem(heads.len()) {
                     return Ok(heads.into_iter().nth(at).map(|head| head.key));
                 }
@@ -130,9 +147,14 @@ impl Database {
 
     /// How many keys it has. None: the disk has not given any of them to count.
     pub(crate) async fn size(&self) -> Option<Size> {
+        if self.needs_locks() { self.shared.parts().ok()?.size(self.volume).await.ok()? } else { self.own_size().await }
+    }
+
+    /// The same for this part alone.
+    pub(super) async fn own_size(&self) -> Option<Size> {
         let counts = &self.shared.counts;
-        counts.wait_for(self.io(), [self.volume].into_iter()).await;
-        counts.has_estimate(self.volume).then(|| counts.size(self.volume, self.io().wall_ms()))
+        counts.wait_for(self.io(), [self.index].into_iter()).await;
+        counts.has_estimate(self.index).then(|| counts.size(self.index, self.io().wall_ms()))
     }
 
     /// Removes all keys, for whoever has the database alone.
@@ -146,9 +168,9 @@ impl Database {
             Ok(_) => {
                 self.forget_parts(|_| true).await;
                 self.drop_all_ranks().await;
-                self.shared.counts.emptied(self.volume);
+                self.shared.counts.emptied(self.index);
             }
-            Err(_) => self.shared.counts.forget(self.volume),
+            Err(_) => self.shared.counts.forget(self.index),
         }
         emptied
     }
@@ -180,23 +202,5 @@ impl Database {
                 batch.push(self.key(Space::Keys, &head.key), Kind::Head, b"", &Record::tombstone(version));
             }
         })
-    }
-
-    /// Takes a value from another database, durably: the answer, or nothing where somebody has this one alone. One does not wait for that:
-    /// whoever moves a value has the other database alone, and two who do so towards each other would wait for ever.
-    ///
-    /// # Errors
-    /// Of the disk.
-    pub(crate) async fn take_value(self: &Rc<Database>, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
-        if !self.room.is_enough(self.shared.limit.get()) && !self.make_room().await? {
-            return Ok(format!("-{NO_ROOM}\r\n").into_bytes());
-        }
-        if !self.turns.admits(true) {
-            return Ok(Vec::new());
-        }
-        let said = self.run_for_node(arrive, words).await?;
-        // The other database forgets the value next, so this holds whatever durability clients are promised.
-        Receipt::of_all(self.engine()).fulfilled(self.engine()).await?;
-        Ok(said)
     }
 }

@@ -19,17 +19,19 @@ pub(crate) struct Shape {
     filler: char,
     has_one_score: bool,
     has_ballast: bool,
+    /// An operator spreads the databases. Ballast would be too much for a crossing command.
+    pub is_spread: bool,
 }
 
 impl Shape {
     pub(crate) fn of(seed: u64) -> Shape {
         if !seed.is_multiple_of(4) {
-            return Shape::default();
+            return Shape { is_spread: !seed.is_multiple_of(2), ..Shape::default() };
         }
         let mut prng = Prng::new(seed);
         let prefix = (PREFIXES[prng.below(PREFIXES.len() as u64) as usize] + prng.below(30)) as usize;
         let filler = ['p', '\0', '\n'][prng.below(3) as usize];
-        Shape { prefix, filler, has_one_score: !prng.one_in(4), has_ballast: seed.is_multiple_of(8) }
+        Shape { prefix, filler, has_one_score: !prng.one_in(4), has_ballast: seed.is_multiple_of(8), is_spread: seed % 16 == 4 }
     }
 
     /// Gives a drawn command this shape.

@@ -63,22 +63,12 @@ fn a_transaction_never_lands_in_the_wrong_database() {
     let node = Node::start(&folder.data(), &["--cores", &cores]);
     let mut client = Typed::connect(node.redis);
     // Database 1 lies on another core if there are two, database 2 on this one.
-    for (number, works) in [(1, !cores.contains(',')), (2, true)] {
-        assert_eq!((client.ask("multi"), client.ask("set a of-0")), ("+OK".to_owned(), "+QUEUED".to_owned()));
-        assert_eq!(client.ask(&format!("select {number}")) == "+QUEUED", works);
-        assert_eq!((client.ask("set b there"), client.ask("select 0")), ("+QUEUED".to_owned(), "+QUEUED".to_owned()));
-        assert_eq!(client.ask("exec").starts_with("[+OK"), works);
-        assert_eq!(
-            (client.ask("exists a b"), client.ask(&format!("select {number}"))),
-            (format!(":{}", i32::from(works)), "+OK".to_owned())
-        );
-        assert_eq!((client.ask("exists b"), client.ask("select 0")), (format!(":{}", i32::from(works)), "+OK".to_owned()));
+    for number in [1, 2] {
+        client.dialogue(&format!("multi -> +OK; set a of-0 -> +QUEUED; select {number} -> +QUEUED; set b there -> +QUEUED"));
+        client.dialogue("select 0 -> +QUEUED; exec -> [+OK +OK +OK +OK]; mget a b -> [of-0 $-1]");
+        client.dialogue(&format!("select {number} -> +OK; mget a b -> [$-1 there]; select 0 -> +OK"));
     }
-    for refused in ["move a 2", "copy a b db 2", "flushall"] {
-        assert_eq!((client.ask("multi"), client.ask("del a")), ("+OK".to_owned(), "+QUEUED".to_owned()));
-        assert!(client.ask(refused).starts_with("-ERR"));
-        assert!(client.ask("exec").starts_with("-EXECABORT") && client.ask("exists a") == ":1", "{refused}");
-    }
+    client.dialogue("multi -> +OK; del a -> +QUEUED; swapdb 0 1 -> not supported; exec -> EXECABORT; exists a -> :1");
     let lines = [("multi", "+OK"), ("set a 1", "+QUEUED"), ("flushdb", "+QUEUED"), ("set b 1", "+QUEUED"), ("exec", "[+OK +OK +OK]")];
     lines.iter().for_each(|(line, answer)| assert_eq!(client.ask(line), *answer));
     assert_eq!((client.ask("exists a"), client.ask("exists b")), (":0".to_owned(), ":1".to_owned()));

@@ -4,8 +4,8 @@ use super::Redis;
 use super::count::{core_facts, good_facts};
 use super::functions::{change_functions, tell_functions};
 use super::operate::{answer_operator, hear_operator};
-use super::serve::serve_all_waiters;
 use super::settings::Source;
+use super::spread::database_command;
 use super::swap::{adopt_volumes, answer_swap};
 use super::words::{Question, Told, Word};
 use crate::flow::receipt::Receipt;
@@ -55,11 +55,6 @@ impl Redis {
         self.answers(self.ask(&others, &question)).await
     }
 
-    /// Asks the core that has a database.
-    pub(super) async fn ask_core_of(self: &Rc<Redis>, database: u8, question: Question) -> Result<Told, EngineError> {
-        self.ask_core(self.databases.core_of(database), question).await
-    }
-
     pub(super) async fn ask_core(self: &Rc<Redis>, core: u16, question: Question) -> Result<Told, EngineError> {
         if core == self.common.core() {
             return self.answer_question(question).await;
@@ -91,15 +86,6 @@ impl Redis {
             Question::KeepSettings => told.text = keep_settings(self).await?,
             Question::ResetStats => self.reset_stats(),
             Question::Facts { needs_sizes } => told.facts.push(if needs_sizes { good_facts(self).await } else { core_facts(self) }),
-            Question::Flush => {
-                for database in self.databases.all() {
-                    let alone = database.turns.take().await;
-                    let emptied = database.empty().await;
-                    drop(alone);
-                    emptied?.fulfilled(&self.common.engine).await?;
-                    serve_all_waiters(self, database);
-                }
-            }
             Question::Clients(words) => told.text = client_lines(self, words.args()).into_bytes(),
             Question::Target(id) => told.count = usize::from(self.tracking.make_target(id)),
             Question::Kill(words, but) => told.count = kill_clients(self, words.args(), but),
@@ -120,11 +106,7 @@ impl Redis {
             Question::AdoptFunctions(codes) => {
                 let _ = self.scripts().map(|scripts| scripts.adopt(&codes));
             }
-            Question::Take(number, words) => {
-                if let Some(database) = self.databases.get(number) {
-                    told.text = database.take_value(&words).await?;
-                }
-            }
+            Question::Database(words) => told.text = Box::pin(database_command(self, words.args())).await,
         }
         Ok(told)
     }
@@ -133,7 +115,7 @@ impl Redis {
         let redis = self.clone();
         drop(self.common.io.spawn(Class::Foreground, async move {
             let told = redis.answer_question(question).await.unwrap_or_else(|error| {
-                // For who moves a value. The others look at what else was told, and a core whose disk fails tells its own clients.
+                // For SWAPDB. The others look at what else was told, and a core whose disk fails tells its own clients.
                 Told { text: format!("-{}\r\n", storage_error(&error)).into_bytes(), ..Told::default() }
             });
             Word::Told { ticket, told }.send(&redis.common, core);

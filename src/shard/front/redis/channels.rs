@@ -1,6 +1,6 @@
 //! Messages: who listens to which channel, on this core and on the others.
 //!
-//! A message goes to the clients of this core at once, and to the other cores by mail. Each core knows how many clients the others have for
+//! A message goes out once the writes before it are durable, to other cores by mail. Each core knows how many clients the others have for
 //! a channel, so PUBLISH can say how many heard it.
 //!
 //! Too much may wait for a core that is busy. PUBLISH waits then. Scripts and events of keys cannot: their messages are lost, and the core
@@ -9,19 +9,26 @@
 use super::client::{Client, Port, Topic};
 use super::words::Word;
 use crate::common::Common;
+use crate::common::mailbox::Letter;
 use crate::flow::receipt::Receipt;
 use ringkv_command::glob::fits;
 use ringkv_wire::resp::Answer;
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+
+/// Beyond this, messages go to other cores without waiting for the disk.
+const HELD_BYTES_MAX: usize = 8 << 20;
 
 /// Names with those who listen, by kind.
 type Names<T> = [BTreeMap<Vec<u8>, T>; Topic::ALL.len()];
 
 /// See the module.
 pub(crate) struct Channels {
+    /// Messages for other cores that wait for their receipts, in their order, and their bytes.
+    held: RefCell<VecDeque<(Receipt, usize, Word)>>,
+    held_bytes: Cell<usize>,
     common: Rc<Common>,
     here: RefCell<Names<Vec<Rc<Client>>>>,
     /// How many each core has.
@@ -30,7 +37,13 @@ pub(crate) struct Channels {
 
 impl Channels {
     pub(crate) fn new(common: &Rc<Common>) -> Channels {
-        Channels { common: common.clone(), here: RefCell::default(), elsewhere: RefCell::default() }
+        Channels {
+            held: RefCell::default(),
+            held_bytes: Cell::new(0),
+            common: common.clone(),
+            here: RefCell::default(),
+            elsewhere: RefCell::default(),
+        }
     }
 
     fn cores(&self) -> usize {
@@ -142,9 +155,30 @@ impl Channels {
         let (channel, text): (Arc<[u8]>, Arc<[u8]>) = (channel.into(), text.into());
         for (core, count) in cores.into_iter().enumerate().filter(|(_, count)| *count > 0) {
             let word = Word::Message { kind, channel: channel.clone(), text: text.clone() };
-            heard += if word.send_message(&self.common, core) { count } else { 0 };
+            heard += if self.send_after(receipt, core, word) { count } else { 0 };
         }
         heard
+    }
+
+    /// Sends a message to another core once the receipt is fulfilled, so that its clients can read what it is about. False: it was lost.
+    pub(super) fn send_after(&self, receipt: Receipt, core: usize, word: Word) -> bool {
+        if self.held.borrow().is_empty() && receipt.is_fulfilled(&self.common.engine) {
+            return word.send_message(&self.common, core);
+        }
+        self.held_bytes.update(|bytes| bytes + size_of::<Word>() + word.bytes());
+        self.held.borrow_mut().push_back((receipt, core, word));
+        self.send_held();
+        true
+    }
+
+    /// Called when more of the log is durable.
+    pub(crate) fn send_held(&self) {
+        let (mut held, engine) = (self.held.borrow_mut(), &self.common.engine);
+        while held.front().is_some_and(|(receipt, ..)| receipt.is_fulfilled(engine) || self.held_bytes.get() > HELD_BYTES_MAX) {
+            let Some((_, core, word)) = held.pop_front() else { return };
+            self.held_bytes.update(|bytes| bytes - size_of::<Word>() - word.bytes());
+            word.send_message(&self.common, core);
+        }
     }
 
     /// Sends a message to those of this core who listen: how many they are.

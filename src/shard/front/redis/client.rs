@@ -151,6 +151,8 @@ pub(crate) struct About {
     pub is_monitor: bool,
     /// The client watched keys on the core that it left, so its next EXEC fails.
     pub has_lost_watch: bool,
+    /// The client has used a spread database, and was given a core for it.
+    pub is_placed: bool,
     pub port: Port,
     /// Set for a client of the memcached port while it is on its way. A `Client` takes it out.
     pub translator: Option<Box<Translator>>,
@@ -177,6 +179,7 @@ impl About {
             is_target: false,
             is_monitor: false,
             has_lost_watch: false,
+            is_placed: false,
             port: Port::Redis,
             translator: None,
         }

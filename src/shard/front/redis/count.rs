@@ -27,8 +27,12 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
     let (now_ms, (tracked_keys, tracked_items)) = (redis.common.io.wall_ms(), redis.tracking.sizes());
     let (blocking_keys, group_keys) = redis.waiters.keys();
     Facts {
+        core: redis.common.core(),
+        crossings: redis.crossing.tally.borrow().clone(),
+        locks: databases.all().map(|database| database.turns.locked() as u64).sum(),
+        outbox_rows: redis.crossing.outbox_rows() as u64,
         counted: figures.counted(),
-        sizes: databases.all().map(|database| databases.shared.counts.size(database.volume, now_ms)).collect(),
+        sizes: databases.all().map(|database| databases.shared.counts.size(database.index, now_ms)).collect(),
         memory,
         fullest: databases.all().map(|database| database.room.size.get()).fold(Measured::default(), Measured::max),
         all_clients: (clients.len() + others.len()) as u64,
@@ -50,8 +54,8 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
 
 /// The same once the sizes of its databases are known well.
 pub(super) async fn good_facts(redis: &Redis) -> Facts {
-    let volumes: Vec<u8> = redis.databases.all().map(|database| database.volume).collect();
-    redis.databases.shared.counts.wait_for(&redis.common.io, volumes.iter().copied()).await;
+    let indexes: Vec<u16> = redis.databases.all().map(|database| database.index).collect();
+    redis.databases.shared.counts.wait_for(&redis.common.io, indexes.iter().copied()).await;
     for database in redis.databases.all() {
         database.measure().await;
     }

@@ -2,6 +2,7 @@
 
 use super::times::{Figure, add_times};
 use crate::keyspace::counts::Size;
+use crate::keyspace::crossing::tally::Tally;
 use crate::keyspace::figures::CoreCounters;
 use crate::keyspace::room::Measured;
 
@@ -27,6 +28,11 @@ impl Memory {
 /// The figures of a core, or of several.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Facts {
+    /// The core, if they are of one.
+    pub core: u16,
+    pub crossings: Tally,
+    pub locks: u64,
+    pub outbox_rows: u64,
     pub counted: CoreCounters,
     pub sizes: Vec<Size>,
     pub memory: Memory,
@@ -57,6 +63,9 @@ pub(crate) struct Facts {
 impl Facts {
     pub(crate) fn add(&mut self, other: &Facts) {
         self.counted.add(&other.counted);
+        self.crossings.add(&other.crossings);
+        self.locks += other.locks;
+        self.outbox_rows += other.outbox_rows;
         self.sizes.extend(&other.sizes);
         let (memory, more) = (&mut self.memory, other.memory);
         memory.data += more.data;

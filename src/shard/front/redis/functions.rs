@@ -145,7 +145,7 @@ pub(super) async fn know_functions(redis: &Rc<Redis>) -> Result<(), EngineError>
 }
 
 async fn stored_functions(redis: &Redis) -> Result<Vec<Arc<[u8]>>, EngineError> {
-    let Some(database) = redis.databases.volume(HOME) else { return Ok(Vec::new()) };
+    let Some(database) = redis.databases.at(HOME.into()) else { return Ok(Vec::new()) };
     let (mut codes, mut from) = (Vec::new(), Some(database.token_at(0)));
     while let Some(token) = from {
         let (heads, next) = database.page(Space::Functions, token, PAGE_LIBRARIES).await?;
@@ -179,7 +179,7 @@ pub(super) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs) -> Re
         Err(CommandError::Reply(text)) => answer.error(&text),
         Err(CommandError::Retry) => {}
         Ok((scripts, (libraries, name))) => {
-            if let Some(database) = redis.databases.volume(HOME).cloned() {
+            if let Some(database) = redis.databases.at(HOME.into()).cloned() {
                 store_functions(redis, &database, &scripts.libraries().unwrap_or_default(), &libraries).await?;
             }
             let codes: Arc<[Arc<[u8]>]> = libraries.codes().cloned().collect();

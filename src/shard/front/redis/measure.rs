@@ -108,6 +108,11 @@ impl Profiler {
         }
         meter.has_waited.set(false);
         let ns = meter.before_ns.take() + meter.since(self.common.io.read_clock());
+        self.took(client, row, args, ns);
+    }
+
+    /// Records a command that was timed by itself.
+    pub(super) fn took(&self, client: &Client, row: &'static CommandSpec, args: Args<'_>, ns: u64) {
         self.times.change(row, |figure| figure.note(ns, 1));
         self.note_slow(client, row, args, ns / 1000);
     }
@@ -135,7 +140,7 @@ impl Profiler {
     }
 
     /// Whether the settings need each command timed by itself, because even a quick one may reach a threshold.
-    fn wants_each_time(&self) -> bool {
+    pub(super) fn wants_each_time(&self) -> bool {
         (0..SHARED_LIMIT_US).contains(&self.values.slowlog_slower_us.get()) || self.latency_threshold_ms() > 0
     }
 

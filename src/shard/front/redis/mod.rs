@@ -7,6 +7,7 @@
 //! | `wait`, `serve` | clients that wait for data, and how they get it |
 //! | `channels`, `tracking`, `unread` | messages; clients that keep copies of keys; what clients leave unread |
 //! | `swap`, `target` | SWAPDB; another server, to which MIGRATE sends keys |
+//! | `spread` | the command that spreads a database over the cores |
 //! | `functions` | scripts and functions of a node |
 //! | `relay`, `relayed`, `stored_scripts` | in a cluster: clients of other nodes than the leader, and what the next leader needs for them |
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
@@ -42,6 +43,7 @@ pub mod session;
 pub(crate) mod settings;
 mod slot_map;
 pub(crate) mod slowlog;
+pub(crate) mod spread;
 pub(crate) mod stored_scripts;
 pub(crate) mod swap;
 pub(crate) mod target;
@@ -53,6 +55,7 @@ pub(crate) mod wait;
 pub(crate) mod words;
 
 use crate::common::Common;
+use crate::keyspace::crossing::Crossing;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::export::Exports;
 use crate::keyspace::figures::{Count, Figures};
@@ -76,6 +79,7 @@ pub struct Redis {
     pub(crate) common: Rc<Common>,
     pub(crate) databases: Rc<Databases>,
     pub shared: Rc<Shared>,
+    pub(crate) crossing: Rc<Crossing>,
     pub(crate) swaps: changes::Swaps,
     pub(crate) exports: Exports,
     pub(crate) clients: Rc<Clients>,
@@ -91,8 +95,8 @@ pub struct Redis {
     told_us: Cell<u64>,
     pub(crate) started_ms: WallMs,
     function_changes: changes::Changes,
-    /// Expired keys, with their volumes, of which clients have not been notified yet.
-    expired: RefCell<Vec<(u8, Vec<u8>)>>,
+    /// Expired keys, with the indexes of their databases, of which clients have not been notified yet.
+    expired: RefCell<Vec<(u16, Vec<u8>)>>,
     has_expired: Signal,
     pub(crate) pause: pause::Pause,
     pub(crate) monitors: monitor::Monitors,
@@ -108,12 +112,13 @@ impl Redis {
         let (clients, channels) = (Rc::new(Clients::new(&shared)), Rc::new(Channels::new(&shared.common)));
         let redis = Redis {
             common: shared.common.clone(),
+            crossing: Crossing::new(&databases),
             swaps: Default::default(),
             exports: Exports::default(),
             tracking: tracking::Tracking::new(&clients, &channels),
             clients,
             channels,
-            waiters: wait::Waiters::default(),
+            waiters: wait::Waiters::new(),
             calls: Default::default(),
             settings: settings::Settings::new(&databases),
             figures: shared.figures.clone(),
@@ -155,12 +160,13 @@ impl Redis {
 
     /// Called when a key has expired. Clients are notified in a later turn.
     pub(crate) fn on_expired(&self, namespace: NamespaceId, key: &[u8]) {
-        let Some(volume) = volume_of(namespace) else { return };
+        let owner = volume_of(namespace).and_then(|volume| self.databases.parts_of(volume).find(|part| part.owns(key)));
+        let Some(index) = owner.or_else(|| self.databases.parts_of(volume_of(namespace)?).next()).map(|part| part.index) else { return };
         self.figures.add(Count::Expired, 1);
-        self.shared.kept.borrow_mut().expire_head(volume, key, self.common.io.wall_ms());
+        self.shared.kept.borrow_mut().expire_head(index, key, self.common.io.wall_ms());
         let is_tracked = || self.tracking.is_on();
-        if self.shared.events.borrow().contains('x') || self.waiters.of(volume).has_group_at(key) || is_tracked() {
-            self.expired.borrow_mut().push((volume, key.to_vec()));
+        if self.shared.events.borrow().contains('x') || self.waiters.of(index).has_group_at(key) || is_tracked() {
+            self.expired.borrow_mut().push((index, key.to_vec()));
             self.has_expired.raise();
         }
     }

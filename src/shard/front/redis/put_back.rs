@@ -2,11 +2,17 @@
 //!
 //! An answer waits until the log has what it shows. Redis has no such moment between taking and sending, so nothing may be lost in it.
 
+use super::Redis;
 use super::wait::Waiter;
+use crate::keyspace::crossing::commands::Commands;
+use crate::keyspace::crossing::messages::Wishes;
 use crate::keyspace::database::Database;
+use crate::keyspace::program::Work;
+use crate::keyspace::unattended::Forwarded;
 use ringkv_command::table::{Action, Command};
 use ringkv_command::{lists, sorted_sets};
 use ringkv_engine::EngineError;
+use ringkv_spread::locks::Mode;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::rc::Rc;
@@ -15,9 +21,14 @@ use std::rc::Rc;
 ///
 /// # Errors
 /// Of the disk.
-pub(crate) async fn put_back(database: &Rc<Database>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
-    if let Some((run, words)) = undo(waiter.action, waiter.args.args(), answer) {
-        database.run_for_node(run, &words).await?;
+pub(crate) async fn put_back(redis: &Redis, database: &Rc<Database>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
+    let Some((run, words)) = undo(waiter.action, waiter.args.args(), answer) else { return Ok(()) };
+    let mut job = Forwarded { number: database.number.get(), writes: true, ..Forwarded::default() };
+    job.program.push(Work::Pure(run), words.args().iter());
+    if database.run_forwarded(&job).await?.ends.is_empty() {
+        let commands = Commands::one(database.number.get(), job.program.step(0));
+        let ran = Box::pin(redis.crossing.run(&commands, Mode::Exclusive, Wishes::default())).await;
+        ran.map_err(|stop| EngineError::Stopped(stop.text()))?;
     }
     Ok(())
 }

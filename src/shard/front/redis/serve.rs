@@ -9,7 +9,8 @@ use super::wait::{Waiter, Wish};
 use crate::flow::receipt::Receipt;
 use crate::keyspace::database::Database;
 use crate::keyspace::program::{Portion, Step, Work};
-use crate::keyspace::run::{Attempt, Retry, RunError, is_nothing, storage_error};
+use crate::keyspace::run::{Attempt, Barred, Retry, RunError, is_nothing, storage_error};
+use crate::keyspace::view::Guard;
 use ringkv_command::db::{New, Space, Writes};
 use ringkv_command::keys::type_of;
 use ringkv_engine::EngineError;
@@ -17,10 +18,6 @@ use ringkv_io::Class;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
-
-/// While merges are behind.
-const PAUSE: Duration = Duration::from_millis(5);
 
 /// Why somebody cannot be served yet.
 enum Obstacle {
@@ -31,7 +28,7 @@ enum Obstacle {
 
 /// Something was written: whoever waits for it takes it now.
 pub(super) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<Database>, writes: &Writes) {
-    let lines = redis.waiters.of(database.volume);
+    let lines = redis.waiters.of(database.index);
     if lines.is_empty() {
         return;
     }
@@ -43,12 +40,12 @@ pub(super) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<Database>, writes: 
 
 /// The same after a change to a whole database.
 pub(super) fn serve_all_waiters(redis: &Rc<Redis>, database: &Rc<Database>) {
-    redis.waiters.of(database.volume).all_changed();
+    redis.waiters.of(database.index).all_changed();
     serve_ready(redis, database);
 }
 
 pub(super) fn serve_ready(redis: &Rc<Redis>, database: &Rc<Database>) {
-    let lines = redis.waiters.of(database.volume);
+    let lines = redis.waiters.of(database.index);
     if lines.is_serving.replace(true) {
         return;
     }
@@ -67,23 +64,23 @@ pub(super) fn serve_ready(redis: &Rc<Redis>, database: &Rc<Database>) {
 /// Serves those who wait at a key once what is in the way is gone.
 async fn serve_later(redis: Rc<Redis>, database: Rc<Database>, key: Vec<u8>, mut attempt: Attempt, mut obstacle: Obstacle) {
     let waiters = &redis.waiters;
-    let lines = waiters.of(database.volume);
+    let lines = waiters.of(database.index);
     // There was nothing for these, which took long to find out. Should the key change meanwhile, it is looked at again.
     let mut passed: Vec<Rc<Waiter>> = Vec::new();
     loop {
         match obstacle {
             Obstacle::Held => {}
-            Obstacle::NotRun(_, RunError::Retry(Retry::Backoff)) => redis.common.io.sleep(PAUSE).await,
-            Obstacle::NotRun(waiter, RunError::Retry(Retry::Load(missing))) => {
-                if let Err(error) = attempt.load(&database, missing).await {
-                    give_error(&redis, &database, &waiter, &error);
-                }
-            }
             Obstacle::NotRun(waiter, RunError::Retry(Retry::Yield)) => match serve_long(&redis, &database, &waiter).await {
                 Ok(true) => {}
                 Ok(false) => passed.push(waiter),
                 Err(error) => give_error(&redis, &database, &waiter, &error),
             },
+            Obstacle::NotRun(waiter, RunError::Retry(Retry::Barred(Barred::Foreign))) => send_away(&redis, &database, &waiter),
+            Obstacle::NotRun(waiter, RunError::Retry(retry)) => {
+                if let Err(error) = attempt.prepare(&database, retry).await {
+                    give_error(&redis, &database, &waiter, &error);
+                }
+            }
             Obstacle::NotRun(waiter, RunError::Failed(error)) => give_error(&redis, &database, &waiter, &error),
         }
         database.turns.admitted(true).await;
@@ -102,7 +99,7 @@ async fn serve_later(redis: Rc<Redis>, database: Rc<Database>, key: Vec<u8>, mut
 
 /// Serves those who wait at a key, as long as there is something for them. There is nothing for `passed`.
 fn serve_key(redis: &Rc<Redis>, database: &Rc<Database>, key: &[u8], attempt: &Attempt, passed: &[Rc<Waiter>]) -> Result<(), Obstacle> {
-    let lines = redis.waiters.of(database.volume);
+    let lines = redis.waiters.of(database.index);
     for wish in lines.wishes(key) {
         let mut turn = 0;
         while let Some(waiter) = lines.next(key, &wish, &mut turn) {
@@ -130,7 +127,7 @@ fn serve(
     waiter: &Waiter,
     attempt: &Attempt,
 ) -> Result<bool, RunError> {
-    let changes = redis.waiters.of(database.volume).changes.get();
+    let changes = redis.waiters.of(database.index).changes.get();
     if waiter.empty_at.get() == Some(changes) {
         return Ok(false);
     }
@@ -162,7 +159,7 @@ fn serve(
     if is_other_type || is_nothing(&out) {
         return Ok(false);
     }
-    redis.waiters.give(database.volume, waiter, receipt, out);
+    redis.waiters.give(database.index, waiter, receipt, out);
     Ok(true)
 }
 
@@ -171,16 +168,23 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<Database>, waiter: &Waiter)
     let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
     let is_resp3 = waiter.client.about.borrow().is_resp3;
     waiter.client.note_doubt();
-    let (lines, changes) = (redis.waiters.of(database.volume), Cell::new(None));
+    let (lines, changes) = (redis.waiters.of(database.index), Cell::new(None));
     // Called when it has its turn.
     let is_needless = || {
         changes.set(Some(lines.changes.get()));
         !waiter.is_in_line.get() || waiter.empty_at.get() == changes.get()
     };
-    let done = database.run_long(program, (false, is_resp3), &is_needless).await?;
+    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, &is_needless).await {
+        Ok(done) => done,
+        Err(RunError::Failed(error)) => return Err(error),
+        Err(RunError::Retry(_)) => {
+            send_away(redis, database, waiter);
+            return Ok(true);
+        }
+    };
     match done.filter(|(_, answer)| !is_nothing(answer)) {
-        Some((receipt, answer)) if waiter.is_in_line.get() => redis.waiters.give(database.volume, waiter, receipt, answer),
-        Some((_, answer)) => put_back(database, waiter, &answer).await?,
+        Some((receipt, answer)) if waiter.is_in_line.get() => redis.waiters.give(database.index, waiter, receipt, answer),
+        Some((_, answer)) => put_back(redis, database, waiter, &answer).await?,
         None => {
             waiter.empty_at.set(changes.get());
             if waiter.is_in_line.get() {
@@ -193,9 +197,15 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<Database>, waiter: &Waiter)
     Ok(true)
 }
 
+/// The command needs a key of another partition, so its session runs it again.
+fn send_away(redis: &Redis, database: &Database, waiter: &Waiter) {
+    redis.waiters.remove(database.index, waiter);
+    waiter.send_away();
+}
+
 fn give_error(redis: &Redis, database: &Database, waiter: &Waiter, error: &EngineError) {
     // It may have given up meanwhile.
     if waiter.is_in_line.get() {
-        redis.waiters.give(database.volume, waiter, Receipt::FULFILLED, format!("-{}\r\n", storage_error(error)).into_bytes());
+        redis.waiters.give(database.index, waiter, Receipt::FULFILLED, format!("-{}\r\n", storage_error(error)).into_bytes());
     }
 }

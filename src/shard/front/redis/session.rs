@@ -1,6 +1,7 @@
 //! One connection of the Redis port. The session reads requests, runs them one after the other, and answers in the same order.
 //!
-//! A session runs on the core that owns its database. The connection moves to another core when the client selects a database there.
+//! A session runs on the core that owns its database. The connection moves to another core when the client selects a database there. For a
+//! spread database, see `routing`.
 
 pub mod accept;
 mod access;
@@ -21,6 +22,8 @@ mod moving;
 mod operate;
 mod output;
 mod rounds;
+mod routing;
+mod scatter;
 mod scripting;
 mod sentinel;
 mod slots;
@@ -36,6 +39,7 @@ use super::server::config::config_command;
 use super::server::cut;
 use super::stored_scripts::store_scripts;
 use super::swap::find_database;
+use super::words::Question;
 use super::{Redis, server};
 use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
@@ -43,11 +47,10 @@ use crate::front::shard::Shard;
 use crate::keyspace::database::Database;
 use crate::keyspace::figures::Count;
 use crate::keyspace::program::{Step, Work};
-use crate::keyspace::run::storage_error;
 use access::Access;
 use blocking::{Behind, Blocking, wait_seconds, with_last_ids};
 use bundle::Pipeline;
-use executor::{Carried, Executor, SessionError};
+use executor::{Carried, Executor};
 use messages::{stop_listening, subscribe, unsubscribe};
 use output::End;
 use ringkv_acl::DEFAULT;
@@ -105,6 +108,7 @@ struct Session {
     executor: Executor,
     transaction: Transaction,
     pipeline: Pipeline,
+    scatter: scatter::Scatter,
     blocking: Blocking,
     slots: Slots,
     export: export::Wish,
@@ -125,6 +129,7 @@ impl Session {
             executor: Executor::new(redis.clone(), client.clone(), database),
             transaction: Transaction::default(),
             pipeline: Pipeline::default(),
+            scatter: scatter::Scatter::default(),
             blocking: Blocking::default(),
             export: export::Wish::default(),
             slots: Slots::new(shard.clone(), client.clone()),
@@ -158,7 +163,7 @@ impl Session {
         let mut prefetched = 0;
         loop {
             loop {
-                if (self.access.is_merging() || self.access.shows_slots)
+                if (self.access.is_merging() || self.access.shows_slots || self.executor.database.is_spread() && self.is_due(reader))
                     && let Some(end) = Box::pin(self.ask_ahead(reader)).await
                 {
                     return end;
@@ -186,10 +191,7 @@ impl Session {
                             Some(rounds) => self.handle_relayed(rounds, args).await,
                             None => small(self.handle(args)).await,
                         }
-                        let Behind { bytes, .. } = std::mem::take(&mut self.blocking.behind);
-                        if !bytes.is_empty() {
-                            reader.feed(&self.client.commands_of(&bytes));
-                        }
+                        self.take_input_behind(reader);
                         self.take_turns().await;
                     }
                     Ok(None) => break,
@@ -222,6 +224,17 @@ impl Session {
         }
     }
 
+    /// Passes on what has arrived while a command blocked. If the command restarts here, that stays under the bound of `Behind`.
+    #[inline]
+    fn take_input_behind(&mut self, reader: &mut RequestReader) {
+        if self.blocking.again.is_none() || self.executor.output.end.is_some() {
+            let Behind { bytes, .. } = std::mem::take(&mut self.blocking.behind);
+            if !bytes.is_empty() {
+                reader.feed(&self.client.commands_of(&bytes));
+            }
+        }
+    }
+
     /// Called after a request or a bundle. See `Output::end_or_give`.
     #[inline]
     async fn end_or_give(&mut self, rounds: Option<&Rounds>, reader: &RequestReader) -> Option<End> {
@@ -242,9 +255,35 @@ impl Session {
         End::Done
     }
 
-    /// Runs the next pipelined commands concurrently, for a client whose keys are in a namespace.
+    /// Whether the client of a spread database is to move to another core now, or its next commands are to be scattered.
+    #[inline(never)]
+    fn is_due(&mut self, reader: &RequestReader) -> bool {
+        self.blocking.again.is_none() && (self.next_core().is_some() || self.plan_scatter(reader))
+    }
+
+    fn next_core(&self) -> Option<u16> {
+        self.executor.habit.wanted.filter(|_| !self.transaction.is_open() && self.executor.can_move())
+    }
+
+    /// Runs the next pipelined commands concurrently, for a client whose keys are in a namespace or a spread database.
     async fn ask_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
-        if self.access.shows_slots { self.slots_ahead(reader).await } else { self.merge_ahead(reader).await }
+        if self.access.shows_slots {
+            return Box::pin(self.slots_ahead(reader)).await;
+        }
+        if self.access.is_merging() {
+            return Box::pin(self.merge_ahead(reader)).await;
+        }
+        if let Some(core) = self.next_core() {
+            return Some(End::Moves(core.into()));
+        }
+        loop {
+            let count = self.scatter(reader).await;
+            self.client.take_turns(count).await;
+            let end = self.executor.output.end_or_give().await;
+            if end.is_some() || !self.plan_scatter(reader) {
+                return end;
+            }
+        }
     }
 
     /// Called after a command that ran outside a bundle. Yields to other clients now and then.
@@ -476,13 +515,12 @@ impl Session {
                 }
                 Err(error) => Err(error),
             },
-            How::Between(run) => Box::pin(far::between(&mut self.executor, run, args)).await,
+            How::Between(run) => Box::pin(far::between(&mut self.executor, row, run, args)).await,
             How::Own(what) => Box::pin(self.own(what, row, args)).await,
         };
-        match done {
-            Ok(()) => {}
-            Err(SessionError::Failed(error)) => self.answer().error(&storage_error(&error)),
-            Err(SessionError::Swapped) => return self.blocking.begin_anew(args),
+        if let Err(error) = done {
+            let Some(text) = error.text() else { return self.blocking.begin_anew(args) };
+            self.answer().error(&text);
         }
         let monitors = &self.redis.monitors;
         if is_shown_later && monitors.is_on() && !monitors.has(&self.client) {
@@ -534,7 +572,9 @@ impl Session {
             }
             Server::Client if args.is(1, "trackinginfo") && args.len() == 2 => caching::tracking_info(client, &mut self.executor.output),
             Server::Client if args.is(1, "getredir") && args.len() == 2 => caching::redirection(client, &mut self.executor.output),
-            Server::Keys | Server::Scan | Server::Dbsize | Server::Randomkey | Server::Flushdb | Server::Flushall | Server::Info => {
+            Server::Database => return far::database(&mut self.executor, args).await,
+            Server::Flushdb | Server::Flushall => return far::across(&mut self.executor, row, args).await,
+            Server::Keys | Server::Scan | Server::Dbsize | Server::Randomkey | Server::Info => {
                 self.executor.output.give();
                 return whole::whole(&mut self.executor, what, args).await;
             }
@@ -549,15 +589,21 @@ impl Session {
             }
             Server::Wait | Server::Waitaof => return self.blocking.wait_for_copies(&mut self.executor, args).await,
             _ if operate::operate(&mut self.executor, what, row, args).await? => {}
-            _ => {
-                let at = self.executor.output.bytes.len();
-                if let Err(CommandError::Reply(text)) = self.at_once(what, row, args) {
-                    self.executor.output.bytes.truncate(at);
-                    self.answer().error(&text);
-                }
-            }
+            _ => self.without_keys(what, row, args).await,
         }
         Ok(())
+    }
+
+    async fn without_keys(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) {
+        let at = self.executor.output.bytes.len();
+        if let Err(CommandError::Reply(text)) = self.at_once(what, row, args) {
+            self.executor.output.bytes.truncate(at);
+            self.answer().error(&text);
+        }
+        // The program may call its script over another connection next, which may be on another core.
+        if what == Server::Script && self.executor.database.is_spread() {
+            self.redis.ask_others(Question::Nothing).await;
+        }
     }
 
     /// Runs a command that needs no keys and waits for nothing.

@@ -33,8 +33,8 @@ pub(super) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Re
     match question {
         SwapQuestion::Swap(one, other) => swap(redis, one, other).await?,
         SwapQuestion::Hold(volume) => {
-            if let Some(database) = redis.databases.volume(volume) {
-                let held = database.turns.take().await;
+            for database in redis.databases.parts_of(volume) {
+                let held = database.turns.take().await?;
                 swaps.held.borrow_mut().push(held);
             }
         }
@@ -54,11 +54,11 @@ async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<(), EngineError> 
     // Whoever holds several volumes takes them in this order, so two never wait for each other.
     both.sort_unstable();
     let count = if one == other { 1 } else { 2 };
-    for volume in &both[..count] {
-        redis.ask_core(redis.databases.core_of_volume(*volume), Question::Swap(SwapQuestion::Hold(*volume))).await?;
-    }
     let after = before.swapped(one, other);
-    let stored = store_volumes(redis, &after).await;
+    let stored = match hold(redis, &both[..count]).await {
+        Ok(()) => store_volumes(redis, &after).await,
+        failed => failed,
+    };
     if stored.is_ok() {
         tell_volumes(redis, after);
         redis.ask_cores(Question::Nothing).await?;
@@ -67,6 +67,21 @@ async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<(), EngineError> 
     }
     redis.ask_cores(Question::Swap(SwapQuestion::LetGo)).await?;
     stored
+}
+
+async fn hold(redis: &Rc<Redis>, volumes: &[u8]) -> Result<(), EngineError> {
+    for volume in volumes {
+        // The home comes first: no move can add a part once that is held.
+        let home = redis.databases.core_of_volume(*volume);
+        let others = (0..redis.common.node.cores).filter(|core| *core != home && redis.databases.map(*volume).epoch > 0);
+        for core in std::iter::once(home).chain(others) {
+            let refusal = redis.ask_core(core, Question::Swap(SwapQuestion::Hold(*volume))).await?.text;
+            if !refusal.is_empty() {
+                return Err(EngineError::Stopped(format!("core {core} has keys that stay locked until the next start")));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn store_volumes(redis: &Redis, volumes: &Volumes) -> Result<(), EngineError> {
@@ -85,7 +100,7 @@ fn tell_volumes(redis: &Redis, volumes: Volumes) {
 /// The databases have these volumes from now on. Who watches a key of a database that was swapped, or waits for one, finds another
 /// database: the transaction fails, and the waiting command begins anew.
 pub(super) fn adopt_volumes(redis: &Redis, volumes: Volumes) {
-    redis.databases.set_volumes(volumes, |database| redis.waiters.send_away(database.volume));
+    redis.databases.set_volumes(volumes, |database| redis.waiters.send_away(database.index));
 }
 
 /// Takes up the table that was stored. Core 0 does so before it serves.

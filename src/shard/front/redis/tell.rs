@@ -5,10 +5,9 @@ use super::Redis;
 use super::client::Topic;
 use super::functions::{answer_script, know_functions};
 use super::monitor::Giver;
-use super::serve::{serve_ready, serve_waiters};
+use super::serve::{serve_all_waiters, serve_ready, serve_waiters};
 use super::words::Word;
 use crate::flow::receipt::Receipt;
-use crate::keyspace::computed::Computed;
 use crate::keyspace::database::Database;
 use crate::keyspace::observer::Observer;
 use ringkv_base::time::Mono;
@@ -18,6 +17,7 @@ use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::race;
 use ringkv_wire::resp::{Answer, Args};
+use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,23 +26,36 @@ use std::sync::Arc;
 const EXPIRED_MAX: usize = 100_000;
 
 impl Observer for Redis {
-    fn committed(self: Rc<Redis>, volume: u8, Computed { writes, .. }: &Computed, receipt: Receipt) {
-        let Some(database) = self.databases.volume(volume) else { return };
-        for shown in writes.shown.iter().flatten() {
-            if let Some(row) = row_of(shown.args()) {
-                self.monitors.show(Giver::Script, database.number.get(), row, shown.args());
-            }
-        }
-        for (channel, text, is_sharded) in &writes.messages {
-            self.channels.publish_as(if *is_sharded { Topic::Shard } else { Topic::Channel }, channel, text, receipt);
-        }
-        tell_events(&self, database, &writes.events, receipt);
+    fn committed(self: Rc<Redis>, database: &Rc<Database>, writes: &Writes, receipt: Receipt) {
+        announce(&self, database.number.get(), writes, receipt);
         self.tracking.wrote(database, writes, receipt);
         serve_waiters(&self, database, writes);
     }
 
-    fn is_awaited(&self, volume: u8, writes: &Writes) -> bool {
-        let lines = self.waiters.of(volume);
+    fn announced(&self, volume: u8, writes: &Writes, receipt: Receipt) {
+        announce(self, self.databases.volumes().number_of(volume), writes, receipt);
+    }
+
+    fn delivered(self: Rc<Redis>, database: &Rc<Database>, writes: &Writes, by: u64, receipt: Receipt) {
+        self.tracking.wrote_as(by, writes, receipt);
+        serve_waiters(&self, database, writes);
+    }
+
+    fn emptied(self: Rc<Redis>, database: &Rc<Database>) {
+        serve_all_waiters(&self, database);
+    }
+
+    fn moved(&self, database: &Database, places: &Range<u64>) {
+        self.tracking.moved(places, |key| !database.owns(key));
+        self.waiters.send_away_if(database.index, |waiter| !waiter.keys().all(|key| database.owns(key)));
+    }
+
+    fn has_read(&self, client: u64, key: &[u8]) {
+        self.tracking.has_read(client, key);
+    }
+
+    fn is_awaited(&self, index: u16, writes: &Writes) -> bool {
+        let lines = self.waiters.of(index);
         !lines.is_empty() && writes.rows().iter().any(|write| write.space == Space::Keys && lines.has_line_at(&write.key))
     }
 
@@ -68,6 +81,20 @@ impl Observer for Redis {
     }
 }
 
+/// Publishes the messages and events of a commit in the database `number`, and shows the commands of its scripts.
+#[inline]
+fn announce(redis: &Redis, number: u8, writes: &Writes, receipt: Receipt) {
+    for shown in writes.shown.iter().flatten() {
+        if let Some(row) = row_of(shown.args()) {
+            redis.monitors.show(Giver::Script, number, row, shown.args());
+        }
+    }
+    for (channel, text, is_sharded) in &writes.messages {
+        redis.channels.publish_as(if *is_sharded { Topic::Shard } else { Topic::Channel }, channel, text, receipt);
+    }
+    tell_events(redis, number, &writes.events, receipt);
+}
+
 /// Notifies clients of expired keys, until the core ends.
 pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
     while !redis.common.is_ending() {
@@ -78,12 +105,12 @@ pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
             let changed = race(redis.pause.changed.wait(), redis.has_expired.wait());
             race(changed, redis.common.io.sleep_until(until)).await;
         }
-        for (volume, key) in redis.expired.take() {
+        for (index, key) in redis.expired.take() {
             redis.tracking.changed(vec![key.clone()], 0, Receipt::FULFILLED);
-            if let Some(database) = redis.databases.volume(volume) {
-                redis.waiters.of(volume).changed(&key, false);
+            if let Some(database) = redis.databases.at(index) {
+                redis.waiters.of(index).changed(&key, false);
                 serve_ready(redis, database);
-                tell_events(redis, database, &[Event { class: Class::Expired, name: "expired", key }], Receipt::FULFILLED);
+                tell_events(redis, database.number.get(), &[Event { class: Class::Expired, name: "expired", key }], Receipt::FULFILLED);
             }
             // A million keys may expire at once.
             if redis.common.io.slice_is_over() {
@@ -93,7 +120,7 @@ pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
     }
 }
 
-fn tell_events(redis: &Redis, database: &Database, events: &[Event], receipt: Receipt) {
+fn tell_events(redis: &Redis, number: u8, events: &[Event], receipt: Receipt) {
     if events.is_empty() {
         return;
     }
@@ -101,11 +128,11 @@ fn tell_events(redis: &Redis, database: &Database, events: &[Event], receipt: Re
     let has = |letter: char| wanted.contains(letter);
     for event in events.iter().filter(|event| has(event.class as u8 as char)) {
         if has('K') {
-            let channel = [format!("__keyspace@{}__:", database.number.get()).as_bytes(), &event.key].concat();
+            let channel = [format!("__keyspace@{number}__:").as_bytes(), &event.key].concat();
             redis.channels.publish(&channel, event.name.as_bytes(), receipt);
         }
         if has('E') {
-            redis.channels.publish(format!("__keyevent@{}__:{}", database.number.get(), event.name).as_bytes(), &event.key, receipt);
+            redis.channels.publish(format!("__keyevent@{number}__:{}", event.name).as_bytes(), &event.key, receipt);
         }
     }
 }

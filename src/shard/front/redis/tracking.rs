@@ -13,12 +13,14 @@ use crate::flow::receipt::Receipt;
 use crate::keyspace::database::Database;
 use crate::keyspace::program::Step;
 use ringkv_base::checksum::hash64;
+use ringkv_base::record::SLOT_BITS;
 use ringkv_command::db::{Space, Writes};
 use ringkv_command::table::{Flag, find};
 use ringkv_io::Class;
 use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -47,6 +49,8 @@ pub(crate) struct Tracking {
     acting: Cell<u64>,
     /// It keeps copies of what the command reads.
     is_reading: Cell<bool>,
+    /// Some readers may be clients of other cores.
+    has_far_readers: Cell<bool>,
 }
 
 /// Who has read which keys.
@@ -114,7 +118,7 @@ impl Readers {
 impl Tracking {
     pub(crate) fn new(clients: &Rc<Clients>, channels: &Rc<Channels>) -> Tracking {
         let (clients, channels, readers) = (clients.clone(), channels.clone(), Readers::default());
-        Tracking { clients, channels, readers, acting: Cell::new(0), is_reading: Cell::new(false) }
+        Tracking { clients, channels, readers, acting: Cell::new(0), is_reading: Cell::new(false), has_far_readers: Cell::new(false) }
     }
 
     /// Somebody may want to hear of changed keys.
@@ -163,6 +167,28 @@ impl Tracking {
             }
             self.forget_surplus(FORGOTTEN_AT_ONCE);
         }
+        self.wrote_as(by, writes, receipt);
+    }
+
+    /// Remembers a read of a crossing command. Its client may be on another core.
+    pub(crate) fn has_read(&self, client: u64, key: &[u8]) {
+        self.has_far_readers.set(true);
+        self.readers.add(key, client).iter().for_each(|early| self.tell_readers(early, 0, Receipt::FULFILLED));
+        self.forget_surplus(FORGOTTEN_AT_ONCE);
+    }
+
+    /// Some keys at these places have left for another core, which does not know their readers.
+    pub(crate) fn moved(&self, places: &Range<u64>, has_left: impl Fn(&[u8]) -> bool) {
+        let keys = self.readers.keys.borrow();
+        let within = keys.range(places.start << SLOT_BITS..).take_while(|(hash, _)| **hash >> SLOT_BITS < places.end);
+        let left: Vec<_> = within.map(|(_, tracked)| &tracked.key).filter(|key| has_left(key)).cloned().collect();
+        drop(keys);
+        left.iter().filter_map(|key| self.readers.take(key)).for_each(|tracked| self.tell_readers(&tracked, 0, Receipt::FULFILLED));
+    }
+
+    /// Tells who keeps copies of what the client `by` has written.
+    #[inline]
+    pub(crate) fn wrote_as(&self, by: u64, writes: &Writes, receipt: Receipt) {
         if !self.is_on() {
             return;
         }
@@ -182,13 +208,21 @@ impl Tracking {
         let cores = self.channels.cores_with_prefix(|prefix| keys.iter().any(|key| key.starts_with(prefix)));
         let keys: Arc<[Vec<u8>]> = keys.into();
         for core in cores {
-            Word::Cached(News::Changed { keys: keys.clone(), by }).send_message(&self.clients.common, core);
+            self.channels.send_after(receipt, core, Word::Cached(News::Changed { keys: keys.clone(), by }));
         }
     }
 
     fn tell_readers(&self, tracked: &Tracked, by: u64, receipt: Receipt) {
-        let key = [tracked.key.to_vec()];
-        for client in tracked.clients.iter().filter_map(|id| self.clients.get(*id)) {
+        if self.has_far_readers.get() && tracked.clients.iter().any(|id| self.clients.get(*id).is_none()) {
+            let news = News::Read { key: tracked.key[..].into(), clients: tracked.clients[..].into(), by };
+            self.tell_cores(&Word::Cached(news));
+        }
+        self.tell_readers_here(&tracked.key, &tracked.clients, by, receipt);
+    }
+
+    fn tell_readers_here(&self, key: &[u8], clients: &[u64], by: u64, receipt: Receipt) {
+        let key = [key.to_vec()];
+        for client in clients.iter().filter_map(|id| self.clients.get(*id)) {
             let wants =
                 client.about.borrow().tracking.as_ref().is_some_and(|mode| !(mode.is_broadcast || mode.skips_own && is(&client, by)));
             if wants {
@@ -332,6 +366,7 @@ impl Tracking {
     pub(crate) fn hear(&self, news: News) {
         match news {
             News::Changed { keys, by } => self.tell_by_prefix(&keys, by, Receipt::FULFILLED),
+            News::Read { key, clients, by } => self.tell_readers_here(&key, &clients, by, Receipt::FULFILLED),
             News::Void { to, keys } => {
                 self.clients.get(to).iter().for_each(|client| self.push_void(client, keys.as_deref(), Receipt::FULFILLED))
             }

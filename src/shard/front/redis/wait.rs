@@ -4,12 +4,12 @@
 
 use super::client::Client;
 use crate::flow::receipt::Receipt;
-use ringkv_base::limits::DATABASES;
+use crate::keyspace::places::INDEXES;
 use ringkv_command::streams::Reading;
 use ringkv_command::table::{Action, Command, CommandSpec, How};
 use ringkv_io::signal::Signal;
 use ringkv_wire::resp::{Args, OwnedArgs};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
@@ -47,7 +47,8 @@ pub(crate) struct Waiter {
     /// Who has a lower one came before.
     turn: Cell<u64>,
     pub is_in_line: Cell<bool>,
-    /// The command begins anew: SWAPDB has given its client another database, or its user has lost a right.
+    /// The command begins anew: SWAPDB has given its client another database, its user has lost a right, or a key of another
+    /// partition may have something for it.
     pub is_sent_away: Cell<bool>,
     /// Its answer, with the receipt that holds it.
     given: RefCell<Option<(Receipt, Vec<u8>)>>,
@@ -64,6 +65,16 @@ impl Waiter {
         let (given, woken) = (RefCell::default(), Signal::default());
         let (empty_at, is_long) = (Cell::default(), Cell::default());
         Rc::new(Waiter { client, action: row.action, run, args, wishes, turn, is_in_line, is_sent_away, given, woken, empty_at, is_long })
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.wishes.iter().map(|(key, _)| &key[..])
+    }
+
+    /// Makes its command begin anew.
+    pub(crate) fn send_away(&self) {
+        self.is_sent_away.set(true);
+        self.woken.raise();
     }
 
     /// The receipt that holds its answer; none: it has none.
@@ -108,9 +119,9 @@ pub(crate) fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> V
 }
 
 /// All who wait on a core.
-#[derive(Default)]
 pub(crate) struct Waiters {
-    volumes: [Lines; DATABASES as usize],
+    /// By `Database::index`.
+    databases: Box<[OnceCell<Box<Lines>>]>,
     last_turn: Cell<u64>,
     count: Cell<usize>,
 }
@@ -145,8 +156,13 @@ impl AtKey {
 }
 
 impl Waiters {
-    pub(crate) fn of(&self, volume: u8) -> &Lines {
-        &self.volumes[usize::from(volume)]
+    pub(crate) fn new() -> Waiters {
+        Waiters { databases: (0..INDEXES).map(|_| OnceCell::new()).collect(), last_turn: Cell::new(0), count: Cell::new(0) }
+    }
+
+    #[inline]
+    pub(crate) fn of(&self, index: u16) -> &Lines {
+        self.databases[usize::from(index)].get_or_init(Box::default)
     }
 
     /// How many wait.
@@ -160,30 +176,34 @@ impl Waiters {
             let keys = lines.keys.borrow();
             (keys.len() as u64, keys.values().filter(|at_key| at_key.has_group()).count() as u64)
         };
-        self.volumes.iter().map(of).fold((0, 0), |(keys, groups), (more, more_groups)| (keys + more, groups + more_groups))
+        self.databases
+            .iter()
+            .filter_map(OnceCell::get)
+            .map(|lines| of(lines))
+            .fold((0, 0), |(keys, groups), (more, more_groups)| (keys + more, groups + more_groups))
     }
 
-    pub(crate) fn add(&self, volume: u8, waiter: &Rc<Waiter>) {
+    pub(crate) fn add(&self, index: u16, waiter: &Rc<Waiter>) {
         let turn = self.last_turn.get() + 1;
         self.last_turn.set(turn);
         waiter.turn.set(turn);
         waiter.is_in_line.set(true);
         waiter.client.is_waiting.set(true);
         self.count.set(self.count.get() + 1);
-        let mut keys = self.of(volume).keys.borrow_mut();
+        let mut keys = self.of(index).keys.borrow_mut();
         for (key, wish) in &waiter.wishes {
             keys.entry(key.clone()).or_default().lines.entry(wish.clone()).or_default().insert(turn, waiter.clone());
         }
     }
 
     /// It waits no longer. Nothing happens if it did not.
-    pub(crate) fn remove(&self, volume: u8, waiter: &Waiter) {
+    pub(crate) fn remove(&self, index: u16, waiter: &Waiter) {
         if !waiter.is_in_line.replace(false) {
             return;
         }
         waiter.client.is_waiting.set(false);
         self.count.set(self.count.get() - 1);
-        let mut keys = self.of(volume).keys.borrow_mut();
+        let mut keys = self.of(index).keys.borrow_mut();
         for (key, wish) in &waiter.wishes {
             let Some(at_key) = keys.get_mut(key) else { continue };
             if let Some(line) = at_key.lines.get_mut(wish) {
@@ -199,26 +219,25 @@ impl Waiters {
     }
 
     /// Sends all who wait for a database to another one, in the order in which they came.
-    pub(crate) fn send_away(&self, volume: u8) {
-        self.send_away_if(volume, |_| true);
+    pub(crate) fn send_away(&self, index: u16) {
+        self.send_away_if(index, |_| true);
     }
 
     /// The commands of these clients begin anew.
-    pub(crate) fn send_away_if(&self, volume: u8, is_meant: impl Fn(&Waiter) -> bool) {
+    pub(crate) fn send_away_if(&self, index: u16, is_meant: impl Fn(&Waiter) -> bool) {
         let mut all = BTreeMap::new();
-        for at_key in self.of(volume).keys.borrow().values() {
+        for at_key in self.of(index).keys.borrow().values() {
             all.extend(at_key.lines.values().flatten().map(|(turn, waiter)| (*turn, waiter.clone())));
         }
         for waiter in all.values().filter(|waiter| is_meant(waiter)) {
-            self.remove(volume, waiter);
-            waiter.is_sent_away.set(true);
-            waiter.woken.raise();
+            self.remove(index, waiter);
+            waiter.send_away();
         }
     }
 
     /// Ends a client's wait with its answer.
-    pub(crate) fn give(&self, volume: u8, waiter: &Waiter, receipt: Receipt, answer: Vec<u8>) {
-        self.remove(volume, waiter);
+    pub(crate) fn give(&self, index: u16, waiter: &Waiter, receipt: Receipt, answer: Vec<u8>) {
+        self.remove(index, waiter);
         waiter.give(receipt, answer);
     }
 }

@@ -116,8 +116,6 @@ pub(crate) enum Question {
     KeepSettings,
     /// Begin to count anew.
     ResetStats,
-    /// Empty all of your databases.
-    Flush,
     /// Your clients, a line for each; those whom these words of CLIENT LIST mean.
     Clients(Arc<OwnedArgs>),
     /// End the clients whom these words of CLIENT KILL mean, but not the one with this number.
@@ -130,8 +128,8 @@ pub(crate) enum Question {
     Operator(OperatorQuestion),
     /// A client wants to be told of changed keys through the one with this number: count it if it is yours.
     Target(u64),
-    /// Take a value from another database: `command::dump::arrive`.
-    Take(u8, Arc<OwnedArgs>),
+    /// Answer these words of DATABASE. Only core 0 is asked.
+    Database(Arc<OwnedArgs>),
     Swap(SwapQuestion),
     /// Take a step of the export with this id. `Told::count` is 1 if it succeeded; otherwise the text is a line with the error.
     Export(u64, Step),
@@ -151,7 +149,6 @@ impl Question {
         match self {
             Question::Nothing
             | Question::Facts { .. }
-            | Question::Flush
             | Question::KeepSettings
             | Question::ResetStats
             | Question::Target(_)
@@ -163,7 +160,7 @@ impl Question {
             Question::Operator(OperatorQuestion::Log(words, _)) => words.args().bytes(),
             Question::Operator(_) => 0,
             Question::Configure(pairs) => pairs.iter().map(|(name, text)| name.len() + text.len()).sum(),
-            Question::Clients(words) | Question::Kill(words, _) | Question::Take(_, words) => words.args().bytes(),
+            Question::Clients(words) | Question::Kill(words, _) | Question::Database(words) => words.args().bytes(),
             Question::ChangeFunctions(words) => words.args().bytes(),
             Question::AdoptFunctions(codes) => codes.iter().map(|code| code.len()).sum(),
         }
@@ -199,7 +196,7 @@ impl Told {
 pub(crate) enum SwapQuestion {
     /// Swap these databases. Only core 0 is asked.
     Swap(u8, u8),
-    /// Hold a volume of yours.
+    /// Hold your parts of a volume.
     Hold(u8),
     /// Let go of the volumes that you hold.
     LetGo,
@@ -258,6 +255,8 @@ pub(crate) enum OperatorQuestion {
 pub(crate) enum News {
     /// Client `by` has changed these, of which somebody keeps copies by their beginnings.
     Changed { keys: Arc<[Vec<u8>]>, by: u64 },
+    /// Client `by` has changed a key that these clients have read, on whichever cores they are.
+    Read { key: Arc<[u8]>, clients: Arc<[u64]>, by: u64 },
     /// A client of the receiver is to hear that these are void, or all.
     Void { to: u64, keys: Option<Arc<[Vec<u8>]>> },
     /// All copies of all clients are void.
@@ -272,6 +271,7 @@ impl News {
             News::Changed { keys, .. } | News::Void { keys: Some(keys), .. } => {
                 keys.iter().map(|key| key.len() + size_of::<Vec<u8>>()).sum()
             }
+            News::Read { key, clients, .. } => key.len() + size_of_val(&**clients),
             News::Void { .. } | News::AllVoid | News::Gone(_) => 0,
         }
     }

@@ -13,7 +13,8 @@ use crate::front::redis::times::Figure;
 use crate::front::redis::words::Question;
 use crate::keyspace::counts::Size;
 use crate::keyspace::figures::Count;
-use ringkv_base::limits::CORE_CONNECTIONS_MAX;
+use crate::keyspace::places::volume_at;
+use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES};
 use ringkv_command::REDIS_VERSION;
 use ringkv_io::usage::{machine_bytes, usage};
 use ringkv_wire::command::Durability;
@@ -22,7 +23,7 @@ use std::fmt::Write as _;
 
 type Section = fn(&Redis, &Facts, &mut String);
 
-const SECTIONS: [(&str, Section); 13] = [
+const SECTIONS: [(&str, Section); 14] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -37,11 +38,12 @@ const SECTIONS: [(&str, Section); 13] = [
     }),
     ("Latencystats", latency_stats),
     ("Cluster", |_, _, text| text.push_str("cluster_enabled:0\r\n")),
+    ("Spread", crate::front::redis::spread::info),
     ("Keyspace", |redis, facts, text| {
         let volumes = redis.databases.volumes();
-        let mut sizes: Vec<(u8, &Size)> = facts.sizes.iter().map(|size| (volumes.number_of(size.volume), size)).collect();
-        sizes.sort_by_key(|(number, _)| *number);
-        for (number, Size { keys, expires, ttl_ms, .. }) in sizes.into_iter().filter(|(_, size)| size.keys > 0) {
+        let mut sizes = [Size::default(); DATABASES as usize];
+        facts.sizes.iter().for_each(|size| sizes[usize::from(volumes.number_of(volume_at(size.database)))].add(size));
+        for (number, Size { keys, expires, ttl_ms, .. }) in sizes.into_iter().enumerate().filter(|(_, size)| size.keys > 0) {
             _ = write!(text, "db{number}:keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry=0\r\n");
         }
     }),

@@ -3,6 +3,7 @@
 use super::executor::{Carried, Executor, SessionError, Steps};
 use super::output::End;
 use super::rounds::Waiting;
+use super::routing::Route;
 use super::transaction::Transaction;
 use crate::common::Common;
 use crate::common::conn::Conn;
@@ -11,7 +12,9 @@ use crate::flow::receipt::Receipt;
 use crate::front::redis::put_back::{can_go_back, put_back};
 use crate::front::redis::serve::serve_ready;
 use crate::front::redis::server::alone::Copies;
-use crate::front::redis::wait::{Waiter, wishes_of};
+use crate::front::redis::wait::{Waiter, Wish, wishes_of};
+use crate::front::redis::words::{OperatorQuestion, Question};
+use crate::keyspace::crossing::flags::Watch;
 use crate::keyspace::program::{Step, Work};
 use crate::keyspace::run::{is_nothing, storage_error};
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
@@ -109,21 +112,14 @@ impl Blocking {
             executor.output.answer().error(&format!("ERR a command waits at {WAITED_KEYS_MAX} keys at most"));
             return Ok(());
         }
-        let (client, redis, database) = (executor.client.clone(), executor.redis.clone(), executor.database.clone());
-        let lines = redis.waiters.of(database.volume);
-        // Clients that blocked earlier are served first.
-        let has_others_before = || lines.are_loading(&wishes);
-        let bytes = row.is_write.then_some(args.bytes());
         let steps = [Step { run: Work::Pure(run), args: asked.args() }];
-        let ran = executor.run_unless(&has_others_before, false, Steps::Few(&steps), bytes).await?;
-        let at = match ran {
-            Some(at) => at,
-            // Only check the command for errors. If it has none, it joins the queue.
-            None => executor.run(&[Step { run: Work::Trial(run), args: asked.args() }], bytes).await?,
-        };
+        let watch = if seconds.is_some() && executor.database.is_spread() { self.watch_for(executor, &steps)? } else { None };
+        let (client, redis, database) = (executor.client.clone(), executor.redis.clone(), executor.database.clone());
+        let epoch = database.map().epoch;
+        let (at, has_run) = self.try_first(executor, row, (run, asked.args()), &wishes, watch.as_ref()).await?;
         let output = &mut executor.output;
         let is_refused = output.bytes[at..].starts_with(b"-");
-        let is_answered = if ran.is_some() { !is_nothing(&output.bytes[at..]) } else { is_refused };
+        let is_answered = if has_run { !is_nothing(&output.bytes[at..]) } else { is_refused };
         // Until the pop is durable, it is undone if the client leaves, just as for a client that blocked.
         let is_popped = is_answered && !is_refused && can_go_back(row.action) && executor.deadline.is_none();
         let popped = (is_popped && !output.needed.is_fulfilled(&redis.common.engine)).then(|| (output.needed, output.bytes.split_off(at)));
@@ -133,7 +129,7 @@ impl Blocking {
         output.give();
         // A restarted XREAD keeps the ids that replaced `$` and `+`.
         let words = if matches!(row.how, How::WaitIf(_)) { asked.clone() } else { args.to_owned() };
-        let waiter = Waiter::new(client.clone(), row, run, asked, wishes);
+        let waiter = Waiter::new(client.clone(), row, run, asked, if watch.is_some() { Vec::new() } else { wishes });
         client.unblocked.set(None);
         client.conn.begin_request();
         let until = self.end_of_wait(redis.common.io.now(), seconds).min(executor.deadline.unwrap_or(FOREVER));
@@ -143,15 +139,22 @@ impl Blocking {
             None => {
                 client.tell_node(&Reply::Waits);
                 waiting.mark(executor);
-                redis.waiters.add(database.volume, &waiter);
+                redis.waiters.add(database.index, &waiter);
+                if let Some(watch) = &watch {
+                    let waiter = waiter.clone();
+                    watch.touched.on_raise(move || waiter.send_away());
+                } else if database.map().epoch != epoch || !waiter.keys().all(|key| database.owns(key)) {
+                    // The command may have run in another partition, where something has come since.
+                    waiter.send_away();
+                }
             }
         }
-        if ran.is_none() {
-            lines.these_changed(&waiter);
+        if !has_run {
+            redis.waiters.of(database.index).these_changed(&waiter);
             serve_ready(&redis, &database);
         }
         let end = self.wait(executor, &waiter, waiting).await;
-        redis.waiters.remove(database.volume, &waiter);
+        redis.waiters.remove(database.index, &waiter);
         client.asked.set(redis.common.io.now());
         client.begin_answer();
         client.conn.end_request();
@@ -160,6 +163,54 @@ impl Blocking {
             return Err(SessionError::Swapped);
         }
         end_wait(executor, &waiter, end).await
+    }
+
+    /// Decides how a command waits in a spread database. If its keys lie in one partition, it waits in line there, and its connection
+    /// moves to that core. Otherwise it gets a watch, and is tried again whenever one of its keys is written.
+    fn watch_for(&self, executor: &mut Executor, steps: &[Step<'_>]) -> Result<Option<Watch>, SessionError> {
+        // While keys move, a line in one partition could miss them.
+        let is_moving = executor.redis.databases.map(executor.database.volume).is_moving();
+        match executor.route(Steps::Few(steps)) {
+            Route::Here if !is_moving && !executor.database.map().is_moving() => Ok(None),
+            Route::There(part) if !is_moving && self.resumed.is_none() && executor.can_move() => {
+                executor.output.end = Some(End::Moves(executor.redis.databases.core_of_partition(part.partition).into()));
+                Err(SessionError::Swapped)
+            }
+            _ => Ok(Some(executor.redis.crossing.new_watch())),
+        }
+    }
+
+    /// Runs the form of a command that does not wait. Returns the offset of its answer, and false if it was only checked for errors.
+    async fn try_first(
+        &self,
+        executor: &mut Executor,
+        row: &CommandSpec,
+        (run, args): (Command, Args<'_>),
+        wishes: &[(Vec<u8>, Wish)],
+        watch: Option<&Watch>,
+    ) -> Result<(usize, bool), SessionError> {
+        if let Some(watch) = watch {
+            // A try that finds nothing must not write, or it would raise its own flag each time.
+            let steps = [Step { run: if self.resumed.is_some() { Work::Waiting(run) } else { Work::Pure(run) }, args }];
+            let at = Box::pin(executor.run_watching(watch, &steps, row.is_write)).await?;
+            // Another type at a key is no reason to stop waiting.
+            if self.resumed.is_some()
+                && (can_go_back(row.action) || !row.is_write)
+                && executor.output.bytes[at..].starts_with(b"-WRONGTYPE")
+            {
+                executor.output.bytes.truncate(at);
+                executor.output.answer().null_array();
+            }
+            return Ok((at, true));
+        }
+        let (redis, bytes) = (executor.redis.clone(), row.is_write.then_some(args.bytes()));
+        let lines = redis.waiters.of(executor.database.index);
+        // Clients that blocked earlier are served first.
+        let has_others_before = || lines.are_loading(wishes);
+        match executor.run_unless(&has_others_before, false, Steps::Few(&[Step { run: Work::Pure(run), args }]), bytes).await? {
+            Some(at) => Ok((at, true)),
+            None => Ok((executor.run(&[Step { run: Work::Trial(run), args }], bytes).await?, false)),
+        }
     }
 
     /// When a command that blocks from now on times out. 0 seconds mean never. A restarted command keeps its first timeout.
@@ -188,13 +239,14 @@ impl Blocking {
                 return WaitEnd::Given(receipt, answer);
             }
             if given.is_none() {
-                if waiter.is_sent_away.get() {
+                let is_over = until.is_some_and(|until| redis.common.io.now() >= until) || redis.common.is_closing();
+                if waiter.is_sent_away.get() && !is_over && client.unblocked.get().is_none() {
                     return WaitEnd::SentAway;
                 }
                 match client.unblocked.take() {
                     Some(true) => return WaitEnd::Unblocked,
                     Some(false) => return WaitEnd::Over,
-                    None if until.is_some_and(|until| redis.common.io.now() >= until) || redis.common.is_closing() => return WaitEnd::Over,
+                    None if is_over => return WaitEnd::Over,
                     None => {}
                 }
             }
@@ -232,6 +284,9 @@ impl Blocking {
         let receipt = Receipt::of_all(engine);
         if copies.local.is_some() || executor.client.relayed.is_some() {
             executor.output.give();
+        }
+        if copies.local == Some(true) && executor.database.is_spread() {
+            redis.ask_others(Question::Operator(OperatorQuestion::Save)).await;
         }
         let copied = async {
             if copies.local == Some(true) || engine.has_journal() {
@@ -305,7 +360,7 @@ async fn end_wait(executor: &mut Executor, waiter: &Waiter, end: WaitEnd) -> Car
             executor.output.end = Some(End::Done);
             if let Some((_, taken)) = waiter.take() {
                 executor.client.note_doubt();
-                put_back(&executor.database, waiter, &taken).await?;
+                put_back(&executor.redis, &executor.database, waiter, &taken).await?;
             }
         }
     }

@@ -37,7 +37,8 @@ fn kind_of(row: &CommandSpec) -> Option<Bundle> {
 }
 
 /// Whether the client may run such commands now, and nobody could tell that they ran as a bundle. That excludes transactions and monitors.
-fn may_bundle(executor: &Executor, access: &Access, transaction: &Transaction, kind: Bundle) -> bool {
+#[inline]
+pub(super) fn may_bundle(executor: &Executor, access: &Access, transaction: &Transaction, kind: Bundle) -> bool {
     let (client, database, redis) = (&executor.client, &executor.database, &executor.redis);
     let is_plain = !transaction.is_open() && client.wants.get() == Wants::All && !client.conn.is_listening();
     let is_served = client.about.borrow().is_known && !access.is_elsewhere() && !executor.is_swapped();
@@ -163,7 +164,7 @@ impl Pipeline {
             return 0;
         }
         // The keyspace refuses a bundle that writes an awaited key. The likely keys show most of those without running it.
-        let lines = redis.waiters.of(database.volume);
+        let lines = redis.waiters.of(database.index);
         if kind == Bundle::Writes && !lines.is_empty() && steps.iter().any(|step| lines.has_line_at(step.args.likely_key())) {
             return 0;
         }

@@ -1,11 +1,14 @@
-//! EXEC. The commands of a transaction run in one turn, or hold the locks of their databases until all are done.
+//! EXEC. The commands of a transaction run as one commit: in one partition, or as a crossing command. With commands about the server they
+//! run in turn instead, and hold the locks of their databases until all are done.
 
 use super::Session;
 use super::executor::{Carried, SessionError, Steps};
+use super::scripting::yield_between_scripts;
 use super::transaction::{Queued, Watched};
 use crate::front::redis::monitor::Giver;
 use crate::front::redis::serve::serve_all_waiters;
 use crate::front::rights::as_it_came;
+use crate::keyspace::crossing::transaction::Stop;
 use crate::keyspace::program::{Portion, Program, Step, Work};
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, How, Server};
@@ -16,7 +19,6 @@ use std::rc::Rc;
 
 /// A larger transaction is freed in pieces, in the background.
 const LARGE_BYTES: usize = 4 * 1024 * 1024;
-const SELECTS_SWAPPED: &str = "EXECABORT Transaction discarded: it selects a database that SWAPDB has brought to another core meanwhile.";
 
 impl Session {
     /// Whether the transaction may run: its user still has the rights, its databases have room, and no busy script holds them. If not, the
@@ -36,11 +38,19 @@ impl Session {
         let may_add = queue.may_add;
         let needs_all = queue.is_write || !queue.own.is_empty();
         let redis = self.redis.clone();
-        let selected = queue.databases.iter().filter_map(|number| redis.databases.get(*number));
-        let databases: Vec<_> = selected.chain([&self.executor.database]).cloned().collect();
-        for database in databases {
-            let mut ready = if may_add { self.executor.find_room(&database, false).await } else { Ok(()) };
-            if ready.is_ok() && needs_all && !database.turns.admits(true) {
+        let numbers: Vec<u8> = queue.databases.iter().copied().chain([self.executor.database.number.get()]).collect();
+        for number in numbers {
+            let database = redis.databases.get(number);
+            let mut ready = match database {
+                _ if !may_add => Ok(()),
+                Some(database) => self.executor.find_room(database, false).await,
+                None => Box::pin(self.executor.find_room_in(number)).await,
+            };
+            if let Some(database) = database
+                && ready.is_ok()
+                && needs_all
+                && !database.turns.admits(true)
+            {
                 self.executor.output.give();
                 ready = match database.wait_for_script().await {
                     Err(CommandError::Reply(text)) => Err(text.to_string()),
@@ -63,6 +73,7 @@ impl Session {
         };
         let program = Rc::new(std::mem::take(&mut queue.queued.program));
         let done = self.run_queue(&queue.queued, &program).await;
+        self.executor.watched.clear();
         if matches!(done, Err(SessionError::Swapped)) {
             // EXEC restarts once the session has the other database.
             queue.queued.program = Rc::into_inner(program).expect("nobody runs it any more");
@@ -84,7 +95,8 @@ impl Session {
 
     async fn run_queue(&mut self, queue: &Queued, program: &Rc<Program>) -> Carried {
         let redis = self.redis.clone();
-        let watched = std::mem::take(&mut self.transaction.watched);
+        let mut watched = std::mem::take(&mut self.transaction.watched);
+        self.executor.watched.extend(watched.iter_mut().map(|watched| (watched.volume, std::mem::take(&mut watched.key))));
         let has_expired = |watched: &Watched| watched.deadline_ms != 0 && watched.deadline_ms <= redis.common.io.wall_ms();
         // Others may change a watched key until the moment in which the commands run.
         let is_changed = || watched.iter().any(|watched| watched.touched.get() || has_expired(watched));
@@ -98,7 +110,7 @@ impl Session {
             self.answer().null_array();
             return Ok(());
         }
-        let mut bytes = queue.is_write.then(|| program.bytes());
+        let bytes = queue.is_write.then(|| program.bytes());
         if redis.monitors.is_on() {
             for Step { args, .. } in program.steps(0..program.len()) {
                 if let Some(row) = row_of(args) {
@@ -115,17 +127,75 @@ impl Session {
             }
             return Ok(());
         }
-        // Some commands are about the server or a whole database. The databases stay locked until all commands are done.
+        let hows = || queue.own.iter().filter_map(|at| if let Work::Own(row) = program.step(*at).run { Some(row.how) } else { None });
+        let is_plain = |number: &u8| redis.databases.get(*number).is_some_and(|database| !database.is_spread());
+        let can_run_in_turn = !self.executor.database.is_spread()
+            && queue.databases.iter().all(is_plain)
+            && self.executor.are_watched_at_hand()
+            && !hows().any(|how| matches!(how, How::Between(_) | How::Own(Server::Flushall)));
+        let needs_one_commit = hows().any(|how| matches!(how, How::Own(Server::Select | Server::Flushdb)))
+            && hows().all(|how| matches!(how, How::Own(Server::Select | Server::Flushdb | Server::Publish)));
+        if !can_run_in_turn || needs_one_commit {
+            match Box::pin(self.run_across(queue, program, &is_changed)).await {
+                Err(SessionError::Stopped(stop)) if can_run_in_turn && matches!(*stop, Stop::TooLarge) => {}
+                done => return done,
+            }
+        }
+        self.executor.watched.clear();
+        match Box::pin(self.run_in_turn(queue, program, bytes, &is_changed)).await {
+            // A restart would have forgotten the watched keys.
+            Err(SessionError::Swapped) if !watched.is_empty() => self.answer().null_array(),
+            done => done?,
+        }
+        Ok(())
+    }
+
+    /// Runs the transaction as a crossing command. Its commands about the connection or the server run after the commit.
+    async fn run_across(&mut self, queue: &Queued, program: &Rc<Program>, is_changed: &dyn Fn() -> bool) -> Carried {
+        for Step { args, .. } in queue.own.iter().map(|at| program.step(*at)) {
+            if args.is(0, "script") && args.is(1, "load") {
+                // A later command may call it. An error shows when the command itself runs.
+                let _ = self.redis.scripts().and_then(|scripts| scripts.load(&args[2]));
+                yield_between_scripts(&self.redis.common.io, row_of(args)).await;
+            }
+        }
+        let portion = Portion { range: 0..program.len(), program: program.clone() };
+        let Some(ran) = self.executor.cross(is_changed, Steps::Many(&portion), queue.is_write, None).await? else {
+            self.answer().null_array();
+            return Ok(());
+        };
+        self.answer().array(program.len());
+        let mut given = 0;
+        for (at, end) in ran.left {
+            self.executor.add_replies(&ran.replies[std::mem::replace(&mut given, end)..end]);
+            if let Step { run: Work::Own(row), args } = program.step(at)
+                && let Err(error) = self.own_queued(row, args).await
+            {
+                self.answer().error(&error.text().unwrap_or_else(|| "ERR the database was swapped".to_owned()));
+            }
+        }
+        self.executor.add_replies(&ran.replies[given..]);
+        if ran.number != self.client.about.borrow().database {
+            self.go_to(ran.number);
+        }
+        Ok(())
+    }
+
+    /// Runs the commands one after the other, in databases of this core that stay locked. They are stored in parts.
+    async fn run_in_turn(
+        &mut self,
+        queue: &Queued,
+        program: &Rc<Program>,
+        mut bytes: Option<usize>,
+        is_changed: &dyn Fn() -> bool,
+    ) -> Carried {
         self.executor.output.give();
         let alone = self.executor.take_all(&queue.databases).await;
         if is_changed() {
             self.answer().null_array();
             return Ok(());
         }
-        let Some(alone) = alone? else {
-            self.answer().error(SELECTS_SWAPPED);
-            return Ok(());
-        };
+        let alone = alone?.ok_or(SessionError::Swapped)?;
         self.answer().array(program.len());
         let mut at = 0;
         for end in queue.own.iter().copied().chain([program.len()]) {

@@ -1,38 +1,55 @@
 //! Runs a client's commands against its database, and waits for what they need: the disk, memory, write pacing, or the database's lock.
 
 use super::output::{GATHERED_BYTES_MAX, Output};
+use super::routing::{Habit, Route};
+use crate::flow::budget::Reservation;
 use crate::flow::pace;
 use crate::flow::receipt::Receipt;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Client;
+use crate::keyspace::crossing::transaction::Stop;
 use crate::keyspace::database::Database;
 use crate::keyspace::evict::NO_ROOM;
 use crate::keyspace::program::{Portion, Step};
-use crate::keyspace::run::{Attempt, Retry, RunError, storage_error};
+use crate::keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
 use crate::keyspace::turns::Alone;
+use crate::keyspace::unattended::LOADS_MAX;
+use crate::keyspace::view::Guard;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, DATABASES};
 use ringkv_base::time::Mono;
 use ringkv_engine::EngineError;
-use ringkv_wire::command::Durability;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 
 /// A transaction with more steps runs as a long command, in slices.
 const STEPS_AT_ONCE: usize = 4096;
-/// After this many loads a command runs as a long command, which loads in place and blocks other writers meanwhile. For scale: a new score
-/// in a large sorted set that is only on disk takes a dozen loads.
-const LOADS_MAX: usize = 24;
-/// A write that is stalled by compaction is retried after this pause.
-const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 
 /// Why a command did not run. It has had no effect.
 #[derive(Debug)]
 pub(super) enum SessionError {
     Failed(EngineError),
-    /// SWAPDB gave the client another database meanwhile. The command restarts there.
+    /// A crossing command has failed.
+    Stopped(Box<Stop>),
+    /// SWAPDB gave the client another database meanwhile, or its keys have moved. The command restarts.
     Swapped,
+}
+
+impl SessionError {
+    /// The error reply, unless the command restarts.
+    pub(super) fn text(&self) -> Option<String> {
+        match self {
+            SessionError::Failed(error) => Some(storage_error(error)),
+            SessionError::Stopped(stop) => Some(stop.text()),
+            SessionError::Swapped => None,
+        }
+    }
+}
+
+impl From<Stop> for SessionError {
+    fn from(stop: Stop) -> SessionError {
+        SessionError::Stopped(Box::new(stop))
+    }
 }
 
 impl From<EngineError> for SessionError {
@@ -50,8 +67,22 @@ pub(super) enum Steps<'a> {
     Many(&'a Portion),
 }
 
-impl Steps<'_> {
-    fn len(&self) -> usize {
+impl<'a> Steps<'a> {
+    pub(super) fn get(self, at: usize) -> Step<'a> {
+        match self {
+            Steps::Few(steps) => steps[at],
+            Steps::Many(portion) => portion.program.step(portion.range.start + at),
+        }
+    }
+
+    pub(super) fn to_portion(self) -> Portion {
+        match self {
+            Steps::Few(steps) => Portion::of(steps),
+            Steps::Many(portion) => portion.clone(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
         match self {
             Steps::Few(steps) => steps.len(),
             Steps::Many(portion) => portion.range.len(),
@@ -63,19 +94,22 @@ impl Steps<'_> {
 pub(super) struct Executor {
     pub redis: Rc<Redis>,
     pub client: Rc<Client>,
-    /// The selected database.
+    /// The selected database, or a part of it on this core.
     pub database: Rc<Database>,
     pub output: Output,
     /// Set while a read-only command runs for a client that watches no key. It may then see a key's last durable value, not the newest.
     pub may_be_older: bool,
     /// The deadline of a native `call`. Blocking commands stop waiting then.
     pub deadline: Option<Mono>,
+    /// Set during EXEC: the watched keys, with their volumes.
+    pub watched: Vec<(u8, Vec<u8>)>,
+    pub habit: Habit,
 }
 
 impl Executor {
     pub(super) fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<Database>) -> Executor {
         let output = Output::new(client.clone(), &redis.common.engine);
-        Executor { redis, client, database, output, may_be_older: false, deadline: None }
+        Executor { redis, client, database, output, may_be_older: false, deadline: None, watched: Vec::new(), habit: Habit::default() }
     }
 
     /// Evicts keys from a database that has reached its memory limit. Callers on the hot path check `room.is_enough` first. A script may
@@ -110,9 +144,7 @@ impl Executor {
     /// Whether a read may return a key's last durable value while a newer write waits for the log. It may not if the client has seen or
     /// written something that is not durable yet, if the client caches its reads, or if answers do not wait for the disk anyway.
     fn sees_durable(&self) -> bool {
-        self.output.is_all_durable(&self.redis.common.engine)
-            && !self.client.keeps_reads()
-            && self.redis.shared.durability() == Durability::Sync
+        self.output.is_all_durable(&self.redis.common.engine) && !self.client.keeps_reads() && self.database.may_show_older()
     }
 
     /// Tries to run the steps from memory alone. `loads` counts the loads from disk that were done for them.
@@ -146,19 +178,23 @@ impl Executor {
         steps: Steps<'_>,
         bytes: Option<usize>,
     ) -> Result<Option<usize>, SessionError> {
-        let (redis, database) = (self.redis.clone(), self.database.clone());
         if let Some(bytes) = bytes {
-            let cost = pace::cost(bytes, steps.len());
-            if !redis.common.may_write(cost) {
+            let (common, cost) = (&self.redis.common, pace::cost(bytes, steps.len()));
+            if !common.may_write(cost) {
                 self.output.give();
-                Box::pin(redis.common.pace.join(cost, redis.common.io.now(), &redis.common.engine).come()).await;
+                Box::pin(common.pace.join(cost, common.io.now(), &common.engine).come()).await;
             }
         }
+        if self.database.is_spread()
+            && let route @ (Route::There(_) | Route::Crossing) = self.route(steps)
+        {
+            return Box::pin(self.run_elsewhere(route, is_lost, steps, bytes.is_some())).await;
+        }
+        let database = self.database.clone();
         // The holder of the lock must not wait for other clients to free memory. A native call accounts for its answer itself.
         let is_counted = !is_alone && self.deadline.is_none();
         let mut attempt = Attempt::new(&database);
-        let mut reservation = None;
-        let mut loads = 0;
+        let (mut reservation, mut loads) = (None, 0);
         loop {
             // Check in each round: another client may have locked the database while this one waited for the disk.
             if !is_alone && !database.turns.admits(bytes.is_some()) {
@@ -173,19 +209,18 @@ impl Executor {
             if !is_alone && self.is_swapped() {
                 return Err(SessionError::Swapped);
             }
+            if !self.watched.is_empty() && !self.are_watched_at_hand() {
+                break;
+            }
             let at = self.output.bytes.len();
             match self.try_steps(&database, steps, &attempt, loads) {
                 Ok(receipt) => {
                     let beyond = (self.output.bytes.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
                     if beyond > 0 && is_counted && reservation.is_none() {
-                        reservation = redis.common.admit.answers.try_take(beyond);
+                        reservation = self.redis.common.admit.answers.try_take(beyond);
                         if reservation.is_none() && bytes.is_none() {
-                            // Drop the answer while waiting for memory, and repeat the read afterwards.
-                            self.output.bytes.truncate(at);
-                            self.output.bytes.shrink_to(GATHERED_BYTES_MAX);
-                            self.output.give();
                             drop(attempt);
-                            reservation = Box::pin(redis.common.admit.answers.take(beyond)).await;
+                            reservation = Box::pin(self.wait_for_answer_room(at, beyond)).await;
                             attempt = Attempt::new(&database);
                             continue;
                         }
@@ -194,26 +229,35 @@ impl Executor {
                     self.output.depend_on(receipt);
                     return Ok(Some(at));
                 }
-                Err(RunError::Retry(Retry::Load(missing))) => {
-                    Box::pin(attempt.load(&database, missing)).await?;
-                    loads += 1;
-                }
                 Err(RunError::Retry(Retry::Yield)) => {
                     drop(attempt);
-                    return Box::pin(self.run_long(is_lost, is_alone, steps)).await;
+                    return Box::pin(self.run_long(is_lost, is_alone, steps, bytes.is_some())).await;
                 }
-                Err(RunError::Retry(Retry::Backoff)) => Box::pin(redis.common.io.sleep(BEHIND_PAUSE)).await,
+                Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break,
+                Err(RunError::Retry(retry)) => loads += Box::pin(attempt.prepare(&database, retry)).await?,
                 Err(RunError::Failed(error)) => return Err(error.into()),
             }
         }
+        drop((attempt, reservation));
+        Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, bytes.is_some())).await
     }
 
-    async fn run_long(&mut self, is_lost: &dyn Fn() -> bool, is_alone: bool, steps: Steps<'_>) -> Result<Option<usize>, SessionError> {
+    /// Drops the answer from `at` on while it waits for memory. The caller repeats the read afterwards.
+    async fn wait_for_answer_room(&mut self, at: usize, bytes: usize) -> Option<Reservation> {
+        self.output.bytes.truncate(at);
+        self.output.bytes.shrink_to(GATHERED_BYTES_MAX);
         self.output.give();
-        let portion = match steps {
-            Steps::Few(steps) => Portion::of(steps),
-            Steps::Many(portion) => portion.clone(),
-        };
+        self.redis.common.admit.answers.take(bytes).await
+    }
+
+    async fn run_long(
+        &mut self,
+        is_lost: &dyn Fn() -> bool,
+        is_alone: bool,
+        steps: Steps<'_>,
+        writes: bool,
+    ) -> Result<Option<usize>, SessionError> {
+        self.output.give();
         let database = self.database.clone();
         let is_resp3 = self.client.about.borrow().is_resp3;
         let is_swapped = Cell::new(false);
@@ -223,8 +267,11 @@ impl Executor {
                 is_swapped.get()
             }
         };
-        let Some((receipt, mut answers)) = database.run_long(portion, (is_alone, is_resp3), &is_off).await? else {
-            return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) };
+        let (receipt, mut answers) = match database.run_long(steps.to_portion(), (is_alone, is_resp3), Guard::Owner, &is_off).await {
+            Ok(Some(done)) => done,
+            Ok(None) => return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) },
+            Err(RunError::Retry(_)) => return Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, writes)).await,
+            Err(RunError::Failed(error)) => return Err(error.into()),
         };
         self.output.depend_on(receipt);
         self.void_long_reads();
@@ -265,12 +312,6 @@ impl Executor {
         self.database.number.get() != self.client.about.borrow().database
     }
 
-    /// Locks the client's database.
-    pub(super) async fn take_alone(&self) -> Result<Alone, SessionError> {
-        let alone = self.database.turns.take().await;
-        if self.is_swapped() { Err(SessionError::Swapped) } else { Ok(alone) }
-    }
-
     /// Locks the client's database and the `selected` ones. Returns `None` if SWAPDB has moved one of those to another core.
     pub(super) async fn take_all(&self, selected: &[u8]) -> Result<Option<Vec<Alone>>, SessionError> {
         let redis = &self.redis;
@@ -281,9 +322,9 @@ impl Executor {
             let in_order: BTreeMap<u8, _> = databases.into_iter().chain([&self.database]).map(|found| (found.volume, found)).collect();
             let mut alone = Vec::new();
             for database in in_order.values() {
-                alone.push(database.turns.take().await);
+                alone.push(database.turns.take().await?);
             }
-            if self.is_swapped() {
+            if self.is_swapped() || in_order.values().any(|database| database.is_spread()) {
                 return Err(SessionError::Swapped);
             }
             if numbers().all(|number| redis.databases.get(number).is_some_and(|database| in_order.contains_key(&database.volume))) {

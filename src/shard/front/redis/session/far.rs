@@ -1,85 +1,45 @@
-//! Commands that other cores take part in: MOVE, COPY to another database, CLIENT LIST and CLIENT KILL.
+//! Commands that other cores take part in: MOVE, COPY to another database, FLUSHDB, FLUSHALL, DATABASE, CLIENT LIST and CLIENT KILL.
 
 use super::executor::{Carried, Executor, Steps};
 use super::output::End;
+use super::routing::Route;
 use crate::front::redis::server::{KillWho, ListWho, in_order};
 use crate::front::redis::words::Question;
+use crate::keyspace::crossing::commands::target_of;
 use crate::keyspace::program::{Step, Work};
-use ringkv_base::limits::{DATABASES, REDIS_REQUEST_BYTES_MAX};
-use ringkv_command::db::{CommandError, NOT_INTEGER, SYNTAX};
-use ringkv_command::dump::{leave, send};
-use ringkv_command::table::Command;
+use ringkv_command::db::NOT_INTEGER;
+use ringkv_command::table::{Command, CommandSpec};
 use ringkv_wire::number::parse_i64;
-use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
+use ringkv_wire::resp::Args;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// Where the other database was not free, the next try comes after up to so long.
-const PAUSE_MS: u64 = 8;
-
-/// The database that MOVE or COPY names.
-fn target_of(args: Args<'_>) -> Result<Option<u8>, CommandError> {
-    let number = |text: &[u8]| {
-        let number = parse_i64(text).ok_or(NOT_INTEGER)?;
-        u8::try_from(number).ok().filter(|number| *number < DATABASES).ok_or_else(|| CommandError::from("ERR DB index is out of range"))
-    };
-    if args.is(0, "move") {
-        return number(&args[2]).map(Some);
+/// MOVE or COPY.
+pub(super) async fn between(executor: &mut Executor, row: &'static CommandSpec, run: Command, args: Args<'_>) -> Carried {
+    let target = target_of(args);
+    if target == Ok(None) {
+        return executor.run(&[Step { run: Work::Pure(run), args }], Some(args.bytes())).await.map(drop);
     }
-    let (mut target, mut at) = (None, 3);
-    while at < args.len() {
-        if args.is(at, "db") && at + 1 < args.len() {
-            target = Some(number(&args[at + 1])?);
-            at += 1;
-        } else if !args.is(at, "replace") {
-            return Err(SYNTAX.into());
-        }
-        at += 1;
+    if let Ok(Some(number)) = target
+        && let Err(text) = executor.find_room_in(number).await
+    {
+        executor.output.answer().error(&text);
+        return Ok(());
     }
-    Ok(target)
+    across(executor, row, args).await
 }
 
-/// MOVE or COPY. The value goes as DUMP has it. Nobody else has this database meanwhile, so the key is never seen in both.
-pub(super) async fn between(executor: &mut Executor, run: Command, args: Args<'_>) -> Carried {
-    let (is_move, here) = (args.is(0, "move"), executor.database.number.get());
-    let target = match target_of(args) {
-        Ok(Some(target)) if target != here => target,
-        Ok(Some(_)) if is_move => {
-            executor.output.answer().error("ERR source and destination objects are the same");
-            return Ok(());
-        }
-        Ok(_) => {
-            let mut words = OwnedArgs::default();
-            args.first(3).iter().for_each(|word| words.push(word));
-            if (3..args.len()).any(|at| args.is(at, "replace")) {
-                words.push(b"replace");
-            }
-            return executor.run(&[Step { run: Work::Pure(run), args: words.args() }], Some(args.bytes())).await.map(drop);
-        }
-        Err(CommandError::Reply(text)) => {
-            executor.output.answer().error(&text);
-            return Ok(());
-        }
-        Err(CommandError::Retry) => return Ok(()),
-    };
+/// Runs MOVE, COPY, FLUSHDB or FLUSHALL as a crossing command.
+pub(super) async fn across(executor: &mut Executor, row: &'static CommandSpec, args: Args<'_>) -> Carried {
     executor.output.give();
-    let redis = executor.redis.clone();
-    loop {
-        let alone = executor.take_alone().await?;
-        executor.run_alone(Steps::Few(&[Step { run: Work::Pure(send), args }]), None).await?;
-        let Some(words) = words_of(&executor.output.bytes) else { return Ok(()) };
-        executor.output.bytes.clear();
-        let told = redis.ask_core_of(target, Question::Take(target, Arc::new(words))).await?.text;
-        if told == b":1\r\n" && is_move {
-            return executor.run_alone(Steps::Few(&[Step { run: Work::Pure(leave), args }]), Some(args.bytes())).await;
-        }
-        if !told.is_empty() {
-            executor.output.bytes.extend_from_slice(&told);
-            return Ok(());
-        }
-        drop(alone);
-        redis.common.io.sleep(Duration::from_millis(1 + redis.common.io.random_u64() % PAUSE_MS)).await;
-    }
+    Box::pin(executor.run_elsewhere(Route::Crossing, &|| false, Steps::Few(&[Step { run: Work::Own(row), args }]), true)).await.map(drop)
+}
+
+/// DATABASE.
+pub(super) async fn database(executor: &mut Executor, args: Args<'_>) -> Carried {
+    executor.output.give();
+    let told = executor.redis.ask_core(0, Question::Database(Arc::new(args.to_owned()))).await?;
+    executor.add_replies(&told.text);
+    Ok(())
 }
 
 /// CLIENT LIST, CLIENT KILL and CLIENT UNBLOCK.
@@ -128,11 +88,4 @@ pub(super) async fn clients(executor: &mut Executor, args: Args<'_>) -> Carried 
         executor.output.end = Some(End::Done);
     }
     Ok(())
-}
-
-/// The words in an answer; none: it is no array.
-fn words_of(answer: &[u8]) -> Option<OwnedArgs> {
-    let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
-    reader.feed(answer);
-    if answer.first() == Some(&b'*') { reader.next_request().ok().flatten().map(|words| words.to_owned()) } else { None }
 }

@@ -5,10 +5,14 @@
 
 use super::executor::{Carried, Executor, SessionError, Steps};
 use crate::front::redis::target::{Lost, Target};
+use crate::keyspace::crossing::commands::Commands;
+use crate::keyspace::crossing::messages::Wishes;
+use crate::keyspace::crossing::transaction::Transaction;
 use crate::keyspace::program::{Step, Work};
 use ringkv_command::db::CommandError;
 use ringkv_command::keys::{del, exists};
 use ringkv_command::migrate::{Migrate, depart};
+use ringkv_spread::locks::Mode;
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// Keys are sent until they have so many bytes, or are so many. Then their answers are read.
@@ -70,8 +74,11 @@ async fn send_keys(executor: &mut Executor, asked: &Migrate<'_>) -> Result<Resul
         Ok(None) => {}
         ended => return Ok(ended),
     }
-    let _quiet = executor.database.turns.take_writes().await;
-    if executor.is_swapped() {
+    if executor.database.is_spread() {
+        return Box::pin(send_spread_keys(executor, asked, &mut target)).await;
+    }
+    let _quiet = executor.database.turns.take_writes(redis.common.io.wall_ms()).await?;
+    if executor.is_swapped() || executor.database.is_spread() {
         return Err(SessionError::Swapped);
     }
     let (mut keys, mut refused) = (asked.keys.iter().peekable(), None);
@@ -105,12 +112,45 @@ async fn send_keys(executor: &mut Executor, asked: &Migrate<'_>) -> Result<Resul
 async fn packed(executor: &mut Executor, key: &[u8], replaces: bool) -> Result<Result<Option<Vec<u8>>, String>, SessionError> {
     let words = words(b"migrate", [key].into_iter().chain(replaces.then_some(&b"REPLACE"[..])));
     executor.run_alone(Steps::Few(&[Step { run: Work::Pure(depart), args: words.args() }]), None).await?;
-    let said = std::mem::take(&mut executor.output.bytes);
-    Ok(match said.first() {
+    Ok(request_in(std::mem::take(&mut executor.output.bytes)))
+}
+
+/// What `depart` has answered.
+fn request_in(said: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
+    match said.first() {
         Some(b'*') => Ok(Some(said)),
         Some(b'-') => Err(String::from_utf8_lossy(&said[1..]).trim_end().to_owned()),
         _ => Ok(None),
-    })
+    }
+}
+
+/// `send_keys` for a spread database. Each key stays locked until the target has answered.
+async fn send_spread_keys(
+    executor: &mut Executor,
+    asked: &Migrate<'_>,
+    target: &mut Target,
+) -> Result<Result<Option<String>, Lost>, SessionError> {
+    let (number, mut refused) = (executor.client.about.borrow().database, None);
+    for key in asked.keys.iter() {
+        let one = |run, words: OwnedArgs| Commands::one(number, Step { run: Work::Pure(run), args: words.args() });
+        let each_try = async |transaction: &mut Transaction| {
+            let packed = transaction
+                .run(&one(depart, words(b"migrate", [key].into_iter().chain(asked.replaces.then_some(&b"REPLACE"[..])))))
+                .await?;
+            let deleted = transaction.run(&one(del, words(b"del", [key]))).await?;
+            let request = request_in(packed.map(|(ran, _)| ran.replies).unwrap_or_default());
+            let Ok(Some(request)) = request.map_err(|text| refused = refused.take().or(Some(text))) else { return Ok(Ok(())) };
+            let (taken, ended) = deliver(target, &[key], &request, &mut refused).await;
+            if let Some((_, outcome)) = deleted.filter(|_| !asked.copies && !taken.is_empty()) {
+                executor.output.depend_on(transaction.commit(outcome, 0).await?);
+            }
+            Ok(ended)
+        };
+        if let Err(lost) = Transaction::new(&executor.redis.crossing, Mode::Exclusive, Wishes::default()).repeat(each_try).await? {
+            return Ok(refused.map_or(Err(lost), |text| Ok(Some(text))));
+        }
+    }
+    Ok(Ok(refused))
 }
 
 fn refusal(text: &str) -> String {

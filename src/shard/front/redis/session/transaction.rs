@@ -7,15 +7,15 @@ use crate::flow::budget::Reservation;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Client;
 use crate::front::rights::as_it_came;
+use crate::keyspace::crossing::commands::{number_of, target_of};
+use crate::keyspace::crossing::flags::Watch;
 use crate::keyspace::program::{Program, Step, Work};
 use crate::keyspace::watchers::Touched;
-use ringkv_base::limits::DATABASES;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
-use ringkv_command::strings::integer;
-use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
-use ringkv_wire::number::parse_i64;
+use ringkv_command::server::publish;
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// A transaction reserves memory in steps of this size. The first step is free.
@@ -26,6 +26,10 @@ pub(super) struct Watched {
     pub touched: Touched,
     /// When the key expires, which counts as a change. 0 means never.
     pub deadline_ms: WallMs,
+    pub volume: u8,
+    pub key: Vec<u8>,
+    /// Keeps the flag at the key's host, if the database is spread.
+    _watch: Option<Watch>,
 }
 
 /// The part of a session that holds its transaction. The methods also keep the figures that CLIENT LIST shows up to date.
@@ -69,7 +73,7 @@ impl Transaction {
         if row.has_flag(Flag::NoMulti) {
             return Err("ERR Command not allowed inside a transaction");
         }
-        if let Some(why) = cannot_join(redis, client, row, args) {
+        if let Some(why) = cannot_join(row) {
             return Err(why);
         }
         let queue = self.queue.as_mut().expect("the caller has seen that a transaction is open");
@@ -77,7 +81,8 @@ impl Transaction {
             return Err("ERR the transaction is too large: others have queued commands, too, or it takes half of the node's memory");
         }
         queue.queued.checked.get_or_insert(redis.common.users.generation());
-        queue.queued.add(row, args, client.about.borrow().user);
+        let is_spread = || redis.databases.get(client.about.borrow().database).is_some_and(|database| database.is_spread());
+        queue.queued.add(row, args, client.about.borrow().user, is_spread);
         client.queued.set(Some(queue.len()));
         client.tally.queue_bytes.set(queue.bytes());
         Ok(())
@@ -93,10 +98,14 @@ impl Transaction {
 
     pub(super) async fn watch(&mut self, executor: &mut Executor, args: Args<'_>) -> Carried {
         for key in args.from(1).iter() {
-            let touched = executor.database.watchers.watch(Space::Keys, key);
-            let mut asked = OwnedArgs::default();
-            [b"watch", key].into_iter().for_each(|word| asked.push(word));
-            let at = executor.run(&[Step { run: Work::Pure(pexpiretime), args: asked.args() }], None).await?;
+            let watch = executor.database.is_spread().then(|| executor.redis.crossing.new_watch());
+            let touched = watch.as_ref().map_or_else(|| executor.database.watchers.watch(Space::Keys, key), |watch| watch.touched.clone());
+            let asked: OwnedArgs = [b"watch", key].into_iter().collect();
+            let steps = [Step { run: Work::Pure(pexpiretime), args: asked.args() }];
+            let at = match &watch {
+                Some(watch) => Box::pin(executor.run_watching(watch, &steps, false)).await?,
+                None => executor.run(&steps, None).await?,
+            };
             let said = executor.output.bytes.split_off(at);
             let deadline_ms =
                 std::str::from_utf8(said.get(1..).unwrap_or_default()).ok().and_then(|text| text.trim_end().parse().ok()).unwrap_or(0);
@@ -104,7 +113,7 @@ impl Transaction {
                 executor.database.watchers.note_absent(&touched);
             }
             executor.client.tally.watched.borrow_mut().push(touched.clone());
-            self.watched.push(Watched { touched, deadline_ms });
+            self.watched.push(Watched { touched, deadline_ms, volume: executor.database.volume, key: key.to_vec(), _watch: watch });
             yield_within(&executor.redis, args).await;
         }
         executor.output.answer().ok();
@@ -119,18 +128,10 @@ impl Transaction {
 }
 
 /// Why this command is not allowed in a transaction: it could not be atomic with the other commands.
-fn cannot_join(redis: &Redis, client: &Client, row: &CommandSpec, args: Args<'_>) -> Option<&'static str> {
-    let is_other = |at: usize| args.get(at).is_some_and(|text| parse_i64(text) != Some(i64::from(client.about.borrow().database)));
+fn cannot_join(row: &CommandSpec) -> Option<&'static str> {
     match row.how {
-        How::Own(Server::Select) if !is_same_core(redis, args) => {
-            Some("ERR SELECT inside a transaction is not supported for a database of another core")
-        }
-        How::Own(Server::Flushall) => Some("ERR FLUSHALL is not supported inside a transaction"),
         How::Own(Server::Migrate) => Some("ERR MIGRATE is not supported inside a transaction"),
         How::Own(Server::Swapdb) => Some("ERR SWAPDB is not supported inside a transaction"),
-        How::Between(_) if row.action == Action::Move || (3..args.len()).any(|at| args.is(at, "db") && is_other(at + 1)) => {
-            Some("ERR MOVE, and COPY to another database, are not supported inside a transaction")
-        }
         _ => None,
     }
 }
@@ -149,7 +150,7 @@ pub(super) struct Queued {
     pub is_void: bool,
     /// The indexes of the commands that the session runs itself (`How::Own`).
     pub own: Vec<usize>,
-    /// The databases that it selects.
+    /// The databases that it selects, or copies to.
     pub databases: Vec<u8>,
     /// The generation of the user table when the first command was allowed. EXEC checks the rights again if it has changed.
     pub checked: Option<u64>,
@@ -202,7 +203,7 @@ impl Queue {
 }
 
 impl Queued {
-    fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId) {
+    fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId, is_spread: impl Fn() -> bool) {
         self.is_write |= row.is_write || matches!(row.how, How::Eval);
         self.may_add |= row.may_add && !matches!(row.how, How::Eval);
         self.may_write |= row.is_write || row.has_flag(Flag::MayWrite);
@@ -212,21 +213,19 @@ impl Queued {
             How::Wait(run, place) if place > 0 => {
                 return self.program.push(Work::Pure(run), args.iter().enumerate().filter(|(at, _)| *at != place).map(|(_, word)| word));
             }
+            How::Between(_) if target_of(args) != Ok(None) => self.add_own(row, target_of(args).ok().flatten()),
             How::Run(run) | How::WaitIf(run) | How::Between(run) | How::Wait(run, _) => Work::Pure(run),
-            How::Own(what) => {
-                self.own.push(self.program.len());
-                let selected = args.get(1).filter(|_| what == Server::Select).and_then(parse_i64);
-                self.databases.extend(selected.and_then(|number| u8::try_from(number).ok()));
-                Work::Own(row)
-            }
+            // So the transaction can run in the partition of its keys.
+            How::Own(Server::Publish) if is_spread() => Work::Pure(publish),
+            How::Own(Server::Select) => self.add_own(row, number_of(&args[1]).ok()),
+            How::Own(_) => self.add_own(row, None),
         };
         self.program.push(work, args.iter());
     }
-}
 
-fn is_same_core(redis: &Redis, args: Args<'_>) -> bool {
-    integer(&args[1])
-        .ok()
-        .and_then(|number| u8::try_from(number).ok())
-        .is_none_or(|number| number >= DATABASES || redis.databases.get(number).is_some())
+    fn add_own(&mut self, row: &'static CommandSpec, database: Option<u8>) -> Work {
+        self.own.push(self.program.len());
+        self.databases.extend(database.filter(|number| !self.databases.contains(number)));
+        Work::Own(row)
+    }
 }

@@ -1,11 +1,8 @@
-//! Commands about a whole database or all of them: KEYS, SCAN, DBSIZE, RANDOMKEY, INFO, FLUSHDB and FLUSHALL.
+//! Commands about a whole database or all of them: KEYS, SCAN, DBSIZE, RANDOMKEY and INFO.
 
 use super::executor::{Carried, Executor, SessionError};
-use crate::flow::receipt::Receipt;
-use crate::front::redis::serve::serve_all_waiters;
 use crate::front::redis::server::info::ask_info;
-use crate::front::redis::words::Question;
-use ringkv_command::db::{CommandError, SYNTAX};
+use ringkv_command::db::CommandError;
 use ringkv_command::scan::ScanOptions;
 use ringkv_command::table::Server;
 use ringkv_wire::resp::Args;
@@ -27,28 +24,9 @@ pub(super) async fn whole(executor: &mut Executor, what: Server, args: Args<'_>)
             let key = database.random_key().await?;
             executor.output.answer().bulk_or_null(key.as_deref());
         }
-        Server::Info => {
+        _ => {
             let text = ask_info(&redis, args.from(1)).await;
             executor.output.answer().text(&text);
-        }
-        _ => {
-            if args.len() > 2 || args.len() == 2 && !args.is(1, "sync") && !args.is(1, "async") {
-                executor.output.answer().error(SYNTAX);
-                return Ok(());
-            }
-            let emptied = if what == Server::Flushall {
-                redis.ask_cores(Question::Flush).await.map(|_| Receipt::FULFILLED)
-            } else {
-                let _alone = executor.take_alone().await?;
-                database.empty().await
-            };
-            // When all is gone: whoever reads before that keeps what is void then.
-            redis.tracking.void_all();
-            executor.output.depend_on(emptied?);
-            if what == Server::Flushdb {
-                serve_all_waiters(&redis, &database);
-            }
-            executor.output.answer().ok();
         }
     }
     executor.wait_for_all();

@@ -86,6 +86,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         Number(0, INT),
         "1",
         Told(|databases, _, minutes| {
+            databases.shared.values.lfu_decay_minutes.set(minutes);
             databases.all().for_each(|database| database.room.uses.decay_minutes.set(minutes as u64));
         }),
     ),
@@ -94,6 +95,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         Number(0, INT),
         "10",
         Told(|databases, _, factor| {
+            databases.shared.values.lfu_log_factor.set(factor);
             databases.all().for_each(|database| database.room.uses.log_factor.set(factor as u64));
         }),
     ),

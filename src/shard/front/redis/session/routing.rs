@@ -1,0 +1,216 @@
+//! Where the commands of a client run if its database is spread, and on which core its connection belongs.
+//!
+//! Commands whose keys lie in one partition run there. All others are crossing commands. That is always right, so a wrong guess only costs
+//! time.
+
+use super::executor::{Executor, SessionError, Steps};
+use crate::keyspace::crossing::commands::{Commands, Ran};
+use crate::keyspace::crossing::flags::Watch;
+use crate::keyspace::crossing::messages::Wishes;
+use crate::keyspace::evict::NO_ROOM;
+use crate::keyspace::parts::Parts;
+use crate::keyspace::places::{Part, place_of};
+use crate::keyspace::program::{Step, Work};
+use crate::keyspace::run::storage_error;
+use crate::keyspace::unattended::Forwarded;
+use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
+use ringkv_command::table::Flag;
+use ringkv_command::words::row_of;
+use ringkv_spread::locks::Mode;
+use ringkv_spread::map::Kind;
+
+/// The place of a connection is decided anew after this many commands.
+const WINDOW: u32 = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    /// In `Executor::database`.
+    Here,
+    There(Part),
+    Crossing,
+}
+
+/// Which cores the last commands of a client have used.
+#[derive(Default)]
+pub(super) struct Habit {
+    commands: u32,
+    here: u32,
+    /// The other core that was used last, and how often since a third one was.
+    other: u16,
+    there: u32,
+    /// The connection moves to this core when it next can.
+    pub wanted: Option<u16>,
+}
+
+impl Executor {
+    /// Decides where commands run. For `Route::Here` it selects the part.
+    pub(super) fn route(&mut self, steps: Steps<'_>) -> Route {
+        let (databases, volume) = (self.redis.databases.clone(), self.database.volume);
+        let map = databases.map(volume);
+        let (mut first, mut is_one) = (None, true);
+        for at in 0..steps.len() {
+            steps.get(at).for_each_key(|key| {
+                if is_one {
+                    let owner = map.owner(key);
+                    is_one = first.get_or_insert((owner, key)).0 == owner;
+                }
+            });
+            if !is_one {
+                break;
+            }
+        }
+        let Some((partition, key)) = first else { return Route::Here };
+        self.note_use(is_one.then(|| databases.core_of_partition(partition)), key);
+        let part = Part { partition, volume };
+        if !is_one {
+            Route::Crossing
+        } else if databases.is_here(partition) {
+            self.database = databases.part(part).clone();
+            Route::Here
+        } else if self.watched.is_empty() && self.client.about.borrow().tracking.is_none() {
+            Route::There(part)
+        } else {
+            Route::Crossing
+        }
+    }
+
+    /// Counts a command, with its core if it has only one. A connection goes where nearly all its commands run. The others are dealt out.
+    #[inline]
+    pub(super) fn note_use(&mut self, core: Option<u16>, key: &[u8]) {
+        let habit = &mut self.habit;
+        habit.commands += 1;
+        match core {
+            Some(core) if core == self.redis.common.core() => habit.here += 1,
+            Some(core) if core == habit.other => habit.there += 1,
+            Some(core) => (habit.other, habit.there) = (core, 1),
+            None => {}
+        }
+        if habit.commands == WINDOW || !self.client.about.borrow().is_placed {
+            self.place(core, key);
+        }
+    }
+
+    fn place(&mut self, core: Option<u16>, key: &[u8]) {
+        let (habit, databases, common) = (std::mem::take(&mut self.habit), &self.redis.databases, &self.redis.common);
+        let (map, mut about) = (databases.map(self.database.volume), self.client.about.borrow_mut());
+        let partitions = map.target().partitions();
+        // Core 0 accepts all connections, and its ids are one number of cores apart.
+        let dealt = databases.core_of_partition(partitions[(about.id / u64::from(common.node.cores)) as usize % partitions.len()]);
+        let wanted = if !std::mem::replace(&mut about.is_placed, true) {
+            core.filter(|_| map.target().kind_of(key) != Kind::Spread).unwrap_or(dealt)
+        } else if habit.there >= WINDOW / 8 * 7 {
+            habit.other
+        } else if habit.here >= WINDOW / 4 * 3 {
+            common.core()
+        } else {
+            dealt
+        };
+        self.habit.wanted = (wanted != common.core()).then_some(wanted);
+    }
+
+    /// Whether the client would not notice a move to another core. One with unsent replies may not be reading them yet.
+    pub(super) fn can_move(&self) -> bool {
+        let client = &self.client;
+        let has_state = client.conn.is_listening() || client.about.borrow().is_monitor || !client.tally.watched.borrow().is_empty();
+        !has_state && self.deadline.is_none() && self.output.bytes.is_empty() && client.is_quiet()
+    }
+
+    /// Whether the flags of the watched keys are right without a lock.
+    pub(super) fn are_watched_at_hand(&self) -> bool {
+        self.watched.iter().all(|(volume, key)| {
+            self.redis.databases.parts_of(*volume).any(|part| part.owns(key) && !part.turns.blocks(place_of(key), false))
+        })
+    }
+
+    /// Waits until all that the client has done on this core is durable. A crash must not keep a later write without it.
+    pub(super) async fn settle_here(&mut self) -> Result<(), SessionError> {
+        let engine = &self.redis.common.engine;
+        if !self.output.is_all_durable(engine) {
+            self.output.all_seen().fulfilled(engine).await?;
+        }
+        Ok(())
+    }
+
+    /// An empty job for another part.
+    pub(super) fn job(&self) -> Forwarded {
+        let about = self.client.about.borrow();
+        Forwarded {
+            number: about.database,
+            is_resp3: about.is_resp3,
+            is_untouched: self.client.tally.is_no_touch.get(),
+            ..Forwarded::default()
+        }
+    }
+
+    /// `run_unless` for commands that do not run in this part.
+    pub(super) async fn run_elsewhere(
+        &mut self,
+        route: Route,
+        is_lost: &dyn Fn() -> bool,
+        steps: Steps<'_>,
+        writes: bool,
+    ) -> Result<Option<usize>, SessionError> {
+        let mut replies = None;
+        if let Route::There(part) = route {
+            self.settle_here().await?;
+            let mut job = Forwarded { writes, ..self.job() };
+            (0..steps.len()).map(|at| steps.get(at)).for_each(|step| job.program.push(step.run, step.args.iter()));
+            let ran = self.redis.crossing.forward(vec![(part, job)]).await.remove(0).1?;
+            ran.times.iter().for_each(|(_, ns)| self.client.meter.before_ns.update(|before| before + ns));
+            replies = (!ran.ends.is_empty()).then_some(ran.bytes);
+        }
+        if replies.is_none() {
+            replies = self.cross(is_lost, steps, writes, None).await?.map(|ran| ran.replies);
+        }
+        Ok(replies.map(|replies| self.add_replies(&replies)))
+    }
+
+    /// `run` as a crossing command that leaves a flag on its keys.
+    pub(super) async fn run_watching(&mut self, watch: &Watch, steps: &[Step<'_>], writes: bool) -> Result<usize, SessionError> {
+        let ran = self.cross(&|| false, Steps::Few(steps), writes, Some(watch.flag)).await?;
+        Ok(self.add_replies(&ran.unwrap_or_default().replies))
+    }
+
+    /// Returns their offset in the output.
+    pub(super) fn add_replies(&mut self, replies: &[u8]) -> usize {
+        let at = self.output.bytes.len();
+        self.output.bytes.extend_from_slice(replies);
+        if replies.len() > CONNECTION_OUT_BYTES_FREE && self.deadline.is_none() {
+            self.output.reservations.extend(self.redis.common.admit.answers.try_take(replies.len() - CONNECTION_OUT_BYTES_FREE));
+        }
+        at
+    }
+
+    /// Runs commands as a crossing command. The caller adds the replies to the output.
+    pub(super) async fn cross(
+        &mut self,
+        is_lost: &dyn Fn() -> bool,
+        steps: Steps<'_>,
+        writes: bool,
+        flag: Option<u64>,
+    ) -> Result<Option<Ran>, SessionError> {
+        let client = self.client.about.borrow().id;
+        let Forwarded { number, is_resp3, is_untouched, .. } = self.job();
+        let commands = Commands { portion: steps.to_portion(), number, is_resp3, client, watched: &self.watched, is_lost };
+        let reads =
+            |step: Step<'_>| matches!(step.run, Work::Script(_)) || row_of(step.args).is_some_and(|row| row.has_flag(Flag::ReadOnly));
+        let reader = (self.client.keeps_reads() && commands.portion.steps().any(reads)).then_some(client);
+        let wishes = Wishes { is_silent: is_untouched, with_versions: false, reader, flag };
+        let ran = self.redis.crossing.run(&commands, if writes { Mode::Exclusive } else { Mode::Shared }, wishes).await?;
+        if let Some(ran) = &ran {
+            self.output.depend_on(ran.receipt);
+            if ran.emptied != 0 {
+                self.redis.tracking.void_all();
+            }
+        }
+        Ok(ran)
+    }
+
+    /// `find_room` for a database of any core.
+    pub(super) async fn find_room_in(&mut self, number: u8) -> Result<(), String> {
+        let redis = self.redis.clone();
+        let Some(volume) = redis.databases.volumes().of(number).filter(|_| redis.shared.limit.get().bytes_max > 0) else { return Ok(()) };
+        let (fits, _) = redis.crossing.clone().make_room(volume, 0).await.map_err(|error| storage_error(&error))?;
+        if fits { Ok(()) } else { Err(NO_ROOM.to_owned()) }
+    }
+}

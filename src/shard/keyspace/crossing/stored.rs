@@ -1,0 +1,147 @@
+//! What a partition keeps on disk for crossing commands, and how a node recovers from it (rules X6 and X7).
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `m`, volume | the map of that volume's part |
+//! | `k`, coordinator (2 bytes) | the mark: the number of the last row from there that is stored here (8 bytes) |
+//! | `o`, slot (4 bytes) | a piece of an outbox row: host (2 bytes), number (8), index of the piece (1), bytes |
+//!
+//! Numbers are little-endian. The rows lie in the partition's vnode, so they follow it to another core.
+//!
+//! All partitions of a node start together, without locks. So the node delivers every outbox before it serves or sweeps.
+
+use super::Crossing;
+use super::delivery::Slot;
+use super::messages::{Delivery, Line, Reply, Request};
+use super::share::Share;
+use crate::keyspace::places::{PARTITIONS, Part, place_of, token_at};
+use ringkv_base::codec::{Malformed, Reader};
+use ringkv_base::limits::{CORES_MAX, DATABASES, VALUE_BYTES_MAX};
+use ringkv_base::record::{Kind, Record, Version};
+use ringkv_engine::{Batch, EngineError, KeyRef};
+use ringkv_spread::PartitionId;
+use ringkv_spread::map::KeyMap;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+const MAP: u8 = b'm';
+const MARK: u8 = b'k';
+const ROW: u8 = b'o';
+/// A row can be longer than a value.
+const PIECE_BYTES: usize = VALUE_BYTES_MAX / 2;
+const LISTED_AT_ONCE: usize = 1024;
+
+/// The pieces of each outbox row, by their indexes.
+type Pieces = BTreeMap<(Line, u64), BTreeMap<u8, (Slot, Vec<u8>)>>;
+
+fn row_key(slot: Slot) -> [u8; 5] {
+    let [a, b, c, d] = slot.to_le_bytes();
+    [ROW, a, b, c, d]
+}
+
+impl Crossing {
+    fn key<'k>(&self, partition: PartitionId, key: &'k [u8]) -> KeyRef<'k> {
+        KeyRef { namespace: PARTITIONS, token: token_at(partition.into(), self.common.node.vnodes, place_of(key)), key }
+    }
+
+    pub(super) fn put_map(&self, batch: &mut Batch, share: &Share, version: Version) {
+        batch.put_value(self.key(share.part.partition, &[MAP, share.part.volume]), &share.encoded_map(), version, 0);
+    }
+
+    pub(super) fn put_mark(&self, batch: &mut Batch, Delivery { line, number, .. }: &Delivery, version: Version) {
+        let [low, high] = line.coordinator.to_le_bytes();
+        batch.put_value(self.key(line.host, &[MARK, low, high]), &number.to_le_bytes(), version, 0);
+    }
+
+    /// The row's number is the clock of `version`. Returns the slots that it takes.
+    pub(super) fn put_row(&self, batch: &mut Batch, Delivery { line, bytes, .. }: &Delivery, version: Version) -> Vec<Slot> {
+        let put = |(piece, index): (&[u8], u8)| {
+            let (slot, value) =
+                (self.lines.take_slot(), [&line.host.to_le_bytes()[..], &version.hlc().to_le_bytes(), &[index], piece].concat());
+            batch.put_value(self.key(line.coordinator, &row_key(slot)), &value, version, 0);
+            slot
+        };
+        bytes.chunks(PIECE_BYTES).zip(0..).map(put).collect()
+    }
+
+    pub(super) fn delete_row(&self, batch: &mut Batch, line: Line, slots: &[Slot], version: Version) {
+        slots.iter().for_each(|slot| batch.push(self.key(line.coordinator, &row_key(*slot)), Kind::Head, b"", &Record::tombstone(version)));
+    }
+
+    /// Reads the rows of this core's partitions, and creates their parts.
+    pub(crate) async fn load(&self) -> Result<(), EngineError> {
+        let (engine, vnodes) = (&self.common.engine, self.common.node.vnodes);
+        if !self.needs_recovery {
+            return Ok(());
+        }
+        let mut pieces = Pieces::new();
+        for partition in (0..vnodes.min(CORES_MAX as u32) as PartitionId).filter(|partition| self.databases.is_here(*partition)) {
+            let mut from = Some(token_at(partition.into(), vnodes, 0));
+            while let Some(token) = from {
+                let (heads, next) = engine.scan_heads(PARTITIONS, partition.into(), token, LISTED_AT_ONCE, 0).await?;
+                for head in heads {
+                    let Some(value) = engine.read_value(self.key(partition, &head.key), 0).await? else { continue };
+                    let taken = self.take_row(partition, &head.key, &value.bytes, &mut pieces);
+                    taken.map_err(|what| EngineError::corrupt("the rows of a partition", 0, what))?;
+                }
+                from = next;
+            }
+        }
+        for ((line, number), pieces) in pieces {
+            let (slots, bytes): (Vec<Slot>, Vec<Vec<u8>>) = pieces.into_values().unzip();
+            self.lines.add(Delivery { line, number, owner: None, by: 0, bytes: bytes.concat().into() }, slots, engine.last());
+        }
+        Ok(())
+    }
+
+    fn take_row(&self, partition: PartitionId, key: &[u8], value: &[u8], pieces: &mut Pieces) -> Result<(), Malformed> {
+        let (mut key, mut value) = (Reader::new(key), Reader::new(value));
+        match (key.u8()?, key.rest()) {
+            (MAP, &[volume]) if volume < DATABASES => self.set_map(Part { partition, volume }, KeyMap::decode(value.rest())?),
+            (MARK, _) => self.lines.set_mark(Line { coordinator: key.u16()?, host: partition }, value.u64()?),
+            (ROW, _) => {
+                let row = pieces.entry((Line { coordinator: partition, host: value.u16()? }, value.u64()?)).or_default();
+                row.insert(value.u8()?, (key.u32()?, value.rest().to_vec()));
+            }
+            _ => return Err(Malformed("a row of an unknown kind")),
+        }
+        Ok(())
+    }
+
+    fn set_map(&self, part: Part, map: KeyMap) {
+        let database = self.databases.part(part);
+        self.databases.shared.counts.forget(database.index);
+        self.databases.learn_map(part.volume, &map);
+        database.set_map(Rc::new(map));
+    }
+
+    /// Whether all keys that this core knows of lie at home, and no row waits. Only then can the node become a cluster.
+    pub(crate) fn is_gathered(&self) -> bool {
+        self.outbox_rows() == 0 && self.databases.all().all(|database| database.map().is_plain())
+    }
+
+    /// Core 0 calls this before it listens. It must read its mail meanwhile.
+    pub(crate) async fn recover(self: &Rc<Crossing>) -> Result<(), EngineError> {
+        // Every core has loaded its rows once it answers.
+        self.ask_cores(|| Request::Maps).await?;
+        for reply in self.while_settled(self.ask_cores(|| Request::Maps)).await?? {
+            let Reply::Maps(maps) = reply else { unreachable!("the reply to `Maps`") };
+            maps.iter().for_each(|(volume, map)| self.databases.learn_map(*volume, map));
+        }
+        self.ask_cores(|| Request::Serve((0..DATABASES).map(|volume| (volume, (*self.databases.map(volume)).clone())).collect())).await?;
+        (0..DATABASES).for_each(|volume| self.resume_move(volume));
+        Ok(())
+    }
+
+    pub(super) fn adopt_maps(&self, maps: Vec<(u8, KeyMap)>) {
+        for (volume, map) in maps {
+            self.databases.learn_map(volume, &map);
+            for partition in map.partitions().into_iter().filter(|partition| self.databases.is_here(*partition)) {
+                // Only a salvaged folder has a part with an older map.
+                if self.databases.part(Part { partition, volume }).map().epoch < map.epoch {
+                    self.set_map(Part { partition, volume }, map.clone());
+                }
+            }
+        }
+    }
+}

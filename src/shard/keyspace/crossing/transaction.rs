@@ -1,0 +1,387 @@
+//! The coordinator's side of one crossing command: its tries, their locks, and the runs of its job (rules X1 and X2).
+//!
+//! A try that meets the lock of an older command frees everything. The next try keeps the age, and first waits for that lock. So every
+//! command becomes the oldest in the end, and then none makes it give way.
+
+use super::draft::{Draft, Section, Whole};
+use super::fetched::{Fetched, Need, Wanted};
+use super::messages::{Message, Read, Reply, Request, Wishes};
+use super::share::Share;
+use super::{Answered, Crossing};
+use crate::flow::budget::Reservation;
+use crate::flow::receipt::Receipt;
+use crate::keyspace::figures::{Looks, RunCounts};
+use crate::keyspace::long::CommandCoroutine;
+use crate::keyspace::places::{PLACES, Part};
+use crate::keyspace::run::{LOADED_BYTES_FREE, storage_error};
+use crate::keyspace::turns::{LOCKS_MAX, claim_of_all};
+use crate::keyspace::yielder::{Want, Yielder};
+use corosensei::CoroutineResult;
+use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::prng::Prng;
+use ringkv_command::db::{CommandError, Listed, Page};
+use ringkv_engine::EngineError;
+use ringkv_spread::PartitionId;
+use ringkv_spread::locks::{Claim, Mode, Owner};
+use ringkv_wire::resp::OwnedArgs;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// After so many rounds of fetches a job runs as a long command, which waits for values in place.
+const ROUNDS_MAX: usize = 64;
+/// A host's reply ends once it has this many bytes.
+const REPLY_BYTES: usize = 1 << 20;
+
+/// Why a try has ended. Nothing of it is stored.
+#[derive(Debug)]
+pub(crate) enum Stop {
+    /// `Transaction::repeat` tries again.
+    Again,
+    TooLarge,
+    /// The error reply for the client.
+    Refused(String),
+    Failed(EngineError),
+}
+
+impl From<EngineError> for Stop {
+    fn from(error: EngineError) -> Stop {
+        if matches!(error, EngineError::TooLarge) { Stop::TooLarge } else { Stop::Failed(error) }
+    }
+}
+
+impl Stop {
+    /// The error reply.
+    pub(crate) fn text(&self) -> String {
+        match self {
+            Stop::Again => "TRYAGAIN another command has the keys".to_owned(),
+            Stop::TooLarge => format!(
+                "ERR a command over several partitions or databases writes at most {} MiB, with 80 bytes added for each key. \
+                 This one writes more, or has run into another bound. Nothing of it has happened",
+                VALUE_BYTES_MAX >> 20
+            ),
+            Stop::Refused(text) => text.clone(),
+            Stop::Failed(error) => storage_error(error),
+        }
+    }
+}
+
+/// What a job has come to.
+pub(crate) struct Outcome {
+    pub(super) shares: Vec<Share>,
+    /// They have the events and messages.
+    pub(super) sections: Vec<Section>,
+    pub(super) ran: RunCounts,
+}
+
+/// A part at which the try may hold locks.
+pub(super) struct Visited {
+    pub part: Part,
+    pub has_data: bool,
+    pub is_disk_full: bool,
+}
+
+/// `repeat` runs the tries. Each calls `want` and `fetch` or `lock`, then `compute` and `commit`. Dropping it frees its locks.
+pub(crate) struct Transaction {
+    pub(super) crossing: Rc<Crossing>,
+    pub(super) owner: Owner,
+    pub(super) mode: Mode,
+    wishes: Wishes,
+    pub(super) visited: Vec<Visited>,
+    pub(super) fetched: Rc<RefCell<Fetched>>,
+    /// Of all that the try has read in this core's log.
+    pub(super) seen: Receipt,
+    /// The volume and words of its script, and whether that is its only command. A long one is shown, and can be killed.
+    pub(super) script: Option<(u8, OwnedArgs, bool)>,
+    /// What earlier tries have found out.
+    whole: Whole,
+    refused: Option<(Part, Claim)>,
+    order: Option<(Part, Vec<u8>)>,
+    reserved: usize,
+    reservation: Option<Reservation>,
+}
+
+impl Drop for Transaction {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl Transaction {
+    pub(crate) fn new(crossing: &Rc<Crossing>, mode: Mode, wishes: Wishes) -> Transaction {
+        let common = &crossing.common;
+        Transaction {
+            crossing: crossing.clone(),
+            // The vnode with a core's number lies on that core.
+            owner: Owner { age: common.io.wall_ms(), coordinator: common.core(), number: 0 },
+            mode,
+            wishes,
+            visited: Vec::new(),
+            fetched: Rc::new(RefCell::new(Fetched::new(&crossing.databases))),
+            seen: Receipt::FULFILLED,
+            script: None,
+            whole: Whole::default(),
+            refused: None,
+            order: None,
+            reserved: LOADED_BYTES_FREE,
+            reservation: None,
+        }
+    }
+
+    /// Repeats `each_try` until it ends otherwise than with `Stop::Again`.
+    pub(crate) async fn repeat<T>(&mut self, mut each_try: impl AsyncFnMut(&mut Transaction) -> Result<T, Stop>) -> Result<T, Stop> {
+        self.owner.number = self.crossing.next_number();
+        let mut begun = Ok(());
+        loop {
+            let tried = match begun {
+                Ok(()) => each_try(self).await,
+                Err(stop) => Err(stop),
+            };
+            self.release();
+            if !matches!(tried, Err(Stop::Again)) {
+                return tried;
+            }
+            begun = Box::pin(self.begin_again()).await;
+        }
+    }
+
+    pub(super) fn release(&mut self) {
+        for Visited { part, .. } in self.visited.drain(..) {
+            self.crossing.tell(self.crossing.databases.core_of_partition(part.partition), Message::Release { owner: self.owner, part });
+        }
+    }
+
+    /// Does what the last try has asked for.
+    async fn begin_again(&mut self) -> Result<(), Stop> {
+        let crossing = self.crossing.clone();
+        if crossing.common.io.is_shutting_down() {
+            return Err(Stop::Failed(EngineError::Stopped("the node stops".to_owned())));
+        }
+        self.fetched.replace(Fetched::new(&crossing.databases));
+        self.owner.number = crossing.next_number();
+        if self.refused.is_none() {
+            crossing.common.io.yield_now().await;
+        }
+        if let Some((part, key)) = self.order.take() {
+            crossing.ask(part, Request::StoreOrder(key)).await?;
+        }
+        if self.reserved > LOADED_BYTES_FREE && self.reservation.is_none() {
+            self.reservation = crossing.fetched.take(self.reserved).await;
+        }
+        if let Some((part, claim)) = self.refused.take() {
+            crossing.tally.borrow_mut().conflicts += 1;
+            self.lock_parts(&[part], &claim).await?;
+        }
+        let Whole { volumes, empties } = self.whole;
+        let volumes: Vec<u8> = (0..DATABASES).filter(|volume| volumes & 1 << volume != 0).collect();
+        self.lock(&volumes, &claim_of_all(empties)).await
+    }
+
+    pub(super) fn parts_of(&self, volume: u8) -> Vec<Part> {
+        self.crossing.databases.map(volume).partitions().into_iter().map(|partition: PartitionId| Part { partition, volume }).collect()
+    }
+
+    /// Locks a range in all parts of these volumes. Call it before any key is fetched: it may bring newer maps.
+    pub(super) async fn lock(&mut self, volumes: &[u8], claim: &Claim) -> Result<(), Stop> {
+        let parts = |transaction: &Transaction| volumes.iter().flat_map(|volume| transaction.parts_of(*volume)).collect::<Vec<_>>();
+        let locked = parts(self);
+        self.lock_parts(&locked, claim).await?;
+        if parts(self) == locked { Ok(()) } else { Err(Stop::Again) }
+    }
+
+    pub(super) async fn lock_parts(&mut self, parts: &[Part], claim: &Claim) -> Result<(), Stop> {
+        let (owner, is_patient) = (self.owner, self.visited.is_empty() && parts.len() == 1);
+        parts.iter().for_each(|part| _ = self.visit(*part));
+        let requests = parts.iter().map(|part| (*part, Request::Lock { owner, is_patient, claim: claim.clone() }));
+        for (part, answer) in self.crossing.ask_all(requests).await {
+            let Reply::Locked { map, has_data, is_disk_full, seen } = self.granted(part, answer)? else {
+                unreachable!("the reply to `Lock`")
+            };
+            self.crossing.databases.learn_map(part.volume, &map);
+            *self.visit(part) = Visited { part, has_data, is_disk_full };
+            self.seen = self.seen.and(seen);
+        }
+        Ok(())
+    }
+
+    pub(super) fn visit(&mut self, part: Part) -> &mut Visited {
+        let at = self.visited.iter().position(|visited| visited.part == part).unwrap_or_else(|| {
+            self.visited.push(Visited { part, has_data: true, is_disk_full: false });
+            self.visited.len() - 1
+        });
+        &mut self.visited[at]
+    }
+
+    fn granted(&mut self, part: Part, answer: Answered) -> Result<Reply, Stop> {
+        match answer? {
+            Reply::GiveWay(claim) => self.refused = Some((part, claim)),
+            Reply::NotOwner(map) => self.crossing.databases.learn_map(part.volume, &map),
+            Reply::TooManyLocks => {
+                return Err(Stop::Refused(format!("ERR commands over several partitions lock at most {LOCKS_MAX} keys of one at a time")));
+            }
+            reply => return Ok(reply),
+        }
+        Err(Stop::Again)
+    }
+
+    /// The next `fetch` locks this key.
+    pub(super) fn want(&self, volume: u8, key: &[u8]) {
+        if key.len() <= KEY_BYTES_MAX {
+            self.fetched.borrow_mut().key(volume, key);
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.fetched.borrow().bytes > self.crossing.databases.shared.pinned_bytes_max() + 2 * VALUE_BYTES_MAX
+    }
+
+    /// Locks all wanted keys. Fetches them and the wanted nodes, as far as memory allows.
+    pub(super) async fn fetch(&mut self) -> Result<(), Stop> {
+        let crossing = self.crossing.clone();
+        while self.fetched.borrow().wants_more() {
+            let round = self.fetched.borrow_mut().next_round();
+            let is_patient = self.visited.is_empty() && round.len() == 1;
+            round.iter().for_each(|wanted| _ = self.visit(wanted.part));
+            let answers = crossing.ask_all(round.iter().map(|wanted| (wanted.part, self.read_of(wanted, is_patient)))).await;
+            for (part, answer) in answers {
+                let Reply::Values(values) = self.granted(part, answer)? else { unreachable!("the reply to `Read`") };
+                self.visit(part).is_disk_full = values.is_disk_full;
+                self.seen = self.seen.and(values.seen);
+                self.fetched.borrow_mut().add(round.iter().find(|wanted| wanted.part == part).expect("it was asked"), values);
+            }
+            self.reserve()?;
+            if self.fetched.borrow().wants_more() {
+                crossing.common.io.yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_of(&self, wanted: &Wanted, is_patient: bool) -> Request {
+        if let Some(flag) = self.wishes.flag {
+            self.crossing.flags.note_host(flag, self.crossing.databases.core_of_partition(wanted.part.partition));
+        }
+        let fetched = self.fetched.borrow();
+        let mut keys = OwnedArgs::with_capacity(wanted.keys.len(), 32 * wanted.keys.len());
+        wanted.keys.iter().for_each(|at| keys.push(&fetched.names().args()[*at as usize]));
+        Request::Read(Read {
+            owner: self.owner,
+            mode: self.mode,
+            is_patient,
+            keys,
+            nodes: wanted.nodes.clone(),
+            bytes_max: if self.is_full() { 0 } else { REPLY_BYTES },
+            wishes: Wishes { with_versions: fetched.with_versions, ..self.wishes },
+        })
+    }
+
+    /// Covers the fetched values. A try never waits for memory, because those who hold it may wait for its locks.
+    fn reserve(&mut self) -> Result<(), Stop> {
+        let names = self.fetched.borrow().names().memory();
+        if names > self.crossing.databases.shared.quota_bytes() {
+            return Err(Stop::TooLarge);
+        }
+        let held = self.fetched.borrow().bytes + names;
+        if held <= self.reserved {
+            return Ok(());
+        }
+        self.reserved = 2 * held;
+        self.reservation = None;
+        self.reservation = Some(self.crossing.fetched.try_take(self.reserved).ok_or(Stop::Again)?);
+        Ok(())
+    }
+
+    /// Gets everything that a job has stopped for.
+    async fn load(&mut self) -> Result<(), Stop> {
+        if std::mem::take(&mut self.fetched.borrow_mut().wants_functions)
+            && let Some(observer) = self.crossing.databases.shared.observer()
+        {
+            observer.fetch_functions().await?;
+        }
+        let wanted_page = self.fetched.borrow_mut().wanted_page.take();
+        if let Some((volume, from, limit)) = wanted_page {
+            let (heads, next) = self.list(volume, from % PLACES, limit).await?;
+            let keys = heads.into_iter().map(|head| Listed { key: head.key, collection: head.collection, deadline_ms: head.deadline_ms });
+            self.fetched.borrow_mut().page = Some(Page { keys: keys.collect(), next });
+        }
+        self.fetch().await
+    }
+
+    /// Runs a job until it has all values. It may run several times, and must not change anything but the draft.
+    pub(super) async fn compute<T: 'static>(
+        &mut self,
+        job: impl Fn(&mut Draft<'_>) -> Result<T, CommandError> + 'static,
+    ) -> Result<(T, Outcome), Stop> {
+        let (databases, fetched, whole) = (self.crossing.databases.clone(), self.fetched.clone(), self.whole);
+        // Time and seed stay, so that each run asks for the same keys.
+        let (now_ms, seed) = (self.crossing.common.io.wall_ms(), self.crossing.common.io.random_u64());
+        let run = move |yielder: Option<&Yielder<'_>>| {
+            let (random, looks, ran) = (Prng::new(seed), Looks::default(), RunCounts::default());
+            let mut draft =
+                Draft { databases: &databases, fetched: &fetched, yielder, whole, now_ms, random, sections: Vec::new(), looks, ran };
+            let given = job(&mut draft)?;
+            Ok((given, Outcome { shares: draft.split()?, sections: draft.sections, ran: draft.ran }))
+        };
+        for _ in 0..ROUNDS_MAX {
+            if let Some(done) = self.ended(run(None))? {
+                return Ok(done);
+            }
+            if self.fetched.borrow().is_long || self.is_full() {
+                break;
+            }
+            Box::pin(self.load()).await?;
+        }
+        let running = CommandCoroutine::begin(move |yielder| run(Some(yielder))).map_err(EngineError::from)?;
+        let ran = Box::pin(self.run_long(running)).await?;
+        self.ended(ran)?.ok_or(Stop::Failed(EngineError::Overloaded))
+    }
+
+    /// Returns `None` if the job lacks values or time.
+    fn ended<T>(&mut self, ran: Result<T, CommandError>) -> Result<Option<T>, Stop> {
+        let need = self.fetched.borrow_mut().need.take();
+        match (need, ran) {
+            (Some(Need::Less), _) => return Err(Stop::TooLarge),
+            (Some(Need::Order(part, key)), _) => self.order = Some((part, key)),
+            (Some(Need::Whole { volumes, empties }), _) => {
+                self.whole = Whole { volumes: self.whole.volumes | volumes, empties: self.whole.empties || empties };
+                self.mode = Mode::Exclusive;
+            }
+            (None, Ok(done)) => return Ok(Some(done)),
+            (None, Err(CommandError::Retry)) => return Ok(None),
+            (None, Err(CommandError::Reply(text))) => return Err(Stop::Refused(text.into_owned())),
+        }
+        Err(Stop::Again)
+    }
+
+    pub(super) fn has_whole(&self) -> bool {
+        self.whole.volumes != 0
+    }
+
+    async fn run_long<T>(&mut self, mut running: CommandCoroutine<T>) -> Result<T, Stop> {
+        let (crossing, owner) = (self.crossing.clone(), self.owner);
+        let mut _noted = None;
+        if let Some((volume, script, is_only)) = self.script.clone() {
+            let busy = |visited: &Visited| (visited.part, Request::Busy { owner, script: script.clone(), is_only });
+            _noted =
+                Some(crossing.databases.shared.scripting.note(volume, crossing.common.io.now(), (script.clone(), is_only), &running.ended));
+            crossing.ask_all(self.visited.iter().map(busy)).await;
+        }
+        loop {
+            match running.resume() {
+                CoroutineResult::Yield(Want::Turn) => crossing.common.io.yield_now().await,
+                CoroutineResult::Yield(Want::Load(_)) => {
+                    if self.is_full() {
+                        self.fetched.borrow_mut().drop_values();
+                    }
+                    self.load().await?;
+                }
+                CoroutineResult::Yield(Want::Store(subtrees)) => {
+                    let part = self.fetched.borrow().builds_in.expect("see `can_store_ahead`");
+                    self.fetched.borrow_mut().add_nodes(part, subtrees.listed.iter().copied());
+                    self.visit(part);
+                    crossing.ask(part, Request::Build { owner, subtrees }).await?;
+                }
+                CoroutineResult::Return(done) => return Ok(done),
+            }
+        }
+    }
+}

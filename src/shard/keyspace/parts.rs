@@ -1,0 +1,35 @@
+//! The interface from one part of a database to all its parts. `crossing` implements it.
+
+use super::counts::Size;
+use super::places::Part;
+use ringkv_base::eviction::Policy;
+use ringkv_engine::EngineError;
+use ringkv_engine::store_scan::Head;
+use ringkv_io::Boxed;
+use std::rc::Rc;
+
+pub(crate) type Asked<T> = Boxed<'static, Result<T, EngineError>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Evicted {
+    pub freed: u64,
+    /// A large collection was among the keys. Its nodes are not counted.
+    pub has_nodes: bool,
+}
+
+pub(crate) trait Parts {
+    /// About `limit` keys from a place on, and the place where the next ones begin.
+    fn page(self: Rc<Self>, volume: u8, from: u64, limit: usize) -> Asked<(Vec<Head>, Option<u64>)>;
+
+    /// See `Database::size`.
+    fn size(self: Rc<Self>, volume: u8) -> Asked<Option<Size>>;
+
+    /// The estimated bytes of each part.
+    fn bytes_of_parts(self: Rc<Self>, volume: u8) -> Asked<Vec<(Part, u64)>>;
+
+    /// Has a part free `wanted` of its `taken` bytes.
+    fn evict(self: Rc<Self>, part: Part, policy: Policy, wanted: u64, taken: u64) -> Asked<Evicted>;
+
+    /// Has the home of a database make room: see `Database::make_room`. Returns whether there is room, and the size of all parts.
+    fn make_room(self: Rc<Self>, volume: u8, written: u64) -> Asked<(bool, u64)>;
+}
