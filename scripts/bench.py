@@ -19,6 +19,7 @@ import bench_import
 import bench_instructions
 import bench_larger
 import bench_redis
+import bench_spread
 import measure
 from measure import (
     KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Missing, Node, Sampler, bounded, cpu_seconds, disk_usage, load, report_of, result,
@@ -716,16 +717,24 @@ def cluster():
             server.stop()
 
 
+def redis_with_log(when: str) -> bench_redis.Server:
+    """A Redis with this `appendfsync`."""
+    port, version = free_port(), version_of("redis-server", "--version")
+    words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", ".", "--appendonly", "yes",
+             "--appendfsync", when, "--auto-aof-rewrite-percentage", "0"]
+    peer = Peer("redis " + when, "redis", words, port, "Redis " + version)
+    return bench_redis.Server("redis", peer.port, peer.cpu_seconds)
+
+
+def spread_row() -> None:
+    """One database on two cores: see bench_spread.py."""
+    bench_spread.run(redis_with_log("everysec"))
+    end_peers()
+
+
 def redis_port():
     """What Redis programs get: see bench_redis.py."""
-    def start(when):
-        port, version = free_port(), version_of("redis-server", "--version")
-        words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", ".", "--appendonly", "yes",
-                 "--appendfsync", when, "--auto-aof-rewrite-percentage", "0"]
-        peer = Peer("redis " + when, "redis", words, port, "Redis " + version)
-        return bench_redis.Server("redis", peer.port, peer.cpu_seconds)
-
-    bench_redis.redis_port(start, end_peers)
+    bench_redis.redis_port(redis_with_log, end_peers)
     larger()
 
 
@@ -886,9 +895,9 @@ def import_row() -> None:
 
 ROWS = {row.__name__: row for row in (cluster, machine, cpu, hop, million, durable, memory, disk, overwrite, share, knobs, larger, strict)}
 ROWS.update(redis=redis_port, conflicts=conflicts, partitions=partitions, tls=tls, growing=bench_growing.growing)
-ROWS.update(instructions=bench_instructions.instructions, memcached=memcached_port)
+ROWS.update(instructions=bench_instructions.instructions, memcached=memcached_port, spread=spread_row)
 BY_NAME: tuple[str, ...] = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls")
-BY_NAME += ("growing", "instructions", "memcached", "import")
+BY_NAME += ("growing", "instructions", "memcached", "import", "spread")
 ROWS["import"] = import_row
 FOLDERS = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")

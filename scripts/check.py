@@ -268,6 +268,7 @@ def on_a_node() -> list[Step]:
         # Programs of other people, over the Redis port; and the same commands for ringkv and for Redis.
         Step("redis-clients", 300, ["scripts/redis_clients.sh", NODE], "redis", needs=("python3", "npm")),
         Step("redis-answers", 300, ["scripts/redis_answers.sh", NODE], "redis", needs=("redis-server",)),
+        Step("spread-answers", 600, ["scripts/redis_answers.sh", NODE], "redis", {"RINGKV_SPREAD": "1"}, needs=("redis-server",)),
         Step("redis-lua", 300, ["scripts/with_node.sh", NODE, *lua], "redis", needs=("redis-server",)),
         Step("memcached-clients", 300, ["scripts/memcached.sh", NODE], "redis", needs=("memcached", "memccapable")),
         Step("units", 120, ["scripts/check_units.sh", NODE], needs=("systemd-analyze",)),

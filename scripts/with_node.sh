@@ -4,6 +4,7 @@
 #   scripts/with_node.sh BINARY COMMAND...
 #
 # In the command, HOST, PORT, ADMIN and REDIS (host:port) stand for the node's addresses: as variables, and as words of their own.
+# With RINGKV_SPREAD=1 all its databases are spread over two cores, and no keys are kept together.
 set -euo pipefail
 # shellcheck source=scripts/node.sh
 . "$(dirname "$0")/node.sh"
@@ -12,7 +13,13 @@ shift
 folder=$(mktemp -d "${TMPDIR:-/tmp}/ringkv-node.XXXXXX")
 trap 'kill_node; rm -rf "$folder"' EXIT
 
-start_node "$binary" "$folder/data" --memory 64MiB
+if [ -n "${RINGKV_SPREAD:-}" ]; then
+    cores=$(python3 -c 'import os; print(*sorted(os.sched_getaffinity(0))[:2], sep=",")')
+    start_node "$binary" "$folder/data" --memory 128MiB --cores "$cores"
+    for database in {0..15}; do "$binary" database spread "$database" --queues-too --port "$node_port" >/dev/null; done
+else
+    start_node "$binary" "$folder/data" --memory 64MiB
+fi
 export HOST=$node_host PORT=$node_port ADMIN=$node_admin REDIS=$node_redis
 words=()
 for word in "$@"; do

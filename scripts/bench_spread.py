@@ -1,0 +1,131 @@
+"""The row `spread` of scripts/bench.sh: one database on two cores, beside redis-server and beside a database that is not spread.
+
+On a machine with two CPUs the load shares one of them with the node. CPU time is comparable there, but rates and waits are not what
+a larger machine gives. The queues are installed from PyPI and npm into the folder of the figures.
+"""
+
+from __future__ import annotations
+
+import socket
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from bench_redis import KEYS, REQUESTS, Server, bench, race
+from measure import CPUS, RELEASE, WORK, Missing, Node, bounded, scaled
+
+MOVED_KEYS = scaled(10_000_000, 100_000)
+TRANSFER = "redis.call('decrby', KEYS[1], 1) return redis.call('incrby', KEYS[2], 1)"
+# The command, its goal, and what it costs in simple requests.
+COSTS = {
+    "SET": ("set key:__rand_int__ __data__", 0.8, 1),
+    "GET": ("get key:__rand_int__", 0.8, 1),
+    "MGET of 10 keys": ("mget" + 10 * " key:__rand_int__", 1.5, 5),
+    "MSET of 10 keys": ("mset" + 10 * " key:__rand_int__ __data__", 2.0, 10),
+    "a transfer in Lua": (f'eval "{TRANSFER}" 2 account:__rand_int__ account:__rand_int__', 3.0, 10),
+}
+# Each takes a port, and prints jobs a second.
+RQ = """
+import sys, time, redis, rq
+queue = rq.Queue(connection=redis.Redis("127.0.0.1", int(sys.argv[1])))
+began = time.monotonic()
+for _ in range(300):
+    queue.enqueue("os.getpid")
+rq.SimpleWorker([queue], connection=queue.connection).work(burst=True, logging_level="ERROR")
+assert queue.count == 0 and queue.failed_job_registry.count == 0
+print(300 / (time.monotonic() - began))
+"""
+BULLMQ = """
+const { Queue, Worker } = require("bullmq");
+const connection = { host: "127.0.0.1", port: Number(process.argv[1]) }, jobs = 5000, began = Date.now();
+let done = 0;
+new Worker("mail", async () => {}, { connection, concurrency: 50 }).on("completed", () => {
+    if (++done === jobs) { console.log(1000 * jobs / (Date.now() - began)); process.exit(0); }
+});
+new Queue("mail", { connection }).addBulk(Array.from({ length: jobs }, (_, at) => ({ name: "send", data: { at } })));
+"""
+
+
+def start(name: str, *flags: str) -> Node:
+    both = f"{CPUS[0]},{CPUS[1]}"
+    return Node(name, "--memory", "2GiB", "--redis-port", "0", "--redis-durability", "interval", *flags, cores=both, fresh=True)
+
+
+def busy_seconds(node: Node) -> list[float]:
+    return list(node.settled_metrics().values("busy_seconds_total"))
+
+
+def costs(redis: Server) -> None:
+    node = start("bench-redis", "--spread", "0")
+    servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis]
+    for server in servers:
+        bench(server, COSTS["SET"][0], 16, 3 * KEYS)
+    for what, (command, goal, weight) in COSTS.items():
+        before = busy_seconds(node)
+        got = race(servers, command, 16, REQUESTS // weight)
+        ours, theirs = got["ringkv"].cpu_us, got["redis"].cpu_us
+        bounded("spread", f"{what}, P=16: CPU over Redis's ({ours:.2f} and {theirs:.2f} µs)", ours / theirs, high=goal)
+        if weight == 1:
+            spent = [has - had for has, had in zip(busy_seconds(node), before, strict=True)]
+            bounded("spread", f"{what}: the busiest core's share", 100 * max(spent) / sum(spent), high=60, unit=" %", digits=0)
+    node.kill()
+
+
+def queues() -> None:
+    folder = Path(WORK, "queues").absolute()
+    if not (folder / "node_modules").exists():
+        subprocess.run([sys.executable, "-m", "venv", folder], check=True)
+        subprocess.run([folder / "bin/pip", "install", "--quiet", "rq"], check=True, capture_output=True)
+        subprocess.run(["npm", "install", "--silent", "--prefix", folder, "bullmq", "ioredis"], check=True)
+    nodes = [start("bench-redis", "--spread", "0"), start("bench-cpu")]
+    for name, program in {"BullMQ": ["node", "-e", BULLMQ], "RQ": [str(folder / "bin/python"), "-c", RQ]}.items():
+        ratios = []
+        for _ in range(5):
+            spread, plain = (float(subprocess.check_output([*program, str(node.redis_port)], cwd=folder, timeout=300)) for node in nodes)
+            ratios.append(spread / plain)
+        bounded("spread", f"{name}, jobs a second: spread over not spread", statistics.median(ratios), low=0.9)
+    for node in nodes:
+        node.kill()
+
+
+def waits(node: Node, goes_on: Callable[[], bool]) -> tuple[float, int]:
+    """Reads and writes known keys in turn. Returns the longest wait in milliseconds, and the number of wrong replies."""
+    longest, wrong, at = 0.0, 0, 0
+    with socket.create_connection(("127.0.0.1", node.redis_port), timeout=60) as client, client.makefile("rb") as replies:
+        while goes_on():
+            at += 7919
+            began = time.monotonic()
+            client.sendall(b"get key:%d\r\nset key:%d %020d\r\n" % (3 * (at % MOVED_KEYS,)))
+            first = replies.readline()
+            value = replies.readline() if first == b"$20\r\n" else first
+            wrong += value + replies.readline() != b"%020d\r\n+OK\r\n" % (at % MOVED_KEYS)
+            longest = max(longest, time.monotonic() - began)
+    return 1000 * longest, wrong
+
+
+def move() -> None:
+    node = start("bench-redis")
+    with subprocess.Popen(["redis-cli", "-p", str(node.redis_port), "--pipe"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as pipe:
+        assert pipe.stdin
+        for first in range(0, MOVED_KEYS, 100):
+            pipe.stdin.write(b"mset %s\r\n" % b" ".join(b"key:%d %020d" % (at, at) for at in range(first, first + 100)))
+    began = time.monotonic() + 5
+    quiet, _ = waits(node, lambda: time.monotonic() < began)
+    spread = [f"{RELEASE}/ringkv", "database", "spread", "0", "--port", str(node.port)]
+    with subprocess.Popen(spread, stdout=subprocess.DEVNULL) as tool:
+        longest, wrong = waits(node, lambda: tool.poll() is None)
+    bounded("spread", f"spreading {MOVED_KEYS:,} keys under load takes", time.monotonic() - began, unit=" s", digits=0)
+    bounded("spread", "errors meanwhile", wrong + tool.returncode, high=0, digits=0)
+    bounded("spread", f"longest wait of a client ({quiet:.0f} ms before the move)", longest, high=50, unit=" ms", digits=0)
+    node.kill()
+
+
+def run(redis: Server) -> None:
+    if len(CPUS) < 2:
+        raise Missing("two CPUs")
+    costs(redis)
+    queues()
+    move()
