@@ -11,7 +11,8 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Waker};
+use std::sync::{Arc, mpsc};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 /// What should come comes much sooner; a machine that stands still for a while fails no scenario.
@@ -478,25 +479,28 @@ async fn hand_over(io: Io) {
     assert_eq!(receive_up_to(&io, &near, 6).await, b"answer");
 }
 
-async fn timers(io: Io) {
-    let order = Rc::new(RefCell::new(Vec::new()));
-    let start = io.now();
-    let tasks: Vec<_> = [30u64, 10, 20, 10, 0]
-        .into_iter()
-        .enumerate()
-        .map(|(number, ms)| {
-            let (io, order) = (io.clone(), order.clone());
-            io.clone().spawn(Class::Foreground, async move {
-                io.sleep_until(start.plus(Duration::from_millis(ms))).await;
-                assert!(io.now() >= start.plus(Duration::from_millis(ms)));
-                order.borrow_mut().push(number);
-            })
-        })
-        .collect();
-    for task in tasks {
-        task.await;
+/// A waker that sends its number.
+struct Numbered(usize, mpsc::Sender<usize>);
+
+impl Wake for Numbered {
+    fn wake(self: Arc<Numbered>) {
+        self.1.send(self.0).expect("the test listens");
     }
-    assert_eq!(*order.borrow(), [4, 1, 3, 2, 0]);
+}
+
+/// All timers are set within one poll, where the core's clock stands still. So a pause of the machine cannot change their order.
+async fn timers(io: Io) {
+    let (sender, woken) = mpsc::channel();
+    let start = io.now();
+    let after = |ms| start.plus(Duration::from_millis(ms));
+    let mut sleeps = [30, 10, 20, 10, 0].map(|ms| Box::pin(io.sleep_until(after(ms))));
+    for (number, sleep) in sleeps.iter_mut().enumerate() {
+        let waker = Waker::from(Arc::new(Numbered(number, sender.clone())));
+        assert_eq!(sleep.as_mut().poll(&mut Context::from_waker(&waker)).is_ready(), number == 4);
+    }
+    io.sleep_until(after(30)).await;
+    assert!(io.now() >= after(30));
+    assert_eq!(woken.try_iter().collect::<Vec<_>>(), [1, 3, 2, 0]);
 }
 
 async fn limits_of_time(io: Io) {
