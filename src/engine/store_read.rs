@@ -168,6 +168,14 @@ impl Core {
         if seq > self.wal.durable() { seq } else { 0 }
     }
 
+    /// `settled` for a cell in the cache. A flush caches the cells of its memtable, and may be ahead of the log.
+    #[inline]
+    fn settled_of_cached(&self, place: &[u8]) -> Seq {
+        let mems = self.mems.borrow();
+        let flushed = mems.sealed.front().filter(|sealed| self.settled(sealed.last) > 0);
+        flushed.and_then(|sealed| sealed.table.get(place)).map_or(0, |(_, seq)| self.settled(seq))
+    }
+
     fn peek_place<R>(
         &self,
         place: &[u8],
@@ -177,7 +185,7 @@ impl Core {
         // Handed on to whichever place knows the answer; only one does.
         let mut f = Some(f);
         let mut answer = |cell: Option<&Record<'_>>, seq| f.take().expect("called once")(cell, seq);
-        if let Some(given) = self.cells.with(place, |cell| answer(Some(cell), 0)) {
+        if let Some(given) = self.cells.with(place, |cell| answer(Some(cell), self.settled_of_cached(place))) {
             return Ok(given);
         }
         let (given, found) = self.in_memory(place, durable, |above, seq| {
@@ -223,7 +231,7 @@ impl Core {
     pub(super) async fn read_place(&self, place: &[u8]) -> Result<ReadCell, EngineError> {
         add(&self.counters.reads, 1);
         if let Some(cell) = self.cells.with(place, copied) {
-            return Ok(ReadCell { cell: Some(cell), settled: 0 });
+            return Ok(ReadCell { cell: Some(cell), settled: self.settled_of_cached(place) });
         }
         // Memory and tree are looked at in one instant: what a flush moves meanwhile is seen once, here or there.
         let (above, seq) = self.in_memory(place, None, |cell, seq| (cell.map(|cell| copied(&cell)), seq));

@@ -279,6 +279,12 @@ mod tests {
         }
     }
 
+    /// In this seed, a client reads a list that a flush has cached ahead of the log. Then the power fails.
+    #[test]
+    fn a_read_during_a_flush_shows_only_durable_writes() {
+        assert_eq!(run(&Setup::of(216, None)).failures, Vec::<String>::new());
+    }
+
     #[test]
     fn a_subscriber_on_another_core_hears_only_of_durable_writes() {
         let mut run = Run::with_databases(&Setup { cores: Some(2), ..Setup::of(1, None) });
