@@ -631,7 +631,8 @@ impl State {
             .flat_map(|(at, conn)| [0, 1].into_iter().filter(|side| conn.ends[*side].machine == machine).map(|side| (*at, side)))
             .collect();
         for (conn, side) in fallen {
-            let there = self.net.conns.get_mut(&conn).expect("just listed");
+            // Both ends of a connection can be on this machine.
+            let Some(there) = self.net.conns.get_mut(&conn) else { continue };
             let end = &mut there.ends[side];
             end.gone = true;
             end.dead = true;
