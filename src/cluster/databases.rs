@@ -1,6 +1,6 @@
 //! Which nodes have the databases of a cluster, and who founds their Raft group. Pure.
 //!
-//! The owners of one vnode have the databases. When that vnode moves, the group changes its members first, and the vnode flips only then.
+//! The owners of one vnode have a group (`groups`). When that vnode moves, the group changes its members first, and the vnode flips only then.
 //! So a node that has left the cluster is needed no more.
 //!
 //! One rule founds the group wherever nobody can be elected: in a new cluster, on a node that was alone, after a restore from snapshots,
@@ -15,8 +15,6 @@ use ringkv_base::limits::RF_DEFAULT;
 use ringkv_wire::relay::Status;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The owners of this vnode have the databases.
-pub const VNODE: u32 = 0;
 /// A new group begins so many terms and entries beyond the newest that any node has.
 const LEAP: u64 = 1 << 10;
 
@@ -36,12 +34,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// None until the cluster is founded.
-    pub fn of(topology: &Topology) -> Option<Placement> {
-        Placement::of_vnode(topology, VNODE)
-    }
-
-    /// The same for a partition of the strict namespaces.
+    /// Of the group that the owners of a vnode have. None until the cluster is founded.
     pub fn of_vnode(topology: &Topology, vnode: u32) -> Option<Placement> {
         let nodes = topology.nodes();
         let ids = |places: &[u16]| places.iter().take(RF_DEFAULT).map(|at| nodes[usize::from(*at)].spec.id).collect();

@@ -41,6 +41,7 @@ mod forget_tests;
 pub mod founding;
 pub mod fuzz;
 pub mod gossip;
+pub mod groups;
 pub mod hints;
 pub mod lease;
 #[cfg(test)]

@@ -272,6 +272,9 @@ pub struct SimRun {
     /// A cluster with a strict namespace: a Raft group for each vnode
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts"])]
     pub strict: bool,
+    /// A cluster whose databases are spread over its nodes
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict"])]
+    pub spread: bool,
     /// Programs of two versions in the cluster, upgraded under way
     #[arg(long, requires = "cluster")]
     pub upgrades: bool,

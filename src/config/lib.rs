@@ -245,7 +245,7 @@ struct Settings {
     /// Events of keys that Redis clients are told of, as in Ex: the letters of Redis's notify-keyspace-events
     #[arg(long, value_name = "LETTERS", help_heading = REDIS)]
     pub redis_notify_keyspace_events: Option<String>,
-    /// Databases of a new data folder that use all cores, as in 0 or 0,15; `ringkv database` changes those in use
+    /// Databases of a new data folder that use all cores and nodes, as in 0 or 0,15; `ringkv database` changes those in use
     #[arg(long, value_name = "LIST", help_heading = REDIS)]
     pub spread: Option<String>,
     /// Port for clients of Redis Sentinel; 0 draws a free one. There is none unless said
@@ -432,7 +432,7 @@ impl Settings {
         let memory_bytes = check_memory(self.memory.as_deref(), host.memory_bytes, cores.len() as u64)?;
         let redis_memory_bytes = redis::memory(&self, memory_bytes, cores.len() as u64)?.filter(|_| cluster.is_some());
         Ok(Config {
-            spread: redis::spread(self.spread.as_deref(), cluster.is_some())?,
+            spread: redis::spread(self.spread.as_deref())?,
             data: self.data.unwrap_or_else(|| PathBuf::from(DATA_DEFAULT)),
             native,
             admin,

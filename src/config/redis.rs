@@ -99,15 +99,10 @@ pub(super) fn memory(said: &Settings, node_bytes: u64, cores: u64) -> Result<Opt
 }
 
 /// The databases that the setting `spread` names.
-pub(super) fn spread(list: Option<&str>, is_in_cluster: bool) -> Result<Vec<u8>, Refusal> {
+pub(super) fn spread(list: Option<&str>) -> Result<Vec<u8>, Refusal> {
     let number = |word: &str| {
         let number = word.parse().ok().filter(|number| *number < DATABASES);
         number.ok_or_else(|| Refusal::config(format!("spread takes databases from 0 to 15, as in 0 or 0,15, and `{word}` is none")))
     };
-    let numbers: Vec<u8> =
-        list.unwrap_or_default().split([',', ' ']).filter(|word| !word.is_empty()).map(number).collect::<Result<_, _>>()?;
-    if is_in_cluster && !numbers.is_empty() {
-        return Err(Refusal::config("spread is for a single node: the databases of a cluster cannot be spread"));
-    }
-    Ok(numbers)
+    list.unwrap_or_default().split([',', ' ']).filter(|word| !word.is_empty()).map(number).collect()
 }

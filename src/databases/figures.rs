@@ -2,9 +2,10 @@
 
 use super::replica::Replica;
 use ringkv_base::metrics::{Meaning, Report, gauge};
+use ringkv_shard::common::atlas::Atlas;
 use ringkv_shard::common::summary::{Summary, Traffic};
 use ringkv_shard::front::redis::origins::traffic_of;
-use ringkv_shard::front::report::{database_keys, report};
+use ringkv_shard::front::report::{atlas_of, database_keys, report};
 use ringkv_shard::front::shard::Shard;
 
 static LEADS: Meaning = gauge("databases_leading", "1 if this node leads the databases of its cluster.");
@@ -45,21 +46,27 @@ pub(crate) struct Summaries {
     node: u64,
     /// What was counted before the connection began, or has been sent.
     told: Traffic,
+    /// The last atlas that was sent.
+    atlas: Atlas,
 }
 
 impl Summaries {
     /// `shard` is set if this node leads.
     pub(crate) fn new(node: u64, shard: Option<&Shard>) -> Summaries {
-        Summaries { node, told: shard.map(|shard| traffic_of(shard, node)).unwrap_or_default() }
+        Summaries { node, told: shard.map(|shard| traffic_of(shard, node)).unwrap_or_default(), atlas: Atlas::default() }
     }
 
     pub(crate) fn next(&mut self, replica: &Replica, shard: &Shard) -> Option<Summary> {
-        if !replica.setup.host.has_observers() {
+        let atlas = Some(atlas_of(shard)).filter(|atlas| *atlas != self.atlas);
+        if !replica.setup.host.has_observers() && atlas.is_none() {
             return None;
+        }
+        if let Some(atlas) = &atlas {
+            self.atlas.clone_from(atlas);
         }
         let all = traffic_of(shard, self.node);
         let before = std::mem::replace(&mut self.told, all);
         let traffic = Traffic { commands: all.commands - before.commands, errors: all.errors - before.errors };
-        Some(Summary { traffic, keys: database_keys(shard), lags: replica.lags() })
+        Some(Summary { traffic, keys: database_keys(shard), lags: replica.lags(), atlas })
     }
 }

@@ -18,7 +18,7 @@ use ringkv_engine::wal_segments::segment_number;
 use ringkv_engine::{Engine, EngineConfig, EngineError, Seq};
 use ringkv_io::Io;
 use ringkv_io::op::OpenHow;
-use ringkv_shard::common::bridge::{ADOPTED_FOLDER, DATABASES_FOLDER};
+use ringkv_shard::common::bridge::{ADOPTED_FOLDER, folder_of, group_in};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;
@@ -215,7 +215,7 @@ pub(crate) async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Reco
 /// Of the disk.
 pub(crate) async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineError> {
     let io = &replica.io;
-    let root = to.join(DATABASES_FOLDER);
+    let root = to.join(folder_of(replica.setup.nodes.group()));
     let start = Start { released: 0, members: Members::default(), is_marked: false, ..replica.start() };
     io.make_durable_dir(&root).await?;
     replica.link_data(&root.join(start.data_name())).await?;
@@ -227,10 +227,17 @@ pub(crate) async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineE
 /// # Errors
 /// Of the disk.
 pub async fn verify(io: &Io, data: &Path, report: &mut FolderReport) -> Result<(), EngineError> {
-    let root = data.join(DATABASES_FOLDER);
+    for entry in io.list(data).await?.iter().filter(|entry| group_in(&entry.name).is_some()) {
+        verify_replica(io, data, &entry.name, report).await?;
+    }
+    Ok(())
+}
+
+async fn verify_replica(io: &Io, data: &Path, folder: &str, report: &mut FolderReport) -> Result<(), EngineError> {
+    let root = data.join(folder);
     let read = async {
         let Some(start) = Start::read(io, &root).await? else { return Ok(()) };
-        let name = format!("{DATABASES_FOLDER}/{}", start.data_name());
+        let name = format!("{folder}/{}", start.data_name());
         if exists(io, &data.join(&name)).await? {
             let FolderReport { lines, damage, unread } = verify_folder(io, &data.join(&name)).await?;
             report.lines.extend(lines.iter().map(|line| format!("{name}: {line}")));
@@ -239,7 +246,7 @@ pub async fn verify(io: &Io, data: &Path, report: &mut FolderReport) -> Result<(
         }
         if exists(io, &root.join(LOG)).await? {
             let last = read_log(io, &root, &start).await?.group.last();
-            report.lines.push(format!("{DATABASES_FOLDER}/{LOG}: up to entry {} of term {}", last.index, last.term));
+            report.lines.push(format!("{folder}/{LOG}: up to entry {} of term {}", last.index, last.term));
         }
         Ok(())
     };

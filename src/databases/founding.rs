@@ -4,6 +4,7 @@
 use super::folder::Start;
 use super::replica::{Over, Replica};
 use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::FIRST;
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
 use ringkv_io::signal::all;
@@ -17,6 +18,8 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Other groups remember a group's terms. So if all its replicas are lost, it must begin above them: it adds so many for each epoch.
+const TERMS_OF_EPOCH: u64 = 1 << 16;
 /// Nodes that are asked at a time.
 const AT_ONCE: usize = 32;
 
@@ -51,13 +54,18 @@ async fn look(replica: &Replica, placement: &Placement) {
     let start = replica.start();
     let host = &replica.setup.host;
     let is_settled = |status: &Status| status.serves && status.epoch == placement.epoch && status.settled_epoch >= placement.since;
-    if let Some((applied, members)) = placement.founding(replica.me, &replica.members(), &said) {
+    let is_first = replica.setup.nodes.group() == FIRST;
+    let rank = |node| if is_first { node } else { u64::from(placement.owners.first() == Some(&node)) };
+    if let Some((mut applied, members)) = placement.founding_by(replica.me, &replica.members(), &said, rank) {
         if before.has_data() {
-            host.warn("the databases go on with this node's data, which is the newest that any node has");
+            host.warn(&format!("{} go on with this node's data, which is the newest that any node has", replica.setup.name()));
+        }
+        if !is_first {
+            applied.term += placement.since * TERMS_OF_EPOCH;
         }
         replica.end(Over::Founds(Start { applied, members, ..start }));
     } else if !placement.holders().contains(&replica.me) && said.values().any(is_settled) {
-        host.warn("the databases have moved to other nodes, so this node drops its copy");
+        host.warn(&format!("{} have moved to other nodes, so this node drops its copy", replica.setup.name()));
         let dropped = start.dropped.max(EntryId { term: before.last.0, index: before.last.1 });
         // The folder with the next number may hold a partial copy.
         replica.end(Over::Replaced(Start {

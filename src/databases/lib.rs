@@ -1,7 +1,7 @@
-//! The Redis databases of a cluster, replicated by one Raft group on three nodes (`ringkv_cluster::databases` chooses them). Each replica
-//! has its own engine and its own thread, beside the node's cores. The leader serves the databases as a single node would. It answers a
-//! write once a majority has it on disk, or under `interval` in memory. Other nodes relay their clients to the leader
-//! (`ringkv_shard::common::upstream`).
+//! The Redis databases of a cluster, replicated by Raft groups on three nodes each (`ringkv_cluster::groups`). There is one group until a
+//! database is spread. Each replica has its own engine and its own thread, beside the node's cores. A leader serves its partition as a
+//! core of a single node would. It answers a write once a majority has it on disk, or under `interval` in memory. Nodes relay their clients
+//! to the leaders (`ringkv_shard::common::upstream`).
 //!
 //! A node implements [`Host`], fills a [`Setup`], and calls [`live`] on a new executor. That recovers the replica from its folder and runs
 //! it for one *life*. [`Ended`] then says whether to stop or to call `live` again, as after losing the leadership. [`verify`] checks the
@@ -32,7 +32,7 @@ pub use life::{Ended, live};
 pub use ringkv_shard::common::bridge::DATABASES_FOLDER;
 
 use ringkv_base::metrics::Report;
-use ringkv_shard::common::bridge::DatabasesBridge;
+use ringkv_shard::common::bridge::ReplicaInbox;
 use ringkv_shard::common::line::Nodes;
 use ringkv_shard::common::plan::Plan;
 use std::rc::Rc;
@@ -85,7 +85,14 @@ pub struct Setup {
     pub plan: Arc<Plan>,
     pub nodes: Rc<dyn Nodes>,
     pub host: Rc<dyn Host>,
-    pub bridge: Arc<DatabasesBridge>,
+    pub inbox: Arc<ReplicaInbox>,
     /// How the life before this one ended; `Ended::Again` for the first life of a process.
     pub last_life: Ended,
+}
+
+impl Setup {
+    /// How messages name the replica's group.
+    fn name(&self) -> String {
+        ringkv_shard::common::bridge::name_of(self.nodes.group())
+    }
 }

@@ -14,7 +14,7 @@ use ringkv_cluster::raft::interval::Note;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::{Boxed, Class, Io};
-use ringkv_shard::common::bridge::Delivery;
+use ringkv_shard::common::bridge::{Delivery, Leading};
 use ringkv_shard::common::gateway::STATUS_EVERY;
 use ringkv_shard::common::line::Line;
 use ringkv_shard::common::plan::StartFailure;
@@ -62,13 +62,13 @@ pub fn live(io: Io, setup: Setup) -> Boxed<'static, Result<Ended, StartFailure>>
     Box::pin(async move {
         match run(&io, &setup).await {
             Err(StartFailure::Engine(error)) if error.is_disk_full() || matches!(error, EngineError::Overloaded) => {
-                while setup.bridge.take().is_some() {}
+                while setup.inbox.take().is_some() {}
                 io.sleep(FULL_PAUSE).await;
             }
-            Ok(_) if setup.bridge.is_stopping() => {}
+            Ok(_) if setup.inbox.is_stopping() => {}
             ended => return ended,
         }
-        Ok(if setup.bridge.is_stopping() { Ended::Stopped } else { Ended::Sick })
+        Ok(if setup.inbox.is_stopping() { Ended::Stopped } else { Ended::Sick })
     })
 }
 
@@ -120,11 +120,13 @@ impl Life {
         let replica = &self.replica;
         replica.changed.until(|| replica.may_serve()).await;
         replica.begin_serving();
-        let shard = start::serve_alone(&replica.io, &replica.setup.plan, replica.engine().clone(), &replica.store).await?;
+        let (setup, term) = (&replica.setup, replica.status().term);
+        let leading = Leading { nodes: setup.nodes.clone(), term, inbox: setup.inbox.clone() };
+        let shard = start::serve_group(&replica.io, &setup.plan, replica.engine().clone(), &replica.store, leading).await?;
         let values = shard.redis.shared.values.clone();
         replica.follow_setting(move || values.durability() == Durability::Interval);
         self.shard.get_or_init(|| shard);
-        replica.setup.host.warn(&format!("node {} leads the databases, in term {}", replica.setup.nodes.me(), replica.status().term));
+        setup.host.warn(&format!("node {} leads {}, in term {term}", setup.nodes.me(), setup.name()));
         replica.changed.raise();
         Ok(())
     }
@@ -137,13 +139,18 @@ impl Life {
     async fn keep_publishing(self: Rc<Life>) {
         loop {
             figures::publish(&self.replica, self.serving().map(|shard| &**shard));
+            self.replica.setup.plan.registry.take_warnings().iter().for_each(|line| self.replica.setup.host.warn(line));
+            start::mark_partitions(self.replica.engine()).await;
+            if self.serving().is_some() && self.replica.is_due_to_hand_back() {
+                self.hand_over().await;
+            }
             self.replica.io.sleep(self.replica.setup.plan.publish_every).await;
         }
     }
 
     async fn keep_taking_in(self: Rc<Life>) {
         let io = &self.replica.io;
-        let bridge = &self.replica.setup.bridge;
+        let bridge = &self.replica.setup.inbox;
         let is_told = Rc::new(Cell::new(false));
         let inbox = bridge.clone();
         let told = is_told.clone();
@@ -213,9 +220,10 @@ impl Life {
             }
             Purpose::Copy => {
                 if let Err(error) = copy::send(replica, from, &line).await {
-                    replica.setup.host.warn(&format!("a copy of the databases for node {from} failed: {error}"));
+                    replica.setup.host.warn(&format!("a copy of {} for node {from} failed: {error}", replica.setup.name()));
                 }
             }
+            Purpose::Group(group) => start::take_link(self.serving()?, group, line).await,
             Purpose::Client(mut client) => {
                 client.is_repeated &= replica.planted != Some(Planted::NoteIgnored);
                 let shard = self.serving()?;

@@ -1,8 +1,9 @@
 //! The connections over which a replica sends messages to the others. Messages on a broken connection are lost, and Raft resends what
 //! matters. The receiver sends keepalives (*pulses*) back, so a silent connection is replaced without waiting for TCP's timeout.
 //!
-//! A pulse also says whether the receiver understands the notes of `interval`, how its disk is doing, and whether its node fails to open
-//! new connections to the sender. An older version sends shorter pulses. One that sends empty pulses gets no notes.
+//! A pulse also says whether the receiver understands the notes of `interval`, how its disk is doing, whether its node fails to open new
+//! connections to the sender, and whether its clock is off. An older version sends shorter pulses. One that sends empty pulses gets no
+//! notes.
 
 use super::replica::Replica;
 use ringkv_cluster::raft::codec::{Envelope, put_envelope};
@@ -39,6 +40,7 @@ struct Outbox {
     disk: Cell<Disk>,
     /// The receiver's node cannot open new connections to this one.
     is_blocked: Cell<bool>,
+    is_clock_off: Cell<bool>,
 }
 
 /// The connections to all other replicas.
@@ -103,6 +105,11 @@ impl Lines {
         self.outboxes.borrow().get(&node).is_some_and(|outbox| outbox.is_blocked.get())
     }
 
+    /// Whether a node could lead, as of its last pulse.
+    pub(crate) fn is_fit(&self, node: NodeId) -> bool {
+        self.is_up(node) && self.disk(node) == Disk::Well && self.outboxes.borrow().get(&node).is_some_and(|it| !it.is_clock_off.get())
+    }
+
     /// Whether the node runs a version that does not know `interval`.
     pub(crate) fn is_older(&self, node: NodeId) -> bool {
         self.reads_notes(node) == Some(false)
@@ -126,6 +133,7 @@ impl Lines {
                         outbox.reads_notes.set(Some(pulse.first().is_some_and(|byte| *byte >= READS_NOTES)));
                         outbox.disk.set(Disk::of_byte(pulse.get(1).copied()));
                         outbox.is_blocked.set(pulse.get(2) == Some(&1));
+                        outbox.is_clock_off.set(pulse.get(3) == Some(&1));
                     }
                 };
                 race(sending, listening).await;
@@ -144,8 +152,9 @@ impl Lines {
 pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socket) {
     loop {
         let (disk, mut pulse) = (replica.disk(), Vec::new());
-        let is_blocked = replica.setup.bridge.blocked_leader() == Some(to);
-        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into()]));
+        let is_blocked = replica.setup.inbox.blocked_leader() == Some(to);
+        let is_clock_off = replica.setup.host.clock_trouble().is_some();
+        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), is_clock_off.into()]));
         if replica.io.send(&socket, pulse).await.is_err() {
             return;
         }

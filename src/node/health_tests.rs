@@ -5,6 +5,7 @@ use super::figures::Figures;
 use super::refusals_tests::{ALERTS, NATIVE, PATIENCE, REDIS, SLOTS, VNODES, figures, frame, hello, plan};
 use ringkv_base::metrics::Report;
 use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::groups::FIRST;
 use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_databases::{Ended, Host, Setup, live};
 use ringkv_io::sim::{Faults, MachineId, World};
@@ -68,7 +69,7 @@ impl Host for ReplicaHost {
     fn warn(&self, _: &str) {}
 
     fn publish(&self, report: Report, _: usize) {
-        self.0.registry.publish_databases(report);
+        self.0.registry.publish_databases(FIRST, report);
     }
 }
 
@@ -92,10 +93,19 @@ impl Node {
         let last = self.life.take().and_then(|life| life.take_result()).map(|ended| ended.expect("the replica does not fail"));
         let bridge = node.cluster.as_ref().and_then(|cluster| cluster.bridge.clone()).expect("it has databases");
         let plan = Arc::new(Plan::of_replica("/data/databases".into(), node.listen, node.memory_bytes, node.engine.clone()));
-        self.life = Some(world.start(self.machine, 0, &bridge.wakers.clone(), |io| {
-            drop(io.spawn(Class::Foreground, keep_beating(io.clone(), node.clone())));
-            let nodes = Rc::new(Published { io: io.clone(), me: self.id, bridge: bridge.clone() });
-            live(io, Setup { plan, nodes, host: Rc::new(ReplicaHost(node)), bridge, last_life: last.unwrap_or(Ended::Again) })
+        self.life = Some(world.start(self.machine, 0, &bridge.first.wakers.clone(), |io| {
+            drop(io.spawn(Class::Foreground, keep_beating(io.clone(), FIRST, node.clone())));
+            let nodes = Published::of(&io, self.id, FIRST, bridge.clone());
+            live(
+                io,
+                Setup {
+                    plan,
+                    nodes,
+                    host: Rc::new(ReplicaHost(node)),
+                    inbox: bridge.first.clone(),
+                    last_life: last.unwrap_or(Ended::Again),
+                },
+            )
         }));
     }
 }

@@ -6,7 +6,7 @@
 //! - It locks the data folder (`folder`), reads certificates and users (`security`), and chooses io_uring or epoll.
 //! - In a cluster, `Membership` finds the node's identity, the cluster key and the first topology.
 //! - It builds the `Plan` that all cores share, and starts each core's thread, which runs `ringkv_shard::start`.
-//! - In a cluster, `DatabasesThread` runs the node's replica of the databases.
+//! - In a cluster, `Replicas` runs the node's replicas of the databases.
 //! - The main thread starts the control core, whose admin port shows the node's `Figures`. It then watches the cores until a signal or a
 //!   failure ends the node, and keeps the service manager informed (`service`).
 //!
@@ -29,7 +29,7 @@ mod service;
 pub use check::check_files;
 
 use cluster::Membership;
-use databases::DatabasesThread;
+use databases::Replicas;
 use figures::Figures;
 use health_log::HealthLog;
 use resident::Resident;
@@ -169,8 +169,8 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
         };
         threads.push(host::spawn_thread(&format!("ringkv-{core}"), body).map_err(|error| os("a core's thread", error))?);
     }
-    if let Some(databases) = DatabasesThread::new(config, &plan, backend) {
-        threads.push(host::spawn_thread("ringkv-databases", || databases.run()).map_err(|error| os("the databases' thread", error))?);
+    if let Some(databases) = Replicas::new(config, &plan, backend) {
+        threads.push(host::spawn_thread("ringkv-replicas", || databases.run()).map_err(|error| os("the databases' thread", error))?);
     } else if host::names(&config.data.join(DATABASES_FOLDER)).is_ok() {
         warn("the data folder has a cluster's databases, which a node by itself does not show: start it with the cluster's flags");
     }

@@ -103,6 +103,10 @@ impl Known {
         self.by_text.get(&hash64(text)).filter(|script| script.text[..] == *text).cloned()
     }
 
+    pub(crate) fn texts(&self) -> Vec<(Arc<[u8]>, bool)> {
+        self.by_hash.values().map(|script| (script.text.clone(), script.is_loaded.get())).collect()
+    }
+
     /// Adds a script unless it is known. Returns the one that is kept.
     ///
     /// # Errors

@@ -252,6 +252,16 @@ impl Scripts {
         *self.libraries.borrow_mut() = Some(Rc::new(libraries));
     }
 
+    /// They must be fetched again before the next call.
+    pub fn forget_libraries(&self) {
+        self.libraries.take();
+    }
+
+    /// The texts of all scripts, each with whether SCRIPT LOAD has brought it.
+    pub fn texts(&self) -> Vec<(Arc<[u8]>, bool)> {
+        self.known.borrow().texts()
+    }
+
     /// Takes over the libraries that another core has.
     pub fn adopt(&self, codes: &[Arc<[u8]>]) {
         self.set_libraries(self.libraries().unwrap_or_default().adopt(&self.machine, codes));

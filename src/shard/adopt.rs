@@ -7,7 +7,7 @@ use super::common::bridge::{ADOPTED_FOLDER, DATABASES_FOLDER, DatabasesBridge};
 use super::common::plan::{Plan, StartFailure};
 use super::keyspace::places::{NAMESPACE_FIRST, volume_of};
 use super::replica::cluster::Cluster;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::{CORES_MAX, DATABASES};
 use ringkv_engine::EngineError;
 use ringkv_engine::recover::{LAYOUT, exists, remove_all};
 use std::sync::atomic::Ordering;
@@ -25,12 +25,16 @@ pub(crate) async fn adopt_databases(cluster: &Cluster, bridge: &DatabasesBridge,
     let (io, engine, is_first) = (&cluster.io, &cluster.engine, cluster.core() == 0);
     let (staging, target) = (plan.data.join(STAGING_FOLDER), plan.data.join(DATABASES_FOLDER));
     let copy = staging.join(ADOPTED_FOLDER);
-    let vnodes: Vec<u32> = (0..u32::from(DATABASES).min(cluster.node.vnodes)).collect();
+    // The homes of the databases, and the partitions of spread ones.
+    let partitions = if engine.has_partitions() { CORES_MAX as u32 } else { DATABASES.into() };
+    let vnodes: Vec<u32> = (0..partitions.min(cluster.node.vnodes)).collect();
     let namespaces: Vec<_> = engine.namespaces().into_iter().filter(|namespace| *namespace >= NAMESPACE_FIRST).collect();
     if cluster.topology().nodes().len() > 1 || exists(io, &target).await? {
-        for (namespace, volume) in namespaces.into_iter().filter_map(|namespace| Some((namespace, volume_of(namespace)?))) {
-            if has_keys(cluster, namespace, vnodes[usize::from(volume) % vnodes.len()]).await? {
-                return Err(StartFailure::Contradiction(NOT_ALONE.to_owned()));
+        for namespace in namespaces.into_iter().filter(|namespace| volume_of(*namespace).is_some()) {
+            for vnode in &vnodes {
+                if has_keys(cluster, namespace, *vnode).await? {
+                    return Err(StartFailure::Contradiction(NOT_ALONE.to_owned()));
+                }
             }
         }
         return Ok(());

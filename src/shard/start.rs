@@ -10,8 +10,10 @@ use super::keyspace::databases::Databases;
 use super::keyspace::shared::Shared;
 use super::keyspace::upkeep;
 use crate::common::announce::Announcement;
+use crate::common::bridge::Leading;
 use crate::common::conn::Conn;
 use crate::common::errand::Errand;
+use crate::common::line::Line;
 use crate::common::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
 use crate::common::namespaces::{Durability, NamespaceTable};
 use crate::common::node::NodeInfo;
@@ -22,7 +24,7 @@ use crate::front::redis::client::Port;
 use crate::front::redis::count::core_memory;
 use crate::front::redis::server::config::load_settings;
 use crate::front::redis::session::accept::{self, Moved};
-use crate::front::redis::spread::spread_new_databases;
+use crate::front::redis::spread::{spread_in_cluster, spread_new_databases};
 use crate::front::redis::stored_scripts::{load_scripts, store_scripts};
 use crate::front::redis::swap::load_volumes;
 use crate::front::redis::tell::keep_telling_expired;
@@ -34,6 +36,7 @@ use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::{session, welcome};
 use crate::keyspace::crossing::messages::Message;
+use crate::keyspace::places::PARTITIONS;
 use crate::merging::Merging;
 use crate::partitions::Partitions;
 use crate::replica;
@@ -43,6 +46,7 @@ use crate::replica::{decisions, past, replicate};
 use ringkv_base::limits::{CORE_ANSWER_BYTES_MIN, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
+use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::words;
 use ringkv_engine::format::Identity;
@@ -70,8 +74,6 @@ const CLUSTER_CLOCK_WAIT_MS_MAX: u64 = 5_000;
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// How long a closing shard waits for what is under way.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
-const NOT_GATHERED: &str = "a cluster cannot take over a spread database or unfinished crossing commands: start the node without the \
-                            cluster's flags, run `ringkv database gather` for each spread database, and stop it with SIGTERM";
 
 /// One core's whole life: returns when the node was stopped, or could not start.
 pub fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Boxed<'static, Result<(), StartFailure>> {
@@ -137,8 +139,10 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     let engine = open_engine(io, mailbox, plan, &layout, config).await?;
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
-    let shard = assemble(io, mailbox, plan, engine, &layout).await?;
-    load_partitions(&shard).await?;
+    let shard = assemble(io, mailbox, plan, engine, &layout, None).await?;
+    if shard.cluster.is_none() {
+        shard.redis.crossing.load().await?;
+    }
     shard.partitions.load(plan.cluster.as_ref().is_some_and(|cluster| cluster.is_restored)).await?;
     if io.core() == 0 {
         let mut clock = shard.common.engine.clock();
@@ -190,14 +194,6 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         None => make_changes(&shard).await?,
     }
     Ok(shard)
-}
-
-async fn load_partitions(shard: &Shard) -> Result<(), StartFailure> {
-    shard.redis.crossing.load().await?;
-    if shard.cluster.is_some() && !shard.redis.crossing.is_gathered() {
-        return Err(StartFailure::Contradiction(NOT_GATHERED.to_owned()));
-    }
-    Ok(())
 }
 
 /// Core 0 opens the data folder, and tells the others of it.
@@ -313,6 +309,7 @@ async fn assemble(
     plan: &Arc<Plan>,
     engine: Engine,
     layout: &Arc<NodeStore>,
+    leading: Option<Leading>,
 ) -> Result<Rc<Shard>, StartFailure> {
     let (seed, memory_bytes) = (io.random_u64(), plan.memory_bytes);
     let admit = Admit::new(memory_bytes / 4, memory_bytes / 8, (memory_bytes / 4).max(CORE_ANSWER_BYTES_MIN));
@@ -320,8 +317,9 @@ async fn assemble(
     let cluster = open_cluster(&common, plan, layout).await?;
     let (core, node) = (common.core(), common.node.clone());
     let shared = Rc::new(Shared::new(common.clone(), seed, plan.memory_bytes));
-    let databases = Rc::new(Databases::new(&shared, (core, node.cores), node.vnodes));
-    let redis = Rc::new(Redis::new(databases, common.io.wall_ms(), &plan.redis.settings));
+    let group = leading.as_ref().map(|leading| leading.nodes.group());
+    let databases = Rc::new(Databases::new(&shared, (core, node.cores), group, node.vnodes));
+    let redis = Rc::new(Redis::new(databases, leading, common.io.wall_ms(), &plan.redis.settings));
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
         partitions: Rc::new(Partitions::new(&common, cluster.as_ref(), seed, memory_bytes)),
@@ -337,26 +335,44 @@ async fn assemble(
     Ok(shard)
 }
 
-/// The shard that serves the databases of a cluster at their leader (`databases`). Its engine is open, and it listens on no port.
+/// The shard that serves a group of a cluster's databases at its leader (`databases`). Its engine is open, and it listens on no port.
 ///
 /// # Errors
 /// Of the disk; the engine takes no writes any more.
-pub fn serve_alone<'a>(
+pub fn serve_group<'a>(
     io: &'a Io,
     plan: &'a Arc<Plan>,
     engine: Engine,
     layout: &'a Arc<NodeStore>,
+    leading: Leading,
 ) -> Boxed<'a, Result<Rc<Shard>, StartFailure>> {
     Box::pin(async move {
         let ends = mailbox::mesh(1).pop().expect("one core");
         let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
-        let shard = assemble(io, &mailbox, plan, engine, layout).await?;
+        let shard = assemble(io, &mailbox, plan, engine, layout, Some(leading)).await?;
+        shard.redis.crossing.load().await?;
         load_settings(&shard.redis).await?;
         load_scripts(&shard.redis).await?;
         load_volumes(&shard.redis).await?;
         make_changes(&shard).await?;
         spawn_services(&shard, plan);
+        shard.redis.crossing.begin_leading().await?;
+        drop(io.spawn(Class::Foreground, spread_in_cluster(shard.redis.clone())));
         Ok(shard)
+    })
+}
+
+/// Serves a connection from the leader of another group.
+pub fn take_link(shard: &Shard, from: GroupId, line: Line) -> Boxed<'static, ()> {
+    Box::pin(shard.redis.crossing.clone().take_link(from, line))
+}
+
+/// Makes older programs refuse the folder of a replica that has received maps or outbox rows. A disk that fails is tried again.
+pub fn mark_partitions(engine: &Engine) -> Boxed<'_, ()> {
+    Box::pin(async {
+        if engine.has_namespace(PARTITIONS) && !engine.has_partitions() {
+            let _ = engine.allow_partitions().await;
+        }
     })
 }
 
@@ -552,6 +568,11 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
             Either::One(opened) => opened.map_err(StartFailure::from).inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?,
             Either::Other(ended) => return ended,
         }
+    }
+    if let Some((cluster, bridge)) = shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.bridge.as_ref()?))) {
+        let opened = replica::bridge::open_replicas(cluster, bridge).await.map_err(StartFailure::from);
+        opened.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
+        drop(shard.common.io.spawn(Class::Foreground, accept::keep_taking_back(shard.clone(), bridge.first.clone())));
     }
     let address = open_ports(shard, plan).await.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
     (plan.ready)(address);

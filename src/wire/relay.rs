@@ -81,6 +81,8 @@ pub enum Purpose {
     /// That node sends its `Status`, again and again.
     Status,
     Client(Introduction),
+    /// The leader of another group, with that group's number, sends the messages of commands over several partitions.
+    Group(u16),
 }
 
 impl Purpose {
@@ -95,12 +97,17 @@ impl Purpose {
                 put_varint(out, client.round);
                 out.extend_from_slice(&client.patience_ms.to_le_bytes());
                 put_bytes(out, client.address.as_bytes());
-                put_flags(out, &[client.is_repeated, client.password.is_some(), client.reads_marks, client.wait.is_some()]);
+                let [reads, writes] = [Sharing::Reads, Sharing::Writes].map(|sharing| client.sharing == Some(sharing));
+                put_flags(out, &[client.is_repeated, client.password.is_some(), client.reads_marks, client.wait.is_some(), reads, writes]);
                 out.extend(client.password.iter().flatten());
                 client.state.put(out);
                 if let Some(wait) = &client.wait {
                     wait.put(out);
                 }
+            }
+            Purpose::Group(group) => {
+                out.push(4);
+                out.extend_from_slice(&group.to_le_bytes());
             }
         }
     }
@@ -114,7 +121,7 @@ impl Purpose {
             3 => {
                 let (id, round, patience_ms) = (reader.u128()?, reader.varint()?, reader.u32()?);
                 let address = String::from_utf8_lossy(reader.bytes()?).into_owned();
-                let [is_repeated, has_password, reads_marks, has_wait] = read_flags(&mut reader)?;
+                let [is_repeated, has_password, reads_marks, has_wait, reads, writes] = read_flags(&mut reader)?;
                 let password = has_password.then(|| reader.array()).transpose()?;
                 Purpose::Client(Introduction {
                     id,
@@ -126,8 +133,10 @@ impl Purpose {
                     state: SessionState::read(&mut reader)?,
                     reads_marks,
                     wait: has_wait.then(|| Wait::read(&mut reader)).transpose()?,
+                    sharing: if writes { Some(Sharing::Writes) } else { reads.then_some(Sharing::Reads) },
                 })
             }
+            4 => Purpose::Group(reader.u16()?),
             _ => return Err(Malformed("an unknown purpose")),
         })
     }
@@ -222,6 +231,15 @@ pub struct Introduction {
     pub reads_marks: bool,
     /// A request of that round was waiting at an earlier leader.
     pub wait: Option<Wait>,
+    /// Set if the rounds have single-key commands of many clients.
+    pub sharing: Option<Sharing>,
+}
+
+/// What clients share a connection for. The leader may end such a round early. Then the requests without an answer have not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sharing {
+    Reads,
+    Writes,
 }
 
 /// A request that waits, as another leader has to take it up.
@@ -429,8 +447,9 @@ mod tests {
             state,
             reads_marks: true,
             wait,
+            sharing: Some(Sharing::Writes),
         };
-        for purpose in [Purpose::Letters, Purpose::Copy, Purpose::Status, Purpose::Client(client)] {
+        for purpose in [Purpose::Letters, Purpose::Copy, Purpose::Status, Purpose::Client(client), Purpose::Group(300)] {
             assert_eq!(Purpose::read(&body(|out| purpose.put(out))), Ok(purpose));
         }
     }

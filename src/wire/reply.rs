@@ -43,6 +43,26 @@ impl Batch {
     }
 }
 
+/// The length of the reply with which `bytes` begin, in RESP2 or RESP3. None: it is incomplete, or no reply.
+pub fn reply_len(bytes: &[u8]) -> Option<usize> {
+    let (mut at, mut left) = (0_usize, 1_usize);
+    while left > 0 {
+        let (sign, rest) = bytes.get(at..)?.split_first()?;
+        let line = &rest[..rest.iter().position(|byte| *byte == b'\r')?];
+        let count = || parse_i64(line).map(|count| usize::try_from(count).ok());
+        at += line.len() + 3;
+        left -= 1;
+        match sign {
+            b'+' | b'-' | b':' | b',' | b'_' | b'#' | b'(' => {}
+            b'$' | b'=' | b'!' => at = at.checked_add(count()?.map_or(0, |len| len + 2))?,
+            b'*' | b'~' | b'>' => left = left.checked_add(count()?.unwrap_or(0))?,
+            b'%' => left = left.checked_add(count()??.checked_mul(2)?)?,
+            _ => return None,
+        }
+    }
+    (at <= bytes.len()).then_some(at)
+}
+
 /// What a server answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
@@ -148,6 +168,15 @@ mod tests {
         assert_eq!(read(&mut stream, 99).unwrap(), Reply::Long { head: vec![b'x'; 64], len: 100 });
         assert_eq!(read(&mut stream, 99).unwrap(), Reply::Int(1));
         assert_eq!(read(&mut &long[..], 100).unwrap(), Reply::Bulk(vec![b'x'; 100]));
+    }
+
+    #[test]
+    fn the_length_of_a_reply_is_known_once_it_is_whole() {
+        for reply in ["+OK\r\n", "$-1\r\n", "*-1\r\n", "*0\r\n", "$3\r\na\r\n\r\n", "%1\r\n$1\r\nf\r\n~2\r\n,1.5\r\n_\r\n"] {
+            assert_eq!(reply_len(format!("{reply}:1\r\n").as_bytes()), Some(reply.len()), "{reply:?}");
+            assert!((0..reply.len()).all(|len| reply_len(&reply.as_bytes()[..len]).is_none()), "{reply:?}");
+        }
+        assert_eq!([&b"?\r\n"[..], b"$9223372036854775807\r\n", b"%9223372036854775807\r\n"].map(reply_len), [None; 3]);
     }
 
     #[test]

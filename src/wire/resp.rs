@@ -213,6 +213,12 @@ impl Ahead {
         self.ends.len()
     }
 
+    /// Where a request lies in `RequestReader::rest`.
+    #[inline]
+    pub fn range(&self, at: usize) -> std::ops::Range<usize> {
+        at.checked_sub(1).map_or(0, |before| self.ends[before].bytes)..self.ends[at].bytes
+    }
+
     pub fn clear(&mut self) {
         self.spans.clear();
         self.ends.clear();

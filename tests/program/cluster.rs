@@ -6,6 +6,7 @@ mod folders;
 mod memcached;
 mod partitions;
 mod sentinel;
+mod spread;
 mod users;
 
 use crate::common::{BINARY, Ended, Folder, NEXT_VERSION, Node, becomes, run, run_program};

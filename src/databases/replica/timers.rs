@@ -12,6 +12,7 @@ use super::{Over, Replica};
 use crate::Planted;
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::time::{Mono, WallMs, hlc_ms};
+use ringkv_cluster::groups::FIRST;
 use ringkv_cluster::lease::GRANTED;
 use ringkv_cluster::raft::codec::Envelope;
 use ringkv_cluster::raft::message::NodeId;
@@ -39,6 +40,10 @@ const SICK_CAMPAIGN_MS: u64 = 3 * CAMPAIGN_MS;
 const ALONE_MAX: Duration = Duration::from_secs(3);
 /// A leader that resigns waits at most this long for a successor.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+/// The first owner of a group gets the leadership back once it has been fit for this long.
+const HAND_BACK_AFTER: Duration = Duration::from_secs(3);
+/// It may lag by so many entries.
+const NEAR_ENTRIES: u64 = 64;
 /// How far a leader's wall clock may advance before its lease is checked again.
 const AHEAD_MS: u64 = 250;
 
@@ -55,6 +60,8 @@ pub(super) struct Timers {
     resigns_by: Cell<Option<Mono>>,
     /// Whether the replica leads but has no connections to a majority.
     is_alone: Cell<bool>,
+    /// Since when the node that should lead has been fit to.
+    fit_since: Cell<Option<Mono>>,
     /// When the last leader's lease request arrived, and the wall clock that it carried.
     pub leader_clock: Cell<Option<(Mono, WallMs)>>,
 }
@@ -141,11 +148,11 @@ impl Replica {
             self.changed.raise();
         }
         if let Some(why) = self.reason_to_stop(if is_alone { GRANTED } else { ALONE_MAX }) {
-            self.setup.host.warn(&format!("this node no longer leads the databases: {why}"));
+            self.setup.host.warn(&format!("this node no longer leads {}: {why}", self.setup.name()));
             return self.end(Over::Resigned);
         }
         if let Some(why) = self.reason_to_hand_over() {
-            self.setup.host.warn(&format!("this node no longer leads the databases: {why}"));
+            self.setup.host.warn(&format!("this node no longer leads {}: {why}", self.setup.name()));
             self.resign();
         }
         self.keep_in_touch(now);
@@ -204,8 +211,27 @@ impl Replica {
         }
     }
 
-    /// The live follower with the best disk, among those whose logs are about the longest.
+    /// The first owner, if it is another node and could lead. The first group has none: it has the subscribers, and a hand-over would
+    /// disconnect them.
+    fn preferred(&self) -> Option<NodeId> {
+        let placement = self.setup.nodes.placement().filter(|_| self.setup.nodes.group() != FIRST)?;
+        let (first, group) = (*placement.destination.first()?, &self.state.borrow().group);
+        let is_near = group.followers().any(|(node, index)| node == first && index + NEAR_ENTRIES >= group.commit() && index > 0);
+        (is_near && group.is_settled() && self.lines.is_fit(first) && self.has_heard(first, 2 * ASK_EVERY)).then_some(first)
+    }
+
+    /// Whether this leader should hand over to the group's first owner now. The caller asks a few times a second.
+    pub(crate) fn is_due_to_hand_back(&self) -> bool {
+        let now = self.io.now();
+        self.timers.fit_since.set(self.preferred().map(|_| self.timers.fit_since.get().unwrap_or(now)));
+        self.timers.fit_since.get().is_some_and(|since| now.since(since) >= HAND_BACK_AFTER)
+    }
+
+    /// The first owner, or else the live follower with the best disk, among those whose logs are about the longest.
     fn successor(&self) -> Option<NodeId> {
+        if let Some(first) = self.preferred() {
+            return Some(first);
+        }
         let live: Vec<_> = self.state.borrow().group.followers().filter(|(node, _)| self.has_heard(*node, 2 * ASK_EVERY)).collect();
         let longest = live.iter().map(|(_, index)| *index).max()?;
         let near = live.into_iter().filter(|(_, index)| index + UNCOMMITTED_MAX >= longest);

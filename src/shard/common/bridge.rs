@@ -1,27 +1,53 @@
-//! The databases of a cluster have a thread of their own beside the cores (`databases`). This is what the two sides share. Core 0 says
-//! where the other nodes are, and passes on the connections that are for the databases.
+//! Each replica of a cluster's databases has a thread of its own beside the cores (`databases`). This is what the two sides share. Core 0
+//! says where the other nodes are, and passes on the connections that are for a replica.
 
-use ringkv_cluster::databases::Placement;
+use super::mailbox::Letter;
 use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::groups::{FIRST, GroupId, is_group};
+use ringkv_cluster::topology::Topology;
 use ringkv_command::memcached::Translator;
 use ringkv_engine::EngineError;
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Io, Parcel, SocketAddr};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
-/// The core that a link names when it is for a node's databases. No node has so many.
-pub const DATABASES_CORE: u16 = u16::MAX;
-/// The databases' folder in a data folder.
+/// The first group's folder in a data folder.
 pub const DATABASES_FOLDER: &str = "databases";
 /// In that folder: the data that the node had when it was alone.
 pub const ADOPTED_FOLDER: &str = "data-0";
 /// Deliveries that wait. Further ones are dropped, which ends their connections.
 const WAITING_MAX: usize = 4096;
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// The core that a link names when it is for the replica of a group. No node has so many.
+pub fn core_of_group(group: GroupId) -> u16 {
+    u16::MAX - group
+}
+
+/// The group that a core stands for, if it is such a one.
+pub fn group_at(core: u16) -> Option<GroupId> {
+    Some(u16::MAX - core).filter(|group| is_group(*group))
+}
+
+/// The name of a replica's folder in a data folder.
+pub fn folder_of(group: GroupId) -> String {
+    if group == FIRST { DATABASES_FOLDER.to_owned() } else { format!("{DATABASES_FOLDER}-{group}") }
+}
+
+/// The group whose replica has this folder.
+pub fn group_in(folder: &str) -> Option<GroupId> {
+    let number = folder.strip_prefix(DATABASES_FOLDER)?.strip_prefix('-').map_or(Some(FIRST), |number| number.parse().ok())?;
+    Some(number).filter(|group| is_group(*group) && folder_of(*group) == folder)
+}
+
+/// How messages name a group.
+pub fn name_of(group: GroupId) -> String {
+    if group == FIRST { "the databases".to_owned() } else { format!("the databases of partition {group}") }
+}
 
 /// What a node says of itself when it calls another.
 #[derive(Clone)]
@@ -39,14 +65,14 @@ pub(crate) struct Caller {
 pub(crate) struct Directory {
     pub caller: Caller,
     pub addresses: Vec<(u64, SocketAddr)>,
-    pub placement: Option<Arc<Placement>>,
+    pub topology: Arc<Topology>,
     /// See `Nodes::why_refused`.
     pub why_refused: Option<String>,
     /// The nodes that gossip does not hold for alive.
     pub doubted: Vec<u64>,
 }
 
-/// Work for the databases. `rest` is what came over a connection already.
+/// Work for a replica. `rest` is what came over a connection already.
 pub enum Delivery {
     /// A link from a node that has shown the cluster's key.
     Peer { from: u64, parcel: Parcel, rest: Vec<u8> },
@@ -54,64 +80,63 @@ pub enum Delivery {
     Client { parcel: Parcel, address: SocketAddr, translator: Option<Box<Translator>>, rest: Vec<u8> },
     /// If this node leads, it is to hand over to another.
     HandOver,
-    /// The databases' part of a snapshot is to be put into this data folder.
+    /// The replica's part of a snapshot is to be put into this data folder.
     Snapshot { to: PathBuf, done: mpsc::Sender<Result<(), EngineError>> },
 }
 
-/// See the module.
-pub struct DatabasesBridge {
-    directory: Mutex<Option<Arc<Directory>>>,
+/// What the shard of a group's leader is told by its replica.
+#[derive(Clone)]
+pub struct Leading {
+    pub nodes: std::rc::Rc<dyn super::line::Nodes>,
+    pub term: u64,
+    pub inbox: Arc<ReplicaInbox>,
+}
+
+/// Bugs that the simulator plants in the leaders of groups, to check its checker. They come only from `Io::planted`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Planted {
+    /// A new leader serves before its guests have settled.
+    ServesUnsettled,
+    /// A command commits although the line to one of its hosts has ended.
+    KeepsLostLocks,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nobody panics with it")
+}
+
+/// What the cores share with the thread of one replica.
+pub struct ReplicaInbox {
     deliveries: Mutex<VecDeque<Delivery>>,
+    /// Connections that the replica gives back to core 0.
+    returned: Mutex<Vec<Box<dyn Letter>>>,
     is_stopping: AtomicBool,
     blocked_leader: Mutex<Option<u64>>,
-    /// Of the databases' thread.
+    /// Of the replica's thread.
     pub wakers: Wakers,
-    /// Memory that the databases take from the caches of the cores.
+    /// Memory that the replica takes from the caches of the cores.
     pub borrowed_bytes: AtomicUsize,
-    /// When the databases last stored a part of a copy, as `Mono`; 0: never.
-    pub copied_at: AtomicU64,
-    /// For `shard::adopt`: cores that hold data of databases, and how often a core has ended a step.
-    pub(crate) adopting: AtomicUsize,
-    pub(crate) adoption_steps: AtomicUsize,
 }
 
-impl Default for DatabasesBridge {
-    fn default() -> DatabasesBridge {
-        DatabasesBridge {
-            directory: Mutex::default(),
-            deliveries: Mutex::default(),
-            is_stopping: AtomicBool::default(),
-            blocked_leader: Mutex::default(),
-            wakers: Wakers::new(1),
-            borrowed_bytes: AtomicUsize::default(),
-            copied_at: AtomicU64::default(),
-            adopting: AtomicUsize::default(),
-            adoption_steps: AtomicUsize::default(),
-        }
+impl Default for ReplicaInbox {
+    fn default() -> ReplicaInbox {
+        let (deliveries, returned, is_stopping, blocked_leader, borrowed_bytes) = Default::default();
+        ReplicaInbox { deliveries, returned, is_stopping, blocked_leader, wakers: Wakers::new(1), borrowed_bytes }
     }
 }
 
-impl DatabasesBridge {
-    pub(crate) fn publish(&self, directory: Directory) {
-        *self.directory.lock().expect("nobody panics with it") = Some(Arc::new(directory));
-    }
-
-    /// None until the cores have opened the data folder.
-    pub(crate) fn directory(&self) -> Option<Arc<Directory>> {
-        self.directory.lock().expect("nobody panics with it").clone()
-    }
-
+impl ReplicaInbox {
     /// Core 0 names the leader while it cannot open connections to it. The replica tells that leader over a connection that still works.
     pub fn set_blocked_leader(&self, node: Option<u64>) {
-        *self.blocked_leader.lock().expect("nobody panics with it") = node;
+        *lock(&self.blocked_leader) = node;
     }
 
     pub fn blocked_leader(&self) -> Option<u64> {
-        *self.blocked_leader.lock().expect("nobody panics with it")
+        *lock(&self.blocked_leader)
     }
 
     pub fn deliver(&self, delivery: Delivery) {
-        let mut waiting = self.deliveries.lock().expect("nobody panics with it");
+        let mut waiting = lock(&self.deliveries);
         if waiting.len() < WAITING_MAX && !self.is_stopping() {
             waiting.push_back(delivery);
         }
@@ -120,17 +145,26 @@ impl DatabasesBridge {
     }
 
     pub fn take(&self) -> Option<Delivery> {
-        self.deliveries.lock().expect("nobody panics with it").pop_front()
+        lock(&self.deliveries).pop_front()
     }
 
     pub fn has_deliveries(&self) -> bool {
-        !self.deliveries.lock().expect("nobody panics with it").is_empty()
+        !lock(&self.deliveries).is_empty()
     }
 
-    /// The databases' thread is to end, or has.
+    /// There are at most as many as the replica had clients.
+    pub(crate) fn give_back(&self, connection: Box<dyn Letter>) {
+        lock(&self.returned).push(connection);
+    }
+
+    pub(crate) fn take_back(&self) -> Vec<Box<dyn Letter>> {
+        std::mem::take(&mut *lock(&self.returned))
+    }
+
+    /// The replica's thread is to end, or has.
     pub fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
-        self.deliveries.lock().expect("nobody panics with it").clear();
+        lock(&self.deliveries).clear();
         self.wakers.wake_from_outside(0);
     }
 
@@ -138,11 +172,7 @@ impl DatabasesBridge {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Adds the databases to the snapshot in `to`.
-    ///
-    /// # Errors
-    /// Of the disk; `Stopped` if the replica ended meanwhile.
-    pub(crate) async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
+    async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
         let (done, outcome) = mpsc::channel();
         self.deliver(Delivery::Snapshot { to, done });
         loop {
@@ -152,5 +182,83 @@ impl DatabasesBridge {
                 Err(mpsc::TryRecvError::Disconnected) => return Err(EngineError::Stopped("this node's databases are not open".into())),
             }
         }
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct DatabasesBridge {
+    directory: Mutex<Option<Arc<Directory>>>,
+    /// Every node has a replica of the first group, if only an empty one.
+    pub first: Arc<ReplicaInbox>,
+    /// Those of the other groups. The node runs a replica for each.
+    others: Mutex<BTreeMap<GroupId, Arc<ReplicaInbox>>>,
+    is_stopping: AtomicBool,
+    /// When a replica last stored a part of a copy, as `Mono`; 0: never.
+    pub copied_at: AtomicU64,
+    /// For `shard::adopt`: cores that hold data of databases, and how often a core has ended a step.
+    pub(crate) adopting: AtomicUsize,
+    pub(crate) adoption_steps: AtomicUsize,
+}
+
+impl DatabasesBridge {
+    pub(crate) fn publish(&self, directory: Directory) {
+        *lock(&self.directory) = Some(Arc::new(directory));
+    }
+
+    /// None until the cores have opened the data folder.
+    pub(crate) fn directory(&self) -> Option<Arc<Directory>> {
+        lock(&self.directory).clone()
+    }
+
+    /// The inbox of a group's replica, if this node has one.
+    pub(crate) fn inbox(&self, group: GroupId) -> Option<Arc<ReplicaInbox>> {
+        if group == FIRST { Some(self.first.clone()) } else { lock(&self.others).get(&group).cloned() }
+    }
+
+    /// This node has a replica of a group from now on.
+    pub(crate) fn open(&self, group: GroupId) {
+        let mut others = lock(&self.others);
+        if group != FIRST && !self.is_stopping() {
+            others.entry(group).or_default();
+        }
+    }
+
+    /// All replicas of this node.
+    pub fn replicas(&self) -> Vec<(GroupId, Arc<ReplicaInbox>)> {
+        let others = lock(&self.others);
+        std::iter::once((FIRST, self.first.clone())).chain(others.iter().map(|(group, inbox)| (*group, inbox.clone()))).collect()
+    }
+
+    /// All replicas are to end.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.replicas().iter().for_each(|(_, inbox)| inbox.stop());
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Adds all replicas to the snapshot in `to`.
+    ///
+    /// # Errors
+    /// Of the disk; `Stopped` if a replica ended meanwhile.
+    pub(crate) async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
+        let replicas = self.replicas();
+        ringkv_io::signal::all(replicas.iter().map(|(_, inbox)| inbox.snapshot(io, to.clone())).collect()).await.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_have_folders_and_cores_of_their_own() {
+        assert_eq!([FIRST, 300].map(folder_of), ["databases", "databases-300"]);
+        assert_eq!(["databases", "databases-300"].map(group_in), [Some(FIRST), Some(300)]);
+        assert_eq!(["databases.new", "databases-0300", "databases-0", "databases-7", "shard-0"].map(group_in), [None; 5]);
+        assert_eq!([u16::MAX, core_of_group(300), 255].map(group_at), [Some(FIRST), Some(300), None]);
     }
 }

@@ -1,16 +1,19 @@
 //! Opens a link to another node: to one of its cores, or to its databases.
 
-use super::bridge::{Caller, DATABASES_CORE, DatabasesBridge};
+use super::bridge::{Caller, DatabasesBridge, core_of_group};
 use super::line::{Dialled, Line, Nodes, Unreached};
 use ringkv_base::drill;
 use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_CONNECT_MS_MAX, PEER_FRAME_BYTES_MAX};
 use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::{GroupId, Seats, vnode_of};
 use ringkv_io::{Io, Socket, SocketAddr};
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{FrameReader, HEADER_BYTES};
 use ringkv_wire::native::decode_reply;
 use ringkv_wire::peer_hello::{self, PEER_VERSION_MIN, PeerHello, peer_version, transcript};
+use std::cell::RefCell;
 use std::io::ErrorKind;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,9 +81,18 @@ pub(crate) async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, c
 
 /// The nodes of a real cluster, as core 0 has published them.
 pub struct Published {
-    pub io: Io,
-    pub me: u64,
-    pub bridge: Arc<DatabasesBridge>,
+    io: Io,
+    me: u64,
+    group: GroupId,
+    bridge: Arc<DatabasesBridge>,
+    /// As of the last topology that was looked at.
+    placement: RefCell<Option<Arc<Placement>>>,
+}
+
+impl Published {
+    pub fn of(io: &Io, me: u64, group: GroupId, bridge: Arc<DatabasesBridge>) -> Rc<dyn Nodes> {
+        Rc::new(Published { io: io.clone(), me, group, bridge, placement: RefCell::default() })
+    }
 }
 
 impl Nodes for Published {
@@ -88,8 +100,25 @@ impl Nodes for Published {
         self.me
     }
 
+    fn group(&self) -> GroupId {
+        self.group
+    }
+
+    fn of_group(&self, group: GroupId) -> Rc<dyn Nodes> {
+        Published::of(&self.io, self.me, group, self.bridge.clone())
+    }
+
+    fn seats(&self) -> Option<Seats> {
+        Seats::of(&self.bridge.directory()?.topology)
+    }
+
     fn placement(&self) -> Option<Arc<Placement>> {
-        self.bridge.directory()?.placement.clone()
+        let (directory, mut known) = (self.bridge.directory()?, self.placement.borrow_mut());
+        let (topology, vnode) = (&directory.topology, vnode_of(self.group));
+        if vnode < topology.vnodes() && known.as_ref().is_none_or(|known| known.epoch != topology.epoch()) {
+            *known = Placement::of_vnode(topology, vnode).map(Arc::new);
+        }
+        known.clone()
     }
 
     fn why_refused(&self) -> Option<String> {
@@ -104,11 +133,12 @@ impl Nodes for Published {
         Box::pin(async move {
             let directory = self.bridge.directory().ok_or(Unreached::Silent)?;
             let (_, address) = directory.addresses.iter().find(|(id, _)| *id == node).ok_or(Unreached::Silent)?;
-            let called = call(&self.io, &directory.caller, *address, (node, DATABASES_CORE));
+            let core = core_of_group(self.group);
+            let called = call(&self.io, &directory.caller, *address, (node, core));
             match self.io.within(Duration::from_millis(LINK_CONNECT_MS_MAX), called).await {
                 Some(Ok((socket, _, rest))) => Ok(Line::new(&self.io, socket, &rest)),
                 // Released programs say it with these words.
-                Some(Err(Some(why))) if why.ends_with(&format!("core {DATABASES_CORE} is wanted")) => Err(Unreached::Older),
+                Some(Err(Some(why))) if why.ends_with(&format!("core {core} is wanted")) => Err(Unreached::Older),
                 Some(Err(Some(why))) if why.starts_with("TLS: ") => Err(Unreached::Tls),
                 _ => Err(Unreached::Blocked),
             }

@@ -1,4 +1,5 @@
-//! Finds the leader of a cluster's databases, for the clients of one core.
+//! Finds the leader of one group of a cluster's databases, for one thread. The first group's gateway also knows the other groups, and has
+//! their gateways.
 //!
 //! From its first use on, a core listens to the status of each node that has the databases. The leader is the node that serves in the
 //! highest term. This is only a hint: a leader that was deposed answers nothing.
@@ -6,10 +7,13 @@
 //! A leader may serve the others while this node cannot connect to it, as behind a firewall or with a certificate that has ended. No
 //! election mends that, so clients are refused. An old connection may outlive the trouble, so core 0 also dials the leader now and then.
 
+use super::atlas::Atlas;
+use super::bridge::name_of;
 use super::line::{Line, Nodes, Unreached};
 use super::summary::{DatabasesView, ReplicaView, Summary, Traffic, read_status};
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::signal::Signal;
 use ringkv_io::{Class, Io};
 use ringkv_wire::relay::{Disk, Purpose, Status};
@@ -66,12 +70,15 @@ pub struct Gateway {
     traffic: Cell<Traffic>,
     /// Each relayed client holds a clone.
     clients: Rc<()>,
+    /// None until a leader was heard.
+    atlas: RefCell<Option<Rc<Atlas>>>,
+    others: RefCell<BTreeMap<GroupId, Rc<Gateway>>>,
 }
 
 impl Gateway {
     pub fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Gateway> {
         let (said, heard_at, leader, last_seen, is_awaited, blocked, changed) = Default::default();
-        let (summary, traffic, clients) = Default::default();
+        let (summary, traffic, clients, atlas, others) = Default::default();
         Rc::new(Gateway {
             io: io.clone(),
             nodes,
@@ -85,7 +92,32 @@ impl Gateway {
             summary,
             traffic,
             clients,
+            atlas,
+            others,
         })
+    }
+
+    pub fn group(&self) -> GroupId {
+        self.nodes.group()
+    }
+
+    /// For the first group's gateway: that of any group. It watches that group from now on.
+    pub fn of(self: &Rc<Gateway>, group: GroupId) -> Rc<Gateway> {
+        debug_assert_eq!(self.group(), FIRST);
+        let new = || Gateway::new(&self.io, self.nodes.of_group(group));
+        let gateway = if group == FIRST { self.clone() } else { self.others.borrow_mut().entry(group).or_insert_with(new).clone() };
+        gateway.begin();
+        gateway
+    }
+
+    /// For the first group's gateway: the last atlas that a leader has sent. None until a leader was heard.
+    pub fn atlas(&self) -> Option<Rc<Atlas>> {
+        self.atlas.borrow().clone()
+    }
+
+    /// For the first group's gateway: those of all other groups that are known to exist.
+    pub fn others(self: &Rc<Gateway>) -> Vec<Rc<Gateway>> {
+        self.atlas().iter().flat_map(|atlas| &atlas.groups).map(|group| self.of(*group)).collect()
     }
 
     fn begin(self: &Rc<Gateway>) {
@@ -174,12 +206,18 @@ impl Gateway {
         };
         while is_holder() {
             let mut opened = self.note_dial(node, Line::open(&*self.nodes, node, &Purpose::Status)).await;
+            let mut atlas = Rc::default();
             while let Ok(line) = &mut opened
                 && let Some(Ok((status, summary))) = self.io.within(SILENT_AFTER, line.receive()).await.flatten().map(read_status)
                 && (status.serves || is_holder())
             {
-                if let Some(summary) = summary {
-                    self.take_summary(Leader { term: status.term, node }, summary);
+                let from = Leader { term: status.term, node };
+                if let Some(mut summary) = summary {
+                    atlas = summary.atlas.take().map_or(atlas, Rc::new);
+                    self.take_summary(from, summary);
+                }
+                if status.serves && self.leader().is_none_or(|leader| leader <= from) {
+                    self.atlas.replace(Some(Rc::clone(&atlas)));
                 }
                 self.heard_at.borrow_mut().insert(node, self.io.now());
                 note(Ok(status));
@@ -211,7 +249,7 @@ impl Gateway {
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
-        self.traffic.get()
+        self.others.borrow().values().fold(self.traffic.get(), |sum, other| sum.plus(other.traffic.get()))
     }
 
     /// Counts a relayed client until the result is dropped.
@@ -293,7 +331,7 @@ impl Gateway {
         }
     }
 
-    /// The cluster has no databases yet: a majority of their owners has no data of them.
+    /// The group does not exist yet: a majority of its owners has no data of it.
     pub(crate) fn is_unfounded(&self) -> bool {
         let is_empty = |node| self.said_by(node).is_some_and(|said| said.map_or_else(|why| why == Unreached::Older, |it| !it.has_data()));
         let has_data = self.said.borrow().values().flatten().flatten().any(Status::has_data);
@@ -311,6 +349,10 @@ impl Gateway {
 
     /// Why there is no leader, for people.
     pub fn trouble(&self) -> String {
+        self.trouble_of_any().replacen("the databases", &name_of(self.group()), 1)
+    }
+
+    fn trouble_of_any(&self) -> String {
         let Some(placement) = self.nodes.placement() else { return "the cluster waits for its founders".to_owned() };
         if let Some(why) = self.nodes.why_refused().or_else(|| self.why_blocked()) {
             return why;
@@ -344,9 +386,30 @@ impl Gateway {
     }
 
     /// What `ringkv cluster databases` says.
-    pub(crate) fn describe(&self) -> Result<String, String> {
+    pub(crate) fn describe(self: &Rc<Gateway>) -> Result<String, String> {
+        let mut text = self.describe_group("")?;
+        for other in self.others() {
+            let name = format!("partition {}: ", other.group());
+            text += &other.describe_group(&name).map_err(|why| format!("{text}{why}"))?;
+        }
+        Ok(text)
+    }
+
+    fn describe_group(&self, name: &str) -> Result<String, String> {
         let (_, placement) = self.leader().zip(self.nodes.placement()).ok_or_else(|| self.trouble())?;
-        Ok(placement.holders().into_iter().map(|holder| format!("node {holder} {}\n", self.state_of(holder).0)).collect())
+        Ok(placement.holders().into_iter().map(|holder| format!("{name}node {holder} {}\n", self.state_of(holder).0)).collect())
+    }
+
+    /// The keys of each database in all groups, as their leaders last said.
+    fn keys(&self) -> Option<Vec<(u8, Option<u64>)>> {
+        let mut sums: BTreeMap<u8, Option<u64>> = self.summary.borrow().as_ref()?.1.keys.iter().copied().collect();
+        for other in self.others.borrow().values() {
+            for (number, keys) in other.summary.borrow().iter().flat_map(|(_, summary)| &summary.keys) {
+                let sum = sums.entry(*number).or_insert(Some(0));
+                *sum = sum.zip(*keys).map(|(sum, keys)| sum + keys);
+            }
+        }
+        Some(sums.into_iter().collect())
     }
 
     /// What the operator's page shows.
@@ -361,7 +424,7 @@ impl Gateway {
         DatabasesView {
             leader: leader.map(|leader| leader.node),
             replicas: self.nodes.placement().iter().flat_map(|placement| placement.holders()).map(replica).collect(),
-            keys: last.as_ref().map(|(_, summary)| summary.keys.clone()),
+            keys: self.keys(),
             is_current: current.is_some(),
         }
     }

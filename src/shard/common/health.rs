@@ -4,7 +4,7 @@
 //! The node's threads leave what they know in [`Health`], and the reader judges it by its own clock. So a thread that blocks in the kernel
 //! shows as one that has fallen silent, and the reader never waits for it.
 
-use super::bridge::DATABASES_CORE;
+use super::bridge::group_at;
 use super::plan::Plan;
 use super::summary::DatabasesView;
 use ringkv_base::limits::DISK_WAIT_MS_MAX;
@@ -125,7 +125,7 @@ impl Health {
 
     fn why_hung(&self, now: Mono) -> Option<String> {
         lock(&self.heartbeats).iter().find_map(|(core, heartbeat)| {
-            let thread = || if *core == DATABASES_CORE { "the databases' thread".to_owned() } else { format!("core {core}") };
+            let thread = || if group_at(*core).is_some() { "the databases' thread".to_owned() } else { format!("core {core}") };
             let silence = now.since(heartbeat.at);
             if silence > HUNG_AFTER {
                 return Some(format!("{} has stood still for {} s; the disk may hang", thread(), silence.as_secs()));

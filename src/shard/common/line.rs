@@ -2,9 +2,11 @@
 
 use ringkv_base::drill;
 use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::{FIRST, GroupId, Seats};
 use ringkv_io::{Io, Socket};
 use ringkv_wire::relay::{Frames, Purpose, put_frame};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// Why there is no line to a node.
@@ -15,15 +17,27 @@ pub enum Unreached {
     Blocked,
     /// The TLS handshake fails.
     Tls,
-    /// Its program knows no databases in clusters.
+    /// Its program knows no such group.
     Older,
 }
 
 pub type Dialled<'a> = Pin<Box<dyn Future<Output = Result<Line, Unreached>> + 'a>>;
 
-/// The cluster as the databases see it. Real nodes and the simulator each have one.
+/// The cluster as one group of the databases sees it. Real nodes and the simulator each have one.
 pub trait Nodes {
     fn me(&self) -> u64;
+
+    fn group(&self) -> GroupId {
+        FIRST
+    }
+
+    /// The same for another group.
+    fn of_group(&self, group: GroupId) -> Rc<dyn Nodes>;
+
+    /// Where groups can be led. None while vnodes move.
+    fn seats(&self) -> Option<Seats> {
+        None
+    }
 
     /// None until the cluster is founded.
     fn placement(&self) -> Option<Arc<Placement>>;
@@ -36,7 +50,7 @@ pub trait Nodes {
         false
     }
 
-    /// Connects to a node's databases, within a second.
+    /// Connects to a node's replica of the group, within a second.
     fn dial(&self, node: u64) -> Dialled<'_>;
 }
 

@@ -2,7 +2,9 @@
 
 pub mod announce;
 pub(crate) mod answers;
+pub mod atlas;
 pub mod bridge;
+pub(crate) mod coded;
 pub(crate) mod conn;
 pub(crate) mod connections;
 pub mod dial;
@@ -34,7 +36,7 @@ use namespaces::{Namespace, NamespaceTable, TABLE_KEY};
 use node::NodeInfo;
 use plan::StartFailure;
 use ringkv_base::limits::{DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, DISK_WAIT_MS_MAX, INTERVAL_MS_MAX};
-use ringkv_base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
+use ringkv_base::record::{Kind, NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, Record, Token, Version, core_of, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Levels;
 use ringkv_conflict::policy::Policy;
@@ -42,14 +44,22 @@ use ringkv_engine::{Batch, Engine, EngineError, KeyRef, Seq};
 use ringkv_io::Io;
 use ringkv_wire::command::{Durability, Level, LevelsAsked, Request};
 use stats::Stats;
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 use ticket::PacedWrite;
 
 /// How long acknowledging may run ahead of the log: under `INTERVAL_MS_MAX`, for an acknowledgement takes a moment to arrive.
 const INTERVAL_AHEAD: Duration = Duration::from_millis(INTERVAL_MS_MAX * 8 / 10);
+
+/// The way from the leader of one group of a cluster to the others. The first group talks to all, and they talk only to it.
+pub(crate) trait OtherGroups {
+    fn is_first(&self) -> bool;
+
+    /// Sends what `encode` gives, if there is another group. It may be lost with a connection.
+    fn tell(self: Rc<Self>, encode: &dyn Fn() -> Vec<u8>);
+}
 
 /// See the module.
 pub struct Common {
@@ -64,6 +74,8 @@ pub struct Common {
     pub(crate) answers: Answers,
     pub(crate) connections: Connections,
     pub(crate) users: users::CoreUsers,
+    /// Set in the shard of a group's leader.
+    pub(crate) groups: OnceCell<Weak<dyn OtherGroups>>,
     core: u16,
     namespaces: RefCell<Arc<NamespaceTable>>,
     /// Of the table as it is stored; core 0 alone keeps it.
@@ -91,6 +103,7 @@ impl Common {
             answers: Answers::default(),
             connections: Connections::default(),
             users: users::CoreUsers::new(&node.redis().users),
+            groups: OnceCell::new(),
             core: io.core() as u16,
             namespaces: RefCell::new(Arc::new(NamespaceTable::fresh(node.durability()))),
             node: Rc::new(node),
@@ -170,6 +183,17 @@ impl Common {
     #[inline]
     pub(crate) fn may_write(&self, bytes: usize) -> bool {
         self.pace.try_take(bytes, self.io.now(), &self.engine)
+    }
+
+    /// At the leader of a group: stores or deletes a small value as the next record, even if the log or the disk is full.
+    pub(crate) fn store_beside(&self, key: KeyRef<'_>, value: Option<&[u8]>) {
+        let (mut batch, version) = (self.engine.batch(true), self.engine.stamp(self.io.wall_ms()));
+        match value {
+            Some(value) => batch.put_value(key, value, version, 0),
+            None => batch.push(key, Kind::Head, b"", &Record::tombstone(version)),
+        }
+        self.engine.write_beside(&batch);
+        self.engine.give_back(batch);
     }
 
     /// The receipt of a write, by which its client is answered.

@@ -78,7 +78,7 @@ pub struct ClusterPlan {
     pub taken: Arc<TakenOver>,
     /// When the dead are forgotten.
     pub forget: ForgetTimes,
-    /// The thread beside the cores that has the databases.
+    /// The threads beside the cores that have the databases.
     pub bridge: Option<Arc<DatabasesBridge>>,
     /// For the simulator: messages that come late.
     pub late: Option<Late>,

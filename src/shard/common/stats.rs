@@ -1,9 +1,10 @@
 //! What a shard counts, and the registry on which all shards of a node publish it.
 
-use super::bridge::DATABASES_CORE;
+use super::bridge::{group_at, name_of};
 use super::refusals::{Reason, Refusals};
 use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, counter, gauge};
 use ringkv_base::time::Mono;
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::live_files::LiveFiles;
 use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;
@@ -228,8 +229,8 @@ pub struct StatsRegistry {
 #[derive(Default)]
 struct Rows {
     reports: Vec<(u16, Report)>,
-    /// Of the node's replica of a cluster's databases.
-    databases: Report,
+    /// Of the node's replicas of a cluster's databases.
+    databases: std::collections::BTreeMap<GroupId, Report>,
     stopped: Vec<(u16, String)>,
     /// Cores that find no room on the disk.
     full: Vec<u16>,
@@ -268,8 +269,8 @@ impl StatsRegistry {
         rows.beats[at] += 1;
     }
 
-    pub fn publish_databases(&self, report: Report) {
-        self.rows().databases = report;
+    pub fn publish_databases(&self, group: GroupId, report: Report) {
+        self.rows().databases.insert(group, report);
     }
 
     /// The longest time of a request since a core said so last.
@@ -379,7 +380,9 @@ impl StatsRegistry {
         for (core, report) in &self.rows().reports {
             whole.absorb(report.clone(), ("core", &core.to_string()));
         }
-        whole.absorb(self.rows().databases.clone(), ("core", "databases"));
+        for (group, report) in &self.rows().databases {
+            whole.absorb(report.clone(), ("core", &if *group == FIRST { "databases".to_owned() } else { format!("partition-{group}") }));
+        }
         whole
     }
 
@@ -389,9 +392,9 @@ impl StatsRegistry {
         if let Some(why) = &rows.lost {
             return Some(format!("writes are refused: {why}"));
         }
-        let say = |(core, why): &(u16, String)| match *core {
-            DATABASES_CORE => format!("the replica of the databases has stopped: {why}"),
-            core => format!("core {core} stopped acknowledging: {why}"),
+        let say = |(core, why): &(u16, String)| match group_at(*core) {
+            Some(group) => format!("the replica of {} has stopped: {why}", name_of(group)),
+            None => format!("core {core} stopped acknowledging: {why}"),
         };
         (!rows.stopped.is_empty()).then(|| rows.stopped.iter().map(say).collect::<Vec<_>>().join("; "))
     }

@@ -2,6 +2,8 @@
 //!
 //! The leader appends a `Summary` to each `Status` that it sends. An older node ignores those bytes, and an older leader sends none.
 
+use super::atlas::Atlas;
+use super::coded::Coded;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_cluster::raft::codec::{put_some, read_some};
 use ringkv_wire::relay::Status;
@@ -28,6 +30,8 @@ pub struct Summary {
     pub keys: Vec<(u8, Option<u64>)>,
     /// The other voters, each with the number of entries that it lacks.
     pub lags: Vec<(u64, u64)>,
+    /// From the first group, if it has changed since the last summary on this connection. It is empty before the first.
+    pub atlas: Option<Atlas>,
 }
 
 impl Summary {
@@ -44,13 +48,17 @@ impl Summary {
             put_varint(out, *node);
             put_varint(out, *entries);
         }
+        if let Some(atlas) = &self.atlas {
+            atlas.put(out);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Summary, Malformed> {
         let traffic = Traffic { commands: reader.varint()?, errors: reader.varint()? };
         let keys = (0..reader.varint()?).map(|_| Ok((reader.u8()?, read_some(reader)?))).collect::<Result<_, Malformed>>()?;
         let lags = (0..reader.varint()?).map(|_| Ok((reader.varint()?, reader.varint()?))).collect::<Result<_, Malformed>>()?;
-        Ok(Summary { traffic, keys, lags })
+        let atlas = if reader.is_empty() { None } else { Some(Atlas::read(reader)?) };
+        Ok(Summary { traffic, keys, lags, atlas })
     }
 }
 
@@ -98,12 +106,17 @@ mod tests {
     #[test]
     fn both_versions_read_the_status_and_a_cut_summary_is_none() {
         let status = Status { term: 300, last: (300, 70_000), serves: true, ..Status::default() };
-        let summary = Summary { traffic: Traffic { commands: 500, errors: 1 }, keys: vec![(0, Some(9)), (3, None)], lags: vec![(2, 400)] };
+        let keys = vec![(0, Some(9)), (3, None)];
+        let summary = Summary { traffic: Traffic { commands: 500, errors: 1 }, keys, lags: vec![(2, 400)], atlas: None };
         let (mut bare, mut whole) = (Vec::new(), Vec::new());
         put_status(&mut bare, &status, None);
         put_status(&mut whole, &status, Some(&summary));
         assert_eq!(Status::read(&whole), Ok(status.clone()));
-        assert_eq!(read_status(&whole), Ok((status.clone(), Some(summary))));
+        assert_eq!(read_status(&whole), Ok((status.clone(), Some(summary.clone()))));
+        let (spread, mut longer) = (Summary { atlas: Some(Atlas { groups: vec![300], ..Atlas::default() }), ..summary }, Vec::new());
+        put_status(&mut longer, &status, Some(&spread));
+        assert!(longer.starts_with(&whole), "an older node ignores the atlas");
+        assert_eq!(read_status(&longer), Ok((status.clone(), Some(spread))));
         for end in bare.len() - 1..whole.len() {
             assert_eq!(read_status(&whole[..end]), Ok((status.clone(), None)));
         }

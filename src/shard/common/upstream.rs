@@ -177,6 +177,28 @@ impl Upstream {
         Upstream { budget: Some(budget.clone()), ..self }
     }
 
+    /// The same client at the leader of another group, with the beginning of a request that it has sent here. Only while no round is
+    /// open.
+    pub(crate) fn moved_to(&mut self, gateway: &Rc<Gateway>) -> Vec<u8> {
+        debug_assert!(!self.is_busy() && !self.has_gap);
+        let moved = Upstream { budget: self.budget.take(), ..Upstream::new(gateway, Introduction { round: 0, ..self.client.clone() }) };
+        std::mem::replace(self, moved).said
+    }
+
+    pub(crate) fn gateway(&self) -> &Rc<Gateway> {
+        &self.gateway
+    }
+
+    /// As of the last round.
+    pub(crate) fn state(&self) -> &SessionState {
+        &self.client.state
+    }
+
+    /// How many bytes of an incomplete request the leader has.
+    pub(crate) fn unfinished(&self) -> usize {
+        if self.has_gap { usize::MAX } else { self.said.len() }
+    }
+
     pub(crate) fn user(&self) -> ringkv_acl::UserId {
         self.client.state.user
     }

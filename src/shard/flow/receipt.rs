@@ -5,6 +5,11 @@
 //! must hold the leader's lease. Sequences of the log are compared here and in `commits` only.
 
 use ringkv_engine::{Engine, EngineError, Seq};
+use ringkv_io::Io;
+use std::time::Duration;
+
+/// How often a wait for replicas looks how many have a commit.
+pub(crate) const COPIES_EVERY: Duration = Duration::from_millis(1);
 
 /// See the module. The later of two receipts stands for both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +58,13 @@ impl Receipt {
     /// How many other nodes have the commit on disk, and how many keep copies.
     pub(crate) fn copies(self, engine: &Engine) -> (usize, usize) {
         engine.journal().map_or((0, 0), |journal| journal.copies(self.0))
+    }
+
+    /// Waits until so many other nodes have the commit on disk, or all that keep copies.
+    pub(crate) async fn copied(self, engine: &Engine, io: &Io, wanted: usize) {
+        while matches!(self.copies(engine), (have, all) if have < wanted.min(all)) && !io.is_shutting_down() {
+            io.sleep(COPIES_EVERY).await;
+        }
     }
 
     /// Waits until it is fulfilled.

@@ -8,6 +8,7 @@ use crate::common::line::Line;
 use crate::replica::cluster::Cluster;
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::{FIRST, GroupId, vnode_of};
 use ringkv_cluster::stopping::{Obstacle, Statuses, goal, obstacle};
 use ringkv_io::signal::all;
 use ringkv_io::within;
@@ -53,15 +54,17 @@ pub(super) async fn can_stop(shard: &Shard, cluster: &Rc<Cluster>, node: Option<
     if topology.moving().len() > 0 {
         reasons.push(format!("{} vnodes are still moving", topology.moving().len()));
     }
-    let groups = |vnodes: u32| -> Groups {
-        let owners = (0..vnodes).filter_map(|vnode| Some((vnode, Placement::of_vnode(&topology, vnode)?.owners)));
+    let groups = |vnodes: Vec<u32>| -> Groups {
+        let owners = vnodes.into_iter().filter_map(|vnode| Some((vnode, Placement::of_vnode(&topology, vnode)?.owners)));
         owners.filter(|(_, owners)| owners.contains(&node)).collect()
     };
     if reasons.is_empty() {
-        let databases = obstacles(shard, cluster, Kind::Databases, &groups(cluster.gateway.is_some().into()), node, deadline).await;
+        let databases =
+            obstacles(shard, cluster, Kind::Databases, &groups(known_groups(cluster).into_iter().map(vnode_of).collect()), node, deadline)
+                .await;
         reasons.extend(databases.into_keys().map(|obstacle| format!("the databases: {obstacle}")));
         let vnodes = if shard.common.namespaces().has_strict() { topology.vnodes() } else { 0 };
-        let partitions = obstacles(shard, cluster, Kind::Partitions, &groups(vnodes), node, deadline).await;
+        let partitions = obstacles(shard, cluster, Kind::Partitions, &groups((0..vnodes).collect()), node, deadline).await;
         reasons.extend(partitions.into_iter().map(|(obstacle, count)| format!("{count} partitions of strict namespaces: {obstacle}")));
     }
     if !reasons.is_empty() {
@@ -72,6 +75,12 @@ pub(super) async fn can_stop(shard: &Shard, cluster: &Rc<Cluster>, node: Option<
     let notes: String =
         single.map(|row| format!("\nnamespace {} has one replica, so the node's keys of it will be away", row.name)).collect();
     Ok(format!("node {node} can be stopped{notes}"))
+}
+
+/// The groups of the databases.
+fn known_groups(cluster: &Cluster) -> Vec<GroupId> {
+    let Some(gateway) = &cluster.gateway else { return Vec::new() };
+    std::iter::once(FIRST).chain(gateway.atlas().iter().flat_map(|atlas| atlas.groups.clone())).collect()
 }
 
 /// What keeps these groups from going on without `node`, and how many groups each obstacle concerns.
@@ -102,8 +111,13 @@ async fn statuses(shard: &Shard, cluster: &Cluster, kind: Kind, groups: &Groups)
     let ask = async |node: u64, vnodes: &[u32]| match kind {
         Kind::Partitions => shard.partitions.statuses_of(node, vnodes).await,
         Kind::Databases => {
-            let mut line = Line::open(&*cluster.gateway.as_ref()?.nodes, node, &Purpose::Status).await.ok()?;
-            Some(vec![Status::read(line.receive().await?).ok()?])
+            let mut statuses = Vec::new();
+            for vnode in vnodes {
+                let group = known_groups(cluster).into_iter().find(|group| vnode_of(*group) == *vnode)?;
+                let mut line = Line::open(&*cluster.gateway.as_ref()?.nodes.of_group(group), node, &Purpose::Status).await.ok()?;
+                statuses.push(Status::read(line.receive().await?).ok()?);
+            }
+            Some(statuses)
         }
     };
     let (io, deadline) = (&shard.common.io, shard.common.io.now().plus(ANSWER_MAX));

@@ -566,6 +566,11 @@ impl Task<'_> {
             shard.common.answer(self.ticket, &Reply::Done { version: Version::ZERO });
             return Ok(());
         }
+        let atlas = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref()?.atlas());
+        if atlas.is_some_and(|atlas| atlas.maps.iter().any(|(_, map)| map.is_moving())) {
+            shard.common.fail(self.ticket, ErrorCode::Failed, "keys move between partitions; try again when they have arrived");
+            return Ok(());
+        }
         let _guard = shard.common.locks.lock(SNAPSHOT_LOCK).await;
         if !self.make_snapshot_dir(name).await? {
             shard.common.fail(self.ticket, ErrorCode::Failed, "there is a snapshot of that name, or the rest of one");

@@ -1,12 +1,14 @@
 //! The figures that a core publishes, for metrics and the operator's page.
 
 use super::shard::Shard;
+use crate::common::atlas::Atlas;
 use crate::common::{refusals, stats};
 use crate::front::redis::spread::shown;
 use crate::keyspace::figures::Count;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::metrics::peak;
 use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
+use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::Space;
 use ringkv_io::tls::NodeTls;
 
@@ -42,10 +44,22 @@ pub fn database_keys(shard: &Shard) -> Vec<(u8, Option<u64>)> {
     in_use.map(|volume| (databases.volumes().number_of(volume), databases.parts_of(volume).map(|part| keys(part.index)).sum())).collect()
 }
 
+/// What the leader of a cluster's first group tells all nodes. It is empty for other groups, and until a database is spread.
+pub fn atlas_of(shard: &Shard) -> Atlas {
+    let databases = &shard.redis.databases;
+    let maps = (0..DATABASES).map(|volume| (databases.volumes().number_of(volume), databases.map(volume)));
+    let maps: Vec<_> = maps.filter(|(_, map)| !map.is_plain()).map(|(number, map)| (number, (*map).clone())).collect();
+    let groups = shard.redis.crossing.roster();
+    if databases.here() != FIRST || maps.is_empty() && groups.is_empty() {
+        return Atlas::default();
+    }
+    Atlas { groups, maps, idle_seconds: shard.redis.settings.values.idle_seconds.get() as u64 }
+}
+
 fn report_spread(shard: &Shard, report: &mut Report) {
     let (databases, crossing) = (&shard.redis.databases, &shard.redis.crossing);
     let map_of = |number| databases.volumes().of(number).map(|volume| databases.map(volume)).filter(|map| !map.is_plain());
-    for (number, map) in (0..DATABASES).filter(|_| shard.common.core() == 0).filter_map(|number| Some((number, map_of(number)?))) {
+    for (number, map) in (0..DATABASES).filter(|_| databases.here() == 0).filter_map(|number| Some((number, map_of(number)?))) {
         let labels = [("database", &*number.to_string())];
         report.count(&PARTITIONS, &labels, map.partitions().len() as u64);
         if map.is_moving() {

@@ -6,7 +6,7 @@ use super::route::RequestFrame;
 use super::shard::Shard;
 use super::tls_acceptor::Entered;
 use super::welcome::welcome;
-use crate::common::bridge::DATABASES_CORE;
+use crate::common::bridge::group_at;
 use crate::common::conn::{Conn, Upload};
 use crate::common::connections::Counted;
 use crate::common::mailbox::{Greeting, Mail, PeerConnection};
@@ -92,10 +92,10 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
             if !matches!(within(&io, until, io.send(&socket, welcome)).await, Some(Ok(_))) {
                 return io.close(&socket);
             }
-            if hello.core == DATABASES_CORE
+            if let Some(group) = group_at(hello.core)
                 && let Some(cluster) = &shard.cluster
             {
-                bridge::pass_link(cluster, socket, &hello, &nonce, rest).await;
+                bridge::pass_link(cluster, group, socket, &hello, &nonce, rest).await;
             } else if hello.core == shard.common.core()
                 && let Some(cluster) = &shard.cluster
             {

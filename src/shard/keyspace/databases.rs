@@ -7,6 +7,7 @@ use super::volumes::Volumes;
 use ringkv_base::eviction::Limit;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::record::core_of;
+use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_spread::PartitionId;
 use ringkv_spread::map::KeyMap;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -15,6 +16,8 @@ use std::rc::Rc;
 /// The databases that this core owns, and its parts of spread ones. It also maps every database number to its volume and core.
 pub(crate) struct Databases {
     pub shared: Rc<Shared>,
+    /// Set at the leader of a cluster's group. Groups then take the place of cores.
+    is_group: bool,
     core: u16,
     cores: u16,
     vnodes: u32,
@@ -27,12 +30,13 @@ pub(crate) struct Databases {
 }
 
 impl Databases {
-    /// Creates the databases of `core`.
-    pub(crate) fn new(shared: &Rc<Shared>, (core, cores): (u16, u16), vnodes: u32) -> Databases {
+    /// Creates the databases of `core`, or those of a group.
+    pub(crate) fn new(shared: &Rc<Shared>, (core, cores): (u16, u16), group: Option<GroupId>, vnodes: u32) -> Databases {
         let home = |volume: u8| vnode_of_volume(volume, vnodes) as PartitionId;
         let all = Databases {
             shared: shared.clone(),
-            core,
+            is_group: group.is_some(),
+            core: group.unwrap_or(core),
             cores,
             vnodes,
             databases: vec![OnceCell::new(); INDEXES].into(),
@@ -44,12 +48,23 @@ impl Databases {
             let part = Part { partition: home(volume), volume };
             all.databases[usize::from(volume)].get_or_init(|| all.create(part));
         }
+        // Clients of any database may come to such a group.
+        if let Some(partition) = group.filter(|group| *group != FIRST) {
+            (0..DATABASES).for_each(|volume| _ = all.part(Part { partition, volume }));
+        }
         all
+    }
+
+    /// This core, or this group.
+    #[inline]
+    pub(crate) fn here(&self) -> u16 {
+        self.core
     }
 
     fn index_of(&self, Part { partition, volume }: Part) -> u16 {
         debug_assert!(self.is_here(partition));
-        let row = if u32::from(partition) == vnode_of_volume(volume, self.vnodes) { 0 } else { 1 + partition / self.cores };
+        let among_own = if self.is_group { partition - group_of(partition) } else { partition / self.cores };
+        let row = if u32::from(partition) == vnode_of_volume(volume, self.vnodes) { 0 } else { 1 + among_own };
         row * u16::from(DATABASES) + u16::from(volume)
     }
 
@@ -113,7 +128,7 @@ impl Databases {
     }
 
     pub(crate) fn core_of_partition(&self, partition: PartitionId) -> u16 {
-        core_of(partition.into(), self.cores)
+        if self.is_group { group_of(partition) } else { core_of(partition.into(), self.cores) }
     }
 
     pub(crate) fn is_here(&self, partition: PartitionId) -> bool {

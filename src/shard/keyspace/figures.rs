@@ -2,6 +2,7 @@
 //!
 //! The leader of a cluster's databases counts the clients of each node apart: see `front::redis::origins`.
 
+use crate::common::coded::coded_as;
 use crate::common::refusals::{Reason, Refusals};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_command::db::Writes;
@@ -257,6 +258,18 @@ pub(crate) struct CoreCounters {
     pub peak_bytes: u64,
     pub saved_ms: WallMs,
 }
+
+coded_as!(
+    CoreCounters,
+    ((Vec<u64>, Vec<f64>), (Vec<(String, u64)>, (u64, u64))),
+    |it| ((it.counts.to_vec(), it.rates.to_vec()), (it.errors.clone().into_iter().collect(), (it.all_commands, it.peak_bytes))),
+    |((counts, rates), (errors, (all_commands, peak_bytes)))| {
+        // Another version may count more or fewer things.
+        let counts = std::array::from_fn(|at| counts.get(at).copied().unwrap_or(0));
+        let rates = std::array::from_fn(|at| rates.get(at).copied().unwrap_or(0.0));
+        Some(CoreCounters { counts, all_commands, errors: errors.into_iter().collect(), rates, peak_bytes, saved_ms: 0 })
+    }
+);
 
 impl CoreCounters {
     pub(crate) fn count(&self, what: Count) -> u64 {

@@ -2,9 +2,11 @@
 
 use super::database::Database;
 use crate::flow::receipt::Receipt;
+use ringkv_base::codec::Malformed;
 use ringkv_command::db::{Done, Writes};
 use ringkv_command::table::Server;
 use ringkv_engine::EngineError;
+use ringkv_io::Boxed;
 use ringkv_wire::resp::{Answer, Args};
 use std::ops::Range;
 use std::pin::Pin;
@@ -51,4 +53,17 @@ pub(crate) trait Observer {
 
     /// Fetches the function libraries, if this core does not have them.
     fn fetch_functions(self: Rc<Self>) -> Pin<Box<dyn Future<Output = Result<(), EngineError>>>>;
+
+    /// In a cluster: the words with which a connection between the first group and another begins. `has_missed` says that earlier words
+    /// were dropped.
+    fn greeting(&self, has_missed: bool) -> Vec<Vec<u8>>;
+
+    /// Takes a word of another group's client side.
+    fn hear_group(self: Rc<Self>, word: &[u8]) -> Result<(), Malformed>;
+
+    /// Answers a question of another group's client side.
+    fn answer_group(self: Rc<Self>, question: Vec<u8>) -> Boxed<'static, Result<Vec<u8>, EngineError>>;
+
+    /// Called when the connection ends over which such words came. Some may be lost.
+    fn group_lost(&self);
 }

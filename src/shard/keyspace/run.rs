@@ -33,6 +33,8 @@ const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
 /// If the scripts of a bundle take longer in total, they run one by one. Then other clients are served in between, and the slow log gets
 /// the time of each script.
 const BUNDLE_SCRIPTS_MAX: Duration = Duration::from_millis(1);
+/// How the error begins if a command needs a group without a leader.
+pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN ";
 /// The most writes that are committed within one turn.
 const WRITTEN_AT_ONCE: usize = 8192;
 
@@ -227,6 +229,7 @@ pub(crate) fn storage_error(error: &EngineError) -> String {
         EngineError::TooLarge => {
             format!("{TOO_MUCH} (in a cluster, {} MiB), or has run into another bound. Nothing of it has happened", VALUE_BYTES_MAX >> 20)
         }
+        EngineError::Stopped(why) if why.starts_with(CLUSTER_DOWN) => why.clone(),
         other => format!("MISCONF {other}"),
     }
 }

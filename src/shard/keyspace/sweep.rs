@@ -6,6 +6,7 @@
 
 use super::database::Database;
 use super::figures::Count;
+use super::places::GROUP_IDS_FROM;
 use ringkv_base::record::{Kind, Record};
 use ringkv_command::db::Space;
 use ringkv_command::tree::child_ids;
@@ -88,7 +89,7 @@ pub(crate) async fn sweep(database: &Database) -> Result<(), EngineError> {
         }
         for head in heads {
             let (Some(id), Some(height)) = (head.key.first_chunk(), head.key.get(8)) else { continue };
-            if u64::from_be_bytes(*id) >= finished_below {
+            if (finished_below..GROUP_IDS_FROM).contains(&u64::from_be_bytes(*id)) {
                 continue;
             }
             let mut gone = Gone { database, ids: Vec::new() };

@@ -26,6 +26,8 @@ pub(crate) struct Turns {
     last_number: Cell<u64>,
     /// Set if some locks stay until the next start, because a log has failed.
     failure: OnceCell<String>,
+    /// How often `stall` was called, and its last reason.
+    stalls: RefCell<(u64, String)>,
     changed: Signal,
 }
 
@@ -43,6 +45,7 @@ impl Turns {
             locks: RefCell::new(Locks::new(seed, LOCKS_MAX)),
             last_number: Cell::new(0),
             failure: OnceCell::new(),
+            stalls: RefCell::default(),
             changed: Signal::new(),
         }
     }
@@ -123,6 +126,13 @@ impl Turns {
         Ok(held)
     }
 
+    /// Called again and again while a group without a majority holds locks. A command that waits through two calls gets an error. Those
+    /// that wait for other locks do not wait so long.
+    pub(super) fn stall(&self, why: &str) {
+        self.stalls.replace_with(|(count, _)| (*count + 1, why.to_owned()));
+        self.changed.raise();
+    }
+
     /// From now on a command that meets a lock gets an error, and does not wait.
     pub(super) fn fail(&self, why: &str) {
         self.failure.get_or_init(|| why.to_owned());
@@ -155,9 +165,10 @@ impl Held {
     /// Waits until a claim is granted or refused. A patient owner holds nothing anywhere, and never has to give way.
     ///
     /// # Errors
-    /// It would have to wait, and a log has failed.
+    /// It would have to wait, and a log has failed or a group has no majority.
     pub(super) async fn acquire(&self, claim: &Claim, is_patient: bool) -> Result<Verdict, EngineError> {
         let turns = &self.turns;
+        let stalls = turns.stalls.borrow().0;
         loop {
             let verdict = turns.locks.borrow_mut().acquire(self.owner, claim, is_patient);
             if verdict != Verdict::Wait {
@@ -166,6 +177,9 @@ impl Held {
             }
             if let Some(why) = turns.failure.get() {
                 return Err(EngineError::Stopped(why.clone()));
+            }
+            if turns.stalls.borrow().0 >= stalls + 2 {
+                return Err(EngineError::Stopped(turns.stalls.borrow().1.clone()));
             }
             turns.changed().await;
         }

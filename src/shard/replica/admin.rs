@@ -81,6 +81,8 @@ impl Cluster {
             Words::Databases => {
                 let gateway = self.gateway.as_ref().ok_or("this node has no databases")?;
                 within(&self.io, deadline, gateway.hear_all()).await;
+                let others = gateway.others();
+                within(&self.io, deadline, ringkv_io::signal::all(others.iter().map(|other| other.hear_all()).collect())).await;
                 gateway.describe()
             }
             Words::CanStop(_) => Err("only a client can ask this".to_owned()),

@@ -3,12 +3,16 @@
 use super::cluster::Cluster;
 use super::health;
 use super::replicate::{Proven, prove};
-use crate::common::bridge::{DatabasesBridge, Delivery, Directory};
+use crate::common::bridge::{DatabasesBridge, Delivery, Directory, group_in};
 use crate::common::health::ended_certificate;
+use crate::common::line::Line;
 use ringkv_base::limits::HELLO_MS_MAX;
 use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::{GroupId, vnode_of};
+use ringkv_engine::EngineError;
 use ringkv_io::Socket;
 use ringkv_wire::peer_hello::PeerHello;
+use ringkv_wire::relay::{Purpose, Status};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,15 +20,35 @@ use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Passes on a link whose hello was answered, once it has shown that it has the cluster's key.
-pub(crate) async fn pass_link(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
+/// Finds the replicas that the data folder has. Core 0 calls this before it listens.
+pub(crate) async fn open_replicas(cluster: &Cluster, bridge: &DatabasesBridge) -> Result<(), EngineError> {
+    cluster.io.list(cluster.node.data()).await?.iter().filter_map(|entry| group_in(&entry.name)).for_each(|group| bridge.open(group));
+    Ok(())
+}
+
+/// Passes on a link whose hello was answered, once it has shown that it has the cluster's key. The first link for a group starts the
+/// replica on a node that is to have one.
+pub(crate) async fn pass_link(cluster: &Rc<Cluster>, group: GroupId, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
     let io = &cluster.io;
     let proven = io.within(Duration::from_millis(HELLO_MS_MAX), prove(cluster, &socket, hello, nonce, rest)).await;
-    if let (Some(Proven::Yes(rest)), Some(bridge)) = (proven, &cluster.bridge)
-        && let Ok((parcel, unread)) = io.detach(socket).await
-    {
-        bridge.deliver(Delivery::Peer { from: hello.from, parcel, rest: [rest, unread].concat() });
+    let (Some(Proven::Yes(rest)), Some(bridge)) = (proven, &cluster.bridge) else { return };
+    let (topology, vnode) = (cluster.topology(), vnode_of(group));
+    if vnode < topology.vnodes() && Placement::of_vnode(&topology, vnode).is_some_and(|it| it.holders().contains(&cluster.me)) {
+        bridge.open(group);
     }
+    let Some(inbox) = bridge.inbox(group) else {
+        io.within(Duration::from_millis(HELLO_MS_MAX), answer_without_replica(Line::new(io, socket, &rest), topology.epoch())).await;
+        return;
+    };
+    if let Ok((parcel, unread)) = io.detach(socket).await {
+        inbox.deliver(Delivery::Peer { from: hello.from, parcel, rest: [rest, unread].concat() });
+    }
+}
+
+/// A group is founded only when all nodes have said what they have of it.
+async fn answer_without_replica(mut line: Line, epoch: u64) -> Option<()> {
+    (Purpose::read(line.receive().await?) == Ok(Purpose::Status)).then_some(())?;
+    line.send(|out| Status { epoch, ..Status::default() }.put(out)).await
 }
 
 /// Lends the databases memory. Core 0 also tells them what it knows of the cluster.
@@ -34,7 +58,8 @@ pub(crate) async fn keep_serving(cluster: Rc<Cluster>, bridge: Arc<DatabasesBrid
         if cluster.core() == 0 {
             publish(&cluster, &bridge);
         }
-        let wanted = bridge.borrowed_bytes.load(Ordering::Relaxed) / usize::from(cluster.node.cores);
+        let borrowed: usize = bridge.replicas().iter().map(|(_, inbox)| inbox.borrowed_bytes.load(Ordering::Relaxed)).sum();
+        let wanted = borrowed / usize::from(cluster.node.cores);
         if std::mem::replace(&mut lent, wanted) != wanted {
             cluster.engine.lend(wanted);
         }
@@ -53,7 +78,6 @@ fn publish(cluster: &Cluster, bridge: &DatabasesBridge) {
         last.caller.epoch == topology.epoch() && last.addresses == addresses && last.why_refused == why_refused && last.doubted == doubted
     };
     if !bridge.directory().is_some_and(is_same) {
-        let placement = Placement::of(&topology).map(Arc::new);
-        bridge.publish(Directory { caller: cluster.caller(), addresses, placement, why_refused, doubted });
+        bridge.publish(Directory { caller: cluster.caller(), addresses, topology, why_refused, doubted });
     }
 }

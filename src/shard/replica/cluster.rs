@@ -120,7 +120,7 @@ impl Cluster {
         let seed = common.io.random_u64();
         let planted = common.io.planted();
         common.epoch.set(topology.epoch());
-        let nodes = |bridge| Rc::new(Published { io: common.io.clone(), me: plan.node, bridge });
+        let nodes = |bridge| Published::of(&common.io, plan.node, ringkv_cluster::groups::FIRST, bridge);
         Cluster {
             gateway: plan.bridge.clone().map(|bridge| Gateway::new(&common.io, nodes(bridge))),
             common,

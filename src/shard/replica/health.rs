@@ -30,18 +30,23 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
             majority_at = Some(now);
         }
         is_led = gateway.why_blocked().is_none() && (gateway.leader().is_some() || is_led && !gateway.is_down());
+        let leaderless = if is_led {
+            gateway.others().into_iter().find(|other| other.is_down() && !other.is_unfounded())
+        } else {
+            Some(gateway.clone())
+        };
         let found = if topology.is_founded() {
             vec![
                 (Cause::NoMember, topology.index_of(cluster.me).is_none().then(|| "this node is no member of the cluster".to_owned())),
                 (Cause::CutOff, minority.clone().filter(|_| majority_at.is_none_or(|at| now.since(at) > MINORITY_MAX))),
-                (Cause::Databases, (!is_led).then(|| gateway.trouble())),
+                (Cause::Databases, leaderless.map(|gateway| gateway.trouble())),
             ]
         } else {
             vec![(Cause::Unfounded, Some(words::waits_for_founders(&topology, cluster.me, |node| cluster.is_alive(node))))]
         };
         let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
         cluster.node.health().publish(Standing { ailments, minority, databases: gateway.view() });
-        cluster.bridge.iter().for_each(|bridge| bridge.set_blocked_leader(gateway.blocked_leader()));
+        cluster.bridge.iter().for_each(|bridge| bridge.first.set_blocked_leader(gateway.blocked_leader()));
         cluster.io.sleep(LOOK_EVERY).await;
     }
 }

@@ -13,6 +13,7 @@ use super::repair::Comparison;
 use super::replicate::refusal_of;
 use super::stalls;
 use super::takeovers::{CHASES_MAX, OwnedVnode, place_of};
+use crate::common::gateway::Gateway;
 use crate::common::ticket::Ticket;
 use crate::flow::receipt::Receipt;
 use ringkv_base::limits::{DEADLINE_MS_MAX, MOVE_BYTES_A_SECOND, PARTITION_NAMESPACES};
@@ -23,7 +24,7 @@ use ringkv_cluster::forget::Marks;
 use ringkv_cluster::repair_plan::Pair;
 use ringkv_cluster::takeover::{MarksIn, MarksOf, Move, Part, Stage, TakeOver, all_takers, is_given_up, ready, steward};
 use ringkv_cluster::topology::{Change, Proposal, Topology};
-use ringkv_cluster::{databases, decide, takeover, topology_codec, words};
+use ringkv_cluster::{databases, decide, groups, takeover, topology_codec, words};
 use ringkv_engine::store_marks::VnodeMarks;
 use ringkv_io::Class;
 use ringkv_wire::peer::{Head, Refusal, encode_move};
@@ -277,14 +278,25 @@ async fn inherit_marks(cluster: &Rc<Cluster>) {
     over.into_iter().for_each(|part| _ = cluster.moves.with(part, TakeOver::inherited));
 }
 
-/// The databases move before their vnode does: see `cluster::databases`.
-fn have_databases_moved(cluster: &Cluster, topology: &Topology) -> bool {
-    let (Some(gateway), Some(placement)) = (&cluster.gateway, databases::Placement::of(topology)) else { return true };
-    let has_moved = gateway.has_moved(&placement);
-    if !has_moved && gateway.is_down() {
+/// The gateway of a group that keeps a vnode from flipping. A group moves before its vnode does: see `cluster::databases`. While it is
+/// unknown which groups exist, every vnode waits for the first one.
+pub(super) fn unmoved_group(cluster: &Cluster, topology: &Topology, vnode: u32) -> Option<Rc<Gateway>> {
+    let first = cluster.gateway.as_ref()?;
+    let group = match first.atlas() {
+        _ if vnode == groups::vnode_of(groups::FIRST) => groups::FIRST,
+        Some(atlas) => *atlas.groups.iter().find(|group| groups::vnode_of(**group) == vnode)?,
+        None => return Some(first.of(groups::FIRST)).filter(|first| !first.is_unfounded()),
+    };
+    let placement = databases::Placement::of_vnode(topology, vnode)?;
+    Some(first.of(group)).filter(|gateway| !gateway.has_moved(&placement))
+}
+
+fn have_databases_moved(cluster: &Cluster, topology: &Topology, vnode: u32) -> bool {
+    let Some(gateway) = unmoved_group(cluster, topology, vnode) else { return true };
+    if gateway.is_down() {
         cluster.notice(0, "databases", || format!("the databases cannot move: {}", gateway.trouble()));
     }
-    has_moved
+    false
 }
 
 /// The steward's work. Every node watches for stalls.
@@ -299,7 +311,7 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
         }
         let taken = ask_taken(cluster, &topology).await;
         let mut moves = ready(&topology, &taken);
-        moves.retain(|of| of.vnode != databases::VNODE || have_databases_moved(cluster, &topology));
+        moves.retain(|of| have_databases_moved(cluster, &topology, of.vnode));
         let unmoved = cluster.unmoved_partitions(moves.iter().map(|of| of.vnode).collect()).await;
         let unmoved: BTreeSet<u32> = unmoved.iter().map(|partition| partition.vnode).collect();
         moves.retain(|of| !unmoved.contains(&of.vnode));

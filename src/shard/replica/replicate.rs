@@ -7,7 +7,7 @@ use super::cluster::Cluster;
 use super::forgetting::Verdict;
 use super::late;
 use super::visit::ANY_NODE;
-use crate::common::bridge::DATABASES_CORE;
+use crate::common::bridge::group_at;
 use crate::common::conn::Conn;
 use crate::common::connections::Counted;
 use crate::common::mailbox::PeerConnection;
@@ -148,7 +148,7 @@ impl Cluster {
         if hello.from == me && hello.boot != self.boot {
             return Err(format!("node id {me} is taken: this node has it"));
         }
-        let is_for_databases = hello.core == DATABASES_CORE && self.bridge.is_some();
+        let is_for_databases = group_at(hello.core).is_some() && self.bridge.is_some();
         if !is_for_databases && hello.core >= self.node.cores {
             return Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core));
         }

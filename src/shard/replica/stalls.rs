@@ -10,7 +10,6 @@ use crate::common::ticket::Ticket;
 use crate::flow::receipt::Receipt;
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_base::time::Mono;
-use ringkv_cluster::databases::{self, Placement};
 use ringkv_cluster::takeover::{all_takers, ready};
 use ringkv_cluster::topology::{Change, NodeState, Topology};
 use ringkv_io::Class;
@@ -128,12 +127,12 @@ async fn awaited(cluster: &Rc<Cluster>, topology: &Topology) -> Vec<String> {
     let copied: BTreeSet<u32> = ready(topology, &taken).iter().map(|of| of.vnode).collect();
     let uncopied: Vec<u32> = topology.moving().filter(|vnode| !copied.contains(vnode)).collect();
     awaited.extend(about(topology, &uncopied).map(|(vnodes, nodes)| format!("plain data of {vnodes} is not copied to {nodes}")));
-    if let (Some(gateway), Some(placement)) = (&cluster.gateway, Placement::of(topology))
-        && topology.moving().any(|vnode| vnode == databases::VNODE)
-        && !gateway.has_moved(&placement)
+    if let Some((vnode, gateway)) =
+        topology.moving().find_map(|vnode| Some((vnode, super::moves::unmoved_group(cluster, topology, vnode)?)))
     {
         let why = if gateway.is_down() { format!(" ({})", gateway.trouble()) } else { String::new() };
-        awaited.extend(about(topology, &[databases::VNODE]).map(|(_, nodes)| format!("the databases have not moved to {nodes}{why}")));
+        let name = crate::common::bridge::name_of(gateway.group());
+        awaited.extend(about(topology, &[vnode]).map(|(_, nodes)| format!("{name} have not moved to {nodes}{why}")));
     }
     let unmoved = cluster.unmoved_partitions(topology.moving().collect()).await;
     let those = |has_leader| Vec::from_iter(unmoved.iter().filter(|it| it.has_leader == has_leader).map(|it| it.vnode));

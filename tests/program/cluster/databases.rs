@@ -11,7 +11,7 @@ use std::io::Write;
 
 /// Sends commands over a new connection until they are answered so. A busy machine may have an election at any time, which ends the
 /// connections at the leader, so they must do no harm twice.
-fn answers(node: &Node, dialogue: &[(&str, &str)]) {
+pub fn answers(node: &Node, dialogue: &[(&str, &str)]) {
     let mut last = None;
     let is_answered = becomes(PATIENCE, || {
         let mut client = Typed::connect(node.redis);

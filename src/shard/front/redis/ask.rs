@@ -33,26 +33,39 @@ impl Redis {
             Word::Operator(word) => hear_operator(self, from, word),
             Word::Ended { connection } => self.calls.end_waiting(from as u16, connection),
             Word::Message { kind, channel, text } => drop(self.channels.deliver(kind, &channel, &text, Receipt::FULFILLED)),
-            Word::Missed => self.clients.all().iter().filter(|client| client.conn.is_listening()).for_each(|client| client.cut()),
+            Word::Missed => self.cut_listeners(),
+            Word::ForgetFunctions => {
+                self.functions_forgotten.update(|count| count + 1);
+                self.shared.scripting.started().inspect(|scripts| scripts.forget_libraries());
+            }
+            Word::Greeting(_) => unreachable!("only groups greet each other"),
             Word::Cached(news) => self.tracking.hear(news),
             Word::Listeners { kind, name, count } => self.channels.hear_of_listeners(from, (kind, &name), count),
         }
     }
 
-    /// Asks all other cores, and answers for this one.
+    /// Disconnects the clients that may have missed a message.
+    pub(super) fn cut_listeners(&self) {
+        self.clients.all().iter().filter(|client| client.conn.is_listening()).for_each(|client| client.cut());
+    }
+
+    /// Asks all other cores and groups, and answers for this one.
     pub(super) async fn ask_cores(self: &Rc<Redis>, question: Question) -> Result<Told, EngineError> {
         let here = usize::from(self.common.core());
         let others: Vec<usize> = (0..self.common.mailbox.cores()).filter(|core| *core != here).collect();
         let ticket = self.ask(&others, &question);
-        let mut told = self.answer_question(question).await?;
+        let mut told = self.answer_question(question.clone()).await?;
         told.add(self.answers(ticket).await);
+        told.add(self.ask_groups(&question).await?);
         Ok(told)
     }
 
-    /// Asks all other cores.
+    /// Asks all other cores, and the other groups that answer.
     pub(super) async fn ask_others(&self, question: Question) -> Told {
         let others: Vec<usize> = self.common.other_cores().collect();
-        self.answers(self.ask(&others, &question)).await
+        let mut told = self.answers(self.ask(&others, &question)).await;
+        told.add(self.ask_groups(&question).await.unwrap_or_default());
+        told
     }
 
     pub(super) async fn ask_core(self: &Rc<Redis>, core: u16, question: Question) -> Result<Told, EngineError> {
@@ -78,7 +91,7 @@ impl Redis {
         asked.open.borrow_mut().remove(&ticket).map_or(Told::default(), |(_, told)| told)
     }
 
-    async fn answer_question(self: &Rc<Redis>, question: Question) -> Result<Told, EngineError> {
+    pub(super) async fn answer_question(self: &Rc<Redis>, question: Question) -> Result<Told, EngineError> {
         let mut told = Told::default();
         match question {
             Question::Nothing => {}

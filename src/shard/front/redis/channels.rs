@@ -7,7 +7,7 @@
 //! disconnects its subscribers, who subscribe again. None stays connected and misses something.
 
 use super::client::{Client, Port, Topic};
-use super::words::Word;
+use super::words::{Listened, Word, far_core};
 use crate::common::Common;
 use crate::common::mailbox::Letter;
 use crate::flow::receipt::Receipt;
@@ -33,21 +33,24 @@ pub(crate) struct Channels {
     here: RefCell<Names<Vec<Rc<Client>>>>,
     /// How many each core has.
     elsewhere: RefCell<Names<Vec<usize>>>,
+    /// This group does not know who listens at the first one, so it sends all messages there.
+    is_unaware: Cell<bool>,
 }
 
 impl Channels {
-    pub(crate) fn new(common: &Rc<Common>) -> Channels {
+    pub(crate) fn new(common: &Rc<Common>, is_unaware: bool) -> Channels {
         Channels {
             held: RefCell::default(),
             held_bytes: Cell::new(0),
             common: common.clone(),
             here: RefCell::default(),
             elsewhere: RefCell::default(),
+            is_unaware: Cell::new(is_unaware),
         }
     }
 
     fn cores(&self) -> usize {
-        self.common.mailbox.cores()
+        far_core(&self.common) + usize::from(self.common.engine.has_journal())
     }
 
     /// Channels that somebody of this node listens to, with how many do; those that fit a pattern.
@@ -151,9 +154,9 @@ impl Channels {
     /// The same for a channel of either kind.
     pub(crate) fn publish_as(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
         let mut heard = self.deliver(kind, channel, text, receipt);
-        let cores = self.listeners_elsewhere(kind, channel);
+        let (cores, far) = (self.listeners_elsewhere(kind, channel), far_core(&self.common));
         let (channel, text): (Arc<[u8]>, Arc<[u8]>) = (channel.into(), text.into());
-        for (core, count) in cores.into_iter().enumerate().filter(|(_, count)| *count > 0) {
+        for (core, count) in cores.into_iter().enumerate().filter(|(core, count)| *count > 0 || *core == far && self.is_unaware.get()) {
             let word = Word::Message { kind, channel: channel.clone(), text: text.clone() };
             heard += if self.send_after(receipt, core, word) { count } else { 0 };
         }
@@ -202,6 +205,15 @@ impl Channels {
             clients.iter().for_each(|client| say(client, &[b"pmessage", pattern, channel, text]));
         }
         heard
+    }
+
+    /// Replaces what this group knows of the listeners at the first one.
+    pub(super) fn set_far_listeners(&self, listeners: Option<&[Listened]>) {
+        self.is_unaware.set(listeners.is_none());
+        self.elsewhere.take();
+        for (kind, (name, count)) in listeners.unwrap_or_default() {
+            self.hear_of_listeners(far_core(&self.common), (*kind, name), *count);
+        }
     }
 
     /// Another core has so many clients now that listen there.

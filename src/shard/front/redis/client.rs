@@ -619,12 +619,14 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn new(shared: &Rc<Shared>) -> Clients {
+    /// `group` is that of a cluster's leader, or 0.
+    pub(crate) fn new(shared: &Rc<Shared>, group: u16) -> Clients {
         Clients {
             common: shared.common.clone(),
             shared: shared.clone(),
             all: RefCell::default(),
-            last: Cell::new(0),
+            // The ids of groups differ, and fit into a double.
+            last: Cell::new(u64::from(group) << 40),
             waiting: RefCell::default(),
             notes: Notes::default(),
         }

@@ -27,7 +27,7 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
     let (now_ms, (tracked_keys, tracked_items)) = (redis.common.io.wall_ms(), redis.tracking.sizes());
     let (blocking_keys, group_keys) = redis.waiters.keys();
     Facts {
-        core: redis.common.core(),
+        core: databases.here(),
         crossings: redis.crossing.tally.borrow().clone(),
         locks: databases.all().map(|database| database.turns.locked() as u64).sum(),
         outbox_rows: redis.crossing.outbox_rows() as u64,

@@ -28,7 +28,7 @@ impl Memory {
 /// The figures of a core, or of several.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Facts {
-    /// The core, if they are of one.
+    /// The core or group, if they are of one.
     pub core: u16,
     pub crossings: Tally,
     pub locks: u64,

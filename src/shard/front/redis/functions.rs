@@ -134,14 +134,29 @@ pub(super) async fn know_functions(redis: &Rc<Redis>) -> Result<(), EngineError>
     if is_known() {
         return Ok(());
     }
-    let is_home = redis.common.core() == HOME_CORE;
-    let codes =
-        if is_home { stored_functions(redis).await? } else { Box::pin(redis.ask_core(HOME_CORE, Question::Functions)).await?.codes };
+    let codes = if redis.is_other_group() {
+        functions_of_first_group(redis).await?
+    } else if redis.common.core() == HOME_CORE {
+        stored_functions(redis).await?
+    } else {
+        Box::pin(redis.ask_core(HOME_CORE, Question::Functions)).await?.codes
+    };
     // A change may have come meanwhile, which has newer ones.
     if let (false, Ok(scripts)) = (is_known(), redis.scripts()) {
         scripts.adopt(&codes);
     }
     Ok(())
+}
+
+/// Asks again if they have changed meanwhile.
+async fn functions_of_first_group(redis: &Redis) -> Result<Vec<Arc<[u8]>>, EngineError> {
+    loop {
+        let forgotten = redis.functions_forgotten.get();
+        let told = Box::pin(redis.ask_groups(&Question::Functions)).await?;
+        if forgotten == redis.functions_forgotten.get() {
+            return Ok(told.codes);
+        }
+    }
 }
 
 async fn stored_functions(redis: &Redis) -> Result<Vec<Arc<[u8]>>, EngineError> {
@@ -185,6 +200,8 @@ pub(super) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs) -> Re
             let codes: Arc<[Arc<[u8]>]> = libraries.codes().cloned().collect();
             scripts.set_libraries(libraries);
             redis.ask_others(Question::AdoptFunctions(codes)).await;
+            Word::ForgetFunctions.tell_groups(&redis.common);
+            redis.ask_groups(&Question::Nothing).await?;
             match name {
                 Some(name) => answer.bulk(name.as_bytes()),
                 None => answer.ok(),

@@ -10,6 +10,7 @@
 //! | `spread` | the command that spreads a database over the cores |
 //! | `functions` | scripts and functions of a node |
 //! | `relay`, `relayed`, `stored_scripts` | in a cluster: clients of other nodes than the leader, and what the next leader needs for them |
+//! | `router`, `shared_lines`, `groups` | in a cluster with a spread database: where commands go, and what the groups tell each other |
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `sentinel` | what clients of Redis Sentinel are told |
 //! | `ask` | what cores ask each other |
@@ -26,6 +27,7 @@ pub(crate) mod client;
 pub(crate) mod count;
 pub(crate) mod facts;
 pub(crate) mod functions;
+mod groups;
 pub(crate) mod latency;
 pub(crate) mod measure;
 pub(crate) mod monitor;
@@ -35,12 +37,14 @@ pub(crate) mod pause;
 pub(crate) mod put_back;
 pub(crate) mod relay;
 pub(crate) mod relayed;
+mod router;
 pub(crate) mod secrets;
 pub(crate) mod sentinel;
 pub(crate) mod serve;
 pub(crate) mod server;
 pub mod session;
 pub(crate) mod settings;
+mod shared_lines;
 mod slot_map;
 pub(crate) mod slowlog;
 pub(crate) mod spread;
@@ -55,6 +59,7 @@ pub(crate) mod wait;
 pub(crate) mod words;
 
 use crate::common::Common;
+use crate::common::bridge::Leading;
 use crate::keyspace::crossing::Crossing;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::export::Exports;
@@ -65,6 +70,7 @@ use channels::Channels;
 use client::Clients;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::WallMs;
+use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::CommandError;
 use ringkv_io::signal::Signal;
 use ringkv_io::usage::wall_us;
@@ -103,16 +109,21 @@ pub struct Redis {
     pub(crate) profiler: measure::Profiler,
     /// Open questions to other cores.
     pub(crate) asked: words::Questions,
+    /// At a node of a cluster: the lines that its clients share.
+    shared_lines: Rc<shared_lines::SharedLines>,
+    /// How often the first group has said that the functions have changed.
+    functions_forgotten: Cell<u64>,
 }
 
 impl Redis {
-    /// `settings` are those of the operator.
-    pub(crate) fn new(databases: Rc<Databases>, now_ms: WallMs, settings: &Pairs) -> Redis {
+    /// `settings` are those of the operator. `leading` is set at the leader of a cluster's group.
+    pub(crate) fn new(databases: Rc<Databases>, leading: Option<Leading>, now_ms: WallMs, settings: &Pairs) -> Redis {
         let shared = databases.shared.clone();
-        let (clients, channels) = (Rc::new(Clients::new(&shared)), Rc::new(Channels::new(&shared.common)));
+        let group = leading.as_ref().map_or(FIRST, |leading| leading.nodes.group());
+        let (clients, channels) = (Rc::new(Clients::new(&shared, group)), Rc::new(Channels::new(&shared.common, group != FIRST)));
         let redis = Redis {
             common: shared.common.clone(),
-            crossing: Crossing::new(&databases),
+            crossing: Crossing::new(&databases, leading),
             swaps: Default::default(),
             exports: Exports::default(),
             tracking: tracking::Tracking::new(&clients, &channels),
@@ -131,6 +142,8 @@ impl Redis {
             monitors: monitor::Monitors::new(&shared),
             profiler: measure::Profiler::new(&shared),
             asked: words::Questions::default(),
+            shared_lines: Rc::default(),
+            functions_forgotten: Cell::new(0),
             databases,
             shared,
         };

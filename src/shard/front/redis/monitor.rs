@@ -4,7 +4,7 @@
 
 use super::client::Client;
 use super::secrets::{quote, without_secrets};
-use super::words::{OperatorWord, Word};
+use super::words::{OperatorWord, Word, far_core};
 use crate::flow::receipt::Receipt;
 use crate::keyspace::shared::Shared;
 use ringkv_command::table::{CommandSpec, Flag};
@@ -30,6 +30,10 @@ impl Monitors {
     /// Somebody wants to see commands.
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.get()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.here.borrow().len()
     }
 
     pub(crate) fn has(&self, client: &Rc<Client>) -> bool {
@@ -84,7 +88,7 @@ impl Monitors {
         self.show_line(&line);
         let line: Arc<[u8]> = line.into();
         for (core, count) in self.elsewhere.borrow().iter().enumerate() {
-            if *count > 0 && !common.mailbox.is_far_behind(core) {
+            if *count > 0 && (core == far_core(common) || !common.mailbox.is_far_behind(core)) {
                 Word::from(OperatorWord::Command(line.clone())).send(common, core);
             }
         }

@@ -11,6 +11,9 @@ use ringkv_wire::resp::Answer;
 use std::rc::Rc;
 use std::time::Duration;
 
+/// How long a group waits for its replicas before it says how many have its writes.
+const COPIES_WAIT: Duration = Duration::from_millis(100);
+
 /// Tells all cores, and waits until they have heard it.
 pub(super) async fn tell_all(redis: &Rc<Redis>, word: OperatorWord) -> Result<(), EngineError> {
     Word::from(word.clone()).tell_others(&redis.common);
@@ -48,6 +51,13 @@ pub(super) async fn answer_operator(redis: &Rc<Redis>, question: OperatorQuestio
         }
         OperatorQuestion::Times => told.times = redis.profiler.times.all(),
         OperatorQuestion::Save => Receipt::of_all(&redis.common.engine).synced(&redis.common.engine).await?,
+        OperatorQuestion::Copies(wanted) => {
+            let (engine, io) = (&redis.common.engine, &redis.common.io);
+            let receipt = Receipt::of_all(engine);
+            receipt.synced(engine).await?;
+            io.within(COPIES_WAIT, receipt.copied(engine, io, wanted)).await;
+            told.text = <[usize; 2]>::from(receipt.copies(engine)).map(|count| count as u8).into();
+        }
     }
     Ok(told)
 }

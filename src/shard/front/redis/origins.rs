@@ -3,6 +3,7 @@
 //!
 //! Counting knows nothing of this. While a session of another node runs, that node's counters are swapped in for the leader's own.
 
+use super::Redis;
 use crate::common::summary::Traffic;
 use crate::front::shard::Shard;
 use crate::keyspace::figures::Count;
@@ -10,8 +11,13 @@ use ringkv_io::Boxed;
 use std::future::poll_fn;
 
 /// Runs the session of a client that another node relays.
-pub fn count_for<'a>(shard: &'a Shard, node: u64, mut session: Boxed<'a, ()>) -> impl Future<Output = ()> + 'a {
-    let (figures, times) = (&shard.redis.figures, &shard.redis.profiler.times);
+pub fn count_for<'a>(shard: &'a Shard, node: u64, session: Boxed<'a, ()>) -> impl Future<Output = ()> + 'a {
+    count_in(&shard.redis, node, session)
+}
+
+/// The same for any work of such a client.
+pub(super) fn count_in<'a, T: 'a>(redis: &'a Redis, node: u64, mut session: Boxed<'a, T>) -> impl Future<Output = T> + 'a {
+    let (figures, times) = (&redis.figures, &redis.profiler.times);
     let (its_counters, its_times) = (figures.of_node(node), times.of_node(node));
     poll_fn(move |context| {
         let switch_to = |origin| {

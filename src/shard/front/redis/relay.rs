@@ -1,7 +1,11 @@
 //! A Redis client of a node in a cluster. If this node leads the databases, they get the connection itself. Else the client is relayed to
-//! the leader, and stays connected when another node takes over (`common::upstream`).
+//! the leader, and stays connected when another node takes over (`common::upstream`). While a database is spread, every client is relayed,
+//! and `router` says to which group each command goes.
 
 use super::client::{About, Client};
+use super::router::{Next, Router, Simple, Wish};
+use super::shared_lines::{LineKey, Messages, Outcome};
+use crate::common::atlas::Atlas;
 use crate::common::bridge::Delivery;
 use crate::common::conn::Conn;
 use crate::common::gateway::Gateway;
@@ -9,16 +13,23 @@ use crate::common::refusals::Reason;
 use crate::common::upstream::{Event, Stranded, Upstream};
 use crate::flow::receipt::Receipt;
 use crate::front::shard::Shard;
+use ringkv_base::checksum::hash64;
 use ringkv_base::limits::ROUND_BYTES_MAX;
+use ringkv_base::time::Mono;
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::Socket;
 use ringkv_io::host::{Nudge, nudge};
 use ringkv_io::signal::{Either, either};
-use ringkv_wire::relay::Introduction;
+use ringkv_wire::relay::{Introduction, SessionState, Sharing};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// How long a refused client may take to read why. A connection that is closed with unread bytes is reset, and the reason is lost.
 const LINGER: Duration = Duration::from_secs(1);
+
+/// A client whose own line is lost looks this often whether its group has a leader again.
+const LOST_PAUSE: Duration = Duration::from_millis(100);
 
 /// More of an export is taken from the leader only while the client has less than this unread.
 const STREAMED_BYTES_MAX: usize = 256 * 1024;
@@ -35,13 +46,14 @@ pub(crate) async fn serve(
     let (io, address) = (&shard.common.io, about.address);
     // The databases cannot give a connection back.
     if is_new
+        && gateway.atlas().is_none_or(|atlas| atlas.map(about.database).is_none())
         && !shard.common.node.redis().has_merging()
         && gateway.find().await.is_some_and(|leader| leader.node == gateway.nodes.me())
         && let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref())
     {
         if let Ok((parcel, rest)) = io.detach(socket).await {
             said.append(&mut about.commands_of(&rest));
-            bridge.deliver(Delivery::Client { parcel, address, translator: about.translator, rest: said });
+            bridge.first.deliver(Delivery::Client { parcel, address, translator: about.translator, rest: said });
         }
         return None;
     }
@@ -52,15 +64,15 @@ pub(crate) async fn serve(
     let password = shard.common.node.redis().password_hash();
     let state = client.state();
     let introduction = Introduction { address: address.to_string(), password, state, ..Introduction::default() };
-    let mut upstream = Upstream::new(gateway, introduction).with_budget(&shard.common.admit.queued);
-    let ended = match upstream.connect().await {
-        Ok(()) => relay(shard, &client, &socket, &mut upstream, &mut said).await,
-        refused => refused,
-    };
+    let upstream = Upstream::new(gateway, introduction).with_budget(&shard.common.admit.queued);
+    let (router, pieces) = Default::default();
+    let mut relay = Relay { shard, gateway, client: &client, upstream, lost_at: None, used_at: io.now(), said, router, pieces };
+    let ended = relay.run(&socket).await;
+    let Relay { upstream, said, .. } = relay;
     // An error would say that an open round has not happened, and nobody knows that.
     if ended == Err(Stranded::NoLeader) && !upstream.is_busy() {
         shard.common.stats.refusals.add(Reason::NoLeader);
-        client.give(Receipt::FULFILLED, &mut format!("-CLUSTERDOWN {}\r\n", gateway.trouble()).into_bytes());
+        client.give(Receipt::FULFILLED, &mut format!("-CLUSTERDOWN {}\r\n", upstream.gateway().trouble()).into_bytes());
         io.within(LINGER, async { while let Ok(Some(_)) = io.receive_chunk(&socket).await {} }).await;
     }
     let back = upstream.given_back().map(|(state, unread)| (client.about_to_leave().with_state(state), [unread, &said[..]].concat()));
@@ -74,60 +86,273 @@ pub(crate) async fn serve(
     back.map(|(about, unread)| (socket, about, unread))
 }
 
-/// Passes requests and answers on until either side ends.
-async fn relay(shard: &Shard, client: &Rc<Client>, socket: &Socket, upstream: &mut Upstream, said: &mut Vec<u8>) -> Result<(), Stranded> {
-    let mut answers = Vec::new();
-    let (mut has_ended, mut waits) = (false, false);
-    loop {
-        client.room().await;
-        if !upstream.is_busy() && !said.is_empty() {
-            client.asked.set(shard.common.io.now());
-            upstream.send(&std::mem::take(said)).await;
-        }
-        // A client that has ended its side still gets its answers, but nothing is taken from a queue for it.
-        if client.conn.closed.get() || has_ended && (waits || !upstream.is_busy()) {
-            return Ok(());
-        }
-        let heard = async {
-            if has_ended {
-                std::future::pending().await
-            } else if said.len() < ROUND_BYTES_MAX {
-                shard.common.io.receive_chunk(socket).await.ok().flatten()
-            } else if waits {
-                shard.common.io.ended(socket).await;
-                None
-            } else {
-                std::future::pending().await
+/// What comes next for a client, ahead of its unread input.
+enum Piece {
+    Answers(Vec<u8>),
+    /// A round for its own line.
+    Requests(Vec<u8>),
+}
+
+/// One relayed client. `run` is its loop.
+struct Relay<'a> {
+    shard: &'a Shard,
+    /// That of the first group.
+    gateway: &'a Rc<Gateway>,
+    client: &'a Rc<Client>,
+    /// The client's own line.
+    upstream: Upstream,
+    /// Since when that line has no connection, while no round needs one.
+    lost_at: Option<Mono>,
+    /// When its last round began.
+    used_at: Mono,
+    /// Input that has not been sent.
+    said: Vec<u8>,
+    router: Router,
+    pieces: VecDeque<Piece>,
+}
+
+impl Relay<'_> {
+    /// Passes requests and answers on until either side ends.
+    async fn run(&mut self, socket: &Socket) -> Result<(), Stranded> {
+        let (io, client) = (&self.shard.common.io, self.client);
+        let mut answers = Vec::new();
+        let (mut has_ended, mut waits) = (false, false);
+        self.begin().await?;
+        loop {
+            client.room().await;
+            if !self.upstream.is_busy() && !client.conn.closed.get() && self.advance().await? {
+                continue;
             }
-        };
-        // A client that is sending may not read before it is through, so it is never held back.
-        let is_paced = upstream.is_streaming() && said.is_empty();
-        let received = async {
-            let conn = &client.conn;
-            conn.drained.until(|| !is_paced || conn.closed.get() || conn.out_bytes() <= STREAMED_BYTES_MAX).await;
-            upstream.receive(&mut answers).await
-        };
-        match either(heard, received).await {
-            Either::One(Some(chunk)) => said.extend_from_slice(&client.commands_of(&chunk)),
-            Either::One(None) => has_ended = true,
-            Either::Other(event) => {
-                waits = event == Event::Waits || waits && event == Event::Answers;
-                client.give(Receipt::FULFILLED, &mut answers);
-                match event {
-                    Event::End if upstream.given_back().is_some() => return Ok(()),
-                    Event::Answers | Event::Waits | Event::End => {}
-                    Event::ShutDown => drop(nudge(std::process::id(), Nudge::Terminate)),
-                    Event::Bye => return Ok(()),
-                    Event::Lost => {
-                        upstream.connect().await?;
-                        // The new leader must not take anything for a client that has gone meanwhile.
-                        if shard.common.io.has_ended(socket) {
-                            return Ok(());
+            let (upstream, said, is_lost) = (&mut self.upstream, &mut self.said, self.lost_at.is_some());
+            // A client that has ended its side still gets its answers, but nothing is taken from a queue for it.
+            if client.conn.closed.get() || has_ended && (waits || !upstream.is_busy()) {
+                return Ok(());
+            }
+            let heard = async {
+                if has_ended {
+                    std::future::pending().await
+                } else if said.len() < ROUND_BYTES_MAX {
+                    io.receive_chunk(socket).await.ok().flatten()
+                } else if waits {
+                    io.ended(socket).await;
+                    None
+                } else {
+                    std::future::pending().await
+                }
+            };
+            // A client that is sending may not read before it is through, so it is never held back.
+            let is_paced = upstream.is_streaming() && said.is_empty();
+            let received = async {
+                let conn = &client.conn;
+                conn.drained.until(|| !is_paced || conn.closed.get() || conn.out_bytes() <= STREAMED_BYTES_MAX).await;
+                if is_lost {
+                    io.sleep(LOST_PAUSE).await;
+                    return Event::Answers;
+                }
+                upstream.receive(&mut answers).await
+            };
+            match either(heard, received).await {
+                Either::One(Some(chunk)) => said.extend_from_slice(&client.commands_of(&chunk)),
+                Either::One(None) => has_ended = true,
+                Either::Other(event) => {
+                    waits = event == Event::Waits || waits && event == Event::Answers;
+                    client.give(Receipt::FULFILLED, &mut answers);
+                    match event {
+                        Event::End if upstream.given_back().is_some() => return Ok(()),
+                        Event::Answers | Event::Waits | Event::End => {}
+                        Event::ShutDown => drop(nudge(std::process::id(), Nudge::Terminate)),
+                        Event::Bye => return Ok(()),
+                        // Commands for other partitions do not wait for this group's election.
+                        Event::Lost if self.can_move() && self.upstream.unfinished() == 0 && self.is_spread() => {
+                            self.lost_at = Some(io.now())
                         }
-                        upstream.repeat().await;
+                        Event::Lost => {
+                            self.upstream.connect().await?;
+                            // The new leader must not take anything for a client that has gone meanwhile.
+                            if io.has_ended(socket) {
+                                return Ok(());
+                            }
+                            self.upstream.repeat().await;
+                        }
                     }
                 }
             }
+        }
+    }
+
+    /// Opens the client's own line.
+    async fn begin(&mut self) -> Result<(), Stranded> {
+        if !self.is_spread() {
+            return self.upstream.connect().await;
+        }
+        self.move_to(self.dealt().unwrap_or(FIRST));
+        Ok(())
+    }
+
+    fn is_spread(&self) -> bool {
+        self.gateway.atlas().is_some_and(|atlas| atlas.map(self.upstream.state().database).is_some())
+    }
+
+    /// Whether the session can go on at another group. Watched keys would make its next transaction fail there.
+    fn can_move(&self) -> bool {
+        let state = self.upstream.state();
+        !self.upstream.is_busy() && !state.is_bound && !state.is_in_multi && self.upstream.unfinished() < ROUND_BYTES_MAX
+    }
+
+    /// A group of the client's database that has a leader. Clients get different ones.
+    fn dealt(&self) -> Option<GroupId> {
+        let mut groups = Atlas::groups_of(self.gateway.atlas()?.map(self.upstream.state().database)?);
+        groups.retain(|group| self.gateway.of(*group).leader().is_some());
+        let number = hash64(&self.client.about.borrow().id.to_le_bytes());
+        groups.get(number as usize % groups.len().max(1)).copied()
+    }
+
+    /// The next round, or the next look at the lost line, connects.
+    fn move_to(&mut self, group: GroupId) {
+        let unfinished = self.upstream.moved_to(&self.gateway.of(group));
+        self.said.splice(..0, unfinished);
+        self.lost_at = Some(Mono::default());
+    }
+
+    /// Does the next thing that needs no answer over the client's own line. Returns whether there may be more. Only while no round is open.
+    async fn advance(&mut self) -> Result<bool, Stranded> {
+        match self.pieces.pop_front() {
+            Some(Piece::Answers(mut answers)) => {
+                self.client.give(Receipt::FULFILLED, &mut answers);
+                return Ok(true);
+            }
+            Some(Piece::Requests(requests)) => return self.send(&requests, Wish::Stay).await.map(|()| false),
+            None => self.mend().await?,
+        }
+        if self.said.is_empty() {
+            return Ok(false);
+        }
+        self.client.asked.set(self.shard.common.io.now());
+        let (own, atlas) = (self.upstream.gateway().group(), self.gateway.atlas().filter(|atlas| !atlas.maps.is_empty()));
+        if atlas.is_some() && self.upstream.unfinished() > 0 && self.can_move() {
+            self.move_to(own);
+        }
+        let state = self.upstream.state();
+        let map = atlas.as_ref().and_then(|atlas| atlas.map(state.database)).filter(|_| state.is_known);
+        let next = if state.is_bound || self.upstream.unfinished() > 0 || own == FIRST && atlas.is_none() {
+            Next::Round(self.said.len(), Wish::Stay)
+        } else {
+            self.router.next(&self.said, map, own, state.is_in_multi)
+        };
+        match next {
+            Next::Wait => Ok(false),
+            Next::Rewrite(bytes, arrays) => {
+                self.said.splice(..bytes, arrays);
+                Ok(true)
+            }
+            Next::Round(bytes, wish) => {
+                let rest = self.said.split_off(bytes);
+                let round = std::mem::replace(&mut self.said, rest);
+                self.send(&round, wish).await.map(|()| false)
+            }
+            Next::Scatter(simple) => {
+                self.scatter(&simple).await?;
+                self.keep_alive(atlas.map_or(0, |atlas| atlas.idle_seconds));
+                Ok(true)
+            }
+        }
+    }
+
+    /// Connects the client's own line again once its group has a leader. That shows whether the last one has ended it on purpose.
+    async fn mend(&mut self) -> Result<(), Stranded> {
+        if self.lost_at.is_none_or(|at| self.shard.common.io.now().since(at) < LOST_PAUSE) {
+            return Ok(());
+        }
+        let gateway = self.upstream.gateway();
+        if gateway.leader().is_some() {
+            return self.connect().await;
+        }
+        if let Some(group) = self.dealt().filter(|_| gateway.is_down()) {
+            self.move_to(group);
+        }
+        Ok(())
+    }
+
+    async fn connect(&mut self) -> Result<(), Stranded> {
+        self.upstream.connect().await?;
+        self.lost_at = None;
+        Ok(())
+    }
+
+    /// Begins a round of the client's own line.
+    async fn send(&mut self, round: &[u8], wish: Wish) -> Result<(), Stranded> {
+        let own = self.upstream.gateway().group();
+        let is_led = |group: &GroupId| self.gateway.of(*group).leader().is_some();
+        let wanted = match wish {
+            _ if !self.can_move() || self.upstream.unfinished() > 0 => None,
+            Wish::First => Some(FIRST),
+            _ if self.upstream.state().watches => None,
+            Wish::Group(group) if is_led(&group) => Some(group),
+            Wish::Dealt => self.dealt(),
+            Wish::Group(_) | Wish::Stay => self.lost_at.filter(|_| !is_led(&own)).and_then(|_| self.dealt()),
+        };
+        if let Some(group) = wanted.filter(|group| *group != own) {
+            self.move_to(group);
+        }
+        if self.lost_at.is_some() {
+            self.connect().await?;
+        }
+        self.used_at = self.shard.common.io.now();
+        self.upstream.send(round).await;
+        Ok(())
+    }
+
+    /// Runs single-key commands in their partitions, and lines up their answers.
+    async fn scatter(&mut self, simple: &[Simple]) -> Result<(), Stranded> {
+        let mut requests: Vec<(GroupId, Sharing, Messages)> = Vec::new();
+        for Simple { group, is_write, bytes } in simple {
+            let at = requests.iter().position(|(known, ..)| known == group).unwrap_or_else(|| {
+                requests.push((*group, Sharing::Reads, Messages::default()));
+                requests.len() - 1
+            });
+            let (_, sharing, messages) = &mut requests[at];
+            *sharing = if *is_write { Sharing::Writes } else { *sharing };
+            messages.push(&self.said[bytes.clone()]);
+        }
+        self.said.drain(..simple.last().map_or(0, |last| last.bytes.end));
+        let SessionState { database, is_resp3, user, .. } = *self.upstream.state();
+        let send = |(group, sharing, messages)| {
+            (group, self.shard.redis.shared_lines.send(self.gateway, LineKey { group, sharing, database, is_resp3, user }, messages))
+        };
+        let mut jobs = Vec::with_capacity(requests.len());
+        for (group, job) in requests.into_iter().map(send).collect::<Vec<_>>() {
+            jobs.push((group, job.outcome().await, job, 0));
+        }
+        for Simple { group, .. } in simple {
+            let (_, outcome, job, next) = jobs.iter_mut().find(|(known, ..)| known == group).expect("it was sent");
+            let at = std::mem::replace(next, *next + 1);
+            match (job.answers.borrow().get(at), &*outcome) {
+                (Some(answer), _) => self.add_piece(true, answer),
+                (None, Outcome::Returned) => self.add_piece(false, job.requests.get(at).expect("it was sent")),
+                (None, Outcome::Refused(why)) => {
+                    self.shard.common.stats.refusals.add(Reason::NoLeader);
+                    self.add_piece(true, format!("-{why}\r\n").as_bytes());
+                }
+                // An error would say that the command has not happened.
+                (None, Outcome::Unknown) => return Err(Stranded::Ended),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_piece(&mut self, is_answer: bool, bytes: &[u8]) {
+        match (self.pieces.back_mut(), is_answer) {
+            (Some(Piece::Answers(last)), true) | (Some(Piece::Requests(last)), false) => last.extend_from_slice(bytes),
+            (_, true) => self.pieces.push_back(Piece::Answers(bytes.to_vec())),
+            (_, false) => self.pieces.push_back(Piece::Requests(bytes.to_vec())),
+        }
+    }
+
+    /// Under the setting `timeout`, an empty round shows the session's group that the client is not idle.
+    fn keep_alive(&mut self, idle_seconds: u64) {
+        let quiet = self.shard.common.io.now().since(self.used_at);
+        if idle_seconds > 0 && self.lost_at.is_none() && quiet >= Duration::from_secs(idle_seconds) / 8 {
+            self.pieces.push_back(Piece::Requests(Vec::new()));
         }
     }
 }

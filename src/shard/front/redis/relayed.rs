@@ -14,12 +14,15 @@ use ringkv_base::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::record::token_of;
 use ringkv_base::time::WallMs;
 use ringkv_engine::{Engine, EngineError, KeyRef};
-use ringkv_wire::relay::{Introduction, Mark, Reply, SessionState, Wait, put_frame};
+use ringkv_wire::relay::{Introduction, Mark, Reply, SessionState, Sharing, Wait, put_frame};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 /// Bytes of answers in one frame.
 const FRAME_BYTES: usize = 256 * 1024;
+
+/// A shared round of reads ends once its answers have this many bytes.
+const SHARED_ANSWER_BYTES_MAX: usize = 512 * 1024;
 
 /// How far a round had got at its last write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,6 +109,8 @@ pub(crate) struct Relayed {
     reads_marks: bool,
     /// Its node was told that the running request waits.
     pub has_waited: Cell<bool>,
+    /// Set if many clients share the connection: see `shared_lines`.
+    pub sharing: Option<Sharing>,
 }
 
 impl Relayed {
@@ -113,7 +118,16 @@ impl Relayed {
     pub(crate) fn new(client: &Introduction, requests: u64) -> Relayed {
         let round = RefCell::new(Round { number: client.round, requests, ..Round::default() });
         let (is_due, has_waited) = Default::default();
-        Relayed { id: client.id.to_le_bytes(), password: client.password, round, is_due, reads_marks: client.reads_marks, has_waited }
+        let Introduction { id, password, reads_marks, sharing, .. } = *client;
+        Relayed { id: id.to_le_bytes(), password, round, is_due, reads_marks, has_waited, sharing }
+    }
+
+    /// Whether the rest of a shared round is left for the next one. That is so if a request has not run, or if the answers are long.
+    /// `pending` bytes of them were not given out yet. The answers of writes must fit into a note.
+    #[inline]
+    pub(crate) fn ends_early(&self, is_stuck: bool, pending: usize) -> bool {
+        let bytes_max = |sharing| if sharing == Sharing::Writes { ROUND_ANSWER_BYTES_MAX / 2 } else { SHARED_ANSWER_BYTES_MAX };
+        self.sharing.is_some_and(|sharing| is_stuck || self.round.borrow().given + pending > bytes_max(sharing))
     }
 
     /// The next round has come, so the node has all answers of the last one.

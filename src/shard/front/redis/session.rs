@@ -23,7 +23,7 @@ mod operate;
 mod output;
 mod rounds;
 mod routing;
-mod scatter;
+pub(super) mod scatter;
 mod scripting;
 mod sentinel;
 mod slots;
@@ -34,6 +34,7 @@ mod whole;
 use super::client::{Client, Topic, Wants};
 use super::functions::script_word;
 use super::monitor::Giver;
+use super::router::needs_first_group;
 use super::server::clients::client_word;
 use super::server::config::config_command;
 use super::server::cut;
@@ -54,7 +55,7 @@ use executor::{Carried, Executor};
 use messages::{stop_listening, subscribe, unsubscribe};
 use output::End;
 use ringkv_acl::DEFAULT;
-use ringkv_base::limits::UNFINISHED_BYTES_FREE;
+use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::docs::help;
@@ -167,6 +168,14 @@ impl Session {
                     && let Some(end) = Box::pin(self.ask_ahead(reader)).await
                 {
                     return end;
+                }
+                if let Some(rounds) = &rounds
+                    && rounds.relayed.ends_early(self.blocking.again.is_some(), self.executor.output.bytes.len())
+                {
+                    self.blocking.again = None;
+                    *reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+                    prefetched = 0;
+                    break;
                 }
                 let again = self.blocking.again.take();
                 self.blocking.resumed = again.as_ref().map(|again| again.until);
@@ -428,6 +437,10 @@ impl Session {
             self.refuse_for_rights(row, args);
             return false;
         }
+        if matches!(row.how, How::Own(_)) && self.redis.is_other_group() && needs_first_group(row, args) {
+            self.refuse(&format!("ERR in a spread database, a transaction with '{}' must be sent in one piece", row.name));
+            return false;
+        }
         let is_free = matches!(row.how, How::Own(Server::Subscribe | Server::Psubscribe | Server::Ssubscribe))
             || matches!(row.how, How::Own(Server::Unsubscribe | Server::Punsubscribe | Server::Sunsubscribe))
             || matches!(row.how, How::Own(Server::Ping | Server::Quit | Server::Reset));
@@ -601,7 +614,7 @@ impl Session {
             self.answer().error(&text);
         }
         // The program may call its script over another connection next, which may be on another core.
-        if what == Server::Script && self.executor.database.is_spread() {
+        if what == Server::Script && (self.executor.database.is_spread() || self.redis.crossing.has_other_groups()) {
             self.redis.ask_others(Question::Nothing).await;
         }
     }

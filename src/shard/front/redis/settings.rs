@@ -212,6 +212,13 @@ impl Settings {
         self.rows.borrow()[at].text.clone()
     }
 
+    /// All that can be changed.
+    pub(crate) fn all(&self) -> Pairs {
+        let rows = self.rows.borrow();
+        let changeable = rows.iter().zip(SETTINGS).filter(|(_, setting)| setting.can_change());
+        changeable.map(|(row, setting)| (setting.name.to_owned(), row.text.clone())).collect()
+    }
+
     /// What CONFIG REWRITE keeps: what clients have changed. Also the names of those that it cannot keep, since flags or the configuration
     /// file say something else.
     pub(crate) fn changed(&self) -> (Pairs, Vec<&'static str>) {

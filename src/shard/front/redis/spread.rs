@@ -1,4 +1,5 @@
-//! The command `DATABASE`, which spreads a database over the cores or gathers it, and what `INFO` says about that. Core 0 answers it.
+//! The command `DATABASE`, which spreads a database or gathers it, and what `INFO` says about that. Core 0 answers it, or the first
+//! group of a cluster.
 
 use super::Redis;
 use super::facts::Facts;
@@ -11,11 +12,15 @@ use ringkv_command::db::{CommandError, Done};
 use ringkv_engine::EngineError;
 use ringkv_spread::map::{KeyMap, Kind, Rule};
 use ringkv_wire::resp::{Answer, Args};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::rc::Rc;
+use std::time::Duration;
 
+static ALL: Rule = Rule { kind: Kind::Spread, prefix: Vec::new() };
 const USAGE: &str = "ERR try DATABASE SPREAD index [prefix [ONLY]], TOGETHER index prefix, GATHER index [prefix], or SHOW [index]";
-const IN_CLUSTER: &str = "ERR the databases of a cluster cannot be spread; those of a single node can";
+/// How long the setting `spread` waits before it tries again in a cluster.
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Returns the reply, which is the same in both versions of RESP.
 pub(super) async fn database_command(redis: &Rc<Redis>, args: Args<'_>) -> Vec<u8> {
@@ -41,14 +46,11 @@ async fn change(redis: &Rc<Redis>, args: Args<'_>) -> Done {
         _ => return Err(USAGE.into()),
     };
     let number = number_of(&args[2])?;
-    if redis.common.engine.has_journal() {
-        return Err(IN_CLUSTER.into());
-    }
     if redis.common.node.redis().is_merging(number) {
         return Err(format!("ERR a namespace stands behind database {number}, and uses all cores already").into());
     }
     let rule = Rule { kind, prefix: args.get(3).unwrap_or_default().to_vec() };
-    redis.crossing.change(volume_of(redis, number), &rule, !is_only).await.map_err(|stop| stop.text().into())
+    redis.crossing.change(volume_of(redis, number), Some(&rule), !is_only).await.map_err(|stop| stop.text().into())
 }
 
 fn volume_of(redis: &Redis, number: u8) -> u8 {
@@ -63,7 +65,7 @@ pub(crate) async fn spread_new_databases(redis: &Rc<Redis>) -> Result<(), Engine
             continue;
         }
         let why = if redis.crossing.clone().page(volume, 0, 1).await? == (Vec::new(), None) {
-            redis.crossing.change(volume, &Rule { kind: Kind::Spread, prefix: Vec::new() }, true).await.err().map(|stop| stop.text())
+            redis.crossing.change(volume, Some(&ALL), true).await.err().map(|stop| stop.text())
         } else {
             Some(format!("it is in use already; run `ringkv database spread {number}`"))
         };
@@ -72,6 +74,22 @@ pub(crate) async fn spread_new_databases(redis: &Rc<Redis>) -> Result<(), Engine
         }
     }
     Ok(())
+}
+
+/// The same at the leader of a cluster's first group. Clients do not wait for it there, so it also spreads databases that have keys.
+pub(crate) async fn spread_in_cluster(redis: Rc<Redis>) {
+    for number in redis.common.node.redis().spread.iter().copied().filter(|_| !redis.is_other_group()) {
+        let mut has_warned = false;
+        while redis.databases.map(volume_of(&redis, number)).epoch == 0
+            && !redis.common.is_ending()
+            && let Err(stop) = redis.crossing.change(volume_of(&redis, number), Some(&ALL), true).await
+        {
+            if !std::mem::replace(&mut has_warned, true) {
+                redis.common.node.warn(&format!("the setting `spread` cannot spread database {number} yet: {}", stop.text()));
+            }
+            redis.common.io.sleep(AGAIN_AFTER).await;
+        }
+    }
 }
 
 /// A prefix as one word that means nothing to a shell or to a parser of INFO. Other bytes are written as in a URL.
@@ -109,10 +127,10 @@ async fn show(redis: &Rc<Redis>, args: Args<'_>, answer: &mut Answer<'_>) -> Don
             _ = writeln!(text, "progress:{:.1}", map.progress_percent());
             redis.crossing.trouble(volume).iter().for_each(|why| _ = writeln!(text, "trouble:{why}"));
         }
-        for core in
-            (0..redis.common.node.cores).filter(|core| map.partitions().iter().any(|it| redis.databases.core_of_partition(*it) == *core))
-        {
-            _ = writeln!(text, "core {core}:{} keys", cores.iter().filter(|of_core| of_core.core == core).map(keys).sum::<u64>());
+        let is_cluster = redis.common.engine.has_journal();
+        for core in map.partitions().into_iter().map(|it| redis.databases.core_of_partition(it)).collect::<BTreeSet<_>>() {
+            let count = cores.iter().find(|of_core| of_core.core == core).map_or("no answer".to_owned(), |it| format!("{} keys", keys(it)));
+            _ = writeln!(text, "{} {core}:{count}", if is_cluster { "partition" } else { "core" });
         }
         for Rule { kind, prefix } in map.target().rules() {
             let kind = match kind {
@@ -128,7 +146,7 @@ async fn show(redis: &Rc<Redis>, args: Args<'_>, answer: &mut Answer<'_>) -> Don
                 _ = writeln!(text, "suggestion:ringkv database together {number} '{}'", shown(&counted.prefix));
             }
         }
-        if !map.is_plain() && map.target().partitions().len() > 1 && map.target().partitions() != redis.databases.partitions_for(volume) {
+        if !is_cluster && map.target().partitions().len() > 1 && map.target().partitions() != redis.databases.partitions_for(volume) {
             _ = writeln!(
                 text,
                 "suggestion:it was spread for another number of cores; repeat `ringkv database spread {number}` to even it out"

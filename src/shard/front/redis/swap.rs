@@ -21,6 +21,8 @@ use std::rc::Rc;
 /// Where the table lies: token 0 belongs to core 0 whatever the number of cores.
 const STORED: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key: b"databases" };
 
+const IS_SPREAD: &str = "ERR a cluster cannot swap a spread database; gather it first with `ringkv database gather`";
+
 /// A database of this core, or the core that has it. Waits for the end of a swap.
 pub(super) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<Database>, u16> {
     let swaps = &redis.swaps;
@@ -31,7 +33,7 @@ pub(super) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<Databa
 pub(super) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Result<Told, EngineError> {
     let swaps = &redis.swaps;
     match question {
-        SwapQuestion::Swap(one, other) => swap(redis, one, other).await?,
+        SwapQuestion::Swap(one, other) => return Ok(Told { text: swap(redis, one, other).await?, ..Told::default() }),
         SwapQuestion::Hold(volume) => {
             for database in redis.databases.parts_of(volume) {
                 let held = database.turns.take().await?;
@@ -46,7 +48,8 @@ pub(super) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Re
     Ok(Told::default())
 }
 
-async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<(), EngineError> {
+/// Returns the error reply, if there is one.
+async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<Vec<u8>, EngineError> {
     let swaps = &redis.swaps;
     let _turn = swaps.turns.turn().await;
     let before = redis.databases.volumes();
@@ -56,6 +59,11 @@ async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<(), EngineError> 
     let count = if one == other { 1 } else { 2 };
     let after = before.swapped(one, other);
     let stored = match hold(redis, &both[..count]).await {
+        // No move can begin while the homes are held.
+        Ok(()) if redis.common.engine.has_journal() && count == 2 && both.iter().any(|volume| !redis.databases.map(*volume).is_plain()) => {
+            redis.ask_cores(Question::Swap(SwapQuestion::LetGo)).await?;
+            return Ok(format!("-{IS_SPREAD}\r\n").into_bytes());
+        }
         Ok(()) => store_volumes(redis, &after).await,
         failed => failed,
     };
@@ -66,7 +74,7 @@ async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<(), EngineError> 
         redis.tracking.void_all();
     }
     redis.ask_cores(Question::Swap(SwapQuestion::LetGo)).await?;
-    stored
+    stored.map(|()| Vec::new())
 }
 
 async fn hold(redis: &Rc<Redis>, volumes: &[u8]) -> Result<(), EngineError> {
@@ -89,7 +97,12 @@ async fn store_volumes(redis: &Redis, volumes: &Volumes) -> Result<(), EngineErr
     batch.put_value(STORED, &volumes.encode(), redis.common.engine.stamp(redis.common.io.wall_ms()), 0);
     let stored = redis.common.engine.write(&batch);
     redis.common.engine.give_back(batch);
-    redis.common.engine.wait_durable(stored?).await
+    redis.common.engine.wait_synced(stored?).await
+}
+
+/// Another group keeps the table of the first, with the records of this turn.
+pub(super) fn store_volumes_beside(redis: &Redis, volumes: &Volumes) {
+    redis.common.store_beside(STORED, Some(&volumes.encode()));
 }
 
 fn tell_volumes(redis: &Redis, volumes: Volumes) {

@@ -10,11 +10,13 @@ use super::words::Word;
 use crate::flow::receipt::Receipt;
 use crate::keyspace::database::Database;
 use crate::keyspace::observer::Observer;
+use ringkv_base::codec::Malformed;
 use ringkv_base::time::Mono;
 use ringkv_command::db::{Class, Done, Event, Space, Writes};
 use ringkv_command::table::Server;
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
+use ringkv_io::Boxed;
 use ringkv_io::signal::race;
 use ringkv_wire::resp::{Answer, Args};
 use std::ops::Range;
@@ -78,6 +80,22 @@ impl Observer for Redis {
 
     fn fetch_functions(self: Rc<Redis>) -> Pin<Box<dyn Future<Output = Result<(), EngineError>>>> {
         Box::pin(async move { know_functions(&self).await })
+    }
+
+    fn greeting(&self, has_missed: bool) -> Vec<Vec<u8>> {
+        self.greet(has_missed)
+    }
+
+    fn hear_group(self: Rc<Redis>, word: &[u8]) -> Result<(), Malformed> {
+        self.hear_other_group(word)
+    }
+
+    fn answer_group(self: Rc<Redis>, question: Vec<u8>) -> Boxed<'static, Result<Vec<u8>, EngineError>> {
+        Box::pin(self.answer_other_group(question))
+    }
+
+    fn group_lost(&self) {
+        self.lose_other_group();
     }
 }
 

@@ -360,6 +360,7 @@ impl Tracking {
     fn tell_cores(&self, word: &Word) {
         let common = &self.clients.common;
         common.other_cores().for_each(|core| _ = word.clone().send_message(common, core));
+        word.tell_groups(common);
     }
 
     /// What another core says of changed keys.

@@ -6,6 +6,7 @@ use super::latency::Span;
 use super::slowlog::Entry;
 use super::times::Figure;
 use crate::common::Common;
+use crate::common::coded::Coded;
 use crate::common::mailbox::{Letter, Sort};
 use crate::keyspace::export::Step;
 use crate::keyspace::volumes::Volumes;
@@ -13,6 +14,7 @@ use ringkv_io::signal::Signal;
 use ringkv_wire::resp::OwnedArgs;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Weak;
 use std::sync::Arc;
 
 /// Names and texts of settings, as CONFIG SET has them.
@@ -46,6 +48,10 @@ pub(crate) enum Word {
         is_loaded: bool,
     },
     ForgetScripts,
+    /// In a cluster: the functions have changed at the first group.
+    ForgetFunctions,
+    /// In a cluster: the first word of the first group over a new connection.
+    Greeting(Arc<Greeting>),
     Ask {
         ticket: u64,
         question: Question,
@@ -59,6 +65,23 @@ pub(crate) enum Word {
     Ended {
         connection: u32,
     },
+}
+
+/// A name that clients listen to, and how many they are.
+pub(crate) type Listened = (Topic, (Vec<u8>, usize));
+
+/// What another group must know of the first.
+#[derive(Debug)]
+pub(crate) struct Greeting {
+    pub volumes: Volumes,
+    pub settings: Pairs,
+    pub listeners: Vec<Listened>,
+    pub monitors: usize,
+}
+
+/// The number by which the leader of a group names the other groups, as if they were one more core: see `groups`.
+pub(crate) fn far_core(common: &Common) -> usize {
+    common.mailbox.cores()
 }
 
 impl Letter for Word {
@@ -86,17 +109,29 @@ impl Letter for Word {
 impl Word {
     /// Tells another core. What there is no room for waits.
     pub(crate) fn send(self, common: &Common, core: usize) {
-        common.mailbox.send_letter(core, Box::new(self));
+        if core == far_core(common) { self.tell_groups(common) } else { common.mailbox.send_letter(core, Box::new(self)) }
+    }
+
+    /// Tells the other groups of a cluster, if it is for them.
+    pub(crate) fn tell_groups(&self, common: &Common) {
+        if let Some(groups) = common.groups.get().and_then(Weak::upgrade).filter(|groups| self.leaves_group(groups.is_first())) {
+            groups.tell(&|| self.encoded());
+        }
     }
 
     /// The same with what nobody can wait with. False: it was lost.
     pub(crate) fn send_message(self, common: &Common, core: usize) -> bool {
+        if core == far_core(common) {
+            self.tell_groups(common);
+            return true;
+        }
         common.mailbox.send_message(core, Box::new(self), || Box::new(Word::Missed))
     }
 
-    /// Tells all other cores.
+    /// Tells all other cores and groups.
     pub(crate) fn tell_others(&self, common: &Common) {
         common.other_cores().for_each(|core| self.clone().send(common, core));
+        self.tell_groups(common);
     }
 }
 
@@ -248,6 +283,8 @@ pub(crate) enum OperatorQuestion {
     Times,
     /// Wait until all that was written is on the disk.
     Save,
+    /// The same, and for a moment until so many replicas have it. The text of the answer is two bytes: those that have it, and all.
+    Copies(usize),
 }
 
 /// What cores tell each other about changed keys.

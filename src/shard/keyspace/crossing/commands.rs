@@ -78,7 +78,8 @@ impl Crossing {
             && self.outbox_rows() > 0
         {
             for volume in (0..DATABASES).filter(|volume| emptied & 1 << volume != 0) {
-                Box::pin(self.wait_for_deliveries(volume)).await?;
+                // The command has happened, even if a host cannot be reached now.
+                let _ = Box::pin(self.wait_for_deliveries(volume)).await;
             }
         }
         Ok(ran)

@@ -24,6 +24,7 @@ impl Transaction {
     /// Stores the writes of a job. `by` is the id of its client. The reply may be sent once the receipt is fulfilled.
     pub(crate) async fn commit(&mut self, Outcome { mut shares, sections, ran }: Outcome, by: u64) -> Result<Receipt, Stop> {
         let shared = self.crossing.databases.shared.clone();
+        self.check_locks()?;
         shares.retain_mut(|share| {
             share.is_emptied &= self.visit(share.part).has_data;
             // A command that only reads may have removed an expired key.
@@ -56,23 +57,25 @@ impl Transaction {
         if is_disk_full && shares.iter().any(Share::adds_data) {
             return Err(Stop::Failed(EngineError::DiskFull));
         }
-        // Emptying one part is atomic by itself. A full disk may have no room for outbox rows, and a cluster has no outbox.
+        // Emptying one part is atomic by itself. A full disk may have no room for outbox rows. A cluster has none until a database is
+        // spread, because its other nodes may run an older program.
         let only_empties = !shares.iter().any(Share::has_writes);
-        if engine.has_journal() || only_empties && (shares.len() == 1 || is_disk_full) {
+        let is_near = crossing.groups.is_none() || shares.iter().all(|share| crossing.databases.is_here(share.part.partition));
+        if engine.has_journal() && !engine.has_partitions() || is_near && only_empties && (shares.len() == 1 || is_disk_full) {
             for share in shares.iter_mut().filter(|share| share.is_emptied) {
                 Box::pin(crossing.ask(share.part, Request::Empty)).await?;
                 share.is_emptied = false;
             }
             if only_empties {
+                self.release();
                 return Ok(Receipt::of_all(engine));
             }
         }
         let adds_data = shares.iter().any(Share::adds_data);
         let (own, mut posted): (Vec<_>, Vec<_>) =
             shares.into_iter().partition(|share| crossing.databases.is_here(share.part.partition) && !share.is_emptied);
-        while (!posted.is_empty() || own.iter().any(|share| share.map.is_some())) && !engine.has_partitions() {
-            engine.allow_partitions().await?;
-            crossing.common.io.sleep(BEHIND_PAUSE).await;
+        if !posted.is_empty() || own.iter().any(|share| share.map.is_some()) {
+            crossing.allow_partitions().await?;
         }
         posted.sort_by_key(|share| share.part);
         let rows = posted.chunk_by(|one, next| one.part.partition == next.part.partition);
@@ -82,6 +85,7 @@ impl Transaction {
             if !rows.is_empty() && !crossing.lines.has_room() {
                 Box::pin(crossing.wait_for_lines()).await?;
             }
+            self.check_locks()?;
             match crossing.log(&own, &rows, adds_data) {
                 Err(EngineError::Overloaded) if !crossing.common.is_ending() => crossing.common.io.sleep(BEHIND_PAUSE).await,
                 logged => break logged?,
@@ -105,6 +109,15 @@ fn row_of(owner: Owner, by: u64, shares: &[Share]) -> Delivery {
 }
 
 impl Crossing {
+    /// From now on older programs refuse the folder.
+    pub(super) async fn allow_partitions(&self) -> Result<(), EngineError> {
+        while !self.common.engine.has_partitions() {
+            self.common.engine.allow_partitions().await?;
+            self.common.io.sleep(BEHIND_PAUSE).await;
+        }
+        Ok(())
+    }
+
     pub(super) fn prepare(&self, shares: Vec<Share>) -> Vec<Prepared> {
         let prepared = |mut share: Share| {
             let writes = share.take_writes(self.common.io.wall_ms(), self.databases.shared.seed);
@@ -115,16 +128,18 @@ impl Crossing {
 
     fn log(self: &Rc<Crossing>, own: &[Prepared], rows: &[Delivery], adds_data: bool) -> Result<(Seq, Version), EngineError> {
         let is_urgent = !rows.is_empty() || self.databases.shared.durability() == Durability::Sync;
-        let mut slots = Vec::with_capacity(rows.len());
+        // Rows for two partitions of one group share an outbox, so each has a number of its own.
+        let numbered = |row: &Delivery| Delivery { number: self.common.engine.stamp(self.common.io.wall_ms()).hlc(), ..row.clone() };
+        let (rows, mut slots) = (rows.iter().map(numbered).collect::<Vec<_>>(), Vec::with_capacity(rows.len()));
         let logged = self.write(own, is_urgent, |batch, version| {
             slots.extend(rows.iter().map(|row| self.put_row(batch, row, version)));
             if !adds_data {
                 batch.admit_like_deletes();
             }
         });
-        for (row, slots) in rows.iter().zip(slots) {
+        for (row, slots) in rows.into_iter().zip(slots) {
             match logged {
-                Ok((seq, version)) => self.post(Delivery { number: version.hlc(), ..row.clone() }, slots, seq),
+                Ok((seq, _)) => self.post(row, slots, seq),
                 Err(_) => self.lines.free_slots(slots),
             }
         }

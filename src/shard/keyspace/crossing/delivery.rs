@@ -11,9 +11,10 @@ use ringkv_base::record::Version;
 use ringkv_engine::{EngineError, Planted, Seq};
 use ringkv_io::Class;
 use ringkv_io::signal::{Signal, race};
+use ringkv_spread::PartitionId;
 use ringkv_spread::outbox::{Inbox, Outbox};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,13 +23,13 @@ const ROWS_MAX: usize = 16 * 1024;
 const BYTES_MAX: usize = 32 << 20;
 /// How long a commit waits for room in the outboxes, and a snapshot for their delivery.
 const PATIENCE: Duration = Duration::from_secs(60);
-const OUTBOX_FULL: &str = "TRYAGAIN the outbox for other partitions is full: a core does not store its writes. Nothing has happened";
+const OUTBOX_FULL: &str = "TRYAGAIN the outbox for other partitions is full: one of them does not store its writes. Nothing has happened";
 
 /// The number in the key of an outbox row. Slots are used again, so most rows are overwritten before they reach a table.
 pub(super) type Slot = u32;
 
-struct Posted {
-    delivery: Delivery,
+pub(super) struct Posted {
+    pub delivery: Delivery,
     slots: Vec<Slot>,
 }
 
@@ -41,6 +42,7 @@ struct Incoming {
 /// The outboxes and inboxes of a core's partitions.
 #[derive(Default)]
 pub(super) struct Lines {
+    /// Those for other groups are in their links.
     outboxes: RefCell<BTreeMap<Line, Outbox<Posted>>>,
     inboxes: RefCell<BTreeMap<Line, Incoming>>,
     /// The rows in the log, with their bytes. They are in an outbox, or acknowledged and not yet deleted.
@@ -69,16 +71,27 @@ impl Lines {
         self.free.borrow_mut().extend(slots);
     }
 
-    /// Adds a row that the log has at `seq`.
-    pub(super) fn add(&self, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
+    /// Adds a row that the log has at `seq` to an outbox.
+    pub(super) fn add_to(&self, outbox: &mut Outbox<Posted>, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
         self.rows.update(|rows| rows + 1);
         self.bytes.update(|bytes| bytes + delivery.bytes.len());
-        self.outboxes.borrow_mut().entry(delivery.line).or_default().push(
-            delivery.number,
-            seq,
-            delivery.bytes.len(),
-            Posted { delivery, slots },
-        );
+        outbox.push(delivery.number, seq, delivery.bytes.len(), Posted { delivery, slots });
+    }
+
+    /// The same for a host that is no other group.
+    pub(super) fn add(&self, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
+        self.add_to(self.outboxes.borrow_mut().entry(delivery.line).or_default(), delivery, slots, seq);
+    }
+
+    /// Whether such a row has not been acknowledged.
+    pub(super) fn has_own_rows(&self) -> bool {
+        self.outboxes.borrow().values().any(|outbox| !outbox.is_empty())
+    }
+
+    /// Called at a start with the slots of the rows in the log.
+    pub(super) fn set_taken(&self, taken: &BTreeSet<Slot>) {
+        self.slots_end.set(taken.last().map_or(0, |last| last + 1));
+        self.free.replace((0..self.slots_end.get().min(4 * ROWS_MAX as Slot)).filter(|slot| !taken.contains(slot)).collect());
     }
 
     pub(super) fn set_mark(&self, line: Line, mark: u64) {
@@ -94,7 +107,9 @@ impl Crossing {
 
     /// Called when more of the log is durable, or with the reason why it has stopped.
     pub(crate) fn on_durable(self: &Rc<Crossing>, failure: Option<&str>) {
+        self.groups.iter().for_each(|groups| groups.on_durable());
         match failure {
+            Some(_) if self.groups.is_some() => {}
             Some(why) if self.outbox_rows() > 0 => {
                 (0..self.common.node.cores).for_each(|core| self.tell(core, Message::Failed(why.to_owned())))
             }
@@ -104,13 +119,33 @@ impl Crossing {
 
     pub(super) fn post(self: &Rc<Crossing>, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
         let is_early = self.common.io.planted() == Some(Planted::DeliversEarly);
-        self.lines.add(delivery, slots, if is_early { 0 } else { seq });
+        let seq = if is_early { 0 } else { seq };
+        match self.other_group(delivery.line.host) {
+            Some(group) => self.lines.add_to(&mut self.link(group).line.borrow_mut().outbox, delivery, slots, seq),
+            None => self.lines.add(delivery, slots, seq),
+        }
         if is_early || !self.lines.is_running.get() {
             self.wake_lines();
         }
     }
 
-    fn wake_lines(self: &Rc<Crossing>) {
+    /// The group that has a partition, unless this is a single node or that group.
+    pub(super) fn other_group(&self, partition: PartitionId) -> Option<u16> {
+        (self.groups.is_some() && !self.databases.is_here(partition)).then(|| self.databases.core_of_partition(partition))
+    }
+
+    /// The inbox for the rows of a line. Another group has one outbox for all partitions of this one.
+    pub(super) fn inbox_of(&self, line: Line) -> Line {
+        if self.other_group(line.coordinator).is_some() { Line { host: self.databases.here(), ..line } } else { line }
+    }
+
+    /// Waits until all rows that another group has sent are stored.
+    pub(super) async fn wait_for_rows(&self, coordinator: PartitionId) {
+        let line = Line { coordinator, host: self.databases.here() };
+        self.lines.emptier.until(|| self.lines.inboxes.borrow().get(&line).is_none_or(|incoming| incoming.rows.is_empty())).await;
+    }
+
+    pub(super) fn wake_lines(self: &Rc<Crossing>) {
         if !self.lines.is_running.replace(true) {
             drop(self.common.io.spawn(Class::Foreground, self.clone().keep_posting()));
         }
@@ -121,12 +156,18 @@ impl Crossing {
     async fn keep_posting(self: Rc<Crossing>) {
         let (lines, mut messages, mut acknowledged) = (&self.lines, Vec::new(), Vec::new());
         while !self.common.io.is_shutting_down() {
-            let (woken, durable) = (lines.has_work.wait(), self.common.engine.durable());
+            let (woken, durable) = (lines.has_work.wait(), self.common.engine.synced());
             for (line, outbox) in lines.outboxes.borrow_mut().iter_mut() {
                 while let Some((_, row)) = outbox.next_due(durable) {
                     messages.push((line.host, Message::Deliver(row.delivery.clone())));
                 }
                 acknowledged.extend(std::iter::from_fn(|| outbox.pop_acknowledged()).map(|(_, row)| row));
+            }
+            if let Some(groups) = &self.groups {
+                groups.for_each_link(|link| {
+                    acknowledged.extend(std::iter::from_fn(|| link.line.borrow_mut().outbox.pop_acknowledged()).map(|(_, row)| row))
+                });
+                groups.changed.raise();
             }
             for (line, incoming) in lines.inboxes.borrow_mut().iter_mut() {
                 messages.extend(
@@ -153,10 +194,7 @@ impl Crossing {
             for Posted { delivery, slots } in rows.drain(first..) {
                 self.lines.rows.update(|rows| rows - 1);
                 self.lines.bytes.update(|bytes| bytes - delivery.bytes.len());
-                // A row from before the start has taken none of these slots.
-                if delivery.owner.is_some() {
-                    self.lines.free_slots(slots);
-                }
+                self.lines.free_slots(slots);
             }
             self.lines.emptier.raise();
         }
@@ -168,7 +206,7 @@ impl Crossing {
     }
 
     pub(super) fn take_delivery(self: &Rc<Crossing>, delivery: Delivery) {
-        let (line, mut inboxes) = (delivery.line, self.lines.inboxes.borrow_mut());
+        let (line, mut inboxes) = (self.inbox_of(delivery.line), self.lines.inboxes.borrow_mut());
         let incoming = inboxes.entry(line).or_insert_with(|| Incoming { inbox: Inbox::new(0), rows: VecDeque::new() });
         incoming.rows.push_back(delivery);
         if incoming.rows.len() == 1 {
@@ -202,6 +240,7 @@ impl Crossing {
                 Err(_) => self.common.io.sleep(BEHIND_PAUSE).await,
             }
         }
+        self.lines.emptier.raise();
         self.wake_lines();
     }
 

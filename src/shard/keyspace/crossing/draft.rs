@@ -3,7 +3,7 @@
 use super::fetched::{Fetched, Need};
 use crate::keyspace::databases::Databases;
 use crate::keyspace::figures::{Looks, RunCounts};
-use crate::keyspace::places::Part;
+use crate::keyspace::places::{Part, group_id};
 use crate::keyspace::yielder::Yielder;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::Version;
@@ -183,7 +183,14 @@ impl Keyspace for View<'_> {
     }
 
     fn new_id(&mut self) -> u64 {
-        self.databases.shared.common.engine.stamp(self.now_ms).hlc()
+        let engine = &self.databases.shared.common.engine;
+        let hlc = engine.stamp(self.now_ms).hlc();
+        if !engine.has_journal() || !engine.has_partitions() {
+            return hlc;
+        }
+        let (id, used) = group_id(self.databases.here(), hlc);
+        engine.observe(Version::put(used, 0));
+        id
     }
 
     fn version_of(&mut self, key: &[u8]) -> Result<Version, CommandError> {

@@ -28,6 +28,17 @@ impl Tables {
         }
     }
 
+    /// The connection to a host has ended, and with it the watches there.
+    pub(super) fn raise_all_at(&self, host: u16) {
+        let own =
+            self.own.borrow().values().filter(|(_, hosts)| hosts.contains(&host)).map(|(touched, _)| touched.clone()).collect::<Vec<_>>();
+        own.iter().for_each(|touched| touched.raise());
+    }
+
+    pub(super) fn unwatch_all_of(&self, core: u16) {
+        self.hosted.borrow_mut().retain(|(of, _), _| *of != core);
+    }
+
     pub(super) fn unwatch(&self, core: u16, flag: u64) {
         self.hosted.borrow_mut().remove(&(core, flag));
     }

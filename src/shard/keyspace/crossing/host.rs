@@ -4,7 +4,7 @@ use super::messages::{Read, Reply, Request, Value, Values};
 use super::{Answered, Crossing};
 use crate::flow::receipt::Receipt;
 use crate::keyspace::database::Database;
-use crate::keyspace::places::{Part, place_of};
+use crate::keyspace::places::{GROUP_IDS_FROM, Part, place_of};
 use crate::keyspace::run::Attempt;
 use crate::keyspace::scripting::{Ended, RunningScript};
 use crate::keyspace::turns::Held;
@@ -14,9 +14,11 @@ use ringkv_base::record::{CollectionType, Version};
 use ringkv_command::db::{CommandError, Content, Done, Keyspace, Space};
 use ringkv_engine::{EngineError, PREFETCH_MAX};
 use ringkv_io::Boxed;
+use ringkv_spread::PartitionId;
 use ringkv_spread::locks::{Claim, Mode, Owner, Verdict};
 use ringkv_wire::command::Durability;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 /// A reply has room for values of this length from the start.
@@ -51,11 +53,7 @@ impl Drop for Visit {
 impl Crossing {
     /// The visit that a request belongs to, if any.
     pub(super) fn visit(&self, part: Part, request: &Request) -> Option<Rc<Visit>> {
-        let (Request::Read(Read { owner, .. }) | Request::Lock { owner, .. } | Request::Busy { owner, .. } | Request::Build { owner, .. }) =
-            *request
-        else {
-            return None;
-        };
+        let owner = request.owner()?;
         let begin = || {
             let database = self.databases.part(part).clone();
             database.visits.update(|visits| visits + 1);
@@ -66,6 +64,17 @@ impl Crossing {
 
     pub(super) fn end_visit(&self, owner: Owner, part: Part) {
         self.visits.borrow_mut().remove(&(owner, part));
+    }
+
+    pub(super) fn end_visits_of(&self, coordinator: PartitionId) {
+        let ended: Vec<_> = self.visits.borrow_mut().extract_if(|(owner, _), _| owner.coordinator == coordinator).collect();
+        drop(ended);
+    }
+
+    /// Some owners keep their locks for long. See `Turns::stall`.
+    pub(super) fn stall_visits(&self, is_stuck: impl Fn(&Owner) -> bool, why: &str) {
+        let parts: BTreeSet<Part> = self.visits.borrow().keys().filter(|(owner, _)| is_stuck(owner)).map(|(_, part)| *part).collect();
+        parts.into_iter().for_each(|part| self.databases.part(part).turns.stall(why));
     }
 
     /// The locks of a core's commands stay until the next start, so nobody may wait for them.
@@ -92,12 +101,12 @@ impl Crossing {
     /// X3: another core gets only what is durable. This core gets the receipt, because its commit follows in the same log.
     async fn decided(&self, from: u16, seen: Receipt) -> Result<Receipt, EngineError> {
         let engine = &self.common.engine;
-        if from == self.common.core() {
+        if from == self.databases.here() {
             return Ok(seen);
         }
-        if !seen.is_fulfilled(engine) {
+        if !seen.is_synced(engine) {
             engine.hurry();
-            seen.fulfilled(engine).await?;
+            seen.synced(engine).await?;
         }
         Ok(Receipt::FULFILLED)
     }
@@ -126,6 +135,7 @@ impl Crossing {
         };
         let mut attempt = Attempt::new(database);
         attempt.guard = Guard::None;
+        values.now_ms = attempt.now_ms;
         loop {
             let missing = read_from_memory(attempt.view(database, None), read, &mut values);
             if missing.is_empty() {
@@ -166,7 +176,7 @@ impl Crossing {
             }
             Request::Build { subtrees, .. } => {
                 database.builders_begun.update(|begun| begun + u64::from(!visit.is_builder.replace(true)));
-                subtrees.nodes.iter().for_each(|(id, _)| engine.observe(Version::put(*id, 0)));
+                subtrees.nodes.iter().filter(|(id, _)| *id < GROUP_IDS_FROM).for_each(|(id, _)| engine.observe(Version::put(*id, 0)));
                 database.store_ahead(&subtrees).await?;
             }
             _ => unreachable!("no other request has a visit"),
@@ -194,6 +204,10 @@ impl Crossing {
                 }
                 Request::Measure => return database().own_bytes().await.map(Reply::Bytes),
                 Request::Evict { policy, wanted, taken } => return database().evict(policy, wanted, taken).await.map(Reply::Evicted),
+                Request::Ask(question) => {
+                    let observer = self.databases.shared.observer().ok_or(EngineError::Overloaded)?;
+                    return observer.answer_group(question).await.map(Reply::Told);
+                }
                 Request::Maps => return Ok(Reply::Maps(self.databases.all().map(|part| (part.volume, (*part.map()).clone())).collect())),
                 Request::Hold => self.hold_lines().await?,
                 Request::LetGo => self.let_lines_go(),

@@ -116,6 +116,8 @@ pub(crate) enum Request {
         wanted: u64,
         taken: u64,
     },
+    /// For the client side of another group: see `Observer::answer_group`.
+    Ask(Vec<u8>),
     /// The others are for a whole core. Return the maps of its parts.
     Maps,
     /// Log no outbox rows from now on, and deliver those that exist.
@@ -123,6 +125,19 @@ pub(crate) enum Request {
     LetGo,
     /// Recovery is over, and these are the maps.
     Serve(Vec<(u8, KeyMap)>),
+}
+
+impl Request {
+    /// The try that it belongs to, if it takes locks or needs them.
+    pub(crate) fn owner(&self) -> Option<Owner> {
+        match self {
+            Request::Read(Read { owner, .. })
+            | Request::Lock { owner, .. }
+            | Request::Busy { owner, .. }
+            | Request::Build { owner, .. } => Some(*owner),
+            _ => None,
+        }
+    }
 }
 
 pub(crate) struct Read {
@@ -153,6 +168,8 @@ pub(crate) enum Reply {
     /// An older command has this claim's locks, or waits for them.
     GiveWay(Claim),
     TooManyLocks,
+    /// The line to the host has ended, or the coordinator has missed a SWAPDB.
+    Again,
     /// The part does not own a key. This is its map.
     NotOwner(KeyMap),
     Values(Values),
@@ -171,6 +188,7 @@ pub(crate) enum Reply {
     },
     Bytes(u64),
     Evicted(Evicted),
+    Told(Vec<u8>),
     Maps(Vec<(u8, KeyMap)>),
 }
 
@@ -180,6 +198,8 @@ pub(crate) struct Values {
     pub rows: Vec<Value>,
     pub bytes: Vec<u8>,
     pub is_disk_full: bool,
+    /// The host's clock. It decides which of the values have expired.
+    pub now_ms: WallMs,
     /// What the reply depends on in the coordinator's own log.
     pub seen: Receipt,
 }

@@ -7,7 +7,7 @@
 //! 3. The coordinator logs one record: the writes for its own core, and an outbox row for each other host. That is the commit.
 //! 4. Durable rows go to their hosts, which store them and free the locks.
 //!
-//! Cores share no state for this. All of it goes through `Message`.
+//! Cores share no state for this. All of it goes through `Message`. In a cluster, the leaders of the groups take the place of the cores.
 //!
 //! | files | contents |
 //! | --- | --- |
@@ -17,6 +17,7 @@
 //! | `share`, `commit`, `delivery` | the writes for each host; logging them; outboxes and inboxes |
 //! | `stored` | the rows on disk, and recovery |
 //! | `mover`, `tally` | moving keys; counts for operators |
+//! | `groups` | the connections between the groups of a cluster, and recovery when one fails |
 
 pub(crate) mod commands;
 mod commit;
@@ -24,6 +25,7 @@ mod delivery;
 mod draft;
 mod fetched;
 pub(crate) mod flags;
+mod groups;
 mod host;
 pub(crate) mod messages;
 pub(crate) mod mover;
@@ -34,9 +36,10 @@ pub(crate) mod transaction;
 mod whole;
 
 use super::databases::Databases;
-use super::places::Part;
+use super::places::{PARTITIONS, Part};
 use super::unattended::{Forwarded, Replies};
 use crate::common::Common;
+use crate::common::bridge::Leading;
 use crate::flow::budget::Budget;
 use messages::{Message, Reply, Request};
 use ringkv_base::map::{Map, Seeded};
@@ -51,8 +54,8 @@ type Answered = Result<Reply, EngineError>;
 
 /// One core's side of all crossing commands, as their coordinator and as their host.
 ///
-/// A start calls `load`, and then `recover` on core 0. Sessions call `run` and `forward`. The core passes mail to `hear`, and calls
-/// `on_durable` when its log has grown.
+/// A start calls `load`, and then `recover` on core 0, or `begin_leading` in a cluster. Sessions call `run` and `forward`. The core passes
+/// mail to `hear`, and calls `on_durable` when its log has grown.
 pub(crate) struct Crossing {
     common: Rc<Common>,
     databases: Rc<Databases>,
@@ -66,14 +69,23 @@ pub(crate) struct Crossing {
     lines: delivery::Lines,
     moves: mover::Moves,
     pub tally: RefCell<tally::Tally>,
-    /// The folder had partitions at the start, so background work waits for `recover`.
+    /// The folder had partitions at the start, so background work waits for their recovery.
     pub needs_recovery: bool,
+    /// Set at the leader of a cluster's group.
+    pub groups: Option<groups::Groups>,
 }
 
 #[derive(Default)]
 struct Slot {
     answer: RefCell<Option<Answered>>,
     filled: Signal,
+}
+
+impl Slot {
+    fn fill(&self, answer: Answered) {
+        self.answer.replace(Some(answer));
+        self.filled.raise();
+    }
 }
 
 /// A request that is under way. One for this core runs in the caller's task, once it is awaited.
@@ -83,12 +95,14 @@ enum Sent {
 }
 
 impl Crossing {
-    pub(crate) fn new(databases: &Rc<Databases>) -> Rc<Crossing> {
+    pub(crate) fn new(databases: &Rc<Databases>, leading: Option<Leading>) -> Rc<Crossing> {
         let shared = &databases.shared;
+        let (io, engine) = (&shared.common.io, &shared.common.engine);
         let crossing = Rc::new(Crossing {
             common: shared.common.clone(),
             databases: databases.clone(),
-            last_number: Cell::new(0),
+            // Other groups may remember the numbers of an earlier leader.
+            last_number: Cell::new(if leading.is_some() { io.random_u64() >> 24 } else { 0 }),
             open: RefCell::new(Map::with_hasher(Seeded(shared.seed))),
             fetched: Budget::new(shared.common.admit.loaded.max()),
             visits: RefCell::new(Map::with_hasher(Seeded(shared.seed))),
@@ -96,8 +110,12 @@ impl Crossing {
             lines: delivery::Lines::default(),
             moves: mover::Moves::default(),
             tally: RefCell::default(),
-            needs_recovery: shared.common.engine.has_partitions() && !shared.common.engine.has_journal(),
+            needs_recovery: if leading.is_some() { engine.has_namespace(PARTITIONS) } else { engine.has_partitions() },
+            groups: leading.map(|leading| groups::Groups::new(io, leading)),
         });
+        if crossing.groups.is_some() {
+            shared.common.groups.get_or_init(|| Rc::<Crossing>::downgrade(&crossing));
+        }
         shared.parts.get_or_init(|| Rc::<Crossing>::downgrade(&crossing));
         crossing
     }
@@ -114,7 +132,13 @@ impl Crossing {
 
     /// Messages to one core arrive in their order. Those to this core arrive at once.
     fn tell(self: &Rc<Crossing>, core: u16, message: Message) {
-        if core == self.common.core() { self.hear(core, message) } else { self.common.mailbox.send_letter(core.into(), Box::new(message)) }
+        if core == self.databases.here() {
+            self.hear(core, message);
+        } else if self.groups.is_some() {
+            self.tell_group(core, message);
+        } else {
+            self.common.mailbox.send_letter(core.into(), Box::new(message));
+        }
     }
 
     pub(crate) fn hear(self: &Rc<Crossing>, from: u16, message: Message) {
@@ -129,8 +153,7 @@ impl Crossing {
             }
             Message::Reply { ticket, answer } => {
                 let slot = self.open.borrow_mut().remove(&ticket).expect("each request is answered once");
-                slot.answer.replace(Some(answer));
-                slot.filled.raise();
+                slot.fill(answer);
             }
             Message::Release { owner, part } => self.end_visit(owner, part),
             Message::Deliver(delivery) => self.take_delivery(delivery),
@@ -145,6 +168,9 @@ impl Crossing {
         if self.databases.is_here(part.partition) {
             return Sent::Here(part, request);
         }
+        if self.groups.is_some() {
+            return Sent::There(self.ask_group(self.databases.core_of_partition(part.partition), part, request));
+        }
         let (ticket, slot) = (self.next_number(), Rc::new(Slot::default()));
         self.open.borrow_mut().insert(ticket, slot.clone());
         self.tell(self.databases.core_of_partition(part.partition), Message::Request { ticket, part, request });
@@ -153,7 +179,7 @@ impl Crossing {
 
     async fn answer_to(self: &Rc<Crossing>, sent: Sent) -> Answered {
         match sent {
-            Sent::Here(part, request) => self.serve(self.common.core(), part, self.visit(part, &request), request).await,
+            Sent::Here(part, request) => self.serve(self.databases.here(), part, self.visit(part, &request), request).await,
             Sent::There(slot) => {
                 slot.filled.until(|| slot.answer.borrow().is_some()).await;
                 slot.answer.take().expect("it is filled")

@@ -1,4 +1,4 @@
-//! Changes the map of a database, and moves its keys while clients work. Only core 0 does this.
+//! Changes the map of a database, and moves its keys while clients work. Only core 0 does this, or the first group of a cluster.
 //!
 //! Each step is a crossing command. It locks the next places in all parts, removes the keys that leave, stores them at their new owners,
 //! and gives every part the map with the new cursor. So a crash leaves each key in exactly one part.
@@ -19,7 +19,7 @@ use ringkv_command::roots_of;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::Class;
 use ringkv_spread::locks::{Claim, Mode};
-use ringkv_spread::map::{KeyMap, Layout, Rule};
+use ringkv_spread::map::{KeyMap, Kind, Layout, Rule};
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
@@ -58,15 +58,23 @@ impl Crossing {
         self.moves.0[usize::from(volume)].trouble.borrow().clone()
     }
 
-    /// Adds a rule to a database, durably. Its keys then move in the background. A rule that leads back undoes a running move.
-    pub(crate) async fn change(self: &Rc<Crossing>, volume: u8, rule: &Rule, with_queues: bool) -> Result<(), Stop> {
-        assert_eq!(self.common.core(), 0, "one core changes all maps");
+    /// Adds a rule to a database, durably. Its keys then move in the background. A rule that leads back undoes a running move. Without a
+    /// rule, only the partitions change.
+    pub(crate) async fn change(self: &Rc<Crossing>, volume: u8, rule: Option<&Rule>, with_queues: bool) -> Result<(), Stop> {
+        assert_eq!(self.databases.here(), 0, "one core changes all maps");
+        let gathers = rule.is_some_and(|rule| rule.kind == Kind::Home && (rule.prefix.is_empty() || self.databases.map(volume).is_plain()));
+        let partitions = match self.groups {
+            Some(_) if gathers => Vec::new(),
+            Some(_) => self.found_partitions(volume).await?,
+            None => self.databases.partitions_for(volume),
+        };
         let each_try = async |transaction: &mut Transaction| {
             let map = self.databases.map(volume);
+            let Some(rule) = rule.or(map.target().rules().first()) else { return Ok(()) };
             let add = if with_queues { Layout::with_rule } else { Layout::with_only_rule };
-            let wanted = add(map.target(), rule.clone(), self.databases.partitions_for(volume))
-                .map_err(|why| Stop::Refused(format!("ERR {why}")))?;
-            if wanted == *map.target() {
+            let wanted = add(map.target(), rule.clone(), partitions.clone()).map_err(|why| Stop::Refused(format!("ERR {why}")))?;
+            let is_repeated = || add(map.target(), rule.clone(), map.target().partitions().to_vec()).as_ref() == Ok(map.target());
+            if wanted == *map.target() || self.groups.is_some() && map.is_moving() && is_repeated() {
                 return Ok(());
             }
             if map.is_moving() && wanted != *map.old && wanted != *map.new {

@@ -5,9 +5,11 @@
 
 use super::draft::{Draft, Section, Whole};
 use super::fetched::{Fetched, Need, Wanted};
+use super::groups::Tenure;
 use super::messages::{Message, Read, Reply, Request, Wishes};
 use super::share::Share;
 use super::{Answered, Crossing};
+use crate::common::bridge::Planted;
 use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
 use crate::keyspace::figures::{Looks, RunCounts};
@@ -19,18 +21,24 @@ use crate::keyspace::yielder::{Want, Yielder};
 use corosensei::CoroutineResult;
 use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::prng::Prng;
+use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Listed, Page};
 use ringkv_engine::EngineError;
 use ringkv_spread::PartitionId;
 use ringkv_spread::locks::{Claim, Mode, Owner};
 use ringkv_wire::resp::OwnedArgs;
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// After so many rounds of fetches a job runs as a long command, which waits for values in place.
 const ROUNDS_MAX: usize = 64;
 /// A host's reply ends once it has this many bytes.
 const REPLY_BYTES: usize = 1 << 20;
+
+/// The pause before the next try, while a value has expired by this clock and not yet by that of its host.
+const CLOCK_PAUSE: Duration = Duration::from_millis(5);
 
 /// Why a try has ended. Nothing of it is stored.
 #[derive(Debug)]
@@ -78,6 +86,8 @@ pub(super) struct Visited {
     pub part: Part,
     pub has_data: bool,
     pub is_disk_full: bool,
+    /// Set if the part lies in another group.
+    tenure: Option<Rc<Tenure>>,
 }
 
 /// `repeat` runs the tries. Each calls `want` and `fetch` or `lock`, then `compute` and `commit`. Dropping it frees its locks.
@@ -96,6 +106,10 @@ pub(crate) struct Transaction {
     whole: Whole,
     refused: Option<(Part, Claim)>,
     order: Option<(Part, Vec<u8>)>,
+    /// In a cluster: the times at which the fetched values have expired just as their hosts' clocks say.
+    agreed_ms: Range<WallMs>,
+    /// The last try has met a host whose clock disagrees about a value.
+    waits_for_clock: bool,
     reserved: usize,
     reservation: Option<Reservation>,
 }
@@ -112,7 +126,7 @@ impl Transaction {
         Transaction {
             crossing: crossing.clone(),
             // The vnode with a core's number lies on that core.
-            owner: Owner { age: common.io.wall_ms(), coordinator: common.core(), number: 0 },
+            owner: Owner { age: common.io.wall_ms(), coordinator: crossing.databases.here(), number: 0 },
             mode,
             wishes,
             visited: Vec::new(),
@@ -122,6 +136,8 @@ impl Transaction {
             whole: Whole::default(),
             refused: None,
             order: None,
+            agreed_ms: 0..WallMs::MAX,
+            waits_for_clock: false,
             reserved: LOADED_BYTES_FREE,
             reservation: None,
         }
@@ -133,7 +149,7 @@ impl Transaction {
         let mut begun = Ok(());
         loop {
             let tried = match begun {
-                Ok(()) => each_try(self).await,
+                Ok(()) => each_try(self).await.and_then(|done| self.check_locks().map(|()| done)),
                 Err(stop) => Err(stop),
             };
             self.release();
@@ -142,6 +158,12 @@ impl Transaction {
             }
             begun = Box::pin(self.begin_again()).await;
         }
+    }
+
+    /// X6: a try begins anew if the line to one of its hosts has ended. Nothing may come between this check and its commit.
+    pub(super) fn check_locks(&self) -> Result<(), Stop> {
+        let is_lost = self.visited.iter().flat_map(|visited| &visited.tenure).any(|tenure| tenure.is_lost.get());
+        if is_lost && self.crossing.common.io.planted() != Some(Planted::KeepsLostLocks) { Err(Stop::Again) } else { Ok(()) }
     }
 
     pub(super) fn release(&mut self) {
@@ -158,7 +180,10 @@ impl Transaction {
         }
         self.fetched.replace(Fetched::new(&crossing.databases));
         self.owner.number = crossing.next_number();
-        if self.refused.is_none() {
+        self.agreed_ms = 0..WallMs::MAX;
+        if std::mem::take(&mut self.waits_for_clock) {
+            crossing.common.io.sleep(CLOCK_PAUSE).await;
+        } else if self.refused.is_none() {
             crossing.common.io.yield_now().await;
         }
         if let Some((part, key)) = self.order.take() {
@@ -197,7 +222,9 @@ impl Transaction {
                 unreachable!("the reply to `Lock`")
             };
             self.crossing.databases.learn_map(part.volume, &map);
-            *self.visit(part) = Visited { part, has_data, is_disk_full };
+            let visited = self.visit(part);
+            visited.has_data = has_data;
+            visited.is_disk_full = is_disk_full;
             self.seen = self.seen.and(seen);
         }
         Ok(())
@@ -205,7 +232,9 @@ impl Transaction {
 
     pub(super) fn visit(&mut self, part: Part) -> &mut Visited {
         let at = self.visited.iter().position(|visited| visited.part == part).unwrap_or_else(|| {
-            self.visited.push(Visited { part, has_data: true, is_disk_full: false });
+            let (crossing, host) = (&self.crossing, self.crossing.databases.core_of_partition(part.partition));
+            let tenure = (crossing.groups.is_some() && host != crossing.databases.here()).then(|| crossing.link(host).tenure());
+            self.visited.push(Visited { part, has_data: true, is_disk_full: false, tenure });
             self.visited.len() - 1
         });
         &mut self.visited[at]
@@ -215,6 +244,7 @@ impl Transaction {
         match answer? {
             Reply::GiveWay(claim) => self.refused = Some((part, claim)),
             Reply::NotOwner(map) => self.crossing.databases.learn_map(part.volume, &map),
+            Reply::Again => {}
             Reply::TooManyLocks => {
                 return Err(Stop::Refused(format!("ERR commands over several partitions lock at most {LOCKS_MAX} keys of one at a time")));
             }
@@ -246,6 +276,9 @@ impl Transaction {
                 let Reply::Values(values) = self.granted(part, answer)? else { unreachable!("the reply to `Read`") };
                 self.visit(part).is_disk_full = values.is_disk_full;
                 self.seen = self.seen.and(values.seen);
+                if crossing.groups.is_some() {
+                    values.rows.iter().for_each(|value| self.agree_on(value.deadline_ms, values.now_ms));
+                }
                 self.fetched.borrow_mut().add(round.iter().find(|wanted| wanted.part == part).expect("it was asked"), values);
             }
             self.reserve()?;
@@ -254,6 +287,16 @@ impl Transaction {
             }
         }
         Ok(())
+    }
+
+    /// Only a key's host judges its deadline. Otherwise a key that one coordinator has found expired could come back at another.
+    fn agree_on(&mut self, deadline_ms: WallMs, host_ms: WallMs) {
+        let Range { start, end } = &mut self.agreed_ms;
+        if deadline_ms > host_ms {
+            *end = deadline_ms.min(*end);
+        } else {
+            *start = deadline_ms.max(*start);
+        }
     }
 
     fn read_of(&self, wanted: &Wanted, is_patient: bool) -> Request {
@@ -311,9 +354,20 @@ impl Transaction {
         &mut self,
         job: impl Fn(&mut Draft<'_>) -> Result<T, CommandError> + 'static,
     ) -> Result<(T, Outcome), Stop> {
+        let now_ms = self.crossing.common.io.wall_ms().max(self.agreed_ms.start);
+        let done = self.compute_at(now_ms, job).await?;
+        self.waits_for_clock = !self.agreed_ms.contains(&now_ms);
+        if self.waits_for_clock { Err(Stop::Again) } else { Ok(done) }
+    }
+
+    async fn compute_at<T: 'static>(
+        &mut self,
+        now_ms: WallMs,
+        job: impl Fn(&mut Draft<'_>) -> Result<T, CommandError> + 'static,
+    ) -> Result<(T, Outcome), Stop> {
         let (databases, fetched, whole) = (self.crossing.databases.clone(), self.fetched.clone(), self.whole);
         // Time and seed stay, so that each run asks for the same keys.
-        let (now_ms, seed) = (self.crossing.common.io.wall_ms(), self.crossing.common.io.random_u64());
+        let seed = self.crossing.common.io.random_u64();
         let run = move |yielder: Option<&Yielder<'_>>| {
             let (random, looks, ran) = (Prng::new(seed), Looks::default(), RunCounts::default());
             let mut draft =

@@ -88,7 +88,7 @@ fn show_settings(redis: &Redis, patterns: Args<'_>, answer: &mut Answer<'_>) {
 /// Core 0 changes settings here and tells the others.
 fn tell_settings(redis: &Redis, pairs: &Arc<Pairs>) -> Result<(), String> {
     redis.settings.change(pairs, Source::Client)?;
-    (1..redis.common.mailbox.cores()).for_each(|core| Word::Configure(pairs.clone()).send(&redis.common, core));
+    Word::Configure(pairs.clone()).tell_others(&redis.common);
     Ok(())
 }
 
@@ -98,8 +98,7 @@ pub(in crate::front::redis) async fn change_settings(redis: &Redis, pairs: &Arc<
         return text.into_bytes();
     }
     // Mail is read in order.
-    let others: Vec<usize> = (1..redis.common.mailbox.cores()).collect();
-    redis.answers(redis.ask(&others, &Question::Nothing)).await;
+    redis.ask_others(Question::Nothing).await;
     Vec::new()
 }
 
@@ -116,6 +115,14 @@ pub(in crate::front::redis) async fn keep_settings(redis: &Redis) -> Result<Vec<
     }
     let why = "the node's flags or its configuration file say something else, which holds again after a restart";
     Ok(format!("ERR Rewriting config file: all is kept but {}: {why}", lost.join(", ")).into_bytes())
+}
+
+/// Another group keeps the settings of the first, with the records of this turn.
+pub(in crate::front::redis) fn store_settings_beside(redis: &Redis) {
+    let kept = encode(&redis.settings.changed().0);
+    if redis.common.engine.journal().is_some_and(|journal| kept.len() < journal.room_bytes() / 4) {
+        redis.common.store_beside(KEPT, Some(&kept));
+    }
 }
 
 /// Takes up what was kept before the node ended. Core 0 does so before it serves.

@@ -74,13 +74,11 @@ pub(in crate::front::redis) fn info_text(redis: &Redis, sections: Args<'_>, othe
 
 /// The same once all have answered.
 pub(in crate::front::redis) async fn ask_info(redis: &Redis, sections: Args<'_>) -> String {
-    let others: Vec<usize> = redis.common.other_cores().collect();
     let needs_sizes = is_wanted(sections, "Keyspace") || is_wanted(sections, "Memory") && redis.shared.limit.get().bytes_max > 0;
-    let ticket = redis.ask(&others, &Question::Facts { needs_sizes });
+    let told = redis.ask_others(Question::Facts { needs_sizes }).await;
     if needs_sizes {
         good_facts(redis).await;
     }
-    let told = redis.answers(ticket).await;
     info_text(redis, sections, &told.facts)
 }
 

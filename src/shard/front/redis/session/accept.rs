@@ -5,6 +5,7 @@ use super::messages::stop_listening;
 use super::moving::SessionState;
 use super::output::End;
 use super::rounds::Rounds;
+use crate::common::bridge::ReplicaInbox;
 use crate::common::conn::Conn;
 use crate::common::connections::Counted;
 use crate::common::line::Line;
@@ -22,11 +23,15 @@ use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_wire::relay::{Introduction, Reply};
 use ringkv_wire::resp::RequestReader;
+use std::any::Any;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// While a core takes no more connections, one that is to move there looks again after this long.
 const MOVE_PAUSE: Duration = Duration::from_millis(1);
+
+const TAKE_BACK_EVERY: Duration = Duration::from_millis(50);
 
 /// A client waits so long at a time while this node and the leader know different namespaces.
 const NEWS_PAUSE: Duration = Duration::from_millis(50);
@@ -122,11 +127,41 @@ fn begin_as(shard: &Rc<Shard>, socket: Socket, about: About, rest: Vec<u8>) {
         return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, port, Reason::Connections)));
     }
     let counted = Counted::new(&shard.common);
-    // Where namespaces stand behind databases, a client logs in and selects one without a leader.
-    if port.shows_databases() && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging() {
-        return send_to_leader(shard.clone(), counted, socket, (about, true), rest);
+    if is_relayed_at_once(shard, port) {
+        return drop(io.spawn(Class::Foreground, deal_out(shard.clone(), counted, socket, about, rest)));
     }
     drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));
+}
+
+/// Where namespaces stand behind databases, a client logs in and selects one without a leader.
+fn is_relayed_at_once(shard: &Shard, port: Port) -> bool {
+    port.shows_databases() && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging()
+}
+
+/// Relays a new client. While a database is spread, all cores take their share of that work.
+async fn deal_out(shard: Rc<Shard>, counted: Counted, socket: Socket, mut about: About, mut rest: Vec<u8>) {
+    let (common, cores) = (&shard.common, u64::from(shard.common.node.cores));
+    let is_spread = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref()?.atlas()).is_some_and(|it| !it.maps.is_empty());
+    // Core 0 accepts all connections, and its ids are one number of cores apart.
+    let core = (about.id / cores % cores) as usize;
+    if !is_spread || core == usize::from(common.core()) || !common.mailbox.has_room_for_connections(core) {
+        return send_to_leader(shard, counted, socket, (about, true), rest);
+    }
+    if let Ok((parcel, unread)) = common.io.detach(socket).await {
+        rest.append(&mut about.commands_of(&unread));
+        common.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state: SessionState::none(), rest })));
+    }
+}
+
+/// Core 0 takes back the connections of the first group's leader whose database has been spread.
+pub(crate) async fn keep_taking_back(shard: Rc<Shard>, inbox: Arc<ReplicaInbox>) {
+    while !shard.common.is_ending() {
+        for letter in inbox.take_back() {
+            let moved = (letter as Box<dyn Any>).downcast::<Moved>().expect("only connections come back");
+            drop(shard.common.io.spawn(Class::Foreground, adopt(shard.clone(), *moved)));
+        }
+        shard.common.io.sleep(TAKE_BACK_EVERY).await;
+    }
 }
 
 /// Relays a client until it goes or comes back. `about` also says whether it is new.
@@ -162,10 +197,15 @@ pub fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, term: u
 pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
     let counted = Counted::new(&shard.common);
     match shard.common.io.attach(moved.parcel).await {
-        Ok(socket) if shard.common.connections.count() <= CORE_CONNECTIONS_MAX => {
+        Ok(socket) if shard.common.connections.count() > CORE_CONNECTIONS_MAX => {
+            deny(shard, socket, moved.about.port, Reason::Connections).await
+        }
+        Ok(socket) if is_relayed_at_once(&shard, moved.about.port) => {
+            send_to_leader(shard, counted, socket, (moved.about, false), moved.rest)
+        }
+        Ok(socket) => {
             serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest), None).await;
         }
-        Ok(socket) => deny(shard, socket, moved.about.port, Reason::Connections).await,
         Err(_) => {}
     }
 }
@@ -178,12 +218,15 @@ async fn serve(
     mut rounds: Option<Box<Rounds>>,
 ) {
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((shard.common.io.clone(), socket.clone()))));
-    conn.is_client.set(true);
+    let is_shared = rounds.as_ref().is_some_and(|rounds| rounds.relayed.sharing.is_some());
+    conn.is_client.set(!is_shared);
     shard.common.connections.add(&conn, &socket);
     let mut client = Client::new(about, conn.clone(), &shard.redis.clients);
     client.relayed = rounds.as_ref().map(|rounds| rounds.relayed.clone());
     let client = Rc::new(client);
-    shard.redis.clients.add(&client);
+    if !is_shared {
+        shard.redis.clients.add(&client);
+    }
     let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
     reader.feed(&rest);
     drop(rest);
@@ -219,7 +262,11 @@ async fn serve(
         let mut about = client.about_to_leave();
         if let Ok((parcel, unread)) = shard.common.io.detach(socket).await {
             let rest = [reader.rest(), &about.commands_of(&unread)].concat();
-            shard.common.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state, rest })));
+            let moved = Box::new(Moved { parcel, about, session_state, rest });
+            match &shard.redis.crossing.groups {
+                Some(groups) => groups.leading.inbox.give_back(moved),
+                None => shard.common.mailbox.send(core, Mail::Letter(moved)),
+            }
         }
         return conn.close();
     }
@@ -231,7 +278,8 @@ async fn serve(
 
 /// Waits until a core takes another connection: after SWAPDB, all clients of a database may come at once. False: the client has gone.
 async fn has_room_at(shard: &Shard, conn: &Conn, core: usize) -> bool {
-    while !conn.closed.get() && !shard.common.is_closing() && !shard.common.mailbox.has_room_for_connections(core) {
+    let has_room = || shard.redis.crossing.groups.is_some() || shard.common.mailbox.has_room_for_connections(core);
+    while !conn.closed.get() && !shard.common.is_closing() && !has_room() {
         shard.common.io.sleep(MOVE_PAUSE).await;
     }
     !conn.closed.get() && !shard.common.is_closing()

@@ -8,7 +8,7 @@ use super::transaction::Transaction;
 use crate::common::Common;
 use crate::common::conn::Conn;
 use crate::flow::budget::Reservation;
-use crate::flow::receipt::Receipt;
+use crate::flow::receipt::{COPIES_EVERY, Receipt};
 use crate::front::redis::put_back::{can_go_back, put_back};
 use crate::front::redis::serve::serve_ready;
 use crate::front::redis::server::alone::Copies;
@@ -39,8 +39,6 @@ const WAITED_KEYS_MAX: usize = 32_768;
 const SECONDS_MAX: f64 = 1e9;
 /// The deadline of a wait without a timeout.
 pub(super) const FOREVER: Mono = Mono(u64::MAX);
-/// How often WAIT looks for replicas beyond the majority.
-const COPIES_EVERY: Duration = Duration::from_millis(1);
 
 /// Parses the timeout of a blocking command.
 pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
@@ -285,15 +283,25 @@ impl Blocking {
         if copies.local.is_some() || executor.client.relayed.is_some() {
             executor.output.give();
         }
-        if copies.local == Some(true) && executor.database.is_spread() {
+        if copies.local == Some(true) && executor.database.is_spread() && !engine.has_journal() {
             redis.ask_others(Question::Operator(OperatorQuestion::Save)).await;
         }
+        // The fewest replicas that have the writes of another group, once all have synced them.
+        let elsewhere = Cell::new((!redis.crossing.has_other_groups()).then_some(usize::MAX));
         let copied = async {
             if copies.local == Some(true) || engine.has_journal() {
                 receipt.synced(engine).await?;
             }
             while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
                 io.sleep(COPIES_EVERY).await;
+            }
+            while redis.crossing.has_other_groups() && !conn.has_ended() {
+                let told = redis.ask_groups(&Question::Operator(OperatorQuestion::Copies(copies.replicas))).await?.text;
+                let groups = told.as_chunks().0.iter().map(|[have, all]| (usize::from(*have), usize::from(*all)));
+                elsewhere.set(groups.clone().map(|(have, _)| have).min());
+                if groups.into_iter().all(|(have, all)| have >= copies.replicas.min(all)) {
+                    break;
+                }
             }
             Ok::<(), SessionError>(())
         };
@@ -307,7 +315,8 @@ impl Blocking {
         if let Some(Either::One(copied)) = within(io, limit, either(copied, marking)).await {
             copied?;
         }
-        copies.put(receipt.is_synced(engine), receipt.copies(engine).0, &mut executor.output.answer());
+        let replicas = receipt.copies(engine).0.min(elsewhere.get().unwrap_or(0));
+        copies.put(receipt.is_synced(engine) && elsewhere.get().is_some(), replicas, &mut executor.output.answer());
         Ok(())
     }
 

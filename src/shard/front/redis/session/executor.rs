@@ -233,6 +233,7 @@ impl Executor {
                     drop(attempt);
                     return Box::pin(self.run_long(is_lost, is_alone, steps, bytes.is_some())).await;
                 }
+                Err(RunError::Retry(Retry::Barred(_))) if self.is_shared() => return Err(SessionError::Swapped),
                 Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break,
                 Err(RunError::Retry(retry)) => loads += Box::pin(attempt.prepare(&database, retry)).await?,
                 Err(RunError::Failed(error)) => return Err(error.into()),
@@ -305,6 +306,11 @@ impl Executor {
         if self.redis.common.engine.has_journal() {
             self.output.needed = Receipt::of_all(&self.redis.common.engine);
         }
+    }
+
+    /// Whether many clients share the connection. A command that would wait for a lock, or needs another partition, is not run then.
+    pub(super) fn is_shared(&self) -> bool {
+        self.client.relayed.as_ref().is_some_and(|relayed| relayed.sharing.is_some())
     }
 
     /// Whether SWAPDB has given the client's database number to another database than the one held here.

@@ -29,6 +29,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(60);
 /// How often the cores try to find a moment without a long command, and the pause between two tries.
 const TRIES_MAX: usize = 60;
 const TRY_PAUSE: Duration = Duration::from_millis(900);
+const IS_SPREAD: &str = "ERR a cluster cannot export a spread database; use `ringkv backup`, or gather the database first";
 const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
 
 /// What a client has asked for with REPLCONF.
@@ -75,6 +76,12 @@ fn configure(wish: &mut Wish, args: Args<'_>) -> Done {
 /// # Errors
 /// The file has not begun.
 async fn export(executor: &mut Executor, wish: Wish) -> Done {
+    if executor.redis.common.engine.has_journal()
+        && !wish.is_functions_only
+        && executor.redis.databases.all().any(|it| !it.map().is_plain())
+    {
+        return Err(IS_SPREAD.into());
+    }
     executor.output.give();
     // A relaying node passes the bytes on as they come, and only as fast as its client reads.
     executor.client.tell_node(&Reply::Waits);

@@ -150,7 +150,11 @@ async fn shut_down(executor: &mut Executor, args: Args<'_>) -> Result<Done, Sess
         return Ok(Err("ERR No shutdown in progress.".into()));
     }
     executor.output.give();
-    executor.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
+    let saved = executor.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await;
+    // A group without a leader is no reason to keep this node running.
+    if !executor.redis.crossing.has_other_groups() {
+        saved?;
+    }
     executor.client.tell_node(&Reply::ShutDown);
     let ended = if executor.client.relayed.is_some() { Ok(()) } else { nudge(std::process::id(), Nudge::Terminate) };
     match ended {

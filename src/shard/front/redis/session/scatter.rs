@@ -32,7 +32,7 @@ pub(super) struct Scatter {
 }
 
 /// The key of a command that has exactly one, and never waits.
-fn only_key<'a>(row: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
+pub(in crate::front::redis) fn only_key<'a>(row: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
     let (first, last, _) = row.keys;
     let is_one = first == 1 && (last == 1 || last < 0 && args.len() as i64 + i64::from(last) == 1);
     args.get(1).filter(|_| is_one && matches!(row.how, How::Run(_)) && !row.has_flag(Flag::MovableKeys))
@@ -47,7 +47,9 @@ impl Session {
     /// Looks at the next requests. Returns true if `scatter` is to run them.
     pub(super) fn plan_scatter(&mut self, reader: &RequestReader) -> bool {
         let Session { scatter: Scatter { ahead, planned, is_crossing }, executor, access, .. } = self;
+        // In a cluster, the client's node does this.
         if reader.rest().is_empty()
+            || self.redis.common.engine.has_journal()
             || !may_bundle(executor, access, &self.transaction, Bundle::Reads)
             || !executor.database.turns.admits(true)
         {

@@ -1,0 +1,176 @@
+//! The Raft groups of a cluster's databases, and which of them a spread database uses. Pure.
+//!
+//! A group is named by its partition. The *first* group has all partitions below `CORES_MAX`: the homes of the databases, and those that a
+//! single node had before it became a cluster. Every other group has one partition, and lives on the owners of one vnode. The first of
+//! these owners leads it.
+
+use super::raft::message::NodeId;
+use super::topology::{NodeState, Topology};
+use ringkv_base::limits::{CORES_MAX, VNODES_DEFAULT};
+use ringkv_base::record::core_of;
+
+/// The number of a group, which is also that of its partition.
+pub type GroupId = u16;
+
+/// It has the databases that are not spread, the maps, the functions and the subscribers.
+pub const FIRST: GroupId = 0;
+/// The most groups of a cluster beside the first.
+pub const GROUPS_MAX: usize = 1024;
+/// The group of vnode n is this plus n.
+const OFFSET: GroupId = CORES_MAX as GroupId;
+/// A partition is also a vnode of its replica's engine, which has the default number of them.
+const END: GroupId = VNODES_DEFAULT as GroupId;
+
+/// The group that has a partition.
+#[inline]
+pub fn group_of(partition: u16) -> GroupId {
+    if partition < OFFSET { FIRST } else { partition }
+}
+
+/// Whether a group can have this number.
+pub fn is_group(group: GroupId) -> bool {
+    group == FIRST || (OFFSET + 1..END).contains(&group)
+}
+
+/// The vnode whose owners have a group.
+pub fn vnode_of(group: GroupId) -> u32 {
+    group.saturating_sub(OFFSET).into()
+}
+
+/// A node, and the groups that it would lead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Seat {
+    node: NodeId,
+    cores: u16,
+    /// How many groups it should lead.
+    quota: usize,
+    candidates: Vec<GroupId>,
+}
+
+/// Where groups can be led.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seats(Vec<Seat>);
+
+impl Seats {
+    /// There is one group for each core of the cluster, and nodes lead them in proportion to their weights. None while vnodes move.
+    pub fn of(topology: &Topology) -> Option<Seats> {
+        let nodes = topology.nodes();
+        if !topology.is_founded() || topology.moving().len() > 0 || nodes.iter().any(|node| node.state != NodeState::Member) {
+            return None;
+        }
+        let cores: u64 = nodes.iter().filter(|node| node.spec.weight > 0).map(|node| u64::from(node.spec.cores)).sum();
+        let weights: u64 = nodes.iter().map(|node| u64::from(node.spec.weight)).sum();
+        // Half of the groups stay free for later changes of the cluster.
+        let groups = cores.min(GROUPS_MAX as u64 / 2);
+        let quota = |weight: u64| ((weight * groups + weights / 2) / weights.max(1)).max(weight.min(1)) as usize;
+        let seat = |spec: &super::topology::NodeSpec| Seat {
+            node: spec.id,
+            cores: spec.cores.max(1),
+            quota: quota(spec.weight.into()),
+            candidates: Vec::new(),
+        };
+        let mut seats: Vec<Seat> = nodes.iter().map(|node| seat(&node.spec)).collect();
+        for group in (OFFSET + 1..END).take_while(|group| vnode_of(*group) < topology.vnodes()) {
+            if let Some(first) = topology.destination(vnode_of(group)).first() {
+                seats[usize::from(*first)].candidates.push(group);
+            }
+        }
+        Some(Seats(seats))
+    }
+
+    /// The partitions that a spread database should have beside its home. It has `current` now, `founded` are all groups that exist, and
+    /// `leader` leads the first group.
+    ///
+    /// A partition keeps its position if it can, because that decides its slots. The first group counts for a node that lacks one. So the
+    /// result stays the same when that group gets another leader.
+    pub fn choose(&self, current: &[u16], founded: &[GroupId], leader: NodeId) -> Vec<GroupId> {
+        let mut led: Vec<Vec<GroupId>> = self.0.iter().map(|seat| seat.take_from(current).take(seat.quota).collect()).collect();
+        let lacks = |at: &usize| led[*at].len() < self.0[*at].quota;
+        let of_leader = self.0.iter().position(|seat| seat.node == leader && seat.quota > 0);
+        let with_first = of_leader.filter(lacks).or_else(|| (0..led.len()).find(lacks)).or(of_leader);
+        let mut room = GROUPS_MAX.saturating_sub(founded.len());
+        for (at, (seat, led)) in self.0.iter().zip(&mut led).enumerate() {
+            let quota = seat.quota - usize::from(with_first == Some(at));
+            led.truncate(quota);
+            while led.len() < quota
+                && let Some(group) = seat.next(led, founded, with_first == Some(at)).filter(|group| room > 0 || founded.contains(group))
+            {
+                room -= usize::from(!founded.contains(&group));
+                led.push(group);
+            }
+        }
+        in_order_of(current, &led.concat())
+    }
+}
+
+impl Seat {
+    fn take_from<'a>(&'a self, groups: &'a [u16]) -> impl Iterator<Item = GroupId> + 'a {
+        groups.iter().copied().filter(|group| self.candidates.binary_search(group).is_ok())
+    }
+
+    /// Another group for this node: one that exists, or else one on its least used core. The first group runs on the last core.
+    fn next(&self, led: &[GroupId], founded: &[GroupId], has_first: bool) -> Option<GroupId> {
+        let core = |group: GroupId| core_of(vnode_of(group), self.cores);
+        let load = |at: u16| led.iter().filter(|group| core(**group) == at).count() + usize::from(has_first && at + 1 == self.cores);
+        self.candidates
+            .iter()
+            .copied()
+            .filter(|group| !led.contains(group))
+            .min_by_key(|group| (!founded.contains(group), load(core(*group))))
+    }
+}
+
+/// Sorts `wanted` so that as many as possible keep their positions in `current`.
+fn in_order_of(current: &[u16], wanted: &[GroupId]) -> Vec<GroupId> {
+    let stays = &current[..current.len().min(wanted.len())];
+    let mut others = wanted.iter().copied().filter(|group| !stays.contains(group));
+    let at = |at: usize| stays.get(at).copied().filter(|group| wanted.contains(group)).or_else(|| others.next());
+    (0..wanted.len()).filter_map(at).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topology::NodeSpec;
+
+    fn seats(nodes: u64, cores: u16) -> Seats {
+        let spec = |id| NodeSpec { id, native: format!("n:{id}"), gossip: format!("g:{id}"), cores, weight: 1, rack: String::new() };
+        Seats::of(&Topology::found(7, 256, (1..=nodes).map(spec).collect()).expect("it is sound")).expect("nothing moves")
+    }
+
+    fn led(seats: &Seats, groups: &[GroupId]) -> Vec<usize> {
+        seats.0.iter().map(|seat| seat.take_from(groups).count()).collect()
+    }
+
+    #[test]
+    fn each_core_leads_one_group_and_the_first_group_counts() {
+        let seats = seats(3, 4);
+        let chosen = seats.choose(&[], &[], 2);
+        assert_eq!(led(&seats, &chosen), [4, 3, 4]);
+        assert!(chosen.iter().all(|group| is_group(*group) && group_of(*group) == *group && vnode_of(*group) > 0));
+        let mut cores: Vec<u16> = seats.0[1].take_from(&chosen).map(|group| core_of(vnode_of(group), 4)).collect();
+        cores.sort_unstable();
+        assert_eq!(cores, [0, 1, 2]);
+        assert_eq!(seats.choose(&chosen, &chosen, 3), chosen, "a failover of the first group moves no key");
+    }
+
+    #[test]
+    fn a_new_node_gets_its_share_and_others_keep_their_positions() {
+        let before = seats(3, 2).choose(&[], &[], 3);
+        let more = seats(4, 2);
+        let after = more.choose(&before, &before, 3);
+        assert_eq!(after.len(), 7);
+        assert_eq!(led(&more, &after).iter().filter(|count| **count == 2).count(), 3);
+        assert!(before.iter().enumerate().all(|(at, group)| after[at] == *group || !after.contains(group)));
+        assert_eq!(more.choose(&after, &after, 1), after);
+    }
+
+    #[test]
+    fn partitions_of_a_single_node_give_way_and_idle_groups_are_used_again() {
+        let seats = seats(2, 1);
+        let idle = *seats.0[1].candidates.last().expect("it is the first owner of some");
+        assert_eq!(seats.choose(&[1, 2, 3], &[idle], 1), [idle]);
+        assert_eq!(in_order_of(&[300, 301, 302, 303], &[303, 300, 302]), [300, 303, 302]);
+        assert_eq!(seats.choose(&[], &[4000; GROUPS_MAX], 1), [0_u16; 0], "no more groups can be founded");
+    }
+}

@@ -1,0 +1,223 @@
+//! What the client sides of a cluster's groups tell and ask each other: the words and questions of cores (`words`) that cross to another
+//! group, and their bytes.
+//!
+//! The first group has the subscribers, monitors and caching clients, and decides about settings, scripts and functions. The others are
+//! told those, and send it their messages. To each side the other one looks like one more core (`words::far_core`).
+
+use super::Redis;
+use super::client::Topic;
+use super::facts::{Facts, Memory};
+use super::origins::count_in;
+use super::server::config::store_settings_beside;
+use super::settings::Source;
+use super::swap::{adopt_volumes, store_volumes_beside};
+use super::words::{Greeting, News, OperatorQuestion, OperatorWord, Question, Told, Word, far_core};
+use crate::common::coded::{Coded, Decoded, coded_as, coded_enum, coded_struct};
+use crate::keyspace::crossing::tally::{Counted, Tally};
+use crate::keyspace::volumes::Volumes;
+use ringkv_cluster::groups::FIRST;
+use ringkv_engine::EngineError;
+use std::rc::Rc;
+use std::sync::Arc;
+
+coded_enum!(Word {
+    0 => Greeting(greeting),
+    1 => Listeners { kind, name, count },
+    2 => Message { kind, channel, text },
+    3 => Missed,
+    4 => Cached(news),
+    5 => Configure(pairs),
+    6 => Volumes(volumes),
+    7 => Script { text, is_loaded },
+    8 => ForgetScripts,
+    9 => ForgetFunctions,
+    10 => Operator(word),
+});
+coded_enum!(OperatorWord { 0 => Pause { ms, is_for_all }, 1 => Unpause, 2 => Monitors { count }, 3 => Command(line) });
+coded_enum!(News { 0 => Changed { keys, by }, 1 => Read { key, clients, by }, 2 => AllVoid });
+coded_enum!(Topic { 0 => Channel, 1 => Pattern, 2 => Shard, 3 => Prefix });
+coded_enum!(Question {
+    0 => Nothing,
+    1 => Facts { needs_sizes },
+    2 => ResetStats,
+    3 => Clients(words),
+    4 => Kill(words, but),
+    5 => Unblock { id, is_error },
+    6 => Operator(question),
+    7 => Functions,
+    8 => EndScript(is_function),
+});
+coded_enum!(OperatorQuestion { 0 => Save, 1 => Copies(replicas) });
+coded_struct!(Greeting { volumes, settings, listeners, monitors });
+coded_struct!(Told { facts, text, count, codes, ..Told::default() });
+coded_struct!(Facts {
+    core,
+    crossings,
+    locks,
+    outbox_rows,
+    counted,
+    sizes,
+    memory,
+    all_clients,
+    clients,
+    blocked,
+    blocking_keys,
+    group_keys,
+    watched_keys,
+    watching,
+    tracked_keys,
+    tracked_items,
+    ..Facts::default()
+});
+coded_struct!(Memory { data, indexes, clients, samples });
+coded_struct!(Tally { prefixes, conflicts });
+coded_struct!(Counted { database, prefix, commands, programs });
+coded_as!(Volumes, Vec<u8>, |volumes| volumes.encode(), |bytes| Volumes::decode(&bytes).ok());
+
+impl Word {
+    /// Whether the first group sends it to the others, or else one of those to the first.
+    pub(super) fn leaves_group(&self, is_first: bool) -> bool {
+        match self {
+            Word::Script { .. } => true,
+            Word::Greeting(_) | Word::Listeners { .. } | Word::Configure(_) | Word::Volumes(_) => is_first,
+            Word::ForgetScripts | Word::ForgetFunctions => is_first,
+            Word::Operator(OperatorWord::Pause { .. } | OperatorWord::Unpause | OperatorWord::Monitors { .. }) => is_first,
+            Word::Message { .. } | Word::Missed | Word::Operator(OperatorWord::Command(_)) => !is_first,
+            Word::Cached(News::Changed { .. } | News::Read { .. } | News::AllVoid) => !is_first,
+            _ => false,
+        }
+    }
+}
+
+impl Question {
+    /// Whether other groups are asked it, too. Then also whether every one of them must answer.
+    fn needs_all_groups(&self) -> Option<bool> {
+        match self {
+            Question::Functions | Question::Operator(OperatorQuestion::Save | OperatorQuestion::Copies(_)) => Some(true),
+            Question::Nothing | Question::Facts { .. } | Question::ResetStats | Question::EndScript(_) => Some(false),
+            Question::Clients(_) | Question::Kill(..) | Question::Unblock { .. } => Some(false),
+            _ => None,
+        }
+    }
+}
+
+impl Redis {
+    /// Whether this is the leader of another group than the first.
+    #[inline]
+    pub(crate) fn is_other_group(&self) -> bool {
+        self.crossing.groups.as_ref().is_some_and(|groups| groups.me != FIRST)
+    }
+
+    /// The first group asks all others, and they ask it. A single node asks nobody.
+    ///
+    /// # Errors
+    /// A group that must answer has no leader.
+    pub(super) async fn ask_groups(&self, question: &Question) -> Result<Told, EngineError> {
+        let mut all = Told::default();
+        let groups = self.crossing.groups.as_ref().filter(|groups| groups.are_several());
+        let Some((groups, needs_all)) = groups.zip(question.needs_all_groups()) else { return Ok(all) };
+        let origin = self.figures.origin.get().unwrap_or(groups.leading.nodes.me());
+        let asked = (origin, question.clone()).encoded();
+        for answer in Box::pin(self.crossing.ask_partners(&asked, needs_all)).await {
+            match answer.and_then(|told| Told::decode(&told).map_err(|what| format!("the answer of another group: {}", what.0))) {
+                Ok(told) => all.add(told),
+                Err(why) if needs_all => return Err(EngineError::Stopped(why)),
+                Err(_) => {}
+            }
+        }
+        Ok(all)
+    }
+
+    /// See `Observer::answer_group`. Clients are counted for the node that the asking client is connected to.
+    pub(super) async fn answer_other_group(self: Rc<Redis>, asked: Vec<u8>) -> Result<Vec<u8>, EngineError> {
+        let (origin, question) = <(u64, Question)>::decode(&asked).map_err(|what| EngineError::corrupt("a question", 0, what))?;
+        let is_own = self.crossing.groups.as_ref().is_some_and(|groups| groups.leading.nodes.me() == origin);
+        let answering = Box::pin(self.answer_question(question));
+        Ok(if is_own { answering.await } else { count_in(&self, origin, answering).await }?.encoded())
+    }
+
+    /// See `Observer::greeting`.
+    pub(super) fn greet(&self, has_missed: bool) -> Vec<Vec<u8>> {
+        if self.is_other_group() {
+            return has_missed.then(|| Word::Missed.encoded()).into_iter().collect();
+        }
+        let of_kind = |kind| self.channels.active_as(kind, None).into_iter().map(move |counted| (kind, counted));
+        let greeting = Greeting {
+            volumes: self.databases.volumes(),
+            settings: self.settings.all(),
+            listeners: Topic::ALL.into_iter().flat_map(of_kind).collect(),
+            monitors: self.monitors.count(),
+        };
+        let scripts = self.shared.scripting.started().map(|scripts| scripts.texts()).unwrap_or_default();
+        let scripts = scripts.into_iter().map(|(text, is_loaded)| Word::Script { text, is_loaded });
+        [Word::Greeting(Arc::new(greeting)), Word::ForgetFunctions].into_iter().chain(scripts).map(|word| word.encoded()).collect()
+    }
+
+    /// See `Observer::hear_group`. What the first group decides is stored here, because this group's next leader may not reach it.
+    pub(super) fn hear_other_group(self: &Rc<Redis>, bytes: &[u8]) -> Decoded<()> {
+        match Word::decode(bytes)? {
+            Word::Greeting(greeting) => self.take_greeting(&greeting),
+            Word::Configure(pairs) => self.take_settings(&pairs),
+            Word::Volumes(volumes) => self.take_volumes(volumes),
+            word => {
+                if matches!(word, Word::Script { .. }) && !self.is_other_group() {
+                    word.tell_others(&self.common);
+                }
+                self.hear(far_core(&self.common), word);
+            }
+        }
+        Ok(())
+    }
+
+    fn take_greeting(&self, Greeting { volumes, settings, listeners, monitors }: &Greeting) {
+        self.take_volumes(*volumes);
+        self.take_settings(settings);
+        self.channels.set_far_listeners(Some(listeners));
+        self.monitors.set_elsewhere(far_core(&self.common), *monitors);
+        // Until now this group has not known which prefixes clients track.
+        self.tracking.void_all();
+    }
+
+    fn take_volumes(&self, volumes: Volumes) {
+        if volumes != self.databases.volumes() {
+            store_volumes_beside(self, &volumes);
+            adopt_volumes(self, volumes);
+        }
+    }
+
+    fn take_settings(&self, pairs: &[(String, String)]) {
+        let known = self.settings.all();
+        let changed: Vec<_> = pairs.iter().filter(|pair| !known.contains(pair)).cloned().collect();
+        for pair in changed.chunks(1) {
+            // One that this version does not know has no effect.
+            let _ = self.settings.change(pair, Source::Client);
+        }
+        if !changed.is_empty() {
+            store_settings_beside(self);
+        }
+    }
+
+    /// See `Observer::group_lost`.
+    pub(super) fn lose_other_group(&self) {
+        if self.is_other_group() { self.channels.set_far_listeners(None) } else { self.cut_listeners() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::coded::try_damaged;
+
+    #[test]
+    fn words_and_answers_come_back_and_damage_is_harmless() {
+        let (listeners, settings) = (vec![(Topic::Pattern, (b"a*".to_vec(), 2))], vec![("timeout".to_owned(), "5".to_owned())]);
+        let greeting = Word::Greeting(Arc::new(Greeting { volumes: Volumes::default().swapped(0, 1), settings, listeners, monitors: 1 }));
+        let message = Word::Message { kind: Topic::Channel, channel: b"c"[..].into(), text: b"hi"[..].into() };
+        assert_eq!(message.encoded(), b"\x02\x00\x01c\x02hi", "as later versions read it");
+        assert!(greeting.leaves_group(true) && !greeting.leaves_group(false) && message.leaves_group(false));
+        let read = Word::Cached(News::Read { key: b"k"[..].into(), clients: [7, 8][..].into(), by: 9 });
+        [greeting, message, read].iter().for_each(|word| try_damaged::<Word>(&word.encoded()));
+        try_damaged::<Question>(&Question::Kill(Arc::new([&b"client"[..], b"kill"].into_iter().collect()), 3).encoded());
+        try_damaged::<Told>(&Told { facts: vec![Facts { core: 300, ..Facts::default() }], count: 1, ..Told::default() }.encoded());
+    }
+}

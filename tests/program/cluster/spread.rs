@@ -1,0 +1,186 @@
+//! A database that is spread over the nodes of a real cluster.
+
+use super::databases::answers;
+use super::{Cluster, MOVE_PATIENCE, NODES, PATIENCE, TURN, data_of, free_ports, is_settled, launch, launch_joining};
+use crate::common::typed::Typed;
+use crate::common::{BINARY, Folder, Node, becomes, one_core, run, two_cores};
+use ringkv::config::exit;
+use ringkv::wire::command::Level;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::PoisonError;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+const ACCOUNTS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+const TRANSFER: &str = "redis.call('decr',ARGV[1]) redis.call('incr',ARGV[2]) return redis.call('incr',ARGV[3])";
+const KEYS: usize = 2_000;
+
+fn show(node: &Node) -> String {
+    run(&["database", "show", "0", "--port", &node.native.port().to_string()]).out
+}
+
+/// The keys of each partition, once they are at rest.
+fn keys_at_rest(node: &Node, partitions: usize) -> Vec<usize> {
+    let mut keys = Vec::new();
+    let is_spread = becomes(MOVE_PATIENCE, || {
+        let shown = show(node);
+        let counts = shown.lines().filter(|line| line.starts_with("partition ")).filter_map(|line| line.split(' ').nth(2)?.parse().ok());
+        keys = counts.collect();
+        shown.contains("state: spread") && keys.len() == partitions
+    });
+    assert!(is_spread, "{}\n{}", show(node), node.said());
+    keys
+}
+
+fn fill(node: &Node) {
+    let pairs: String = (0..KEYS).map(|at| format!(" key:{at} {at}")).chain(ACCOUNTS.map(|name| format!(" {name} 100"))).collect();
+    let members: String = (0..2_000).map(|at| format!(" {at} m{at}")).collect();
+    answers(node, &[(&format!("mset{pairs}"), "+OK"), (&format!("zadd board{members}"), ":")]);
+}
+
+fn is_filled(node: &Node) {
+    answers(node, &[("mget key:1 key:2 key:3 key:1999", "[1 2 3 1999]"), ("get key:4", "4"), ("zrange board 0 1", "[m0 m1]")]);
+    let sum = "local sum=0 for _,name in ipairs(ARGV) do sum=sum+redis.call('get',name) end return sum";
+    answers(node, &[(&format!("eval \"{sum}\" 0 {}", ACCOUNTS.join(" ")), ":800")]);
+}
+
+fn spread_cluster() -> Cluster {
+    let cluster = Cluster::start();
+    fill(cluster.node(0));
+    answers(cluster.node(1), &[("database spread 0", "+OK")]);
+    assert!(keys_at_rest(cluster.node(2), NODES).iter().all(|keys| *keys > KEYS / 4));
+    cluster
+}
+
+/// Transfers and counts through one node until it is told to stop. A count that is answered must follow the last one, but for commands
+/// whose connection has ended.
+fn keep_transferring(address: SocketAddr, name: &str, answered: &AtomicU64, is_over: &AtomicBool) {
+    let (mut last, mut doubts, mut client) = (0, 0, Typed::connect(address));
+    for at in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+        let (from, to) = (ACCOUNTS[at % 8], ACCOUNTS[at / 8 % 8]);
+        let line = if at % 2 == 0 { format!("eval \"{TRANSFER}\" 0 {from} {to} {name}") } else { format!("incr {name}") };
+        let answer = client.try_ask(&line);
+        if let Some(count) = answer.strip_prefix(':').and_then(|count| count.parse::<u64>().ok()) {
+            assert!((last + 1..=last + 1 + doubts).contains(&count), "{count} follows {last}, with {doubts} unknown commands");
+            (last, doubts) = (count, 0);
+            answered.fetch_add(1, Ordering::Relaxed);
+        } else if answer.is_empty() && TcpStream::connect(address).is_ok() {
+            (doubts, client) = (doubts + 1, Typed::connect(address));
+        } else {
+            assert!(answer.starts_with("-CLUSTERDOWN"), "{line}: {answer}");
+        }
+    }
+}
+
+/// Runs `faults` while two clients of the first node work. Its argument waits until they have done some more.
+fn under_load(address: SocketAddr, faults: impl FnOnce(&dyn Fn())) {
+    struct Ends<'a>(&'a AtomicBool);
+    impl Drop for Ends<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let (answered, is_over) = (&AtomicU64::new(0), &AtomicBool::new(false));
+    thread::scope(|scope| {
+        let _ends = Ends(is_over);
+        for name in ["count:one", "count:two"] {
+            scope.spawn(move || keep_transferring(address, name, answered, is_over));
+        }
+        faults(&|| {
+            let wanted = answered.load(Ordering::Relaxed) + 100;
+            assert!(becomes(PATIENCE, || answered.load(Ordering::Relaxed) >= wanted), "the clients are stuck");
+        });
+    });
+}
+
+#[test]
+fn commands_over_several_nodes_stay_atomic_and_happen_once_while_nodes_are_killed() {
+    let mut cluster = spread_cluster();
+    under_load(cluster.node(0).redis, |work| {
+        for killed in [1, 2] {
+            work();
+            cluster.kill(killed);
+            work();
+            is_filled(cluster.node(0));
+            cluster.restart(killed);
+            let can_stop = || run(&["cluster", "can-stop", "3", "--port", &cluster.ports[0].to_string()]).code == exit::CLEAN;
+            assert!(becomes(PATIENCE, can_stop));
+        }
+    });
+    (0..NODES).for_each(|at| is_filled(cluster.node(at)));
+    let port = cluster.ports[0].to_string();
+    assert!(becomes(PATIENCE, || run(&["snapshot", "one", "--port", &port]).code == exit::CLEAN));
+    let verified = run(&["verify", cluster.data(0).join("snapshots/one").to_str().unwrap()]);
+    assert!(verified.code == exit::CLEAN && verified.out.contains("databases-"), "{verified:?}");
+    answers(cluster.node(1), &[("database gather 0", "+OK")]);
+    assert!(becomes(PATIENCE, || show(cluster.node(0)).contains("state: gathered")));
+    is_filled(cluster.node(2));
+}
+
+/// The error says what a client has noticed. An election would disconnect the listeners.
+fn listen(cluster: &Cluster, round: u32) -> Result<(), String> {
+    let (mut subscriber, mut worker) = (Typed::connect(cluster.node(0).redis), Typed::connect(cluster.node(1).redis));
+    let (mut cacher, mut writer) = (Typed::connect_resp3(cluster.node(1).redis), Typed::connect(cluster.node(2).redis));
+    let mut got = vec![writer.try_ask("config set notify-keyspace-events E$"), subscriber.try_ask("psubscribe __keyevent@0__:setrange")];
+    let mut wanted = vec!["+OK".to_owned(), "[psubscribe __keyevent@0__:setrange :1]".to_owned()];
+    got.push(cacher.try_ask("client tracking on"));
+    wanted.push("+OK".to_owned());
+    for key in ["a", "b", "c"].map(|tag| format!("{{{tag}}}{round}")) {
+        let queue = format!("{key}:jobs");
+        worker.send(&format!("blpop {queue} {{d}}other 60"));
+        got.extend([cacher.try_ask(&format!("strlen {key}")), writer.try_ask(&format!("setrange {key} 0 x"))]);
+        got.extend([subscriber.try_ask(""), cacher.try_ask(""), writer.try_ask(&format!("rpush {queue} job")), worker.try_ask("")]);
+        let event = format!("[pmessage __keyevent@0__:setrange __keyevent@0__:setrange {key}]");
+        wanted.extend([":0".into(), ":1".into(), event, format!("[invalidate [{key}]]"), ":1".into(), format!("[{queue} job]")]);
+    }
+    if got == wanted { Ok(()) } else { Err(got.join(",")) }
+}
+
+#[test]
+fn messages_scripts_functions_and_settings_reach_every_partition() {
+    let cluster = spread_cluster();
+    listen(&cluster, 1).or_else(|_| listen(&cluster, 2)).expect("every partition tells the listeners");
+    for version in [1, 2] {
+        let library = format!(r##"function load replace "#!lua name=l\nredis.register_function('f', function() return {version} end)""##);
+        answers(cluster.node(0), &[(&library, "l"), ("script load \"return redis.call('strlen', KEYS[1])\"", "")]);
+        let script = Typed::connect(cluster.node(0).redis).try_ask("script load \"return redis.call('strlen', KEYS[1])\"");
+        for key in ["a", "b", "c"] {
+            // A blocking command takes the session to the partition of its key.
+            let (pop, call, eval) = (format!("blpop {{{key}}}none 0.01"), format!("fcall f 1 {key}"), format!("evalsha {script} 1 {key}"));
+            answers(
+                cluster.node(1),
+                &[(&pop, "*-1"), (&call, &format!(":{version}")), (&eval, ":3"), ("config get timeout", "[timeout 0]")],
+            );
+        }
+    }
+    let changed = [("watch a b c", "+OK"), ("incrby c 0", ":100"), ("multi", "+OK"), ("incr a", "+QUEUED"), ("exec", "*-1")];
+    answers(cluster.node(2), &changed);
+    answers(cluster.node(2), &[("incrby b 0", ":100"), ("wait 2 5000", ":2"), ("swapdb 0 1", "cannot swap"), ("swapdb 1 2", "+OK")]);
+    answers(cluster.node(1), &[("blpop {a}none 0.01", "*-1"), ("copy a a db 1 replace", ":1"), ("select 1", "+OK"), ("get a", "100")]);
+    answers(cluster.node(0), &[("flushall", "+OK"), ("mset a 1 b 2 c 3", "+OK"), ("dbsize", ":3"), ("info keyspace", "db0:keys=3,")]);
+}
+
+#[test]
+fn a_spread_node_grows_into_a_cluster_and_each_new_node_takes_its_share() {
+    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let (folder, ports) = (Folder::new(), free_ports(1));
+    let cores = two_cores().unwrap_or_else(one_core);
+    let alone = Node::start(&data_of(folder.path(), 0), &["--cores", &cores, "--memory", "128MiB", "--vnodes", "64", "--spread", "0"]);
+    fill(&alone);
+    alone.kill();
+    let first = launch(BINARY, &data_of(folder.path(), 0), 0, &ports);
+    let mut cluster = Cluster { nodes: vec![Some(first)], ports, folder, _turn: turn };
+    is_filled(cluster.node(0));
+    under_load(cluster.node(0).redis, |work| {
+        for id in 2..=4 {
+            work();
+            let joined = launch_joining(&cluster, id, &[]);
+            cluster.nodes.push(Some(joined));
+            assert!(becomes(MOVE_PATIENCE, || is_settled(&mut cluster.client(0, Level::One), id)));
+        }
+        let keys = keys_at_rest(cluster.node(3), 4);
+        assert!(keys.iter().all(|keys| keys.abs_diff(KEYS / 4) < KEYS / 40), "{keys:?}");
+        work();
+    });
+    is_filled(cluster.node(3));
+}
