@@ -257,11 +257,12 @@ def tests() -> list[Step]:
 
 def on_a_node() -> list[Step]:
     """What runs the program itself: another client, the service, simulated nodes and clusters."""
-    usual = {"": "40", "CLUSTER_": "40", "NEXT_": "20", "DATABASE_": "20", "CONFLICT_": "10", "STRICT_": "15"}
+    usual = {"": "40", "CLUSTER_": "40", "NEXT_": "20", "DATABASE_": "20", "CONFLICT_": "10", "STRICT_": "15", "SPREAD_": "10"}
     seeds = {name: os.environ.get(f"RINGKV_{name}SEEDS", count) for name, count in usual.items()}
     cluster = [NODE, "sim", "--cluster", "--seeds"]
     client = ["python3", "-B", "tests/ringkv_client.py", "HOST", "PORT"]
     lua = ["python3", "-B", "scripts/lua_diff.py", "REDIS", "--seeds", "4"]
+    few_answers = ["scripts/redis_answers.sh", NODE, "--seeds", "1-10", "--commands", "300"]
     steps = [
         Step("history-check", 60, ["python3", "-B", "-m", "doctest", "scripts/history_check.py"]),
         Step("python", 300, ["scripts/with_node.sh", NODE, *client]),
@@ -269,6 +270,7 @@ def on_a_node() -> list[Step]:
         Step("redis-clients", 300, ["scripts/redis_clients.sh", NODE], "redis", needs=("python3", "npm")),
         Step("redis-answers", 300, ["scripts/redis_answers.sh", NODE], "redis", needs=("redis-server",)),
         Step("spread-answers", 600, ["scripts/redis_answers.sh", NODE], "redis", {"RINGKV_SPREAD": "1"}, needs=("redis-server",)),
+        Step("groups-answers", 900, [*few_answers, "--resp", "both"], "redis", {"RINGKV_SPREAD": "nodes"}, needs=("redis-server",)),
         Step("redis-lua", 300, ["scripts/with_node.sh", NODE, *lua], "redis", needs=("redis-server",)),
         Step("memcached-clients", 300, ["scripts/memcached.sh", NODE], "redis", needs=("memcached", "memccapable")),
         Step("units", 120, ["scripts/check_units.sh", NODE], needs=("systemd-analyze",)),
@@ -277,6 +279,7 @@ def on_a_node() -> list[Step]:
         # The same seeds each time; a failing one prints how to repeat it.
         Step("clusters", 1500, [*cluster, seeds["CLUSTER_"]], "simulator"),
         Step("databases", 1500, [NODE, "sim", "--databases", "--seeds", seeds["DATABASE_"]], "simulator"),
+        Step("spread", 1500, [NODE, "sim", "--spread", "--seeds", seeds["SPREAD_"]], "simulator"),
         Step("conflicts", 1500, [NODE, "sim", "--conflicts", "--seeds", seeds["CONFLICT_"]], "simulator"),
         Step("strict", 1500, [NODE, "sim", "--strict", "--seeds", seeds["STRICT_"]], "simulator"),
         # Programs of two versions in one cluster, upgraded under way.

@@ -12,6 +12,7 @@
 #   RINGKV_CLUSTER_SEEDS   seeds of clusters (40)
 #   RINGKV_NEXT_SEEDS      seeds of clusters of programs of two versions (20)
 #   RINGKV_DATABASE_SEEDS  seeds of a cluster's databases (20)
+#   RINGKV_SPREAD_SEEDS    seeds of databases that are spread over a cluster (10)
 #   RINGKV_CONFLICT_SEEDS  seeds of namespaces with conflict policies (10)
 #   RINGKV_STRICT_SEEDS    seeds of strict namespaces (15)
 set -euo pipefail

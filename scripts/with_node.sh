@@ -4,21 +4,26 @@
 #   scripts/with_node.sh BINARY COMMAND...
 #
 # In the command, HOST, PORT, ADMIN and REDIS (host:port) stand for the node's addresses: as variables, and as words of their own.
-# With RINGKV_SPREAD=1 all its databases are spread over two cores, and no keys are kept together.
+# With RINGKV_SPREAD=1 all its databases are spread over two cores, and no keys are kept together. With RINGKV_SPREAD=nodes it is the
+# first of three nodes, over which they are spread.
 set -euo pipefail
 # shellcheck source=scripts/node.sh
 . "$(dirname "$0")/node.sh"
 binary=$1
 shift
 folder=$(mktemp -d "${TMPDIR:-/tmp}/ringkv-node.XXXXXX")
-trap 'kill_node; rm -rf "$folder"' EXIT
+trap 'if [ "${RINGKV_SPREAD:-}" = nodes ]; then stop_node || true; else kill_node; fi; rm -rf "$folder"' EXIT
 
+case ${RINGKV_SPREAD:-} in
+    "") start_node "$binary" "$folder/data" --memory 64MiB ;;
+    nodes) start_cluster "$binary" "$folder/data" ;;
+    *)
+        cores=$(python3 -c 'import os; print(*sorted(os.sched_getaffinity(0))[:2], sep=",")')
+        start_node "$binary" "$folder/data" --memory 128MiB --cores "$cores"
+        ;;
+esac
 if [ -n "${RINGKV_SPREAD:-}" ]; then
-    cores=$(python3 -c 'import os; print(*sorted(os.sched_getaffinity(0))[:2], sep=",")')
-    start_node "$binary" "$folder/data" --memory 128MiB --cores "$cores"
     for database in {0..15}; do "$binary" database spread "$database" --queues-too --port "$node_port" >/dev/null; done
-else
-    start_node "$binary" "$folder/data" --memory 64MiB
 fi
 export HOST=$node_host PORT=$node_port ADMIN=$node_admin REDIS=$node_redis
 words=()

@@ -24,12 +24,14 @@ use super::agree::{AGREE_MAX, all_agree};
 use super::air::Air;
 use super::buried::{all_absent, fill};
 use super::checker::{Checker, Span};
+use super::databases::REDIS_PORT;
 use super::estranged::{self, Estranged};
 use super::fates::{Fates, any_of, draw_latencies};
 use super::final_look::Quiet;
 use super::folders::{self, Asking, Folders};
 use super::off_clocks::{CLOCK_OFF, OffClock, Wrong};
 use super::operator::{self, Operator};
+use super::replicas::Replicas;
 use super::revenants::{self, Dead, put_and_delete_all};
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
@@ -43,7 +45,7 @@ use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::registry::MemberRegistry;
 use ringkv_cluster::topology::{NodeSpec, Topology};
-use ringkv_engine::EngineError;
+use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr, Task};
@@ -52,7 +54,7 @@ use ringkv_shard::common::mailbox;
 use ringkv_shard::common::plan::ClusterPlan;
 use ringkv_shard::common::plan::ForgetTimes;
 use ringkv_shard::common::plan::Late;
-use ringkv_shard::common::plan::{Plan, StartFailure};
+use ringkv_shard::common::plan::{Plan, RedisPlan, StartFailure};
 use ringkv_shard::common::stats::StatsRegistry;
 use ringkv_shard::start;
 use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
@@ -291,6 +293,8 @@ pub(super) struct Run {
     pub replicas: usize,
     /// The data is in Raft groups, where a node may have a vote before it owns anything, and after its join was cancelled.
     pub has_groups: bool,
+    /// If it is set, nodes have the Redis port and replicas of the databases, with such engines.
+    pub databases: Option<EngineConfig>,
     pub(super) founding: Topology,
     /// Where a bug is planted there is none, but for one of gossip's own, and nodes know of each other by their links: with gossip an old
     /// epoch hardly lives long enough to do harm, and what nodes keep for each other arrives too soon.
@@ -425,6 +429,7 @@ impl Run {
             is_eager,
             replicas,
             has_groups: false,
+            databases: None,
             founding,
             air,
             said: Arc::default(),
@@ -552,7 +557,7 @@ impl Run {
             taken: Arc::default(),
             forget: ForgetTimes { lag_ms: self.pace.lag_ms, pause: FORGET_PAUSE, dwell: self.pace.dwell },
             late: Some(self.late.clone()),
-            bridge: None,
+            bridge: self.databases.is_some().then(Arc::default),
             is_restored: false,
         };
         Plan {
@@ -567,7 +572,10 @@ impl Run {
             engine,
             registry: Arc::new(StatsRegistry::default()),
             cluster: Some(cluster),
-            redis: ringkv_shard::common::plan::RedisPlan::off(),
+            redis: RedisPlan {
+                listen: self.databases.is_some().then(|| SocketAddr::new(World::ip(machine), REDIS_PORT)),
+                ..RedisPlan::off()
+            },
             redis_port: 0.into(),
             publish_every: Duration::from_millis(200),
             port: 0.into(),
@@ -593,6 +601,10 @@ impl Run {
         for (core, ends) in mailbox::mesh(cores).into_iter().enumerate() {
             let plan = plan.clone();
             tasks.push(self.world.start(machine, core, &wakers, move |io| start::run(io, ends, plan)));
+        }
+        if let Some(engine) = self.databases.clone() {
+            let replicas = Replicas { world: self.world.clone(), machine, node: plan.clone(), engine };
+            drop(self.world.start(machine, 0, &Wakers::new(1), |io| replicas.run(io)));
         }
         self.begin_gossip(node, &plan);
         self.nodes[node].life = Some(Life { plan, tasks, ready, _wakers: wakers });
@@ -916,6 +928,9 @@ impl Run {
             self.outcome.timeline.extend(key.map_or_else(Vec::new, |key| checker.history(key)));
         }
         self.outcome.commands = self.shared.answered.get();
+        if self.databases.is_some() {
+            self.outcome.timeline.append(&mut self.said.lock().unwrap_or_else(PoisonError::into_inner));
+        }
         for (name, count) in self.world.stats() {
             *self.outcome.faults.entry(name.to_owned()).or_default() += count;
         }

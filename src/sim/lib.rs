@@ -13,6 +13,7 @@
 //! | `conflicts` | a cluster with conflict policies | `writers` (clients) |
 //! | `partitions` | a cluster with strict namespaces | `tellers` (clients) |
 //! | `replicated` | the replicated databases of a cluster | |
+//! | `databases::spread::groups` | a cluster with spread databases | `replicas` (their threads) |
 //! | `gossip` | membership alone, for clusters of any size | |
 //!
 //! `agree`, `buried` and `revenants` check the replicas of a cluster at the end of a run.
@@ -43,6 +44,7 @@ mod one_fault;
 mod operator;
 pub mod partitions;
 mod programs;
+mod replicas;
 pub mod replicated;
 mod revenants;
 mod rot;
@@ -53,6 +55,7 @@ mod tellers;
 mod workload;
 mod writers;
 
+pub use databases::spread::groups::Groups;
 use ringkv_base::limits::know_next_version;
 use ringkv_config::SimRun;
 
@@ -60,6 +63,9 @@ use ringkv_config::SimRun;
 pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     if asked.upgrades {
         know_next_version();
+    }
+    if asked.spread {
+        return seeds::run::<Groups>(asked, say);
     }
     if asked.strict {
         return seeds::run::<partitions::Partitions>(asked, say);

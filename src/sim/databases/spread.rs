@@ -3,6 +3,8 @@
 //! The appends must be strictly serializable (`appends`). A key that is moved about exists once. A database that one transaction empties
 //! and fills shows one filling. A scan misses no key, and no job of a queue is lost or taken twice. No lock and no outbox row stays.
 
+pub(crate) mod groups;
+
 use super::appends::{History, Seen};
 use super::{ANSWERED, REDIS_PORT, Talk, lines};
 use crate::final_look::converse;
@@ -26,6 +28,8 @@ const LISTS_AT_0: usize = 8;
 const STEADY: usize = 150;
 const FILLING: usize = 5;
 const JOBS: usize = 3;
+/// How the errors begin that faults of a cluster explain.
+const TROUBLES: [&str; 5] = ["-CLUSTERDOWN", "-TRYAGAIN", "-OOM", "-MISCONF", "-EXECABORT"];
 /// Its keys are arguments, so they are not declared.
 const SCRIPT: &str = "local r={} for i=1,#ARGV,3 do r[#r+1]=redis.call(ARGV[i],ARGV[i+1],ARGV[i+2]) or '' end return r";
 
@@ -38,6 +42,12 @@ struct Shared {
     /// Clients that still run.
     running: Cell<usize>,
     is_ending: Cell<bool>,
+    /// Then a command may fail because a group has no leader or no room.
+    is_in_cluster: bool,
+    /// The last such error, or what was not at rest.
+    last_trouble: RefCell<String>,
+    /// A filling may still be under way whose client has gone, and replace a later one.
+    is_filling_in_doubt: Cell<bool>,
 }
 
 struct Client {
@@ -60,9 +70,20 @@ pub(super) async fn operate(talk: &Talk, prng: &mut Prng, numbers: &[u8]) -> Opt
 }
 
 impl Client {
-    /// The strings of the last answer. No answer may be an error.
+    /// The strings of each answer, unless a cluster cannot run a command now.
+    async fn ask_all(&self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
+        let answers = self.talk.ask(commands).await?;
+        let is_trouble = |word: &&String| self.shared.is_in_cluster && TROUBLES.iter().any(|code| word.starts_with(code));
+        match answers.iter().flatten().find(is_trouble) {
+            Some(word) => drop(self.shared.last_trouble.replace(word.clone())),
+            None => return Some(answers),
+        }
+        None
+    }
+
+    /// The strings of the last answer. No answer may be another error.
     async fn ask(&self, commands: &[Vec<String>]) -> Option<Vec<String>> {
-        let mut answers = self.talk.ask(commands).await?;
+        let mut answers = self.ask_all(commands).await?;
         self.expect(!answers.iter().flatten().any(|word| word.starts_with('-')), || format!("{commands:?} got {answers:?}"))?;
         answers.pop()
     }
@@ -94,7 +115,7 @@ impl Client {
         let mut answers = match form {
             1 => self.ask(&[lines(&["multi"]), sent, lines(&["exec"])].concat()).await?,
             2 => self.ask(&[[["eval", SCRIPT, "0"].map(str::to_owned).into(), sent.concat()].concat()]).await?,
-            _ => self.talk.ask(&sent).await?.concat(),
+            _ => self.ask_all(&sent).await?.concat(),
         };
         answers.retain(|word| word != "+OK");
         self.expect(answers.len() == steps.len() && !answers.concat().contains('-'), || format!("{steps:?} got {answers:?}"))?;
@@ -117,7 +138,9 @@ impl Client {
         if self.prng.one_in(4) {
             let next = self.shared.filling.get() + 1;
             let pairs: String = (0..FILLING).map(|at| format!(" {next}:{at} x")).collect();
-            self.ask(&lines(&["select 2", "multi", "flushdb", &format!("mset{pairs}"), "exec"])).await?;
+            let filled = self.ask(&lines(&["select 2", "multi", "flushdb", &format!("mset{pairs}"), "exec"])).await;
+            self.shared.is_filling_in_doubt.update(|was| was || filled.is_none() && self.shared.is_in_cluster);
+            filled?;
             self.shared.filling.set(next);
             return Some(());
         }
@@ -141,6 +164,7 @@ impl Client {
         self.expect(jobs == 2, || format!("the queues have {jobs} jobs"))?;
         let least = self.shared.filling.get();
         let keys = self.ask(&lines(&["multi", "select 2", "keys *", "select 0", "exec"])).await?;
+        let least = if self.shared.is_filling_in_doubt.get() { 0 } else { least };
         let fillings: Vec<u64> = keys.iter().filter_map(|key| key.split_once(':')?.0.parse().ok()).collect();
         let is_one = fillings.len() == FILLING && fillings.iter().all(|filling| *filling == fillings[0] && *filling >= least);
         self.expect(is_one, || format!("after filling {least}, database 2 has {keys:?}"))?;
@@ -179,7 +203,30 @@ impl Client {
         self.expect(checked.is_ok(), || checked.clone().unwrap_err())?;
         let info = self.ask(&lines(&["info spread"])).await?.concat();
         let is_clean = info.contains("crossing_locks:0\r\ncrossing_outbox_rows:0\r\n") && !info.contains("moving");
-        self.expect(is_clean, || format!("something is left at rest: {info}"))
+        let left = format!("something is left at rest: {info}");
+        if self.shared.is_in_cluster {
+            self.shared.last_trouble.replace(left);
+            return is_clean.then_some(());
+        }
+        self.expect(is_clean, || left)
+    }
+
+    async fn play(&mut self, role: usize) -> Option<()> {
+        match role {
+            0..JOBS => self.work(role).await,
+            JOBS => {
+                operate(&self.talk, &mut self.prng, &[0, 0, 1, 2]).await?;
+                // A move takes longer in a cluster.
+                let pause_ms = if self.shared.is_in_cluster { 1 << self.prng.between(4, 12) } else { 0 };
+                if pause_ms > 0 {
+                    self.talk.io.sleep(Duration::from_millis(pause_ms)).await;
+                }
+                Some(())
+            }
+            4 => self.shuffle().await,
+            5 => self.audit().await,
+            _ => self.append().await,
+        }
     }
 }
 
@@ -189,18 +236,7 @@ async fn play(io: Io, address: SocketAddr, shared: Rc<Shared>, prng: Prng, role:
     let Some(talk) = Talk::open(&io, address).await else { return };
     let mut client = Client { talk, shared: shared.clone(), prng };
     shared.running.update(|running| running + 1);
-    loop {
-        let done = match role {
-            0..JOBS => client.work(role).await,
-            JOBS => operate(&client.talk, &mut client.prng, &[0, 0, 1, 2]).await,
-            4 => client.shuffle().await,
-            5 => client.audit().await,
-            _ => client.append().await,
-        };
-        if done.is_none() || shared.is_ending.get() {
-            break;
-        }
-    }
+    while client.play(role).await.is_some() && !shared.is_ending.get() {}
     shared.running.update(|running| running - 1);
 }
 

@@ -6,12 +6,13 @@ use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_
 use ringkv_base::metrics::Report;
 use ringkv_base::prng::Prng;
 use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_databases::{Ended, Host, Setup, live};
 use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Socket, SocketAddr, Task};
-use ringkv_shard::common::bridge::{DatabasesBridge, Delivery};
+use ringkv_shard::common::bridge::{Delivery, ReplicaInbox};
 use ringkv_shard::common::gateway::Gateway;
 use ringkv_shard::common::line::{Dialled, Line, Nodes, Unreached};
 use ringkv_shard::common::plan::{Plan, StartFailure};
@@ -80,6 +81,11 @@ impl Nodes for Dialler {
         self.machine.me
     }
 
+    fn of_group(&self, group: GroupId) -> Rc<dyn Nodes> {
+        assert_eq!(group, FIRST, "without seats no other group is founded");
+        Rc::new(Dialler { io: self.io.clone(), machine: self.machine.clone() })
+    }
+
     fn placement(&self) -> Option<Arc<Placement>> {
         self.machine.placement.borrow().clone()
     }
@@ -99,17 +105,17 @@ impl Nodes for Dialler {
     }
 }
 
-async fn listen(io: Io, me: u64, bridge: Arc<DatabasesBridge>) {
-    let greet = async |io: Io, socket: Socket, bridge: Arc<DatabasesBridge>| {
+async fn listen(io: Io, me: u64, inbox: Arc<ReplicaInbox>) {
+    let greet = async |io: Io, socket: Socket, inbox: Arc<ReplicaInbox>| {
         let from = u64::from(io.receive_chunk(&socket).await.ok()??[0]);
         io.send(&socket, vec![0]).await.ok()?;
         let (parcel, rest) = io.detach(socket).await.ok()?;
-        bridge.deliver(Delivery::Peer { from, parcel, rest });
+        inbox.deliver(Delivery::Peer { from, parcel, rest });
         Some(())
     };
     let Ok(listener) = io.listen(address_of(me)).await else { return };
     while let Ok((socket, _)) = io.accept(&listener).await {
-        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, bridge.clone())));
+        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, inbox.clone())));
     }
 }
 
@@ -119,7 +125,7 @@ pub(crate) struct Node {
     /// It is started whenever it does not run.
     pub is_wanted: bool,
     plan: Arc<Plan>,
-    pub bridge: Arc<DatabasesBridge>,
+    pub inbox: Arc<ReplicaInbox>,
     life: Option<Task<Result<Ended, StartFailure>>>,
 }
 
@@ -128,7 +134,7 @@ impl Node {
         let (writer, forget_after_ms) = (machine.me as u16, Some(10_000));
         let engine = EngineConfig { writer, forget_after_ms, reclaim_after_ms: RECLAIM_AFTER_MS, ..small_engine(prng, 1) };
         let plan = Arc::new(Plan::of_replica("/databases".into(), address_of(machine.me), 4 << 20, engine));
-        Node { machine, is_wanted: true, plan, bridge: Arc::default(), life: None }
+        Node { machine, is_wanted: true, plan, inbox: Arc::default(), life: None }
     }
 
     /// Begins the next life, if the last one is over.
@@ -147,12 +153,12 @@ impl Node {
         if self.is_wanted {
             machine.warn(&format!("begins, after {last:?}"));
             let Plan { data, listen: address, memory_bytes, engine, .. } = &*self.plan;
-            (self.plan, self.bridge) = (Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone())), Arc::default());
-            let (plan, bridge) = (self.plan.clone(), self.bridge.clone());
-            self.life = Some(world.start(machine.id, 0, &self.bridge.wakers, |io| {
-                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, bridge.clone())));
+            (self.plan, self.inbox) = (Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone())), Arc::default());
+            let (plan, inbox) = (self.plan.clone(), self.inbox.clone());
+            self.life = Some(world.start(machine.id, 0, &self.inbox.wakers, |io| {
+                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, inbox.clone())));
                 let nodes = Rc::new(Dialler { io: io.clone(), machine: machine.clone() });
-                live(io, Setup { plan, nodes, host: machine, bridge, last_life: last.unwrap_or(Ended::Again) })
+                live(io, Setup { plan, nodes, host: machine, inbox, last_life: last.unwrap_or(Ended::Again) })
             }));
         }
         Ok(())
@@ -178,7 +184,7 @@ impl Node {
     }
 
     pub(crate) fn stop(&mut self) {
-        self.bridge.stop();
+        self.inbox.stop();
         self.is_wanted = false;
     }
 }
