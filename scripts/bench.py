@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 
+import bench_groups
 import bench_growing
 import bench_import
 import bench_instructions
@@ -732,6 +733,24 @@ def spread_row() -> None:
     end_peers()
 
 
+def groups() -> None:
+    """One database over the nodes of a cluster: see bench_groups.py."""
+    def join(number: int, known: Node) -> Node:
+        port = free_port()
+        flags = ["--node-id", str(number), "--join", f"127.0.0.1:{known.port}", "--gossip-port", str(port + 1), "--spin-us", "0"]
+        return Node(f"bench-cluster-{number}", *flags, *bench_groups.FLAGS, fresh=True, port=port)
+
+    def against_redis(nodes: list[Node]) -> tuple[float, float]:
+        ours, peers = Several(nodes), three_redis()
+        ours.target = f"redis://127.0.0.1:{nodes[0].redis_port}"
+        flags = ["--keys", "100000", *CPU_KEYS, "--warmup", "0", "--seconds", str(SECONDS), "--closed", "--conns", "50", "--mix", "put=100"]
+        passes = [[put_pass(side, *flags, "--pipeline", "16")[0] for side in (ours, peers)] for _ in range(PASSES)]
+        peers.stop()
+        return statistics.median(one for one, _ in passes), statistics.median(other for _, other in passes)
+
+    bench_groups.run(bench_groups.Makers(lambda count: founded(count, *bench_groups.FLAGS).servers, join, against_redis))
+
+
 def redis_port():
     """What Redis programs get: see bench_redis.py."""
     bench_redis.redis_port(redis_with_log, end_peers)
@@ -899,8 +918,11 @@ ROWS.update(instructions=bench_instructions.instructions, memcached=memcached_po
 BY_NAME: tuple[str, ...] = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls")
 BY_NAME += ("growing", "instructions", "memcached", "import", "spread")
 ROWS["import"] = import_row
-FOLDERS = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
+ROWS["groups"] = groups
+BY_NAME += ("groups",)
+FOLDERS: tuple[str, ...] = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
+FOLDERS += ("bench-cluster-4", "bench-cluster-5", "bench-cluster-6")
 
 
 def main():

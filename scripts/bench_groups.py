@@ -1,0 +1,201 @@
+"""The row `groups` of scripts/bench.sh: a database that is spread over the nodes of a cluster.
+
+Database 0 is spread and database 1 is not. All nodes share one CPU, and the load has the other. Clients are plain ones that know one node.
+"""
+
+from __future__ import annotations
+
+import re
+import signal
+import socket
+import statistics
+import subprocess
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+from bench_redis import KEYS, REQUESTS, WRITES, Server, bench, race
+from measure import RELEASE, Node, bounded, scaled
+
+FLAGS = ("--memory", "1GiB", "--redis-port", "0", "--redis-memory", "75%")
+GET = "get key:__rand_int__"
+IDLE_SECONDS = scaled(20, 2)
+PATIENCE_SECONDS = 300
+
+
+@dataclass(frozen=True)
+class Makers:
+    """What bench.py does for this row."""
+
+    found: Callable[[int], list[Node]]
+    # Starts the node with this id, which joins the cluster of that node.
+    join: Callable[[int, Node], Node]
+    # CPU of all servers for a SET at this node, and the same for Redis with two replicas.
+    against_redis: Callable[[list[Node]], tuple[float, float]]
+
+
+class Client:
+    """One connection, one command at a time. Its replies must be single lines or bulk strings."""
+
+    def __init__(self, node: Node) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", node.redis_port), timeout=60)
+        self.replies = self.socket.makefile("rb")
+
+    def ask(self, line: str) -> str:
+        self.socket.sendall(line.encode() + b"\r\n")
+        first = self.replies.readline().decode()
+        return self.replies.read(int(first[1:]) + 2).decode()[:-2] if re.match(r"\$\d", first) else first.strip()
+
+    def seconds(self, line: str) -> float:
+        began = time.monotonic()
+        reply = self.ask(line)
+        if reply != "+OK":
+            raise RuntimeError(f"{line}: {reply}")
+        return time.monotonic() - began
+
+    def keys_at_rest(self, partitions: int) -> list[int]:
+        """Waits until database 0 lies on so many partitions, and returns the keys of each."""
+        until = time.monotonic() + PATIENCE_SECONDS
+        while time.monotonic() < until:
+            shown = self.ask("database show 0")
+            keys = [int(count) for count in re.findall(r"^partition \d+:(\d+) keys", shown, re.MULTILINE)]
+            if "state:spread" in shown and len(keys) == partitions:
+                return keys
+            time.sleep(0.2)
+        raise RuntimeError(f"the database does not come to rest: {shown}")
+
+
+def cpu_of(nodes: list[Node]) -> Callable[[], float]:
+    return lambda: float(sum(node.cpu_seconds() for node in nodes))
+
+
+def idle_percent(nodes: list[Node]) -> float:
+    time.sleep(IDLE_SECONDS / 4)
+    before = cpu_of(nodes)()
+    time.sleep(IDLE_SECONDS)
+    return float(100 * (cpu_of(nodes)() - before) / IDLE_SECONDS)
+
+
+def spread(nodes: list[Node]) -> list[str]:
+    """Spreads the empty database 0. Returns a key of each partition."""
+    subprocess.run([f"{RELEASE}/ringkv", "database", "spread", "0", "--port", str(nodes[0].port)], check=True, capture_output=True)
+    client, found = Client(nodes[0]), dict[int, str]()
+    for key in (f"probe:{at}" for at in range(100) if len(found) < len(nodes)):
+        before = client.keys_at_rest(len(nodes))
+        client.seconds(f"set {key} 0")
+        grown = [has > had for has, had in zip(client.keys_at_rest(len(nodes)), before, strict=True)]
+        found[grown.index(True)] = key
+    return [found[at] for at in range(len(nodes))]
+
+
+def first_leader(nodes: list[Node]) -> Node:
+    """The node that serves databases which are not spread."""
+    words = [f"{RELEASE}/ringkv", "cluster", "databases", "--port", str(nodes[0].port)]
+    said = subprocess.run(words, capture_output=True, check=True, text=True).stdout
+    return nodes[int(re.findall(r"node (\d+) leads", said)[0]) - 1]
+
+
+def costs(nodes: list[Node], keys: list[str], makers: Makers) -> None:
+    leader, alone = first_leader(nodes), Node("bench-cluster-0", *FLAGS, "--spin-us", "0", fresh=True)
+    ours = Server("spread", leader.redis_port, cpu_of(nodes), ("--dbnum", "0"))
+    plain = Server("plain", leader.redis_port, cpu_of(nodes), ("--dbnum", "1"))
+    lone = Server("lone", alone.redis_port, alone.cpu_seconds, ("--dbnum", "0"))
+    for server in (ours, plain, lone):
+        bench(server, WRITES["SET"], 16, 3 * KEYS)
+    for what, other, command, goal in [("SET: CPU over an unspread database's", plain, WRITES["SET"], 2), ("GET: over a lone node's", lone, GET, 1.3)]:
+        got = race([ours, other], command, 16, REQUESTS // 2)
+        one, two = got[ours.name].cpu_us, got[other.name].cpu_us
+        bounded("groups", f"P=16, {what} ({one:.1f} and {two:.1f} µs)", one / two, high=goal, unit=" ×")
+    alone.stop()
+    one, two = makers.against_redis(nodes)
+    bounded("groups", f"P=16, SET: CPU over that of Redis with two replicas ({one:.1f} and {two:.1f} µs)", one / two, high=0.5, unit=" ×")
+    client = Client(nodes[0])
+    pairs = [(keys[at % 3], keys[(at + 1) % 3]) for at in range(scaled(900, 90))]
+    times = [(client.seconds(f"mset {a} 1 {b} 2"), client.seconds(f"set {a} 1")) for a, b in pairs]
+    one, two = (1000 * statistics.median(column) for column in zip(*times, strict=True))
+    bounded("groups", f"MSET over two nodes: median time over a SET's ({one:.1f} and {two:.1f} ms)", one / two, high=2.5, unit=" ×")
+
+
+def longest_waits(node: Node, keys: list[str], event: Callable[[], object]) -> list[float]:
+    """Counts on each key through this node while the event happens. Returns each key's longest wait in ms; any wrong reply raises."""
+    is_over = False
+
+    def count(key: str) -> float:
+        client, longest = Client(node), 0.0
+        client.seconds(f"set {key} 0")
+        for wanted in range(1, 10**9):
+            began = time.monotonic()
+            reply = client.ask(f"incr {key}")
+            if reply != f":{wanted}":
+                raise RuntimeError(f"incr {key}: {reply}, and not {wanted}")
+            longest = max(longest, time.monotonic() - began)
+            if is_over:
+                break
+        return 1000 * longest
+
+    with ThreadPoolExecutor(len(keys)) as workers:
+        waits = [workers.submit(count, key) for key in keys]
+        try:
+            time.sleep(0.5)
+            event()
+        finally:
+            is_over = True
+        return [wait.result() for wait in waits]
+
+
+def failures(nodes: list[Node], keys: list[str]) -> None:
+    """The node that fails leads one partition, so the longest wait is that of its keys."""
+    for how, what in [(signal.SIGSTOP, "stopped"), (signal.SIGKILL, "killed")]:
+        asked, failing = [node for node in nodes if node is not first_leader(nodes)]
+
+        def fail(failing: Node = failing, how: int = how) -> None:
+            failing.process.send_signal(how)
+            time.sleep(5)
+
+        *others, own = sorted(longest_waits(asked, keys, fail))
+        bounded("groups", f"a node is {what}: longest wait for its keys", own, high=2000, unit=" ms", digits=0)
+        bounded("groups", f"a node is {what}: longest wait for other keys", max(others), high=200, unit=" ms", digits=0)
+        failing.process.send_signal(signal.SIGCONT)
+        time.sleep(10 * (how == signal.SIGSTOP))
+
+
+def busiest(nodes: list[Node]) -> float:
+    """µs of the busiest node's CPU for a SET, where each node gets as many of them."""
+    before = [node.cpu_seconds() for node in nodes]
+    for node in nodes:
+        bench(Server("spread", node.redis_port, node.cpu_seconds, ("--dbnum", "0")), WRITES["SET"], 16, REQUESTS)
+    return float(1e6 * max(node.cpu_seconds() - had for node, had in zip(nodes, before, strict=True)) / (len(nodes) * REQUESTS))
+
+
+def growth(makers: Makers) -> None:
+    nodes = makers.found(3)
+    keys = spread(nodes)
+    three, shares = busiest(nodes), list[int]()
+
+    def join() -> None:
+        nodes.append(makers.join(len(nodes) + 1, nodes[0]))
+        shares[:] = Client(nodes[0]).keys_at_rest(len(nodes))
+
+    waits = longest_waits(nodes[0], keys, join)
+    bounded("groups", "a fourth node joins under load, without an error: longest wait", max(waits), unit=" ms", digits=0)
+    off = max(abs(share / statistics.mean(shares) - 1) for share in shares)
+    bounded("groups", "the partition that is furthest from its fair share of keys", 100 * off, high=10, unit=" %", digits=1)
+    join()
+    join()
+    six = busiest(nodes)
+    bounded("groups", f"SET, P=16: the busiest of 6 nodes over that of 3 ({six:.1f} and {three:.1f} µs)", six / three, high=0.6, unit=" ×")
+    for node in nodes:
+        node.kill()
+
+
+def run(makers: Makers) -> None:
+    nodes = makers.found(3)
+    idle = idle_percent(nodes)
+    keys = spread(nodes)
+    bounded("groups", "an idle group, all three replicas: share of a core", (idle_percent(nodes) - idle) / 3, high=0.05, unit=" %")
+    costs(nodes, keys, makers)
+    failures(nodes, keys)
+    for node in nodes:
+        node.kill()
+    growth(makers)
