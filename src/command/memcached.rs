@@ -61,14 +61,35 @@ impl<'a> Iterator for Words<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        let rest = &self.0[self.0.iter().position(|byte| *byte != b' ')?..];
+        let mut rest = self.0;
+        while *rest.first()? == b' ' {
+            rest = &rest[1..];
+        }
         let word;
-        (word, self.0) = rest.split_at(rest.iter().position(|byte| *byte == b' ').unwrap_or(rest.len()));
+        (word, self.0) = rest.split_at(find(b' ', rest).unwrap_or(rest.len()));
         Some(word)
     }
 }
 
+/// The first position of a byte. It tests eight bytes at a time, and needs no call: words are too short for `memchr`.
+#[inline(always)]
+fn find(byte: u8, bytes: &[u8]) -> Option<usize> {
+    const EACH: u64 = u64::MAX / 0xFF;
+    let mut rest = bytes;
+    while let Some((eight, more)) = rest.split_first_chunk() {
+        let differences = u64::from_le_bytes(*eight) ^ (u64::from(byte) * EACH);
+        // The lowest set bit lies in the first byte that is zero.
+        let zeros = differences.wrapping_sub(EACH) & !differences & (0x80 * EACH);
+        if zeros != 0 {
+            return Some(bytes.len() - rest.len() + zeros.trailing_zeros() as usize / 8);
+        }
+        rest = more;
+    }
+    Some(bytes.len() - rest.len() + rest.iter().position(|other| *other == byte)?)
+}
+
 /// A decimal number that fits its type.
+#[inline]
 fn number<T: TryFrom<i128>>(word: &[u8]) -> Option<T> {
     let (sign, digits) = match word {
         [b'-', digits @ ..] => (-1, digits),
@@ -80,7 +101,19 @@ fn number<T: TryFrom<i128>>(word: &[u8]) -> Option<T> {
     T::try_from(sign * i128::from(size)).ok()
 }
 
+/// Appends a number in decimal. Most are small lengths, counts or flags, and take a single copy.
+#[inline(always)]
 fn put_number(out: &mut Vec<u8>, number: u64) {
+    let digit = |unit: u16| b'0' + (number as u16 / unit % 10) as u8;
+    match number {
+        0..10 => out.push(digit(1)),
+        10..100 => out.extend_from_slice(&[digit(10), digit(1)]),
+        100..1000 => out.extend_from_slice(&[digit(100), digit(10), digit(1)]),
+        _ => put_large_number(out, number),
+    }
+}
+
+fn put_large_number(out: &mut Vec<u8>, number: u64) {
     match i64::try_from(number) {
         Ok(number) => ringkv_wire::number::put_i64(out, number),
         Err(_) => out.extend_from_slice(number.to_string().as_bytes()),
@@ -90,7 +123,7 @@ fn put_number(out: &mut Vec<u8>, number: u64) {
 /// Answers with the text that `serve` appends, as a bulk string.
 #[inline]
 fn answer(out: &mut Answer<'_>, serve: impl FnOnce(&mut Vec<u8>) -> Served) -> Done {
-    // Most replies have 10 to 999 bytes. Their length fits in here, so they need not move, or by one byte only.
+    // A reply of 100 to 999 bytes need not move when its length is filled in, and a shorter one is cheap to move.
     const HEAD: &[u8] = b"$000\r\n";
     let at = out.out.len();
     out.out.extend_from_slice(HEAD);
@@ -109,7 +142,10 @@ fn answer(out: &mut Answer<'_>, serve: impl FnOnce(&mut Vec<u8>) -> Served) -> D
         digits[from] = b'0' + (len % 10) as u8;
         len /= 10;
     }
-    replace(out.out, at + 1..text - 2, &digits[from..]);
+    match digits[from..] {
+        [hundreds, tens, ones] => out.out[at + 1..at + 4].copy_from_slice(&[hundreds, tens, ones]),
+        _ => replace(out.out, at + 1..text - 2, &digits[from..]),
+    }
     out.out.extend_from_slice(b"\r\n");
     Ok(())
 }

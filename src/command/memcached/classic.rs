@@ -24,9 +24,13 @@ pub(super) fn get(db: &mut Db<'_>, keys: Args<'_>, with_tokens: bool, touch_ms: 
             quota.answer(key.len() + value.len())?;
             out.extend_from_slice(b"VALUE ");
             out.extend_from_slice(key);
-            for number in [Some(head.flags.into()), Some(value.len() as u64), clock.map(|clock| head.token(clock))].into_iter().flatten() {
+            out.push(b' ');
+            put_number(out, head.flags.into());
+            out.push(b' ');
+            put_number(out, value.len() as u64);
+            if let Some(clock) = clock {
                 out.push(b' ');
-                put_number(out, number);
+                put_number(out, head.token(clock));
             }
             out.extend_from_slice(b"\r\n");
             out.extend_from_slice(value);

@@ -66,8 +66,8 @@ impl Head {
     }
 
     fn with_value(&self, value: &[u8]) -> Vec<u8> {
-        let marks = [(self.is_stale, STALE), (self.is_claimed, CLAIMED), (self.own_token.is_some(), OWN_TOKEN)];
-        let marks: u8 = marks.into_iter().filter(|(is_set, _)| *is_set).map(|(_, mark)| mark).sum();
+        let mark = |is_set: bool, mark: u8| if is_set { mark } else { 0 };
+        let marks = mark(self.is_stale, STALE) | mark(self.is_claimed, CLAIMED) | mark(self.own_token.is_some(), OWN_TOKEN);
         if self.flags == 0 && marks == 0 && !value.starts_with(MAGIC) {
             return value.to_vec();
         }

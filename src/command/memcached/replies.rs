@@ -1,6 +1,6 @@
 //! Turns a session's RESP answers into memcached's replies. It knows which request each answer is for.
 
-use super::{VERSION, number};
+use super::{VERSION, find, number};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::Write;
@@ -68,6 +68,7 @@ impl Replies {
         Replies { database, needs_login, ..Replies::default() }
     }
 
+    #[inline]
     pub(super) fn expect(&mut self, awaited: Awaited) {
         self.awaited.push_back(awaited);
     }
@@ -89,7 +90,7 @@ impl Replies {
 
     /// Returns the bytes that it has used.
     fn read_line(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> usize {
-        let Some(end) = chunk.iter().position(|byte| *byte == b'\n') else {
+        let Some(end) = find(b'\n', chunk) else {
             self.keep(chunk);
             return chunk.len();
         };

@@ -7,7 +7,6 @@ use super::replies::{Awaited, Replies};
 use super::{BAD_LINE, VALUE_BYTES_MAX, VERSION, Words, number, put_number};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ringkv_wire::resp::Answer;
 use std::borrow::Cow;
 
 const KEY_BYTES_MAX: usize = 250;
@@ -56,13 +55,26 @@ struct Commands<'a> {
 }
 
 impl Commands<'_> {
-    fn resp(&mut self) -> Answer<'_> {
-        Answer { out: self.out, is_resp3: false }
+    /// Begins an array (`*`) or a bulk string (`$`). Inlined, the heads of a command and of its name are constants.
+    #[inline(always)]
+    fn head(&mut self, sign: u8, len: usize) {
+        self.out.push(sign);
+        put_number(self.out, len as u64);
+        self.out.extend_from_slice(b"\r\n");
+    }
+
+    #[inline(always)]
+    fn bulk(&mut self, word: &[u8]) {
+        self.head(b'$', word.len());
+        self.out.extend_from_slice(word);
+        self.out.extend_from_slice(b"\r\n");
     }
 
     fn send(&mut self, words: &[&[u8]], awaited: Awaited) {
-        self.resp().array(words.len());
-        words.iter().for_each(|word| self.resp().bulk(word));
+        self.head(b'*', words.len());
+        for word in words {
+            self.bulk(word);
+        }
         self.replies.expect(awaited);
     }
 
@@ -71,16 +83,39 @@ impl Commands<'_> {
     }
 }
 
-/// The key of a meta command. The flag `b` says that it is in base64.
-fn meta_key<'a>(key: Option<&'a [u8]>, mut flags: Words<'_>) -> Result<Cow<'a, [u8]>, &'static str> {
+/// What the flags of a meta command say about its key, and about the command that runs it.
+#[derive(Default)]
+struct Routing {
+    is_base64: bool,
+    creates: bool,
+    changes: bool,
+}
+
+impl Routing {
+    #[inline]
+    fn of(flags: Words<'_>) -> Routing {
+        let mut routing = Routing::default();
+        for flag in flags {
+            routing.is_base64 |= flag[0] == b'b';
+            routing.creates |= flag[0] == b'N';
+            routing.changes |= is_change(flag);
+        }
+        routing
+    }
+}
+
+/// The key of a meta command.
+#[inline]
+fn meta_key(key: Option<&[u8]>, is_base64: bool) -> Result<Cow<'_, [u8]>, &'static str> {
     let key = key.filter(|key| key.len() <= KEY_BYTES_MAX).ok_or(BAD_LINE)?;
-    if !flags.any(|flag| flag[0] == b'b') {
+    if !is_base64 {
         return Ok(key.into());
     }
     STANDARD.decode(key).map(Cow::Owned).map_err(|_| "CLIENT_ERROR error decoding key\r\n")
 }
 
 /// Splits the line of a retrieval into what stands before its keys, and the keys.
+#[inline]
 fn retrieval(line: &[u8]) -> Option<(&[u8], Words<'_>)> {
     let mut words = Words(line);
     match words.next()? {
@@ -121,7 +156,9 @@ impl Requests {
         self.state = match self.state {
             State::Data(_) => {
                 commands.out.extend_from_slice(data);
-                commands.out.extend_from_slice(if left == 0 { b"\r\n" } else { b"" });
+                if left == 0 {
+                    commands.out.extend_from_slice(b"\r\n");
+                }
                 State::Data(left)
             }
             State::Login(_) => {
@@ -192,22 +229,25 @@ impl Requests {
         if line.ends_with(b" HTTP/1.1") || line.ends_with(b" HTTP/1.0") || line.starts_with(b"Host:") {
             return self.close(Vec::new(), commands);
         }
-        if let Some((head, keys)) = retrieval(line) {
-            return if has_parts || keys.clone().next().is_some() { retrieve(head, keys, true, commands) } else { commands.reply(UNKNOWN) };
-        }
         let mut words = Words(line);
         let verb = words.next().unwrap_or_default();
         match verb {
-            b"mg" | b"md" | b"ma" => match meta_key(words.next(), words.clone()) {
-                Ok(key) if verb != b"md" && words.clone().any(|flag| flag[0] == b'N') => {
-                    commands.send(&[SET, &key, line, b""], Awaited::Text)
-                }
-                Ok(key) => commands.send(&[if verb == b"mg" && !words.any(is_change) { GET } else { UPDATE }, &key, line], Awaited::Text),
-                Err(why) => commands.reply(why),
+            b"get" | b"gets" | b"gat" | b"gats" => match retrieval(line) {
+                Some((head, keys)) if has_parts || keys.0.iter().any(|byte| *byte != b' ') => retrieve(head, keys, true, commands),
+                _ => commands.reply(UNKNOWN),
             },
+            b"mg" | b"md" | b"ma" => {
+                let key = words.next();
+                let routing = Routing::of(words);
+                match meta_key(key, routing.is_base64) {
+                    Ok(key) if verb != b"md" && routing.creates => commands.send(&[SET, &key, line, b""], Awaited::Text),
+                    Ok(key) => commands.send(&[if verb == b"mg" && !routing.changes { GET } else { UPDATE }, &key, line], Awaited::Text),
+                    Err(why) => commands.reply(why),
+                }
+            }
             b"ms" => {
                 let (key, length) = (words.next(), words.next());
-                self.storage(line, meta_key(key, words), length, false, commands);
+                self.storage(line, meta_key(key, Routing::of(words).is_base64), length, false, commands);
             }
             b"mn" => commands.reply("MN\r\n"),
             b"quit" => self.close(Vec::new(), commands),
@@ -216,20 +256,29 @@ impl Requests {
     }
 
     /// A request that may end with `noreply`.
-    fn classic(&mut self, line: &[u8], verb: &[u8], mut words: Words<'_>, commands: &mut Commands<'_>) {
-        let (count, last) = words.clone().fold((0, &[][..]), |(count, _), word| (count + 1, word));
+    fn classic(&mut self, line: &[u8], verb: &[u8], words: Words<'_>, commands: &mut Commands<'_>) {
+        let (mut count, mut first, mut length, mut last) = (0, &[][..], None, &[][..]);
+        for word in words {
+            count += 1;
+            last = word;
+            match count {
+                1 => first = word,
+                // A storage request has the length of its data block here.
+                4 => length = Some(word),
+                _ => {}
+            }
+        }
         let is_silent = last == b"noreply" && (count > 1 || verb != b"delete");
-        let first = words.next().unwrap_or_default();
         let key = if first.len() <= KEY_BYTES_MAX { Ok(Cow::from(first)) } else { Err(BAD_LINE) };
         let unless_silent = |awaited| if is_silent { Awaited::Nothing } else { awaited };
         let fixed = |text: &'static str| unless_silent(Awaited::Fixed(Cow::Borrowed(text.as_bytes())));
         match (verb, count) {
-            (b"set", 4 | 5) if commands.replies.needs_login => match words.nth(2).and_then(number::<u32>).map(|len| len as usize + 2) {
+            (b"set", 4 | 5) if commands.replies.needs_login => match length.and_then(number::<u32>).map(|len| len as usize + 2) {
                 Some(len) if len <= LOGIN_BYTES_MAX => self.state = State::Login(len),
                 _ => self.close(BAD_LINE.into(), commands),
             },
             (b"set" | b"add" | b"replace" | b"append" | b"prepend", 4 | 5) | (b"cas", 5 | 6) => {
-                self.storage(line, key, words.nth(2), is_silent, commands);
+                self.storage(line, key, length, is_silent, commands);
             }
             (b"delete", 1..=3) | (b"incr" | b"decr" | b"touch", 2 | 3) => match key {
                 Ok(key) => commands.send(&[UPDATE, &key, line], unless_silent(Awaited::Text)),
@@ -272,13 +321,11 @@ impl Requests {
             }
             Ok(_) if length > VALUE_BYTES_MAX => commands.send(&[b"ping"], refusal(TOO_LARGE)),
             Ok(key) => {
-                commands.resp().array(4);
-                commands.resp().bulk(SET);
-                commands.resp().bulk(&key);
-                commands.resp().bulk(line);
-                commands.out.push(b'$');
-                put_number(commands.out, length as u64 + 2);
-                commands.out.extend_from_slice(b"\r\n");
+                commands.head(b'*', 4);
+                commands.bulk(SET);
+                commands.bulk(&key);
+                commands.bulk(line);
+                commands.head(b'$', length + 2);
                 commands.replies.expect(if is_silent { Awaited::Nothing } else { Awaited::Text });
                 self.state = State::Data(length + 2);
             }
@@ -295,10 +342,12 @@ fn retrieve(head: &[u8], keys: Words<'_>, is_last: bool, commands: &mut Commands
     if count == 0 {
         return commands.send(&[b"ping"], Awaited::Refusal { text: "END\r\n", is_last });
     }
-    commands.resp().array(count + 2);
-    commands.resp().bulk(if head.starts_with(b"gat") { UPDATE } else { GET });
-    keys.for_each(|key| commands.resp().bulk(key));
-    commands.resp().bulk(head);
+    commands.head(b'*', count + 2);
+    commands.bulk(if head.starts_with(b"gat") { UPDATE } else { GET });
+    for key in keys {
+        commands.bulk(key);
+    }
+    commands.bulk(head);
     commands.replies.expect(Awaited::Values { is_last });
 }
 

@@ -1,8 +1,8 @@
 //! The translator by itself. `tests/program/memcached.rs` has the commands on a node, and `scripts/memcached_diff.py` compares them with
 //! memcached.
 
-use super::{Translator, number};
-use ringkv_wire::resp::RequestReader;
+use super::{Translator, Words, answer, find, number, put_number};
+use ringkv_wire::resp::{Answer, RequestReader};
 
 /// The commands for some input, with `|` between their words.
 fn commands(translator: &mut Translator, input: &[u8]) -> Vec<String> {
@@ -102,4 +102,37 @@ fn a_number_fits_its_type_or_is_none() {
         [Some(u32::MAX), None, None, Some(7), None, None]
     );
     assert_eq!([&b"18446744073709551615"[..], b"18446744073709551616"].map(number::<u64>), [Some(u64::MAX), None]);
+}
+
+#[test]
+fn a_byte_is_found_at_its_first_position_among_any_others() {
+    for other in (0..=u8::MAX).filter(|other| *other != b' ') {
+        for len in 0..20 {
+            let mut bytes = vec![other; len];
+            assert_eq!(find(b' ', &bytes), None);
+            for at in (0..len).rev() {
+                bytes[at] = b' ';
+                assert_eq!(find(b' ', &bytes), Some(at));
+            }
+        }
+    }
+    assert_eq!(Words(b"  a 12345678  \tb ").collect::<Vec<_>>(), [&b"a"[..], b"12345678", b"\tb"]);
+}
+
+#[test]
+fn numbers_and_lengths_of_replies_are_written_in_decimal() {
+    for number in (0..1100).chain([65_536, 65_543, u64::MAX]) {
+        let mut out = Vec::new();
+        put_number(&mut out, number);
+        assert_eq!(out, number.to_string().as_bytes());
+    }
+    for len in 0..1100 {
+        let (mut out, text) = (b"+OK\r\n".to_vec(), "x".repeat(len));
+        let done = answer(&mut Answer { out: &mut out, is_resp3: false }, |out| {
+            out.extend_from_slice(text.as_bytes());
+            Ok(())
+        });
+        assert!(done.is_ok());
+        assert_eq!(out, format!("+OK\r\n${len}\r\n{text}\r\n").as_bytes());
+    }
 }
