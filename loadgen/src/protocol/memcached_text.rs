@@ -59,11 +59,12 @@ fn value_len(rest: &[u8]) -> Option<usize> {
     length(rest.split(|&byte| byte == b' ').nth(2)?)
 }
 
-/// `ERROR`, `CLIENT_ERROR …` and `SERVER_ERROR …`, which both dialects share. A set that finds no memory, or whose value is too large,
-/// is a `SERVER_ERROR`, and memcached then removes the value that the key had.
+/// `ERROR`, `CLIENT_ERROR …` and `SERVER_ERROR …`, which both dialects share.
+///
+/// If a set finds no memory, or its value is too large, memcached removes the value that the key had. No other error excuses a lost value.
 pub(super) fn refusal(line: &[u8]) -> Option<Refusal<'_>> {
-    let has_dropped = line.starts_with(b"SERVER_ERROR ");
-    let is_error = has_dropped || line == b"ERROR" || line.starts_with(b"CLIENT_ERROR ");
+    let has_dropped = line.starts_with(b"SERVER_ERROR out of memory") || line.starts_with(b"SERVER_ERROR object too large");
+    let is_error = line == b"ERROR" || line.starts_with(b"CLIENT_ERROR ") || line.starts_with(b"SERVER_ERROR ");
     let end = if has_dropped { WriteEnd::Dropped } else { WriteEnd::Failed };
     is_error.then(|| Refusal { name: name(line), end, is_worth_retrying: false })
 }
@@ -94,6 +95,14 @@ mod tests {
         let expected = ["value END\r\nx", "Done", "Absent", "Done", "Done", refused, "value ", "odd"];
         check_cuts(Protocol::MemcachedText, &KINDS, STREAM, &expected);
         check_noise(Protocol::MemcachedText, STREAM);
+    }
+
+    #[test]
+    fn only_a_set_without_room_may_drop_the_old_value() {
+        let end = |line: &str| refusal(line.as_bytes()).map(|refusal| refusal.end);
+        assert_eq!(end("SERVER_ERROR out of memory storing object"), Some(WriteEnd::Dropped));
+        assert_eq!(end("SERVER_ERROR object too large for cache"), Some(WriteEnd::Dropped));
+        assert_eq!(end("SERVER_ERROR CLUSTERDOWN no majority"), Some(WriteEnd::Failed));
     }
 
     #[test]
