@@ -3,10 +3,12 @@
 Server and load have a CPU each, the same for all; peers and ringkv run in turn in one run, and what counts is the ratio. Every peer has the
 settings that its users run it with, named in the table. A peer that is not installed makes its rows say so.
 """
+import contextlib
 import itertools
 import json
 import os
 import re
+import resource
 import shutil
 import socket
 import statistics
@@ -196,21 +198,94 @@ def cpu_case(servers, kind, conns, pipeline, goal):
 
 
 def memcached_port() -> None:
-    """The memcached port beside memcached with one thread, in both dialects. Neither waits for a disk."""
+    memcached_cpu()
+    memcached_failover()
+
+
+def memcached_cpu() -> None:
+    """The memcached port beside memcached with one thread, and beside the Redis port with the same keys. None waits for a disk."""
     peer, port = memcached(), free_port()
-    node = Node("bench-cpu", "--memory", "2GiB", "--memcached-port", str(port), "--redis-durability", "interval", fresh=True)
-    ports = {peer: int(peer.target.rpartition(":")[2]), node: port}
+    flags = ["--memcached-port", str(port), "--memcached-database", "0", "--redis-port", str(free_port()), "--redis-durability", "interval"]
+    node = Node("bench-cpu", "--memory", "2GiB", *flags, fresh=True)
+
+    def cost(server, target: str, flags: list[str]) -> float:
+        server.target = target
+        return cpu_of(server, *flags)[0]
+
     for dialect in ("memcached", "memcached-meta"):
-        for server, at in ports.items():
-            server.target = f"{dialect}://127.0.0.1:{at}"
+        targets = [(peer, f"{dialect}://127.0.0.1:{peer.port}"), (node, f"{dialect}://127.0.0.1:{port}")]
+        for server, target in targets:
+            server.target = target
             load(server, "--fill", "--conns", "50", "--pipeline", "16", "--keys", str(scaled(1_000_000, 10_000)), *CPU_KEYS)
+        targets.append((node, f"redis://127.0.0.1:{node.redis_port}"))
         for kind, pipeline, goal in (("get", 1, 0.95), ("get", 16, 0.6), ("put", 16, 1.0)):
             flags = cpu_flags(50, pipeline, f"{kind}=100")
-            theirs, ours = zip(*([cpu_of(server, *flags)[0] for server in ports] for _ in range(PASSES)))
-            what = f"{dialect}, {kind} 100 B, P={pipeline}: {spread(ours)} µs of CPU over {spread(theirs)} of {peer.version}"
-            bounded("memcached", what, statistics.median(ours) / statistics.median(theirs), high=goal, unit=" ×")
+            theirs, ours, resp = zip(*([cost(server, target, flags) for server, target in targets] for _ in range(PASSES)))
+            what = f"{dialect}, {kind} 100 B, P={pipeline}: {spread(ours)} µs of CPU over"
+            median = statistics.median
+            bounded("memcached", f"{what} {spread(theirs)} of {peer.version}", median(ours) / median(theirs), high=goal, unit=" ×")
+            bounded("memcached", f"{what} {spread(resp)} of the Redis port", median(ours) / median(resp), unit=" ×")
     peer.stop()
     node.stop()
+
+
+STAMPEDE_CLIENTS = 1000
+
+
+def stampede(ports: list[int], key: str) -> int:
+    """Clients of all these ports ask for one key at once. Returns how many are told to compute it."""
+    with contextlib.ExitStack() as stack:
+        addresses = itertools.islice(itertools.cycle(("127.0.0.1", port) for port in ports), STAMPEDE_CLIENTS)
+        clients = [stack.enter_context(socket.create_connection(address, 30)) for address in addresses]
+        for client in clients:
+            client.sendall(f"mg {key} N600\r\n".encode())
+        replies = [stack.enter_context(client.makefile("rb")).readline() for client in clients]
+    if others := set(replies) - {b"HD W\r\n", b"HD Z\r\n"}:
+        raise RuntimeError(f"clients that miss a key got {others}")
+    return replies.count(b"HD W\r\n")
+
+
+def memcached_failover() -> None:
+    """Three nodes lose their leader under a checked load in each dialect. Clients miss one key before and after that."""
+    # Each client of the stampede has a socket in this process.
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    for dialect in ("memcached", "memcached-meta"):
+        nodes = three_nodes("--memcached-port", "0", "--redis-port", "0").servers
+        leader = leader_among(nodes)
+        others = [node for node in nodes if node is not leader]
+        what = f"{STAMPEDE_CLIENTS} clients miss one key"
+        bounded("memcached", f"{what} on three nodes: told to compute it", stampede([node.memcached_port for node in nodes], "page"), 1, 1, digits=0)
+
+        others[0].target, out = f"{dialect}://127.0.0.1:{others[0].memcached_port}", os.path.join(WORK, "load.json")
+        flags = ["--closed", "--conns", "50", "--pipeline", "4", "--keys", "20k", "--value", "100", "--mix", "get=50,put=45,del=5"]
+        running = start_load(others[0], *flags, "--warmup", "0", "--seconds", "8", "--check", "--reconnect", out=out)
+        time.sleep(3)
+        leader.kill()
+        report = report_of(running, out, 120)
+        got = f"{report['checked']} judged, {report['wrong']} wrong, {report['lost']} lost, errors: {report['errors'] or 'none'}"
+        is_right = report["checked"] > 0 and not (report["wrong"] or report["lost"] or report["errors"])
+        result("memcached", f"{dialect}: answers at a follower while the leader is killed", "all right", got, is_right)
+
+        ports = [node.memcached_port for node in others]
+        bounded("memcached", "the same key at the next leader: told to compute it", stampede(ports, "page"), high=0, digits=0)
+        for node in others:
+            node.kill()
+
+
+def leader_among(nodes: list[Node]) -> Node:
+    """Waits until a node of a new cluster leads the databases."""
+    words = [os.path.join(measure.RELEASE, "ringkv"), "cluster", "databases", "--host", nodes[0].host, "--port", str(nodes[0].port)]
+    for _ in range(100):
+        # The first client makes the cluster start its databases.
+        with socket.create_connection(("127.0.0.1", nodes[0].memcached_port), 30) as client:
+            client.sendall(b"set mark 0 0 1\r\n1\r\n")
+            is_served = client.recv(100) == b"STORED\r\n"
+        found = re.search(r"node (\d+) leads", subprocess.run(words, capture_output=True, check=False, text=True).stdout)
+        if is_served and found:
+            return nodes[int(found[1]) - 1]
+        time.sleep(0.2)
+    raise RuntimeError("no node leads the databases")
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
