@@ -103,7 +103,8 @@ def costs(nodes: list[Node], keys: list[str], makers: Makers) -> None:
     lone = Server("lone", alone.redis_port, alone.cpu_seconds, ("--dbnum", "0"))
     for server in (ours, plain, lone):
         bench(server, WRITES["SET"], 16, 3 * KEYS)
-    for what, other, command, goal in [("SET: CPU over an unspread database's", plain, WRITES["SET"], 2), ("GET: over a lone node's", lone, GET, 1.3)]:
+    races = [("SET: CPU over an unspread database's", plain, WRITES["SET"], 2), ("GET: CPU over a lone node's", lone, GET, 1.3)]
+    for what, other, command, goal in races:
         got = race([ours, other], command, 16, REQUESTS // 2)
         one, two = got[ours.name].cpu_us, got[other.name].cpu_us
         bounded("groups", f"P=16, {what} ({one:.1f} and {two:.1f} µs)", one / two, high=goal, unit=" ×")
