@@ -276,7 +276,7 @@ impl RequestReader {
         let from = begun + rest.len();
         let mut read = || {
             for _ in 0..number_after(b'*', &mut rest)? {
-                let len = number_after(b'$', &mut rest)?;
+                let len = number_after(b'$', &mut rest).or_else(|| empty_word(&mut rest))?;
                 let start = from - rest.len();
                 rest = rest.get(len..)?.strip_prefix(b"\r\n")?;
                 ahead.spans.push(Span { start: start as u32, end: (start + len) as u32 });
@@ -439,6 +439,13 @@ fn number_after(sign: u8, rest: &mut &[u8]) -> Option<usize> {
     };
     *rest = behind;
     Some(number)
+}
+
+/// Consumes the first line of an empty word, and returns its length.
+#[cold]
+fn empty_word(rest: &mut &[u8]) -> Option<usize> {
+    *rest = rest.strip_prefix(b"$0\r\n")?;
+    Some(0)
 }
 
 /// Parses a line that holds a positive number. Returns the number and the bytes after the line.
