@@ -1,7 +1,7 @@
 //! Which nodes have the databases of a cluster, and who founds their Raft group. Pure.
 //!
-//! The owners of one vnode have a group (`groups`). When that vnode moves, the group changes its members first, and the vnode flips only then.
-//! So a node that has left the cluster is needed no more.
+//! The owners of one vnode have a group (`groups`). When that vnode moves, the group changes its members first, and the vnode flips only
+//! then. So a node that has left the cluster is needed no more.
 //!
 //! One rule founds the group wherever nobody can be elected: in a new cluster, on a node that was alone, after a restore from snapshots,
 //! and after most nodes were given up. Every node must say what it has, all at one epoch. The node with the newest log founds the group,

@@ -4,6 +4,7 @@
 //! single node had before it became a cluster. Every other group has one partition, and lives on the owners of one vnode. The first of
 //! these owners leads it.
 
+use super::databases::Placement;
 use super::raft::message::NodeId;
 use super::topology::{NodeState, Topology};
 use ringkv_base::limits::{CORES_MAX, VNODES_DEFAULT};
@@ -45,6 +46,8 @@ struct Seat {
     /// How many groups it should lead.
     quota: usize,
     candidates: Vec<GroupId>,
+    /// It has a replica of the first group.
+    has_first: bool,
 }
 
 /// Where groups can be led.
@@ -68,14 +71,25 @@ impl Seats {
             cores: spec.cores.max(1),
             quota: quota(spec.weight.into()),
             candidates: Vec::new(),
+            has_first: false,
         };
         let mut seats: Vec<Seat> = nodes.iter().map(|node| seat(&node.spec)).collect();
+        let owners = Placement::of_vnode(topology, vnode_of(FIRST))?.destination;
+        seats.iter_mut().for_each(|seat| seat.has_first = owners.contains(&seat.node));
         for group in (OFFSET + 1..END).take_while(|group| vnode_of(*group) < topology.vnodes()) {
             if let Some(first) = topology.destination(vnode_of(group)).first() {
                 seats[usize::from(*first)].candidates.push(group);
             }
         }
         Some(Seats(seats))
+    }
+
+    /// The node that should lead the first group, beside the `current` partitions of a spread database: an owner of it that lacks a group.
+    /// `leader` leads it now, and keeps it if it can.
+    pub fn leader_of_first(&self, current: &[u16], leader: NodeId) -> Option<NodeId> {
+        let lacks = |seat: &&Seat| seat.has_first && seat.take_from(current).count() < seat.quota;
+        let of_leader = self.0.iter().find(|seat| seat.node == leader && seat.quota > 0);
+        of_leader.filter(lacks).or_else(|| self.0.iter().find(lacks)).or(of_leader).map(|seat| seat.node)
     }
 
     /// The partitions that a spread database should have beside its home. It has `current` now, `founded` are all groups that exist, and
@@ -85,15 +99,14 @@ impl Seats {
     /// result stays the same when that group gets another leader.
     pub fn choose(&self, current: &[u16], founded: &[GroupId], leader: NodeId) -> Vec<GroupId> {
         let mut led: Vec<Vec<GroupId>> = self.0.iter().map(|seat| seat.take_from(current).take(seat.quota).collect()).collect();
-        let lacks = |at: &usize| led[*at].len() < self.0[*at].quota;
-        let of_leader = self.0.iter().position(|seat| seat.node == leader && seat.quota > 0);
-        let with_first = of_leader.filter(lacks).or_else(|| (0..led.len()).find(lacks)).or(of_leader);
+        let with_first = self.leader_of_first(current, leader);
         let mut room = GROUPS_MAX.saturating_sub(founded.len());
-        for (at, (seat, led)) in self.0.iter().zip(&mut led).enumerate() {
-            let quota = seat.quota - usize::from(with_first == Some(at));
+        for (seat, led) in self.0.iter().zip(&mut led) {
+            let leads_first = with_first == Some(seat.node);
+            let quota = seat.quota - usize::from(leads_first);
             led.truncate(quota);
             while led.len() < quota
-                && let Some(group) = seat.next(led, founded, with_first == Some(at)).filter(|group| room > 0 || founded.contains(group))
+                && let Some(group) = seat.next(led, founded, leads_first).filter(|group| room > 0 || founded.contains(group))
             {
                 room -= usize::from(!founded.contains(&group));
                 led.push(group);
@@ -109,9 +122,9 @@ impl Seat {
     }
 
     /// Another group for this node: one that exists, or else one on its least used core. The first group runs on the last core.
-    fn next(&self, led: &[GroupId], founded: &[GroupId], has_first: bool) -> Option<GroupId> {
+    fn next(&self, led: &[GroupId], founded: &[GroupId], leads_first: bool) -> Option<GroupId> {
         let core = |group: GroupId| core_of(vnode_of(group), self.cores);
-        let load = |at: u16| led.iter().filter(|group| core(**group) == at).count() + usize::from(has_first && at + 1 == self.cores);
+        let load = |at: u16| led.iter().filter(|group| core(**group) == at).count() + usize::from(leads_first && at + 1 == self.cores);
         self.candidates
             .iter()
             .copied()
@@ -135,7 +148,8 @@ mod tests {
 
     fn seats(nodes: u64, cores: u16) -> Seats {
         let spec = |id| NodeSpec { id, native: format!("n:{id}"), gossip: format!("g:{id}"), cores, weight: 1, rack: String::new() };
-        Seats::of(&Topology::found(7, 256, (1..=nodes).map(spec).collect()).expect("it is sound")).expect("nothing moves")
+        let topology = Topology::found(7, 256, (1..=nodes).map(spec).collect()).and_then(|topology| topology.founded());
+        Seats::of(&topology.expect("it is sound")).expect("nothing moves")
     }
 
     fn led(seats: &Seats, groups: &[GroupId]) -> Vec<usize> {
@@ -152,6 +166,7 @@ mod tests {
         cores.sort_unstable();
         assert_eq!(cores, [0, 1, 2]);
         assert_eq!(seats.choose(&chosen, &chosen, 3), chosen, "a failover of the first group moves no key");
+        assert_eq!([1, 2, 3].map(|leader| seats.leader_of_first(&chosen, leader)), [Some(2); 3], "it goes back");
     }
 
     #[test]

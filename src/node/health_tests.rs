@@ -268,7 +268,8 @@ fn a_node_that_cannot_reach_only_the_leader_refuses_its_clients() {
     let mut cluster = Cluster::healthy();
     let [leader, id, other] = cluster.roles();
     cluster.world.cut(cluster.node(id).machine, cluster.node(leader).machine);
-    let said = cluster.talk(4, (id, REDIS), vec![b"get a\r\n".to_vec()]);
+    // The next probe may begin a second later, and fails for 2.5 s. Then the client's own dial may have a second left.
+    let said = cluster.talk(5, (id, REDIS), vec![b"get a\r\n".to_vec()]);
     assert!(said.starts_with(&format!("-CLUSTERDOWN this node cannot connect to node {leader}")), "{said}");
     cluster.stay_healthy(1, &[leader, other]);
     assert_eq!(cluster.causes(id), [Cause::Databases]);

@@ -409,13 +409,12 @@ impl Run {
         let fates = Fates::draw(&mut prng, &setup.faults);
         let drawn = draw_latencies(&mut prng, &setup.faults);
         let wrong = Wrong::default();
-        let shared = shared_of(&setup, &world, &nodes, pace, &wrong, &mut prng);
+        let shared = Rc::new(shared_of(&setup, &world, &nodes, pace, &wrong, &mut prng));
         let (is_eager, is_merging_often) = (prng.one_in(2), !prng.one_in(3));
         let replicas = any_of(&mut prng, &[RF_DEFAULT, RF_DEFAULT, RF_DEFAULT, RF_MAX, RF_MAX, 1]);
         let late = draw_late(&mut prng);
         let has_gossip = setup.planted.is_none_or(|planted| planted == Planted::OlderFolderServes);
         let air = has_gossip.then(|| Air::draw(&world, &mut prng, setup.faults.network));
-        let (operator, shared) = (Rc::new(Operator::new(founding.clone())), Rc::new(shared));
         Run {
             world,
             prng,
@@ -423,7 +422,7 @@ impl Run {
             setup,
             nodes,
             specs,
-            operator,
+            operator: Rc::new(Operator::new(founding.clone())),
             seen_epoch: 1,
             seen_version: CLUSTER_VERSION_MIN,
             is_eager,

@@ -211,11 +211,11 @@ impl Replica {
         }
     }
 
-    /// The first owner, if it is another node and could lead. The first group has none: it has the subscribers, and a hand-over would
-    /// disconnect them.
+    /// The first owner, if it is another node and could lead. The first group has a preferred leader only while a database is spread,
+    /// because a hand-over disconnects its subscribers.
     fn preferred(&self) -> Option<NodeId> {
-        let placement = self.setup.nodes.placement().filter(|_| self.setup.nodes.group() != FIRST)?;
-        let (first, group) = (*placement.destination.first()?, &self.state.borrow().group);
+        let (nodes, group) = (&self.setup.nodes, &self.state.borrow().group);
+        let first = if nodes.group() == FIRST { self.setup.inbox.preferred_leader()? } else { *nodes.placement()?.destination.first()? };
         let is_near = group.followers().any(|(node, index)| node == first && index + NEAR_ENTRIES >= group.commit() && index > 0);
         (is_near && group.is_settled() && self.lines.is_fit(first) && self.has_heard(first, 2 * ASK_EVERY)).then_some(first)
     }

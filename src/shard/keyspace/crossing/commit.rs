@@ -83,7 +83,7 @@ impl Transaction {
         let own = crossing.prepare(own);
         let (seq, version) = loop {
             if !rows.is_empty() && !crossing.lines.has_room() {
-                Box::pin(crossing.wait_for_lines()).await?;
+                Box::pin(crossing.wait_for_lines()).await.map_err(Stop::Refused)?;
             }
             self.check_locks()?;
             match crossing.log(&own, &rows, adds_data) {

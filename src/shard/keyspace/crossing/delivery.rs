@@ -4,7 +4,6 @@ use super::Crossing;
 use super::host::empty;
 use super::messages::{Delivery, Line, Message, Request};
 use super::share::Share;
-use super::transaction::Stop;
 use crate::flow::receipt::Receipt;
 use crate::keyspace::long::BEHIND_PAUSE;
 use ringkv_base::record::Version;
@@ -268,9 +267,10 @@ impl Crossing {
         Ok(())
     }
 
-    pub(super) async fn wait_for_lines(&self) -> Result<(), Stop> {
+    /// The error is the reply for the client.
+    pub(super) async fn wait_for_lines(&self) -> Result<(), String> {
         let room = self.lines.emptier.until(|| self.lines.has_room());
-        self.common.io.within(PATIENCE, room).await.ok_or_else(|| Stop::Refused(OUTBOX_FULL.to_owned()))
+        self.common.io.within(PATIENCE, room).await.ok_or_else(|| OUTBOX_FULL.to_owned())
     }
 
     pub(super) async fn hold_lines(self: &Rc<Crossing>) -> Result<(), EngineError> {

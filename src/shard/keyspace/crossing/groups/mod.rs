@@ -39,7 +39,7 @@ pub(crate) struct Groups {
     pub me: GroupId,
     pub leading: Leading,
     /// The first group's gateway, which has the others.
-    gateway: Rc<Gateway>,
+    pub gateway: Rc<Gateway>,
     /// At the first group: all others. It only grows.
     pub(super) roster: RefCell<Vec<GroupId>>,
     links: RefCell<BTreeMap<GroupId, Rc<Link>>>,

@@ -67,6 +67,8 @@ impl Crossing {
     /// Runs as long as this node leads.
     pub(super) async fn keep_even(self: &Rc<Crossing>) {
         let (nodes, mut even_at, mut warned) = (&self.groups().leading.nodes, None, None);
+        let inbox = &self.groups().leading.inbox;
+        inbox.set_preferred_leader(None);
         while !self.common.is_ending() {
             self.common.io.sleep(LOOK_EVERY).await;
             let epochs = (0..DATABASES).map(|volume| self.databases.map(volume).epoch).sum::<u64>();
@@ -81,7 +83,14 @@ impl Crossing {
                 }
                 Err(_) => {}
             }
+            inbox.set_preferred_leader(self.leader_of_first().filter(|_| state == even_at));
         }
+    }
+
+    fn leader_of_first(&self) -> Option<u64> {
+        let map = (0..DATABASES).map(|volume| self.databases.map(volume)).find(|map| !map.is_plain())?;
+        let nodes = &self.groups().leading.nodes;
+        nodes.seats()?.leader_of_first(map.target().partitions(), nodes.me())
     }
 
     /// Begins the moves that are due. Returns whether there is nothing more to do.
