@@ -138,8 +138,8 @@ groups:
         expr: sum by (instance) (rate(ringkv_refused_total{reason="no_namespace"}[3m])) > 0
         for: 3m
         annotations:
-          summary: "{{ $labels.instance }} refuses clients of Redis Cluster: there is no strict namespace"
-          remedy: "Make one: ringkv namespace create NAME --strict."
+          summary: "{{ $labels.instance }} refuses clients of Redis Cluster: there is no spread database or strict namespace"
+          remedy: "Run ringkv database spread 0, or ringkv namespace create NAME --strict."
       - alert: RingkvLate
         expr: sum by (instance) (rate(ringkv_refused_total{reason="late"}[3m])) > 0
         for: 3m

@@ -32,7 +32,7 @@ pub use ringkv_wire::command::{Condition, Durability};
 pub use security::{Access, AdminLogin, CertsRun, Security};
 
 use parse::{Size, size};
-use ringkv_base::limits::VNODES_DEFAULT;
+use ringkv_base::limits::{DATABASES, VNODES_DEFAULT};
 use ringkv_io::trouble::explain_at;
 use ringkv_io::unix::UnixSocket;
 use ringkv_io::{IpAddr, SocketAddr};
@@ -124,6 +124,8 @@ pub struct Config {
     /// Where clients of Redis Cluster connect, and the strict namespace that they see; `None`: nowhere, and the oldest.
     pub redis_cluster: Option<SocketAddr>,
     pub redis_cluster_namespace: Option<String>,
+    /// The database that they see instead.
+    pub redis_cluster_database: Option<u8>,
     /// Where memcached clients connect, and the database that they see; `None`: nowhere.
     pub memcached: Option<SocketAddr>,
     pub memcached_database: u8,
@@ -263,6 +265,9 @@ struct Settings {
     /// The strict namespace that this port shows; the oldest unless said
     #[arg(long, value_name = "NAME", help_heading = DISCOVERY)]
     pub redis_cluster_namespace: Option<String>,
+    /// The database that this port shows. Unless said, it shows database 0 if that is spread and there is no strict namespace
+    #[arg(long, value_name = "N", help_heading = DISCOVERY)]
+    pub redis_cluster_database: Option<u8>,
     /// Port for memcached clients, usually 11211; 0 draws a free one. There is none unless said
     #[arg(long, value_name = "N", help_heading = MEMCACHED)]
     pub memcached_port: Option<u16>,
@@ -354,6 +359,7 @@ impl Settings {
             redis_port: self.redis_port.or(under.redis_port),
             redis_cluster_port: self.redis_cluster_port.or(under.redis_cluster_port),
             redis_cluster_namespace: self.redis_cluster_namespace.or(under.redis_cluster_namespace),
+            redis_cluster_database: self.redis_cluster_database.or(under.redis_cluster_database),
             memcached_port: self.memcached_port.or(under.memcached_port),
             spread: self.spread.or(under.spread),
             memcached_database: self.memcached_database.or(under.memcached_database),
@@ -431,6 +437,7 @@ impl Settings {
         let redis_settings = redis::settings(&self)?;
         let memory_bytes = check_memory(self.memory.as_deref(), host.memory_bytes, cores.len() as u64)?;
         let redis_memory_bytes = redis::memory(&self, memory_bytes, cores.len() as u64)?.filter(|_| cluster.is_some());
+        let durability = self.durability.as_deref().map_or(Ok(Durability::Sync), parse::durability);
         Ok(Config {
             spread: redis::spread(self.spread.as_deref())?,
             data: self.data.unwrap_or_else(|| PathBuf::from(DATA_DEFAULT)),
@@ -441,10 +448,7 @@ impl Settings {
             cores_said,
             memory_bytes,
             redis_memory_bytes,
-            durability: match &self.durability {
-                Some(word) => parse::durability(word).map_err(|why| Refusal::config(format!("durability: {why}")))?,
-                None => Durability::Sync,
-            },
+            durability: durability.map_err(|why| Refusal::config(format!("durability: {why}")))?,
             redis,
             is_redis_optional: self.redis_port.is_none() && sentinel.listen.is_none(),
             sentinel,
@@ -454,6 +458,7 @@ impl Settings {
             memcached,
             memcached_database,
             redis_cluster_namespace: self.redis_cluster_namespace,
+            redis_cluster_database: self.redis_cluster_database,
             redis_password_file: self.redis_password_file.or_else(|| self.secret_file.clone()),
             redis_settings,
             secret_file: self.secret_file,
@@ -515,9 +520,18 @@ impl Settings {
     fn redis_cluster(&self, native: SocketAddr, admin: SocketAddr, redis: Option<SocketAddr>) -> Result<Option<SocketAddr>, Refusal> {
         let others = [("port", Some(native)), ("admin-port", Some(admin)), ("redis-port", redis)];
         let Some(port) = self.redis_cluster_port else {
-            let why = "redis-cluster-namespace needs a redis-cluster-port";
-            return if self.redis_cluster_namespace.is_some() { Err(Refusal::config(why)) } else { Ok(None) };
+            return match (&self.redis_cluster_namespace, self.redis_cluster_database) {
+                (Some(_), _) => Err(Refusal::config("redis-cluster-namespace needs a redis-cluster-port")),
+                (_, Some(_)) => Err(Refusal::config("redis-cluster-database needs a redis-cluster-port")),
+                _ => Ok(None),
+            };
         };
+        if self.redis_cluster_database.is_some() && self.redis_cluster_namespace.is_some() {
+            return Err(Refusal::config("give either redis-cluster-database or redis-cluster-namespace"));
+        }
+        if self.redis_cluster_database.is_some_and(|number| number >= DATABASES) {
+            return Err(Refusal::config(format!("redis-cluster-database is a number from 0 to {}", DATABASES - 1)));
+        }
         check_port("redis-cluster-port", port, &others)?;
         Ok(Some(SocketAddr::new(native.ip(), port)))
     }

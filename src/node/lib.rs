@@ -289,7 +289,12 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             password,
             settings: config.redis_settings.clone(),
             is_optional: config.is_redis_optional,
-            slots: SlotsPlan { listen: config.redis_cluster, namespace: config.redis_cluster_namespace.clone(), bound: Arc::default() },
+            slots: SlotsPlan {
+                listen: config.redis_cluster,
+                namespace: config.redis_cluster_namespace.clone(),
+                database: config.redis_cluster_database,
+                bound: Arc::default(),
+            },
             memcached: MemcachedPlan { listen: config.memcached, database: config.memcached_database, bound: Arc::default() },
             sentinel: SentinelPlan {
                 listen: config.sentinel.listen,

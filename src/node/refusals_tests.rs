@@ -162,7 +162,7 @@ pub(super) fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
         table_bytes_max: 256 * 1024,
         ..EngineConfig::new(0, 1 << 20, 7)
     };
-    let slots = SlotsPlan { listen: Some(SocketAddr::new(ip, SLOTS)), namespace: None, bound: Arc::default() };
+    let slots = SlotsPlan { listen: Some(SocketAddr::new(ip, SLOTS)), ..SlotsPlan::default() };
     Plan {
         data: PathBuf::from("/data"),
         listen: SocketAddr::new(ip, NATIVE),

@@ -166,7 +166,13 @@ impl Layout {
             (Kind::Spread, _) => key,
             (Kind::Together, len) => &key[..len],
         };
-        self.partitions[bucket_of(slot_of(hashed), self.partitions.len())]
+        self.partition_of_slot(slot_of(hashed))
+    }
+
+    /// The partition that has the spread keys of a slot.
+    #[inline]
+    pub fn partition_of_slot(&self, slot: u16) -> PartitionId {
+        self.partitions[bucket_of(slot, self.partitions.len())]
     }
 
     /// The kind of the rule that places a key; `Home` if there is none.

@@ -98,12 +98,14 @@ impl Purpose {
                 out.extend_from_slice(&client.patience_ms.to_le_bytes());
                 put_bytes(out, client.address.as_bytes());
                 let [reads, writes] = [Sharing::Reads, Sharing::Writes].map(|sharing| client.sharing == Some(sharing));
-                put_flags(out, &[client.is_repeated, client.password.is_some(), client.reads_marks, client.wait.is_some(), reads, writes]);
+                let (has_password, has_wait, has_slots) = (client.password.is_some(), client.wait.is_some(), client.slots_node.is_some());
+                put_flags(out, &[client.is_repeated, has_password, client.reads_marks, has_wait, reads, writes, has_slots]);
                 out.extend(client.password.iter().flatten());
                 client.state.put(out);
                 if let Some(wait) = &client.wait {
                     wait.put(out);
                 }
+                out.extend(client.slots_node.iter().flat_map(|node| node.to_le_bytes()));
             }
             Purpose::Group(group) => {
                 out.push(4);
@@ -121,7 +123,7 @@ impl Purpose {
             3 => {
                 let (id, round, patience_ms) = (reader.u128()?, reader.varint()?, reader.u32()?);
                 let address = String::from_utf8_lossy(reader.bytes()?).into_owned();
-                let [is_repeated, has_password, reads_marks, has_wait, reads, writes] = read_flags(&mut reader)?;
+                let [is_repeated, has_password, reads_marks, has_wait, reads, writes, has_slots] = read_flags(&mut reader)?;
                 let password = has_password.then(|| reader.array()).transpose()?;
                 Purpose::Client(Introduction {
                     id,
@@ -134,6 +136,7 @@ impl Purpose {
                     reads_marks,
                     wait: has_wait.then(|| Wait::read(&mut reader)).transpose()?,
                     sharing: if writes { Some(Sharing::Writes) } else { reads.then_some(Sharing::Reads) },
+                    slots_node: has_slots.then(|| reader.u64()).transpose()?,
                 })
             }
             4 => Purpose::Group(reader.u16()?),
@@ -233,6 +236,8 @@ pub struct Introduction {
     pub wait: Option<Wait>,
     /// Set if the rounds have single-key commands of many clients.
     pub sharing: Option<Sharing>,
+    /// Set for a client of Redis Cluster: the node that it has called.
+    pub slots_node: Option<u64>,
 }
 
 /// What clients share a connection for. The leader may end such a round early. Then the requests without an answer have not run.
@@ -448,6 +453,7 @@ mod tests {
             reads_marks: true,
             wait,
             sharing: Some(Sharing::Writes),
+            slots_node: Some(3),
         };
         for purpose in [Purpose::Letters, Purpose::Copy, Purpose::Status, Purpose::Client(client), Purpose::Group(300)] {
             assert_eq!(Purpose::read(&body(|out| purpose.put(out))), Ok(purpose));

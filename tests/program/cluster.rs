@@ -6,6 +6,7 @@ mod folders;
 mod memcached;
 mod partitions;
 mod sentinel;
+mod slots;
 mod spread;
 mod users;
 

@@ -43,6 +43,23 @@ impl Announcement {
     }
 }
 
+/// Where clients of Redis Cluster reach a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contact {
+    pub host: String,
+    pub port: u16,
+    pub is_alive: bool,
+}
+
+/// The nodes that have a port for Redis Cluster clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Contacts {
+    pub cluster: u64,
+    pub epoch: u64,
+    pub has_majority: bool,
+    pub nodes: BTreeMap<u64, Contact>,
+}
+
 /// Announcements by node.
 pub(crate) type Announced = BTreeMap<u64, Announcement>;
 

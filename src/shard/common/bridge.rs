@@ -1,7 +1,7 @@
 //! Each replica of a cluster's databases has a thread of its own beside the cores (`databases`). This is what the two sides share. Core 0
 //! says where the other nodes are, and passes on the connections that are for a replica.
 
-use super::mailbox::Letter;
+use super::announce::Contacts;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_cluster::topology::Topology;
@@ -9,6 +9,7 @@ use ringkv_command::memcached::Translator;
 use ringkv_engine::EngineError;
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Io, Parcel, SocketAddr};
+use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -70,6 +71,7 @@ pub(crate) struct Directory {
     pub why_refused: Option<String>,
     /// The nodes that gossip does not hold for alive.
     pub doubted: Vec<u64>,
+    pub contacts: Arc<Contacts>,
 }
 
 /// Work for a replica. `rest` is what came over a connection already.
@@ -109,9 +111,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub struct ReplicaInbox {
     deliveries: Mutex<VecDeque<Delivery>>,
     /// Connections that the replica gives back to core 0.
-    returned: Mutex<Vec<Box<dyn Letter>>>,
+    returned: Mutex<Vec<Box<dyn Any + Send>>>,
     is_stopping: AtomicBool,
     blocked_leader: Mutex<Option<u64>>,
+    preferred_leader: Mutex<Option<u64>>,
     /// Of the replica's thread.
     pub wakers: Wakers,
     /// Memory that the replica takes from the caches of the cores.
@@ -120,12 +123,21 @@ pub struct ReplicaInbox {
 
 impl Default for ReplicaInbox {
     fn default() -> ReplicaInbox {
-        let (deliveries, returned, is_stopping, blocked_leader, borrowed_bytes) = Default::default();
-        ReplicaInbox { deliveries, returned, is_stopping, blocked_leader, wakers: Wakers::new(1), borrowed_bytes }
+        let (deliveries, returned, is_stopping, blocked_leader, preferred_leader, borrowed_bytes) = Default::default();
+        ReplicaInbox { deliveries, returned, is_stopping, blocked_leader, preferred_leader, wakers: Wakers::new(1), borrowed_bytes }
     }
 }
 
 impl ReplicaInbox {
+    /// While a database is spread, the first group's leader names the node that should lead that group.
+    pub(crate) fn set_preferred_leader(&self, node: Option<u64>) {
+        *lock(&self.preferred_leader) = node;
+    }
+
+    pub fn preferred_leader(&self) -> Option<u64> {
+        *lock(&self.preferred_leader)
+    }
+
     /// Core 0 names the leader while it cannot open connections to it. The replica tells that leader over a connection that still works.
     pub fn set_blocked_leader(&self, node: Option<u64>) {
         *lock(&self.blocked_leader) = node;
@@ -153,11 +165,11 @@ impl ReplicaInbox {
     }
 
     /// There are at most as many as the replica had clients.
-    pub(crate) fn give_back(&self, connection: Box<dyn Letter>) {
+    pub(crate) fn give_back(&self, connection: Box<dyn Any + Send>) {
         lock(&self.returned).push(connection);
     }
 
-    pub(crate) fn take_back(&self) -> Vec<Box<dyn Letter>> {
+    pub(crate) fn take_back(&self) -> Vec<Box<dyn Any + Send>> {
         std::mem::take(&mut *lock(&self.returned))
     }
 

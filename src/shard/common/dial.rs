@@ -1,5 +1,6 @@
 //! Opens a link to another node: to one of its cores, or to its databases.
 
+use super::announce::Contacts;
 use super::bridge::{Caller, DatabasesBridge, core_of_group};
 use super::line::{Dialled, Line, Nodes, Unreached};
 use ringkv_base::drill;
@@ -123,6 +124,10 @@ impl Nodes for Published {
 
     fn why_refused(&self) -> Option<String> {
         self.bridge.directory()?.why_refused.clone()
+    }
+
+    fn contacts(&self) -> Option<Arc<Contacts>> {
+        Some(self.bridge.directory()?.contacts.clone())
     }
 
     fn is_alive(&self, node: u64) -> bool {

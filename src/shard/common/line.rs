@@ -1,5 +1,6 @@
 //! A connection to the databases of a node, in frames (`wire::relay`), and the seam through which such connections are made.
 
+use super::announce::Contacts;
 use ringkv_base::drill;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId, Seats};
@@ -48,6 +49,11 @@ pub trait Nodes {
     /// Whether a node is known to run, even if this one cannot reach it.
     fn is_alive(&self, _node: u64) -> bool {
         false
+    }
+
+    /// Where clients of Redis Cluster reach the nodes. None until that is known.
+    fn contacts(&self) -> Option<Arc<Contacts>> {
+        None
     }
 
     /// Connects to a node's replica of the group, within a second.

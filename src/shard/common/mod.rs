@@ -14,6 +14,7 @@ pub mod health;
 pub(crate) mod leaders;
 pub mod line;
 pub mod mailbox;
+pub(crate) mod masters;
 pub(crate) mod namespaces;
 pub(crate) mod node;
 pub mod plan;

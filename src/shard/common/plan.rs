@@ -186,6 +186,8 @@ pub struct SlotsPlan {
     pub listen: Option<SocketAddr>,
     /// The strict namespace that it shows. None: the oldest.
     pub namespace: Option<String>,
+    /// The database that it shows instead. None: database 0, if that is spread and there is no strict namespace.
+    pub database: Option<u8>,
     /// Its number, once it listens.
     pub bound: Arc<AtomicU16>,
 }

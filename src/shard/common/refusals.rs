@@ -112,8 +112,8 @@ pub static REASONS: [Row; 13] = [
     row(
         Reason::NoNamespace,
         "no_namespace",
-        "Clients of Redis Cluster are refused: there is no strict namespace for them.",
-        "Make one: ringkv namespace create NAME --strict.",
+        "Clients of Redis Cluster are refused: there is no spread database or strict namespace for them.",
+        "Run ringkv database spread 0, or ringkv namespace create NAME --strict.",
     ),
     row(
         Reason::Late,

@@ -3,6 +3,7 @@
 use super::counts::Size;
 use super::places::Part;
 use ringkv_base::eviction::Policy;
+use ringkv_cluster::groups::GroupId;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::Boxed;
@@ -22,7 +23,7 @@ pub(crate) trait Parts {
     fn page(self: Rc<Self>, volume: u8, from: u64, limit: usize) -> Asked<(Vec<Head>, Option<u64>)>;
 
     /// See `Database::size`.
-    fn size(self: Rc<Self>, volume: u8) -> Asked<Option<Size>>;
+    fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>>;
 
     /// The estimated bytes of each part.
     fn bytes_of_parts(self: Rc<Self>, volume: u8) -> Asked<Vec<(Part, u64)>>;

@@ -4,6 +4,7 @@
 use super::counts::Size;
 use super::database::Database;
 use super::places::{PLACES, place_of};
+use crate::common::masters::{Resumed, SlotShare};
 use crate::flow::receipt::Receipt;
 use ringkv_base::record::{Kind, Record, Token};
 use ringkv_command::db::{CommandError, Listed, Page, Space};
@@ -22,6 +23,8 @@ const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 const EMPTIED_KEYS_MAX: usize = 4096;
 /// The same for the bytes that they take, which are free at once where it is made void.
 const EMPTIED_BYTES_MAX: usize = 16 << 20;
+/// About what RESP adds to a key.
+const KEY_FRAME_BYTES: usize = 8;
 
 impl Database {
     /// Keys from a token on, and where the next ones begin.
@@ -70,7 +73,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub(crate) async fn keys(&self, pattern: &[u8], answer: &mut Answer<'_>) -> Result<(), EngineError> {
+    pub(crate) async fn keys(&self, pattern: &[u8], share: Option<&SlotShare>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
         if let Err(why) = glob::check(pattern) {
             answer.error(why);
             return Ok(());
@@ -79,7 +82,7 @@ impl Database {
         let mut quota = Quota::new(self.shared.quota_bytes());
         while let Some(place) = from {
             let (heads, next) = self.keys_from(place, PAGE_KEYS).await?;
-            for head in self.filter(heads, |head| fits(pattern, &head.key)).await {
+            for head in self.filter(heads, |head| share.is_none_or(|share| share.has_key(&head.key)) && fits(pattern, &head.key)).await {
                 if let Err(CommandError::Reply(why)) = quota.answer(head.key.len()) {
                     answer.out.truncate(at);
                     answer.error(&why);
@@ -110,19 +113,34 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk.
-    pub(crate) async fn scan_keys(&self, options: &ScanOptions, answer: &mut Answer<'_>) -> Result<(), EngineError> {
-        let (mut items, mut found, mut from) = (Vec::new(), 0, Some(options.cursor));
-        let mut part = Answer { out: &mut items, is_resp3: false };
-        for limit in options.key_pages() {
-            let Some(place) = from.filter(|_| part.out.len() < SCANNED_BYTES_MAX) else { break };
+    pub(crate) async fn scan_keys(
+        &self,
+        options: &ScanOptions,
+        share: Option<&SlotShare>,
+        answer: &mut Answer<'_>,
+    ) -> Result<(), EngineError> {
+        let resumed = share.map_or(Resumed { place: options.cursor, is_filtered: false }, |share| share.resume(options.cursor));
+        let (grain, shown) = (if share.is_some() { SlotShare::GRAIN } else { 1 }, share.filter(|_| resumed.is_filtered));
+        let is_wanted =
+            |head: &Head| options.wants_type(head.collection) && shown.is_none_or(|it| it.has_key(&head.key)) && options.wants(&head.key);
+        let (mut found, mut bytes, mut from, mut pages) = (Vec::new(), 0, Some(resumed.place), options.key_pages());
+        while let Some(place) = from {
+            // A coarse cursor must get past the one that came.
+            let is_stuck = grain > 1 && place / grain == resumed.place % PLACES / grain;
+            let Some(limit) = pages.next().filter(|_| bytes < SCANNED_BYTES_MAX).or(is_stuck.then_some(1)) else { break };
             let (heads, next) = self.keys_from(place, limit).await?;
-            for head in self.filter(heads, |head| options.wants_type(head.collection) && options.wants(&head.key)).await {
-                part.bulk(&head.key);
-                found += 1;
+            for head in self.filter(heads, is_wanted).await {
+                bytes += head.key.len() + KEY_FRAME_BYTES;
+                found.push(head.key);
             }
             from = next;
         }
-        put_scan(answer, from.unwrap_or(0), found, &items);
+        let end = from.map(|place| place - place % grain);
+        found.retain(|key| grain == 1 || end.is_none_or(|end| place_of(key) < end));
+        let mut items = Vec::with_capacity(bytes);
+        found.iter().for_each(|key| Answer { out: &mut items, is_resp3: false }.bulk(key));
+        let cursor = end.map_or(0, |place| share.map_or(place, |share| share.cursor(Resumed { place, ..resumed })));
+        put_scan(answer, cursor, found.len(), &items);
         Ok(())
     }
 
@@ -145,9 +163,14 @@ impl Database {
         Ok(None)
     }
 
-    /// How many keys it has. None: the disk has not given any of them to count.
-    pub(crate) async fn size(&self) -> Option<Size> {
-        if self.needs_locks() { self.shared.parts().ok()?.size(self.volume).await.ok()? } else { self.own_size().await }
+    /// How many keys it has, or the groups of a share have. None: the disk has not given any of them to count.
+    pub(crate) async fn size(&self, share: Option<&SlotShare>) -> Option<Size> {
+        let groups = share.map(|share| share.groups.clone());
+        match groups {
+            Some(groups) if groups.is_empty() => Some(Size::default()),
+            _ if self.needs_locks() => self.shared.parts().ok()?.size(self.volume, groups).await.ok()?,
+            _ => self.own_size().await,
+        }
     }
 
     /// The same for this part alone.

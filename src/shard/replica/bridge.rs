@@ -3,12 +3,15 @@
 use super::cluster::Cluster;
 use super::health;
 use super::replicate::{Proven, prove};
+use crate::common::announce::{Contact, Contacts};
 use crate::common::bridge::{DatabasesBridge, Delivery, Directory, group_in};
 use crate::common::health::ended_certificate;
 use crate::common::line::Line;
 use ringkv_base::limits::HELLO_MS_MAX;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{GroupId, vnode_of};
+use ringkv_cluster::quorum::majority;
+use ringkv_cluster::topology::Topology;
 use ringkv_engine::EngineError;
 use ringkv_io::Socket;
 use ringkv_wire::peer_hello::PeerHello;
@@ -74,10 +77,27 @@ fn publish(cluster: &Cluster, bridge: &DatabasesBridge) {
     let why_refused =
         cluster.clock_is_refused(now, wall_ms).or_else(|| ended_certificate(wall_ms)).or_else(|| cluster.gateway.as_ref()?.why_blocked());
     let doubted = health::doubted(cluster, &topology);
+    let contacts = Arc::new(contacts(cluster, &topology, &doubted));
     let is_same = |last: Arc<Directory>| {
-        last.caller.epoch == topology.epoch() && last.addresses == addresses && last.why_refused == why_refused && last.doubted == doubted
+        (&last.addresses, &last.why_refused, &last.doubted, &last.contacts) == (&addresses, &why_refused, &doubted, &contacts)
     };
     if !bridge.directory().is_some_and(is_same) {
-        bridge.publish(Directory { caller: cluster.caller(), addresses, topology, why_refused, doubted });
+        bridge.publish(Directory { caller: cluster.caller(), addresses, topology, why_refused, doubted, contacts });
+    }
+}
+
+fn contacts(cluster: &Cluster, topology: &Topology, doubted: &[u64]) -> Contacts {
+    let (announcements, caller) = (cluster.node.announcements(), cluster.caller());
+    let others = announcements.others();
+    let contact = |node: u64| {
+        let announced = if node == caller.me { announcements.own() } else { others.get(&node) }.filter(|it| it.redis_cluster != 0)?;
+        Some((node, Contact { host: announced.host.clone(), port: announced.redis_cluster, is_alive: !doubted.contains(&node) }))
+    };
+    let alive = topology.members().filter(|node| !doubted.contains(&node.spec.id)).count();
+    Contacts {
+        cluster: caller.cluster,
+        epoch: topology.epoch(),
+        has_majority: alive >= majority(topology.members().count()),
+        nodes: topology.nodes().iter().filter_map(|node| contact(node.spec.id)).collect(),
     }
 }

@@ -13,7 +13,7 @@ use std::thread;
 
 const ACCOUNTS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 const TRANSFER: &str = "redis.call('decr',ARGV[1]) redis.call('incr',ARGV[2]) return redis.call('incr',ARGV[3])";
-const KEYS: usize = 2_000;
+pub(super) const KEYS: usize = 2_000;
 
 fn show(node: &Node) -> String {
     run(&["database", "show", "0", "--port", &node.native.port().to_string()]).out
@@ -44,7 +44,7 @@ fn is_filled(node: &Node) {
     answers(node, &[(&format!("eval \"{sum}\" 0 {}", ACCOUNTS.join(" ")), ":800")]);
 }
 
-fn spread_cluster() -> Cluster {
+pub(super) fn spread_cluster() -> Cluster {
     let cluster = Cluster::start();
     fill(cluster.node(0));
     answers(cluster.node(1), &[("database spread 0", "+OK")]);

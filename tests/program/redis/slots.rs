@@ -17,7 +17,7 @@ fn shell(node: &Node, line: &str) -> String {
 
 fn with_accounts(folder: &Folder) -> Node {
     let node = start(folder, &two_cores().unwrap_or_else(one_core));
-    Typed::connect(node.slots).dialogue("ping -> +PONG; get k -> namespace create NAME --strict");
+    Typed::connect(node.slots).dialogue("ping -> +PONG; get k -> ringkv database spread 0");
     assert!(shell(&node, "namespace create accounts --strict").ends_with("durability=sync strict"));
     node
 }
@@ -141,4 +141,20 @@ fn native_requests_outlive_a_kill_and_other_cores_and_come_back_from_a_backup() 
         assert_eq!((client.types().call("scard", &[&"set"]), client.ttl(b"set")), (Ok(Data::Number(12_000)), Ok(TimeToLive::Never)));
         assert!(client.get(b"set").is_err_and(|why| why.to_string().contains("WRONGTYPE")));
     }
+}
+
+#[test]
+fn the_port_shows_database_0_once_it_is_spread_or_the_database_that_was_named() {
+    let folder = Folder::new();
+    let node = start(&folder, &two_cores().unwrap_or_else(one_core));
+    let mut client = Typed::connect(node.slots);
+    client.dialogue("get a -> CLUSTERDOWN");
+    Typed::connect(node.redis).dialogue("set a 1 -> +OK; database spread 0 -> +OK");
+    assert!(becomes(PATIENCE, || client.ask("get a") == "1"));
+    client.dialogue("mset b 2 c 3 -> +OK; dbsize -> :3; multi -> +OK; select 1 -> not allowed; discard -> +OK");
+    assert!(client.ask("cluster slots").starts_with(&format!("[[:0 :16383 [127.0.0.1 :{} ", node.slots.port())));
+    node.kill();
+    let node = Node::start(&folder.data(), &["--redis-cluster-port", "0", "--vnodes", "16", "--redis-cluster-database", "3"]);
+    Typed::connect(node.slots).dialogue("set a 3 -> +OK; select 0 -> +OK; reset -> +RESET; get a -> 3");
+    Typed::connect(node.redis).dialogue("get a -> 1; select 3 -> +OK; get a -> 3");
 }

@@ -4,7 +4,7 @@
 /// Directives that ringkv has no equal for, with the values that make them harmless.
 pub(super) const NO_EQUAL: &[(&str, &[&str], &str)] = &[
     ("replicaof", &["no one"], "nodes form a cluster with `founders`; `ringkv import --follow` copies a Redis server"),
-    ("cluster-enabled", &["no"], "`redis-cluster-port` shows a strict namespace to clients of Redis Cluster"),
+    ("cluster-enabled", &["no"], "`redis-cluster-port` shows a spread database to clients of Redis Cluster"),
     ("loadmodule", &[], "modules of Redis cannot run here"),
     ("rename-command", &[], "forbid the command with an ACL rule instead"),
     ("user", &[], "move the `user` lines into a file, and name that with `aclfile`"),

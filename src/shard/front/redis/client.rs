@@ -108,6 +108,10 @@ pub(crate) enum Port {
     Redis,
     /// The port for clients of Redis Cluster.
     Cluster,
+    /// The same port while it shows a database. `node` is the one that the client has called.
+    Slots {
+        node: u64,
+    },
     Sentinel,
     Memcached {
         database: u8,
@@ -117,7 +121,15 @@ pub(crate) enum Port {
 impl Port {
     /// Whether its clients use the databases, so that in a cluster the leader serves them.
     pub(crate) fn shows_databases(self) -> bool {
-        matches!(self, Port::Redis | Port::Memcached { .. })
+        matches!(self, Port::Redis | Port::Slots { .. } | Port::Memcached { .. })
+    }
+
+    pub(crate) fn slots_node(self) -> Option<u64> {
+        if let Port::Slots { node } = self { Some(node) } else { None }
+    }
+
+    pub(crate) fn is_for_cluster_clients(self) -> bool {
+        matches!(self, Port::Cluster | Port::Slots { .. })
     }
 
     /// An error of Redis, as clients of this port read it.

@@ -9,6 +9,7 @@ use crate::common::atlas::Atlas;
 use crate::common::bridge::Delivery;
 use crate::common::conn::Conn;
 use crate::common::gateway::Gateway;
+use crate::common::masters::{group_of_slot, reachable_leader};
 use crate::common::refusals::Reason;
 use crate::common::upstream::{Event, Stranded, Upstream};
 use crate::flow::receipt::Receipt;
@@ -20,8 +21,9 @@ use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::Socket;
 use ringkv_io::host::{Nudge, nudge};
 use ringkv_io::signal::{Either, either};
+use ringkv_spread::map::KeyMap;
 use ringkv_wire::relay::{Introduction, SessionState, Sharing};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -63,9 +65,10 @@ pub(crate) async fn serve(
     let _counted = gateway.count_client();
     let password = shard.common.node.redis().password_hash();
     let state = client.state();
-    let introduction = Introduction { address: address.to_string(), password, state, ..Introduction::default() };
+    let slots_node = client.about.borrow().port.slots_node();
+    let introduction = Introduction { address: address.to_string(), password, state, slots_node, ..Introduction::default() };
     let upstream = Upstream::new(gateway, introduction).with_budget(&shard.common.admit.queued);
-    let (router, pieces) = Default::default();
+    let (router, pieces) = (Router::new(slots_node.is_some()), VecDeque::new());
     let mut relay = Relay { shard, gateway, client: &client, upstream, lost_at: None, used_at: io.now(), said, router, pieces };
     let ended = relay.run(&socket).await;
     let Relay { upstream, said, .. } = relay;
@@ -305,7 +308,8 @@ impl Relay<'_> {
     /// Runs single-key commands in their partitions, and lines up their answers.
     async fn scatter(&mut self, simple: &[Simple]) -> Result<(), Stranded> {
         let mut requests: Vec<(GroupId, Sharing, Messages)> = Vec::new();
-        for Simple { group, is_write, bytes } in simple {
+        let moved = self.redirections(simple);
+        for (_, Simple { group, is_write, bytes, .. }) in simple.iter().enumerate().filter(|(at, _)| !moved.contains_key(at)) {
             let at = requests.iter().position(|(known, ..)| known == group).unwrap_or_else(|| {
                 requests.push((*group, Sharing::Reads, Messages::default()));
                 requests.len() - 1
@@ -323,7 +327,11 @@ impl Relay<'_> {
         for (group, job) in requests.into_iter().map(send).collect::<Vec<_>>() {
             jobs.push((group, job.outcome().await, job, 0));
         }
-        for Simple { group, .. } in simple {
+        for (at, Simple { group, .. }) in simple.iter().enumerate() {
+            if let Some(error) = moved.get(&at) {
+                self.add_piece(true, error.as_bytes());
+                continue;
+            }
             let (_, outcome, job, next) = jobs.iter_mut().find(|(known, ..)| known == group).expect("it was sent");
             let at = std::mem::replace(next, *next + 1);
             match (job.answers.borrow().get(at), &*outcome) {
@@ -338,6 +346,20 @@ impl Relay<'_> {
             }
         }
         Ok(())
+    }
+
+    /// For a client of Redis Cluster: the commands whose slots another node leads, by their index, each with its `MOVED`.
+    fn redirections(&self, simple: &[Simple]) -> BTreeMap<usize, String> {
+        let contacts = simple.first().and_then(|first| first.slot).and_then(|_| self.gateway.nodes.contacts());
+        let Some((contacts, atlas)) = contacts.zip(self.gateway.atlas()) else { return BTreeMap::new() };
+        let Some(layout) = atlas.map(self.upstream.state().database).map(KeyMap::target) else { return BTreeMap::new() };
+        let moved = |(at, simple): (usize, &Simple)| {
+            let slot = simple.slot?;
+            let leader = reachable_leader(&self.gateway.of(group_of_slot(layout, slot)), &contacts);
+            let contact = &contacts.nodes[&leader.filter(|node| *node != self.gateway.nodes.me())?];
+            Some((at, format!("-MOVED {slot} {}:{}\r\n", contact.host, contact.port)))
+        };
+        simple.iter().enumerate().filter_map(moved).collect()
     }
 
     fn add_piece(&mut self, is_answer: bool, bytes: &[u8]) {

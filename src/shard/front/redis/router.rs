@@ -4,10 +4,10 @@
 //! session. That group runs any command, so the session's place only changes the cost. The exception is commands about the server or about
 //! subscriptions: only the first group takes them.
 
-use super::session::scatter::only_key;
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, ROUND_BYTES_MAX};
+use ringkv_base::record::slot_of;
 use ringkv_cluster::groups::{GroupId, group_of};
-use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_spread::map::{KeyMap, Kind};
 use ringkv_wire::reply::Batch;
@@ -35,11 +35,20 @@ pub(super) fn needs_first_group(row: &CommandSpec, args: Args<'_>) -> bool {
     }
 }
 
+/// The key of a command that has exactly one, and never waits.
+pub(super) fn only_key<'a>(row: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
+    let (first, last, _) = row.keys;
+    let is_one = first == 1 && (last == 1 || last < 0 && args.len() as i64 + i64::from(last) == 1);
+    args.get(1).filter(|_| is_one && matches!(row.how, How::Run(_)) && !row.has_flag(Flag::MovableKeys))
+}
+
 /// A single-key command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Simple {
     pub group: GroupId,
     pub is_write: bool,
+    /// Set for a client of Redis Cluster.
+    pub slot: Option<u16>,
     /// Where it lies in the input.
     pub bytes: Range<usize>,
 }
@@ -89,9 +98,14 @@ pub(super) struct Router {
     visit: Option<u32>,
     /// The client knows its id, so its session stays at the first group.
     is_pinned: bool,
+    shows_slots: bool,
 }
 
 impl Router {
+    pub(super) fn new(shows_slots: bool) -> Router {
+        Router { shows_slots, ..Router::default() }
+    }
+
     /// `map` is that of the client's database, if it is spread and the client has logged in. Its session is at the group `own`.
     pub(super) fn next(&mut self, input: &[u8], map: Option<&KeyMap>, own: GroupId, mut is_in_multi: bool) -> Next {
         let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
@@ -105,7 +119,9 @@ impl Router {
             let row = last.filter(|row| row.takes(args.len()));
             let key = row.filter(|_| !is_in_multi).and_then(|row| only_key(row, args));
             match key.zip(map).map(|(key, map)| group_of(map.owner(key))).zip(row) {
-                Some((group, row)) if end == 0 => simple.push(Simple { group, is_write: row.is_write, bytes }),
+                Some((group, row)) if end == 0 => {
+                    simple.push(Simple { group, is_write: row.is_write, slot: key.filter(|_| self.shows_slots).map(slot_of), bytes })
+                }
                 Some((group, _)) if group != own => break,
                 _ if !simple.is_empty() => break,
                 _ => {
@@ -223,7 +239,7 @@ mod tests {
             assert_eq!(next(odd), Next::Round(odd.len(), Wish::First));
         }
         assert_eq!(next(b"get a\r\n\r\nping\nget"), Next::Rewrite(14, encoded(&["get a", "ping"])));
-        assert_eq!(next(b"*0\r\n"), Next::Round(4, Wish::Stay));
+        assert!(matches!(next(&encoded(&["set a "])), Next::Scatter(_)), "an empty word is not odd");
     }
 
     #[test]

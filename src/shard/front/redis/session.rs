@@ -10,6 +10,7 @@ mod bundle;
 mod caching;
 pub(crate) mod call;
 mod call_relay;
+mod cluster_view;
 mod exec;
 mod executor;
 mod export;
@@ -23,7 +24,7 @@ mod operate;
 mod output;
 mod rounds;
 mod routing;
-pub(super) mod scatter;
+mod scatter;
 mod scripting;
 mod sentinel;
 mod slots;
@@ -38,6 +39,7 @@ use super::router::needs_first_group;
 use super::server::clients::client_word;
 use super::server::config::config_command;
 use super::server::cut;
+use super::slot_map::NO_SELECT;
 use super::stored_scripts::store_scripts;
 use super::swap::find_database;
 use super::words::Question;
@@ -158,8 +160,6 @@ impl Session {
     }
 
     async fn read(&mut self, socket: &Socket, mut rounds: Option<&mut Rounds>, reader: &mut RequestReader) -> End {
-        let redis = self.redis.clone();
-        let conn = self.client.conn.clone();
         let mut reservation = None::<Reservation>;
         let mut prefetched = 0;
         loop {
@@ -210,27 +210,33 @@ impl Session {
                     return end;
                 }
             }
-            if let Some(rounds) = &rounds {
-                // The end of the round follows these answers.
-                rounds.relayed.place_marks(None);
-            }
             if self.refuses_native(reader.rest()) {
                 return End::Done;
             }
-            redis.profiler.settle(&self.client.meter);
-            self.executor.output.give();
+            self.end_input(rounds.as_deref());
             // A large request that is still arriving counts against the core's budget for unfinished requests.
             if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
-                reservation = redis.common.admit.unfinished.take(reader.unfinished()).await;
+                reservation = self.redis.common.admit.unfinished.take(reader.unfinished()).await;
             }
             self.client.room().await;
-            if conn.closed.get() {
+            if self.client.conn.closed.get() {
                 return End::Broken;
             }
             if let Err(end) = self.receive(socket, rounds.as_deref_mut(), reader).await {
                 return end;
             }
         }
+    }
+
+    /// Called when all complete requests have run.
+    #[inline]
+    fn end_input(&mut self, rounds: Option<&Rounds>) {
+        if let Some(rounds) = rounds {
+            // The end of the round follows these answers.
+            rounds.relayed.place_marks(None);
+        }
+        self.redis.profiler.settle(&self.client.meter);
+        self.executor.output.give();
     }
 
     /// Passes on what has arrived while a command blocked. If the command restarts here, that stays under the bound of `Behind`.
@@ -277,7 +283,8 @@ impl Session {
     /// Runs the next pipelined commands concurrently, for a client whose keys are in a namespace or a spread database.
     async fn ask_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
         if self.access.shows_slots {
-            return Box::pin(self.slots_ahead(reader)).await;
+            let end = self.look_for_database().await;
+            return if self.access.shows_slots { Box::pin(self.slots_ahead(reader)).await } else { end };
         }
         if self.access.is_merging() {
             return Box::pin(self.merge_ahead(reader)).await;
@@ -343,6 +350,9 @@ impl Session {
     }
 
     fn enqueue(&mut self, row: &'static CommandSpec, args: Args<'_>) {
+        if matches!(row.how, How::Own(Server::Select)) && self.access.slots_node.is_some() {
+            return self.refuse(NO_SELECT);
+        }
         match self.transaction.enqueue(&self.redis, &self.client, row, args) {
             Ok(()) => self.answer().status("QUEUED"),
             Err(why) => self.refuse(why),
@@ -549,6 +559,11 @@ impl Session {
             self.redis.common.io.sleep(Duration::from_millis(1)).await;
         }
         yield_between_scripts(&self.redis.common.io, Some(row)).await;
+        if let Some(node) = self.access.slots_node
+            && let Some(done) = Box::pin(self.own_for_cluster(node, what, row, args)).await
+        {
+            return done;
+        }
         let (redis, client) = (&self.redis, &self.client);
         match what {
             Server::Multi if self.transaction.is_open() => self.answer().error("ERR MULTI calls can not be nested"),
@@ -589,12 +604,12 @@ impl Session {
             Server::Flushdb | Server::Flushall => return far::across(&mut self.executor, row, args).await,
             Server::Keys | Server::Scan | Server::Dbsize | Server::Randomkey | Server::Info => {
                 self.executor.output.give();
-                return whole::whole(&mut self.executor, what, args).await;
+                return whole::whole(&mut self.executor, what, args, None).await;
             }
             Server::Config if args.len() == 4 && args.is(1, "set") && args.is(2, "requirepass") => {
                 users::require_password(&mut self.executor, &self.access, &args[3]).await
             }
-            Server::Config => config_command(redis, args, &mut self.executor.output.answer()).await?,
+            Server::Config => config_command(redis, client, args, &mut self.executor.output.answer()).await?,
             Server::Script if args.is(1, "kill") && args.len() == 2 => return scripting::function(&mut self.executor, args).await,
             Server::Function => return scripting::function(&mut self.executor, args).await,
             Server::Client if matches!(row.action, Action::ClientList | Action::ClientKill | Action::ClientUnblock) => {
@@ -678,7 +693,9 @@ impl Session {
         self.client.conn.set_listening(false);
         self.client.wants.set(Wants::All);
         self.answer().status("RESET");
-        self.go_to(0);
+        if self.access.slots_node.is_none() {
+            self.go_to(0);
+        }
     }
 }
 

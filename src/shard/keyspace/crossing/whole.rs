@@ -7,6 +7,7 @@ use crate::keyspace::counts::Size;
 use crate::keyspace::parts::{Asked, Evicted, Parts};
 use crate::keyspace::places::{PLACES, Part, place_of};
 use ringkv_base::eviction::Policy;
+use ringkv_cluster::groups::{GroupId, group_of};
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
 use ringkv_spread::locks::{Claim, Mode};
@@ -67,12 +68,14 @@ impl Parts for Crossing {
         Box::pin(async move { self.look(volume, from, async |transaction| transaction.list(volume, from, limit).await).await })
     }
 
-    fn size(self: Rc<Self>, volume: u8) -> Asked<Option<Size>> {
+    fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>> {
         let count = async move |transaction: &Transaction| {
             let mut sum = Size::default();
-            for (_, reply) in transaction.crossing.ask_parts(volume, || Request::Count).await? {
+            for (part, reply) in transaction.crossing.ask_parts(volume, || Request::Count).await? {
                 let Reply::Count(Some(size)) = reply else { return Ok(None) };
-                sum.add(&size);
+                if only.as_ref().is_none_or(|groups| groups.contains(&group_of(part.partition))) {
+                    sum.add(&size);
+                }
             }
             Ok(Some(sum))
         };

@@ -2,6 +2,7 @@
 //! hold after a restart.
 
 use crate::front::redis::Redis;
+use crate::front::redis::client::Client;
 use crate::front::redis::settings::Source;
 use crate::front::redis::words::{Pairs, Question, Word};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
@@ -40,11 +41,16 @@ fn decode(bytes: &[u8]) -> Result<Pairs, Malformed> {
 
 /// # Errors
 /// Of the disk.
-pub(in crate::front::redis) async fn config_command(redis: &Rc<Redis>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
+pub(in crate::front::redis) async fn config_command(
+    redis: &Rc<Redis>,
+    client: &Client,
+    args: Args<'_>,
+    answer: &mut Answer<'_>,
+) -> Result<(), EngineError> {
     let refused = if args.is(1, "get") {
         // All patterns together are bounded as one is.
         match glob::check(&args.from(2).iter().collect::<Vec<_>>().join(&b'*')) {
-            Ok(()) => show_settings(redis, args.from(2), answer),
+            Ok(()) => show_settings(redis, client, args.from(2), answer),
             Err(why) => answer.error(why),
         }
         return Ok(());
@@ -74,14 +80,15 @@ pub(in crate::front::redis) async fn config_command(redis: &Rc<Redis>, args: Arg
     Ok(())
 }
 
-fn show_settings(redis: &Redis, patterns: Args<'_>, answer: &mut Answer<'_>) {
+fn show_settings(redis: &Redis, client: &Client, patterns: Args<'_>, answer: &mut Answer<'_>) {
     let patterns: Vec<Vec<u8>> = patterns.iter().map(<[u8]>::to_ascii_lowercase).collect();
     let mut found = redis.settings.shown(&redis.common.node);
     found.retain(|(name, _)| patterns.iter().any(|pattern| fits(pattern, name.as_bytes())));
     answer.map(found.len());
     for (name, value) in found {
         answer.bulk(name.as_bytes());
-        answer.bulk(value.as_bytes());
+        let is_on = name == "cluster-enabled" && client.about.borrow().port.is_for_cluster_clients();
+        answer.bulk(if is_on { b"yes" } else { value.as_bytes() });
     }
 }
 

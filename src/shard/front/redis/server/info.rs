@@ -60,6 +60,11 @@ fn is_wanted(sections: Args<'_>, name: &str) -> bool {
     is_one || is_usual || is_said("all") || is_said("everything")
 }
 
+/// The same text for a client of Redis Cluster.
+pub(in crate::front::redis) fn in_cluster_mode(text: &str) -> String {
+    text.replace("\ncluster_enabled:0", "\ncluster_enabled:1").replace("\nredis_mode:standalone", "\nredis_mode:cluster")
+}
+
 /// What this core can say, with the facts of the others.
 pub(in crate::front::redis) fn info_text(redis: &Redis, sections: Args<'_>, others: &[Facts]) -> String {
     let mut facts = core_facts(redis);

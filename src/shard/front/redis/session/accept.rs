@@ -23,7 +23,6 @@ use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_wire::relay::{Introduction, Reply};
 use ringkv_wire::resp::RequestReader;
-use std::any::Any;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,7 +156,7 @@ async fn deal_out(shard: Rc<Shard>, counted: Counted, socket: Socket, mut about:
 pub(crate) async fn keep_taking_back(shard: Rc<Shard>, inbox: Arc<ReplicaInbox>) {
     while !shard.common.is_ending() {
         for letter in inbox.take_back() {
-            let moved = (letter as Box<dyn Any>).downcast::<Moved>().expect("only connections come back");
+            let moved = letter.downcast::<Moved>().expect("only connections come back");
             drop(shard.common.io.spawn(Class::Foreground, adopt(shard.clone(), *moved)));
         }
         shard.common.io.sleep(TAKE_BACK_EVERY).await;

@@ -16,8 +16,10 @@ use std::rc::Rc;
 pub(super) struct Access {
     redis: Rc<Redis>,
     client: Rc<Client>,
-    /// The client came through the port for Redis Cluster clients.
+    /// The client came through the port for Redis Cluster clients, and that shows it no database.
     pub shows_slots: bool,
+    /// See `Port::Slots`.
+    pub slots_node: Option<u64>,
     /// The client came through the Sentinel port.
     pub is_sentinel: bool,
     /// See `Shard::has_databases_elsewhere`.
@@ -28,7 +30,8 @@ impl Access {
     pub(super) fn new(shard: &Shard, client: Rc<Client>) -> Access {
         let port = client.about.borrow().port;
         let (shows_slots, is_sentinel) = (port == Port::Cluster, port == Port::Sentinel);
-        Access { redis: shard.redis.clone(), client, shows_slots, is_sentinel, has_databases_elsewhere: shard.has_databases_elsewhere() }
+        let (slots_node, has_databases_elsewhere) = (port.slots_node(), shard.has_databases_elsewhere());
+        Access { redis: shard.redis.clone(), client, shows_slots, slots_node, is_sentinel, has_databases_elsewhere }
     }
 
     /// Whether a namespace with a conflict policy stands behind the client's database.

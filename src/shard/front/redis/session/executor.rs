@@ -193,8 +193,7 @@ impl Executor {
         let database = self.database.clone();
         // The holder of the lock must not wait for other clients to free memory. A native call accounts for its answer itself.
         let is_counted = !is_alone && self.deadline.is_none();
-        let mut attempt = Attempt::new(&database);
-        let (mut reservation, mut loads) = (None, 0);
+        let (mut attempt, mut reservation, mut loads) = (Attempt::new(&database), None, 0);
         loop {
             // Check in each round: another client may have locked the database while this one waited for the disk.
             if !is_alone && !database.turns.admits(bytes.is_some()) {

@@ -81,7 +81,7 @@ pub(super) fn hello(access: &Access, client: &Client, output: &mut Output, args:
     let proto = if client.about.borrow().is_resp3 { 3 } else { 2 };
     let (mode, role) = match client.about.borrow().port {
         Port::Redis | Port::Memcached { .. } => ("standalone", "master"),
-        Port::Cluster => ("cluster", "master"),
+        Port::Cluster | Port::Slots { .. } => ("cluster", "master"),
         Port::Sentinel => ("sentinel", "sentinel"),
     };
     let mut answer = output.answer();

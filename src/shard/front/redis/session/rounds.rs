@@ -7,7 +7,7 @@ use super::executor::Executor;
 use super::output::End;
 use super::transaction::Transaction;
 use crate::common::line::Line;
-use crate::front::redis::client::About;
+use crate::front::redis::client::{About, Port};
 use crate::front::redis::relayed::{Progress, Relayed, progress_of};
 use crate::front::shard::Shard;
 use ringkv_base::limits::ROUND_NOTE_MS;
@@ -56,7 +56,8 @@ impl Rounds {
         };
         line.send(|out| Reply::Welcome { term, kept: progress.answers.len() as u64 }.put(out)).await?;
         let address = client.address.parse().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
-        let about = About::new(shard.redis.clients.next_id(), address, shard.common.io.now()).with_state(&progress.state);
+        let port = client.slots_node.map_or(Port::Redis, |node| Port::Slots { node });
+        let about = About { port, ..About::new(shard.redis.clients.next_id(), address, shard.common.io.now()).with_state(&progress.state) };
         let patience = (client.patience_ms > 0).then(|| Duration::from_millis(client.patience_ms.into()));
         let resumed = client.wait.as_ref().map(|wait| Resumed::new(wait, shard.common.io.now()));
         let relayed = Rc::new(Relayed::new(client, progress.requests));

@@ -8,12 +8,13 @@ use super::Session;
 use super::bundle::may_bundle;
 use super::executor::{SessionError, Steps};
 use super::routing::Route;
+use crate::front::redis::router::only_key;
 use crate::keyspace::figures::Count;
 use crate::keyspace::places::Part;
 use crate::keyspace::program::{Program, Step, Work};
 use crate::keyspace::run::Bundle;
 use crate::keyspace::unattended::{Forwarded, Replies};
-use ringkv_command::table::{CommandSpec, Flag, How};
+use ringkv_command::table::{CommandSpec, How};
 use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Ahead, Args, RequestReader};
 
@@ -29,13 +30,6 @@ pub(super) struct Scatter {
     planned: Vec<(&'static CommandSpec, Part)>,
     /// The round has reads of several keys.
     is_crossing: bool,
-}
-
-/// The key of a command that has exactly one, and never waits.
-pub(in crate::front::redis) fn only_key<'a>(row: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
-    let (first, last, _) = row.keys;
-    let is_one = first == 1 && (last == 1 || last < 0 && args.len() as i64 + i64::from(last) == 1);
-    args.get(1).filter(|_| is_one && matches!(row.how, How::Run(_)) && !row.has_flag(Flag::MovableKeys))
 }
 
 fn step_of<'a>(row: &CommandSpec, args: Args<'a>) -> Step<'a> {

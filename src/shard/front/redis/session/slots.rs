@@ -8,8 +8,8 @@ use super::output::{End, Output};
 use crate::common::health::ended_certificate;
 use crate::front::own::OwnRequest;
 use crate::front::redis::client::{Client, Wants};
-use crate::front::redis::server::info::info_text;
-use crate::front::redis::slot_map::{answer_cluster, slots_address};
+use crate::front::redis::server::info::{in_cluster_mode, info_text};
+use crate::front::redis::slot_map::{NO_SELECT, SlotMap, answer_cluster, slots_address};
 use crate::front::several;
 use crate::front::shard::Shard;
 use crate::keyspace::figures::Count;
@@ -88,8 +88,10 @@ impl Slots {
 
     fn strict_namespace(&self) -> Result<NamespaceId, CommandError> {
         let (table, name) = (self.shard.common.namespaces(), self.shard.common.node.redis().slots.namespace.as_deref());
-        let missing =
-            || format!("CLUSTERDOWN there is no strict namespace yet: ringkv namespace create {} --strict", name.unwrap_or("NAME"));
+        let missing = || match name {
+            Some(name) => format!("CLUSTERDOWN there is no strict namespace yet: ringkv namespace create {name} --strict"),
+            None => "CLUSTERDOWN there is no strict namespace, and database 0 is not spread: ringkv database spread 0".to_owned(),
+        };
         Ok(table.strict(name).ok_or_else(missing)?.id)
     }
 
@@ -209,16 +211,14 @@ impl Slots {
             (_, Action::Readonly | Action::Readwrite) => self.reads_anywhere = row.action == Action::Readonly,
             (_, Action::Asking) => {}
             (Server::Select, _) if &args[1] == b"0" => {}
-            (Server::Select, _) => return Err("ERR SELECT is not allowed in cluster mode".into()),
+            (Server::Select, _) => return Err(NO_SELECT.into()),
             (Server::Cluster, _) => {
-                return answer_cluster(&shard, self.client.about.borrow().address.ip(), row, args, &mut output.answer());
+                let map = || Ok(SlotMap::of_namespace(&shard, self.client.about.borrow().address.ip()));
+                return answer_cluster(map, row, args, &mut output.answer());
             }
             (Server::Info, _) => {
                 // This core has all connections of the port. `ask_info` would wait for the sizes of databases that a cluster has elsewhere.
-                let text = info_text(&shard.redis, args.from(1), &[]);
-                let text =
-                    text.replace("\ncluster_enabled:0", "\ncluster_enabled:1").replace("\nredis_mode:standalone", "\nredis_mode:cluster");
-                output.answer().text(&text);
+                output.answer().text(&in_cluster_mode(&info_text(&shard.redis, args.from(1), &[])));
                 return Ok(());
             }
             // Every write that was answered is on the disks of a majority.
@@ -313,7 +313,8 @@ impl Session {
     pub(super) async fn answer_for_slots(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         let is_about_connection =
             row.has_flag(Flag::InConnectionGroup) && !matches!(row.how, How::Own(Server::Select)) && row.action != Action::ClientTracking;
-        let is_usual = is_about_connection || matches!(row.how, How::Own(Server::Help)) || row.has_flag(Flag::OnClusterPort);
+        let is_question = matches!(row.how, How::Own(Server::Help | Server::Role)) || args.is(0, "config") && args.is(1, "get");
+        let is_usual = is_about_connection || is_question || row.has_flag(Flag::OnClusterPort);
         let controls_queue = matches!(row.how, How::Own(Server::Multi | Server::Discard | Server::Quit | Server::Reset))
             || matches!((row.how, &self.transaction.queue), (How::Own(Server::Exec), None) | (How::Own(Server::Watch), Some(_)));
         if controls_queue || is_usual && !self.transaction.is_open() {
