@@ -25,6 +25,7 @@ mod lag;
 mod large;
 pub(crate) mod link;
 mod load;
+mod masters;
 mod plan;
 mod replay;
 mod rewrite;
@@ -99,7 +100,8 @@ pub fn run(run: &ImportRun, passwords: Passwords, screen: Screen, is_terminal: b
             let options = follow::Options { deletes: run.delete, until_idle: run.until_idle };
             follow::follow(source, &mut Target::connect(&node, source.database, &signals, &mut tally)?, options)
         }
-        Some(source) => copy(source, &node, run.delete, &signals, &mut tally),
+        Some(source) if run.all_masters => copy_masters(source, &node, run, &signals, &mut tally),
+        Some(source) => copy(source, &node, run, &signals, &mut tally),
     });
     tally.finish(outcome.is_ok());
     match outcome {
@@ -124,8 +126,8 @@ fn server_of(run: &ImportRun, password: Option<Vec<u8>>) -> Result<Option<Source
     // A text with `@` may have a password, which no message shows.
     if !(run.source.contains("://") || is_missing && run.source.contains('@')) {
         const URL: &str = "a server is named by a URL, as in redis://10.0.0.1:6379";
-        if run.follow || password.is_some() || files != TlsFiles::default() {
-            return Err(format!("--follow and the flags that begin with --source are for a server; {URL}"));
+        if run.follow || run.all_masters || password.is_some() || files != TlsFiles::default() {
+            return Err(format!("--follow, --all-masters and the flags that begin with --source are for a server; {URL}"));
         }
         return if is_missing { Err(format!("there is no file {}; {URL}", run.source.escape_debug())) } else { Ok(None) };
     }
@@ -178,17 +180,40 @@ impl Signals {
 /// Makes sure that the server is a node that takes keys in. `key` is any name that an import may use.
 fn check_node(node: &mut Link, key: &[u8]) -> Result<(), String> {
     let address = node.address().to_owned();
-    let is_known = match node.one(&[b"EXISTS", key])? {
+    let info = if let Reply::Bulk(text) = node.one(&[b"INFO", b"server"])? { text } else { Vec::new() };
+    let is_known = find(&info, b"ringkv_version:");
+    if is_known && find(&info, b"redis_mode:cluster") {
+        return Err(format!("{address} is the port for Redis Cluster clients; --port names the Redis port, which has the same databases"));
+    }
+    match node.one(&[b"EXISTS", key])? {
         Reply::Error(why) if find(&why, b"one of a cluster") => {
-            return Err(format!("{address} is a node of a cluster that serves no Redis programs; upgrade its nodes"));
+            Err(format!("{address} is a node of a cluster that serves no Redis programs; upgrade its nodes"))
         }
-        Reply::Error(why) => return Err(node.refused(&why)),
-        _ => matches!(node.one(&[b"INFO", b"server"])?, Reply::Bulk(text) if find(&text, b"ringkv_version:")),
-    };
-    if is_known { Ok(()) } else { Err(format!("{address} is not a ringkv node; --host and --port name the Redis port of one")) }
+        Reply::Error(why) => Err(node.refused(&why)),
+        _ if is_known => Ok(()),
+        _ => Err(format!("{address} is not a ringkv node; --host and --port name the Redis port of one")),
+    }
 }
 
-fn copy(source: &Source, node: &Server, deletes: bool, signals: &Signals, tally: &mut Tally) -> Result<(), String> {
+/// Copies the masters of a Redis Cluster one after the other, with the source's login.
+fn copy_masters(source: &Source, node: &Server, run: &ImportRun, signals: &Signals, tally: &mut Tally) -> Result<(), String> {
+    let ask = || match Link::connect(&source.server, signals.after(1))?.must(&[b"CLUSTER", b"NODES"])? {
+        Reply::Bulk(text) => masters::masters(&String::from_utf8_lossy(&text)),
+        _ => Err(format!("{} does not tell its masters", source.server.address())),
+    };
+    let masters = ask()?;
+    for (at, master) in masters.iter().enumerate() {
+        let mut part = source.clone();
+        if let Some(address) = master.address.clone() {
+            (part.server.host, part.server.port) = address;
+        }
+        tally.say(&format!("master {} of {}: {}", at + 1, masters.len(), part.server.address().escape_debug()));
+        copy(&part, node, run, signals, tally)?;
+    }
+    if ask()? == masters { Ok(()) } else { Err("slots of the source have moved meanwhile, so keys may be missing".to_owned()) }
+}
+
+fn copy(source: &Source, node: &Server, run: &ImportRun, signals: &Signals, tally: &mut Tally) -> Result<(), String> {
     let is_over = signals.after(1);
     let mut import = Import {
         source: Link::connect(&source.server, is_over.clone())?,
@@ -203,7 +228,7 @@ fn copy(source: &Source, node: &Server, deletes: bool, signals: &Signals, tally:
         is_over,
         tally,
     };
-    let outcome = import.all(source, node, deletes);
+    let outcome = import.all(source, node, run);
     if import.temporary.is_there {
         // In vain if the node is gone: then the key expires.
         let _ = remove(node, import.database, &import.temporary.name, signals);
@@ -263,7 +288,7 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    fn all(&mut self, source: &Source, node: &Server, deletes: bool) -> Result<(), String> {
+    fn all(&mut self, source: &Source, node: &Server, run: &ImportRun) -> Result<(), String> {
         self.check_ends(source, node)?;
         let info = match self.source.one(&[b"INFO"])? {
             Reply::Bulk(text) => Some(String::from_utf8_lossy(&text).into_owned()),
@@ -277,11 +302,11 @@ impl Import<'_> {
         };
         let info = info.unwrap_or_default();
         self.is_of_cluster = facts::is_of_cluster(&info);
-        if self.is_of_cluster {
-            if deletes {
+        if self.is_of_cluster && !run.all_masters {
+            if run.delete {
                 return Err("--delete cannot be used: the source is one node of a cluster and has only a part of the keys".to_owned());
             }
-            self.tally.say("the source is one node of a Redis Cluster and has a part of the keys; import each of its masters");
+            self.tally.say("the source is one node of a Redis Cluster and has a part of the keys; --all-masters copies them all");
         }
         let wanted = |database: &&Database| source.database.is_none_or(|number| u64::from(number) == database.number);
         for database in databases.iter().filter(wanted) {
@@ -300,7 +325,7 @@ impl Import<'_> {
             self.select(number)?;
             self.copy_database()?;
         }
-        if deletes {
+        if run.delete {
             for number in source.database.map_or(0..DATABASES, |number| number..number + 1) {
                 self.select(number)?;
                 self.delete_vanished()?;

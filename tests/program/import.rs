@@ -281,10 +281,32 @@ fn a_master_of_a_redis_cluster_gives_its_part() {
         taken += i64::from(source.ask(&[b"hset", format!("key {at}").as_bytes(), b"field", b"value"]) == Reply::Int(1));
     }
     let said = import(redis.address, &node, &[]);
-    assert!(said.code == 0 && said.out.contains("import each of its masters"), "{said:?}");
+    assert!(said.code == 0 && said.out.contains("--all-masters copies them all"), "{said:?}");
     assert!(taken > 100 && target.type_in("dbsize") == Reply::Int(taken), "{taken}: {said:?}");
     let refused = import(redis.address, &node, &["--delete"]);
     assert!(refused.code == 1 && refused.err.contains("--delete cannot be used"), "{refused:?}");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_whole_redis_cluster_fills_a_spread_database() {
+    let (folder, masters) = (Folder::new(), [0, 1].map(|_| Redis::start(&["--cluster-enabled", "yes"])));
+    let node = Node::start(&folder.data(), &["--spread", "0"]);
+    let mut sources = [0, 1].map(|at| Client::connect(masters[at].address));
+    sources[0].type_in("cluster addslotsrange 0 8191");
+    let refused = import(masters[0].address, &node, &["--all-masters"]);
+    assert!(refused.code == 1 && refused.err.contains("serve 8192 of 16384 slots"), "{refused:?}");
+    sources[1].type_in("cluster addslotsrange 8192 16383");
+    sources[1].type_in(&format!("cluster meet 127.0.0.1 {}", masters[0].address.port()));
+    for (source, key) in sources.iter_mut().zip(["b", "a"]) {
+        assert!(becomes(Duration::from_secs(30), || source.ask(&[b"exists", key.as_bytes()]) == Reply::Int(0)), "the cluster serves");
+    }
+    for at in 0..300 {
+        assert!(sources.iter_mut().any(|source| source.ask(&[b"sadd", format!("key {at}").as_bytes(), b"member"]) == Reply::Int(1)));
+    }
+    let said = import(masters[1].address, &node, &["--all-masters"]);
+    assert!(said.code == 0 && said.out.contains("master 2 of 2"), "{said:?}");
+    assert_eq!(Client::connect(node.redis).type_in("dbsize"), Reply::Int(300));
 }
 
 #[test]

@@ -113,8 +113,12 @@ impl Tally {
         }
     }
 
+    /// A server with so many keys comes next.
     pub(crate) fn begin(&mut self, keys: u64) {
-        (self.all, self.began) = (keys, host::mono());
+        if self.all == 0 {
+            self.began = host::mono();
+        }
+        self.all += keys;
     }
 
     pub(crate) fn say(&self, line: &str) {
