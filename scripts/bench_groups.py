@@ -1,6 +1,7 @@
 """The row `groups` of scripts/bench.sh: a database that is spread over the nodes of a cluster.
 
-Database 0 is spread and database 1 is not. All nodes share one CPU, and the load has the other. Clients are plain ones that know one node.
+Database 0 is spread and database 1 is not. All nodes share one CPU, and the load has the other. A plain client knows one node. A
+cluster client sends each command to its slot's master.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from bench_redis import KEYS, REQUESTS, WRITES, Server, bench, race
+from bench_redis import KEYS, PASSES, REQUESTS, WRITES, Server, bench
 from measure import RELEASE, Node, bounded, scaled
 
-FLAGS = ("--memory", "1GiB", "--redis-port", "0", "--redis-memory", "75%")
+FLAGS = ("--memory", "1GiB", "--redis-port", "0", "--redis-cluster-port", "0", "--redis-memory", "75%")
 GET = "get key:__rand_int__"
 IDLE_SECONDS = scaled(20, 2)
 PATIENCE_SECONDS = 300
@@ -38,8 +39,8 @@ class Makers:
 class Client:
     """One connection, one command at a time. Its replies must be single lines or bulk strings."""
 
-    def __init__(self, node: Node) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", node.redis_port), timeout=60)
+    def __init__(self, node: Node, port: int = 0) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port or node.redis_port), timeout=60)
         self.replies = self.socket.makefile("rb")
 
     def ask(self, line: str) -> str:
@@ -68,6 +69,21 @@ class Client:
 
 def cpu_of(nodes: list[Node]) -> Callable[[], float]:
     return lambda: float(sum(node.cpu_seconds() for node in nodes))
+
+
+def as_cluster_clients(nodes: list[Node], command: str, requests: int) -> list[float]:
+    """µs of each node's CPU for a request. 50 connections share the requests, and all go to the master of their keys."""
+
+    def load(node: Node) -> None:
+        client, count = Client(node, node.slots_port), len(nodes)
+        tag = next(tag for tag in range(1000) if not client.ask(f"get {{{tag}}}").startswith("-"))
+        master = Server("master", node.slots_port, node.cpu_seconds, ("--dbnum", "0"))
+        bench(master, command.replace("key:", f"{{{tag}}}:"), 16, requests // count, KEYS // count, 50 // count)
+
+    before = [node.cpu_seconds() for node in nodes]
+    with ThreadPoolExecutor(len(nodes)) as workers:
+        list(workers.map(load, nodes))
+    return [1e6 * (node.cpu_seconds() - had) / requests for node, had in zip(nodes, before, strict=True)]
 
 
 def idle_percent(nodes: list[Node]) -> float:
@@ -103,11 +119,17 @@ def costs(nodes: list[Node], keys: list[str], makers: Makers) -> None:
     lone = Server("lone", alone.redis_port, alone.cpu_seconds, ("--dbnum", "0"))
     for server in (ours, plain, lone):
         bench(server, WRITES["SET"], 16, 3 * KEYS)
+    as_cluster_clients(nodes, WRITES["SET"], 3 * KEYS)
     races = [("SET: CPU over an unspread database's", plain, WRITES["SET"], 2), ("GET: CPU over a lone node's", lone, GET, 1.3)]
     for what, other, command, goal in races:
-        got = race([ours, other], command, 16, REQUESTS // 2)
-        one, two = got[ours.name].cpu_us, got[other.name].cpu_us
-        bounded("groups", f"P=16, {what} ({one:.1f} and {two:.1f} µs)", one / two, high=goal, unit=" ×")
+        sides: dict[str, Callable[[str], float]] = {
+            "plain": lambda command: bench(ours, command, 16, REQUESTS).cpu_us,
+            "cluster": lambda command: sum(as_cluster_clients(nodes, command, REQUESTS)),
+        }
+        for kind, cost in sides.items():
+            rounds = [(cost(command), bench(other, command, 16, REQUESTS).cpu_us) for _ in range(PASSES)]
+            one, two = sorted(rounds, key=lambda pair: pair[0] / pair[1])[PASSES // 2]
+            bounded("groups", f"P=16, {kind} clients, {what} ({one:.1f} and {two:.1f} µs)", one / two, high=goal, unit=" ×")
     alone.stop()
     one, two = makers.against_redis(nodes)
     bounded("groups", f"P=16, SET: CPU over that of Redis with two replicas ({one:.1f} and {two:.1f} µs)", one / two, high=0.5, unit=" ×")
@@ -162,11 +184,8 @@ def failures(nodes: list[Node], keys: list[str]) -> None:
 
 
 def busiest(nodes: list[Node]) -> float:
-    """µs of the busiest node's CPU for a SET, where each node gets as many of them."""
-    before = [node.cpu_seconds() for node in nodes]
-    for node in nodes:
-        bench(Server("spread", node.redis_port, node.cpu_seconds, ("--dbnum", "0")), WRITES["SET"], 16, REQUESTS)
-    return float(1e6 * max(node.cpu_seconds() - had for node, had in zip(nodes, before, strict=True)) / (len(nodes) * REQUESTS))
+    """µs of the busiest node's CPU for a SET of cluster clients."""
+    return statistics.median(max(as_cluster_clients(nodes, WRITES["SET"], REQUESTS)) for _ in range(PASSES))
 
 
 def growth(makers: Makers) -> None:

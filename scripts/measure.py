@@ -110,6 +110,8 @@ class Node:
         self.target = "native://%s:%d" % (self.host, self.port)
         redis = re.search(r"redis=\S+:(\d+)", line)
         self.redis_port = int(redis[1]) if redis else 0
+        slots = re.search(r"cluster=\S+:(\d+)", line)
+        self.slots_port = int(slots[1]) if slots else 0
         memcached = re.search(r"memcached=\S+:(\d+)", line)
         self.memcached_port = int(memcached[1]) if memcached else 0
         self.pid = self.process.pid
