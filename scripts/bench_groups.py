@@ -192,6 +192,9 @@ def growth(makers: Makers) -> None:
     nodes = makers.found(3)
     keys = spread(nodes)
     three, shares = busiest(nodes), list[int]()
+    # The keys of those clients have only three slots, and no move could even them out.
+    Client(nodes[0]).seconds("flushdb")
+    bench(Server("spread", nodes[0].redis_port, cpu_of(nodes), ("--dbnum", "0")), WRITES["SET"], 16, KEYS)
 
     def join() -> None:
         nodes.append(makers.join(len(nodes) + 1, nodes[0]))
