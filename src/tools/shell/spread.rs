@@ -2,16 +2,25 @@
 
 use super::{Failure, Screen, say, write};
 use ringkv_base::bar::bar;
-use ringkv_client::{Argument, Client, Data};
+use ringkv_client::{Argument, Client, ClientError, Data};
 use ringkv_io::host::sleep;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A cluster founds its groups before it answers, and that may outlast a request. A rule that is given again changes nothing.
+const TRIES_MAX: u32 = 12;
 
 fn ask(client: &mut Client, words: &[Vec<u8>]) -> Result<String, Failure> {
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
     let arguments: Vec<&dyn Argument> = words.iter().map(|word| word as _).collect();
-    match client.database(0).call("database", &arguments).map_err(say)? {
+    let mut tries = 1..TRIES_MAX;
+    let answer = loop {
+        match client.database(0).call("database", &arguments) {
+            Err(ClientError::Unknown { .. } | ClientError::TimedOut) if tries.next().is_some() => {}
+            answer => break answer,
+        }
+    };
+    match answer.map_err(say)? {
         Data::Bytes(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
         other => Err(format!("the node answers {other:?}")),
     }
