@@ -16,9 +16,10 @@ const SHARD_LAYERS: &[(&str, &[&str])] = &[
     ("replica", &["flow", "common"]),
     ("keyspace", &["flow", "common"]),
     ("merging", &["flow", "common", "replica"]),
-    ("front", &["flow", "common", "replica", "keyspace", "merging"]),
+    ("partitions", &["flow", "common", "replica", "keyspace", "merging"]),
+    ("front", &["flow", "common", "replica", "keyspace", "merging", "partitions"]),
     ("adopt", &["common", "replica", "keyspace"]),
-    ("start", &["flow", "common", "replica", "keyspace", "merging", "front", "adopt"]),
+    ("start", &["flow", "common", "replica", "keyspace", "merging", "partitions", "front", "adopt"]),
 ];
 
 /// Where unsafe may stand: the seam, the load generator's own poller, the prefetch instruction and the interface to Lua,

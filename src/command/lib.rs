@@ -48,7 +48,6 @@ pub mod lists;
 pub mod members;
 pub mod memcached;
 pub mod migrate;
-pub mod native;
 pub mod nodes;
 mod order;
 mod packed;

@@ -30,7 +30,8 @@
 //! | `start` | opens, runs and closes a shard |
 //! | `adopt` | hands the databases of a single node over to its new cluster |
 //! | `front` | connections, and the requests of native and Redis clients |
-//! | `keyspace` | Redis databases and strict namespaces: runs commands and stores their writes |
+//! | `partitions` | strict namespaces: a Raft group for each vnode, and commands at its leader |
+//! | `keyspace` | Redis databases: runs commands and stores their writes |
 //! | `merging` | namespaces with a conflict policy: their keys in memory, and commands at a replica |
 //! | `replica` | replication: quorum reads and writes, hinted handoff, repair, and moving vnodes |
 //! | `common` | the engine, pending answers, and mail to other cores |
@@ -42,7 +43,6 @@ mod flow;
 pub mod front;
 mod keyspace;
 mod merging;
+mod partitions;
 pub mod replica;
 pub mod start;
-
-pub use keyspace::follower::Follower;

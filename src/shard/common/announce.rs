@@ -61,7 +61,7 @@ pub struct Contacts {
 }
 
 /// Announcements by node.
-pub type Announced = BTreeMap<u64, Announcement>;
+pub(crate) type Announced = BTreeMap<u64, Announcement>;
 
 /// What this node and the others announce. All cores share it.
 pub struct Announcements {
@@ -108,8 +108,7 @@ impl Announcements {
         self.others.lock().expect("nobody panics with it").clone()
     }
 
-    /// Changes what is known of the others.
-    pub fn change_others(&self, change: impl FnOnce(&mut Announced)) {
+    pub(crate) fn change_others(&self, change: impl FnOnce(&mut Announced)) {
         change(Arc::make_mut(&mut self.others.lock().expect("nobody panics with it")));
     }
 }

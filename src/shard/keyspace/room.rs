@@ -28,8 +28,6 @@ impl Measured {
 
 /// See the module.
 pub(crate) struct Room {
-    /// `maxmemory` holds for it.
-    pub is_limited: bool,
     /// What `Database::measure` found last. Unlike `taken` it also follows deletes and expiry.
     pub size: Cell<Measured>,
     /// Until when that holds, and for about how many keys.
@@ -53,9 +51,8 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    pub(crate) fn new(core_bytes: usize, is_limited: bool) -> Room {
+    pub(crate) fn new(core_bytes: usize) -> Room {
         Room {
-            is_limited,
             size: Cell::default(),
             size_holds: Cell::default(),
             taken: Cell::default(),
@@ -73,7 +70,7 @@ impl Room {
 
     #[inline(always)]
     pub(crate) fn use_key(&self, key: &[u8], now_ms: WallMs) {
-        if self.is_untouched.get() || !self.is_limited {
+        if self.is_untouched.get() {
             return;
         }
         self.uses.touch(place_of(key), now_ms);
@@ -90,7 +87,7 @@ impl Room {
     /// The database is within its limit, as far as is known.
     pub(crate) fn is_enough(&self, limit: Limit) -> bool {
         let is_fresh = || self.is_known.get() && self.written.get() * self.parts.get() <= limit.bytes_max / LOOK_AGAIN;
-        limit.bytes_max == 0 || !self.is_limited || is_fresh() && self.taken.get() + self.written.get() <= limit.bytes_max
+        limit.bytes_max == 0 || is_fresh() && self.taken.get() + self.written.get() <= limit.bytes_max
     }
 
     /// It had reached its limit when it was last looked at.

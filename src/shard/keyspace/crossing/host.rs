@@ -4,7 +4,7 @@ use super::messages::{Read, Reply, Request, Value, Values};
 use super::{Answered, Crossing};
 use crate::flow::receipt::Receipt;
 use crate::keyspace::database::Database;
-use crate::keyspace::places::{GROUP_IDS_FROM, Part};
+use crate::keyspace::places::{GROUP_IDS_FROM, Part, place_of};
 use crate::keyspace::run::Attempt;
 use crate::keyspace::scripting::{Ended, RunningScript};
 use crate::keyspace::turns::Held;
@@ -112,13 +112,13 @@ impl Crossing {
     }
 
     /// Under `interval`, a command that only reads does not wait for the disk.
-    fn must_be_decided(database: &Database, mode: Mode) -> bool {
-        mode == Mode::Exclusive || database.durability() == Durability::Sync
+    fn must_be_decided(&self, mode: Mode) -> bool {
+        mode == Mode::Exclusive || self.databases.shared.durability() == Durability::Sync
     }
 
     async fn read(self: &Rc<Crossing>, from: u16, visit: &Visit, read: &Read) -> Answered {
         let (database, keys) = (&visit.database, read.keys.args());
-        let claim = Claim { mode: read.mode, places: keys.iter().map(|key| database.place(key)).collect(), range: None, stops_local: true };
+        let claim = Claim { mode: read.mode, places: keys.iter().map(place_of).collect(), range: None, stops_local: true };
         if let Some(refusal) = visit.acquire(claim, read.is_patient).await? {
             return Ok(refusal);
         }
@@ -149,9 +149,7 @@ impl Crossing {
             }
         }
         values.is_disk_full = self.common.engine.is_disk_full();
-        values.clock = self.common.engine.clock();
-        values.seen =
-            if Crossing::must_be_decided(database, read.mode) { self.decided(from, values.seen).await? } else { Receipt::FULFILLED };
+        values.seen = if self.must_be_decided(read.mode) { self.decided(from, values.seen).await? } else { Receipt::FULFILLED };
         Ok(Reply::Values(values))
     }
 
@@ -170,8 +168,7 @@ impl Crossing {
                 // The coordinator may list the range. A key that is missing there must not come back after a crash.
                 let seen = if takes_range { self.decided(from, Receipt::of_all(engine)).await? } else { Receipt::FULFILLED };
                 let has_data = database.has(Space::Keys) || database.has(Space::Nodes);
-                let (map, is_disk_full) = ((*database.map()).clone(), engine.is_disk_full());
-                return Ok(Reply::Locked { map, has_data, is_disk_full, seen, clock: engine.clock() });
+                return Ok(Reply::Locked { map: (*database.map()).clone(), has_data, is_disk_full: engine.is_disk_full(), seen });
             }
             Request::Busy { script, is_only, .. } => {
                 let running = database.shared.scripting.note(database.volume, self.common.io.now(), (script, is_only), &Ended::default());

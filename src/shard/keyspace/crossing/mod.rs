@@ -30,7 +30,7 @@ mod host;
 pub(crate) mod messages;
 pub(crate) mod mover;
 mod share;
-pub(super) mod stored;
+mod stored;
 pub(crate) mod tally;
 pub(crate) mod transaction;
 mod whole;
