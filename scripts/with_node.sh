@@ -33,5 +33,10 @@ for word in "$@"; do
         *) words+=("$word") ;;
     esac
 done
-"${words[@]}"
+code=0
+"${words[@]}" || code=$?
+if [ "$code" -ne 0 ]; then
+    tail -n 20 "$folder/data.log/err" >&2
+    exit "$code"
+fi
 stop_node || { echo "the node ended with code $?" >&2; tail -n 20 "$folder/data.log/err" >&2; exit 1; }

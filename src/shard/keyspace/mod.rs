@@ -14,7 +14,7 @@
 //! | `crossing`, `parts` | commands over several partitions; moving keys between partitions |
 //! | `commit`, `computed`, `observer` | storing the writes of commands; notifications |
 //! | `kept`, `edit`, `changes`, `ring`, `replay` | the cache of collection parts, and the rows that store their edits |
-//! | `ranking`, `read_ahead` | rank indexes of sorted sets; the next leaves of long queues |
+//! | `ranking`, `read_ahead`, `ids` | rank indexes of sorted sets; the next leaves of long queues; the ids of nodes |
 //! | `turns`, `watchers` | the locks of a database; watched keys |
 //! | `whole`, `counts` | operations on all keys; key counts |
 //! | `frozen`, `export` | reading the data of one moment; writing it as an RDB file |
@@ -36,6 +36,7 @@ pub(crate) mod expiry;
 pub(crate) mod export;
 pub(crate) mod figures;
 mod frozen;
+mod ids;
 pub(crate) mod kept;
 #[cfg(test)]
 mod kept_tests;

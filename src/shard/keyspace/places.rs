@@ -82,16 +82,3 @@ pub(crate) fn vnode_of_volume(volume: u8, vnodes: u32) -> u32 {
 pub(crate) fn time_of(key: &[u8]) -> WallMs {
     key.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
-
-/// Ids of nodes come from a partition's own clock. The clocks of two groups can give the same value, so the nodes that a crossing command
-/// of a cluster creates have ids from here on, with the coordinator's group in them.
-pub(crate) const GROUP_IDS_FROM: u64 = 1 << 63;
-/// Such an id has no room for these low bits of the clock.
-const GROUP_ID_GAP: u64 = 63;
-
-/// The id for a value of a group's clock, and the last value of that clock which gives the same id.
-pub(crate) fn group_id(group: u16, hlc: u64) -> (u64, u64) {
-    const CLOCK_BITS: u32 = 51;
-    debug_assert!(group < 1 << (63 - CLOCK_BITS));
-    (GROUP_IDS_FROM | u64::from(group) << CLOCK_BITS | (hlc / (GROUP_ID_GAP + 1)) & ((1 << CLOCK_BITS) - 1), hlc | GROUP_ID_GAP)
-}

@@ -6,8 +6,9 @@
 
 use super::database::Database;
 use super::figures::Count;
-use super::places::GROUP_IDS_FROM;
+use super::ids::is_given_since;
 use ringkv_base::record::{Kind, Record};
+use ringkv_cluster::groups::group_of;
 use ringkv_command::db::Space;
 use ringkv_command::tree::child_ids;
 use ringkv_engine::EngineError;
@@ -89,7 +90,7 @@ pub(crate) async fn sweep(database: &Database) -> Result<(), EngineError> {
         }
         for head in heads {
             let (Some(id), Some(height)) = (head.key.first_chunk(), head.key.get(8)) else { continue };
-            if (finished_below..GROUP_IDS_FROM).contains(&u64::from_be_bytes(*id)) {
+            if is_given_since(u64::from_be_bytes(*id), group_of(database.part().partition), finished_below) {
                 continue;
             }
             let mut gone = Gone { database, ids: Vec::new() };

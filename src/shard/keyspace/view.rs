@@ -2,6 +2,7 @@
 
 use super::database::Database;
 use super::figures::Looks;
+use super::ids::new_id;
 use super::kept::{Head, Name};
 use super::pins::{Owned, Pins};
 use super::places::place_of;
@@ -10,6 +11,7 @@ use super::yielder::Yielder;
 use crate::flow::receipt::Receipt;
 use ringkv_base::record::{Body, CollectionType, Version};
 use ringkv_base::time::WallMs;
+use ringkv_cluster::groups::group_of;
 use ringkv_command::db::{CommandError, Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stored as Seen, Use};
 use ringkv_command::nodes::Subtrees;
 use ringkv_command::rank_indexes::RankIndexes;
@@ -310,7 +312,7 @@ impl Keyspace for View<'_> {
     }
 
     fn new_id(&mut self) -> u64 {
-        self.engine.next_version().hlc()
+        new_id(self.engine, group_of(self.database.part().partition), 0)
     }
 
     fn version_of(&mut self, key: &[u8]) -> Result<Version, CommandError> {

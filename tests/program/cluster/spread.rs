@@ -117,6 +117,21 @@ fn commands_over_several_nodes_stay_atomic_and_happen_once_while_nodes_are_kille
     is_filled(cluster.node(2));
 }
 
+/// The `MSET` sets the clocks of all groups alike. Their trees then get ids from equal values of the clock.
+#[test]
+fn one_command_reads_large_collections_of_all_groups() {
+    let cluster = spread_cluster();
+    let check = "for _,tag in ipairs(ARGV) do for _,item in ipairs(redis.call('lrange','{'..tag..'}list',0,-1)) do \
+                 if item:sub(1,1)~=tag then return item end end end return 'own'";
+    let pushes = ["a", "b", "c"].map(|tag| format!("rpush {{{tag}}}list{}", format!(" {}", tag.repeat(400)).repeat(100)));
+    for _ in 0..20 {
+        let pushed = pushes.iter().map(|line| (line.as_str(), ":100"));
+        let dialogue = [("del {a}list {b}list {c}list", ":"), ("mset {a}1 1 {b}1 1 {c}1 1", "+OK")].into_iter().chain(pushed);
+        answers(cluster.node(0), &dialogue.collect::<Vec<_>>());
+        answers(cluster.node(0), &[(&format!("eval \"{check}\" 0 a b c"), "own")]);
+    }
+}
+
 /// The error says what a client has noticed. An election would disconnect the listeners.
 fn listen(cluster: &Cluster, round: u32) -> Result<(), String> {
     let (mut subscriber, mut worker) = (Typed::connect(cluster.node(0).redis), Typed::connect(cluster.node(1).redis));

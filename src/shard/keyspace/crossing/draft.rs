@@ -3,7 +3,8 @@
 use super::fetched::{Fetched, Need};
 use crate::keyspace::databases::Databases;
 use crate::keyspace::figures::{Looks, RunCounts};
-use crate::keyspace::places::{Part, group_id};
+use crate::keyspace::ids::new_id;
+use crate::keyspace::places::Part;
 use crate::keyspace::yielder::Yielder;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::Version;
@@ -183,14 +184,7 @@ impl Keyspace for View<'_> {
     }
 
     fn new_id(&mut self) -> u64 {
-        let engine = &self.databases.shared.common.engine;
-        let hlc = engine.stamp(self.now_ms).hlc();
-        if !engine.has_journal() || !engine.has_partitions() {
-            return hlc;
-        }
-        let (id, used) = group_id(self.databases.here(), hlc);
-        engine.observe(Version::put(used, 0));
-        id
+        new_id(&self.databases.shared.common.engine, self.databases.here(), self.now_ms)
     }
 
     fn version_of(&mut self, key: &[u8]) -> Result<Version, CommandError> {

@@ -1,6 +1,6 @@
 //! What one try of a crossing command knows: the values that hosts have returned, and those that it still wants.
 //!
-//! A node does not name its key. So each fetched head and branch tells in which part its children lie. No two cores issue the same id.
+//! A node does not name its key. So each fetched head and branch tells in which part its children lie. Ids are unique: see `ids`.
 
 use super::messages::{Value, Values};
 use crate::keyspace::databases::Databases;
@@ -184,7 +184,8 @@ impl Fetched {
 
     pub(super) fn add_nodes(&mut self, part: Part, nodes: impl IntoIterator<Item = (u64, u8)>) {
         for (id, height) in nodes {
-            self.nodes.entry(id).or_insert(Node { part, height, state: State::Unknown });
+            let node = self.nodes.entry(id).or_insert(Node { part, height, state: State::Unknown });
+            debug_assert_eq!(node.part.partition, part.partition, "no two partitions give the same id");
         }
     }
 
