@@ -19,19 +19,13 @@ groups:
         expr: max by (instance) (ringkv_databases_leaderless) == 1
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} hears no leader of the databases of Redis clients"
+          summary: "{{ $labels.instance }} hears no leader of a partition of databases and strict namespaces"
           remedy: "ringkv cluster databases names the nodes that are missing. Start them again."
       - alert: RingkvReplicaLags
         expr: min_over_time(ringkv_databases_replica_lag_entries[5m]) > 10000
         annotations:
           summary: "The replica of the databases on node {{ $labels.replica }} stays {{ $value }} entries behind"
           remedy: "Look at that node's page: it may be down, or its disk or network may be slow."
-      - alert: RingkvPartitionsLeaderless
-        expr: sum by (instance) (ringkv_partitions_leaderless) > 0
-        for: 1m
-        annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} partitions of strict namespaces without a leader"
-          remedy: "ringkv cluster partitions names the nodes that are missing. Start them again."
       # Why /health says 503.
       - alert: RingkvCutOff
         expr: ringkv_unhealthy{reason="cut_off"} == 1

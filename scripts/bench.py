@@ -889,6 +889,7 @@ def partitions() -> None:
         for name, figures in middle.items():
             result("partitions", "put, P=%d, %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % figures, None)
         judge_puts("partitions", "put", middle["strict"], middle["Redis"], pipeline)
+    bounded("partitions", "put over a plain put at quorum, P=16: CPU", middle["strict"][0] / middle["quorum"][0], high=1.2, unit=" ×")
     peers.stop()
     busy = put_pass(nodes, *flags, *ours, "--keys", "1", "--mix", "put=100", "--incr", "--pipeline", "16")[1]
     bounded("partitions", "INCRBY of one key over puts of many, P=16: rate", busy / middle["strict"][1], low=0.5, unit=" ×")
@@ -897,32 +898,6 @@ def partitions() -> None:
         report = load(nodes, *flags, *more, "--keys", "100000", "--mix", "get=100", "--pipeline", "16")
         result("partitions", "get, P=16, %s" % name, "", "%.1f µs" % (1e6 * (nodes.cpu_seconds() - before) / requests(report)), None)
     nodes.stop()
-    idle_partitions()
-
-
-def idle_partitions() -> None:
-    """What 4,096 idle partitions add to each of 20 nodes."""
-    count, seconds = 20, 20
-    nodes = founded(count, "--memory", "64MiB", "--redis-port", "off")
-
-    def spent() -> tuple[float, float]:
-        with open("/proc/net/dev") as devices:
-            sent = next(int(line.split()[1]) for line in devices if line.strip().startswith("lo:"))
-        return 100 * nodes.cpu_seconds() / count / seconds, sent / 1024 / count / seconds
-
-    def at_rest() -> list[float]:
-        time.sleep(seconds)
-        before = spent()
-        time.sleep(seconds)
-        return [after - began for after, began in zip(spent(), before)]
-
-    without = at_rest()
-    nodes.servers[0].client(60_000).create_merging("accounts", "strict")
-    for name, both, high, unit in zip(("CPU", "traffic"), zip(at_rest(), without), (1, 100), (" %", " KiB/s")):
-        bounded("partitions", "idle on 20 nodes: %s a node, beside %.1f%s" % (name, both[1], unit), both[0] - both[1], high=high, unit=unit)
-    nodes.stop()
-    for node in nodes.servers:
-        shutil.rmtree(node.data, ignore_errors=True)
 
 
 def tls() -> None:

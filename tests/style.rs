@@ -16,10 +16,9 @@ const SHARD_LAYERS: &[(&str, &[&str])] = &[
     ("replica", &["flow", "common"]),
     ("keyspace", &["flow", "common"]),
     ("merging", &["flow", "common", "replica"]),
-    ("partitions", &["flow", "common", "replica", "keyspace", "merging"]),
-    ("front", &["flow", "common", "replica", "keyspace", "merging", "partitions"]),
+    ("front", &["flow", "common", "replica", "keyspace", "merging"]),
     ("adopt", &["common", "replica", "keyspace"]),
-    ("start", &["flow", "common", "replica", "keyspace", "merging", "partitions", "front", "adopt"]),
+    ("start", &["flow", "common", "replica", "keyspace", "merging", "front", "adopt"]),
 ];
 
 /// Where unsafe may stand: the seam, the load generator's own poller, the prefetch instruction and the interface to Lua,

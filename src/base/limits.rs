@@ -42,14 +42,16 @@ pub const ELEMENT_BYTES_MAX: usize = 1024 * 1024;
 pub const FIELD_DEADLINE_MS_MAX: u64 = (1 << 46) - 1;
 /// Databases of the Redis port, each by itself on one core.
 pub const DATABASES: u8 = 16;
+/// Databases and strict namespaces together. A strict namespace is a database with a number from `DATABASES` on.
+pub const VOLUMES: u8 = u8::MAX;
 /// Their namespaces have numbers from here on, above those that clients of the native protocol make.
 pub const DATABASE_NAMESPACE_FIRST: u32 = 4096;
 const _: () = assert!(NAMESPACES_MAX < DATABASE_NAMESPACE_FIRST as usize);
-/// Hidden namespaces, which have the logs and the data of strict ones.
+/// Hidden namespaces, in which earlier releases kept strict ones. They are converted and then deleted.
 pub const PARTITION_NAMESPACES: std::ops::Range<u32> = 1024..DATABASE_NAMESPACE_FIRST;
-/// What one request writes to a strict namespace. It must fit into a record of the log together with what comes before it.
+/// One request may write at least this much to a strict namespace.
 pub const STRICT_WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX / 2;
-/// How long one command or script of a strict namespace may run. Its partition waits meanwhile.
+/// How long a script of a strict namespace may run. The writers of its partition wait meanwhile.
 pub const STRICT_RUN_MS_MAX: u64 = 5_000;
 /// The largest request of the Redis port.
 pub const REDIS_REQUEST_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;

@@ -58,6 +58,7 @@ pub struct Version(pub u128);
 
 const TERM_BITS: u32 = 20;
 const SEQ_BITS: u32 = 28;
+const MOVED_BIT: u32 = TERM_BITS + SEQ_BITS - 1;
 const _: () = assert!(64 + 16 + TERM_BITS + SEQ_BITS == 128);
 
 /// A put keeps the lead of its clock over the wall clock if it is longer than this. Shorter leads are ordinary: clocks of nodes differ.
@@ -107,6 +108,20 @@ impl Version {
 
     pub fn hlc(self) -> u64 {
         (self.0 >> 64) as u64
+    }
+
+    /// The version with which a value of a database is stored anew, although no client has written it. It sorts by the new clock, and
+    /// has `first_hlc` in the place of writer, term and seq. The highest bit of the term marks it.
+    #[must_use]
+    pub fn moved_from(self, first_hlc: u64) -> Version {
+        let low = (first_hlc >> MOVED_BIT << (MOVED_BIT + 1)) | 1 << MOVED_BIT | first_hlc & ((1 << MOVED_BIT) - 1);
+        Version(u128::from(self.hlc()) << 64 | u128::from(low))
+    }
+
+    /// In a database: the clock of the client's write that gave a key this value, wherever it has moved since.
+    pub fn first_hlc(self) -> u64 {
+        let low = self.0 as u64;
+        if low >> MOVED_BIT & 1 == 0 { self.hlc() } else { low >> (MOVED_BIT + 1) << MOVED_BIT | low & ((1 << MOVED_BIT) - 1) }
     }
 
     pub fn writer(self) -> u16 {
@@ -328,6 +343,10 @@ mod tests {
         assert_eq!((rmw.hlc(), rmw.writer(), rmw.term(), rmw.seq()), (9, 3, 2, 7));
         assert_eq!(Version::from_bytes(rmw.to_bytes()), rmw);
         assert_eq!(rmw.begun_ms(), hlc_ms(rmw.hlc()), "the seq of a leader is no lead");
+        for first in [1, 1 << MOVED_BIT, 1_800_000_000_000 << 16 | 5, u64::MAX >> 1] {
+            let moved = Version::put(7, u16::MAX).moved_from(first);
+            assert_eq!((moved.hlc(), moved.first_hlc(), Version::put_at(first, u16::MAX, 1).first_hlc()), (7, first, first));
+        }
     }
 
     #[test]

@@ -79,20 +79,6 @@ pub enum Planted {
     PlainVersionVectors,
     DotUsedTwice,
     RemoveTakesUnseen,
-    /// The rest are of strict namespaces. A replica acknowledges entries that are not on its disk.
-    PartitionAcknowledgesEarly,
-    /// A leader answers reads without a lease.
-    PartitionIgnoresLease,
-    /// The note of a write lies under its key, where the next write replaces it.
-    NoteBesideKey,
-    /// The note of a write expires before its last try.
-    NoteDiesEarly,
-    /// A leader stamps by its wall clock alone.
-    PartitionStampFalls,
-    /// A leader tells that a key has expired before the log's clock is there.
-    PartitionOwnClock,
-    /// A copy leaves the keys that the leader has deleted.
-    CopyKeepsDeleted,
 }
 
 impl Planted {
@@ -145,13 +131,6 @@ impl Planted {
             Planted::PlainVersionVectors => "plain_version_vectors",
             Planted::DotUsedTwice => "dot_used_twice",
             Planted::RemoveTakesUnseen => "remove_takes_unseen",
-            Planted::PartitionAcknowledgesEarly => "acknowledges_early",
-            Planted::PartitionIgnoresLease => "lease_ignored",
-            Planted::NoteBesideKey => "id_beside_key",
-            Planted::NoteDiesEarly => "id_dies_early",
-            Planted::PartitionStampFalls => "stamp_falls",
-            Planted::PartitionOwnClock => "own_clock",
-            Planted::CopyKeepsDeleted => "copy_keeps_deleted",
         }
     }
 }

@@ -48,6 +48,7 @@ pub mod lists;
 pub mod members;
 pub mod memcached;
 pub mod migrate;
+pub mod native;
 pub mod nodes;
 mod order;
 mod packed;

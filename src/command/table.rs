@@ -7,7 +7,7 @@ pub use facts::{Action, Flag};
 use super::db::{Db, Done};
 use super::migrate::{dump_piece::dump_piece, restore_piece::restore_piece};
 use super::{bits, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
-use super::{memcached, set_algebra, sets, sort, sorted_sets, streams, strings};
+use super::{memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 use facts::Flags;
 use ringkv_base::bytes::is_word;
@@ -48,6 +48,7 @@ pub enum Server {
     Module,
     Monitor,
     Multi,
+    NativeScan,
     Ping,
     Psubscribe,
     Publish,
@@ -441,6 +442,12 @@ pub static TABLE: &[CommandSpec] = &[
     row("msetex", -4, "write denyoom movablekeys", (0, 0, 0), "string", "OW update 1 n 2", ("string", "8.4.0"), Run(strings::msetex)),
     row("msetnx", -3, "write denyoom", (1, -1, 2), "string", "OW insert 1 -1 2", ("string", "1.0.1"), Run(strings::msetnx)),
     row("multi", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction", "", ("transactions", "1.2.0"), Own(Server::Multi)),
+    row("native-adopt", -3, "write admin noscript fast", (1, 1, 1), "keyspace",
+        "OW update 1 0 1", ("generic", "7.4.0"), Run(native::adopt)),
+    row("native-get", -2, "readonly noscript fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "7.4.0"), Run(native::get)),
+    row("native-put", -5, "write denyoom noscript fast", (1, -1, 4), "string", "OW update 1 -1 4", ("string", "7.4.0"), Run(native::put)),
+    row("native-scan", 4, "readonly admin noscript no_multi", (0, 0, 0), "keyspace", "", ("generic", "7.4.0"), Own(Server::NativeScan)),
+    row("native-update", 4, "write noscript fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "7.4.0"), Run(native::update)),
     row("object", -2, "", (0, 0, 0), "", "", ("generic", "2.2.3"), Run(keys::object)).with_words(),
     row("persist", 2, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.2.0"), Run(expiry::persist)),
     row("pexpire", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.6.0"), Run(expiry::pexpire)),

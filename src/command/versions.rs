@@ -1,20 +1,20 @@
 //! The versions of keys, for commands that show them to clients. A version's hybrid clock is enough to tell two writes apart.
 
-use super::db::{CommandError, Db, Done, New, Space, Write};
+use super::db::{CommandError, Content, Db, Done, New, Space, Stored, Write};
 
 impl Db<'_> {
     /// The clock of the write that gave a key its value. It may be the commit that is still to come.
     ///
     /// # Errors
     /// `Retry`.
-    pub(crate) fn clock_of(&mut self, key: &[u8]) -> Result<u64, CommandError> {
+    pub fn clock_of(&mut self, key: &[u8]) -> Result<u64, CommandError> {
         if self.has_written(key) {
             return self.clock_of_commit();
         }
         loop {
             match self.keys.version_of(key) {
                 Err(CommandError::Retry) => self.load()?,
-                found => return found.map(|version| version.hlc()),
+                found => return found.map(|version| version.first_hlc()),
             }
         }
     }
@@ -26,6 +26,37 @@ impl Db<'_> {
             None => *self.writes.stamp.insert(self.keys.stamp()?),
         };
         Ok(stamp.hlc())
+    }
+
+    /// The value that is written under a key gets this clock, as one that has only moved here. 0 changes nothing.
+    pub fn keep_clock(&mut self, key: &[u8], clock: u64) {
+        if clock > 0 {
+            self.writes.clocks.insert(key.to_vec(), clock);
+        }
+    }
+
+    /// Adds its value to each key of which only the deadline or some nodes were written. So every write gives a key a new version.
+    ///
+    /// # Errors
+    /// `Retry`.
+    pub fn write_whole(&mut self) -> Done {
+        for at in 0..self.writes.rows.len() {
+            if let Write { space: Space::Keys, key, new: New::Deadline | New::Parts, .. } = &self.writes.rows[at] {
+                self.write_again(&key.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a key with the value and the deadline that it has.
+    pub(crate) fn write_again(&mut self, key: &[u8]) -> Done {
+        let (new, deadline_ms) = self.look_in(Space::Keys, key, |stored| match stored {
+            Some(Stored { content: Content::String(bytes), deadline_ms }) => (New::String(bytes.to_vec()), deadline_ms),
+            Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => (New::Collection(of, bytes.to_vec()), deadline_ms),
+            None => (New::Absent, 0),
+        })?;
+        self.writes.put(Write { space: Space::Keys, key: key.to_vec(), new, deadline_ms });
+        Ok(())
     }
 
     /// Call it before a write whose clock must be new. Two writes of one commit have the same clock, and a client may have been shown that

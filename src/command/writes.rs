@@ -94,6 +94,10 @@ pub struct Writes {
     pub(super) has_parts: bool,
     /// The version that the commit must have, if a command has asked for it.
     pub stamp: Option<Version>,
+    /// A key was written again after that. So the version that was shown may stand for two of its values.
+    pub has_rewritten: bool,
+    /// Keys that are stored without counting as changed, each with the clock that clients know: see `Version::moved_from`.
+    pub clocks: BTreeMap<Vec<u8>, u64>,
     pub events: Vec<Event>,
     /// The messages to publish at the commit: channel, text, and whether SPUBLISH sent it.
     pub messages: Vec<(Vec<u8>, Vec<u8>, bool)>,
@@ -125,12 +129,21 @@ impl Writes {
             renamed: BTreeMap::new(),
             has_parts: false,
             stamp: None,
+            has_rewritten: false,
+            clocks: BTreeMap::new(),
             events: Vec::new(),
             messages: Vec::new(),
             wants_events,
             wants_new: false,
             shown: None,
         }
+    }
+
+    /// The version of one row, in a commit that has `version`.
+    #[inline]
+    pub fn version_of(&self, write: &Write, version: Version) -> Version {
+        let is_value = || write.space == Space::Keys && matches!(write.new, New::String(_) | New::Collection(..));
+        self.clocks.get(&write.key).filter(|_| is_value()).map_or(version, |clock| version.moved_from(*clock))
     }
 
     /// All writes except those of nodes.
@@ -220,6 +233,7 @@ impl Writes {
         (self.edits, self.has_changed_hash) = (0, false);
         self.index.clear();
         (self.bytes, self.keys, self.memory) = (0, 0, 0);
+        self.clocks.clear();
         self.events.clear();
         self.messages.clear();
     }
@@ -289,6 +303,7 @@ impl Writes {
         // A command that only writes pauses at its next read, or before the next command.
         self.pay_for(BYTES_OF_LOOKUP + write.len());
         if let Some(at) = self.place(write.space, &write.key) {
+            self.has_rewritten |= self.stamp.is_some() && write.space == Space::Keys;
             let row = &mut self.rows[at];
             row.deadline_ms = write.deadline_ms;
             let is_as_it_was = match write.new {

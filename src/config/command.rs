@@ -269,7 +269,7 @@ pub struct SimRun {
     /// A cluster whose clients write siblings, sets and counters on both sides of partitions
     #[arg(long, conflicts_with_all = ["cluster", "databases"])]
     pub conflicts: bool,
-    /// A cluster with a strict namespace: a Raft group for each vnode
+    /// A cluster with a strict namespace, and native clients
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts"])]
     pub strict: bool,
     /// A cluster whose databases are spread over its nodes

@@ -8,6 +8,10 @@ use ringkv_shard::front::redis::origins::traffic_of;
 use ringkv_shard::front::report::{atlas_of, database_keys, report};
 use ringkv_shard::front::shard::Shard;
 
+static PARTITIONS: Meaning = gauge("partitions", "Partitions that this node has a replica of.");
+static PARTITIONS_LED: Meaning = gauge("partitions_leading", "Partitions that this node leads.");
+static PARTITIONS_LEADERLESS: Meaning = gauge("partitions_leaderless", "Partitions of this node that have no leader that it hears.");
+static PARTITION_TERMS: Meaning = gauge("partition_terms", "The sum of the Raft terms of this node's partitions.");
 static LEADS: Meaning = gauge("databases_leading", "1 if this node leads the databases of its cluster.");
 static LEADERLESS: Meaning = gauge("databases_leaderless", "1 if this node has a replica of the databases and hears no leader.");
 static IN_DOUBT: Meaning = gauge("databases_in_doubt", "1 if this replica was killed under durability interval and has not caught up.");
@@ -31,10 +35,17 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     let of_engine = stats.memtable_bytes + stats.table_memory_bytes + stats.cache.bytes + stats.cells.bytes;
     let memory_bytes = of_engine + shard.map_or(0, |shard| shard.redis.shared.lent.get());
     let is_owner = replica.setup.nodes.placement().is_some_and(|placement| placement.owners.contains(&replica.me));
-    figures.count(&LEADS, &[], u64::from(shard.is_some()));
-    figures.count(&LEADERLESS, &[], u64::from(is_owner && status.has_data() && !status.has_leader));
+    let is_leaderless = is_owner && status.has_data() && !status.has_leader;
+    figures.count(&PARTITIONS, &[], u64::from(status.has_data()));
+    // Dashboards know each of these figures by two names.
+    for (names, count) in [
+        ([&LEADS, &PARTITIONS_LED], u64::from(shard.is_some())),
+        ([&LEADERLESS, &PARTITIONS_LEADERLESS], u64::from(is_leaderless)),
+        ([&TERM, &PARTITION_TERMS], status.term),
+    ] {
+        names.into_iter().for_each(|name| figures.count(name, &[], count));
+    }
     figures.count(&IN_DOUBT, &[], u64::from(status.is_in_doubt));
-    figures.count(&TERM, &[], status.term);
     figures.count(&INDEX, &[], status.last.1);
     figures.count(&TABLES, &[], stats.table_bytes);
     figures.count(&MEMORY, &[], memory_bytes as u64);

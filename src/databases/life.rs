@@ -14,6 +14,7 @@ use ringkv_cluster::raft::interval::Note;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::{Boxed, Class, Io};
+use ringkv_shard::Follower;
 use ringkv_shard::common::bridge::{Delivery, Leading};
 use ringkv_shard::common::gateway::STATUS_EVERY;
 use ringkv_shard::common::line::Line;
@@ -52,6 +53,7 @@ struct Life {
     replica: Rc<Replica>,
     /// Set once this node leads.
     shard: OnceCell<Rc<Shard>>,
+    follower: Follower,
 }
 
 /// Runs a replica until its life ends.
@@ -77,7 +79,8 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
         return Ok(Ended::Again);
     }
     let replica = Replica::open(io, setup).await?;
-    let life = Rc::new(Life { replica: replica.clone(), shard: OnceCell::new() });
+    let follower = Follower::new(io, replica.engine(), setup.nodes.group(), replica.store.vnodes());
+    let life = Rc::new(Life { replica: replica.clone(), shard: OnceCell::new(), follower });
     let noting = io.spawn(Class::Replication, replica.clone().keep_noting_start());
     drop(io.spawn(Class::Foreground, replica.clone().keep_time()));
     drop(io.spawn(Class::Foreground, life.clone().keep_taking_in()));
@@ -90,6 +93,8 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
         served?;
     }
     is_over().await;
+    // The last figures stay if no other life follows.
+    figures::publish(&replica, None);
     io.sleep(DRAIN_PAUSE).await;
     if let Some(shard) = life.shard.get() {
         start::disconnect(shard);
@@ -123,8 +128,8 @@ impl Life {
         let (setup, term) = (&replica.setup, replica.status().term);
         let leading = Leading { nodes: setup.nodes.clone(), term, inbox: setup.inbox.clone() };
         let shard = start::serve_group(&replica.io, &setup.plan, replica.engine().clone(), &replica.store, leading).await?;
-        let values = shard.redis.shared.values.clone();
-        replica.follow_setting(move || values.durability() == Durability::Interval);
+        let (values, has_strict) = (shard.redis.shared.values.clone(), shard.redis.shared.has_named.clone());
+        replica.follow_setting(move || values.durability() == Durability::Interval && !has_strict.get());
         self.shard.get_or_init(|| shard);
         setup.host.warn(&format!("node {} leads {}, in term {term}", setup.nodes.me(), setup.name()));
         replica.changed.raise();
@@ -140,6 +145,7 @@ impl Life {
         loop {
             figures::publish(&self.replica, self.serving().map(|shard| &**shard));
             self.replica.setup.plan.registry.take_warnings().iter().for_each(|line| self.replica.setup.host.warn(line));
+            self.replica.engine().set_packed(&self.replica.setup.plan.redis.strict.packed());
             start::mark_partitions(self.replica.engine()).await;
             if self.serving().is_some() && self.replica.is_due_to_hand_back() {
                 self.hand_over().await;
@@ -223,6 +229,7 @@ impl Life {
                     replica.setup.host.warn(&format!("a copy of {} for node {from} failed: {error}", replica.setup.name()));
                 }
             }
+            Purpose::Reads => Box::pin(self.follower.serve(line, &|| replica.has_applied_any())).await?,
             Purpose::Group(group) => start::take_link(self.serving()?, group, line).await,
             Purpose::Client(mut client) => {
                 client.is_repeated &= replica.planted != Some(Planted::NoteIgnored);

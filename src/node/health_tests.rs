@@ -5,18 +5,20 @@ use super::figures::Figures;
 use super::refusals_tests::{ALERTS, NATIVE, PATIENCE, REDIS, SLOTS, VNODES, figures, frame, hello, plan};
 use ringkv_base::metrics::Report;
 use ringkv_cluster::gossip::wire::Key;
-use ringkv_cluster::groups::FIRST;
+use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_databases::{Ended, Host, Setup, live};
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr, Task};
+use ringkv_shard::common::bridge::folder_of;
 use ringkv_shard::common::dial::Published;
 use ringkv_shard::common::health::Cause;
 use ringkv_shard::common::mailbox;
 use ringkv_shard::common::plan::{ClusterPlan, ForgetTimes, Plan, StartFailure};
 use ringkv_shard::start;
 use ringkv_wire::command::{Command, LevelsAsked};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,11 +53,11 @@ struct Node {
     id: u64,
     machine: MachineId,
     figures: Figures,
-    /// Of its replica of the databases.
-    life: Option<Task<Result<Ended, StartFailure>>>,
+    /// Of its replicas.
+    lives: BTreeMap<GroupId, Task<Result<Ended, StartFailure>>>,
 }
 
-struct ReplicaHost(Arc<Plan>);
+struct ReplicaHost(Arc<Plan>, GroupId);
 
 impl Host for ReplicaHost {
     fn clock_trouble(&self) -> Option<String> {
@@ -69,7 +71,7 @@ impl Host for ReplicaHost {
     fn warn(&self, _: &str) {}
 
     fn publish(&self, report: Report, _: usize) {
-        self.0.registry.publish_databases(FIRST, report);
+        self.0.registry.publish_databases(self.1, report);
     }
 }
 
@@ -81,32 +83,31 @@ impl Node {
         let plan = Arc::new(plan);
         let served = plan.clone();
         drop(world.start(machine, 0, &Wakers::new(1), move |io| start::run(io, mailbox::mesh(1).remove(0), served)));
-        Node { id, machine, figures: figures(plan), life: None }
+        Node { id, machine, figures: figures(plan), lives: BTreeMap::new() }
     }
 
-    /// Does what the databases' thread does.
+    /// Does what the threads of the replicas do.
     fn keep_alive(&mut self, world: &World) {
         let node = self.figures.plan.clone();
-        if node.port.load(Ordering::Acquire) == 0 || !world.is_up(self.machine) || world.cores(self.machine) > 1 {
+        if node.port.load(Ordering::Acquire) == 0 || !world.is_up(self.machine) {
             return;
         }
-        let last = self.life.take().and_then(|life| life.take_result()).map(|ended| ended.expect("the replica does not fail"));
         let bridge = node.cluster.as_ref().and_then(|cluster| cluster.bridge.clone()).expect("it has databases");
-        let plan = Arc::new(Plan::of_replica("/data/databases".into(), node.listen, node.memory_bytes, node.engine.clone()));
-        self.life = Some(world.start(self.machine, 0, &bridge.first.wakers.clone(), |io| {
-            drop(io.spawn(Class::Foreground, keep_beating(io.clone(), FIRST, node.clone())));
-            let nodes = Published::of(&io, self.id, FIRST, bridge.clone());
-            live(
-                io,
-                Setup {
-                    plan,
-                    nodes,
-                    host: Rc::new(ReplicaHost(node)),
-                    inbox: bridge.first.clone(),
-                    last_life: last.unwrap_or(Ended::Again),
-                },
-            )
-        }));
+        for (group, inbox) in bridge.replicas() {
+            if self.lives.get(&group).is_some_and(|life| !life.is_done()) {
+                continue;
+            }
+            let last = self.lives.remove(&group).and_then(|life| life.take_result());
+            let last_life = last.map_or(Ended::Again, |ended| ended.expect("the replica does not fail"));
+            let mut plan = Plan::of_replica(node.data.join(folder_of(group)), node.listen, node.memory_bytes, node.engine.clone());
+            plan.redis.strict = node.redis.strict.clone();
+            let life = world.start(self.machine, 0, &inbox.wakers.clone(), |io| {
+                drop(io.spawn(Class::Foreground, keep_beating(io.clone(), group, node.clone())));
+                let (nodes, host) = (Published::of(&io, self.id, group, bridge.clone()), Rc::new(ReplicaHost(node.clone(), group)));
+                live(io, Setup { plan: Arc::new(plan), nodes, host, inbox, last_life })
+            });
+            self.lives.insert(group, life);
+        }
     }
 }
 
@@ -214,9 +215,16 @@ impl Cluster {
 
     fn with_strict_namespace() -> Cluster {
         let mut cluster = Cluster::healthy();
+        // Without gossip, no node asks for the ports of the others.
+        let plans = || cluster.nodes.iter().map(|node| (node.id, &node.figures.plan));
+        for (_, plan) in plans() {
+            plan.announcements.change_others(|all| all.extend(plans().filter_map(|(id, it)| Some((id, it.announcements.own()?.clone())))));
+        }
         let words = ["create", "shop", "strict", "", "0", "sync", "none", "", "3"].map(str::as_bytes);
         cluster.ask_native(PATIENCE.as_secs(), 1, Command::Catalog { words: words[..].into() });
         cluster.stay_healthy(4, &[1, 2, 3]);
+        cluster.within(30, |it| (1..=3).all(|id| it.node(id).figures.plan.registry.report().total("partitions_leading") == 1.0));
+        cluster.stay_healthy(2, &[1, 2, 3]);
         cluster
     }
 }
@@ -325,7 +333,7 @@ fn silent_nodes_stay_in_the_map_of_slots() {
     assert!(cluster.ask((2, SLOTS), "set a 1").starts_with("-CLUSTERDOWN "));
     cluster.step();
     cluster.stay_healthy(1, &[1, 3]);
-    assert_eq!(cluster.figure(2, "refused_total", "replicas"), 1.0);
+    assert_eq!(cluster.figure(2, "refused_total", "no_leader"), 1.0);
 }
 
 #[test]

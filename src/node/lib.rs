@@ -283,6 +283,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         redis: RedisPlan {
             spread: config.spread.clone(),
             merging: Arc::default(),
+            strict: Arc::default(),
             users,
             listen: config.redis,
             is_protected: password.is_none() && !config.insecure,

@@ -30,8 +30,7 @@
 //! | `start` | opens, runs and closes a shard |
 //! | `adopt` | hands the databases of a single node over to its new cluster |
 //! | `front` | connections, and the requests of native and Redis clients |
-//! | `partitions` | strict namespaces: a Raft group for each vnode, and commands at its leader |
-//! | `keyspace` | Redis databases: runs commands and stores their writes |
+//! | `keyspace` | Redis databases and strict namespaces: runs commands and stores their writes |
 //! | `merging` | namespaces with a conflict policy: their keys in memory, and commands at a replica |
 //! | `replica` | replication: quorum reads and writes, hinted handoff, repair, and moving vnodes |
 //! | `common` | the engine, pending answers, and mail to other cores |
@@ -43,6 +42,7 @@ mod flow;
 pub mod front;
 mod keyspace;
 mod merging;
-mod partitions;
 pub mod replica;
 pub mod start;
+
+pub use keyspace::follower::Follower;

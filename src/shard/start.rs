@@ -34,11 +34,11 @@ use crate::front::report::report;
 use crate::front::rights::end_forbidden;
 use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
+use crate::front::strict::{convert, opening};
 use crate::front::{session, welcome};
 use crate::keyspace::crossing::messages::Message;
 use crate::keyspace::places::PARTITIONS;
 use crate::merging::Merging;
-use crate::partitions::Partitions;
 use crate::replica;
 use crate::replica::cluster::Cluster;
 use crate::replica::hints::Handoff;
@@ -70,8 +70,6 @@ const OVERDUE_EVERY: Duration = Duration::from_millis(10);
 const CLOCK_WAIT_MS_MAX: u64 = 250;
 /// The same in a cluster, where the clock's ceiling is laid further ahead.
 const CLUSTER_CLOCK_WAIT_MS_MAX: u64 = 5_000;
-/// How long a stopping shard waits for successors.
-const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// How long a closing shard waits for what is under way.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
@@ -143,7 +141,6 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     if shard.cluster.is_none() {
         shard.redis.crossing.load().await?;
     }
-    shard.partitions.load(plan.cluster.as_ref().is_some_and(|cluster| cluster.is_restored)).await?;
     if io.core() == 0 {
         let mut clock = shard.common.engine.clock();
         for _ in others.clone() {
@@ -322,7 +319,7 @@ async fn assemble(
     let redis = Rc::new(Redis::new(databases, leading, common.io.wall_ms(), &plan.redis.settings));
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
-        partitions: Rc::new(Partitions::new(&common, cluster.as_ref(), seed, memory_bytes)),
+        lanes: Default::default(),
         census: Rc::new(Census::new(&common, cluster.as_ref())),
         common,
         cluster,
@@ -358,6 +355,7 @@ pub fn serve_group<'a>(
         spawn_services(&shard, plan);
         shard.redis.crossing.begin_leading().await?;
         drop(io.spawn(Class::Foreground, spread_in_cluster(shard.redis.clone())));
+        drop(io.spawn(Class::Foreground, opening::keep_opening(shard.redis.clone())));
         Ok(shard)
     })
 }
@@ -445,7 +443,6 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
             shard.redis.channels.send_held();
             shard.redis.crossing.on_durable(outcome.as_ref().err().map(String::as_str));
             shard.common.on_durable(&outcome);
-            shard.partitions.on_durable();
         }
     }));
     let registry = plan.registry.clone();
@@ -516,14 +513,8 @@ fn spawn_errands(shard: &Rc<Shard>) {
         drop(shard.common.io.spawn(Class::Foreground, replica::users::keep(shard.common.clone(), shard.cluster.clone())));
     }
     drop(shard.common.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
-    drop(shard.common.io.spawn(Class::Foreground, shard.partitions.clone().keep_running()));
+    drop(shard.common.io.spawn(Class::Foreground, convert::keep_converting(shard.clone())));
     if let Some(cluster) = &shard.cluster {
-        drop(shard.common.io.spawn(Class::Foreground, shard.partitions.clone().keep_asking_members()));
-        let weak = Rc::downgrade(&shard.partitions);
-        let _ = cluster.find_unmoved.set(Box::new(move |vnodes| match weak.upgrade() {
-            Some(partitions) => Box::pin(async move { partitions.unmoved(vnodes).await }),
-            None => Box::pin(async { vnodes.into_iter().map(|vnode| replica::progress::Unmoved { vnode, has_leader: false }).collect() }),
-        }));
         let weak = Rc::downgrade(shard);
         let _ = cluster.on_errand.set(Box::new(move |ticket, head, bytes| {
             if let Some(shard) = weak.upgrade() {
@@ -532,7 +523,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     Ok(Errand::FetchUsers { hash }) => {
                         shard.cluster.iter().for_each(|cluster| replica::users::give(cluster, &ticket, hash))
                     }
-                    Ok(Errand::Partitions { bytes }) => shard.partitions.on_errand(ticket, head, bytes),
+                    Ok(Errand::Partitions { bytes }) => convert::on_errand(&shard, ticket, bytes),
                     Ok(Errand::DecideNamespaces { bytes }) => {
                         shard.cluster.iter().for_each(|cluster| cluster.answer_about_namespaces(&ticket, head, bytes));
                     }
@@ -568,6 +559,7 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
             Either::One(opened) => opened.map_err(StartFailure::from).inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?,
             Either::Other(ended) => return ended,
         }
+        drop(shard.common.io.spawn(Class::Foreground, opening::keep_opening(shard.redis.clone())));
     }
     if let Some((cluster, bridge)) = shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.bridge.as_ref()?))) {
         let opened = replica::bridge::open_replicas(cluster, bridge).await.map_err(StartFailure::from);
@@ -654,7 +646,6 @@ async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cel
         }
         if plan.stop.load(Ordering::Acquire) {
             told.set(true);
-            hand_over(shard).await;
             shard.common.close();
             return;
         }
@@ -662,15 +653,6 @@ async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cel
             shard.common.close();
             return;
         }
-    }
-}
-
-/// Goes on serving until other nodes lead this core's partitions.
-async fn hand_over(shard: &Rc<Shard>) {
-    let until = shard.common.io.now().plus(HAND_OVER_MAX);
-    while !shard.partitions.leave() && shard.common.io.now() < until {
-        take_mail(shard);
-        shard.common.io.sleep(Duration::from_millis(1)).await;
     }
 }
 
@@ -746,7 +728,6 @@ fn learn_topology(shard: &Shard, topology: &Arc<Topology>) {
 /// they wrote to are woken. True: there are answers that wait for others of their connection, or writes whose turn has come.
 fn settle(shard: &Shard, has_worked: bool) -> bool {
     let any_wait = shard.common.pace.end_turn(shard.common.io.now(), &shard.common.engine, |later| shard.write_now(later));
-    let any_wait = shard.partitions.settle() || any_wait;
     if let Some(cluster) = &shard.cluster {
         cluster.settle();
     }

@@ -291,8 +291,6 @@ pub(super) struct Run {
     pub is_eager: bool,
     /// Of the namespace that clients use.
     pub replicas: usize,
-    /// The data is in Raft groups, where a node may have a vote before it owns anything, and after its join was cancelled.
-    pub has_groups: bool,
     /// If it is set, nodes have the Redis port and replicas of the databases, with such engines.
     pub databases: Option<EngineConfig>,
     pub(super) founding: Topology,
@@ -427,7 +425,6 @@ impl Run {
             seen_version: CLUSTER_VERSION_MIN,
             is_eager,
             replicas,
-            has_groups: false,
             databases: None,
             founding,
             air,
@@ -583,6 +580,11 @@ impl Run {
             ready: Box::new(move |_| ready.store(true, Ordering::Release)),
             has_census: false,
         }
+    }
+
+    /// Gives the nodes their databases and strict namespaces.
+    pub(super) fn add_groups(&mut self, seed: u64) {
+        (self.replicas, self.databases) = (RF_DEFAULT, Some(small_engine(&mut self.prng, seed)));
     }
 
     pub(super) fn start(&mut self, node: usize) {

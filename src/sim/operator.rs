@@ -306,7 +306,8 @@ impl Run {
 
     /// A member may lose what it has: one at a time, and never one of two.
     pub(super) fn may_lose(&self, known: &Topology) -> bool {
-        let may_lack_voter = self.has_groups && self.outcome.faults.contains_key(TAKER_EMPTIED);
+        // In a Raft group a node may have a vote before it owns anything, and after its join was cancelled.
+        let may_lack_voter = self.databases.is_some() && self.outcome.faults.contains_key(TAKER_EMPTIED);
         let are_whole = self.dead_member().is_none() && !self.has_one_lost_something() && !may_lack_voter;
         known.nodes().len() >= MEMBERS_MIN && self.setup.faults.crash && self.replicas > 1 && are_whole
     }

@@ -1,7 +1,7 @@
 //! `ringkv sim --strict`: the clusters and faults of `cluster`, with a strict namespace and its clients (`tellers`).
 //!
 //! After the faults every partition must find a leader, all histories must be linearizable, and all replicas must come to the same data.
-//! Then every group must fall asleep, on exactly its owners.
+//! Then no node but its owners may keep a replica.
 
 #[cfg(test)]
 pub(super) mod deadly_tests;
@@ -12,15 +12,15 @@ mod move_tests;
 #[cfg(test)]
 mod sick_tests;
 
-use super::cluster::{self, COMPARED, FaultSet, Run, VNODES, address};
+use super::cluster::{self, COMPARED, FaultSet, Run, address};
 use super::cluster_run::few_switches;
 use super::conflicts::{make, until_true};
 use super::final_look::Quiet;
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use super::tellers::{Books, Teller, judge_all, same_everywhere};
 use ringkv_base::limits::RF_DEFAULT;
-use ringkv_cluster::coordinator::Planted;
 use ringkv_config::SimRun;
+use ringkv_databases::Planted;
 use ringkv_io::Class;
 use ringkv_io::sim::Faults;
 use ringkv_io::wakers::Wakers;
@@ -28,8 +28,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-const COPIES: &str = "partitions copied";
-const ASLEEP_MAX: Duration = Duration::from_secs(30);
+const REST_MAX: Duration = Duration::from_secs(30);
 
 /// The groups of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,26 +48,20 @@ impl Kind for Partitions {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 2_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(COPIES, 0)];
-    const PLANTED: &'static [Planted] = &[
-        Planted::PartitionAcknowledgesEarly,
-        Planted::PartitionIgnoresLease,
-        Planted::NoteBesideKey,
-        Planted::NoteDiesEarly,
-        Planted::PartitionStampFalls,
-        Planted::PartitionOwnClock,
-        Planted::CopyKeepsDeleted,
-    ];
+    const COUNTS: &'static [(&'static str, u64)] = &[];
+    const PLANTED: &'static [Planted] = &[Planted::LeaseIgnored, Planted::NoteIgnored];
     const FAULTS: Partitions = Partitions(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Partitions>] = &few_switches();
 
     fn name(planted: Planted) -> &'static str {
-        planted.name()
+        super::replicated::FaultSet::name(planted)
     }
 
     fn run(&Setup { seed, cores, planted, commands, faults }: &Setup<Partitions>) -> Outcome {
-        let (mut run, books) = (Run::new(&cluster::Setup { seed, cores, planted, commands, faults: faults.0 }), Rc::default());
-        (run.replicas, run.has_groups) = (RF_DEFAULT, true);
+        let cores = cores.or(Some(1 + u16::from(seed.is_multiple_of(4))));
+        let (mut run, books) = (Run::new(&cluster::Setup { seed, cores, planted: None, commands, faults: faults.0 }), Rc::default());
+        run.world.plant(planted);
+        run.add_groups(seed);
         run.go(|run| begin(run, &books), |run| judge(run, &books));
         let Books { acknowledged, failures, .. } = books.take();
         run.outcome.acknowledged += acknowledged;
@@ -110,19 +103,14 @@ fn judge(run: &mut Run, books: &Rc<RefCell<Books>>) -> Result<(), String> {
         until_true(&io, async || same_everywhere(&mut connected, &books).await).await
     })?;
     let total = |run: &Run, figure| members.iter().map(|node| run.figure(*node, figure)).sum::<u64>();
-    let figures =
-        |run: &Run| ["partitions", "partitions_leading", "partitions_leaderless", "partitions_awake"].map(|name| total(run, name));
-    let (wanted, until) =
-        ([members.len().min(RF_DEFAULT) as u64 * u64::from(VNODES), VNODES.into(), 0, 0], run.world.now().plus(ASLEEP_MAX));
-    while figures(run) != wanted && run.world.now() < until {
+    let figures = |run: &Run| ["partitions", "partitions_leading", "partitions_leaderless"].map(|name| total(run, name));
+    let is_at_rest = |[held, led, leaderless]: [u64; 3]| held == led * members.len().min(RF_DEFAULT) as u64 && leaderless == 0;
+    let until = run.world.now().plus(REST_MAX);
+    while !is_at_rest(figures(run)) {
+        if run.world.now() >= until {
+            return Err(format!("replicas, leaders and leaderless replicas at rest are {:?}", figures(run)));
+        }
         run.world.run_for(Duration::from_millis(250));
     }
-    let copies = total(run, "partition_copies_total");
-    run.outcome.counts.insert(COPIES, copies);
-    let found = figures(run);
-    if found == wanted {
-        Ok(())
-    } else {
-        Err(format!("replicas, leaders, leaderless and awake ones at rest are {found:?}, not {wanted:?}"))
-    }
+    Ok(())
 }

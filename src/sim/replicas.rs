@@ -94,7 +94,9 @@ impl Replicas {
         let (node, cluster) = (self.node.clone(), cluster_of(&self.node));
         let (writer, forget_after_ms) = (cluster.node as u16, Some(10_000));
         let engine = EngineConfig { writer, forget_after_ms, reclaim_after_ms: RECLAIM_AFTER_MS, ..self.engine.clone() };
-        let plan = Arc::new(Plan::of_replica(node.data.join(folder_of(group)), node.listen, node.memory_bytes, engine));
+        let mut plan = Plan::of_replica(node.data.join(folder_of(group)), node.listen, node.memory_bytes, engine);
+        plan.redis.strict = node.redis.strict.clone();
+        let plan = Arc::new(plan);
         self.world.start(self.machine, 0, &inbox.wakers.clone(), |io| {
             let nodes = Published::of(&io, cluster.node, group, cluster.bridge.clone().expect("the node has databases"));
             let host = Rc::new(ReplicaHost { io: io.clone(), node, group });

@@ -7,7 +7,7 @@
 //!
 //! | part | fields |
 //! | --- | --- |
-//! | map | format `u8`, epoch `u64`, plan `u64`, cursor `u64`, is_undoing `u8`, old layout, new layout |
+//! | map | order `u8`, epoch `u64`, plan `u64`, cursor `u64`, is_undoing `u8`, old layout, new layout |
 //! | layout | count `u16`, partitions `u16` with home first, count `u16`, rules sorted by prefix |
 //! | rule | kind `u8`, length `u16`, prefix |
 
@@ -19,8 +19,9 @@ use crate::PartitionId;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::VNODES_MAX;
-use ringkv_base::record::{SLOT_BITS, slot_of};
+use ringkv_base::record::{SLOT_BITS, slot_of, token_of};
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// How many places there are.
@@ -33,7 +34,6 @@ pub const PREFIX_BYTES_MAX: usize = 256;
 pub const QUEUE_PREFIXES: [&[u8]; 6] = [b"bull:*:", b"rq:", b"arq:", b"huey.", b"queue:", b"resque:"];
 
 const SLOTS: u32 = 1 << SLOT_BITS;
-const FORMAT: u8 = 1;
 
 const _: () = assert!(VNODES_MAX <= u16::MAX as u32, "partitions and their count are encoded in 16 bits");
 
@@ -41,6 +41,33 @@ const _: () = assert!(VNODES_MAX <= u16::MAX as u32, "partitions and their count
 #[inline]
 pub fn place_of(key: &[u8]) -> u64 {
     hash64(key) >> SLOT_BITS
+}
+
+/// The order in which a database stores its keys. The numbers are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// By `place_of`. Keys are spread evenly over the places.
+    Hash = 1,
+    /// By their tokens, so the keys of a slot or a vnode lie side by side.
+    Slot = 2,
+}
+
+impl Order {
+    /// A number for a key, whose upper bits are its place.
+    #[inline]
+    pub fn hash(self, key: &[u8]) -> u64 {
+        if self == Order::Hash { hash64(key) } else { token_of(key) }
+    }
+
+    #[inline]
+    pub fn place(self, key: &[u8]) -> u64 {
+        self.hash(key) >> SLOT_BITS
+    }
+}
+
+/// The slot of a place in `Order::Slot`.
+pub fn slot_at(place: u64) -> u16 {
+    (place / (PLACES / u64::from(SLOTS))) as u16
 }
 
 /// Which of `count` buckets has a slot. Buckets differ by at most one slot, and with one more bucket slots move only to the new one.
@@ -287,13 +314,14 @@ pub struct KeyMap {
     pub cursor: u64,
     /// Whether the cursor is going back to 0.
     pub is_undoing: bool,
+    pub order: Order,
 }
 
 impl KeyMap {
     /// The map of a database that was never spread.
     pub fn plain(home: PartitionId) -> KeyMap {
         let layout = Arc::new(Layout::plain(home));
-        KeyMap { epoch: 0, plan: 0, old: layout.clone(), new: layout, cursor: 0, is_undoing: false }
+        KeyMap { epoch: 0, plan: 0, old: layout.clone(), new: layout, cursor: 0, is_undoing: false, order: Order::Hash }
     }
 
     /// Whether the map is at rest with all keys at home.
@@ -320,7 +348,7 @@ impl KeyMap {
     /// The layout that places a key now.
     #[inline]
     pub fn layout_of(&self, key: &[u8]) -> &Layout {
-        if self.cursor != 0 && place_of(key) < self.cursor { &self.new } else { &self.old }
+        if self.cursor != 0 && self.order.place(key) < self.cursor { &self.new } else { &self.old }
     }
 
     /// The partitions of both layouts, sorted.
@@ -329,6 +357,16 @@ impl KeyMap {
         all.sort_unstable();
         all.dedup();
         all
+    }
+
+    /// The partitions that may have keys at these places, sorted.
+    pub fn partitions_at(&self, places: &Range<u64>) -> Vec<PartitionId> {
+        let is_by_slot = |layout: &Layout| matches!(layout.rules(), [Rule { kind: Kind::Spread, prefix }] if prefix.is_empty());
+        if self.order == Order::Hash || self.is_moving() || !is_by_slot(&self.new) || places.is_empty() || places.end == PLACES {
+            return self.partitions();
+        }
+        let slots = slot_at(places.start)..=slot_at(places.end - 1);
+        slots.map(|slot| self.new.partition_of_slot(slot)).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// The layout at which the map will come to rest.
@@ -366,7 +404,15 @@ impl KeyMap {
         if cursor != end {
             return KeyMap { epoch: self.epoch + 1, cursor, ..self.clone() };
         }
-        KeyMap { epoch: self.epoch + 1, plan: self.plan + 1, old: target.clone(), new: target.clone(), cursor: 0, is_undoing: false }
+        KeyMap {
+            epoch: self.epoch + 1,
+            plan: self.plan + 1,
+            old: target.clone(),
+            new: target.clone(),
+            cursor: 0,
+            is_undoing: false,
+            order: self.order,
+        }
     }
 
     /// The share of places that follow [`KeyMap::target`], from 0 to 100. At rest it is 100.
@@ -377,7 +423,7 @@ impl KeyMap {
 
     /// Appends the map's stored form.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(FORMAT);
+        out.push(self.order as u8);
         for number in [self.epoch, self.plan, self.cursor] {
             out.extend(number.to_le_bytes());
         }
@@ -389,9 +435,11 @@ impl KeyMap {
     /// Reads exactly one map, and refuses states that no move can reach.
     pub fn decode(bytes: &[u8]) -> Result<KeyMap, Malformed> {
         let mut reader = Reader::new(bytes);
-        if reader.u8()? != FORMAT {
-            return Err(Malformed("unknown format of a key map"));
-        }
+        let order = match reader.u8()? {
+            1 => Order::Hash,
+            2 => Order::Slot,
+            _ => return Err(Malformed("unknown format of a key map")),
+        };
         let epoch = reader.u64()?;
         let plan = reader.u64()?;
         let cursor = reader.u64()?;
@@ -412,7 +460,7 @@ impl KeyMap {
         if old == new && (cursor != 0 || is_undoing) {
             return Err(Malformed("a key map moves between equal layouts"));
         }
-        Ok(KeyMap { epoch, plan, old, new, cursor, is_undoing })
+        Ok(KeyMap { epoch, plan, old, new, cursor, is_undoing, order })
     }
 }
 

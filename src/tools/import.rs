@@ -182,9 +182,6 @@ fn check_node(node: &mut Link, key: &[u8]) -> Result<(), String> {
     let address = node.address().to_owned();
     let info = if let Reply::Bulk(text) = node.one(&[b"INFO", b"server"])? { text } else { Vec::new() };
     let is_known = find(&info, b"ringkv_version:");
-    if is_known && find(&info, b"redis_mode:cluster") {
-        return Err(format!("{address} is the port for Redis Cluster clients; --port names the Redis port, which has the same databases"));
-    }
     match node.one(&[b"EXISTS", key])? {
         Reply::Error(why) if find(&why, b"one of a cluster") => {
             Err(format!("{address} is a node of a cluster that serves no Redis programs; upgrade its nodes"))
@@ -217,7 +214,7 @@ fn copy(source: &Source, node: &Server, run: &ImportRun, signals: &Signals, tall
     let is_over = signals.after(1);
     let mut import = Import {
         source: Link::connect(&source.server, is_over.clone())?,
-        node: Link::connect(node, is_over.clone()).map_err(|why| format!("the node: {why}"))?,
+        node: Link::connect_to_node(node, is_over.clone()).map_err(|why| format!("the node: {why}"))?,
         temporary: Temporary::new(),
         tells_deadlines: true,
         knows_field_times: false,
@@ -238,7 +235,7 @@ fn copy(source: &Source, node: &Server, run: &ImportRun, signals: &Signals, tall
 
 /// Removes a temporary key over a connection of its own: the other one may have ended in the middle of an answer.
 fn remove(node: &Server, database: u8, key: &[u8], signals: &Signals) -> Result<(), String> {
-    let mut link = Link::connect(node, signals.after(signals.count() + 1))?;
+    let mut link = Link::connect_to_node(node, signals.after(signals.count() + 1))?;
     link.must(&[b"SELECT", database.to_string().as_bytes()])?;
     link.must(&[b"UNLINK", key]).map(drop)
 }

@@ -10,7 +10,7 @@
 
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::VOLUMES;
 use ringkv_base::time::WallMs;
 
 const HEADER_BYTES: usize = 12;
@@ -83,6 +83,8 @@ pub enum Purpose {
     Client(Introduction),
     /// The leader of another group, with that group's number, sends the messages of commands over several partitions.
     Group(u16),
+    /// That node's replica answers reads of strict namespaces from its own data.
+    Reads,
 }
 
 impl Purpose {
@@ -91,6 +93,7 @@ impl Purpose {
             Purpose::Letters => out.push(0),
             Purpose::Copy => out.push(1),
             Purpose::Status => out.push(2),
+            Purpose::Reads => out.push(5),
             Purpose::Client(client) => {
                 out.push(3);
                 out.extend_from_slice(&client.id.to_le_bytes());
@@ -140,6 +143,7 @@ impl Purpose {
                 })
             }
             4 => Purpose::Group(reader.u16()?),
+            5 => Purpose::Reads,
             _ => return Err(Malformed("an unknown purpose")),
         })
     }
@@ -315,7 +319,7 @@ impl SessionState {
     }
 
     pub fn read(reader: &mut Reader<'_>) -> Result<SessionState, Malformed> {
-        let database = Some(reader.u8()?).filter(|number| *number < DATABASES).ok_or(Malformed("no such database"))?;
+        let database = Some(reader.u8()?).filter(|number| *number < VOLUMES).ok_or(Malformed("no such database"))?;
         let [is_resp3, is_known, is_in_multi, watches, is_bound, goes_home] = read_flags(reader)?;
         let names = [reader.bytes()?.to_vec(), reader.bytes()?.to_vec(), reader.bytes()?.to_vec()];
         Ok(SessionState { database, is_resp3, is_known, is_in_multi, watches, is_bound, goes_home, names, user: reader.varint()? })

@@ -207,7 +207,9 @@ fn all_commands_answer_the_same_through_both_ports() {
     let mut redis = [2, 3].map(|number| Redis::connect(node.redis, number));
     let mut prng = Prng::new(0xCA11);
     let mut succeeded = 0;
-    let rows: Vec<&CommandSpec> = TABLE.iter().filter(|row| !LEFT_OUT.contains(&row.name)).collect();
+    // The two databases give their keys different versions.
+    let has_versions = |row: &CommandSpec| row.name.starts_with("native-");
+    let rows: Vec<&CommandSpec> = TABLE.iter().filter(|row| !LEFT_OUT.contains(&row.name) && !has_versions(row)).collect();
     for round in 0..6_000 {
         // All rows in turn, and between them what makes sense.
         let row = (round % 4 == 0).then(|| rows[round / 4 % rows.len()]);

@@ -130,7 +130,7 @@ impl Piece {
     }
 }
 
-pub(crate) fn dump_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+pub fn dump_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (key, is_whole) = (&args[1], args.is(4, "whole"));
     if args.len() > 4 + usize::from(is_whole) {
         return Err(SYNTAX.into());

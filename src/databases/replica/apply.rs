@@ -98,6 +98,11 @@ impl Replica {
         }
     }
 
+    /// Whether the engine has the data of some moment of the group.
+    pub(crate) fn has_applied_any(&self) -> bool {
+        self.applied.newest().id.index > 0 && !self.is_over()
+    }
+
     /// Gives the engine the records that it lacks. Returns the sequence of the batch's last one.
     fn take_batch(&self, payload: &Payload) -> Result<Seq, EngineError> {
         let engine = self.engine();

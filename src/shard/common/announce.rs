@@ -61,7 +61,7 @@ pub struct Contacts {
 }
 
 /// Announcements by node.
-pub(crate) type Announced = BTreeMap<u64, Announcement>;
+pub type Announced = BTreeMap<u64, Announcement>;
 
 /// What this node and the others announce. All cores share it.
 pub struct Announcements {
@@ -108,7 +108,8 @@ impl Announcements {
         self.others.lock().expect("nobody panics with it").clone()
     }
 
-    pub(crate) fn change_others(&self, change: impl FnOnce(&mut Announced)) {
+    /// Changes what is known of the others.
+    pub fn change_others(&self, change: impl FnOnce(&mut Announced)) {
         change(Arc::make_mut(&mut self.others.lock().expect("nobody panics with it")));
     }
 }

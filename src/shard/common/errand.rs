@@ -7,6 +7,9 @@ use ringkv_wire::native::Form;
 /// The first byte of the answer to `Errand::Probe`, from a node that understands `Errand::DecideNamespaces`. Older programs send no byte.
 pub(crate) const DECIDES_NAMESPACES: u8 = 1;
 
+/// The first byte of `Errand::Partitions`, before the vnodes that it asks about. An older program refuses it, and sends lower numbers.
+pub(crate) const HOLDINGS: u8 = 6;
+
 /// See the module.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Errand<'a> {
@@ -20,7 +23,7 @@ pub(crate) enum Errand<'a> {
     Users { table: &'a [u8] },
     /// Tell the node's users. The answer is empty if they have this hash.
     FetchUsers { hash: u64 },
-    /// About the partitions of strict namespaces: see `shard::partitions`.
+    /// About the strict namespaces of an earlier release: see `front::strict::convert`.
     Partitions { bytes: &'a [u8] },
     /// A proposer's question about the next table of namespaces: see `replica::namespace_changes`.
     DecideNamespaces { bytes: &'a [u8] },

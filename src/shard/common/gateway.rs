@@ -11,6 +11,7 @@ use super::atlas::Atlas;
 use super::bridge::name_of;
 use super::line::{Line, Nodes, Unreached};
 use super::summary::{DatabasesView, ReplicaView, Summary, Traffic, read_status};
+use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
@@ -412,6 +413,12 @@ impl Gateway {
         Some(sums.into_iter().collect())
     }
 
+    /// The same for one strict namespace. Its groups are watched from now on.
+    pub(crate) fn keys_of(self: &Rc<Gateway>, volume: u8) -> Option<u64> {
+        self.others();
+        self.keys()?.into_iter().find(|(number, _)| *number == volume).map_or(Some(0), |(_, keys)| keys)
+    }
+
     /// What the operator's page shows.
     pub(crate) fn view(&self) -> DatabasesView {
         let (leader, last) = (self.leader(), self.summary.borrow());
@@ -424,7 +431,7 @@ impl Gateway {
         DatabasesView {
             leader: leader.map(|leader| leader.node),
             replicas: self.nodes.placement().iter().flat_map(|placement| placement.holders()).map(replica).collect(),
-            keys: self.keys(),
+            keys: self.keys().map(|keys| keys.into_iter().filter(|(number, _)| *number < DATABASES).collect()),
             is_current: current.is_some(),
         }
     }

@@ -70,11 +70,13 @@ impl Masters {
 }
 
 /// A group without a leader gets an owner that answers, or any node that runs. That node holds commands until the election is over.
+/// A node without a majority names a silent owner instead. If it is the one that is cut off, its clients get to the nodes that work.
 fn master_of(gateway: &Gateway, contacts: &Contacts) -> Option<u64> {
     let owners = gateway.nodes.placement().map(|placement| placement.owners.clone()).unwrap_or_default();
     let owner = || owners.iter().copied().find(|node| gateway.hears(*node) && contacts.nodes.contains_key(node));
     let any = || contacts.nodes.iter().min_by_key(|(_, contact)| !contact.is_alive).map(|(node, _)| *node);
-    reachable_leader(gateway, contacts).or_else(owner).or_else(any)
+    let silent = || owners.iter().copied().find(|node| !contacts.has_majority && contacts.nodes.get(node).is_some_and(|it| !it.is_alive));
+    reachable_leader(gateway, contacts).or_else(silent).or_else(owner).or_else(any)
 }
 
 /// The slots of one master. Clients ask every master for its keys, and add up the answers.

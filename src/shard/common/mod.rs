@@ -11,7 +11,6 @@ pub mod dial;
 pub(crate) mod errand;
 pub mod gateway;
 pub mod health;
-pub(crate) mod leaders;
 pub mod line;
 pub mod mailbox;
 pub(crate) mod masters;
@@ -21,6 +20,7 @@ pub mod plan;
 pub mod refusals;
 pub(crate) mod replies;
 pub mod stats;
+pub mod strict;
 pub mod summary;
 pub(crate) mod ticket;
 pub mod upstream;
@@ -272,6 +272,7 @@ impl Common {
     /// Tells the other cores the namespaces as they are now.
     pub(crate) fn tell_namespaces(&self, table: &Arc<NamespaceTable>) {
         self.node.redis().set_merging(table.rows().iter().filter_map(|row| row.database));
+        self.node.redis().strict.set_table(table);
         self.other_cores().for_each(|core| self.mailbox.send(core, Mail::Namespaces(table.clone())));
     }
 

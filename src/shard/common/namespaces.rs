@@ -1,9 +1,9 @@
 //! Namespaces: what a name means. Kept as cells of the system's namespace by core 0, known to every core as an immutable table.
 
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::PARTITION_NAMESPACES;
 use ringkv_base::limits::{
-    DATABASES, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, RF_DEFAULT, RFS,
+    DATABASE_NAMESPACE_FIRST, DATABASES, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX,
+    RF_DEFAULT, RFS, VOLUMES,
 };
 use ringkv_base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, NamespaceId};
 use ringkv_conflict::merge::BUILT_IN;
@@ -36,20 +36,11 @@ pub(crate) struct Namespace {
     pub database: Option<u8>,
 }
 
-impl Namespace {
-    /// The namespaces of the engine that have its data. The first one has its keys.
-    pub(crate) fn stored_as(&self) -> Range<NamespaceId> {
-        if self.policy == Policy::Strict { hidden_parts(self.id) } else { self.id..self.id + 1 }
-    }
-}
-
-/// Hidden namespaces of one strict namespace, some of them spare.
-pub(crate) const PARTS: u32 = 8;
-const _: () = assert!(hidden_parts(NAMESPACES_MAX as u32).end <= PARTITION_NAMESPACES.end);
-
-/// Where the parts of a strict namespace lie.
-pub(crate) const fn hidden_parts(strict: NamespaceId) -> Range<NamespaceId> {
-    PARTITION_NAMESPACES.start + strict * PARTS..PARTITION_NAMESPACES.start + (strict + 1) * PARTS
+/// The namespaces of the engine in which a strict namespace lies, by its volume. Some are spare.
+pub(crate) const fn named_namespaces(volume: u8) -> Range<NamespaceId> {
+    const EACH: u32 = 8;
+    let first = 2 * DATABASE_NAMESPACE_FIRST + (volume - DATABASES) as u32 * EACH;
+    first..first + EACH
 }
 
 /// All namespaces of a node, in order of ids.
@@ -58,6 +49,8 @@ pub(crate) struct NamespaceTable {
     rows: Vec<Namespace>,
     /// The Lua texts of merge functions, by name.
     functions: BTreeMap<String, Vec<u8>>,
+    /// Its strict namespaces are databases. In a table of an earlier release they wait for `front::strict::convert`.
+    is_converted: bool,
 }
 
 /// Why a namespace was not made or changed.
@@ -94,6 +87,9 @@ const ROW_FORMAT_LEVELS: u64 = 3;
 const ROW_FORMAT_REPLICAS: u64 = 4;
 /// Rows also end with their policy and database, and merge functions follow them. Written only where there is one of these.
 const ROW_FORMAT_POLICIES: u64 = 5;
+/// The same rows. Written once strict namespaces are databases.
+const ROW_FORMAT_CONVERTED: u64 = 6;
+pub(crate) const PAUSED: &str = "strict namespaces pause until all nodes are upgraded and their data is converted";
 const NO_DATABASE: u8 = u8::MAX;
 /// A replica that lost its last writes would overwrite them at the others (C1).
 const ALWAYS_SYNC: NamespaceError = NamespaceError::Refused("a strict namespace, and one with a conflict policy, has durability sync");
@@ -106,7 +102,7 @@ impl NamespaceTable {
         let (id, name, compression, levels) = (NAMESPACE_DEFAULT, "default".to_owned(), Compression::None, LevelsAsked::default());
         let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
         let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None };
-        NamespaceTable { rows: vec![row], functions: BTreeMap::new() }
+        NamespaceTable { rows: vec![row], functions: BTreeMap::new(), is_converted: false }
     }
 
     pub(crate) fn rows(&self) -> &[Namespace] {
@@ -167,7 +163,14 @@ impl NamespaceTable {
         if policy == Policy::Strict && usize::from(spec.replicas) != RF_DEFAULT {
             return Err(NamespaceError::Refused("a strict namespace has 3 replicas"));
         }
+        if policy == Policy::Strict && self.is_paused() {
+            return Err(NamespaceError::Refused(PAUSED));
+        }
+        if policy == Policy::Strict && self.volumes().count() >= usize::from(VOLUMES - DATABASES) {
+            return Err(NamespaceError::TooMany);
+        }
         let mut table = self.with(spec)?;
+        table.is_converted |= policy == Policy::Strict;
         table.rows.last_mut().expect("just added").policy = policy;
         Ok(table)
     }
@@ -225,15 +228,42 @@ impl NamespaceTable {
         self.strict(None).is_some()
     }
 
-    /// The namespaces whose tables are packed.
+    /// The strict namespaces with their volumes. No namespace is ever deleted, so these stay.
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = (u8, &Namespace)> {
+        (DATABASES..VOLUMES).zip(self.rows.iter().filter(|row| row.policy == Policy::Strict))
+    }
+
+    pub(crate) fn volume_of(&self, id: NamespaceId) -> Option<u8> {
+        self.volumes().find(|(_, row)| row.id == id).map(|(volume, _)| volume)
+    }
+
+    /// Only an earlier release could make so many.
+    pub(crate) fn has_strict_without_volume(&self) -> bool {
+        self.rows.iter().filter(|row| row.policy == Policy::Strict).count() > self.volumes().count()
+    }
+
+    /// Whether there are strict namespaces of an earlier release, which serve no client until they are converted.
+    #[inline]
+    pub(crate) fn is_paused(&self) -> bool {
+        !self.is_converted && self.has_strict()
+    }
+
+    /// The table after that.
+    pub(crate) fn converted(&self) -> NamespaceTable {
+        NamespaceTable { is_converted: true, ..self.clone() }
+    }
+
+    /// The namespaces of the engine whose tables are packed.
     pub(crate) fn packed(&self) -> Vec<NamespaceId> {
-        self.rows.iter().filter(|row| row.compression != Compression::None).flat_map(Namespace::stored_as).collect()
+        let stored_as = |row: &Namespace| self.volume_of(row.id).map_or(row.id..row.id + 1, named_namespaces);
+        self.rows.iter().filter(|row| row.compression != Compression::None).flat_map(stored_as).collect()
     }
 
     /// The bytes kept under `TABLE_KEY`.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
+            _ if self.is_converted => ROW_FORMAT_CONVERTED,
             _ if self.has_policies() => ROW_FORMAT_POLICIES,
             _ if self.rows.iter().any(|row| usize::from(row.replicas) != RF_DEFAULT) => ROW_FORMAT_REPLICAS,
             _ if self.rows.iter().any(|row| row.levels != LevelsAsked::default()) => ROW_FORMAT_LEVELS,
@@ -271,7 +301,7 @@ impl NamespaceTable {
     pub(crate) fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
-        if !(ROW_FORMAT..=ROW_FORMAT_POLICIES).contains(&format) {
+        if !(ROW_FORMAT..=ROW_FORMAT_CONVERTED).contains(&format) {
             return Err(Malformed("unknown format of the namespace table"));
         }
         let count = reader.varint()?;
@@ -315,7 +345,7 @@ impl NamespaceTable {
             functions.insert(String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
         }
         reader.end()?;
-        Ok(NamespaceTable { rows, functions })
+        Ok(NamespaceTable { rows, functions, is_converted: format >= ROW_FORMAT_CONVERTED })
     }
 }
 

@@ -95,10 +95,6 @@ impl NodeInfo {
         self.plan.redis_port.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn leaders(&self) -> &super::leaders::Leaders {
-        &self.plan.registry.leaders
-    }
-
     pub(crate) fn health(&self) -> &Health {
         &self.plan.registry.health
     }

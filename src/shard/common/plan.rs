@@ -4,6 +4,7 @@ use super::announce::Announcements;
 use super::bridge::DatabasesBridge;
 use super::namespaces::Durability;
 use super::stats::StatsRegistry;
+use super::strict::StrictNamespaces;
 use super::users::Users;
 use ringkv_base::limits::FORGET_PAUSE_MS;
 use ringkv_cluster::forget::FORGET_LAG_MS;
@@ -129,6 +130,7 @@ pub struct RedisPlan {
     pub is_protected: bool,
     /// A bit for each database behind which a namespace stands. All threads of the node share it.
     pub merging: Arc<AtomicU16>,
+    pub strict: Arc<StrictNamespaces>,
     /// Of all ports and threads of the node.
     pub users: Arc<Users>,
     /// These databases are spread over the cores, if they are new.
@@ -256,6 +258,7 @@ impl RedisPlan {
             is_optional: false,
             is_protected: false,
             merging: Arc::default(),
+            strict: Arc::default(),
             users: Arc::default(),
             slots: SlotsPlan::default(),
             memcached: MemcachedPlan::default(),

@@ -222,7 +222,6 @@ const _: () = {
 #[derive(Default)]
 pub struct StatsRegistry {
     rows: Mutex<Rows>,
-    pub(crate) leaders: super::leaders::Leaders,
     pub health: super::health::Health,
 }
 

@@ -185,7 +185,7 @@ impl CoreUsers {
     #[inline]
     pub(crate) fn is_unbounded(&self, user: UserId) -> bool {
         drop(self.current());
-        user == DEFAULT && self.is_default_unbounded.get()
+        user == DEFAULT && self.is_default_unbounded.get() || user == ringkv_acl::NODE
     }
 
     /// A deleted user may do nothing.

@@ -1,7 +1,7 @@
 //! What a core takes on at a time. Refusing early costs little and keeps what was taken on within its deadline.
 
 use super::budget::{Budget, Reservation};
-use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX, ELEMENT_BYTES_MAX};
+use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX};
 use ringkv_io::signal::Signal;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -123,12 +123,7 @@ impl Admit {
         Permit { _read: read, _bytes: bytes }
     }
 
-    /// So many elements of unknown length may one command read together, and leave room for others.
-    pub(crate) fn elements_at_once(&self) -> usize {
-        self.reads_at_once(ELEMENT_BYTES_MAX)
-    }
-
-    /// The same for reads of up to so many bytes each.
+    /// How many reads of up to `bytes` each one command may start together, and leave room for others.
     pub(crate) fn reads_at_once(&self, bytes: usize) -> usize {
         (self.bytes.max() / 4 / bytes).clamp(1, ELEMENTS_AT_ONCE_MAX)
     }

@@ -25,12 +25,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Raft groups that have a replica on the node: their owners by vnode.
 type Groups = BTreeMap<u32, Vec<u64>>;
 
-#[derive(Clone, Copy)]
-enum Kind {
-    Databases,
-    Partitions,
-}
-
 /// Judges `node`, or else this node.
 ///
 /// # Errors
@@ -59,13 +53,8 @@ pub(super) async fn can_stop(shard: &Shard, cluster: &Rc<Cluster>, node: Option<
         owners.filter(|(_, owners)| owners.contains(&node)).collect()
     };
     if reasons.is_empty() {
-        let databases =
-            obstacles(shard, cluster, Kind::Databases, &groups(known_groups(cluster).into_iter().map(vnode_of).collect()), node, deadline)
-                .await;
+        let databases = obstacles(shard, cluster, &groups(known_groups(cluster).into_iter().map(vnode_of).collect()), node, deadline).await;
         reasons.extend(databases.into_keys().map(|obstacle| format!("the databases: {obstacle}")));
-        let vnodes = if shard.common.namespaces().has_strict() { topology.vnodes() } else { 0 };
-        let partitions = obstacles(shard, cluster, Kind::Partitions, &groups((0..vnodes).collect()), node, deadline).await;
-        reasons.extend(partitions.into_iter().map(|(obstacle, count)| format!("{count} partitions of strict namespaces: {obstacle}")));
     }
     if !reasons.is_empty() {
         return Err(format!("node {node} cannot be stopped now:\n  {}", reasons.join("\n  ")));
@@ -84,9 +73,9 @@ fn known_groups(cluster: &Cluster) -> Vec<GroupId> {
 }
 
 /// What keeps these groups from going on without `node`, and how many groups each obstacle concerns.
-async fn obstacles(shard: &Shard, cluster: &Cluster, kind: Kind, groups: &Groups, node: u64, deadline: Mono) -> BTreeMap<Obstacle, usize> {
+async fn obstacles(shard: &Shard, cluster: &Cluster, groups: &Groups, node: u64, deadline: Mono) -> BTreeMap<Obstacle, usize> {
     let io = &shard.common.io;
-    let mut said = statuses(shard, cluster, kind, groups).await;
+    let mut said = statuses(shard, cluster, groups).await;
     let until = deadline.min(io.now().plus(LAG_MAX));
     let goals: BTreeMap<u32, _> = said.iter().map(|(vnode, said)| (*vnode, goal(said))).collect();
     loop {
@@ -98,27 +87,24 @@ async fn obstacles(shard: &Shard, cluster: &Cluster, kind: Kind, groups: &Groups
             return found;
         }
         io.sleep(LOOK_EVERY).await;
-        said = statuses(shard, cluster, kind, groups).await;
+        said = statuses(shard, cluster, groups).await;
     }
 }
 
 /// Asks all replicas of these groups, with one question for each core. The result has an entry for each group.
-async fn statuses(shard: &Shard, cluster: &Cluster, kind: Kind, groups: &Groups) -> BTreeMap<u32, Statuses> {
+async fn statuses(shard: &Shard, cluster: &Cluster, groups: &Groups) -> BTreeMap<u32, Statuses> {
     let mut by_core: BTreeMap<(u64, Option<u16>), Vec<u32>> = BTreeMap::new();
     for (vnode, owners) in groups {
         owners.iter().for_each(|owner| by_core.entry((*owner, cluster.core_of_vnode(*owner, *vnode))).or_default().push(*vnode));
     }
-    let ask = async |node: u64, vnodes: &[u32]| match kind {
-        Kind::Partitions => shard.partitions.statuses_of(node, vnodes).await,
-        Kind::Databases => {
-            let mut statuses = Vec::new();
-            for vnode in vnodes {
-                let group = known_groups(cluster).into_iter().find(|group| vnode_of(*group) == *vnode)?;
-                let mut line = Line::open(&*cluster.gateway.as_ref()?.nodes.of_group(group), node, &Purpose::Status).await.ok()?;
-                statuses.push(Status::read(line.receive().await?).ok()?);
-            }
-            Some(statuses)
+    let ask = async |node: u64, vnodes: &[u32]| {
+        let mut statuses = Vec::new();
+        for vnode in vnodes {
+            let group = known_groups(cluster).into_iter().find(|group| vnode_of(*group) == *vnode)?;
+            let mut line = Line::open(&*cluster.gateway.as_ref()?.nodes.of_group(group), node, &Purpose::Status).await.ok()?;
+            statuses.push(Status::read(line.receive().await?).ok()?);
         }
+        Some(statuses)
     };
     let (io, deadline) = (&shard.common.io, shard.common.io.now().plus(ANSWER_MAX));
     let answers = all(by_core.iter().map(|((node, _), vnodes)| within(io, deadline, ask(*node, vnodes))).collect()).await;

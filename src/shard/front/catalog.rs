@@ -2,7 +2,8 @@
 
 use super::own::OwnRequest;
 use super::shard::Shard;
-use crate::common::errand::Errand;
+use super::strict::opening::await_open;
+use crate::common::errand::{Errand, HOLDINGS};
 use crate::common::namespaces::{NamespaceError, NamespaceTable};
 use crate::common::ticket::{Origin, Ticket};
 use crate::merging::failure::Failure;
@@ -85,9 +86,10 @@ async fn probe_nodes(shard: &Shard, deadline: Mono) -> Result<(), Failure> {
 
 /// The same for strict namespaces. Their groups are founded only when all nodes answer.
 async fn probe_partitions(shard: &Shard, deadline: Mono) -> Result<(), Failure> {
-    for node in shard.partitions.nodes() {
+    let Some(cluster) = &shard.cluster else { return Ok(()) };
+    for node in cluster.topology().nodes().iter().map(|node| node.spec.id).filter(|node| *node != cluster.me) {
         let until = deadline.min(shard.common.io.now().plus(PROBE_MAX));
-        while shard.partitions.seats_of(node).await.is_none() {
+        while cluster.errand(node, 0, Errand::Partitions { bytes: &[HOLDINGS] }, deadline).await.is_err() {
             if shard.common.io.now() >= until {
                 return Err(format!("node {node} is down or runs an older program; the first strict namespace needs all nodes").into());
             }
@@ -95,13 +97,6 @@ async fn probe_partitions(shard: &Shard, deadline: Mono) -> Result<(), Failure> 
         }
     }
     Ok(())
-}
-
-/// Waits until every partition has a leader, so that the next request finds one, and the loss of a node does no harm.
-async fn await_leaders(shard: &Shard, deadline: Mono) {
-    while shard.common.io.now().plus(PROBE_MAX) < deadline && shard.partitions.describe().await.1 > 0 {
-        shard.common.io.sleep(5 * AGAIN).await;
-    }
 }
 
 pub(super) async fn answer_catalog(shard: &Rc<Shard>, ticket: &Ticket, words: &[&[u8]], deadline: Mono) {
@@ -156,7 +151,8 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
             };
             change_catalog(shard, deadline, &|table| table.with_policy(&spec, policy.clone())?.with_database(name, database)).await?;
             if policy == Policy::Strict {
-                await_leaders(shard, deadline).await;
+                // So the next request finds a leader, and the loss of a node does no harm.
+                await_open(shard, Mono(deadline.0.saturating_sub(PROBE_MAX.as_nanos() as u64))).await;
             }
         }
         [b"database", _, database] => {

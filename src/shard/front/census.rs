@@ -59,7 +59,7 @@ impl Census {
         while !self.common.is_closing() && !self.common.io.is_shutting_down() {
             let (began, last) = (self.common.io.now(), self.common.engine.last());
             let table = self.common.namespaces();
-            let ids: Vec<NamespaceId> = table.rows().iter().map(|row| row.id).collect();
+            let ids: Vec<NamespaceId> = table.rows().iter().map(|row| row.id).filter(|id| !self.common.is_strict(*id)).collect();
             let is_due = counted.is_none_or(|(seq, namespaces, at, expires)| {
                 (seq, namespaces) != (last, ids.len()) || expires && began.since(at) >= EXPIRED_EVERY
             });
@@ -86,8 +86,7 @@ impl Census {
 
     /// How many keys a namespace has on this core, and whether any of those seen expires.
     async fn count_keys(&self, namespace: NamespaceId) -> Result<(u64, bool), EngineError> {
-        let stored_as = self.common.namespace(namespace).map_or(namespace, |row| row.stored_as().start);
-        if !self.common.engine.has_namespace(stored_as) {
+        if !self.common.engine.has_namespace(namespace) {
             return Ok((0, false));
         }
         let is_here = |vnode: &u32| {
@@ -97,7 +96,7 @@ impl Census {
         let vnodes: Vec<u32> = (0..self.common.node.vnodes).filter(is_here).collect();
         let (mut seen, mut walked) = (Seen::default(), 0);
         for vnode in &vnodes {
-            self.count_vnode(stored_as, *vnode, &mut seen).await?;
+            self.count_vnode(namespace, *vnode, &mut seen).await?;
             walked += 1;
             if seen.keys >= KEYS_MAX || seen.bytes >= BYTES_MAX {
                 break;

@@ -15,6 +15,6 @@ pub(crate) mod route;
 pub(crate) mod session;
 mod several;
 pub mod shard;
-mod strict;
+pub(crate) mod strict;
 pub(crate) mod tls_acceptor;
 pub(crate) mod welcome;

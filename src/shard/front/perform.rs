@@ -138,7 +138,7 @@ impl Task<'_> {
             Command::Snapshot { name } => self.snapshot(name).await,
             Command::Catalog { words } => return answer_catalog(self.shard, self.ticket, words, self.deadline).await,
             Command::Cluster { words: "partitions" } if self.shard.common.namespaces().has_strict() => {
-                self.shard.common.answer(self.ticket, &Reply::Text(&self.shard.partitions.describe().await.0));
+                self.shard.common.answer(self.ticket, &Reply::Text(&super::strict::opening::describe(self.shard).await));
                 Ok(())
             }
             Command::Cluster { words: "partitions" } => {

@@ -5,12 +5,13 @@ use crate::common::atlas::Atlas;
 use crate::common::{refusals, stats};
 use crate::front::redis::spread::shown;
 use crate::keyspace::figures::Count;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::{DATABASES, RF_DEFAULT};
 use ringkv_base::metrics::peak;
 use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
 use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::Space;
 use ringkv_io::tls::NodeTls;
+use std::collections::BTreeMap;
 
 static CERTIFICATE_END: Meaning =
     peak("tls_certificate_end_seconds", "When this node's certificate or its CA ends, in seconds since 1970.");
@@ -35,20 +36,30 @@ static TURNS: Meaning = Meaning {
 static CLIENTS: Meaning = gauge("clients", "Clients that are connected to this node, on all ports but the admin port.");
 static NAMESPACE_KINDS: Meaning = gauge("namespace_info", "1 for each namespace, with its kind, replicas and Redis database as labels.");
 
-/// The numbers of this core's databases that hold anything, each with its keys if they have been counted.
+/// The numbers of this core's databases and strict namespaces that hold anything, each with its keys if they have been counted.
 pub fn database_keys(shard: &Shard) -> Vec<(u8, Option<u64>)> {
-    let (counts, now_ms) = (&shard.redis.shared.counts, shard.common.io.wall_ms());
-    let databases = &shard.redis.databases;
-    let in_use = (0..DATABASES).filter(|volume| databases.parts_of(*volume).any(|part| part.has(Space::Keys)));
-    let keys = |index| counts.has_estimate(index).then(|| counts.size(index, now_ms).keys);
-    in_use.map(|volume| (databases.volumes().number_of(volume), databases.parts_of(volume).map(|part| keys(part.index)).sum())).collect()
+    let (databases, mut keys) = (&shard.redis.databases, BTreeMap::new());
+    for part in databases.all().filter(|part| part.has(Space::Keys)) {
+        let sum = keys.entry(part.number.get()).or_insert(Some(0));
+        *sum = sum.zip(part.estimated_size()).map(|(sum, size)| sum + size.keys);
+    }
+    keys.into_iter().collect()
+}
+
+/// This core's keys of a strict namespace. In a cluster core 0 gives the node's share of what the leaders have counted.
+fn strict_keys(shard: &Shard, volume: u8) -> Option<u64> {
+    let Some(cluster) = &shard.cluster else {
+        return shard.redis.databases.parts_of(volume).map(|part| Some(part.estimated_size()?.keys)).sum();
+    };
+    let (gateway, members) = (cluster.gateway.as_ref().filter(|_| cluster.core() == 0)?, cluster.topology().members().count().max(1));
+    Some(gateway.keys_of(volume)? * members.min(RF_DEFAULT) as u64 / members as u64)
 }
 
 /// What the leader of a cluster's first group tells all nodes. It is empty for other groups, and until a database is spread.
 pub fn atlas_of(shard: &Shard) -> Atlas {
     let databases = &shard.redis.databases;
-    let maps = (0..DATABASES).map(|volume| (databases.volumes().number_of(volume), databases.map(volume)));
-    let maps: Vec<_> = maps.filter(|(_, map)| !map.is_plain()).map(|(number, map)| (number, (*map).clone())).collect();
+    let maps = databases.changed_maps().into_iter().filter(|(_, map)| !map.is_plain());
+    let maps: Vec<_> = maps.map(|(volume, map)| (databases.volumes().number_of(volume), map)).collect();
     let groups = shard.redis.crossing.roster();
     if databases.here() != FIRST || maps.is_empty() && groups.is_empty() {
         return Atlas::default();
@@ -96,7 +107,6 @@ pub fn report(shard: &Shard) -> Report {
     let mut report = Report::new();
     shard.common.stats.report(&mut report);
     shard.merging.figures.report(shard.common.io.now(), &mut report);
-    shard.partitions.report(&mut report);
     refusals::report(&[&shard.common.stats.refusals, &shard.redis.figures.refusals], &mut report);
     report.count(&stats::CONNECTIONS, &[], shard.common.connections.count() as u64);
     report.count(&stats::WAITING, &[], shard.common.admit.waiting() as u64);
@@ -105,13 +115,14 @@ pub fn report(shard: &Shard) -> Report {
     let turns = shard.common.io.turn_times();
     report.number(&BUSY, &[], turns.sum);
     report.buckets(&TURNS, &[], turns);
-    for (number, keys) in database_keys(shard) {
+    for (number, keys) in database_keys(shard).into_iter().filter(|(number, _)| *number < DATABASES) {
         let labels = [("database", &*number.to_string())];
         report.count(&stats::REDIS_DATABASES, &labels, 1);
         keys.iter().for_each(|keys| report.count(&stats::REDIS_KEYS, &labels, *keys));
     }
-    for row in shard.common.namespaces().rows() {
-        let keys = shard.census.keys(row.id);
+    let table = shard.common.namespaces();
+    for row in table.rows() {
+        let keys = table.volume_of(row.id).map_or_else(|| shard.census.keys(row.id), |volume| strict_keys(shard, volume));
         keys.iter().for_each(|keys| report.count(&stats::KEYS, &[("namespace", &row.name)], *keys));
     }
     if shard.common.core() == 0 {

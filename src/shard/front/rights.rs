@@ -95,7 +95,9 @@ pub(crate) fn end_forbidden(redis: &Redis) {
     }
     let is_forbidden = |waiter: &Waiter| {
         let Some((row, words)) = as_it_came(waiter.args.args()) else { return false };
-        redis.common.users.check(waiter.client.about.borrow().user, AclRequest { row, args: words.args(), namespace: None }).is_err()
+        let about = waiter.client.about.borrow();
+        let namespace = redis.common.node.redis().strict.name_of(about.database);
+        redis.common.users.check(about.user, AclRequest { row, args: words.args(), namespace: namespace.as_deref() }).is_err()
     };
     redis.databases.all().for_each(|database| redis.waiters.send_away_if(database.index, is_forbidden));
 }

@@ -6,7 +6,7 @@ use super::gather::{Gather, MultiGet, Values, Whole};
 use super::perform::{multi_get_guess, tell_trouble};
 use super::several;
 use super::shard::Shard;
-use super::strict::route_strict;
+use super::strict::route::route_strict;
 use super::{execute, perform};
 use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use crate::common::conn::Kept;

@@ -1,5 +1,5 @@
-//! Requests about several keys, or all keys, of a strict namespace or one with a conflict policy. Each key is asked by
-//! itself, so they are not atomic.
+//! Requests about several keys, or all keys, of a namespace with a conflict policy. Each key is asked by itself, so they are not atomic.
+//! The same goes for a native multi-get or multi-put over several slots of a strict namespace.
 
 use super::own::OwnRequest;
 use super::shard::Shard;
@@ -7,7 +7,7 @@ use crate::common::answers::TOO_MANY_WAIT;
 use crate::common::ticket::Ticket;
 use crate::merging::failure::Failure;
 use ringkv_base::limits::VALUE_BYTES_MAX;
-use ringkv_base::record::{NamespaceId, Token, Version, vnode_of};
+use ringkv_base::record::{Token, Version, vnode_of};
 use ringkv_command::glob::{self, fits};
 use ringkv_command::scan::{self, ScanOptions};
 use ringkv_conflict::edit::EditError;
@@ -39,24 +39,12 @@ pub(crate) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) 
     let (kept, shard, body) = (shard.common.keep(&ticket, body.len() + VALUE_BYTES_MAX / 16), shard.clone(), body.to_vec());
     drop(shard.common.io.clone().spawn(Class::Foreground, async move {
         let (_kept, request) = (kept, decode_request(form, &body).expect("decoded once before"));
-        match (Several { shard: &shard, request: &request, is_asked: &|_| true }).frames(ticket.id).await {
+        match (Several { shard: &shard, request: &request }).frames(ticket.id).await {
             Ok(frames) => shard.common.answer_frame(&ticket, frames, true),
             Err(failure) => shard.common.answer(&ticket, &failure.reply()),
         }
         shard.common.admit.end();
     }));
-}
-
-/// SCAN, KEYS, DBSIZE or FLUSHDB over some vnodes.
-pub(crate) async fn answer_of(
-    shard: &Rc<Shard>,
-    namespace: NamespaceId,
-    args: Args<'_>,
-    is_asked: &dyn Fn(u32) -> bool,
-) -> Result<Vec<u8>, Failure> {
-    let (request, mut out) = (Request { deadline_ms: 0, namespace, levels: Default::default(), command: Command::Ping }, Vec::new());
-    let keys: Vec<&[u8]> = args.from(1).iter().collect();
-    Several { shard, request: &request, is_asked }.answer(args, &keys, &mut Answer { out: &mut out, is_resp3: true }).await.map(|()| out)
 }
 
 fn check_size(bytes: usize) -> Result<(), Failure> {
@@ -66,8 +54,6 @@ fn check_size(bytes: usize) -> Result<(), Failure> {
 struct Several<'a> {
     shard: &'a Rc<Shard>,
     request: &'a Request<'a>,
-    /// The vnodes that a scan looks at.
-    is_asked: &'a dyn Fn(u32) -> bool,
 }
 
 impl Several<'_> {
@@ -143,9 +129,6 @@ impl Several<'_> {
     async fn page(&self, from: Token) -> Result<(Vec<Vec<u8>>, Option<Token>), Failure> {
         let (vnode, mut keys) = (vnode_of(from, self.shard.common.node.vnodes), Vec::new());
         let mut next = (vnode + 1 < self.shard.common.node.vnodes).then(|| self.shard.common.first_token(vnode + 1));
-        if !(self.is_asked)(vnode) {
-            return Ok((keys, next));
-        }
         let asked = self.ask(Command::Scan(Scan { vnode, cursor: &from.to_be_bytes(), limit: 0, with_values: false }));
         let read = asked.replies(|reply| {
             if let Reply::Page(page) = reply {

@@ -2,11 +2,11 @@
 
 use super::census::Census;
 use super::redis::Redis;
+use super::strict::queue::Lanes;
 use super::tls_acceptor::TlsAcceptor;
 use crate::common::Common;
 use crate::common::namespaces::NamespaceTable;
 use crate::merging::Merging;
-use crate::partitions::Partitions;
 use crate::replica::cluster::Cluster;
 use ringkv_base::time::WallMs;
 use std::rc::Rc;
@@ -20,11 +20,16 @@ pub struct Shard {
     pub redis: Rc<Redis>,
     pub(crate) census: Rc<Census>,
     pub(crate) merging: Rc<Merging>,
-    pub(crate) partitions: Rc<Partitions>,
+    pub(crate) lanes: Lanes,
     pub(crate) tls_acceptor: TlsAcceptor,
 }
 
 impl Shard {
+    /// This node's id in its cluster; 0 for a single node.
+    pub(crate) fn me(&self) -> u64 {
+        self.cluster.as_ref().map_or(0, |cluster| cluster.me)
+    }
+
     /// Whether the node is in a cluster. The Redis databases then run on a thread of their own at their leader.
     pub(crate) fn has_databases_elsewhere(&self) -> bool {
         self.cluster.is_some()

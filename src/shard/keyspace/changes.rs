@@ -44,12 +44,12 @@ impl Database {
 
     /// See `Keyspace::has_wide_hashes`. It is false in a cluster: a new leader reads all rows before it serves, and must be fast.
     pub(super) fn has_wide_hashes(&self) -> bool {
-        !self.engine().has_journal()
+        !self.engine().has_journal() && !self.is_named()
     }
 
     /// Changes a node in memory, if it is there: see `Kept::edit_node`.
     pub(super) fn edit_node(&self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
-        self.shared.kept.borrow_mut().edit_node(Name::node(self.index, id), place, new, self.turn())
+        !self.is_named() && self.shared.kept.borrow_mut().edit_node(Name::node(self.index, id), place, new, self.turn())
     }
 
     /// Replaces a head in memory, if it is there.
@@ -142,7 +142,7 @@ impl Database {
         for Write { key, new, deadline_ms, .. } in writes.rows().iter().filter(|write| write.space == Space::Keys) {
             match new {
                 New::Parts => {}
-                New::Collection(of, bytes) if writes.has_nodes() || keeps_hashes && is_long_hash(*of, bytes) => {
+                New::Collection(of, bytes) if !self.is_named() && (writes.has_nodes() || keeps_hashes && is_long_hash(*of, bytes)) => {
                     kept.replace_head(self.index, &Head { key, of: *of, deadline_ms: *deadline_ms, bytes }, seq, turn.next);
                 }
                 _ => kept.remove_head(self.index, key),

@@ -3,7 +3,7 @@
 
 use super::computed::Computed;
 use super::database::Database;
-use super::places::time_of;
+use super::places::{order_of, time_of};
 use super::watchers::{number_of, number_of_node};
 use crate::flow::receipt::Receipt;
 use ringkv_base::record::{Body, Expiry, Kind, Record, Version};
@@ -28,7 +28,7 @@ impl Database {
     pub(super) fn commit(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         computed.writes.check_invariants();
         debug_assert!(computed.writes.has_changes() || !self.has_pending_edits(), "the writes count every edit in place");
-        let durability = self.shared.durability();
+        let durability = self.durability();
         let stored = if computed.writes.is_empty() { None } else { self.store(&computed.writes, now_ms, durability)? };
         let receipt = if let Some(seq) = stored {
             self.shared.common.receipt(seq, durability)
@@ -50,8 +50,9 @@ impl Database {
         if writes.has_changes() {
             self.put_changes(&mut batch, now_ms);
         }
+        self.observe_clocks(writes);
         let version = writes.stamp.unwrap_or_else(|| engine.stamp(now_ms));
-        writes.rows().iter().for_each(|write| self.put(&mut batch, write, version));
+        writes.rows().iter().for_each(|write| self.put(&mut batch, write, writes.version_of(write, version)));
         if writes.has_changes() {
             self.put_parts(&mut batch, writes, version, now_ms);
         }
@@ -78,13 +79,14 @@ impl Database {
     pub(super) async fn commit_large(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let io = self.io();
         let writes = &computed.writes;
+        self.observe_clocks(writes);
         let version = writes.stamp.unwrap_or_else(|| self.engine().stamp(now_ms));
         writes.check_invariants();
         let mut bulk = self.engine().bulk()?;
         let mut batch = Batch::new(true);
         for rows in writes.rows().chunks(ROWS_AT_ONCE) {
             batch.clear();
-            rows.iter().for_each(|write| self.put(&mut batch, write, version));
+            rows.iter().for_each(|write| self.put(&mut batch, write, writes.version_of(write, version)));
             bulk.add(&batch)?;
             if io.slice_is_over() {
                 io.yield_now().await;
@@ -127,9 +129,15 @@ impl Database {
         Ok(computed.seen)
     }
 
+    /// Later writes of these keys get higher clocks than those that they keep.
+    #[inline]
+    pub(super) fn observe_clocks(&self, writes: &Writes) {
+        writes.clocks.values().for_each(|clock| self.engine().observe(Version::put(*clock, 0)));
+    }
+
     /// Adds this part's writes of a crossing command to a batch. They have no edits in place.
     pub(super) fn put_share(&self, batch: &mut Batch, writes: &Writes, version: Version) {
-        writes.rows().iter().for_each(|write| self.put(batch, write, version));
+        writes.rows().iter().for_each(|write| self.put(batch, write, writes.version_of(write, version)));
         writes.nodes().iter().for_each(|node| self.put_node(batch, node.id, node.bytes.as_deref(), version));
     }
 
@@ -193,11 +201,11 @@ impl Database {
     fn note(&self, rows: &[Write], version: Version, has_new: bool) {
         let now_ms = hlc_ms(version.hlc());
         if has_new && rows.len() > 1 {
-            self.shared.counts.prefetch(self.index, rows);
+            self.shared.counts.prefetch(self.index, order_of(self.volume), rows);
         }
         for write in rows.iter().filter(|write| write.space == Space::Keys) {
             if has_new && write.new != New::Parts {
-                self.shared.counts.wrote(self.index, write, now_ms);
+                self.shared.counts.wrote(self.index, order_of(self.volume), write, now_ms);
             }
             self.room.stored(write, now_ms);
         }

@@ -16,7 +16,6 @@
 
 use super::places::INDEXES;
 use super::places::PLACES;
-use ringkv_base::checksum::hash64;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::record::SLOT_BITS;
@@ -24,6 +23,7 @@ use ringkv_base::time::WallMs;
 use ringkv_command::db::{New, Write};
 use ringkv_io::Io;
 use ringkv_io::signal::Signal;
+use ringkv_spread::map::Order;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
@@ -243,16 +243,16 @@ impl Counts {
     }
 
     /// Loads the entries of keys that `wrote` is told of next. Lookups in a row wait for memory together.
-    pub(crate) fn prefetch(&self, database: u16, writes: &[Write]) {
+    pub(crate) fn prefetch(&self, database: u16, order: Order, writes: &[Write]) {
         let (sample, filter) = (&self.samples.borrow()[usize::from(database)], self.filters[usize::from(database)].get());
-        let hashes = writes.iter().filter(|write| write.new != New::Parts).map(|write| hash64(&write.key));
+        let hashes = writes.iter().filter(|write| write.new != New::Parts).map(|write| order.hash(&write.key));
         std::hint::black_box(hashes.filter(|hash| hash >> SLOT_BITS < filter && sample.deadlines.contains_key(hash)).count());
     }
 
     /// A write to a key of a database was stored.
-    pub(crate) fn wrote(&self, database: u16, write: &Write, now_ms: WallMs) {
+    pub(crate) fn wrote(&self, database: u16, order: Order, write: &Write, now_ms: WallMs) {
         let deadline = if write.new == New::Absent { None } else { Some(write.deadline_ms) };
-        self.change(database, (hash64(&write.key), deadline), now_ms);
+        self.change(database, (order.hash(&write.key), deadline), now_ms);
     }
 
     #[inline]
@@ -389,9 +389,9 @@ impl Counts {
         sample.is_whole() || !sample.is_new && sample.len() >= KNOWN.min(self.share(&samples) / 2)
     }
 
-    /// Whether any page was read. If not, there is not even an estimate.
-    pub(crate) fn has_estimate(&self, database: u16) -> bool {
-        self.samples.borrow()[usize::from(database)].bound > 0
+    /// The sample has all keys below this place. 0: no page was read, so there is not even an estimate.
+    pub(crate) fn bound(&self, database: u16) -> u64 {
+        self.samples.borrow()[usize::from(database)].bound
     }
 
     /// Waits until the sizes of these databases are known. It gives up if the disk fails or hangs.
@@ -516,7 +516,7 @@ mod tests {
         world.counts.forget(0);
         world.counts.begin(0);
         world.counts.end(0, PLACES / 8 * 7, world.keys.clone().into_iter(), world.now_ms);
-        assert!(world.counts.has_estimate(0) && !world.counts.is_known(0));
+        assert!(world.counts.bound(0) > 0 && !world.counts.is_known(0));
         world.rise(0);
         assert!(world.counts.is_known(0));
         assert_eq!(world.counts.size(0, world.now_ms).keys, FEW as u64 - 1);

@@ -4,20 +4,21 @@
 //! says when that record is durable. SWAPDB changes which number a database has: see `volumes`.
 
 use super::due::Due;
-use super::places::{PLACES, Part, namespace_of, place_of, time_of, token_at, vnode_of_volume};
+use super::places::{Part, is_named, key_in, namespace_of, order_of, plain_map, token_at, vnode_of_volume};
 use super::read_ahead::ReadAhead;
 use super::ring::Ring;
 use super::room::Room;
 use super::shared::Shared;
 use super::turns::Turns;
 use super::watchers::Watchers;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::VOLUMES;
 use ringkv_base::record::{NamespaceId, SLOT_BITS, Token};
 use ringkv_command::db::Space;
 use ringkv_engine::{Engine, KeyRef, Wanted};
 use ringkv_io::Io;
 use ringkv_spread::PartitionId;
 use ringkv_spread::map::KeyMap;
+use ringkv_wire::command::Durability;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -29,7 +30,7 @@ pub(crate) struct Database {
     pub shared: Rc<Shared>,
     /// Where its keys are stored. It never changes.
     pub volume: u8,
-    /// Its index in the core's per-database arrays. At home it equals the volume.
+    /// Its index in the core's per-database arrays. At the home of a numbered database it equals the volume.
     pub index: u16,
     /// Which keys it owns. It changes only under a lock on the places that change their owner.
     map: RefCell<Rc<KeyMap>>,
@@ -69,11 +70,11 @@ impl Database {
         seed: u64,
         core_bytes: usize,
     ) -> Database {
-        assert!(volume < DATABASES);
+        assert!(volume < VOLUMES);
         let home = vnode_of_volume(volume, vnodes) as PartitionId;
         Database {
             index,
-            map: RefCell::new(Rc::new(KeyMap::plain(home))),
+            map: RefCell::new(Rc::new(plain_map(volume, vnodes))),
             is_spread: Cell::new(partition != home),
             visits: Cell::new(0),
             builders_begun: Cell::new(0),
@@ -85,7 +86,7 @@ impl Database {
             vnode: partition.into(),
             watchers: Watchers::new(seed),
             turns: Rc::new(Turns::new(seed)),
-            room: Room::new(core_bytes),
+            room: Room::new(core_bytes, !is_named(volume)),
             reads: RefCell::default(),
             fields: Due::default(),
             ends: Due::default(),
@@ -100,7 +101,31 @@ impl Database {
     }
 
     pub(crate) fn is_home(&self) -> bool {
-        self.index == u16::from(self.volume)
+        self.vnode == vnode_of_volume(self.volume, self.vnodes)
+    }
+
+    /// Whether it is a strict namespace. That has no size limit, and each write stores its keys whole, durably and with a new version. So a
+    /// follower can read it from its engine alone (`reading`).
+    #[inline]
+    pub(crate) fn is_named(&self) -> bool {
+        is_named(self.volume)
+    }
+
+    /// When a write is acknowledged.
+    #[inline]
+    pub(crate) fn durability(&self) -> Durability {
+        if self.is_named() { Durability::Sync } else { self.shared.durability() }
+    }
+
+    /// The place of a client's key.
+    #[inline]
+    pub(crate) fn place(&self, key: &[u8]) -> u64 {
+        order_of(self.volume).place(key)
+    }
+
+    /// Whether its partition is a vnode. A core without one has parts only for the sessions of its clients.
+    pub(super) fn has_storage(&self) -> bool {
+        self.vnode < self.vnodes
     }
 
     /// Whether some keys of the database may lie in other partitions.
@@ -158,9 +183,7 @@ impl Database {
     }
 
     pub(crate) fn key<'k>(&self, space: Space, key: &'k [u8]) -> KeyRef<'k> {
-        // Rows of deadlines are sorted by time, all others by the hash of the key.
-        let place = if matches!(space, Space::Times | Space::Ends) { time_of(key).min(PLACES - 1) } else { place_of(key) };
-        KeyRef { namespace: self.namespace(space), token: self.token_at(place), key }
+        key_in(self.part(), self.vnodes, space, key)
     }
 
     /// Prefetches into the CPU cache what commands on these keys will read.
@@ -168,7 +191,7 @@ impl Database {
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, is_written: bool) {
         let are_kept = self.shared.kept.borrow().prefetch_heads(self.index, keys.clone());
         let wanted = |(key, is_kept): (&'k [u8], bool)| {
-            let place = place_of(key);
+            let place = self.place(key);
             self.room.uses.prefetch(place);
             let key = KeyRef { namespace: self.namespace(Space::Keys), token: self.token_at(place), key };
             (!is_kept).then(|| Wanted::head(key, is_written))

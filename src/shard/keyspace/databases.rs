@@ -1,11 +1,11 @@
 //! The databases of a core, and the routing to those of other cores.
 
 use super::database::Database;
-use super::places::{INDEXES, Part, vnode_of_volume};
+use super::places::{INDEXES, Part, is_named, plain_map, vnode_of_volume};
 use super::shared::Shared;
 use super::volumes::Volumes;
 use ringkv_base::eviction::Limit;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::{DATABASES, VOLUMES};
 use ringkv_base::record::core_of;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_spread::PartitionId;
@@ -21,12 +21,12 @@ pub(crate) struct Databases {
     core: u16,
     cores: u16,
     vnodes: u32,
-    /// By `Database::index`. All entries from `end` on are empty.
+    /// By `Database::index`: the homes of the numbered databases, and then other parts as they come. All entries from `end` on are empty.
     databases: Box<[OnceCell<Rc<Database>>]>,
     end: Cell<usize>,
     volumes: Cell<Volumes>,
     /// The newest map of each volume that this core has heard of. It is for routing: each part checks what it owns.
-    maps: [RefCell<Rc<KeyMap>>; DATABASES as usize],
+    maps: Box<[RefCell<Rc<KeyMap>>]>,
 }
 
 impl Databases {
@@ -42,11 +42,11 @@ impl Databases {
             databases: vec![OnceCell::new(); INDEXES].into(),
             end: Cell::new(DATABASES.into()),
             volumes: Cell::default(),
-            maps: std::array::from_fn(|volume| RefCell::new(Rc::new(KeyMap::plain(home(volume as u8))))),
+            maps: (0..VOLUMES).map(|volume| RefCell::new(Rc::new(plain_map(volume, vnodes)))).collect(),
         };
         for volume in (0..DATABASES).filter(|volume| all.is_here(home(*volume))) {
             let part = Part { partition: home(volume), volume };
-            all.databases[usize::from(volume)].get_or_init(|| all.create(part));
+            all.databases[usize::from(volume)].get_or_init(|| all.create(part, volume.into()));
         }
         // Clients of any database may come to such a group.
         if let Some(partition) = group.filter(|group| *group != FIRST) {
@@ -61,28 +61,38 @@ impl Databases {
         self.core
     }
 
-    fn index_of(&self, Part { partition, volume }: Part) -> u16 {
-        debug_assert!(self.is_here(partition));
-        let among_own = if self.is_group { partition - group_of(partition) } else { partition / self.cores };
-        let row = if u32::from(partition) == vnode_of_volume(volume, self.vnodes) { 0 } else { 1 + among_own };
-        row * u16::from(DATABASES) + u16::from(volume)
+    /// The index that a part has, or is to get.
+    fn index_of(&self, part: Part) -> u16 {
+        debug_assert!(self.is_here(part.partition));
+        self.parts_of(part.volume).find(|known| known.part() == part).map_or(self.end.get() as u16, |known| known.index)
     }
 
-    fn create(&self, part: Part) -> Rc<Database> {
-        Rc::new(Database::new(&self.shared, part, self.index_of(part), self.vnodes, self.shared.seed, self.shared.core_bytes))
+    /// Whether so many parts exist that only those of this start's own partitions may follow.
+    pub(super) fn is_full(&self) -> bool {
+        self.end.get() + 2 * usize::from(VOLUMES) >= INDEXES
+    }
+
+    fn create(&self, part: Part, index: u16) -> Rc<Database> {
+        Rc::new(Database::new(&self.shared, part, index, self.vnodes, self.shared.seed, self.shared.core_bytes))
     }
 
     /// A part in one of this core's partitions. A new one owns no key until it gets a map.
     pub(crate) fn part(&self, part: Part) -> &Rc<Database> {
         let index = self.index_of(part);
         self.databases[usize::from(index)].get_or_init(|| {
-            let (database, shared) = (self.create(part), &self.shared);
+            let (database, shared) = (self.create(part, index), &self.shared);
             self.end.set(self.end.get().max(usize::from(index) + 1));
             database.number.set(self.volumes().number_of(part.volume));
             database.room.limit_to(shared.limit.get());
             database.room.uses.decay_minutes.set(shared.values.lfu_decay_minutes.get() as u64);
             database.room.uses.log_factor.set(shared.values.lfu_log_factor.get() as u64);
             shared.counts.extend_to(index, shared.seed);
+            if database.is_named() {
+                shared.has_named.set(true);
+                if database.is_home() {
+                    shared.counts.forget(index);
+                }
+            }
             if shared.counts.is_kept.get() {
                 super::expiry::begin(&database);
             }
@@ -92,7 +102,10 @@ impl Databases {
 
     /// The database that clients know by `number`, or a part of it, if this core has one.
     pub(crate) fn get(&self, number: u8) -> Option<&Rc<Database>> {
-        self.parts_of(self.volumes.get().of(number)?).next()
+        let volume = self.volumes.get().of(number)?;
+        // The clients of a strict namespace stay on any core.
+        let partition = || Some(self.map(volume).home()).filter(|home| self.is_here(*home)).unwrap_or(self.core);
+        self.parts_of(volume).next().or_else(|| is_named(volume).then(|| self.part(Part { partition: partition(), volume })))
     }
 
     /// The database with this `Database::index`.
@@ -100,9 +113,11 @@ impl Databases {
         self.databases.get(usize::from(index))?.get()
     }
 
-    /// This core's parts of a volume. Its home comes first.
+    /// This core's parts of a volume. The home of a numbered database comes first.
     pub(crate) fn parts_of(&self, volume: u8) -> impl Iterator<Item = &Rc<Database>> {
-        self.databases[usize::from(volume)..self.end.get()].iter().step_by(DATABASES.into()).filter_map(OnceCell::get)
+        let home = self.databases[..DATABASES.into()].get(usize::from(volume));
+        let others = &self.databases[DATABASES.into()..self.end.get()];
+        home.into_iter().chain(others).filter_map(OnceCell::get).filter(move |part| part.volume == volume)
     }
 
     /// All databases and parts of this core.
@@ -110,8 +125,22 @@ impl Databases {
         self.databases[..self.end.get()].iter().filter_map(OnceCell::get)
     }
 
+    /// The same without strict namespaces.
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = &Rc<Database>> {
+        self.all().filter(|database| !database.is_named())
+    }
+
     pub(crate) fn map(&self, volume: u8) -> Rc<KeyMap> {
         self.maps[usize::from(volume)].borrow().clone()
+    }
+
+    /// The maps of the volumes that ever had a rule.
+    pub(crate) fn changed_maps(&self) -> Vec<(u8, KeyMap)> {
+        (0..VOLUMES)
+            .zip(&self.maps)
+            .filter(|(_, map)| map.borrow().epoch > 0)
+            .map(|(volume, map)| (volume, (**map.borrow()).clone()))
+            .collect()
     }
 
     /// Routes by this map from now on, unless a newer one is known.

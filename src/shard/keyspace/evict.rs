@@ -129,7 +129,7 @@ impl Database {
     /// Brings `Room::size` up to date, if there is a limit. If the disk fails or is slow, the estimate of the last writers counts.
     pub(crate) async fn measure(&self) {
         let (room, now) = (&self.room, self.io().now());
-        if self.shared.limit.get().bytes_max == 0 || !self.is_home() {
+        if self.shared.limit.get().bytes_max == 0 || !self.is_home() || !room.is_limited {
             return;
         }
         let keys = self.shared.counts.size(self.index, self.io().wall_ms()).keys;

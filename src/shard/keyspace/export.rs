@@ -136,7 +136,7 @@ impl Export {
         // In the order of volumes, as all who lock several databases.
         let take_all = async {
             let mut held = Vec::new();
-            for database in databases.all() {
+            for database in databases.numbered() {
                 held.push(database.turns.take_writes(OLDEST).await.map_err(|error| storage_error(&error))?);
             }
             Ok::<_, String>(held)
@@ -152,7 +152,7 @@ impl Export {
             frozen: common.engine.freeze().ok_or("BUSY the disk does not keep up with the writes, or is full")?,
             now_ms: common.io.wall_ms(),
             receipt: Receipt::of_all(&common.engine),
-            databases: databases.all().map(|database| (database.number.get(), database.clone())).collect(),
+            databases: databases.numbered().map(|database| (database.number.get(), database.clone())).collect(),
         })));
         Ok(())
     }

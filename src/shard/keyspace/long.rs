@@ -7,7 +7,7 @@ use super::computed::Computed;
 use super::database::Database;
 use super::pins::Pins;
 use super::program::{Portion, Work};
-use super::run::{Attempt, Barred, Retry, RunError};
+use super::run::{Attempt, Barred, Retry, RunError, TOO_SLOW};
 use super::scripting::Ended;
 use super::view::Guard;
 use super::yielder::{Want, Yielder};
@@ -125,9 +125,12 @@ impl Database {
             let computed = database.compute(program.steps(), &its_attempt, Some(yielder), &mut Answer { out: &mut out, is_resp3 });
             (computed, out)
         })?;
-        let _running = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
+        let noted = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
         let (computed, answers) = loop {
             match running.resume() {
+                CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(io.now())) => {
+                    return Err(EngineError::Stopped(TOO_SLOW.to_owned()));
+                }
                 CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
                 CoroutineResult::Yield(Want::Load(missing)) => self.fetch_some(missing, &attempt.pins).await?,
                 CoroutineResult::Yield(Want::Store(subtrees)) => self.store_ahead(&subtrees).await?,
@@ -194,7 +197,7 @@ impl Database {
         let io = self.io();
         let threshold_ms = &self.shared.values.busy_reply_ms;
         while !self.turns.admits(true) {
-            let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0) {
+            let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0 && !self.is_named()) {
                 Some(running) => {
                     let until = running.since.plus(Duration::from_millis(threshold_ms.get() as u64));
                     if io.now() >= until {

@@ -17,6 +17,7 @@
 //! | `ranking`, `read_ahead`, `ids` | rank indexes of sorted sets; the next leaves of long queues; the ids of nodes |
 //! | `turns`, `watchers` | the locks of a database; watched keys |
 //! | `whole`, `counts` | operations on all keys; key counts |
+//! | `reading`, `follower` | reading a strict namespace from an engine alone; a replica's answers to reads at `one` |
 //! | `frozen`, `export` | reading the data of one moment; writing it as an RDB file |
 //! | `room`, `uses`, `evict` | the size of a database and its limit; eviction |
 //! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
@@ -35,6 +36,7 @@ pub(crate) mod evict;
 pub(crate) mod expiry;
 pub(crate) mod export;
 pub(crate) mod figures;
+pub(crate) mod follower;
 mod frozen;
 mod ids;
 pub(crate) mod kept;
@@ -48,6 +50,7 @@ pub(crate) mod places;
 pub(crate) mod program;
 pub(crate) mod ranking;
 mod read_ahead;
+pub(crate) mod reading;
 mod replay;
 mod ring;
 pub(crate) mod room;

@@ -7,6 +7,7 @@ use ringkv_cluster::groups::GroupId;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::Boxed;
+use std::ops::Range;
 use std::rc::Rc;
 
 pub(crate) type Asked<T> = Boxed<'static, Result<T, EngineError>>;
@@ -19,8 +20,8 @@ pub(crate) struct Evicted {
 }
 
 pub(crate) trait Parts {
-    /// About `limit` keys from a place on, and the place where the next ones begin.
-    fn page(self: Rc<Self>, volume: u8, from: u64, limit: usize) -> Asked<(Vec<Head>, Option<u64>)>;
+    /// About `limit` keys from the first of these places on, and the place where the next ones begin. Keys of later places may be missing.
+    fn page(self: Rc<Self>, volume: u8, places: Range<u64>, limit: usize) -> Asked<(Vec<Head>, Option<u64>)>;
 
     /// See `Database::size`.
     fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>>;

@@ -28,6 +28,8 @@ impl Measured {
 
 /// See the module.
 pub(crate) struct Room {
+    /// `maxmemory` holds for it.
+    pub is_limited: bool,
     /// What `Database::measure` found last. Unlike `taken` it also follows deletes and expiry.
     pub size: Cell<Measured>,
     /// Until when that holds, and for about how many keys.
@@ -51,8 +53,9 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    pub(crate) fn new(core_bytes: usize) -> Room {
+    pub(crate) fn new(core_bytes: usize, is_limited: bool) -> Room {
         Room {
+            is_limited,
             size: Cell::default(),
             size_holds: Cell::default(),
             taken: Cell::default(),
@@ -70,7 +73,7 @@ impl Room {
 
     #[inline(always)]
     pub(crate) fn use_key(&self, key: &[u8], now_ms: WallMs) {
-        if self.is_untouched.get() {
+        if self.is_untouched.get() || !self.is_limited {
             return;
         }
         self.uses.touch(place_of(key), now_ms);
@@ -87,7 +90,7 @@ impl Room {
     /// The database is within its limit, as far as is known.
     pub(crate) fn is_enough(&self, limit: Limit) -> bool {
         let is_fresh = || self.is_known.get() && self.written.get() * self.parts.get() <= limit.bytes_max / LOOK_AGAIN;
-        limit.bytes_max == 0 || is_fresh() && self.taken.get() + self.written.get() <= limit.bytes_max
+        limit.bytes_max == 0 || !self.is_limited || is_fresh() && self.taken.get() + self.written.get() <= limit.bytes_max
     }
 
     /// It had reached its limit when it was last looked at.

@@ -35,6 +35,9 @@ const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
 const BUNDLE_SCRIPTS_MAX: Duration = Duration::from_millis(1);
 /// How the error begins if a command needs a group without a leader.
 pub(crate) const CLUSTER_DOWN: &str = "CLUSTERDOWN ";
+pub(crate) const DISK_FULL: &str = "OOM command not allowed: the disk is full. Reads and deletes go on";
+/// Native clients cannot send SCRIPT KILL, so a script of a strict namespace ends after `STRICT_RUN_MS_MAX`.
+pub(super) const TOO_SLOW: &str = "ERR a script of a strict namespace may take 5 s; nothing was written";
 /// The most writes that are committed within one turn.
 const WRITTEN_AT_ONCE: usize = 8192;
 
@@ -225,11 +228,11 @@ impl From<EngineError> for RunError {
 /// The Redis error reply for a storage error. It begins with a code that client libraries know.
 pub(crate) fn storage_error(error: &EngineError) -> String {
     match error {
-        EngineError::DiskFull => "OOM command not allowed: the disk is full. Reads and deletes go on".to_owned(),
+        EngineError::DiskFull => DISK_FULL.to_owned(),
         EngineError::TooLarge => {
             format!("{TOO_MUCH} (in a cluster, {} MiB), or has run into another bound. Nothing of it has happened", VALUE_BYTES_MAX >> 20)
         }
-        EngineError::Stopped(why) if why.starts_with(CLUSTER_DOWN) => why.clone(),
+        EngineError::Stopped(why) if why.starts_with(CLUSTER_DOWN) || why == TOO_SLOW => why.clone(),
         other => format!("MISCONF {other}"),
     }
 }
@@ -319,12 +322,10 @@ impl Database {
     ) -> Result<Computed, RunError> {
         let is_only = steps.len() == 1;
         let (mut writes, wants_misses) = self.shared.empty_writes(steps.len(), attempt.random);
-        let mut random = Prng::new(attempt.random);
-        let mut ran = RunCounts::default();
+        let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         let edits = self.begin_edits();
         let mut view = attempt.view(self, yielder);
-        let mut scripts_began = None;
-        let begun = answer.out.len();
+        let (mut scripts_began, begun) = (None, answer.out.len());
         self.look_ahead(attempt, &mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), steps.clone());
         for Step { run, args } in steps {
             let at = answer.out.len();
@@ -333,7 +334,7 @@ impl Database {
             }
             view.looks = Looks::default();
             let mut db = Db::new(&mut view, &mut writes, &mut random, attempt.now_ms);
-            let done = self.shared.run_step(&mut db, run, args, answer);
+            let done = self.shared.run_step(&mut db, self.volume, Step { run, args }, answer);
             if wants_misses {
                 note_misses(&mut db, args);
             }
@@ -363,7 +364,8 @@ impl Database {
             if writes.memory() > writes.memory_max || at - begun > writes.quota_bytes {
                 return Err(RunError::Failed(EngineError::TooLarge));
             }
-            if scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX) {
+            let is_slow = scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX);
+            if is_slow || writes.has_rewritten && attempt.bundle.is_some() {
                 return Err(RunError::Retry(Retry::Yield));
             }
             attempt.count_step(answer.out.len());
@@ -374,6 +376,9 @@ impl Database {
                 // The next command loads its own pins.
                 attempt.pins.borrow_mut().clear();
             }
+        }
+        if self.is_named() && Db::new(&mut view, &mut writes, &mut random, attempt.now_ms).write_whole().is_err() {
+            return Err(RunError::Retry(retry_of(view)));
         }
         check_outcome(&mut view, &writes).map_err(RunError::Retry)?;
         Ok(Computed { writes, seen: view.seen, ran, edits })
@@ -460,12 +465,12 @@ impl Shared {
     }
 
     #[inline]
-    pub(super) fn run_step(&self, db: &mut Db<'_>, run: Work, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+    pub(super) fn run_step(&self, db: &mut Db<'_>, volume: u8, Step { run, args }: Step<'_>, answer: &mut Answer<'_>) -> Done {
         db.work(1)?;
         match run {
             Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
             Work::Script(user) => {
-                db.gate = (!self.common.users.is_unbounded(user)).then(|| gate_of(self.common.clone(), user, args));
+                db.gate = (!self.common.users.is_unbounded(user)).then(|| gate_of(self.common.clone(), user, volume, args));
                 if let Some(script) = self.scripting.run(db, args, answer)?
                     && let Some(observer) = self.observer()
                 {

@@ -1,8 +1,10 @@
 //! The scripts of a core: the machine that runs them, one at a time, and those that take long.
 
+use super::places::is_named;
 use crate::common::Common;
 use ringkv_acl::UserId;
 use ringkv_acl::selector::AclRequest;
+use ringkv_base::limits::STRICT_RUN_MS_MAX;
 use ringkv_base::time::Mono;
 use ringkv_command::REDIS_VERSION;
 use ringkv_command::db::{CommandError, Db};
@@ -11,6 +13,7 @@ use ringkv_script::{News, Scripts};
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const PART_OF_TRANSACTION: &str = "UNKILLABLE Sorry the script is a part of a transaction, which runs whole or not at all.";
@@ -32,6 +35,11 @@ pub(crate) struct RunningScript {
 impl RunningScript {
     fn is_function(&self) -> bool {
         self.words.args()[0].to_ascii_lowercase().starts_with(b"fcall")
+    }
+
+    /// Whether it is one of a strict namespace, and has had its time.
+    pub(super) fn is_overdue(&self, now: Mono) -> bool {
+        is_named(self.volume) && now.since(self.since) > Duration::from_millis(STRICT_RUN_MS_MAX)
     }
 
     /// What others are told who wait for it.
@@ -121,10 +129,11 @@ impl Scripting {
 }
 
 /// What checks the commands of a user's script.
-pub(super) fn gate_of(common: Rc<Common>, user: UserId, script: Args<'_>) -> Gate {
+pub(super) fn gate_of(common: Rc<Common>, user: UserId, volume: u8, script: Args<'_>) -> Gate {
     let client = format!("cmd={}", script[0].to_ascii_lowercase().escape_ascii());
+    let namespace = common.node.redis().strict.name_of(volume);
     Rc::new(move |row, args, is_logged| {
-        let acl_request = AclRequest { row, args, namespace: None };
+        let acl_request = AclRequest { row, args, namespace: namespace.as_deref() };
         let say = |denial| {
             if is_logged { common.users.deny(user, acl_request, denial, ("lua", &client), common.io.wall_ms()) } else { String::new() }
         };

@@ -58,6 +58,8 @@ pub struct Shared {
     /// A start has memory for so many rows of changes of a database.
     pub(crate) change_rows: u64,
     pub(crate) scripting: Scripting,
+    /// There is a part of a strict namespace. A group that has one answers nothing before the disk.
+    pub has_named: Rc<Cell<bool>>,
     /// Covers the writes here that crossing commands have made or read. Clients of other partitions may depend on them before they are
     /// durable here, so no read may skip them.
     pub(super) exposed: Cell<Receipt>,
@@ -88,6 +90,7 @@ impl Shared {
             has_parts: Signal::new(),
             change_rows: (core_bytes / CHANGE_ROW_PART).max(CHANGE_ROWS_MIN) as u64,
             scripting: Scripting::default(),
+            has_named: Rc::default(),
             observer: OnceCell::new(),
         }
     }

@@ -7,7 +7,7 @@ use super::run::{Attempt, Barred, Bundle, Retry, RunError, storage_error};
 use super::view::Guard;
 use crate::flow::pace;
 use crate::flow::receipt::Receipt;
-use ringkv_command::table::{Command, CommandSpec};
+use ringkv_command::table::{Command, CommandSpec, How};
 use ringkv_engine::{EngineError, PREFETCH_MAX};
 use ringkv_wire::command::Durability;
 use ringkv_wire::resp::{Answer, OwnedArgs};
@@ -47,6 +47,10 @@ pub(crate) struct Replies {
     pub receipt: Receipt,
 }
 
+fn may_write(row: &CommandSpec) -> bool {
+    row.is_write || matches!(row.how, How::Eval)
+}
+
 impl Database {
     /// Runs an internal command on what this part stores, however long it takes, and returns its reply.
     ///
@@ -83,7 +87,7 @@ impl Database {
         while replies.ends.len() < job.rows.len() && replies.bytes.len() < REPLIES_BYTES_MAX {
             let at = replies.ends.len();
             if at >= single_until {
-                let is_alike = |row: &&&CommandSpec| row.is_quick && row.is_write == job.rows[at].is_write;
+                let is_alike = |row: &&&CommandSpec| row.is_quick && may_write(row) == may_write(job.rows[at]);
                 let end = at + job.rows[at..].iter().take(PREFETCH_MAX).take_while(is_alike).count();
                 if end > at && self.run_bundle(job, at..end, &mut replies) {
                     continue;
@@ -109,7 +113,9 @@ impl Database {
     async fn run_single(self: &Rc<Database>, job: &Forwarded, at: usize, replies: &mut Replies) {
         let row = job.rows[at];
         let refusal = match if row.may_add { self.make_room().await } else { Ok(true) } {
-            Ok(true) => self.run_range(job, at..at + 1, row.is_write, Guard::Owner, replies).await.err().map(|error| storage_error(&error)),
+            Ok(true) => {
+                self.run_range(job, at..at + 1, may_write(row), Guard::Owner, replies).await.err().map(|error| storage_error(&error))
+            }
             Ok(false) => Some(NO_ROOM.to_owned()),
             Err(error) => Some(storage_error(&error)),
         };
@@ -124,7 +130,7 @@ impl Database {
 
     /// Returns false if none of the commands has run.
     fn run_bundle(self: &Rc<Database>, job: &Forwarded, range: Range<usize>, replies: &mut Replies) -> bool {
-        let writes = job.rows[range.start].is_write;
+        let writes = may_write(job.rows[range.start]);
         if self.number.get() != job.number || !self.turns.admits(writes) || writes && !self.room.is_enough(self.shared.limit.get()) {
             return false;
         }

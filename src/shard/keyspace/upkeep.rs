@@ -3,10 +3,9 @@
 use super::database::Database;
 use super::databases::Databases;
 use super::expiry;
-use super::places::PLACES;
+use super::places::{PLACES, order_of};
 use super::ranking::keep_ranking;
 use super::sweep::sweep;
-use ringkv_base::checksum::hash64;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::Space;
 use ringkv_engine::EngineError;
@@ -34,7 +33,7 @@ pub(crate) fn begin(databases: &Rc<Databases>) {
 /// Allows rows of changes as soon as there is a large collection, or a long hash that changes: see `changes`.
 async fn allow_changes(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
-    let has_parts = || shared.kept.borrow().has_heads() || databases.all().any(|database| database.has(Space::Nodes));
+    let has_parts = || shared.kept.borrow().has_heads() || databases.numbered().any(|database| database.has(Space::Nodes));
     while !common.is_ending() && !has_parts() {
         race(common.io.sleep(LOOK_EVERY), shared.has_parts.wait()).await;
     }
@@ -91,7 +90,7 @@ async fn count_page(database: &Database) -> Result<(), EngineError> {
     match database.page(Space::Keys, from, PAGE_KEYS).await {
         Ok((heads, next)) => {
             let end = next.map_or(PLACES, |token| database.place_at(token));
-            let keys = heads.iter().map(|head| (hash64(&head.key), head.deadline_ms));
+            let keys = heads.iter().map(|head| (order_of(database.volume).hash(&head.key), head.deadline_ms));
             counts.end(index, end, keys, database.io().wall_ms());
             Ok(())
         }

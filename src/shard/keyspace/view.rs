@@ -77,8 +77,8 @@ impl View<'_> {
     #[inline(never)]
     pub(super) fn check(&mut self, key: &[u8], writes: bool) -> Done {
         let database = self.database;
-        if database.visits.get() > 0 && database.turns.blocks(place_of(key), writes) {
-            self.barred.get_or_insert(Barred::Locked { place: place_of(key), writes });
+        if database.visits.get() > 0 && database.turns.blocks(database.place(key), writes) {
+            self.barred.get_or_insert(Barred::Locked { place: database.place(key), writes });
         } else if self.guard == Guard::Owner && !database.owns(key) {
             self.barred = Some(Barred::Foreign);
         } else {
@@ -371,7 +371,7 @@ impl Keyspace for View<'_> {
     }
 
     fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u16)> {
-        Some((self.database.shared.rank_indexes.borrow_mut(), self.database.index))
+        (!self.database.is_named()).then(|| (self.database.shared.rank_indexes.borrow_mut(), self.database.index))
     }
 
     fn saw_change(&mut self, seq: Seq) -> Done {

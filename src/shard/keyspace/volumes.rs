@@ -5,7 +5,7 @@
 //! by database, goes by volumes; only what clients say and see goes by numbers.
 
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::{DATABASES, VOLUMES};
 
 /// The first number of the stored form.
 const FORMAT: u64 = 1;
@@ -25,15 +25,15 @@ impl Default for Volumes {
 }
 
 impl Volumes {
-    /// The volume of a database; none: there is no such database.
+    /// The volume of a database or a strict namespace; none: there is no such database.
     pub(crate) fn of(&self, number: u8) -> Option<u8> {
-        self.by_number.get(usize::from(number)).copied()
+        self.by_number.get(usize::from(number)).copied().or((number < VOLUMES).then_some(number))
     }
 
     /// The database that has a volume.
     pub(crate) fn number_of(&self, volume: u8) -> u8 {
         let found = self.by_number.iter().position(|known| *known == volume);
-        found.expect("each volume belongs to a database") as u8
+        found.map_or(volume, |number| number as u8)
     }
 
     pub(crate) fn swaps(&self) -> u64 {

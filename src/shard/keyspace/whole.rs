@@ -14,7 +14,9 @@ use ringkv_command::scan::{PAGE_KEYS, SCANNED_BYTES_MAX, ScanOptions, answer as 
 use ringkv_engine::EngineError;
 use ringkv_engine::format::wal::VoidRecord;
 use ringkv_engine::store_scan::Head;
+use ringkv_spread::map::slot_at;
 use ringkv_wire::resp::Answer;
+use std::ops::Range;
 use std::time::Duration;
 
 /// While flushes and merges do not keep up.
@@ -32,6 +34,9 @@ impl Database {
     /// # Errors
     /// Of the disk.
     pub(crate) async fn page(&self, space: Space, from: Token, limit: usize) -> Result<(Vec<Head>, Option<Token>), EngineError> {
+        if !self.has_storage() {
+            return Ok((Vec::new(), None));
+        }
         self.engine().scan_heads(self.namespace(space), self.vnode, from, limit, self.io().wall_ms()).await
     }
 
@@ -49,10 +54,19 @@ impl Database {
 
     /// The same for all parts of the database.
     async fn keys_from(&self, from: u64, limit: usize) -> Result<(Vec<Head>, Option<u64>), EngineError> {
-        if self.needs_locks() {
-            return self.shared.parts()?.page(self.volume, from % PLACES, limit).await;
-        }
-        self.own_keys_from(from, limit).await
+        self.keys_within(from % PLACES..PLACES, limit).await
+    }
+
+    /// The same for some places. No place follows if these were all of their keys.
+    pub(crate) async fn keys_within(&self, places: Range<u64>, limit: usize) -> Result<(Vec<Head>, Option<u64>), EngineError> {
+        let (from, end) = (places.start, places.end);
+        let (mut heads, next) = if self.needs_locks() {
+            self.shared.parts()?.page(self.volume, places, limit).await?
+        } else {
+            self.own_keys_from(from, limit).await?
+        };
+        heads.retain(|head| end == PLACES || self.place(&head.key) < end);
+        Ok((heads, next.filter(|next| *next < end)))
     }
 
     /// Where a page begins and how many keys it has, from its name: see `Space::Pages`.
@@ -136,7 +150,7 @@ impl Database {
             from = next;
         }
         let end = from.map(|place| place - place % grain);
-        found.retain(|key| grain == 1 || end.is_none_or(|end| place_of(key) < end));
+        found.retain(|key| grain == 1 || end.is_none_or(|end| self.place(key) < end));
         let mut items = Vec::with_capacity(bytes);
         found.iter().for_each(|key| Answer { out: &mut items, is_resp3: false }.bulk(key));
         let cursor = end.map_or(0, |place| share.map_or(place, |share| share.cursor(Resumed { place, ..resumed })));
@@ -168,16 +182,41 @@ impl Database {
         let groups = share.map(|share| share.groups.clone());
         match groups {
             Some(groups) if groups.is_empty() => Some(Size::default()),
+            _ if self.is_named() => self.count_keys(share).await.ok(),
             _ if self.needs_locks() => self.shared.parts().ok()?.size(self.volume, groups).await.ok()?,
             _ => self.own_size().await,
         }
     }
 
+    /// Goes through all keys. No sample is exact enough if they lie by slot: one tag may have most of them.
+    async fn count_keys(&self, share: Option<&SlotShare>) -> Result<Size, EngineError> {
+        let (mut size, mut from) = (Size::default(), Some(0));
+        while let Some(place) = from {
+            let (heads, next) = self.keys_from(place, PAGE_KEYS).await?;
+            size.keys += self.filter(heads, |head| share.is_none_or(|share| share.has_key(&head.key))).await.len() as u64;
+            from = next;
+        }
+        Ok(size)
+    }
+
     /// The same for this part alone.
     pub(super) async fn own_size(&self) -> Option<Size> {
-        let counts = &self.shared.counts;
-        counts.wait_for(self.io(), [self.index].into_iter()).await;
-        counts.has_estimate(self.index).then(|| counts.size(self.index, self.io().wall_ms()))
+        self.shared.counts.wait_for(self.io(), [self.index].into_iter()).await;
+        self.estimated_size()
+    }
+
+    /// The same at once, with the volume in the place of the index.
+    pub(crate) fn estimated_size(&self) -> Option<Size> {
+        let bound = Some(self.shared.counts.bound(self.index)).filter(|bound| *bound > 0)?;
+        let mut size = Size { database: self.volume.into(), ..self.shared.counts.size(self.index, self.io().wall_ms()) };
+        if self.is_named() && bound < PLACES {
+            // The part's slots are not spread evenly over the places.
+            let (map, end) = (self.map(), slot_at(bound));
+            let own = |slots: Range<u16>| slots.filter(|slot| u32::from(map.target().partition_of_slot(*slot)) == self.vnode).count();
+            let sampled = size.keys as f64 * bound as f64 / PLACES as f64;
+            size.keys = (sampled * own(0..slot_at(PLACES)) as f64 / own(0..end).max(1) as f64) as u64;
+        }
+        Some(size)
     }
 
     /// Removes all keys, for whoever has the database alone.

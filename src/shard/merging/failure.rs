@@ -14,7 +14,7 @@ pub(crate) struct Failure {
     pub code: ErrorCode,
     pub message: Cow<'static, str>,
     /// Replicas that were needed, and that could be reached.
-    replicas: (u16, u16),
+    pub replicas: (u16, u16),
 }
 
 impl Failure {

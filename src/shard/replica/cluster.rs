@@ -6,7 +6,6 @@
 use super::forgetting::Forgetting;
 use super::hints::Handoff;
 use super::links::{At, Links, Notices};
-use super::progress::Unmoved;
 use super::reach::Reach;
 use super::requests::Requests;
 use super::takeovers::Moves;
@@ -35,14 +34,11 @@ use ringkv_io::SocketAddr;
 use ringkv_wire::peer::Head;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ops::Deref;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 type ErrandHook = Box<dyn Fn(Ticket, Head, &[u8])>;
-/// Of moving vnodes, gives those that may not change hands yet.
-type FlipHook = Box<dyn Fn(Vec<u32>) -> Pin<Box<dyn Future<Output = Vec<Unmoved>>>>>;
 
 /// See the module.
 pub(crate) struct Cluster {
@@ -70,8 +66,6 @@ pub(crate) struct Cluster {
     pub on_errand: OnceCell<ErrandHook>,
     /// Core 0: this node's part in decisions about namespaces.
     pub(super) namespaces_acceptor: RefCell<Acceptor>,
-    /// The partitions of strict namespaces move before their vnodes do.
-    pub find_unmoved: OnceCell<FlipHook>,
     pub detector: RefCell<Detector>,
     /// A peer knows of an epoch that this core has not: it is to be got.
     pub wants_topology: Cell<u64>,
@@ -140,7 +134,6 @@ impl Cluster {
             bridge: plan.bridge.clone(),
             on_errand: OnceCell::new(),
             namespaces_acceptor: RefCell::default(),
-            find_unmoved: OnceCell::new(),
             detector: RefCell::new(Detector::new(seed)),
             wants_topology: Cell::new(0),
             asked_topology: Cell::default(),

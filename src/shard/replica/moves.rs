@@ -7,7 +7,6 @@
 use super::cluster::Cluster;
 use super::decisions::{DECISION_KEY, store_register};
 use super::links::At;
-use super::progress::Unmoved;
 use super::proposer::{ANSWER_MAX, Subject, TICK};
 use super::repair::Comparison;
 use super::replicate::refusal_of;
@@ -24,6 +23,7 @@ use ringkv_cluster::forget::Marks;
 use ringkv_cluster::repair_plan::Pair;
 use ringkv_cluster::takeover::{MarksIn, MarksOf, Move, Part, Stage, TakeOver, all_takers, is_given_up, ready, steward};
 use ringkv_cluster::topology::{Change, Proposal, Topology};
+use ringkv_cluster::topology::{Node, NodeState};
 use ringkv_cluster::{databases, decide, groups, takeover, topology_codec, words};
 use ringkv_engine::store_marks::VnodeMarks;
 use ringkv_io::Class;
@@ -148,7 +148,7 @@ async fn make_void(cluster: &Rc<Cluster>) {
         if cluster.engine.flush().await.is_err() {
             return cluster.moves.to_tidy.set(true);
         }
-        // Partitions of strict namespaces drop their data by themselves.
+        // The strict data of an earlier release stays until it is converted.
         let is_strange =
             |namespace, vnode| !PARTITION_NAMESPACES.contains(&namespace) && !topology.owns(cluster.me, vnode, cluster.rf(namespace));
         let with_data = cluster.engine.vnodes_with_data().into_iter().filter(|(namespace, _)| *namespace != NAMESPACE_SYSTEM);
@@ -299,6 +299,12 @@ fn have_databases_moved(cluster: &Cluster, topology: &Topology, vnode: u32) -> b
     false
 }
 
+/// The strict data of an earlier release does not move, so no node that runs may leave before it is converted. A dead one must.
+pub(super) fn waits_for_conversion(cluster: &Cluster, topology: &Topology) -> bool {
+    let is_given_up = |node: &Node| node.state == NodeState::Leaving && node.spec.id != cluster.me && !cluster.is_alive(node.spec.id);
+    cluster.namespaces().is_paused() && !topology.nodes().iter().any(is_given_up)
+}
+
 /// The steward's work. Every node watches for stalls.
 async fn keep_flipping(cluster: &Rc<Cluster>) {
     let mut flipped = cluster.io.now();
@@ -312,9 +318,7 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
         let taken = ask_taken(cluster, &topology).await;
         let mut moves = ready(&topology, &taken);
         moves.retain(|of| have_databases_moved(cluster, &topology, of.vnode));
-        let unmoved = cluster.unmoved_partitions(moves.iter().map(|of| of.vnode).collect()).await;
-        let unmoved: BTreeSet<u32> = unmoved.iter().map(|partition| partition.vnode).collect();
-        moves.retain(|of| !unmoved.contains(&of.vnode));
+        moves.retain(|_| !waits_for_conversion(cluster, &topology));
         let waits = moves.len() < topology.moving().len() && cluster.io.now().since(flipped) < FLIP_WAIT;
         if moves.is_empty() || waits {
             continue;
@@ -496,14 +500,6 @@ impl Cluster {
         *self.moves.takes.borrow_mut() = takes.collect();
         self.moves.to_tidy.set(true);
         self.moves.chased();
-    }
-
-    /// Of these moving vnodes, those whose strict partitions have not moved yet.
-    pub(super) async fn unmoved_partitions(&self, vnodes: Vec<u32>) -> Vec<Unmoved> {
-        match self.find_unmoved.get() {
-            Some(find) if !vnodes.is_empty() => find(vnodes).await,
-            _ => Vec::new(),
-        }
     }
 
     /// A question of a move.

@@ -3,12 +3,6 @@
 use ringkv_base::time::Mono;
 use std::cell::{Cell, RefCell};
 
-/// A moving vnode whose strict partition does not have its new members yet.
-pub(crate) struct Unmoved {
-    pub vnode: u32,
-    pub has_leader: bool,
-}
-
 /// See the module.
 #[derive(Default)]
 pub(crate) struct Progress {

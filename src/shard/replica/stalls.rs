@@ -134,10 +134,7 @@ async fn awaited(cluster: &Rc<Cluster>, topology: &Topology) -> Vec<String> {
         let name = crate::common::bridge::name_of(gateway.group());
         awaited.extend(about(topology, &[vnode]).map(|(_, nodes)| format!("{name} have not moved to {nodes}{why}")));
     }
-    let unmoved = cluster.unmoved_partitions(topology.moving().collect()).await;
-    let those = |has_leader| Vec::from_iter(unmoved.iter().filter(|it| it.has_leader == has_leader).map(|it| it.vnode));
-    awaited.extend(about(topology, &those(true)).map(|(vnodes, nodes)| format!("strict data of {vnodes} has not moved to {nodes}")));
-    awaited.extend(about(topology, &those(false)).map(|(vnodes, _)| format!("strict data of {vnodes} has no leader")));
+    awaited.extend(super::moves::waits_for_conversion(cluster, topology).then(|| crate::common::namespaces::PAUSED.to_owned()));
     if awaited.is_empty() {
         let refusal = cluster.check_majorities(topology, &Change::MoveDone { vnodes: topology.moving().collect() }).err();
         awaited.push(format!("all data has moved, but {}", refusal.as_deref().unwrap_or("the nodes have not agreed on the new owners")));

@@ -3,13 +3,10 @@
 //! The crash is planted from outside: the simulated world cuts the power of any machine on which an endless script runs. A node has no
 //! code for it.
 
-use super::Partitions;
-use crate::cluster::{COMPARED, Run, Setup, VNODES, address};
-use crate::conflicts::{make, until_true};
+use super::directed::Directed;
+use crate::cluster::{Run, address};
 use crate::final_look::Quiet;
-use crate::seeds::Kind;
-use ringkv_base::limits::RF_DEFAULT;
-use ringkv_base::record::{NamespaceId, token_of, vnode_of};
+use ringkv_base::record::NamespaceId;
 use ringkv_base::stopwatch;
 use ringkv_base::time::Mono;
 use ringkv_client::ClientError;
@@ -43,11 +40,9 @@ pub(crate) fn next_victim(world: &World, time: Duration) -> Option<MachineId> {
     victim.inspect(|victim| world.crash(*victim))
 }
 
-/// Sends the script through a node that has no replica of its key. Returns the error and the number of crashes.
-fn send_deadly_script(run: &mut Run, command: &'static str) -> (ClientError, usize) {
-    let owners = run.founding.replicas(vnode_of(token_of(b"key"), VNODES), RF_DEFAULT).owners;
-    let outsider = (0..run.nodes.len()).find(|node| !owners.contains(&(*node as u16))).expect("more nodes than replicas");
-    let node = address(run.nodes[outsider].machine);
+/// Sends the script through a node. Returns the error and the number of crashes, unless that node was a victim.
+fn send_deadly_script(run: &mut Run, through: usize, command: &'static str) -> Option<(ClientError, usize)> {
+    let node = address(run.nodes[through].machine);
     let io = run.world.spawn_core(run.world.add_machine(Faults::default()), 0, &Wakers::new(1));
     let asking = io.clone().spawn(Class::Foreground, async move {
         let words = [command, DEADLY_SCRIPT, "1", "key"].map(str::as_bytes);
@@ -62,35 +57,18 @@ fn send_deadly_script(run: &mut Run, command: &'static str) -> (ClientError, usi
             run.start(node);
         }
     }
-    (asking.take_result().expect("it is done").expect("the connection stays").expect_err("the script never ends"), crashes)
+    Some((asking.take_result().expect("it is done").ok()?.expect_err("the script never ends"), crashes))
 }
 
 #[test]
 fn a_request_to_a_strict_namespace_ends_at_most_two_leaders() {
     for command in ["eval", "eval_ro"] {
-        let mut faults = Partitions::FAULTS;
-        Partitions::SWITCHES.iter().for_each(|(_, switch_off)| switch_off(&mut faults));
-        let setups = (1..).map(|seed| Setup { seed, cores: Some(1), planted: None, commands: 0, faults: faults.0 });
-        let mut run = setups.map(|setup| Run::new(&setup)).find(|run| run.nodes.len() > RF_DEFAULT).expect("a larger cluster");
-        (run.replicas, run.has_groups) = (RF_DEFAULT, true);
-        let first = address(run.nodes[0].machine);
-        let create = |run: &mut Run| {
-            run.converse("making a namespace", move |io| async move {
-                until_true(&io, async || make(&io, first, "strict", RF_DEFAULT).await).await
-            })
-        };
-        let mut outcome = None;
-        run.go(create, |run| {
-            run.world.run_for(COMPARED);
-            outcome = Some(send_deadly_script(run, command));
-            Ok(())
-        });
-        let (error, crashes) = outcome.unwrap_or_else(|| panic!("{:?}", run.outcome.failures));
+        let through = |node| send_deadly_script(&mut Directed::new(5, 1).run, node, command);
+        let (error, crashes) = (0..5).find_map(through).expect("two nodes have no replica of the key");
         assert_eq!(crashes, 2, "{command}: {error}");
         // The client's error for a write with an unknown outcome does not show the node's text.
         let is_told =
             if command == "eval" { matches!(error, ClientError::Unknown { .. }) } else { error.to_string().contains("two leaders") };
         assert!(is_told, "{command}: {error}");
-        run.world.end();
     }
 }

@@ -4,10 +4,9 @@ use crate::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, VNODES, address};
 use crate::conflicts::{make, until_true};
 use crate::final_look::Quiet;
 use ringkv_base::limits::RF_DEFAULT;
-use ringkv_base::record::{NamespaceId, token_of, vnode_of};
+use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
 use ringkv_client::{Answer, ClientError, Data};
-use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::topology::Topology;
 use ringkv_io::sim::{Faults, MachineId};
 use ringkv_io::wakers::Wakers;
@@ -45,10 +44,9 @@ impl Counter {
     }
 }
 
-/// A key of each vnode, in their order.
+/// Enough keys that each partition has one.
 pub(super) fn keys() -> Vec<String> {
-    let key_of = |vnode| (0..).map(|number| format!("k{number}")).find(|key| vnode_of(token_of(key.as_bytes()), VNODES) == vnode);
-    (0..VNODES).filter_map(key_of).collect()
+    (0..24).map(|number| format!("k{number}")).collect()
 }
 
 async fn call(quiet: &mut Quiet, words: &[String]) -> Result<Data, String> {
@@ -63,17 +61,14 @@ async fn call(quiet: &mut Quiet, words: &[String]) -> Result<Data, String> {
 impl Directed {
     /// At least five machines, of which the first `founders` run a cluster with a strict namespace.
     pub(super) fn new(founders: usize, cores: u16) -> Directed {
-        Directed::with_bug(founders, cores, None)
-    }
-
-    pub(super) fn with_bug(founders: usize, cores: u16, planted: Option<Planted>) -> Directed {
         // With `moves`, a seed draws spare machines.
         let faults =
             FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: true };
-        let setups = (1..50).map(|seed| Setup { seed, cores: Some(cores), planted, commands: 0, faults });
+        let setups = (1..50).map(|seed| Setup { seed, cores: Some(cores), planted: None, commands: 0, faults });
         let mut run = setups.map(|setup| Run::new(&setup)).find(|run| run.nodes.len() >= 5).expect("a seed with five machines");
         run.founding = Topology::found(CLUSTER, VNODES, run.specs[..founders].to_vec()).unwrap();
         run.air = None;
+        run.add_groups(1);
         run.late.is_over.store(true, Ordering::Relaxed);
         (0..founders).for_each(|node| run.start(node));
         let first = address(run.nodes[0].machine);
@@ -83,8 +78,13 @@ impl Directed {
         let clients = run.world.add_machine(Faults::default());
         let io = run.world.spawn_core(clients, 0, &Wakers::new(1));
         let cluster = Directed { run, clients, io };
-        cluster.await_that("all partitions have leaders", |it| it.total("partitions_leading") == u64::from(VNODES));
+        cluster.await_that("each core leads a partition", |it| (0..founders).all(|node| it.leading(node) == u64::from(cores)));
+        cluster.pass(2);
         cluster
+    }
+
+    pub(super) fn leading(&self, node: usize) -> u64 {
+        self.run.figure(node, "partitions_leading")
     }
 
     pub(super) fn machine(&self, node: usize) -> MachineId {

@@ -1,19 +1,15 @@
-//! A partition of many pages moves, whatever happens in the middle of its copy. A move that stands still says what it waits for.
+//! A large partition moves, whatever happens in the middle of its copy. A move that stands still says what it waits for.
 
 use super::directed::{Directed, keys};
-use crate::cluster::VNODES;
 use ringkv_client::Data;
-use ringkv_cluster::databases::Placement;
-use ringkv_cluster::topology::{Change, Proposal, Topology};
 use ringkv_cluster::words::join_words;
 use ringkv_wire::command::Level;
 use std::time::Duration;
 
-/// A page has 16 cells in the simulator.
-const CELLS: i64 = 600;
-const FILL: &str = "for n = ARGV[1], ARGV[1] + 49 do redis.call('SET', KEYS[1] .. n, string.rep('x', 200)) end return 1";
+/// Keys for each hash tag.
+const CELLS: i64 = 50;
+const FILL: &str = "for n = 0, ARGV[1] - 1 do redis.call('SET', KEYS[1] .. n, string.rep(redis.sha1hex(KEYS[1] .. n), 5)) end return 1";
 const COUNT: &str = "local all = 0 for n = 0, ARGV[1] - 1 do all = all + redis.call('EXISTS', KEYS[1] .. n) end return all";
-const PAGES: &str = "partition_copy_pages_total";
 /// The node that comes, and the one that goes.
 const NEW: usize = 3;
 const OLD: usize = 2;
@@ -32,32 +28,17 @@ enum Restart {
     Leader,
 }
 
-/// A cluster that is ready for a change.
-struct Planned {
-    cluster: Directed,
-    words: String,
-    /// A hash tag of a partition that `NEW` is to get, and the node that leads it meanwhile.
-    tag: String,
-    leader: usize,
-}
-
-fn plan(kind: Kind) -> Planned {
+/// A cluster with data, and the words that change it.
+fn plan(kind: Kind) -> (Directed, String) {
     let mut cluster = Directed::new(if kind == Kind::Leave { 4 } else { 3 }, 1);
-    let (spec, old) = (cluster.run.specs[NEW].clone(), OLD as u64 + 1);
-    let (words, change) = match kind {
-        Kind::Join => (join_words(&spec), Change::Join(spec)),
-        Kind::Leave => (format!("leave {old}"), Change::Leave { node: old }),
-        Kind::Replace => (join_words(&spec).replacen("join", &format!("replace {old}"), 1), Change::Replace { dead: old, new: spec }),
+    let (join, old) = (join_words(&cluster.run.specs[NEW]), OLD + 1);
+    let words = match kind {
+        Kind::Join => join,
+        Kind::Leave => format!("leave {old}"),
+        Kind::Replace => join.replacen("join", &format!("replace {old}"), 1),
     };
-    let apply = |to: &Topology, change| to.apply(&Proposal { cluster: to.cluster(), vnodes: VNODES, epoch: to.epoch(), change }).unwrap();
-    let after = apply(&apply(&cluster.run.founding, Change::Found), change);
-    let new = NEW as u64 + 1;
-    let is_suitable = |it: &Placement| it.newcomers().any(|node| node == new) && it.destination.contains(&it.owners[0]);
-    let placed = |vnode| Some((vnode, Placement::of_vnode(&after, vnode).filter(is_suitable)?));
-    let (vnode, placement) = (0..VNODES).find_map(placed).expect("a partition that comes to the new node");
-    let tag = format!("{{{}}}", keys()[vnode as usize]);
-    for first in (0..CELLS).step_by(50) {
-        cluster.call(0, None, &["eval", FILL, "1", &tag, &first.to_string()]).unwrap();
+    for key in keys() {
+        cluster.call(0, None, &["eval", FILL, "1", &format!("{{{key}}}"), &CELLS.to_string()]).unwrap();
     }
     if kind == Kind::Replace {
         cluster.kill(OLD);
@@ -66,43 +47,57 @@ fn plan(kind: Kind) -> Planned {
     if kind != Kind::Leave {
         cluster.run.start(NEW);
     }
-    Planned { cluster, words, tag, leader: placement.owners[0] as usize - 1 }
+    // A copy takes longer than a tick, as a real one does.
+    cluster.run.world.faults(cluster.machine(NEW), |faults| faults.net_us = 15_000);
+    (cluster, words)
 }
 
 fn await_rest(cluster: &Directed) {
-    cluster.await_that("nothing moves", |it| it.order(0, "status").contains("nothing moves"));
+    cluster.await_that("nothing moves", |it| it.order(1, "status").contains("nothing moves"));
+}
+
+fn await_copy(cluster: &Directed) {
+    let before = cluster.run.world.disk_bytes(cluster.machine(NEW));
+    cluster.await_that("the copy is under way", |it| it.run.world.disk_bytes(it.machine(NEW)) > before + 30_000);
+    assert!(!cluster.order(1, "status").contains("nothing moves"), "the copy is over already");
 }
 
 fn move_large_partition(kind: Kind, restart: Restart) {
-    let Planned { mut cluster, words, tag, leader } = plan(kind);
-    // A page takes longer than a tick, as a real one does.
-    cluster.run.world.faults(cluster.machine(NEW), |faults| faults.net_us = 15_000);
-    let counter = cluster.count(if leader == 0 { 1 } else { 0 }, format!("{tag}count"), Duration::from_millis(20));
+    let (mut cluster, words) = plan(kind);
+    let counters = Vec::from_iter(keys().iter().take(4).map(|key| cluster.count(1, format!("{{{key}}}count"), Duration::from_millis(50))));
     cluster.order(0, &words);
     if restart != Restart::Nobody {
-        cluster.await_that("the copy is under way", |it| it.run.figure(NEW, PAGES) >= 5);
-        assert!(cluster.run.figure(NEW, PAGES) < CELLS as u64 / 16, "the copy is over already");
-        let node = if restart == Restart::Leader { leader } else { NEW };
+        await_copy(&cluster);
+        let node = if restart == Restart::Leader { 0 } else { NEW };
         cluster.kill(node);
         cluster.run.start(node);
         cluster.run.world.run_for(Duration::from_millis(200));
     }
     await_rest(&cluster);
-    counter.is_stopped.set(true);
+    counters.iter().for_each(|counter| counter.is_stopped.set(true));
     cluster.pass(2);
-    // While one owner is dead and another restarts, the partition has no majority.
+    // While one owner is dead and another restarts, a partition has no majority.
     let is_excused = |error: &String| (kind, restart) == (Kind::Replace, Restart::Leader) && error.contains("unavailable");
-    assert_eq!(counter.errors.borrow().iter().find(|error| !is_excused(error)), None, "{kind:?}, {restart:?}");
-    // The newcomer answers from its own data.
-    (0..NEW).for_each(|node| cluster.kill(node));
+    for counter in &counters {
+        assert_eq!(counter.errors.borrow().iter().find(|error| !is_excused(error)), None, "{kind:?}, {restart:?}");
+    }
+    // As one of three nodes, the newcomer answers from its own data.
+    if kind != Kind::Join {
+        cluster.pass(10);
+        (0..NEW).for_each(|node| cluster.kill(node));
+    }
     let ask = |words: &[&str]| cluster.call(NEW, Some(Level::One), words);
-    assert_eq!(ask(&["eval_ro", COUNT, "1", &tag, &CELLS.to_string()]), Ok(Data::Number(CELLS)));
-    let number = "return tonumber(redis.call('GET', KEYS[1]))";
-    assert_eq!(ask(&["eval_ro", number, "1", &counter.key]), Ok(Data::Number(counter.acknowledged.get())));
+    for key in keys() {
+        assert_eq!(ask(&["eval_ro", COUNT, "1", &format!("{{{key}}}"), &CELLS.to_string()]), Ok(Data::Number(CELLS)));
+    }
+    for counter in &counters {
+        let number = "return tonumber(redis.call('GET', KEYS[1]))";
+        assert_eq!(ask(&["eval_ro", number, "1", &counter.key]), Ok(Data::Number(counter.acknowledged.get())));
+    }
 }
 
 #[test]
-fn a_partition_of_many_pages_moves_under_writes() {
+fn a_large_partition_moves_under_writes() {
     for kind in [Kind::Join, Kind::Leave, Kind::Replace] {
         move_large_partition(kind, Restart::Nobody);
     }
@@ -124,10 +119,9 @@ const STALLED: &str = "no progress";
 
 #[test]
 fn a_move_without_progress_says_what_it_waits_for() {
-    let Planned { mut cluster, words, .. } = plan(Kind::Replace);
-    cluster.run.world.faults(cluster.machine(NEW), |faults| faults.net_us = 15_000);
+    let (mut cluster, words) = plan(Kind::Replace);
     cluster.order(0, &words);
-    cluster.await_that("the copy is under way", |it| it.run.figure(NEW, PAGES) >= 5);
+    await_copy(&cluster);
     cluster.run.world.set_capacity(cluster.machine(NEW), 0);
     cluster.pass(55);
     assert!(!cluster.order(0, "status").contains(STALLED));
@@ -148,6 +142,7 @@ fn a_move_without_progress_says_what_it_waits_for() {
     assert_eq!(logged, 1);
     cluster.run.world.set_capacity(cluster.machine(NEW), u64::MAX);
     [1, NEW].into_iter().for_each(|node| cluster.run.start(node));
+    cluster.pass(1);
     await_rest(&cluster);
     assert!(!cluster.order(0, "status").contains(STALLED));
 }

@@ -1,9 +1,7 @@
 //! Leaders that cannot work resign, and the other nodes serve their partitions within two seconds of simulated time.
 
 use super::directed::{Counter, Directed, keys};
-use crate::cluster::VNODES;
 use ringkv_client::Data;
-use ringkv_cluster::coordinator::Planted;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -60,11 +58,11 @@ fn survive(founders: usize, cores: u16, fault: Fault) {
     let has_clients = matches!(fault, Fault::DiskHangs | Fault::DiskFull | Fault::DiskFails);
     let counters = count_everywhere(&cluster, &Vec::from_iter((0..founders).filter(|node| has_clients || *node != SICK)));
     cluster.pass(1);
-    let leading = || cluster.run.figure(SICK, "partitions_leading");
+    let leading = || cluster.leading(SICK);
     let share = leading();
     assert!(share > 0);
     set(&cluster, SICK, fault, true);
-    cluster.await_that("the sick node has resigned", |_| leading() == 0);
+    cluster.await_that(&format!("{fault:?}: the sick node has resigned"), |_| leading() == 0);
     cluster.pass(2);
     let terms = cluster.total(ELECTIONS);
     cluster.pass(4);
@@ -74,12 +72,15 @@ fn survive(founders: usize, cores: u16, fault: Fault) {
         assert!(cluster.call(SICK, None, &["set", "key", "1"]).is_err());
         assert!(cluster.run.world.now().since(asked) < PAUSE, "{fault:?}: the refusal is late");
     }
+    assert_served(&cluster, &counters, fault);
+    counters.iter().for_each(|counter| counter.is_stopped.set(true));
     // A node whose disk has failed needs a restart.
     if fault != Fault::DiskFails {
         set(&cluster, SICK, fault, false);
+        // A disk that was sick stays in doubt for a minute.
+        cluster.pass(if has_clients { 50 } else { 0 });
         cluster.await_that("the node leads again", |_| leading() == share);
     }
-    assert_served(&cluster, &counters, fault);
 }
 
 #[test]
@@ -98,29 +99,18 @@ fn a_leader_whose_disk_stores_nothing_resigns() {
     survive(5, 2, Fault::DiskHangs);
 }
 
-/// Its resignation may be lost, and an older program sends none. With this planted bug it does not resign, and still asks for leases.
-#[test]
-fn a_deaf_leader_that_does_not_resign_loses_its_followers() {
-    let cluster = Directed::with_bug(3, 1, Some(Planted::PartitionIgnoresLease));
-    let counters = count_everywhere(&cluster, &[1, 2]);
-    cluster.pass(1);
-    set(&cluster, SICK, Fault::Firewall, true);
-    cluster.pass(4);
-    assert_served(&cluster, &counters, Fault::Firewall);
-}
-
 /// Large writes fill the memory of the node whose disk hangs, so requests wait there for room.
 #[test]
 fn requests_that_wait_for_a_hung_disk_go_to_the_next_leader() {
     let cluster = Directed::new(3, 1);
     let value = "x".repeat(40_000);
     set(&cluster, SICK, Fault::DiskHangs, true);
-    for key in keys().iter().cycle().take(3 * VNODES as usize) {
+    for key in keys().iter().cycle().take(48) {
         let asked = cluster.run.world.now();
         assert_eq!(cluster.call(SICK, None, &["set", key, &value]).err(), None);
         assert!(cluster.run.world.now().since(asked) < GAP_MAX, "a write has waited too long");
     }
-    assert_eq!(cluster.run.figure(SICK, "partitions_leading"), 0);
+    cluster.await_that("the sick node has resigned", |it| it.leading(SICK) == 0);
 }
 
 #[test]
@@ -131,24 +121,26 @@ fn leaders_stay_and_answer_reads_if_no_majority_is_well() {
             cluster.call(0, None, &["set", &key, "1"]).unwrap();
         }
         cluster.pass(1);
-        let terms = cluster.total(ELECTIONS);
         (0..sick).for_each(|node| set(&cluster, node, fault, true));
         // Disks show their faults when they are written to.
         let writers: Vec<_> = keys().into_iter().map(|key| cluster.count(2, format!("{{{key}}}n"), PAUSE)).collect();
         if fault == Fault::DiskFull {
             cluster.await_that("the disks are full", |it| it.total("disk_full") >= sick as u64);
         }
-        cluster.pass(8);
+        // The first leader that finds its disk full may still hand over.
+        cluster.pass(2);
+        let terms = cluster.total(ELECTIONS);
+        cluster.pass(6);
         for (key, node) in keys().iter().zip((0..3).cycle()) {
             assert_eq!(cluster.call(node, None, &["exists", key]), Ok(Data::Number(1)), "{fault:?} at {sick} nodes");
         }
+        assert_eq!(cluster.total(ELECTIONS), terms, "{fault:?} at {sick} nodes");
         (0..sick).for_each(|node| set(&cluster, node, fault, false));
         writers.iter().for_each(|writer| writer.is_stopped.set(true));
         cluster.pass(4);
         for key in keys() {
             assert_eq!(cluster.call(0, None, &["del", &key]), Ok(Data::Number(1)), "{fault:?} at {sick} nodes");
         }
-        assert_eq!(cluster.total(ELECTIONS), terms, "{fault:?} at {sick} nodes");
     }
 }
 
@@ -162,5 +154,5 @@ fn terms_stay_bounded_if_a_leader_is_lost_and_the_other_disks_hang() {
     cluster.pass(10);
     assert_eq!(cluster.total(ELECTIONS), terms);
     [1, 2].into_iter().for_each(|node| set(&cluster, node, Fault::DiskHangs, false));
-    cluster.await_that("all partitions have leaders", |it| it.total("partitions_leading") == u64::from(VNODES));
+    cluster.await_that("all partitions have leaders", |it| it.total("partitions_leading") == 3);
 }

@@ -71,6 +71,13 @@ impl Link {
         }
     }
 
+    /// Connects to the node that takes the keys. After ASKING its port for Redis Cluster takes keys of all slots. Other ports refuse that.
+    pub(crate) fn connect_to_node(node: &Server, is_over: IsOver) -> Result<Link, String> {
+        let mut link = Link::connect(node, is_over)?;
+        link.one(&[b"ASKING"])?;
+        Ok(link)
+    }
+
     /// Carries out a batch; an answer for each request.
     ///
     /// # Errors

@@ -91,7 +91,7 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     pub(super) fn connect(server: &'a Server, only: Option<u8>, signals: &Signals, tally: &'a mut Tally) -> Result<Target<'a>, String> {
-        let mut link = Link::connect(server, signals.after(2)).map_err(|why| format!("the node: {why}"))?;
+        let mut link = Link::connect_to_node(server, signals.after(2)).map_err(|why| format!("the node: {why}"))?;
         let temporary = Temporary::new();
         check_node(&mut link, &temporary.name)?;
         link.bytes_max = KEY_BYTES_MAX;
@@ -112,7 +112,7 @@ impl<'a> Target<'a> {
 
     pub(super) fn reconnect(&mut self) -> Result<(), String> {
         self.link.close();
-        self.link = Link::connect(self.server, self.signals.after(2))?;
+        self.link = Link::connect_to_node(self.server, self.signals.after(2))?;
         self.link.bytes_max = KEY_BYTES_MAX;
         self.selected = None;
         self.marks.watched = None;

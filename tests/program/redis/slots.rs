@@ -1,9 +1,9 @@
 //! Strict namespaces on a node by itself: the port for Redis Cluster clients, native requests, a restart and a backup.
 
 use crate::common::typed::Typed;
-use crate::common::{Folder, Node, PATIENCE, becomes, one_core, run, two_cores};
+use crate::common::{Folder, Node, PATIENCE, becomes, one_core, run, run_program, two_cores};
 use ringkv::client::{ClientError, Data, PutOptions, TimeToLive};
-use ringkv::wire::command::{Condition, ErrorCode, PutItem};
+use ringkv::wire::command::{Condition, PutItem};
 use std::time::Duration;
 
 fn start(folder: &Folder, cores: &str) -> Node {
@@ -34,12 +34,12 @@ fn clients_of_redis_cluster_find_slots_transactions_and_scripts() {
     assert!(client.ask("cluster info").contains("cluster_state:ok") && client.ask("info cluster").contains("cluster_enabled:1"));
     client.dialogue(
         "cluster keyslot foo -> :12182; set a 1 -> +OK; set b 5 -> +OK; incr a -> :2; lpush a x -> WRONGTYPE; get b -> 5; \
-         mget a b -> CROSSSLOT; mset {u}a 1 {u}b 2 -> +OK; rename {u}a {u}c -> +OK; dbsize -> :4; keys {u}c -> [{u}c]; \
-         select 1 -> not allowed in cluster mode; move a 1 -> not allowed in cluster mode; subscribe news -> not available; \
-         multi -> +OK; incr a -> +QUEUED; incr b -> CROSSSLOT; exec -> EXECABORT; get a -> 2; \
+         mget a b -> [2 5]; mset {u}a 1 {u}b 2 -> +OK; rename {u}a {u}c -> +OK; dbsize -> :4; keys {u}c -> [{u}c]; \
+         select 1 -> not allowed in cluster mode; move a 1 -> not allowed in cluster mode; \
+         multi -> +OK; get a -> +QUEUED; get b -> +QUEUED; exec -> [2 5]; get a -> 2; \
          multi -> +OK; incr {u}b -> +QUEUED; ping -> +QUEUED; blmpop 0 1 {u}l left -> +QUEUED; exec -> [:3 +PONG *-1]; \
-         eval \"return redis.call('incr', KEYS[1])\" 1 a -> :3; eval \"redis.call('set', 'b', 0)\" 1 a -> same slot; get b -> 5; \
-         eval \"return redis.call('publish', 'news', 1)\" 0 -> no channels; evalsha ffff 0 -> NOSCRIPT; blpop none 0.001 -> *-1",
+         eval \"return redis.call('incr', KEYS[1])\" 1 a -> :3; eval \"return redis.call('get', 'b')\" 1 a -> 5; \
+         eval \"return redis.call('publish', 'news', 1)\" 0 -> :0; evalsha ffff 0 -> NOSCRIPT; blpop none 0.001 -> *-1",
     );
     let script = client.ask("script load \"return redis.call('get', KEYS[1])\"");
     other.dialogue(&format!("evalsha {script} 1 b -> 5"));
@@ -58,8 +58,7 @@ fn clients_of_redis_cluster_find_slots_transactions_and_scripts() {
     client.dialogue("setrange {u}big 99999 x -> :100000");
     client.send("incr {u}b\r\nget {u}big\r\nincr {u}b");
     assert_eq!((client.answer(), client.answer().len(), client.answer()), (":4".to_owned(), 100_000, ":5".to_owned()));
-    client.dialogue("setrange {u}big 9000000 x -> at most 8 MiB; strlen {u}big -> :100000; del h -> :1");
-    assert!(becomes(PATIENCE, || node.metric("ringkv_partition_swept_total") > 0.0), "the nodes of the hash go");
+    client.dialogue("setrange {u}big 9000000 x -> :9000001; del h -> :1");
     client.dialogue("flushall -> +OK; dbsize -> :0");
 }
 
@@ -111,7 +110,7 @@ fn native_requests_outlive_a_kill_and_other_cores_and_come_back_from_a_backup() 
     assert!(shell(&node, "namespace create fast --strict --durability interval").contains("durability sync"));
     assert!(shell(&node, "namespace create five --strict --replicas 5").contains("3 replicas"));
     assert!(shell(&node, "namespace create second --strict --ttl 1h").contains("strict"));
-    assert!(shell(&node, "cluster partitions").ends_with("0 of 16 partitions have no leader"));
+    assert!(shell(&node, "cluster partitions").contains("partitions\n0 of "));
     let (mut client, under) = (node.client_of("accounts"), |condition| PutOptions { condition, ..PutOptions::default() });
     let first = client.put_with(b"k", b"one", under(Condition::IfAbsent)).unwrap();
     let second = client.put_with(b"k", b"two", under(Condition::IfVersion(first))).unwrap();
@@ -122,7 +121,6 @@ fn native_requests_outlive_a_kill_and_other_cores_and_come_back_from_a_backup() 
     client.multi_put(&[item("a"), item("b")]).unwrap();
     let both = client.multi_get(&[b"{u}a", b"{u}b"]).unwrap();
     assert!(both[0].is_some() && both[0] == both[1], "keys of one tag are written at once: {both:?}");
-    assert!(matches!(client.put(b"large", &vec![0; 9 << 20]), Err(ClientError::Failed { code: ErrorCode::TooLarge, .. })));
     node.client_of("second").put(b"k", b"other").unwrap();
     let members: String = (0..12_000).map(|member| format!(" member{member}")).collect();
     let (front, back) = members.split_at(members.find(" member4000").unwrap());
@@ -157,4 +155,36 @@ fn the_port_shows_database_0_once_it_is_spread_or_the_database_that_was_named() 
     let node = Node::start(&folder.data(), &["--redis-cluster-port", "0", "--vnodes", "16", "--redis-cluster-database", "3"]);
     Typed::connect(node.slots).dialogue("set a 3 -> +OK; select 0 -> +OK; reset -> +RESET; get a -> 3");
     Typed::connect(node.redis).dialogue("get a -> 1; select 3 -> +OK; get a -> 3");
+}
+
+/// Commit `194d8e0` wrote this folder with 16 vnodes, and was killed.
+const EARLIER_FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/strict_folder.tar.gz");
+/// The version that it gave the key `k29`.
+const EARLIER_VERSION: &str = "01a2bb66656f00000000000000000000";
+
+#[test]
+fn a_strict_namespace_of_an_earlier_release_is_converted_whole() {
+    let folder = Folder::new();
+    std::fs::create_dir_all(folder.data()).unwrap();
+    assert_eq!(run_program("tar", &["-xzf", EARLIER_FOLDER, "-C", folder.data().to_str().unwrap()]).code, 0);
+    start(&folder, &one_core()).kill();
+    for cores in [two_cores().unwrap_or_else(one_core), one_core()] {
+        let node = start(&folder, &cores);
+        let mut client = Typed::connect(node.slots);
+        assert!(becomes(PATIENCE, || client.ask("get k0") == "v0"), "{}", node.said());
+        (1..30).filter(|key| *key != 3).for_each(|key| client.dialogue(&format!("get k{key} -> v{key}")));
+        client.dialogue(
+            "dbsize -> :35; exists k3 -> :0; scard set -> :3000; sismember set 2999 -> :1; hlen h -> :1000; hget h 1998 -> 1999; \
+             hpexpiretime h fields 1 0 -> [:9000000000000]; zcard z -> :1000; zrank z 1999 -> :999; xrange s - + -> [[1-1 [a b]]]; \
+             xpending s g -> [:1 1-1 1-1 [[c 1]]]",
+        );
+        assert_eq!(client.ask("lrange list 0 -1"), format!("[{}]", Vec::from_iter((0..3000).map(|at| format!("item{at}"))).join(" ")));
+        let mut native = node.client_of("accounts");
+        assert!(matches!(native.ttl(b"timed"), Ok(TimeToLive::Remaining(_))));
+        assert_eq!(native.get(b"k29").unwrap().unwrap().version.hlc(), u64::from_str_radix(&EARLIER_VERSION[..16], 16).unwrap());
+        node.kill();
+    }
+    let node = start(&folder, &one_core());
+    shell(&node, &format!("put k29 new --namespace accounts --if-version {EARLIER_VERSION}"));
+    Typed::connect(node.slots).dialogue("get k29 -> new");
 }

@@ -106,7 +106,7 @@ pub(crate) struct Mode {
 pub(crate) enum Port {
     /// The Redis port, or the Unix socket.
     Redis,
-    /// The port for clients of Redis Cluster.
+    /// The port for clients of Redis Cluster, while it has nothing to show.
     Cluster,
     /// The same port while it shows a database. `node` is the one that the client has called.
     Slots {
@@ -117,6 +117,9 @@ pub(crate) enum Port {
         database: u8,
     },
 }
+
+/// In the place of a node in `Port::Slots`: the client has sent ASKING first, so it sees all slots and gets no `MOVED`.
+pub(crate) const ALL_NODES: u64 = u64::MAX;
 
 impl Port {
     /// Whether its clients use the databases, so that in a cluster the leader serves them.
@@ -165,6 +168,8 @@ pub(crate) struct About {
     pub has_lost_watch: bool,
     /// The client has used a spread database, and was given a core for it.
     pub is_placed: bool,
+    /// A client of Redis Cluster has sent READONLY. Only its own node knows that.
+    pub reads_anywhere: bool,
     pub port: Port,
     /// Set for a client of the memcached port while it is on its way. A `Client` takes it out.
     pub translator: Option<Box<Translator>>,
@@ -192,6 +197,7 @@ impl About {
             is_monitor: false,
             has_lost_watch: false,
             is_placed: false,
+            reads_anywhere: false,
             port: Port::Redis,
             translator: None,
         }

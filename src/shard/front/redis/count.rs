@@ -24,7 +24,7 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
     let (clients, others): (Vec<_>, Vec<_>) = redis.clients.all().into_iter().partition(|client| client.origin == figures.origin.get());
     let blocked_others = others.iter().filter(|client| client.is_waiting.get() || client.tally.is_paused.get()).count();
     figures.note_memory(memory.total());
-    let (now_ms, (tracked_keys, tracked_items)) = (redis.common.io.wall_ms(), redis.tracking.sizes());
+    let (tracked_keys, tracked_items) = redis.tracking.sizes();
     let (blocking_keys, group_keys) = redis.waiters.keys();
     Facts {
         core: databases.here(),
@@ -32,7 +32,7 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
         locks: databases.all().map(|database| database.turns.locked() as u64).sum(),
         outbox_rows: redis.crossing.outbox_rows() as u64,
         counted: figures.counted(),
-        sizes: databases.all().map(|database| databases.shared.counts.size(database.index, now_ms)).collect(),
+        sizes: databases.numbered().filter_map(|database| database.estimated_size()).collect(),
         memory,
         fullest: databases.all().map(|database| database.room.size.get()).fold(Measured::default(), Measured::max),
         all_clients: (clients.len() + others.len()) as u64,
@@ -54,7 +54,7 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
 
 /// The same once the sizes of its databases are known well.
 pub(super) async fn good_facts(redis: &Redis) -> Facts {
-    let indexes: Vec<u16> = redis.databases.all().map(|database| database.index).collect();
+    let indexes: Vec<u16> = redis.databases.numbered().map(|database| database.index).collect();
     redis.databases.shared.counts.wait_for(&redis.common.io, indexes.iter().copied()).await;
     for database in redis.databases.all() {
         database.measure().await;

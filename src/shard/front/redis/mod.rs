@@ -11,6 +11,7 @@
 //! | `functions` | scripts and functions of a node |
 //! | `relay`, `relayed`, `stored_scripts` | in a cluster: clients of other nodes than the leader, and what the next leader needs for them |
 //! | `router`, `shared_lines`, `groups` | in a cluster with a spread database: where commands go, and what the groups tell each other |
+//! | `nearest` | in a cluster: reads of a strict namespace that any replica may answer |
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `sentinel` | what clients of Redis Sentinel are told |
 //! | `ask` | what cores ask each other |
@@ -31,6 +32,7 @@ mod groups;
 pub(crate) mod latency;
 pub(crate) mod measure;
 pub(crate) mod monitor;
+pub(crate) mod nearest;
 pub(crate) mod operate;
 pub mod origins;
 pub(crate) mod pause;
@@ -44,7 +46,7 @@ pub(crate) mod serve;
 pub(crate) mod server;
 pub mod session;
 pub(crate) mod settings;
-mod shared_lines;
+pub(crate) mod shared_lines;
 mod slot_map;
 pub(crate) mod slowlog;
 pub(crate) mod spread;
@@ -110,7 +112,7 @@ pub struct Redis {
     /// Open questions to other cores.
     pub(crate) asked: words::Questions,
     /// At a node of a cluster: the lines that its clients share.
-    shared_lines: Rc<shared_lines::SharedLines>,
+    pub(crate) shared_lines: Rc<shared_lines::SharedLines>,
     /// How often the first group has said that the functions have changed.
     functions_forgotten: Cell<u64>,
 }

@@ -2,9 +2,11 @@
 //! the leader, and stays connected when another node takes over (`common::upstream`). While a database is spread, every client is relayed,
 //! and `router` says to which group each command goes.
 
-use super::client::{About, Client};
+use super::client::{ALL_NODES, About, Client};
+use super::nearest;
 use super::router::{Next, Router, Simple, Wish};
-use super::shared_lines::{LineKey, Messages, Outcome};
+use super::shared_lines::{LineKey, LineUse, Messages, Outcome};
+use super::slot_map::answer_cluster;
 use crate::common::atlas::Atlas;
 use crate::common::bridge::Delivery;
 use crate::common::conn::Conn;
@@ -14,15 +16,21 @@ use crate::common::refusals::Reason;
 use crate::common::upstream::{Event, Stranded, Upstream};
 use crate::flow::receipt::Receipt;
 use crate::front::shard::Shard;
+use crate::keyspace::places::is_named;
+use ringkv_acl::selector::AclRequest;
 use ringkv_base::checksum::hash64;
+use ringkv_base::limits::REDIS_REQUEST_BYTES_MAX;
 use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::words::row_of;
 use ringkv_io::Socket;
 use ringkv_io::host::{Nudge, nudge};
 use ringkv_io::signal::{Either, either};
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::relay::{Introduction, SessionState, Sharing};
+use ringkv_wire::resp::{Answer, Args, RequestReader};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -68,7 +76,7 @@ pub(crate) async fn serve(
     let slots_node = client.about.borrow().port.slots_node();
     let introduction = Introduction { address: address.to_string(), password, state, slots_node, ..Introduction::default() };
     let upstream = Upstream::new(gateway, introduction).with_budget(&shard.common.admit.queued);
-    let (router, pieces) = (Router::new(slots_node.is_some()), VecDeque::new());
+    let (router, pieces) = (Router::new(slots_node.is_some_and(|node| node != ALL_NODES)), VecDeque::new());
     let mut relay = Relay { shard, gateway, client: &client, upstream, lost_at: None, used_at: io.now(), said, router, pieces };
     let ended = relay.run(&socket).await;
     let Relay { upstream, said, .. } = relay;
@@ -185,11 +193,15 @@ impl Relay<'_> {
 
     /// Opens the client's own line.
     async fn begin(&mut self) -> Result<(), Stranded> {
-        if !self.is_spread() {
+        if !self.is_spread() && !self.shows_slots() {
             return self.upstream.connect().await;
         }
         self.move_to(self.dealt().unwrap_or(FIRST));
         Ok(())
+    }
+
+    fn shows_slots(&self) -> bool {
+        self.client.about.borrow().port.slots_node().is_some()
     }
 
     fn is_spread(&self) -> bool {
@@ -235,9 +247,12 @@ impl Relay<'_> {
         if atlas.is_some() && self.upstream.unfinished() > 0 && self.can_move() {
             self.move_to(own);
         }
+        if self.client.about.borrow().reads_anywhere && Box::pin(self.read_nearest(atlas.as_deref())).await {
+            return Ok(true);
+        }
         let state = self.upstream.state();
         let map = atlas.as_ref().and_then(|atlas| atlas.map(state.database)).filter(|_| state.is_known);
-        let next = if state.is_bound || self.upstream.unfinished() > 0 || own == FIRST && atlas.is_none() {
+        let next = if state.is_bound || self.upstream.unfinished() > 0 || own == FIRST && atlas.is_none() && !self.shows_slots() {
             Next::Round(self.said.len(), Wish::Stay)
         } else {
             self.router.next(&self.said, map, own, state.is_in_multi)
@@ -253,12 +268,72 @@ impl Relay<'_> {
                 let round = std::mem::replace(&mut self.said, rest);
                 self.send(&round, wish).await.map(|()| false)
             }
+            Next::Here(bytes) => {
+                let request: Vec<u8> = self.said.drain(..bytes).collect();
+                if Box::pin(self.answer_here(&request)).await { Ok(true) } else { self.send(&request, Wish::Stay).await.map(|()| false) }
+            }
             Next::Scatter(simple) => {
                 self.scatter(&simple).await?;
                 self.keep_alive(atlas.map_or(0, |atlas| atlas.idle_seconds));
                 Ok(true)
             }
         }
+    }
+
+    /// Whether the client's session would run a command. If not, it has the error.
+    fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
+        let (common, state) = (&self.shard.common, self.upstream.state());
+        let is_allowed = || {
+            let namespace = common.node.redis().strict.name_of(state.database);
+            common.users.check(state.user, AclRequest { row, args, namespace: namespace.as_deref() }).is_ok()
+        };
+        state.is_known && (common.users.is_unbounded(state.user) || is_allowed())
+    }
+
+    /// Answers a command about the slots, or a PING, without a leader. False: it is for the session.
+    async fn answer_here(&mut self, request: &[u8]) -> bool {
+        let (mut reader, mut out) = (RequestReader::new(REDIS_REQUEST_BYTES_MAX), Vec::new());
+        reader.feed(request);
+        let Some((args, row)) = reader.next_request().ok().flatten().and_then(|args| Some((args, row_of(args)?))) else { return false };
+        let answer = &mut Answer { out: &mut out, is_resp3: self.upstream.state().is_resp3 };
+        match row.how {
+            How::Own(Server::Reset) => self.client.about.borrow_mut().reads_anywhere = false,
+            _ if row.has_words || !self.has_rights(row, args) => {}
+            How::Own(Server::Cluster) => answer_cluster(self.shard, self.client, self.shard.me(), (row, args), answer).await,
+            _ if args.len() == 1 => answer.status("PONG"),
+            _ => {}
+        }
+        if !out.is_empty() {
+            self.add_piece(true, &out);
+            self.keep_alive(self.gateway.atlas().map_or(0, |atlas| atlas.idle_seconds));
+        }
+        !out.is_empty()
+    }
+
+    /// After READONLY: lets a replica answer the next reads of a strict namespace. Returns whether it has answered any.
+    async fn read_nearest(&mut self, atlas: Option<&Atlas>) -> bool {
+        let SessionState { database, is_resp3, user, is_in_multi, watches, is_bound, .. } = *self.upstream.state();
+        // The requests of a bound client pass unseen, and READWRITE may be among them.
+        self.client.about.borrow_mut().reads_anywhere &= !is_bound;
+        // EXEC promises that the reads since WATCH were current.
+        if !is_named(database) || is_in_multi || watches || is_bound || self.upstream.unfinished() > 0 {
+            return false;
+        }
+        let is_taken = |row: &CommandSpec, args: Args<'_>| {
+            nearest::may_read(row, args, self.shard.common.users.is_unbounded(user)) && self.has_rights(row, args)
+        };
+        let (group, ends) = Router::default().front_of(&self.said, atlas.and_then(|atlas| atlas.map(database)), is_taken);
+        let Some(&end) = ends.last() else { return false };
+        let requests = Messages::new(ends, self.said[..end].to_vec());
+        let replies = nearest::read(self.shard, self.gateway, (group, database), is_resp3, &requests).await;
+        let mut taken = 0;
+        for (request, reply) in requests.iter().zip(replies.into_iter().map_while(|reply| reply)) {
+            self.add_piece(true, &reply);
+            taken += request.len();
+        }
+        self.said.drain(..taken);
+        self.keep_alive(atlas.map_or(0, |atlas| atlas.idle_seconds));
+        taken > 0
     }
 
     /// Connects the client's own line again once its group has a leader. That shows whether the last one has ended it on purpose.
@@ -321,7 +396,8 @@ impl Relay<'_> {
         self.said.drain(..simple.last().map_or(0, |last| last.bytes.end));
         let SessionState { database, is_resp3, user, .. } = *self.upstream.state();
         let send = |(group, sharing, messages)| {
-            (group, self.shard.redis.shared_lines.send(self.gateway, LineKey { group, sharing, database, is_resp3, user }, messages))
+            let key = LineKey { group, used: LineUse::Shared(sharing), database, is_resp3, user };
+            (group, self.shard.redis.shared_lines.send(self.gateway, key, messages))
         };
         let mut jobs = Vec::with_capacity(requests.len());
         for (group, job) in requests.into_iter().map(send).collect::<Vec<_>>() {

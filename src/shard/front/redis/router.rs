@@ -29,7 +29,7 @@ pub(super) fn needs_first_group(row: &CommandSpec, args: Args<'_>) -> bool {
         How::Own(Multi | Exec | Discard | Watch | Unwatch | Select | Keys | Scan | Dbsize | Randomkey | Flushdb | Flushall | Migrate) => {
             false
         }
-        How::Own(Ping | Echo | Time | Auth | Hello | Quit | Reset | Command | Help | Publish | Spublish) => false,
+        How::Own(NativeScan | Ping | Echo | Time | Auth | Hello | Quit | Reset | Command | Help | Publish | Spublish) => false,
         How::Own(_) => true,
         _ => false,
     }
@@ -61,6 +61,8 @@ pub(super) enum Next {
     /// So many bytes are inline commands. They are to be replaced by these, which say the same in arrays.
     Rewrite(usize, Vec<u8>),
     Scatter(Vec<Simple>),
+    /// So many bytes are one command of a client of Redis Cluster, which its node may answer or must see.
+    Here(usize),
     /// So many bytes are the next round of its own line.
     Round(usize, Wish),
 }
@@ -117,6 +119,12 @@ impl Router {
             let (args, bytes) = (reader.args_ahead(&self.ahead, at), self.ahead.range(at));
             last = if args.is_empty() { None } else { last.filter(|row| row.is_named(args)).or_else(|| row_of(args)) };
             let row = last.filter(|row| row.takes(args.len()));
+            let is_here = |row: &CommandSpec| matches!(row.how, How::Own(Server::Cluster | Server::Reset)) || at == 0 && args.is(0, "ping");
+            match row.filter(|row| self.shows_slots && !is_in_multi && is_here(row)) {
+                Some(_) if at == 0 => return Next::Here(bytes.end),
+                Some(_) => break,
+                None => {}
+            }
             let key = row.filter(|_| !is_in_multi).and_then(|row| only_key(row, args));
             match key.zip(map).map(|(key, map)| group_of(map.owner(key))).zip(row) {
                 Some((group, row)) if end == 0 => {
@@ -148,6 +156,29 @@ impl Router {
             // It is a large request, or no RESP.
             Next::Round(input.len(), self.wish(&Needs { first_group: true, ..needs }, own))
         }
+    }
+
+    /// The first commands of the input, as long as `is_taken` says so and their keys lie in one group; and that group.
+    pub(super) fn front_of(
+        &mut self,
+        input: &[u8],
+        map: Option<&KeyMap>,
+        is_taken: impl Fn(&CommandSpec, Args<'_>) -> bool,
+    ) -> (GroupId, Vec<usize>) {
+        let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+        reader.feed(&input[..input.len().min(ROUND_BYTES_MAX)]);
+        let (mut needs, mut ends) = (Needs::default(), Vec::new());
+        self.ahead.clear();
+        while ends.len() < SCATTERED_MAX && reader.look_ahead(&mut self.ahead, ROUND_BYTES_MAX) {
+            let args = reader.args_ahead(&self.ahead, ends.len());
+            let Some(row) = args.get(0).and_then(|_| row_of(args)).filter(|row| is_taken(row, args)) else { break };
+            needs.add(row, args, map);
+            if needs.is_crossing {
+                break;
+            }
+            ends.push(self.ahead.range(ends.len()).end);
+        }
+        (needs.group.unwrap_or(ringkv_cluster::groups::FIRST), ends)
     }
 
     fn wish(&mut self, needs: &Needs, own: GroupId) -> Wish {

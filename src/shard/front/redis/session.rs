@@ -27,7 +27,6 @@ mod routing;
 mod scatter;
 mod scripting;
 mod sentinel;
-mod slots;
 mod transaction;
 mod users;
 mod whole;
@@ -49,6 +48,7 @@ use crate::flow::receipt::Receipt;
 use crate::front::shard::Shard;
 use crate::keyspace::database::Database;
 use crate::keyspace::figures::Count;
+use crate::keyspace::places::is_named;
 use crate::keyspace::program::{Step, Work};
 use access::Access;
 use blocking::{Behind, Blocking, wait_seconds, with_last_ids};
@@ -71,7 +71,6 @@ use ringkv_wire::native::encode_reply;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs, RequestReader};
 use rounds::Rounds;
 use scripting::yield_between_scripts;
-use slots::Slots;
 use std::fmt::Display;
 use std::pin::pin;
 use std::rc::Rc;
@@ -113,7 +112,6 @@ struct Session {
     pipeline: Pipeline,
     scatter: scatter::Scatter,
     blocking: Blocking,
-    slots: Slots,
     export: export::Wish,
 }
 
@@ -135,7 +133,6 @@ impl Session {
             scatter: scatter::Scatter::default(),
             blocking: Blocking::default(),
             export: export::Wish::default(),
-            slots: Slots::new(shard.clone(), client.clone()),
             shard,
             redis,
             client,
@@ -283,8 +280,7 @@ impl Session {
     /// Runs the next pipelined commands concurrently, for a client whose keys are in a namespace or a spread database.
     async fn ask_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
         if self.access.shows_slots {
-            let end = self.look_for_database().await;
-            return if self.access.shows_slots { Box::pin(self.slots_ahead(reader)).await } else { end };
+            return self.look_for_database().await;
         }
         if self.access.is_merging() {
             return Box::pin(self.merge_ahead(reader)).await;
@@ -361,7 +357,6 @@ impl Session {
 
     fn forget_transaction(&mut self) {
         self.transaction.forget(&self.client);
-        self.slots.forget_transaction();
     }
 
     async fn handle(&mut self, args: Args<'_>) {
@@ -449,6 +444,10 @@ impl Session {
         }
         if matches!(row.how, How::Own(_)) && self.redis.is_other_group() && needs_first_group(row, args) {
             self.refuse(&format!("ERR in a spread database, a transaction with '{}' must be sent in one piece", row.name));
+            return false;
+        }
+        if is_named(self.client.about.borrow().database) && leaves_namespace(row, args) {
+            self.refuse(&format!("ERR {} is about the numbered databases, and not allowed in cluster mode", row.name.to_ascii_uppercase()));
             return false;
         }
         let is_free = matches!(row.how, How::Own(Server::Subscribe | Server::Psubscribe | Server::Ssubscribe))
@@ -602,7 +601,7 @@ impl Session {
             Server::Client if args.is(1, "getredir") && args.len() == 2 => caching::redirection(client, &mut self.executor.output),
             Server::Database => return far::database(&mut self.executor, args).await,
             Server::Flushdb | Server::Flushall => return far::across(&mut self.executor, row, args).await,
-            Server::Keys | Server::Scan | Server::Dbsize | Server::Randomkey | Server::Info => {
+            Server::Keys | Server::Scan | Server::NativeScan | Server::Dbsize | Server::Randomkey | Server::Info => {
                 self.executor.output.give();
                 return whole::whole(&mut self.executor, what, args, None).await;
             }
@@ -677,7 +676,6 @@ impl Session {
     fn reset(&mut self) {
         self.forget_transaction();
         stop_listening(&self.redis, &self.client);
-        self.slots.reads_anywhere = false;
         {
             let mut about = self.client.about.borrow_mut();
             about.channels.clear();
@@ -685,6 +683,7 @@ impl Session {
             about.shard_channels.clear();
             about.tracking = None;
             about.is_monitor = false;
+            about.reads_anywhere = false;
             about.name.clear();
             about.is_resp3 = false;
             about.is_known = self.access.is_open();
@@ -702,6 +701,15 @@ impl Session {
 /// Whether a command runs at once even inside a transaction.
 fn is_never_queued(row: &CommandSpec) -> bool {
     matches!(row.how, How::Own(Server::Exec | Server::Discard | Server::Multi | Server::Watch | Server::Quit | Server::Reset))
+}
+
+/// Whether a command would take a client of a strict namespace to other data.
+fn leaves_namespace(row: &CommandSpec, args: Args<'_>) -> bool {
+    match row.how {
+        How::Own(Server::Swapdb | Server::Database) => true,
+        How::Between(_) => args.is(0, "move") || (3..args.len()).any(|at| args.is(at, "db")),
+        _ => row.action == Action::Sync,
+    }
 }
 
 /// The words of a command, without the one at `place`.

@@ -3,15 +3,21 @@
 //! The leader sees one client with a deep pipeline, and writes one note for each round (`common::upstream`). Reads have lines of their
 //! own, so they do not wait for commits. The leader ends a round at the first command that would have to wait for a lock, or whose key has
 //! moved. The rest is sent again. If such a command is the first of a round, it is *handed back* with the rest of its client's commands.
+//!
+//! The native requests for strict namespaces take these lines too. They have no line of their own, so some lines are kept for those that
+//! are handed back.
 
 use crate::common::gateway::Gateway;
+use crate::common::line;
 use crate::common::upstream::{Event, Stranded, Upstream};
+use crate::flow::budget::Budget;
 use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_cluster::groups::GroupId;
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
 use ringkv_wire::relay::{Introduction, SessionState, Sharing};
 use ringkv_wire::reply::reply_len;
+use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -20,11 +26,28 @@ use std::time::Duration;
 /// A line ends after this long without a command.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
+/// A job is handed back once its answers have this many bytes, so its client must read them first.
+const JOB_ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The jobs in one round of a line that is not `Shared`.
+const OWN_JOBS_MAX: usize = 4;
+/// The lines of a core to one replica, for reads at `one`.
+const REPLICA_LINES_MAX: usize = 4;
+
+/// What a line is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LineUse {
+    Shared(Sharing),
+    /// The leader runs any command, as for a client of its own. The number tells such lines apart.
+    Own(u32),
+    /// The same, and a blocking command answers at once.
+    Impatient,
+}
+
 /// Clients share a line if they agree in all of this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LineKey {
+pub(crate) struct LineKey {
     pub group: GroupId,
-    pub sharing: Sharing,
+    pub used: LineUse,
     pub database: u8,
     pub is_resp3: bool,
     pub user: u64,
@@ -32,7 +55,7 @@ pub(super) struct LineKey {
 
 /// Why a job is over.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// The requests without an answer, if any, have not run. They are for the client's own line.
     Returned,
     /// They have not run, and get this error.
@@ -43,13 +66,37 @@ pub(super) enum Outcome {
 
 /// Requests or answers, one after the other.
 #[derive(Default)]
-pub(super) struct Messages {
+pub(crate) struct Messages {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
 impl Messages {
-    pub(super) fn push(&mut self, message: &[u8]) {
+    pub(crate) fn new(ends: Vec<usize>, bytes: Vec<u8>) -> Messages {
+        Messages { bytes, ends }
+    }
+
+    pub(crate) fn of_commands<'a>(commands: impl Iterator<Item = Args<'a>> + Clone) -> Messages {
+        let bytes = commands.clone().map(|args| args.span_bytes() + 12 * args.len()).sum();
+        let mut all = Messages::new(Vec::with_capacity(commands.size_hint().0), Vec::with_capacity(bytes));
+        for args in commands {
+            let mut request = Answer { out: &mut all.bytes, is_resp3: false };
+            request.array(args.len());
+            args.iter().for_each(|word| request.bulk(word));
+            all.ends.push(all.bytes.len());
+        }
+        all
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.len()).filter_map(|at| self.get(at))
+    }
+
+    pub(crate) fn push(&mut self, message: &[u8]) {
         self.bytes.extend_from_slice(message);
         self.ends.push(self.bytes.len());
     }
@@ -58,18 +105,20 @@ impl Messages {
         at.checked_sub(1).map_or(0, |before| self.ends[before])
     }
 
-    pub(super) fn get(&self, at: usize) -> Option<&[u8]> {
+    pub(crate) fn get(&self, at: usize) -> Option<&[u8]> {
         let end = *self.ends.get(at)?;
         Some(&self.bytes[self.start_of(at)..end])
     }
 }
 
 /// Requests of one client for one line, which run in their order.
-pub(super) struct Job {
+pub(crate) struct Job {
     pub requests: Messages,
     pub answers: RefCell<Messages>,
     outcome: RefCell<Option<Outcome>>,
     ended: Signal,
+    /// A leader may have got its requests.
+    is_sent: Cell<bool>,
 }
 
 impl Job {
@@ -82,7 +131,15 @@ impl Job {
         self.ended.raise();
     }
 
-    pub(super) async fn outcome(&self) -> Outcome {
+    /// Ends it, unless it may have begun.
+    pub(crate) fn withdraw(&self) -> bool {
+        if !self.is_sent.get() {
+            self.end(Outcome::Returned);
+        }
+        !self.is_sent.get()
+    }
+
+    pub(crate) async fn outcome(&self) -> Outcome {
         self.ended.until(|| self.outcome.borrow().is_some()).await;
         self.outcome.borrow().clone().expect("it has ended")
     }
@@ -110,27 +167,44 @@ struct Line {
 
 /// The shared lines of a core.
 #[derive(Default)]
-pub(crate) struct SharedLines(RefCell<BTreeMap<LineKey, Rc<Line>>>);
+pub(crate) struct SharedLines {
+    lines: RefCell<BTreeMap<LineKey, Rc<Line>>>,
+    /// By group and node.
+    to_replicas: RefCell<BTreeMap<(GroupId, u64), Rc<Pool>>>,
+}
+
+/// The lines to one replica: see `nearest`. Each takes one question at a time.
+pub(crate) struct Pool {
+    pub turns: Rc<Budget>,
+    pub idle: RefCell<Vec<line::Line>>,
+}
 
 impl SharedLines {
+    pub(crate) fn to_replica(&self, group: GroupId, node: u64) -> Rc<Pool> {
+        let new = || Rc::new(Pool { turns: Budget::new(REPLICA_LINES_MAX), idle: RefCell::default() });
+        self.to_replicas.borrow_mut().entry((group, node)).or_insert_with(new).clone()
+    }
+
     /// `gateway` is that of the first group.
-    pub(super) fn send(self: &Rc<SharedLines>, gateway: &Rc<Gateway>, key: LineKey, requests: Messages) -> Rc<Job> {
-        let mut lines = self.0.borrow_mut();
+    pub(crate) fn send(self: &Rc<SharedLines>, gateway: &Rc<Gateway>, key: LineKey, requests: Messages) -> Rc<Job> {
+        let mut lines = self.lines.borrow_mut();
         let line = lines.entry(key).or_insert_with(|| {
             let line = Rc::new(Line::default());
             drop(gateway.io.spawn(Class::Foreground, self.clone().keep_sending(gateway.of(key.group), key, line.clone())));
             line
         });
-        let job = Rc::new(Job { requests, answers: RefCell::default(), outcome: RefCell::default(), ended: Signal::new() });
+        let (answers, outcome, ended, is_sent) = Default::default();
+        let job = Rc::new(Job { requests, answers, outcome, ended, is_sent });
         line.jobs.borrow_mut().push_back(job.clone());
         line.work.raise();
         job
     }
 
     async fn keep_sending(self: Rc<SharedLines>, gateway: Rc<Gateway>, key: LineKey, line: Rc<Line>) {
-        let LineKey { sharing, database, is_resp3, user, .. } = key;
+        let LineKey { used, database, is_resp3, user, .. } = key;
         let state = SessionState { database, is_resp3, user, is_known: true, ..SessionState::default() };
-        let client = Introduction { state, sharing: Some(sharing), ..Introduction::default() };
+        let sharing = if let LineUse::Shared(sharing) = used { Some(sharing) } else { None };
+        let client = Introduction { state, sharing, patience_ms: (used == LineUse::Impatient).into(), ..Introduction::default() };
         let (mut upstream, mut round, mut answers) = (None::<Upstream>, Vec::new(), Vec::new());
         while gateway.io.within(IDLE_MAX, line.work.until(|| !line.jobs.borrow().is_empty())).await.is_some() {
             let current = match upstream.take().filter(Upstream::is_current) {
@@ -144,7 +218,11 @@ impl SharedLines {
                     upstream.insert(new)
                 }
             };
-            let jobs = line.next_round(&mut round);
+            // Only a shared round ends early when its answers are long.
+            let jobs = line.next_round(&mut round, if sharing.is_some() { usize::MAX } else { OWN_JOBS_MAX });
+            if jobs == 0 {
+                continue;
+            }
             answers.clear();
             let ran = run_round(current, &round, &mut answers).await;
             if ran.is_err() || current.given_back().is_some() {
@@ -152,7 +230,7 @@ impl SharedLines {
             }
             match ran {
                 Ok(()) => line.take_answers(jobs, &answers),
-                Err(_) if sharing == Sharing::Writes => line.end_jobs(jobs, &Outcome::Unknown),
+                Err(_) if sharing != Some(Sharing::Reads) => line.end_jobs(jobs, &Outcome::Unknown),
                 Err(Stranded::NoLeader) => line.end_jobs(jobs, &refusal(&gateway)),
                 // Reads can be repeated. After a second failure their clients find out by themselves.
                 Err(Stranded::Ended) if line.has_failed.replace(true) => line.end_jobs(jobs, &Outcome::Returned),
@@ -160,7 +238,7 @@ impl SharedLines {
             }
             answers.shrink_to(ROUND_BYTES_MAX);
         }
-        self.0.borrow_mut().remove(&key);
+        self.lines.borrow_mut().remove(&key);
     }
 }
 
@@ -185,14 +263,15 @@ async fn run_round(upstream: &mut Upstream, requests: &[u8], answers: &mut Vec<u
 
 impl Line {
     /// Fills a round from the first jobs, and returns how many those are.
-    fn next_round(&self, round: &mut Vec<u8>) -> usize {
+    fn next_round(&self, round: &mut Vec<u8>, jobs_max: usize) -> usize {
         round.clear();
+        self.jobs.borrow_mut().retain(|job| job.outcome.borrow().is_none());
         let fits = |job: &&Rc<Job>| {
             let fits = round.is_empty() || round.len() + job.unanswered().len() <= ROUND_BYTES_MAX;
             round.extend_from_slice(if fits { job.unanswered() } else { &[] });
             fits
         };
-        self.jobs.borrow().iter().take_while(fits).count()
+        self.jobs.borrow().iter().take(jobs_max).take_while(fits).inspect(|job| job.is_sent.set(true)).count()
     }
 
     fn take_answers(&self, sent: usize, mut answers: &[u8]) {
@@ -204,7 +283,12 @@ impl Line {
         self.end_jobs(answered, &Outcome::Returned);
         if !answers.is_empty() {
             // The leader has sent something that is no answer, so nothing is known of the rest.
-            self.end_jobs(sent - answered, &Outcome::Unknown);
+            return self.end_jobs(sent - answered, &Outcome::Unknown);
+        }
+        // The rest has not run.
+        self.jobs.borrow().iter().for_each(|job| job.is_sent.set(job.answers.borrow().len() > 0));
+        if self.jobs.borrow().front().is_some_and(|job| job.answers.borrow().bytes.len() > JOB_ANSWER_BYTES_MAX) {
+            self.end_jobs(1, &Outcome::Returned);
         }
     }
 
@@ -222,7 +306,8 @@ mod tests {
     fn job_on(line: &Line, requests: &[&str]) -> Rc<Job> {
         let mut messages = Messages::default();
         requests.iter().for_each(|request| messages.push(request.as_bytes()));
-        let job = Rc::new(Job { requests: messages, answers: RefCell::default(), outcome: RefCell::default(), ended: Signal::new() });
+        let (answers, outcome, ended, is_sent) = Default::default();
+        let job = Rc::new(Job { requests: messages, answers, outcome, ended, is_sent });
         line.jobs.borrow_mut().push_back(job.clone());
         job
     }
@@ -232,14 +317,14 @@ mod tests {
         let (line, mut round) = (Line::default(), Vec::new());
         let jobs = [job_on(&line, &["a"]), job_on(&line, &["b", "c", "d"]), job_on(&line, &["e"])];
         let ended = || jobs.each_ref().map(|job| job.outcome.borrow().is_some());
-        assert_eq!((line.next_round(&mut round), &round[..]), (3, &b"abcde"[..]));
+        assert_eq!((line.next_round(&mut round, 9), &round[..]), (3, &b"abcde"[..]));
         line.take_answers(3, b":1\r\n$1\r\nx\r\n");
         assert_eq!(ended(), [true, false, false]);
-        assert_eq!((line.next_round(&mut round), &round[..]), (2, &b"cde"[..]));
+        assert_eq!((line.next_round(&mut round, 9), &round[..]), (2, &b"cde"[..]));
         line.take_answers(2, b"");
         assert_eq!(ended(), [true, true, false]);
         assert_eq!([0, 1].map(|at| jobs[1].answers.borrow().get(at).map(<[u8]>::to_vec)), [Some(b"$1\r\nx\r\n".to_vec()), None]);
-        assert_eq!((line.next_round(&mut round), &round[..]), (1, &b"e"[..]));
+        assert_eq!((line.next_round(&mut round, 9), &round[..]), (1, &b"e"[..]));
         line.take_answers(1, b"?");
         assert_eq!(*jobs[2].outcome.borrow(), Some(Outcome::Unknown));
     }

@@ -1,11 +1,10 @@
 //! What CLUSTER tells the clients of Redis Cluster. Replicas are not named: every node is one for some slots and a master for others, which
-//! clients do not expect. For a database, see `common::masters`. In a strict namespace, a vnode is a run of slots, and its first owner that
-//! is alive is their master.
+//! clients do not expect. `common::masters` says who the masters are.
 //!
-//! Silent nodes stay in the map. As in Redis, they are flagged `fail` by a node that has a majority, and `fail?` by one that has none. Such
-//! a node is the master only of what it can serve (`Partitions::master_of`). CLUSTER SLOTS names it as a replica of its other slots, so
-//! that clients still know it if the silent nodes never come back.
+//! Silent nodes stay in the map. As in Redis, they are flagged `fail` by a node that has a majority, and `fail?` by one that has none.
+//! CLUSTER SLOTS names such a node as a replica of the silent masters, so that clients still know it if those never come back.
 
+use super::client::Client;
 use crate::common::announce::{Contact, Contacts};
 use crate::common::masters::Masters;
 use crate::front::shard::Shard;
@@ -17,27 +16,25 @@ use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeMap;
 
 const SLOTS: u32 = 1 << SLOT_BITS;
+pub(super) const NO_MAP: &str = "CLUSTERDOWN this node does not know the masters yet";
 pub(super) const NO_SELECT: &str = "ERR SELECT is not allowed in cluster mode";
 
 /// A node with its slots, as first and last of each run.
 struct Master {
     name: String,
     host: String,
-    /// 0: the node has been silent since this one started.
     port: u16,
     is_silent: bool,
     runs: Vec<(u32, u32)>,
 }
 
 /// The cluster as the client's node sees it.
-pub(super) struct SlotMap {
+struct SlotMap {
     me: u64,
     my_name: String,
     epoch: u64,
     has_majority: bool,
     masters: BTreeMap<u64, Master>,
-    /// The runs of silent masters of which this node has a replica.
-    replicated: Vec<(u32, u32)>,
 }
 
 impl Master {
@@ -50,21 +47,6 @@ impl Master {
     }
 }
 
-/// The host that a node announces to a client at `client`. Until that is known, it is the address at which this node calls it.
-fn host_of(shard: &Shard, node: u64, client: IpAddr) -> Option<String> {
-    let announcements = shard.common.node.announcements();
-    if node == shard.partitions.me() {
-        return Some(announcements.own_host(client));
-    }
-    let announced = announcements.others().get(&node).map(|announced| announced.host.clone());
-    announced.or_else(|| Some(shard.cluster.as_ref()?.address_of(node)?.ip().to_string()))
-}
-
-/// Where the clients of Redis Cluster reach a node that is alive.
-pub(super) fn slots_address(shard: &Shard, node: u64, client: IpAddr) -> Option<(String, u16)> {
-    host_of(shard, node, client).zip(shard.partitions.port_of(node))
-}
-
 /// A node's id as Redis has them: forty hexadecimal digits. Tools show only the first eight, so those differ between nodes.
 fn name_of(cluster: u64, node: u64) -> String {
     format!("{:08x}{cluster:016x}{node:016x}", ((node ^ node >> 32) as u32).wrapping_mul(0x9E37_79B1))
@@ -75,37 +57,17 @@ pub(super) fn run_id(shard: &Shard, node: u64) -> String {
 }
 
 impl SlotMap {
-    pub(super) fn of_namespace(shard: &Shard, client: IpAddr) -> SlotMap {
-        let (partitions, vnodes) = (&shard.partitions, shard.common.node.vnodes);
-        let (me, has_majority, each) = (partitions.me(), partitions.hears_most_members(), SLOTS / vnodes);
-        let master = |node| {
-            let is_silent = partitions.is_silent(node);
-            let port = partitions.last_port_of(node).or(is_silent.then_some(0))?;
-            let host = host_of(shard, node, client).unwrap_or_default();
-            Some((node, Master { name: run_id(shard, node), host, port, is_silent, runs: vec![] }))
-        };
-        let mut masters: BTreeMap<_, _> = partitions.nodes().into_iter().chain([me]).filter_map(master).collect();
-        for vnode in 0..vnodes {
-            if let Some(master) = partitions.master_of(vnode, has_majority).and_then(|node| masters.get_mut(&node)) {
-                master.add(vnode * each, vnode * each + each - 1);
-            }
-        }
-        let of_silent = masters.values().filter(|master| master.is_silent).flat_map(|master| master.runs.iter().copied());
-        let replicated = of_silent.filter(|(first, last)| (first / each..=last / each).all(|vnode| partitions.is_owner(vnode))).collect();
-        SlotMap { me, my_name: run_id(shard, me), epoch: shard.common.epoch.get(), has_majority, masters, replicated }
-    }
-
     /// A database of a node that is by itself.
-    pub(super) fn of_single_node(shard: &Shard, client: IpAddr) -> SlotMap {
-        let (node, me) = (&shard.common.node, shard.partitions.me());
+    fn of_single_node(shard: &Shard, client: IpAddr) -> SlotMap {
+        let (node, me) = (&shard.common.node, shard.me());
         let (name, host, port) = (run_id(shard, me), node.announcements().own_host(client), node.announced_slots_port());
         let master = Master { name: name.clone(), host, port, is_silent: false, runs: vec![(0, SLOTS - 1)] };
         let epoch = shard.common.epoch.get();
-        SlotMap { me, my_name: name, epoch, has_majority: true, masters: [(me, master)].into(), replicated: Vec::new() }
+        SlotMap { me, my_name: name, epoch, has_majority: true, masters: [(me, master)].into() }
     }
 
     /// A database of a cluster, for a client of the node `me`.
-    pub(super) fn of_database(known: &Masters, me: u64) -> SlotMap {
+    fn of_database(known: &Masters, me: u64) -> SlotMap {
         let Contacts { cluster, epoch, has_majority, ref nodes } = *known.contacts;
         let master = |(node, Contact { host, port, is_alive }): (&u64, &Contact)| {
             (*node, Master { name: name_of(cluster, *node), host: host.clone(), port: *port, is_silent: !is_alive, runs: vec![] })
@@ -115,7 +77,7 @@ impl SlotMap {
             let master = masters.get_mut(&known.of_slot(slot as u16)).expect("masters have contacts");
             master.add(slot, slot);
         }
-        SlotMap { me, my_name: name_of(cluster, me), epoch, has_majority, masters, replicated: Vec::new() }
+        SlotMap { me, my_name: name_of(cluster, me), epoch, has_majority, masters }
     }
 
     /// CLUSTER NODES.
@@ -127,9 +89,8 @@ impl SlotMap {
                 (true, true) => ("master,fail", "disconnected"),
                 (true, false) => ("master,fail?", "disconnected"),
             };
-            let no_address = if *port == 0 { ",noaddr" } else { "" };
             let run = |(first, last): &(u32, u32)| if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
-            format!("{name} {host}:{port}@{port} {flags}{no_address} - 0 0 {node} {link}{}\n", runs.iter().map(run).collect::<String>())
+            format!("{name} {host}:{port}@{port} {flags} - 0 0 {node} {link}{}\n", runs.iter().map(run).collect::<String>())
         };
         self.masters.iter().map(line).collect()
     }
@@ -153,16 +114,11 @@ impl SlotMap {
     }
 
     /// CLUSTER SLOTS.
-    fn slots(&self, out: &mut Answer<'_>) -> Done {
-        let with_port = self.masters.values().filter(|master| master.port != 0);
-        let runs: BTreeMap<_, _> = with_port.flat_map(|master| master.runs.iter().map(move |run| (*run, master))).collect();
-        // After an error, clients keep the map that they have and ask another node.
-        if !self.has_majority && self.masters.values().any(|master| master.port == 0 && !master.runs.is_empty()) {
-            return Err("CLUSTERDOWN this node hears no majority, and does not know the ports of the others".into());
-        }
+    fn slots(&self, out: &mut Answer<'_>) {
+        let runs: BTreeMap<_, _> = self.masters.values().flat_map(|master| master.runs.iter().map(move |run| (*run, master))).collect();
         out.array(runs.len());
         for ((first, last), master) in runs {
-            let replica = self.masters.get(&self.me).filter(|_| self.replicated.contains(&(first, last)));
+            let replica = self.masters.get(&self.me).filter(|_| master.is_silent && !self.has_majority);
             out.array(3 + usize::from(replica.is_some()));
             out.int(first.into());
             out.int(last.into());
@@ -174,7 +130,6 @@ impl SlotMap {
                 out.map(0);
             }
         }
-        Ok(())
     }
 
     /// CLUSTER SHARDS. Redis says `fail` there only of a node that a majority misses.
@@ -200,18 +155,33 @@ impl SlotMap {
     }
 }
 
-/// CLUSTER, on the port that shows slots.
-pub(super) fn answer_cluster(
-    map: impl FnOnce() -> Result<SlotMap, CommandError>,
-    row: &CommandSpec,
-    args: Args<'_>,
-    out: &mut Answer<'_>,
-) -> Done {
+/// CLUSTER, READONLY, READWRITE or ASKING, for a client of the node `me`. That node answers, or the leader that has the client's session.
+pub(super) async fn answer_cluster(shard: &Shard, client: &Client, me: u64, (row, args): (&CommandSpec, Args<'_>), out: &mut Answer<'_>) {
+    if matches!(row.action, Action::Readonly | Action::Readwrite | Action::Asking) {
+        if row.action != Action::Asking {
+            client.about.borrow_mut().reads_anywhere = row.action == Action::Readonly;
+        }
+        return out.ok();
+    }
+    let (database, address) = (client.about.borrow().database, client.about.borrow().address.ip());
+    let of_node = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref());
+    let map = match of_node.or(shard.redis.crossing.groups.as_ref().map(|groups| &groups.gateway)) {
+        _ if row.action == Action::ClusterKeyslot => None,
+        Some(gateway) => Masters::of(gateway, database).await.map(|masters| SlotMap::of_database(&masters, me)),
+        None => Some(SlotMap::of_single_node(shard, address)),
+    };
+    if let Err(CommandError::Reply(text)) = answer_from(map.as_ref(), row, args, out) {
+        out.error(&text);
+    }
+}
+
+fn answer_from(map: Option<&SlotMap>, row: &CommandSpec, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let map = || map.ok_or(NO_MAP);
     match row.action {
         Action::ClusterKeyslot => out.int(slot_of(&args[2]).into()),
         Action::ClusterMyid => out.bulk(map()?.my_name.as_bytes()),
         Action::ClusterReplicas | Action::ClusterLinks => out.array(0),
-        Action::ClusterSlots => return map()?.slots(out),
+        Action::ClusterSlots => map()?.slots(out),
         Action::ClusterShards => map()?.shards(out),
         Action::ClusterNodes => out.text(&map()?.nodes()),
         Action::ClusterInfo => out.text(&map()?.info()),

@@ -6,7 +6,7 @@ use super::facts::Facts;
 use super::words::Question;
 use crate::keyspace::crossing::commands::number_of;
 use crate::keyspace::parts::Parts;
-use crate::keyspace::places::volume_at;
+use crate::keyspace::places::PLACES;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_engine::EngineError;
@@ -64,7 +64,7 @@ pub(crate) async fn spread_new_databases(redis: &Rc<Redis>) -> Result<(), Engine
         if redis.databases.map(volume).epoch > 0 {
             continue;
         }
-        let why = if redis.crossing.clone().page(volume, 0, 1).await? == (Vec::new(), None) {
+        let why = if redis.crossing.clone().page(volume, 0..PLACES, 1).await? == (Vec::new(), None) {
             redis.crossing.change(volume, Some(&ALL), true).await.err().map(|stop| stop.text())
         } else {
             Some(format!("it is in use already; run `ringkv database spread {number}`"))
@@ -118,7 +118,7 @@ async fn show(redis: &Rc<Redis>, args: Args<'_>, answer: &mut Answer<'_>) -> Don
     for number in 0..DATABASES {
         let volume = volume_of(redis, number);
         let map = redis.databases.map(volume);
-        let keys = |facts: &Facts| facts.sizes.iter().filter(|size| volume_at(size.database) == volume).map(|size| size.keys).sum::<u64>();
+        let keys = |facts: &Facts| facts.sizes.iter().filter(|size| size.database == u16::from(volume)).map(|size| size.keys).sum::<u64>();
         if !only.map_or(number == 0 || !map.is_plain() || keys(&facts) > 0, |only| only == number) {
             continue;
         }

@@ -144,6 +144,7 @@ fn tell_events(redis: &Redis, number: u8, events: &[Event], receipt: Receipt) {
     }
     let wanted = redis.shared.events.borrow().clone();
     let has = |letter: char| wanted.contains(letter);
+    let number = redis.common.node.redis().strict.name_of(number).unwrap_or_else(|| number.to_string());
     for event in events.iter().filter(|event| has(event.class as u8 as char)) {
         if has('K') {
             let channel = [format!("__keyspace@{number}__:").as_bytes(), &event.key].concat();

@@ -5,6 +5,7 @@ use super::draft::Draft;
 use super::messages::Wishes;
 use super::transaction::{Outcome, Stop, Transaction};
 use crate::flow::receipt::Receipt;
+use crate::keyspace::places::{VolumeSet, is_named};
 use crate::keyspace::program::{Portion, Step, Work};
 use crate::keyspace::run::{is_nothing, note_misses};
 use crate::keyspace::volumes::Volumes;
@@ -19,7 +20,6 @@ use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
 
-const _: () = assert!(DATABASES as u32 == u16::BITS, "a set of volumes has a bit for each");
 /// The keys of so many commands are collected without a pause.
 const STEPS_AT_ONCE: usize = 1024;
 /// Replies get room for the fetched values from the start, up to this size.
@@ -54,8 +54,8 @@ pub(crate) struct Ran {
     pub left: Vec<(usize, usize)>,
     /// The database that is selected in the end.
     pub number: u8,
-    /// The volumes that were emptied, a bit for each.
-    pub emptied: u16,
+    /// The volumes that were emptied.
+    pub emptied: VolumeSet,
     pub receipt: Receipt,
 }
 
@@ -64,7 +64,7 @@ impl Crossing {
     pub(crate) async fn run(self: &Rc<Crossing>, commands: &Commands<'_>, mode: Mode, wishes: Wishes) -> Result<Option<Ran>, Stop> {
         let each_try = async |transaction: &mut Transaction| {
             let Some((ran, outcome)) = transaction.run(commands).await? else { return Ok(None) };
-            if transaction.visited.len() > 1 && ran.emptied == 0 {
+            if transaction.visited.len() > 1 && ran.emptied.is_empty() {
                 let first = commands.portion.steps().next();
                 let is_program = mode == Mode::Exclusive && commands.portion.range.len() > 1
                     || first.is_some_and(|step| matches!(step.run, Work::Script(_)));
@@ -74,10 +74,11 @@ impl Crossing {
         };
         let ran = Transaction::new(self, mode, wishes).repeat(each_try).await?;
         // INFO takes no locks, and must not count the keys of an emptied database after the reply.
-        if let Some(Ran { emptied: emptied @ 1.., .. }) = ran
+        if let Some(Ran { emptied, .. }) = ran
+            && !emptied.is_empty()
             && self.outbox_rows() > 0
         {
-            for volume in (0..DATABASES).filter(|volume| emptied & 1 << volume != 0) {
+            for volume in emptied.iter() {
                 // The command has happened, even if a host cannot be reached now.
                 let _ = Box::pin(self.wait_for_deliveries(volume)).await;
             }
@@ -168,8 +169,10 @@ impl Draft<'_> {
                     continue;
                 }
                 // A core has one Lua machine. Who holds it must not wait for a lock.
-                Work::Script(_) if self.yielder.is_some() && self.need_whole(1 << volume, false).is_err() => Err(CommandError::Retry),
-                _ => self.with(volume, |db| shared.run_step(db, run, args, answer)),
+                Work::Script(_) if self.yielder.is_some() && self.need_whole(VolumeSet::of(volume), false).is_err() => {
+                    Err(CommandError::Retry)
+                }
+                _ => self.with(volume, |db| shared.run_step(db, volume, Step { run, args }, answer)),
             };
             match done {
                 Ok(()) if matches!(run, Work::Waiting(_)) && is_nothing(&answer.out[at..]) => self.sections.clear(),
@@ -190,6 +193,9 @@ impl Draft<'_> {
             }
             self.check_bounds(at)?;
         }
+        if is_named(number) {
+            self.with(number, |db| db.write_whole())?;
+        }
         Ok(Ran { replies, ..ran })
     }
 
@@ -202,10 +208,10 @@ impl Draft<'_> {
                 if args.len() > 2 || args.len() == 2 && !args.is(1, "sync") && !args.is(1, "async") {
                     return Err(SYNTAX.into());
                 }
-                let emptied = if what == Server::Flushall { u16::MAX } else { 1 << volume };
+                let emptied = if what == Server::Flushall && !is_named(volume) { VolumeSet::NUMBERED } else { VolumeSet::of(volume) };
                 self.need_whole(emptied, true)?;
-                (0..DATABASES).filter(|volume| emptied & 1 << volume != 0).for_each(|volume| self.empty(volume));
-                ran.emptied |= emptied;
+                emptied.iter().for_each(|volume| self.empty(volume));
+                ran.emptied = ran.emptied.and(emptied);
             }
             How::Own(what) => return self.with(volume, |db| in_script(db, what, args, answer)),
             _ => {

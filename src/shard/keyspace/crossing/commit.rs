@@ -12,7 +12,7 @@ use ringkv_base::record::Version;
 use ringkv_command::db::Writes;
 use ringkv_engine::{Batch, EngineError, Seq};
 use ringkv_spread::locks::{Mode, Owner};
-use ringkv_spread::map::KeyMap;
+use ringkv_spread::map::{KeyMap, Order};
 use ringkv_wire::command::Durability;
 use std::ops::Range;
 use std::rc::Rc;
@@ -32,7 +32,7 @@ impl Transaction {
         });
         let receipt = if !shares.is_empty() {
             Box::pin(self.store(shares, by)).await?
-        } else if shared.durability() == Durability::Sync {
+        } else if self.durability() == Durability::Sync {
             self.seen
         } else {
             Receipt::FULFILLED
@@ -47,7 +47,7 @@ impl Transaction {
     }
 
     pub(super) async fn store(&mut self, mut shares: Vec<Share>, by: u64) -> Result<Receipt, Stop> {
-        let crossing = self.crossing.clone();
+        let (crossing, durability) = (self.crossing.clone(), self.durability());
         let engine = &crossing.common.engine;
         if shares.iter().map(Share::record_bytes).sum::<usize>() > engine.record_bytes_max() {
             return Err(Stop::TooLarge);
@@ -86,7 +86,7 @@ impl Transaction {
                 Box::pin(crossing.wait_for_lines()).await.map_err(Stop::Refused)?;
             }
             self.check_locks()?;
-            match crossing.log(&own, &rows, adds_data) {
+            match crossing.log(&own, &rows, (adds_data, durability)) {
                 Err(EngineError::Overloaded) if !crossing.common.is_ending() => crossing.common.io.sleep(BEHIND_PAUSE).await,
                 logged => break logged?,
             }
@@ -94,7 +94,7 @@ impl Transaction {
         // These hosts free the locks when they have stored their rows.
         self.visited.retain(|visited| !posted.iter().any(|share| share.part == visited.part));
         self.release();
-        let receipt = crossing.common.receipt(seq, crossing.databases.shared.durability());
+        let receipt = crossing.common.receipt(seq, durability);
         crossing.stored(&own, (seq, version), by, receipt);
         Ok(receipt)
     }
@@ -126,8 +126,13 @@ impl Crossing {
         shares.into_iter().map(prepared).collect()
     }
 
-    fn log(self: &Rc<Crossing>, own: &[Prepared], rows: &[Delivery], adds_data: bool) -> Result<(Seq, Version), EngineError> {
-        let is_urgent = !rows.is_empty() || self.databases.shared.durability() == Durability::Sync;
+    fn log(
+        self: &Rc<Crossing>,
+        own: &[Prepared],
+        rows: &[Delivery],
+        (adds_data, durability): (bool, Durability),
+    ) -> Result<(Seq, Version), EngineError> {
+        let is_urgent = !rows.is_empty() || durability == Durability::Sync;
         // Rows for two partitions of one group share an outbox, so each has a number of its own.
         let numbered = |row: &Delivery| Delivery { number: self.common.engine.stamp(self.common.io.wall_ms()).hlc(), ..row.clone() };
         let (rows, mut slots) = (rows.iter().map(numbered).collect::<Vec<_>>(), Vec::with_capacity(rows.len()));
@@ -154,6 +159,7 @@ impl Crossing {
         add: impl FnOnce(&mut Batch, Version),
     ) -> Result<(Seq, Version), EngineError> {
         let engine = &self.common.engine;
+        shares.iter().for_each(|(share, writes)| self.databases.part(share.part).observe_clocks(writes));
         let (mut batch, version) = (engine.batch(is_urgent), engine.stamp(self.common.io.wall_ms()));
         for (share, writes) in shares {
             self.databases.part(share.part).put_share(&mut batch, writes, version);
@@ -197,7 +203,8 @@ impl Crossing {
 
 /// The places whose keys may have another owner in the next map. All count when a move begins, because sessions then route otherwise.
 fn changed_places(had: &KeyMap, next: &KeyMap) -> Range<u64> {
-    match (had.is_moving(), next.is_moving()) {
+    // Watches and cached keys are listed by hash, so their places in another order are not known.
+    match (had.is_moving() && had.order == Order::Hash, next.is_moving()) {
         (false, _) => 0..PLACES,
         (true, true) => had.cursor.min(next.cursor)..had.cursor.max(next.cursor),
         (true, false) if had.is_undoing => 0..had.cursor,

@@ -4,7 +4,7 @@ use super::fetched::{Fetched, Need};
 use crate::keyspace::databases::Databases;
 use crate::keyspace::figures::{Looks, RunCounts};
 use crate::keyspace::ids::new_id;
-use crate::keyspace::places::Part;
+use crate::keyspace::places::{Part, VolumeSet, is_named};
 use crate::keyspace::yielder::Yielder;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::Version;
@@ -27,10 +27,10 @@ pub(super) struct Section {
     pub arrives_by: Option<Rc<Layout>>,
 }
 
-/// The volumes that a transaction has locked whole, a bit for each.
+/// The volumes that a transaction has locked whole.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Whole {
-    pub volumes: u16,
+    pub volumes: VolumeSet,
     /// Readers wait, too.
     pub empties: bool,
 }
@@ -92,13 +92,13 @@ impl Draft<'_> {
     }
 
     /// Stops this try, unless it has locked these volumes whole.
-    pub(super) fn need_whole(&self, volumes: u16, empties: bool) -> Done {
+    pub(super) fn need_whole(&self, volumes: VolumeSet, empties: bool) -> Done {
         need_whole(self.fetched, self.whole, volumes, empties)
     }
 
     /// Removes all keys of a volume that is locked for that.
     pub(super) fn empty(&mut self, volume: u8) {
-        debug_assert!(self.whole.empties && self.whole.volumes & 1 << volume != 0);
+        debug_assert!(self.whole.empties && self.whole.volumes.has_all(VolumeSet::of(volume)));
         let section = self.section(volume, None);
         section.writes.take_rows();
         section.is_emptied = true;
@@ -124,8 +124,8 @@ fn stop(fetched: &RefCell<Fetched>, need: Need) -> Done {
     Err(CommandError::Retry)
 }
 
-fn need_whole(fetched: &RefCell<Fetched>, whole: Whole, volumes: u16, empties: bool) -> Done {
-    if whole.volumes & volumes == volumes && (whole.empties || !empties) { Ok(()) } else { stop(fetched, Need::Whole { volumes, empties }) }
+fn need_whole(fetched: &RefCell<Fetched>, whole: Whole, volumes: VolumeSet, empties: bool) -> Done {
+    if whole.volumes.has_all(volumes) && (whole.empties || !empties) { Ok(()) } else { stop(fetched, Need::Whole { volumes, empties }) }
 }
 
 /// The `Keyspace` of one section. It edits nothing in place.
@@ -180,7 +180,7 @@ impl Keyspace for View<'_> {
     }
 
     fn has_wide_hashes(&self) -> bool {
-        !self.databases.shared.common.engine.has_journal()
+        !self.databases.shared.common.engine.has_journal() && !is_named(self.volume)
     }
 
     fn new_id(&mut self) -> u64 {
@@ -195,7 +195,7 @@ impl Keyspace for View<'_> {
         fetched.key(self.volume, key).map(|(value, _)| value.version).ok_or(CommandError::Retry)
     }
 
-    /// Each host gives the writes a version of its own. So a condition on this one fails, as if somebody had written since.
+    /// The written keys keep its clock at their hosts: see `Draft::split`.
     fn stamp(&mut self) -> Result<Version, CommandError> {
         Ok(self.databases.shared.common.engine.stamp(self.now_ms))
     }
@@ -244,7 +244,7 @@ impl Keyspace for View<'_> {
         if self.is_blank() {
             return Ok(Page::default());
         }
-        need_whole(self.fetched, self.whole, 1 << self.volume, false)?;
+        need_whole(self.fetched, self.whole, VolumeSet::of(self.volume), false)?;
         let yielder = self.yielder()?;
         self.fetched.borrow_mut().wanted_page = Some((self.volume, from, limit));
         yielder.load(Vec::new())?;

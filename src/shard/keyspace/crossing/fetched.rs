@@ -4,7 +4,7 @@
 
 use super::messages::{Value, Values};
 use crate::keyspace::databases::Databases;
-use crate::keyspace::places::Part;
+use crate::keyspace::places::{Part, VolumeSet};
 use hashbrown::HashTable;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::map::{Map, Seeded};
@@ -55,8 +55,8 @@ pub(super) struct Wanted {
 
 /// Why a command cannot go on in this try.
 pub(super) enum Need {
-    /// It needs all keys of these volumes, a bit for each. To empty them it must keep readers out, too.
-    Whole { volumes: u16, empties: bool },
+    /// It needs all keys of these volumes. To empty them it must keep readers out, too.
+    Whole { volumes: VolumeSet, empties: bool },
     /// The order of this sorted set is only in its host's memory.
     Order(Part, Vec<u8>),
     /// It writes more than a commit holds.
@@ -91,7 +91,7 @@ pub(super) struct Fetched {
 }
 
 impl Fetched {
-    pub(super) fn new(databases: &Rc<Databases>) -> Fetched {
+    pub(super) fn new(databases: &Rc<Databases>, with_versions: bool) -> Fetched {
         Fetched {
             databases: databases.clone(),
             maps: Vec::new(),
@@ -104,7 +104,7 @@ impl Fetched {
             wanted_nodes: VecDeque::new(),
             replies: Vec::new(),
             bytes: 0,
-            with_versions: false,
+            with_versions,
             wants_functions: false,
             need: None,
             is_long: false,

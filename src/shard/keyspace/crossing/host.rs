@@ -5,7 +5,7 @@ use super::{Answered, Crossing};
 use crate::flow::receipt::Receipt;
 use crate::keyspace::database::Database;
 use crate::keyspace::ids::GROUP_IDS_FROM;
-use crate::keyspace::places::{Part, place_of};
+use crate::keyspace::places::Part;
 use crate::keyspace::run::Attempt;
 use crate::keyspace::scripting::{Ended, RunningScript};
 use crate::keyspace::turns::Held;
@@ -113,13 +113,13 @@ impl Crossing {
     }
 
     /// Under `interval`, a command that only reads does not wait for the disk.
-    fn must_be_decided(&self, mode: Mode) -> bool {
-        mode == Mode::Exclusive || self.databases.shared.durability() == Durability::Sync
+    fn must_be_decided(database: &Database, mode: Mode) -> bool {
+        mode == Mode::Exclusive || database.durability() == Durability::Sync
     }
 
     async fn read(self: &Rc<Crossing>, from: u16, visit: &Visit, read: &Read) -> Answered {
         let (database, keys) = (&visit.database, read.keys.args());
-        let claim = Claim { mode: read.mode, places: keys.iter().map(place_of).collect(), range: None, stops_local: true };
+        let claim = Claim { mode: read.mode, places: keys.iter().map(|key| database.place(key)).collect(), range: None, stops_local: true };
         if let Some(refusal) = visit.acquire(claim, read.is_patient).await? {
             return Ok(refusal);
         }
@@ -150,7 +150,9 @@ impl Crossing {
             }
         }
         values.is_disk_full = self.common.engine.is_disk_full();
-        values.seen = if self.must_be_decided(read.mode) { self.decided(from, values.seen).await? } else { Receipt::FULFILLED };
+        values.clock = self.common.engine.clock();
+        values.seen =
+            if Crossing::must_be_decided(database, read.mode) { self.decided(from, values.seen).await? } else { Receipt::FULFILLED };
         Ok(Reply::Values(values))
     }
 
@@ -169,7 +171,8 @@ impl Crossing {
                 // The coordinator may list the range. A key that is missing there must not come back after a crash.
                 let seen = if takes_range { self.decided(from, Receipt::of_all(engine)).await? } else { Receipt::FULFILLED };
                 let has_data = database.has(Space::Keys) || database.has(Space::Nodes);
-                return Ok(Reply::Locked { map: (*database.map()).clone(), has_data, is_disk_full: engine.is_disk_full(), seen });
+                let (map, is_disk_full) = ((*database.map()).clone(), engine.is_disk_full());
+                return Ok(Reply::Locked { map, has_data, is_disk_full, seen, clock: engine.clock() });
             }
             Request::Busy { script, is_only, .. } => {
                 let running = database.shared.scripting.note(database.volume, self.common.io.now(), (script, is_only), &Ended::default());

@@ -178,6 +178,8 @@ pub(crate) enum Reply {
         has_data: bool,
         is_disk_full: bool,
         seen: Receipt,
+        /// As in `Values`.
+        clock: u64,
     },
     Page(Vec<Head>, Option<u64>),
     Count(Option<Size>),
@@ -200,6 +202,8 @@ pub(crate) struct Values {
     pub is_disk_full: bool,
     /// The host's clock. It decides which of the values have expired.
     pub now_ms: WallMs,
+    /// No version at the host is higher.
+    pub clock: u64,
     /// What the reply depends on in the coordinator's own log.
     pub seen: Receipt,
 }

@@ -30,7 +30,7 @@ mod host;
 pub(crate) mod messages;
 pub(crate) mod mover;
 mod share;
-mod stored;
+pub(super) mod stored;
 pub(crate) mod tally;
 pub(crate) mod transaction;
 mod whole;

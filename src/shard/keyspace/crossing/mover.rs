@@ -10,9 +10,9 @@ use super::share::{Share, share_of};
 use super::transaction::{Stop, Transaction};
 use crate::flow::pace;
 use crate::flow::receipt::Receipt;
-use crate::keyspace::places::{PLACES, Part, place_of};
+use crate::keyspace::places::{PLACES, Part, is_named, order_of};
 use crate::keyspace::turns::claim_of_all;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::VOLUMES;
 use ringkv_command::db::CommandError;
 use ringkv_command::keys::{Taken, put_copy, take};
 use ringkv_command::roots_of;
@@ -35,8 +35,14 @@ const LARGE_HEIGHT: u8 = 3;
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
 const IS_MOVING: &str = "BUSY the keys of this database are moving. Wait for the end of the move, or undo it";
 
-#[derive(Default)]
-pub(super) struct Moves([Move; DATABASES as usize]);
+/// By volume.
+pub(super) struct Moves(Box<[Move]>);
+
+impl Default for Moves {
+    fn default() -> Moves {
+        Moves((0..VOLUMES).map(|_| Move::default()).collect())
+    }
+}
 
 #[derive(Default)]
 struct Move {
@@ -65,6 +71,8 @@ impl Crossing {
         let gathers = rule.is_some_and(|rule| rule.kind == Kind::Home && (rule.prefix.is_empty() || self.databases.map(volume).is_plain()));
         let partitions = match self.groups {
             Some(_) if gathers => Vec::new(),
+            // A strict namespace must serve even if groups cannot be founded now. `keep_even` spreads it later.
+            Some(_) if is_named(volume) && self.databases.map(volume).epoch == 0 => self.found_partitions(volume).await.unwrap_or_default(),
             Some(_) => self.found_partitions(volume).await?,
             None => self.databases.partitions_for(volume),
         };
@@ -104,7 +112,8 @@ impl Crossing {
         let (state, common) = (&self.moves.0[usize::from(volume)], &self.common);
         let mut stride = Stride { places: PLACES, is_single: false };
         while self.databases.map(volume).is_moving() && !common.is_ending() {
-            let mut transaction = Transaction::new(&self, Mode::Exclusive, Wishes { is_silent: true, ..Wishes::default() });
+            let mut transaction =
+                Transaction::new(&self, Mode::Exclusive, Wishes { is_silent: true, with_versions: true, ..Wishes::default() });
             let stepped = transaction.repeat(async |transaction| transaction.step(volume, &mut stride).await).await;
             drop(transaction);
             let had = state.trouble.replace(stepped.as_ref().err().map(Stop::text));
@@ -113,8 +122,9 @@ impl Crossing {
                 Ok(cost) => common.pace.join(cost, common.io.now(), &common.engine).come().await,
                 Err(stop) => {
                     if had.is_none() && !common.is_ending() {
-                        let number = self.databases.volumes().number_of(volume);
-                        common.node.warn(&format!("the keys of database {number} cannot move now: {}", stop.text()));
+                        let name = common.node.redis().strict.name_of(volume).map(|name| format!("namespace {name}"));
+                        let name = name.unwrap_or_else(|| format!("database {}", self.databases.volumes().number_of(volume)));
+                        common.node.warn(&format!("the keys of {name} cannot move now: {}", stop.text()));
                     }
                     stride.places = stride.places.div_ceil(2);
                     common.io.sleep(FAILED_PAUSE).await;
@@ -151,7 +161,7 @@ impl Transaction {
             return Err(Stop::Again);
         }
         let limit = (databases.shared.core_bytes / MEMORY_OF_KEY).clamp(8, STEP_KEYS);
-        let (mut heads, next) = self.list(volume, range.start, limit).await?;
+        let (mut heads, next) = self.list(volume, range.start..PLACES, limit).await?;
         let listed = next.unwrap_or(PLACES) - range.start;
         // Keys are listed upwards. So a step downwards must have all of its range.
         stride.places = if map.is_undoing { (listed - listed / 4).min(2 * stride.places) } else { listed + listed / 4 }.clamp(1, PLACES);
@@ -159,7 +169,7 @@ impl Transaction {
             return Ok(0);
         }
         range.end = range.end.min(range.start + listed);
-        heads.retain(|head| range.contains(&place_of(&head.key)) && map.old.owner(&head.key) != map.new.owner(&head.key));
+        heads.retain(|head| range.contains(&map.order.place(&head.key)) && map.old.owner(&head.key) != map.new.owner(&head.key));
         if map.is_undoing {
             heads.reverse();
         }
@@ -182,7 +192,7 @@ impl Transaction {
         let ((cursor, is_single), outcome) = self.compute(move |draft| step.run(draft)).await?;
         stride.is_single = is_single;
         let cost = pace::cost(outcome.shares.iter().map(Share::record_bytes).sum(), 1);
-        self.store_map(outcome.shares, &self.parts_of(volume), &map.advanced(cursor)).await?;
+        self.store_map(outcome.shares, &self.parts_at(volume, &(0..PLACES)), &map.advanced(cursor)).await?;
         Ok(cost)
     }
 }
@@ -202,7 +212,7 @@ impl Step {
     fn run(&self, draft: &mut Draft<'_>) -> Result<(u64, bool), CommandError> {
         let mut last = None;
         for Head { key, bytes, .. } in &self.heads {
-            let place = place_of(key);
+            let place = order_of(self.volume).place(key);
             let may_stop = last.replace(place) != Some(place) && self.range.end - self.range.start > 1;
             let before = place + u64::from(self.is_downwards);
             if may_stop && draft.bytes() > 0 && draft.bytes() + bytes > self.bytes_max {
@@ -215,7 +225,8 @@ impl Step {
             {
                 return Ok((before, true));
             }
-            draft.with_section(self.volume, Some(&self.target), |db| put_copy(db, key, key, value))?;
+            let clock = draft.with(self.volume, |db| db.clock_of(key))?;
+            draft.with_section(self.volume, Some(&self.target), |db| put_copy(db, key, key, value).map(|()| db.keep_clock(key, clock)))?;
             draft.with(self.volume, |db| db.remove(key))?;
         }
         Ok((if self.is_downwards { self.range.start } else { self.range.end }, false))

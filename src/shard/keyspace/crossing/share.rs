@@ -6,8 +6,8 @@ use super::draft::Draft;
 use super::fetched::Fetched;
 use crate::keyspace::places::Part;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::{DATABASES, VALUE_BYTES_MAX};
-use ringkv_base::record::CollectionType;
+use ringkv_base::limits::{VALUE_BYTES_MAX, VOLUMES};
+use ringkv_base::record::{CollectionType, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Content, New, Space, Write, Writes};
 use ringkv_command::nodes::NodeWrite;
@@ -23,6 +23,8 @@ const SPACES: [Space; 4] = [Space::Keys, Space::Remains, Space::Times, Space::En
 const ABSENT: u8 = 0x80;
 const STRING: u8 = 0x81;
 const DEADLINE: u8 = 0x82;
+/// Added to the number of a space: the row ends with the clock that its key keeps.
+const HAS_CLOCK: u8 = 0x80;
 /// What a cell takes in a log record beside its key and value, at most.
 const CELL_BYTES: usize = 80;
 /// A value that expires sooner than this is stored again with its new deadline.
@@ -43,6 +45,8 @@ struct Row {
     write: Write,
     /// If it is not 0, only the deadline changes, and the host has the same value until then. That value then keeps its version.
     had_ms: WallMs,
+    /// If it is not 0, clients know the value by this clock: see `Version::moved_from`.
+    clock: u64,
 }
 
 /// Finds or adds the share of a part.
@@ -68,7 +72,7 @@ impl Share {
 
     /// Whether it stores a value. Others go on when the disk is full.
     pub(super) fn adds_data(&self) -> bool {
-        let is_value = |Row { write, had_ms }: &Row| {
+        let is_value = |Row { write, had_ms, .. }: &Row| {
             write.space == Space::Keys && *had_ms == 0 && matches!(write.new, New::String(_) | New::Collection(..))
         };
         self.rows.iter().any(is_value)
@@ -94,7 +98,8 @@ impl Share {
     pub(super) fn take_writes(&mut self, now_ms: WallMs, seed: u64) -> Writes {
         let mut writes = Writes::new(false, seed);
         writes.expect(self.rows.len());
-        for Row { write, had_ms } in self.rows.drain(..) {
+        for Row { write, had_ms, clock } in self.rows.drain(..) {
+            writes.clocks.extend((clock > 0).then(|| (write.key.clone(), clock)));
             writes.put(if had_ms > now_ms + EXPIRES_SOON_MS { Write { new: New::Deadline, ..write } } else { write });
         }
         self.nodes.drain(..).for_each(|node| writes.put_node(node));
@@ -105,8 +110,9 @@ impl Share {
         out.extend([self.part.volume, u8::from(self.is_emptied)]);
         put_bytes(out, &self.encoded_map());
         put_varint(out, self.rows.len() as u64);
-        for Row { write, had_ms } in &self.rows {
-            out.push(SPACES.iter().position(|space| *space == write.space).expect("commands write no other rows") as u8);
+        for Row { write, had_ms, clock } in &self.rows {
+            let space = SPACES.iter().position(|space| *space == write.space).expect("commands write no other rows") as u8;
+            out.push(if *clock > 0 { space | HAS_CLOCK } else { space });
             out.push(match write.new {
                 New::Absent => ABSENT,
                 New::String(_) => STRING,
@@ -118,6 +124,9 @@ impl Share {
             put_bytes(out, value_of(&write.new));
             put_varint(out, write.deadline_ms);
             put_varint(out, *had_ms);
+            if *clock > 0 {
+                put_varint(out, *clock);
+            }
         }
         put_varint(out, self.nodes.len() as u64);
         for node in &self.nodes {
@@ -132,7 +141,7 @@ impl Share {
         let (mut reader, mut shares) = (Reader::new(bytes), Vec::new());
         while !reader.is_empty() {
             let volume = reader.u8()?;
-            if volume >= DATABASES {
+            if !(0..VOLUMES).contains(&volume) {
                 return Err(Malformed("a share of an unknown volume"));
             }
             let share = share_of(&mut shares, Part { partition, volume });
@@ -157,7 +166,8 @@ fn read_value(reader: &mut Reader<'_>) -> Result<Vec<u8>, Malformed> {
 }
 
 fn read_row(reader: &mut Reader<'_>) -> Result<Row, Malformed> {
-    let space = *SPACES.get(usize::from(reader.u8()?)).ok_or(Malformed("a row of an unknown space"))?;
+    let first = reader.u8()?;
+    let space = *SPACES.get(usize::from(first & !HAS_CLOCK)).ok_or(Malformed("a row of an unknown space"))?;
     let (kind, key, value) = (reader.u8()?, reader.bytes()?.to_vec(), read_value(reader)?);
     let new = match kind {
         ABSENT => New::Absent,
@@ -165,7 +175,8 @@ fn read_row(reader: &mut Reader<'_>) -> Result<Row, Malformed> {
         DEADLINE => New::Deadline,
         of => New::Collection(CollectionType::from_u8(of).ok_or(Malformed("a value of an unknown kind"))?, value),
     };
-    Ok(Row { write: Write { space, key, new, deadline_ms: reader.varint()? }, had_ms: reader.varint()? })
+    let (write, had_ms) = (Write { space, key, new, deadline_ms: reader.varint()? }, reader.varint()?);
+    Ok(Row { write, had_ms, clock: if first & HAS_CLOCK == 0 { 0 } else { reader.varint()? } })
 }
 
 impl Draft<'_> {
@@ -195,7 +206,9 @@ impl Draft<'_> {
                     None if section.is_emptied => Part { partition: self.fetched.borrow_mut().map(volume).owner(key), volume },
                     None => self.fetched.borrow_mut().part_of_locked(volume, key),
                 };
-                share_of(&mut shares, part).rows.push(self.whole_row(volume, write)?);
+                let shown = || section.writes.stamp.map(Version::hlc).filter(|_| write.new != New::Deadline);
+                let clock = section.writes.clocks.get(key).copied().or_else(shown).filter(|_| write.space == Space::Keys).unwrap_or(0);
+                share_of(&mut shares, part).rows.push(Row { clock, ..self.whole_row(volume, write)? });
             }
         }
         if !nodes.is_empty() || !dropped.is_empty() {
@@ -226,7 +239,7 @@ impl Draft<'_> {
                 None => New::Absent,
             };
         }
-        Ok(Row { write, had_ms })
+        Ok(Row { write, had_ms, clock: 0 })
     }
 }
 
@@ -244,7 +257,7 @@ fn place_nodes(
         let (id, height) = write.key.split_first_chunk().map(|(id, rest)| (u64::from_be_bytes(*id), rest[0])).expect("see `remains_key`");
         if let Some(part) = part_below(fetched, &nodes, id, height)? {
             next.push((id, part, height));
-            share_of(shares, part).rows.push(Row { write, had_ms: 0 });
+            share_of(shares, part).rows.push(Row { write, had_ms: 0, clock: 0 });
         }
     }
     // Heads come last, so they are taken first: only they have the height of a root that has grown.
@@ -286,7 +299,7 @@ mod tests {
     use super::*;
 
     fn example() -> Share {
-        let row = |space, new, had_ms| Row { write: Write { space, key: b"k".to_vec(), new, deadline_ms: 9 }, had_ms };
+        let row = |space, new, had_ms| Row { write: Write { space, key: b"k".to_vec(), new, deadline_ms: 9 }, had_ms, clock: 0 };
         let rows = vec![row(Space::Keys, New::String(b"v".to_vec()), 20_000), row(Space::Ends, New::Absent, 0)];
         let nodes = vec![NodeWrite { id: 7, bytes: Some(b"n".to_vec()), is_full: false }];
         Share { part: Part { partition: 3, volume: 2 }, is_emptied: true, map: None, rows, nodes }

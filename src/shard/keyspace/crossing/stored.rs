@@ -21,7 +21,7 @@ use super::share::Share;
 use crate::common::coded::Coded;
 use crate::keyspace::places::{PARTITIONS, Part, place_of, token_at};
 use ringkv_base::codec::{Malformed, Reader};
-use ringkv_base::limits::{CORES_MAX, DATABASES, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CORES_MAX, VALUE_BYTES_MAX, VOLUMES};
 use ringkv_base::record::{Kind, Record, Version};
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_engine::{Batch, EngineError, KeyRef};
@@ -59,6 +59,15 @@ fn key_for(kind: u8, group: GroupId) -> [u8; 3] {
     [kind, low, high]
 }
 
+pub(crate) fn map_key(volume: u8) -> [u8; 2] {
+    [MAP, volume]
+}
+
+/// Where one of these rows lies.
+pub(crate) fn key_at(partition: PartitionId, vnodes: u32, key: &[u8]) -> KeyRef<'_> {
+    KeyRef { namespace: PARTITIONS, token: token_at(partition.into(), vnodes, place_of(key)), key }
+}
+
 fn row_key(slot: Slot) -> [u8; 5] {
     let [a, b, c, d] = slot.to_le_bytes();
     [ROW, a, b, c, d]
@@ -66,11 +75,11 @@ fn row_key(slot: Slot) -> [u8; 5] {
 
 impl Crossing {
     fn key<'k>(&self, partition: PartitionId, key: &'k [u8]) -> KeyRef<'k> {
-        KeyRef { namespace: PARTITIONS, token: token_at(partition.into(), self.common.node.vnodes, place_of(key)), key }
+        key_at(partition, self.common.node.vnodes, key)
     }
 
     pub(super) fn put_map(&self, batch: &mut Batch, share: &Share, version: Version) {
-        batch.put_value(self.key(share.part.partition, &[MAP, share.part.volume]), &share.encoded_map(), version, 0);
+        batch.put_value(self.key(share.part.partition, &map_key(share.part.volume)), &share.encoded_map(), version, 0);
     }
 
     pub(super) fn put_mark(&self, batch: &mut Batch, Delivery { line, number, .. }: &Delivery, version: Version) {
@@ -98,7 +107,7 @@ impl Crossing {
         if self.databases.part(part).map().epoch < map.epoch {
             let mut bytes = Vec::new();
             map.encode(&mut bytes);
-            self.store_beside(&[MAP, part.volume], Some(&bytes));
+            self.store_beside(&map_key(part.volume), Some(&bytes));
             self.set_map(part, map);
         }
     }
@@ -163,7 +172,8 @@ impl Crossing {
     fn take_row(&self, partition: PartitionId, key: &[u8], value: &[u8], loaded: &mut Loaded) -> Result<(), Malformed> {
         let (mut key, mut value) = (Reader::new(key), Reader::new(value));
         match (key.u8()?, key.rest()) {
-            (MAP, &[volume]) if volume < DATABASES => self.set_map(Part { partition, volume }, KeyMap::decode(value.rest())?),
+            (MAP, _) if self.databases.is_full() => return Err(Malformed("too many parts for one core; start the node with more cores")),
+            (MAP, &[volume]) if volume < VOLUMES => self.set_map(Part { partition, volume }, KeyMap::decode(value.rest())?),
             (MARK, _) => self.lines.set_mark(Line { coordinator: key.u16()?, host: partition }, value.u64()?),
             (ROW, _) => {
                 let line = Line { coordinator: partition, host: value.u16()? };
@@ -193,8 +203,8 @@ impl Crossing {
             let Reply::Maps(maps) = reply else { unreachable!("the reply to `Maps`") };
             maps.iter().for_each(|(volume, map)| self.databases.learn_map(*volume, map));
         }
-        self.ask_cores(|| Request::Serve((0..DATABASES).map(|volume| (volume, (*self.databases.map(volume)).clone())).collect())).await?;
-        (0..DATABASES).for_each(|volume| self.resume_move(volume));
+        self.ask_cores(|| Request::Serve(self.databases.changed_maps())).await?;
+        (0..VOLUMES).for_each(|volume| self.resume_move(volume));
         Ok(())
     }
 

@@ -14,18 +14,19 @@ use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
 use crate::keyspace::figures::{Looks, RunCounts};
 use crate::keyspace::long::CommandCoroutine;
-use crate::keyspace::places::{PLACES, Part};
-use crate::keyspace::run::{LOADED_BYTES_FREE, storage_error};
+use crate::keyspace::places::{PLACES, Part, is_named};
+use crate::keyspace::run::{LOADED_BYTES_FREE, TOO_SLOW, storage_error};
 use crate::keyspace::turns::{LOCKS_MAX, claim_of_all};
 use crate::keyspace::yielder::{Want, Yielder};
 use corosensei::CoroutineResult;
-use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::prng::Prng;
+use ringkv_base::record::Version;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Listed, Page};
 use ringkv_engine::EngineError;
-use ringkv_spread::PartitionId;
 use ringkv_spread::locks::{Claim, Mode, Owner};
+use ringkv_wire::command::Durability;
 use ringkv_wire::resp::OwnedArgs;
 use std::cell::RefCell;
 use std::ops::Range;
@@ -130,7 +131,7 @@ impl Transaction {
             mode,
             wishes,
             visited: Vec::new(),
-            fetched: Rc::new(RefCell::new(Fetched::new(&crossing.databases))),
+            fetched: Rc::new(RefCell::new(Fetched::new(&crossing.databases, wishes.with_versions))),
             seen: Receipt::FULFILLED,
             script: None,
             whole: Whole::default(),
@@ -178,7 +179,7 @@ impl Transaction {
         if crossing.common.io.is_shutting_down() {
             return Err(Stop::Failed(EngineError::Stopped("the node stops".to_owned())));
         }
-        self.fetched.replace(Fetched::new(&crossing.databases));
+        self.fetched.replace(Fetched::new(&crossing.databases, self.wishes.with_versions));
         self.owner.number = crossing.next_number();
         self.agreed_ms = 0..WallMs::MAX;
         if std::mem::take(&mut self.waits_for_clock) {
@@ -197,17 +198,24 @@ impl Transaction {
             self.lock_parts(&[part], &claim).await?;
         }
         let Whole { volumes, empties } = self.whole;
-        let volumes: Vec<u8> = (0..DATABASES).filter(|volume| volumes & 1 << volume != 0).collect();
-        self.lock(&volumes, &claim_of_all(empties)).await
+        self.lock(&Vec::from_iter(volumes.iter()), &claim_of_all(empties)).await
     }
 
-    pub(super) fn parts_of(&self, volume: u8) -> Vec<Part> {
-        self.crossing.databases.map(volume).partitions().into_iter().map(|partition: PartitionId| Part { partition, volume }).collect()
+    /// The parts that may have keys at these places.
+    pub(super) fn parts_at(&self, volume: u8, places: &Range<u64>) -> Vec<Part> {
+        self.crossing.databases.map(volume).partitions_at(places).into_iter().map(|partition| Part { partition, volume }).collect()
     }
 
-    /// Locks a range in all parts of these volumes. Call it before any key is fetched: it may bring newer maps.
+    /// When its writes are acknowledged.
+    pub(super) fn durability(&self) -> Durability {
+        let is_strict = self.visited.iter().any(|visited| is_named(visited.part.volume));
+        if is_strict { Durability::Sync } else { self.crossing.databases.shared.durability() }
+    }
+
+    /// Locks a range in all parts of these volumes that may have keys there. Call it before any key is fetched: it may bring newer maps.
     pub(super) async fn lock(&mut self, volumes: &[u8], claim: &Claim) -> Result<(), Stop> {
-        let parts = |transaction: &Transaction| volumes.iter().flat_map(|volume| transaction.parts_of(*volume)).collect::<Vec<_>>();
+        let places = claim.range.as_ref().expect("the claim is for a range");
+        let parts = |transaction: &Transaction| volumes.iter().flat_map(|volume| transaction.parts_at(*volume, places)).collect::<Vec<_>>();
         let locked = parts(self);
         self.lock_parts(&locked, claim).await?;
         if parts(self) == locked { Ok(()) } else { Err(Stop::Again) }
@@ -218,10 +226,11 @@ impl Transaction {
         parts.iter().for_each(|part| _ = self.visit(*part));
         let requests = parts.iter().map(|part| (*part, Request::Lock { owner, is_patient, claim: claim.clone() }));
         for (part, answer) in self.crossing.ask_all(requests).await {
-            let Reply::Locked { map, has_data, is_disk_full, seen } = self.granted(part, answer)? else {
+            let Reply::Locked { map, has_data, is_disk_full, seen, clock } = self.granted(part, answer)? else {
                 unreachable!("the reply to `Lock`")
             };
             self.crossing.databases.learn_map(part.volume, &map);
+            self.observe(clock);
             let visited = self.visit(part);
             visited.has_data = has_data;
             visited.is_disk_full = is_disk_full;
@@ -238,6 +247,11 @@ impl Transaction {
             self.visited.len() - 1
         });
         &mut self.visited[at]
+    }
+
+    /// Hosts pass their clocks on through the coordinator's. So the versions of a key rise wherever it lies, also after it was deleted.
+    fn observe(&self, clock: u64) {
+        self.crossing.common.engine.observe(Version::put(clock, 0));
     }
 
     fn granted(&mut self, part: Part, answer: Answered) -> Result<Reply, Stop> {
@@ -276,6 +290,7 @@ impl Transaction {
                 let Reply::Values(values) = self.granted(part, answer)? else { unreachable!("the reply to `Read`") };
                 self.visit(part).is_disk_full = values.is_disk_full;
                 self.seen = self.seen.and(values.seen);
+                self.observe(values.clock);
                 if crossing.groups.is_some() {
                     values.rows.iter().for_each(|value| self.agree_on(value.deadline_ms, values.now_ms));
                 }
@@ -342,7 +357,7 @@ impl Transaction {
         }
         let wanted_page = self.fetched.borrow_mut().wanted_page.take();
         if let Some((volume, from, limit)) = wanted_page {
-            let (heads, next) = self.list(volume, from % PLACES, limit).await?;
+            let (heads, next) = self.list(volume, from % PLACES..PLACES, limit).await?;
             let keys = heads.into_iter().map(|head| Listed { key: head.key, collection: head.collection, deadline_ms: head.deadline_ms });
             self.fetched.borrow_mut().page = Some(Page { keys: keys.collect(), next });
         }
@@ -396,7 +411,7 @@ impl Transaction {
             (Some(Need::Less), _) => return Err(Stop::TooLarge),
             (Some(Need::Order(part, key)), _) => self.order = Some((part, key)),
             (Some(Need::Whole { volumes, empties }), _) => {
-                self.whole = Whole { volumes: self.whole.volumes | volumes, empties: self.whole.empties || empties };
+                self.whole = Whole { volumes: self.whole.volumes.and(volumes), empties: self.whole.empties || empties };
                 self.mode = Mode::Exclusive;
             }
             (None, Ok(done)) => return Ok(Some(done)),
@@ -407,20 +422,23 @@ impl Transaction {
     }
 
     pub(super) fn has_whole(&self) -> bool {
-        self.whole.volumes != 0
+        !self.whole.volumes.is_empty()
     }
 
     async fn run_long<T>(&mut self, mut running: CommandCoroutine<T>) -> Result<T, Stop> {
         let (crossing, owner) = (self.crossing.clone(), self.owner);
-        let mut _noted = None;
+        let mut noted = None;
         if let Some((volume, script, is_only)) = self.script.clone() {
             let busy = |visited: &Visited| (visited.part, Request::Busy { owner, script: script.clone(), is_only });
-            _noted =
+            noted =
                 Some(crossing.databases.shared.scripting.note(volume, crossing.common.io.now(), (script.clone(), is_only), &running.ended));
             crossing.ask_all(self.visited.iter().map(busy)).await;
         }
         loop {
             match running.resume() {
+                CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(crossing.common.io.now())) => {
+                    return Err(Stop::Refused(TOO_SLOW.to_owned()));
+                }
                 CoroutineResult::Yield(Want::Turn) => crossing.common.io.yield_now().await,
                 CoroutineResult::Yield(Want::Load(_)) => {
                     if self.is_full() {

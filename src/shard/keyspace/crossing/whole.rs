@@ -5,26 +5,27 @@ use super::messages::{Reply, Request, Wishes};
 use super::transaction::{Stop, Transaction};
 use crate::keyspace::counts::Size;
 use crate::keyspace::parts::{Asked, Evicted, Parts};
-use crate::keyspace::places::{PLACES, Part, place_of};
+use crate::keyspace::places::{PLACES, Part, order_of};
 use ringkv_base::eviction::Policy;
 use ringkv_cluster::groups::{GroupId, group_of};
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
 use ringkv_spread::locks::{Claim, Mode};
+use std::ops::Range;
 use std::rc::Rc;
 
 /// Each part is asked for at least so many keys, or for the whole page. So one page has all keys of a small database.
 const PART_KEYS_MIN: usize = 128;
 
 impl Transaction {
-    /// About `limit` keys of all parts from a place on, and the place where the next ones begin.
-    pub(super) async fn list(&self, volume: u8, from: u64, limit: usize) -> Result<(Vec<Head>, Option<u64>), Stop> {
-        let parts = self.parts_of(volume);
+    /// See `Parts::page`.
+    pub(super) async fn list(&self, volume: u8, places: Range<u64>, limit: usize) -> Result<(Vec<Head>, Option<u64>), Stop> {
+        let (parts, from) = (self.parts_at(volume, &places), places.start);
         let each = (2 * limit / parts.len()).max(PART_KEYS_MIN).min(limit);
         let (mut all, mut end) = (Vec::new(), PLACES);
         for (_, answer) in self.crossing.ask_all(parts.into_iter().map(|part| (part, Request::Page { from, limit: each }))).await {
             let Reply::Page(heads, next) = answer? else { unreachable!("the reply to `Page`") };
-            all.extend(heads.into_iter().map(|head| (place_of(&head.key), head)));
+            all.extend(heads.into_iter().map(|head| (order_of(volume).place(&head.key), head)));
             end = end.min(next.unwrap_or(PLACES));
         }
         all.sort_by_key(|(place, _)| *place);
@@ -36,14 +37,14 @@ impl Transaction {
 }
 
 impl Crossing {
-    /// Runs `look` while no key from a place on moves or waits for a delivery. Commands within one partition go on.
+    /// Runs `look` while no key at these places moves or waits for a delivery. Commands within one partition go on.
     async fn look<T>(
         self: &Rc<Crossing>,
         volume: u8,
-        from: u64,
+        places: Range<u64>,
         look: impl AsyncFn(&Transaction) -> Result<T, Stop>,
     ) -> Result<T, EngineError> {
-        let claim = Claim { mode: Mode::Shared, places: Vec::new(), range: Some(from..PLACES), stops_local: false };
+        let claim = Claim { mode: Mode::Shared, places: Vec::new(), range: Some(places), stops_local: false };
         let each_try = async |transaction: &mut Transaction| {
             transaction.lock(&[volume], &claim).await?;
             look(transaction).await
@@ -54,7 +55,7 @@ impl Crossing {
 
     /// Waits until the parts of a volume have all that was committed so far.
     pub(super) async fn wait_for_deliveries(self: &Rc<Crossing>, volume: u8) -> Result<(), EngineError> {
-        self.look(volume, 0, async |_| Ok(())).await
+        self.look(volume, 0..PLACES, async |_| Ok(())).await
     }
 
     async fn ask_parts(self: &Rc<Crossing>, volume: u8, request: impl Fn() -> Request) -> Result<Vec<(Part, Reply)>, EngineError> {
@@ -64,8 +65,8 @@ impl Crossing {
 }
 
 impl Parts for Crossing {
-    fn page(self: Rc<Self>, volume: u8, from: u64, limit: usize) -> Asked<(Vec<Head>, Option<u64>)> {
-        Box::pin(async move { self.look(volume, from, async |transaction| transaction.list(volume, from, limit).await).await })
+    fn page(self: Rc<Self>, volume: u8, places: Range<u64>, limit: usize) -> Asked<(Vec<Head>, Option<u64>)> {
+        Box::pin(async move { self.look(volume, places.clone(), async |it| it.list(volume, places.clone(), limit).await).await })
     }
 
     fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>> {
@@ -79,7 +80,7 @@ impl Parts for Crossing {
             }
             Ok(Some(sum))
         };
-        Box::pin(async move { self.look(volume, 0, count).await })
+        Box::pin(async move { self.look(volume, 0..PLACES, count).await })
     }
 
     fn bytes_of_parts(self: Rc<Self>, volume: u8) -> Asked<Vec<(Part, u64)>> {

@@ -7,9 +7,7 @@ use super::super::{ANSWERED, REDIS_PORT, Talk, lines};
 use super::{Client, ROLES, Shared};
 use crate::cluster::{self, FaultSet, Run};
 use crate::cluster_run::few_switches;
-use crate::scenario::small_engine;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
-use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::prng::Prng;
 use ringkv_config::SimRun;
 use ringkv_io::sim::{Faults, World};
@@ -57,8 +55,7 @@ impl Kind for Groups {
         let cores = cores.or(Some(1 + u16::from(seed.is_multiple_of(4))));
         let mut run = Run::new(&cluster::Setup { seed, cores, planted: None, commands, faults: faults.0 });
         run.world.plant(planted);
-        (run.replicas, run.has_groups) = (RF_DEFAULT, true);
-        run.databases = Some(small_engine(&mut run.prng, seed));
+        run.add_groups(seed);
         let shared = Rc::new(Shared { is_in_cluster: true, ..Shared::default() });
         run.go(|run| begin(run, &shared), |run| judge(run, &shared));
         if let Some(what) = shared.wrong.take() {

@@ -13,7 +13,6 @@ use crate::front::redis::times::Figure;
 use crate::front::redis::words::Question;
 use crate::keyspace::counts::Size;
 use crate::keyspace::figures::Count;
-use crate::keyspace::places::volume_at;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES};
 use ringkv_command::REDIS_VERSION;
 use ringkv_io::usage::{machine_bytes, usage};
@@ -42,7 +41,7 @@ const SECTIONS: [(&str, Section); 14] = [
     ("Keyspace", |redis, facts, text| {
         let volumes = redis.databases.volumes();
         let mut sizes = [Size::default(); DATABASES as usize];
-        facts.sizes.iter().for_each(|size| sizes[usize::from(volumes.number_of(volume_at(size.database)))].add(size));
+        facts.sizes.iter().for_each(|size| sizes[usize::from(volumes.number_of(size.database as u8 % DATABASES))].add(size));
         for (number, Size { keys, expires, ttl_ms, .. }) in sizes.into_iter().enumerate().filter(|(_, size)| size.keys > 0) {
             _ = write!(text, "db{number}:keys={keys},expires={expires},avg_ttl={ttl_ms},subexpiry=0\r\n");
         }

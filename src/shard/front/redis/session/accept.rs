@@ -127,7 +127,7 @@ fn begin_as(shard: &Rc<Shard>, socket: Socket, about: About, rest: Vec<u8>) {
     }
     let counted = Counted::new(&shard.common);
     if is_relayed_at_once(shard, port) {
-        return drop(io.spawn(Class::Foreground, deal_out(shard.clone(), counted, socket, about, rest)));
+        return drop(io.spawn(Class::Foreground, deal_out(shard.clone(), counted, socket, (about, true), rest)));
     }
     drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));
 }
@@ -137,14 +137,14 @@ fn is_relayed_at_once(shard: &Shard, port: Port) -> bool {
     port.shows_databases() && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging()
 }
 
-/// Relays a new client. While a database is spread, all cores take their share of that work.
-async fn deal_out(shard: Rc<Shard>, counted: Counted, socket: Socket, mut about: About, mut rest: Vec<u8>) {
+/// Relays a client, as `send_to_leader` does. While a database is spread, all cores take their share of that work.
+async fn deal_out(shard: Rc<Shard>, counted: Counted, socket: Socket, (mut about, is_new): (About, bool), mut rest: Vec<u8>) {
     let (common, cores) = (&shard.common, u64::from(shard.common.node.cores));
     let is_spread = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref()?.atlas()).is_some_and(|it| !it.maps.is_empty());
     // Core 0 accepts all connections, and its ids are one number of cores apart.
     let core = (about.id / cores % cores) as usize;
     if !is_spread || core == usize::from(common.core()) || !common.mailbox.has_room_for_connections(core) {
-        return send_to_leader(shard, counted, socket, (about, true), rest);
+        return send_to_leader(shard, counted, socket, (about, is_new), rest);
     }
     if let Ok((parcel, unread)) = common.io.detach(socket).await {
         rest.append(&mut about.commands_of(&unread));
@@ -253,6 +253,9 @@ async fn serve(
         conn.drained.until(|| conn.closed.get() || !conn.is_sending()).await;
         conn.close();
         let (about, said) = (client.about_to_leave(), [&session_state.request(), reader.rest()].concat());
+        if about.port.slots_node().is_some() {
+            return Box::pin(deal_out(shard, counted, socket, (about, false), said)).await;
+        }
         return send_to_leader(shard, counted, socket, (about, false), said);
     }
     if let End::Moves(core) = end

@@ -67,12 +67,10 @@ impl Access {
     /// Calls `look` with the request as the ACL sees it, including the namespace behind the client's database.
     #[inline]
     pub(super) fn with_acl_request<R>(&self, row: &CommandSpec, args: Args<'_>, look: impl FnOnce(AclRequest<'_>) -> R) -> R {
-        let table = (self.is_merging() || self.shows_slots).then(|| self.redis.common.namespaces());
         let database = self.client.about.borrow().database;
-        let strict = self.redis.common.node.redis().slots.namespace.as_deref();
-        let found = table.as_ref().map(|table| if self.shows_slots { table.strict(strict) } else { table.behind(database) });
-        let namespace = found.map(|found| found.map_or("", |row| &row.name));
-        look(AclRequest { row, args, namespace })
+        let behind = || self.redis.common.namespaces().behind(database).map(|row| row.name.clone()).unwrap_or_default();
+        let namespace = if self.is_merging() { Some(behind()) } else { self.redis.common.node.redis().strict.name_of(database) };
+        look(AclRequest { row, args, namespace: namespace.as_deref() })
     }
 
     #[inline]

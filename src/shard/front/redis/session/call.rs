@@ -26,12 +26,14 @@ use crate::keyspace::run::Attempt;
 use ringkv_acl::{DEFAULT, NODE, UserId};
 use ringkv_base::limits::{CHUNK_BYTES, DATABASES};
 use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::{Class, SocketAddr, within};
 use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Request};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, encode_request};
 use ringkv_wire::resp::Answer;
+use ringkv_wire::resp::OwnedArgs;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -253,6 +255,16 @@ async fn work_off(shard: &Rc<Shard>, lane: Lane, mut job: Job) {
     }
 }
 
+/// Runs one command of a user in a database of this core, in a session of its own. See `Session::run_call`.
+pub(crate) async fn run_apart(
+    shard: &Rc<Shard>,
+    (database, user): (u8, UserId),
+    until: Mono,
+    args: &OwnedArgs,
+) -> Option<(Receipt, Vec<u8>)> {
+    Session::run_call(shard, client_of_call(shard, database, user), until, args).await
+}
+
 /// Stands for the client in a session of one command. Nothing is sent on its connection: the answer is taken out.
 fn client_of_call(shard: &Shard, database: u8, user: UserId) -> Rc<Client> {
     let about = About {
@@ -298,8 +310,7 @@ pub(super) async fn show(shard: &Rc<Shard>, mut job: Job) {
         if !room_for_answer(shard, &mut job).await {
             return;
         }
-        let client = client_of_call(shard, job.database, job.user);
-        let Some((receipt, answer)) = Session::run_call(shard, client, job.deadline, &job.args).await else {
+        let Some((receipt, answer)) = run_apart(shard, (job.database, job.user), job.deadline, &job.args).await else {
             return shard.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
         };
         job.ran(receipt, &answer);

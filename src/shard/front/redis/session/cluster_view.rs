@@ -1,4 +1,5 @@
-//! A client of Redis Cluster that sees a database. Its session is an ordinary one, but for the commands here. `relay` sends it `MOVED`.
+//! A client of Redis Cluster. Its session is an ordinary one, but for the commands here. In a cluster it logs in and asks for the slots at
+//! its own node, so that needs no leader. Then `relay` takes over, and sends it `MOVED`.
 
 use super::Session;
 use super::access::Access;
@@ -6,75 +7,95 @@ use super::executor::Carried;
 use super::output::End;
 use super::{scripting, whole};
 use crate::common::masters::{Masters, SlotShare};
-use crate::front::redis::client::Port;
+use crate::common::namespaces::PAUSED;
+use crate::front::redis::client::{ALL_NODES, Port};
 use crate::front::redis::functions::know_functions;
-use crate::front::redis::slot_map::{NO_SELECT, SlotMap, answer_cluster};
+use crate::front::redis::server::info::{in_cluster_mode, info_text};
+use crate::front::redis::slot_map::{NO_MAP, NO_SELECT, answer_cluster};
 use crate::front::shard::Shard;
-use ringkv_command::db::CommandError;
-use ringkv_command::table::{Action, CommandSpec, Server};
+use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_wire::resp::{Args, OwnedArgs};
 
-const NO_MAP: &str = "CLUSTERDOWN this node does not know the masters yet";
-
-/// The database that the port for Redis Cluster clients shows now. None: it shows a strict namespace, or nothing.
-fn shown_database(shard: &Shard) -> Option<u8> {
-    let plan = shard.common.node.redis();
+/// The database or strict namespace that the port for Redis Cluster clients shows now. The error is the reply to a command.
+fn shown_database(shard: &Shard) -> Result<u8, String> {
+    let (plan, table) = (shard.common.node.redis(), shard.common.namespaces());
     let is_spread = || match &shard.cluster {
         Some(cluster) => cluster.gateway.as_ref().and_then(|gateway| gateway.atlas()).is_some_and(|atlas| atlas.map(0).is_some()),
         None => shard.redis.databases.volumes().of(0).is_some_and(|volume| !shard.redis.databases.map(volume).is_plain()),
     };
-    let by_default = || (plan.slots.namespace.is_none() && shard.common.namespaces().strict(None).is_none() && is_spread()).then_some(0);
-    plan.slots.database.or_else(by_default).filter(|number| !plan.is_merging(*number))
+    let name = plan.slots.namespace.as_deref();
+    match (plan.slots.database.filter(|number| !plan.is_merging(*number)), table.strict(name).and_then(|row| table.volume_of(row.id)), name)
+    {
+        (Some(number), ..) => Ok(number),
+        (None, Some(_), _) if table.is_paused() => Err(format!("TRYAGAIN {PAUSED}")),
+        (None, Some(volume), _) => Ok(volume),
+        (None, None, Some(name)) => Err(format!("CLUSTERDOWN there is no strict namespace yet: ringkv namespace create {name} --strict")),
+        (None, None, None) if is_spread() && !plan.is_merging(0) => Ok(0),
+        _ => Err("CLUSTERDOWN there is no strict namespace, and database 0 is not spread: ringkv database spread 0".to_owned()),
+    }
 }
 
 impl Session {
     /// Called before each request of a client of that port, until the port shows it a database.
     pub(super) async fn look_for_database(&mut self) -> Option<End> {
-        let number = shown_database(&self.shard).filter(|_| !self.transaction.is_open())?;
-        self.client.about.borrow_mut().port = Port::Slots { node: self.shard.partitions.me() };
+        let number = shown_database(&self.shard).ok().filter(|_| !self.transaction.is_open())?;
+        self.client.about.borrow_mut().port = Port::Slots { node: self.shard.me() };
         self.access = Access::new(&self.shard, self.client.clone());
-        self.go_to(number);
+        if self.access.has_databases_elsewhere {
+            self.client.about.borrow_mut().database = number;
+        } else {
+            self.go_to(number);
+        }
         self.executor.output.end_or_give().await
+    }
+
+    /// Until then. Returns false for a command about the connection or the node, which runs as usual.
+    pub(super) async fn answer_without_database(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
+        let is_question = matches!(row.how, How::Own(Server::Help | Server::Role)) || args.is(0, "config") && args.is(1, "get");
+        match row.how {
+            How::Own(what @ (Server::Cluster | Server::Select)) => _ = self.own_for_cluster(self.shard.me(), what, row, args).await,
+            // `ask_info` would wait for the sizes of databases that a cluster has elsewhere.
+            How::Own(Server::Info) => self.executor.output.answer().text(&in_cluster_mode(&info_text(&self.redis, args.from(1), &[]))),
+            How::Own(Server::Discard) => return false,
+            _ if is_question || row.has_flag(Flag::InConnectionGroup) || row.has_flag(Flag::OnClusterPort) => return false,
+            _ => {
+                let why = shown_database(&self.shard).err().unwrap_or_else(|| "TRYAGAIN the port has just got its keys".to_owned());
+                self.refuse(&why);
+            }
+        }
+        true
     }
 
     /// Runs a command about the server that differs for a client of Redis Cluster at `node`. None: it is as for other clients.
     pub(super) async fn own_for_cluster(&mut self, node: u64, what: Server, row: &CommandSpec, args: Args<'_>) -> Option<Carried> {
         match (what, row.action) {
-            (_, Action::Readonly | Action::Readwrite | Action::Asking) => self.answer().ok(),
+            (_, Action::Asking) if self.access.has_databases_elsewhere && !self.access.shows_slots => {
+                self.client.about.borrow_mut().port = Port::Slots { node: ALL_NODES };
+                self.answer().ok();
+            }
             (Server::Select, _) if &args[1] == b"0" => self.answer().ok(),
             (Server::Select, _) => self.answer().error(NO_SELECT),
             (Server::Cluster, _) => {
-                let map = self.slot_map(node).await.ok_or(CommandError::from(NO_MAP));
-                if let Err(CommandError::Reply(text)) = answer_cluster(|| map, row, args, &mut self.executor.output.answer()) {
-                    self.answer().error(&text);
+                let node = if self.access.has_databases_elsewhere { self.shard.me() } else { node };
+                answer_cluster(&self.shard, &self.client, node, (row, args), &mut self.executor.output.answer()).await;
+            }
+            (Server::Keys | Server::Scan | Server::Dbsize, _) if self.redis.crossing.groups.is_some() && node != ALL_NODES => {
+                match self.share_of(node).await {
+                    Some(share) => {
+                        self.executor.output.give();
+                        return Some(whole::whole(&mut self.executor, what, args, Some(&share)).await);
+                    }
+                    None => self.answer().error(NO_MAP),
                 }
             }
-            (Server::Keys | Server::Scan | Server::Dbsize, _) if self.redis.crossing.groups.is_some() => match self.share_of(node).await {
-                Some(share) => {
-                    self.executor.output.give();
-                    return Some(whole::whole(&mut self.executor, what, args, Some(&share)).await);
-                }
-                None => self.answer().error(NO_MAP),
-            },
             (Server::Function, _) => return Some(self.function_at_each_master(args).await),
             _ => return None,
         }
         Some(Ok(()))
     }
 
-    async fn masters(&self) -> Option<Masters> {
-        Masters::of(&self.redis.crossing.groups.as_ref()?.gateway, self.executor.database.number.get()).await
-    }
-
     async fn share_of(&self, node: u64) -> Option<SlotShare> {
-        Some(self.masters().await?.share_of(node))
-    }
-
-    async fn slot_map(&self, node: u64) -> Option<SlotMap> {
-        if self.redis.crossing.groups.is_none() {
-            return Some(SlotMap::of_single_node(&self.shard, self.client.about.borrow().address.ip()));
-        }
-        Some(SlotMap::of_database(&self.masters().await?, node))
+        Some(Masters::of(&self.redis.crossing.groups.as_ref()?.gateway, self.executor.database.number.get()).await?.share_of(node))
     }
 
     /// Clients load and delete a library at each master, and all masters share the functions. So a repeat is no error.

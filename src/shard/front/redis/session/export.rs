@@ -78,7 +78,7 @@ fn configure(wish: &mut Wish, args: Args<'_>) -> Done {
 async fn export(executor: &mut Executor, wish: Wish) -> Done {
     if executor.redis.common.engine.has_journal()
         && !wish.is_functions_only
-        && executor.redis.databases.all().any(|it| !it.map().is_plain())
+        && executor.redis.databases.numbered().any(|it| !it.map().is_plain())
     {
         return Err(IS_SPREAD.into());
     }

@@ -113,13 +113,14 @@ impl Session {
     /// True: a namespace has answered the command, or the leader will, or it was refused.
     pub(super) async fn went_elsewhere(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         if self.access.shows_slots {
-            return self.answer_for_slots(row, args).await;
+            return self.answer_without_database(row, args).await;
         }
         let is_away = self.access.has_databases_elsewhere;
         if self.names_merging_database(row, args) {
             self.refuse(&needs_order(row.name.as_bytes()));
         } else if !self.access.is_merging() {
-            if !is_away || row.has_flag(Flag::Handshake) {
+            let is_about_slots = self.access.slots_node.is_some() && matches!(row.how, How::Own(Server::Cluster));
+            if !is_away || row.has_flag(Flag::Handshake) || is_about_slots {
                 return false;
             }
             self.blocking.begin_anew(args);

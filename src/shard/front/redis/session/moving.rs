@@ -45,9 +45,9 @@ impl SessionState {
 
 /// Whether a command is about the client's database. A connection does not move for others: a subscriber would miss messages.
 pub(super) fn needs_database(row: &CommandSpec) -> bool {
-    use Server::{Dbsize, Debug, Exec, Flushdb, Keys, Migrate, Randomkey, Scan, Watch};
+    use Server::{Dbsize, Debug, Exec, Flushdb, Keys, Migrate, NativeScan, Randomkey, Scan, Watch};
     let How::Own(what) = row.how else { return true };
-    matches!(what, Dbsize | Debug | Exec | Flushdb | Keys | Migrate | Randomkey | Scan | Watch)
+    matches!(what, Dbsize | Debug | Exec | Flushdb | Keys | Migrate | NativeScan | Randomkey | Scan | Watch)
 }
 
 impl Session {

@@ -9,7 +9,7 @@ use crate::keyspace::crossing::flags::Watch;
 use crate::keyspace::crossing::messages::Wishes;
 use crate::keyspace::evict::NO_ROOM;
 use crate::keyspace::parts::Parts;
-use crate::keyspace::places::{Part, place_of};
+use crate::keyspace::places::Part;
 use crate::keyspace::program::{Step, Work};
 use crate::keyspace::run::storage_error;
 use crate::keyspace::unattended::Forwarded;
@@ -129,7 +129,7 @@ impl Executor {
     /// Whether the flags of the watched keys are right without a lock.
     pub(super) fn are_watched_at_hand(&self) -> bool {
         self.watched.iter().all(|(volume, key)| {
-            self.redis.databases.parts_of(*volume).any(|part| part.owns(key) && !part.turns.blocks(place_of(key), false))
+            self.redis.databases.parts_of(*volume).any(|part| part.owns(key) && !part.turns.blocks(part.place(key), false))
         })
     }
 
@@ -213,7 +213,7 @@ impl Executor {
         let ran = self.redis.crossing.run(&commands, if writes { Mode::Exclusive } else { Mode::Shared }, wishes).await?;
         if let Some(ran) = &ran {
             self.output.depend_on(ran.receipt);
-            if ran.emptied != 0 {
+            if !ran.emptied.is_empty() {
                 self.redis.tracking.void_all();
             }
         }

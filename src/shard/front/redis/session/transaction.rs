@@ -6,7 +6,6 @@ use crate::flow::admit::Admit;
 use crate::flow::budget::Reservation;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Client;
-use crate::front::rights::as_it_came;
 use crate::keyspace::crossing::commands::{number_of, target_of};
 use crate::keyspace::crossing::flags::Watch;
 use crate::keyspace::program::{Program, Step, Work};
@@ -173,12 +172,6 @@ impl Queue {
             queue.queued = Queued { is_void: true, ..Queued::default() };
         }
         queue
-    }
-
-    /// The words of the commands, or `None` if the transaction is void.
-    pub(crate) fn into_steps(self) -> Option<Vec<OwnedArgs>> {
-        let Queued { program, is_void, .. } = self.queued;
-        (!is_void).then(|| program.steps(0..program.len()).filter_map(|step| Some(as_it_came(step.args)?.1)).collect())
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -8,7 +8,7 @@ use crate::keyspace::counts::Size;
 use crate::keyspace::parts::Evicted;
 use crate::keyspace::places::Part;
 use ringkv_base::eviction::Policy;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::VOLUMES;
 use ringkv_base::record::{CollectionType, Version};
 use ringkv_command::db::Use;
 use ringkv_command::nodes::Subtrees;
@@ -106,7 +106,7 @@ coded_enum!(Reply {
     2 => TooManyLocks,
     3 => NotOwner(map),
     4 => Values(values),
-    5 => Locked { map, has_data, is_disk_full, seen },
+    5 => Locked { map, has_data, is_disk_full, seen, clock },
     6 => Page(heads, next),
     7 => Count(size),
     8 => Room { fits, taken },
@@ -123,14 +123,14 @@ coded_struct!(Owner { age, coordinator, number });
 coded_struct!(Claim { mode, places, range, stops_local });
 coded_struct!(Read { owner, mode, is_patient, keys, nodes, bytes_max, wishes });
 coded_struct!(Wishes { is_silent, with_versions, reader, flag });
-coded_struct!(Values { rows, bytes, is_disk_full, now_ms, seen });
+coded_struct!(Values { rows, bytes, is_disk_full, now_ms, clock, seen });
 coded_struct!(Value { bytes, collection, deadline_ms, version, used });
 coded_struct!(Subtrees { nodes, listed, unlisted });
 coded_struct!(Head { token, key, collection, version, deadline_ms, bytes });
 coded_struct!(Size { database, keys, expires, ttl_ms });
 coded_struct!(Evicted { freed, has_nodes });
 coded_as!(Part, (u16, u8), |part| (part.partition, part.volume), |(partition, volume)| {
-    (volume < DATABASES).then_some(Part { partition, volume })
+    (volume < VOLUMES).then_some(Part { partition, volume })
 });
 coded_as!(Version, (u64, u64), |version| ((version.0 >> 64) as u64, version.0 as u64), |(high, low)| {
     Some(Version(u128::from(high) << 64 | u128::from(low)))

@@ -13,7 +13,7 @@ use crate::flow::receipt::Receipt;
 use crate::keyspace::places::Part;
 use crate::keyspace::turns::{OLDEST, claim_of_all};
 use crate::keyspace::upkeep;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::VOLUMES;
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Signal, race};
@@ -77,7 +77,7 @@ impl Crossing {
                 upkeep::begin(&crossing.databases);
             }
             if groups.me == FIRST {
-                (0..DATABASES).for_each(|volume| crossing.resume_move(volume));
+                (0..VOLUMES).for_each(|volume| crossing.resume_move(volume));
                 crossing.keep_even().await;
             }
         }));
@@ -217,7 +217,7 @@ impl Crossing {
         if groups.guests.borrow_mut().settle(from, self.common.engine.last() + 1, []) {
             self.store_guest(from, true);
         }
-        for (volume, map) in maps.into_iter().filter(|(volume, _)| from == FIRST && *volume < DATABASES) {
+        for (volume, map) in maps.into_iter().filter(|(volume, _)| from == FIRST && *volume < VOLUMES) {
             self.repair_map(Part { partition: groups.me, volume }, map);
         }
         groups.changed.raise();

@@ -11,7 +11,6 @@ use super::frames::{Expected, Frame, PULSE_EVERY, expected};
 use crate::common::gateway::{Gateway, Leader};
 use crate::common::line::Line as Connection;
 use crate::keyspace::places::Part;
-use ringkv_base::limits::DATABASES;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Signal, either, race};
@@ -257,7 +256,7 @@ impl Crossing {
         let fence = link.line.borrow_mut().open(host_term, engine.last() + 1);
         self.store_fence(link.group, &fence);
         if self.groups().me == FIRST {
-            let maps = (0..DATABASES).map(|volume| (volume, (*self.databases.map(volume)).clone()));
+            let maps = self.databases.changed_maps().into_iter();
             link.maps.replace(maps.filter(|(_, map)| map.partitions().contains(&link.group)).collect());
         }
         fence

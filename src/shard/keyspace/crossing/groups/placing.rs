@@ -3,7 +3,7 @@
 use super::super::Crossing;
 use super::super::transaction::Stop;
 use crate::flow::receipt::Receipt;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::{DATABASES, VOLUMES};
 use ringkv_cluster::groups::{GroupId, group_of};
 use ringkv_spread::PartitionId;
 use ringkv_spread::map::Layout;
@@ -71,7 +71,7 @@ impl Crossing {
         inbox.set_preferred_leader(None);
         while !self.common.is_ending() {
             self.common.io.sleep(LOOK_EVERY).await;
-            let epochs = (0..DATABASES).map(|volume| self.databases.map(volume).epoch).sum::<u64>();
+            let epochs = (0..VOLUMES).map(|volume| self.databases.map(volume).epoch).sum::<u64>();
             let state = nodes.placement().map(|placement| (placement.epoch, epochs));
             if epochs == 0 || state == even_at {
                 continue;
@@ -88,7 +88,7 @@ impl Crossing {
     }
 
     fn leader_of_first(&self) -> Option<u64> {
-        let map = (0..DATABASES).map(|volume| self.databases.map(volume)).find(|map| !map.is_plain())?;
+        let map = (0..VOLUMES).map(|volume| self.databases.map(volume)).find(|map| !map.is_plain())?;
         let nodes = &self.groups().leading.nodes;
         nodes.seats()?.leader_of_first(map.target().partitions(), nodes.me())
     }
@@ -96,7 +96,7 @@ impl Crossing {
     /// Begins the moves that are due. Returns whether there is nothing more to do.
     async fn even_out(self: &Rc<Crossing>) -> Result<bool, Stop> {
         let mut is_even = true;
-        for volume in 0..DATABASES {
+        for volume in 0..VOLUMES {
             let map = self.databases.map(volume);
             if map.target().is_plain() {
                 continue;

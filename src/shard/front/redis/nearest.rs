@@ -1,0 +1,84 @@
+//! Reads of a strict namespace at level `one`, in a cluster. They go to the nearest replica that answers (`keyspace::follower`).
+
+use super::shared_lines::Messages;
+use crate::common::gateway::Gateway;
+use crate::common::line::Line;
+use crate::front::shard::Shard;
+use ringkv_base::codec::Reader;
+use ringkv_cluster::groups::GroupId;
+use ringkv_command::table::{CommandSpec, Flag, How};
+use ringkv_wire::relay::Purpose;
+use ringkv_wire::resp::Args;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// After this long the next replica is asked.
+const ANSWER_MAX: Duration = Duration::from_millis(1500);
+
+/// Whether a replica can answer a command. It knows no users, so it runs only the scripts of a user without limits.
+pub(crate) fn may_read(row: &CommandSpec, args: Args<'_>, is_unbounded: bool) -> bool {
+    let is_offered = matches!(row.how, How::Run(_)) || is_unbounded && args.is(0, "eval_ro");
+    is_offered && row.has_flag(Flag::ReadOnly) && row.takes(args.len()) && !row.has_words
+}
+
+/// The replicas to ask, in turn. A node that has started without a majority has no map, and tries all of its own.
+fn replicas(shard: &Shard, first: &Rc<Gateway>, group: GroupId) -> Vec<(GroupId, u64)> {
+    let (gateway, me) = (first.of(group), shard.me());
+    if first.atlas().is_none() {
+        let bridge = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref());
+        return bridge.iter().flat_map(|bridge| bridge.replicas()).map(|(group, _)| (group, me)).collect();
+    }
+    let mut nodes: Vec<u64> = gateway.nodes.placement().iter().flat_map(|it| it.holders()).filter(|node| gateway.hears(*node)).collect();
+    let turn = me as usize % nodes.len().max(1);
+    nodes.rotate_left(turn);
+    nodes.sort_by_key(|node| *node != me);
+    nodes.into_iter().map(|node| (group, node)).collect()
+}
+
+/// The replies to the first requests, at least one. None: all replicas have declined, so the leader must answer.
+pub(crate) async fn read(
+    shard: &Shard,
+    first: &Rc<Gateway>,
+    (group, volume): (GroupId, u8),
+    is_resp3: bool,
+    requests: &Messages,
+) -> Vec<Option<Vec<u8>>> {
+    let (mut replies, mut is_cut) = (vec![None; requests.len()], false);
+    for replica in replicas(shard, first, group) {
+        let open: Vec<usize> = (0..replies.len()).filter(|at| replies[*at].is_none()).collect();
+        if open.is_empty() {
+            break;
+        }
+        let mut question = vec![volume, is_resp3.into()];
+        open.iter().for_each(|at| question.extend_from_slice(requests.get(*at).expect("it is one of them")));
+        let Some(answer) = first.io.within(ANSWER_MAX, ask(shard, first, replica, &question)).await.flatten() else { continue };
+        let mut reader = Reader::new(&answer);
+        for at in open {
+            match reader.bytes() {
+                Ok(reply) => replies[at] = (!reply.is_empty()).then(|| reply.to_vec()),
+                // The answer is full. The caller asks for the rest again.
+                Err(_) if at > 0 && !is_cut => {
+                    replies.truncate(at);
+                    is_cut = true;
+                    break;
+                }
+                Err(_) => break,
+            }
+        }
+    }
+    replies
+}
+
+async fn ask(shard: &Shard, first: &Rc<Gateway>, (group, node): (GroupId, u64), question: &[u8]) -> Option<Vec<u8>> {
+    let pool = shard.redis.shared_lines.to_replica(group, node);
+    let _turn = pool.turns.take(1).await;
+    let idle = std::iter::from_fn(|| pool.idle.borrow_mut().pop()).find(|line| !first.io.has_ended(&line.socket));
+    let mut line = match idle {
+        Some(line) => line,
+        None => Line::open(&*first.nodes.of_group(group), node, &Purpose::Reads).await.ok()?,
+    };
+    line.send(|out| out.extend_from_slice(question)).await?;
+    let answer = line.receive().await?.to_vec();
+    pool.idle.borrow_mut().push(line);
+    Some(answer)
+}

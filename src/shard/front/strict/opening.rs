@@ -1,0 +1,87 @@
+//! Spreads each strict namespace over all cores, and tells operators about its partitions. Until then its home serves all of its keys.
+
+use crate::common::gateway::Gateway;
+use crate::front::redis::Redis;
+use crate::front::shard::Shard;
+use ringkv_base::time::Mono;
+use ringkv_cluster::groups::{FIRST, group_of};
+use ringkv_spread::PartitionId;
+use ringkv_spread::map::{KeyMap, Kind, Rule};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const FAILED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Core 0 of a single node runs this, or the leader of a cluster's first group. That one follows the nodes by `keep_even`.
+pub(crate) async fn keep_opening(redis: Rc<Redis>) {
+    let (common, by_slot, mut warned) = (&redis.common, Rule { kind: Kind::Spread, prefix: Vec::new() }, String::new());
+    while !common.is_ending() && !redis.is_other_group() {
+        for volume in common.node.redis().strict.volumes() {
+            let map = redis.databases.map(volume);
+            let has_other_cores = || redis.crossing.groups.is_none() && map.target().partitions() != redis.databases.partitions_for(volume);
+            if (map.epoch == 0 || !map.is_moving() && has_other_cores())
+                && let Err(stop) = redis.crossing.change(volume, Some(&by_slot), false).await
+            {
+                if std::mem::replace(&mut warned, stop.text()) != warned && !common.is_ending() {
+                    common.node.warn(&format!("a strict namespace cannot be spread yet: {warned}"));
+                }
+                common.io.sleep(FAILED_PAUSE).await;
+            }
+        }
+        common.io.sleep(LOOK_EVERY).await;
+    }
+}
+
+/// The first group's gateway. It watches that group from now on.
+fn gateway_of(shard: &Shard) -> Option<Rc<Gateway>> {
+    Some(shard.cluster.as_ref()?.gateway.as_ref()?.of(FIRST))
+}
+
+/// Shows the newest map of a volume that this core knows.
+pub(super) fn map_of<R>(shard: &Shard, volume: u8, look: impl FnOnce(&KeyMap) -> R) -> R {
+    match gateway_of(shard).and_then(|gateway| gateway.atlas()).as_ref().and_then(|atlas| atlas.map(volume)) {
+        Some(map) => look(map),
+        None => look(&shard.redis.databases.map(volume)),
+    }
+}
+
+/// The partitions of all strict namespaces, each with the node that leads it.
+fn leaders(shard: &Shard) -> Vec<(PartitionId, Option<u64>)> {
+    let table = shard.common.namespaces();
+    let partitions: BTreeSet<PartitionId> = table.volumes().flat_map(|(volume, _)| map_of(shard, volume, KeyMap::partitions)).collect();
+    let leader = |partition| gateway_of(shard).map_or(Some(shard.me()), |first| Some(first.of(group_of(partition)).leader()?.node));
+    partitions.into_iter().map(|partition| (partition, leader(partition))).collect()
+}
+
+/// Whether all strict namespaces are spread and at rest, and all their partitions have leaders.
+pub(crate) fn are_open(shard: &Shard) -> bool {
+    let is_spread = |(volume, _)| map_of(shard, volume, |map| map.epoch > 0 && !map.is_moving());
+    shard.common.namespaces().volumes().all(is_spread) && leaders(shard).iter().all(|(_, leader)| leader.is_some())
+}
+
+pub(crate) async fn await_open(shard: &Shard, until: Mono) {
+    while !are_open(shard) && shard.common.io.now() < until && !shard.common.is_ending() {
+        shard.common.io.sleep(LOOK_EVERY / 5).await;
+    }
+}
+
+/// What `ringkv cluster partitions` says.
+pub(crate) async fn describe(shard: &Shard) -> String {
+    let mut nodes = vec![shard.me()];
+    if let Some((cluster, gateway)) = shard.cluster.as_ref().zip(gateway_of(shard)) {
+        gateway.find().await;
+        for other in gateway.others() {
+            other.find().await;
+        }
+        nodes = cluster.topology().nodes().iter().map(|node| node.spec.id).collect();
+    }
+    let leaders = leaders(shard);
+    let led_by = |node| leaders.iter().filter(|(_, leader)| *leader == node).count();
+    let line = |node: &u64| match &shard.cluster {
+        Some(cluster) if !cluster.is_alive(*node) && *node != cluster.me => format!("node {node} does not answer\n"),
+        _ => format!("node {node} leads {} partitions\n", led_by(Some(*node))),
+    };
+    format!("{}{} of {} partitions have no leader\n", nodes.iter().map(line).collect::<String>(), led_by(None), leaders.len())
+}
