@@ -61,8 +61,8 @@ use std::vec::Drain;
 const UNCOMMITTED_MAX: u64 = 8;
 /// How many applied entries are kept for replicas that lag. The node bounds their bytes (`Group::forget_upto`).
 const KEPT_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
-/// Elections cannot raise a known term by this much. A peer that claims such a term is broken.
-const TERM_STEP_MAX: u64 = 1 << 32;
+/// A peer that raises a known term by more is broken. A group that is founded again after `cluster lost` raises it by 2^46 for each loss.
+const TERM_STEP_MAX: u64 = 1 << 56;
 /// No log is this long. A peer that claims such an index is broken.
 const INDEX_MAX: u64 = 1 << 56;
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Other groups remember a group's terms. So if all its replicas are lost, it must begin above them: it adds so many for each epoch.
+/// Other groups remember a group's terms. So if all its replicas are lost, it must begin above them: each epoch has so many.
 const TERMS_OF_EPOCH: u64 = 1 << 16;
 /// Nodes that are asked at a time.
 const AT_ONCE: usize = 32;
@@ -56,12 +56,12 @@ async fn look(replica: &Replica, placement: &Placement) {
     let is_settled = |status: &Status| status.serves && status.epoch == placement.epoch && status.settled_epoch >= placement.since;
     let is_first = replica.setup.nodes.group() == FIRST;
     let rank = |node| if is_first { node } else { u64::from(placement.owners.first() == Some(&node)) };
-    if let Some((mut applied, members)) = placement.founding_by(replica.me, &replica.members(), &said, rank) {
+    if !is_first {
+        said.values_mut().for_each(|status| status.term = status.term.max(placement.since * TERMS_OF_EPOCH));
+    }
+    if let Some((applied, members)) = placement.founding_by(replica.me, &replica.members(), &said, rank) {
         if before.has_data() {
             host.warn(&format!("{} go on with this node's data, which is the newest that any node has", replica.setup.name()));
-        }
-        if !is_first {
-            applied.term += placement.since * TERMS_OF_EPOCH;
         }
         replica.end(Over::Founds(Start { applied, members, ..start }));
     } else if !placement.holders().contains(&replica.me) && said.values().any(is_settled) {

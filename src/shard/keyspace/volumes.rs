@@ -82,7 +82,7 @@ mod tests {
         let back = volumes.swapped(7, 5).swapped(5, 0);
         assert_eq!((back.by_number, back.swaps()), (Volumes::default().by_number, 4));
         assert_eq!(volumes.swapped(3, 3).by_number, volumes.by_number);
-        assert_eq!(volumes.of(DATABASES), None);
+        assert_eq!(volumes.of(DATABASES), Some(DATABASES), "a strict namespace is never swapped");
     }
 
     #[test]

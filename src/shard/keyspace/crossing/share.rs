@@ -315,6 +315,15 @@ mod tests {
     }
 
     #[test]
+    fn a_row_that_moves_keeps_its_clock() {
+        let (mut share, mut bytes) = (example(), Vec::new());
+        share.rows[0].clock = 10_000;
+        share.encode(&mut bytes);
+        assert!(bytes.starts_with(b"\x02\x01\x00\x02\x80\x81\x01k\x01v\x09\xa0\x9c\x01\x90\x4e\x03"));
+        assert_eq!(Share::decode_all(3, &bytes), Ok(vec![share]));
+    }
+
+    #[test]
     fn a_new_deadline_brings_its_value_along_if_that_may_have_expired() {
         assert_eq!(example().take_writes(0, 1).rows()[0].new, New::Deadline);
         assert_eq!(example().take_writes(15_000, 1).rows()[0].new, New::String(b"v".to_vec()));
