@@ -77,6 +77,8 @@ const FORGET_PAUSE: Duration = Duration::from_millis(20);
 const FORGOTTEN_MAX: Duration = Duration::from_secs(60);
 /// Simulated time after which a run that does not come forward counts as stuck.
 pub(super) const STUCK: Duration = Duration::from_secs(60);
+/// Faults may come faster than groups elect leaders. So they pause when nothing was answered for this long, until something is.
+const RESPITE_AFTER: Duration = Duration::from_secs(2);
 
 /// Faults that every run of many seeds must have seen.
 pub(crate) const FAULTS_WANTED: &[&str] = &[
@@ -497,7 +499,7 @@ impl Run {
             self.world.run_for(step);
             self.look_after_nodes();
             self.look_at_operator();
-            self.disturb();
+            self.disturb(self.databases.is_some() && self.world.now().since(quiet_since) > RESPITE_AFTER);
             if self.shared.answered.get() > seen {
                 (seen, quiet_since) = (self.shared.answered.get(), self.world.now());
             } else if self.world.now().since(quiet_since) > STUCK {

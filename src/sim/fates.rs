@@ -124,12 +124,13 @@ pub(super) fn draw_latencies(prng: &mut Prng, faults: &FaultSet) -> Faults {
 }
 
 impl Run {
-    pub(super) fn disturb(&mut self) {
+    /// While faults are paused, only those under way go on.
+    pub(super) fn disturb(&mut self, is_paused: bool) {
         let faults = self.setup.faults;
         self.look_at_estranged();
         self.look_at_copy();
         // They are left to each other, mostly.
-        if self.estranged.is_some_and(Estranged::is_under_way) && !self.prng.one_in(4) {
+        if is_paused || self.estranged.is_some_and(Estranged::is_under_way) && !self.prng.one_in(4) {
             return;
         }
         if self.prng.below(MOVERS_CUT.1) < self.fates.movers_cut {
