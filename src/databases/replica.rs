@@ -117,6 +117,7 @@ impl Replica {
             segment_bytes: config.wal_segment_bytes,
             segments_max: config.wal_segments_max,
             pending_bytes_max: config.wal_pending_bytes_max,
+            gap_max: config.wal_gap_max,
             released: begun.released,
         };
         let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;

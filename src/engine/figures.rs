@@ -38,6 +38,7 @@ static CELL_CACHE_ENTRIES: Meaning = gauge("cell_cache_entries", "Cells in that 
 static CELL_CACHE_HITS: Meaning = counter("cell_cache_hits_total", "Lookups that the cache of cells answered.");
 static CELL_CACHE_MISSES: Meaning = counter("cell_cache_misses_total", "Lookups that it did not.");
 static WAL_GROUPS: Meaning = counter("wal_groups_total", "Groups written to the log, one durable write each.");
+static WAL_HELD: Meaning = counter("wal_held_groups_total", "Groups that waited for more records, because the disk stalls.");
 static WAL_RECORDS: Meaning = counter("wal_records_total", "Records written to the log.");
 static WAL_BYTES: Meaning = counter("wal_written_bytes_total", "Bytes of groups written to the log.");
 static WAL_PREPARED_BYTES: Meaning = counter("wal_prepared_bytes_total", "Zeros written to prepare the log's segments.");
@@ -84,6 +85,7 @@ impl Engine {
             (&CELL_CACHE_HITS, stats.cells.hits),
             (&CELL_CACHE_MISSES, stats.cells.misses),
             (&WAL_GROUPS, wal.groups),
+            (&WAL_HELD, wal.held_groups),
             (&WAL_RECORDS, wal.records),
             (&WAL_BYTES, wal.written_bytes),
             (&WAL_PREPARED_BYTES, wal.prepared_bytes),

@@ -104,6 +104,7 @@ pub mod wal;
 mod wal_plan;
 pub mod wal_replay;
 pub mod wal_segments;
+mod wal_spacing;
 #[cfg(test)]
 mod wal_tests;
 

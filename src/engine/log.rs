@@ -132,7 +132,7 @@ impl Kept {
 /// See the module.
 pub(super) enum Log {
     Own(Wal),
-    Kept(Kept),
+    Kept(Box<Kept>),
 }
 
 impl Log {

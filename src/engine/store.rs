@@ -57,6 +57,8 @@ pub struct EngineConfig {
     pub wal_segment_bytes: usize,
     pub wal_segments_max: usize,
     pub wal_pending_bytes_max: usize,
+    /// The longest time that the log keeps between two groups while its disk stalls. Zero: it never holds a group.
+    pub wal_gap_max: Duration,
     pub table_bytes_max: u64,
     pub block_bytes: usize,
     /// On a single node, a tombstone may be dropped after this long. With `None`, only a raised floor allows that.
@@ -85,6 +87,7 @@ impl EngineConfig {
             wal_segment_bytes: WAL_SEGMENT_BYTES,
             wal_segments_max: WAL_SEGMENTS,
             wal_pending_bytes_max: WAL_SEGMENT_BYTES,
+            wal_gap_max: super::wal_spacing::GAP_MAX,
             table_bytes_max: (memory_bytes as u64 / 4).clamp(4 << 20, TABLE_BYTES_MAX / 4),
             block_bytes: BLOCK_BYTES,
             forget_after_ms: None,

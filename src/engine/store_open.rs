@@ -143,6 +143,7 @@ impl Engine {
                 segment_bytes: config.wal_segment_bytes,
                 segments_max: config.wal_segments_max,
                 pending_bytes_max: config.wal_pending_bytes_max,
+                gap_max: config.wal_gap_max,
                 released,
             };
             let (wal, wal_report) = Wal::start(io, &dir, wal_config, reader).await?;

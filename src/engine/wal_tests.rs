@@ -4,6 +4,7 @@ use super::format::Identity;
 use super::format::wal::WAL_BLOCK_PAYLOAD_BYTES;
 use super::test_core::{lives_with_failing_syncs, on};
 use super::wal::{Wal, WalConfig, WalReport};
+use super::wal_spacing::GAP_MAX;
 use super::{EngineError, Planted, Seq};
 use ringkv_base::limits::INTERVAL_MS_MAX;
 use ringkv_base::prng::{Prng, seeds};
@@ -28,6 +29,7 @@ fn config(released: Seq) -> WalConfig {
         segment_bytes: SEGMENT_BYTES,
         segments_max: 8,
         pending_bytes_max: 256 * 1024,
+        gap_max: GAP_MAX,
         released,
     }
 }
