@@ -23,6 +23,7 @@ import bench_instructions
 import bench_larger
 import bench_redis
 import bench_spread
+import bench_tail
 import measure
 from measure import (
     KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Missing, Node, Sampler, bounded, cpu_seconds, disk_usage, load, report_of, result,
@@ -826,6 +827,14 @@ def groups() -> None:
     bench_groups.run(bench_groups.Makers(lambda count: founded(count, *bench_groups.FLAGS).servers, join, against_redis))
 
 
+def tail() -> None:
+    """The owner's workload at rising rates: see bench_tail.py."""
+    def found(*flags: str) -> list[Node]:
+        return founded(3, *flags).servers
+
+    bench_tail.run(bench_tail.Makers(found, lambda: redis(durable=True).target, lambda: three_redis().target, end_peers))
+
+
 def redis_port():
     """What Redis programs get: see bench_redis.py."""
     bench_redis.redis_port(redis_with_log, end_peers)
@@ -968,8 +977,8 @@ ROWS.update(instructions=bench_instructions.instructions, memcached=memcached_po
 BY_NAME: tuple[str, ...] = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls")
 BY_NAME += ("growing", "instructions", "memcached", "import", "spread")
 ROWS["import"] = import_row
-ROWS["groups"] = groups
-BY_NAME += ("groups",)
+ROWS.update(groups=groups, tail=tail)
+BY_NAME += ("groups", "tail")
 FOLDERS: tuple[str, ...] = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 FOLDERS += ("bench-cluster-4", "bench-cluster-5", "bench-cluster-6")

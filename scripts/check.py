@@ -34,7 +34,7 @@ TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_comm
 TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py", "scripts/record_api.py"]
 TYPED += [f"scripts/failover_{name}.py" for name in ["clients", "programs", "redis", "sentinel", "slots"]]
 TYPED += ["scripts/histories.py", "scripts/history_check.py", "scripts/check_deploy.py", "scripts/check_page.py"]
-TYPED += ["scripts/memcached_clients.py", "scripts/memcached_diff.py"]
+TYPED += ["scripts/memcached_clients.py", "scripts/memcached_diff.py", "scripts/tail_picture.py"]
 # Steps that mostly wait run so many at once.
 AT_ONCE = (os.cpu_count() or 1) + 3
 # These tests and the group `simulator` use all CPUs that they get. They run one after another, beside the steps that wait.

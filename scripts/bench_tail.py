@@ -1,0 +1,174 @@
+"""The row `tail` of scripts/bench.sh: the p99 of the owner's workload at rising rates, beside Redis.
+
+The load is an open loop of 91 % gets and 9 % durable puts, with values of 1 KiB, Zipf 0.99 and 50 connections. The servers take turns, and
+each point is the median of three passes. `tail.svg` draws the gets' p99 against the rate.
+"""
+
+from __future__ import annotations
+
+import json
+import mmap
+import os
+import statistics
+import subprocess
+import time
+from collections.abc import Callable
+from dataclasses import astuple, dataclass, fields
+
+from measure import CPUS, KEY_BYTES, MIB, RELEASE, VALUE_BYTES, WORK, Node, bounded, load, result, scaled
+from tail_picture import Panel, draw
+
+MEMORY_MIB = 128
+# Keys that all fit into memory, and keys of four times the memory.
+FEW_KEYS = scaled(50_000, 5_000)
+MANY_KEYS = scaled(4 * MEMORY_MIB * MIB // (KEY_BYTES + VALUE_BYTES), 5_000)
+RATES = (5_000, 10_000, 20_000, 50_000, 100_000, 150_000)
+JUDGED_RATES = (50_000, 100_000)
+PASSES = 3
+SECONDS = scaled(3)
+BOUND_US = 1000
+# A server that has a p99 of this much is not tried at higher rates.
+OVERLOADED_US = 200_000
+PEER = "Redis"
+
+
+@dataclass(frozen=True)
+class Side:
+    """A server as the load generator sees it."""
+
+    name: str
+    target: str
+    flags: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Makers:
+    """What bench.py does for this row. Each peer syncs before it answers; the three also wait for a replica."""
+
+    found: Callable[..., list[Node]]
+    one_redis: Callable[[], str]
+    three_redis: Callable[[], str]
+    end_peers: Callable[[], None]
+
+
+@dataclass(frozen=True)
+class Point:
+    """Latencies in µs, and what the machine did meanwhile."""
+
+    get_p50: float
+    get_p99: float
+    put_p99: float
+    flushes_a_second: float
+    stolen_percent: float
+
+
+def flushes() -> int:
+    """Flush requests of all disks so far."""
+    with open("/proc/diskstats", encoding="ascii") as table:
+        return sum(int(row[18]) for row in map(str.split, table) if len(row) > 18 and os.path.exists(f"/sys/block/{row[2]}/device"))
+
+
+def stolen_seconds() -> float:
+    """The time that the host has kept this machine's CPUs from running."""
+    with open("/proc/stat", encoding="ascii") as table:
+        return int(table.readline().split()[8]) / os.sysconf("SC_CLK_TCK")
+
+
+def keys_of(count: int) -> list[str]:
+    return ["--keys", str(count), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES), "--conns", "50"]
+
+
+def one_pass(side: Side, keys: int, rate: int, seed: int) -> Point:
+    flags = [*side.flags, *keys_of(keys), "--mix", "get=91,put=9", "--dist", "zipf:0.99", "--rate", str(rate), "--seed", str(seed)]
+    flushed, stolen = flushes(), stolen_seconds()
+    ops = load(side, *flags, "--warmup", "1", "--seconds", str(SECONDS))["ops"]
+    machine = (flushes() - flushed) / (SECONDS + 1), 100 * (stolen_seconds() - stolen) / (SECONDS + 1)
+    return Point(ops["get"]["p50_us"], ops["get"]["p99_us"], ops["put"]["p99_us"], *machine)
+
+
+def median_of(passes: list[Point]) -> Point:
+    return Point(*(statistics.median(astuple(point)[at] for point in passes) for at in range(len(fields(Point)))))
+
+
+def sweep(title: str, sides: list[Side], keys: int) -> dict[str, dict[int, Point]]:
+    """Fills the servers, and measures each at rising rates until it is overloaded."""
+    for side in sides:
+        load(side, "--fill", "--pipeline", "16", *side.flags, *keys_of(keys))
+        one_pass(side, keys, RATES[2], 1)
+    points: dict[str, dict[int, Point]] = {side.name: {} for side in sides}
+    for step, rate in enumerate(RATES):
+        sides = [side for side in sides if all(point.get_p99 < OVERLOADED_US for point in points[side.name].values())]
+        rounds = [[one_pass(side, keys, rate, 2 + step * PASSES + number) for side in sides] for number in range(PASSES)]
+        for side, passes in zip(sides, zip(*rounds, strict=True), strict=True):
+            point = points[side.name][rate] = median_of(list(passes))
+            got = "get p50 {:.0f} µs, p99 {:.0f} µs; put p99 {:.0f} µs; {:.0f} flushes/s; {:.0f} % stolen".format(*astuple(point))
+            result("tail", f"{title}, {rate}/s: {side.name}", "", got, None)
+    for name, curve in points.items():
+        held = max((rate for rate, point in curve.items() if point.get_p99 < BOUND_US), default=0)
+        result("tail", f"{title}: highest rate with a get p99 under 1 ms: {name}", "", f"{held}/s", None)
+    return points
+
+
+def judge(points: dict[str, dict[int, Point]]) -> None:
+    for name, curve in points.items():
+        for rate in (rate for rate in JUDGED_RATES if name != PEER and rate in curve and rate in points[PEER]):
+            ours, theirs = curve[rate], points[PEER][rate]
+            bounded("tail", f"{name}, {rate}/s: get p99 over Redis's", ours.get_p99 / theirs.get_p99, high=0.25, unit=" ×")
+            bounded("tail", f"{name}, {rate}/s: put p99 over Redis's", ours.put_p99 / theirs.put_p99, high=0.5, unit=" ×")
+
+
+def on_one_node(title: str, keys: int, makers: Makers) -> dict[str, dict[int, Point]]:
+    native, resp = (Node(f"bench-cluster-{at}", "--memory", f"{MEMORY_MIB}MiB", "--redis-port", "0", fresh=True) for at in (1, 2))
+    sides = [Side("ringkv, native", native.target), Side("ringkv, Redis port", f"redis://127.0.0.1:{resp.redis_port}")]
+    points = sweep(title, [*sides, Side(PEER, makers.one_redis())], keys)
+    native.stop()
+    resp.stop()
+    makers.end_peers()
+    return points
+
+
+def on_three_nodes(title: str, makers: Makers) -> dict[str, dict[int, Point]]:
+    """Gets are at `one`, because Redis answers them from one copy, too."""
+    nodes = makers.found("--memory", f"{MEMORY_MIB}MiB", "--redis-port", "off")
+    ours = Side("ringkv, native", nodes[0].target, ("--level", "one,quorum"))
+    points = sweep(title, [ours, Side(PEER, makers.three_redis())], MANY_KEYS)
+    for node in nodes:
+        node.stop()
+    makers.end_peers()
+    return points
+
+
+def bound() -> None:
+    """What flushes alone do to this machine: two threads that only read the clock, beside durable writes of the load's bytes."""
+    path, file_bytes = os.path.join(WORK, "bench-flushes"), 32 * MIB
+    file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DIRECT | os.O_DSYNC)
+    os.unlink(path)
+    os.pwrite(file, mmap.mmap(-1, file_bytes), 0)
+    for rate, block_bytes in ((0, 0), (400, 12_288), (2_400, 4_096)):
+        words = [os.path.join(RELEASE, "gaps"), str(2 * SECONDS)]
+        threads = [subprocess.Popen(["taskset", "-c", str(cpu), *words], stdout=subprocess.PIPE) for cpu in CPUS[:2]]
+        began, flushed = time.monotonic(), flushes()
+        for number in range(2 * SECONDS * rate):
+            if threads[0].poll() is not None:
+                break
+            time.sleep(max(0, began + number / rate - time.monotonic()))
+            os.pwrite(file, mmap.mmap(-1, block_bytes), number % (file_bytes // block_bytes) * block_bytes)
+        lost = max(json.loads(thread.communicate(timeout=60)[0])["lost_percent"] for thread in threads)
+        what = f"no server, {(flushes() - flushed) / (2 * SECONDS):.0f} flushes/s: a busy thread stands still for over 0.5 ms"
+        result("tail", what, "", f"{lost:.1f} % of the time", None)
+    os.close(file)
+
+
+def run(makers: Makers) -> None:
+    bound()
+    in_memory, on_disk, three = "one node, data in memory", "one node, data 4 × memory", "three nodes, data 4 × memory"
+    cases = {in_memory: on_one_node(in_memory, FEW_KEYS, makers)}
+    judge(cases[in_memory])
+    cases[on_disk] = on_one_node(on_disk, MANY_KEYS, makers)
+    cases[three] = on_three_nodes(three, makers)
+    panels = [
+        Panel(title, {name: [(rate, point.get_p99) for rate, point in curve.items()] for name, curve in points.items()})
+        for title, points in cases.items()
+    ]
+    with open(os.path.join(WORK, "tail.svg"), "w", encoding="utf-8") as picture:
+        picture.write(draw(panels))
