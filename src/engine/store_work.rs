@@ -246,8 +246,8 @@ impl Engine {
     pub fn flush(&self) -> Boxed<'_, Result<(), EngineError>> {
         Box::pin(async move {
             let core = &self.core;
-            let upto: Seq = core.wal.last();
-            let mut is_sealed = false;
+            // The memtable may have to wait for its seal, and takes more records meanwhile.
+            let mut sealed_at: Option<Seq> = None;
             loop {
                 let wait = core.progress.wait();
                 if let Some(why) = self.stopped() {
@@ -256,8 +256,8 @@ impl Engine {
                 if core.closing.get() {
                     return Err(EngineError::Stopped("closed".into()));
                 }
-                is_sealed = is_sealed || core.seal();
-                if is_sealed && core.mems.borrow().sealed.front().is_none_or(|sealed| sealed.last > upto) {
+                sealed_at = sealed_at.or_else(|| core.seal().then(|| core.wal.last()));
+                if sealed_at.is_some_and(|upto| core.mems.borrow().sealed.front().is_none_or(|sealed| sealed.last > upto)) {
                     return Ok(());
                 }
                 if core.room.is_stuck() {
@@ -398,4 +398,38 @@ pub struct EngineStats {
     pub(crate) disk_full: bool,
     /// Free bytes of a full disk that flushes and merges need.
     pub(crate) kept_free_bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::batch::{Batch, KeyRef};
+    use super::super::store::{EngineConfig, SEALED_MAX};
+    use super::super::test_core::{on, open_alone};
+    use super::*;
+    use ringkv_base::record::token_of;
+    use ringkv_io::Class;
+    use ringkv_io::sim::{Faults, World};
+
+    fn put(engine: &Engine) -> Seq {
+        let mut batch = Batch::new(true);
+        batch.put_value(KeyRef { namespace: 1, token: token_of(b"key"), key: b"key" }, b"value", engine.stamp(1), 0);
+        engine.write(&batch).unwrap()
+    }
+
+    #[test]
+    fn a_flush_that_waits_for_its_seal_covers_all_earlier_records() {
+        let world = World::new(1);
+        let ended = on(&world, world.add_machine(Faults::default()), |io| async move {
+            let engine = open_alone(&io, EngineConfig::new(0, 1 << 20, 7)).await;
+            for _ in 0..SEALED_MAX {
+                put(&engine);
+                assert!(engine.core.seal());
+            }
+            let (earlier, writer) = (put(&engine), engine.clone());
+            drop(io.spawn(Class::Foreground, async move { put(&writer) }));
+            engine.flush().await.unwrap();
+            assert!(engine.core.tables.manifest().state().released >= earlier);
+        });
+        assert_eq!(ended, Some(()));
+    }
 }
