@@ -177,10 +177,18 @@ impl Replica {
         }
     }
 
+    fn is_holder(&self, node: NodeId) -> bool {
+        self.setup.nodes.placement().is_none_or(|placement| placement.owners.contains(&node) || placement.destination.contains(&node))
+    }
+
     /// Why another node should lead.
     fn reason_to_hand_over(&self) -> Option<String> {
         if self.is_resigning() {
             return None;
+        }
+        // Clients look for the leader among the holders. The group stays here for long if one of them is dead.
+        if !self.is_holder(self.me) && self.successor().is_some_and(|node| self.is_holder(node)) {
+            return Some("the move to this node was cancelled".to_owned());
         }
         if self.members().agree(|node| self.lines.is_blocked(node) && self.disk_of(node) == Disk::Well) {
             return Some("the other nodes cannot open new connections to it; check its firewall and its certificate".to_owned());
@@ -227,7 +235,7 @@ impl Replica {
         self.timers.fit_since.get().is_some_and(|since| now.since(since) >= HAND_BACK_AFTER)
     }
 
-    /// The first owner, or else the live follower with the best disk, among those whose logs are about the longest.
+    /// The first owner, or else the live holder with the best disk, among the followers whose logs are about the longest.
     fn successor(&self) -> Option<NodeId> {
         if let Some(first) = self.preferred() {
             return Some(first);
@@ -235,7 +243,7 @@ impl Replica {
         let live: Vec<_> = self.state.borrow().group.followers().filter(|(node, _)| self.has_heard(*node, 2 * ASK_EVERY)).collect();
         let longest = live.iter().map(|(_, index)| *index).max()?;
         let near = live.into_iter().filter(|(_, index)| index + UNCOMMITTED_MAX >= longest);
-        near.min_by_key(|(node, index)| (self.disk_of(*node), Reverse(*index))).map(|(node, _)| node)
+        near.min_by_key(|(node, index)| (!self.is_holder(*node), self.disk_of(*node), Reverse(*index))).map(|(node, _)| node)
     }
 
     /// Hands over once all writes are answered. Writes for which the log has no room are left to the successor.

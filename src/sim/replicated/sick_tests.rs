@@ -174,3 +174,21 @@ fn writers_are_let_go_if_the_disks_of_both_followers_hang_for_long() {
     run.wait("writes do not resume", |_| writer.written.get() > written).unwrap();
     run.world.end();
 }
+
+/// The group cannot move back while an owner is dead. Clients that connect anew look for its leader only among the owners.
+#[test]
+fn a_leader_whose_move_is_cancelled_hands_over_to_an_owner() {
+    let (mut run, _) = led_with(1);
+    run.is_flip_held = true;
+    run.place(vec![1, 2, 3], vec![3, 4, 5]);
+    run.wait("the databases do not move", |run| run.sites[0].1.has_moved(&run.placement)).unwrap();
+    run.nodes[2].stop();
+    run.wait("no newcomer leads", |run| run.sites[0].1.leader().is_some_and(|leader| leader.node > 3)).unwrap();
+    run.nodes[2].is_wanted = true;
+    run.nodes[0].fall(true);
+    run.pass(3_000).unwrap();
+    run.place(vec![1, 2, 3], vec![1, 2, 3]);
+    run.wait("no owner leads", |run| run.sites[0].1.leader().is_some_and(|leader| leader.node == 3)).unwrap();
+    let writer = Writer::start(&run);
+    run.wait("no write is answered", |_| writer.written.get() > 0).unwrap();
+}
