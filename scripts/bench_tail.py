@@ -18,8 +18,8 @@ from dataclasses import astuple, dataclass, fields
 from measure import CPUS, KEY_BYTES, MIB, RELEASE, VALUE_BYTES, WORK, Node, bounded, load, result, scaled
 from tail_picture import Panel, draw
 
-MEMORY_MIB = 128
-# Keys that all fit into memory, and keys of four times the memory.
+# Keys that all fit into a large memory, and keys of four times a small one. Redis always has all of them in memory.
+LARGE_MEMORY_MIB, MEMORY_MIB = 1024, 128
 FEW_KEYS = scaled(50_000, 5_000)
 MANY_KEYS = scaled(4 * MEMORY_MIB * MIB // (KEY_BYTES + VALUE_BYTES), 5_000)
 RATES = (5_000, 10_000, 20_000, 50_000, 100_000, 150_000)
@@ -117,8 +117,8 @@ def judge(points: dict[str, dict[int, Point]]) -> None:
             bounded("tail", f"{name}, {rate}/s: put p99 over Redis's", ours.put_p99 / theirs.put_p99, high=0.5, unit=" ×")
 
 
-def on_one_node(title: str, keys: int, makers: Makers) -> dict[str, dict[int, Point]]:
-    native, resp = (Node(f"bench-cluster-{at}", "--memory", f"{MEMORY_MIB}MiB", "--redis-port", "0", fresh=True) for at in (1, 2))
+def on_one_node(title: str, keys: int, memory_mib: int, makers: Makers) -> dict[str, dict[int, Point]]:
+    native, resp = (Node(f"bench-cluster-{at}", "--memory", f"{memory_mib}MiB", "--redis-port", "0", fresh=True) for at in (1, 2))
     sides = [Side("ringkv, native", native.target), Side("ringkv, Redis port", f"redis://127.0.0.1:{resp.redis_port}")]
     points = sweep(title, [*sides, Side(PEER, makers.one_redis())], keys)
     native.stop()
@@ -162,9 +162,9 @@ def bound() -> None:
 def run(makers: Makers) -> None:
     bound()
     in_memory, on_disk, three = "one node, data in memory", "one node, data 4 × memory", "three nodes, data 4 × memory"
-    cases = {in_memory: on_one_node(in_memory, FEW_KEYS, makers)}
+    cases = {in_memory: on_one_node(in_memory, FEW_KEYS, LARGE_MEMORY_MIB, makers)}
     judge(cases[in_memory])
-    cases[on_disk] = on_one_node(on_disk, MANY_KEYS, makers)
+    cases[on_disk] = on_one_node(on_disk, MANY_KEYS, MEMORY_MIB, makers)
     cases[three] = on_three_nodes(three, makers)
     panels = [
         Panel(title, {name: [(rate, point.get_p99) for rate, point in curve.items()] for name, curve in points.items()})
