@@ -134,7 +134,7 @@ pub(super) struct Inner {
     pub(super) stopping: Cell<bool>,
     stopped: Cell<bool>,
     /// The executor is gone: nothing is submitted any more.
-    dead: Cell<bool>,
+    pub(super) dead: Cell<bool>,
     asleep: Cell<bool>,
     /// Durable writes and syncs in flight.
     pub(super) syncing: Cell<usize>,

@@ -232,6 +232,10 @@ impl Io {
         }
         self.inner.tasks.spawn(class, future)
     }
+    /// Whether the executor is gone.
+    pub fn is_finished(&self) -> bool {
+        self.inner.dead.get()
+    }
     /// Waits at least so long; ends at once after `shutdown`.
     pub async fn sleep(&self, pause: Duration) {
         Sleep::new(&self.inner, self.now().plus(pause)).await;

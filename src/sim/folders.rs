@@ -204,7 +204,7 @@ impl Run {
                 false
             }
             Judgement::Older { by_ms } => {
-                if !self.nodes[node].is_set_back {
+                if !self.nodes[node].is_set_back && self.nodes[node].disks_lost == 0 {
                     self.fail(format!("node {} is held for older by {by_ms} ms than it was, and its folder was never set back", node + 1));
                 }
                 self.note(format!("node {} ends: others know it {by_ms} ms further on", node + 1));

@@ -18,7 +18,17 @@ use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-type Life = Task<Result<Ended, StartFailure>>;
+struct Life {
+    task: Task<Result<Ended, StartFailure>>,
+    io: Io,
+}
+
+impl Life {
+    /// As on a real node, a life ends only after its last disk operation. A late one would meet the files of the next life.
+    fn is_done(&self) -> bool {
+        self.task.is_done() && self.io.is_finished()
+    }
+}
 
 /// One node's replicas.
 pub(super) struct Replicas {
@@ -73,7 +83,7 @@ impl Replicas {
                 if inbox.is_stopping() || lives.get(&group).is_some_and(|life| !life.is_done()) || !self.world.is_up(self.machine) {
                     continue;
                 }
-                match lives.remove(&group).and_then(|life| life.take_result()).unwrap_or(Ok(Ended::Again)) {
+                match lives.remove(&group).and_then(|life| life.task.take_result()).unwrap_or(Ok(Ended::Again)) {
                     Ok(last_life) => _ = lives.insert(group, self.begin(group, inbox, last_life)),
                     Err(why) => {
                         self.node.registry.stopped(core_of_group(group), &why.to_string());
@@ -97,10 +107,13 @@ impl Replicas {
         let mut plan = Plan::of_replica(node.data.join(folder_of(group)), node.listen, node.memory_bytes, engine);
         plan.redis.strict = node.redis.strict.clone();
         let plan = Arc::new(plan);
-        self.world.start(self.machine, 0, &inbox.wakers.clone(), |io| {
+        let mut handle = None;
+        let task = self.world.start(self.machine, 0, &inbox.wakers.clone(), |io| {
+            handle = Some(io.clone());
             let nodes = Published::of(&io, cluster.node, group, cluster.bridge.clone().expect("the node has databases"));
             let host = Rc::new(ReplicaHost { io: io.clone(), node, group });
             live(io, Setup { plan, nodes, host, inbox, last_life })
-        })
+        });
+        Life { task, io: handle.expect("`start` has called the closure") }
     }
 }
