@@ -6,6 +6,8 @@
 //! One rule founds the group wherever nobody can be elected: in a new cluster, on a node that was alone, after a restore from snapshots,
 //! and after most nodes were given up. Every node must say what it has, all at one epoch. The node with the newest log founds the group,
 //! at a term and an index beyond all that it has heard of. So every other replica takes a copy of its data.
+//!
+//! A vnode without a group flips at once. So an empty group is not founded during a move: its voters could be nodes that have just left.
 
 use super::quorum::majority;
 use super::raft::members::Members;
@@ -92,7 +94,8 @@ impl Placement {
         let is_calm = said.values().all(|status| status.epoch == self.epoch && !status.has_leader);
         let (newest, _) = said.iter().max_by_key(|(node, status)| (status.last, self.owners.contains(node), rank(**node), **node))?;
         let can_elect = self.can_elect_without(members, |node| said.get(&node).is_some_and(|status| !status.has_data()));
-        if can_elect || !has_heard_all || !is_calm || *newest != me || !self.nodes.contains(&me) {
+        let may_flip = self.owners != self.destination && !said.values().any(Status::has_data);
+        if can_elect || may_flip || !has_heard_all || !is_calm || *newest != me || !self.nodes.contains(&me) {
             return None;
         }
         // The silent node may have founded a group that nobody has heard of. This one must be newer.
@@ -157,5 +160,12 @@ mod tests {
         let found = leaving(&[1, 2, 3], &[1, 2, 3]).founding(2, &Members::default(), &said(&[(1, 0), (2, 0)]));
         assert_eq!(found.map(|(first, _)| first.term), Some(2 * LEAP));
         assert_eq!(founders(&leaving(&[3], &[3, 4]), &Members::default(), &said(&[(4, 0)])), [0_u64; 0]);
+    }
+
+    #[test]
+    fn an_empty_group_is_not_founded_while_its_vnode_moves() {
+        let moving = Placement { destination: vec![1, 2, 4], leaving: Some(3), ..placement(&[1, 2, 3], &[1, 2, 3, 4]) };
+        assert_eq!(founders(&moving, &Members::default(), &said(&[(1, 0), (2, 0), (4, 0)])), [0_u64; 0]);
+        assert_eq!(founders(&moving, &Members::default(), &said(&[(1, 9), (2, 0), (4, 0)])), [1], "the vnode waits for this data");
     }
 }

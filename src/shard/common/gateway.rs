@@ -345,7 +345,10 @@ impl Gateway {
         let is_settled = |status: &Status| status.settled_epoch >= placement.since;
         // A newcomer says so itself, since it may have lost its disk.
         let have_all = placement.newcomers().all(|node| matches!(self.said_by(node), Some(Ok(status)) if is_settled(&status)));
-        have_all && self.said.borrow().values().flatten().flatten().any(is_settled) || self.is_unfounded()
+        let said = self.said.borrow();
+        // A replica that does not know of the move yet may still found the group.
+        let stays_unfounded = self.is_unfounded() && said.values().flatten().flatten().all(|status| status.epoch >= placement.since);
+        have_all && said.values().flatten().flatten().any(is_settled) || stays_unfounded
     }
 
     /// Why there is no leader, for people.
