@@ -104,6 +104,8 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 pub const WORDS_BYTES_MAX: usize = 2048;
 /// The most namespaces of a node.
 pub const NAMESPACES_MAX: usize = 256;
+/// The period of periodic work that has nothing to do. Waking a core costs far more than that work.
+pub const IDLE_TICK_MS: u64 = 100;
 /// How long a task may run before it yields, in microseconds.
 pub const SLICE_US: u64 = 200;
 /// Bytes of one WAL segment.

@@ -26,6 +26,10 @@ const AT_ONCE: usize = 32;
 pub(crate) async fn keep_looking(replica: Rc<Replica>) {
     let mut pause = LOOK_EVERY;
     while !replica.is_over() {
+        if replica.leader().is_some() {
+            replica.changed.until(|| replica.leader().is_none()).await;
+            pause = LOOK_EVERY;
+        }
         replica.io.sleep(pause).await;
         let is_concerned =
             |it: &Placement| it.owners.contains(&replica.me) || it.nodes.contains(&replica.me) && replica.status().has_data();

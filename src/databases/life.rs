@@ -150,7 +150,7 @@ impl Life {
             if self.serving().is_some() && self.replica.is_due_to_hand_back() {
                 self.hand_over().await;
             }
-            self.replica.io.sleep(self.replica.setup.plan.publish_every).await;
+            self.replica.io.tick(self.replica.setup.plan.publish_every).await;
         }
     }
 
@@ -221,7 +221,7 @@ impl Life {
                     let serves = serves_now();
                     let summary = self.serving().and_then(|shard| summaries.next(replica, shard));
                     line.send(|out| put_status(out, &Status { serves, ..replica.status() }, summary.as_ref())).await?;
-                    race(replica.changed.until(|| serves_now() != serves), io.sleep(STATUS_EVERY)).await;
+                    race(replica.changed.until(|| serves_now() != serves), io.tick(STATUS_EVERY)).await;
                 }
             }
             Purpose::Copy => {

@@ -158,6 +158,6 @@ pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socke
         if replica.io.send(&socket, pulse).await.is_err() {
             return;
         }
-        race(replica.io.sleep(PULSE_EVERY), replica.changed.until(|| replica.disk() != disk)).await;
+        race(replica.io.tick(PULSE_EVERY), replica.changed.until(|| replica.disk() != disk)).await;
     }
 }

@@ -98,7 +98,7 @@ pub(crate) struct DiskExpiry {
     /// Nothing that expires later is reclaimed, whatever the wall clock shows.
     pub(super) bound_ms: Cell<WallMs>,
     /// No deadline on disk that is still to be counted lies below.
-    due_ms: Cell<WallMs>,
+    pub(super) due_ms: Cell<WallMs>,
     lags: RefCell<Lags>,
     superseded: Cell<u64>,
     /// Counting is under way, and what was counted last was late.

@@ -518,8 +518,7 @@ impl Memtable {
     }
 
     /// The next deadline of a cell here.
-    #[cfg(test)]
-    fn next_deadline_ms(&self) -> Option<WallMs> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<WallMs> {
         self.deadlines.first().map(|&(deadline_ms, _)| deadline_ms)
     }
 

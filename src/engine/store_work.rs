@@ -10,6 +10,7 @@ use super::table::{Table, breathe};
 use super::tables::Memory;
 use super::wal::WalStats;
 use super::{EngineError, Seq};
+use ringkv_base::limits::IDLE_TICK_MS;
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
 use ringkv_io::Boxed;
@@ -147,7 +148,7 @@ pub(super) async fn merge_loop(core: Rc<Core>) {
                 add(&core.counters.forgotten, merged.tally.forgotten);
                 core.progress.raise();
             }
-            Ok(None) => race(wait, core.io.sleep(MERGE_PERIOD)).await,
+            Ok(None) => race(wait, core.io.tick(MERGE_PERIOD)).await,
             Err(EngineError::DiskFull) => race(wait, core.io.sleep(DISK_FULL_RETRY)).await,
             Err(_) if core.closing.get() => return,
             Err(error) => return core.stop(&error),
@@ -161,8 +162,11 @@ pub(super) async fn merge_loop(core: Rc<Core>) {
 /// Reclaims what has expired, and lets tombstones be forgotten where this node alone decides that.
 pub(super) async fn expiry_loop(core: Rc<Core>) {
     let mut forget_at = core.io.now();
+    let mut last = core.wal.last();
     loop {
-        core.io.sleep(EXPIRY_PERIOD).await;
+        let due_ms = core.mems.borrow().active.next_deadline_ms().unwrap_or(WallMs::MAX).min(core.tables.expiry().due_ms.get());
+        let is_idle = std::mem::replace(&mut last, core.wal.last()) == last && due_ms > core.tables.reclaim_ms() + IDLE_TICK_MS;
+        core.io.tick(if is_idle { Duration::from_millis(IDLE_TICK_MS) } else { EXPIRY_PERIOD }).await;
         if core.closing.get() || core.stopped.borrow().is_some() {
             return;
         }

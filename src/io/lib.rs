@@ -240,6 +240,10 @@ impl Io {
     pub async fn sleep(&self, pause: Duration) {
         Sleep::new(&self.inner, self.now().plus(pause)).await;
     }
+    /// Waits for the next multiple of `period`. Periodic tasks use this, so that an idle core wakes once for all of them.
+    pub async fn tick(&self, period: Duration) {
+        Sleep::new(&self.inner, Mono((self.now().0 + 1).next_multiple_of(period.as_nanos().max(1) as u64))).await;
+    }
     /// Waits until `now` is at least `at`; ends at once after `shutdown`.
     pub async fn sleep_until(&self, at: Mono) {
         Sleep::new(&self.inner, at).await;

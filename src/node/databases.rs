@@ -177,7 +177,7 @@ impl ReplicaThread {
 pub(super) async fn keep_beating(io: Io, group: GroupId, node: Arc<Plan>) {
     loop {
         node.registry.health.beat(core_of_group(group), &io);
-        io.sleep(BEAT_EVERY).await;
+        io.tick(BEAT_EVERY).await;
     }
 }
 

@@ -43,7 +43,7 @@ use crate::replica;
 use crate::replica::cluster::Cluster;
 use crate::replica::hints::Handoff;
 use crate::replica::{decisions, past, replicate};
-use ringkv_base::limits::{CORE_ANSWER_BYTES_MIN, VNODES_DEFAULT, cluster_version};
+use ringkv_base::limits::{CORE_ANSWER_BYTES_MIN, IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
 use ringkv_cluster::groups::GroupId;
@@ -487,7 +487,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
             if let Some(why) = published.common.engine.stopped() {
                 registry.stopped(published.common.core(), &why);
             }
-            published.common.io.sleep(every).await;
+            published.common.io.tick(every).await;
         }
     }));
 }
@@ -496,7 +496,9 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
 async fn tick(shard: Rc<Shard>) {
     let mut generation = 0;
     while !shard.common.is_closing() {
-        shard.common.io.sleep(OVERDUE_EVERY).await;
+        // The leader of a group holds no answers for native clients, so only users need the short period there.
+        let may_idle = shard.common.engine.has_journal() && shard.common.users.table().is_empty();
+        shard.common.io.tick(if may_idle { Duration::from_millis(IDLE_TICK_MS) } else { OVERDUE_EVERY }).await;
         shard.common.node.health().beat(shard.common.core(), &shard.common.io);
         shard.common.expire_pending();
         if std::mem::replace(&mut generation, shard.common.users.generation()) != generation {
@@ -542,7 +544,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
 /// Ends connections that hold up others, and those that have been idle for too long.
 async fn cut_connections(shard: Rc<Shard>) {
     while !shard.common.is_closing() {
-        shard.common.io.sleep(STALLED_EVERY).await;
+        shard.common.io.tick(STALLED_EVERY).await;
         session::cut_stalled(&shard);
         let idle_seconds = shard.redis.settings.values.idle_seconds.get();
         if idle_seconds > 0 {

@@ -2,6 +2,7 @@
 
 use super::{Over, Replica};
 use crate::folder::Start;
+use ringkv_base::limits::IDLE_TICK_MS;
 use ringkv_base::time::Mono;
 use ringkv_cluster::raft::codec::{Payload, read_batch};
 use ringkv_cluster::raft::members::Members;
@@ -19,7 +20,7 @@ const HELD: Duration = Duration::from_secs(30);
 const HELD_FACTOR: usize = 4;
 /// What an entry takes in memory beside its records.
 const ENTRY_BYTES: usize = 64;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const LOOK_EVERY: Duration = Duration::from_millis(IDLE_TICK_MS);
 
 /// An entry that has been applied to the engine.
 #[derive(Clone)]
@@ -171,7 +172,7 @@ impl Replica {
             }
             match self.applied.take_flushed() {
                 Some(entry) => self.note_start(&entry).await.unwrap_or_else(|error| self.end(Over::Failed(error))),
-                None => race(self.io.sleep(LOOK_EVERY), self.changed.until(|| self.is_over() || is_mark_due())).await,
+                None => race(self.io.tick(LOOK_EVERY), self.changed.until(|| self.is_over() || is_mark_due())).await,
             }
         }
     }

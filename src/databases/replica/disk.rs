@@ -106,7 +106,7 @@ impl Replica {
         let Ok(file) = self.io.open(&plan.data.join(START), OpenHow::Read).await else { return };
         while !self.is_over() {
             self.watch.has_little_space.set(self.io.free_bytes(&file).await.is_ok_and(|free| free < wanted));
-            self.io.sleep(SPACE_CHECK_EVERY).await;
+            self.io.tick(SPACE_CHECK_EVERY).await;
         }
     }
 }

@@ -10,7 +10,7 @@
 use super::journal::UNCOMMITTED_MAX;
 use super::{Over, Replica};
 use crate::Planted;
-use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, IDLE_TICK_MS};
 use ringkv_base::time::{Mono, WallMs, hlc_ms};
 use ringkv_cluster::groups::FIRST;
 use ringkv_cluster::lease::GRANTED;
@@ -68,6 +68,7 @@ pub(super) struct Timers {
 
 impl Replica {
     pub(crate) async fn keep_time(self: Rc<Replica>) {
+        let mut last = self.state.borrow().group.last();
         while !self.is_over() {
             let now = self.io.read_clock();
             if let Some(why) = self.engine().stopped().or_else(|| self.setup.host.folder_trouble()) {
@@ -84,12 +85,27 @@ impl Replica {
             } else {
                 self.follow(now)
             }
+            let has_logged = std::mem::replace(&mut last, self.state.borrow().group.last()) != last;
             if self.is_resigning() || !self.state.borrow().group.has_applied_all() {
                 self.io.sleep(QUICK_TICK).await;
-            } else {
+            } else if has_logged || !self.is_calm() {
                 race(self.io.sleep(TICK), self.changed.until(|| self.is_resigning())).await;
+            } else {
+                let has_changed = || self.is_resigning() || !self.is_calm();
+                race(self.io.tick(Duration::from_millis(IDLE_TICK_MS)), self.changed.until(has_changed)).await;
             }
         }
+    }
+
+    /// Whether no election, membership change or lapse of a lease is near.
+    fn is_calm(&self) -> bool {
+        let is_heard = |node| self.has_heard(node, 2 * ASK_EVERY);
+        let is_led = if self.is_serving.get() {
+            self.has_lease() && self.members().agree(is_heard)
+        } else {
+            self.leader().is_some_and(|leader| leader != self.me && is_heard(leader))
+        };
+        is_led && self.state.borrow().group.is_settled() && self.disk() == Disk::Well
     }
 
     /// From here on the engine takes this node's writes.

@@ -195,7 +195,7 @@ impl Gateway {
                 });
             }
             self.judge();
-            self.io.sleep(LOOK_EVERY).await;
+            self.io.tick(LOOK_EVERY).await;
         }
     }
 

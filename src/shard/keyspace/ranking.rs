@@ -100,7 +100,7 @@ pub(crate) async fn keep_ranking(databases: Rc<Databases>) {
         let work = shared.rank_indexes.borrow_mut().next_work();
         match work {
             Some(work) => carry_out(&databases, work).await,
-            None => race(common.io.sleep(LOOK_EVERY), shared.has_ranking.wait()).await,
+            None => race(common.io.tick(LOOK_EVERY), shared.has_ranking.wait()).await,
         }
     }
 }

@@ -35,7 +35,7 @@ async fn allow_changes(databases: Rc<Databases>) {
     let (shared, common) = (&databases.shared, &databases.shared.common);
     let has_parts = || shared.kept.borrow().has_heads() || databases.numbered().any(|database| database.has(Space::Nodes));
     while !common.is_ending() && !has_parts() {
-        race(common.io.sleep(LOOK_EVERY), shared.has_parts.wait()).await;
+        race(common.io.tick(LOOK_EVERY), shared.has_parts.wait()).await;
     }
     while !common.engine.has_changes() && !common.is_ending() {
         // A full disk may have room later; and another core may be at it.
@@ -53,7 +53,7 @@ async fn keep_sweeping(databases: Rc<Databases>) {
             database.watchers.tidy();
         }
         host::give_own_memory_back_if_short();
-        shared.common.io.sleep(LOOK_EVERY).await;
+        shared.common.io.tick(LOOK_EVERY).await;
     }
 }
 
@@ -79,7 +79,7 @@ async fn keep_counting(databases: Rc<Databases>) {
         if !is_read {
             counts.is_awaited.set(false);
             // A disk that fails is told by those who ask for data.
-            race(common.io.sleep(LOOK_EVERY), counts.has_room.wait()).await;
+            race(common.io.tick(LOOK_EVERY), counts.has_room.wait()).await;
         }
     }
 }

@@ -51,7 +51,7 @@ pub(crate) async fn keep_fetching(cluster: Rc<Cluster>, registry: Arc<MemberRegi
                 }));
             }
         }
-        cluster.io.sleep(LOOK_EVERY).await;
+        cluster.io.tick(LOOK_EVERY).await;
     }
 }
 

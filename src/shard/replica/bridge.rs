@@ -66,7 +66,7 @@ pub(crate) async fn keep_serving(cluster: Rc<Cluster>, bridge: Arc<DatabasesBrid
         if std::mem::replace(&mut lent, wanted) != wanted {
             cluster.engine.lend(wanted);
         }
-        cluster.io.sleep(LOOK_EVERY).await;
+        cluster.io.tick(LOOK_EVERY).await;
     }
 }
 

@@ -99,7 +99,7 @@ impl Handoff {
     pub(crate) async fn keep_tidy(&self, cluster: &Rc<Cluster>) {
         let mut round = 0u32;
         while !cluster.is_closing() && !cluster.io.is_shutting_down() {
-            cluster.io.sleep(MAINTAIN_EVERY).await;
+            cluster.io.tick(MAINTAIN_EVERY).await;
             round = round.wrapping_add(1);
             if round.is_multiple_of(EXPIRE_EVERY) {
                 self.hints.borrow_mut().expire(cluster.io.wall_ms()).into_iter().for_each(|number| self.log.done(number));

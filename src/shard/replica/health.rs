@@ -47,7 +47,7 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
         let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
         cluster.node.health().publish(Standing { ailments, minority, databases: gateway.view() });
         cluster.bridge.iter().for_each(|bridge| bridge.first.set_blocked_leader(gateway.blocked_leader()));
-        cluster.io.sleep(LOOK_EVERY).await;
+        cluster.io.tick(LOOK_EVERY).await;
     }
 }
 

@@ -99,7 +99,7 @@ fn lives(cluster: &Cluster) -> bool {
 
 async fn keep_chasing(cluster: &Rc<Cluster>) {
     while lives(cluster) {
-        cluster.io.sleep(CHASE_EVERY).await;
+        cluster.io.tick(CHASE_EVERY).await;
         let Some((node, tries)) = cluster.moves.chase.get() else { continue };
         // Whoever was named may be away; others have it before long.
         let node = if tries % 2 == 1 { cluster.any_other().unwrap_or(node) } else { node };
@@ -115,7 +115,7 @@ async fn keep_taking_over(cluster: &Rc<Cluster>) {
         let worked = join_some(cluster).await;
         inherit_marks(cluster).await;
         if !worked {
-            cluster.io.sleep(LOOK_EVERY).await;
+            cluster.io.tick(LOOK_EVERY).await;
         }
     }
 }
@@ -396,7 +396,7 @@ async fn seat_founders(cluster: &Rc<Cluster>, listed: &Topology) {
 async fn keep_completing(cluster: &Rc<Cluster>) {
     let mut seen: Option<(Accepted, Mono)> = None;
     while lives(cluster) {
-        cluster.io.sleep(COMPLETE_EVERY).await;
+        cluster.io.tick(COMPLETE_EVERY).await;
         let (ours, now) = (cluster.topology(), cluster.io.now());
         let Some(accepted) = cluster.moves.accepted(ours.epoch()).filter(|_| ours.is_founded()) else { continue };
         match &seen {

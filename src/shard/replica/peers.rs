@@ -71,7 +71,7 @@ impl Cluster {
 /// Pings quiet links, and checks those that stay silent. Runs until the shard stops.
 pub(crate) async fn watch(cluster: Rc<Cluster>) {
     while !cluster.is_closing() && !cluster.io.is_shutting_down() {
-        cluster.io.sleep(LOOK_EVERY).await;
+        cluster.io.tick(LOOK_EVERY).await;
         for (link, beat) in cluster.links.look() {
             match beat {
                 // Every version of ringkv answers this at once, from memory. A deadline above zero says that an answer is wanted.

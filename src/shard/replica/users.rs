@@ -61,7 +61,7 @@ pub(crate) async fn begin(common: &Common, cluster: Option<&Rc<Cluster>>) {
             if !users.table().is_closed() {
                 break;
             }
-            common.io.sleep(IDLE_LOOK_EVERY).await;
+            common.io.tick(IDLE_LOOK_EVERY).await;
         }
     }
     let Some((_, text)) = &users.file else { return };
@@ -121,7 +121,7 @@ pub(crate) async fn keep(common: Rc<Common>, cluster: Option<Rc<Cluster>>) {
     let users = &common.users;
     let (mut seen, mut due, mut has_compared_file) = ((0, 0), Mono::default(), false);
     while !common.is_ending() {
-        common.io.sleep(if users.table().is_empty() { IDLE_LOOK_EVERY } else { LOOK_EVERY }).await;
+        common.io.tick(if users.table().is_empty() { IDLE_LOOK_EVERY } else { LOOK_EVERY }).await;
         let (asked, is_behind, settled) = {
             let known = users.known();
             (known.fetches_asked, known.is_behind(), known.settled)

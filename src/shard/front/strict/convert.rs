@@ -84,7 +84,7 @@ pub(crate) async fn keep_converting(shard: Rc<Shard>) {
                 common.node.warn(&format!("{PAUSED}: {}", failure.message));
             }
         }
-        common.io.sleep(LOOK_EVERY).await;
+        common.io.tick(LOOK_EVERY).await;
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) async fn keep_opening(redis: Rc<Redis>) {
                 common.io.sleep(FAILED_PAUSE).await;
             }
         }
-        common.io.sleep(LOOK_EVERY).await;
+        common.io.tick(LOOK_EVERY).await;
     }
 }
 

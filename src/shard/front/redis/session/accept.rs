@@ -159,7 +159,7 @@ pub(crate) async fn keep_taking_back(shard: Rc<Shard>, inbox: Arc<ReplicaInbox>)
             let moved = letter.downcast::<Moved>().expect("only connections come back");
             drop(shard.common.io.spawn(Class::Foreground, adopt(shard.clone(), *moved)));
         }
-        shard.common.io.sleep(TAKE_BACK_EVERY).await;
+        shard.common.io.tick(TAKE_BACK_EVERY).await;
     }
 }
 

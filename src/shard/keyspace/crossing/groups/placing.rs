@@ -70,7 +70,7 @@ impl Crossing {
         let inbox = &self.groups().leading.inbox;
         inbox.set_preferred_leader(None);
         while !self.common.is_ending() {
-            self.common.io.sleep(LOOK_EVERY).await;
+            self.common.io.tick(LOOK_EVERY).await;
             let epochs = (0..VOLUMES).map(|volume| self.databases.map(volume).epoch).sum::<u64>();
             let state = nodes.placement().map(|placement| (placement.epoch, epochs));
             if epochs == 0 || state == even_at {
