@@ -28,6 +28,7 @@ const PART_BYTES: usize = 1 << 20;
 const NAME_BYTES_MAX: usize = 255;
 /// A copy is given up when one part takes this long. The first one waits for a flush.
 const PART_MAX: Duration = Duration::from_secs(30);
+const STALLED: Duration = Duration::from_secs(2);
 
 /// A frame of a copy.
 enum Part<'a> {
@@ -108,7 +109,13 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(
 async fn send_snapshot(replica: &Replica, line: &Line, snapshot: &Path, tables: &mut BTreeSet<String>) -> Result<(), EngineError> {
     let io = &replica.io;
     let mut files = Vec::new();
-    replica.link_data(snapshot).await?;
+    match either(replica.link_data(snapshot), commits_stall(replica)).await {
+        Either::One(linked) => linked?,
+        Either::Other(()) => {
+            replica.end(Over::Resigned);
+            return Err(std::io::Error::other("it waits for writes that no majority takes, so this leader starts anew without them").into());
+        }
+    }
     for entry in io.list(snapshot).await? {
         if entry.is_dir {
             let inner = io.list(&snapshot.join(&entry.name)).await?.into_iter();
@@ -127,6 +134,20 @@ async fn send_snapshot(replica: &Replica, line: &Line, snapshot: &Path, tables: 
         }
     }
     Ok(())
+}
+
+/// Returns once the engine has had uncommitted writes for `STALLED`, and none was committed.
+///
+/// A snapshot waits for those writes, and they may wait for the replica that needs the snapshot. The next life has them only in its log.
+async fn commits_stall(replica: &Replica) {
+    let engine = replica.engine();
+    loop {
+        let (committed, last) = (engine.synced(), engine.last());
+        replica.io.sleep(STALLED).await;
+        if committed < last && engine.synced() == committed {
+            return;
+        }
+    }
 }
 
 /// Fetches a copy whenever the replica needs one. Its next life begins with it.

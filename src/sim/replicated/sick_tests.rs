@@ -192,3 +192,19 @@ fn a_leader_whose_move_is_cancelled_hands_over_to_an_owner() {
     let writer = Writer::start(&run);
     run.wait("no write is answered", |_| writer.written.get() > 0).unwrap();
 }
+
+#[test]
+fn a_follower_that_needs_a_copy_gets_it_while_the_other_follower_stores_nothing() {
+    let (mut run, leader) = led_with(1);
+    let (lagging, other) = (leader as usize % 3, (leader as usize + 1) % 3);
+    let writer = Writer::start(&run);
+    run.nodes[lagging].fall(false);
+    run.pass(15_000).unwrap();
+    hang(&run, other as u64 + 1, true);
+    run.pass(100).unwrap();
+    let written = writer.written.get();
+    run.nodes[lagging].is_wanted = true;
+    run.pass(10_000).unwrap();
+    assert!(writer.written.get() > written, "two of three replicas run, and no write is answered");
+    run.world.end();
+}
