@@ -81,6 +81,8 @@ struct State {
     /// Bytes that both logs may hold.
     log_bytes_max: usize,
     entries: usize,
+    /// The bytes of those entries. The logs also hold dead ones.
+    live_bytes: usize,
     scratch: Vec<u8>,
     stats: CacheStats,
 }
@@ -193,7 +195,8 @@ impl CellCache {
         }
         let tail_bytes = tail.len();
         let bytes = (HEADER_BYTES + tail_bytes + cell.len()).next_multiple_of(UNIT_BYTES);
-        let is_known = state.forget_ghost(hash);
+        // Only newcomers of the main log push its dead entries out.
+        let is_known = state.forget_ghost(hash) || state.is_full() && state.is_sparse();
         state.make_room(bytes);
         let addr = state.reserve(is_known, bytes);
         let entry = &mut state.log[addr as usize * UNIT_BYTES..][..bytes];
@@ -203,6 +206,7 @@ impl CellCache {
         tail.write(&mut entry[HEADER_BYTES..HEADER_BYTES + tail_bytes]);
         entry[HEADER_BYTES + tail_bytes..][..cell.len()].copy_from_slice(cell);
         state.add(hash, addr);
+        state.live_bytes += bytes;
         state.stats.insertions += 1;
         true
     }
@@ -212,10 +216,10 @@ impl CellCache {
         Tail::of(place).map_or(0, |tail| self.state.borrow().cell_bytes_max(tail))
     }
 
-    /// Nothing has to leave for another cell yet, save where buckets of the index are full.
+    /// Whether another cell takes unused memory, or mostly that of dead entries.
     pub(crate) fn has_room(&self) -> bool {
         let state = self.state.borrow();
-        state.small.bytes + state.main.bytes + state.chunk_bytes <= state.log_bytes_max
+        !state.is_full() || state.is_sparse()
     }
 
     /// Takes one entry out.
@@ -224,6 +228,25 @@ impl CellCache {
         if let Some(tail) = Tail::of(place) {
             self.state.borrow_mut().remove(self.hash_of(place), tail);
         }
+    }
+
+    /// Takes an entry out because the memtable has a newer cell. If it was in use, it leaves a ghost.
+    #[inline]
+    pub(crate) fn overwritten(&self, place: &[u8]) {
+        let (hash, mut state) = (self.hash_of(place), self.state.borrow_mut());
+        if let Some((number, slot, addr)) = Tail::of(place).and_then(|tail| state.find(hash, tail)) {
+            if u16_at(state.entry(addr), 4) >> USES_SHIFT > 0 {
+                state.leave_ghost(hash);
+            }
+            let home = state.home(hash);
+            state.clear_slot(home, number, slot);
+        }
+    }
+
+    /// Whether a key was here lately, and is likely to be read again.
+    pub(crate) fn has_ghost(&self, hash: CellHash) -> bool {
+        let state = self.state.borrow();
+        state.stats.hits > 0 && state.ghosts[state.ghost_at(hash)] == hash.ghost()
     }
 
     /// Takes everything out.
@@ -345,9 +368,19 @@ impl State {
             main: Log::default(),
             log_bytes_max,
             entries: 0,
+            live_bytes: 0,
             scratch: Vec::new(),
             stats: CacheStats { budget_bytes, bytes: index_bytes, ..CacheStats::default() },
         }
+    }
+
+    fn is_full(&self) -> bool {
+        self.small.bytes + self.main.bytes + self.chunk_bytes > self.log_bytes_max
+    }
+
+    /// Whether the live entries leave a quarter of the logs and of the index unused.
+    fn is_sparse(&self) -> bool {
+        self.live_bytes < self.log_bytes_max / 4 * 3 && self.entries < self.buckets as usize * SLOTS / 4 * 3
     }
 
     /// See `CellCache::cell_bytes_max`.
@@ -423,6 +456,7 @@ impl State {
     }
 
     fn clear_slot(&mut self, home: u32, number: u32, slot: usize) {
+        self.live_bytes -= entry_bytes(self.entry(self.bucket(number)[ADDRS + slot]));
         set_slot(self.bucket_mut(number), slot, 0, 0);
         if number != home {
             self.bucket_mut(home)[SPILLED] -= 1;
@@ -454,6 +488,11 @@ impl State {
 
     fn ghost_at(&self, hash: CellHash) -> usize {
         CellHash(hash.0.wrapping_mul(0x9E37_79B1)).of(self.ghosts.len())
+    }
+
+    fn leave_ghost(&mut self, hash: CellHash) {
+        let at = self.ghost_at(hash);
+        self.ghosts[at] = hash.ghost();
     }
 
     fn forget_ghost(&mut self, hash: CellHash) -> bool {
@@ -528,8 +567,7 @@ impl State {
             self.clear_slot(self.home(hash), number, slot);
             self.stats.evictions += 1;
             if from_small {
-                let ghost = self.ghost_at(hash);
-                self.ghosts[ghost] = hash.ghost();
+                self.leave_ghost(hash);
             }
         }
         true

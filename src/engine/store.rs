@@ -256,7 +256,7 @@ impl Core {
         mems.active.insert(place, cell, seq);
         // A place that was already in the memtable cannot be in the cache.
         if mems.active.len() > entries {
-            self.cells.remove(place);
+            self.cells.overwritten(place);
         }
         if group > 0
             && let Some((joined, seq)) = mems.active.get(place)

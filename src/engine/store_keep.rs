@@ -1,5 +1,6 @@
 //! What a flush leaves in memory. Values that were written lately are likely to be asked for again, so the cache of cells takes those of
-//! databases while it has room. Whatever it does not take stays in the cache of blocks, if that has room.
+//! databases while it has room. It always takes back keys that were being read when they were overwritten. Whatever it does not take stays
+//! in the cache of blocks, if that has room.
 
 use super::Seq;
 use super::format::{parse_cell, place_namespace_token};
@@ -23,11 +24,14 @@ impl Core {
     pub(super) fn keep_flushed(&self, entries: &[Entry<'_>], first: Seq) -> [bool; FLUSHED_TOGETHER] {
         let (mems, unread) = (self.mems.borrow(), self.unread.borrow());
         let newer = || mems.sealed.iter().skip(1).map(|sealed| &*sealed.table).chain([&mems.active]);
-        let may_take = self.showing.get() == 0 && self.cells.has_room();
-        let is_wanted = |namespace| may_take && namespace >= DATABASE_NAMESPACE_FIRST && !unread.contains(&namespace);
+        let has_room = self.cells.has_room();
+        let is_wanted = |namespace, token| {
+            let is_likely = has_room && namespace >= DATABASE_NAMESPACE_FIRST || self.cells.has_ghost(self.cells.hash(namespace, token));
+            is_likely && self.showing.get() == 0 && !unread.contains(&namespace)
+        };
         for (place, _) in entries {
             let (namespace, token) = place_namespace_token(place);
-            if is_wanted(namespace) {
+            if is_wanted(namespace, token) {
                 self.cells.prefetch_index(self.cells.hash(namespace, token));
                 newer().for_each(|memtable| memtable.prefetch_index(memtable.tag(place)));
             }
@@ -36,7 +40,7 @@ impl Core {
         let (in_tables, now_ms) = (self.tables.tree().newest_from(0, Tables::newest_of), self.io.wall_ms());
         let take = |place: &[u8], bytes: &[u8]| {
             let (namespace, token) = place_namespace_token(place);
-            if !is_wanted(namespace) {
+            if !is_wanted(namespace, token) {
                 return unread.contains(&namespace);
             }
             let drop_seq = self.tables.manifest().state().vnodes.get(namespace, vnode_of(token, self.store.vnodes())).drop_seq;
@@ -72,5 +76,42 @@ mod tests {
             });
             checked.expect("no crash");
         }
+    }
+
+    #[test]
+    fn a_key_that_is_read_and_overwritten_is_cached_again_by_its_flush() {
+        let world = World::new(1);
+        let checked = on(&world, world.add_machine(Faults::default()), |io| async move {
+            let engine = open_alone(&io, EngineConfig::new(0, 8 << 20, 7)).await;
+            let [read, unread] = [1, 2].map(|token| KeyRef { namespace: 1, token, key: b"key" });
+            for (value, cached) in [(b"one", 0), (b"two", 1), (b"six", 1)] {
+                let mut batch = Batch::new(true);
+                [read, unread].into_iter().for_each(|key| batch.put_value(key, value, engine.next_version(), 0));
+                engine.write(&batch).unwrap();
+                engine.flush().await.unwrap();
+                assert_eq!(engine.stats().cells.entries, cached);
+                for _ in 0..2 {
+                    assert_eq!(engine.read_value(read, 0).await.unwrap().unwrap().bytes, value);
+                }
+            }
+        });
+        checked.expect("no crash");
+    }
+
+    #[test]
+    fn data_that_fits_stays_cached_however_often_it_is_overwritten() {
+        let world = World::new(1);
+        let checked = on(&world, world.add_machine(Faults::default()), |io| async move {
+            let engine = open_alone(&io, EngineConfig { cache_bytes: 1 << 20, ..EngineConfig::new(0, 8 << 20, 7) }).await;
+            for round in 0..10 {
+                let mut batch = Batch::new(true);
+                let keys = (0..500).map(|token| KeyRef { namespace: DATABASE_NAMESPACE_FIRST, token, key: b"key" });
+                keys.for_each(|key| batch.put_value(key, &[round; 300], engine.next_version(), 0));
+                engine.write(&batch).unwrap();
+                engine.flush().await.unwrap();
+                assert_eq!(engine.stats().cells.entries, 500, "round {round}");
+            }
+        });
+        checked.expect("no crash");
     }
 }
