@@ -28,6 +28,8 @@ const SET_PART: usize = 4;
 /// A new index must leave 1 / this of the memory free. Sizes are estimates, and an index that does not fit would be built and dropped
 /// repeatedly.
 const FREE_PART: usize = 8;
+/// Indexes may grow by 1 / this beyond the memory that admits new ones. A growing set that loses its index gets ten times slower.
+const GROWTH_PART: usize = 2;
 /// An index that was unused for this long may be evicted for another.
 const IDLE_MS: u64 = 60_000;
 /// Eviction looks at this many indexes, and takes the least recently used.
@@ -184,7 +186,7 @@ impl RankIndexes {
                 index.changed.set(seq);
             }
         }
-        if self.bytes > self.bytes_max && self.work.is_empty() {
+        if self.bytes > self.bytes_max.saturating_add(self.bytes_max / GROWTH_PART) && self.work.is_empty() {
             self.make_room(WallMs::MAX);
         }
         !self.work.is_empty()

@@ -8,6 +8,8 @@ use ringkv_base::prefetch::prefetch_lines;
 /// Members of a row, and rows of a group. What is longer is divided.
 const ROW_MAX: usize = 128;
 const GROUP_MAX: usize = 128;
+/// A row grows by so many members at a time. Doubling would leave a third of the memory unused.
+const ROW_STEP: usize = 16;
 /// Debug builds check a row or a group whenever its length is a multiple of this.
 const CHECK_EVERY: usize = 32;
 /// A row that is shorter is joined with its neighbour, if both are short.
@@ -73,6 +75,19 @@ impl Row {
         self.scores.len()
     }
 
+    fn bytes(&self) -> usize {
+        size_of::<Row>() + self.names.capacity() * MEMBER_BYTES
+    }
+
+    /// Makes room for so many more members. Returns the bytes that this has added.
+    fn reserve(&mut self, members: usize) -> usize {
+        let before = self.bytes();
+        let more = (self.len() + members).next_multiple_of(ROW_STEP) - self.len();
+        self.scores.reserve_exact(more);
+        self.names.reserve_exact(more);
+        self.bytes() - before
+    }
+
     /// All of its members are before this one.
     fn is_before(&self, score: Score, name: &[u8]) -> bool {
         self.top < score || self.top == score && self.names.last().is_some_and(|last| last.bytes() < name)
@@ -98,6 +113,8 @@ impl Row {
     /// What lies from a place on becomes a row of its own.
     fn split_off(&mut self, at: usize) -> Row {
         let upper = Row::of(self.scores.split_off(at), self.names.split_off(at));
+        self.scores.shrink_to_fit();
+        self.names.shrink_to_fit();
         self.top = self.scores.last().copied().unwrap_or(0);
         upper
     }
@@ -132,7 +149,7 @@ type Place = (usize, usize, usize);
 #[derive(Debug, Default)]
 pub struct Ranks {
     groups: Vec<Group>,
-    rows: usize,
+    row_bytes: usize,
     own_bytes: usize,
 }
 
@@ -146,9 +163,9 @@ impl Ranks {
         self.groups.is_empty()
     }
 
-    /// Memory that it takes, at most.
+    /// Memory that it takes.
     pub(crate) fn bytes(&self) -> usize {
-        self.rows * (size_of::<Row>() + ROW_MAX * MEMBER_BYTES) + self.own_bytes
+        self.row_bytes + self.own_bytes
     }
 
     /// About what so many short members take.
@@ -177,15 +194,17 @@ impl Ranks {
         let Some((group, at_row, at)) = self.find(score, name.bytes()) else { return self.push(score, name) };
         let rows = &mut self.groups[group].rows;
         let row = &mut rows[at_row];
+        self.row_bytes += row.reserve(1);
         row.scores.insert(at, score);
         row.names.insert(at, name);
         if cfg!(debug_assertions) && row.len().is_multiple_of(CHECK_EVERY) {
             row.check_invariants();
         }
         if row.len() == ROW_MAX {
+            self.row_bytes -= row.bytes();
             let upper = row.split_off(ROW_MAX / 2);
+            self.row_bytes += row.bytes() + upper.bytes();
             rows.insert(at_row + 1, upper);
-            self.rows += 1;
         }
         self.groups[group].len += 1;
         self.divide(group);
@@ -201,13 +220,15 @@ impl Ranks {
         group.len += 1;
         match group.rows.last_mut().filter(|last| last.len() + 1 < ROW_MAX) {
             Some(last) => {
+                self.row_bytes += last.reserve(1);
                 last.top = score;
                 last.scores.push(score);
                 last.names.push(name);
             }
             None => {
-                group.rows.push(Row::of(vec![score], vec![name]));
-                self.rows += 1;
+                let row = Row::of(vec![score], vec![name]);
+                self.row_bytes += row.bytes();
+                group.rows.push(row);
             }
         }
         self.divide(at);
@@ -242,10 +263,7 @@ impl Ranks {
         let gone = row.names.remove(at);
         match row.scores.last() {
             Some(last) => row.top = *last,
-            None => {
-                rows.remove(at_row);
-                self.rows -= 1;
-            }
+            None => self.row_bytes -= rows.remove(at_row).bytes(),
         }
         self.own_bytes -= gone.own_bytes();
         self.groups[group].len -= 1;
@@ -267,11 +285,11 @@ impl Ranks {
             return;
         }
         let upper = rows.remove(lower + 1);
+        self.row_bytes = self.row_bytes + rows[lower].reserve(upper.len()) - upper.bytes();
         rows[lower].top = upper.top;
         rows[lower].scores.extend(upper.scores);
         rows[lower].names.extend(upper.names);
         rows[lower].check_invariants();
-        self.rows -= 1;
     }
 
     /// Shows members from a rank on, backwards if so said, until `show` says false.
@@ -367,6 +385,7 @@ mod tests {
                     None => drop(had.remove(&name)),
                 }
                 if step % (steps / 20) == 0 {
+                    assert_eq!(ranks.row_bytes, ranks.groups.iter().flat_map(|group| &group.rows).map(Row::bytes).sum::<usize>());
                     let all: Vec<_> = model.iter().cloned().collect();
                     assert_eq!(shown(&ranks, 0, false, usize::MAX), all);
                     let at = prng.below(all.len() as u64 + 1);
@@ -400,5 +419,12 @@ mod tests {
         ranks.insert(0, Name::new(b"x"));
         ranks.groups[0].len += 1;
         (1..=CHECK_EVERY as u64).for_each(|score| ranks.insert(score, Name::new(b"x")));
+    }
+
+    #[test]
+    fn random_scores_leave_little_memory_unused() {
+        let (mut ranks, mut prng) = (Ranks::default(), Prng::new(1));
+        (0..50_000).for_each(|_| ranks.insert(prng.next_u64(), Name::new(b"x")));
+        assert!(ranks.bytes() < 50_000 * MEMBER_BYTES * 8 / 7, "{}", ranks.bytes());
     }
 }

@@ -22,7 +22,7 @@ use std::rc::{Rc, Weak};
 /// What parts of collections and orders of sorted sets may take together, in percent of a core's memory. The engine's cache of blocks has
 /// so much to lend.
 const LENT_PERCENT: usize = 28;
-/// Each of the two may take this part of a core's memory. Parts give way to orders.
+/// Each of the two may take this part of a core's memory. Orders may grow by half beyond it, and parts give way to them.
 const EACH_PART: usize = 6;
 /// A row of changes for so many bytes of memory.
 const CHANGE_ROW_PART: usize = 32 * 1024;
