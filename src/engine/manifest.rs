@@ -51,7 +51,8 @@ impl VnodeRecords {
     /// Replaces the records of the vnodes `first..=last`.
     pub(crate) fn set(&mut self, namespace: NamespaceId, first: u32, last: u32, record: VnodeRecord) {
         assert!(first <= last);
-        let overlapping: Vec<_> = self.ranges.range((namespace, 0)..=(namespace, last)).filter(|(_, (end, _))| *end >= first).collect();
+        let overlapping: Vec<_> =
+            self.ranges.range((namespace, 0)..=(namespace, last)).rev().take_while(|(_, (end, _))| *end >= first).collect();
         let overlapping: Vec<_> = overlapping.into_iter().map(|(&(_, start), &(end, old))| (start, end, old)).collect();
         for (start, end, old) in overlapping {
             self.ranges.remove(&(namespace, start));

@@ -287,6 +287,8 @@ impl Engine {
     /// # Errors
     /// As `read`.
     pub async fn read_at(&self, place: &[u8]) -> Result<ReadCell, EngineError> {
+        // Callers read hundreds of places in a row.
+        super::table::breathe(&self.core.io).await;
         match parse_place(place) {
             Ok(_) => self.core.read_place(place).await,
             _ => Ok(ReadCell::default()),

@@ -66,6 +66,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let core = &self.core;
         let had_data = self.vnodes_with_data();
+        let vnodes: BTreeSet<u32> = vnodes.iter().copied().collect();
         let ours =
             |namespace: NamespaceId, vnode: u32| namespace != NAMESPACE_SYSTEM && vnodes.contains(&vnode) && is_told(namespace, vnode);
         let edits = |state: &State| {

@@ -51,6 +51,8 @@ struct Scanned {
 #[derive(Debug, Default)]
 pub(super) struct TreeState {
     trees: BTreeMap<Pair, KeptTree>,
+    /// Of all their leaves.
+    bytes: usize,
     scan: Option<Scan>,
     /// The pair that was scanned last; the next dirty one behind it comes next.
     last: Option<Pair>,
@@ -79,6 +81,7 @@ impl Trees {
         let mut before = std::mem::take(&mut state.trees);
         let fresh = |vnode| KeptTree { tree: Tree::new(vnode, self.vnodes, 0), leaves: 0, cells: 0 };
         state.trees = pairs.into_iter().map(|pair| (pair, before.remove(&pair).unwrap_or_else(|| fresh(pair.1)))).collect();
+        state.bytes = state.trees.values().map(|held| LEAF_BYTES << held.tree.leaves_log2()).sum();
     }
 
     /// A cell with this token was written, or dropped for good.
@@ -137,13 +140,13 @@ impl Trees {
         if log2 == now_log2 {
             return;
         }
-        let others: usize =
-            state.trees.iter().filter(|(one, _)| **one != pair).map(|(_, held)| LEAF_BYTES << held.tree.leaves_log2()).sum();
+        let others = state.bytes - (LEAF_BYTES << now_log2);
         while log2 > now_log2 && others + (LEAF_BYTES << log2) > self.bytes_max {
             log2 -= 1;
         }
         if let Some(held) = state.trees.get_mut(&pair).filter(|_| log2 != now_log2) {
             held.tree.resize(log2);
+            state.bytes = others + (LEAF_BYTES << held.tree.leaves_log2());
         }
     }
 

@@ -54,6 +54,8 @@ const ROUND_MAX: Duration = Duration::from_secs(2);
 /// How often the steward looks for what may flip; and how long what is ready may wait for more of it, since every flip is a decision.
 const FLIP_EVERY: Duration = Duration::from_millis(100);
 const FLIP_WAIT: Duration = Duration::from_secs(1);
+/// The wait doubles with each flip of a move, up to this. A new topology holds up all cores at once for some milliseconds.
+const FLIP_WAIT_MAX: Duration = Duration::from_secs(8);
 /// How often it is looked for what was accepted and not heard of again, and after how long, and at most twice that, it is chosen anew.
 const COMPLETE_EVERY: Duration = Duration::from_millis(500);
 const COMPLETE_AFTER: Duration = Duration::from_secs(3);
@@ -308,18 +310,20 @@ pub(super) fn waits_for_conversion(cluster: &Cluster, topology: &Topology) -> bo
 /// The steward's work. Every node watches for stalls.
 async fn keep_flipping(cluster: &Rc<Cluster>) {
     let mut flipped = cluster.io.now();
+    let mut wait = FLIP_WAIT;
     while lives(cluster) {
         cluster.io.sleep(FLIP_EVERY).await;
         stalls::watch(cluster);
         let topology = cluster.topology();
         if topology.moving().len() == 0 || steward(&topology, |node| cluster.is_alive(node)) != Some(cluster.me) {
+            wait = FLIP_WAIT;
             continue;
         }
         let taken = ask_taken(cluster, &topology).await;
         let mut moves = ready(&topology, &taken);
         moves.retain(|of| have_databases_moved(cluster, &topology, of.vnode));
         moves.retain(|_| !waits_for_conversion(cluster, &topology));
-        let waits = moves.len() < topology.moving().len() && cluster.io.now().since(flipped) < FLIP_WAIT;
+        let waits = moves.len() < topology.moving().len() && cluster.io.now().since(flipped) < wait;
         if moves.is_empty() || waits {
             continue;
         }
@@ -336,6 +340,7 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
             cluster.notice(0, "flips", || format!("what has moved does not change hands yet: {why}; `ringkv cluster cancel` gives it up"));
         }
         flipped = cluster.io.now();
+        wait = (wait * 2).min(FLIP_WAIT_MAX);
     }
 }
 
