@@ -10,9 +10,12 @@ use ringkv_io::op::OpenHow;
 use ringkv_io::{File, Io};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Bytes that preparing writes at a time.
-const PREPARE_BYTES: usize = 1024 * 1024;
+const PREPARE_BYTES: usize = 256 * 1024;
+/// The pause between two such writes, while there is time. A burst of them would hold up the groups of the log.
+const PREPARE_PAUSE: Duration = Duration::from_millis(20);
 
 /// One segment file, open.
 #[derive(Clone)]
@@ -129,11 +132,19 @@ pub fn segment_number(name: &str) -> Option<u64> {
 }
 
 /// Makes a segment file, zero-filled and durable, name included. What it left behind after an error is removed when the log is opened.
-pub(crate) async fn prepare(io: &Io, dir: &Path, number: u64, bytes: usize, identity: Identity) -> std::io::Result<Segment> {
+/// `may_pause` gets the bytes that are written so far.
+pub(crate) async fn prepare(
+    io: &Io,
+    dir: &Path,
+    number: u64,
+    bytes: usize,
+    identity: Identity,
+    may_pause: &dyn Fn(usize) -> bool,
+) -> std::io::Result<Segment> {
     let temporary = dir.join(format!("wal-{number}.new"));
     let _ = io.remove(&temporary).await;
     let file = io.open(&temporary, OpenHow::Create).await?;
-    let filled = fill(io, &file, number, bytes, identity).await;
+    let filled = fill(io, &file, number, bytes, identity, may_pause).await;
     if let Err(error) = filled {
         let _ = io.remove(&temporary).await;
         return Err(error);
@@ -145,12 +156,22 @@ pub(crate) async fn prepare(io: &Io, dir: &Path, number: u64, bytes: usize, iden
     Ok(Segment { file, path, number, blocks, seed: SegmentSeed::new(identity, number), lap: 0, last: 0 })
 }
 
-async fn fill(io: &Io, file: &File, number: u64, bytes: usize, identity: Identity) -> std::io::Result<()> {
+async fn fill(
+    io: &Io,
+    file: &File,
+    number: u64,
+    bytes: usize,
+    identity: Identity,
+    may_pause: &dyn Fn(usize) -> bool,
+) -> std::io::Result<()> {
     let mut header = Vec::new();
     put_segment_header(&mut header, identity, number, bytes as u64);
     let mut buf = io.buf(PREPARE_BYTES.min(bytes));
     buf[..header.len()].copy_from_slice(&header);
     for offset in (0..bytes).step_by(PREPARE_BYTES) {
+        if offset > 0 && may_pause(offset) {
+            io.sleep(PREPARE_PAUSE).await;
+        }
         buf.truncate(PREPARE_BYTES.min(bytes - offset));
         buf = io.write(file, offset as u64, buf, false).await?;
         buf[..header.len()].fill(0);
