@@ -9,6 +9,7 @@ const NUMBERS: &[&str] = &[
     "port",
     "admin-port",
     "spin-us",
+    "rest-us",
     "idle-seconds",
     "vnodes",
     "node-id",

@@ -71,6 +71,9 @@ const HOST_DEFAULT: &str = "127.0.0.1";
 /// The data folder unless another is named.
 /// `--spin-us` unless said.
 const SPIN_US_DEFAULT: u64 = 20;
+/// `--rest-us` unless said. KVM polls for up to 200 µs before it lets a CPU sleep, so a shorter rest saves nothing.
+const REST_US_DEFAULT: u64 = 200;
+const REST_US_MAX: u64 = 1_000;
 /// Beyond a second nobody would call it spinning.
 const SPIN_US_MAX: u64 = 1_000_000;
 const DATA_DEFAULT: &str = "./ringkv-data";
@@ -153,6 +156,8 @@ pub struct Config {
     pub quiet: bool,
     /// How long an idle data core looks for work before it sleeps.
     pub spin: Duration,
+    /// How long a busy core sleeps between requests while its host throttles it.
+    pub rest: Duration,
     /// What carries the I/O; `None`: what the host has.
     pub io: Option<Backend>,
     /// Equal arcs of the ring, if said. Fixed when the data folder is made; another number later is a contradiction.
@@ -196,6 +201,9 @@ struct Settings {
     /// Microseconds that an idle data core looks for work before it sleeps
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub spin_us: Option<u64>,
+    /// Microseconds that a busy data core lets requests gather while the host throttles its CPU; 0 never does
+    #[arg(long, value_name = "N", help_heading = NODE)]
+    pub rest_us: Option<u64>,
     /// What carries the I/O: uring, epoll, or auto, which is uring where the host has it
     #[arg(long, value_name = "WHAT", help_heading = NODE)]
     pub io: Option<String>,
@@ -390,6 +398,7 @@ impl Settings {
             strict_start: self.strict_start.or(under.strict_start),
             quiet: self.quiet.or(under.quiet),
             spin_us: self.spin_us.or(under.spin_us),
+            rest_us: self.rest_us.or(under.rest_us),
             idle_seconds: self.idle_seconds.or(under.idle_seconds),
             io: self.io.or(under.io),
             vnodes: self.vnodes.or(under.vnodes),
@@ -466,7 +475,8 @@ impl Settings {
             security,
             strict_start: self.strict_start.unwrap_or(false),
             quiet: self.quiet.unwrap_or(false),
-            spin: check_spin(self.spin_us)?,
+            spin: check_micros("spin-us", self.spin_us.unwrap_or(SPIN_US_DEFAULT), SPIN_US_MAX)?,
+            rest: check_micros("rest-us", self.rest_us.unwrap_or(REST_US_DEFAULT), REST_US_MAX)?,
             io: match &self.io {
                 Some(word) => parse::backend(word).map_err(|why| Refusal::config(format!("io: {why}")))?,
                 None => None,
@@ -548,11 +558,8 @@ fn check_port(setting: &str, port: u16, others: Ports<'_>) -> Result<(), Refusal
     }
 }
 
-fn check_spin(spin_us: Option<u64>) -> Result<Duration, Refusal> {
-    match spin_us.unwrap_or(SPIN_US_DEFAULT) {
-        spin_us if spin_us > SPIN_US_MAX => Err(Refusal::config(format!("spin-us must be at most {SPIN_US_MAX}"))),
-        spin_us => Ok(Duration::from_micros(spin_us)),
-    }
+fn check_micros(key: &str, us: u64, us_max: u64) -> Result<Duration, Refusal> {
+    if us > us_max { Err(Refusal::config(format!("{key} must be at most {us_max}"))) } else { Ok(Duration::from_micros(us)) }
 }
 
 fn address(host: &str, lookup: Lookup) -> Result<IpAddr, Refusal> {

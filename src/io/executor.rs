@@ -30,6 +30,8 @@ use std::time::Duration;
 const POLLS_A_ROUND_MAX: usize = 256;
 /// How long `run` looks for work before it parks, unless told otherwise.
 const SPIN_DEFAULT: Duration = Duration::from_micros(20);
+/// How long background tasks wait for the next rest.
+const BACKGROUND_WAIT_MAX: Duration = Duration::from_millis(3);
 /// Operations in flight on one core. The other crates have much lower bounds.
 const OPERATIONS_MAX: usize = 1 << 24;
 
@@ -136,6 +138,14 @@ pub(super) struct Inner {
     /// The executor is gone: nothing is submitted any more.
     pub(super) dead: Cell<bool>,
     asleep: Cell<bool>,
+    /// Whether the last round has run a task or taken a completion.
+    has_worked: Cell<bool>,
+    /// See `Io::set_rest`.
+    pub(super) rest: Cell<Duration>,
+    pub(super) rests: Cell<u64>,
+    /// When a background task last ran, and the time of such tasks that no rest has made up for.
+    background_at: Cell<Mono>,
+    background: Cell<Duration>,
     /// Durable writes and syncs in flight.
     pub(super) syncing: Cell<usize>,
     /// When each awaited write to the disk began, oldest first.
@@ -352,7 +362,7 @@ impl Inner {
                 return true;
             }
             self.tasks.take_ready();
-            let Some(class) = self.tasks.next_class() else { return polls > 0 };
+            let Some(class) = self.tasks.next_class(self.background_waits()) else { return polls > 0 };
             if class == Class::Background && polls > 0 {
                 return true;
             }
@@ -361,6 +371,10 @@ impl Inner {
             self.tasks.poll_one(class);
             let end = self.read_clock();
             self.tasks.charge(class, end.since(start));
+            if class == Class::Background {
+                let has_waited = start.since(self.background_at.replace(end)) >= BACKGROUND_WAIT_MAX;
+                self.background.update(|time| if has_waited { Duration::ZERO } else { time } + end.since(start));
+            }
             if end.since(begin) > Duration::from_micros(SLICE_US) {
                 return true;
             }
@@ -385,12 +399,13 @@ impl Inner {
         self.fire_timers();
         self.look_at_inbox();
         let has_worked = self.run_tasks() || any_completed;
+        self.has_worked.set(has_worked);
         if has_worked {
             self.turn_times.has_worked(began);
         }
         let turn_end = self.turn_end.borrow().clone();
         let goes_on = turn_end.is_some_and(|end| end(has_worked));
-        if goes_on || self.tasks.any_ready() || (self.stopping.get() && !self.stopped.get()) {
+        if goes_on || self.tasks.any_ready(self.background_waits()) || (self.stopping.get() && !self.stopped.get()) {
             return Turn::Busy;
         }
         let until = self.timers.borrow().by_time.first_key_value().map(|(key, _)| key.0);
@@ -400,13 +415,28 @@ impl Inner {
         }
     }
 
+    /// Background tasks would leave no time for rests, so they get a third of it. On a core that is too busy to rest they keep their share.
+    fn background_waits(&self) -> bool {
+        let rest = self.rest.get();
+        !rest.is_zero() && self.background.get() >= rest / 2 && self.now.get().since(self.background_at.get()) < BACKGROUND_WAIT_MAX
+    }
+
+    /// Rests, unless the last round has worked: only the next one hands its operations to the kernel.
+    fn rest(&self) {
+        if !self.has_worked.get() {
+            self.rests.update(|rests| rests + 1);
+            self.background.update(|time| time.min(4 * self.rest.get()).saturating_sub(self.rest.get() / 2));
+            std::thread::sleep(self.rest.get());
+        }
+    }
+
     /// Says that this core sleeps, then looks once more: false if there is something to do after all.
     fn lie_down(&self) -> bool {
         self.turn_times.end(self.now.get());
         self.asleep.set(true);
         self.wakers.lie_down(self.core);
         let waited_for = !self.inbox_waiters.borrow().is_empty();
-        !(self.tasks.any_ready() || (waited_for && self.inbox_pending()))
+        !(self.tasks.any_ready(false) || (waited_for && self.inbox_pending()))
     }
 }
 
@@ -455,6 +485,11 @@ impl Executor {
             stopped: Cell::new(false),
             dead: Cell::new(false),
             asleep: Cell::new(false),
+            has_worked: Cell::new(false),
+            rest: Cell::default(),
+            rests: Cell::new(0),
+            background_at: Cell::default(),
+            background: Cell::default(),
             syncing: Cell::new(0),
             writing: RefCell::default(),
             completions: RefCell::default(),
@@ -525,6 +560,10 @@ impl Executor {
             let stuck = inner.stopped.get() && inner.driver.borrow().in_flight() == 0 && until.is_none();
             assert!(!stuck || main.is_done(), "main waits for what shutdown has dropped");
             if main.is_done() && !inner.stopped.get() {
+                continue;
+            }
+            if !inner.rest.get().is_zero() {
+                inner.rest();
                 continue;
             }
             let now = inner.now.get();

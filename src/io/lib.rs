@@ -232,6 +232,14 @@ impl Io {
         }
         self.inner.tasks.spawn(class, future)
     }
+    /// Unless `rest` is zero, a real core sleeps that long whenever it has no work, and nothing wakes it sooner.
+    pub fn set_rest(&self, rest: Duration) {
+        self.inner.rest.set(rest);
+    }
+    /// How often the core has rested.
+    pub fn rests(&self) -> u64 {
+        self.inner.rests.get()
+    }
     /// Whether the executor is gone.
     pub fn is_finished(&self) -> bool {
         self.inner.dead.get()
@@ -284,6 +292,11 @@ impl Io {
         if self.inner.wakers.must_ring(core) {
             self.inner.ring(core);
         }
+    }
+    /// The same for an executor of this process that has `wakers` to itself.
+    pub fn wake_thread(&self, wakers: &wakers::Wakers) {
+        let is_simulated = matches!(*self.inner.driver.borrow(), driver::Driver::Sim(_));
+        if is_simulated { self.inner.ring(0) } else { wakers.wake_from_outside(0) }
     }
     /// `pending` is asked every turn and again before parking (a Dekker pair with `wake`); when it says true, `inbox()` completes.
     pub fn set_inbox(&self, pending: Box<dyn Fn() -> bool>) {

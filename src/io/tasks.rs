@@ -157,18 +157,19 @@ impl Tasks {
         }
     }
 
-    pub(super) fn any_ready(&self) -> bool {
-        self.ready.any.load(Ordering::SeqCst) || self.local.borrow().iter().any(|queue| !queue.is_empty())
+    pub(super) fn any_ready(&self, without_background: bool) -> bool {
+        let classes = CLASSES - usize::from(without_background);
+        self.ready.any.load(Ordering::SeqCst) || self.local.borrow()[..classes].iter().any(|queue| !queue.is_empty())
     }
 
     /// The ready class with the lowest pass.
-    pub(super) fn next_class(&self) -> Option<Class> {
+    pub(super) fn next_class(&self, without_background: bool) -> Option<Class> {
         let local = self.local.borrow();
         let (mut passes, mut awake) = (self.passes.get(), self.awake.get());
         let mut best = None;
         for class in [Class::Foreground, Class::Replication, Class::Background] {
             let index = class as usize;
-            let ready = !local[index].is_empty();
+            let ready = !(local[index].is_empty() || without_background && class == Class::Background);
             if ready && !awake[index] {
                 passes[index] = passes[index].max(self.floor.get());
             }
@@ -305,7 +306,7 @@ mod tests {
         let tasks = busy();
         let mut turns = [0; CLASSES];
         for _ in 0..21_000 {
-            let class = tasks.next_class().expect("all are ready");
+            let class = tasks.next_class(false).expect("all are ready");
             tasks.charge(class, Duration::from_micros(10));
             turns[class as usize] += 1;
         }
@@ -319,7 +320,7 @@ mod tests {
             let tasks = busy();
             tasks.charge(unlucky, Duration::from_secs(10));
             let mut others = Duration::ZERO;
-            while let Some(class) = tasks.next_class().filter(|class| *class != unlucky) {
+            while let Some(class) = tasks.next_class(false).filter(|class| *class != unlucky) {
                 let took = Duration::from_micros(10);
                 tasks.charge(class, took);
                 others += took;

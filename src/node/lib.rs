@@ -25,6 +25,7 @@ mod refusals_tests;
 mod resident;
 mod security;
 mod service;
+mod throttle;
 
 pub use check::check_files;
 
@@ -412,7 +413,9 @@ fn watch(
         }
     };
     let (mut is_full, mut resident, mut health_log) = (false, Resident::new(node.config.memory_bytes), HealthLog::default());
+    let mut throttle = throttle::Throttle::default();
     while ended < cores {
+        plan.registry.set_rest(if throttle.is_on(host::mono(), host::throttled_time) { node.config.rest } else { Duration::ZERO });
         guard.turn(host::mono(), warn);
         plan.registry.take_warnings().iter().for_each(|line| warn(line));
         resident.turn(host::mono());

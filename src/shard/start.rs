@@ -18,7 +18,9 @@ use crate::common::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
 use crate::common::namespaces::{Durability, NamespaceTable};
 use crate::common::node::NodeInfo;
 use crate::common::plan::{Plan, StartFailure};
+use crate::common::stats::StatsRegistry;
 use crate::common::table_key;
+use crate::flow::rests::{self, Rests};
 use crate::front::census::Census;
 use crate::front::redis::client::Port;
 use crate::front::redis::count::core_memory;
@@ -37,6 +39,7 @@ use crate::front::shard::Shard;
 use crate::front::strict::{convert, opening};
 use crate::front::{session, welcome};
 use crate::keyspace::crossing::messages::Message;
+use crate::keyspace::figures::Count;
 use crate::keyspace::places::PARTITIONS;
 use crate::merging::Merging;
 use crate::replica;
@@ -472,6 +475,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         welcome::start(shard);
     }
     drop(io.spawn(Class::Foreground, tick(shard.clone())));
+    drop(io.spawn(Class::Foreground, keep_resting(shard.clone(), plan.registry.clone())));
     drop(io.spawn(Class::Background, cut_connections(shard.clone())));
     let (published, registry, every) = (shard.clone(), plan.registry.clone(), plan.publish_every);
     drop(io.spawn(Class::Background, async move {
@@ -506,6 +510,20 @@ async fn tick(shard: Rc<Shard>) {
         }
         shard.redis.figures.sample(shard.common.io.now());
         shard.common.engine.look_at_clock(shard.common.io.wall_ms());
+    }
+}
+
+/// Lets the core rest while its host throttles it.
+async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
+    let (mut rests, mut counted) = (Rests::default(), 0);
+    while !shard.common.is_closing() {
+        shard.common.io.tick(rests::WINDOW).await;
+        let all = shard.common.stats.requests() + shard.redis.figures.total(Count::Commands);
+        let rest = registry.rest();
+        let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), !rest.is_zero());
+        // Rests slow flushes and merges down.
+        let has_headroom = shard.common.pace.has_headroom(rests::WINDOW, &shard.common.engine);
+        shard.common.io.set_rest(if is_resting && has_headroom { rest } else { Duration::ZERO });
     }
 }
 

@@ -147,13 +147,13 @@ impl ReplicaInbox {
         *lock(&self.blocked_leader)
     }
 
-    pub fn deliver(&self, delivery: Delivery) {
+    pub fn deliver(&self, io: &Io, delivery: Delivery) {
         let mut waiting = lock(&self.deliveries);
         if waiting.len() < WAITING_MAX && !self.is_stopping() {
             waiting.push_back(delivery);
         }
         drop(waiting);
-        self.wakers.wake_from_outside(0);
+        io.wake_thread(&self.wakers);
     }
 
     pub fn take(&self) -> Option<Delivery> {
@@ -186,7 +186,7 @@ impl ReplicaInbox {
 
     async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
         let (done, outcome) = mpsc::channel();
-        self.deliver(Delivery::Snapshot { to, done });
+        self.deliver(io, Delivery::Snapshot { to, done });
         loop {
             match outcome.try_recv() {
                 Ok(outcome) => return outcome,

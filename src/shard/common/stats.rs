@@ -8,6 +8,7 @@ use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::live_files::LiveFiles;
 use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -88,6 +89,11 @@ impl Stats {
     #[inline]
     pub(crate) fn request(&self, kind: u16) {
         bump(&self.requests[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }]);
+    }
+
+    /// All native requests so far.
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.iter().map(Cell::get).sum()
     }
 
     /// A request was answered so long after it came.
@@ -222,6 +228,7 @@ const _: () = {
 #[derive(Default)]
 pub struct StatsRegistry {
     rows: Mutex<Rows>,
+    rest_us: AtomicU64,
     pub health: super::health::Health,
 }
 
@@ -281,6 +288,15 @@ impl StatsRegistry {
     /// The same of all cores, since this was asked last.
     pub fn take_longest(&self) -> Duration {
         std::mem::take(&mut self.rows().longest)
+    }
+
+    /// How long busy cores may rest (`flow::rests`). It is zero unless the host throttles the node.
+    pub fn set_rest(&self, rest: Duration) {
+        self.rest_us.store(rest.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn rest(&self) -> Duration {
+        Duration::from_micros(self.rest_us.load(Ordering::Relaxed))
     }
 
     /// What the data folder takes on its disk.

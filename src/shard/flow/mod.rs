@@ -8,3 +8,4 @@ pub(crate) mod commits;
 pub(crate) mod locks;
 pub(crate) mod pace;
 pub(crate) mod receipt;
+pub(crate) mod rests;

@@ -28,6 +28,7 @@ static SUGGESTED: Meaning = gauge("together_suggested", "1 for a prefix whose sc
 static CONFLICTS: Meaning = counter("crossing_conflicts_total", "Tries of crossing commands that gave way to an older command.");
 static OUTBOX_ROWS: Meaning = gauge("crossing_outbox_rows", "Committed writes for other partitions that these have not acknowledged.");
 static BUSY: Meaning = counter("busy_seconds_total", "Time that the core has worked, without spinning and sleeping.");
+static RESTS: Meaning = counter("rests_total", "Short sleeps that no request ended, to keep a throttled node within its CPU quota.");
 static TURNS: Meaning = Meaning {
     name: "turn_duration_seconds",
     help: "How long the core worked before it looked for new requests again.",
@@ -115,6 +116,7 @@ pub fn report(shard: &Shard) -> Report {
     let turns = shard.common.io.turn_times();
     report.number(&BUSY, &[], turns.sum);
     report.buckets(&TURNS, &[], turns);
+    report.count(&RESTS, &[], shard.common.io.rests());
     for (number, keys) in database_keys(shard).into_iter().filter(|(number, _)| *number < DATABASES) {
         let labels = [("database", &*number.to_string())];
         report.count(&stats::REDIS_DATABASES, &labels, 1);

@@ -44,7 +44,7 @@ pub(crate) async fn pass_link(cluster: &Rc<Cluster>, group: GroupId, socket: Soc
         return;
     };
     if let Ok((parcel, unread)) = io.detach(socket).await {
-        inbox.deliver(Delivery::Peer { from: hello.from, parcel, rest: [rest, unread].concat() });
+        inbox.deliver(io, Delivery::Peer { from: hello.from, parcel, rest: [rest, unread].concat() });
     }
 }
 

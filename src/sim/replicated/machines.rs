@@ -110,7 +110,7 @@ async fn listen(io: Io, me: u64, inbox: Arc<ReplicaInbox>) {
         let from = u64::from(io.receive_chunk(&socket).await.ok()??[0]);
         io.send(&socket, vec![0]).await.ok()?;
         let (parcel, rest) = io.detach(socket).await.ok()?;
-        inbox.deliver(Delivery::Peer { from, parcel, rest });
+        inbox.deliver(&io, Delivery::Peer { from, parcel, rest });
         Some(())
     };
     let Ok(listener) = io.listen(address_of(me)).await else { return };

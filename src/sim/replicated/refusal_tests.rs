@@ -54,7 +54,7 @@ fn a_node_whose_clock_is_far_off_says_so_at_once() {
         machine.set_clock_off(clock_off_ms);
         let mut upstream = Upstream::new(&gateway, Introduction::default());
         let connecting = gateway.io.spawn(Class::Foreground, async move { upstream.connect().await });
-        run.pass(100).unwrap();
+        run.pass(200).unwrap();
         connecting.take_result()
     };
     assert_eq!(connect(2_000), Some(Ok(())), "the leader's clock is the one that counts");

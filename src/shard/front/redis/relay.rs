@@ -63,7 +63,7 @@ pub(crate) async fn serve(
     {
         if let Ok((parcel, rest)) = io.detach(socket).await {
             said.append(&mut about.commands_of(&rest));
-            bridge.first.deliver(Delivery::Client { parcel, address, translator: about.translator, rest: said });
+            bridge.first.deliver(io, Delivery::Client { parcel, address, translator: about.translator, rest: said });
         }
         return None;
     }

@@ -225,7 +225,7 @@ fn put_all(all: &[Fields], out: &mut Answer<'_>) {
 
 fn hand_over(cluster: &Cluster) {
     if let Some(bridge) = &cluster.bridge {
-        bridge.first.deliver(Delivery::HandOver);
+        bridge.first.deliver(&cluster.io, Delivery::HandOver);
     }
 }
 
