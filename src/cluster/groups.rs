@@ -7,7 +7,7 @@
 use super::databases::Placement;
 use super::raft::message::NodeId;
 use super::topology::{NodeState, Topology};
-use ringkv_base::limits::{CORES_MAX, VNODES_DEFAULT};
+use ringkv_base::limits::{CORES_MAX, RF_DEFAULT, VNODES_DEFAULT};
 use ringkv_base::record::core_of;
 
 /// The number of a group, which is also that of its partition.
@@ -52,7 +52,11 @@ struct Seat {
 
 /// Where groups can be led.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seats(Vec<Seat>);
+pub struct Seats {
+    seats: Vec<Seat>,
+    /// For each vnode that can have a group: its owners, as indexes of `seats`.
+    owners: Vec<Vec<u16>>,
+}
 
 impl Seats {
     /// There is one group for each core of the cluster, and nodes lead them in proportion to their weights. None while vnodes move.
@@ -81,15 +85,25 @@ impl Seats {
                 seats[usize::from(*first)].candidates.push(group);
             }
         }
-        Some(Seats(seats))
+        let owners_of = |vnode| topology.destination(vnode).iter().copied().take(RF_DEFAULT).collect();
+        Some(Seats { seats, owners: (0..topology.vnodes().min(vnode_of(END))).map(owners_of).collect() })
+    }
+
+    fn owners_of(&self, group: GroupId) -> impl Iterator<Item = usize> {
+        self.owners[vnode_of(group) as usize].iter().map(|at| usize::from(*at))
+    }
+
+    /// How busy the followers of a group would be, if the nodes follow so many groups already.
+    fn follower_load(&self, group: GroupId, followed: &[usize]) -> usize {
+        self.owners_of(group).skip(1).map(|at| (followed[at] + 1) * GROUPS_MAX / self.seats[at].quota.max(1)).sum()
     }
 
     /// The node that should lead the first group, beside the `current` partitions of a spread database: an owner of it that lacks a group.
     /// `leader` leads it now, and keeps it if it can.
     pub fn leader_of_first(&self, current: &[u16], leader: NodeId) -> Option<NodeId> {
         let lacks = |seat: &&Seat| seat.has_first && seat.take_from(current).count() < seat.quota;
-        let of_leader = self.0.iter().find(|seat| seat.node == leader && seat.quota > 0);
-        of_leader.filter(lacks).or_else(|| self.0.iter().find(lacks)).or(of_leader).map(|seat| seat.node)
+        let of_leader = self.seats.iter().find(|seat| seat.node == leader && seat.quota > 0);
+        of_leader.filter(lacks).or_else(|| self.seats.iter().find(lacks)).or(of_leader).map(|seat| seat.node)
     }
 
     /// The partitions that a spread database should have beside its home. It has `current` now, `founded` are all groups that exist, and
@@ -98,17 +112,24 @@ impl Seats {
     /// A partition keeps its position if it can, because that decides its slots. The first group counts for a node that lacks one. So the
     /// result stays the same when that group gets another leader.
     pub fn choose(&self, current: &[u16], founded: &[GroupId], leader: NodeId) -> Vec<GroupId> {
-        let mut led: Vec<Vec<GroupId>> = self.0.iter().map(|seat| seat.take_from(current).take(seat.quota).collect()).collect();
+        let mut led: Vec<Vec<GroupId>> = self.seats.iter().map(|seat| seat.take_from(current).take(seat.quota).collect()).collect();
         let with_first = self.leader_of_first(current, leader);
         let mut room = GROUPS_MAX.saturating_sub(founded.len());
-        for (seat, led) in self.0.iter().zip(&mut led) {
+        let mut followed = vec![0; self.seats.len()];
+        let of_first = self.owners_of(FIRST).filter(|at| with_first != Some(self.seats[*at].node));
+        for at in led.iter().flatten().flat_map(|group| self.owners_of(*group).skip(1)).chain(of_first) {
+            followed[at] += 1;
+        }
+        for (seat, led) in self.seats.iter().zip(&mut led) {
             let leads_first = with_first == Some(seat.node);
             let quota = seat.quota - usize::from(leads_first);
             led.truncate(quota);
             while led.len() < quota
-                && let Some(group) = seat.next(led, founded, leads_first).filter(|group| room > 0 || founded.contains(group))
+                && let Some(group) = seat.next(led, founded, leads_first, |group| self.follower_load(group, &followed))
+                && (room > 0 || founded.contains(&group))
             {
                 room -= usize::from(!founded.contains(&group));
+                self.owners_of(group).skip(1).for_each(|at| followed[at] += 1);
                 led.push(group);
             }
         }
@@ -121,15 +142,16 @@ impl Seat {
         groups.iter().copied().filter(|group| self.candidates.binary_search(group).is_ok())
     }
 
-    /// Another group for this node: one that exists, or else one on its least used core. The first group runs on the last core.
-    fn next(&self, led: &[GroupId], founded: &[GroupId], leads_first: bool) -> Option<GroupId> {
+    /// Another group for this node: one that exists, or else one on its least used core, with the least busy followers. The first group
+    /// runs on the last core.
+    fn next(&self, led: &[GroupId], founded: &[GroupId], leads_first: bool, follower_load: impl Fn(GroupId) -> usize) -> Option<GroupId> {
         let core = |group: GroupId| core_of(vnode_of(group), self.cores);
         let load = |at: u16| led.iter().filter(|group| core(**group) == at).count() + usize::from(leads_first && at + 1 == self.cores);
         self.candidates
             .iter()
             .copied()
             .filter(|group| !led.contains(group))
-            .min_by_key(|group| (!founded.contains(group), load(core(*group))))
+            .min_by_key(|group| (!founded.contains(group), load(core(*group)), follower_load(*group)))
     }
 }
 
@@ -148,12 +170,12 @@ mod tests {
 
     fn seats(nodes: u64, cores: u16) -> Seats {
         let spec = |id| NodeSpec { id, native: format!("n:{id}"), gossip: format!("g:{id}"), cores, weight: 1, rack: String::new() };
-        let topology = Topology::found(7, 256, (1..=nodes).map(spec).collect()).and_then(|topology| topology.founded());
+        let topology = Topology::found(7, VNODES_DEFAULT, (1..=nodes).map(spec).collect()).and_then(|topology| topology.founded());
         Seats::of(&topology.expect("it is sound")).expect("nothing moves")
     }
 
     fn led(seats: &Seats, groups: &[GroupId]) -> Vec<usize> {
-        seats.0.iter().map(|seat| seat.take_from(groups).count()).collect()
+        seats.seats.iter().map(|seat| seat.take_from(groups).count()).collect()
     }
 
     #[test]
@@ -162,7 +184,7 @@ mod tests {
         let chosen = seats.choose(&[], &[], 2);
         assert_eq!(led(&seats, &chosen), [4, 3, 4]);
         assert!(chosen.iter().all(|group| is_group(*group) && group_of(*group) == *group && vnode_of(*group) > 0));
-        let mut cores: Vec<u16> = seats.0[1].take_from(&chosen).map(|group| core_of(vnode_of(group), 4)).collect();
+        let mut cores: Vec<u16> = seats.seats[1].take_from(&chosen).map(|group| core_of(vnode_of(group), 4)).collect();
         cores.sort_unstable();
         assert_eq!(cores, [0, 1, 2]);
         assert_eq!(seats.choose(&chosen, &chosen, 3), chosen, "a failover of the first group moves no key");
@@ -183,9 +205,22 @@ mod tests {
     #[test]
     fn partitions_of_a_single_node_give_way_and_idle_groups_are_used_again() {
         let seats = seats(2, 1);
-        let idle = *seats.0[1].candidates.last().expect("it is the first owner of some");
+        let idle = *seats.seats[1].candidates.last().expect("it is the first owner of some");
         assert_eq!(seats.choose(&[1, 2, 3], &[idle], 1), [idle]);
         assert_eq!(in_order_of(&[300, 301, 302, 303], &[303, 300, 302]), [300, 303, 302]);
         assert_eq!(seats.choose(&[], &[4000; GROUPS_MAX], 1), [0_u16; 0], "no more groups can be founded");
+    }
+
+    #[test]
+    fn no_node_has_many_more_replicas_than_its_share() {
+        for (nodes, cores) in [(6, 1), (8, 4), (20, 16)] {
+            let seats = seats(nodes, cores);
+            let mut replicas = vec![0; nodes as usize];
+            for group in seats.choose(&[], &[], 1).into_iter().chain([FIRST]) {
+                seats.owners_of(group).for_each(|at| replicas[at] += 1);
+            }
+            let share = RF_DEFAULT * usize::from(cores);
+            assert!(replicas.iter().all(|count| *count <= share + share.div_ceil(20)), "{nodes} nodes of {cores} cores: {replicas:?}");
+        }
     }
 }
