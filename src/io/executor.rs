@@ -10,6 +10,7 @@
 use super::driver::Driver;
 use super::op::{Completion, Done, Fd, Op, OpId};
 use super::pool::Pool;
+use super::rest::Rest;
 use super::stream::{Arrival, Arrivals, Next};
 use super::tasks::{Task, Tasks};
 use super::turn_times::TurnTimes;
@@ -30,8 +31,6 @@ use std::time::Duration;
 const POLLS_A_ROUND_MAX: usize = 256;
 /// How long `run` looks for work before it parks, unless told otherwise.
 const SPIN_DEFAULT: Duration = Duration::from_micros(20);
-/// How long background tasks wait for the next rest.
-const BACKGROUND_WAIT_MAX: Duration = Duration::from_millis(3);
 /// Operations in flight on one core. The other crates have much lower bounds.
 const OPERATIONS_MAX: usize = 1 << 24;
 
@@ -140,12 +139,7 @@ pub(super) struct Inner {
     asleep: Cell<bool>,
     /// Whether the last round has run a task or taken a completion.
     has_worked: Cell<bool>,
-    /// See `Io::set_rest`.
-    pub(super) rest: Cell<Duration>,
-    pub(super) rests: Cell<u64>,
-    /// When a background task last ran, and the time of such tasks that no rest has made up for.
-    background_at: Cell<Mono>,
-    background: Cell<Duration>,
+    pub(super) rest: Rest,
     /// Durable writes and syncs in flight.
     pub(super) syncing: Cell<usize>,
     /// When each awaited write to the disk began, oldest first.
@@ -362,7 +356,7 @@ impl Inner {
                 return true;
             }
             self.tasks.take_ready();
-            let Some(class) = self.tasks.next_class(self.background_waits()) else { return polls > 0 };
+            let Some(class) = self.tasks.next_class(self.rest.background_waits(self.now.get())) else { return polls > 0 };
             if class == Class::Background && polls > 0 {
                 return true;
             }
@@ -372,8 +366,7 @@ impl Inner {
             let end = self.read_clock();
             self.tasks.charge(class, end.since(start));
             if class == Class::Background {
-                let has_waited = start.since(self.background_at.replace(end)) >= BACKGROUND_WAIT_MAX;
-                self.background.update(|time| if has_waited { Duration::ZERO } else { time } + end.since(start));
+                self.rest.background_ran(start, end);
             }
             if end.since(begin) > Duration::from_micros(SLICE_US) {
                 return true;
@@ -405,28 +398,13 @@ impl Inner {
         }
         let turn_end = self.turn_end.borrow().clone();
         let goes_on = turn_end.is_some_and(|end| end(has_worked));
-        if goes_on || self.tasks.any_ready(self.background_waits()) || (self.stopping.get() && !self.stopped.get()) {
+        if goes_on || self.tasks.any_ready(self.rest.background_waits(self.now.get())) || (self.stopping.get() && !self.stopped.get()) {
             return Turn::Busy;
         }
         let until = self.timers.borrow().by_time.first_key_value().map(|(key, _)| key.0);
         match until {
             Some(until) if until <= self.now.get() => Turn::Busy,
             until => Turn::Idle { until },
-        }
-    }
-
-    /// Background tasks would leave no time for rests, so they get a third of it. On a core that is too busy to rest they keep their share.
-    fn background_waits(&self) -> bool {
-        let rest = self.rest.get();
-        !rest.is_zero() && self.background.get() >= rest / 2 && self.now.get().since(self.background_at.get()) < BACKGROUND_WAIT_MAX
-    }
-
-    /// Rests, unless the last round has worked: only the next one hands its operations to the kernel.
-    fn rest(&self) {
-        if !self.has_worked.get() {
-            self.rests.update(|rests| rests + 1);
-            self.background.update(|time| time.min(4 * self.rest.get()).saturating_sub(self.rest.get() / 2));
-            std::thread::sleep(self.rest.get());
         }
     }
 
@@ -486,10 +464,7 @@ impl Executor {
             dead: Cell::new(false),
             asleep: Cell::new(false),
             has_worked: Cell::new(false),
-            rest: Cell::default(),
-            rests: Cell::new(0),
-            background_at: Cell::default(),
-            background: Cell::default(),
+            rest: Rest::default(),
             syncing: Cell::new(0),
             writing: RefCell::default(),
             completions: RefCell::default(),
@@ -562,8 +537,11 @@ impl Executor {
             if main.is_done() && !inner.stopped.get() {
                 continue;
             }
-            if !inner.rest.get().is_zero() {
-                inner.rest();
+            if inner.rest.is_on() {
+                // Only the next round hands the operations of this one to the kernel.
+                if !inner.has_worked.get() {
+                    std::thread::sleep(inner.rest.begin());
+                }
                 continue;
             }
             let now = inner.now.get();

@@ -36,6 +36,7 @@ pub mod paired;
 mod pool;
 pub mod probe;
 pub mod recording;
+mod rest;
 pub mod signal;
 pub mod sim;
 pub mod spsc;
@@ -234,11 +235,11 @@ impl Io {
     }
     /// Unless `rest` is zero, a real core sleeps that long whenever it has no work, and nothing wakes it sooner.
     pub fn set_rest(&self, rest: Duration) {
-        self.inner.rest.set(rest);
+        self.inner.rest.length.set(rest);
     }
     /// How often the core has rested.
     pub fn rests(&self) -> u64 {
-        self.inner.rests.get()
+        self.inner.rest.count.get()
     }
     /// Whether the executor is gone.
     pub fn is_finished(&self) -> bool {
