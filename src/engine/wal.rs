@@ -715,8 +715,8 @@ impl Inner {
         // A log in use gets its next segment slowly, but by the time that half of the current one is full.
         let may_pause = |done: usize| {
             let state = self.state.borrow();
-            let is_ahead = state.ring.room_blocks() as usize * BLOCK_BYTES + done / 2 >= self.config.segment_bytes;
-            is_ahead && state.pending.len() <= 1 && state.stats.groups > 0 && !state.disk_full
+            let is_ahead = state.ring.room_blocks() as usize * BLOCK_BYTES + done / 2 >= self.config.segment_bytes + state.pending_bytes;
+            is_ahead && state.stats.groups > 0 && !state.disk_full
         };
         let segment = prepare(&self.io, &self.dir, number, self.config.segment_bytes, self.config.identity, &may_pause).await?;
         let mut state = self.state.borrow_mut();
