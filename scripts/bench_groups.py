@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from pathlib import Path
 
 from bench_redis import KEYS, PASSES, REQUESTS, WRITES, Server, bench
 from measure import RELEASE, Node, bounded, scaled
@@ -22,6 +23,7 @@ from measure import RELEASE, Node, bounded, scaled
 FLAGS = ("--memory", "1GiB", "--redis-port", "0", "--redis-cluster-port", "0", "--redis-memory", "75%")
 GET = "get key:__rand_int__"
 IDLE_SECONDS = scaled(20, 2)
+MASTER_CONNECTIONS = 16
 PATIENCE_SECONDS = 300
 
 
@@ -71,26 +73,33 @@ def cpu_of(nodes: list[Node]) -> Callable[[], float]:
     return lambda: float(sum(node.cpu_seconds() for node in nodes))
 
 
-def as_cluster_clients(nodes: list[Node], command: str, requests: int) -> list[float]:
-    """µs of each node's CPU for a request. 50 connections share the requests, and all go to the master of their keys."""
+def as_cluster_clients(nodes: list[Node], command: str, requests: int, masters: list[Node] | None = None) -> list[float]:
+    """µs of each node's CPU for a request. Each master gets the requests for its keys over `MASTER_CONNECTIONS`."""
 
     def load(node: Node) -> None:
-        client, count = Client(node, node.slots_port), len(nodes)
+        client, count = Client(node, node.slots_port), len(masters or nodes)
         tag = next(tag for tag in range(1000) if not client.ask(f"get {{{tag}}}").startswith("-"))
         master = Server("master", node.slots_port, node.cpu_seconds, ("--dbnum", "0"))
-        bench(master, command.replace("key:", f"{{{tag}}}:"), 16, requests // count, KEYS // count, 50 // count)
+        bench(master, command.replace("key:", f"{{{tag}}}:"), 16, requests // count, KEYS // 3, MASTER_CONNECTIONS)
 
     before = [node.cpu_seconds() for node in nodes]
     with ThreadPoolExecutor(len(nodes)) as workers:
-        list(workers.map(load, nodes))
+        list(workers.map(load, masters or nodes))
     return [1e6 * (node.cpu_seconds() - had) / requests for node, had in zip(nodes, before, strict=True)]
 
 
 def idle_percent(nodes: list[Node]) -> float:
-    time.sleep(IDLE_SECONDS / 4)
-    before = cpu_of(nodes)()
+    """The share of a core that three idle replicas take. Each has a thread that is named after its partition."""
+    time.sleep(IDLE_SECONDS / 2)
+    tasks = [task for node in nodes for task in Path(f"/proc/{node.pid}/task").iterdir()]
+    threads = [task for task in tasks if (task / "comm").read_text().startswith("ringkv-p")]
+
+    def seconds() -> float:
+        return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
+
+    before = seconds()
     time.sleep(IDLE_SECONDS)
-    return float(100 * (cpu_of(nodes)() - before) / IDLE_SECONDS)
+    return float(100 * (seconds() - before) / IDLE_SECONDS * 3 / len(threads))
 
 
 def spread(nodes: list[Node]) -> list[str]:
@@ -183,17 +192,35 @@ def failures(nodes: list[Node], keys: list[str]) -> None:
         time.sleep(10 * (how == signal.SIGSTOP))
 
 
-def busiest(nodes: list[Node]) -> float:
-    """µs of the busiest node's CPU for a SET of cluster clients."""
-    return statistics.median(max(as_cluster_clients(nodes, WRITES["SET"], REQUESTS)) for _ in range(PASSES))
+def set_costs(nodes: list[Node], masters: list[Node]) -> tuple[float, float]:
+    """µs of CPU for a SET of cluster clients at these masters: of the busiest node, and of all nodes. Each master gets the same load."""
+    passes = [as_cluster_clients(nodes, WRITES["SET"], REQUESTS // 2 * len(masters), masters) for _ in range(PASSES)]
+    return statistics.median(map(max, passes)), statistics.median(map(sum, passes))
+
+
+def scaling(makers: Makers) -> None:
+    got = dict[int, tuple[float, float]]()
+    for count in (3, 6, 8):
+        nodes = makers.found(count)
+        spread(nodes)
+        # Leaders go to their places, and the new nodes hash their data.
+        time.sleep(1.5 * IDLE_SECONDS)
+        got[count] = set_costs(nodes, nodes)
+        if count == 3:
+            got[1] = set_costs(nodes, nodes[:1])
+        for node in nodes:
+            node.kill()
+    rows = [("the busiest of 6 nodes over that of 3", got[6][0], got[3][0], 0.6), ("eight busy groups over one", got[8][1], got[1][1], 1.5)]
+    for what, one, two, goal in rows:
+        bounded("groups", f"SET, P=16, CPU: {what} ({one:.1f} and {two:.1f} µs)", one / two, high=goal, unit=" ×")
+    for count in (3, 6):
+        bounded("groups", f"the busiest of {count} nodes: its share of all CPU", 100 * got[count][0] / got[count][1], unit=" %", digits=0)
 
 
 def growth(makers: Makers) -> None:
     nodes = makers.found(3)
     keys = spread(nodes)
-    three, shares = busiest(nodes), list[int]()
-    # The keys of those clients have only three slots, and no move could even them out.
-    Client(nodes[0]).seconds("flushdb")
+    shares = list[int]()
     bench(Server("spread", nodes[0].redis_port, cpu_of(nodes), ("--dbnum", "0")), WRITES["SET"], 16, KEYS)
 
     def join() -> None:
@@ -204,21 +231,17 @@ def growth(makers: Makers) -> None:
     bounded("groups", "a fourth node joins under load, without an error: longest wait", max(waits), unit=" ms", digits=0)
     off = max(abs(share / statistics.mean(shares) - 1) for share in shares)
     bounded("groups", "the partition that is furthest from its fair share of keys", 100 * off, high=10, unit=" %", digits=1)
-    join()
-    join()
-    six = busiest(nodes)
-    bounded("groups", f"SET, P=16: the busiest of 6 nodes over that of 3 ({six:.1f} and {three:.1f} µs)", six / three, high=0.6, unit=" ×")
     for node in nodes:
         node.kill()
 
 
 def run(makers: Makers) -> None:
     nodes = makers.found(3)
-    idle = idle_percent(nodes)
     keys = spread(nodes)
-    bounded("groups", "an idle group, all three replicas: share of a core", (idle_percent(nodes) - idle) / 3, high=0.05, unit=" %")
+    bounded("groups", "an idle group, all three replicas: share of a core", idle_percent(nodes), high=0.05, unit=" %")
     costs(nodes, keys, makers)
     failures(nodes, keys)
     for node in nodes:
         node.kill()
     growth(makers)
+    scaling(makers)

@@ -11,6 +11,7 @@ import random
 import shlex
 import signal
 import socket
+import statistics
 import subprocess
 import threading
 import time
@@ -30,7 +31,7 @@ MEMBERS = scaled(2_000_000, 20_000)
 # Commands of one pipeline or transaction, and elements that are restored.
 TOGETHER = scaled(1_000_000, 20_000)
 
-GET_GOALS = {1: 0.85, 16: 0.65, 100: 0.45}
+GET_GOALS = {1: 0.9, 16: 0.65, 100: 0.45}
 WRITES = {
     "SET": "set key:__rand_int__ __data__",
     "INCR": "incr counter:__rand_int__",
@@ -50,6 +51,7 @@ class Server:
     cpu_seconds: Callable[[], float]
     # For redis-benchmark.
     flags: tuple[str, ...] = ()
+    has_worker: bool = True
 
 
 @dataclass
@@ -71,7 +73,7 @@ def bench(server: Server, command: str, pipeline: int, requests: int, keys: int 
     sizes = {"-p": server.port, "-c": conns, "-P": pipeline, "-n": requests, "-r": keys}
     words = ["redis-benchmark", "--csv", *server.flags, *(str(word) for pair in sizes.items() for word in pair)]
     words += shlex.split(command.replace("__data__", "x" * 100))
-    with contextlib.nullcontext() if server.flags else waiting_worker(server):
+    with contextlib.nullcontext() if server.flags or not server.has_worker else waiting_worker(server):
         before = server.cpu_seconds()
         said = subprocess.run(pinned(words), capture_output=True, timeout=SECONDS_MAX, check=True, text=True).stdout
         spent = server.cpu_seconds() - before
@@ -93,7 +95,15 @@ def costs(servers: list[Server]) -> None:
         got = race(servers, "get key:__rand_int__", pipeline, REQUESTS if pipeline > 1 else REQUESTS // 4)
         report("GET of 100 B, P=%d" % pipeline, got, goal)
     for name, command in WRITES.items():
-        report("%s, P=16, on disk within a second" % name, race(servers, command, 16, REQUESTS // 2), 0.9 if name == "INCR" else 1.0)
+        report("%s, P=16, on disk within a second" % name, race(servers, command, 16, REQUESTS // 2), 0.9)
+
+
+def waiting(servers: list[Server]) -> None:
+    """What a worker that waits in BLPOP costs the other clients."""
+    for name, command in {**WRITES, "GET": "get key:__rand_int__"}.items():
+        got = race([servers[0], replace(servers[0], name="alone", has_worker=False)], command, 16, REQUESTS)
+        ratio = got["ringkv"].cpu_us / got["alone"].cpu_us
+        bounded("redis", f"{name}, P=16: CPU with a waiting worker over without", ratio, high=1.05, unit=" ×")
 
 
 @dataclass(frozen=True)
@@ -152,6 +162,18 @@ def growing(servers: list[Server]) -> None:
     for last in range(FIELDS_TOGETHER, FIELDS + 1, FIELDS_TOGETHER):
         commands = ["hset growing:__rand_int__ field:%d __data__" % field for field in range(last - FIELDS_TOGETHER + 1, last + 1)]
         whole_cost(servers, "HSET on %d hashes that grow to %d fields of 100 B" % (KEYS, last), commands, 0.8)
+
+
+def growing_board() -> None:
+    """The rate of ZADD while one sorted set outgrows the memory. Each pass adds `KEYS` members."""
+    node = Node("bench-redis", "--memory", "256MiB", "--redis-port", "0", "--redis-durability", "interval", fresh=True)
+    server = Server("ringkv", node.redis_port, node.cpu_seconds)
+    rates = [bench(server, f"zadd board __rand_int__ user{at:02}:__rand_int__", 16, KEYS, 2 * 10**9).rate for at in range(22)]
+    node.stop()
+    for first, last, goal in ((10, 15, 0.3), (20, 22, None)):
+        rate = statistics.harmonic_mean(rates[first:last])
+        what = f"ZADD, 256 MiB, from {first * KEYS} to {last * KEYS} members: rate over that at {3 * KEYS} ({rate:.0f}/s, {rates[2]:.0f}/s)"
+        bounded("redis", what, rate / rates[2], low=goal, unit=" ×")
 
 
 def report(what: str, got: dict[str, Pass], goal: float) -> None:
@@ -359,10 +381,12 @@ def redis_port(start_redis: Callable[..., Server], end_redis: Callable[[], None]
         end_redis()
 
     on_new_servers(costs, together, lambda servers: restored(servers[0]))
+    on_new_servers(waiting)
     # Parts and tables are written long after their changes. On servers that all share, a row would pay for those before it.
     for rows in (QUEUE, BOARD, SET, STREAM, HASHES, SCRIPT):
         on_new_servers(partial(collections, rows))
     on_new_servers(growing)
+    growing_board()
     on_new_servers(durable, contended, durability="sync", when="always")
     memory = "%dMiB" % max(64, MEMBERS * 100 // MIB)
     node = Node("bench-redis", "--memory", memory, "--redis-port", "0", "--redis-durability", "interval", fresh=True)

@@ -40,7 +40,7 @@
 //! From step 4 on, `shard::replica::quorum` hands the command to a coordinator (`cluster::coordinator`, carried out by
 //! `shard::replica::coordinate`). It asks the key's replicas over links between cores (`shard::replica::peers`), and each replica answers
 //! from its engine (`shard::replica::replicate`). A GET at ONE of a key that the node has itself goes on as above. A request to a strict
-//! namespace goes to the leader of its vnode instead (`shard::partitions`).
+//! namespace goes to the leader of its partition instead (`shard::front::strict`).
 
 pub use ringkv_base as base;
 pub use ringkv_base::limits;
