@@ -662,7 +662,7 @@ fn a_merge_that_finds_no_room_lets_writes_in_again_when_there_is_some() {
         };
         // Runs of level 0, until a merge of them is due; nothing waits for a flush then.
         let mut n = 0;
-        while !engine.stats().disk_full {
+        while !engine.core.room.is_lacking() {
             assert!(n < 2_000, "no merge was ever due");
             inside.set_capacity(machine, u64::MAX / 2);
             io.sleep(Duration::from_secs(1)).await;

@@ -97,7 +97,7 @@ pub(crate) const FAULTS_WANTED: &[&str] = &[
     "core pause",
     "torn write",
     "ENOSPC",
-    "EIO write",
+    "EIO durable write",
     SHARD_STOPPED,
     operator::JOIN,
     operator::LEAVE,

@@ -202,19 +202,21 @@ pub(super) fn encoded(commands: &[Vec<String>]) -> Vec<u8> {
 }
 
 struct Talk {
+    /// What came after the last answer: a node says why it ends a connection.
+    unread: Cell<Vec<u8>>,
     io: Io,
     socket: Socket,
 }
 
 impl Talk {
     async fn open(io: &Io, address: SocketAddr) -> Option<Talk> {
-        Some(Talk { io: io.clone(), socket: io.connect(address).await.ok()? })
+        Some(Talk { unread: Cell::default(), io: io.clone(), socket: io.connect(address).await.ok()? })
     }
 
     /// Sends commands at once: the strings of each answer, or none if the connection ended before all had come.
     async fn ask(&self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
         self.io.send(&self.socket, encoded(commands)).await.ok()?;
-        let (mut bytes, mut answers, mut at) = (Vec::new(), Vec::new(), 0);
+        let (mut bytes, mut answers, mut at) = (self.unread.take(), Vec::new(), 0);
         while answers.len() < commands.len() {
             let (mut found, mut next) = (Vec::new(), at);
             if strings(&bytes, &mut next, &mut found).is_some() {
@@ -225,6 +227,7 @@ impl Talk {
             let chunk = within(&self.io, self.io.now().plus(PATIENCE), self.io.receive_chunk(&self.socket)).await?.ok()??;
             bytes.extend_from_slice(&chunk);
         }
+        self.unread.set(bytes.split_off(at));
         Some(answers)
     }
 }

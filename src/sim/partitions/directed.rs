@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const NAMESPACE: NamespaceId = 2;
+pub(super) const UNKNOWN: &str = "unknown whether the write takes effect";
 
 pub(super) struct Directed {
     pub run: Run,
@@ -61,6 +62,10 @@ async fn call(quiet: &mut Quiet, words: &[String]) -> Result<Data, String> {
 impl Directed {
     /// At least five machines, of which the first `founders` run a cluster with a strict namespace.
     pub(super) fn new(founders: usize, cores: u16) -> Directed {
+        Directed::with_bug(founders, cores, None)
+    }
+
+    pub(super) fn with_bug(founders: usize, cores: u16, planted: Option<ringkv_databases::Planted>) -> Directed {
         // With `moves`, a seed draws spare machines.
         let faults =
             FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: true };
@@ -68,6 +73,7 @@ impl Directed {
         let mut run = setups.map(|setup| Run::new(&setup)).find(|run| run.nodes.len() >= 5).expect("a seed with five machines");
         run.founding = Topology::found(CLUSTER, VNODES, run.specs[..founders].to_vec()).unwrap();
         run.air = None;
+        run.world.plant(planted);
         run.add_groups(1);
         run.late.is_over.store(true, Ordering::Relaxed);
         (0..founders).for_each(|node| run.start(node));
@@ -149,15 +155,20 @@ impl Directed {
         let (io, node, ours) = (self.io.clone(), address(self.machine(node)), counter.clone());
         drop(self.io.spawn(Class::Foreground, async move {
             let mut quiet = Quiet::open(io.clone(), node).await.unwrap();
+            let mut in_doubt = 0;
             while !ours.is_stopped.get() {
                 match call(&mut quiet, &["incr".to_owned(), ours.key.clone()]).await {
                     // Any other number shows a write that was lost, or ran twice.
-                    Ok(Data::Number(number)) if number == ours.acknowledged.get() + 1 => {
+                    Ok(Data::Number(number)) if (1..=1 + in_doubt).contains(&(number - ours.acknowledged.get())) => {
+                        in_doubt = 0;
                         ours.acknowledged.set(number);
                         ours.longest_gap.set(ours.longest_gap(io.now()));
                         ours.answered_at.set(io.now());
                     }
-                    other => ours.errors.borrow_mut().push(format!("{other:?}")),
+                    other => {
+                        in_doubt += i64::from(other.as_ref().is_err_and(|error| error.contains(UNKNOWN)));
+                        ours.errors.borrow_mut().push(format!("{other:?}"));
+                    }
                 }
                 io.sleep(pause).await;
             }

@@ -1,6 +1,6 @@
 //! A large partition moves, whatever happens in the middle of its copy. A move that stands still says what it waits for.
 
-use super::directed::{Directed, keys};
+use super::directed::{Directed, UNKNOWN, keys};
 use ringkv_client::Data;
 use ringkv_cluster::words::join_words;
 use ringkv_wire::command::Level;
@@ -76,8 +76,9 @@ fn move_large_partition(kind: Kind, restart: Restart) {
     await_rest(&cluster);
     counters.iter().for_each(|counter| counter.is_stopped.set(true));
     cluster.pass(2);
-    // While one owner is dead and another restarts, a partition has no majority.
-    let is_excused = |error: &String| (kind, restart) == (Kind::Replace, Restart::Leader) && error.contains("unavailable");
+    // While one owner is dead and another restarts, a partition has no majority. A write under way may pass its deadline.
+    let is_excused =
+        |error: &String| (kind, restart) == (Kind::Replace, Restart::Leader) && (error.contains("unavailable") || error.contains(UNKNOWN));
     for counter in &counters {
         assert_eq!(counter.errors.borrow().iter().find(|error| !is_excused(error)), None, "{kind:?}, {restart:?}");
     }
