@@ -121,6 +121,7 @@ pub(crate) const FAULTS_WANTED: &[&str] = &[
 
 /// Those that one seed in ten to thirty has. Fewer seeds than these need not have them.
 pub(crate) const RARE_FAULTS_WANTED: &[&str] = &[
+    "EIO write",
     "EIO durable write",
     "EIO read",
     operator::REJOIN,
