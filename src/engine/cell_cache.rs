@@ -13,7 +13,7 @@
 use super::cache::CacheStats;
 use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token};
 use ringkv_base::prefetch::prefetch;
-use ringkv_base::record::{Kind, NamespaceId, Record, Token};
+use ringkv_base::record::{Kind, NamespaceId, Record, Token, vnode_of};
 use ringkv_io::pages::Pages;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -92,6 +92,8 @@ struct State {
 pub struct CellCache {
     state: RefCell<State>,
     seed: u64,
+    /// How often each vnode was forgotten. It is part of each hash, so older entries are not found again. Empty until one is.
+    generations: RefCell<Vec<u8>>,
 }
 
 /// A place's hash, for `prefetch_index`, `prefetch_entry` and `get`.
@@ -118,14 +120,16 @@ impl CellHash {
 impl CellCache {
     /// An empty cache of at most `budget_bytes`, its index included.
     pub fn new(budget_bytes: usize, seed: u64) -> CellCache {
-        CellCache { state: State::new(budget_bytes).into(), seed }
+        CellCache { state: State::new(budget_bytes).into(), seed, generations: RefCell::default() }
     }
 
     /// The hash of any place of a key. Made of the token, which clients can choose to collide: that costs them the cache, nobody else.
     #[inline]
     pub fn hash(&self, namespace: NamespaceId, token: Token) -> CellHash {
         let mixed = u128::from(token ^ self.seed ^ u64::from(namespace).rotate_left(40)) * 0x9FB2_1C65_1E98_DF25_u128;
-        CellHash((mixed >> 64) as u32 ^ mixed as u32)
+        let generations = self.generations.borrow();
+        let generation = if generations.is_empty() { 0 } else { generations[vnode_of(token, generations.len() as u32) as usize] };
+        CellHash((mixed >> 64) as u32 ^ mixed as u32 ^ u32::from(generation))
     }
 
     #[inline]
@@ -247,6 +251,18 @@ impl CellCache {
     pub(crate) fn has_ghost(&self, hash: CellHash) -> bool {
         let state = self.state.borrow();
         state.stats.hits > 0 && state.ghosts[state.ghost_at(hash)] == hash.ghost()
+    }
+
+    /// Hides all entries of one of `vnodes` vnodes. Newcomers push them out.
+    pub(crate) fn forget_vnode(&self, vnode: u32, vnodes: u32) {
+        let mut generations = self.generations.borrow_mut();
+        generations.resize(vnodes as usize, 0);
+        if let Some(next) = generations[vnode as usize].checked_add(1) {
+            generations[vnode as usize] = next;
+        } else {
+            generations.clear();
+            self.clear();
+        }
     }
 
     /// Takes everything out.
@@ -415,8 +431,9 @@ impl State {
     }
 
     #[inline]
-    fn is_at(&self, addr: u32, tail: Tail<'_>) -> bool {
-        tail.is(parts(self.entry(addr)).0)
+    fn is_at(&self, addr: u32, hash: CellHash, tail: Tail<'_>) -> bool {
+        let entry = self.entry(addr);
+        hash_at(entry) == hash && tail.is(parts(entry).0)
     }
 
     /// Bucket, slot and address of a place.
@@ -435,7 +452,7 @@ impl State {
     #[inline]
     fn find_in(&self, number: u32, hash: CellHash, tail: Tail<'_>) -> Option<(u32, usize, u32)> {
         let bucket = self.bucket(number);
-        let is_here = |&slot: &usize| tag_at(bucket, slot) == hash.tag() && self.is_at(bucket[ADDRS + slot], tail);
+        let is_here = |&slot: &usize| tag_at(bucket, slot) == hash.tag() && self.is_at(bucket[ADDRS + slot], hash, tail);
         (0..SLOTS).find(is_here).map(|slot| (number, slot, bucket[ADDRS + slot]))
     }
 
@@ -737,5 +754,19 @@ mod tests {
         let hash = cache.hash_of(&place(2));
         cache.prefetch_index(hash);
         let _ = cache.prefetch_entry(hash);
+    }
+
+    #[test]
+    fn a_forgotten_vnode_never_comes_back_and_the_others_stay() {
+        let cache = CellCache::new(1 << 20, 3);
+        let (gone, kept): (Vec<u64>, Vec<u64>) = (0..1000).partition(|key| vnode_of(place_namespace_token(&place(*key)).1, 4) == 1);
+        assert!(gone.len() > 100 && (0..1000).all(|key| cache.insert(&place(key), &cell(1, 10))));
+        for round in 1..600 {
+            cache.forget_vnode(1, 4);
+            assert!(gone.iter().all(|key| version(&cache, *key).is_none()), "round {round}");
+            assert!(round > 3 || kept.iter().all(|key| version(&cache, *key) == Some(1)));
+            cache.insert(&place(gone[0]), &cell(round, 10));
+            assert_eq!(version(&cache, gone[0]), Some(round));
+        }
     }
 }

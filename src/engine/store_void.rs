@@ -6,6 +6,7 @@ use super::format::manifest::{Edit, VnodeRecord};
 use super::manifest::State;
 use super::store::Engine;
 use super::{EngineError, Seq};
+use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
 use ringkv_io::Boxed;
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,8 +89,13 @@ impl Engine {
         };
         core.checked(core.tables.manifest().update(edits).await)?;
         core.remnant_floors.forget(ours);
-        if had_data.iter().any(|(namespace, vnode)| ours(*namespace, *vnode)) {
+        let gone = || had_data.iter().filter(|(namespace, vnode)| ours(*namespace, *vnode));
+        if gone().any(|(namespace, _)| *namespace >= DATABASE_NAMESPACE_FIRST) {
+            // A database may be all that the cache holds.
             core.cells.clear();
+        } else {
+            let gone: BTreeSet<u32> = gone().map(|(_, vnode)| *vnode).collect();
+            gone.into_iter().for_each(|vnode| core.cells.forget_vnode(vnode, core.store.vnodes()));
         }
         core.tables.drop_void().await?;
         Ok(())
@@ -252,6 +258,25 @@ mod tests {
             engine.void_vnodes(&(0..16).collect::<Vec<_>>(), |_, _| true, 9).await.unwrap();
             assert_eq!((engine.stats().tables, get(&engine, 0).await), (0, None));
             engine.close().await.unwrap();
+        });
+    }
+
+    #[test]
+    fn the_vnodes_that_stay_keep_their_cached_cells() {
+        run(4, |io| async move {
+            let engine = open_alone(&io, EngineConfig::new(0, 8 << 20, 7)).await;
+            for number in 0..100 {
+                put(&engine, number, b"old").await;
+            }
+            engine.flush().await.unwrap();
+            for number in 0..100 {
+                assert!(get(&engine, number).await.is_some());
+            }
+            engine.void_vnodes(&[key(0).1], |_, _| true, 7).await.unwrap();
+            for number in 0..100 {
+                let (hits, stays) = (engine.stats().cells.hits, key(number).1 != key(0).1);
+                assert_eq!((get(&engine, number).await.is_some(), engine.stats().cells.hits > hits), (stays, stays), "key {number}");
+            }
         });
     }
 }
