@@ -4,6 +4,7 @@
 //! walks two page tables. With 2 MiB pages it hits. The memory is reserved at once and taken from the host only where it is touched.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+use std::ptr::NonNull;
 
 /// What x86-64 has, and 64-bit ARM with pages of 4 KiB. It is a whole number of pages of 16 and 64 KiB too.
 pub const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
@@ -29,9 +30,15 @@ enum Home {
 impl Pages {
     /// `bytes` of zeros.
     pub fn new(bytes: usize) -> Pages {
+        Pages::aligned(bytes, LINE_BYTES)
+    }
+
+    /// The same with an alignment between a cache line and a huge page.
+    pub(super) fn aligned(bytes: usize, align: usize) -> Pages {
+        assert!((LINE_BYTES..=HUGE_PAGE_BYTES).contains(&align));
         let mapped = if bytes >= HUGE_PAGE_BYTES && !cfg!(miri) { Pages::map(bytes) } else { None };
         mapped.unwrap_or_else(|| {
-            let layout = Layout::from_size_align(bytes.max(1), LINE_BYTES).expect("less than the address space");
+            let layout = Layout::from_size_align(bytes.max(1), align).expect("less than the address space");
             // SAFETY: the layout is not of size 0.
             let start = unsafe { alloc_zeroed(layout) };
             if start.is_null() {
@@ -65,6 +72,11 @@ impl Pages {
         // SAFETY: the range is what is left of the mapping. It is advice: a kernel without huge pages refuses it, and nothing else changes.
         let _ = unsafe { libc::madvise(start.cast(), whole_bytes, libc::MADV_HUGEPAGE) };
         Some(Pages { start, bytes, home: Home::Mapping { bytes: whole_bytes } })
+    }
+
+    /// The first byte, for an owner that hands out parts and never borrows the whole.
+    pub(super) fn start(&self) -> NonNull<u8> {
+        NonNull::new(self.start).expect("allocated")
     }
 
     /// The same as words, without what is left of the last one.

@@ -1,11 +1,12 @@
 //! The buffers of one core's disk operations, used again and again: no allocation, no zeroing and no page fault for each.
 //!
-//! Two kinds of memory. The slab is one allocation, cut at the start into buffers of a few blocks, which are what reads of clients and
+//! Two kinds of memory. The slab is one huge page, cut at the start into buffers of a few blocks, which are what reads of clients and
 //! groups of the log ask for; io_uring registers it whole, so that the kernel need not pin its pages for each operation. What is larger,
 //! or comes when the slab is all out, is allocated, and kept for the next one within `POOL_IDLE_BYTES_MAX`.
 //!
 //! All of this memory was written once, with zeros or by an earlier operation: it is stale at worst, never uninitialized.
 
+use super::pages::Pages;
 use ringkv_base::limits::{BLOCK_BYTES, POOL_BUFFER_BYTES_MAX, POOL_IDLE_BYTES_MAX, POOL_SLAB_BYTES};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::{Cell, RefCell};
@@ -74,7 +75,8 @@ fn layout(bytes: usize) -> Layout {
 /// One core's pool. Every buffer from it holds it, so it lives as long as the last of them.
 #[derive(Debug)]
 pub(super) struct Pool {
-    slab: Blocks,
+    /// Never borrowed: its parts belong to buffers.
+    slab: Pages,
     /// Free parts of the slab, a list for each entry of `LOTS`.
     lots: RefCell<[Vec<Blocks>; LOTS.len()]>,
     /// Free memory outside the slab, by size.
@@ -84,13 +86,13 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new() -> Pool {
-        let slab = Blocks::zeroed(POOL_SLAB_BYTES);
+        let slab = Pages::aligned(POOL_SLAB_BYTES, BLOCK_BYTES);
         let mut at = 0;
         let lots = LOTS.map(|(blocks, count)| {
             let part = |_| {
                 let bytes = blocks * BLOCK_BYTES;
                 // SAFETY: the lots together are as large as the slab (asserted above), so this ends inside it.
-                let start = unsafe { slab.start.add(at) };
+                let start = unsafe { slab.start().add(at) };
                 at += bytes;
                 Blocks { start, bytes, in_slab: true }
             };
@@ -101,7 +103,7 @@ impl Pool {
 
     /// Where the slab begins, for its registration; it is `POOL_SLAB_BYTES` long.
     pub(super) fn slab_address(&self) -> *mut u8 {
-        self.slab.start.as_ptr()
+        self.slab.start().as_ptr()
     }
 
     /// Memory of at least `bytes` (whole blocks, not none) with stale content.
@@ -144,7 +146,6 @@ impl Pool {
 impl Drop for Pool {
     fn drop(&mut self) {
         self.idle.get_mut().iter_mut().flat_map(std::mem::take).for_each(Blocks::free);
-        std::mem::replace(&mut self.slab, Blocks::NONE).free();
     }
 }
 

@@ -99,10 +99,9 @@ impl Tasks {
     fn insert<T: 'static>(&self, class: Class, future: impl Future<Output = T> + 'static, is_main: bool) -> Task<T> {
         let join = Rc::new(Join { result: Cell::new(None), waker: RefCell::new(None), done: Cell::new(false) });
         let shared = join.clone();
-        let future = Box::pin(async move {
-            let result = future.await;
-            shared.set(result);
-        });
+        // An async block that awaits a captured future has room for it twice.
+        let future = Box::pin(future);
+        let future = Box::pin(async move { shared.set(future.await) });
         self.schedule(class, future, is_main);
         Task { join }
     }

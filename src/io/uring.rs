@@ -1,6 +1,6 @@
 //! The io_uring driver: one ring a core, made and used on that core's thread.
 //!
-//! Submissions are batched: they reach the kernel at the next `poll` or `park`, reads of the disk before that where few are under way.
+//! Submissions are batched: they reach the kernel at the next `poll` or `park`. So the disk reads of a round share one doorbell.
 //! With deferred task run, completions appear only on an enter, so `poll` looks at the TASKRUN flag and loops, since one enter may deliver
 //! a part. Descriptors are direct (a registered table) beside the process's own, so that an operation costs no lookup in a table that
 //! threads share; the process's own serve the calls that the ring does not know. What the kernel reads or writes belongs to a `Flight`
@@ -34,9 +34,6 @@ const OWN_WOKEN: u64 = OWN | 2;
 /// The answer to a wake that was sent; the core's number stands above these bits.
 const OWN_WAKE_SENT: u64 = OWN | 3;
 const OWN_CORE_SHIFT: u32 = 8;
-/// At most this share (one in so many) of the reads under way waits for the end of a round: a disk that is idle or not deep in work
-/// begins at once, while one that is costs few enters (each costs a fraction of a microsecond, and a virtual disk's doorbell two).
-const READS_QUEUED_SHARE: usize = 4;
 /// Enters of one `poll`.
 const ENTERS_MAX: usize = 8;
 /// How long a dropped driver waits for what is in flight.
@@ -172,8 +169,6 @@ pub struct UringDriver {
     backlog: VecDeque<squeue::Entry>,
     taken: Vec<(u64, i32, u32)>,
     in_flight: usize,
-    /// Reads that the kernel may not know yet.
-    reads_queued: usize,
     prng: Prng,
     degraded: Vec<String>,
     pub(super) config: UringConfig,
@@ -235,7 +230,6 @@ impl UringDriver {
             backlog: VecDeque::new(),
             taken: Vec::new(),
             in_flight: 0,
-            reads_queued: 0,
             prng: Prng::new(seed),
             degraded,
             config,
@@ -335,7 +329,6 @@ impl UringDriver {
         if let Some(timespec) = &timespec {
             args = args.timespec(timespec);
         }
-        self.reads_queued = 0;
         self.judge_enter(self.ring.submitter().submit_with_args(1, &args));
     }
 
@@ -454,14 +447,6 @@ impl UringDriver {
         }
     }
 
-    /// A read was queued.
-    pub(super) fn read_queued(&mut self) {
-        self.reads_queued += 1;
-        if self.reads_queued * READS_QUEUED_SHARE >= self.flights.reads() {
-            self.enter();
-        }
-    }
-
     /// Queues an entry; behind what waits already, if the submission queue is full.
     pub(super) fn push(&mut self, entry: squeue::Entry) {
         if self.backlog.is_empty() {
@@ -492,7 +477,6 @@ impl UringDriver {
     }
 
     fn enter(&mut self) {
-        self.reads_queued = 0;
         self.judge_enter(self.ring.submit());
     }
 
