@@ -15,6 +15,20 @@ pub fn replace(bytes: &mut Vec<u8>, place: Range<usize>, new: &[u8]) {
     }
 }
 
+/// The position of the first `wanted`. It looks at eight bytes at a time, and is made for short strings such as keys.
+#[inline]
+pub fn position(bytes: &[u8], wanted: u8) -> Option<usize> {
+    const EACH: u64 = u64::MAX / 0xFF;
+    let Some(last) = bytes.last_chunk::<8>() else { return bytes.iter().position(|byte| *byte == wanted) };
+    let find = |at: usize, eight: &[u8; 8]| {
+        let word = u64::from_le_bytes(*eight) ^ (u64::from(wanted) * EACH);
+        // The lowest mark is that of the first zero. Higher ones may be wrong.
+        let marks = word.wrapping_sub(EACH) & !word & (0x80 * EACH);
+        (marks != 0).then(|| at + marks.trailing_zeros() as usize / 8)
+    };
+    bytes.as_chunks::<8>().0.iter().enumerate().find_map(|(at, eight)| find(8 * at, eight)).or_else(|| find(bytes.len() - 8, last))
+}
+
 /// Whether a word in any case is `lower`, which has no capital letter. Each request of a pipeline asks this of its command's name.
 #[inline]
 pub fn is_word(word: &[u8], lower: &[u8]) -> bool {
@@ -100,6 +114,17 @@ mod tests {
                 let mut word = lower.clone();
                 word[at] = byte;
                 assert_eq!(is_word(&word, &lower), word.eq_ignore_ascii_case(&lower), "{word:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_first_of_a_byte_is_found_at_any_position() {
+        let (mut prng, letters) = (Prng::new(4), [0, 1, 2, b'z', b'{', b'|', 0x7F, 0x80, 0x81, 0xFB, 0xFF]);
+        for _ in 0..5_000 {
+            let bytes: Vec<u8> = (0..prng.below(40)).map(|_| letters[prng.below(letters.len() as u64) as usize]).collect();
+            for wanted in letters {
+                assert_eq!(position(&bytes, wanted), bytes.iter().position(|byte| *byte == wanted), "{wanted} in {bytes:?}");
             }
         }
     }

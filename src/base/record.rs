@@ -22,7 +22,7 @@ pub const SLOT_BITS: u32 = 14;
 
 /// The Redis Cluster slot: CRC16 of the key, or of its {hash tag} where it has one that is not empty.
 pub fn slot_of(key: &[u8]) -> u16 {
-    let tag = key.iter().position(|&b| b == b'{').and_then(|open| {
+    let tag = crate::bytes::position(key, b'{').and_then(|open| {
         let rest = &key[open + 1..];
         let len = rest.iter().position(|&b| b == b'}')?;
         (len > 0).then(|| &rest[..len])

@@ -10,7 +10,7 @@ use super::order::{ORDERED_LEN_MAX, is_short};
 use super::rank_indexes::{MEMBERS_LEAST, score_at};
 use super::slices::{mapped, sorted};
 use super::sorted_sets::Scored;
-use super::tree::{Builder, PLACES, Tree, place_of};
+use super::tree::{Builder, PLACES, Tree, is_same, place_of};
 use ringkv_base::codec::{Reader, put_bytes};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
@@ -106,8 +106,9 @@ impl SortedSet {
             Some(index_id) => [&[RANKED_LAYOUT][..], &index_id.to_be_bytes()].concat(),
             None => start_body(std::iter::once(&self.by_score)),
         };
-        let mut tree = Vec::new();
+        let mut tree = Vec::with_capacity(self.by_score.leaf_bytes().map_or(0, <[u8]>::len) + 20);
         self.by_score.encode(&mut tree);
+        out.reserve(tree.len() + 2);
         put_bytes(&mut out, &tree);
         if let Some(tree) = &self.by_member {
             tree.encode(&mut out);
@@ -233,7 +234,7 @@ impl SortedSet {
         }
         let mut found = None;
         self.by_score.walk(db, 0, false, &mut |item| {
-            found = item.first.split_at_checked(SCORE_BYTES).filter(|(_, other)| *other == member).map(|(score, _)| score_of(score));
+            found = item.first.split_at_checked(SCORE_BYTES).filter(|(_, other)| is_same(other, member)).map(|(score, _)| score_of(score));
             Ok(found.is_none())
         })?;
         Ok(found)

@@ -309,7 +309,12 @@ impl Tree {
     pub(crate) fn read(shape: Shape, reader: &mut Reader<'_>) -> Result<Tree, CommandError> {
         let (Ok(height), Ok(len)) = (reader.u8(), reader.varint()) else { return Err(damaged()) };
         let root = match height {
-            0 => Root::Leaf(reader.take(reader.rest().len()).map_err(|_| damaged())?.to_vec()),
+            0 => {
+                // With room for one more short item.
+                let mut leaf = Vec::with_capacity(reader.rest().len() + 32);
+                leaf.extend_from_slice(reader.take(reader.rest().len()).map_err(|_| damaged())?);
+                Root::Leaf(leaf)
+            }
             _ => Root::Node(u64::from_be_bytes(reader.array().map_err(|_| damaged())?)),
         };
         Ok(Tree { shape, len, height, root, is_wide: false })

@@ -74,6 +74,8 @@ pub struct Writes {
     pub has_changed_hash: bool,
     /// Maps the hash of a key to its position in `rows`.
     index: HashTable<u32>,
+    /// The `bit_of` each key in `rows`. It spares most searches for other keys.
+    key_bits: u64,
     /// Seeds those hashes, so that no client can choose keys that collide.
     pub(super) seed: u64,
     /// The work left in the current slice, in lookups.
@@ -108,6 +110,13 @@ pub struct Writes {
     pub shown: Option<Vec<OwnedArgs>>,
 }
 
+/// One of 64 bits, chosen by the end of a key, where most keys differ.
+#[inline]
+fn bit_of(key: &[u8]) -> u64 {
+    let end = key.last_chunk().map_or_else(|| key.last().map_or(0, |last| u64::from(*last)), |eight| u64::from_be_bytes(*eight));
+    1 << (end.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 58)
+}
+
 impl Writes {
     pub fn new(wants_events: bool, seed: u64) -> Writes {
         let rows = Vec::new();
@@ -118,6 +127,7 @@ impl Writes {
             edits: 0,
             has_changed_hash: false,
             index,
+            key_bits: 0,
             seed,
             left: FIRST_SLICE,
             bytes: 0,
@@ -232,13 +242,19 @@ impl Writes {
         self.nodes.clear();
         (self.edits, self.has_changed_hash) = (0, false);
         self.index.clear();
+        self.key_bits = 0;
         (self.bytes, self.keys, self.memory) = (0, 0, 0);
         self.clocks.clear();
         self.events.clear();
         self.messages.clear();
     }
 
+    #[inline]
     fn place(&self, space: Space, key: &[u8]) -> Option<usize> {
+        if self.key_bits & bit_of(key) == 0 { None } else { self.search(space, key) }
+    }
+
+    fn search(&self, space: Space, key: &[u8]) -> Option<usize> {
         if self.rows.len() <= LISTED_MAX {
             return self.rows.iter().position(|row| is_same(&row.key, key) && row.space == space);
         }
@@ -291,6 +307,7 @@ impl Writes {
     /// Removes the rows and nodes, and returns them. Events and messages stay.
     pub fn take_rows(&mut self) -> (Vec<Write>, Vec<NodeWrite>) {
         self.index.clear();
+        self.key_bits = 0;
         (self.bytes, self.keys, self.has_changed_hash) = (0, 0, false);
         (std::mem::take(&mut self.rows), self.nodes.take())
     }
@@ -321,6 +338,7 @@ impl Writes {
         self.memory += write.len() + size_of::<Write>();
         self.bytes += write.len();
         self.keys += usize::from(write.space == Space::Keys);
+        self.key_bits |= bit_of(&write.key);
         self.rows.push(write);
         if self.rows.len() > LISTED_MAX {
             let mut index = std::mem::take(&mut self.index);

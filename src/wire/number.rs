@@ -34,6 +34,9 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
         return Some(value);
     }
     let value: f64 = text.parse().ok()?;
+    if value.is_normal() {
+        return Some(value);
+    }
     let is_spelled_infinite = text.bytes().any(|byte| byte.eq_ignore_ascii_case(&b'i'));
     let digits = text.split(['e', 'E']).next().unwrap_or("");
     let is_lost = value == 0.0 && digits.bytes().any(|byte| matches!(byte, b'1'..=b'9'));

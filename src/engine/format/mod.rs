@@ -10,6 +10,7 @@ pub mod table;
 pub mod table_index;
 pub mod wal;
 
+use ringkv_base::bytes::position;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::record::{Body, CollectionType, Expiry, Kind, NamespaceId, Record, Token, Version};
 
@@ -42,29 +43,13 @@ pub(crate) struct Place<'a> {
     pub element: &'a [u8],
 }
 
-/// Whether there is a zero, eight bytes at a time: few keys have one.
-#[inline]
-fn has_zero(bytes: &[u8]) -> bool {
-    const ONES: u64 = u64::from_ne_bytes([1; 8]);
-    let (eights, rest) = bytes.as_chunks::<8>();
-    let is_in = |eight: &[u8; 8]| {
-        let word = u64::from_ne_bytes(*eight);
-        word.wrapping_sub(ONES) & !word & (ONES << 7) != 0
-    };
-    // The last ones are looked at together, some of them twice.
-    match bytes.last_chunk::<8>() {
-        Some(last) => eights.iter().any(is_in) || is_in(last),
-        None => rest.contains(&0),
-    }
-}
-
 /// Appends the part of a place that names the key.
 #[inline(always)]
 pub(crate) fn put_key_prefix(out: &mut Vec<u8>, namespace: NamespaceId, token: Token, key: &[u8]) {
     out.reserve(PLACE_HEADER_BYTES + key.len() + 3);
     let header = (u128::from(namespace) << Token::BITS | u128::from(token)).to_be_bytes();
     out.extend_from_slice(&header[header.len() - PLACE_HEADER_BYTES..]);
-    if has_zero(key) {
+    if position(key, 0).is_some() {
         put_escaped(out, key)
     } else {
         out.extend_from_slice(key)
@@ -74,7 +59,7 @@ pub(crate) fn put_key_prefix(out: &mut Vec<u8>, namespace: NamespaceId, token: T
 
 #[inline(never)]
 fn put_escaped(out: &mut Vec<u8>, mut rest: &[u8]) {
-    while let Some(zero) = rest.iter().position(|&b| b == 0) {
+    while let Some(zero) = position(rest, 0) {
         out.extend_from_slice(&rest[..zero]);
         out.extend_from_slice(&[0, 0xFF]);
         rest = &rest[zero + 1..];

@@ -421,8 +421,11 @@ impl Kept {
 
     /// Replaces a head's content, like `edit_node`. Returns false if its type or deadline differs from the kept one.
     pub(crate) fn edit_head(&mut self, database: u16, new: &Head<'_>, turn: Turn) -> bool {
+        if self.heads == 0 {
+            return false;
+        }
         let name = self.name_of_head(database, new.key);
-        let Some(had) = self.find(name).filter(|_| self.heads > 0).and_then(Part::head) else { return false };
+        let Some(had) = self.find(name).and_then(Part::head) else { return false };
         if (had.key, had.of, had.deadline_ms) != (new.key, new.of, new.deadline_ms) {
             return false;
         }
