@@ -306,8 +306,12 @@ impl Set {
         kept
     }
 
-    fn iter(self) -> impl Iterator<Item = usize> {
-        (0..PARTY_MAX).filter(move |at| self.has(*at))
+    fn iter(mut self) -> impl Iterator<Item = usize> {
+        std::iter::from_fn(move || {
+            let at = (!self.is_empty()).then(|| self.0.trailing_zeros() as usize)?;
+            self.remove(at);
+            Some(at)
+        })
     }
 }
 

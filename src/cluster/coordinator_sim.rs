@@ -721,11 +721,11 @@ impl World {
                     is_gone: held.body == Body::Tombstone,
                     seq,
                 });
-                let (act, side) = replica.on_store(head, place, *road, cell, held, |_, _, _| Fence::Open);
+                let (act, side) = replica.on_store(head, token_of(place.key), *road, cell, held, Fence::Open);
                 (Some(node.act(act, cell, planted)), side)
             }
             Message::Read { place, full, .. } => {
-                let (served, side) = replica.on_read(head, place);
+                let (served, side) = replica.on_read(head, token_of(place.key));
                 let cell = node.cell.as_ref().map(|cell| cell.as_cell()).ok_or(Version::ZERO);
                 let seq = node.log.len() as Seq;
                 let answer = match served {

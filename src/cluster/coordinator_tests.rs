@@ -6,9 +6,9 @@ use super::coordinator::{Effect, From, Levels, Outcome, Roster, Turn, View};
 use super::quorum::Level;
 use super::replica::{Act, Fence, Held, Replica};
 use super::topology::{Change, NodeSpec, Proposal, Topology};
-use ringkv_base::record::{Kind, Record, Version, token_of, vnode_of};
+use ringkv_base::record::{Record, Version, token_of, vnode_of};
 use ringkv_base::time::{HybridClock, Mono};
-use ringkv_wire::peer::{Digest, Head, Holds, OwnedCell, Place, Refusal, Road};
+use ringkv_wire::peer::{Digest, Head, Holds, OwnedCell, Refusal, Road};
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -268,13 +268,13 @@ fn a_clock_that_is_hours_ahead_is_lived_with() {
     let version = put.version().expect("it is stamped");
     assert!(version.hlc() > HLC + hour && version.begun_ms() == NOW_MS && out.contains(&Effect::Stamped { version }));
     // Another node, which has not heard of that hour, takes the put and its retry.
-    let place = Place { namespace: 1, key: b"k", kind: Kind::Head, element: b"" };
+    let token = token_of(b"k");
     let future = Version::put(HLC + hour, 3);
     for (road, version, is_taken) in [(Road::Put, version, true), (Road::Put, future, false), (Road::WriteBack, future, true)] {
         let (mut clock, topology) = (HybridClock::new(0, 0, 1), &stage.topology);
         let mut replica = Replica { me: 2, topology, rf: 3, votes: true, clock: &mut clock, now_ms: NOW_MS, planted: None };
         let cell = Record::value(version, b"v");
-        let (act, _) = replica.on_store(Head { epoch: 1, deadline_ms: 50 }, &place, road, &cell, None, |_, _, _| Fence::Open);
+        let (act, _) = replica.on_store(Head { epoch: 1, deadline_ms: 50 }, token, road, &cell, None, Fence::Open);
         assert_eq!((act == Act::Append, clock.last() >= version.hlc()), (is_taken, is_taken), "{road:?} {version:?}");
     }
     turn(u64::MAX, &mut out, &mut |turn| _ = Put::start(turn, PutStart { version: Some(version), ..start }));
@@ -287,7 +287,7 @@ fn a_replica_judges_epoch_ownership_clock_and_fence_in_this_order() {
     stage.join();
     let key = (0..1000).map(|number| format!("k{number}").into_bytes()).find(|key| vnode_of(token_of(key), VNODES) == stage.vnode);
     let key = key.expect("some key lies there");
-    let place = Place { namespace: 1, key: &key, kind: Kind::Head, element: b"" };
+    let token = token_of(&key);
     let mut said = String::new();
     let mut ask = |event: &str, me: u64, epoch: u64, hlc: u64, held: Option<Version>, fence: Fence| {
         let mut clock = HybridClock::new(0, 0, 1);
@@ -296,7 +296,7 @@ fn a_replica_judges_epoch_ownership_clock_and_fence_in_this_order() {
         let held = held.map(|version| Held { version, expiry: version, is_gone: false, seq: 7 });
         let cell = OwnedCell::new(&Record::value(Version::put(hlc, 1), b"v"));
         let head = Head { epoch, deadline_ms: 50 };
-        let (act, side) = replica.on_store(head, &place, Road::Put, &cell.as_cell(), held, |_, _, _| fence);
+        let (act, side) = replica.on_store(head, token, Road::Put, &cell.as_cell(), held, fence);
         let _ = writeln!(said, "{event}: {act:?} {side:?} {}", clock.last() == hlc);
     };
     let (same, newer) = (Some(Version::put(HLC, 1)), Some(Version::put(HLC + 1, 1)));

@@ -164,7 +164,7 @@ impl Peer {
     /// The bucket of the time that an answer is expected to take.
     fn expected(&self, now: Mono) -> usize {
         let owed = if self.owed > 0 { bucket(now.since(self.progress)) } else { 0 };
-        let idle = now.since(self.sampled).as_nanos() / FADE.as_nanos();
+        let idle = now.0.saturating_sub(self.sampled.0) / FADE.as_nanos() as u64;
         let faded = usize::from(self.p50.max(self.in_vain)).saturating_sub(idle as usize * STEPS as usize);
         faded.max(owed)
     }

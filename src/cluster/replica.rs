@@ -10,9 +10,9 @@
 use super::coordinator::Planted;
 use super::topology::{Standing, Topology};
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
-use ringkv_base::record::{Body, Record, Version, token_of, vnode_of};
+use ringkv_base::record::{Body, Record, Token, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs};
-use ringkv_wire::peer::{Digest, Head, Holds, Message, Place, Refusal, Road};
+use ringkv_wire::peer::{Digest, Head, Holds, Message, Refusal, Road};
 
 /// A position in the node's log. A record is durable once the log is durable up to its position. 0 is always durable.
 pub(crate) type Seq = u64;
@@ -110,14 +110,14 @@ impl Replica<'_> {
     pub fn on_store(
         &mut self,
         head: Head,
-        place: &Place<'_>,
+        token: Token,
         road: Road,
         cell: &Record<'_>,
         held: Option<Held>,
-        fence: impl Fn(&Place<'_>, Road, Version) -> Fence,
+        fence: Fence,
     ) -> (Act, Option<Side>) {
         let refuse = |why, side| (Act::Refuse { why }, side);
-        if let Err(why) = self.serves(head, place) {
+        if let Err(why) = self.serves(head, token) {
             return refuse(why, self.learns(head.epoch));
         }
         let newest = cell.newest();
@@ -128,7 +128,6 @@ impl Replica<'_> {
             let ahead_ms = newest.begun_ms().saturating_sub(self.now_ms);
             return refuse(Refusal::ClockAhead { ms: ahead_ms }, Some(Side::Skewed { ahead_ms }));
         }
-        let fence = fence(place, road, newest);
         if fence == Fence::Closed {
             return refuse(Refusal::Fenced, None);
         }
@@ -147,8 +146,8 @@ impl Replica<'_> {
     }
 
     /// Checks whether a read may go to storage.
-    pub fn on_read(&self, head: Head, place: &Place<'_>) -> (Result<(), Refusal>, Option<Side>) {
-        (self.serves(head, place), self.learns(head.epoch))
+    pub fn on_read(&self, head: Head, token: Token) -> (Result<(), Refusal>, Option<Side>) {
+        (self.serves(head, token), self.learns(head.epoch))
     }
 
     /// Builds the answer to a read from a record, or from the floor if the key is absent. Send it once what was read is durable. A value
@@ -174,9 +173,9 @@ impl Replica<'_> {
         }
     }
 
-    fn serves(&self, head: Head, place: &Place<'_>) -> Result<(), Refusal> {
+    fn serves(&self, head: Head, token: Token) -> Result<(), Refusal> {
         let epoch = self.topology.epoch();
-        let vnode = vnode_of(token_of(place.key), self.topology.vnodes());
+        let vnode = vnode_of(token, self.topology.vnodes());
         match self.topology.standing(vnode, head.epoch) {
             Standing::Stale if self.planted != Some(Planted::OldEpochObeyed) => return Err(Refusal::EpochOld { epoch }),
             Standing::Ahead => return Err(Refusal::Behind { epoch }),

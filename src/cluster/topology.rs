@@ -416,7 +416,7 @@ impl Topology {
     pub(crate) fn standing(&self, vnode: u32, epoch: u64) -> Standing {
         match epoch {
             epoch if epoch > self.epoch => Standing::Ahead,
-            epoch if epoch < self.since[vnode as usize] => Standing::Stale,
+            epoch if epoch < self.epoch && epoch < self.since[vnode as usize] => Standing::Stale,
             _ => Standing::Knows,
         }
     }

@@ -5,8 +5,10 @@
 
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::Malformed;
+use ringkv_base::prefetch::prefetch;
 
 const PROBES_MAX: u32 = 30;
+const PROBES_PREFETCHED: u32 = 3;
 
 /// The hash of a key prefix (`format::put_key_prefix`) that filters hold.
 #[inline]
@@ -17,8 +19,8 @@ pub fn prefix_hash(prefix: &[u8]) -> u64 {
 /// A filter in memory.
 #[derive(Debug)]
 pub struct Filter {
-    /// As on disk: probes, then bits.
-    content: Box<[u8]>,
+    probes: u32,
+    bits: Box<[u8]>,
 }
 
 /// A filter that is being filled. That takes a while for many keys, so they come in parts.
@@ -66,19 +68,24 @@ impl Filter {
         if content.len() < 2 || !(1..=PROBES_MAX).contains(&u32::from(probes)) {
             return Err(Malformed("impossible filter"));
         }
-        Ok(Filter { content: content.into() })
+        Ok(Filter { probes: probes.into(), bits: content[1..].into() })
     }
 
     /// False: no key with this hash was put in. True: perhaps one was.
     #[inline]
     pub fn may_hold(&self, hash: u64) -> bool {
-        let bits = &self.content[1..];
-        probe(hash, u32::from(self.content[0]), bits.len() as u64 * 8).all(|at| bits[at / 8] >> (at % 8) & 1 == 1)
+        probe(hash, self.probes, self.bits.len() as u64 * 8).all(|at| self.bits[at / 8] >> (at % 8) & 1 == 1)
+    }
+
+    /// Begins to load the first bits that `may_hold` looks at. They refuse most keys.
+    #[inline]
+    pub(crate) fn prefetch(&self, hash: u64) {
+        probe(hash, PROBES_PREFETCHED, self.bits.len() as u64 * 8).for_each(|at| prefetch(&self.bits[at / 8..]));
     }
 
     /// Bytes in memory.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.content.len()
+        1 + self.bits.len()
     }
 }
 

@@ -11,6 +11,7 @@ use super::store::{Core, Engine, NeedsDisk, add};
 use super::table::{Peeked, Table};
 use super::tables::Tables;
 use super::{EngineError, Planted, Seq};
+use arrayvec::ArrayVec;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::CHUNK_BYTES;
@@ -207,15 +208,17 @@ impl Core {
         }
         let lookup = Lookup::new(self, &tree, place);
         let mut below: Option<CellBuf> = None;
-        let mut hash = None;
         if above.is_some_and(|cell| lookup.is_settled(0, &cell)) {
             return Ok(None);
         }
+        let hash = prefix_hash(key_prefix(place));
+        // Filters are seldom in the CPU's cache. This lets their misses overlap.
+        tree.runs.iter().filter_map(|run| run.find(place)).for_each(|table| table.table.filter.prefetch(hash));
         for (run, table) in lookup.tables() {
             if below.is_some() && join_some(above, below.as_ref().map(CellBuf::cell)).is_some_and(|cell| lookup.is_settled(run, &cell)) {
                 break;
             }
-            if !table.table.may_hold(*hash.get_or_insert_with(|| prefix_hash(key_prefix(place)))) {
+            if !table.table.may_hold(hash) {
                 continue;
             }
             match table.table.peek(place, &self.tables.cache).map_err(|_| NeedsDisk)? {
@@ -361,30 +364,28 @@ impl Engine {
     #[inline]
     pub fn prefetch_cells<'k>(&self, wanted: impl Iterator<Item = Wanted<'k>>) {
         let core = &self.core;
-        let mut hashes = [const { None }; PREFETCH_MAX];
-        hashes.iter_mut().zip(wanted).for_each(|(slot, one)| *slot = Some((core.cells.hash(one.key.namespace, one.key.token), one)));
-        hashes.iter().flatten().for_each(|(hash, _)| core.cells.prefetch_index(*hash));
+        let mut hashes = ArrayVec::<_, PREFETCH_MAX>::new();
+        hashes.extend(wanted.take(PREFETCH_MAX).map(|one| (core.cells.hash(one.key.namespace, one.key.token), one)));
+        hashes.iter().for_each(|(hash, _)| core.cells.prefetch_index(*hash));
         let mems = core.mems.borrow();
         let all = || std::iter::once(&mems.active).chain(mems.sealed.iter().map(|sealed| &*sealed.table)).filter(|table| !table.is_empty());
         // What the cache of cells has not, memtables may: their indexes first, too, so that no miss waits for another.
-        let mut tags = [const { None }; PREFETCH_MAX];
+        let mut tags = ArrayVec::<_, PREFETCH_MAX>::new();
         let mut place = core.scratch.take();
-        for (slot, (hash, Wanted { key, kind, element, is_written })) in tags.iter_mut().zip(hashes.iter().flatten()) {
+        for (hash, Wanted { key, kind, element, is_written }) in &hashes {
             if !core.cells.prefetch_entry(*hash) || *is_written {
                 place.clear();
                 super::format::put_place(&mut place, key.namespace, key.token, key.key, *kind, element);
                 // All memtables of a core have one seed.
                 let tag = mems.active.tag(&place);
                 all().for_each(|memtable| memtable.prefetch_index(tag));
-                *slot = Some(tag);
+                tags.push(tag);
             }
         }
         core.scratch.replace(place);
-        let mut entries = [None; PREFETCH_MAX];
-        for (slot, tag) in entries.iter_mut().zip(tags.iter().flatten()) {
-            *slot = all().fold(None, |newer, memtable| newer.or(memtable.prefetch_entry(*tag)));
-        }
-        entries.into_iter().flatten().for_each(Memtable::prefetch_rest);
+        let mut entries = ArrayVec::<_, PREFETCH_MAX>::new();
+        entries.extend(tags.iter().filter_map(|tag| all().fold(None, |newer, memtable| newer.or(memtable.prefetch_entry(*tag)))));
+        entries.iter().copied().for_each(Memtable::prefetch_rest);
     }
 
     /// The head of a key, if memory alone decides: cells in the cache, memtables, blocks in the cache, filters, version bounds. `f` gets

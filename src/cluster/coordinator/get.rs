@@ -38,12 +38,13 @@ enum Phase {
     Over,
 }
 
-/// What is asked of one replica.
+/// What one replica was asked last, and what it has shown.
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
     sent: Mono,
     hedge_at: Mono,
     full: bool,
+    shown: Option<Digest>,
 }
 
 /// See the head of this file.
@@ -54,17 +55,18 @@ pub struct Get {
     attempt: u32,
     /// Positions in the roster, the fastest first.
     order: [u8; PARTY_MAX],
-    asked: [Asked; PARTY_MAX],
+    /// By position in the roster.
+    asked: Vec<Asked>,
     /// Who owes an answer.
     owing: Set,
     /// Who was asked at least once in this attempt.
     tried: Set,
     /// For whom another was asked already.
     hedged: Set,
-    shown: [Option<Digest>; PARTY_MAX],
     /// Whose cell is part of ours.
     given: Set,
-    cell: Option<OwnedCell>,
+    /// The join of their cells, with its digest.
+    cell: Option<(OwnedCell, Digest)>,
     /// The highest of an absent answer.
     floor: Version,
     have: Digest,
@@ -84,11 +86,10 @@ impl Get {
             phase: Phase::Reading,
             attempt: 0,
             order: [0; PARTY_MAX],
-            asked: Default::default(),
+            asked: Vec::new(),
             owing: Set::default(),
             tried: Set::default(),
             hedged: Set::default(),
-            shown: [None; PARTY_MAX],
             given: Set::default(),
             cell: None,
             floor: Version::ZERO,
@@ -106,7 +107,7 @@ impl Get {
     /// The newest cell of the replicas that answered; `None`: absent. The client's answer after `Outcome::Read`, and what `Store` and
     /// `Repair` send. Whether it is expired is the coordinator's clock's to say.
     pub fn cell(&self) -> Option<Record<'_>> {
-        self.cell.as_ref().map(OwnedCell::as_cell).filter(|cell| cell.newest() > self.floor)
+        self.cell.as_ref().map(|(cell, _)| cell.as_cell()).filter(|cell| cell.newest() > self.floor)
     }
 
     /// Of the cell, or the floor of an absent one.
@@ -150,7 +151,7 @@ impl Get {
         let alive = roster.alive(turn.view);
         self.phase = Phase::Reading;
         (self.owing, self.tried, self.hedged, self.given, self.acked, self.behind) = Default::default();
-        (self.shown, self.cell, self.floor) = ([None; PARTY_MAX], None, Version::ZERO);
+        (self.asked, self.cell, self.floor) = (vec![Asked::default(); roster.len], None, Version::ZERO);
         self.gone = roster.everybody().without(alive);
         if let Some((need, alive)) = roster.lacks(self.need(), alive) {
             return self.end(turn, Outcome::Unavailable { need, alive, version: None });
@@ -166,12 +167,12 @@ impl Get {
     /// As many as the level needs and nobody else answers for.
     fn ask_more(&mut self, turn: &mut Turn<'_>) {
         let (roster, need) = (self.start.roster, self.need());
+        let answering = self.answering();
         for place in 0..roster.len {
             let at = usize::from(self.order[place]);
-            let expected = self.answering().or(self.owing);
-            let owners = roster.owners.has(at) && expected.and(roster.owners).len() < need.owners;
-            let pending = roster.pending.has(at) && expected.and(roster.pending).len() < need.pending;
-            if (owners || pending) && !self.tried.or(self.gone).has(at) {
+            let expected = answering.or(self.owing);
+            let is_needed = |group: Set, need: usize| group.has(at) && expected.and(group).len() < need;
+            if !self.tried.or(self.gone).has(at) && (is_needed(roster.owners, need.owners) || is_needed(roster.pending, need.pending)) {
                 let full = self.given.is_empty() && !self.owing.iter().any(|at| self.asked[at].full);
                 self.ask(turn, at, full && roster.owners.has(at));
             }
@@ -181,7 +182,7 @@ impl Get {
     fn ask(&mut self, turn: &mut Turn<'_>, at: usize, full: bool) {
         let to = self.start.roster.nodes[at];
         let hedge_at = turn.now.plus(turn.view.p99(to).unwrap_or(HEDGE_DEFAULT).min(HEDGE_MAX));
-        self.asked[at] = Asked { sent: turn.now, hedge_at, full };
+        self.asked[at] = Asked { sent: turn.now, hedge_at, full, ..self.asked[at] };
         self.owing.add(at);
         self.tried.add(at);
         self.hedged.remove(at);
@@ -189,7 +190,7 @@ impl Get {
     }
 
     fn answering(&self) -> Set {
-        self.start.roster.everybody().filter(|at| self.shown[at].is_some())
+        self.start.roster.everybody().filter(|at| self.asked[at].shown.is_some())
     }
 
     /// A replica's cell, or the floor of an absent one.
@@ -199,12 +200,15 @@ impl Get {
         if self.phase != Phase::Reading {
             return self.on_late(turn, at, digest);
         }
-        self.shown[at] = Some(digest);
+        self.asked[at].shown = Some(digest);
         self.given.add(at);
         match (cell, &mut self.cell) {
             (Err(floor), _) => self.floor = self.floor.max(floor),
-            (Ok(cell), Some(ours)) => ours.absorb(&cell),
-            (Ok(cell), ours) => *ours = Some(OwnedCell::new(&cell)),
+            (Ok(cell), Some((ours, joined))) => {
+                ours.absorb(&cell);
+                *joined = Digest::of(Ok(&ours.as_cell()), &mut self.scratch);
+            }
+            (Ok(cell), ours) => *ours = Some((OwnedCell::new(&cell), digest)),
         }
         self.settle(turn);
     }
@@ -220,7 +224,7 @@ impl Get {
             self.given.add(at);
             self.floor = self.floor.max(digest.version);
         }
-        self.shown[at] = Some(digest);
+        self.asked[at].shown = Some(digest);
         self.settle(turn);
     }
 
@@ -369,7 +373,7 @@ impl Get {
         // What a node showed and can give no more is as if it had never answered.
         self.have = self.digest();
         for at in self.answering().and(self.gone).filter(|at| self.lacks(at)).iter() {
-            self.shown[at] = None;
+            self.asked[at].shown = None;
         }
         self.ask_more(turn);
         let possible = roster.everybody().without(self.gone).or(self.answering());
@@ -383,7 +387,8 @@ impl Get {
         let lacking = answering.filter(|at| self.lacks(at));
         if !lacking.is_empty() {
             // The newest first: its cell is likely to have all that the others show.
-            let newest = lacking.without(self.owing).iter().max_by_key(|at| self.shown[*at].map(|shown| shown.version.max(shown.expiry)));
+            let newest =
+                lacking.without(self.owing).iter().max_by_key(|at| self.asked[*at].shown.map(|shown| shown.version.max(shown.expiry)));
             let on_its_way = self.owing.without(self.hedged).iter().any(|at| self.asked[at].full);
             if let (Some(newest), false) = (newest, on_its_way) {
                 self.ask(turn, newest, true);
@@ -422,17 +427,19 @@ impl Get {
     }
 
     fn digest(&mut self) -> Digest {
-        let cell = self.cell.as_ref().map(OwnedCell::as_cell).filter(|cell| cell.newest() > self.floor);
-        Digest::of(cell.as_ref().ok_or(self.floor), &mut self.scratch)
+        match self.cell {
+            Some((_, digest)) if digest.version.max(digest.expiry) > self.floor => digest,
+            _ => Digest::of(Err(self.floor), &mut self.scratch),
+        }
     }
 
     /// The node showed something that our cell has not.
     fn lacks(&self, at: usize) -> bool {
-        !self.given.has(at) && self.shown[at].is_some_and(|shown| shown.present && !self.have.covers(&shown))
+        !self.given.has(at) && self.asked[at].shown.is_some_and(|shown| shown.present && !self.have.covers(&shown))
     }
 
     fn holds(&self, at: usize) -> bool {
-        !self.have.present || self.shown[at].is_some_and(|shown| shown.covers(&self.have))
+        !self.have.present || self.asked[at].shown.is_some_and(|shown| shown.covers(&self.have))
     }
 
     fn end(&mut self, turn: &mut Turn<'_>, outcome: Outcome) {

@@ -14,6 +14,7 @@
 
 use super::block::{common_prefix, leading};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::prefetch::prefetch;
 use std::cmp::Ordering;
 
 /// Blocks a group: a walk costs some 3 ns a block, a group costs some 20 bytes.
@@ -51,6 +52,7 @@ fn zigzag(base: u32, bytes: u32) -> u64 {
     (delta << 1 ^ delta >> 63) as u64
 }
 
+#[inline]
 fn unzigzag(base: u32, code: u64) -> Result<u32, Malformed> {
     let delta = (code >> 1) as i64 ^ -((code & 1) as i64);
     delta.checked_add(i64::from(base)).and_then(|bytes| u32::try_from(bytes).ok()).ok_or(Malformed("impossible length of a block"))
@@ -148,7 +150,7 @@ struct Group<'a> {
 
 impl<'a> Group<'a> {
     /// To the next block: what its separator shares with the one before, and the rest of it.
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Result<(usize, &'a [u8]), Malformed> {
         let code = u64::from(self.reader.u8()?);
         let mut shared = self.common.checked_add((code >> 6) as usize).ok_or(Malformed("separator too long"))?;
@@ -214,7 +216,8 @@ impl Guide {
             Ordering::Equal => {
                 let word = word_at(place, self.common.len());
                 let below = self.words.partition_point(|first| *first < word);
-                (below, self.words.partition_point(|first| *first <= word))
+                let is_tie = self.words.get(below) == Some(&word);
+                (below, if is_tie { self.words.partition_point(|first| *first <= word) } else { below })
             }
         }
     }
@@ -300,6 +303,8 @@ impl TableIndex {
                 high = middle - 1;
             }
         }
+        // A group usually spans three or four cache lines.
+        self.bytes[self.group_at(n)..].chunks(64).take(4).for_each(prefetch);
         let mut group = self.group(n)?;
         let mut found = group.block;
         // How many bytes `place` shares with the separator before, which is not above it.

@@ -38,12 +38,12 @@ pub(crate) fn coordinate(
         Command::Get { key } => match &ticket.origin {
             // As on a single node, room for the answer is reserved before the answer is made.
             Origin::Connection(conn) => match conn.try_promise(ANSWER_BYTES_GUESS) {
-                Some(room) => cluster.quorum_get(ticket, request, (key, Detail::Value), Some(room), deadline),
+                Some(room) => cluster.quorum_get(ticket, request, (key, token, Detail::Value), Some(room), deadline),
                 None => later(ticket),
             },
-            _ => cluster.quorum_get(ticket, request, (key, Detail::Value), None, deadline),
+            _ => cluster.quorum_get(ticket, request, (key, token, Detail::Value), None, deadline),
         },
-        Command::Ttl { key } => cluster.quorum_get(ticket, request, (key, Detail::Ttl), None, deadline),
+        Command::Ttl { key } => cluster.quorum_get(ticket, request, (key, token, Detail::Ttl), None, deadline),
         Command::Put(Put { condition: Condition::Always, .. }) | Command::Delete(Delete { condition: Condition::Always, .. }) => {
             if cluster.may_stamp() && shard.common.may_write(pace::cost(body.len(), 1)) {
                 cluster.coordinate_write(ticket, request, token, deadline)

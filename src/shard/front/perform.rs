@@ -104,6 +104,17 @@ impl Task<'_> {
     async fn run(&self) {
         let outcome = match &self.request.command {
             Command::Get { key } => self.get(key).await,
+            // A task is as large as its largest branch. The box keeps that of a get small.
+            _ => Box::pin(self.run_other()).await,
+        };
+        if let Err(trouble) = outcome {
+            tell_trouble(self.shard, self.ticket, trouble);
+        }
+    }
+
+    async fn run_other(&self) -> Result<(), Trouble> {
+        match &self.request.command {
+            Command::Get { .. } => unreachable!("`run` has taken it"),
             Command::Ttl { key } => self.ttl(key).await,
             Command::MultiGet { keys } => self.multi_get(keys).await,
             Command::Put(put) => self.write(put.key, put.condition, put.write, |write, key| write.put(key, put)).await,
@@ -136,7 +147,10 @@ impl Task<'_> {
             }
             Command::NamespaceChange(change) => self.change_namespace(change).await,
             Command::Snapshot { name } => self.snapshot(name).await,
-            Command::Catalog { words } => return answer_catalog(self.shard, self.ticket, words, self.deadline).await,
+            Command::Catalog { words } => {
+                answer_catalog(self.shard, self.ticket, words, self.deadline).await;
+                Ok(())
+            }
             Command::Cluster { words: "partitions" } if self.shard.common.namespaces().has_strict() => {
                 self.shard.common.answer(self.ticket, &Reply::Text(&super::strict::opening::describe(self.shard).await));
                 Ok(())
@@ -159,9 +173,6 @@ impl Task<'_> {
             | Command::NamespaceTerms => {
                 unreachable!("answered in the connection's turn")
             }
-        };
-        if let Err(trouble) = outcome {
-            tell_trouble(self.shard, self.ticket, trouble);
         }
     }
 
@@ -235,7 +246,7 @@ impl Task<'_> {
         if let Some(cluster) = &shard.cluster
             && !cluster.reads_here(self.request, key.token)
         {
-            cluster.quorum_get(self.ticket.clone(), self.request, (key.key, Detail::Value), room, self.deadline);
+            cluster.quorum_get(self.ticket.clone(), self.request, (key.key, key.token, Detail::Value), room, self.deadline);
             return Ok(());
         }
         let permit = shard.common.admit.read(CHUNK_BYTES).await;
@@ -261,7 +272,7 @@ impl Task<'_> {
         drop((permit, room));
         let Some(_room) = self.room(len as usize).await else { return Ok(()) };
         let _permit = shard.common.admit.read(len as usize).await;
-        match shard.common.engine.read_value(key, shard.now_ms()).await? {
+        match Box::pin(shard.common.engine.read_value(key, shard.now_ms())).await? {
             None => self.show(found.settled, &Reply::Absent),
             Some(value) => {
                 let remaining_ms = remaining(value.deadline_ms, shard.now_ms());

@@ -14,6 +14,7 @@ use crate::common::mailbox::{Holds, RequestRow};
 use crate::common::ticket::{Origin, PacedWrite, Ticket};
 use crate::flow::bundle::Bundle;
 use crate::front::redis::session::call::{lacks_password, serve_call};
+use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of};
 use ringkv_base::time::Mono;
@@ -64,14 +65,14 @@ impl<'a> RequestFrame<'a> {
 pub(crate) fn carry_out_forwarded(shard: &Rc<Shard>, core: u16, requests: &Bundle<RequestRow>) {
     let mut rows = requests.iter();
     loop {
-        let mut ahead = [const { None }; PREFETCH_MAX];
-        ahead.iter_mut().zip(&mut rows).for_each(|(slot, (row, body))| *slot = Some((*row, RequestFrame::new(row.form, body))));
-        shard.common.engine.prefetch(ahead.iter().flatten().filter_map(|(_, asked)| asked.lookup()));
-        for (row, asked) in ahead.iter().flatten() {
+        let mut ahead = ArrayVec::<_, PREFETCH_MAX>::new();
+        ahead.extend(rows.by_ref().take(PREFETCH_MAX).map(|(row, body)| (*row, RequestFrame::new(row.form, body))));
+        shard.common.engine.prefetch(ahead.iter().filter_map(|(_, asked)| asked.lookup()));
+        for (row, asked) in &ahead {
             let origin = Origin::Core { core, ticket: row.ticket, room: row.room };
             shard.handle_asked(Ticket { origin, id: row.id }, asked);
         }
-        if ahead[PREFETCH_MAX - 1].is_none() {
+        if !ahead.is_full() {
             return;
         }
     }

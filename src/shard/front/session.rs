@@ -18,6 +18,7 @@ use crate::front::redis::session::call::end_calls;
 use crate::replica::bridge;
 use crate::replica::replicate;
 use crate::replica::replicate::FirstFrame;
+use arrayvec::ArrayVec;
 use ringkv_acl::UserId;
 use ringkv_base::limits::{
     CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, CORE_UNFINISHED_WAIT_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, STALLED_MS_MAX,
@@ -336,18 +337,18 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reserv
     loop {
         let mut at = frames.clone();
         // Prefetch for several requests at a time: a CPU cache miss costs as much as the rest of a small request.
-        let mut ahead = [const { None }; PREFETCH_MAX];
+        let mut ahead = ArrayVec::<_, PREFETCH_MAX>::new();
         let mut error = None;
-        for slot in &mut ahead {
+        while error.is_none() && !ahead.is_full() {
             match frames.next() {
-                Some(Ok(frame)) => *slot = Some((frame.id, RequestFrame::new(Form::from(&frame), frame.body))),
+                Some(Ok(frame)) => ahead.push((frame.id, RequestFrame::new(Form::from(&frame), frame.body))),
                 Some(Err(lost)) => error = Some(lost),
                 None => break,
             }
         }
         let here = |key: &KeyRef<'_>| shard.common.owner(key.token) == shard.common.core();
-        shard.common.engine.prefetch(ahead.iter().flatten().filter_map(|(_, asked)| asked.lookup()).filter(here));
-        for (id, asked) in ahead.iter().flatten() {
+        shard.common.engine.prefetch(ahead.iter().filter_map(|(_, asked)| asked.lookup()).filter(here));
+        for (id, asked) in &ahead {
             let bytes = asked.body_bytes();
             if conn.closed.get() {
                 return ChunkEnd::Closed;
@@ -372,7 +373,7 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reserv
         }
         match error {
             Some(error) => return ChunkEnd::Lost(error),
-            None if ahead[PREFETCH_MAX - 1].is_none() => return ChunkEnd::End,
+            None if !ahead.is_full() => return ChunkEnd::End,
             None => {}
         }
     }

@@ -14,7 +14,7 @@ use ringkv_conflict::state::ShareCell;
 use ringkv_engine::KeyRef;
 use ringkv_io::within;
 use ringkv_wire::command::{ErrorCode, Level};
-use ringkv_wire::peer::{Head, Place, Refusal};
+use ringkv_wire::peer::{Head, Refusal};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::task::Poll;
@@ -136,7 +136,7 @@ impl Merging {
         // Below the ceiling the promise outlasts a restart.
         self.engine.make_ceiling_durable(Version::put(above, 0)).await.map_err(|error| refusal_of(&error))?;
         let open = self.keys.open(self, key).await.map_err(|error| refusal_of(&error))?;
-        cluster.may_read(head, &Place { namespace: key.namespace, key: key.key, kind: Kind::Field, element: b"" })?;
+        cluster.may_read(head, key)?;
         self.check_tenure(key, &open).map_err(|_| Refusal::NotReplica)?;
         self.engine.with_clock(|clock| clock.observe(above));
         open.was_used.update(|was_used| was_used || above == 0);

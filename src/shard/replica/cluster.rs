@@ -384,8 +384,9 @@ impl View for Health<'_> {
 
     /// Oneself first: no network lies between.
     fn order(&self, nodes: &mut [u64]) {
-        self.cluster.detector.borrow().order(self.now, nodes);
         nodes.sort_by_key(|node| *node != self.cluster.me);
+        let others = usize::from(nodes.first() == Some(&self.cluster.me));
+        self.cluster.detector.borrow().order(self.now, &mut nodes[others..]);
     }
 }
 

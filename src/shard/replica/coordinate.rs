@@ -10,7 +10,7 @@
 
 use super::cluster::Cluster;
 use super::links::{At, Link};
-use super::replicate::{AsAsked, Incoming};
+use super::replicate::{AsAsked, Incoming, key_at};
 use super::requests::{
     ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, Gathered, HINT_BIT, Machine, NOBODY,
     RUNNING_MAX, Requests, Running, Stored, Then, What,
@@ -172,7 +172,7 @@ impl Requests {
             Effect::Repair { to } if is_here(cluster, running, to) => {
                 if let Some(cell) = running.cell() {
                     let head = cluster.head(cluster.io.now(), Some(running.deadline));
-                    let incoming = Incoming { head, place: &running.place(), road: Road::Copy, cell: &cell };
+                    let incoming = Incoming { head, place: &running.place(), token: running.token, road: Road::Copy, cell: &cell };
                     let _ = cluster.replicate_store(&incoming, || (Ticket { origin: Origin::Nobody, id: 0 }, running.deadline));
                 }
             }
@@ -241,7 +241,7 @@ impl Requests {
         let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
         let attempt = running.attempt();
         let deadline = running.deadline;
-        let incoming = Incoming { head, place: &running.place(), road, cell: &cell };
+        let incoming = Incoming { head, place: &running.place(), token: running.token, road, cell: &cell };
         let later = || (Ticket { origin: Origin::Local(id), id: u64::from(attempt) }, deadline);
         let Some((message, receipt)) = cluster.replicate_store(&incoming, later) else { return };
         if !receipt.is_fulfilled(&cluster.engine) {
@@ -255,15 +255,15 @@ impl Requests {
         let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
         let attempt = running.attempt();
         let from = From { node: cluster.me, epoch: cluster.epoch(), attempt };
-        if let Err(why) = cluster.may_read(head, &running.place()) {
+        let place = Place { namespace: running.namespace, key: &running.bytes[..running.key_len], kind: Kind::Head, element: b"" };
+        let key = key_at(&place, running.token);
+        if let Err(why) = cluster.may_read(head, key) {
             return cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, &Message::Refused { why }));
         }
-        let key = cluster.key(running.namespace, &running.bytes[..running.key_len]);
         let deadline = running.deadline;
         let durability = cluster.namespace_durability(running.namespace).unwrap_or_default();
         let now_ms = cluster.now_ms();
         let machine = &mut running.machine;
-        let place = Place { namespace: running.namespace, key: key.key, kind: Kind::Head, element: b"" };
         let peeked = cluster.engine.peek(key, |cell, settled| {
             if full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
                 return false;

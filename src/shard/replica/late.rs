@@ -42,7 +42,7 @@ pub(crate) fn is_held_up(cluster: &Rc<Cluster>, ticket: &Ticket, from: u64, head
         let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
         for frame in reader.feed(&bytes) {
             let (head, message) = decode_any(&frame.expect("just encoded")).expect("just encoded");
-            cluster.handle_question(ticket.clone(), from, head, message);
+            cluster.handle_question(ticket.clone(), from, head, super::replicate::token_in(&message), message);
         }
     }));
     is_held_up

@@ -63,11 +63,11 @@ impl Cluster {
         self: &Rc<Cluster>,
         ticket: Ticket,
         request: &Request<'_>,
-        (key, told): (&[u8], Detail),
+        (key, token, told): (&[u8], Token, Detail),
         room: Option<Promise>,
         deadline: Mono,
     ) {
-        let what = Begin { namespace: request.namespace, token: token_of(key), key, levels: self.levels(request), deadline };
+        let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
         if let Some(then) = self.reply_then(ticket, told, OnBehalf { _room: room, ..OnBehalf::default() }) {
             self.requests.begin_get(self, &what, then);
         }

@@ -14,12 +14,13 @@ use crate::common::mailbox::PeerConnection;
 use crate::common::ticket::{Origin, RequestId, Ticket};
 use crate::flow::budget::Reservation;
 use crate::flow::receipt::Receipt;
+use arrayvec::ArrayVec;
 use ringkv_base::drill;
 use ringkv_base::limits::{
     CHUNK_BYTES, CORE_CONNECTIONS_MAX, DEADLINE_MS_MAX, GOSSIP_CLOCK_MS_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX,
     PEER_FRAME_BYTES_MAX,
 };
-use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Version, token_of};
+use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, Version, token_of};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::coordinator::Outcome;
 use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
@@ -56,6 +57,8 @@ impl AsAsked {
 pub(crate) struct Incoming<'a> {
     pub head: Head,
     pub place: &'a Place<'a>,
+    /// The token of the place's key.
+    pub token: Token,
     pub road: Road,
     pub cell: &'a Record<'a>,
 }
@@ -165,7 +168,7 @@ impl Cluster {
         later: impl FnOnce() -> (Ticket, Mono),
     ) -> Option<(Message<'static>, Receipt)> {
         let place = incoming.place;
-        let held = self.known_of(self.key(place.namespace, place.key), place.kind, place.element);
+        let held = self.known_of(key_at(place, incoming.token), place.kind, place.element);
         match self.store_judged(incoming, held, false) {
             Some(answer) => Some(answer),
             None => {
@@ -190,13 +193,13 @@ impl Cluster {
     /// Checks and stores a record. `held` is what is known of its place, and `is_all` says whether that includes the disk. Returns `None`
     /// if the disk must be read first.
     fn store_judged(&self, incoming: &Incoming<'_>, held: Option<Held>, is_all: bool) -> Option<(Message<'static>, Receipt)> {
-        let &Incoming { head, place, road, cell } = incoming;
+        let &Incoming { head, place, token, road, cell } = incoming;
         let refused = |why| Some((Message::Refused { why }, Receipt::FULFILLED));
         let Some(durability) = self.namespace_durability(place.namespace).filter(|_| place.namespace != NAMESPACE_SYSTEM) else {
             // This node has not received the namespace's definition yet.
             return refused(Refusal::Behind { epoch: self.epoch() });
         };
-        let key = self.key(place.namespace, place.key);
+        let key = key_at(place, token);
         let pair = (place.namespace, self.engine.vnode_of(key));
         let told = match self.moves.told(self.epoch(), pair.1, pair.0, self.rf(pair.0)) {
             Ok(told) => told,
@@ -215,7 +218,7 @@ impl Cluster {
         let topology = self.topology();
         let (act, side) = self.engine.with_clock(|clock| {
             let mut replica = self.replica(&topology, place.namespace, clock);
-            replica.on_store(head, place, road, cell, held, |_, _, _| fence)
+            replica.on_store(head, token, road, cell, held, fence)
         });
         self.on_side(side);
         match act {
@@ -245,7 +248,7 @@ impl Cluster {
     /// In a task, reads the record's place from disk, then checks and stores the record, and answers.
     fn store_when_read(self: &Rc<Cluster>, incoming: &Incoming<'_>, ticket: Ticket, deadline: Mono, reservation: Reservation) {
         let cluster = self.clone();
-        let &Incoming { head, place, road, cell } = incoming;
+        let &Incoming { head, place, token, road, cell } = incoming;
         let namespace = place.namespace;
         let kind = place.kind;
         let cell = OwnedCell::new(cell);
@@ -264,7 +267,7 @@ impl Cluster {
                     let on_disk = found.cell().filter(is_kept).map(|cell| held_of(&cell, found.settled));
                     // What was stored meanwhile is in memory.
                     let held = on_disk.into_iter().chain(cluster.known_of(of, kind, &element)).reduce(Held::join);
-                    let incoming = Incoming { head, place: &place, road, cell: &cell.as_cell() };
+                    let incoming = Incoming { head, place: &place, token, road, cell: &cell.as_cell() };
                     let answer = cluster.store_judged(&incoming, held, true);
                     answer.unwrap_or((Message::Refused { why: Refusal::Fenced }, Receipt::FULFILLED))
                 }
@@ -276,15 +279,15 @@ impl Cluster {
     }
 
     /// Checks whether this core may serve a read of the place.
-    pub(crate) fn may_read(&self, head: Head, place: &Place<'_>) -> Result<(), Refusal> {
-        if self.namespace_durability(place.namespace).is_none() || place.namespace == NAMESPACE_SYSTEM {
+    pub(crate) fn may_read(&self, head: Head, key: KeyRef<'_>) -> Result<(), Refusal> {
+        if self.namespace_durability(key.namespace).is_none() || key.namespace == NAMESPACE_SYSTEM {
             return Err(Refusal::Behind { epoch: self.epoch() });
         }
-        if !self.moves.is_open(self.engine.vnode_of(self.key(place.namespace, place.key)), self.rf(place.namespace)) {
+        if !self.moves.is_open(self.engine.vnode_of(key), self.rf(key.namespace)) {
             return Err(Refusal::Behind { epoch: self.epoch() });
         }
         let topology = self.topology();
-        let (verdict, side) = self.engine.with_clock(|clock| self.replica(&topology, place.namespace, clock).on_read(head, place));
+        let (verdict, side) = self.engine.with_clock(|clock| self.replica(&topology, key.namespace, clock).on_read(head, key.token));
         self.on_side(side);
         verdict
     }
@@ -554,24 +557,22 @@ fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, fro
     let mut frames = reader.feed(chunk);
     loop {
         // As for clients, the lookups of several requests are prefetched together.
-        let mut ahead = [const { None }; PREFETCH_MAX];
+        let mut ahead = ArrayVec::<_, PREFETCH_MAX>::new();
         let mut is_sound = true;
-        for slot in &mut ahead {
+        while is_sound && !ahead.is_full() {
             let Some(frame) = frames.next() else { break };
-            let decoded = frame.ok().and_then(|frame| Some((frame.id, decode_any(&frame).ok()?)));
-            *slot = decoded.filter(|(_, (_, message))| is_question(message));
-            is_sound = slot.is_some();
-            if !is_sound {
-                break;
+            match frame.map(|frame| (frame.id, decode_any(&frame))) {
+                Ok((id, Ok((head, message)))) if is_question(&message) => ahead.push((id, head, token_in(&message), message)),
+                _ => is_sound = false,
             }
         }
-        cluster.engine.prefetch_cells(ahead.iter().flatten().filter_map(|(_, (_, message))| lookup_of(message)));
-        let is_last = ahead[PREFETCH_MAX - 1].is_none();
-        for (id, (head, message)) in ahead.into_iter().flatten() {
+        cluster.engine.prefetch_cells(ahead.iter().filter_map(|(_, _, token, message)| lookup_of(message, *token)));
+        let is_last = !ahead.is_full();
+        for (id, head, token, message) in ahead.drain(..) {
             conn.begin_request();
             let ticket = Ticket { origin: Origin::Peer(conn.clone()), id };
             if !late::is_held_up(cluster, &ticket, from, head, &message) {
-                cluster.handle_question(ticket, from, head, message);
+                cluster.handle_question(ticket, from, head, token, message);
             }
         }
         if !is_sound {
@@ -585,11 +586,23 @@ fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, fro
     }
 }
 
+/// The token of a request's key, or 0 if it has none.
+pub(super) fn token_in(message: &AnyMessage<'_>) -> Token {
+    match message {
+        AnyMessage::Plain(Message::Store { place, .. } | Message::Read { place, .. }) => token_of(place.key),
+        _ => 0,
+    }
+}
+
+pub(super) fn key_at<'a>(place: &Place<'a>, token: Token) -> KeyRef<'a> {
+    KeyRef { namespace: place.namespace, token, key: place.key }
+}
+
 /// The record that a request looks up in memory.
-fn lookup_of<'a>(message: &AnyMessage<'a>) -> Option<Wanted<'a>> {
+fn lookup_of<'a>(message: &AnyMessage<'a>, token: Token) -> Option<Wanted<'a>> {
     match message {
         AnyMessage::Plain(asked @ (Message::Store { place, .. } | Message::Read { place, .. })) => {
-            let key = KeyRef { namespace: place.namespace, token: token_of(place.key), key: place.key };
+            let key = key_at(place, token);
             Some(Wanted { key, kind: place.kind, element: place.element, is_written: matches!(asked, Message::Store { .. }) })
         }
         _ => None,
@@ -617,9 +630,9 @@ fn is_question(message: &AnyMessage<'_>) -> bool {
 }
 
 impl Cluster {
-    pub(crate) fn handle_question(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: AnyMessage<'_>) {
+    pub(crate) fn handle_question(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, token: Token, message: AnyMessage<'_>) {
         match message {
-            AnyMessage::Plain(message) => self.handle_peer(ticket, from, head, &message),
+            AnyMessage::Plain(message) => self.handle_peer(ticket, from, head, token, &message),
             AnyMessage::Repair(RepairMessage::Ask(ask)) => self.handle_repair(ticket, from, head, ask),
             AnyMessage::Repair(RepairMessage::Forget(forget)) => self.handle_forget(ticket, from, head, forget),
             AnyMessage::Move(message) => self.handle_move(ticket, from, head, message),
@@ -627,7 +640,7 @@ impl Cluster {
         }
     }
 
-    fn handle_peer(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: &Message<'_>) {
+    fn handle_peer(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, token: Token, message: &Message<'_>) {
         let deadline = self.io.now().plus(Duration::from_millis(u64::from(head.deadline_ms.min(DEADLINE_MS_MAX))));
         match message {
             Message::AskClock => {
@@ -636,25 +649,19 @@ impl Cluster {
                 self.on_side(side);
                 self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &answer);
             }
+            Message::Store { .. } | Message::Read { .. } if self.owner(token) != self.core() => {
+                return self.refuse_peer(&ticket, Refusal::NotReplica);
+            }
             Message::Store { place, road, cell } => {
-                let token = token_of(place.key);
-                if self.owner(token) != self.core() {
-                    return self.refuse_peer(&ticket, Refusal::NotReplica);
-                }
-                let incoming = Incoming { head, place, road: *road, cell };
+                let incoming = Incoming { head, place, token, road: *road, cell };
                 if let Some((answer, receipt)) = self.replicate_store(&incoming, || (ticket.clone(), deadline)) {
                     self.answer_peer(&ticket, receipt, deadline, &answer);
                 }
             }
-            Message::Read { place, full, now_ms } => {
-                if self.owner(token_of(place.key)) != self.core() {
-                    return self.refuse_peer(&ticket, Refusal::NotReplica);
-                }
-                match self.may_read(head, place) {
-                    Err(why) => self.refuse_peer(&ticket, why),
-                    Ok(()) => self.read_for_peer(ticket, place, AsAsked::new(*full, *now_ms), deadline),
-                }
-            }
+            Message::Read { place, full, now_ms } => match self.may_read(head, key_at(place, token)) {
+                Err(why) => self.refuse_peer(&ticket, why),
+                Ok(()) => self.read_for_peer(ticket, place, token, AsAsked::new(*full, *now_ms), deadline),
+            },
             Message::FetchTopology => {
                 let mut bytes = Vec::new();
                 topology_codec::encode(&self.topology(), &mut bytes);
@@ -688,10 +695,10 @@ impl Cluster {
         }
     }
 
-    fn read_for_peer(self: &Rc<Cluster>, ticket: Ticket, place: &Place<'_>, asked: AsAsked, deadline: Mono) {
+    fn read_for_peer(self: &Rc<Cluster>, ticket: Ticket, place: &Place<'_>, token: Token, asked: AsAsked, deadline: Mono) {
         if place.kind == Kind::Head {
             let durability = self.namespace_durability(place.namespace).unwrap_or_default();
-            let peeked = self.engine.peek(self.key(place.namespace, place.key), |cell, settled| {
+            let peeked = self.engine.peek(key_at(place, token), |cell, settled| {
                 if asked.full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
                     return false;
                 }
