@@ -1,5 +1,5 @@
-//! What a flush leaves in memory. Values that were written lately are likely to be asked for again, so the cache of cells takes those of
-//! databases while it has room. It always takes back keys that were being read when they were overwritten. Whatever it does not take stays
+//! What a flush leaves in memory. Values that were written lately are likely to be asked for again, so the cache of cells takes them
+//! while it has room. It always takes back keys that were being read when they were overwritten. Whatever it does not take stays
 //! in the cache of blocks, if that has room.
 
 use super::Seq;
@@ -10,6 +10,9 @@ use super::tables::{Entry, FLUSHED_TOGETHER, Tables};
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::{NamespaceId, vnode_of};
 use std::ops::Range;
+
+/// A core with fewer lookups is only being filled. It caches just the values of databases, whose writes mostly read, too.
+const PEEKS_MIN: u64 = 4096;
 
 impl Engine {
     /// Only a start reads these namespaces, so caches get nothing of them from a flush.
@@ -24,9 +27,10 @@ impl Core {
     pub(super) fn keep_flushed(&self, entries: &[Entry<'_>], first: Seq) -> [bool; FLUSHED_TOGETHER] {
         let (mems, unread) = (self.mems.borrow(), self.unread.borrow());
         let newer = || mems.sealed.iter().skip(1).map(|sealed| &*sealed.table).chain([&mems.active]);
-        let has_room = self.cells.has_room();
+        let (has_room, is_read) = (self.cells.has_room(), self.counters.peeks.get() >= PEEKS_MIN);
         let is_wanted = |namespace, token| {
-            let is_likely = has_room && namespace >= DATABASE_NAMESPACE_FIRST || self.cells.has_ghost(self.cells.hash(namespace, token));
+            let fits = has_room && (is_read || namespace >= DATABASE_NAMESPACE_FIRST);
+            let is_likely = fits || self.cells.has_ghost(self.cells.hash(namespace, token));
             is_likely && self.showing.get() == 0 && !unread.contains(&namespace)
         };
         for (place, _) in entries {
@@ -110,6 +114,23 @@ mod tests {
                 engine.write(&batch).unwrap();
                 engine.flush().await.unwrap();
                 assert_eq!(engine.stats().cells.entries, 500, "round {round}");
+            }
+        });
+        checked.expect("no crash");
+    }
+
+    #[test]
+    fn keys_that_were_read_from_a_memtable_need_no_disk_after_its_flush() {
+        let world = World::new(1);
+        let checked = on(&world, world.add_machine(Faults::default()), |io| async move {
+            let (engine, mut batch) = (open_alone(&io, EngineConfig::new(0, 8 << 20, 7)).await, Batch::new(true));
+            // Too many bytes for the cache of blocks to take them from a flush.
+            let keys = (0..500).map(|token| KeyRef { namespace: 1, token, key: b"key" });
+            keys.clone().for_each(|key| batch.put_value(key, &[7; 1000], engine.next_version(), 0));
+            engine.write(&batch).unwrap();
+            for _ in 0..2 {
+                assert!(keys.clone().cycle().take(PEEKS_MIN as usize).all(|key| engine.peek(key, |cell, _| cell.is_some()) == Ok(true)));
+                engine.flush().await.unwrap();
             }
         });
         checked.expect("no crash");
