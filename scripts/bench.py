@@ -21,6 +21,7 @@ import bench_growing
 import bench_import
 import bench_instructions
 import bench_larger
+import bench_overwrite
 import bench_redis
 import bench_spread
 import bench_tail
@@ -543,48 +544,8 @@ def disk_gets(node, keys, rocks):
             bounded("disk", "%s, over RocksDB's readrandom of 32 threads (%.0f/s)" % (shape, rocks["reads"]), ratio, low=1.0, unit=" ×")
 
 
-# ----------------------------------------------------------------------------------------------------------------------------------
-# overwrite: a steady load for ten minutes, and more than the node can take.
-
-# Merges take tens of seconds: less than this shows no steady state, however few the keys.
-SETTLE_SECONDS, HIGHEST_SECONDS = max(30, bounded_seconds(120)), max(90, bounded_seconds(240))
-OVERLOAD_SECONDS, STEADY_SECONDS = max(5, bounded_seconds(60)), max(5, bounded_seconds(600))
-
-
-def overwrite():
-    node = Node("bench-overwrite", "--memory", "512MiB", fresh=True)
-    keys = ["--keys", str(scaled(4_000_000, 50_000)), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES)]
-    load(node, "--fill", "--conns", "50", "--pipeline", "16", *keys, seconds_max=3600)
-    # What merges keep up with: they have gone round some times before it counts, and go round some times while it does.
-    times = ["--warmup", str(SETTLE_SECONDS), "--seconds", str(HIGHEST_SECONDS)]
-    highest = load(node, "--closed", "--conns", "50", "--pipeline", "16", "--mix", "get=5,put=95", *keys, *times)
-    mix = ["--conns", "50", "--pipeline", "16", "--mix", "get=5,put=95", *keys, "--warmup", "2"]
-    rate = highest["rate_reached"]
-    over = load(node, "--rate", str(int(2 * rate)), *mix, "--seconds", str(OVERLOAD_SECONDS))
-    merged(node)
-    # Who reads has connections of his own, and the same ones while the node is quiet: a get that waits for its connection's puts tells of them.
-    reads = ["--rate", "2000", "--conns", "20", "--pipeline", "16", "--mix", "get=100", *keys]
-    quiet = load(node, *reads, "--warmup", "1", "--seconds", "10")
-    seconds_max = STEADY_SECONDS + 120
-    out = os.path.join(WORK, "reads.json")
-    reader = start_load(node, *reads, "--warmup", "2", "--seconds", str(STEADY_SECONDS), out=out)
-    report = load(node, "--rate", str(int(0.8 * rate)), *mix, "--seconds", str(STEADY_SECONDS), seconds_max=seconds_max)
-    read = report_of(reader, out, seconds_max)
-    node.stop()
-    shutil.rmtree(os.path.join(WORK, "bench-overwrite"), ignore_errors=True)
-    what = "highest rate, 5 %% gets: mean of %d s of a closed loop, after %d s of it" % (HIGHEST_SECONDS, SETTLE_SECONDS)
-    result("overwrite", what, "", "%.0f/s" % rate, None)
-    bounded("overwrite", "longest gap without an answer meanwhile", highest["longest_gap_ms"], high=50, unit=" ms")
-    what = "open loop at twice that rate, %d s: longest gap without an answer" % OVERLOAD_SECONDS
-    bounded("overwrite", what, over["longest_gap_ms"], high=50, unit=" ms")
-    result("overwrite", "rate reached then", "", "%.0f/s" % over["rate_reached"], None)
-    result("overwrite", "open loop at 80 %%, %d s: rate reached" % STEADY_SECONDS, "", "%.0f/s" % report["rate_reached"], None)
-    bounded("overwrite", "longest gap without an answer", report["longest_gap_ms"], high=50, unit=" ms")
-    ops = report["ops"]
-    bounded("overwrite", "put p99.9", ops["put"]["p999_us"] / 1000, high=100, unit=" ms")
-    result("overwrite", "get p99 on the connections of the puts", "", "%.1f ms" % (ops["get"]["p99_us"] / 1000), None)
-    before, during = quiet["ops"]["get"]["p99_us"], read["ops"]["get"]["p99_us"]
-    bounded("overwrite", "get p99 over quiet (%.0f µs)" % before, during / before, high=2, unit=" ×")
+def overwrite() -> None:
+    bench_overwrite.run(merged, lambda folder: bare_server(VALUE_BYTES, folder))
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -616,7 +577,7 @@ def share():
     got = load(node, *reads, "--conns", "1", "--pipeline", "100", *absent)
     result("share", "absent keys, P=100", "", "%.0f/s" % got["rate_reached"], None)
     disk_peak = Sampler(lambda: sum(disk_usage(node.data)))
-    times = ["--warmup", str(SETTLE_SECONDS), "--seconds", str(HIGHEST_SECONDS)]
+    times = ["--warmup", str(bench_overwrite.SETTLE_SECONDS), "--seconds", str(bench_overwrite.HIGHEST_SECONDS)]
     got = load(node, "--closed", "--conns", "50", "--pipeline", "16", "--mix", "put=100", *keys, *times, seconds_max=3600)
     result("share", "overwriting, closed loop: rate, longest gap", "", "%.0f/s, %.0f ms" % (got["rate_reached"], got["longest_gap_ms"]), None)
     bounded("share", "highest use of the disk meanwhile, over the data's bytes", disk_peak.finish() / raw, high=1.4, unit=" ×")

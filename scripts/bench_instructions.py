@@ -1,6 +1,7 @@
 """The row `instructions` of scripts/bench.sh: the instructions that a node runs for a request, counted by callgrind.
 
-`RINGKV_EARLIER` names a program to compare with. Timers count too, so a busy machine adds a few percent: compare only within one run.
+A worker waits in BLPOP beside the Redis commands, and a second node shows what that costs. `RINGKV_EARLIER` names a program to compare
+with. Timers count too, so a busy machine adds a few percent: compare only within one run.
 The profiles stay in the folder of the figures, for `callgrind_annotate`.
 """
 
@@ -13,7 +14,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from bench_redis import Server, bench
+from bench_redis import WRITES, Server, bench
 from measure import RELEASE, WORK, Missing, Node, bounded, load, scaled
 
 KEYS = scaled(10_000, 1_000)
@@ -22,17 +23,22 @@ PIPELINE = 16
 CONNECTIONS = 8
 RATIO_MAX = 1.05
 
-# Sends so many requests to a node.
-Load = Callable[[Node, int], object]
+# Sends so many requests to a node, with or without a waiting worker.
+Load = Callable[[Node, int, bool], object]
 
 
 def native(mix: str) -> Load:
     flags = ["--closed", "--conns", str(CONNECTIONS), "--pipeline", str(PIPELINE), "--keys", str(KEYS), "--value", "100"]
-    return lambda node, count: load(node, *flags, "--dist", "uniform", "--mix", mix, "--requests", str(count))
+    return lambda node, count, _: load(node, *flags, "--dist", "uniform", "--mix", mix, "--requests", str(count))
 
 
 def redis(command: str) -> Load:
-    return lambda node, count: bench(Server("ringkv", node.redis_port, node.cpu_seconds), command, PIPELINE, count, KEYS, CONNECTIONS)
+    def send(node: Node, count: int, has_worker: bool) -> None:
+        # Two runs of redis-benchmark may draw the same numbers. The elements must be new all the same.
+        words = re.sub("(member|field):", rf"\g<1>{count}:", command)
+        bench(Server("ringkv", node.redis_port, node.cpu_seconds, has_worker=has_worker), words, PIPELINE, count, KEYS, CONNECTIONS)
+
+    return send
 
 
 # Each read follows the write that makes its keys.
@@ -44,10 +50,11 @@ LOADS = {
     "LPUSH": redis("lpush queue __data__"),
     "ZADD": redis("zadd board __rand_int__ player:__rand_int__"),
     "HINCRBY": redis("hincrby user:__rand_int__ a 1"),
+    **{f"{name} of many keys": redis(command) for name, command in WRITES.items() if name != "SET"},
 }
 
 
-def count(name: str, program: str) -> dict[str, float]:
+def count(name: str, program: str, has_worker: bool = True) -> dict[str, float]:
     """Instructions for each request of each load, in all threads of the node, after a pass that makes the keys."""
     profile = Path(WORK, f"callgrind-{name}")
     callgrind = ["valgrind", "--tool=callgrind", "--quiet", f"--callgrind-out-file={profile}", program]
@@ -56,9 +63,9 @@ def count(name: str, program: str) -> dict[str, float]:
     node = Node("bench-instructions", *flags, fresh=True, program=callgrind)
     counts = {}
     for number, (what, send) in enumerate(LOADS.items(), 1):
-        send(node, 3 * KEYS)
+        send(node, 3 * KEYS, has_worker)
         subprocess.run(["callgrind_control", "--zero", str(node.pid)], check=True, capture_output=True)
-        send(node, REQUESTS)
+        send(node, REQUESTS, has_worker)
         subprocess.run(["callgrind_control", "--dump", str(node.pid)], check=True, capture_output=True)
         dump = Path(f"{profile}.{number}").rename(f"{profile}-{what}")
         counts[what] = int(re.findall(r"^totals: (\d+)", dump.read_text(), re.MULTILINE)[0]) / REQUESTS
@@ -72,8 +79,12 @@ def instructions() -> None:
         raise Missing("there is no valgrind")
     earlier = os.environ.get("RINGKV_EARLIER")
     before = count("earlier", earlier) if earlier else {}
-    for what, got in count("ringkv", os.path.join(RELEASE, "ringkv")).items():
+    program = os.path.join(RELEASE, "ringkv")
+    alone = count("alone", program, has_worker=False)
+    for what, got in count("ringkv", program).items():
         if before:
             bounded("instructions", f"{what}: {got:.0f} over {before[what]:.0f}", got / before[what], high=RATIO_MAX, unit=" ×")
         else:
             bounded("instructions", what, got, digits=0)
+        if what not in ("put", "get"):
+            bounded("instructions", f"{what}: with a waiting worker over without", got / alone[what], high=RATIO_MAX, unit=" ×")

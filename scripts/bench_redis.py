@@ -98,14 +98,6 @@ def costs(servers: list[Server]) -> None:
         report("%s, P=16, on disk within a second" % name, race(servers, command, 16, REQUESTS // 2), 0.9)
 
 
-def waiting(servers: list[Server]) -> None:
-    """What a worker that waits in BLPOP costs the other clients."""
-    for name, command in {**WRITES, "GET": "get key:__rand_int__"}.items():
-        got = race([servers[0], replace(servers[0], name="alone", has_worker=False)], command, 16, REQUESTS)
-        ratio = got["ringkv"].cpu_us / got["alone"].cpu_us
-        bounded("redis", f"{name}, P=16: CPU with a waiting worker over without", ratio, high=1.05, unit=" ×")
-
-
 @dataclass(frozen=True)
 class Row:
     """A command on collections that its fill has made. `fill` has the requests for each of `KEYS`."""
@@ -381,7 +373,6 @@ def redis_port(start_redis: Callable[..., Server], end_redis: Callable[[], None]
         end_redis()
 
     on_new_servers(costs, together, lambda servers: restored(servers[0]))
-    on_new_servers(waiting)
     # Parts and tables are written long after their changes. On servers that all share, a row would pay for those before it.
     for rows in (QUEUE, BOARD, SET, STREAM, HASHES, SCRIPT):
         on_new_servers(partial(collections, rows))

@@ -9,6 +9,8 @@
 # the worst five seconds meanwhile, and after it, when all keys are read back. Exit code 0 only if at most 1.1 times the fair share moved, no
 # request failed, nothing was lost or wrong, and p99 meanwhile is at most twice that before (or under 5 ms).
 #
+# The line `machine` shows what the machine allows: the three nodes beside one busy process, without a join.
+#
 #   RINGKV_JOIN_RATE      requests a second (2000), half of them puts
 #   RINGKV_JOIN_KEYS      keys that are loaded, and read back after each load (200k)
 #   RINGKV_JOIN_ALL       keys that are there in all, where that is more
@@ -75,6 +77,12 @@ fill() {
 fill --keys "$keys" --check --journal "$folder/journal"
 run before 10
 ended before
+timeout 60 sha256sum /dev/zero &
+watch_pid=$!
+run machine 5
+ended machine
+kill "$watch_pid" 2>/dev/null || true
+watch_pid=""
 say status >"$folder/status-before"
 began=$(date +%s%3N)
 read -r -a flags <<<"${RINGKV_CLUSTER_FLAGS:---memory 64MiB}"
@@ -83,7 +91,7 @@ read -r -a flags <<<"${RINGKV_CLUSTER_FLAGS:---memory 64MiB}"
 node_pid=$!
 settled() { say status 2>/dev/null | tee "$folder/status" | awk '/ member / { n++ } /nothing moves/ { s = 1 } END { exit !(n == 4 && s) }'; }
 watch() {
-    until settled; do sleep 0.2; done
+    until settled; do sleep 1; done
     date +%s%3N >"$folder/settled-at"
 }
 watch &
@@ -130,7 +138,8 @@ fair = whole / 4
 ok = 0 < moved <= 1.1 * fair
 print(f"moved {moved} of {whole} replicas of vnodes, {moved / fair:.2f} x the fair share, in {took_ms / 1000:.1f} s; comparing gave nodes {sum(given(port + 80 + at) for at in (0, 100, 200, 300))} cells")
 p99 = {}
-for name, parts in (("before", ["before"]), ("meanwhile", [f"meanwhile{at + 1}" for at in range(loads)]), ("after", ["after"])):
+for name in ("before", "machine", "meanwhile", "after"):
+    parts = [f"meanwhile{at + 1}" for at in range(loads)] if name == "meanwhile" else [name]
     reports = [json.load(open(f"{folder}/{part}.json")) for part in parts]
     errors, lost, wrong = sum(sum(load["errors"].values()) for load in reports), sum(load["lost"] for load in reports), sum(load["wrong"] for load in reports)
     # The worst five seconds, and the worse of gets and puts.

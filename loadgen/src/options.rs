@@ -161,6 +161,9 @@ pub struct Options {
     /// Never sleep between arrivals: less lateness for a whole core
     #[arg(long)]
     pub spin: bool,
+    /// Sleep so many µs between rounds of sending and reading: less CPU, and latencies that are up to twice that much longer
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "spin", value_parser = clap::value_parser!(u64).range(..=10_000))]
+    pub rest_us: u64,
     /// No progress lines
     #[arg(long)]
     pub quiet: bool,

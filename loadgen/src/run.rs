@@ -254,6 +254,7 @@ fn phase(setup: &Setup, phase: Phase) -> Result<Report, Failure> {
         reconnects: options.reconnects(),
         patience: options.patience(),
         spins: options.spin,
+        rest: Duration::from_micros(options.rest_us),
         grace: if options.find_p99_us.is_some() { SEARCH_GRACE } else { GRACE },
         stop: AtomicBool::new(false),
     };

@@ -55,6 +55,8 @@ pub struct Shared {
     /// How long a connection may be silent while requests wait on it; for ever, if `None`.
     pub patience: Option<Duration>,
     pub spins: bool,
+    /// How long a thread sleeps after each round.
+    pub rest: Duration,
     /// So long after its end a phase waits for answers.
     pub grace: Duration,
     /// Some thread found the server gone: all stop.
@@ -330,6 +332,9 @@ impl<'a> Worker<'a> {
     }
 
     fn wait_and_read(&mut self) {
+        if !self.shared.rest.is_zero() {
+            std::thread::sleep(self.shared.rest);
+        }
         let now_ns = self.now_ns();
         let next_ns = if self.backlog >= BACKLOG_MAX { None } else { self.source.next_arrival_ns() };
         let mut wait_ns = next_ns.map_or(WAIT_NS_MAX, |next_ns| next_ns.saturating_sub(now_ns)).min(WAIT_NS_MAX);

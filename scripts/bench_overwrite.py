@@ -1,0 +1,84 @@
+"""The row `overwrite` of scripts/bench.sh: the highest rate of overwriting, twice that rate, and 80 % of it for ten minutes.
+
+Readers with connections of their own run beside each load. The writers send every 4 ms, which counts into their latency. A generator that
+wakes for each request takes so much of a machine's CPU quota that 80 % of the closed loop's rate overloads the node.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Callable
+from typing import Any
+
+from bench_tail import stolen_seconds
+from measure import KEY_BYTES, MIB, SCALE, VALUE_BYTES, WORK, Missing, Node, bounded, load, report_of, result, scaled, start_load
+
+Report = dict[str, Any]
+
+
+def seconds(full: int, least: int) -> int:
+    return max(least, int(full * min(1, SCALE)))
+
+
+# Merges take tens of seconds. A shorter time shows no steady state, however few the keys.
+SETTLE_SECONDS, HIGHEST_SECONDS = seconds(120, 30), seconds(240, 90)
+OVERLOAD_SECONDS, STEADY_SECONDS, QUIET_SECONDS = seconds(60, 5), seconds(600, 5), 10
+KEYS = ["--keys", str(scaled(4_000_000, 50_000)), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES)]
+WRITERS = ["--conns", "50", "--pipeline", "16", "--mix", "get=5,put=95", "--rest-us", "4000", *KEYS]
+READERS = ["--rate", "2000", "--conns", "20", "--pipeline", "16", "--mix", "get=100", *KEYS]
+
+
+def with_readers(node: Node, loop: list[str], warmup: int, length: int) -> tuple[Report, Report]:
+    """The reports of the writers and of the readers."""
+    times, seconds_max = ["--warmup", str(warmup), "--seconds", str(length)], warmup + length + 120
+    out = os.path.join(WORK, "reads.json")
+    readers = start_load(node, *READERS, *times, "--seed", str(length), out=out)
+    return load(node, *loop, *WRITERS, *times, seconds_max=seconds_max), report_of(readers, out, seconds_max)
+
+
+def get_p99_us(server: object) -> float:
+    return float(load(server, *READERS, "--warmup", "1", "--seconds", str(QUIET_SECONDS))["ops"]["get"]["p99_us"])
+
+
+def bound(bare: object, bytes_a_second: int) -> None:
+    """The same readers at a bare server, while fio writes as many bytes as the node did."""
+    if shutil.which("fio") is None:
+        raise Missing("fio is not installed")
+    quiet = get_p99_us(bare)
+    words = ["fio", "--name=bench-writes", f"--directory={WORK}", "--unlink=1", "--size=4g", "--rw=write", "--bs=256k", "--direct=1"]
+    words += ["--fdatasync=2", f"--rate={bytes_a_second}", "--time_based", f"--runtime={QUIET_SECONDS + 1}"]
+    with subprocess.Popen(words, stdout=subprocess.DEVNULL) as writer:
+        during = get_p99_us(bare)
+    if writer.returncode:
+        raise RuntimeError(f"fio ended with code {writer.returncode}")
+    what = f"a bare server beside {bytes_a_second // MIB} MiB/s of durable writes: get p99 over quiet ({quiet:.0f} µs)"
+    bounded("overwrite", what, during / quiet, unit=" ×")
+
+
+def show(what: str, report: Report) -> None:
+    result("overwrite", f"{what}: rate", "", f"{report['rate_reached']:.0f}/s", None)
+    bounded("overwrite", "longest gap without an answer meanwhile", report["longest_gap_ms"], high=50, unit=" ms")
+
+
+def run(await_merges: Callable[[Node], None], bare_server: Callable[[str], object]) -> None:
+    node = Node("bench-overwrite", "--memory", "512MiB", fresh=True)
+    load(node, "--fill", "--conns", "50", "--pipeline", "16", *KEYS, seconds_max=3600)
+    highest, _ = with_readers(node, ["--closed"], SETTLE_SECONDS, HIGHEST_SECONDS)
+    show(f"closed loop, {HIGHEST_SECONDS} s after {SETTLE_SECONDS} s of it", highest)
+    over, _ = with_readers(node, ["--rate", str(int(2 * highest["rate_reached"]))], 2, OVERLOAD_SECONDS)
+    show(f"open loop at twice that rate, {OVERLOAD_SECONDS} s", over)
+    await_merges(node)
+    quiet, written, stolen = get_p99_us(node), node.written_bytes(), stolen_seconds()
+    steady, read = with_readers(node, ["--rate", str(int(0.8 * highest["rate_reached"]))], 2, STEADY_SECONDS)
+    written, stolen = node.written_bytes() - written, stolen_seconds() - stolen
+    node.stop()
+    show(f"open loop at 80 %, {STEADY_SECONDS} s, {100 * stolen / STEADY_SECONDS:.0f} % stolen", steady)
+    bounded("overwrite", "put p99", steady["ops"]["put"]["p99_us"] / 1000, unit=" ms")
+    bounded("overwrite", "put p99.9", steady["ops"]["put"]["p999_us"] / 1000, high=100, unit=" ms")
+    bounded("overwrite", f"get p99 over quiet ({quiet:.0f} µs)", read["ops"]["get"]["p99_us"] / quiet, high=2, unit=" ×")
+    try:
+        bound(bare_server(os.path.join(node.data, "tables")), written // STEADY_SECONDS)
+    finally:
+        shutil.rmtree(node.data)
