@@ -161,7 +161,6 @@ impl Waiting {
     }
 }
 
-#[expect(clippy::large_enum_variant, reason = "each lies in an allocation of its own already")]
 pub(super) enum Machine {
     Put(Put),
     Get(Get),
