@@ -135,6 +135,8 @@ pub(crate) struct Tree<T> {
     pub runs: Vec<Run<T>>,
     /// For each run the greatest version in it and all older ones. See `newest_from`.
     newest: OnceCell<Vec<Version>>,
+    /// Each write asks for this: see `level0_runs`.
+    level0_runs: OnceCell<usize>,
 }
 
 /// What was found is newer than anything of this version or an older one, in its value and in its expiry: nothing there can change it.
@@ -149,7 +151,7 @@ fn greatest(versions: impl Iterator<Item = Version>) -> Version {
 impl<T> Tree<T> {
     /// A tree without tables.
     fn empty() -> Tree<T> {
-        Tree { runs: Vec::new(), newest: OnceCell::new() }
+        Tree { runs: Vec::new(), newest: OnceCell::new(), level0_runs: OnceCell::new() }
     }
 
     fn new(tables: impl Iterator<Item = Rc<TableRef<T>>>) -> Tree<T> {
@@ -161,25 +163,17 @@ impl<T> Tree<T> {
             tables.sort_unstable_by(|a, b| a.start().cmp(b.start()));
             lanes(tables).into_iter().map(move |tables| Run::new(id, level, tables))
         });
-        Tree { runs: runs.collect(), newest: OnceCell::new() }
+        Tree { runs: runs.collect(), newest: OnceCell::new(), level0_runs: OnceCell::new() }
     }
 
     /// The tables that may hold `place`, which is one of `vnode`, in the order in which to look, each with the number of its run. Tables
-    /// void by `drop_seq` are left out. A read stops before a run when what it found `is_settled` against what is still to be expected:
-    /// `newest_from`, and where that does not decide, `newest_of_vnode`.
-    pub(crate) fn lookup(
-        &self,
-        place: &[u8],
-        vnode: u32,
-        drop_seq: u64,
-        first_run: usize,
-    ) -> impl Iterator<Item = (usize, &Rc<TableRef<T>>)> {
-        let tables = self.runs.iter().enumerate().skip(first_run).filter_map(move |(at, run)| Some((at, run.find(place)?)));
+    /// void by `drop_seq` are left out. A read stops before a run when what it found `is_settled` against `newest_from`.
+    pub(crate) fn lookup(&self, place: &[u8], vnode: u32, drop_seq: u64) -> impl Iterator<Item = (usize, &Rc<TableRef<T>>)> {
+        let tables = self.runs.iter().enumerate().filter_map(move |(at, run)| Some((at, run.find(place)?)));
         tables.filter(move |(_, table)| !table.is_void(drop_seq) && table.record.is_valid(place, vnode))
     }
 
-    /// The greatest version in this run and all older ones. Runs are in order of age, so this is nearly always enough. `newest` gives the
-    /// greatest version of any cell in a table.
+    /// The greatest version in this run and all older ones. `newest` gives the greatest version of any cell in a table.
     #[inline]
     pub(crate) fn newest_from(&self, run: usize, newest: impl Fn(&T) -> Version) -> Version {
         let of_runs = self.newest.get_or_init(|| {
@@ -192,19 +186,6 @@ impl<T> Tree<T> {
         of_runs.get(run).copied().unwrap_or(Version::ZERO)
     }
 
-    /// The greatest version of the place's vnode in this run and all older ones, where the place may lie. `newest` gives the greatest of
-    /// that vnode in a table, None where it holds nothing of it.
-    pub(crate) fn newest_of_vnode(
-        &self,
-        run: usize,
-        place: &[u8],
-        vnode: u32,
-        drop_seq: u64,
-        newest: impl Fn(&T) -> Option<Version>,
-    ) -> Version {
-        greatest(self.lookup(place, vnode, drop_seq, run).filter_map(|(_, table)| newest(&table.table)))
-    }
-
     /// Every table, newest run first.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &Rc<TableRef<T>>> {
         self.runs.iter().flat_map(|run| &run.tables)
@@ -212,7 +193,7 @@ impl<T> Tree<T> {
 
     /// Flushes that no merge has taken yet.
     pub(crate) fn level0_runs(&self) -> usize {
-        self.level0_runs_where(|_| true)
+        *self.level0_runs.get_or_init(|| self.level0_runs_where(|_| true))
     }
 
     /// Those whose number is meant.
@@ -416,7 +397,7 @@ mod tests {
     }
 
     fn numbers(tree: &Tree<u64>, place: &str, drop_seq: u64) -> Vec<u64> {
-        tree.lookup(place.as_bytes(), 0, drop_seq, 0).map(|(_, table)| *table.table).collect()
+        tree.lookup(place.as_bytes(), 0, drop_seq).map(|(_, table)| *table.table).collect()
     }
 
     #[test]
@@ -445,8 +426,6 @@ mod tests {
         let (levels, _) = example();
         let tree = levels.current();
         let newest = |number: u64| Version::put([0, 6, 12, 3, 4, 7][number as usize], 0);
-        let of_vnode = |run| tree.newest_of_vnode(run, b"d", 0, 0, |&number| (number != 3).then(|| newest(number))).hlc();
-        assert_eq!([0, 1, 2, 3, 4].map(of_vnode), [7, 6, 6, 6, 0]);
         assert_eq!([0, 1, 2, 3, 4].map(|run| tree.newest_from(run, |&number| newest(number)).hlc()), [12, 12, 12, 12, 0]);
         let put = Record::value(Version::put(10, 0), b"");
         assert!(is_settled(&put, Version::put(9, 0)) && !is_settled(&put, Version::put(10, 0)));

@@ -208,17 +208,15 @@ impl Core {
         }
         let lookup = Lookup::new(self, &tree, place);
         let mut below: Option<CellBuf> = None;
-        if above.is_some_and(|cell| lookup.is_settled(0, &cell)) {
-            return Ok(None);
-        }
         let hash = prefix_hash(key_prefix(place));
         // Filters are seldom in the CPU's cache. This lets their misses overlap.
         tree.runs.iter().filter_map(|run| run.find(place)).for_each(|table| table.table.filter.prefetch(hash));
         for (run, table) in lookup.tables() {
-            if below.is_some() && join_some(above, below.as_ref().map(CellBuf::cell)).is_some_and(|cell| lookup.is_settled(run, &cell)) {
+            let found = join_some(above, below.as_ref().map(CellBuf::cell));
+            if lookup.ends_before(run, found) {
                 break;
             }
-            if !table.table.may_hold(hash) {
+            if !lookup.needs(&table.table, hash, found) {
                 continue;
             }
             match table.table.peek(place, &self.tables.cache).map_err(|_| NeedsDisk)? {
@@ -293,12 +291,13 @@ impl<'a> Lookup<'a> {
         cache: &BlockCache,
         kept_bytes_max: usize,
     ) -> Result<Option<CellBuf>, EngineError> {
-        let mut hash = None;
+        let hash = prefix_hash(key_prefix(self.place));
         for (run, table) in self.tables() {
-            if found.as_ref().is_some_and(|cell| self.is_settled(run, &cell.cell())) {
+            let cell = found.as_ref().map(CellBuf::cell);
+            if self.ends_before(run, cell) {
                 break;
             }
-            if !table.table.may_hold(*hash.get_or_insert_with(|| prefix_hash(key_prefix(self.place)))) {
+            if !self.needs(&table.table, hash, cell) {
                 continue;
             }
             if let Some(cell) = table.table.get_kept(self.place, cache, kept_bytes_max).await? {
@@ -310,15 +309,18 @@ impl<'a> Lookup<'a> {
 
     /// Newest run first.
     fn tables(&self) -> impl Iterator<Item = (usize, &'a Rc<TableRef<Table>>)> {
-        self.tree.lookup(self.place, self.vnode, self.drop_seq, 0)
+        self.tree.lookup(self.place, self.vnode, self.drop_seq)
     }
 
-    /// Nothing in this run or an older one can change what was found.
-    fn is_settled(&self, run: usize, found: &Record<'_>) -> bool {
-        is_settled(found, self.tree.newest_from(run, Tables::newest_of)) || {
-            let newest = |table: &Table| Tables::newest_in(table, self.namespace, self.vnode);
-            is_settled(found, self.tree.newest_of_vnode(run, self.place, self.vnode, self.drop_seq, newest))
-        }
+    /// Whether `found` is newer than all of this run and the older ones. The output of a merge that is under way keeps this false.
+    fn ends_before(&self, run: usize, found: Option<Record<'_>>) -> bool {
+        found.is_some_and(|cell| is_settled(&cell, self.tree.newest_from(run, Tables::newest_of)))
+    }
+
+    /// Whether a table may change `found`. The filter comes first, because it costs far less than the version bounds.
+    fn needs(&self, table: &Table, hash: u64, found: Option<Record<'_>>) -> bool {
+        let newest = || Tables::newest_in(table, self.namespace, self.vnode).unwrap_or(Version::ZERO);
+        table.may_hold(hash) && !found.is_some_and(|cell| is_settled(&cell, newest()))
     }
 }
 

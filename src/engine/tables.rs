@@ -249,7 +249,7 @@ impl Tables {
         table.info().versions.1
     }
 
-    /// The greatest version of a vnode in a table, for `Tree::newest_of_vnode`.
+    /// The greatest version of a vnode in a table.
     pub(crate) fn newest_in(table: &Table, namespace: NamespaceId, vnode: u32) -> Option<Version> {
         table.version_bounds(namespace, vnode).map(|(_, greatest)| greatest)
     }

@@ -141,13 +141,12 @@ impl Shard {
         let (namespace, token) = place_namespace_token(place);
         let vnode = vnode_of(token, VNODES);
         let drop_seq = self.tables.manifest().state().vnodes.get(namespace, vnode).drop_seq;
-        let newest = |table: &Table| Tables::newest_in(table, namespace, vnode);
-        for (run, table) in tree.lookup(place, vnode, drop_seq, 0) {
+        for (run, table) in tree.lookup(place, vnode, drop_seq) {
             if let Some(found) = &found {
-                let newest_from_here = tree.newest_of_vnode(run, place, vnode, drop_seq, newest);
-                assert!(newest_from_here <= tree.newest_from(run, Tables::newest_of));
-                if is_settled(&parse_cell(found).unwrap(), newest_from_here) {
-                    break;
+                let newest = Tables::newest_in(&table.table, namespace, vnode).unwrap_or(Version::ZERO);
+                assert!(newest <= tree.newest_from(run, Tables::newest_of));
+                if is_settled(&parse_cell(found).unwrap(), newest) {
+                    continue;
                 }
             }
             if table.table.may_hold(super::filter::prefix_hash(prefix_of(place)))
