@@ -16,6 +16,8 @@ const PLACES_MAX: usize = 256;
 const CELL_BYTES_MAX: usize = 4096;
 /// A place that is written so often between two reads is forgotten.
 const UNREAD_MAX: u32 = 10_000;
+/// After so many places have found no room, those that no reader has used meanwhile are forgotten.
+const REFUSED_MAX: usize = PLACES_MAX;
 /// Places for which somebody has waited once.
 const WAITED_SLOTS: usize = 1024;
 
@@ -27,6 +29,8 @@ struct Versions {
     cells: VecDeque<(Seq, Vec<u8>)>,
     /// Writes since somebody looked.
     unread: Cell<u32>,
+    /// Whether a reader has looked since room was last made.
+    is_used: Cell<bool>,
 }
 
 /// See the head of this file. It belongs to the memtable that is written to.
@@ -34,13 +38,15 @@ struct Versions {
 pub(super) struct Busy {
     places: RefCell<Map<Vec<u8>, Versions>>,
     len: Cell<usize>,
+    /// Places that found no room since it was last made.
+    refused: Cell<usize>,
     /// Hashes of places, so that one wait alone costs later writes nothing.
     waited: RefCell<Vec<u64>>,
 }
 
 impl Busy {
     pub(crate) fn new(seed: u64) -> Busy {
-        Busy { places: RefCell::new(Map::with_hasher(Seeded(seed))), len: Cell::new(0), waited: RefCell::default() }
+        Busy { places: RefCell::new(Map::with_hasher(Seeded(seed))), len: Cell::new(0), refused: Cell::new(0), waited: RefCell::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -55,12 +61,20 @@ impl Busy {
         if std::mem::replace(slot, hash) != hash {
             return;
         }
-        let (mut places, bytes) = (self.places.borrow_mut(), encoded(Vec::new(), cell));
-        if places.len() >= PLACES_MAX {
-            places.retain(|_, versions| versions.unread.get() < UNREAD_MAX / 10);
+        let mut places = self.places.borrow_mut();
+        let bytes = encoded(Vec::new(), cell);
+        if bytes.len() > CELL_BYTES_MAX || places.contains_key(place) {
+            return;
         }
-        if places.len() < PLACES_MAX && bytes.len() <= CELL_BYTES_MAX && !places.contains_key(place) {
-            places.insert(place.to_vec(), Versions { cells: VecDeque::from([(seq, bytes)]), unread: Cell::new(0) });
+        if places.len() >= PLACES_MAX {
+            self.refused.update(|refused| (refused + 1) % REFUSED_MAX);
+            if self.refused.get() == 0 {
+                places.retain(|_, versions| versions.is_used.take());
+            }
+        }
+        if places.len() < PLACES_MAX {
+            let cells = VecDeque::from([(seq, bytes)]);
+            places.insert(place.to_vec(), Versions { cells, unread: Cell::new(0), is_used: Cell::new(false) });
         }
         self.len.set(places.len());
     }
@@ -68,7 +82,7 @@ impl Busy {
     /// A place has this cell now. `group`: the first record of the group that `seq` goes to the log with.
     pub(crate) fn wrote(&self, place: &[u8], cell: &Record<'_>, (seq, group): (Seq, Seq), durable: Seq) {
         let mut places = self.places.borrow_mut();
-        let Some(Versions { cells, unread }) = places.get_mut(place) else { return };
+        let Some(Versions { cells, unread, .. }) = places.get_mut(place) else { return };
         let mut spare = Vec::new();
         // Of the durable ones only the last one counts.
         while cells.get(1).is_some_and(|(next, _)| *next <= durable) {
@@ -91,6 +105,7 @@ impl Busy {
         Ref::filter_map(self.places.borrow(), |places| {
             let versions = places.get(place)?;
             versions.unread.set(0);
+            versions.is_used.set(true);
             versions.cells.iter().rev().find(|(seq, _)| *seq <= durable).map(|(_, cell)| &cell[..])
         })
         .ok()
@@ -166,7 +181,7 @@ mod tests {
     fn what_nobody_reads_is_forgotten_and_places_are_bounded() {
         let busy = Busy::new(1);
         let wait = |number: u64| (0..2).for_each(|_| busy.waits(&number.to_be_bytes(), number, &cell(1), 1));
-        (0..WAITED_SLOTS as u64).for_each(wait);
+        (0..(PLACES_MAX + REFUSED_MAX / 2) as u64).for_each(wait);
         assert_eq!(busy.len.get(), PLACES_MAX);
         let last = Seq::from(UNREAD_MAX) + 2;
         (2..=last).for_each(|seq| busy.wrote(&0u64.to_be_bytes(), &cell(seq), (seq, seq), seq - 1));
@@ -174,5 +189,20 @@ mod tests {
         let large = vec![0; CELL_BYTES_MAX];
         busy.wrote(&1u64.to_be_bytes(), &Record::value(Version::put(2, 0), &large), (2, 2), 1);
         assert_eq!(busy.len.get(), PLACES_MAX - 2, "a large cell");
+    }
+
+    #[test]
+    fn keys_that_have_cooled_down_make_room_and_hot_ones_stay() {
+        let busy = Busy::new(1);
+        let wait = |number: u64| (0..2).for_each(|_| busy.waits(&number.to_be_bytes(), number, &cell(1), 1));
+        let is_kept = |number: u64| shown(&busy, &number.to_be_bytes(), 1).is_some();
+        (0..PLACES_MAX as u64).for_each(wait);
+        assert!((0..PLACES_MAX as u64).all(is_kept));
+        let hot = 5000..5100;
+        for _ in 0..10 {
+            assert!(is_kept(0));
+            hot.clone().filter(|number| !is_kept(*number)).for_each(wait);
+        }
+        assert!(hot.clone().all(is_kept) && !is_kept(1));
     }
 }
