@@ -175,6 +175,14 @@ impl Driver {
         }
     }
 
+    /// Lets the kernel begin the operations that wait for the next `poll`.
+    pub(super) fn hand_over(&mut self) {
+        match self {
+            Driver::Uring(driver) => driver.hand_over(),
+            Driver::Epoll(_) | Driver::Sim(_) => {}
+        }
+    }
+
     /// Hands the submitted operations over and appends what has completed. Never waits.
     pub(crate) fn poll(&mut self, out: &mut Vec<Completion>) {
         match self {

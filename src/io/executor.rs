@@ -519,7 +519,9 @@ impl Executor {
             let turn = inner.round();
             if inner.syncing.get() > 0 || inner.driver.borrow().lends_cpu() {
                 // The kernel finishes a durable write in a worker of this CPU, and file threads live here. A core that never sleeps
-                // would keep them waiting for a whole scheduler slice (measured: 4 ms instead of 0.1).
+                // would keep them waiting for a whole scheduler slice (measured: 4 ms instead of 0.1). This round's answers and writes
+                // go first, or they would wait for whoever gets the CPU.
+                inner.driver.borrow_mut().hand_over();
                 std::thread::yield_now();
             }
             if main.is_done() {

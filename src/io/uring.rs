@@ -1,6 +1,6 @@
 //! The io_uring driver: one ring a core, made and used on that core's thread.
 //!
-//! Submissions are batched: they reach the kernel at the next `poll` or `park`. So the disk reads of a round share one doorbell.
+//! Submissions are batched: they reach the kernel at the next `poll`, `park` or `hand_over`. So a round's disk reads share one doorbell.
 //! With deferred task run, completions appear only on an enter, so `poll` looks at the TASKRUN flag and loops, since one enter may deliver
 //! a part. Descriptors are direct (a registered table) beside the process's own, so that an operation costs no lookup in a table that
 //! threads share; the process's own serve the calls that the ring does not know. What the kernel reads or writes belongs to a `Flight`
@@ -298,13 +298,18 @@ impl UringDriver {
         sends.contains(&id) && sends.front() != Some(&id)
     }
 
+    /// Hands the submitted operations to the kernel.
+    pub(super) fn hand_over(&mut self) {
+        self.feed_starved();
+        self.flush_backlog();
+        if self.wants_enter() {
+            self.enter();
+        }
+    }
+
     pub(super) fn poll(&mut self, out: &mut Vec<Completion>) {
         for _ in 0..ENTERS_MAX {
-            self.feed_starved();
-            self.flush_backlog();
-            if self.wants_enter() {
-                self.enter();
-            }
+            self.hand_over();
             self.take_completions();
             if self.backlog.is_empty() && !self.wants_enter() {
                 break;
