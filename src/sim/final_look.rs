@@ -33,12 +33,17 @@ pub(super) struct Quiet {
 
 impl Quiet {
     pub(super) async fn open(io: Io, address: SocketAddr) -> Result<Quiet, String> {
+        Quiet::open_on(io, address, CORE_ANY).await
+    }
+
+    /// A connection to one core of the node.
+    pub(super) async fn open_on(io: Io, address: SocketAddr, core: u16) -> Result<Quiet, String> {
         let socket = io.connect(address).await.map_err(|error| error.to_string())?;
         let mut quiet = Quiet { io, socket, core: Core::new(4) };
         let hello = Hello {
             version_min: PROTOCOL_VERSION_MIN,
             version_max: PROTOCOL_VERSION,
-            core: CORE_ANY,
+            core,
             credential: b"",
             client_name: "quiet",
             wants: HelloWants::default(),
@@ -52,14 +57,20 @@ impl Quiet {
         self.core.set_levels(levels);
     }
 
-    /// One command's final answer. Err: the connection ended.
-    pub(super) async fn ask(&mut self, namespace: NamespaceId, command: Command<'_>) -> Result<Result<Answer, ClientError>, String> {
+    /// Sends a command, and returns its id. `ask` skips its answer.
+    pub(super) async fn send(&mut self, namespace: NamespaceId, command: Command<'_>) -> Result<u64, String> {
         let now = self.io.now();
         let id = self.core.submit(now, now.plus(PATIENCE), namespace, command).map_err(|error| error.to_string())?;
         let out = self.core.output().to_vec();
         let bytes = out.len();
         self.io.send(&self.socket, out).await.map_err(|error| error.to_string())?;
         self.core.mark_sent(bytes);
+        Ok(id)
+    }
+
+    /// One command's final answer. Err: the connection ended.
+    pub(super) async fn ask(&mut self, namespace: NamespaceId, command: Command<'_>) -> Result<Result<Answer, ClientError>, String> {
+        let id = self.send(namespace, command).await?;
         let mut answer = None;
         while answer.is_none() {
             let until = self.io.now().plus(PATIENCE);

@@ -24,6 +24,8 @@ mod agree;
 mod air;
 mod buried;
 #[cfg(test)]
+mod busy_key_tests;
+#[cfg(test)]
 mod catch_up_tests;
 mod checker;
 pub mod cluster;

@@ -4,6 +4,7 @@
 //! next. If a native client does not read, its requests are not read either: the reader waits in `room`. Redis clients may write for a long
 //! time before they read, so their replies queue up after `out` (`append`). `redis::client` limits that queue.
 
+use super::own_writes::OwnWrites;
 use super::stats::Timed;
 use crate::flow::admit::Admit;
 use crate::flow::budget::{Budget, Reservation};
@@ -68,6 +69,7 @@ pub(crate) struct Conn {
     idle_since: Cell<Option<Mono>>,
     /// The number of accepted requests that are not answered yet.
     pending: Cell<usize>,
+    pub own_writes: OwnWrites,
     /// The bytes of its waiting requests.
     kept: Cell<usize>,
     /// The budget for its replies, both encoded and promised.
@@ -126,6 +128,7 @@ impl Conn {
             has_heard: Cell::default(),
             idle_since: Cell::default(),
             pending: Cell::new(0),
+            own_writes: OwnWrites::default(),
             kept: Cell::new(0),
             answers: Budget::new(CONNECTION_OUT_BYTES_MAX),
             drained: Signal::default(),

@@ -16,6 +16,7 @@ pub mod mailbox;
 pub(crate) mod masters;
 pub(crate) mod namespaces;
 pub(crate) mod node;
+pub(crate) mod own_writes;
 pub mod plan;
 pub mod refusals;
 pub(crate) mod replies;

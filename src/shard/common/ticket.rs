@@ -3,6 +3,7 @@
 use super::conn::{Conn, Kept};
 use crate::flow::locks::KeyGuard;
 use crate::flow::pace::Later;
+use crate::flow::receipt::Receipt;
 use ringkv_base::record::Token;
 use ringkv_base::time::Mono;
 use ringkv_wire::native::Form;
@@ -47,6 +48,22 @@ impl Ticket {
         }
     }
 
+    /// The connection of the client, if this core has it.
+    pub(crate) fn client(&self) -> Option<&Conn> {
+        match &self.origin {
+            Origin::Connection(conn) => Some(conn),
+            Origin::Part(whole) => whole.client(),
+            Origin::Core { .. } | Origin::Peer(_) | Origin::Local(_) | Origin::Nobody => None,
+        }
+    }
+
+    /// The client has written the key of this token: see `OwnWrites`.
+    pub(crate) fn note_write(&self, token: Token, receipt: Receipt) {
+        if let Some(conn) = self.client() {
+            conn.own_writes.note(token, receipt);
+        }
+    }
+
     /// A core of this node has looked at the request before.
     pub(crate) fn is_from_within(&self) -> bool {
         matches!(self.origin, Origin::Core { .. } | Origin::Part(_))
@@ -57,6 +74,11 @@ impl Ticket {
 pub(crate) trait Collector {
     /// Bytes that a part's answer may have.
     fn room(&self, part: usize) -> usize;
+
+    /// The connection that sent the whole request.
+    fn client(&self) -> Option<&Conn> {
+        None
+    }
 
     /// One part's answer, in one frame or several.
     fn take(&self, part: usize, frames: &[u8], last: bool);

@@ -5,7 +5,7 @@ use super::shard::Shard;
 use crate::common::answers::shown_after;
 use crate::common::namespaces::{Compression, Durability, Namespace};
 use crate::common::replies::{ttl_reply, value_bytes, value_reply, wire_namespace};
-use crate::common::ticket::{Origin, Ticket};
+use crate::common::ticket::Ticket;
 use crate::flow::pace;
 use crate::replica::replicate::BAD_VERSION;
 use ringkv_base::limits::{CHUNK_BYTES, RF_DEFAULT};
@@ -98,10 +98,10 @@ fn read_in_memory(
 ) -> Progress {
     let Some(namespace) = shard.common.namespace_durability(request.namespace) else { return Progress::Wait };
     let (now_ms, is_older) = (shard.now_ms(), Cell::new(false));
-    // The last durable value is as good as one that no answer has shown yet, but not to a client that waits for other answers: it may have
-    // written the newer one. In a cluster its write may have been answered by others before it is durable here.
-    let is_alone = matches!(&ticket.origin, Origin::Connection(conn) if conn.pending() == 1) && shard.cluster.is_none();
-    let durable = (is_alone && namespace == Durability::Sync).then_some(&is_older);
+    // A write that is not durable here counts as not having arrived, except for the client that sent it. In a cluster this is a read at
+    // ONE: only a write that this replica has acknowledged must be shown, and that one is durable.
+    let has_no_write = ticket.client().is_some_and(|conn| conn.own_writes.receipt(key.token).is_fulfilled(&shard.common.engine));
+    let durable = (has_no_write && namespace == Durability::Sync).then_some(&is_older);
     let peeked = shard.common.engine.peek_as(key, durable, |cell, settled| match reply(cell, now_ms) {
         None => Progress::Wait,
         Some(reply) => {
@@ -248,32 +248,35 @@ impl<'a> Write<'a> {
     pub(crate) fn put(&self, key: KeyRef<'_>, put: &Put<'_>) {
         let mut batch = self.batch();
         batch.put_value(key, put.value, self.version, self.deadline_ms(put.ttl_ms));
-        self.store(batch);
+        self.store(batch, &[key.token]);
     }
 
     pub(crate) fn delete(&self, key: KeyRef<'_>) {
         let mut batch = self.batch();
         batch.push(key, Kind::Head, b"", &Record::tombstone(self.version));
-        self.store(batch);
+        self.store(batch, &[key.token]);
     }
 
     /// Only the deadline; 0 takes it away.
     pub(crate) fn expire(&self, key: KeyRef<'_>, deadline_ms: WallMs) {
         let mut batch = self.batch();
         batch.push(key, Kind::Head, b"", &Record::expire(self.version, deadline_ms));
-        self.store(batch);
+        self.store(batch, &[key.token]);
     }
 
     pub(crate) fn multi_put(&self, put: &MultiPut<'_>) {
         let mut batch = self.batch();
+        let mut tokens = Vec::with_capacity(put.items.len());
         for item in put.items.iter() {
             let key = self.shard.common.key(self.namespace.id, item.key);
             batch.put_value(key, item.value, self.version, self.deadline_ms(item.ttl_ms));
+            tokens.push(key.token);
         }
-        self.store(batch);
+        self.store(batch, &tokens);
     }
 
-    fn store(&self, batch: Batch) {
+    /// `tokens` are those of the batch's keys.
+    fn store(&self, batch: Batch, tokens: &[Token]) {
         let shard = self.shard;
         let written = shard.common.engine.write(&batch);
         shard.common.engine.give_back(batch);
@@ -282,6 +285,7 @@ impl<'a> Write<'a> {
             Ok(seq) => {
                 let reply = Reply::Done { version: self.version };
                 let receipt = shard.common.receipt(seq, self.namespace.durability);
+                tokens.iter().for_each(|token| self.ticket.note_write(*token, receipt));
                 shard.common.answer_when(self.ticket, receipt, self.deadline, &reply, Some(self.version));
             }
             Err(error) => shard.common.fail_by_engine(self.ticket, &error),

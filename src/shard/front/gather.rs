@@ -3,7 +3,7 @@
 use super::perform::{MULTI_GET_ROUNDS, MULTI_GROWS, MULTI_TOO_LARGE, multi_value_bytes};
 use super::shard::Shard;
 use crate::common::Common;
-use crate::common::conn::{Kept, Promise};
+use crate::common::conn::{Conn, Kept, Promise};
 use crate::common::ticket::{Collector, Origin, Ticket};
 use ringkv_base::limits::{FRAME_BYTES_MAX, MULTI_BYTES_MAX};
 use ringkv_base::record::Version;
@@ -186,6 +186,10 @@ impl Gather {
 }
 
 impl Collector for Gather {
+    fn client(&self) -> Option<&Conn> {
+        self.ticket.client()
+    }
+
     fn room(&self, part: usize) -> usize {
         if let Whole::Values(values) = &self.whole { values.rooms[part] } else { usize::MAX }
     }

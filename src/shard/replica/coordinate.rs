@@ -16,6 +16,7 @@ use super::requests::{
     RUNNING_MAX, Requests, Running, Stored, Then, What,
 };
 use crate::common::ticket::{Origin, RequestId, Ticket};
+use crate::flow::receipt::Receipt;
 use ringkv_base::limits::{CHUNK_BYTES, CORE_REQUESTS_MAX};
 use ringkv_base::record::{Body, Kind, Record};
 use ringkv_base::time::Mono;
@@ -302,7 +303,10 @@ impl Requests {
                 let gathered = running.gathered.take();
                 cluster.show_gathered(Gathered { ticket, held, gathered }, asked, key, get.cell());
             }
-            (Then::Reply { ticket, held, .. }, _) => {
+            (Then::Reply { ticket, held, .. }, machine) => {
+                if let Machine::Put(_) = machine {
+                    ticket.note_write(running.token, Receipt::of_all(&cluster.engine));
+                }
                 drop(held);
                 cluster.admit.end();
                 cluster.answer_outcome(&ticket, outcome);
