@@ -201,7 +201,7 @@ pub(super) fn encoded(commands: &[Vec<String>]) -> Vec<u8> {
     out
 }
 
-struct Talk {
+pub(super) struct Talk {
     /// What came after the last answer: a node says why it ends a connection.
     unread: Cell<Vec<u8>>,
     io: Io,
@@ -209,12 +209,12 @@ struct Talk {
 }
 
 impl Talk {
-    async fn open(io: &Io, address: SocketAddr) -> Option<Talk> {
+    pub(super) async fn open(io: &Io, address: SocketAddr) -> Option<Talk> {
         Some(Talk { unread: Cell::default(), io: io.clone(), socket: io.connect(address).await.ok()? })
     }
 
     /// Sends commands at once: the strings of each answer, or none if the connection ended before all had come.
-    async fn ask(&self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
+    pub(super) async fn ask(&self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
         self.io.send(&self.socket, encoded(commands)).await.ok()?;
         let (mut bytes, mut answers, mut at) = (self.unread.take(), Vec::new(), 0);
         while answers.len() < commands.len() {

@@ -8,6 +8,8 @@ pub(super) mod deadly_tests;
 #[cfg(test)]
 mod directed;
 #[cfg(test)]
+mod down_tests;
+#[cfg(test)]
 mod move_tests;
 #[cfg(test)]
 mod sick_tests;

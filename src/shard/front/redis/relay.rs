@@ -341,9 +341,13 @@ impl Relay<'_> {
         if self.lost_at.is_none_or(|at| self.shard.common.io.now().since(at) < LOST_PAUSE) {
             return Ok(());
         }
-        let gateway = self.upstream.gateway();
+        let gateway = self.upstream.gateway().clone();
         if gateway.leader().is_some() {
-            return self.connect().await;
+            match self.connect().await {
+                // The leader has gone meanwhile. No command waits for this line, so the client stays.
+                Err(Stranded::NoLeader) if gateway.leader().is_none() => {}
+                connected => return connected,
+            }
         }
         if let Some(group) = self.dealt().filter(|_| gateway.is_down()) {
             self.move_to(group);

@@ -1,0 +1,42 @@
+//! What Redis clients of a spread database notice when its groups lose their majority.
+
+use super::directed::Directed;
+use crate::databases::{REDIS_PORT, Talk, lines};
+use ringkv_io::SocketAddr;
+use ringkv_io::signal::all;
+use ringkv_io::sim::World;
+use std::time::Duration;
+
+/// Enough clients that each group gets the session of one.
+const CLIENTS: usize = 16;
+
+/// The node still takes the silent leaders for alive when the clients come, and tries to open their sessions there.
+#[test]
+fn a_client_stays_connected_when_the_group_of_its_session_goes_down() {
+    let mut cluster = Directed::new(3, 1);
+    let node = SocketAddr::new(World::ip(cluster.machine(0)), REDIS_PORT);
+    let spread = move |io| async move {
+        let talk = Talk::open(&io, node).await.ok_or("no connection")?;
+        talk.ask(&lines(&["set key 1", "database spread 0"])).await.ok_or("no answer")?;
+        Ok(())
+    };
+    cluster.run.converse("spreading", spread).unwrap();
+    cluster.pass(5);
+    for other in [1, 2] {
+        cluster.run.world.cut(cluster.machine(0), cluster.machine(other));
+        cluster.run.world.cut(cluster.machine(other), cluster.machine(0));
+    }
+    let ask = move |io| async move {
+        let client = async || {
+            let talk = Talk::open(&io, node).await?;
+            io.sleep(Duration::from_secs(10)).await;
+            talk.ask(&lines(&["get key", "get key"])).await
+        };
+        for answers in all((0..CLIENTS).map(|_| client()).collect()).await {
+            let answers = answers.ok_or("a client was disconnected")?;
+            assert!(answers.iter().all(|answer| answer[0].starts_with("-CLUSTERDOWN")), "{answers:?}");
+        }
+        Ok(())
+    };
+    cluster.run.converse("asking", ask).unwrap();
+}
