@@ -23,7 +23,14 @@ case ${RINGKV_SPREAD:-} in
         ;;
 esac
 if [ -n "${RINGKV_SPREAD:-}" ]; then
-    for database in {0..15}; do "$binary" database spread "$database" --queues-too --port "$node_port" >/dev/null; done
+    for database in {0..15}; do
+        # A new cluster may have no leader yet, or change it.
+        tries=0
+        until "$binary" database spread "$database" --queues-too --port "$node_port" >/dev/null; do
+            [ $((tries += 1)) -lt 60 ] || exit 1
+            sleep 1
+        done
+    done
 fi
 export HOST=$node_host PORT=$node_port ADMIN=$node_admin REDIS=$node_redis
 words=()

@@ -117,10 +117,10 @@ fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
     assert!(["multi", "get count", "exec"].into_iter().any(|line| is_refused(alone.try_ask(line))));
     assert!(["readonly", "get count"].into_iter().any(|line| is_refused(watcher.try_ask(line))));
 
-    // The first owner catches up, and leads again.
+    // The first leader catches up. A busy machine decides who leads; the simulator's `sick_tests` show that an owner leads again.
     cluster.restart(leader);
     cluster.restart(third);
     is_filled(cluster.node(leader));
-    assert!(becomes(PATIENCE, || master_of(&cluster, "count") == leader));
-    assert!(becomes(PATIENCE, || Typed::connect(cluster.node(leader).slots).try_ask("get count") == "200"));
+    let read_at = |at: usize| Typed::connect(cluster.node(at).slots).try_ask("get count");
+    assert!(becomes(PATIENCE, || read_at(master_of(&cluster, "count")) == "200"));
 }
