@@ -70,6 +70,11 @@ impl Drop for Running {
     }
 }
 
+/// A command failed, and its repetition printed something unexpected. A command that times out may still take effect.
+struct RanTwice(String);
+
+const ATTEMPTS_MAX: usize = 3;
+
 /// Who follows the README.
 struct Reader {
     running: Option<Running>,
@@ -92,14 +97,28 @@ impl Reader {
         Reader { running: None, background: Vec::new(), pid: None, folder, port: PORT, exports: String::new() }
     }
 
+    /// Follows a page, and starts again in an empty folder if a command may have run twice.
+    fn attempt(follow: impl Fn(&mut Reader) -> Result<(), RanTwice>) -> Reader {
+        let mut failures = Vec::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let mut reader = Reader::new();
+            match follow(&mut reader) {
+                Ok(()) => return reader,
+                Err(RanTwice(failure)) => failures.push(failure),
+            }
+        }
+        panic!("{}", failures.join("\n"));
+    }
+
     /// Follows a page that begins with `ringkv local`.
     fn of_page(page: &'static str) -> Reader {
-        let mut reader = Reader::new();
-        for line in blocks(page).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
-            reader.follow(line);
-            while line.starts_with("cargo") && reader.next_line().expect("they get ready") != "ready" {}
-        }
-        reader
+        Reader::attempt(|reader| {
+            for line in blocks(page).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
+                reader.follow(line)?;
+                while line.starts_with("cargo") && reader.next_line().expect("they get ready") != "ready" {}
+            }
+            Ok(())
+        })
     }
 
     /// The text with this test's ports in place of the README's.
@@ -140,7 +159,7 @@ impl Reader {
     }
 
     /// A command of the client.
-    fn run(&self, line: &str) {
+    fn run(&self, line: &str) -> Result<(), RanTwice> {
         let (command, said) = line.split_once('#').unwrap_or((line, ""));
         let mut script = format!("{}{}", self.exports, self.with_ports(command.trim()));
         if command.starts_with("ringkv") && !command.contains("--port") && !command.contains("merge test") {
@@ -150,18 +169,24 @@ impl Reader {
         }
         // On a busy machine nodes may lose sight of each other for a moment, and refuse; a reader would try again, too.
         let by = Instant::now() + PATIENCE;
+        let mut refusal = None;
         loop {
             let output = Command::new("sh").current_dir(self.folder.path()).args(["-c", &script]).output().expect("there is a shell");
             let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             if is_as_said(said.trim(), printed.trim()) || said.trim() == "…" && output.status.success() {
-                return;
+                return Ok(());
             }
             let is_refused = !output.status.success() || printed.starts_with("CLUSTERDOWN") || printed.starts_with("LOADING");
-            assert!(is_refused && Instant::now() < by, "the README says: {line}\nthe command prints: {printed}");
+            let failure = format!("the README says: {line}\nthe command prints: {printed}");
+            if let Some(refusal) = refusal.filter(|_| !is_refused || printed.contains("exists")) {
+                return Err(RanTwice(format!("{failure}the try before it: {refusal}")));
+            }
+            assert!(is_refused && Instant::now() < by, "{failure}");
+            refusal = Some(printed);
         }
     }
 
-    fn follow(&mut self, line: &str) {
+    fn follow(&mut self, line: &str) -> Result<(), RanTwice> {
         let first = line.split(' ').next().unwrap_or("");
         match line.strip_prefix("cargo run --release") {
             Some(words) => self.start(words.trim_start_matches(" --").trim()),
@@ -175,10 +200,11 @@ impl Reader {
                 command.current_dir(self.folder.path()).args(["-c", &format!("exec {}", self.with_ports(line.trim_end_matches('&')))]);
                 self.background.push(Running::start(command));
             }
-            None if first == "ringkv" || first == "redis-cli" => self.run(line),
+            None if first == "ringkv" || first == "redis-cli" => self.run(line)?,
             None if first == "apt-get" => are_known_packages(line),
             None => assert!(Path::new(ROOT).join(line).is_file(), "no test knows what this does: {line}"),
         }
+        Ok(())
     }
 }
 
@@ -192,14 +218,16 @@ fn are_known_packages(line: &str) {
 
 #[test]
 fn every_command_of_the_readme_prints_what_it_says() {
-    let mut reader = Reader::new();
-    for (language, text) in blocks(README) {
-        match language {
-            "sh" => text.lines().for_each(|line| reader.follow(line)),
-            "text" => reader.expect_lines(text),
-            _ => {}
+    let reader = Reader::attempt(|reader| {
+        for (language, text) in blocks(README) {
+            match language {
+                "sh" => text.lines().try_for_each(|line| reader.follow(line))?,
+                "text" => reader.expect_lines(text),
+                _ => {}
+            }
         }
-    }
+        Ok(())
+    });
     assert!(reader.running.is_some() && !reader.exports.is_empty(), "the README starts nodes and asks them");
     assert!(README.split_whitespace().filter(|word| word.contains(char::is_alphanumeric)).count() < 800, "the README is short");
 }
