@@ -535,6 +535,7 @@ impl Io {
                         opened => Poll::Ready(opened),
                     },
                     Found::End => Poll::Ready(Ok(None)),
+                    Found::Nothing if socket.has_close_notify() => Poll::Ready(Ok(None)),
                     Found::Failed(error) => Poll::Ready(Err(error)),
                     Found::Nothing if self.inner.is_stopping() => Poll::Ready(Err(executor::shut_down())),
                     Found::Nothing => Poll::Pending,
@@ -545,12 +546,13 @@ impl Io {
     }
     /// The stream has ended or failed, or was closed here, as far as is known. What has come before can still be received.
     pub fn has_ended(&self, socket: &Socket) -> bool {
-        socket.handle.arrivals.has_ended()
+        socket.handle.arrivals.has_ended() || socket.has_close_notify()
     }
     /// Waits for that, and takes nothing. More than a socket may hold unread hides the end.
     pub async fn ended(&self, socket: &Socket) {
         let arrivals = &socket.handle.arrivals;
-        poll_fn(|context| if self.inner.is_stopping() { Poll::Ready(()) } else { arrivals.poll_ended(context.waker()) }).await;
+        let is_over = || self.inner.is_stopping() || socket.has_close_notify();
+        poll_fn(|context| if is_over() { Poll::Ready(()) } else { arrivals.poll_ended(context.waker()) }).await;
     }
     /// Sends all of `bytes`; gives the vector back, emptied. Sends of one socket go out in the order in which they were first polled;
     /// one that is dropped runs on.

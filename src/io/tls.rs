@@ -53,6 +53,12 @@ impl Socket {
         self.handle.tls.borrow().as_ref().is_some_and(|session| !session.is_certified())
     }
 
+    /// The other side has ended its TLS stream. That may have come in one chunk with its last data, or with its handshake.
+    #[inline]
+    pub(super) fn has_close_notify(&self) -> bool {
+        self.handle.tls.borrow().as_ref().is_some_and(|session| session.has_ended())
+    }
+
     /// What a chunk holds; nothing if no record has ended in it. None: the other side has ended.
     pub(super) fn open(&self, chunk: Chunk) -> io::Result<Option<Chunk>> {
         let Some(session) = &mut *self.handle.tls.borrow_mut() else { return Ok(Some(chunk)) };

@@ -15,6 +15,13 @@ struct Secured {
 
 impl Secured {
     fn connect(trust: &Trust, address: SocketAddr) -> Secured {
+        let mut client = Secured::almost_connect(trust, address);
+        client.send("");
+        client
+    }
+
+    /// The handshake's last message leaves with the next `send`.
+    fn almost_connect(trust: &Trust, address: SocketAddr) -> Secured {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let mut client = Secured { stream, session: Session::client(trust, "localhost").unwrap(), received: Vec::new() };
@@ -22,8 +29,17 @@ impl Secured {
             client.send("");
             assert!(client.receive(), "the handshake ends early");
         }
-        client.send("");
         client
+    }
+
+    /// Sends a text and `close_notify` in one segment. The TCP connection stays open.
+    fn end_with(mut self, text: &str) -> Secured {
+        let mut sealed = Vec::new();
+        self.session.seal(text.as_bytes(), &mut sealed).unwrap();
+        self.session.end();
+        self.session.seal(b"", &mut sealed).unwrap();
+        self.stream.write_all(&sealed).unwrap();
+        self
     }
 
     fn send(&mut self, text: &str) {
@@ -79,10 +95,11 @@ fn every_end_has_close_notify(driver: &str) {
     assert!(connect(node.native).ask(&"no frame ".repeat(8), "").ends_in_order(), "a bad hello");
     assert!(connect(node.admin).ask("GET /health HTTP/1.0\r\n\r\n", " 200 ").ends_in_order(), "the page");
     for port in [node.native, node.redis, node.slots] {
-        let mut client = connect(port);
-        client.session.end();
-        assert!(client.ask("", "").ends_in_order(), "the client has ended first");
+        assert!(connect(port).end_with("").ends_in_order(), "the client has ended first");
+        assert!(Secured::almost_connect(&trust, port).end_with("").ends_in_order(), "the client has ended with its handshake");
     }
+    assert!(known(node.redis).end_with("ping\r\n").ask("", "+PONG").ends_in_order(), "the client has ended with a request");
+    assert!(known(node.redis).end_with("blpop list 0\r\n").ends_in_order(), "the client has ended with a request that blocks");
 
     let page = connect(node.admin).ask("GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n", " 200 ");
     let open = [admin, known(node.slots), known(node.redis).ask("ping\r\nblpop list 0\r\n", "+PONG"), page];
