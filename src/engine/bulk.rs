@@ -82,7 +82,7 @@ impl Bulk {
             engine.may_grow()?;
             // After a crash, the log must not give out sequences that a table has.
             engine.wait_durable(self.seq).await?;
-            let tables = self.core.noted(self.core.tables.write_out(&self.cells, KEEPS_NONE, |_| ()).await)?;
+            let tables = self.core.noted(self.core.tables.write_out(&self.cells, KEEPS_NONE, None).await)?;
             Ok(Written { bulk: self, tables })
         })
     }

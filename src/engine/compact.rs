@@ -7,6 +7,7 @@
 
 use super::EngineError;
 use super::Planted;
+use super::duty::STEP_BYTES;
 use super::format::manifest::{Edit, Level, MergeRecord, TableId, TableRecord};
 use super::format::place_namespace_token;
 use super::levels::TableRef;
@@ -266,7 +267,7 @@ impl Tables {
             written_bytes += bytes;
             self.slice_bytes.set(self.slice_bytes() * 2);
             steps.set_expired_ms(counted_ms);
-            drop(self.reap().await);
+            drop(self.reap_with(async || self.merging.pause(&self.io, memory.merge_duty()).await).await);
             if is_last || choose(&self.shape(), &self.config.policy).is_none_or(|next| next.run != Some(merge.run)) {
                 return Ok(Merged { level: merge.level, tally: steps.tally(), written_bytes, is_done: is_last });
             }
@@ -300,7 +301,12 @@ impl Tables {
     }
 
     /// Merges until an output table is full or the inputs end.
-    async fn fill(&self, steps: &mut Merge<RunSource>, output: &mut Output<'_>, around: &impl World) -> Result<(), EngineError> {
+    async fn fill(
+        &self,
+        steps: &mut Merge<RunSource>,
+        output: &mut Output<'_>,
+        around: &Around<'_, impl Memory>,
+    ) -> Result<(), EngineError> {
         let mut counted = steps.tally().bytes_in;
         let slice_bytes = self.slice_bytes();
         let consumed_max = counted + slice_bytes * CONSUMED_SIZES_MAX;
@@ -310,9 +316,13 @@ impl Tables {
                 MergeStep::Nothing => {}
                 MergeStep::End => break,
             }
-            if self.io.slice_is_over() {
-                let bytes_in = steps.tally().bytes_in;
-                self.merging.advance(self.io.now(), bytes_in - std::mem::replace(&mut counted, bytes_in));
+            let is_slice_over = self.io.slice_is_over();
+            let bytes = steps.tally().bytes_in - counted;
+            if is_slice_over || bytes >= STEP_BYTES as u64 {
+                counted += bytes;
+                output.end_step(&self.merging, bytes, around.memory.merge_duty()).await;
+            }
+            if is_slice_over {
                 self.give_way().await;
             }
         }

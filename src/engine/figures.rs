@@ -14,6 +14,7 @@ static COMPACTIONS: Meaning = counter("compactions_total", "Merges of tables.");
 static COMPACTIONS_NESTED: Meaning =
     counter("compactions_nested_total", "Times that a merge into the last level gave way to a full level 0, and went on later.");
 static COMPACTED_BYTES: Meaning = counter("compacted_bytes_total", "Bytes of tables that merges wrote.");
+static PAUSES: Meaning = counter("background_pauses_total", "Pauses of flushes and compactions that were ahead of the writes.");
 static EXPIRED: Meaning = counter("expired_total", "Keys whose deadline passed and that were counted.");
 static FORGOTTEN: Meaning =
     counter("forgotten_total", "Tombstones, what expired values left, and lone deadlines, that merges dropped for good.");
@@ -62,6 +63,7 @@ impl Engine {
             (&COMPACTIONS, stats.merges),
             (&COMPACTIONS_NESTED, stats.merges_nested),
             (&COMPACTED_BYTES, stats.merged_bytes),
+            (&PAUSES, stats.pauses),
             (&EXPIRED, stats.expired),
             (&FORGOTTEN, stats.forgotten),
             (&LAG_MEMORY_P50, stats.lag_memory_p50_ms),

@@ -34,6 +34,9 @@ mod chains;
 #[cfg(test)]
 mod churn_tests;
 mod compact;
+mod duty;
+#[cfg(test)]
+mod duty_tests;
 mod expire;
 mod figures;
 pub mod filter;

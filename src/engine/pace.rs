@@ -9,7 +9,9 @@
 //! way, or while it goes fast enough. During a long merge into the last level, to which level 0 need not wait (`pick`), writes may take
 //! as much of level 1 as they will have merged into it by then.
 
+use super::duty;
 use ringkv_base::time::Mono;
+use ringkv_io::Io;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -35,6 +37,9 @@ pub(crate) struct Meter {
     state: Cell<State>,
     /// Speeds are told apart from noise over this long.
     over: Duration,
+    /// When the work's present step began.
+    step_start: Cell<Mono>,
+    pauses: Cell<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,12 +55,29 @@ struct State {
 
 impl Meter {
     pub(crate) fn new(over: Duration) -> Meter {
-        Meter { state: Cell::new(State { total: 0, left: 0, mark: None, done: 0, per_second: SPEED_FIRST }), over }
+        let state = Cell::new(State { total: 0, left: 0, mark: None, done: 0, per_second: SPEED_FIRST });
+        Meter { state, over, step_start: Cell::default(), pauses: Cell::new(0) }
     }
 
     /// A piece of work of about `total` bytes begins, or goes on with `left` of them to go through.
     pub(crate) fn begin(&self, now: Mono, total: u64, left: u64) {
         self.state.set(State { total, left, mark: Some(now), done: 0, ..self.state.get() });
+        self.step_start.set(now);
+    }
+
+    /// Ends a step, and pauses so that steps take the part `duty` of the time. The speed stays that of work without pauses.
+    pub(crate) async fn pause(&self, io: &Io, duty: f64) {
+        let pause = io.now().since(self.step_start.get()).mul_f64(1.0 / duty - 1.0).min(duty::WINDOW);
+        self.step_start.set(io.now().plus(pause));
+        if duty < 1.0 {
+            self.state.update(|state| State { mark: state.mark.map(|mark| mark.plus(pause)), ..state });
+            self.pauses.update(|pauses| pauses + 1);
+            io.sleep(pause).await;
+        }
+    }
+
+    pub(crate) fn pauses(&self) -> u64 {
+        self.pauses.get()
     }
 
     /// It has gone through so many bytes more.

@@ -8,6 +8,7 @@
 use super::batch::{Batch, KeyRef};
 use super::busy::Busy;
 use super::cell_cache::CellCache;
+use super::duty::{DUTY_MIN, Traffic};
 use super::expire::Lags;
 use super::format::wal::VoidRecord;
 use super::log::Log;
@@ -21,8 +22,8 @@ use super::tables::Tables;
 use super::wal::{CEILING_AHEAD, DurableHook, WalStats};
 use super::{EngineError, Planted, Seq};
 use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
-use ringkv_base::record::{NamespaceId, Record, Version, vnode_of};
-use ringkv_base::time::{HybridClock, Mono, WallMs, hlc_ms};
+use ringkv_base::record::{Body, NamespaceId, Record, Version, vnode_of};
+use ringkv_base::time::{HybridClock, WallMs, hlc_ms};
 use ringkv_io::Io;
 use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
@@ -36,6 +37,8 @@ use std::time::Duration;
 pub(super) const SEALED_MAX: usize = 2;
 /// 1 / this of the last memtable is reserved for writes that were admitted before it filled up.
 const RESERVE_PART: usize = 16;
+/// About what a cell takes in a memtable beside its place and value.
+const CELL_BYTES: usize = 64;
 /// When the log is fuller than this, the memtable is flushed early.
 const LOG_FULL: f64 = 0.7;
 /// How long to wait for the disk reserve to be released after the disk was found full.
@@ -59,6 +62,8 @@ pub struct EngineConfig {
     pub wal_pending_bytes_max: usize,
     /// The longest time that the log keeps between two groups while its disk stalls. Zero: it never holds a group.
     pub wal_gap_max: Duration,
+    /// The least part of the time in which a flush or a merge works: see `duty`. With 1 they never pause.
+    pub duty_min: f64,
     pub table_bytes_max: u64,
     pub block_bytes: usize,
     /// On a single node, a tombstone may be dropped after this long. With `None`, only a raised floor allows that.
@@ -88,6 +93,7 @@ impl EngineConfig {
             wal_segments_max: WAL_SEGMENTS,
             wal_pending_bytes_max: WAL_SEGMENT_BYTES,
             wal_gap_max: super::wal_spacing::GAP_MAX,
+            duty_min: DUTY_MIN,
             table_bytes_max: (memory_bytes as u64 / 4).clamp(4 << 20, TABLE_BYTES_MAX / 4),
             block_bytes: BLOCK_BYTES,
             forget_after_ms: None,
@@ -176,6 +182,9 @@ pub(super) struct Core {
     pub(super) flush_work: Signal,
     /// Raised when a flush or a compaction has ended.
     pub(super) progress: Signal,
+    /// A sealed memtable is needed on disk, as for a snapshot. Its flush does not pause.
+    pub(super) is_flush_awaited: Cell<bool>,
+    pub(super) traffic: Traffic,
     pub(super) counters: Counters,
     /// Called for each expired key of a database.
     pub(super) expired_hook: RefCell<Option<ExpiredHook>>,
@@ -196,6 +205,8 @@ pub(super) struct Core {
 pub(super) struct Counters {
     pub(super) peeks: Cell<u64>,
     pub(super) reads: Cell<u64>,
+    /// About the bytes of all cells that were written.
+    pub(super) written_bytes: Cell<u64>,
     pub(super) flushes: Cell<u64>,
     pub(super) flushed_bytes: Cell<u64>,
     pub(super) merges: Cell<u64>,
@@ -229,6 +240,7 @@ impl Core {
     pub(super) fn seal(&self) -> bool {
         let mems = self.mems.borrow();
         if mems.active.is_empty() && mems.active.seqs().is_none() {
+            self.is_flush_awaited.set(!mems.sealed.is_empty());
             return true;
         }
         if mems.sealed.len() >= SEALED_MAX {
@@ -241,6 +253,7 @@ impl Core {
 
     /// Seals the active memtable, even if it is empty or too many wait.
     pub(super) fn seal_with(&self, void: Option<VoidRecord>) {
+        self.is_flush_awaited.update(|is_awaited| is_awaited || void.is_some() || !self.is_due());
         let mut mems = self.mems.borrow_mut();
         let next = mems.active.successor();
         let table = Rc::new(std::mem::replace(&mut mems.active, next));
@@ -252,6 +265,8 @@ impl Core {
 
     /// Joins a cell into the memtable. `group` is `Log::last_group`, or 0 if no place is busy.
     fn put_into(&self, mems: &mut Mems, place: &[u8], cell: &Record<'_>, (seq, group): (Seq, Seq)) {
+        let value_bytes = if let Body::Bytes(bytes) = cell.body { bytes.len() } else { 0 };
+        add(&self.counters.written_bytes, (CELL_BYTES + place.len() + value_bytes) as u64);
         let entries = mems.active.len();
         mems.active.insert(place, cell, seq);
         // A place that was already in the memtable cannot be in the cache.
@@ -278,6 +293,35 @@ impl Core {
     pub(super) fn is_due(&self) -> bool {
         let mems = self.mems.borrow();
         mems.active.bytes() >= self.config.memtable_bytes || (self.wal.fullness() > LOG_FULL && mems.sealed.is_empty())
+    }
+
+    /// Whether the engine runs, and its disk has space.
+    pub(super) fn takes_writes(&self) -> bool {
+        let is_stopped = self.closing.get() || self.wal.stopped().is_some() || self.stopped.borrow().is_some();
+        !is_stopped && !self.room.is_lacking() && !self.wal.is_disk_full()
+    }
+
+    /// The bytes per second of writes that flushes keep up with. `None` if no flush is due.
+    pub(super) fn rate_by_flushes(&self) -> Option<f64> {
+        let (room, sealed_bytes) = self.mems.borrow().ahead(self.config.memtable_bytes)?;
+        // A flush frees space in the log too.
+        let in_log = (1.0 - self.wal.fullness()) * (self.config.wal_segments_max * self.config.wal_segment_bytes) as f64;
+        let flushing = &self.tables.flushing;
+        Some(rate(room.min(in_log.max(0.0) as u64), flushing.left().unwrap_or(sealed_bytes), flushing.speed(self.io.now())))
+    }
+
+    /// The same for merges.
+    pub(super) fn rate_by_merges(&self) -> Option<f64> {
+        let tables = &self.tables;
+        let memtable_bytes = self.config.memtable_bytes as u64;
+        let in_memory = {
+            let mems = self.mems.borrow();
+            mems.sealed.len() as u64 * memtable_bytes + mems.active.bytes() as u64
+        };
+        let policy = &tables.config().policy;
+        let above_max = (tables.underway.get().last as f64 * policy.above_room_share) as u64;
+        let behind = tables.behind(memtable_bytes, in_memory)?;
+        Some(behind.rate(policy.pace_runs() as u64 * memtable_bytes, above_max, tables.merging.speed(self.io.now())))
     }
 
     /// Checks the result of a manifest write. Any error but a full disk stops the shard.
@@ -483,6 +527,13 @@ impl Engine {
         self.core.wal.hurry();
     }
 
+    /// Tells the log that the answer to a read waits behind a write. The log then holds its groups only briefly.
+    pub fn note_waiting_read(&self) {
+        if let Log::Own(wal) = &self.core.wal {
+            wal.note_waiting_read();
+        }
+    }
+
     /// Whether this engine has found its disk full, and has not found space since.
     pub fn is_disk_full(&self) -> bool {
         self.core.room.is_lacking()
@@ -515,34 +566,11 @@ impl Engine {
     /// The bytes per second at which flushes and compactions keep up without a stall. `None` means no limit.
     pub fn write_rate(&self) -> Option<f64> {
         let core = &self.core;
-        if core.room.is_lacking() || core.wal.is_disk_full() || core.closing.get() || self.stopped().is_some() {
+        if !core.takes_writes() {
             // Waiting would not help: a write is refused at once.
             return None;
         }
-        let now = core.io.now();
-        let flushes = core.mems.borrow().ahead(core.config.memtable_bytes).map(|(room, sealed_bytes)| {
-            // A flush frees space in the log too.
-            let in_log = (1.0 - core.wal.fullness()) * (core.config.wal_segments_max * core.config.wal_segment_bytes) as f64;
-            let room = room.min(in_log.max(0.0) as u64);
-            let left = core.tables.flushing.left().unwrap_or(sealed_bytes);
-            let speed = core.tables.flushing.speed(now);
-            rate(room, left, speed)
-        });
-        [flushes, self.merge_rate(now)].into_iter().flatten().reduce(f64::min)
-    }
-
-    fn merge_rate(&self, now: Mono) -> Option<f64> {
-        let core = &self.core;
-        let tables = &core.tables;
-        let memtable_bytes = core.config.memtable_bytes as u64;
-        let in_memory = {
-            let mems = core.mems.borrow();
-            mems.sealed.len() as u64 * memtable_bytes + mems.active.bytes() as u64
-        };
-        let policy = &tables.config().policy;
-        let above_max = (tables.underway.get().last as f64 * policy.above_room_share) as u64;
-        let behind = tables.behind(memtable_bytes, in_memory)?;
-        Some(behind.rate(policy.pace_runs() as u64 * memtable_bytes, above_max, tables.merging.speed(now)))
+        [core.rate_by_flushes(), core.rate_by_merges()].into_iter().flatten().reduce(f64::min)
     }
 
     /// Whether flushes or compactions are so far behind that `write` will soon refuse. Writers wait while this is true.

@@ -284,6 +284,8 @@ pub(super) fn assemble(
         closing: Cell::new(false),
         flush_work: Signal::new(),
         progress: Signal::new(),
+        is_flush_awaited: Cell::new(false),
+        traffic: Default::default(),
         counters: Counters::default(),
         expired_hook: Default::default(),
         showing: Default::default(),

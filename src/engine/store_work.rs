@@ -59,6 +59,10 @@ impl Memory for Core {
         add(&self.counters.expired, 1);
         self.tell_expired(place);
     }
+
+    fn merge_duty(&self) -> f64 {
+        Core::merge_duty(self)
+    }
 }
 
 /// Writes sealed memtables as tables, oldest first.
@@ -102,12 +106,13 @@ async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
     core.wal.settled(last).await?;
     // A record that makes something void is released in the same edit that does so.
     let (released, first) = (last - Seq::from(void.is_some()), table.seqs().map_or(0, |(first, _)| first));
-    core.tables.flush_keeping(&table, released, &|entries| core.keep_flushed(entries, first)).await?;
+    core.tables.flush_keeping(&table, released, &|entries| core.keep_flushed(entries, first), &|| core.flush_duty()).await?;
     if let Some(void) = void {
         let is_told = |namespace, _| void.namespaces.contains(&namespace);
         Engine { core: core.clone() }.void_flushed(&[void.vnode], is_told, 0, Some(last)).await?;
     }
     core.mems.borrow_mut().sealed.pop_front();
+    core.is_flush_awaited.update(|is_awaited| is_awaited && !core.mems.borrow().sealed.is_empty());
     add(&core.counters.flushes, 1);
     add(&core.counters.flushed_bytes, table.live_bytes() as u64);
     core.wal.release(last);
@@ -333,6 +338,7 @@ impl Engine {
             merges: core.counters.merges.get(),
             merges_nested: core.counters.merges_nested.get(),
             merged_bytes: core.counters.merged_bytes.get(),
+            pauses: core.tables.flushing.pauses() + core.tables.merging.pauses(),
             expired: core.counters.expired.get(),
             forgotten: core.counters.forgotten.get(),
             lag_memory_p50_ms: memory.quantile_ms(0.5),
@@ -375,6 +381,8 @@ pub struct EngineStats {
     /// Times that one gave way to another.
     pub(crate) merges_nested: u64,
     pub(crate) merged_bytes: u64,
+    /// Of flushes and merges: see `duty`.
+    pub(crate) pauses: u64,
     pub(crate) expired: u64,
     /// Tombstones, what expired values left, and deadlines that merges dropped.
     pub(crate) forgotten: u64,

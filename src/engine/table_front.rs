@@ -4,7 +4,7 @@
 //! Whoever reads blocks holds the file from some offset on, and moves that up as it goes. A front is given back only when nobody holds any
 //! of it, so no reader needs to know how long its tree or its table must live. What lies behind the blocks is never given back by itself.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -13,6 +13,8 @@ use std::rc::Rc;
 pub(super) struct Front {
     /// Readers by the offset of the first block that they need.
     readers: RefCell<BTreeMap<u64, u32>>,
+    /// This process has given the file back up to here.
+    pub freed: Cell<u64>,
 }
 
 impl Front {

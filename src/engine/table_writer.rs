@@ -2,6 +2,7 @@
 
 use super::EngineError;
 use super::block::{Block, BlockCache, BlockKey};
+use super::duty::STEP_BYTES;
 use super::filter::{FilterDraft, prefix_hash};
 use super::format::Identity;
 use super::format::block::{BLOCK_TARGET_MAX, BlockBuilder};
@@ -31,6 +32,7 @@ use std::task::Poll;
 
 /// Bytes of one write.
 const WRITE_BYTES: usize = 256 * 1024;
+const _: () = assert!(WRITE_BYTES.is_multiple_of(STEP_BYTES) && STEP_BYTES.is_multiple_of(BLOCK_BYTES));
 /// Deadlines that are sorted at once, and keys that the filter takes at once: a tenth of a millisecond each.
 const SORTED_TOGETHER: usize = 4096;
 const HASHED_TOGETHER: usize = 4096;
@@ -95,6 +97,8 @@ struct Sink {
     /// The write of the buffer before.
     writing: Option<Writing>,
     fill: usize,
+    /// A write begins when `fill` reaches a multiple of this.
+    write_bytes: usize,
     /// Where the buffer begins.
     offset: u64,
     /// The file's first block once it is written, for `rewrite_header`.
@@ -109,11 +113,11 @@ impl Sink {
     async fn push(&mut self, mut bytes: &[u8]) -> Result<(), EngineError> {
         while !bytes.is_empty() {
             let Some(buf) = self.buf.as_mut() else { return Err(lost_buffer()) };
-            let taken = bytes.len().min(WRITE_BYTES - self.fill);
+            let taken = bytes.len().min(self.write_bytes - self.fill % self.write_bytes);
             buf[self.fill..self.fill + taken].copy_from_slice(&bytes[..taken]);
             self.fill += taken;
             bytes = &bytes[taken..];
-            if self.fill == WRITE_BYTES {
+            if self.fill.is_multiple_of(self.write_bytes) {
                 self.flush().await?;
                 breathe(&self.io).await;
             }
@@ -253,8 +257,16 @@ impl TableWriter {
         assert!(options.vnodes.is_power_of_two() && options.vnodes > 1);
         assert!((64..=BLOCK_TARGET_MAX).contains(&options.block_bytes), "block of {}", options.block_bytes);
         let file = io.open(path, OpenHow::Create).await.map_err(write_error)?;
-        let mut sink =
-            Sink { io: io.clone(), file, buf: Some(io.buf_to_fill(WRITE_BYTES)), writing: None, fill: 0, offset: 0, head: Vec::new() };
+        let mut sink = Sink {
+            io: io.clone(),
+            file,
+            buf: Some(io.buf_to_fill(WRITE_BYTES)),
+            writing: None,
+            fill: 0,
+            write_bytes: WRITE_BYTES,
+            offset: 0,
+            head: Vec::new(),
+        };
         let header = Header::new(options.identity, options.table_id);
         let mut scratch = Vec::new();
         header.put(&mut scratch);
@@ -282,6 +294,11 @@ impl TableWriter {
     /// Has the block with the last entry put into `cache` as well, where whoever opens the table finds it.
     pub(crate) fn cache_block(&mut self, cache: &Rc<BlockCache>) {
         self.cache.get_or_insert_with(|| cache.clone());
+    }
+
+    /// Small writes cost more CPU, and hold up the disk's reads for less long.
+    pub(crate) fn set_small_writes(&mut self, are_small: bool) {
+        self.sink.write_bytes = if are_small { STEP_BYTES } else { WRITE_BYTES };
     }
 
     /// About what the finished file will take.

@@ -2,6 +2,7 @@
 //! merges tables; `expire` counts what their deadlines end; `snapshot` links them. Files go when nothing shows them any more (`reap`).
 
 use super::block::BlockCache;
+use super::duty::STEP_BYTES;
 use super::expire::DiskExpiry;
 use super::filter::{bits_for_false_positives, prefix_hash};
 use super::format::manifest::{Edit, Level, TableId, TableRecord};
@@ -39,6 +40,12 @@ pub(super) type Entry<'a> = (&'a [u8], &'a [u8]);
 pub(super) type Keeper<'a> = &'a dyn Fn(&[Entry<'_>]) -> [bool; FLUSHED_TOGETHER];
 pub(super) const KEEPS_NONE: Keeper<'static> = &|_| [false; FLUSHED_TOGETHER];
 
+/// Gives the duty cycle of a flush or a merge.
+pub(super) type Duty<'a> = &'a dyn Fn() -> f64;
+
+/// Room goes back to the file system in steps of this size. On a disk that discards it, reads wait about a millisecond for each MiB.
+pub(super) const FREED_BYTES: u64 = 512 * 1024;
+
 /// How a shard's tables are kept.
 #[derive(Clone, Debug)]
 pub(crate) struct TablesConfig {
@@ -75,6 +82,10 @@ pub(crate) trait Memory {
     /// The shard is closing: a merge stops at its next slice.
     fn is_closing(&self) -> bool {
         false
+    }
+    /// The part of the time in which a merge should work.
+    fn merge_duty(&self) -> f64 {
+        1.0
     }
 }
 
@@ -259,20 +270,26 @@ impl Tables {
     /// # Errors
     /// `DiskFull`: nothing has changed, try again later. Others as `Manifest::commit`.
     pub(crate) async fn flush(&self, memtable: &Memtable, released: Seq) -> Result<(), EngineError> {
-        self.flush_keeping(memtable, released, KEEPS_NONE).await
+        self.flush_keeping(memtable, released, KEEPS_NONE, &|| 1.0).await
     }
 
     /// The same where somebody keeps entries in memory.
-    pub(super) async fn flush_keeping(&self, memtable: &Memtable, released: Seq, keeper: Keeper<'_>) -> Result<(), EngineError> {
+    pub(super) async fn flush_keeping(
+        &self,
+        memtable: &Memtable,
+        released: Seq,
+        keeper: Keeper<'_>,
+        duty: Duty<'_>,
+    ) -> Result<(), EngineError> {
         let bytes = memtable.live_bytes() as u64;
         self.flushing.begin(self.io.now(), bytes, bytes);
-        let flushed = self.write_run(memtable, released, keeper).await;
+        let flushed = self.write_run(memtable, released, keeper, duty).await;
         self.flushing.end(self.io.now());
         flushed
     }
 
-    async fn write_run(&self, memtable: &Memtable, released: Seq, keeper: Keeper<'_>) -> Result<(), EngineError> {
-        let tables = self.write_out(memtable, keeper, |bytes| self.flushing.advance(self.io.now(), bytes)).await?;
+    async fn write_run(&self, memtable: &Memtable, released: Seq, keeper: Keeper<'_>, duty: Duty<'_>) -> Result<(), EngineError> {
+        let tables = self.write_out(memtable, keeper, Some((&self.flushing, duty))).await?;
         let turn = self.expiry.turn().await;
         let mut edits: Vec<Edit> = tables.iter().map(|new| Edit::AddTable(new.record.clone())).collect();
         edits.push(Edit::Released(released));
@@ -286,7 +303,7 @@ impl Tables {
         &self,
         memtable: &Memtable,
         keeper: Keeper<'_>,
-        progress: impl Fn(u64),
+        progress: Option<(&Meter, Duty<'_>)>,
     ) -> Result<Vec<NewTable>, EngineError> {
         let run = self.manifest.draw_run();
         let seqs = memtable.seqs().unwrap_or((0, 0));
@@ -336,6 +353,11 @@ impl Tables {
     /// Of the operations; what was not reached is removed when the node starts again. It is no error where the disk is too full even for
     /// this (btrfs): the next call tries again.
     pub(crate) async fn reap(&self) -> Result<(), EngineError> {
+        self.reap_with(async || ()).await
+    }
+
+    /// The same, and awaits `pause` after each step.
+    pub(super) async fn reap_with(&self, pause: impl AsyncFn()) -> Result<(), EngineError> {
         let mut outcome = self.remove_files().await;
         let is_careless = self.planted == Some(Planted::FrontGivenBackEarly);
         // A place that is not found holds everything.
@@ -344,31 +366,40 @@ impl Tables {
         };
         for release in self.levels.release(is_front_read) {
             // One that fails does not keep the others.
-            let released = self.give_back(release).await;
+            let released = self.give_back(release, &pause).await;
             outcome = outcome.and(released);
         }
         outcome
     }
 
-    async fn give_back(&self, release: Release<Table>) -> Result<(), EngineError> {
+    async fn give_back(&self, release: Release<Table>, pause: &impl AsyncFn()) -> Result<(), EngineError> {
         match release {
             Release::Remove(file) => {
                 if let Some(path) = TableFile::let_go(file) {
                     self.unremoved.borrow_mut().push(path);
                     self.remove_files().await?;
+                    pause().await;
                 }
             }
             Release::Punch(table) => {
                 // The first block holds the header. The cache may keep blocks of the front; nobody asks for them.
-                let (block, to) = (BLOCK_BYTES as u64, table.table.offset_of(table.start())?);
-                if to >= 2 * block {
-                    match self.io.punch(&table.table.file, block, to / block * block - block).await {
+                let block = BLOCK_BYTES as u64;
+                let (freed, to) = (&table.table.front.freed, table.table.offset_of(table.start())? / block * block);
+                while freed.get().max(block) < to {
+                    let end = to.min(freed.get() + FREED_BYTES);
+                    // From the start each time, because the file system's blocks may be larger than ours.
+                    match self.io.punch(&table.table.file, block, end - block).await {
                         // The next front of this table takes it along, or the file's end does.
-                        Err(error) if is_disk_full(&error) => {}
+                        Err(error) if is_disk_full(&error) => break,
                         // From now on tables are cut smaller, since each gives its room back only as a whole.
-                        Err(error) if error.kind() == std::io::ErrorKind::Unsupported => self.has_holes.set(false),
+                        Err(error) if error.kind() == std::io::ErrorKind::Unsupported => {
+                            self.has_holes.set(false);
+                            break;
+                        }
                         other => other?,
                     }
+                    freed.update(|freed| freed.max(end));
+                    pause().await;
                 }
             }
         }
@@ -379,7 +410,7 @@ impl Tables {
     async fn remove_files(&self) -> Result<(), EngineError> {
         let mut outcome = Ok(());
         for path in self.unremoved.take() {
-            match self.io.remove(&path).await {
+            match self.io.remove_in_steps(&path, FREED_BYTES).await {
                 Err(error) if is_disk_full(&error) => self.unremoved.borrow_mut().push(path),
                 other => outcome = outcome.and(other.map_err(EngineError::from)),
             }
@@ -543,6 +574,15 @@ impl<'a> Output<'a> {
         self.writer.as_ref().is_some_and(|(writer, ..)| writer.bytes() >= bytes)
     }
 
+    /// Ends a step that has gone through so many bytes, and pauses as `duty` asks. Work that pauses makes smaller writes.
+    pub(crate) async fn end_step(&mut self, meter: &Meter, bytes: u64, duty: f64) {
+        meter.advance(self.shop.io.now(), bytes);
+        if let Some((writer, ..)) = &mut self.writer {
+            writer.set_small_writes(duty < 1.0);
+        }
+        meter.pause(self.shop.io, duty).await;
+    }
+
     /// Adds an entry; places rise.
     pub(crate) async fn add(&mut self, place: &[u8], cell: &[u8]) -> Result<(), EngineError> {
         if self.writer.is_none() {
@@ -569,12 +609,12 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    /// Writes the entries of a memtable, or some of them, in their order. `progress` is told of bytes that are done.
+    /// Writes the entries of a memtable, or some of them, in their order. A flush passes its meter and its duty cycle.
     pub(crate) async fn write_entries(
         &mut self,
         mut entries: impl Iterator<Item = Entry<'_>>,
         keeper: Keeper<'_>,
-        progress: impl Fn(u64),
+        progress: Option<(&Meter, Duty<'_>)>,
     ) -> Result<(), EngineError> {
         let table_bytes = (self.shop.config.table_bytes / FLUSH_TABLE_SHARE).max(FLUSH_TABLE_BYTES_MIN);
         let (mut bytes, mut some) = (0, Vec::with_capacity(FLUSHED_TOGETHER));
@@ -593,8 +633,13 @@ impl<'a> Output<'a> {
                     writer.cache_block(cache);
                 }
                 bytes += (place.len() + cell.len()) as u64;
-                if self.shop.io.slice_is_over() {
-                    progress(std::mem::take(&mut bytes));
+                let is_slice_over = self.shop.io.slice_is_over();
+                if let Some((meter, duty)) = progress
+                    && (is_slice_over || bytes >= STEP_BYTES as u64)
+                {
+                    self.end_step(meter, std::mem::take(&mut bytes), duty()).await;
+                }
+                if is_slice_over {
                     self.shop.io.yield_now().await;
                 }
             }

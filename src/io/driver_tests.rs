@@ -223,6 +223,10 @@ fn a_large_file_dies_in_steps_unless_another_name_holds_it() {
             assert_eq!(io.size(&file).await.unwrap(), 300 << 20, "the other name still holds it");
             io.remove(&b).await.unwrap();
             assert!(io.size(&file).await.unwrap() <= 64 << 20, "it was truncated first");
+            let small = io.open(&a, super::op::OpenHow::Create).await.unwrap();
+            io.resize(&small, 3 << 20).await.unwrap();
+            io.remove_in_steps(&a, 1 << 20).await.unwrap();
+            assert_eq!(io.size(&small).await.unwrap(), 0);
             assert!(io.list(&dir).await.unwrap().is_empty());
         })
     });

@@ -339,7 +339,7 @@ impl EpollDriver {
             }
             Op::Rename { from, to } => (None, Call::Rename { from: c_path(&from)?, to: c_path(&to)? }, unit(Recorded::Rename { from, to })),
             Op::Link { from, to } => (None, Call::Link { from: c_path(&from)?, to: c_path(&to)? }, unit(Recorded::Link { from, to })),
-            Op::Unlink { path } => (None, Call::Unlink { path: c_path(&path)? }, unit(Recorded::Unlink { path })),
+            Op::Unlink { path, step_bytes } => (None, Call::Unlink { path: c_path(&path)?, step_bytes }, unit(Recorded::Unlink { path })),
             Op::MakeDir { path } => (None, Call::MakeDir { path: path.clone() }, unit(Recorded::MakeDir { path })),
             Op::RemoveDir { path } => (None, Call::RemoveDir { path: c_path(&path)? }, Job::Unit(None)),
             Op::SyncDir { path } => (None, Call::SyncDir { path: c_path(&path)? }, unit(Recorded::SyncDir { path, covers })),

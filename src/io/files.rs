@@ -76,6 +76,7 @@ pub(super) enum Call {
     },
     Unlink {
         path: CString,
+        step_bytes: u64,
     },
     MakeDir {
         path: PathBuf,
@@ -120,7 +121,7 @@ impl Call {
             Call::Rename { from, to } => rename(&from, &to),
             Call::Link { from, to } => link(&from, &to),
             Call::RemoveDir { path } => remove_dir(&path),
-            Call::Unlink { path } => remove(&path),
+            Call::Unlink { path, step_bytes } => remove(&path, step_bytes),
             Call::SyncDir { path } => sync_dir(&path),
             Call::Close(_) => Ok(()),
         };
@@ -252,9 +253,9 @@ fn allocate(file: &OwnedFd, mode: i32, offset: u64, bytes: u64) -> io::Result<()
     retried(|| unsafe { libc::fallocate(file.as_raw_fd(), mode, offset as i64, bytes as i64) } as isize).map(drop)
 }
 
-fn remove(path: &CStr) -> io::Result<()> {
+fn remove(path: &CStr, step_bytes: u64) -> io::Result<()> {
     match open_once(path, libc::O_WRONLY | libc::O_CLOEXEC | libc::O_NOFOLLOW) {
-        Ok(file) => shrink(&file),
+        Ok(file) => shrink(&file, step_bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(error),
         // What cannot be opened can still be unlinked.
         Err(_) => {}
@@ -264,14 +265,14 @@ fn remove(path: &CStr) -> io::Result<()> {
 }
 
 /// Empties a large file that no other name holds. What fails here, the unlink does at once.
-fn shrink(file: &OwnedFd) {
+fn shrink(file: &OwnedFd, step_bytes: u64) {
     let Ok(stat) = sys::stat(file) else { return };
-    if !stat.is_regular || stat.names != 1 || stat.bytes <= TRUNCATE_STEP_BYTES {
+    if !stat.is_regular || stat.names != 1 || stat.bytes <= step_bytes {
         return;
     }
     let mut left = stat.bytes;
     while left > 0 {
-        left = left.saturating_sub(TRUNCATE_STEP_BYTES);
+        left = left.saturating_sub(step_bytes);
         if sys::truncate(file.as_raw_fd(), left).is_err() {
             return;
         }

@@ -80,6 +80,8 @@ pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 /// What a task is for: decides its share of the core. Within a class tasks run in FIFO order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
+    /// A client's read that memory could not answer. It does not queue behind a burst of other requests.
+    Read,
     /// Somebody waits for an answer.
     Foreground,
     /// Another replica waits.
@@ -430,7 +432,12 @@ impl Io {
     /// Removes a file without blocking the core: a large one is truncated in steps first, if no other name holds it. Who still has it
     /// open may find it empty.
     pub async fn remove(&self, path: &Path) -> io::Result<()> {
-        self.unit_at(path, Op::Unlink { path: path.into() }).await
+        self.remove_in_steps(path, files::TRUNCATE_STEP_BYTES).await
+    }
+    /// The same with steps of this size. A crash may leave a shortened file.
+    pub async fn remove_in_steps(&self, path: &Path, step_bytes: u64) -> io::Result<()> {
+        assert!(step_bytes > 0);
+        self.unit_at(path, Op::Unlink { path: path.into(), step_bytes }).await
     }
     /// Makes a folder; no error if it is there. Blocks the core: at startup only.
     pub async fn make_dir(&self, path: &Path) -> io::Result<()> {

@@ -95,6 +95,7 @@ pub(crate) enum Op {
     },
     Unlink {
         path: PathBuf,
+        step_bytes: u64,
     },
     /// Not an error where it exists. → `Unit`
     MakeDir {

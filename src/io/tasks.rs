@@ -14,9 +14,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-const CLASSES: usize = 3;
-/// What a microsecond of each class costs it: shares are 16 : 4 : 1 while all are ready.
-const STRIDES: [u64; CLASSES] = [1, 4, 16];
+const ALL: [Class; 4] = [Class::Read, Class::Foreground, Class::Replication, Class::Background];
+const CLASSES: usize = ALL.len();
+/// What a microsecond of each class costs it: shares are 16 : 16 : 4 : 1 while all are ready.
+const STRIDES: [u64; CLASSES] = [1, 1, 4, 16];
 /// A poll is charged at least this, so that shares hold for the shortest ones too.
 const CHARGE_NS_MIN: u64 = 1000;
 /// And at most this: what took longer was mostly not the poll's doing (the thread was preempted, the machine stood still), and a class
@@ -166,7 +167,7 @@ impl Tasks {
         let local = self.local.borrow();
         let (mut passes, mut awake) = (self.passes.get(), self.awake.get());
         let mut best = None;
-        for class in [Class::Foreground, Class::Replication, Class::Background] {
+        for class in ALL {
             let index = class as usize;
             let ready = !(local[index].is_empty() || without_background && class == Class::Background);
             if ready && !awake[index] {
@@ -293,7 +294,7 @@ mod tests {
     /// All classes that are always ready, in a new table.
     fn busy() -> Tasks {
         let tasks = Tasks::default();
-        for class in [Class::Foreground, Class::Replication, Class::Background] {
+        for class in ALL {
             drop(tasks.spawn(class, std::future::pending::<()>()));
         }
         tasks.take_ready();
@@ -301,21 +302,37 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_16_to_4_to_1() {
+    fn shares_are_16_to_16_to_4_to_1() {
         let tasks = busy();
         let mut turns = [0; CLASSES];
-        for _ in 0..21_000 {
+        for _ in 0..37_000 {
             let class = tasks.next_class(false).expect("all are ready");
             tasks.charge(class, Duration::from_micros(10));
             turns[class as usize] += 1;
         }
-        assert!(turns.iter().zip([16_000u32, 4_000, 1_000]).all(|(turns, share)| share.abs_diff(*turns) <= 2), "{turns:?}");
+        assert!(turns.iter().zip([16_000u32, 16_000, 4_000, 1_000]).all(|(turns, share)| share.abs_diff(*turns) <= 2), "{turns:?}");
+    }
+
+    #[test]
+    fn a_read_goes_ahead_of_a_burst_of_other_requests() {
+        let tasks = Tasks::default();
+        let burst: Vec<_> = (0..50).map(|_| tasks.spawn(Class::Foreground, async {})).collect();
+        let poll = || {
+            tasks.take_ready();
+            let class = tasks.next_class(false).expect("some are ready");
+            tasks.poll_one(class);
+            tasks.charge(class, Duration::from_micros(10));
+        };
+        poll();
+        let read = tasks.spawn(Class::Read, async {});
+        poll();
+        assert!(read.is_done() && !burst[1].is_done());
     }
 
     /// The machine stands still for ten seconds while a class is polled: the others do not get the core for as long, or many times as long.
     #[test]
     fn a_class_does_not_pay_for_the_time_in_which_the_machine_stood_still() {
-        for unlucky in [Class::Foreground, Class::Replication, Class::Background] {
+        for unlucky in ALL {
             let tasks = busy();
             tasks.charge(unlucky, Duration::from_secs(10));
             let mut others = Duration::ZERO;
@@ -324,7 +341,7 @@ mod tests {
                 tasks.charge(class, took);
                 others += took;
             }
-            assert!(others < Duration::from_millis(25), "{unlucky:?} waits for {others:?} of the others' work");
+            assert!(others < Duration::from_millis(40), "{unlucky:?} waits for {others:?} of the others' work");
         }
     }
 }

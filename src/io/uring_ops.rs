@@ -5,7 +5,7 @@
 
 use super::buffer::{Buf, Chunk};
 use super::driver::Kind;
-use super::files::{PUNCH, TRUNCATE_STEP_BYTES, list, make_dir, open_flags};
+use super::files::{PUNCH, list, make_dir, open_flags};
 use super::op::{Done, Fd, Op, OpId, OpenHow, Parcel, Parcelled, cancelled};
 use super::recording::{Recorded, Recording};
 use super::sys::{self, RawAddress, c_path};
@@ -88,7 +88,7 @@ enum Job {
     Punch { offset: u64, bytes: u64 },
     Rename { from: CString, to: CString, names: (PathBuf, PathBuf) },
     Link { from: CString, to: CString, names: (PathBuf, PathBuf) },
-    Unlink { path: CString, name: PathBuf, step: Removal },
+    Unlink { path: CString, name: PathBuf, step: Removal, step_bytes: u64 },
     RemoveDir { path: CString },
     SyncDir { path: CString, name: PathBuf, covers: usize, folder: Option<OwnedFd> },
     Accept,
@@ -124,7 +124,9 @@ impl UringDriver {
             Op::Punch { file, offset, bytes } => Ok((Some(file), Job::Punch { offset, bytes })),
             Op::Rename { from, to } => pair(from, to).map(|(from, to, names)| (None, Job::Rename { from, to, names })),
             Op::Link { from, to } => pair(from, to).map(|(from, to, names)| (None, Job::Link { from, to, names })),
-            Op::Unlink { path } => c_path(&path).map(|c| (None, Job::Unlink { path: c, name: path, step: Removal::Opening })),
+            Op::Unlink { path, step_bytes } => {
+                c_path(&path).map(|c| (None, Job::Unlink { path: c, name: path, step: Removal::Opening, step_bytes }))
+            }
             Op::RemoveDir { path } => c_path(&path).map(|path| (None, Job::RemoveDir { path })),
             Op::SyncDir { path } => {
                 let covers = self.recorded_len();
@@ -346,7 +348,7 @@ impl UringDriver {
     }
 
     fn advance_removal(&mut self, flight: &mut Flight, outcome: io::Result<i32>) -> Option<io::Result<Done>> {
-        let Job::Unlink { step, name, .. } = &mut flight.job else { panic!("not a removal") };
+        let Job::Unlink { step, name, step_bytes, .. } = &mut flight.job else { panic!("not a removal") };
         match (&mut *step, outcome) {
             (Removal::Unlinking, outcome) => {
                 let name = std::mem::take(name);
@@ -358,14 +360,14 @@ impl UringDriver {
             (Removal::Opening, Ok(fd)) => {
                 let file = owned(fd);
                 match sys::stat(&file) {
-                    Ok(stat) if self.can_truncate && stat.is_regular && stat.names == 1 && stat.bytes > TRUNCATE_STEP_BYTES => {
-                        *step = Removal::Truncating { file, bytes: stat.bytes - TRUNCATE_STEP_BYTES };
+                    Ok(stat) if self.can_truncate && stat.is_regular && stat.names == 1 && stat.bytes > *step_bytes => {
+                        *step = Removal::Truncating { file, bytes: stat.bytes - *step_bytes };
                     }
                     _ => *step = Removal::Unlinking,
                 }
             }
             (Removal::Truncating { bytes: 0, .. }, Ok(_)) => *step = Removal::Unlinking,
-            (Removal::Truncating { bytes, .. }, Ok(_)) => *bytes = bytes.saturating_sub(TRUNCATE_STEP_BYTES),
+            (Removal::Truncating { bytes, .. }, Ok(_)) => *bytes = bytes.saturating_sub(*step_bytes),
         }
         None
     }

@@ -268,7 +268,7 @@ impl Run {
             durability: Durability::Sync,
             secret: None,
             memory_bytes: 4 << 20,
-            engine: small_engine(&mut self.prng, self.hash_seed),
+            engine: EngineConfig { duty_min: 0.25, ..small_engine(&mut self.prng, self.hash_seed) },
             registry: Arc::new(StatsRegistry::default()),
             cluster: None,
             redis,
@@ -548,6 +548,7 @@ pub(super) fn small_engine(prng: &mut Prng, hash_seed: u64) -> EngineConfig {
         wal_pending_bytes_max: 512 * 1024,
         // Many small groups give a crash more places to fall.
         wal_gap_max: Duration::ZERO,
+        duty_min: 1.0,
         table_bytes_max: prng.between(32, 256) * 1024,
         forget_after_ms: prng.one_in(2).then(|| prng.between(100, 2_000)),
         policy: Policy {

@@ -135,7 +135,7 @@ fn name_of(op: &Op) -> &'static str {
 
 fn path_of(op: &Op) -> Option<&Path> {
     match op {
-        Op::Open { path, .. } | Op::Unlink { path } | Op::MakeDir { path } => Some(path),
+        Op::Open { path, .. } | Op::Unlink { path, .. } | Op::MakeDir { path } => Some(path),
         Op::RemoveDir { path } | Op::SyncDir { path } | Op::List { path } => Some(path),
         Op::Rename { to, .. } | Op::Link { to, .. } => Some(to),
         _ => None,
@@ -386,7 +386,7 @@ impl State {
             (Op::Open { path, how: OpenHow::Create }, _) => disk.open(&path, OpenHow::Create).map(|_| ()),
             (Op::Rename { from, to }, _) => disk.rename(&from, &to),
             (Op::Link { from, to }, _) => disk.link(&from, &to),
-            (Op::Unlink { path }, _) => disk.unlink(&path),
+            (Op::Unlink { path, .. }, _) => disk.unlink(&path),
             (Op::MakeDir { path }, _) => disk.make_dir(&path),
             (Op::RemoveDir { path }, _) => disk.remove_dir(&path),
             _ => Ok(()),
@@ -428,7 +428,7 @@ impl State {
             }
             Op::Rename { from, to } => disk.rename(&from, &to)?,
             Op::Link { from, to } => disk.link(&from, &to)?,
-            Op::Unlink { path } => disk.unlink(&path)?,
+            Op::Unlink { path, .. } => disk.unlink(&path)?,
             Op::MakeDir { path } => disk.make_dir(&path)?,
             Op::RemoveDir { path } => disk.remove_dir(&path)?,
             Op::SyncDir { path } if sync_fails => {

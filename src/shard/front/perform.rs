@@ -65,9 +65,11 @@ pub(crate) fn spawn(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: Vec<u8>
     let shard = shard.clone();
     let io = shard.common.io.clone();
     let kept = shard.common.keep(&ticket, body.len());
+    let access = command_row(form.kind).map(|row| row.access);
     // Taken now, in the order in which requests came.
-    let turn = is_paced(form.kind).then(|| shard.common.pace.join(pace::cost(body.len(), 1), io.now(), &shard.common.engine));
-    drop(io.spawn(Class::Foreground, async move {
+    let turn = (access == Some(Access::Write)).then(|| shard.common.pace.join(pace::cost(body.len(), 1), io.now(), &shard.common.engine));
+    let class = if access == Some(Access::Read) { Class::Read } else { Class::Foreground };
+    drop(io.spawn(class, async move {
         let _kept = kept;
         let request = decode_request(form, &body).expect("decoded once before");
         let task = Task { shard: &shard, ticket: &ticket, request: &request, form, body: &body, deadline, turn };
@@ -93,11 +95,6 @@ struct Task<'a> {
     deadline: Mono,
     /// Its place among the writes that wait.
     turn: Option<InLine>,
-}
-
-/// A request of this kind stores what flushes and merges have to carry on.
-fn is_paced(kind: u16) -> bool {
-    command_row(kind).is_some_and(|row| row.access == Access::Write)
 }
 
 impl Task<'_> {
