@@ -118,10 +118,10 @@ def memcached():
     return Peer("memcached", "memcached-meta", words, port, "memcached " + version)
 
 
-def bare_server(value_bytes: int, *folder: str) -> Peer:
-    """Does only the I/O of a get: see bench/src/bin/bare.rs."""
+def bare_server(value_bytes: int, *flags: str) -> Peer:
+    """Does only the I/O of gets and puts: see bench/src/bin/bare/main.rs."""
     port = free_port()
-    return Peer("bare", "redis", [os.path.join(measure.RELEASE, "bare"), str(port), str(value_bytes), *folder], port, "a bare server")
+    return Peer(f"bare-{port}", "redis", [os.path.join(measure.RELEASE, "bare"), str(port), str(value_bytes), *flags], port, "a bare server")
 
 
 def end_peers():
@@ -512,7 +512,7 @@ def disk_gets(node, keys, rocks):
     bare, costs, rates, p99s = [], [], {shape: [] for shape in shapes}, {shape: [] for shape in shapes}
     # A seed of its own for each load: the same one would ask for the same keys, which are cached by then.
     seeds = itertools.count(2)
-    server, server_rates = bare_server(VALUE_BYTES, os.path.join(node.data, "tables")), {shape: [] for shape in shapes}
+    server, server_rates = bare_server(VALUE_BYTES, "--read", os.path.join(node.data, "tables")), {shape: [] for shape in shapes}
     for _ in range(PASSES):
         try:
             bare.append(fio_reads(os.path.join(node.data, "tables"), seconds))
@@ -545,7 +545,7 @@ def disk_gets(node, keys, rocks):
 
 
 def overwrite() -> None:
-    bench_overwrite.run(merged, lambda folder: bare_server(VALUE_BYTES, folder))
+    bench_overwrite.run(merged, lambda folder: bare_server(VALUE_BYTES, "--read", folder))
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -714,6 +714,13 @@ def three_redis():
     raise RuntimeError("the replicas of Redis do not come online")
 
 
+def three_bare() -> Several:
+    """Bare servers that do the messages and the durable writes of a quorum."""
+    replicas = [bare_server(100, "--log", "wal") for _ in range(2)]
+    flags = [word for replica in replicas for word in ("--replica", str(replica.port))]
+    return Several([bare_server(100, "--log", "wal", *flags), *replicas])
+
+
 def put_pass(server: Several, *flags: str) -> tuple[float, float, float]:
     """One pass of puts: µs of all servers' CPU a put, puts a second, and their p99 in µs."""
     before = server.cpu_seconds()
@@ -740,14 +747,16 @@ def cluster():
     nodes, alone = three_nodes(), Node("bench-cluster-0", "--memory", "1GiB", "--spin-us", "0", fresh=True)
     for server in (nodes, alone):
         load(server, "--fill", "--conns", "50", "--pipeline", "16", "--keys", "100000", *CPU_KEYS)
+    bare = three_bare()
     for pipeline, goal in goals.items():
-        ours, theirs = [], []
+        ours, theirs, least = [], [], []
         for _ in range(PASSES):
+            least.append(put_pass(bare, *keys, "--pipeline", str(pipeline), "--mix", "put=100"))
             ours.append(put_pass(nodes, *keys, "--pipeline", str(pipeline), "--mix", "put=100"))
             if peers:
                 theirs.append(put_pass(peers, *keys, "--pipeline", str(pipeline), "--mix", "put=100"))
         what = "durable put at QUORUM, three nodes, 50 connections, P=%d: " % pipeline
-        for name, rows in (("ringkv", ours), ("Redis, two replicas, SET and WAIT 1", theirs)):
+        for name, rows in (("ringkv", ours), ("bare servers", least), ("Redis, two replicas, SET and WAIT 1", theirs)):
             if rows:
                 middle = [statistics.median(row[at] for row in rows) for at in range(3)]
                 result("cluster", what + name, "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % tuple(middle), None)
@@ -756,14 +765,15 @@ def cluster():
             bounded("cluster", what + "CPU over Redis's", ratio[0], high=goal, unit=" ×")
             bounded("cluster", what + "rate over Redis's", ratio[1], low=2, unit=" ×")
             bounded("cluster", what + "p99 over Redis's", ratio[2], high=0.5, unit=" ×")
-    costs = {"three": [], "one": []}
+    costs = {"three": [], "one": [], "bare": []}
     for _ in range(PASSES):
-        for name, server in (("three", nodes), ("one", alone)):
+        for name, server in (("three", nodes), ("one", alone), ("bare", bare)):
             costs[name].append(cpu_of(server, *keys, "--pipeline", "16", "--mix", "get=100")[0])
     what = "get, P=16: at QUORUM of three nodes / on one node"
     result("cluster", what, "", "%s / %s µs" % (spread(costs["three"]), spread(costs["one"])), None)
     bounded("cluster", "CPU of all nodes over one node's", statistics.median(costs["three"]) / statistics.median(costs["one"]), high=3, unit=" ×")
-    for server in (nodes, alone, peers):
+    result("cluster", "the same get at three bare servers", "", "%s µs" % spread(costs["bare"]), None)
+    for server in (nodes, alone, bare, peers):
         if server:
             server.stop()
 
@@ -806,7 +816,10 @@ def tail() -> None:
     def found(*flags: str) -> list[Node]:
         return founded(3, *flags).servers
 
-    bench_tail.run(bench_tail.Makers(found, lambda: redis(durable=True).target, lambda: three_redis().target, end_peers))
+    def bare(*flags: str) -> str:
+        return bare_server(VALUE_BYTES, *flags).target
+
+    bench_tail.run(bench_tail.Makers(found, bare, lambda: redis(durable=True).target, lambda: three_redis().target, end_peers))
 
 
 def redis_port():

@@ -1,12 +1,13 @@
 """The row `tail` of scripts/bench.sh: the p99 of the owner's workload at rising rates, beside Redis.
 
 The load is an open loop of 91 % gets and 9 % durable puts, with values of 1 KiB, Zipf 0.99 and 50 connections. The servers take turns, and
-each point is the median of three passes. `tail.svg` draws the gets' p99 against the rate.
+each point is the median of five passes. All passes have the same hot keys. `tail.svg` draws the gets' p99 against the rate.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import mmap
 import os
 import statistics
@@ -22,13 +23,14 @@ from tail_picture import Panel, draw
 LARGE_MEMORY_MIB, MEMORY_MIB = 1024, 128
 FEW_KEYS = scaled(50_000, 5_000)
 MANY_KEYS = scaled(4 * MEMORY_MIB * MIB // (KEY_BYTES + VALUE_BYTES), 5_000)
-RATES = (5_000, 10_000, 20_000, 50_000, 100_000, 150_000)
+RATES = (5_000, 10_000, 20_000, 35_000, 50_000, 100_000)
 JUDGED_RATES = (50_000, 100_000)
-PASSES = 3
+PASSES = 5
 SECONDS = scaled(3)
+WARM_SECONDS = scaled(20)
 BOUND_US = 1000
 # A server that has a p99 of this much is not tried at higher rates.
-OVERLOADED_US = 200_000
+OVERLOADED_US = 50_000
 PEER = "Redis"
 
 
@@ -39,6 +41,7 @@ class Side:
     name: str
     target: str
     flags: tuple[str, ...] = ()
+    mix: str = "get=91,put=9"
 
 
 @dataclass(frozen=True)
@@ -46,6 +49,7 @@ class Makers:
     """What bench.py does for this row. Each peer syncs before it answers; the three also wait for a replica."""
 
     found: Callable[..., list[Node]]
+    bare: Callable[..., str]
     one_redis: Callable[[], str]
     three_redis: Callable[[], str]
     end_peers: Callable[[], None]
@@ -78,23 +82,27 @@ def keys_of(count: int) -> list[str]:
     return ["--keys", str(count), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES), "--conns", "50"]
 
 
-def one_pass(side: Side, keys: int, rate: int, seed: int) -> Point:
-    flags = [*side.flags, *keys_of(keys), "--mix", "get=91,put=9", "--dist", "zipf:0.99", "--rate", str(rate), "--seed", str(seed)]
+def one_pass(side: Side, keys: int, rate: int, seed: int, seconds: int = SECONDS) -> Point:
+    flags = [*side.flags, *keys_of(keys), "--mix", side.mix, "--dist", "zipf:0.99", "--rate", str(rate), "--seed", str(seed)]
     flushed, stolen = flushes(), stolen_seconds()
-    ops = load(side, *flags, "--warmup", "1", "--seconds", str(SECONDS))["ops"]
-    machine = (flushes() - flushed) / (SECONDS + 1), 100 * (stolen_seconds() - stolen) / (SECONDS + 1)
-    return Point(ops["get"]["p50_us"], ops["get"]["p99_us"], ops["put"]["p99_us"], *machine)
+    ops = load(side, *flags, "--hot-seed", "1", "--warmup", "1", "--seconds", str(seconds))["ops"]
+    machine = (flushes() - flushed) / (seconds + 1), 100 * (stolen_seconds() - stolen) / (seconds + 1)
+    return Point(ops["get"]["p50_us"], ops["get"]["p99_us"], ops["put"]["p99_us"] if "put" in ops else math.nan, *machine)
 
 
 def median_of(passes: list[Point]) -> Point:
     return Point(*(statistics.median(astuple(point)[at] for point in passes) for at in range(len(fields(Point)))))
 
 
+def fill(side: Side, keys: int) -> Side:
+    """Stores all keys, and warms the server's caches."""
+    load(side, "--fill", "--pipeline", "16", *side.flags, *keys_of(keys))
+    one_pass(side, keys, RATES[2], 1, SECONDS if side.name == PEER else WARM_SECONDS)
+    return side
+
+
 def sweep(title: str, sides: list[Side], keys: int) -> dict[str, dict[int, Point]]:
-    """Fills the servers, and measures each at rising rates until it is overloaded."""
-    for side in sides:
-        load(side, "--fill", "--pipeline", "16", *side.flags, *keys_of(keys))
-        one_pass(side, keys, RATES[2], 1)
+    """Measures each server at rising rates until it is overloaded."""
     points: dict[str, dict[int, Point]] = {side.name: {} for side in sides}
     for step, rate in enumerate(RATES):
         sides = [side for side in sides if all(point.get_p99 < OVERLOADED_US for point in points[side.name].values())]
@@ -117,13 +125,23 @@ def judge(points: dict[str, dict[int, Point]]) -> None:
             bounded("tail", f"{name}, {rate}/s: put p99 over Redis's", ours.put_p99 / theirs.put_p99, high=0.5, unit=" ×")
 
 
+def bare_bound(title: str, tables: str, read_percent: int, makers: Makers) -> None:
+    """A bare server that rests, reads its disk as often as the node did, and makes the 400 durable writes a second of a stalled log."""
+    target = makers.bare("--read", tables, "--read-percent", str(read_percent), "--rest-us", "200", "--log", "wal", "--groups", "400")
+    sweep(title, [Side(f"a bare server, {read_percent} % disk reads", target, mix="get=100")], MANY_KEYS)
+    makers.end_peers()
+
+
 def on_one_node(title: str, keys: int, memory_mib: int, makers: Makers) -> dict[str, dict[int, Point]]:
     native, resp = (Node(f"bench-cluster-{at}", "--memory", f"{memory_mib}MiB", "--redis-port", "0", fresh=True) for at in (1, 2))
     sides = [Side("ringkv, native", native.target), Side("ringkv, Redis port", f"redis://127.0.0.1:{resp.redis_port}")]
-    points = sweep(title, [*sides, Side(PEER, makers.one_redis())], keys)
+    points = sweep(title, [fill(side, keys) for side in [*sides, Side(PEER, makers.one_redis())]], keys)
+    metrics = native.settled_metrics()
     native.stop()
     resp.stop()
     makers.end_peers()
+    if percent := round(100 * metrics.lookup_reads() / (metrics.gets() / 0.91)):
+        bare_bound(title, os.path.join(native.data, "tables"), percent, makers)
     return points
 
 
@@ -131,7 +149,7 @@ def on_three_nodes(title: str, makers: Makers) -> dict[str, dict[int, Point]]:
     """Gets are at `one`, because Redis answers them from one copy, too."""
     nodes = makers.found("--memory", f"{MEMORY_MIB}MiB", "--redis-port", "off")
     ours = Side("ringkv, native", nodes[0].target, ("--level", "one,quorum"))
-    points = sweep(title, [ours, Side(PEER, makers.three_redis())], MANY_KEYS)
+    points = sweep(title, [fill(side, MANY_KEYS) for side in (ours, Side(PEER, makers.three_redis()))], MANY_KEYS)
     for node in nodes:
         node.stop()
     makers.end_peers()

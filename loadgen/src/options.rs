@@ -134,6 +134,9 @@ pub struct Options {
     /// Seed of keys, arrivals and kinds
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
+    /// Seed that chooses the hot keys, so that runs with different --seed share them [default: --seed]
+    #[arg(long, value_name = "N")]
+    pub hot_seed: Option<u64>,
     /// Namespace to work in, by number (1: the default one)
     #[arg(long, value_name = "N", default_value_t = ringkv::base::record::NAMESPACE_DEFAULT)]
     pub namespace: u32,

@@ -289,7 +289,8 @@ fn source_of(setup: &Setup, phase: Phase, thread: usize, conns: usize, threads: 
             None => Work::Closed,
         },
     };
-    let source = Source::new(work, options.mix, KeyDraw::new(options.dist, options.keys, options.seed, &setup.head), random, options.keys);
+    let draw = KeyDraw::new(options.dist, options.keys, options.hot_seed.unwrap_or(options.seed), &setup.head);
+    let source = Source::new(work, options.mix, draw, random, options.keys);
     match (phase, options.requests) {
         (Phase::Load(_), Some(requests)) => source.limited_to(requests.saturating_add(thread as u64) / threads as u64),
         _ => source,
