@@ -21,7 +21,7 @@ const VNODES: u32 = 16;
 /// All keys lie in one vnode, as those of a database do.
 const VNODE: u32 = 3;
 const KEYS: u64 = 300;
-const WRITES: u64 = 1_500;
+const WRITES: u64 = 2_000;
 
 async fn open(io: &Io) -> Result<Engine, EngineError> {
     let node = NodeConfig { cores: 1, vnodes: VNODES, identity: None, core_of: |_, _| 0 };

@@ -530,12 +530,12 @@ async fn shares(io: Io) {
 async fn polls_by_class(io: &Io) -> [u64; 3] {
     let counts = Rc::new([Cell::new(0u64), Cell::new(0), Cell::new(0)]);
     let stop = Rc::new(Cell::new(false));
-    for class in [Class::Background, Class::Replication, Class::Foreground] {
+    for (class, at) in [(Class::Background, 2), (Class::Replication, 1), (Class::Foreground, 0)] {
         for _ in 0..3 {
             let (io, counts, stop) = (io.clone(), counts.clone(), stop.clone());
             let task = io.clone().spawn(class, async move {
                 while !stop.get() {
-                    let count = &counts[class as usize];
+                    let count = &counts[at];
                     count.set(count.get() + 1);
                     stop.set(stop.get() || count.get() >= 16_000);
                     io.yield_now().await;

@@ -111,6 +111,8 @@ impl Stage {
     fn read_what_cannot_be_read(&self) -> String {
         let (socket, value) = (self.connect(REDIS), "x".repeat(8 * 1024));
         (0..500).for_each(|n| drop(self.say(&socket, format!("set key:{n} {value}\r\n").into_bytes())));
+        // Merges end first. One that cannot read would stop the core.
+        self.world.run_for(Duration::from_secs(1));
         self.world.faults(self.node, |faults| faults.read_error_one_in = 1);
         let mut answers = (0..500).map(|n| self.say(&socket, format!("strlen key:{n}\r\n").into_bytes()));
         answers.find(|answer| !answer.starts_with(':')).expect("some lie on the disk")

@@ -96,6 +96,16 @@ impl Cluster {
         cluster
     }
 
+    /// Takes a snapshot of a node. A try fails while keys move, or if a replica restarts meanwhile, and may leave a part behind.
+    fn snapshot(&self, at: usize, name: &str) {
+        let mut last = None;
+        let is_taken = becomes(PATIENCE, || {
+            _ = std::fs::remove_dir_all(self.data(at).join("snapshots").join(name));
+            last.insert(run(&["snapshot", name, "--port", &self.ports[at].to_string()])).code == exit::CLEAN
+        });
+        assert!(is_taken, "{last:?}");
+    }
+
     fn data(&self, at: usize) -> PathBuf {
         data_of(self.folder.path(), at)
     }

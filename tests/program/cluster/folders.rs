@@ -16,8 +16,8 @@ fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
     databases::fill(cluster.node(0));
     partitions::fill(cluster.node(0));
     // Snapshots are never of one moment.
-    for client in &mut clients {
-        client.snapshot("monday").expect("a snapshot");
+    for at in 0..NODES {
+        cluster.snapshot(at, "monday");
         partitions::is_filled(cluster.node(0));
     }
     (0..50u32).for_each(|key| _ = clients[0].put(&key.to_le_bytes(), b"later").expect("a put"));

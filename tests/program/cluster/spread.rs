@@ -108,8 +108,7 @@ fn commands_over_several_nodes_stay_atomic_and_happen_once_while_nodes_are_kille
         }
     });
     (0..NODES).for_each(|at| is_filled(cluster.node(at)));
-    let port = cluster.ports[0].to_string();
-    assert!(becomes(PATIENCE, || run(&["snapshot", "one", "--port", &port]).code == exit::CLEAN));
+    cluster.snapshot(0, "one");
     let verified = run(&["verify", cluster.data(0).join("snapshots/one").to_str().unwrap()]);
     assert!(verified.code == exit::CLEAN && verified.out.contains("databases-"), "{verified:?}");
     answers(cluster.node(1), &[("database gather 0", "+OK")]);
