@@ -110,6 +110,7 @@ def sweep(title: str, sides: list[Side], keys: int) -> dict[str, dict[int, Point
         for side, passes in zip(sides, zip(*rounds, strict=True), strict=True):
             point = points[side.name][rate] = median_of(list(passes))
             got = "get p50 {:.0f} µs, p99 {:.0f} µs; put p99 {:.0f} µs; {:.0f} flushes/s; {:.0f} % stolen".format(*astuple(point))
+            got = got.replace("put p99 nan µs", "no puts")
             result("tail", f"{title}, {rate}/s: {side.name}", "", got, None)
     for name, curve in points.items():
         held = max((rate for rate, point in curve.items() if point.get_p99 < BOUND_US), default=0)

@@ -527,13 +527,6 @@ impl Engine {
         self.core.wal.hurry();
     }
 
-    /// Tells the log that the answer to a read waits behind a write. The log then holds its groups only briefly.
-    pub fn note_waiting_read(&self) {
-        if let Log::Own(wal) = &self.core.wal {
-            wal.note_waiting_read();
-        }
-    }
-
     /// Whether this engine has found its disk full, and has not found space since.
     pub fn is_disk_full(&self) -> bool {
         self.core.room.is_lacking()

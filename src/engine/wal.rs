@@ -245,11 +245,6 @@ impl Wal {
         self.inner.work.raise();
     }
 
-    /// See `Engine::note_waiting_read`.
-    pub(crate) fn note_waiting_read(&self) {
-        self.inner.state.borrow_mut().spacing.on_waiting_read(self.inner.io.now());
-    }
-
     /// Whether `append` would take a record of this size now.
     ///
     /// # Errors

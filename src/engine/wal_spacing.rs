@@ -5,17 +5,12 @@
 //!
 //! Holding a group helps only if more records come. They do not if all writers wait for the log already. So a lone writer is never held,
 //! and each hold that gathers nothing lets more of the next groups go at once.
-//!
-//! A connection that is answered in order makes its reads wait for its writes. While that happens, the gap stays short.
 
 use ringkv_base::time::Mono;
 use std::time::Duration;
 
 /// The default of `EngineConfig::wal_gap_max`.
 pub(crate) const GAP_MAX: Duration = Duration::from_micros(2_500);
-/// The longest gap while reads wait behind writes, and how long one such read counts. With the write itself they wait under a millisecond.
-const READERS_GAP_MAX: Duration = Duration::from_micros(600);
-const READERS_COUNT_FOR: Duration = Duration::from_millis(50);
 /// A group of this many bytes is worth its flush. It is not held, and it may take long.
 const LARGE_BYTES: usize = 32 * 1024;
 /// A small group that takes this long has met a stall.
@@ -36,8 +31,6 @@ pub(crate) struct Spacing {
     gap_max: Duration,
     gap: Duration,
     window: Window,
-    /// Until then `READERS_GAP_MAX` holds.
-    readers_until: Mono,
     was_stalled: bool,
     /// When the last group was to start, and whether it was large.
     last: (Mono, bool),
@@ -70,14 +63,9 @@ impl Spacing {
         (self.records, self.record_at) = (self.records.saturating_add(1), now);
     }
 
-    pub(crate) fn on_waiting_read(&mut self, now: Mono) {
-        self.readers_until = now.plus(READERS_COUNT_FOR);
-    }
-
     /// When a due group of so many bytes should start, unless that is now.
     pub(crate) fn held_until(&mut self, now: Mono, bytes: usize) -> Option<Mono> {
-        let gap = if now < self.readers_until { self.gap.min(READERS_GAP_MAX) } else { self.gap };
-        let end = self.last.0.plus(gap);
+        let end = self.last.0.plus(self.gap);
         if self.hold.is_none() && self.has_company && self.unheld.0 == 0 && bytes < LARGE_BYTES && end.since(now) >= HOLD_MIN {
             self.hold = Some((now, end));
         }
@@ -134,7 +122,6 @@ mod tests {
         spacing: Spacing,
         now: Mono,
         quota: u32,
-        has_waiting_reads: bool,
         /// The flushes of the current period, and its end.
         used: (u32, Mono),
         queued: Vec<Mono>,
@@ -143,15 +130,7 @@ mod tests {
 
     impl Model {
         fn new(gap_max: Duration, quota: u32) -> Model {
-            Model {
-                spacing: Spacing::new(gap_max),
-                now: Mono(0),
-                quota,
-                has_waiting_reads: false,
-                used: (0, Mono(0)),
-                queued: Vec::new(),
-                writing: None,
-            }
+            Model { spacing: Spacing::new(gap_max), now: Mono(0), quota, used: (0, Mono(0)), queued: Vec::new(), writing: None }
         }
 
         /// `sends` gets the number of waiting records, and says whether another one comes. Returns the sorted waits, in µs.
@@ -167,9 +146,6 @@ mod tests {
                 if sends(self.queued.len() + self.writing.as_ref().map_or(0, |(_, records)| records.len())) {
                     self.queued.push(now);
                     self.spacing.on_record(now);
-                }
-                if self.has_waiting_reads {
-                    self.spacing.on_waiting_read(now);
                 }
                 let bytes = 100 * self.queued.len();
                 if self.writing.is_none() && bytes > 0 && self.spacing.held_until(now, bytes).is_none() {
@@ -196,16 +172,6 @@ mod tests {
     fn a_log_stays_within_the_quota_of_its_disk() {
         assert!(Model::new(Duration::ZERO, 100).open_loop() > 50_000);
         assert!(Model::new(GAP_MAX, 100).open_loop() < 3_000);
-    }
-
-    #[test]
-    fn the_gap_is_short_while_reads_wait_behind_writes() {
-        let mut model = Model::new(GAP_MAX, u32::MAX);
-        model.spacing.gap = GAP_MAX;
-        model.has_waiting_reads = true;
-        assert!(model.open_loop() < 1_000);
-        model.has_waiting_reads = false;
-        assert!(model.open_loop() > 1_500);
     }
 
     #[test]

@@ -389,9 +389,6 @@ impl Client {
                 clients.waiting.borrow_mut().push(self.clone());
             }
             self.conn.begin_request();
-            if held.back().is_some_and(|(before, ..)| receipt <= *before) {
-                common.engine.note_waiting_read();
-            }
             self.conn.held_bytes.set(self.conn.held_bytes.get() + answers.len());
             let mut own = Vec::new();
             move_behind(&mut own, answers);
