@@ -217,6 +217,10 @@ pub(crate) async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineE
     let io = &replica.io;
     let root = to.join(folder_of(replica.setup.nodes.group()));
     let start = Start { released: 0, members: Members::default(), is_marked: false, ..replica.start() };
+    // An earlier life may have ended in the middle of this snapshot.
+    if exists(io, &root).await? {
+        remove_all(io, &root).await?;
+    }
     io.make_durable_dir(&root).await?;
     replica.link_data(&root.join(start.data_name())).await?;
     start.write(io, &root).await

@@ -22,6 +22,8 @@ pub const DATABASES_FOLDER: &str = "databases";
 pub const ADOPTED_FOLDER: &str = "data-0";
 /// Deliveries that wait. Further ones are dropped, which ends their connections.
 const WAITING_MAX: usize = 4096;
+/// A replica drops its tasks when it gives up the lead. Its next life is then asked for the snapshot.
+const SNAPSHOT_TRIES: usize = 3;
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// The core that a link names when it is for the replica of a group. No node has so many.
@@ -185,15 +187,18 @@ impl ReplicaInbox {
     }
 
     async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
-        let (done, outcome) = mpsc::channel();
-        self.deliver(io, Delivery::Snapshot { to, done });
-        loop {
-            match outcome.try_recv() {
-                Ok(outcome) => return outcome,
-                Err(mpsc::TryRecvError::Empty) => io.sleep(LOOK_EVERY).await,
-                Err(mpsc::TryRecvError::Disconnected) => return Err(EngineError::Stopped("this node's databases are not open".into())),
+        for _ in 0..SNAPSHOT_TRIES {
+            let (done, outcome) = mpsc::channel();
+            self.deliver(io, Delivery::Snapshot { to: to.clone(), done });
+            loop {
+                match outcome.try_recv() {
+                    Ok(outcome) => return outcome,
+                    Err(mpsc::TryRecvError::Empty) => io.sleep(LOOK_EVERY).await,
+                    Err(mpsc::TryRecvError::Disconnected) => break,
+                }
             }
         }
+        Err(EngineError::Stopped("this node's databases are not open".into()))
     }
 }
 
@@ -255,7 +260,7 @@ impl DatabasesBridge {
     /// Adds all replicas to the snapshot in `to`.
     ///
     /// # Errors
-    /// Of the disk; `Stopped` if a replica ended meanwhile.
+    /// Of the disk; `Stopped` if a replica has stopped, or restarts again and again.
     pub(crate) async fn snapshot(&self, io: &Io, to: PathBuf) -> Result<(), EngineError> {
         let replicas = self.replicas();
         ringkv_io::signal::all(replicas.iter().map(|(_, inbox)| inbox.snapshot(io, to.clone())).collect()).await.into_iter().collect()
@@ -265,6 +270,28 @@ impl DatabasesBridge {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringkv_io::Class;
+    use ringkv_io::sim::{Faults, World};
+
+    #[test]
+    fn a_snapshot_is_asked_for_again_when_the_replica_restarts() {
+        for restarts in 0..=SNAPSHOT_TRIES {
+            let world = World::new(1);
+            let is_taken = world.run_task(world.add_machine(Faults::default()), Duration::from_secs(60), move |io| async move {
+                let inbox = Arc::new(ReplicaInbox::default());
+                let (asked, asking) = (inbox.clone(), io.clone());
+                let snapshot = io.spawn(Class::Foreground, async move { asked.snapshot(&asking, "/to".into()).await });
+                for life in 0..=restarts {
+                    io.sleep(2 * LOOK_EVERY).await;
+                    if let Some(Delivery::Snapshot { done, .. }) = inbox.take().filter(|_| life == restarts) {
+                        done.send(Ok(())).unwrap();
+                    }
+                }
+                snapshot.await.is_ok()
+            });
+            assert_eq!(is_taken, restarts < SNAPSHOT_TRIES);
+        }
+    }
 
     #[test]
     fn groups_have_folders_and_cores_of_their_own() {
