@@ -39,9 +39,17 @@ pub struct Tree {
     vnodes_log2: u8,
     leaves_log2: u8,
     sums: Vec<u128>,
-    dirty: Vec<bool>,
-    /// Written since the scan of the leaf began.
-    touched: Vec<bool>,
+    states: Vec<LeafState>,
+    /// The leaves that are not clean. A core asks all its trees for this many times a second.
+    dirty: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LeafState {
+    Clean,
+    Dirty,
+    /// Dirty, but not written since its scan began.
+    Scanning,
 }
 
 /// A scan of one leaf. Dropped before its end it changes nothing: the leaf stays dirty.
@@ -65,7 +73,7 @@ impl Tree {
         assert!(vnodes.is_power_of_two() && vnode < vnodes && leaves_log2 <= LEAVES_LOG2_MAX, "{vnode} of {vnodes}, 2^{leaves_log2}");
         let leaves = 1 << leaves_log2;
         let vnodes_log2 = vnodes.trailing_zeros() as u8;
-        Tree { vnode, vnodes_log2, leaves_log2, sums: vec![0; leaves], dirty: vec![true; leaves], touched: vec![true; leaves] }
+        Tree { vnode, vnodes_log2, leaves_log2, sums: vec![0; leaves], states: vec![LeafState::Dirty; leaves], dirty: leaves }
     }
 
     pub fn leaves_log2(&self) -> u8 {
@@ -88,43 +96,50 @@ impl Tree {
 
     /// A cell with this token was written, or dropped for good.
     pub fn mark(&mut self, token: Token) {
-        self.mark_leaf(self.leaf_of(token) as usize);
+        self.set_state(self.leaf_of(token) as usize, LeafState::Dirty);
     }
 
-    fn mark_leaf(&mut self, leaf: usize) {
-        (self.dirty[leaf], self.touched[leaf]) = (true, true);
+    fn is_dirty(&self, leaf: usize) -> bool {
+        self.states[leaf] != LeafState::Clean
+    }
+
+    fn set_state(&mut self, leaf: usize, state: LeafState) {
+        self.dirty = self.dirty + usize::from(state != LeafState::Clean) - usize::from(self.is_dirty(leaf));
+        self.states[leaf] = state;
     }
 
     /// Leaves with tokens from `first` to `last` are to be scanned once more, those that are not waiting for it already.
     pub fn mark_range(&mut self, first: Token, last: Token) {
         for leaf in self.leaf_of(first) as usize..=self.leaf_of(last) as usize {
-            if !self.dirty[leaf] {
-                self.mark_leaf(leaf);
+            if !self.is_dirty(leaf) {
+                self.set_state(leaf, LeafState::Dirty);
             }
         }
     }
 
     /// Nothing is known any more: the vnode's data was replaced.
     pub fn mark_all(&mut self) {
-        self.dirty.fill(true);
-        self.touched.fill(true);
+        self.states.fill(LeafState::Dirty);
+        self.dirty = self.states.len();
     }
 
     /// How many leaves wait for a scan.
     pub fn dirty(&self) -> usize {
-        self.dirty.iter().filter(|dirty| **dirty).count()
+        self.dirty
     }
 
     /// The first dirty leaf at or behind `from`, around the end.
     pub fn next_dirty(&self, from: u32) -> Option<u32> {
         let from = from.min(1 << self.leaves_log2) as usize;
-        let at = |range: std::ops::Range<usize>| range.into_iter().find(|leaf| self.dirty[*leaf]);
-        at(from..self.dirty.len()).or_else(|| at(0..from)).map(|leaf| leaf as u32)
+        let at = |range: std::ops::Range<usize>| range.into_iter().find(|leaf| self.is_dirty(*leaf));
+        at(from..self.states.len()).or_else(|| at(0..from)).map(|leaf| leaf as u32)
     }
 
     /// Begins a scan. What is written from now on makes the leaf dirty for another.
     pub fn begin(&mut self, leaf: u32) -> LeafScan {
-        self.touched[leaf as usize] = false;
+        if self.is_dirty(leaf as usize) {
+            self.set_state(leaf as usize, LeafState::Scanning);
+        }
         LeafScan { leaf, leaves_log2: self.leaves_log2, sum: 0, scratch: Vec::new() }
     }
 
@@ -133,7 +148,9 @@ impl Tree {
         if scan.leaves_log2 == self.leaves_log2 {
             let leaf = scan.leaf as usize;
             self.sums[leaf] = scan.sum;
-            self.dirty[leaf] = self.touched[leaf];
+            if self.states[leaf] == LeafState::Scanning {
+                self.set_state(leaf, LeafState::Clean);
+            }
         }
     }
 
@@ -142,9 +159,10 @@ impl Tree {
         let mut next = Tree::new(self.vnode, 1 << self.vnodes_log2, leaves_log2);
         if leaves_log2 <= self.leaves_log2 {
             for leaf in 0..1u32 << leaves_log2 {
-                let hash = self.hash(leaves_log2, leaf);
-                let at = leaf as usize;
-                (next.sums[at], next.dirty[at], next.touched[at]) = (hash.unwrap_or(0), hash.is_none(), hash.is_none());
+                if let Some(hash) = self.hash(leaves_log2, leaf) {
+                    next.sums[leaf as usize] = hash;
+                    next.set_state(leaf as usize, LeafState::Clean);
+                }
             }
         }
         *self = next;
@@ -154,7 +172,7 @@ impl Tree {
     pub fn hash(&self, log2: u8, index: u32) -> Option<u128> {
         let deeper = self.leaves_log2.checked_sub(log2)?;
         let leaves = (index as usize) << deeper..((index as usize) + 1) << deeper;
-        if self.dirty.get(leaves.clone())?.contains(&true) {
+        if self.states.get(leaves.clone())?.iter().any(|state| *state != LeafState::Clean) {
             return None;
         }
         Some(self.sums[leaves].iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf)))

@@ -96,6 +96,18 @@ impl Engine {
         VnodeMarks { fence: record.fence, floor: record.floor }
     }
 
+    /// Calls `visit` with the floor of each of these vnodes, which come in order. It searches for none of them.
+    pub fn visit_floors(&self, vnodes: impl Iterator<Item = (NamespaceId, u32)>, mut visit: impl FnMut(Version)) {
+        let state = self.core.tables.manifest().state();
+        let mut ranges = state.vnodes.iter().map(|(of, first, last, record)| ((of, first)..=(of, last), record.floor)).peekable();
+        for vnode in vnodes {
+            while ranges.peek().is_some_and(|(range, _)| *range.end() < vnode) {
+                ranges.next();
+            }
+            visit(ranges.peek().filter(|(range, _)| range.contains(&vnode)).map_or(Version::ZERO, |(_, floor)| *floor));
+        }
+    }
+
     /// Whether a merge may drop what is held at a place, or has just decided to while the table still shows it: nothing that comes in may
     /// be judged by it, nor build on it.
     pub fn may_forget(&self, namespace: NamespaceId, vnode: u32, held: &Record<'_>) -> bool {

@@ -113,8 +113,14 @@ pub fn check_copy<'a>(place: &[u8], cell: &'a [u8]) -> Result<Record<'a>, Malfor
 }
 
 impl TokenRange {
+    /// All tokens of one of `vnodes` vnodes.
+    pub(super) fn of_vnode(namespace: NamespaceId, vnode: u32, vnodes: u32) -> TokenRange {
+        let first = Token::from(vnode) << (Token::BITS - vnodes.trailing_zeros());
+        TokenRange { namespace, first, last: first | Token::MAX >> vnodes.trailing_zeros() }
+    }
+
     /// The first place, or the first behind `after`; and the first behind the range.
-    fn places(&self, after: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
+    pub(super) fn places(&self, after: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
         let place = |namespace: NamespaceId, token: Token| [&namespace.to_be_bytes()[..], &token.to_be_bytes()].concat();
         let first = place(self.namespace, self.first);
         // No place lies between one and the same with a zero behind it.

@@ -3,13 +3,16 @@
 //! that what they hold of the vnode is void; merges leave it out, and tables of which nothing else counts go.
 
 use super::format::manifest::{Edit, VnodeRecord};
+use super::levels::TableRef;
 use super::manifest::State;
 use super::store::Engine;
+use super::store_repair::TokenRange;
+use super::table::{Table, breathe};
 use super::{EngineError, Seq};
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
 use ringkv_io::Boxed;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 impl Engine {
     /// At which epoch of the topology this node began to hold a vnode, as `void_vnodes` was told last; 0: it never was.
@@ -66,7 +69,7 @@ impl Engine {
         released: Option<Seq>,
     ) -> Result<(), EngineError> {
         let core = &self.core;
-        let had_data = self.vnodes_with_data();
+        let had_data = self.vnodes_with_data().await;
         let vnodes: BTreeSet<u32> = vnodes.iter().copied().collect();
         let ours =
             |namespace: NamespaceId, vnode: u32| namespace != NAMESPACE_SYSTEM && vnodes.contains(&vnode) && is_told(namespace, vnode);
@@ -101,40 +104,36 @@ impl Engine {
         Ok(())
     }
 
-    /// Tells the newest version that this shard holds in a vnode of a namespace, as things are now. None: it holds nothing there.
-    pub fn newest_versions(&self) -> impl Fn(NamespaceId, u32) -> Option<Version> + '_ {
-        let in_tables = self.newest_in_tables();
-        move |namespace, vnode| {
-            let mems = self.core.mems.borrow();
-            let memtables = mems.sealed.iter().map(|sealed| &*sealed.table).chain([&mems.active]);
-            let in_memory = memtables.filter_map(|memtable| memtable.version_bounds(namespace, vnode)).map(|(_, newest)| newest);
-            in_memory.chain(in_tables.get(&(namespace, vnode)).copied()).max()
-        }
+    /// The newest version that this shard holds in a vnode of a namespace. None: it holds nothing there.
+    pub fn newest_version(&self, namespace: NamespaceId, vnode: u32) -> Option<Version> {
+        let (mems, tree) = (self.core.mems.borrow(), self.core.tables.tree());
+        let memtables = mems.sealed.iter().map(|sealed| &*sealed.table).chain([&mems.active]);
+        let in_memory = memtables.filter_map(|memtable| memtable.version_bounds(namespace, vnode));
+        let (from, to) = TokenRange::of_vnode(namespace, vnode, self.core.store.vnodes()).places(None);
+        let tables = tree.runs.iter().flat_map(|run| run.overlapping(&from, Some(&to)));
+        let valid = tables.filter(|table| self.counts_in(table, namespace, vnode));
+        in_memory.chain(valid.filter_map(|table| table.table.version_bounds(namespace, vnode))).map(|(_, newest)| newest).max()
     }
 
     /// The namespaces and vnodes of which tables of this shard may hold something that counts.
-    pub fn vnodes_with_data(&self) -> BTreeSet<(NamespaceId, u32)> {
-        self.newest_in_tables().into_keys().collect()
+    pub async fn vnodes_with_data(&self) -> BTreeSet<(NamespaceId, u32)> {
+        let (tree, mut found) = (self.core.tables.tree(), BTreeSet::new());
+        for table in tree.tables() {
+            for bound in table.table.properties().bounds.iter() {
+                if self.counts_in(table, bound.namespace, bound.vnode) {
+                    found.insert((bound.namespace, bound.vnode));
+                }
+                breathe(&self.core.io).await;
+            }
+        }
+        found
     }
 
-    fn newest_in_tables(&self) -> BTreeMap<(NamespaceId, u32), Version> {
-        let tables = &self.core.tables;
-        let manifest = tables.manifest();
-        let state = manifest.state();
-        let tree = tables.tree();
-        let bounds = tree.tables().flat_map(|table| table.table.properties().bounds.iter().map(move |bound| (table, bound)));
-        let counts = bounds.filter(|(table, bound)| {
-            let is_ours = self.core.store.owner(bound.vnode) == self.core.config.core;
-            is_ours
-                && table.record.start_of(bound.vnode).is_some()
-                && !table.is_void(state.vnodes.get(bound.namespace, bound.vnode).drop_seq)
-        });
-        let mut newest = BTreeMap::new();
-        for (_, bound) in counts {
-            let known = newest.entry((bound.namespace, bound.vnode)).or_insert(bound.greatest);
-            *known = bound.greatest.max(*known);
-        }
-        newest
+    /// Whether a table's cells of a vnode belong to this shard, and are not void.
+    fn counts_in(&self, table: &TableRef<Table>, namespace: NamespaceId, vnode: u32) -> bool {
+        self.core.store.owner(vnode) == self.core.config.core
+            && table.record.start_of(vnode).is_some()
+            && !table.is_void(self.core.tables.manifest().state().vnodes.get(namespace, vnode).drop_seq)
     }
 }
 
@@ -188,7 +187,7 @@ mod tests {
                 batch.put_value(KeyRef { namespace, token: token_of(&name), key: &name }, b"value", engine.stamp(1), 0);
                 engine.wait_durable(engine.write(&batch).unwrap()).await.unwrap();
             }
-            let held = |engine: &Engine| [1, 2, 3].map(|namespace| engine.newest_versions()(namespace, vnode).is_some());
+            let held = |engine: &Engine| [1, 2, 3].map(|namespace| engine.newest_version(namespace, vnode).is_some());
             assert_eq!(held(&engine), [true, true, false], "in memory");
             engine.void_vnodes(&[vnode], |namespace, _| namespace == 2, 7).await.unwrap();
             assert_eq!(held(&engine), [true, false, false], "in a table");
@@ -196,8 +195,45 @@ mod tests {
                 let found = engine.read_value(KeyRef { namespace, token: token_of(&name), key: &name }, 1).await.unwrap();
                 assert_eq!(found.is_some(), is_there, "namespace {namespace}");
             }
-            assert_eq!(engine.vnodes_with_data(), BTreeSet::from([(1, vnode)]));
+            assert_eq!(engine.vnodes_with_data().await, BTreeSet::from([(1, vnode)]));
             engine.close().await.unwrap();
+        });
+    }
+
+    #[test]
+    fn the_newest_version_of_each_vnode_is_found_in_memory_in_runs_and_after_a_merge() {
+        run(5, |io| async move {
+            let (engine, mut newest) = (open(&io).await, [None; 16]);
+            for number in (0..300).filter(|number| key(*number).1 != 7) {
+                put(&engine, number, &[7; 2000]).await;
+                let (name, vnode) = key(number);
+                let stored = engine.read_value(KeyRef { namespace: 1, token: token_of(&name), key: &name }, 1).await.unwrap();
+                newest[vnode as usize] = stored.map(|value| value.version);
+                match number % 100 {
+                    10..=20 => engine.flush().await.unwrap(),
+                    60..=62 => engine.compact_all().await.unwrap(),
+                    _ => {}
+                }
+                assert_eq!(std::array::from_fn(|vnode| engine.newest_version(1, vnode as u32)), newest, "after key {number}");
+            }
+        });
+    }
+
+    #[test]
+    fn floors_that_are_visited_in_order_equal_those_that_are_looked_up() {
+        run(6, |io| async move {
+            let engine = open(&io).await;
+            for (namespace, vnode, hlc) in [(1, 0, 5), (1, 3, 6), (1, 4, 6), (1, 5, 6), (1, 15, 7), (3, 1, 8)] {
+                let floor = Version::put(hlc, 0);
+                engine.inherit_marks(namespace, vnode, crate::store_marks::VnodeMarks { fence: floor, floor }).await.unwrap();
+            }
+            for step in 1..5 {
+                let vnodes = (1..5).flat_map(|namespace| (0..16).map(move |vnode| (namespace, vnode))).step_by(step);
+                let mut floors = Vec::new();
+                engine.visit_floors(vnodes.clone(), |floor| floors.push(floor));
+                assert_eq!(floors, vnodes.map(|(namespace, vnode)| engine.marks(namespace, vnode).floor).collect::<Vec<_>>());
+                assert_eq!(floors[0], Version::put(5, 0));
+            }
         });
     }
 
@@ -240,7 +276,7 @@ mod tests {
             }
             engine.void_vnodes(&[gone], |_, _| true, 7).await.unwrap();
             assert_eq!((engine.incarnation(gone), engine.incarnation(gone ^ 1)), (7, 0));
-            assert!(engine.vnodes_with_data().iter().all(|(_, vnode)| *vnode != gone));
+            assert!(engine.vnodes_with_data().await.iter().all(|(_, vnode)| *vnode != gone));
             assert_eq!(engine.taken_over(), []);
             engine.note_taken_over(&[(gone, 7)]).await.unwrap();
             for number in 0..200 {

@@ -17,8 +17,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
-/// What a leaf takes in memory: its hash and two flags.
-const LEAF_BYTES: usize = 18;
+/// What a leaf takes in memory: its hash and its state.
+const LEAF_BYTES: usize = 17;
 /// Leaves that one page of a scan may cover: about what a page holds of them.
 const LEAVES_A_PAGE: usize = 16;
 
@@ -185,7 +185,7 @@ impl Trees {
     fn begin(&self) -> Option<Scan> {
         let mut state = self.state.borrow_mut();
         let TreeState { trees, last, first, .. } = &mut *state;
-        let is_dirty = |(_, held): &(&Pair, &KeptTree)| held.tree.next_dirty(0).is_some();
+        let is_dirty = |(_, held): &(&Pair, &KeptTree)| held.tree.dirty() > 0;
         let is_over = |(pair, pages): &(Pair, u32)| *pages == 0 || trees.get_key_value(pair).is_none_or(|tree| !is_dirty(&tree));
         while first.front().is_some_and(is_over) {
             first.pop_front();

@@ -64,11 +64,14 @@ fn note(cluster: &Rc<Cluster>, event: impl FnOnce(&mut Events)) {
 async fn fill_backlogs(cluster: Rc<Cluster>) {
     cluster.io.sleep(GATHER).await;
     let Events { nodes, moved_from } = cluster.repair.catch_up.events.take().unwrap_or_default();
-    let (topology, newest_of) = (cluster.topology(), cluster.engine.newest_versions());
+    let topology = cluster.topology();
     let mut by_peer = BTreeMap::<u64, Vec<Due>>::new();
     for namespace in namespaces(&cluster) {
         for vnode in (0..topology.vnodes()).filter(|vnode| core_of(*vnode, cluster.node.cores) == cluster.core()) {
-            let Some(newest) = newest_of(namespace, vnode) else { continue };
+            if cluster.io.slice_is_over() {
+                cluster.io.yield_now().await;
+            }
+            let Some(newest) = cluster.engine.newest_version(namespace, vnode) else { continue };
             let roster = cluster.roster(namespace, cluster.first_token(vnode));
             // An owner that stays compares when the move is over. One that goes has to do it before.
             let pending = topology.replicas(vnode, cluster.rf(namespace)).pending;
@@ -80,7 +83,6 @@ async fn fill_backlogs(cluster: Rc<Cluster>) {
                 }
             }
         }
-        cluster.io.yield_now().await;
     }
     for (node, due) in by_peer {
         let peer = cluster.repair.catch_up.peers.borrow_mut().entry(node).or_default().clone();

@@ -93,14 +93,16 @@ impl Forgetting {
     }
 
     pub(crate) fn report(&self, report: &mut Report, engine: &Engine, now_ms: WallMs) {
-        let pairs = self.pairs.borrow();
-        let floors = || pairs.keys().map(|&(namespace, vnode)| engine.marks(namespace, vnode).floor);
-        let oldest = floors().filter(|floor| *floor > Version::ZERO).min();
+        let (mut oldest, mut without_floor) = (None::<Version>, 0);
+        engine.visit_floors(self.pairs.borrow().keys().copied(), |floor| match floor {
+            Version::ZERO => without_floor += 1,
+            _ => oldest = Some(oldest.map_or(floor, |oldest| oldest.min(floor))),
+        });
         report.count(&DONE, &[], self.done.get());
         report.count(&VOID, &[], self.void.get());
         report.count(&FLOORS, &[], self.floors.get());
         report.count(&LAG, &[], oldest.map_or(0, |floor| now_ms.saturating_sub(hlc_ms(floor.hlc()))));
-        report.count(&NEVER, &[], floors().filter(|floor| *floor == Version::ZERO).count() as u64);
+        report.count(&NEVER, &[], without_floor);
     }
 
     /// The vnodes of this core, whenever the topology or the namespaces change. A change of a vnode ends its session (G5).

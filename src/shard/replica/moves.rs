@@ -46,6 +46,8 @@ const FOUND_MAX: Duration = Duration::from_secs(3);
 const SEAT_MAX: Duration = Duration::from_secs(10);
 /// How often the steward looks whether all nodes know a newer version.
 const RAISE_EVERY: Duration = Duration::from_secs(1);
+/// Vnodes in one question for marks. The old owner answers it within one turn.
+const MARKS_AT_ONCE: usize = MARKS_VNODES_MAX / 8;
 /// Vnodes that a core takes over at a time.
 const AT_ONCE: usize = 8;
 /// And before it looks again what is due, in number and in time.
@@ -153,7 +155,7 @@ async fn make_void(cluster: &Rc<Cluster>) {
         // The strict data of an earlier release stays until it is converted.
         let is_strange =
             |namespace, vnode| !PARTITION_NAMESPACES.contains(&namespace) && !topology.owns(cluster.me, vnode, cluster.rf(namespace));
-        let with_data = cluster.engine.vnodes_with_data().into_iter().filter(|(namespace, _)| *namespace != NAMESPACE_SYSTEM);
+        let with_data = cluster.engine.vnodes_with_data().await.into_iter().filter(|(namespace, _)| *namespace != NAMESPACE_SYSTEM);
         let strangers: BTreeSet<u32> =
             with_data.filter(|(namespace, vnode)| is_strange(*namespace, *vnode)).map(|(_, vnode)| vnode).collect();
         let strangers: Vec<u32> = strangers.into_iter().collect();
@@ -181,7 +183,7 @@ async fn ask_marks(cluster: &Rc<Cluster>) {
     }
     let mut opened = false;
     for ((node, core), parts) in questions.into_iter().filter(|((node, _), _)| cluster.is_alive(*node)) {
-        for some in parts.chunks(MARKS_VNODES_MAX) {
+        for some in parts.chunks(MARKS_AT_ONCE) {
             let deadline = cluster.io.now().plus(ANSWER_MAX);
             let question = MoveMessage::AskMarks(some.to_vec());
             let answer = cluster.requests.ask_move(cluster, At { node, core }, &question, deadline).await;
@@ -515,12 +517,12 @@ impl Cluster {
         match message {
             MoveMessage::Decide(ask) if self.core() == 0 => self.answer_proposer(ticket, head, ask),
             MoveMessage::AskMarks(parts) => {
-                let (topology, namespaces, newest_of) = (self.topology(), self.namespaces(), self.engine.newest_versions());
+                let (topology, namespaces) = (self.topology(), self.namespaces());
                 let told = parts.into_iter().filter(|part| self.is_old_owner(&topology, *part)).map(|part| {
                     let of_part = namespaces.rows().iter().filter(|row| row.replicas == part.rf);
                     let marks = of_part.map(|row| {
                         let VnodeMarks { fence, floor } = self.engine.marks(row.id, part.of.vnode);
-                        MarksIn { namespace: row.id, fence, floor, is_empty: newest_of(row.id, part.of.vnode).is_none() }
+                        MarksIn { namespace: row.id, fence, floor, is_empty: self.engine.newest_version(row.id, part.of.vnode).is_none() }
                     });
                     MarksOf { part, namespaces: marks.collect() }
                 });

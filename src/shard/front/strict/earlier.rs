@@ -142,7 +142,7 @@ pub(super) async fn delete_all(engine: &Engine) -> Result<(), EngineError> {
     }
     engine.flush().await?;
     let mut by_incarnation: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
-    for (_, vnode) in engine.vnodes_with_data().into_iter().filter(|(namespace, _)| PARTITION_NAMESPACES.contains(namespace)) {
+    for (_, vnode) in engine.vnodes_with_data().await.into_iter().filter(|(namespace, _)| PARTITION_NAMESPACES.contains(namespace)) {
         by_incarnation.entry(engine.incarnation(vnode)).or_default().push(vnode);
     }
     for (incarnation, mut vnodes) in by_incarnation {
