@@ -80,7 +80,7 @@ pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 /// What a task is for: decides its share of the core. Within a class tasks run in FIFO order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// A client's read that memory could not answer. It does not queue behind a burst of other requests.
+    /// A read that memory could not answer, or a connection that only reads. It does not queue behind a burst of other requests.
     Read,
     /// Somebody waits for an answer.
     Foreground,
@@ -234,6 +234,11 @@ impl Io {
             return Task::never();
         }
         self.inner.tasks.spawn(class, future)
+    }
+    /// Moves the calling task to another class, for the wakes that follow this poll.
+    #[inline]
+    pub fn set_class(&self, class: Class) {
+        self.inner.tasks.new_class.set(Some(class));
     }
     /// Unless `rest` is zero, a real core sleeps that long whenever it has no work, and nothing wakes it sooner.
     pub fn set_rest(&self, rest: Duration) {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -37,7 +37,8 @@ struct Ready {
 struct Header {
     index: usize,
     generation: u64,
-    class: Class,
+    /// An index of `ALL`.
+    class: AtomicUsize,
     queued: AtomicBool,
     ready: Arc<Ready>,
 }
@@ -49,7 +50,7 @@ impl Wake for Header {
     fn wake_by_ref(self: &Arc<Header>) {
         if !self.queued.swap(true, Ordering::SeqCst) {
             let mut queues = self.ready.queues.lock().unwrap_or_else(PoisonError::into_inner);
-            queues[self.class as usize].push_back(self.clone());
+            queues[self.class.load(Ordering::Relaxed)].push_back(self.clone());
             self.ready.any.store(true, Ordering::SeqCst);
         }
     }
@@ -86,6 +87,8 @@ pub(super) struct Tasks {
     floor: Cell<u64>,
     /// Which classes were ready when last looked.
     awake: Cell<[bool; CLASSES]>,
+    /// See `Io::set_class`.
+    pub(super) new_class: Cell<Option<Class>>,
 }
 
 impl Tasks {
@@ -118,6 +121,7 @@ impl Tasks {
             table.slots.push(None);
             table.slots.len() - 1
         });
+        let class = AtomicUsize::new(class as usize);
         let header = Arc::new(Header { index, generation, class, queued: AtomicBool::new(false), ready: self.ready.clone() });
         let waker = Waker::from(header);
         waker.wake_by_ref();
@@ -203,6 +207,9 @@ impl Tasks {
         let Some(mut body) = slot.and_then(|slot| slot.body.take()) else { return };
         drop(table);
         let polled = body.future.as_mut().poll(&mut Context::from_waker(&body.waker));
+        if let Some(class) = self.new_class.take() {
+            header.class.store(class as usize, Ordering::Relaxed);
+        }
         let mut table = self.table.borrow_mut();
         match polled {
             Poll::Pending => table.slots[index].as_mut().expect("it was being polled").body = Some(body),
@@ -327,6 +334,25 @@ mod tests {
         let read = tasks.spawn(Class::Read, async {});
         poll();
         assert!(read.is_done() && !burst[1].is_done());
+    }
+
+    #[test]
+    fn a_task_is_woken_in_the_class_that_it_has_set() {
+        let (tasks, signal) = (Rc::new(Tasks::default()), Rc::new(crate::signal::Signal::default()));
+        let (ours, awaited) = (tasks.clone(), signal.clone());
+        let task = tasks.spawn(Class::Foreground, async move {
+            for class in [Some(Class::Read), None, Some(Class::Foreground)] {
+                ours.new_class.set(class);
+                awaited.wait().await;
+            }
+        });
+        for class in [Class::Foreground, Class::Read, Class::Read, Class::Foreground] {
+            tasks.take_ready();
+            assert_eq!(tasks.next_class(false), Some(class));
+            tasks.poll_one(class);
+            signal.raise();
+        }
+        assert!(task.is_done());
     }
 
     /// The machine stands still for ten seconds while a class is polled: the others do not get the core for as long, or many times as long.

@@ -7,5 +7,6 @@ pub(crate) mod bundle;
 pub(crate) mod commits;
 pub(crate) mod locks;
 pub(crate) mod pace;
+pub(crate) mod priority;
 pub(crate) mod receipt;
 pub(crate) mod rests;

@@ -14,6 +14,7 @@ use crate::common::refusals::Reason;
 use crate::common::stats::Timed;
 use crate::common::ticket::{Origin, Ticket};
 use crate::flow::budget::Reservation;
+use crate::flow::priority::Priority;
 use crate::front::redis::session::call::end_calls;
 use crate::replica::bridge;
 use crate::replica::replicate;
@@ -272,11 +273,12 @@ struct Intake {
     reader: FrameReader,
     /// The memory reserved for a large request that is still arriving.
     reservation: Option<Reservation>,
+    priority: Priority,
 }
 
 /// Reads and runs requests. Returns true if the client ended its stream, and false if the connection failed or was closed.
 async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>) -> bool {
-    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), reservation: None };
+    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), reservation: None, priority: Priority::default() };
     if !take_in(shard, conn, &mut intake, &rest).await {
         return false;
     }
@@ -304,7 +306,7 @@ async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk:
     }
     let mut frames = intake.reader.feed(chunk);
     loop {
-        match carry_out(shard, conn, &mut intake.reservation, &mut frames) {
+        match carry_out(shard, conn, &mut intake.reservation, &mut intake.priority, &mut frames) {
             ChunkEnd::End => break,
             ChunkEnd::Closed => return false,
             ChunkEnd::Lost(error) => {
@@ -317,6 +319,7 @@ async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk:
             }
         }
     }
+    shard.common.io.set_class(intake.priority.end_chunk());
     room_for_the_rest(shard, conn, intake).await
 }
 
@@ -333,7 +336,13 @@ enum ChunkEnd {
 }
 
 /// Runs a chunk's requests while there is room for them.
-fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reservation>, frames: &mut Frames<'_>) -> ChunkEnd {
+fn carry_out(
+    shard: &Rc<Shard>,
+    conn: &Rc<Conn>,
+    reservation: &mut Option<Reservation>,
+    priority: &mut Priority,
+    frames: &mut Frames<'_>,
+) -> ChunkEnd {
     loop {
         let mut at = frames.clone();
         // Prefetch for several requests at a time: a CPU cache miss costs as much as the rest of a small request.
@@ -364,6 +373,7 @@ fn carry_out(shard: &Rc<Shard>, conn: &Rc<Conn>, reservation: &mut Option<Reserv
             if conn.timed.get().is_none() {
                 conn.timed.set(Some(Timed { id: *id, kind: asked.form.kind, since: shard.common.io.now() }));
             }
+            priority.note(matches!(&asked.request, Ok(request) if matches!(request.command, Command::Get { .. })));
             shard.common.stats.request(asked.form.kind);
             let ticket = Ticket { origin: Origin::Connection(conn.clone()), id: *id };
             match check_rights(shard, conn, &asked.request) {
