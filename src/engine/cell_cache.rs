@@ -147,16 +147,18 @@ impl CellCache {
         }
     }
 
-    /// Begins to load the entry, once the index's line is there. False: there is none, as far as that line tells.
+    /// Begins to load the entry, once the index's line is there. False: there is none, as far as the index tells.
     #[inline]
     pub fn prefetch_entry(&self, hash: CellHash) -> bool {
         let state = self.state.borrow();
         if state.entries == 0 {
             return false;
         }
-        let bucket = state.bucket(state.home(hash));
-        let Some(slot) = (0..SLOTS).find(|&slot| tag_at(bucket, slot) == hash.tag()) else { return false };
-        let entry = state.entry(bucket[ADDRS + slot]);
+        let home = state.home(hash);
+        let likely = |bucket| slots_with(bucket, hash.tag()).next().map(|slot| bucket[ADDRS + slot]);
+        let spilled = || if state.bucket(home)[SPILLED] == 0 { None } else { likely(state.bucket(home ^ 1)) };
+        let Some(addr) = likely(state.bucket(home)).or_else(spilled) else { return false };
+        let entry = state.entry(addr);
         prefetch(entry);
         // Key and a small value reach over two or three lines more, by where the entry begins in its first.
         for at in [LINE_BYTES, 2 * LINE_BYTES, ENTRY_BYTES_USUAL - UNIT_BYTES] {
@@ -351,9 +353,24 @@ fn entry_bytes(entry: &[u8]) -> usize {
     (HEADER_BYTES + tail + cell).next_multiple_of(UNIT_BYTES)
 }
 
+/// The slots that have a tag, in order. All tags are compared at once: a loop over them would end in a mispredicted branch.
 #[inline]
-fn tag_at(bucket: &[u32; BUCKET_WORDS], slot: usize) -> u8 {
-    (bucket[slot / 4] >> (slot % 4 * 8)) as u8
+fn slots_with(bucket: &[u32; BUCKET_WORDS], tag: u8) -> impl Iterator<Item = usize> + use<> {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    const LOW_BITS: u64 = 0x7F * ONES;
+    /// Moves the lowest bit of each byte into the top byte.
+    const GATHER: u64 = 0x0102_0408_1020_4080;
+    let equal = |tags: u64| {
+        let differing = tags ^ (u64::from(tag) * ONES);
+        let zero_bytes = !(((differing & LOW_BITS) + LOW_BITS) | differing | LOW_BITS);
+        (zero_bytes >> 7).wrapping_mul(GATHER) >> 56
+    };
+    let mut slots = (equal(u64::from(bucket[0]) | u64::from(bucket[1]) << 32) | equal(bucket[2].into()) << 8) & ((1 << SLOTS) - 1);
+    std::iter::from_fn(move || {
+        let slot = (slots != 0).then(|| slots.trailing_zeros() as usize)?;
+        slots &= slots - 1;
+        Some(slot)
+    })
 }
 
 fn set_slot(bucket: &mut [u32; BUCKET_WORDS], slot: usize, tag: u8, addr: u32) {
@@ -452,8 +469,8 @@ impl State {
     #[inline]
     fn find_in(&self, number: u32, hash: CellHash, tail: Tail<'_>) -> Option<(u32, usize, u32)> {
         let bucket = self.bucket(number);
-        let is_here = |&slot: &usize| tag_at(bucket, slot) == hash.tag() && self.is_at(bucket[ADDRS + slot], hash, tail);
-        (0..SLOTS).find(is_here).map(|slot| (number, slot, bucket[ADDRS + slot]))
+        let is_here = |&slot: &usize| self.is_at(bucket[ADDRS + slot], hash, tail);
+        slots_with(bucket, hash.tag()).find(is_here).map(|slot| (number, slot, bucket[ADDRS + slot]))
     }
 
     /// Bucket and slot that name an address.
@@ -461,7 +478,7 @@ impl State {
         let home = self.home(hash);
         let in_bucket = |number: u32| {
             let bucket = self.bucket(number);
-            (0..SLOTS).find(|&slot| tag_at(bucket, slot) == hash.tag() && bucket[ADDRS + slot] == addr).map(|slot| (number, slot))
+            slots_with(bucket, hash.tag()).find(|&slot| bucket[ADDRS + slot] == addr).map(|slot| (number, slot))
         };
         in_bucket(home).or_else(|| if self.bucket(home)[SPILLED] == 0 { None } else { in_bucket(home ^ 1) })
     }
@@ -484,7 +501,7 @@ impl State {
     /// Names an address in the index; where both buckets are full, in place of another entry.
     fn add(&mut self, hash: CellHash, addr: u32) {
         let home = self.home(hash);
-        let free = |state: &State, number| (0..SLOTS).find(|&slot| tag_at(state.bucket(number), slot) == 0);
+        let free = |state: &State, number| slots_with(state.bucket(number), 0).next();
         let slot = free(self, home).map(|slot| (home, slot)).or_else(|| free(self, home ^ 1).map(|slot| (home ^ 1, slot)));
         let (number, slot) = slot.unwrap_or_else(|| {
             // The least used, from anywhere on: what a scan brings does not push out what is asked for again and again.
@@ -627,6 +644,17 @@ mod tests {
 
     fn version(cache: &CellCache, key: u64) -> Option<u64> {
         cache.with(&place(key), |cell| cell.version.hlc())
+    }
+
+    #[test]
+    fn exactly_the_slots_with_a_tag_are_found() {
+        let (mut prng, tags) = (ringkv_base::prng::Prng::new(1), [0, 1, 2, 0x7F, 0x80, 0x81, 0xFF]);
+        for _ in 0..1000 {
+            let held: [u8; SLOTS] = std::array::from_fn(|_| tags[prng.below(tags.len() as u64) as usize]);
+            let mut bucket = [0; BUCKET_WORDS];
+            (0..SLOTS).for_each(|slot| set_slot(&mut bucket, slot, held[slot], 1));
+            assert!(tags.iter().all(|tag| slots_with(&bucket, *tag).eq((0..SLOTS).filter(|slot| held[*slot] == *tag))), "{held:?}");
+        }
     }
 
     #[test]

@@ -236,6 +236,7 @@ impl<'o> Writer<'o> {
     }
 
     /// A relative pointer and a count.
+    #[inline]
     pub(super) fn span(&mut self, span: Span) -> &mut Self {
         let offset = i32::try_from(self.out.len() - span.at).expect("a frame is under 2 GiB");
         self.put(&(-offset).to_le_bytes()).u32(u32::try_from(span.count).expect("a frame is under 2 GiB"))
@@ -719,7 +720,18 @@ pub fn levels_of(flags: u16) -> Result<LevelsAsked, WireError> {
 #[inline]
 pub fn decode_request(form: impl Into<Form>, body: &[u8]) -> Result<Request<'_>, WireError> {
     let form = form.into();
-    let mut request = decode_command(form.kind, body)?;
+    let mut decoded = decode_command(form.kind, body);
+    // A request is large, so it is completed where it lies.
+    if let Ok(request) = &mut decoded
+        && let Err(error) = apply_flags(request, form)
+    {
+        decoded = Err(error);
+    }
+    decoded
+}
+
+#[inline]
+fn apply_flags(request: &mut Request<'_>, form: Form) -> Result<(), WireError> {
     let levels = levels_of(form.flags)?;
     match &mut request.command {
         Command::NamespaceMake(spec) => (spec.levels, spec.replicas) = (levels, replicas_of(form.flags)),
@@ -730,7 +742,7 @@ pub fn decode_request(form: impl Into<Form>, body: &[u8]) -> Result<Request<'_>,
         }
         _ => request.levels = levels,
     }
-    Ok(request)
+    Ok(())
 }
 
 fn decode_command(kind: u16, body: &[u8]) -> Result<Request<'_>, WireError> {

@@ -39,6 +39,7 @@ pub(crate) struct RequestFrame<'a> {
 }
 
 impl<'a> RequestFrame<'a> {
+    #[inline(always)]
     pub(crate) fn new(form: Form, body: &'a [u8]) -> RequestFrame<'a> {
         let request = decode_request(form, body);
         let key = request.as_ref().ok().and_then(|request| request.command.key());
