@@ -268,6 +268,10 @@ impl Behind {
 pub(super) struct Set(u16);
 
 impl Set {
+    fn first(count: usize) -> Set {
+        Set((1 << count) - 1)
+    }
+
     fn has(self, at: usize) -> bool {
         self.0 >> at & 1 == 1
     }
@@ -293,7 +297,16 @@ impl Set {
     }
 
     fn len(self) -> usize {
-        self.0.count_ones() as usize
+        // Baseline x86-64 has no instruction for this, and a request counts dozens of sets.
+        static LENS: [u8; 1 << PARTY_MAX] = {
+            let (mut lens, mut bits) = ([0; 1 << PARTY_MAX], 0);
+            while bits < lens.len() {
+                lens[bits] = bits.count_ones() as u8;
+                bits += 1;
+            }
+            lens
+        };
+        usize::from(LENS[usize::from(self.0) % LENS.len()])
     }
 
     fn is_empty(self) -> bool {
@@ -335,16 +348,14 @@ impl Roster {
         let replicas = topology.replicas(vnode, rf);
         let mut roster =
             Roster { epoch: topology.epoch(), vnode, rf, nodes: [0; PARTY_MAX], len: 0, owners: Set::default(), pending: Set::default() };
-        for index in replicas.everybody() {
+        roster.owners = Set::first(replicas.owners.len());
+        replicas.everybody().for_each(|index| {
             roster.nodes[roster.len] = topology.nodes()[usize::from(index)].spec.id;
-            if replicas.owners.contains(&index) {
-                roster.owners.add(roster.len);
-            }
             if replicas.pending.is_some_and(|pending| pending.contains(&index)) {
                 roster.pending.add(roster.len);
             }
             roster.len += 1;
-        }
+        });
         roster
     }
 
@@ -384,7 +395,7 @@ impl Roster {
     }
 
     fn everybody(&self) -> Set {
-        Set((1 << self.len) - 1)
+        Set::first(self.len)
     }
 
     fn position(&self, node: u64) -> Option<usize> {

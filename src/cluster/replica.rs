@@ -146,12 +146,14 @@ impl Replica<'_> {
     }
 
     /// Checks whether a read may go to storage.
+    #[inline]
     pub fn on_read(&self, head: Head, token: Token) -> (Result<(), Refusal>, Option<Side>) {
         (self.serves(head, token), self.learns(head.epoch))
     }
 
     /// Builds the answer to a read from a record, or from the floor if the key is absent. Send it once what was read is durable. A value
     /// that has expired by the coordinator's clock is left out, whether or not this replica has reclaimed it.
+    #[inline]
     pub fn read_answer<'c>(full: bool, cell: Result<Record<'c>, Version>, now_ms: WallMs, scratch: &mut Vec<u8>) -> Message<'c> {
         let cell = cell.map(|cell| if cell.is_expired(now_ms) { cell.remnant() } else { cell });
         if full {

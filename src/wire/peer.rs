@@ -225,6 +225,7 @@ impl Digest {
     }
 
     /// Who has this has all of `other`, or newer.
+    #[inline]
     pub fn covers(&self, other: &Digest) -> bool {
         if !other.present {
             return self.version >= other.version || !self.present;
@@ -251,6 +252,7 @@ impl OwnedCell {
         OwnedCell { version: cell.version, expiry: cell.expiry, tag, bytes }
     }
 
+    #[inline]
     pub fn as_cell(&self) -> Record<'_> {
         let body = body_of(self.tag, &self.bytes).expect("flattened by ourselves");
         Record { version: self.version, body, expiry: self.expiry }
@@ -266,6 +268,7 @@ impl OwnedCell {
 }
 
 /// A body as tag and bytes.
+#[inline]
 fn flat<'a>(body: &Body<'a>, scratch: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
     match *body {
         Body::Silent => (0, &[]),
@@ -284,6 +287,7 @@ fn flat<'a>(body: &Body<'a>, scratch: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
     }
 }
 
+#[inline]
 fn body_of(tag: u8, bytes: &[u8]) -> Result<Body<'_>, WireError> {
     Ok(match (tag, bytes) {
         (0, []) => Body::Silent,
@@ -445,6 +449,7 @@ pub enum AnyMessage<'a> {
 ///
 /// # Errors
 /// As `decode`, and as `peer_repair::decode_body` and `peer_moves::decode_body`.
+#[inline]
 pub fn decode_any<'a>(frame: &Frame<'a>) -> Result<(Head, AnyMessage<'a>), WireError> {
     if peer_moves::is_move(frame.kind) {
         let (head, message) = peer_moves::decode_body(frame.kind, unsealed(frame)?)?;
@@ -458,6 +463,7 @@ pub fn decode_any<'a>(frame: &Frame<'a>) -> Result<(Head, AnyMessage<'a>), WireE
 }
 
 /// Takes a frame's body apart where it lies. The checksum is looked at first: a link whose bytes change is closed.
+#[inline]
 pub fn decode<'a>(frame: &Frame<'a>) -> Result<(Head, Message<'a>), WireError> {
     decode_body(frame.kind, unsealed(frame)?)
 }

@@ -44,7 +44,8 @@ struct Asked {
     sent: Mono,
     hedge_at: Mono,
     full: bool,
-    shown: Option<Digest>,
+    /// Counts while the replica is in `Get::answering`.
+    shown: Digest,
 }
 
 /// See the head of this file.
@@ -53,10 +54,13 @@ pub struct Get {
     start: GetStart,
     phase: Phase,
     attempt: u32,
+    need: Need,
     /// Positions in the roster, the fastest first.
     order: [u8; PARTY_MAX],
     /// By position in the roster.
     asked: Vec<Asked>,
+    /// Who has shown a cell or a digest.
+    answering: Set,
     /// Who owes an answer.
     owing: Set,
     /// Who was asked at least once in this attempt.
@@ -80,13 +84,16 @@ pub struct Get {
 
 impl Get {
     /// Begins; `is_over` at once where the level cannot be met.
+    #[inline]
     pub fn start(turn: &mut Turn<'_>, start: GetStart) -> Get {
         let mut get = Get {
             start,
             phase: Phase::Reading,
             attempt: 0,
+            need: Need::default(),
             order: [0; PARTY_MAX],
             asked: Vec::new(),
+            answering: Set::default(),
             owing: Set::default(),
             tried: Set::default(),
             hedged: Set::default(),
@@ -106,6 +113,7 @@ impl Get {
 
     /// The newest cell of the replicas that answered; `None`: absent. The client's answer after `Outcome::Read`, and what `Store` and
     /// `Repair` send. Whether it is expired is the coordinator's clock's to say.
+    #[inline]
     pub fn cell(&self) -> Option<Record<'_>> {
         self.cell.as_ref().map(|(cell, _)| cell.as_cell()).filter(|cell| cell.newest() > self.floor)
     }
@@ -130,6 +138,7 @@ impl Get {
     }
 
     /// When it wants `on_tick`.
+    #[inline]
     pub fn next_wake(&self) -> Option<Mono> {
         if self.is_over() {
             return None;
@@ -142,18 +151,15 @@ impl Get {
         Some(hedges.iter().map(|at| self.asked[at].hedge_at).fold(self.start.deadline.min(retry), Mono::min))
     }
 
-    fn need(&self) -> Need {
-        self.start.roster.need(self.start.levels.read, Access::Read, self.start.planted)
-    }
-
     fn begin_attempt(&mut self, turn: &mut Turn<'_>) {
-        let roster = self.start.roster;
+        let roster = &self.start.roster;
         let alive = roster.alive(turn.view);
         self.phase = Phase::Reading;
-        (self.owing, self.tried, self.hedged, self.given, self.acked, self.behind) = Default::default();
+        self.need = roster.need(self.start.levels.read, Access::Read, self.start.planted);
+        (self.answering, self.owing, self.tried, self.hedged, self.given, self.acked, self.behind) = Default::default();
         (self.asked, self.cell, self.floor) = (vec![Asked::default(); roster.len], None, Version::ZERO);
         self.gone = roster.everybody().without(alive);
-        if let Some((need, alive)) = roster.lacks(self.need(), alive) {
+        if let Some((need, alive)) = roster.lacks(self.need, alive) {
             return self.end(turn, Outcome::Unavailable { need, alive, version: None });
         }
         let mut nodes = roster.nodes;
@@ -166,11 +172,12 @@ impl Get {
 
     /// As many as the level needs and nobody else answers for.
     fn ask_more(&mut self, turn: &mut Turn<'_>) {
-        let (roster, need) = (self.start.roster, self.need());
-        let answering = self.answering();
-        for place in 0..roster.len {
+        for place in 0..self.start.roster.len {
+            let (roster, need, expected) = (&self.start.roster, self.need, self.answering.or(self.owing));
+            if roster.is_met(need, expected) {
+                return;
+            }
             let at = usize::from(self.order[place]);
-            let expected = answering.or(self.owing);
             let is_needed = |group: Set, need: usize| group.has(at) && expected.and(group).len() < need;
             if !self.tried.or(self.gone).has(at) && (is_needed(roster.owners, need.owners) || is_needed(roster.pending, need.pending)) {
                 let full = self.given.is_empty() && !self.owing.iter().any(|at| self.asked[at].full);
@@ -182,15 +189,17 @@ impl Get {
     fn ask(&mut self, turn: &mut Turn<'_>, at: usize, full: bool) {
         let to = self.start.roster.nodes[at];
         let hedge_at = turn.now.plus(turn.view.p99(to).unwrap_or(HEDGE_DEFAULT).min(HEDGE_MAX));
-        self.asked[at] = Asked { sent: turn.now, hedge_at, full, ..self.asked[at] };
+        let asked = &mut self.asked[at];
+        (asked.sent, asked.hedge_at, asked.full) = (turn.now, hedge_at, full);
         self.owing.add(at);
         self.tried.add(at);
         self.hedged.remove(at);
         turn.out.push(Effect::Read { to, full });
     }
 
-    fn answering(&self) -> Set {
-        self.start.roster.everybody().filter(|at| self.asked[at].shown.is_some())
+    fn note_shown(&mut self, at: usize, digest: Digest) {
+        self.asked[at].shown = digest;
+        self.answering.add(at);
     }
 
     /// A replica's cell, or the floor of an absent one.
@@ -200,7 +209,7 @@ impl Get {
         if self.phase != Phase::Reading {
             return self.on_late(turn, at, digest);
         }
-        self.asked[at].shown = Some(digest);
+        self.note_shown(at, digest);
         self.given.add(at);
         match (cell, &mut self.cell) {
             (Err(floor), _) => self.floor = self.floor.max(floor),
@@ -224,7 +233,7 @@ impl Get {
             self.given.add(at);
             self.floor = self.floor.max(digest.version);
         }
-        self.asked[at].shown = Some(digest);
+        self.note_shown(at, digest);
         self.settle(turn);
     }
 
@@ -369,26 +378,22 @@ impl Get {
     }
 
     fn settle_reading(&mut self, turn: &mut Turn<'_>) {
-        let (roster, need) = (self.start.roster, self.need());
         // What a node showed and can give no more is as if it had never answered.
         self.have = self.digest();
-        for at in self.answering().and(self.gone).filter(|at| self.lacks(at)).iter() {
-            self.asked[at].shown = None;
-        }
+        self.answering = self.answering.without(self.answering.and(self.gone).filter(|at| self.lacks(at)));
         self.ask_more(turn);
-        let possible = roster.everybody().without(self.gone).or(self.answering());
-        if let Some((need, alive)) = roster.lacks(need, possible) {
-            return self.end(turn, Outcome::Unavailable { need, alive, version: None });
-        }
-        let answering = self.answering();
-        if answering.and(roster.owners).len() < need.owners || answering.and(roster.pending).len() < need.pending {
+        let (roster, need, answering) = (&self.start.roster, self.need, self.answering);
+        if !roster.is_met(need, answering) {
+            if let Some((need, alive)) = roster.lacks(need, roster.everybody().without(self.gone).or(answering)) {
+                self.end(turn, Outcome::Unavailable { need, alive, version: None });
+            }
             return;
         }
         let lacking = answering.filter(|at| self.lacks(at));
         if !lacking.is_empty() {
             // The newest first: its cell is likely to have all that the others show.
             let newest =
-                lacking.without(self.owing).iter().max_by_key(|at| self.asked[*at].shown.map(|shown| shown.version.max(shown.expiry)));
+                lacking.without(self.owing).iter().max_by_key(|at| self.asked[*at].shown.version.max(self.asked[*at].shown.expiry));
             let on_its_way = self.owing.without(self.hedged).iter().any(|at| self.asked[at].full);
             if let (Some(newest), false) = (newest, on_its_way) {
                 self.ask(turn, newest, true);
@@ -419,9 +424,9 @@ impl Get {
     fn settle_writing(&mut self, turn: &mut Turn<'_>) {
         let roster = self.start.roster;
         let possible = roster.everybody().without(self.gone).or(self.acked);
-        if roster.is_met(self.need(), self.acked) {
+        if roster.is_met(self.need, self.acked) {
             self.end(turn, Outcome::Read);
-        } else if let Some((need, alive)) = roster.lacks(self.need(), possible) {
+        } else if let Some((need, alive)) = roster.lacks(self.need, possible) {
             self.end(turn, Outcome::Unavailable { need, alive, version: None });
         }
     }
@@ -435,11 +440,12 @@ impl Get {
 
     /// The node showed something that our cell has not.
     fn lacks(&self, at: usize) -> bool {
-        !self.given.has(at) && self.asked[at].shown.is_some_and(|shown| shown.present && !self.have.covers(&shown))
+        let shown = &self.asked[at].shown;
+        !self.given.has(at) && shown.present && !self.have.covers(shown)
     }
 
     fn holds(&self, at: usize) -> bool {
-        !self.have.present || self.asked[at].shown.is_some_and(|shown| shown.covers(&self.have))
+        !self.have.present || self.asked[at].shown.covers(&self.have)
     }
 
     fn end(&mut self, turn: &mut Turn<'_>, outcome: Outcome) {

@@ -32,7 +32,7 @@ use ringkv_cluster::topology::{Change, NodeSpec, Seating, Topology};
 use ringkv_cluster::{topology_codec, words};
 use ringkv_io::SocketAddr;
 use ringkv_wire::peer::Head;
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -73,6 +73,8 @@ pub(crate) struct Cluster {
     pub asked_topology: Cell<Mono>,
     /// Until then the first writes wait to hear a clock of another node; 0: there was none yet.
     clocks_due: Cell<Mono>,
+    /// The last reading of both clocks, and what `now_ms` made of it.
+    corrected_clock: Cell<((Mono, WallMs), WallMs)>,
     topology: RefCell<Arc<Topology>>,
     /// How many replicas each namespace has, by its id.
     factors: RefCell<Vec<u8>>,
@@ -139,6 +141,7 @@ impl Cluster {
             asked_topology: Cell::default(),
             reach: RefCell::new(Reach::new(&topology, &Members::default())),
             clocks_due: Cell::default(),
+            corrected_clock: Cell::default(),
             topology: RefCell::new(topology),
             factors: RefCell::default(),
             registry: plan.registry.clone(),
@@ -151,8 +154,13 @@ impl Cluster {
         self.topology.borrow().clone()
     }
 
+    /// For requests: `topology` changes a reference count that all cores share.
+    pub(crate) fn borrow_topology(&self) -> Ref<'_, Topology> {
+        Ref::map(self.topology.borrow(), Arc::as_ref)
+    }
+
     pub(crate) fn epoch(&self) -> u64 {
-        self.topology.borrow().epoch()
+        self.common.epoch.get()
     }
 
     /// Takes a newer topology into use; false: it is not newer.
@@ -183,11 +191,6 @@ impl Cluster {
         }
     }
 
-    /// Gossip holds the node for dead, or gone. Whom it does not know yet may be there.
-    fn is_known_gone(&self, node: u64) -> bool {
-        self.members.borrow().get(node).is_some_and(|member| !member.state.is_live())
-    }
-
     /// The node is held for dead by gossip; where gossip knows nothing of it, it cannot be reached. A broken link alone says little: what
     /// this is asked for cannot be taken back.
     pub(crate) fn is_gone(&self, node: u64) -> bool {
@@ -196,7 +199,7 @@ impl Cluster {
 
     /// Gossip does not hold the node for dead, and no link to it is known to be broken.
     pub(crate) fn is_alive(&self, node: u64) -> bool {
-        node == self.me || self.links.is_reachable(node) && !self.is_known_gone(node) && !self.reach.borrow().is_unheard(node)
+        node == self.me || self.links.is_reachable(node) && !self.reach.borrow().is_away(node)
     }
 
     /// Gossip has heard of it.
@@ -310,10 +313,18 @@ impl Cluster {
     }
 
     /// The wall clock, or where it is certainly wrong, what those of most other nodes show.
+    #[inline]
     pub(crate) fn now_ms(&self) -> WallMs {
-        let (now, wall_ms) = (self.io.now(), self.io.wall_ms());
+        let (clocks, (known, corrected)) = ((self.io.now(), self.io.wall_ms()), self.corrected_clock.get());
+        if clocks == known { corrected } else { self.correct_clock(clocks) }
+    }
+
+    #[cold]
+    fn correct_clock(&self, (now, wall_ms): (Mono, WallMs)) -> WallMs {
         let lead_ms = self.clock_lead_ms(now, wall_ms);
-        if lead_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX { wall_ms.saturating_add_signed(-lead_ms) } else { wall_ms }
+        let corrected = if lead_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX { wall_ms.saturating_add_signed(-lead_ms) } else { wall_ms };
+        self.corrected_clock.set(((now, wall_ms), corrected));
+        corrected
     }
 
     /// This node has compared its clock with others, or there are none.
@@ -384,8 +395,9 @@ impl View for Health<'_> {
 
     /// Oneself first: no network lies between.
     fn order(&self, nodes: &mut [u64]) {
-        nodes.sort_by_key(|node| *node != self.cluster.me);
-        let others = usize::from(nodes.first() == Some(&self.cluster.me));
+        let own = nodes.iter().position(|node| *node == self.cluster.me);
+        (0..own.unwrap_or(0)).rev().for_each(|at| nodes.swap(at, at + 1));
+        let others = usize::from(own.is_some());
         self.cluster.detector.borrow().order(self.now, &mut nodes[others..]);
     }
 }

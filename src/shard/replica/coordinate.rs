@@ -45,8 +45,9 @@ impl Requests {
         let roster = cluster.roster(what.namespace, what.token);
         let start = GetStart { roster, levels: what.levels, deadline: what.deadline, planted: cluster.planted };
         let mut out = self.spare.take();
-        let machine = Machine::Get(cluster.turn(&mut out, |turn| Get::start(turn, start)));
-        self.begin(cluster, what, (machine, What::Tombstone, what.key.to_vec()), then, out);
+        let bytes = what.key.to_vec();
+        let running = cluster.turn(&mut out, |turn| what.running(Machine::Get(Get::start(turn, start)), What::Tombstone, bytes, then));
+        self.begin(cluster, running, out);
     }
 
     pub(crate) fn begin_put(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, put: &BeginPut<'_>, then: Then) {
@@ -71,23 +72,14 @@ impl Requests {
         let element = if let Stored::Share { element, .. } = put.stored { element } else { b"" };
         let bytes = [what.key, element, value].concat();
         let mut out = self.spare.take();
-        let machine = Machine::Put(cluster.turn(&mut out, |turn| Put::start(turn, start)));
-        self.begin(cluster, what, (machine, stored, bytes), then, out);
+        let running = cluster.turn(&mut out, |turn| what.running(Machine::Put(Put::start(turn, start)), stored, bytes, then));
+        self.begin(cluster, running, out);
     }
 
-    fn begin(
-        &self,
-        cluster: &Rc<Cluster>,
-        what: &Begin<'_>,
-        (machine, stored, bytes): (Machine, What, Vec<u8>),
-        then: Then,
-        out: Vec<Effect>,
-    ) {
-        let &Begin { namespace, token, deadline, levels, .. } = what;
-        let running = Running { machine, namespace, token, bytes, key_len: what.key.len(), stored, levels, deadline, then, gathered: None };
+    fn begin(&self, cluster: &Rc<Cluster>, running: Box<Running>, out: Vec<Effect>) {
         let id = self.take_slot();
         self.running.set(self.running.get() + 1);
-        self.carry_out(cluster, id, Box::new(running), out);
+        self.carry_out(cluster, id, running, out);
         self.began.raise();
         while self.lingering.borrow().len() > CORE_REQUESTS_MAX / 2 {
             let Some(oldest) = self.lingering.borrow_mut().pop_front() else { break };
@@ -133,6 +125,7 @@ impl Requests {
         }
     }
 
+    #[inline(always)]
     fn perform(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, effect: Effect, out: &mut Vec<Effect>) {
         match effect {
             Effect::AskClock { to } if is_here(cluster, running, to) => {

@@ -21,6 +21,8 @@ struct Spot {
 pub(crate) struct Reach {
     /// By node.
     spots: Vec<Spot>,
+    /// See `is_away`. Sorted, and empty in a healthy cluster.
+    away: Vec<u64>,
 }
 
 impl Reach {
@@ -35,7 +37,10 @@ impl Reach {
         };
         let mut spots: Vec<Spot> = topology.nodes().iter().map(|node| spot(&node.spec)).collect();
         spots.sort_unstable_by_key(|spot| spot.node);
-        Reach { spots }
+        let gone = members.list().iter().filter(|member| !member.state.is_live()).map(|member| member.node);
+        let mut away: Vec<u64> = spots.iter().filter(|spot| spot.native.is_none()).map(|spot| spot.node).chain(gone).collect();
+        away.sort_unstable();
+        Reach { spots, away }
     }
 
     fn get(&self, node: u64) -> Option<&Spot> {
@@ -48,9 +53,9 @@ impl Reach {
         self.get(node)?.native
     }
 
-    /// The topology has only a name for the node, and gossip has not heard of it yet.
-    pub(crate) fn is_unheard(&self, node: u64) -> bool {
-        self.get(node).is_some_and(|spot| spot.native.is_none())
+    /// Gossip holds the node for dead or gone, or its address is not known yet.
+    pub(crate) fn is_away(&self, node: u64) -> bool {
+        self.away.binary_search(&node).is_ok()
     }
 
     /// How many cores the node has; 0: it is none of the topology's.
@@ -99,13 +104,14 @@ mod tests {
         let unheard = Reach::new(&topology(), &Members::default());
         let at = |text: &str| text.parse::<SocketAddr>().ok();
         assert_eq!([1, 2, 3, 4].map(|node| unheard.address_of(node)), [at("10.0.0.1:7400"), at("10.0.0.2:7400"), None, None]);
-        assert_eq!([1, 3, 4].map(|node| unheard.is_unheard(node)), [false, true, false]);
+        assert_eq!([1, 3, 4].map(|node| unheard.is_away(node)), [false, true, false]);
         assert_eq!([1, 4].map(|node| (unheard.cores_of(node), unheard.core_at(node, 5))), [(1, Some(0)), (0, None)]);
         let members =
             [member(1, State::Alive, 1, 4), member(2, State::Dead, 2, 4), member(3, State::Suspect, 3, 2), member(9, State::Alive, 9, 1)];
         let heard = Reach::new(&topology(), &Members::new(7, 1, members));
         let addresses = [at("10.0.9.1:7500"), at("10.0.0.2:7400"), at("10.0.9.3:7500"), None];
         assert_eq!([1, 2, 3, 9].map(|node| heard.address_of(node)), addresses, "the dead are looked for where they were");
+        assert_eq!([1, 2, 3, 9].map(|node| heard.is_away(node)), [false, true, false, false]);
         assert_eq!([1, 2, 3].map(|node| heard.cores_of(node)), [4, 1, 2]);
         assert!((0..64).all(|vnode| heard.core_at(1, vnode) == Some(core_of(vnode, 4))));
     }

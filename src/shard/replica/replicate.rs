@@ -13,6 +13,7 @@ use crate::common::connections::Counted;
 use crate::common::mailbox::PeerConnection;
 use crate::common::ticket::{Origin, RequestId, Ticket};
 use crate::flow::budget::Reservation;
+use crate::flow::pace;
 use crate::flow::receipt::Receipt;
 use arrayvec::ArrayVec;
 use ringkv_base::drill;
@@ -215,11 +216,7 @@ impl Cluster {
             Verdict::UnlessHeld => (Fence::UnlessHeld, *cell, held),
             Verdict::Look => return None,
         };
-        let topology = self.topology();
-        let (act, side) = self.engine.with_clock(|clock| {
-            let mut replica = self.replica(&topology, place.namespace, clock);
-            replica.on_store(head, token, road, cell, held, fence)
-        });
+        let (act, side) = self.as_replica(place.namespace, |replica| replica.on_store(head, token, road, cell, held, fence));
         self.on_side(side);
         match act {
             Act::Refuse { why } => refused(why),
@@ -286,27 +283,16 @@ impl Cluster {
         if !self.moves.is_open(self.engine.vnode_of(key), self.rf(key.namespace)) {
             return Err(Refusal::Behind { epoch: self.epoch() });
         }
-        let topology = self.topology();
-        let (verdict, side) = self.engine.with_clock(|clock| self.replica(&topology, key.namespace, clock).on_read(head, key.token));
+        let (verdict, side) = self.as_replica(key.namespace, |replica| replica.on_read(head, key.token));
         self.on_side(side);
         verdict
     }
 
-    fn replica<'a>(
-        &self,
-        topology: &'a ringkv_cluster::topology::Topology,
-        namespace: NamespaceId,
-        clock: &'a mut ringkv_base::time::HybridClock,
-    ) -> Replica<'a> {
-        Replica {
-            me: self.me,
-            topology,
-            rf: self.rf(namespace),
-            votes: topology.is_founded(),
-            clock,
-            now_ms: self.now_ms(),
-            planted: self.planted,
-        }
+    /// Applies one of the replica's rules.
+    fn as_replica<R>(&self, namespace: NamespaceId, rule: impl FnOnce(&mut Replica<'_>) -> R) -> R {
+        let (topology, rf, now_ms) = (&*self.borrow_topology(), self.rf(namespace), self.now_ms());
+        let (me, votes, planted) = (self.me, topology.is_founded(), self.planted);
+        self.engine.with_clock(|clock| rule(&mut Replica { me, topology, rf, votes, clock, now_ms, planted }))
     }
 
     fn on_side(&self, side: Option<Side>) {
@@ -347,7 +333,7 @@ impl Cluster {
         deadline: Mono,
     ) {
         let cluster = self.clone();
-        drop(self.io.spawn(Class::Foreground, async move {
+        drop(self.io.spawn(Class::Read, async move {
             let place = Place { namespace, key: &key, kind: Kind::Head, element: b"" };
             let ticket = Ticket { origin: Origin::Local(id), id: u64::from(attempt) };
             cluster.read_for(&ticket, &place, asked, deadline).await;
@@ -527,7 +513,7 @@ pub(super) async fn prove(cluster: &Cluster, socket: &Socket, hello: &PeerHello,
 
 async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64, rest: Vec<u8>) {
     let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
-    if !take_in(cluster, conn, &mut reader, from, &rest) {
+    if take_in(cluster, conn, &mut reader, from, &rest).is_none() {
         return;
     }
     drop(rest);
@@ -536,25 +522,33 @@ async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64
         if conn.closed.get() || cluster.is_closing() {
             return;
         }
-        match cluster.io.receive_chunk(socket).await {
-            Ok(Some(chunk)) if take_in(cluster, conn, &mut reader, from, &chunk) => {
-                // These writes are stored already, so the next read from the link pays for them. Their coordinators pace them too.
-                let turn = cluster.pace.join(chunk.len(), cluster.io.now(), &cluster.engine);
-                reader.release();
-                drop(chunk);
-                let _ = within(&cluster.io, cluster.io.now().plus(PACE_MAX), turn.come()).await;
-            }
-            _ => return,
+        let Ok(Some(chunk)) = cluster.io.receive_chunk(socket).await else { return };
+        let Some(written_bytes) = take_in(cluster, conn, &mut reader, from, &chunk) else { return };
+        reader.release();
+        drop(chunk);
+        if written_bytes > 0 {
+            // These writes are stored already, so the next read from the link pays for them. Their coordinators pace them too.
+            let turn = cluster.pace.join(written_bytes, cluster.io.now(), &cluster.engine);
+            let _ = within(&cluster.io, cluster.io.now().plus(PACE_MAX), turn.come()).await;
         }
     }
 }
 
-/// Handles the requests in a chunk. Returns false if it has a malformed frame or one that is not a request.
-fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, from: u64, chunk: &[u8]) -> bool {
-    if drill::is_cut_off() {
-        return false;
+/// What a request counts for in the pace of writes. Reads are free, and repair pays when it stores.
+fn write_cost(message: &AnyMessage<'_>) -> usize {
+    match message {
+        AnyMessage::Plain(Message::Store { place, cell, .. }) => pace::cost(place.key.len() + place.element.len() + cell_bytes(cell), 1),
+        AnyMessage::Plain(Message::Errand { bytes }) => pace::cost(bytes.len(), 1),
+        _ => 0,
     }
-    let mut frames = reader.feed(chunk);
+}
+
+/// Handles the requests in a chunk, and returns their `write_cost`. `None` if it has a malformed frame or one that is not a request.
+fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, from: u64, chunk: &[u8]) -> Option<usize> {
+    if drill::is_cut_off() {
+        return None;
+    }
+    let (mut frames, mut written_bytes) = (reader.feed(chunk), 0);
     loop {
         // As for clients, the lookups of several requests are prefetched together.
         let mut ahead = ArrayVec::<_, PREFETCH_MAX>::new();
@@ -569,6 +563,7 @@ fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, fro
         cluster.engine.prefetch_cells(ahead.iter().filter_map(|(_, _, token, message)| lookup_of(message, *token)));
         let is_last = !ahead.is_full();
         for (id, head, token, message) in ahead.drain(..) {
+            written_bytes += write_cost(&message);
             conn.begin_request();
             let ticket = Ticket { origin: Origin::Peer(conn.clone()), id };
             if !late::is_held_up(cluster, &ticket, from, head, &message) {
@@ -578,10 +573,10 @@ fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, fro
         if !is_sound {
             cluster.stats.malformed();
             cluster.notice(from, "malformed", || format!("a link of node {from} is closed: what came over it is no question"));
-            return false;
+            return None;
         }
         if is_last {
-            return true;
+            return Some(written_bytes);
         }
     }
 }
@@ -644,8 +639,7 @@ impl Cluster {
         let deadline = self.io.now().plus(Duration::from_millis(u64::from(head.deadline_ms.min(DEADLINE_MS_MAX))));
         match message {
             Message::AskClock => {
-                let topology = self.topology();
-                let (answer, side) = self.engine.with_clock(|clock| self.replica(&topology, NAMESPACE_SYSTEM, clock).on_ask_clock(head));
+                let (answer, side) = self.as_replica(NAMESPACE_SYSTEM, |replica| replica.on_ask_clock(head));
                 self.on_side(side);
                 self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &answer);
             }
@@ -721,7 +715,7 @@ impl Cluster {
         let kind = place.kind;
         let key = place.key.to_vec();
         let element = place.element.to_vec();
-        drop(self.io.spawn(Class::Replication, async move {
+        drop(self.io.spawn(Class::Read, async move {
             let place = Place { namespace, key: &key, kind, element: &element };
             cluster.read_for(&ticket, &place, asked, deadline).await;
             cluster.admit.end();

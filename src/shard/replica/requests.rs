@@ -323,6 +323,15 @@ pub(crate) struct Begin<'a> {
     pub deadline: Mono,
 }
 
+impl Begin<'_> {
+    /// Inlined, so that the large state is not copied from call to call.
+    #[inline(always)]
+    pub(super) fn running(&self, machine: Machine, stored: What, bytes: Vec<u8>, then: Then) -> Box<Running> {
+        let &Begin { namespace, token, key, deadline, levels } = self;
+        Box::new(Running { machine, namespace, token, bytes, key_len: key.len(), stored, levels, deadline, then, gathered: None })
+    }
+}
+
 /// What a put has beside.
 pub(crate) struct BeginPut<'a> {
     pub stored: Stored<'a>,
