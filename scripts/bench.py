@@ -512,14 +512,18 @@ def disk_gets(node, keys, rocks):
     bare, costs, rates, p99s = [], [], {shape: [] for shape in shapes}, {shape: [] for shape in shapes}
     # A seed of its own for each load: the same one would ask for the same keys, which are cached by then.
     seeds = itertools.count(2)
-    server, server_rates = bare_server(VALUE_BYTES, "--read", os.path.join(node.data, "tables")), {shape: [] for shape in shapes}
+    # A block of a table spans two pages.
+    server_rates = {(shape, pages): [] for shape in shapes for pages in (1, 2)}
     for _ in range(PASSES):
         try:
             bare.append(fio_reads(os.path.join(node.data, "tables"), seconds))
         except Missing as why:
             say("             %s" % why)
         for shape, shaped in shapes.items():
-            server_rates[shape].append(load(server, *flags, *shaped)["rate_reached"])
+            for pages in (1, 2):
+                server = bare_server(VALUE_BYTES, "--read", os.path.join(node.data, "tables"), "--read-pages", str(pages))
+                server_rates[shape, pages].append(load(server, *flags, *shaped)["rate_reached"])
+                server.stop()
             before = node.cpu_seconds()
             report = load(node, *flags, *shaped, "--seed", str(next(seeds)))
             rates[shape].append(report["rate_reached"])
@@ -527,9 +531,9 @@ def disk_gets(node, keys, rocks):
             if shape == piped:
                 # The second of warming up is the node's too.
                 costs.append(1e6 * (node.cpu_seconds() - before) / (report["rate_reached"] * (seconds + 1)))
-    server.stop()
+    for (shape, pages), reached in server_rates.items():
+        result("disk", f"a bare server that reads {4 * pages} KiB for each get, {shape}", "", f"{statistics.median(reached):.0f}/s", None)
     for shape in shapes:
-        result("disk", "a bare server that reads 4 KiB for each get, %s" % shape, "", "%.0f/s" % statistics.median(server_rates[shape]), None)
         got = "%.0f/s, p99 %.0f µs" % (statistics.median(rates[shape]), statistics.median(p99s[shape]))
         result("disk", "get from disk, %s, merges ended" % shape, "", got, None)
     result("disk", "CPU of such a get, %s" % piped, "", "%s µs" % spread(costs), None)

@@ -31,7 +31,7 @@ WARM_SECONDS = scaled(20)
 BOUND_US = 1000
 # A server that has a p99 of this much is not tried at higher rates.
 OVERLOADED_US = 50_000
-PEER = "Redis"
+PEER, BARE = "Redis", "bare I/O"
 
 
 @dataclass(frozen=True)
@@ -120,17 +120,19 @@ def sweep(title: str, sides: list[Side], keys: int) -> dict[str, dict[int, Point
 
 def judge(points: dict[str, dict[int, Point]]) -> None:
     for name, curve in points.items():
-        for rate in (rate for rate in JUDGED_RATES if name != PEER and rate in curve and rate in points[PEER]):
+        for rate in (rate for rate in JUDGED_RATES if name not in (PEER, BARE) and rate in curve and rate in points[PEER]):
             ours, theirs = curve[rate], points[PEER][rate]
             bounded("tail", f"{name}, {rate}/s: get p99 over Redis's", ours.get_p99 / theirs.get_p99, high=0.25, unit=" ×")
             bounded("tail", f"{name}, {rate}/s: put p99 over Redis's", ours.put_p99 / theirs.put_p99, high=0.5, unit=" ×")
 
 
-def bare_bound(title: str, tables: str, read_percent: int, makers: Makers) -> None:
+def bare_bound(title: str, tables: str, read_percent: int, makers: Makers) -> dict[str, dict[int, Point]]:
     """A bare server that rests, reads its disk as often as the node did, and makes the 400 durable writes a second of a stalled log."""
-    target = makers.bare("--read", tables, "--read-percent", str(read_percent), "--rest-us", "200", "--log", "wal", "--groups", "400")
-    sweep(title, [Side(f"a bare server, {read_percent} % disk reads", target, mix="get=100")], MANY_KEYS)
+    reads = ["--read", tables, "--read-percent", str(read_percent)] if read_percent else []
+    target = makers.bare(*reads, "--rest-us", "200", "--log", "wal", "--groups", "400")
+    points = sweep(f"{title}, {read_percent} % disk reads", [Side(BARE, target, mix="get=100")], MANY_KEYS)
     makers.end_peers()
+    return points
 
 
 def on_one_node(title: str, keys: int, memory_mib: int, makers: Makers) -> dict[str, dict[int, Point]]:
@@ -141,9 +143,8 @@ def on_one_node(title: str, keys: int, memory_mib: int, makers: Makers) -> dict[
     native.stop()
     resp.stop()
     makers.end_peers()
-    if percent := round(100 * metrics.lookup_reads() / (metrics.gets() / 0.91)):
-        bare_bound(title, os.path.join(native.data, "tables"), percent, makers)
-    return points
+    percent = round(100 * metrics.lookup_reads() / (metrics.gets() / 0.91))
+    return points | bare_bound(title, os.path.join(native.data, "tables"), percent, makers)
 
 
 def on_three_nodes(title: str, makers: Makers) -> dict[str, dict[int, Point]]:

@@ -9,7 +9,8 @@
 # the worst five seconds meanwhile, and after it, when all keys are read back. Exit code 0 only if at most 1.1 times the fair share moved, no
 # request failed, nothing was lost or wrong, and p99 meanwhile is at most twice that before (or under 5 ms).
 #
-# The line `machine` shows what the machine allows: the three nodes beside one busy process, without a join.
+# The line `machine` shows what the machine allows: the three nodes beside one busy process, without a join. Each line also has the p99 of
+# the load generator's own lateness, and the time that the host has stolen from this machine.
 #
 #   RINGKV_JOIN_RATE      requests a second (2000), half of them puts
 #   RINGKV_JOIN_KEYS      keys that are loaded, and read back after each load (200k)
@@ -51,8 +52,12 @@ first=${first%%,*}
 port=${first##*:}
 say() { "$RINGKV_BINARY" cluster "$@" --port "$port"; }
 
+# Notes the ticks of all CPUs: before a load, and after it.
+ticks() { head -n 1 /proc/stat >>"$folder/$1.ticks"; }
+
 # run NAME SECONDS: a load to its end. All go on from one journal, so that no acknowledged write of an earlier one is forgotten.
 run() {
+    ticks "$1"
     "$load" --target "$target" --level quorum --rate "$rate" --mix get=50,put=50 --keys "$keys" --value "$value" --conns 12 \
         --seconds "$2" --check --journal "$folder/journal" --quiet --json "$folder/$1.json" >"$folder/$1.txt" 2>&1 &
     load_pid=$!
@@ -61,6 +66,7 @@ ended() {
     local code=0
     wait "$load_pid" || code=$?
     load_pid=""
+    ticks "$1"
     [ "$code" -le 1 ] || { echo "the load generator ended with code $code:" >&2; tail -n 20 "$folder/$1.txt" >&2; exit 1; }
     [ -z "${RINGKV_JOIN_KEEP:-}" ] || cp "$folder/$1.json" "$RINGKV_JOIN_KEEP/"
 }
@@ -124,6 +130,12 @@ def given(admin):
     return sum(int(float(line.split()[-1])) for line in lines if line.startswith("ringkv_repair_received_total"))
 
 
+def stolen_percent(name: str) -> float:
+    """Of all CPUs' time during one load."""
+    first, last = ([int(word) for word in line.split()[1:9]] for line in open(f"{folder}/{name}.ticks"))
+    return 100 * (last[-1] - first[-1]) / max(1, sum(last) - sum(first))
+
+
 def replicas(name):
     """How many replicas of vnodes each node has."""
     rows = [line.split() for line in open(f"{folder}/{name}")]
@@ -145,7 +157,9 @@ for name in ("before", "machine", "meanwhile", "after"):
     # The worst five seconds, and the worse of gets and puts.
     p99[name] = max(op["p99_us"] for load in reports for op in load["ops"].values()) / 1000
     ok = ok and errors == lost == wrong == 0 and all(load["died"] is None for load in reports)
-    print(f"{name:<10} p99 {p99[name]:8.2f} ms · errors {errors} · lost {lost} · wrong {wrong}")
+    late, stolen = max(load["lateness"]["p99_us"] for load in reports) / 1000, max(map(stolen_percent, parts))
+    machine = f"load {late:.1f} ms late · {stolen:.0f} % stolen"
+    print(f"{name:<10} p99 {p99[name]:8.2f} ms · errors {errors} · lost {lost} · wrong {wrong} · {machine}")
 ok = ok and p99["meanwhile"] <= max(2 * p99["before"], 5.0)
 print("a join goes unnoticed" if ok else "a join is noticed")
 sys.exit(0 if ok else 1)

@@ -11,7 +11,7 @@ RATES = {5_000: "5k", 10_000: "10k", 20_000: "20k", 50_000: "50k", 100_000: "100
 RATE_RANGE = (4_000, 180_000)
 LATENCIES_US = {100: "0.1 ms", 1_000: "1 ms", 10_000: "10 ms", 100_000: "100 ms"}
 LATENCY_RANGE_US = (70, 300_000)
-COLOURS = ("#0b6bcb", "#12a37f", "#c2410c")
+COLOURS = ("#0b6bcb", "#12a37f", "#c2410c", "#888888")
 
 
 @dataclass(frozen=True)
@@ -62,5 +62,5 @@ def draw(panels: list[Panel]) -> str:
     for at, panel in enumerate(panels):
         parts += [f'<g transform="translate({LEFT + at * (WIDTH + GAP)} {TOP})">', *draw_panel(panel, colours), "</g>"]
     parts.append(text(LEFT, height - 14, "p99 of gets, by requests a second", "start"))
-    parts += [text(LEFT + 300 + 170 * at, height - 14, f"● {name}", "start", colour) for at, (name, colour) in enumerate(colours.items())]
+    parts += [text(LEFT + 270 + 145 * at, height - 14, f"● {name}", "start", colour) for at, (name, colour) in enumerate(colours.items())]
     return "\n".join([*parts, "</svg>\n"])

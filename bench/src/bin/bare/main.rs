@@ -15,12 +15,14 @@ use ringkv::io::{Class, File, Io, Socket};
 use ringkv::limits::BLOCK_BYTES;
 use std::error::Error;
 use std::io;
+use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 const USAGE: &str = "usage: bare PORT BYTES [FLAG VALUE]...
-  --read FOLDER      a get waits for one random block of the files there
+  --read FOLDER      a get waits for one random read of the files there
+  --read-pages N     a read has so many pages of 4 KiB (1)
   --read-percent N   only so many of 100 gets do (100)
   --rest-us N        the core rests, as that of a throttled node does
   --log FILE         a put waits for a durable write to this new file
@@ -33,6 +35,7 @@ struct Options {
     value_bytes: u16,
     folder: Option<PathBuf>,
     read_percent: u64,
+    read_pages: u8,
     rest: Duration,
     log: Option<PathBuf>,
     groups_a_second: u32,
@@ -41,11 +44,12 @@ struct Options {
 
 fn parse(words: &[&str]) -> Result<Options, Box<dyn Error>> {
     let [port, bytes, flags @ ..] = words else { return Err(USAGE.into()) };
-    let mut options = Options { port: port.parse()?, value_bytes: bytes.parse()?, read_percent: 100, ..Options::default() };
+    let mut options = Options { port: port.parse()?, value_bytes: bytes.parse()?, read_percent: 100, read_pages: 1, ..Options::default() };
     for flag in flags.chunks(2) {
         match *flag {
             ["--read", folder] => options.folder = Some(folder.into()),
             ["--read-percent", percent] => options.read_percent = percent.parse()?,
+            ["--read-pages", pages] => options.read_pages = pages.parse::<NonZeroU8>()?.get(),
             ["--rest-us", us] => options.rest = Duration::from_micros(us.parse()?),
             ["--log", file] => options.log = Some(file.into()),
             ["--groups", count] => options.groups_a_second = count.parse()?,
@@ -62,6 +66,7 @@ struct Server {
     /// Each with its number of blocks.
     files: Vec<(File, u64)>,
     read_percent: u64,
+    read_pages: u8,
     quorum: Quorum,
 }
 
@@ -90,7 +95,7 @@ async fn open_all(io: &Io, folder: &Path) -> io::Result<Vec<(File, u64)>> {
 }
 
 async fn listen(io: Io, options: Options) -> io::Result<()> {
-    let Options { port, value_bytes, folder, read_percent, rest, log, groups_a_second, replicas } = options;
+    let Options { port, value_bytes, folder, read_percent, read_pages, rest, log, groups_a_second, replicas } = options;
     let answer = format!("${value_bytes}\r\n{}\r\n", "x".repeat(value_bytes.into())).into_bytes();
     let files = if let Some(folder) = folder { open_all(&io, &folder).await? } else { Vec::new() };
     let log = if let Some(path) = log { Some(Log::create(&io, &path).await?) } else { None };
@@ -99,7 +104,7 @@ async fn listen(io: Io, options: Options) -> io::Result<()> {
     }
     let quorum = Quorum::connect(&io, log, &replicas).await?;
     let listener = io.listen(([127, 0, 0, 1], port).into()).await?;
-    let server = Rc::new(Server { io: io.clone(), answer, files, read_percent, quorum });
+    let server = Rc::new(Server { io: io.clone(), answer, files, read_percent, read_pages, quorum });
     io.set_rest(rest);
     loop {
         let (socket, _) = io.accept(&listener).await?;
@@ -143,6 +148,6 @@ impl Server {
 
     async fn read_block(self: Rc<Server>) -> io::Result<()> {
         let (file, blocks) = &self.files[self.io.random_u64() as usize % self.files.len()];
-        self.io.read(file, self.io.random_u64() % blocks * BLOCK_BYTES as u64, BLOCK_BYTES).await.map(drop)
+        self.io.read(file, self.io.random_u64() % blocks * BLOCK_BYTES as u64, usize::from(self.read_pages) * BLOCK_BYTES).await.map(drop)
     }
 }
