@@ -37,6 +37,7 @@ pub(crate) mod operate;
 pub mod origins;
 pub(crate) mod pause;
 pub(crate) mod put_back;
+mod redirects;
 pub(crate) mod relay;
 pub(crate) mod relayed;
 mod router;

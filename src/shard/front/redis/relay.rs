@@ -4,6 +4,7 @@
 
 use super::client::{ALL_NODES, About, Client};
 use super::nearest;
+use super::redirects::Redirects;
 use super::router::{Next, Router, Simple, Wish};
 use super::shared_lines::{LineKey, LineUse, Messages, Outcome};
 use super::slot_map::answer_cluster;
@@ -23,12 +24,11 @@ use ringkv_base::limits::REDIS_REQUEST_BYTES_MAX;
 use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_io::Socket;
 use ringkv_io::host::{Nudge, nudge};
 use ringkv_io::signal::{Either, either};
-use ringkv_spread::map::KeyMap;
 use ringkv_wire::relay::{Introduction, SessionState, Sharing};
 use ringkv_wire::resp::{Answer, Args, RequestReader};
 use std::collections::{BTreeMap, VecDeque};
@@ -43,6 +43,9 @@ const LOST_PAUSE: Duration = Duration::from_millis(100);
 
 /// More of an export is taken from the leader only while the client has less than this unread.
 const STREAMED_BYTES_MAX: usize = 256 * 1024;
+
+/// An unknown command. It takes the place of one that is redirected inside MULTI, so that EXEC fails.
+const ABORT: &[u8] = b"*1\r\n$5\r\nMOVED\r\n";
 
 /// Serves a client that has sent `said`, until it goes, or until it selects a database behind which a namespace stands. Then it comes
 /// back with its state and its unread bytes.
@@ -77,16 +80,30 @@ pub(crate) async fn serve(
     let introduction = Introduction { address: address.to_string(), password, state, slots_node, ..Introduction::default() };
     let upstream = Upstream::new(gateway, introduction).with_budget(&shard.common.admit.queued);
     let (router, pieces) = (Router::new(slots_node.is_some_and(|node| node != ALL_NODES)), VecDeque::new());
-    let mut relay = Relay { shard, gateway, client: &client, upstream, lost_at: None, used_at: io.now(), said, router, pieces };
+    let mut relay = Relay {
+        shard,
+        gateway,
+        client: &client,
+        upstream,
+        lost_at: None,
+        used_at: io.now(),
+        said,
+        router,
+        pieces,
+        redirects: Redirects::default(),
+        abort: None,
+    };
     let ended = relay.run(&socket).await;
-    let Relay { upstream, said, .. } = relay;
+    let Relay { upstream, said, redirects, .. } = relay;
     // An error would say that an open round has not happened, and nobody knows that.
     if ended == Err(Stranded::NoLeader) && !upstream.is_busy() {
         shard.common.stats.refusals.add(Reason::NoLeader);
         client.give(Receipt::FULFILLED, &mut format!("-CLUSTERDOWN {}\r\n", upstream.gateway().trouble()).into_bytes());
         io.within(LINGER, async { while let Ok(Some(_)) = io.receive_chunk(&socket).await {} }).await;
     }
-    let back = upstream.given_back().map(|(state, unread)| (client.about_to_leave().with_state(state), [unread, &said[..]].concat()));
+    let back = upstream
+        .given_back()
+        .map(|(state, unread)| (client.about_to_leave().with_state(state), [unread, &said[..], redirects.held()].concat()));
     drop(upstream);
     conn.drained.until(|| conn.closed.get() || client.is_quiet() && !conn.is_sending()).await;
     let back = back.filter(|_| !conn.closed.get());
@@ -120,6 +137,9 @@ struct Relay<'a> {
     said: Vec<u8>,
     router: Router,
     pieces: VecDeque<Piece>,
+    redirects: Redirects,
+    /// The open round is `ABORT`, and the client gets this error in place of its answer.
+    abort: Option<String>,
 }
 
 impl Relay<'_> {
@@ -142,7 +162,7 @@ impl Relay<'_> {
             let heard = async {
                 if has_ended {
                     std::future::pending().await
-                } else if said.len() < ROUND_BYTES_MAX {
+                } else if said.len().max(self.redirects.held().len()) < ROUND_BYTES_MAX {
                     io.receive_chunk(socket).await.ok().flatten()
                 } else if waits {
                     io.ended(socket).await;
@@ -163,10 +183,11 @@ impl Relay<'_> {
                 upstream.receive(&mut answers).await
             };
             match either(heard, received).await {
-                Either::One(Some(chunk)) => said.extend_from_slice(&client.commands_of(&chunk)),
+                Either::One(Some(chunk)) => self.redirects.take(&client.commands_of(&chunk), said, io.now()),
                 Either::One(None) => has_ended = true,
                 Either::Other(event) => {
                     waits = event == Event::Waits || waits && event == Event::Answers;
+                    answers = self.abort.take_if(|_| !answers.is_empty()).map_or(answers, String::into_bytes);
                     client.give(Receipt::FULFILLED, &mut answers);
                     match event {
                         Event::End if upstream.given_back().is_some() => return Ok(()),
@@ -238,6 +259,9 @@ impl Relay<'_> {
             }
             Some(Piece::Requests(requests)) => return self.send(&requests, Wish::Stay).await.map(|()| false),
             None => self.mend().await?,
+        }
+        if !self.redirects.held().is_empty() && self.redirect() {
+            return Ok(true);
         }
         if self.said.is_empty() {
             return Ok(false);
@@ -428,18 +452,47 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// For a client of Redis Cluster: the commands whose slots another node leads, by their index, each with its `MOVED`.
-    fn redirections(&self, simple: &[Simple]) -> BTreeMap<usize, String> {
-        let contacts = simple.first().and_then(|first| first.slot).and_then(|_| self.gateway.nodes.contacts());
-        let Some((contacts, atlas)) = contacts.zip(self.gateway.atlas()) else { return BTreeMap::new() };
-        let Some(layout) = atlas.map(self.upstream.state().database).map(KeyMap::target) else { return BTreeMap::new() };
+    /// For a client of Redis Cluster: gives the `MOVED` of a slot, if another node leads it.
+    fn mover(&self) -> impl Fn(u16) -> Option<String> + use<> {
+        let (gateway, database) = (self.gateway.clone(), self.upstream.state().database);
+        let known = gateway.nodes.contacts().zip(gateway.atlas());
+        move |slot| {
+            let (contacts, atlas) = known.as_ref()?;
+            let leader = reachable_leader(&gateway.of(group_of_slot(atlas.map(database)?.target(), slot)), contacts);
+            let contact = &contacts.nodes[&leader.filter(|node| *node != gateway.nodes.me())?];
+            Some(format!("-MOVED {slot} {}:{}\r\n", contact.host, contact.port))
+        }
+    }
+
+    /// The commands that are redirected, by their index, each with its `MOVED`. None is if other requests are here behind them: those may
+    /// name any keys, and must not overtake them.
+    fn redirections(&mut self, simple: &[Simple]) -> BTreeMap<usize, String> {
+        if simple.last().is_none_or(|last| last.slot.is_none() || last.bytes.end < self.said.len()) {
+            return BTreeMap::new();
+        }
+        let mover = self.mover();
         let moved = |(at, simple): (usize, &Simple)| {
-            let slot = simple.slot?;
-            let leader = reachable_leader(&self.gateway.of(group_of_slot(layout, slot)), &contacts);
-            let contact = &contacts.nodes[&leader.filter(|node| *node != self.gateway.nodes.me())?];
-            Some((at, format!("-MOVED {slot} {}:{}\r\n", contact.host, contact.port)))
+            let error = mover(simple.slot?)?;
+            self.redirects.note(simple.slot?, self.shard.common.io.now());
+            Some((at, error))
         };
         simple.iter().enumerate().filter_map(moved).collect()
+    }
+
+    /// Lets input pass `redirects`. Returns whether the next request is redirected.
+    fn redirect(&mut self) -> bool {
+        let (mover, state) = (self.mover(), self.upstream.state());
+        let reads_here = self.client.about.borrow().reads_anywhere && is_named(state.database);
+        let moved = |row: &CommandSpec, slot| mover(slot).filter(|_| !reads_here || !row.has_flag(Flag::ReadOnly));
+        let Some(error) = self.redirects.next(&mut self.said, self.shard.common.io.now(), moved) else { return false };
+        if state.is_in_multi {
+            // A bound client may get a message before the answer.
+            self.abort = Some(error).filter(|_| !state.is_bound);
+            self.add_piece(false, ABORT);
+        } else {
+            self.add_piece(true, error.as_bytes());
+        }
+        true
     }
 
     fn add_piece(&mut self, is_answer: bool, bytes: &[u8]) {
