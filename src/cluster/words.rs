@@ -260,7 +260,7 @@ pub fn waits_for_founders(topology: &Topology, me: u64, is_there: impl Fn(u64) -
 }
 
 /// A table of the nodes, and a bar while something moves.
-pub fn status(topology: &Topology, rf: usize, me: u64, is_there: impl Fn(u64) -> bool) -> String {
+pub fn status(topology: &Topology, rf: usize, me: u64, is_there: impl Fn(u64) -> bool, release: impl Fn(u64) -> Option<String>) -> String {
     let nodes = topology.nodes();
     let (mut replicas, mut first, mut coming) = (vec![0u32; nodes.len()], vec![0u32; nodes.len()], vec![0u32; nodes.len()]);
     for vnode in 0..topology.vnodes() {
@@ -270,7 +270,8 @@ pub fn status(topology: &Topology, rf: usize, me: u64, is_there: impl Fn(u64) ->
         let new = of.pending.unwrap_or_default().iter().filter(|index| !of.owners.contains(index));
         new.for_each(|index| coming[usize::from(*index)] += 1);
     }
-    let mut rows = vec![["node", "address", "cores", "weight", "rack", "state", "seen", "replicas", "first", "coming"].map(str::to_owned)];
+    let mut rows =
+        vec![["node", "address", "cores", "weight", "rack", "state", "seen", "replicas", "first", "coming", "release"].map(str::to_owned)];
     let mut order: Vec<usize> = (0..nodes.len()).collect();
     order.sort_by_key(|at| nodes[*at].spec.id);
     for at in order {
@@ -299,6 +300,7 @@ pub fn status(topology: &Topology, rf: usize, me: u64, is_there: impl Fn(u64) ->
             replicas[at].to_string(),
             first[at].to_string(),
             coming[at].to_string(),
+            release(spec.id).unwrap_or_else(|| "-".to_owned()),
         ]);
     }
     let mut text = format!(
@@ -395,15 +397,16 @@ mod tests {
     #[test]
     fn status_and_plan_are_tables_and_a_move_has_a_bar() {
         let list = Topology::found(0xC1, 16, (1..=3).map(spec).collect()).unwrap();
-        let waits = status(&list, 3, 1, |node| node != 3);
+        let waits = status(&list, 3, 1, |node| node != 3, |node| (node != 3).then(|| format!("0.1.{node}")));
         assert!(waits.ends_with("waits until all its founders are there at once; not seen: 3\n"), "{waits}");
         let founded = list.founded().unwrap();
         let proposal = |topology: &Topology, change| Proposal { cluster: 0xC1, vnodes: 16, epoch: topology.epoch(), change };
-        let still = status(&founded, 3, 1, |node| node != 3);
+        let still = status(&founded, 3, 1, |node| node != 3, |node| (node != 3).then(|| format!("0.1.{node}")));
         assert!(still.ends_with("nothing moves\n") && still.contains("cluster 00000000000000c1, epoch 2, 16 vnodes, version 1"), "{still}");
-        assert!(still.lines().any(|line| line.starts_with("3 ") && line.contains(" no ")), "{still}");
+        assert!(still.lines().any(|line| line.starts_with("3 ") && line.contains(" no ") && line.ends_with(" -")), "{still}");
+        assert!(still.lines().any(|line| line.starts_with("2 ") && line.ends_with(" 0.1.2")), "{still}");
         let of_one = founded.apply(&proposal(&founded, Change::Factor { rf: 1 })).unwrap();
-        assert!(status(&of_one, 3, 1, |_| true).contains(", version 1, namespaces of 1, 3 replicas\n"));
+        assert!(status(&of_one, 3, 1, |_| true, |_| None).contains(", version 1, namespaces of 1, 3 replicas\n"));
         let replace = Change::Replace { dead: 2, new: spec(4) };
         assert!(loses(&founded, &replace).is_empty() && loses(&of_one, &replace).contains("on node 2 is lost"));
         let join = proposal(&founded, Change::Join(spec(4)));
@@ -415,7 +418,7 @@ mod tests {
         let some = joining.moving().take(all / 2).collect();
         let half = joining.apply(&proposal(&joining, Change::MoveDone { vnodes: some })).unwrap();
         assert_eq!(progress(&half), Some((all / 2, all)));
-        let moving = status(&half, 3, 4, |_| true);
+        let moving = status(&half, 3, 4, |_| true, |_| None);
         assert!(moving.contains("####") && moving.contains(&format!("moving: {} of {all} vnodes", all / 2)), "{moving}");
     }
 }

@@ -337,7 +337,7 @@ struct Settings {
     /// Equal arcs of the ring, a power of two; only when the data folder is made
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     pub vnodes: Option<u32>,
-    /// In a cluster: take the data folder, a snapshot or what was salvaged, for this node's, since all nodes are set back to such copies
+    /// All nodes start on copies of their data folders, as a new cluster that never talks to the original
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = CLUSTER)]
     pub restored: Option<bool>,
 }

@@ -13,7 +13,7 @@
 
 use super::EngineError;
 use super::format::Identity;
-use super::format::layout::{BadLayout, Layout, layout_block, parse_layout};
+use super::format::layout::{BadLayout, Layout, Lineage, layout_block, parse_layout};
 use super::format::manifest::{Level, Part, TableId, TableRecord};
 use super::levels::TableFile;
 use super::manifest::{self, State, read_file};
@@ -67,6 +67,14 @@ pub fn clock_ceiling<'a>(io: &'a Io, data: &'a Path) -> Boxed<'a, Result<Option<
         let (state, ..) = manifest::load(io, &shard, layout.identity).await?;
         Ok(Some(state.clock_ceiling).filter(|ceiling| *ceiling > 0))
     })
+}
+
+/// Gives a folder that is not open its lineage. In the same step it ceases to be a copy, so a restore counts once.
+///
+/// # Errors
+/// Damage; of the disk.
+pub fn set_lineage<'a>(io: &'a Io, data: &'a Path, lineage: Lineage) -> Boxed<'a, Result<(), EngineError>> {
+    Box::pin(async move { write_layout(io, data, &Layout { lineage, is_copy: false, ..read_layout(io, data).await? }).await })
 }
 
 /// What stays in the folder of a node that serves, of the folders that it has: folders that are never replaced, and files that may be
@@ -179,6 +187,7 @@ impl NodeStore {
                             is_copy: false,
                             has_changes: false,
                             has_partitions: false,
+                            lineage: Lineage::default(),
                         },
                         None,
                     )

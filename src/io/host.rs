@@ -322,6 +322,11 @@ pub fn names(folder: &Path) -> io::Result<Vec<String>> {
     Ok(super::files::list(folder)?.into_iter().map(|entry| entry.name).collect())
 }
 
+/// The number of a file or folder in its file system.
+pub fn inode(path: &Path) -> io::Result<u64> {
+    std::fs::metadata(path).map(|found| std::os::unix::fs::MetadataExt::ino(&found))
+}
+
 /// A path that holds wherever the process is, without `.` and `..`. It need not exist.
 pub fn absolute(path: &Path) -> PathBuf {
     std::fs::canonicalize(path).or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.to_owned())

@@ -7,6 +7,7 @@ mod found;
 mod join;
 mod names;
 mod newest;
+mod restored;
 
 use super::{Failure, News};
 use ringkv_base::limits::{CLUSTER_VERSION_MIN, SEEDS_MAX, cluster_version};
@@ -55,6 +56,8 @@ struct Settled {
 pub(super) struct Membership {
     settled: Settled,
     key: Key,
+    /// See `ClusterPlan`.
+    trusted: Option<Vec<SocketAddr>>,
     registry: Arc<MemberRegistry>,
     pub figures: Arc<GossipFigures>,
     /// Who has yet to say whether the data folder is the newest.
@@ -74,10 +77,12 @@ impl Membership {
                 Key::new(b"")
             }
         };
+        let key = restored::StartKey::new(key, config, cluster)?;
         let settled = match cluster.founders.is_empty() {
             true => join::settle(config, cluster, backend, &key, warn)?,
             false => found::settle(config, cluster, backend, &key, warn)?,
         };
+        let key = key.settle(config, backend, warn)?;
         let (wakers, cores) = (wakers.clone(), config.cores.len());
         let wake = move || (0..cores).for_each(|core| wakers.wake_from_outside(core));
         let registry = Arc::new(MemberRegistry::new(Box::new(wake)));
@@ -90,13 +95,14 @@ impl Membership {
             .collect();
         names::keep_looking(names, &registry)
             .map_err(|error| Failure::new(exit::FAILED, format!("the thread that looks up names: {error}")))?;
-        let mut membership = Membership { settled, key, registry, figures: Arc::default(), asking: None };
+        let trusted = (key.restores() > 0).then(|| cluster.seeds.iter().filter_map(|seed| seed.resolve(host::lookup)).collect());
+        let mut membership = Membership { settled, key, trusted, registry, figures: Arc::default(), asking: None };
         membership.asking = newest::check(&membership, config, cluster, backend, warn)?;
         Ok(Some(membership))
     }
 
     /// What the shards are told. `say` gets sentences for the operator.
-    pub(crate) fn plan(&self, is_restored: bool, say: Box<dyn Fn(&str) + Send + Sync>) -> ClusterPlan {
+    pub(crate) fn plan(&self, say: Box<dyn Fn(&str) + Send + Sync>) -> ClusterPlan {
         let (node, founding, asks_in) = (self.settled.identity.node, self.settled.founding.clone(), self.settled.asks_in);
         let alone = self.settled.alone.clone();
         let (key, boot, registry) = (self.key.clone(), host::random_u64(), Some(self.registry.clone()));
@@ -114,7 +120,7 @@ impl Membership {
             forget,
             late: None,
             bridge: Some(Arc::default()),
-            is_restored,
+            trusted: self.trusted.clone(),
         }
     }
 
@@ -164,6 +170,8 @@ impl Membership {
         let given = cluster.seeds.iter().filter(|seed| cluster.gossip.port() != 0 && !is_known(seed));
         let given = given.filter_map(|seed| Some(SocketAddr::new(seed.ip()?, seed.away(away)?.port)));
         let others = nodes.iter().filter(|node| node.spec.id != self.settled.identity.node);
+        let is_trusted = |native: &str| self.trusted.as_ref().is_none_or(|all| native.parse().is_ok_and(|at| all.contains(&at)));
+        let others = others.filter(|node| is_trusted(&node.spec.native));
         given.chain(others.filter_map(|node| node.spec.gossip.parse().ok())).map(to_address).take(SEEDS_MAX).collect()
     }
 }

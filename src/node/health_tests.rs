@@ -33,7 +33,6 @@ pub(super) fn join(plan: &mut Plan, node: u64) {
     plan.engine.writer = node as u16;
     plan.engine.forget_after_ms = None;
     plan.cluster = Some(ClusterPlan {
-        is_restored: false,
         node,
         founding: Topology::found(7, VNODES, (1..=3).map(spec).collect()).expect("three nodes"),
         alone: None,
@@ -45,6 +44,7 @@ pub(super) fn join(plan: &mut Plan, node: u64) {
         taken: Arc::default(),
         forget: ForgetTimes::default(),
         bridge: Some(Arc::default()),
+        trusted: None,
         late: None,
     });
 }

@@ -257,9 +257,7 @@ type Secrets = (Option<Vec<u8>>, Option<Vec<u8>>, Arc<ringkv_shard::common::user
 
 fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<&Membership>, tell: mpsc::Sender<News>) -> Plan {
     let say = tell.clone();
-    let is_restored = config.cluster.as_ref().is_some_and(|cluster| cluster.restored);
-    let cluster =
-        membership.map(|membership| membership.plan(is_restored, Box::new(move |line| drop(say.send(News::Said(line.to_owned()))))));
+    let cluster = membership.map(|membership| membership.plan(Box::new(move |line| drop(say.send(News::Said(line.to_owned()))))));
     let cores = config.cores.len();
     let memory_bytes = (config.memory_bytes - config.redis_memory_bytes.unwrap_or(0)) as usize / cores;
     let engine = EngineConfig {
@@ -324,6 +322,7 @@ fn announcements(said: &config::Announce) -> Announcements {
         redis: said.redis.unwrap_or(0),
         redis_cluster: said.redis_cluster.unwrap_or(0),
         sentinel: said.sentinel.unwrap_or(0),
+        ..Announcement::default()
     })
 }
 

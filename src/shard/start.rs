@@ -642,6 +642,7 @@ async fn open_ports(shard: &Rc<Shard>, plan: &Plan) -> Result<SocketAddr, StartF
         redis: plan.redis_port.load(Ordering::Relaxed),
         redis_cluster: redis.slots.port(),
         sentinel: redis.sentinel.port(),
+        ..Announcement::default()
     });
     plan.port.store(address.port(), Ordering::Release);
     drop(io.spawn(Class::Foreground, session::listen(shard.clone(), native)));

@@ -555,9 +555,9 @@ impl Run {
             warn: Box::new(move |line| said.lock().unwrap_or_else(PoisonError::into_inner).push(format!("node {id}: {line}"))),
             taken: Arc::default(),
             forget: ForgetTimes { lag_ms: self.pace.lag_ms, pause: FORGET_PAUSE, dwell: self.pace.dwell },
+            trusted: None,
             late: Some(self.late.clone()),
             bridge: self.databases.is_some().then(Arc::default),
-            is_restored: false,
         };
         Plan {
             data: PathBuf::from(self.nodes[node].data()),

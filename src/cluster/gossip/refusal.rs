@@ -117,7 +117,7 @@ impl fmt::Display for Refusal {
             Side::Theirs => write!(f, "refused by {peer}: ")?,
         }
         match self.reason {
-            Reason::WrongKey => write!(f, "the cluster keys differ"),
+            Reason::WrongKey => write!(f, "the cluster keys differ, or one node is of a restored cluster"),
             Reason::GossipVersion { theirs, ours } => write!(f, "{its} gossip has version {theirs}, that of {whose} {ours}"),
             Reason::OtherCluster { theirs, ours } => write!(f, "{its} cluster is {theirs:016x}, that of {whose} {ours:016x}"),
             Reason::OtherVnodes { theirs_log2, ours_log2 } => {
@@ -183,7 +183,7 @@ mod tests {
         let theirs = Refusal { side: Side::Theirs, ..ours };
         assert_eq!(theirs.to_string(), "refused by node 7 at 10.0.0.7:7490: this node's clock is 3600.0 s behind that of the other");
         let key = Refusal { reason: Reason::WrongKey, node: None, ..ours };
-        assert_eq!(key.to_string(), "refused 10.0.0.7:7490: the cluster keys differ");
+        assert_eq!(key.to_string(), "refused 10.0.0.7:7490: the cluster keys differ, or one node is of a restored cluster");
         let q = Refusal { reason: Reason::OtherVnodes { theirs_log2: 10, ours_log2: 12 }, ..ours };
         assert_eq!(q.to_string(), "refused node 7 at 10.0.0.7:7490: its ring has 1024 vnodes, that of this node 4096");
     }

@@ -28,19 +28,39 @@ const RECORD_BYTES_MAX: usize = 200;
 
 const _: () = assert!(4 + 41 + RECORD_BYTES_MAX + 64 + RECORD_BYTES_MAX + MAC_BYTES < GOSSIP_DATAGRAM_BYTES_MAX, "one rumour always fits");
 
+/// How often a cluster can be restored from its files. A node that joins tries the key of each restore.
+pub const RESTORES_MAX: u16 = 255;
+
 /// The key of a cluster's MACs.
 #[derive(Clone)]
 pub struct Key {
     own: [u8; 32],
     /// Keys of nodes whose files spell the same secret otherwise. Their MACs are right too.
     others: Arc<[[u8; 32]]>,
+    restores: u16,
 }
 
 impl Key {
     /// From the credential in the cluster key file (`base::credential`).
     pub fn new(secret: &[u8]) -> Key {
         let derive = |secret: &[u8]| blake3::derive_key("ringkv 2026-11-24 gossip MAC", secret);
-        Key { own: derive(secret), others: spellings(secret).iter().map(|secret| derive(secret)).collect() }
+        Key { own: derive(secret), others: spellings(secret).iter().map(|secret| derive(secret)).collect(), restores: 0 }
+    }
+
+    /// The key of the cluster after so many restores. `self` is that of the file.
+    #[must_use]
+    pub fn of_restore(&self, restores: u16) -> Key {
+        assert_eq!(self.restores, 0);
+        let derive = |key: &[u8; 32]| match restores {
+            0 => *key,
+            _ => blake3::derive_key("ringkv 2026-12-30 restored cluster", &[&key[..], &restores.to_le_bytes()].concat()),
+        };
+        Key { own: derive(&self.own), others: self.others.iter().map(derive).collect(), restores }
+    }
+
+    /// How often its cluster was restored.
+    pub fn restores(&self) -> u16 {
+        self.restores
     }
 
     fn mac(&self, bytes: &[u8]) -> blake3::Hash {

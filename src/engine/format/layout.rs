@@ -1,7 +1,7 @@
 //! The bytes of `LAYOUT`: which generation of a node's folders is in force, for how many cores, and whose they are.
 //!
-//!   magic 8 | version u32 | zero u32 | required features u64 | optional features u64 | cluster u64 | node u64 | generation u64
-//!   | cores u32 | vnodes u32 | checksum u64 of all before it | zeros up to a block
+//!   magic 8 | version u32 | restores u16 | site u16 | required features u64 | optional features u64 | cluster u64 | node u64
+//!   | generation u64 | cores u32 | vnodes u32 | checksum u64 of all before it | zeros up to a block
 
 use super::Identity;
 use ringkv_base::checksum::checksum;
@@ -28,18 +28,31 @@ pub struct Layout {
     pub has_changes: bool,
     /// A database may be spread, or an outbox may hold committed writes. A required feature: a program without it would miss keys.
     pub has_partitions: bool,
+    pub lineage: Lineage,
 }
 
-/// The bits of the required features that say `has_changes` and `has_partitions`.
+/// Tells a restored cluster from the one that its files came from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// How often the cluster was restored. Above 0 it is a required feature: a program without it would talk to the original.
+    pub restores: u16,
+    /// A hash of where the node last started, if that was with `--restored`; else 0.
+    pub site: u16,
+}
+
+/// The bits of the required features that say `has_changes`, `has_partitions`, and that there was a restore.
 pub(crate) const CHANGES: u64 = 1;
 pub(crate) const PARTITIONS: u64 = 2;
+const RESTORED: u64 = 4;
 /// The bit of the optional features that says `is_copy`.
 const COPY: u64 = 1;
 
 impl Layout {
     /// The bits of its required features.
     pub(crate) fn required(&self) -> u64 {
-        u64::from(self.has_changes) * CHANGES + u64::from(self.has_partitions) * PARTITIONS
+        u64::from(self.has_changes) * CHANGES
+            + u64::from(self.has_partitions) * PARTITIONS
+            + u64::from(self.lineage.restores > 0) * RESTORED
     }
 
     pub(crate) fn with_required(self, required: u64) -> Layout {
@@ -52,7 +65,8 @@ pub(crate) fn layout_block(layout: &Layout) -> Vec<u8> {
     let mut out = Vec::with_capacity(BLOCK_BYTES);
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&u32::from(layout.format).to_le_bytes());
-    out.extend_from_slice(&[0; 4]);
+    out.extend_from_slice(&layout.lineage.restores.to_le_bytes());
+    out.extend_from_slice(&layout.lineage.site.to_le_bytes());
     out.extend_from_slice(&layout.required().to_le_bytes());
     out.extend_from_slice(&if layout.is_copy { COPY } else { 0 }.to_le_bytes());
     for word in [layout.identity.cluster, layout.identity.node, layout.generation] {
@@ -100,10 +114,12 @@ fn parse(bytes: &[u8]) -> Result<Option<Layout>, Malformed> {
         return Err(Malformed("checksum of the layout"));
     }
     body.take(8)?;
-    let (version, _, required, optional) = (body.u32()?, body.u32()?, body.u64()?, body.u64()?);
+    let version = body.u32()?;
+    let lineage = Lineage { restores: body.u16()?, site: body.u16()? };
+    let (required, optional) = (body.u64()?, body.u64()?);
     let known = u16::try_from(version)
         .ok()
-        .filter(|format| (CLUSTER_VERSION_MIN..=cluster_version()).contains(format) && required & !(CHANGES | PARTITIONS) == 0);
+        .filter(|format| (CLUSTER_VERSION_MIN..=cluster_version()).contains(format) && required & !(CHANGES | PARTITIONS | RESTORED) == 0);
     let Some(format) = known else { return Ok(None) };
     let identity = Identity { cluster: body.u64()?, node: body.u64()? };
     let generation = body.u64()?;
@@ -120,6 +136,7 @@ fn parse(bytes: &[u8]) -> Result<Option<Layout>, Malformed> {
         is_copy: optional & COPY != 0,
         has_changes: required & CHANGES != 0,
         has_partitions: required & PARTITIONS != 0,
+        lineage,
     }))
 }
 
@@ -140,6 +157,7 @@ mod tests {
             is_copy: false,
             has_changes: false,
             has_partitions: false,
+            lineage: Lineage::default(),
         };
         let block = layout_block(&layout);
         let hex: String = block[..72].iter().map(|b| format!("{b:02x}")).collect();
@@ -158,6 +176,8 @@ mod tests {
         assert_eq!((parse_layout(&layout_block(&changed)), layout_block(&changed)[16]), (Ok(changed), 1));
         let spread = Layout { has_partitions: true, ..layout };
         assert_eq!((parse_layout(&layout_block(&spread)), layout_block(&spread)[16]), (Ok(spread), 2));
+        let restored = Layout { lineage: Lineage { restores: 2, site: 9 }, ..layout };
+        assert_eq!((parse_layout(&layout_block(&restored)), &layout_block(&restored)[12..17]), (Ok(restored), &[2, 0, 9, 0, 4][..]));
         let newest = Layout { format: CLUSTER_VERSION, ..layout };
         assert_eq!(parse_layout(&layout_block(&newest)), Ok(newest));
         let later = Layout { format: CLUSTER_VERSION + 1, ..layout };

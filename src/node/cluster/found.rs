@@ -3,10 +3,10 @@
 //! and with other cores, and a new node of a longer list joins. A node that was alone until now begins a cluster with the data that it has.
 
 use super::join::{self, ask};
+use super::restored::StartKey;
 use super::{ClusterConfig, Settled, layout_of, make_folder};
 use crate::Failure;
 use ringkv_cluster::founding::{self, founding_id};
-use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_cluster::words;
 use ringkv_config::{Config, Founder, exit};
@@ -21,7 +21,7 @@ pub(super) fn settle(
     config: &Config,
     cluster: &ClusterConfig,
     backend: Backend,
-    key: &Key,
+    key: &StartKey,
     warn: &dyn Fn(&str),
 ) -> Result<Settled, Failure> {
     let refuse = |why: String| Failure::new(exit::CONFIG, why);

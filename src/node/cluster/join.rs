@@ -1,6 +1,7 @@
 //! A node that joins a running cluster: before it has shards it asks one of the nodes that it was told of for the topology, and with that
 //! settles who it is. Its folder is made for that cluster, for good.
 
+use super::restored::StartKey;
 use super::{ClusterConfig, Settled, layout_of, make_folder, run_briefly};
 use crate::Failure;
 use ringkv_cluster::gossip::wire::Key;
@@ -23,7 +24,7 @@ pub(super) fn settle(
     config: &Config,
     cluster: &ClusterConfig,
     backend: Backend,
-    key: &Key,
+    key: &StartKey,
     warn: &dyn Fn(&str),
 ) -> Result<Settled, Failure> {
     if let Some(layout) = layout_of(config, cluster)? {
@@ -78,11 +79,11 @@ pub(super) fn ask(
     nodes: &[HostPort],
     rounds: u32,
     ours: Option<u64>,
-    key: &Key,
+    key: &StartKey,
     backend: Backend,
 ) -> Result<Result<Topology, String>, Failure> {
-    let (nodes, key) = (nodes.to_vec(), key.clone());
-    run_briefly(backend, move |io| async move {
+    let (nodes, of_file, restores) = (nodes.to_vec(), key.of_file.clone(), key.restores.get());
+    let told = run_briefly(backend, move |io| async move {
         let (mut told, mut last) = (Vec::new(), "nobody was asked".to_owned());
         for round in 0..rounds {
             if round > 0 {
@@ -91,8 +92,10 @@ pub(super) fn ask(
             // Names may lead elsewhere each time.
             let found: Vec<(String, Option<SocketAddr>)> =
                 nodes.iter().map(|node| (node.to_string(), node.resolve(host::lookup))).collect();
-            let visits: Vec<_> =
-                found.into_iter().map(|(name, at)| io.spawn(Class::Foreground, visit(io.clone(), name, at, key.clone()))).collect();
+            let visits: Vec<_> = found
+                .into_iter()
+                .map(|(name, at)| io.spawn(Class::Foreground, visit(io.clone(), name, at, of_file.clone(), restores)))
+                .collect();
             for visit in visits {
                 match visit.await {
                     Ok(topology) => told.push(topology),
@@ -103,13 +106,14 @@ pub(super) fn ask(
                 break;
             }
         }
-        told.into_iter().max_by_key(|topology: &Topology| (Some(topology.cluster()) == ours, topology.epoch())).ok_or(last)
-    })
+        told.into_iter().max_by_key(|(topology, _): &(Topology, u16)| (Some(topology.cluster()) == ours, topology.epoch())).ok_or(last)
+    })?;
+    Ok(told.inspect(|(_, restores)| key.restores.set(Some(*restores))).map(|(topology, _)| topology))
 }
 
-async fn visit(io: Io, name: String, at: Option<SocketAddr>, key: Key) -> Result<Topology, String> {
+async fn visit(io: Io, name: String, at: Option<SocketAddr>, key: Key, restores: Option<u16>) -> Result<(Topology, u16), String> {
     let Some(at) = at else { return Err(format!("{name}: nobody knows this name")) };
-    let fetch = visit::fetch_topology(&io, at, &key, host::wall_ms());
+    let fetch = visit::fetch_topology(&io, at, &key, restores, host::wall_ms());
     within(&io, io.now().plus(VISIT_MAX), fetch).await.unwrap_or_else(|| Err(format!("{at}: no answer in time")))
 }
 

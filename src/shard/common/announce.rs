@@ -19,6 +19,8 @@ pub struct Announcement {
     pub redis: u16,
     pub redis_cluster: u16,
     pub sentinel: u16,
+    /// The number of its release. Empty if that is not known.
+    pub release: String,
 }
 
 impl Announcement {
@@ -28,19 +30,30 @@ impl Announcement {
         for port in [self.native, self.redis, self.redis_cluster, self.sentinel] {
             out.extend_from_slice(&port.to_le_bytes());
         }
+        put_bytes(&mut out, self.release.as_bytes());
         out
     }
 
-    /// A later program may append more ports.
+    /// A later program may append more. Release 0.1.0 does not send its number.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Announcement, Malformed> {
         let mut reader = Reader::new(bytes);
-        let host = reader.bytes()?;
-        if !(1..=HOST_BYTES_MAX).contains(&host.len()) || !host.iter().all(u8::is_ascii_graphic) {
-            return Err(Malformed("an announced host"));
-        }
-        let host = String::from_utf8_lossy(host).into_owned();
-        Ok(Announcement { host, native: reader.u16()?, redis: reader.u16()?, redis_cluster: reader.u16()?, sentinel: reader.u16()? })
+        Ok(Announcement {
+            host: read_word(&mut reader)?,
+            native: reader.u16()?,
+            redis: reader.u16()?,
+            redis_cluster: reader.u16()?,
+            sentinel: reader.u16()?,
+            release: if reader.is_empty() { "0.1.0".to_owned() } else { read_word(&mut reader)? },
+        })
     }
+}
+
+fn read_word(reader: &mut Reader<'_>) -> Result<String, Malformed> {
+    let word = reader.bytes()?;
+    if !(1..=HOST_BYTES_MAX).contains(&word.len()) || !word.iter().all(u8::is_ascii_graphic) {
+        return Err(Malformed("an announced host or release"));
+    }
+    Ok(String::from_utf8_lossy(word).into_owned())
 }
 
 /// Where clients of Redis Cluster reach a node.
@@ -90,6 +103,7 @@ impl Announcements {
             redis: port(|it| it.redis),
             redis_cluster: port(|it| it.redis_cluster),
             sentinel: port(|it| it.sentinel),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
         });
     }
 

@@ -72,7 +72,7 @@ pub(crate) async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, c
         return Err(Some(format!("at {address} is node {}", welcome.from)));
     }
     if !caller.key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof) {
-        return Err(Some("it has another cluster key".to_owned()));
+        return Err(Some("it has another cluster key, or one node is of a restored cluster".to_owned()));
     }
     let mut proof = Vec::new();
     peer_hello::encode_proof(&mut proof, &caller.key.prove(&transcript(true, &hello, &welcome.nonce)));

@@ -29,11 +29,12 @@ impl NodeInfo {
         plan.registry.set_vnodes(layout.vnodes());
         let identity = layout.identity();
         let node_id = plan.cluster.as_ref().map_or(identity.node, |cluster| cluster.node);
+        let restores = plan.cluster.as_ref().map_or(0, |cluster| cluster.key.restores());
         NodeInfo {
             vnodes: layout.vnodes(),
             cores: plan.cores,
             node_id,
-            cluster_id: u128::from(identity.cluster).to_be_bytes(),
+            cluster_id: (u128::from(restores) << 64 | u128::from(identity.cluster)).to_be_bytes(),
             secret: plan.secret.clone(),
             store: layout.clone(),
             data: plan.data.clone(),

@@ -58,8 +58,6 @@ pub struct Plan {
 
 /// What a node is told of its cluster when it starts.
 pub struct ClusterPlan {
-    /// The data folder is a snapshot, as those of all other nodes are.
-    pub is_restored: bool,
     /// Not 0; its low 16 bits are its writer number, so no two nodes of a cluster share them.
     pub node: u64,
     /// The topology that a fresh data folder begins with; `Topology::unknown` where the folder must have one.
@@ -81,6 +79,8 @@ pub struct ClusterPlan {
     pub forget: ForgetTimes,
     /// The threads beside the cores that have the databases.
     pub bridge: Option<Arc<DatabasesBridge>>,
+    /// In a restored cluster, the addresses that the flags name. No other address of the topology is used: it may be the original's.
+    pub trusted: Option<Vec<SocketAddr>>,
     /// For the simulator: messages that come late.
     pub late: Option<Late>,
 }

@@ -64,12 +64,13 @@ impl Cluster {
         let topology = self.topology();
         match words::parse(text)? {
             Words::Status => {
-                let status = words::status(&topology, RF_DEFAULT, self.me, |node| self.is_alive(node));
+                let status = words::status(&topology, RF_DEFAULT, self.me, |node| self.is_alive(node), |node| self.release_of(node));
                 let leadership = self.gateway.iter().filter(|_| topology.is_founded()).map(|gateway| match gateway.leader() {
                     Some(leader) => format!("node {} leads the databases, in term {}", leader.node, leader.term),
                     None => format!("no leader: {}", gateway.trouble()),
                 });
                 let mut notes: Vec<String> = leadership.collect();
+                notes.extend(self.is_restored().then(|| format!("this is restore {} of the cluster", self.key.restores())));
                 notes.extend(self.clock_troubles(self.io.now(), self.io.wall_ms()));
                 notes.extend(self.node.health().minority());
                 notes.extend(self.moves.progress.describe(self.io.now()).filter(|_| topology.moving().len() > 0));
@@ -125,6 +126,13 @@ impl Cluster {
             Words::Change(_) if topology.index_of(self.me).is_none() => self.hand_on(text, deadline).await,
             Words::Change(asked) => self.make_change(&topology, asked, deadline).await,
         }
+    }
+
+    /// The release that a node has last announced.
+    fn release_of(&self, node: u64) -> Option<String> {
+        let (own, others) = (self.node.announcements().own(), self.node.announcements().others());
+        let announced = if node == self.me { own } else { others.get(&node) };
+        announced.map(|it| it.release.clone()).filter(|release| !release.is_empty())
     }
 
     async fn make_change(self: &Rc<Cluster>, topology: &Topology, asked: Asked, deadline: Mono) -> Result<String, String> {

@@ -83,6 +83,8 @@ pub(crate) struct Cluster {
     members: RefCell<Arc<Members>>,
     /// Where the topology's nodes are, by both.
     reach: RefCell<Reach>,
+    /// See `ClusterPlan`.
+    trusted: Option<Vec<SocketAddr>>,
     seen_members: Cell<u64>,
 }
 
@@ -139,7 +141,8 @@ impl Cluster {
             detector: RefCell::new(Detector::new(seed)),
             wants_topology: Cell::new(0),
             asked_topology: Cell::default(),
-            reach: RefCell::new(Reach::new(&topology, &Members::default())),
+            reach: RefCell::new(Reach::new(&topology, &Members::default(), plan.trusted.as_deref())),
+            trusted: plan.trusted.clone(),
             clocks_due: Cell::default(),
             corrected_clock: Cell::default(),
             topology: RefCell::new(topology),
@@ -177,7 +180,12 @@ impl Cluster {
 
     /// Where everybody is, whenever the topology or the members have changed.
     fn find_all(&self) {
-        *self.reach.borrow_mut() = Reach::new(&self.topology.borrow(), &self.members.borrow());
+        *self.reach.borrow_mut() = Reach::new(&self.topology.borrow(), &self.members.borrow(), self.trusted.as_deref());
+    }
+
+    /// Whether the cluster was started from the files of another. Its topology may then have the addresses of that one.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.key.restores() > 0
     }
 
     /// Gossip spreads that this node has the topology, and looks for nodes where that has them.
@@ -186,8 +194,8 @@ impl Cluster {
             let (topology, mut bytes) = (self.topology(), Vec::new());
             topology_codec::encode(&topology, &mut bytes);
             registry.set_topology(topology.epoch(), checksum(&bytes));
-            registry
-                .set_homes(topology.nodes().iter().filter(|node| node.spec.id != self.me).map(|node| node.spec.gossip.clone()).collect());
+            let others = topology.nodes().iter().filter(|node| node.spec.id != self.me && !self.is_restored());
+            registry.set_homes(others.map(|node| node.spec.gossip.clone()).collect());
         }
     }
 

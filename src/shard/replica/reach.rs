@@ -26,14 +26,15 @@ pub(crate) struct Reach {
 }
 
 impl Reach {
-    /// By what gossip says of those that are alive, and for the others by the topology.
-    pub(crate) fn new(topology: &Topology, members: &Members) -> Reach {
+    /// By what gossip says of those that are alive, and for the others by the topology. For `trusted` see `ClusterPlan`.
+    pub(crate) fn new(topology: &Topology, members: &Members, trusted: Option<&[SocketAddr]>) -> Reach {
+        let is_trusted = |address: &SocketAddr| trusted.is_none_or(|trusted| trusted.contains(address));
         let spot = |spec: &ringkv_cluster::topology::NodeSpec| match members.get(spec.id).filter(|member| member.state.is_live()) {
             Some(member) => {
                 let native = member.profile.native.to_string().parse().ok();
                 Spot { node: spec.id, native, cores: member.profile.cores }
             }
-            None => Spot { node: spec.id, native: spec.native.parse().ok(), cores: spec.cores },
+            None => Spot { node: spec.id, native: spec.native.parse().ok().filter(is_trusted), cores: spec.cores },
         };
         let mut spots: Vec<Spot> = topology.nodes().iter().map(|node| spot(&node.spec)).collect();
         spots.sort_unstable_by_key(|spot| spot.node);
@@ -101,14 +102,15 @@ mod tests {
 
     #[test]
     fn a_node_is_where_it_says_and_else_where_the_topology_knows_it() {
-        let unheard = Reach::new(&topology(), &Members::default());
+        let unheard = Reach::new(&topology(), &Members::default(), None);
+        assert_eq!(Reach::new(&topology(), &Members::default(), Some(&[])).address_of(1), None);
         let at = |text: &str| text.parse::<SocketAddr>().ok();
         assert_eq!([1, 2, 3, 4].map(|node| unheard.address_of(node)), [at("10.0.0.1:7400"), at("10.0.0.2:7400"), None, None]);
         assert_eq!([1, 3, 4].map(|node| unheard.is_away(node)), [false, true, false]);
         assert_eq!([1, 4].map(|node| (unheard.cores_of(node), unheard.core_at(node, 5))), [(1, Some(0)), (0, None)]);
         let members =
             [member(1, State::Alive, 1, 4), member(2, State::Dead, 2, 4), member(3, State::Suspect, 3, 2), member(9, State::Alive, 9, 1)];
-        let heard = Reach::new(&topology(), &Members::new(7, 1, members));
+        let heard = Reach::new(&topology(), &Members::new(7, 1, members), None);
         let addresses = [at("10.0.9.1:7500"), at("10.0.0.2:7400"), at("10.0.9.3:7500"), None];
         assert_eq!([1, 2, 3, 9].map(|node| heard.address_of(node)), addresses, "the dead are looked for where they were");
         assert_eq!([1, 2, 3, 9].map(|node| heard.is_away(node)), [false, true, false, false]);

@@ -4,7 +4,7 @@
 use ringkv_base::limits::{HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use ringkv_base::time::WallMs;
 use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
-use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::gossip::wire::{Key, RESTORES_MAX};
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology_codec;
 use ringkv_io::{Boxed, Io, Socket, SocketAddr};
@@ -22,11 +22,18 @@ pub(crate) const ANY_NODE: u64 = 0;
 /// How long a node may take for all of it.
 pub const VISIT_MAX: Duration = Duration::from_secs(3);
 
-/// The topology of the node at `address`.
+/// The topology of the node at `address`, and how often its cluster was restored. `key` is that of the file. If `restores` is given, a node
+/// of another restore is not asked.
 ///
 /// # Errors
 /// A sentence: why it is not to be had.
-pub fn fetch_topology<'a>(io: &'a Io, address: SocketAddr, key: &'a Key, wall_ms: WallMs) -> Boxed<'a, Result<Topology, String>> {
+pub fn fetch_topology<'a>(
+    io: &'a Io,
+    address: SocketAddr,
+    key: &'a Key,
+    restores: Option<u16>,
+    wall_ms: WallMs,
+) -> Boxed<'a, Result<(Topology, u16), String>> {
     Box::pin(async move {
         let gone = |error: std::io::Error| format!("{address}: {error}");
         let socket = io.connect_node(address).await.map_err(gone)?;
@@ -60,8 +67,12 @@ pub fn fetch_topology<'a>(io: &'a Io, address: SocketAddr, key: &'a Key, wall_ms
             peer_hello::decode_welcome(frame).map_err(|error| error.what.to_owned())
         });
         let welcome = welcome.await.map_err(|why| format!("{address}: {why}"))?;
-        if !key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof) {
+        let is_its = |key: &Key| key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof);
+        let Some(key) = (0..=RESTORES_MAX).map(|count| key.of_restore(count)).find(is_its) else {
             return Err(format!("{address}: it has another cluster key"));
+        };
+        if let Some(ours) = restores.filter(|ours| *ours != key.restores()) {
+            return Err(format!("{address}: it is of restore {}, and this node of restore {ours}; those are two clusters", key.restores()));
         }
         let mut bytes = Vec::new();
         peer_hello::encode_proof(&mut bytes, &key.prove(&transcript(true, &hello, &welcome.nonce)));
@@ -73,7 +84,7 @@ pub fn fetch_topology<'a>(io: &'a Io, address: SocketAddr, key: &'a Key, wall_ms
         });
         let topology = topology.await.map_err(|why| format!("{address}: {why}"))?;
         io.close(&socket);
-        Ok(topology)
+        Ok((topology, key.restores()))
     })
 }
 
