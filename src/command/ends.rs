@@ -20,7 +20,11 @@ fn row_of(key: &[u8], deadline_ms: WallMs) -> Vec<u8> {
     [&deadline_ms.to_be_bytes()[..], key].concat()
 }
 
-fn decode(bytes: &[u8]) -> Result<Roots, CommandError> {
+/// The roots in the value of a row.
+///
+/// # Errors
+/// It is damaged.
+pub fn listed_roots(bytes: &[u8]) -> Result<Roots, CommandError> {
     let (mut reader, mut roots) = (Reader::new(bytes), Vec::new());
     while !reader.is_empty() {
         let id = reader.array().map_err(|_| damaged())?;
@@ -62,7 +66,7 @@ pub fn remove_ended(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     let (key, deadline_ms) = (&args[1], integer(&args[2])? as WallMs);
     let row = row_of(key, deadline_ms);
     let listed = db.look_in(Space::Ends, &row, |stored| match stored {
-        Some(Stored { content: Content::String(bytes), .. }) => decode(bytes),
+        Some(Stored { content: Content::String(bytes), .. }) => listed_roots(bytes),
         _ => Ok(Vec::new()),
     })??;
     let (held, _) = db.roots(key)?;

@@ -34,21 +34,17 @@ pub fn del(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     Ok(())
 }
 
-/// DEL, where keys have to make room for others. It answers how many of them have nodes, which go later.
+/// DEL, where keys have to make room for others.
 pub fn evict(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     db.want(args.from(1).iter())?;
-    let mut large = 0;
+    let mut removed = 0;
     for key in args.from(1).iter() {
-        let roots = db.look(key, |stored| match stored {
-            Some(Stored { content: Content::Collection { of, bytes }, .. }) => roots_of(of, bytes),
-            _ => Ok(Vec::new()),
-        })??;
-        large += i64::from(!roots.is_empty());
         if db.remove(key)? {
             db.event(Class::Evicted, "evicted", key);
+            removed += 1;
         }
     }
-    out.int(large);
+    out.int(removed);
     Ok(())
 }
 

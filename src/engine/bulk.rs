@@ -94,7 +94,8 @@ impl Written {
         Box::pin(async move {
             let Written { bulk: Bulk { core, mut cells, .. }, tables } = self;
             let alone = Alone::begin(&core);
-            for (number, (place, _)) in cells.sorted().enumerate() {
+            for (number, (place, cell)) in cells.sorted().enumerate() {
+                core.note_usage(place, &super::format::parse_cell(cell).expect("a cell that was encoded here"));
                 core.cells.remove(place);
                 let namespace = super::format::place_namespace_token(place).0;
                 if !core.namespaces.borrow().contains(&namespace) {
@@ -141,7 +142,7 @@ impl Ready {
         let turn = core.tables.expiry().turn().await;
         let edits = tables.iter().map(|new| Edit::AddTable(new.record.clone())).collect();
         let held = hold();
-        core.checked(core.tables.adopt(edits, tables, counted_ms).await)?;
+        core.checked(core.tables.adopt(edits, tables, counted_ms).await).inspect_err(|_| core.recount_usage(|_, _| true))?;
         drop(turn);
         core.progress.raise();
         Ok(held)

@@ -12,7 +12,7 @@ use super::format::manifest::{Edit, Level, MergeRecord, TableId, TableRecord};
 use super::format::place_namespace_token;
 use super::levels::TableRef;
 use super::merge::{Merge, MergeStep, Rules, Source, Tally, World};
-use super::pick::{choose, choose_everything};
+use super::pick::{choose, choose_major};
 use super::table::Table;
 use super::table_iter::TableIter;
 use super::tables::{Memory, Output, Tables, Underway, or_full, prefix_of, share, sizes};
@@ -136,7 +136,13 @@ impl<M: Memory> World for Around<'_, M> {
         self.memory.owns(vnode)
     }
     fn vnode_record(&self, namespace: NamespaceId, vnode: u32) -> VnodeRecord {
-        self.tables.manifest.state().vnodes.get(namespace, vnode)
+        let state = self.tables.manifest.state();
+        let mut record = state.vnodes.get(namespace, vnode);
+        // No older write can arrive there. A tombstone is then needed only until no restart can issue its version again.
+        if self.memory.has_one_writer(namespace) {
+            record.floor = record.floor.max(Version::put(state.clock_ceiling, 0));
+        }
+        record
     }
     fn remnant_floor(&self, namespace: NamespaceId, vnode: u32) -> Version {
         self.memory.remnant_floor(namespace, vnode)
@@ -159,8 +165,12 @@ impl Tables {
     /// `DiskFull`: what is done stays done; call again when there may be room. Others: damage, or as `Manifest::commit`.
     pub(crate) async fn compact(&self, memory: &impl Memory) -> Result<Option<Merged>, EngineError> {
         let shape = self.shape();
-        let everything = || self.is_all_due.take().then(|| choose_everything(&shape)).flatten();
-        let Some(choice) = choose(&shape, &self.config.policy).or_else(everything) else { return Ok(None) };
+        let major = || {
+            let (choice, rest) = choose_major(&shape, &self.config.policy, self.major.take()?)?;
+            self.major.set(rest);
+            Some(choice)
+        };
+        let Some(choice) = choose(&shape, &self.config.policy).or_else(major) else { return Ok(None) };
         let begun = self.manifest.state().merges.last().filter(|merge| choice.run == Some(merge.run)).cloned();
         let merge = match begun {
             Some(merge) => merge,

@@ -43,6 +43,9 @@ pub mod filter;
 pub mod format;
 mod frozen;
 pub mod fuzz;
+mod garbage;
+#[cfg(test)]
+mod garbage_tests;
 pub mod hint_log;
 #[cfg(test)]
 mod hint_log_tests;
@@ -71,6 +74,7 @@ mod room;
 pub mod salvage;
 #[cfg(test)]
 mod salvage_tests;
+mod size_sample;
 mod snapshot;
 mod store;
 pub mod store_fields;
@@ -98,6 +102,7 @@ mod tables;
 mod tables_tests;
 #[cfg(test)]
 mod test_core;
+pub mod usage;
 mod verify;
 pub mod verify_folder;
 #[cfg(test)]

@@ -49,6 +49,8 @@ pub struct Policy {
     pub dead_share: f64,
     /// Garbage is not worth a merge below this.
     pub dead_bytes_min: u64,
+    /// The same for garbage that a survey has found: see `garbage`.
+    pub surveyed_bytes_min: u64,
     /// A full level 0 goes before a merge of levels 1 and last that still has more to go through than this.
     pub nest_bytes: u64,
     /// What is written during such a merge may take this share of the last level in level 1, and what level 0 holds.
@@ -64,6 +66,7 @@ impl Default for Policy {
             level1_runs: 6,
             dead_share: 0.2,
             dead_bytes_min: 8 << 20,
+            surveyed_bytes_min: 256 << 10,
             nest_bytes: u64::MAX,
             above_room_share: 0.2,
         }
@@ -137,9 +140,28 @@ pub(crate) fn choose(shape: &TreeShape, policy: &Policy) -> Option<Choice> {
     Some(into_level1(&free, policy))
 }
 
-/// One merge of all runs, for the room that it gives back; none where a merge was begun, which goes on first, or where there is no run.
-pub(crate) fn choose_everything(shape: &TreeShape) -> Option<Choice> {
-    if shape.merges.is_empty() { into_last(shape, |_| true) } else { None }
+/// A merge that is wanted for the room that it gives back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Major {
+    /// Of all runs, in one merge.
+    AtOnce,
+    /// Of all runs. In a large tree, level 0 goes into level 1 first, so that the long merge can give way to new flushes.
+    InSteps,
+    /// The second of these steps.
+    BelowLevel0,
+}
+
+/// The next step of a major merge, and what is left of it. None where a merge was begun, which goes on first, or where there is no run.
+pub(crate) fn choose_major(shape: &TreeShape, policy: &Policy, major: Major) -> Option<(Choice, Option<Major>)> {
+    if !shape.merges.is_empty() {
+        return None;
+    }
+    let of = |level| shape.runs.iter().filter(move |run| run.level == level);
+    let is_long = of(Level::Last).map(|run| run.bytes).sum::<u64>() > policy.nest_bytes;
+    if major == Major::InSteps && is_long && of(Level::Zero).next().is_some() {
+        return Some((into_level1(&Vec::from_iter(&shape.runs), policy), Some(Major::BelowLevel0)));
+    }
+    Some((into_last(shape, |run| major != Major::BelowLevel0 || run.level != Level::Zero)?, None))
 }
 
 /// The merge under way is one of levels 1 and last alone that has long to go.
@@ -361,6 +383,10 @@ mod tests {
         let run = |id, level| RunShape { id, level, bytes: MIB, dead_bytes: 0 };
         let mut shape = TreeShape { runs: vec![run(3, Level::Zero), run(2, Level::One), run(1, Level::Last)], ..TreeShape::default() };
         let expected = Choice { inputs: vec![3, 2, 1], level: Level::Last, run: Some(1) };
+        let choose_everything = |shape: &TreeShape| choose_major(shape, &Policy::default(), Major::AtOnce).map(|(choice, _)| choice);
+        let large = Policy { nest_bytes: 1, ..Policy::default() };
+        let step = |major| choose_major(&shape, &large, major).map(|(choice, rest)| (choice.inputs, rest));
+        assert_eq!([Major::InSteps, Major::BelowLevel0].map(step), [Some((vec![3], Some(Major::BelowLevel0))), Some((vec![2, 1], None))]);
         assert_eq!((choose(&shape, &Policy::default()), choose_everything(&shape)), (None, Some(expected)));
         shape.merges.push(MergeRecord { inputs: vec![2], level: Level::One, run: 9, done: Vec::new() });
         assert_eq!((choose_everything(&shape), choose_everything(&TreeShape::default())), (None, None));

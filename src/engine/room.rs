@@ -5,9 +5,11 @@
 //! gives back what was deleted, replaced or has expired. Once the reserve fits on the disk again, with some room beyond it, writes are
 //! taken again.
 
+use super::pick::Major;
 use super::store::{Core, SEALED_MAX};
+use super::tables::Memory;
 use super::{EngineError, is_disk_full};
-use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_base::limits::{BLOCK_BYTES, DATABASE_NAMESPACE_FIRST};
 use ringkv_base::time::Mono;
 use ringkv_io::op::OpenHow;
 use ringkv_io::signal::{Signal, race};
@@ -229,15 +231,25 @@ async fn fill(io: &Io, file: &File, bytes: u64) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Has everything merged, memtables included, if that may give room back. False: not now; a flush that finds no room is tried again.
-pub(super) async fn merge_everything(core: &Core) -> bool {
-    if !core.room.is_merge_due(core.io.now(), gain(core)) || !core.seal() {
+/// Whether the disk is full, and a merge of everything may give room back.
+pub(super) fn is_merge_due(core: &Core) -> bool {
+    core.room.is_lacking() && core.room.is_merge_due(core.io.now(), gain(core))
+}
+
+/// Has everything merged, memtables included. False: not now; a flush that finds no room is tried again.
+pub(super) async fn merge_everything(core: &Core, major: Major) -> bool {
+    if !core.seal() {
         return false;
     }
+    let (sealed_at, clock) = (core.wal.last(), core.clock.borrow().last());
     loop {
         let wait = core.progress.wait();
-        if core.mems.borrow().sealed.is_empty() {
-            core.tables.merge_everything();
+        if core.mems.borrow().sealed.front().is_none_or(|sealed| sealed.last > sealed_at) {
+            // This lets the tombstones of databases go. If it fails, they stay for another merge.
+            if core.has_one_writer(DATABASE_NAMESPACE_FIRST) {
+                drop(core.checked(core.tables.manifest().raise_ceiling(clock + 1).await));
+            }
+            core.tables.major.set(Some(major));
             return true;
         }
         if core.room.is_stuck() || core.closing.get() || core.stopped.borrow().is_some() {

@@ -19,6 +19,7 @@ use super::recover::NodeStore;
 use super::room::{Room, RoomHook};
 use super::store_marks::RemnantFloors;
 use super::tables::Tables;
+use super::usage::Usage;
 use super::wal::{CEILING_AHEAD, DurableHook, WalStats};
 use super::{EngineError, Planted, Seq};
 use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
@@ -29,7 +30,7 @@ use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -194,6 +195,8 @@ pub(super) struct Core {
     pub(super) unread: RefCell<Range<NamespaceId>>,
     /// See `Engine::has_only_replaced`.
     pub(super) has_only_replaced: Cell<bool>,
+    /// See `Engine::follow_usage`.
+    pub(super) usages: RefCell<Vec<Weak<Usage>>>,
     /// A buffer for encoding places.
     pub(super) scratch: RefCell<Vec<u8>>,
     pub(super) spare_batch: Cell<Option<Batch>>,
@@ -214,6 +217,8 @@ pub(super) struct Counters {
     pub(super) merged_bytes: Cell<u64>,
     pub(super) expired: Cell<u64>,
     pub(super) forgotten: Cell<u64>,
+    /// How often vnodes were made void.
+    pub(super) voids: Cell<u64>,
     pub(super) lags: RefCell<Lags>,
 }
 
@@ -269,6 +274,7 @@ impl Core {
         add(&self.counters.written_bytes, (CELL_BYTES + place.len() + value_bytes) as u64);
         let entries = mems.active.len();
         mems.active.insert(place, cell, seq);
+        self.note_usage(place, cell);
         // A place that was already in the memtable cannot be in the cache.
         if mems.active.len() > entries {
             self.cells.overwritten(place);
@@ -645,6 +651,11 @@ impl Engine {
     /// Registers a hook. It is called shortly after a key of a database expires.
     pub fn on_expired(&self, hook: ExpiredHook) {
         *self.core.expired_hook.borrow_mut() = Some(hook);
+    }
+
+    /// How many values have expired since the start.
+    pub fn expired(&self) -> u64 {
+        self.core.counters.expired.get()
     }
 
     /// The reason why this shard has stopped acknowledging writes, if it has.

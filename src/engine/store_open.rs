@@ -291,6 +291,7 @@ pub(super) fn assemble(
         showing: Default::default(),
         unread: RefCell::default(),
         has_only_replaced: Default::default(),
+        usages: RefCell::default(),
         scratch: RefCell::default(),
         spare_batch: Cell::default(),
         next_write: Cell::default(),

@@ -273,7 +273,7 @@ pub(super) struct Lookup<'a> {
 }
 
 impl<'a> Lookup<'a> {
-    fn new(core: &'a Core, tree: &'a Tree<Table>, place: &'a [u8]) -> Lookup<'a> {
+    pub(super) fn new(core: &'a Core, tree: &'a Tree<Table>, place: &'a [u8]) -> Lookup<'a> {
         Lookup::of(core, tree, &core.tables.manifest().state().vnodes, place)
     }
 

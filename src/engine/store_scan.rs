@@ -50,7 +50,7 @@ pub struct Head {
     pub collection: Option<CollectionType>,
     pub version: Version,
     pub deadline_ms: WallMs,
-    /// Of the key and what it holds itself.
+    /// Of the key and what it holds itself, and `usage::ROW_BYTES`.
     pub bytes: usize,
 }
 
@@ -197,8 +197,7 @@ impl HeadScan {
             if cell.is_live(now_ms) {
                 let key = unescape(parse_place(&walk.place).expect("looked at above").escaped_key);
                 let collection = if let Body::Collection { of, .. } = cell.body { Some(of) } else { None };
-                let elsewhere = if let Body::Chunked { len } = cell.body { len as usize } else { 0 };
-                let bytes = walk.place.len() + walk.cell.len() + elsewhere;
+                let bytes = super::usage::row_bytes(key.len(), &cell);
                 let head = Head { token, key, collection, version: cell.version, deadline_ms: cell.expiry.deadline_ms, bytes };
                 found.push(take(head, &cell));
             }

@@ -92,6 +92,8 @@ impl Engine {
         };
         core.checked(core.tables.manifest().update(edits).await)?;
         core.remnant_floors.forget(ours);
+        core.recount_usage(ours);
+        super::store::add(&core.counters.voids, 1);
         let gone = || had_data.iter().filter(|(namespace, vnode)| ours(*namespace, *vnode));
         if gone().any(|(namespace, _)| *namespace >= DATABASE_NAMESPACE_FIRST) {
             // A database may be all that the cache holds.

@@ -3,19 +3,20 @@
 use super::cache::CacheStats;
 use super::expire::expire_memory;
 use super::format::manifest::{Edit, VnodeRecord};
+use super::garbage::Surveyor;
 use super::manifest::State;
-use super::room::merge_everything;
+use super::pick::Major;
+use super::room::{is_merge_due, merge_everything};
 use super::store::{Core, Engine, Mems, add};
 use super::table::{Table, breathe};
 use super::tables::Memory;
 use super::wal::WalStats;
 use super::{EngineError, Seq};
-use ringkv_base::limits::IDLE_TICK_MS;
+use ringkv_base::limits::{DATABASE_NAMESPACE_FIRST, IDLE_TICK_MS};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
 use ringkv_io::Boxed;
 use ringkv_io::signal::race;
-use std::ops::{Range, RangeBounds};
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -52,6 +53,10 @@ impl Memory for Core {
 
     fn remnant_floor(&self, namespace: NamespaceId, vnode: u32) -> Version {
         Core::remnant_floor(self, namespace, vnode)
+    }
+
+    fn has_one_writer(&self, namespace: NamespaceId) -> bool {
+        namespace >= DATABASE_NAMESPACE_FIRST && self.config.forget_after_ms.is_some()
     }
 
     fn expired(&self, place: &[u8]) {
@@ -131,6 +136,7 @@ async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
 
 /// Merges tables as they become due.
 pub(super) async fn merge_loop(core: Rc<Core>) {
+    let mut surveyor = Surveyor::new(&core);
     loop {
         let wait = core.progress.wait();
         if core.closing.get() || core.stopped.borrow().is_some() {
@@ -141,7 +147,7 @@ pub(super) async fn merge_loop(core: Rc<Core>) {
             core.io.sleep(EXPIRY_PERIOD).await;
             continue;
         }
-        let is_everything = core.room.is_lacking() && merge_everything(&core).await;
+        let is_everything = is_merge_due(&core) && merge_everything(&core, Major::AtOnce).await;
         let began = core.io.now();
         match core.noted(core.tables.compact(&*core).await) {
             Ok(Some(merged)) => {
@@ -153,6 +159,7 @@ pub(super) async fn merge_loop(core: Rc<Core>) {
                 add(&core.counters.forgotten, merged.tally.forgotten);
                 core.progress.raise();
             }
+            Ok(None) if surveyor.finds_garbage(&core).await => _ = merge_everything(&core, Major::InSteps).await,
             Ok(None) => race(wait, core.io.tick(MERGE_PERIOD)).await,
             Err(EngineError::DiskFull) => race(wait, core.io.sleep(DISK_FULL_RETRY)).await,
             Err(_) if core.closing.get() => return,
@@ -183,7 +190,7 @@ pub(super) async fn expiry_loop(core: Rc<Core>) {
             Some(after_ms) => {
                 forget_at = core.io.now().plus(Duration::from_millis((after_ms / 8).clamp(100, 600_000)));
                 let floor = core.io.wall_ms().saturating_sub(after_ms) << HLC_COUNTER_BITS;
-                raise_floors(&core, .., Version::put(floor, 0)).await
+                raise_floors(&core, Version::put(floor, 0)).await
             }
             None => Ok(()),
         };
@@ -211,9 +218,9 @@ fn expire_in_memory(core: &Core) -> bool {
     })
 }
 
-/// Raises the floors of all vnodes of these namespaces.
-async fn raise_floors(core: &Core, namespaces: impl RangeBounds<NamespaceId>, floor: Version) -> Result<(), EngineError> {
-    let namespaces: Vec<NamespaceId> = core.namespaces.borrow().range(namespaces).copied().collect();
+/// Raises the floors of all vnodes.
+async fn raise_floors(core: &Core, floor: Version) -> Result<(), EngineError> {
+    let namespaces: Vec<NamespaceId> = core.namespaces.borrow().iter().copied().collect();
     if namespaces.is_empty() {
         return Ok(());
     }
@@ -235,14 +242,6 @@ fn raised(state: &State, namespace: NamespaceId, vnodes: u32, floor: Version) ->
 }
 
 impl Engine {
-    /// Lets merges drop the tombstones of these namespaces up to `floor`. For data whose replicas need none of them.
-    ///
-    /// # Errors
-    /// As `Manifest::commit`.
-    pub fn forget_below(&self, namespaces: Range<NamespaceId>, floor: Version) -> Boxed<'_, Result<(), EngineError>> {
-        Box::pin(async move { self.core.checked(raise_floors(&self.core, namespaces, floor).await) })
-    }
-
     /// Expired values are reclaimed only up to this time. An engine of a cluster that has strict data waits for this after its start.
     pub fn reclaim_until(&self, now_ms: WallMs) {
         self.core.tables.expiry().bound_ms.set(now_ms);

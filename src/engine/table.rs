@@ -7,7 +7,7 @@ use super::EngineError;
 use super::block::{Block, BlockCache, BlockKey, CellBuf};
 use super::filter::Filter;
 use super::format::Identity;
-use super::format::block::BlockView;
+use super::format::block::{BlockCursor, BlockView};
 use super::format::lz4;
 use super::format::table::{Bad, FOOTER_BYTES, Footer, HEADER_BYTES, Header, Properties, Stored, unseal, unseal_block};
 use super::format::table_index::{BlockRef, TableIndex};
@@ -274,6 +274,25 @@ impl Table {
             },
         };
         self.find_in(block, at.offset, place)
+    }
+
+    /// The place and the cell that have about this byte of the file. Their block is not cached.
+    ///
+    /// # Errors
+    /// As `get`.
+    pub(super) async fn entry_at(&self, offset: u64) -> Result<Option<(Vec<u8>, Vec<u8>)>, EngineError> {
+        let corrupt = |what| self.corrupt(offset, what);
+        let Some(at) = self.index.block_at(offset).map_err(corrupt)? else { return Ok(None) };
+        let Landed::Block(block) = self.read_block(&at, |_| None).await? else { return Ok(None) };
+        let wanted = (offset - at.offset) * block.bytes().len() as u64 / u64::from(at.bytes);
+        let (view, mut cursor) = (BlockView::new(block.bytes()).map_err(corrupt)?, BlockCursor::default());
+        while let Some(cell) = cursor.advance(&view).map_err(corrupt)? {
+            if cell.end as u64 > wanted {
+                super::format::parse_place(&cursor.place).map_err(corrupt)?;
+                return Ok(Some((cursor.place, block.bytes()[cell].to_vec())));
+            }
+        }
+        Ok(None)
     }
 
     /// Reads a block, or waits for who is reading it already. What `lone` takes out of its content is all that is kept of it, unless

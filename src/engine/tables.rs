@@ -11,7 +11,7 @@ use super::levels::{Levels, Release, TableFile, TableRef, Tree};
 use super::manifest::Manifest;
 use super::memtable::Memtable;
 use super::pace::{Behind, FLUSHES_OVER, MERGES_OVER, Meter};
-use super::pick::{Policy, TreeShape};
+use super::pick::{Major, Policy, TreeShape};
 use super::table::{Table, TableStats};
 use super::table_writer::{TableOptions, TableWriter};
 use super::{EngineError, Planted, Seq, is_disk_full};
@@ -77,6 +77,10 @@ pub(crate) trait Memory {
     fn remnant_floor(&self, _namespace: NamespaceId, _vnode: u32) -> Version {
         Version::MAX
     }
+    /// Whether the writes of a namespace arrive in the order of their versions.
+    fn has_one_writer(&self, _namespace: NamespaceId) -> bool {
+        false
+    }
     /// A cell on disk expired and was counted: what caches hold of it can go.
     fn expired(&self, place: &[u8]);
     /// The shard is closing: a merge stops at its next slice.
@@ -109,8 +113,8 @@ pub(crate) struct Tables {
     pub(super) underway: Cell<Underway>,
     /// Bytes that an output table of a merge may have now, where that is less than `table_bytes`.
     pub(super) slice_bytes: Cell<u64>,
-    /// Where no merge is due, the next one takes in everything.
-    pub(super) is_all_due: Cell<bool>,
+    /// This merge runs when no other is due.
+    pub(super) major: Cell<Option<Major>>,
     /// The file system can give back the front of a file, as far as is known.
     pub(super) has_holes: Cell<bool>,
     /// Files that no tree shows and that could not be removed yet.
@@ -179,7 +183,7 @@ impl Tables {
             flushing,
             merging,
             underway: Cell::default(),
-            is_all_due: Cell::default(),
+            major: Cell::default(),
             has_holes: Cell::new(true),
             unremoved: RefCell::default(),
         };
@@ -248,11 +252,6 @@ impl Tables {
             }
             None => None,
         }
-    }
-
-    /// Has the next merge take in everything, where no other is due.
-    pub(crate) fn merge_everything(&self) {
-        self.is_all_due.set(true);
     }
 
     /// The greatest version of any cell in a table, for `Tree::newest_from`.

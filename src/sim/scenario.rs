@@ -555,6 +555,7 @@ pub(super) fn small_engine(prng: &mut Prng, hash_seed: u64) -> EngineConfig {
             level0_runs: prng.between(2, 4) as usize,
             level1_runs: 2,
             dead_bytes_min: 16 * 1024,
+            surveyed_bytes_min: 1024,
             nest_bytes: memtable_bytes as u64 / 4,
             ..Policy::default()
         },

@@ -2,6 +2,7 @@
 //! single answers with those of Redis, `scripts/redis_clients.sh` has other people's libraries.
 
 mod busy;
+mod cache;
 mod conflicts;
 mod connections;
 mod earlier;

@@ -328,6 +328,22 @@ impl TableIndex {
         Ok(Some(found))
     }
 
+    /// The block that has this byte of the file.
+    pub(crate) fn block_at(&self, offset: u64) -> Result<Option<BlockRef>, Malformed> {
+        let (mut low, mut high) = (0, self.groups.saturating_sub(1));
+        while low < high {
+            let middle = (low + high).div_ceil(2);
+            if self.group(middle)?.block.offset <= offset {
+                low = middle;
+            } else {
+                high = middle - 1;
+            }
+        }
+        let mut blocks = Vec::new();
+        self.blocks_from((low * GROUP) as u32, &mut blocks)?;
+        Ok(blocks.into_iter().find(|block| (block.offset..block.end()).contains(&offset)))
+    }
+
     /// Appends the blocks from `number` to the end of its group.
     pub(crate) fn blocks_from(&self, number: u32, out: &mut impl Extend<BlockRef>) -> Result<(), Malformed> {
         if number >= self.blocks {

@@ -149,7 +149,7 @@ impl Database {
         self.note(writes.rows(), version, true);
         self.note_due(writes);
         self.watchers.touch(writes.rows());
-        self.room.wrote(writes.bytes());
+        self.room.wrote(writes.len(), writes.bytes());
     }
 
     /// Commits internal rows without notifying anyone: the cleanup of deleted collections, marks and functions.
@@ -183,14 +183,14 @@ impl Database {
                 }
             }
         })?;
-        self.room.wrote(nodes.iter().map(|(_, node)| node.len()).sum());
+        self.room.wrote(nodes.len(), nodes.iter().map(|(_, node)| node.len()).sum());
         Ok(())
     }
 
     fn tell(self: &Rc<Database>, computed: &Computed, receipt: Receipt) {
         self.shared.figures.ran(&computed.ran, &computed.writes);
         if !computed.writes.is_empty() {
-            self.room.wrote(computed.writes.bytes());
+            self.room.wrote(computed.writes.len(), computed.writes.bytes());
         }
         if let Some(observer) = self.shared.observer() {
             observer.committed(self, &computed.writes, receipt);

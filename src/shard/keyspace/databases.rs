@@ -192,7 +192,8 @@ impl Databases {
 
     /// Sets the size limit of every database.
     pub(crate) fn set_limit(&self, limit: Limit) {
-        self.shared.limit.set(limit);
-        self.all().for_each(|database| database.room.limit_to(limit));
+        if self.shared.limit.replace(limit) != limit {
+            self.all().for_each(|database| database.room.limit_to(limit));
+        }
     }
 }

@@ -1,8 +1,6 @@
 //! Makes room in a database that has reached its limit, as caches do: keys go that were not used for long.
 //!
-//! Nobody counts bytes as they come and go: what expired or was overwritten leaves with merges. Instead the size is estimated from a part
-//! of the keys. They are spread evenly over the database's tokens, so the whole is to that part as all tokens are to the part's. A
-//! database of a few thousand keys is looked at whole.
+//! `size` measures a part. Keys go only while the sum is above the limit, and no more of them than make room for one *step* of writes.
 //!
 //! The limit of a spread database holds for all parts together. Its home asks them for their sizes, and has each evict its share.
 
@@ -11,33 +9,35 @@ use super::figures::Count;
 use super::parts::Evicted;
 use super::places::{PLACES, Part};
 use super::room::{LOOK_AGAIN, Measured};
-use ringkv_base::eviction::{Limit, Policy};
+use super::shared::Shared;
+use ringkv_base::eviction::Policy;
 use ringkv_command::db::Space;
 use ringkv_command::keys::evict;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
+use ringkv_io::Class;
+use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// What a client is told where there is none.
-pub(crate) const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-/// Up to so many keys, a database is looked at whole.
-const WHOLE_KEYS_MAX: usize = 2048;
-/// Places at which a larger one is looked at, and keys at each. The error is about one in the root of their product.
-const SAMPLES: u64 = 16;
-const SAMPLE_KEYS: usize = 128;
+const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+/// A step is 1 / this of the limit, and at most so many bytes for each part. Writers wait while it is evicted.
+const STEP_PART: u64 = 128;
+const STEP_BYTES_MAX: u64 = 4 << 20;
+/// At most 1 / this of a database goes before it is measured again, because the error is a share of its size.
+const ROUND_PART: u64 = 4;
+/// At least 1 / this of the keys that are compared may go.
+const EVICTED_PART: u64 = 16;
 /// Keys that were removed shorten a page. So many pages are put together at most.
 const PAGES_MAX: usize = 8;
 /// Keys among which those are found that go: each look costs some reads from the disk.
 const COMPARED_KEYS: usize = 512;
 /// Keys that are looked at, one after the other, for one that may go.
 const VAIN_KEYS_MAX: usize = 32 * 1024;
-/// For so long, nobody looks again where there was no room, unless somebody writes: only deletes do then.
+/// Where no key could go, none is looked for during this time, unless somebody writes.
 const REFUSED: Duration = Duration::from_millis(200);
-const PAUSE: Duration = Duration::from_millis(2);
-/// Waiting for the background to remove what large collections left, in pauses.
-const SWEEP_PAUSES: usize = 500;
 /// A size for monitoring holds this long, unless the number of keys changes much. Nobody waits longer for a new one, either.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// A size that was costly to find holds this many times as long as that took.
@@ -49,84 +49,102 @@ impl Database {
     /// # Errors
     /// Of the disk.
     pub(crate) async fn make_room(self: &Rc<Database>) -> Result<bool, EngineError> {
-        let (room, shared) = (&self.room, &self.shared);
+        let room = &self.room;
         loop {
-            let limit = shared.limit.get();
-            if room.is_enough(limit) {
+            if room.is_enough(self.shared.limit.get()) {
                 return Ok(true);
             }
             if room.is_making.get() {
                 room.made.until(|| !room.is_making.get()).await;
-                continue;
+            } else if room.awaits_count(self.shared.limit.get()) {
+                self.usage().await;
+            } else {
+                let _making = Making::begin(self);
+                return if self.is_home() { Box::pin(self.look_and_evict()).await } else { self.ask_home_for_room().await };
             }
-            if room.refused.get().is_some_and(|at| self.io().now().since(at) < REFUSED) {
-                shared.figures.add(Count::Refused, 1);
-                return Ok(false);
-            }
-            let _making = Making::begin(self);
-            let made = if self.is_home() { self.look_and_evict(limit).await } else { return self.ask_home_for_room().await };
-            room.refused.set(matches!(made, Ok(false)).then(|| self.io().now()));
-            shared.figures.add(Count::Refused, u64::from(matches!(made, Ok(false))));
-            return made;
+        }
+    }
+
+    /// Makes room in the background: after writes that no session of this part has checked, after a start, and under a new limit.
+    pub(super) fn keep_room(self: &Rc<Database>) {
+        let room = &self.room;
+        let has_changed = !room.is_known.get() || room.written.get() > 0;
+        if !room.is_enough(self.shared.limit.get()) && has_changed && !room.is_making.get() && self.shared.counts.is_kept.get() {
+            let database = self.clone();
+            drop(self.io().spawn(Class::Foreground, async move { drop(database.make_room().await) }));
         }
     }
 
     async fn ask_home_for_room(&self) -> Result<bool, EngineError> {
         let (fits, taken) = self.shared.parts()?.make_room(self.volume, self.room.written.take()).await?;
-        self.room.taken.set(taken);
+        self.room.taken.set(if fits { taken.min(self.shared.limit.get().bytes_max) } else { taken });
         self.room.is_known.set(true);
         Ok(fits)
     }
 
-    /// The bytes of this part, more or less.
-    pub(super) async fn own_bytes(&self) -> Result<u64, EngineError> {
-        Ok(self.estimate(Space::Keys).await? + self.estimate(Space::Nodes).await?)
-    }
-
-    /// Has each part free its share of `wanted` bytes.
-    async fn evict_everywhere(&self, policy: Policy, wanted: u64, sizes: &[(Part, u64)]) -> Result<Evicted, EngineError> {
-        let mut all = Evicted::default();
-        let total: u64 = sizes.iter().map(|(_, taken)| taken).sum();
+    /// Has each part free its share of `wanted` bytes, until they have freed that much together.
+    async fn evict_everywhere(&self, policy: Policy, wanted: u64, mut sizes: Vec<(Part, u64)>) -> Result<Evicted, EngineError> {
+        let (mut all, total, mut passed) = (Evicted::default(), sum(&sizes), 0);
+        // One large key may be enough. So the first part is drawn, by size.
+        let drawn = self.io().random_u64() % total;
+        let first = (0..sizes.len()).find(|at| sum(&sizes[..=*at]) > drawn).unwrap_or(0);
+        sizes.rotate_left(first);
         // Some parts may have no key that can go. Then the others make up for them, in a second pass.
-        for (at, &(part, taken)) in sizes.iter().chain(sizes.iter().filter(|_| sizes.len() > 1)).enumerate() {
-            let wanted = match wanted.saturating_sub(all.freed) {
-                _ if at < sizes.len() => (u128::from(wanted) * u128::from(taken)).div_ceil(total.into()) as u64,
-                rest @ 1.. if !all.has_nodes => rest,
-                _ => break,
-            };
-            let evicted = self.shared.parts()?.evict(part, policy, wanted, taken).await?;
-            all.freed += evicted.freed;
-            all.has_nodes |= evicted.has_nodes;
+        for &(part, taken) in sizes.iter().chain(sizes.iter().filter(|_| sizes.len() > 1)) {
+            passed = total.min(passed + taken);
+            let due = (u128::from(wanted) * u128::from(passed)).div_ceil(total.into()) as u64;
+            if due > all.freed && taken > 0 && !all.has_nodes {
+                let evicted = self.shared.parts()?.evict(part, policy, due - all.freed, taken).await?;
+                all = Evicted { freed: all.freed + evicted.freed, ..evicted };
+            }
         }
         Ok(all)
     }
 
-    async fn look_and_evict(self: &Rc<Database>, limit: Limit) -> Result<bool, EngineError> {
+    /// The size of each part. A sum above `trusted_max` is measured again while no key moves.
+    async fn sizes(&self, trusted_max: u64) -> Result<Vec<(Part, u64)>, EngineError> {
+        let sizes = self.shared.parts()?.bytes_of_parts(self.volume, false).await?;
+        if sizes.len() > 1 && sum(&sizes) > trusted_max { self.shared.parts()?.bytes_of_parts(self.volume, true).await } else { Ok(sizes) }
+    }
+
+    async fn look_and_evict(self: &Rc<Database>) -> Result<bool, EngineError> {
         let room = &self.room;
         loop {
-            let written = room.written.get();
-            let sizes = self.shared.parts()?.bytes_of_parts(self.volume).await?;
-            let taken = sizes.iter().map(|(_, bytes)| bytes).sum();
+            let (written, was_refused) = (room.written.get(), room.refused.get().is_some_and(|at| self.io().now().since(at) < REFUSED));
+            let limit = self.shared.limit.get();
+            let sizes = self.sizes(if was_refused { u64::MAX } else { limit.bytes_max }).await?;
+            let taken = sum(&sizes);
             room.taken.set(taken);
             room.written.set(room.written.get() - written);
             room.is_known.set(true);
-            if taken <= limit.bytes_max {
+            if limit != self.shared.limit.get() {
+                continue;
+            }
+            if taken <= limit.bytes_max || limit.bytes_max == 0 {
+                room.refused.set(None);
                 return Ok(true);
             }
-            // Somewhat more, so that not every write finds the limit reached.
-            let wanted = taken - limit.bytes_max + limit.bytes_max / LOOK_AGAIN;
-            if limit.policy == Policy::Noeviction {
+            if was_refused {
                 return Ok(false);
             }
-            let Evicted { freed, has_nodes } = self.evict_everywhere(limit.policy, wanted, &sizes).await?;
-            if !has_nodes {
+            if limit.policy != Policy::Noeviction {
+                let wanted = taken - limit.bytes_max + (limit.bytes_max / STEP_PART).min(STEP_BYTES_MAX * sizes.len() as u64);
+                let round = wanted.min(taken.div_ceil(ROUND_PART));
+                let Evicted { freed, has_nodes } = self.evict_everywhere(limit.policy, round, sizes).await?;
                 room.taken.set(taken.saturating_sub(freed));
-                return Ok(room.taken.get() <= limit.bytes_max);
+                if room.taken.get() <= limit.bytes_max {
+                    return Ok(true);
+                }
+                if freed > 0 || has_nodes {
+                    continue;
+                }
             }
+            room.refused.set(Some(self.io().now()));
+            return Ok(false);
         }
     }
 
-    /// Brings `Room::size` up to date, if there is a limit. If the disk fails or is slow, the estimate of the last writers counts.
+    /// Brings `Room::size` up to date, if there is a limit. If the disk fails or is slow, what the last writers found counts.
     pub(crate) async fn measure(&self) {
         let (room, now) = (&self.room, self.io().now());
         if self.shared.limit.get().bytes_max == 0 || !self.is_home() || !room.is_limited {
@@ -138,41 +156,17 @@ impl Database {
         }
         // Others take the last size meanwhile.
         room.size_holds.set(Some((now.plus(MEASURE_EVERY), keys)));
-        let both = async { Some(self.shared.parts().ok()?.bytes_of_parts(self.volume).await.ok()?.iter().map(|(_, bytes)| bytes).sum()) };
-        let found = self.io().within(MEASURE_EVERY, Box::pin(both)).await.flatten();
+        let found = self.io().within(MEASURE_EVERY, Box::pin(self.sizes(0))).await.and_then(Result::ok).map(|sizes| sum(&sizes));
         let bytes = found.unwrap_or(if room.is_known.get() { room.taken.get() + room.written.get() } else { room.size.get().bytes });
         room.size.set(Measured { bytes, peak_bytes: bytes.max(room.size.get().peak_bytes) });
         room.size_holds.set(Some((now.plus(MEASURE_EVERY.max(self.io().now().since(now) * MEASURE_PAUSE_FACTOR)), keys)));
     }
 
-    /// Bytes of a part of the database, more or less.
-    async fn estimate(&self, space: Space) -> Result<u64, EngineError> {
-        if !self.has(space) {
-            return Ok(0);
-        }
-        let bytes_of = |heads: &[Head]| heads.iter().map(|head| head.bytes as u64).sum::<u64>();
-        let (heads, end) = self.heads(space, 0, WHOLE_KEYS_MAX).await?;
-        if end == PLACES {
-            return Ok(bytes_of(&heads));
-        }
-        let (mut bytes, mut places) = (0, 0);
-        let (apart, first) = (PLACES / SAMPLES, self.io().random_u64() % (PLACES / SAMPLES));
-        for from in (0..SAMPLES).map(|at| first + at * apart) {
-            let (heads, end) = self.heads(space, from, SAMPLE_KEYS).await?;
-            bytes += bytes_of(&heads);
-            places += end - from;
-        }
-        Ok((bytes as f64 * PLACES as f64 / places.max(1) as f64) as u64)
-    }
-
     /// Some `limit` keys from a place on, and the place up to which these are all.
-    async fn heads(&self, space: Space, from: u64, limit: usize) -> Result<(Vec<Head>, u64), EngineError> {
+    async fn heads(&self, from: u64, limit: usize) -> Result<(Vec<Head>, u64), EngineError> {
         let (mut found, mut token) = (Vec::new(), self.token_at(from));
         for _ in 0..PAGES_MAX {
-            let (mut heads, next) = self.page(space, token, limit).await?;
-            if space == Space::Keys {
-                heads.iter_mut().for_each(|head| self.add_growth(head));
-            }
+            let (heads, next) = self.page(Space::Keys, token, limit).await?;
             found.extend(heads);
             let Some(next) = next else { return Ok((found, PLACES)) };
             token = next;
@@ -183,66 +177,61 @@ impl Database {
         Ok((found, self.place_at(token)))
     }
 
-    /// A key may hold more than the engine knows: see `changes`.
-    fn add_growth(&self, head: &mut Head) {
-        if let Some(open) = self.shared.kept.borrow().open_head(self.index, &head.key) {
-            head.bytes = head.bytes.max(open.key.len() + open.bytes.len());
-        }
-    }
-
-    /// Removes keys of about so many bytes in all, if so many may go, up to the first that has nodes: nobody knows their bytes.
+    /// Removes keys until `wanted` bytes are free, or no more may go. The part has `taken` bytes.
     pub(super) async fn evict(self: &Rc<Database>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
-        let (mut evicted, mut vain) = (Evicted::default(), 0);
-        while evicted.freed < wanted && !evicted.has_nodes {
+        let (usage, limit) = (self.usage().await, self.shared.limit.get());
+        let (mut freed, mut vain) = (0, 0);
+        while freed < wanted && vain <= VAIN_KEYS_MAX && limit == self.shared.limit.get() {
             let heads = self.next_heads().await?;
             let rank = |head: &Head| self.room.rank(head, policy, self.io().wall_ms(), self.io().random_u64());
             let mut ranked: Vec<(u64, &Head)> = heads.iter().filter_map(|head| Some((rank(head)?, head))).collect();
-            if ranked.is_empty() {
-                vain += COMPARED_KEYS;
-                if vain > VAIN_KEYS_MAX {
-                    break;
-                }
-                continue;
-            }
-            vain = 0;
             ranked.sort_by_key(|(rank, _)| *rank);
             // As large a part of these as of all.
-            ranked.truncate((heads.len() as u64 * wanted).div_ceil(taken.max(1)) as usize);
-            let mut words = OwnedArgs::default();
+            ranked.truncate((heads.len() as u64 * wanted.max(taken / EVICTED_PART)).div_ceil(taken.max(1)) as usize);
+            let (mut words, mut bytes) = (OwnedArgs::default(), 0);
             words.push(b"evict");
-            ranked.iter().for_each(|(_, head)| words.push(&head.key));
-            evicted.has_nodes = self.run_for_node(evict, &words).await? != b":0\r\n";
-            evicted.freed += ranked.iter().map(|(_, head)| head.bytes as u64).sum::<u64>();
-            self.shared.figures.add(Count::Evicted, ranked.len() as u64);
+            for (_, head) in ranked {
+                if freed + bytes < wanted {
+                    bytes += self.weigh_key(&usage, head).await?;
+                    words.push(&head.key);
+                }
+            }
+            let reply = if bytes > 0 { self.run_for_node(evict, &words).await? } else { Vec::new() };
+            match reply.strip_prefix(b":").and_then(|count| parse_i64(count.trim_ascii_end())) {
+                // A key that a client has deleted meanwhile has made room, too.
+                Some(count) => {
+                    self.shared.figures.add(Count::Evicted, count as u64);
+                    (freed, vain) = (freed + bytes, 0);
+                }
+                None => vain += COMPARED_KEYS,
+            }
         }
-        if evicted.has_nodes {
-            self.await_sweep().await?;
-        }
-        Ok(evicted)
+        Ok(Evicted { freed, has_nodes: false })
     }
 
     /// The keys at the hand, which moves on. After the last ones come the first.
     async fn next_heads(&self) -> Result<Vec<Head>, EngineError> {
         let from = self.room.hand.get();
-        let (mut heads, mut end) = self.heads(Space::Keys, from, COMPARED_KEYS).await?;
+        let (mut heads, mut end) = self.heads(from, COMPARED_KEYS).await?;
         if end == PLACES {
-            let (first, up_to) = self.heads(Space::Keys, 0, COMPARED_KEYS.saturating_sub(heads.len())).await?;
+            let (first, up_to) = self.heads(0, COMPARED_KEYS.saturating_sub(heads.len())).await?;
             heads.extend(first.into_iter().filter(|head| self.place_at(head.token) < from));
             end = up_to % PLACES;
         }
         self.room.hand.set(end);
         Ok(heads)
     }
+}
 
-    /// The nodes of large collections go in the background; until then they count.
-    async fn await_sweep(&self) -> Result<(), EngineError> {
-        for _ in 0..SWEEP_PAUSES {
-            if self.page(Space::Remains, self.token_at(0), 1).await?.0.is_empty() {
-                break;
-            }
-            self.io().sleep(PAUSE).await;
-        }
-        Ok(())
+fn sum(sizes: &[(Part, u64)]) -> u64 {
+    sizes.iter().map(|(_, bytes)| bytes).sum()
+}
+
+impl Shared {
+    /// Counts a write that is refused for lack of room, and returns its error.
+    pub(crate) fn refuse_write(&self) -> String {
+        self.figures.add(Count::Refused, 1);
+        NO_ROOM.to_owned()
     }
 }
 

@@ -581,7 +581,12 @@ impl Kept {
 
     /// The parts that a commit stores whole, so that their rows can be freed.
     pub(crate) fn leaving<'k>(&'k self, open: &'k Open, turn: Turn) -> impl Iterator<Item = Whole<'k>> {
-        open.iter().take(turn.leaving).filter_map(|entry| self.open_part(*entry)?.whole())
+        self.open_parts(open, 0..turn.leaving)
+    }
+
+    /// The parts that some entries of `open` name, if they are still open.
+    pub(crate) fn open_parts<'k>(&'k self, open: &'k Open, entries: Range<usize>) -> impl Iterator<Item = Whole<'k>> {
+        open.range(entries.start..entries.end.min(open.len())).filter_map(|entry| self.open_part(*entry)?.whole())
     }
 
     /// Closes the parts of `leaving`, after they were stored whole.

@@ -19,7 +19,7 @@
 //! | `whole`, `counts` | operations on all keys; key counts |
 //! | `reading`, `follower` | reading a strict namespace from an engine alone; a replica's answers to reads at `one` |
 //! | `frozen`, `export` | reading the data of one moment; writing it as an RDB file |
-//! | `room`, `uses`, `evict` | the size of a database and its limit; eviction |
+//! | `room`, `size`, `uses`, `evict` | the size of a database and its limit; eviction |
 //! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
 //! | `figures`, `values` | statistics; settings |
 
@@ -57,6 +57,7 @@ pub(crate) mod room;
 pub(crate) mod run;
 pub(crate) mod scripting;
 pub(crate) mod shared;
+mod size;
 pub(crate) mod sweep;
 pub(crate) mod turns;
 pub(crate) mod unattended;

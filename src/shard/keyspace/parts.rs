@@ -15,7 +15,7 @@ pub(crate) type Asked<T> = Boxed<'static, Result<T, EngineError>>;
 #[derive(Debug, Default)]
 pub(crate) struct Evicted {
     pub freed: u64,
-    /// A large collection was among the keys. Its nodes are not counted.
+    /// `freed` lacks the nodes of a large collection. Only release 0.1.0 answers so.
     pub has_nodes: bool,
 }
 
@@ -26,8 +26,8 @@ pub(crate) trait Parts {
     /// See `Database::size`.
     fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>>;
 
-    /// The estimated bytes of each part.
-    fn bytes_of_parts(self: Rc<Self>, volume: u8) -> Asked<Vec<(Part, u64)>>;
+    /// The bytes of each part. Unless the look `is_locked`, a key that moves meanwhile may count twice or not at all.
+    fn bytes_of_parts(self: Rc<Self>, volume: u8, is_locked: bool) -> Asked<Vec<(Part, u64)>>;
 
     /// Has a part free `wanted` of its `taken` bytes.
     fn evict(self: Rc<Self>, part: Part, policy: Policy, wanted: u64, taken: u64) -> Asked<Evicted>;

@@ -1,16 +1,18 @@
 //! What is known of a database's size, against the limit that caches have, and when its keys were used. `evict` makes room.
 
 use super::places::place_of;
+use super::size::Gauge;
 use super::uses::Uses;
 use ringkv_base::eviction::{Limit, Policy};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_command::db::{New, Write};
 use ringkv_engine::store_scan::Head;
+use ringkv_engine::usage::ROW_BYTES;
 use ringkv_io::signal::Signal;
 use std::cell::Cell;
 
-/// The estimate is made anew when so large a part of the limit was written since.
-pub(crate) const LOOK_AGAIN: u64 = 16;
+/// The size is measured again when 1 / this of the limit was written.
+pub(crate) const LOOK_AGAIN: u64 = 32;
 
 /// The size of a database as monitoring sees it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,7 +36,7 @@ pub(crate) struct Room {
     pub size: Cell<Measured>,
     /// Until when that holds, and for about how many keys.
     pub size_holds: Cell<Option<(Mono, u64)>>,
-    /// The size as it was last estimated, and what was written since.
+    /// The size as it was last measured, and what was written since.
     pub taken: Cell<u64>,
     pub written: Cell<u64>,
     pub is_known: Cell<bool>,
@@ -47,6 +49,7 @@ pub(crate) struct Room {
     pub refused: Cell<Option<Mono>>,
     /// Where keys are looked at next. It goes round, so that all parts of the database lose about as many.
     pub hand: Cell<u64>,
+    pub gauge: Gauge,
     pub uses: Uses,
     /// The commands that run now do not count as a use of their keys.
     pub is_untouched: Cell<bool>,
@@ -66,6 +69,7 @@ impl Room {
             made: Signal::default(),
             refused: Cell::default(),
             hand: Cell::default(),
+            gauge: Gauge::default(),
             uses: Uses::new(core_bytes),
             is_untouched: Cell::default(),
         }
@@ -89,8 +93,23 @@ impl Room {
 
     /// The database is within its limit, as far as is known.
     pub(crate) fn is_enough(&self, limit: Limit) -> bool {
-        let is_fresh = || self.is_known.get() && self.written.get() * self.parts.get() <= limit.bytes_max / LOOK_AGAIN;
-        limit.bytes_max == 0 || !self.is_limited || is_fresh() && self.taken.get() + self.written.get() <= limit.bytes_max
+        limit.bytes_max == 0 || !self.is_limited || self.is_within(limit)
+    }
+
+    fn is_within(&self, limit: Limit) -> bool {
+        let is_fresh = self.is_known.get() && self.written.get() * self.parts.get() <= limit.bytes_max / LOOK_AGAIN;
+        is_fresh && self.taken.get() + self.written.get() <= limit.bytes_max && !self.awaits_count(limit)
+    }
+
+    /// Whether writers must wait until more of this part is counted: see `size`.
+    pub(super) fn awaits_count(&self, limit: Limit) -> bool {
+        self.gauge.is_behind(limit.bytes_max / self.parts.get())
+    }
+
+    /// The size may have changed in any way.
+    pub(super) fn forget(&self) {
+        self.is_known.set(false);
+        self.refused.set(None);
     }
 
     /// It had reached its limit when it was last looked at.
@@ -98,13 +117,25 @@ impl Room {
         limit.bytes_max > 0 && self.is_known.get() && self.taken.get() > limit.bytes_max
     }
 
-    pub(crate) fn wrote(&self, bytes: usize) {
-        self.written.set(self.written.get() + bytes as u64);
+    /// So many rows were written, with so many bytes of keys and values.
+    pub(crate) fn wrote(&self, rows: usize, bytes: usize) {
+        let bytes = (rows * ROW_BYTES + bytes) as u64;
+        self.gauge.wrote(bytes);
+        self.add_written(bytes);
+    }
+
+    /// Bytes were written to this part, or another part has reported them.
+    pub(super) fn add_written(&self, bytes: u64) {
+        self.written.set(self.written.get() + bytes);
         self.refused.set(None);
     }
 
-    /// What is known of keys from now on: how often they are used, or when.
+    /// Takes a new limit. Its policy decides what is noted of keys: how often they are used, or when.
     pub(crate) fn limit_to(&self, limit: Limit) {
+        self.forget();
+        if limit.bytes_max == 0 {
+            self.gauge.reset();
+        }
         self.uses.count_uses(matches!(limit.policy, Policy::AllkeysLfu | Policy::VolatileLfu));
     }
 

@@ -7,9 +7,10 @@
 use super::database::Database;
 use super::figures::Count;
 use super::ids::is_given_since;
-use ringkv_base::record::{Kind, Record};
+use ringkv_base::record::{Kind, Record, Token};
 use ringkv_cluster::groups::group_of;
 use ringkv_command::db::Space;
+use ringkv_command::nodes::remains_key;
 use ringkv_command::tree::child_ids;
 use ringkv_engine::EngineError;
 use std::time::Duration;
@@ -17,25 +18,6 @@ use std::time::Duration;
 /// Nodes that one record of the log removes.
 const AT_ONCE: usize = 256;
 const PAUSE: Duration = Duration::from_millis(2);
-
-/// Nodes that are to go.
-struct Gone<'a> {
-    database: &'a Database,
-    ids: Vec<u64>,
-}
-
-impl Gone<'_> {
-    async fn add(&mut self, id: u64) -> Result<(), EngineError> {
-        self.ids.push(id);
-        if self.ids.len() >= AT_ONCE { self.remove().await } else { Ok(()) }
-    }
-
-    async fn remove(&mut self) -> Result<(), EngineError> {
-        let ids = std::mem::take(&mut self.ids);
-        let keys = ids.iter().map(|id| id.to_be_bytes().to_vec()).collect();
-        delete(self.database, Space::Nodes, keys, || self.database.forget_nodes(ids.into_iter())).await
-    }
-}
 
 /// `gone` is called as soon as they are.
 async fn delete(database: &Database, space: Space, keys: Vec<Vec<u8>>, gone: impl FnOnce()) -> Result<(), EngineError> {
@@ -53,21 +35,53 @@ async fn delete(database: &Database, space: Space, keys: Vec<Vec<u8>>, gone: imp
     Ok(())
 }
 
-/// Removes a node and all below it, the node last. One that is not there was removed before a restart.
-async fn take_apart(gone: &mut Gone<'_>, id: u64, height: u8) -> Result<(), EngineError> {
-    if height > 1 {
-        let found = gone.database.read_node(id).await?;
-        for child in found.and_then(|node| child_ids(&node).ok()).unwrap_or_default() {
-            if height == 2 {
-                gone.add(child).await?;
-            } else {
-                Box::pin(take_apart(gone, child, height - 1)).await?;
+/// Goes through the nodes of trees, each after its children. It reads no leaf.
+pub(super) struct TreeWalk {
+    /// Ids with their heights. A node whose children are on the stack has height 0.
+    stack: Vec<(u64, u8)>,
+}
+
+impl TreeWalk {
+    pub(super) fn new(roots: Vec<(u64, u8)>) -> TreeWalk {
+        TreeWalk { stack: roots }
+    }
+
+    /// The next id. A node that is missing was removed after its children.
+    pub(super) async fn next(&mut self, database: &Database) -> Result<Option<u64>, EngineError> {
+        while let Some((id, height)) = self.stack.pop() {
+            if height <= 1 {
+                return Ok(Some(id));
+            }
+            let children = database.read_node(id).await?.and_then(|node| child_ids(&node).ok()).unwrap_or_default();
+            self.stack.push((id, 0));
+            self.stack.extend(children.into_iter().map(|child| (child, height - 1)));
+            if database.io().slice_is_over() {
+                database.io().yield_now().await;
             }
         }
-        // Its children must be gone first, or nobody would find them any more.
-        gone.remove().await?;
+        Ok(None)
     }
-    gone.add(id).await
+}
+
+/// A page of `Space::Remains`: the roots of trees that no key owns, with their heights.
+pub(super) struct Leftovers {
+    pub finished: Vec<(u64, u8)>,
+    /// These may belong to a command that has yet to commit.
+    pub unfinished: Vec<(u64, u8)>,
+    pub next: Option<Token>,
+}
+
+pub(super) async fn leftovers(database: &Database, from: Token, limit: usize) -> Result<Leftovers, EngineError> {
+    // Before the page is read: a command may commit meanwhile, and then the page has rows that are gone.
+    let finished_below = database.unfinished_from.get().min(database.engine().next_version().hlc());
+    let builders_ended = database.builders_ended.get();
+    let (heads, next) = database.page(Space::Remains, from, limit).await?;
+    // The nodes of a crossing command have ids from another clock.
+    let has_builder = database.builders_begun.get() != builders_ended;
+    let roots = heads.iter().filter_map(|head| Some((u64::from_be_bytes(*head.key.first_chunk()?), *head.key.get(8)?)));
+    let (unfinished, finished) =
+        roots.partition(|(id, _)| has_builder || is_given_since(*id, group_of(database.part().partition), finished_below));
+    Ok(Leftovers { finished, unfinished, next })
 }
 
 /// Removes all that is left behind in a database.
@@ -75,31 +89,25 @@ async fn take_apart(gone: &mut Gone<'_>, id: u64, height: u8) -> Result<(), Engi
 /// # Errors
 /// Of the disk.
 pub(crate) async fn sweep(database: &Database) -> Result<(), EngineError> {
-    if !database.has(Space::Remains) {
-        return Ok(());
-    }
-    let mut from = Some(database.token_at(0));
+    let mut from = database.has(Space::Remains).then(|| database.token_at(0));
     while let Some(token) = from {
-        // Before the page is read: a command may commit meanwhile, and then the page has rows that are gone.
-        let finished_below = database.unfinished_from.get().min(database.engine().next_version().hlc());
-        let builders_ended = database.builders_ended.get();
-        let (heads, next) = database.page(Space::Remains, token, AT_ONCE).await?;
-        // The nodes of a crossing command have ids from another clock.
-        if database.builders_begun.get() != builders_ended {
-            return Ok(());
-        }
-        for head in heads {
-            let (Some(id), Some(height)) = (head.key.first_chunk(), head.key.get(8)) else { continue };
-            if is_given_since(u64::from_be_bytes(*id), group_of(database.part().partition), finished_below) {
-                continue;
+        let Leftovers { finished, next, .. } = leftovers(database, token, AT_ONCE).await?;
+        let (mut walk, mut ids) = (TreeWalk::new(finished.clone()), Vec::new());
+        while let Some(id) = walk.next(database).await? {
+            ids.push(id);
+            if ids.len() == AT_ONCE {
+                delete_nodes(database, std::mem::take(&mut ids)).await?;
             }
-            let mut gone = Gone { database, ids: Vec::new() };
-            take_apart(&mut gone, u64::from_be_bytes(*id), *height).await?;
-            gone.remove().await?;
-            delete(database, Space::Remains, vec![head.key], || ()).await?;
-            database.shared.figures.add(Count::Freed, 1);
         }
+        delete_nodes(database, ids).await?;
+        delete(database, Space::Remains, finished.iter().map(|(id, height)| remains_key(*id, *height)).collect(), || ()).await?;
+        database.shared.figures.add(Count::Freed, finished.len() as u64);
         from = next;
     }
     Ok(())
+}
+
+async fn delete_nodes(database: &Database, ids: Vec<u64>) -> Result<(), EngineError> {
+    let keys = ids.iter().map(|id| id.to_be_bytes().to_vec()).collect();
+    delete(database, Space::Nodes, keys, || database.forget_nodes(ids.into_iter())).await
 }

@@ -1,7 +1,6 @@
 //! Runs commands that have no session on this core: internal ones, and those that another core forwards to the owner of their keys.
 
 use super::database::Database;
-use super::evict::NO_ROOM;
 use super::program::{Portion, Program, Step, Work};
 use super::run::{Attempt, Barred, Bundle, Retry, RunError, storage_error};
 use super::view::Guard;
@@ -102,21 +101,13 @@ impl Database {
         Ok(replies)
     }
 
-    /// Makes room in the background, after writes that no session of this part has checked against the limit.
-    pub(super) fn keep_room(self: &Rc<Database>) {
-        if !self.room.is_enough(self.shared.limit.get()) && !self.room.is_making.get() && self.shared.counts.is_kept.get() {
-            let database = self.clone();
-            drop(self.io().spawn(ringkv_io::Class::Foreground, async move { drop(database.make_room().await) }));
-        }
-    }
-
     async fn run_single(self: &Rc<Database>, job: &Forwarded, at: usize, replies: &mut Replies) {
         let row = job.rows[at];
         let refusal = match if row.may_add { self.make_room().await } else { Ok(true) } {
             Ok(true) => {
                 self.run_range(job, at..at + 1, may_write(row), Guard::Owner, replies).await.err().map(|error| storage_error(&error))
             }
-            Ok(false) => Some(NO_ROOM.to_owned()),
+            Ok(false) => Some(self.shared.refuse_write()),
             Err(error) => Some(storage_error(&error)),
         };
         if let Some(text) = refusal {

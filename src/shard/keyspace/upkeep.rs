@@ -3,12 +3,13 @@
 use super::database::Database;
 use super::databases::Databases;
 use super::expiry;
-use super::places::{PLACES, order_of};
+use super::places::{NOTES, PLACES, order_of};
 use super::ranking::keep_ranking;
 use super::sweep::sweep;
 use ringkv_base::limits::DATABASES;
+use ringkv_base::record::{Kind, Record};
 use ringkv_command::db::Space;
-use ringkv_engine::EngineError;
+use ringkv_engine::{Batch, EngineError, KeyRef};
 use ringkv_io::signal::race;
 use ringkv_io::{Class, host};
 use std::rc::Rc;
@@ -27,7 +28,26 @@ pub(crate) fn begin(databases: &Rc<Databases>) {
     databases.shared.counts.is_kept.set(true);
     drop(io.spawn(Class::Background, keep_counting(databases.clone())));
     drop(io.spawn(Class::Background, keep_ranking(databases.clone())));
+    drop(io.spawn(Class::Background, keep_freeing(databases.clone())));
     databases.all().for_each(expiry::begin);
+}
+
+/// Does what would otherwise wait for a client's next write: it keeps the limit, and lets followers see keys expire.
+async fn keep_freeing(databases: Rc<Databases>) {
+    let (common, mut told) = (&databases.shared.common, 0);
+    while !common.is_ending() {
+        common.io.tick(LOOK_EVERY).await;
+        databases.numbered().filter(|database| database.has(Space::Keys)).for_each(Database::keep_room);
+        let (engine, expired) = (&common.engine, common.engine.expired());
+        if engine.has_journal() && expired > told {
+            // A follower's clock stands at the newest write. A tombstone is a write that a full disk takes, too.
+            let (mut batch, key) = (Batch::new(false), KeyRef { namespace: NOTES, token: 0, key: b"clock" });
+            batch.push(key, Kind::Head, b"", &Record::tombstone(engine.stamp(common.io.wall_ms())));
+            if engine.write(&batch).is_ok() {
+                told = expired;
+            }
+        }
+    }
 }
 
 /// Allows rows of changes as soon as there is a large collection, or a long hash that changes: see `changes`.

@@ -226,6 +226,8 @@ impl Database {
     pub(crate) async fn empty(&self) -> Result<Receipt, EngineError> {
         self.watchers.touch_existing();
         let emptied = self.remove_all().await;
+        self.room.forget();
+        self.room.gauge.reset();
         match emptied {
             Ok(_) => {
                 self.forget_parts(|_| true).await;

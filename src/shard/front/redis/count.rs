@@ -8,7 +8,7 @@ use crate::keyspace::room::Measured;
 pub(crate) fn core_memory(redis: &Redis) -> Memory {
     let stats = redis.common.engine.stats();
     let parts = redis.databases.shared.kept.borrow().bytes();
-    let uses: usize = redis.databases.all().map(|database| database.room.uses.bytes()).sum();
+    let uses: usize = redis.databases.all().map(|database| database.room.uses.bytes() + database.room.gauge.memory_bytes()).sum();
     Memory {
         data: (stats.memtable_bytes + stats.cache.bytes + stats.cells.bytes - stats.cell_index_bytes + parts) as u64,
         indexes: stats.table_memory_bytes as u64,

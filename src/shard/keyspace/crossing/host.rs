@@ -201,7 +201,7 @@ impl Crossing {
                 Request::MakeRoom { written } => {
                     let room = &database().room;
                     if written > 0 {
-                        room.wrote(written as usize);
+                        room.add_written(written);
                     }
                     let fits = database().make_room().await?;
                     return Ok(Reply::Room { fits, taken: room.taken.get() + room.written.get() });
@@ -229,8 +229,6 @@ impl Crossing {
 /// Removes all keys of a part that a crossing command has locked.
 pub(super) async fn empty(database: &Rc<Database>) -> Result<Receipt, EngineError> {
     let emptied = database.empty().await;
-    database.room.is_known.set(false);
-    database.room.refused.set(None);
     if let Some(observer) = database.shared.observer() {
         observer.emptied(database);
     }

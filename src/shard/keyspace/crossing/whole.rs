@@ -83,13 +83,12 @@ impl Parts for Crossing {
         Box::pin(async move { self.look(volume, 0..PLACES, count).await })
     }
 
-    fn bytes_of_parts(self: Rc<Self>, volume: u8) -> Asked<Vec<(Part, u64)>> {
+    fn bytes_of_parts(self: Rc<Self>, volume: u8, is_locked: bool) -> Asked<Vec<(Part, u64)>> {
         let bytes_of = |(part, reply)| if let Reply::Bytes(bytes) = reply { (part, bytes) } else { unreachable!("the reply to `Measure`") };
         Box::pin(async move {
-            if !self.databases.map(volume).is_plain() {
-                self.wait_for_deliveries(volume).await?;
-            }
-            Ok(self.ask_parts(volume, || Request::Measure).await?.into_iter().map(bytes_of).collect())
+            let ask = async || self.ask_parts(volume, || Request::Measure).await;
+            let replies = if is_locked { self.look(volume, 0..PLACES, async |_| Ok(ask().await?)).await } else { ask().await };
+            Ok(replies?.into_iter().map(bytes_of).collect())
         })
     }
 

@@ -9,7 +9,6 @@ use crate::front::redis::Redis;
 use crate::front::redis::client::Client;
 use crate::keyspace::crossing::transaction::Stop;
 use crate::keyspace::database::Database;
-use crate::keyspace::evict::NO_ROOM;
 use crate::keyspace::program::{Portion, Step};
 use crate::keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
 use crate::keyspace::turns::Alone;
@@ -123,8 +122,11 @@ impl Executor {
         }
         self.output.give();
         match database.make_room().await {
-            Ok(fits) if fits || is_script => Ok(()),
-            Ok(_) => Err(NO_ROOM.into()),
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                let error = self.redis.shared.refuse_write();
+                if is_script { Ok(()) } else { Err(error) }
+            }
             Err(error) => Err(storage_error(&error)),
         }
     }

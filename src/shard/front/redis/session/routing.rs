@@ -7,7 +7,6 @@ use super::executor::{Executor, SessionError, Steps};
 use crate::keyspace::crossing::commands::{Commands, Ran};
 use crate::keyspace::crossing::flags::Watch;
 use crate::keyspace::crossing::messages::Wishes;
-use crate::keyspace::evict::NO_ROOM;
 use crate::keyspace::parts::Parts;
 use crate::keyspace::places::Part;
 use crate::keyspace::program::{Step, Work};
@@ -225,6 +224,6 @@ impl Executor {
         let redis = self.redis.clone();
         let Some(volume) = redis.databases.volumes().of(number).filter(|_| redis.shared.limit.get().bytes_max > 0) else { return Ok(()) };
         let (fits, _) = redis.crossing.clone().make_room(volume, 0).await.map_err(|error| storage_error(&error))?;
-        if fits { Ok(()) } else { Err(NO_ROOM.to_owned()) }
+        if fits { Ok(()) } else { Err(redis.shared.refuse_write()) }
     }
 }

@@ -1,0 +1,202 @@
+//! Measures one part of a database, for `maxmemory`.
+//!
+//! The engine follows the bytes of keys and nodes as they are written (`ringkv_engine::usage`). This module corrects that in two ways. It
+//! adds the edits that only memory and change rows have. And it leaves out nodes that no key owns: those of collections that were deleted,
+//! have expired or have moved, and those of commands that have not committed.
+
+use super::database::Database;
+use super::kept::Whole;
+use super::places::time_of;
+use super::sweep::{TreeWalk, leftovers};
+use ringkv_base::record::{Body, Record};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_command::db::Space;
+use ringkv_command::ends::listed_roots;
+use ringkv_command::roots_of;
+use ringkv_engine::store_scan::Head;
+use ringkv_engine::usage::Usage;
+use ringkv_engine::{EngineError, Seq};
+use ringkv_io::Class;
+use ringkv_io::signal::Signal;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// After a start, this much is counted before a size is told. That takes a fraction of a second.
+const COUNTED_FIRST_BYTES: u64 = 64 << 20;
+/// While a larger part is counted, writers may add 1 / `UNCOUNTED_PART` of the limit, and 1 / `COUNT_LEAD` of what is counted.
+const UNCOUNTED_PART: u64 = 64;
+const COUNT_LEAD: u64 = 32;
+/// A size holds this long if nothing is written. Keys may expire meanwhile.
+const SIZE_HOLDS: Duration = Duration::from_millis(20);
+const PAGE_ROWS: usize = 1024;
+
+/// The state of a part's measurement. It is empty while there is no limit.
+#[derive(Default)]
+pub(crate) struct Gauge {
+    usage: RefCell<Option<Rc<Usage>>>,
+    /// While the rows on disk are counted: the bytes that were written since that began.
+    written_in_count: Cell<Option<u64>>,
+    is_awaited: Cell<bool>,
+    /// Raised after each page of the count.
+    progress: Signal,
+    /// The nodes of collections that expired before this no longer count.
+    ended_before_ms: Cell<WallMs>,
+    /// The last size, with its time and the engine's last record.
+    last: Cell<Option<(u64, Mono, Seq)>>,
+}
+
+impl Gauge {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.usage.borrow().as_ref().map_or(0, |usage| usage.memory_bytes())
+    }
+
+    /// Forgets everything. The next measurement counts again.
+    pub(super) fn reset(&self) {
+        self.usage.take();
+        self.last.take();
+    }
+
+    #[inline]
+    pub(super) fn wrote(&self, bytes: u64) {
+        self.written_in_count.update(|written| written.map(|written| written + bytes));
+    }
+
+    /// Whether writers must wait for the count. `share` is this part's share of the limit.
+    pub(super) fn is_behind(&self, share: u64) -> bool {
+        self.written_in_count.get().is_some_and(|written| {
+            let wanted = COUNTED_FIRST_BYTES.max(written.saturating_sub(share / UNCOUNTED_PART) * COUNT_LEAD);
+            self.usage.borrow().as_ref().is_some_and(|usage| usage.counted_bytes() < wanted)
+        })
+    }
+}
+
+impl Database {
+    /// The engine's figures for this part, once enough of it is counted.
+    pub(super) async fn usage(self: &Rc<Database>) -> Rc<Usage> {
+        let gauge = &self.room.gauge;
+        let follow = || self.engine().follow_usage(&[Space::Keys, Space::Nodes].map(|space| self.namespace(space)), self.vnode);
+        let usage = gauge.usage.borrow_mut().get_or_insert_with(follow).clone();
+        if !usage.is_counted() && self.has_storage() && gauge.written_in_count.get().is_none() {
+            gauge.written_in_count.set(Some(0));
+            drop(self.io().spawn(Class::Foreground, self.clone().count_rows()));
+        }
+        while self.room.awaits_count(self.shared.limit.get()) {
+            gauge.is_awaited.set(true);
+            gauge.progress.wait().await;
+        }
+        usage
+    }
+
+    /// Counts until that is done or the disk fails. After a failure the size stays too low, and the next measurement tries again.
+    async fn count_rows(self: Rc<Database>) {
+        let gauge = &self.room.gauge;
+        let uncounted = || gauge.usage.borrow().clone().filter(|usage| !usage.is_counted() && !self.shared.common.is_ending());
+        while let Some(usage) = uncounted() {
+            let (engine, class) = (self.engine().clone(), if gauge.is_awaited.take() { Class::Foreground } else { Class::Background });
+            if self.io().spawn(class, async move { engine.count_page(&usage).await }).await.is_err() {
+                break;
+            }
+            gauge.progress.raise();
+            self.io().yield_now().await;
+        }
+        gauge.written_in_count.set(None);
+        gauge.ended_before_ms.set(0);
+        gauge.last.take();
+        self.room.is_known.set(false);
+        gauge.progress.raise();
+    }
+
+    /// The bytes of this part's keys and values.
+    pub(super) async fn own_bytes(self: &Rc<Database>) -> Result<u64, EngineError> {
+        let (gauge, limit, io) = (&self.room.gauge, self.shared.limit.get().bytes_max, self.io());
+        if let Some((bytes, ..)) = gauge.last.get().filter(|(_, at, seq)| *seq == self.engine().last() && io.now().since(*at) < SIZE_HOLDS)
+        {
+            return Ok(bytes);
+        }
+        self.usage().await.renew_for(limit, io.wall_ms());
+        let usage = self.usage().await;
+        self.add_edits(&usage).await;
+        let (at, seq, now_ms) = (io.now(), self.engine().last(), io.wall_ms());
+        let mut bytes = usage.bytes(limit, now_ms);
+        if self.has(Space::Nodes) && self.has_storage() {
+            let (deleted, unfinished) = self.weigh_leftovers(&usage).await?;
+            let expired = self.doom_expired(&usage, now_ms).await?;
+            // The sweep may have removed nodes before they were weighed, and a command may have built more.
+            bytes = bytes.saturating_sub(deleted + expired).min(usage.bytes(limit, now_ms)).saturating_sub(unfinished);
+        }
+        gauge.last.set(usage.is_counted().then_some((bytes, at, seq)));
+        Ok(bytes)
+    }
+
+    async fn add_edits(&self, usage: &Usage) {
+        for from in (0..).step_by(PAGE_ROWS).take_while(|from| *from < self.ring.borrow().open().len()) {
+            for part in self.shared.kept.borrow().open_parts(self.ring.borrow().open(), from..from + PAGE_ROWS) {
+                let now_ms = self.io().wall_ms();
+                match part {
+                    Whole::Node(id, bytes) => usage.set(self.key(Space::Nodes, &id.to_be_bytes()), bytes.len(), 0, now_ms),
+                    Whole::Head(head) => usage.set(self.key(Space::Keys, head.key), head.bytes.len(), head.deadline_ms, now_ms),
+                }
+            }
+            if self.io().slice_is_over() {
+                self.io().yield_now().await;
+            }
+        }
+    }
+
+    /// What the nodes of these trees add to the size. If they `are_doomed`, they add nothing afterwards.
+    async fn weigh_trees(&self, usage: &Usage, roots: Vec<(u64, u8)>, are_doomed: bool) -> Result<u64, EngineError> {
+        let (mut walk, mut bytes) = (TreeWalk::new(roots), 0);
+        while let Some(id) = walk.next(self).await?.map(u64::to_be_bytes) {
+            bytes += usage.weight(self.key(Space::Nodes, &id));
+            if are_doomed {
+                usage.doom(self.key(Space::Nodes, &id));
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// The bytes of the trees that wait for the sweep, and of those that a running command may still commit.
+    async fn weigh_leftovers(&self, usage: &Usage) -> Result<(u64, u64), EngineError> {
+        let (mut deleted, mut unfinished, mut from) = (0, 0, Some(self.token_at(0)));
+        while let Some(token) = from {
+            let page = leftovers(self, token, PAGE_ROWS).await?;
+            deleted += self.weigh_trees(usage, page.finished, true).await?;
+            unfinished += self.weigh_trees(usage, page.unfinished, false).await?;
+            from = page.next;
+        }
+        Ok((deleted, unfinished))
+    }
+
+    /// Stops counting the nodes of collections that have expired. Returns their bytes.
+    async fn doom_expired(&self, usage: &Usage, now_ms: WallMs) -> Result<u64, EngineError> {
+        let (ended_before_ms, was_counted) = (&self.room.gauge.ended_before_ms, usage.is_counted());
+        let (mut bytes, mut from) = (0, Some(self.token_at(if was_counted { ended_before_ms.get() } else { 0 })));
+        let roots = |head: Head, cell: &Record<'_>| match cell.body {
+            Body::Bytes(listed) if time_of(&head.key) <= now_ms => listed_roots(listed).unwrap_or_default(),
+            _ => Vec::new(),
+        };
+        while let Some(token) = from.filter(|token| self.place_at(*token) <= now_ms) {
+            let (rows, next) = self.engine().scan_cells((self.namespace(Space::Ends), self.vnode), token, PAGE_ROWS, now_ms, roots).await?;
+            bytes += self.weigh_trees(usage, rows.concat(), true).await?;
+            from = next;
+        }
+        ended_before_ms.set(if was_counted { now_ms } else { 0 });
+        Ok(bytes)
+    }
+
+    /// What a key adds to the size, with its nodes.
+    pub(super) async fn weigh_key(&self, usage: &Usage, head: &Head) -> Result<u64, EngineError> {
+        let Some(of) = head.collection else { return Ok(head.bytes as u64) };
+        let open = self.shared.kept.borrow().open_head(self.index, &head.key).map(|open| (open.bytes.len(), roots_of(of, open.bytes)));
+        let (bytes, roots) = match open {
+            Some((bytes, roots)) => (ringkv_engine::usage::ROW_BYTES + head.key.len() + bytes, roots),
+            None if !self.has(Space::Nodes) => return Ok(head.bytes as u64),
+            None => match self.engine().read(self.key(Space::Keys, &head.key)).await?.cell() {
+                Some(Record { body: Body::Collection { of, context, .. }, .. }) => (head.bytes, roots_of(of, context)),
+                _ => return Ok(head.bytes as u64),
+            },
+        };
+        Ok(bytes as u64 + self.weigh_trees(usage, roots.unwrap_or_default(), false).await?)
+    }
+}
