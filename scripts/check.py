@@ -34,7 +34,7 @@ TYPED = [f"scripts/{name}.py" for name in ["check", "redis_clients", "redis_comm
 TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py", "scripts/record_api.py"]
 TYPED += [f"scripts/failover_{name}.py" for name in ["clients", "programs", "redis", "sentinel", "slots"]]
 TYPED += ["scripts/histories.py", "scripts/history_check.py", "scripts/check_deploy.py", "scripts/check_page.py"]
-TYPED += ["scripts/memcached_clients.py", "scripts/memcached_diff.py", "scripts/tail_picture.py"]
+TYPED += ["scripts/memcached_clients.py", "scripts/memcached_diff.py", "scripts/tail_picture.py", "scripts/upgrade.py"]
 # Steps that mostly wait run so many at once.
 AT_ONCE = (os.cpu_count() or 1) + 3
 # These tests and the group `simulator` use all CPUs that they get. They run one after another, beside the steps that wait.
@@ -42,7 +42,7 @@ COMPUTING = ["simulator", "ringkv-engine", "ringkv-cluster", "ringkv-command", "
 # Whole nodes run once more on the driver for hosts that forbid io_uring, except for tests that take long and are decided above any driver.
 ON_EPOLL = ["node", "session", "client", "cli", "control", "hostile", "tokio_node", "cluster"]
 NOT_ON_EPOLL = ["a_node_joins_under_load", "a_node_with_another_list_of_founders", "a_copy_of_a_nodes_data", "nodes_are_upgraded"]
-NOT_ON_EPOLL.append("a_backup_has_the_databases")
+NOT_ON_EPOLL += ["a_backup_has_the_databases", "a_restored_cluster", "deleted_and_expired_keys"]
 # What is locked counts for the user, so two runs of this at a time take it from each other.
 NOT_ON_EPOLL.append("where_little_memory_may_be_locked")
 # What takes longest starts first.

@@ -5,7 +5,7 @@
 #   scripts/cluster.sh kill I         kill -9 of node I (1 to N)
 #   scripts/cluster.sh end I          SIGTERM: it ends as an operator ends it
 #   scripts/cluster.sh stop I         SIGSTOP: it stands still with its sockets open; `cont I` lets it go on
-#   scripts/cluster.sh restart I      ends node I if it runs, and starts it again on its data
+#   scripts/cluster.sh restart I      ends node I if it runs, and starts it again on its data; `restart I PROGRAM` with another program
 #   scripts/cluster.sh partition I    cuts node I off from the others and from clients, silently; `heal I` joins it again
 #   scripts/cluster.sh partition I J  loses, silently, what node I sends to node J, and nothing else; `heal I J` ends that
 #   scripts/cluster.sh wall I         a firewall closes the native port of node I, whose own connections work; `unwall I` opens it
@@ -406,13 +406,13 @@ word=${1:-}
 case $word:$# in
     up:3) up "$2" "$3"; exit ;;
     status:1 | down:1) load_state; "$word"; exit ;;
-    kill:2 | end:2 | stop:2 | cont:2 | restart:2 | partition:2 | heal:2 | wipe:2 | partition:3 | heal:3 | clock:3) ;;
+    kill:2 | end:2 | stop:2 | cont:2 | restart:2 | partition:2 | heal:2 | wipe:2 | partition:3 | heal:3 | clock:3 | restart:3) ;;
     wall:2 | unwall:2 | freeze:2 | thaw:2 | fill:2 | free:2) ;;
     *) usage ;;
 esac
 load_state
 numbers=("${@:2}")
-[ "$word" != clock ] || numbers=("$2")
+case $word in clock | restart) numbers=("$2") ;; esac
 for i in "${numbers[@]}"; do
     case $i in '' | *[!0-9]*) usage ;; esac
     if [ "$i" -lt 1 ] || [ "$i" -gt "$nodes" ]; then fail "there is no node $i; there are $nodes"; fi
@@ -441,6 +441,7 @@ case $word in
         within 20 is_going "$i" || fail "node $i does not go on"
         ;;
     restart)
+        binary=${3:-$binary}
         end_node "$i"
         start_node "$i"
         wait_ready "$i"

@@ -9,6 +9,7 @@
 #   scripts/failover.sh --slots      the same for clients of Redis Cluster and a strict namespace: see failover_slots.py
 #   scripts/failover.sh --histories  random faults and clock steps under clients of both protocols, each answer checked: see histories.py
 #   scripts/failover.sh --programs   the differential test and client libraries, while their leader is killed: see failover_programs.py
+#   scripts/failover.sh --upgrade C  builds the commit C, and upgrades a spread cluster from it under load: see upgrade.py
 #
 # Each node that fails has a third of the load's connections. For each of these a line: the window in which there were errors or answers
 # over 100 ms (from when the first such request was due to the end of the last; with less than 1 s between them they are one window), how
@@ -27,7 +28,8 @@ case "$*" in
     --strict) export RINGKV_CLUSTER_DISKS=1 RINGKV_CLUSTER_FLAGS=${RINGKV_CLUSTER_FLAGS:---memory 512MiB} ;;
     --slots) export RINGKV_CLUSTER_DISKS=1 RINGKV_CLUSTER_SLOTS=1 ;;
     --histories) export RINGKV_CLUSTER_SLOTS=1 RINGKV_CLUSTER_CLOCKS=1 ;;
-    *) echo "usage: scripts/failover.sh [--strict | --clients | --slots | --histories | --programs]" >&2; exit 2 ;;
+    "--upgrade "?*) export RINGKV_CLUSTER_SLOTS=1 RINGKV_CLUSTER_FLAGS=${RINGKV_CLUSTER_FLAGS:---memory 512MiB} ;;
+    *) echo "usage: scripts/failover.sh [--strict | --clients | --slots | --histories | --programs | --upgrade COMMIT]" >&2; exit 2 ;;
 esac
 rate=${RINGKV_FAILOVER_RATE:-2000}
 patience=${RINGKV_FAILOVER_PATIENCE:-300ms}
@@ -37,6 +39,18 @@ if [ -z "${RINGKV_BINARY:-}" ] || [ -z "${RINGKV_LOADGEN:-}" ]; then
 fi
 export RINGKV_BINARY=${RINGKV_BINARY:-${CARGO_TARGET_DIR:-target}/release/ringkv}
 load=${RINGKV_LOADGEN:-${CARGO_TARGET_DIR:-target}/release/loadgen}
+if [ "${1:-}" = --upgrade ]; then
+    commit=$(git rev-parse --verify --quiet "$2^{commit}") || { echo "this repository has no commit $2" >&2; exit 2; }
+    built=$(realpath -m "${CARGO_TARGET_DIR:-target}/upgrade/$commit")
+    new=$(realpath "$RINGKV_BINARY")
+    RINGKV_BINARY=$built/target/release/ringkv
+    if [ ! -x "$RINGKV_BINARY" ]; then
+        echo "building $2 in $built"
+        mkdir -p "$built"
+        git archive "$commit" | tar -x -C "$built"
+        (cd "$built" && cargo build --locked --release --quiet -p ringkv --target-dir target)
+    fi
+fi
 folder=$(mktemp -d "${TMPDIR:-/tmp}/ringkv-failover.XXXXXX")
 export RINGKV_CLUSTER=$folder/cluster
 load_pid=""
@@ -56,6 +70,7 @@ case "$*" in
     --slots) python3 -B scripts/failover_slots.py "$target"; exit ;;
     --histories) python3 -B scripts/histories.py "$target"; exit ;;
     --programs) python3 -B scripts/failover_programs.py "$target"; exit ;;
+    --upgrade*) python3 -B scripts/upgrade.py "$target" "$new"; exit ;;
 esac
 verdict=0
 

@@ -236,10 +236,8 @@ def disturb(nodes: list[Address], draw: random.Random, rounds: int) -> None:
             time.sleep(seconds)
 
 
-def main(target: str) -> int:
-    nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
-    draw = random.Random(int(os.environ.get("RINGKV_HISTORY_SEED", "1")))
-    time.sleep(3)
+def is_right_under(disturbance: Callable[[], None], nodes: list[Address], draw: random.Random) -> bool:
+    """Lets the clients work through a disturbance, and judges what they have seen."""
     create = [os.environ["RINGKV_BINARY"], "namespace", "create", "accounts", "--strict", "--host", nodes[0][0], "--port", str(nodes[0][1])]
     subprocess.run(create, check=True, capture_output=True)
     stores, is_over = [Store(False), Store(True)], threading.Event()
@@ -251,14 +249,21 @@ def main(target: str) -> int:
             for store, link, node, kinds in clients
         ]
         try:
-            disturb(nodes, draw, int(os.environ.get("RINGKV_HISTORY_ROUNDS", "2")))
+            disturbance()
         finally:
             is_over.set()
     for client in working:
         client.result()
     verdicts = [store.report(nodes[0]) for store in stores]
     print("every history is linearizable; nothing lost, nothing twice" if all(verdicts) else "a history is wrong")
-    return 0 if all(verdicts) else 1
+    return all(verdicts)
+
+
+def main(target: str) -> int:
+    nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
+    draw = random.Random(int(os.environ.get("RINGKV_HISTORY_SEED", "1")))
+    time.sleep(3)
+    return 0 if is_right_under(lambda: disturb(nodes, draw, int(os.environ.get("RINGKV_HISTORY_ROUNDS", "2"))), nodes, draw) else 1
 
 
 if __name__ == "__main__":
