@@ -2,9 +2,11 @@
 //! what the others answer meanwhile is judged. Bounds in time are far wider than what is expected, since the machine may be busy.
 
 mod databases;
+mod dialogue;
 mod folders;
 mod memcached;
 mod partitions;
+mod restored;
 mod sentinel;
 mod slots;
 mod spread;
@@ -101,7 +103,10 @@ impl Cluster {
         let mut last = None;
         let is_taken = becomes(PATIENCE, || {
             _ = std::fs::remove_dir_all(self.data(at).join("snapshots").join(name));
-            last.insert(run(&["snapshot", name, "--port", &self.ports[at].to_string()])).code == exit::CLEAN
+            let ended = last.insert(run(&["snapshot", name, "--port", &self.ports[at].to_string()]));
+            let is_refused = ["keys move between partitions", "databases are not open"].iter().any(|why| ended.err.contains(why));
+            assert!(ended.code == exit::CLEAN || is_refused, "{ended:?}");
+            !is_refused
         });
         assert!(is_taken, "{last:?}");
     }
@@ -900,6 +905,7 @@ fn folder_version(cluster: &Cluster, at: usize) -> String {
     version.unwrap_or_else(|| panic!("{told:?}")).to_owned()
 }
 
+/// One program plays both versions, so this tests only the rules of versions. `scripts/failover.sh --upgrade` runs two programs.
 #[test]
 fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
     if !cfg!(debug_assertions) {

@@ -254,7 +254,10 @@ fn assert_loss_is_noticed(part: &str) {
     client.put(b"key", b"value").unwrap();
     let lost = folder.data().join(part);
     if lost.is_dir() {
-        std::fs::remove_dir_all(&lost).unwrap()
+        // The node may make a file there meanwhile.
+        while let Err(error) = std::fs::remove_dir_all(&lost) {
+            assert_eq!(error.kind(), std::io::ErrorKind::DirectoryNotEmpty);
+        }
     } else {
         std::fs::remove_file(&lost).unwrap()
     }

@@ -112,13 +112,15 @@ impl Reader {
 
     /// Follows a page that begins with `ringkv local`.
     fn of_page(page: &'static str) -> Reader {
-        Reader::attempt(|reader| {
-            for line in blocks(page).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
-                reader.follow(line)?;
-                while line.starts_with("cargo") && reader.next_line().expect("they get ready") != "ready" {}
-            }
-            Ok(())
-        })
+        Reader::attempt(|reader| reader.follow_page(page))
+    }
+
+    fn follow_page(&mut self, page: &'static str) -> Result<(), RanTwice> {
+        for line in blocks(page).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
+            self.follow(line)?;
+            while line.starts_with("cargo") && !self.next_line().expect("they get ready").starts_with("ready") {}
+        }
+        Ok(())
     }
 
     /// The text with this test's ports in place of the README's.
@@ -237,7 +239,9 @@ fn redis_is_replaced_and_comes_back_as_the_page_says() {
     if Command::new("redis-server").arg("--version").output().is_err() {
         return crate::skip::skip("redis-server is not installed");
     }
-    let reader = Reader::of_page(include_str!("../../docs/replacing-redis.md"));
+    // Its reader has tried the README in the same folder.
+    let pages = [README, include_str!("../../docs/replacing-redis.md")];
+    let reader = Reader::attempt(|reader| pages.into_iter().try_for_each(|page| reader.follow_page(page)));
     assert!(reader.background.len() == 2 && reader.folder.path().join("back.rdb").exists());
 }
 
@@ -265,11 +269,19 @@ fn the_examples_of_strict_namespaces_run_as_typed() {
 #[test]
 fn the_figures_of_the_readme_are_those_of_the_performance_page() {
     let page = std::fs::read_to_string(Path::new(ROOT).join("docs/performance.md")).expect("the page is there");
-    let figures: BTreeSet<&str> = page.split(|c: char| !c.is_alphanumeric() && c != '.').collect();
+    // What stands in the page's row for each row of the README.
+    let sources =
+        ["| `durable` | put, 50 connections, P=16", "| | P=16 |", "| `memory` |", "| | rate of the fill over RocksDB's", "| P=16 |"];
     let rows = README.lines().skip_while(|line| !line.starts_with("| measured")).skip(2).take_while(|line| line.starts_with('|'));
     let shown: Vec<&str> = rows.flat_map(|row| row.split('|').skip(2)).filter_map(|cell| cell.split_whitespace().next()).collect();
-    assert_eq!(shown.len(), 10, "five figures, each with another's beside it");
-    shown.iter().for_each(|figure| assert!(figures.contains(figure), "docs/performance.md does not have {figure}"));
+    assert_eq!(shown.len(), 2 * sources.len(), "each figure has another's beside it");
+    for (source, pair) in sources.into_iter().zip(shown.chunks(2)) {
+        let has_both = |row: &str| {
+            let mut words = row.split(|c: char| !c.is_alphanumeric() && c != '.');
+            pair.iter().all(|figure| words.any(|word| word == *figure))
+        };
+        assert!(page.lines().any(|row| row.starts_with(source) && has_both(row)), "docs/performance.md has no row {source} with {pair:?}");
+    }
 }
 
 /// The pages for people: all of `docs`, and those at the root.

@@ -1,6 +1,7 @@
 //! Redis clients find the same databases at every node, and those outlive any of them. Tests of moves and snapshots use `fill` and
 //! `is_filled`, too.
 
+use super::dialogue::{answer, answers, elections, elections_of, is_refusal, without_election};
 use super::{Cluster, NODES, PATIENCE, start_with};
 use crate::common::typed::Typed;
 use crate::common::{Node, becomes, run};
@@ -9,24 +10,13 @@ use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::io::Write;
 
-/// Sends commands over a new connection until they are answered so. A busy machine may have an election at any time, which ends the
-/// connections at the leader, so they must do no harm twice.
-pub fn answers(node: &Node, dialogue: &[(&str, &str)]) {
-    let mut last = None;
-    let is_answered = becomes(PATIENCE, || {
-        let mut client = Typed::connect(node.redis);
-        last = dialogue.iter().map(|(line, wanted)| (line, client.try_ask(line), wanted)).find(|(_, got, wanted)| !got.contains(**wanted));
-        last.is_none()
-    });
-    assert!(is_answered, "{last:?}\n{}", node.said());
-}
-
 /// Stores a string, a large collection with a change, and a function, in two databases.
 pub fn fill(node: &Node) {
     let members: String = (0..2_000).map(|at| format!(" {at} m{at}")).collect();
     let library = r##"function load replace "#!lua name=l\nredis.register_function('f', function() return 7 end)""##;
     let registry = format!("zadd board{members}");
-    answers(node, &[("set text kept", "+OK"), (library, "l"), ("select 1", "+OK"), (&registry, ":"), ("zadd board -1 m900", ":0")]);
+    answers(node, &[("set text kept", "+OK"), (library, "l")]);
+    answers(node, &[("select 1", "+OK"), ("zunionstore board 1 none", ":0"), (&registry, ":2000"), ("zadd board -1 m900", ":0")]);
 }
 
 pub fn is_filled(node: &Node) {
@@ -36,7 +26,7 @@ pub fn is_filled(node: &Node) {
 
 /// The place of the node that leads, once all three replicas have everything.
 pub fn leader(cluster: &Cluster) -> usize {
-    answers(cluster.node(0), &[("set mark 1", "+OK"), ("wait 2 1000", ":2")]);
+    answers(cluster.node(0), &[("set mark 1", "+OK"), ("wait 2 0", ":2")]);
     let (mut client, mut found) = (cluster.client(0, Level::One), None);
     becomes(PATIENCE, || {
         found = client.cluster("databases").ok().and_then(|said| said.lines().position(|line| line.contains("leads")));
@@ -45,26 +35,34 @@ pub fn leader(cluster: &Cluster) -> usize {
     found.expect("a node leads")
 }
 
-/// Kills the leader under clients of the other nodes. The error says what one of them has noticed.
-fn fail_over(cluster: &mut Cluster, round: u32) -> Result<(), String> {
-    let killed = leader(cluster);
+/// Kills the leader under clients of the other nodes. Returns false if another election has spoiled that.
+fn fail_over(cluster: &mut Cluster, round: u32) -> bool {
+    leader(cluster);
+    let (before, killed) = (elections(cluster), leader(cluster));
     let [mut client, mut worker, mut watcher, mut listener, mut uploader] =
         [1, 2, 1, 2, 1].map(|by| Typed::connect(cluster.node((killed + by) % NODES).redis));
     // This request takes several rounds, and its last byte comes after the failover.
     let large = format!("*3\r\n$6\r\nappend\r\n$6\r\nlarge{round}\r\n$600001\r\n{}", "v".repeat(600_000));
-    uploader.reader.get_mut().write_all(large.as_bytes()).map_err(|error| error.to_string())?;
+    _ = uploader.reader.get_mut().write_all(large.as_bytes());
     let script = client.try_ask(&format!("script load \"return redis.call('incr', 'count{round}')\""));
     let count = format!("evalsha {script} 0");
     let mut got = ["select 3", "client setname ada", &count].map(|line| client.try_ask(line)).to_vec();
     got.extend([worker.try_ask("select 3"), watcher.try_ask("watch key"), listener.try_ask("subscribe news")]);
     let popped = std::thread::spawn(move || worker.try_ask(&format!("blpop jobs{round} 20")));
+    let (at_kill, of_killed) = (elections(cluster), elections_of(cluster.node(killed)));
     cluster.kill(killed);
     got.extend([&count, "client getname", &format!("rpush jobs{round} job")].map(|line| client.try_ask(line)));
     got.extend(["multi", "set key 1", "exec"].map(|line| watcher.try_ask(line)));
     got.extend([listener.try_ask("ping"), popped.join().expect("the worker"), uploader.try_ask("v")]);
+    answer(cluster.node((killed + 1) % NODES), "dbsize");
+    let had_other_election = at_kill > before || elections(cluster) + of_killed > at_kill + 1;
     cluster.restart(killed);
     let wanted = format!("+OK,+OK,:1,+OK,+OK,[subscribe news :1],:2,ada,:1,+OK,+QUEUED,*-1,,[jobs{round} job],:600001");
-    if got.join(",") == wanted { Ok(()) } else { Err(got.join(",")) }
+    // No election excuses a wrong count, or a job that was pushed and never came.
+    let are_counts_right = got.iter().zip(wanted.split(',')).all(|(got, wanted)| got == wanted || !got.starts_with(':'));
+    let is_job_lost = matches!(&got[..], [.., pushed, _, _, _, _, popped, _] if pushed == ":1" && popped == "*-1");
+    assert!(got.join(",") == wanted || had_other_election && are_counts_right && !is_job_lost, "{got:?}");
+    got.join(",") == wanted
 }
 
 #[test]
@@ -78,8 +76,7 @@ fn a_follower_passes_an_export_on() {
 fn connections_outlive_the_leader_and_without_a_majority_the_missing_nodes_are_named() {
     let mut cluster = Cluster::start();
     fill(cluster.node(0));
-    // An election between the look at the leader and its end would spoil a round.
-    fail_over(&mut cluster, 1).or_else(|_| fail_over(&mut cluster, 2)).expect("only the subscriber is disconnected");
+    assert!((1..=3).any(|round| fail_over(&mut cluster, round)), "every round had another election");
     (0..NODES).for_each(|at| is_filled(cluster.node(at)));
     let can_stop = |port: u16, node: usize| run(&["cluster", "can-stop", &(node + 1).to_string(), "--port", &port.to_string()]);
     assert!(becomes(PATIENCE, || can_stop(cluster.ports[0], 1).code == exit::CLEAN), "{:?}", can_stop(cluster.ports[0], 1));
@@ -95,10 +92,13 @@ fn connections_outlive_the_leader_and_without_a_majority_the_missing_nodes_are_n
     assert!(verified.code == exit::CLEAN && verified.out.contains("databases/log: up to entry"), "{verified:?}");
     let password = cluster.folder.file("password", "sesame");
     let node = start_with(&cluster, other, &cluster.ports, &["--redis-password-file", password.to_str().unwrap()]).expect("it starts");
-    answers(&node, &[("get text", "-NOAUTH"), ("auth default wrong", "-WRONGPASS"), ("auth sesame", "+OK"), ("get text", "kept")]);
+    let (no_login, wrong) = ("-NOAUTH Authentication required.", "-WRONGPASS invalid username-password pair or user is disabled.");
+    answers(&node, &[("get text", no_login), ("auth default wrong", wrong), ("auth sesame", "+OK"), ("get text", "kept")]);
     let gone: Vec<usize> = (0..NODES).filter(|at| *at != other).collect();
     gone.iter().for_each(|at| cluster.kill(*at));
     let why = format!("-CLUSTERDOWN the databases need a majority of nodes 1, 2, 3; no answer from {}, {}", gone[0] + 1, gone[1] + 1);
+    // The node may have led, and then asks for a login until it misses the others.
+    assert!(becomes(PATIENCE, || Typed::connect(node.redis).try_ask("ping") != no_login));
     answers(&node, &[("ping", &why)]);
 }
 
@@ -107,10 +107,13 @@ fn a_backup_has_the_databases_and_a_node_with_a_damaged_replica_serves_through_t
     let mut cluster = Cluster::start();
     fill(cluster.node(0));
     let file = cluster.folder.path().join("backup").display().to_string();
-    let shell = |word: &str, at: usize| run(&[word, &file, "--port", &cluster.ports[at].to_string()]).code == exit::CLEAN;
-    assert!(becomes(PATIENCE, || shell("backup", 1)));
+    let shell = |word: &str, at: usize| {
+        let ended = run(&[word, &file, "--port", &cluster.ports[at].to_string()]);
+        if ended.code == exit::CLEAN { Ok(()) } else { Err(format!("{ended:?}")) }
+    };
+    without_election(&cluster, |_| shell("backup", 1));
     answers(cluster.node(2), &[("flushall", "+OK"), ("select 1", "+OK"), ("dbsize", ":0")]);
-    assert!(becomes(PATIENCE, || shell("restore", 2)));
+    without_election(&cluster, |_| shell("restore", 2));
     leader(&cluster);
     cluster.kill(0);
     std::fs::write(cluster.data(0).join("databases/START"), [7; 4096]).expect("it is ours");
@@ -119,7 +122,10 @@ fn a_backup_has_the_databases_and_a_node_with_a_damaged_replica_serves_through_t
     assert!(becomes(PATIENCE, || cluster.node(0).ask("/health").1.contains("START")), "{}", cluster.node(0).said());
     is_filled(cluster.node(0));
     let mut client = cluster.client(0, Level::One);
-    assert!(becomes(PATIENCE, || client.database(1).call("zcard", &[&"board"]).is_ok_and(|count| count == Data::Number(2_000))));
+    without_election(&cluster, |_| {
+        assert_eq!(client.database(1).call("zcard", &[&"board"]).map_err(|error| error.to_string())?, Data::Number(2_000));
+        Ok(())
+    });
 }
 
 /// Sends 100, 200 and 300 commands through the three nodes. The error has what INFO says if it is not the node's own share.
@@ -130,7 +136,12 @@ fn count_apart(cluster: &Cluster) -> Result<(), String> {
         (0..100 * (at + 1)).for_each(|_| drop(client.try_ask("get text")));
     }
     for (at, client) in clients.iter_mut().enumerate() {
-        let (info, own) = (client.try_ask("info everything"), 100 * (at + 1));
+        let (mut info, own) = (String::new(), 100 * (at + 1));
+        // Earlier connections may still be closing.
+        becomes(PATIENCE, || {
+            info = client.try_ask("info everything");
+            is_refusal(&info) || info.contains("ringkv_clients_of_all_nodes:3\r")
+        });
         let lines = [format!("cmdstat_get:calls={own},"), format!("keyspace_hits:{own}\r"), "connected_clients:1\r".to_owned()];
         if !lines.iter().all(|line| info.contains(line)) || !info.contains("ringkv_clients_of_all_nodes:3\r") {
             return Err(info);
@@ -143,13 +154,7 @@ fn count_apart(cluster: &Cluster) -> Result<(), String> {
 fn every_node_shows_its_own_clients_the_databases_and_the_leader() {
     let mut cluster = Cluster::start();
     fill(cluster.node(0));
-    // An election would spoil a round.
-    let mut counted = Ok(());
-    becomes(PATIENCE, || {
-        counted = count_apart(&cluster);
-        counted.is_ok()
-    });
-    counted.expect("each node counts its own clients");
+    without_election(&cluster, |_| count_apart(&cluster));
     let _client = Typed::connect(cluster.node(1).redis);
     assert!(becomes(PATIENCE, || cluster.node(1).metric("ringkv_clients") == 1.0));
     for at in 0..NODES {
@@ -161,6 +166,8 @@ fn every_node_shows_its_own_clients_the_databases_and_the_leader() {
     }
     let is_named = |at: usize| super::status(&mut cluster.client(0, Level::One)).contains(&format!("node {} leads the databases", at + 1));
     assert!(becomes(PATIENCE, || is_named(leader(&cluster))));
+    let release = format!(" {}\n", env!("CARGO_PKG_VERSION"));
+    assert!(becomes(PATIENCE, || super::status(&mut cluster.client(0, Level::One)).matches(&release).count() == NODES));
 
     let dashboard = include_str!("../../../scripts/deploy/grafana.json");
     let names: Vec<&str> =
@@ -180,4 +187,17 @@ fn every_node_shows_its_own_clients_the_databases_and_the_leader() {
     // A leader that is elected meanwhile cannot know it.
     let is_shown = |page: String| page.contains(" entries<") || page.contains(">unknown<");
     assert!(becomes(PATIENCE, || is_shown(node.ask("/").1)), "the lag of the lost replica: {}", node.ask("/").1);
+}
+
+#[test]
+fn deleted_and_expired_keys_leave_the_disks_of_all_replicas_without_further_writes() {
+    let cluster = Cluster::start();
+    for key in ["deleted", "expired", "expired-too"] {
+        answers(cluster.node(0), &[(&format!("setrange {key} 2999999 v"), ":3000000")]);
+    }
+    let table_bytes = || (0..NODES).map(|at| cluster.node(at).metric("ringkv_databases_table_bytes"));
+    assert!(becomes(PATIENCE, || table_bytes().all(|bytes| bytes > 6e6)));
+    let script = "redis.call('del','deleted') redis.call('pexpire','expired',500) redis.call('pexpire','expired-too',500) return 1";
+    answers(cluster.node(0), &[(&format!("eval \"{script}\" 0"), ":1")]);
+    assert!(becomes(PATIENCE, || table_bytes().all(|bytes| bytes < 1e6)), "{:?}", Vec::from_iter(table_bytes()));
 }

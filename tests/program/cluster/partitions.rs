@@ -1,6 +1,7 @@
 //! A strict namespace on three nodes, through both protocols and the loss of nodes. Tests of growth and snapshots use `fill` and
 //! `is_filled`, too.
 
+use super::dialogue::is_refusal;
 use super::{Cluster, NODES, PATIENCE};
 use crate::common::typed::Typed;
 use crate::common::{Node, becomes};
@@ -70,6 +71,17 @@ fn master_of(cluster: &Cluster, key: &str) -> usize {
     master.filter(|_| agree).expect("one node serves the key")
 }
 
+/// The first answer of a node that neither redirects nor refuses.
+fn read_at_master(cluster: &Cluster, key: &str) -> String {
+    let mut found = None;
+    becomes(PATIENCE, || {
+        let mut said = cluster.nodes.iter().flatten().map(|node| Typed::connect(node.slots).try_ask(&format!("get {key}")));
+        found = said.find(|answer| !is_refusal(answer) && !answer.starts_with("-MOVED "));
+        found.is_some()
+    });
+    found.expect("a node serves the key")
+}
+
 #[test]
 fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
     let mut cluster = Cluster::start();
@@ -95,8 +107,7 @@ fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
         cluster.kill(leader);
     });
     assert_eq!(client.put_with(b"{count} lock", b"bob", if_absent), Err(ClientError::NotMet { present: Some(version) }));
-    let serves = |at| Typed::connect(cluster.node(at).slots).try_ask("get count") == "200";
-    assert!(becomes(PATIENCE, || serves(second) || serves(third)));
+    assert_eq!(read_at_master(&cluster, "count"), "200");
 
     let mut watcher = Typed::connect(cluster.node(second).slots);
     let mut keys = 0..;
@@ -121,6 +132,5 @@ fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
     cluster.restart(leader);
     cluster.restart(third);
     is_filled(cluster.node(leader));
-    let read_at = |at: usize| Typed::connect(cluster.node(at).slots).try_ask("get count");
-    assert!(becomes(PATIENCE, || read_at(master_of(&cluster, "count")) == "200"));
+    assert_eq!(read_at_master(&cluster, "count"), "200");
 }

@@ -1,5 +1,6 @@
 //! A spread database on the port for Redis Cluster clients.
 
+use super::dialogue::{answers, without_election};
 use super::spread::{KEYS, spread_cluster};
 use super::{Cluster, NODES, PATIENCE};
 use crate::common::becomes;
@@ -54,11 +55,29 @@ fn masters_share_the_keys(cluster: &Cluster) -> bool {
     is_right && all.len() == ALL_KEYS && all.iter().collect::<BTreeSet<_>>().len() == ALL_KEYS
 }
 
+/// Sends a pipeline to a node that is not the master of its slot. Nothing behind a redirected command may run there.
+fn keep_order_after_moved(cluster: &Cluster) -> Result<(), String> {
+    wait_for_masters(cluster, &[0, 1, 2]);
+    answers(cluster.node(0), &[("set a 100", "+OK")]);
+    let mut asked = (0..NODES).map(|at| connect(cluster, at)).map(|mut client| (client.try_ask("get a"), client));
+    let (moved, mut client) = asked.find(|(answer, _)| answer.starts_with("-MOVED ")).ok_or("no node redirects")?;
+    let large = format!("*3\r\n$3\r\nset\r\n$1\r\na\r\n$600000\r\n{}", "v".repeat(600_000));
+    let script = "eval \"return redis.call('incr', KEYS[1])\" 1 a";
+    let lines = [script, "del a {a}2", "mget b c", &large, "multi", "incr a", "exec", "blpop {a}list 1", "mget b a"];
+    client.send(&lines.join("\r\n"));
+    let got = lines.map(|_| client.answer().replace(&moved, "MOVED")).join(", ");
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.";
+    if got == format!("MOVED, MOVED, [100 100], MOVED, +OK, MOVED, {aborted}, MOVED, [100 100]") { Ok(()) } else { Err(got) }
+}
+
 #[test]
 fn clients_of_redis_cluster_see_a_spread_database_and_its_leaders() {
     let mut cluster = spread_cluster();
-    wait_for_masters(&cluster, &[0, 1, 2]);
-    assert!(becomes(PATIENCE, || masters_share_the_keys(&cluster)));
+    without_election(&cluster, |_| {
+        wait_for_masters(&cluster, &[0, 1, 2]);
+        masters_share_the_keys(&cluster).then_some(()).ok_or("the masters do not share the keys".to_owned())
+    });
+    without_election(&cluster, |_| keep_order_after_moved(&cluster));
     let names: BTreeSet<String> = (0..NODES).map(|at| connect(&cluster, at).ask("cluster myid")[..8].to_owned()).collect();
     assert_eq!(names.len(), NODES);
 

@@ -1,12 +1,13 @@
 //! A database that is spread over the nodes of a real cluster.
 
-use super::databases::answers;
+use super::dialogue::{answer, answers, is_refusal, without_election};
 use super::{Cluster, MOVE_PATIENCE, NODES, PATIENCE, TURN, data_of, free_ports, is_settled, launch, launch_joining};
 use crate::common::typed::Typed;
 use crate::common::{BINARY, Folder, Node, becomes, one_core, run, two_cores};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
-use std::net::{SocketAddr, TcpStream};
+use std::cell::Cell;
+use std::net::SocketAddr;
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -35,10 +36,10 @@ fn keys_at_rest(node: &Node, partitions: usize) -> Vec<usize> {
 fn fill(node: &Node) {
     let pairs: String = (0..KEYS).map(|at| format!(" key:{at} {at}")).chain(ACCOUNTS.map(|name| format!(" {name} 100"))).collect();
     let members: String = (0..2_000).map(|at| format!(" {at} m{at}")).collect();
-    answers(node, &[(&format!("mset{pairs}"), "+OK"), (&format!("zadd board{members}"), ":")]);
+    answers(node, &[(&format!("mset{pairs}"), "+OK"), ("zunionstore board 1 none", ":0"), (&format!("zadd board{members}"), ":2000")]);
 }
 
-fn is_filled(node: &Node) {
+pub(super) fn is_filled(node: &Node) {
     answers(node, &[("mget key:1 key:2 key:3 key:1999", "[1 2 3 1999]"), ("get key:4", "4"), ("zrange board 0 1", "[m0 m1]")]);
     let sum = "local sum=0 for _,name in ipairs(ARGV) do sum=sum+redis.call('get',name) end return sum";
     answers(node, &[(&format!("eval \"{sum}\" 0 {}", ACCOUNTS.join(" ")), ":800")]);
@@ -53,9 +54,9 @@ pub(super) fn spread_cluster() -> Cluster {
 }
 
 /// Transfers and counts through one node until it is told to stop. A count that is answered must follow the last one, but for commands
-/// whose connection has ended.
-fn keep_transferring(address: SocketAddr, name: &str, answered: &AtomicU64, is_over: &AtomicBool) {
-    let (mut last, mut doubts, mut client) = (0, 0, Typed::connect(address));
+/// whose connection has ended. Returns how often it ended without a refusal.
+fn keep_transferring(address: SocketAddr, name: &str, answered: &AtomicU64, is_over: &AtomicBool) -> usize {
+    let (mut last, mut doubts, mut drops, mut client) = (0, 0, 0, Typed::connect(address));
     for at in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
         let (from, to) = (ACCOUNTS[at % 8], ACCOUNTS[at / 8 % 8]);
         let line = if at % 2 == 0 { format!("eval \"{TRANSFER}\" 0 {from} {to} {name}") } else { format!("incr {name}") };
@@ -64,16 +65,19 @@ fn keep_transferring(address: SocketAddr, name: &str, answered: &AtomicU64, is_o
             assert!((last + 1..=last + 1 + doubts).contains(&count), "{count} follows {last}, with {doubts} unknown commands");
             (last, doubts) = (count, 0);
             answered.fetch_add(1, Ordering::Relaxed);
-        } else if answer.is_empty() && TcpStream::connect(address).is_ok() {
-            (doubts, client) = (doubts + 1, Typed::connect(address));
         } else {
-            assert!(answer.starts_with("-CLUSTERDOWN"), "{line}: {answer}");
+            assert!(is_refusal(&answer), "{line}: {answer}");
+            doubts += u64::from(answer.is_empty());
+            drops += usize::from(answer.is_empty());
+            client = Typed::connect(address);
         }
     }
+    drops
 }
 
-/// Runs `faults` while two clients of the first node work. Its argument waits until they have done some more.
-fn under_load(address: SocketAddr, faults: impl FnOnce(&dyn Fn())) {
+/// Runs `faults` while two clients of the first node work. Its second argument waits until they have done some more. They must stay
+/// connected, unless a leader's log says that it has lost its group in another way, as on a busy machine.
+fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster, &dyn Fn(&Cluster))) {
     struct Ends<'a>(&'a AtomicBool);
     impl Drop for Ends<'_> {
         fn drop(&mut self) {
@@ -81,26 +85,31 @@ fn under_load(address: SocketAddr, faults: impl FnOnce(&dyn Fn())) {
         }
     }
     let (answered, is_over) = (&AtomicU64::new(0), &AtomicBool::new(false));
-    thread::scope(|scope| {
-        let _ends = Ends(is_over);
-        for name in ["count:one", "count:two"] {
-            scope.spawn(move || keep_transferring(address, name, answered, is_over));
-        }
-        faults(&|| {
-            let wanted = answered.load(Ordering::Relaxed) + 100;
-            assert!(becomes(PATIENCE, || answered.load(Ordering::Relaxed) >= wanted), "the clients are stuck");
-        });
+    let (address, has_lost_group) = (cluster.node(0).redis, Cell::new(false));
+    let work = |cluster: &Cluster| {
+        let wanted = answered.load(Ordering::Relaxed) + 100;
+        assert!(becomes(PATIENCE, || answered.load(Ordering::Relaxed) >= wanted), "the clients are stuck");
+        has_lost_group.update(|has| has || cluster.nodes.iter().flatten().any(|node| node.said().contains("no longer leads")));
+    };
+    let drops = thread::scope(|scope| {
+        let ends = Ends(is_over);
+        let clients = ["count:one", "count:two"].map(|name| scope.spawn(move || keep_transferring(address, name, answered, is_over)));
+        faults(cluster, &work);
+        work(cluster);
+        drop(ends);
+        clients.map(|client| client.join().expect("its counts are right"))
     });
+    assert!(drops == [0, 0] || has_lost_group.get(), "{drops:?} connections were dropped\n{}", cluster.node(0).said());
 }
 
 #[test]
 fn commands_over_several_nodes_stay_atomic_and_happen_once_while_nodes_are_killed() {
     let mut cluster = spread_cluster();
-    under_load(cluster.node(0).redis, |work| {
+    under_load(&mut cluster, |cluster, work| {
         for killed in [1, 2] {
-            work();
+            work(cluster);
             cluster.kill(killed);
-            work();
+            work(cluster);
             is_filled(cluster.node(0));
             cluster.restart(killed);
             let can_stop = || run(&["cluster", "can-stop", "3", "--port", &cluster.ports[0].to_string()]).code == exit::CLEAN;
@@ -125,7 +134,10 @@ fn one_command_reads_large_collections_of_all_groups() {
     let pushes = ["a", "b", "c"].map(|tag| format!("rpush {{{tag}}}list{}", format!(" {}", tag.repeat(400)).repeat(100)));
     for _ in 0..20 {
         let pushed = pushes.iter().map(|line| (line.as_str(), ":100"));
-        let dialogue = [("del {a}list {b}list {c}list", ":"), ("mset {a}1 1 {b}1 1 {c}1 1", "+OK")].into_iter().chain(pushed);
+        let dialogue =
+            [("mset {a}list 1 {b}list 1 {c}list 1", "+OK"), ("del {a}list {b}list {c}list", ":3"), ("mset {a}1 1 {b}1 1 {c}1 1", "+OK")]
+                .into_iter()
+                .chain(pushed);
         answers(cluster.node(0), &dialogue.collect::<Vec<_>>());
         answers(cluster.node(0), &[(&format!("eval \"{check}\" 0 a b c"), "own")]);
     }
@@ -141,7 +153,7 @@ fn listen(cluster: &Cluster, round: u32) -> Result<(), String> {
     wanted.push("+OK".to_owned());
     for key in ["a", "b", "c"].map(|tag| format!("{{{tag}}}{round}")) {
         let queue = format!("{key}:jobs");
-        worker.send(&format!("blpop {queue} {{d}}other 60"));
+        worker.send(&format!("blpop {queue} {{d}}other 30"));
         got.extend([cacher.try_ask(&format!("strlen {key}")), writer.try_ask(&format!("setrange {key} 0 x"))]);
         got.extend([subscriber.try_ask(""), cacher.try_ask(""), writer.try_ask(&format!("rpush {queue} job")), worker.try_ask("")]);
         let event = format!("[pmessage __keyevent@0__:setrange __keyevent@0__:setrange {key}]");
@@ -153,11 +165,11 @@ fn listen(cluster: &Cluster, round: u32) -> Result<(), String> {
 #[test]
 fn messages_scripts_functions_and_settings_reach_every_partition() {
     let cluster = spread_cluster();
-    listen(&cluster, 1).or_else(|_| listen(&cluster, 2)).expect("every partition tells the listeners");
+    without_election(&cluster, |round| listen(&cluster, round));
     for version in [1, 2] {
         let library = format!(r##"function load replace "#!lua name=l\nredis.register_function('f', function() return {version} end)""##);
-        answers(cluster.node(0), &[(&library, "l"), ("script load \"return redis.call('strlen', KEYS[1])\"", "")]);
-        let script = Typed::connect(cluster.node(0).redis).try_ask("script load \"return redis.call('strlen', KEYS[1])\"");
+        answers(cluster.node(0), &[(&library, "l")]);
+        let script = answer(cluster.node(0), "script load \"return redis.call('strlen', KEYS[1])\"");
         for key in ["a", "b", "c"] {
             // A blocking command takes the session to the partition of its key.
             let (pop, call, eval) = (format!("blpop {{{key}}}none 0.01"), format!("fcall f 1 {key}"), format!("evalsha {script} 1 {key}"));
@@ -169,9 +181,14 @@ fn messages_scripts_functions_and_settings_reach_every_partition() {
     }
     let changed = [("watch a b c", "+OK"), ("incrby c 0", ":100"), ("multi", "+OK"), ("incr a", "+QUEUED"), ("exec", "*-1")];
     answers(cluster.node(2), &changed);
-    answers(cluster.node(2), &[("incrby b 0", ":100"), ("wait 2 5000", ":2"), ("swapdb 0 1", "cannot swap"), ("swapdb 1 2", "+OK")]);
+    let is_spread = "-ERR a cluster cannot swap a spread database; gather it first with `ringkv database gather`";
+    answers(cluster.node(2), &[("incrby b 0", ":100"), ("wait 2 0", ":2"), ("swapdb 0 1", is_spread), ("swapdb 1 2", "+OK")]);
     answers(cluster.node(1), &[("blpop {a}none 0.01", "*-1"), ("copy a a db 1 replace", ":1"), ("select 1", "+OK"), ("get a", "100")]);
-    answers(cluster.node(0), &[("flushall", "+OK"), ("mset a 1 b 2 c 3", "+OK"), ("dbsize", ":3"), ("info keyspace", "db0:keys=3,")]);
+    answers(cluster.node(0), &[("flushall", "+OK"), ("mset a 1 b 2 c 3", "+OK"), ("dbsize", ":3")]);
+    without_election(&cluster, |_| {
+        let info = answer(cluster.node(0), "info keyspace");
+        if info.lines().any(|line| line.starts_with("db0:keys=3,")) { Ok(()) } else { Err(info) }
+    });
 }
 
 #[test]
@@ -185,16 +202,15 @@ fn a_spread_node_grows_into_a_cluster_and_each_new_node_takes_its_share() {
     let first = launch(BINARY, &data_of(folder.path(), 0), 0, &ports);
     let mut cluster = Cluster { nodes: vec![Some(first)], ports, folder, _turn: turn };
     is_filled(cluster.node(0));
-    under_load(cluster.node(0).redis, |work| {
+    under_load(&mut cluster, |cluster, work| {
         for id in 2..=4 {
-            work();
-            let joined = launch_joining(&cluster, id, &[]);
+            work(cluster);
+            let joined = launch_joining(cluster, id, &[]);
             cluster.nodes.push(Some(joined));
             assert!(becomes(MOVE_PATIENCE, || is_settled(&mut cluster.client(0, Level::One), id)));
         }
         let keys = keys_at_rest(cluster.node(3), 4);
         assert!(keys.iter().all(|keys| keys.abs_diff(KEYS / 4) < KEYS / 40), "{keys:?}");
-        work();
     });
     is_filled(cluster.node(3));
 }

@@ -1,7 +1,7 @@
 //! A client of the Redis port.
 
 use super::PATIENCE;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 /// A client that types its requests, and shows answers in one line.
@@ -47,8 +47,12 @@ impl Typed {
 
     /// As `ask`, but the answer is empty if the connection has ended.
     pub fn try_ask(&mut self, line: &str) -> String {
-        let is_open = self.reader.get_mut().write_all(format!("{line}\r\n").as_bytes()).is_ok() && self.reader.fill_buf().is_ok();
-        if is_open { self.answer() } else { String::new() }
+        let sent = self.reader.get_mut().write_all(format!("{line}\r\n").as_bytes());
+        match sent.and_then(|()| self.reader.fill_buf().map(drop)) {
+            Ok(()) => self.answer(),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => panic!("{line:.200}: no answer in time"),
+            Err(_) => String::new(),
+        }
     }
 
     /// Sends all commands of `asked -> answer; asked -> answer` at once. Of an error, a part is enough.
