@@ -127,34 +127,51 @@ pub(crate) fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
     Ok(())
 }
 
+/// Combines two strings byte by byte. The shorter one is padded with zeros.
+fn combine(sum: &mut Vec<u8>, value: &[u8], how: impl Fn(u8, u8) -> u8) {
+    sum.resize(sum.len().max(value.len()), 0);
+    for (at, byte) in sum.iter_mut().enumerate() {
+        *byte = how(*byte, value.get(at).copied().unwrap_or(0));
+    }
+}
+
 pub(crate) fn bitop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let word = ["and", "or", "xor", "not"].into_iter().find(|word| args.is(1, word)).ok_or(SYNTAX)?;
+    let word = ["and", "or", "xor", "not", "diff", "diff1", "andor", "one"].into_iter().find(|word| args.is(1, word)).ok_or(SYNTAX)?;
     if word == "not" && args.len() != 4 {
         return Err("ERR BITOP NOT must be called with a single source key.".into());
     }
-    db.want(args.from(3).iter())?;
-    let mut sum: Option<Vec<u8>> = None;
-    for key in args.from(3).iter() {
-        let (value, _) = db.string(key)?.unwrap_or_default();
-        db.work((value.len().max(sum.as_ref().map_or(0, Vec::len)) / BYTES_OF_LOOKUP) as u32)?;
-        sum = Some(match sum {
-            None if word == "not" => value.iter().map(|byte| !byte).collect(),
-            None => value,
-            Some(mut sum) => {
-                sum.resize(sum.len().max(value.len()), 0);
-                for (at, byte) in sum.iter_mut().enumerate() {
-                    let other = value.get(at).copied().unwrap_or(0);
-                    *byte = match word {
-                        "and" => *byte & other,
-                        "or" => *byte | other,
-                        _ => *byte ^ other,
-                    };
-                }
-                sum
-            }
-        });
+    let sets_first_apart = matches!(word, "diff" | "diff1" | "andor");
+    if sets_first_apart && args.len() < 5 {
+        return Err(format!("ERR BITOP {} must be called with at least two source keys.", word.to_ascii_uppercase()).into());
     }
-    let (sum, key) = (sum.unwrap_or_default(), &args[2]);
+    db.want(args.from(3).iter())?;
+    let (mut sum, _) = db.string(&args[3])?.unwrap_or_default();
+    db.work((sum.len() / BYTES_OF_LOOKUP) as u32)?;
+    // For ONE, the bits that were set twice. Otherwise the bits of all keys but the first.
+    let mut others = Vec::new();
+    for key in args.from(4).iter() {
+        let (mut value, _) = db.string(key)?.unwrap_or_default();
+        db.work((value.len().max(sum.len()).max(others.len()) / BYTES_OF_LOOKUP) as u32)?;
+        match word {
+            "and" => combine(&mut sum, &value, |one, other| one & other),
+            "or" => combine(&mut sum, &value, |one, other| one | other),
+            "xor" => combine(&mut sum, &value, |one, other| one ^ other),
+            "one" => {
+                combine(&mut sum, &value, |one, other| one ^ other);
+                combine(&mut value, &sum, |new, odd| new & !odd);
+                combine(&mut others, &value, |one, other| one | other);
+            }
+            _ => combine(&mut others, &value, |one, other| one | other),
+        }
+    }
+    match word {
+        "not" => sum.iter_mut().for_each(|byte| *byte = !*byte),
+        "diff" | "one" => combine(&mut sum, &others, |first, other| first & !other),
+        "diff1" => combine(&mut sum, &others, |first, other| !first & other),
+        "andor" => combine(&mut sum, &others, |first, other| first & other),
+        _ => {}
+    }
+    let key = &args[2];
     out.count(sum.len());
     if !sum.is_empty() {
         db.set_string(key, sum, 0)?;

@@ -466,6 +466,50 @@ pub(crate) fn xclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
     stream.save(db, &args[1], deadline_ms)
 }
 
+/// Gives entries back to their group. They go to the consumer without a name, and count as idle since 1970, so anybody can claim them.
+pub(crate) fn xnack(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let (mut stream, deadline_ms) = open(db, &args[1], &args[2])?;
+    let mode = ["silent", "fail", "fatal"].into_iter().find(|mode| args.is(3, mode)).ok_or("ERR mode must be SILENT, FAIL, or FATAL")?;
+    let (mut ids, mut times, mut forces, mut at) = (None, (mode == "fatal").then_some(i64::MAX as u64), false, 4);
+    while at < args.len() {
+        let rest = args.from(at + 1);
+        if args.is(at, "ids") && !rest.is_empty() {
+            let count = number(&rest[0]).filter(|count| *count > 0).ok_or("ERR numids must be a positive integer")?;
+            let count = usize::try_from(count).ok().filter(|count| *count < rest.len()).ok_or("ERR number of IDs doesn't match numids")?;
+            ids = Some(rest.from(1).first(count));
+            at += 2 + count;
+        } else if args.is(at, "retrycount") && !rest.is_empty() {
+            times = Some(u64::try_from(integer(&rest[0])?).map_err(|_| "ERR Invalid RETRYCOUNT value, must be >= 0")?);
+            at += 2;
+        } else if args.is(at, "force") {
+            forces = true;
+            at += 1;
+        } else {
+            return Err(format!("ERR Unrecognized XNACK option '{}'", args[at].escape_ascii()).into());
+        }
+    }
+    let ids = ids.ok_or("ERR syntax error, expected IDS keyword")?;
+    let mut count = 0;
+    for id in ids.iter().map(|text| id(text, 0)).collect::<Result<Vec<Id>, CommandError>>()? {
+        let may_create = forces && stream.entries.get(db, &id.bytes())?.is_some();
+        let group = group_of(&mut stream, &args[1], &args[2])?;
+        let had = match group.pending.get(db, &id.bytes())? {
+            Some(bytes) => Pending::decode(&bytes)?.times,
+            None if may_create => 0,
+            None => continue,
+        };
+        let times = times.unwrap_or(had.saturating_sub(u64::from(mode == "silent")));
+        group.pending.put(db, &id.bytes(), &Pending { consumer: Vec::new(), given_ms: 0, times }.encode())?;
+        count += 1;
+    }
+    if count > 0 {
+        group_of(&mut stream, &args[1], &args[2])?.consumer(b"", 0);
+        stream.save(db, &args[1], deadline_ms)?;
+    }
+    out.int(count);
+    Ok(())
+}
+
 /// The largest COUNT of XAUTOCLAIM, as in Redis.
 const CLAIMED_MAX: u64 = i64::MAX as u64 / 16;
 

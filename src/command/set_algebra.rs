@@ -27,13 +27,15 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sets that have the member.
+    Count,
 }
 
 impl Aggregate {
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
             // Infinities of both signs are nothing together.
-            Aggregate::Sum => not_nan(one + other),
+            Aggregate::Sum | Aggregate::Count => not_nan(one + other),
             Aggregate::Min => one.min(other),
             Aggregate::Max => one.max(other),
         }
@@ -87,7 +89,7 @@ impl<'a> Question<'a> {
                     next += count;
                 }
                 () if how != How::Diff && form != Form::Counted && args.is(next, "aggregate") && left >= 1 => {
-                    let all = [("sum", Aggregate::Sum), ("min", Aggregate::Min), ("max", Aggregate::Max)];
+                    let all = [("sum", Aggregate::Sum), ("min", Aggregate::Min), ("max", Aggregate::Max), ("count", Aggregate::Count)];
                     let named = all.into_iter().find(|(word, _)| args.is(next + 1, word));
                     question.aggregate = named.ok_or(SYNTAX)?.1;
                     next += 1;
@@ -104,6 +106,11 @@ impl<'a> Question<'a> {
         Ok(question)
     }
 
+    /// What a score of the set at this place adds to the result.
+    fn weighted(&self, score: f64, at: usize) -> f64 {
+        if self.aggregate == Aggregate::Count { self.weights[at] } else { not_nan(score * self.weights[at]) }
+    }
+
     /// The members of the result, in no order.
     fn answer(&self, db: &mut Db<'_>, how: How) -> Result<Vec<Scored>, CommandError> {
         let mut inputs = Vec::with_capacity(self.keys.len());
@@ -118,7 +125,7 @@ impl<'a> Question<'a> {
         let mut found = Gathered::new(db);
         for (_, at) in gathered {
             Input::open(db, &self.keys[*at])?.walk(db, &mut |member, score| {
-                let score = not_nan(score * self.weights[*at]);
+                let score = self.weighted(score, *at);
                 if let Some(had) = found.add(member, score)? {
                     *had = self.aggregate.of(*had, score);
                 }
@@ -132,7 +139,7 @@ impl<'a> Question<'a> {
             each(db, scores.iter_mut().zip(others), |(had, other)| {
                 *had = match how {
                     How::Diff => had.filter(|_| other.is_none()),
-                    _ => had.zip(other).map(|(had, other)| self.aggregate.of(had, not_nan(other * self.weights[*at]))),
+                    _ => had.zip(other).map(|(had, other)| self.aggregate.of(had, self.weighted(other, *at))),
                 };
             })?;
         }

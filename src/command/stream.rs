@@ -245,12 +245,17 @@ impl Stream {
     }
 
     pub(crate) fn first(&self, db: &mut Db<'_>) -> Result<Option<Id>, CommandError> {
-        let mut first = None;
-        self.entries.walk(db, 0, false, &mut |item| {
-            first = Some(Id::of(item.first)?);
+        self.id_at(db, 0)
+    }
+
+    /// The id of the entry that has `rank` entries before it.
+    pub(crate) fn id_at(&self, db: &mut Db<'_>, rank: u64) -> Result<Option<Id>, CommandError> {
+        let mut id = None;
+        self.entries.walk(db, rank, false, &mut |item| {
+            id = Some(Id::of(item.first)?);
             Ok(false)
         })?;
-        Ok(first)
+        Ok(id)
     }
 
     /// True if an entry at `id` or behind it was deleted: what lies there cannot be counted.

@@ -13,8 +13,8 @@ const DELETED: i64 = 1;
 const STILL_NEEDED: i64 = 2;
 
 /// What happens if a group still needs the entry.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum References {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum References {
     /// The entry goes, and stays in the lists of pending entries.
     Keep,
     /// It goes from these lists too.
@@ -23,12 +23,33 @@ enum References {
     Acked,
 }
 
+impl References {
+    /// The option at `at`, if it is one of the three.
+    pub(crate) fn named(args: Args<'_>, at: usize) -> Option<References> {
+        let words = [("keepref", References::Keep), ("delref", References::Delete), ("acked", References::Acked)];
+        words.into_iter().find(|(word, _)| args.is(at, word)).map(|(_, named)| named)
+    }
+
+    /// Prepares the groups for the removal of an entry. Returns whether one has changed. None: the entry must stay.
+    pub(crate) fn release(self, db: &mut Db<'_>, stream: &mut Stream, id: Id) -> Result<Option<bool>, CommandError> {
+        let mut has_changed = false;
+        for group in &mut stream.groups {
+            match self {
+                References::Keep => break,
+                References::Delete => has_changed |= group.pending.remove(db, &id.bytes())?.is_some(),
+                References::Acked if group.last < id || group.pending.get(db, &id.bytes())?.is_some() => return Ok(None),
+                References::Acked => {}
+            }
+        }
+        Ok(Some(has_changed))
+    }
+}
+
 /// Reads the options from `at` on. Returns the places of the ids, too.
 fn parse(args: Args<'_>, mut at: usize) -> Result<(References, Range<usize>), CommandError> {
     let (mut references, mut ids) = (None, None);
     while at < args.len() {
-        let words = [("keepref", References::Keep), ("delref", References::Delete), ("acked", References::Acked)];
-        if let Some((_, named)) = words.into_iter().find(|(word, _)| args.is(at, word) && references.is_none()) {
+        if let Some(named) = References::named(args, at).filter(|_| references.is_none()) {
             references = Some(named);
             at += 1;
         } else if args.is(at, "ids") && at + 1 < args.len() {
@@ -46,15 +67,7 @@ fn parse(args: Args<'_>, mut at: usize) -> Result<(References, Range<usize>), Co
 
 /// Deletes one entry, as far as `references` allows. Returns the answer, and whether the stream has changed.
 fn delete(db: &mut Db<'_>, stream: &mut Stream, id: Id, references: References) -> Result<(i64, bool), CommandError> {
-    let mut has_changed = false;
-    for group in &mut stream.groups {
-        match references {
-            References::Keep => break,
-            References::Delete => has_changed |= group.pending.remove(db, &id.bytes())?.is_some(),
-            References::Acked if group.last < id || group.pending.get(db, &id.bytes())?.is_some() => return Ok((STILL_NEEDED, false)),
-            References::Acked => {}
-        }
-    }
+    let Some(has_changed) = references.release(db, stream, id)? else { return Ok((STILL_NEEDED, false)) };
     if stream.entries.remove(db, &id.bytes())?.is_none() {
         return Ok((NOT_FOUND, has_changed));
     }

@@ -3,6 +3,7 @@
 use super::db::{Class, CommandError, Db, Done, SYNTAX};
 use super::quota::Quota;
 use super::stream::{Id, Stream, entry_of, fields_of};
+use super::stream_deletes::References;
 use super::strings::integer;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -17,22 +18,33 @@ pub(crate) fn id(text: &[u8], seq: u64) -> Result<Id, CommandError> {
 struct Trim {
     len_max: Option<u64>,
     id_min: Option<Id>,
-    /// At most so many at a time.
+    /// At most so many at a time. 0 means no limit.
     limit: Option<u64>,
+    is_rough: bool,
+    references: Option<References>,
 }
 
 impl Trim {
-    /// Reads `MAXLEN|MINID [=|~] threshold [LIMIT count]` at `at`, if it stands there: the place behind it.
+    /// Reads one option at `at`: `MAXLEN|MINID [=|~] threshold`, `LIMIT count` or `KEEPREF|DELREF|ACKED`. Returns the place behind it.
     fn parse(&mut self, args: Args<'_>, at: usize) -> Result<Option<usize>, CommandError> {
+        if let Some(named) = References::named(args, at).filter(|_| self.references.is_none()) {
+            self.references = Some(named);
+            return Ok(Some(at + 1));
+        }
+        if args.is(at, "limit") {
+            let limit = integer(args.get(at + 1).ok_or(SYNTAX)?)?;
+            self.limit = Some(u64::try_from(limit).map_err(|_| "ERR The LIMIT argument must be >= 0.")?);
+            return Ok(Some(at + 2));
+        }
         let is_len = args.is(at, "maxlen");
         if !is_len && !args.is(at, "minid") {
             return Ok(None);
         }
         let has_more = at + 2 < args.len();
-        let is_rough = has_more && args.is(at + 1, "~");
-        let at = at + 1 + usize::from(is_rough || has_more && args.is(at + 1, "="));
+        self.is_rough = has_more && args.is(at + 1, "~");
+        let at = at + 1 + usize::from(self.is_rough || has_more && args.is(at + 1, "="));
         let text = args.get(at).ok_or(SYNTAX)?;
-        if self.len_max.is_some() || self.id_min.is_some() {
+        if self.has_threshold() {
             return Err("ERR syntax error, MAXLEN and MINID options at the same time are not compatible".into());
         }
         if is_len {
@@ -43,16 +55,22 @@ impl Trim {
         } else {
             self.id_min = Some(id(text, 0)?);
         }
-        if !args.is(at + 1, "limit") {
-            return Ok(Some(at + 1));
+        Ok(Some(at + 1))
+    }
+
+    fn has_threshold(&self) -> bool {
+        self.len_max.is_some() || self.id_min.is_some()
+    }
+
+    /// Call it after the last option.
+    fn check(&self) -> Done {
+        match self.limit {
+            Some(1..) if !self.has_threshold() => {
+                Err("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy".into())
+            }
+            Some(_) if !self.is_rough => Err("ERR syntax error, LIMIT cannot be used without the special ~ option".into()),
+            _ => Ok(()),
         }
-        if !is_rough {
-            return Err("ERR syntax error, LIMIT cannot be used without the special ~ option".into());
-        }
-        let limit = integer(args.get(at + 2).ok_or(SYNTAX)?)?;
-        let limit = u64::try_from(limit).map_err(|_| "ERR The LIMIT argument must be >= 0.")?;
-        self.limit = Some(limit).filter(|limit| *limit > 0);
-        Ok(Some(at + 3))
     }
 
     fn apply(&self, db: &mut Db<'_>, stream: &mut Stream) -> Result<u64, CommandError> {
@@ -60,11 +78,24 @@ impl Trim {
         if let Some(id) = self.id_min {
             count = stream.entries.rank(db, &id.bytes())?;
         }
-        let count = count.min(self.limit.unwrap_or(u64::MAX));
-        for _ in 0..count {
-            stream.entries.remove_at(db, 0)?;
+        let count = count.min(self.limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX));
+        let (mut gone, mut kept) = (0, 0);
+        while gone < count {
+            if let Some(references @ (References::Delete | References::Acked)) = self.references {
+                let Some(id) = stream.id_at(db, kept)?.filter(|id| self.id_min.is_none_or(|id_min| *id < id_min)) else { break };
+                if references.release(db, stream, id)?.is_none() {
+                    // A group that has not read this entry needs all later ones, too.
+                    if stream.groups.iter().any(|group| group.last < id) {
+                        break;
+                    }
+                    kept += 1;
+                    continue;
+                }
+            }
+            stream.entries.remove_at(db, kept)?;
+            gone += 1;
         }
-        Ok(count)
+        Ok(gone)
     }
 }
 
@@ -81,6 +112,7 @@ pub(crate) fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
             break;
         }
     }
+    trim.check()?;
     let fields = args.from(at + 1);
     let wanted = args.get(at).ok_or(SYNTAX)?;
     let (ms, is_open) = match wanted.strip_suffix(b"-*") {
@@ -216,10 +248,11 @@ pub(crate) fn xdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
 }
 
 pub(crate) fn xtrim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let mut trim = Trim::default();
-    if trim.parse(args, 2)? != Some(args.len()) {
-        return Err(SYNTAX.into());
+    let (mut trim, mut at) = (Trim::default(), 2);
+    while at < args.len() {
+        at = trim.parse(args, at)?.ok_or(SYNTAX)?;
     }
+    trim.check()?;
     let Some((mut stream, deadline_ms)) = Stream::open(db, &args[1])? else {
         out.int(0);
         return Ok(());

@@ -571,6 +571,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("xgroup", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xgroup)).with_words(),
     row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)).with_words(),
     row("xlen", 2, "readonly fast", (1, 1, 1), "stream", "RO 1 0 1", ("stream", "5.0.0"), Run(streams::xlen)),
+    row("xnack", -7, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.8.0"), Run(groups::xnack)),
     row("xpending", -3, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(groups::xpending)),
     row("xrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrange)),
     row("xread", -4, "readonly blocking movablekeys", (0, 0, 0), "stream",
