@@ -232,6 +232,7 @@ impl Figures {
         CoreCounters {
             counts,
             all_commands: counts[Count::Commands as usize] + of_others,
+            all_evicted: self.total(Count::Evicted),
             errors: self.current.errors.borrow().clone(),
             rates: self.current.rates(),
             peak_bytes: self.peak_bytes.get(),
@@ -252,6 +253,8 @@ pub(crate) struct CoreCounters {
     counts: [u64; COUNTS],
     /// Commands of the clients of all nodes.
     pub all_commands: u64,
+    /// Keys that were evicted for the clients of all nodes. CONFIG RESETSTAT leaves it. It is encoded behind `counts`.
+    pub all_evicted: u64,
     /// Errors by their first word.
     pub errors: BTreeMap<String, u64>,
     rates: [f64; RATES.len()],
@@ -262,12 +265,16 @@ pub(crate) struct CoreCounters {
 coded_as!(
     CoreCounters,
     ((Vec<u64>, Vec<f64>), (Vec<(String, u64)>, (u64, u64))),
-    |it| ((it.counts.to_vec(), it.rates.to_vec()), (it.errors.clone().into_iter().collect(), (it.all_commands, it.peak_bytes))),
+    |it| {
+        let counts = [&it.counts[..], &[it.all_evicted]].concat();
+        ((counts, it.rates.to_vec()), (it.errors.clone().into_iter().collect(), (it.all_commands, it.peak_bytes)))
+    },
     |((counts, rates), (errors, (all_commands, peak_bytes)))| {
         // Another version may count more or fewer things.
+        let all_evicted = counts.get(COUNTS).or(counts.get(Count::Evicted as usize)).copied().unwrap_or(0);
         let counts = std::array::from_fn(|at| counts.get(at).copied().unwrap_or(0));
         let rates = std::array::from_fn(|at| rates.get(at).copied().unwrap_or(0.0));
-        Some(CoreCounters { counts, all_commands, errors: errors.into_iter().collect(), rates, peak_bytes, saved_ms: 0 })
+        Some(CoreCounters { counts, all_commands, all_evicted, errors: errors.into_iter().collect(), rates, peak_bytes, saved_ms: 0 })
     }
 );
 
@@ -286,6 +293,7 @@ impl CoreCounters {
         other.errors.iter().for_each(|(code, count)| *self.errors.entry(code.clone()).or_default() += count);
         self.rates.iter_mut().zip(other.rates).for_each(|(sum, rate)| *sum += rate);
         self.all_commands += other.all_commands;
+        self.all_evicted += other.all_evicted;
         self.peak_bytes += other.peak_bytes;
         self.saved_ms = self.saved_ms.max(other.saved_ms);
     }

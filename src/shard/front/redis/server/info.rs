@@ -256,6 +256,7 @@ fn stats(redis: &Redis, facts: &Facts, text: &mut String) {
         "total_error_replies": count(Count::Errors),
         "ringkv_refused_writes": count(Count::Refused),
         "ringkv_commands_of_all_nodes": facts.counted.all_commands,
+        "ringkv_evicted_keys_of_all_nodes": facts.counted.all_evicted,
     );
 }
 
