@@ -5,6 +5,7 @@
 
 mod lines;
 mod rules;
+mod users;
 
 pub use lines::Files;
 
@@ -14,6 +15,7 @@ use ringkv_base::limits::DATABASES;
 use ringkv_io::IpAddr;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use users::DefaultUser;
 
 /// The file that a converted configuration expects the password in.
 const SECRET_FILE: &str = "/etc/ringkv/secret";
@@ -47,6 +49,8 @@ pub struct Converted {
 enum Verdict {
     /// The text says what it has become.
     Taken(String),
+    /// Taken but for an optional part, which the text names.
+    Partly(String),
     NotNeeded(String),
     NoEqual(String),
 }
@@ -74,14 +78,14 @@ fn convert_to(known: Vec<String>, paths: &[PathBuf], files: &dyn Files) -> Resul
         for (at, line) in source.lines.iter().enumerate() {
             let verdict = node.judge(source, at).map_err(|why| format!("{}: {} {why}", line.place, line.name))?;
             let (count, word, text) = match &verdict {
-                Verdict::Taken(text) => (&mut done.taken, "taken", text),
+                Verdict::Taken(text) | Verdict::Partly(text) => (&mut done.taken, "taken", text),
                 Verdict::NotNeeded(text) => (&mut done.not_needed, "not needed", text),
                 Verdict::NoEqual(text) => (&mut done.no_equal, "no equal", text),
             };
             *count += 1;
             let name = if text == UNKNOWN && !looks_like_directive(&line.name) { "this line" } else { &line.name };
             let comment = printable(&format!("{} {name}: {word}: {text}", line.place));
-            if matches!(verdict, Verdict::NoEqual(_)) {
+            if matches!(verdict, Verdict::NoEqual(_) | Verdict::Partly(_)) {
                 done.warnings.push(comment.clone());
             }
             comments.push(comment);
@@ -144,7 +148,7 @@ struct Source {
 
 impl Source {
     fn new(path: &Path, mut lines: Vec<Line>) -> Source {
-        lines.iter_mut().for_each(|line| line.name = line.name.replace("slave", "replica").replace("ziplist", "listpack"));
+        lines.iter_mut().for_each(|line| line.name = rules::usual_name(&line.name));
         let last = lines.iter().enumerate().map(|(at, line)| (line.name.clone(), at)).collect();
         Source { name: path.display().to_string(), is_sentinel: lines.iter().any(|line| line.name.starts_with("sentinel ")), lines, last }
     }
@@ -156,6 +160,12 @@ impl Source {
 
     fn says(&self, name: &str, value: &str) -> bool {
         self.value(name).is_some_and(|said| said.eq_ignore_ascii_case(value))
+    }
+
+    /// Whether an ACL may keep somebody out.
+    fn has_users(&self) -> bool {
+        let restricts = |line: &Line| line.name == "user" && DefaultUser::of(&line.values) != Some(DefaultUser::Open);
+        self.value("aclfile").is_some() || self.lines.iter().any(restricts)
     }
 
     fn has_tls(&self) -> bool {
@@ -224,6 +234,8 @@ impl Node {
             "requirepass" if one()?.is_empty() => not_needed("it sets no password"),
             "requirepass" if source.is_sentinel => no_equal("the Sentinel port asks for the password of the Redis port"),
             "requirepass" | "sentinel auth-pass" => self.take("secret-file", in_quotes(SECRET_FILE)),
+            "user" => self.user(source, values),
+            "client-output-buffer-limit" => buffer_limits(values),
             "dir" if source.is_sentinel => not_needed("there is no process beside the nodes"),
             "dir" => self.take("data", in_quotes(&folder_for(Path::new(one()?)).to_string_lossy())),
             "timeout" if number()? == 0 => not_needed(SAME_DEFAULT),
@@ -243,7 +255,10 @@ impl Node {
             "replica-announce-ip" | "sentinel announce-ip" if !one()?.is_empty() => self.announce("", one()?),
             "replica-announce-port" if port()? != 0 => self.announce("redis=", one()?),
             "sentinel announce-port" if port()? != 0 => self.announce("sentinel=", one()?),
-            "sentinel monitor" => self.take("sentinel-name", in_quotes(values.first().ok_or("needs the name of a master")?)),
+            "sentinel monitor" => match self.take("sentinel-name", in_quotes(values.first().ok_or("needs the name of a master")?))? {
+                Verdict::Taken(line) => Ok(Verdict::Taken(format!("{line}; the master's address and the quorum are not needed"))),
+                other => Ok(other),
+            },
             _ => match RENAMED.iter().find(|(theirs, _)| *theirs == name) {
                 Some(_) if one()?.is_empty() => not_needed(SAME_DEFAULT),
                 Some(("unixsocketperm", _)) if source.value("unixsocket").is_none() || one()? == "0" => not_needed("it has no effect"),
@@ -268,25 +283,36 @@ impl Node {
         }
     }
 
-    /// A node listens on one address, or on all.
+    /// CONFIG REWRITE adds a line for the default user, which mostly repeats what `requirepass` says.
+    fn user(&mut self, source: &Source, values: &[String]) -> Judged {
+        match (DefaultUser::of(values), source.value("requirepass")) {
+            (Some(DefaultUser::Open), None) => not_needed("the default user may do everything here, too"),
+            (Some(user), Some(password)) if user == DefaultUser::with(password) => not_needed("it repeats `requirepass`"),
+            (Some(_), Some(_)) => no_equal("it contradicts `requirepass`; a node asks for the password in `secret-file`"),
+            (Some(_), None) if !source.is_sentinel => self.take("secret-file", in_quotes(SECRET_FILE)),
+            _ => without_setting("user", values),
+        }
+    }
+
+    /// A node listens on one address, or on all. An address with `-` before it is optional for Redis.
     fn bind(&mut self, source: &Source, values: &[String]) -> Judged {
-        if source.is_sentinel && self.settings.contains_key("host") {
+        let words: Vec<&str> =
+            values.iter().flat_map(|value| value.split([' ', ','])).filter(|word| !address_of(word).is_empty()).collect();
+        let widest = words.iter().map(|word| address_of(word)).min_by_key(|address| (*address != ALL_ADDRESSES, is_loopback(address)));
+        let earlier = self.settings.get("host").filter(|_| source.is_sentinel).map(|host| host.trim_matches('"').to_owned());
+        let host = earlier.as_deref().or(widest).ok_or("needs an address")?;
+        let is_served = |address: &str| address == host || host == if address.contains(':') { "::" } else { ALL_ADDRESSES };
+        let left: Vec<&str> = words.iter().copied().filter(|word| !is_served(address_of(word))).collect();
+        if left.is_empty() && earlier.is_some() {
             return not_needed("all ports of a node have the same address");
         }
-        let addresses = values.iter().flat_map(|value| value.split([' ', ','])).map(|address| address.trim_start_matches('-'));
-        let addresses: Vec<&str> = addresses.filter(|address| !address.is_empty()).collect();
-        let outer: Vec<&str> = addresses.iter().copied().filter(|address| !is_loopback(address)).collect();
-        let host = match outer[..] {
-            [] => *addresses.first().ok_or("needs an address")?,
-            ["::*" | "::"] => "::",
-            _ if outer.iter().any(|address| ["*", ALL_ADDRESSES].contains(address)) => ALL_ADDRESSES,
-            [first, ..] => first,
-        };
         let taken = self.take("host", in_quotes(host))?;
-        if host != ALL_ADDRESSES && !outer.is_empty() && addresses.len() > 1 {
-            return no_equal(&format!("a node listens on one address, so `host` is only {host}; {ALL_ADDRESSES} means all"));
+        let why = format!("a node listens on one address, so `host` is only {host}, without {}", left.join(" "));
+        match left[..] {
+            [] => Ok(taken),
+            _ if left.iter().all(|word| ["-::1", "-::*"].contains(word)) => Ok(Verdict::Partly(why)),
+            _ => no_equal(&format!("{why}; {ALL_ADDRESSES} means all of IPv4")),
         }
-        Ok(taken)
     }
 
     fn announce(&mut self, part: &'static str, value: &str) -> Judged {
@@ -316,7 +342,8 @@ impl Node {
 
     /// A node that other machines reach needs a password, unless Redis was open on purpose.
     fn protect(&mut self, sources: &[Source]) {
-        let is_open = |source: &Source| source.says("protected-mode", "no") && source.value("aclfile").or(source.value("user")).is_none();
+        // Sentinel writes `protected-mode no` into its file by itself.
+        let is_open = |source: &Source| source.says("protected-mode", "no") && !source.has_users() && !source.is_sentinel;
         if self.settings.contains_key("secret-file") {
             self.to_do.push(format!("write the password of Redis into {SECRET_FILE}"));
         } else if self.settings.get("host").is_some_and(|host| !is_loopback(host.trim_matches('"'))) {
@@ -327,8 +354,7 @@ impl Node {
                 self.to_do.push(format!("other machines reach this node, so write a password into {SECRET_FILE}"));
             }
         }
-        let asks_nobody =
-            |source: &Source| source.is_sentinel && ["requirepass", "aclfile"].iter().all(|name| source.value(name).is_none());
+        let asks_nobody = |source: &Source| source.is_sentinel && source.value("requirepass").is_none() && !source.has_users();
         if self.settings.contains_key("secret-file") && sources.iter().any(asks_nobody) {
             _ = self.take("sentinel-open", "true".to_owned());
         }
@@ -353,6 +379,30 @@ fn without_setting(name: &str, values: &[String]) -> Judged {
         return not_needed("the nodes elect their leader themselves");
     }
     rules::why_not_needed(name).map_or_else(|| no_equal(UNKNOWN), not_needed)
+}
+
+/// One line may set the limits of several classes of clients.
+fn buffer_limits(values: &[String]) -> Judged {
+    const NAME: &str = "client-output-buffer-limit";
+    let words: Vec<String> = values.iter().flat_map(|value| value.split_whitespace()).map(str::to_owned).collect();
+    if words.is_empty() || !words.len().is_multiple_of(4) {
+        return Err("needs a class of clients and three limits");
+    }
+    let changed = words.chunks(4).filter(|class| !matches!(without_setting(NAME, class), Ok(Verdict::NotNeeded(_))));
+    match changed.flatten().cloned().collect::<Vec<String>>() {
+        changed if !changed.is_empty() => without_setting(NAME, &changed),
+        _ if words.len() == 4 => without_setting(NAME, &words),
+        _ => not_needed("these are the defaults here, too, and no Redis replica connects to a node"),
+    }
+}
+
+/// The address that a word of `bind` stands for.
+fn address_of(word: &str) -> &str {
+    match word.trim_start_matches('-') {
+        "*" => ALL_ADDRESSES,
+        "::*" => "::",
+        address => address,
+    }
 }
 
 fn is_loopback(address: &str) -> bool {

@@ -1,5 +1,5 @@
-//! The directives of Redis and Valkey that become no setting, each with the reason. `slave` in a name is read as `replica`, and `ziplist`
-//! as `listpack`. A name that ends in `*` stands for all that begin so. The first match counts.
+//! The directives of Redis and Valkey that become no setting, each with the reason.
+//! A name that ends in `*` stands for all that begin so. The first match counts.
 
 /// Directives that ringkv has no equal for, with the values that make them harmless.
 pub(super) const NO_EQUAL: &[(&str, &[&str], &str)] = &[
@@ -67,6 +67,15 @@ const NOT_NEEDED: &[(&str, &str)] = &[
         "a node has fixed values for it",
     ),
 ];
+
+/// The name that the tables here use for a directive with several names. Valkey puts in its own names when it rewrites a file.
+pub(super) fn usual_name(name: &str) -> String {
+    match name {
+        "commandlog-execution-slower-than" => "slowlog-log-slower-than".to_owned(),
+        "commandlog-slow-execution-max-len" => "slowlog-max-len".to_owned(),
+        _ => name.replace("slave", "replica").replace("ziplist", "listpack"),
+    }
+}
 
 /// Why a directive is not needed.
 pub(super) fn why_not_needed(name: &str) -> Option<&'static str> {

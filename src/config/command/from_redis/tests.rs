@@ -75,3 +75,45 @@ fn no_password_is_shown_and_no_value_leaves_its_line() {
     let read = Settings::from_toml(&done.text, Path::new("f")).unwrap();
     assert_eq!((read.data, read.insecure), (Some("/a\ninsecure = true\"#\\/ringkv-data".into()), None));
 }
+
+#[test]
+fn the_lines_that_a_rewrite_adds_change_nothing() {
+    let hash = "#ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+    let outcome = |text: &str| converted(vec![("r", text)], 1).map(|done| (settings(&done), done.no_equal)).unwrap();
+    // Redis 6.0, 7.0 and 8.8, and Valkey 9.1.
+    for rules in ["~* +@all", "~* &* +@all", "sanitize-payload ~* &* +@all", "sanitize-payload ~* &* alldbs +@all"] {
+        for (text, login) in [("protected-mode no", "nopass"), ("requirepass abc", hash), ("sentinel monitor m 10.0.0.1 1 2", "nopass")] {
+            assert_eq!(outcome(&format!("{text}\nprotected-mode no\nuser default on {login} {rules}")), outcome(text), "{text}: {rules}");
+        }
+    }
+    assert_eq!(outcome(&format!("user default on {hash} ~* &* +@all")), outcome("requirepass abc"));
+    assert_eq!(outcome("commandlog-slow-execution-max-len 9"), outcome("slowlog-max-len 9"));
+    for line in [
+        "default on nopass ~* &* +@all -flushall",
+        "default off nopass ~* &* +@all",
+        "default on nopass ~* resetchannels +@all",
+        "default on >one >two ~* &* +@all",
+        "default on >other ~* &* +@all\nrequirepass abc",
+        "app on nopass ~* &* +@all\nuser default on nopass ~* &* +@all",
+    ] {
+        let (settings, no_equal) = outcome(&format!("protected-mode no\nuser {line}"));
+        assert!(no_equal == 1 && settings.contains("secret-file"), "{line}: {settings}");
+    }
+}
+
+#[test]
+fn a_part_of_a_line_that_is_left_out_is_named() {
+    for (line, part, no_equal) in [
+        ("bind 127.0.0.1 -::1", "without -::1", 0),
+        ("bind * -::*", "without -::*", 0),
+        ("bind 127.0.0.1 ::1", "without ::1", 1),
+        ("bind 127.0.0.1 127.0.0.2", "without 127.0.0.2", 1),
+        ("bind 10.0.0.1 0.0.0.0 fd00::1", "without fd00::1", 1),
+        ("client-output-buffer-limit replica 1 1 1 pubsub 1kb 2 3 normal 0 0 0", "\"pubsub 1024 2 3\"", 1),
+    ] {
+        let done = converted(vec![("r", line)], 1).unwrap();
+        assert!(done.no_equal == no_equal && done.warnings[0].contains(part), "{line}: {:?}", done.warnings);
+    }
+    let done = converted(vec![("r", "bind 127.0.0.1"), ("s", "bind 10.0.0.1\nsentinel monitor m 10.0.0.1 1 2")], 2).unwrap();
+    assert!(done.no_equal == 1 && done.warnings[0].contains("without 10.0.0.1"), "{:?}", done.warnings);
+}
