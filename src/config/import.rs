@@ -16,8 +16,8 @@ pub struct ImportRun {
     /// Copy the server and then apply its writes, as a replica does, until Ctrl-C or SIGTERM
     #[arg(long)]
     pub follow: bool,
-    /// The server is a node of a Redis Cluster: copy all its masters
-    #[arg(long, conflicts_with_all = ["follow", "delete"])]
+    /// The server is a node of a Redis Cluster: copy or follow all its masters
+    #[arg(long)]
     pub all_masters: bool,
     /// With --follow: end when the node has everything and the server has had no write for so long, as in 2s
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, requires = "follow")]

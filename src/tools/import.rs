@@ -12,16 +12,19 @@
 //! server is busy for long with one key, memory holds a few megabytes, and clients of the node never see a part of a value.
 //!
 //! A key that the node already has is compared first, and written only if it differs.
+//!
+//! Exit code 0 means equal data. `state` says whether a server can be trusted, and `evictions` whether the node has kept all keys.
 
 mod address;
+mod cluster;
 mod deadlines;
+mod evictions;
 mod facts;
 mod files;
 mod follow;
 pub mod fuzz;
 mod group;
 mod input;
-mod lag;
 mod large;
 pub(crate) mod link;
 mod load;
@@ -30,31 +33,35 @@ mod plan;
 mod replay;
 mod rewrite;
 mod rights;
+mod signals;
 mod snapshot;
+mod state;
 mod streams;
+mod surplus;
 mod tally;
 mod target;
 mod temporary;
 
 use crate::local::Screen;
 use address::Source;
+use cluster::Cluster;
+use evictions::Evictions;
 use facts::Database;
 use files::Files;
 use link::{Link, Server, find};
+use masters::Slots;
 use plan::{Kind, PIECE_BYTES, PIECE_ELEMENTS};
 use rights::{FORBIDDEN, Rights, forbids, forbids_command};
 use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use ringkv_base::time::Mono;
 use ringkv_client::secure::TlsFiles;
 use ringkv_config::{ImportRun, exit};
 use ringkv_io::dial::IsOver;
-use ringkv_io::host;
 use ringkv_wire::reply::{Batch, Reply};
-use std::cell::Cell;
+use signals::Signals;
+use state::State;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::rc::Rc;
-use std::time::Duration;
+use std::sync::Arc;
 use tally::Tally;
 use target::Target;
 use temporary::Temporary;
@@ -71,13 +78,27 @@ const ATTEMPTS: usize = 3;
 const CHANGES: &str = "it changed each time it was read; import again when its writers rest";
 /// Bytes of a text of others that are shown.
 const SHOWN_BYTES: usize = 200;
-/// Signals within this time count as one. `timeout` and some shells send two.
-const SAME_SIGNAL: Duration = Duration::from_millis(500);
 
 /// Passwords that came in files; empty: there is none.
 pub struct Passwords {
     pub source: Vec<u8>,
     pub node: Vec<u8>,
+}
+
+/// What all threads of an import share.
+struct Job<'a> {
+    run: &'a ImportRun,
+    node: &'a Server,
+    signals: Signals,
+    evictions: Arc<Evictions>,
+    say: fn(&str),
+}
+
+impl Job<'_> {
+    /// Call it after the last write.
+    fn check_evictions(&self) -> Result<(), String> {
+        self.evictions.look()?.map_or(Ok(()), Err)
+    }
 }
 
 /// Copies, and says how it went; the exit code.
@@ -94,22 +115,23 @@ pub fn run(run: &ImportRun, passwords: Passwords, screen: Screen, is_terminal: b
     let tls = run.access.tls.then(|| TlsFiles { ca: run.access.tls_ca.clone(), own: None });
     let node = Server { host, port: run.port, tls, user: run.access.user.clone().map(String::into_bytes), password: given(passwords.node) };
     let mut tally = Tally::new(screen, is_terminal);
-    let outcome = Signals::catch().and_then(|signals| match &source {
-        None => Files::find(&run.source)?.import(&mut Target::connect(&node, None, &signals, &mut tally)?, run.delete),
-        Some(source) if run.follow => {
-            let options = follow::Options { deletes: run.delete, until_idle: run.until_idle };
-            follow::follow(source, &mut Target::connect(&node, source.database, &signals, &mut tally)?, options)
+    let outcome = Signals::catch().and_then(|signals| {
+        let job = Job { run, node: &node, evictions: Evictions::watch(&node, &signals, screen.say)?, signals, say: screen.say };
+        match &source {
+            None => Files::find(&run.source)?.import(&mut Target::connect(&node, None, &job.signals, &mut tally)?, run.delete)?,
+            Some(source) if run.follow => return follow::follow(&job, source, &mut tally),
+            Some(source) if run.all_masters => copy_masters(&job, source, &mut tally)?,
+            Some(source) => copy(&job, source, None, &mut tally)?,
         }
-        Some(source) if run.all_masters => copy_masters(source, &node, run, &signals, &mut tally),
-        Some(source) => copy(source, &node, run, &signals, &mut tally),
+        job.check_evictions()
     });
     tally.finish(outcome.is_ok());
     match outcome {
-        Ok(()) if tally.skipped == 0 => exit::CLEAN,
+        Ok(()) if tally.is_equal() => exit::CLEAN,
         Ok(()) => exit::FAILED,
         Err(why) => {
             let rest = match source {
-                _ if tally.done() + tally.commands == 0 || run.follow => "",
+                _ if tally.done() + tally.commands == 0 || run.follow || why.contains("evicted") => "",
                 Some(_) => "; what was copied stays, and the same command goes on from there",
                 None => "; what was copied stays",
             };
@@ -151,32 +173,6 @@ fn show(bytes: &[u8]) -> String {
     }
 }
 
-/// How often SIGINT or SIGTERM has come, and when last. The first asks for an orderly end, and the second for one at once.
-#[derive(Clone)]
-struct Signals(Rc<Cell<(u32, Mono)>>);
-
-impl Signals {
-    /// Call it before any thread starts.
-    fn catch() -> Result<Signals, String> {
-        host::block_signals().map_err(|error| format!("signals: {error}"))?;
-        Ok(Signals(Rc::new(Cell::new((0, host::mono())))))
-    }
-
-    fn count(&self) -> u32 {
-        let (count, last) = self.0.get();
-        if host::wait_for_signal(Some(Duration::ZERO)).is_some() && (count == 0 || host::mono().since(last) > SAME_SIGNAL) {
-            self.0.set((count + 1, host::mono()));
-        }
-        self.0.get().0
-    }
-
-    /// Ends the waiting of a connection after so many signals.
-    fn after(&self, count: u32) -> IsOver {
-        let signals = self.clone();
-        Rc::new(move || signals.count() >= count)
-    }
-}
-
 /// Makes sure that the server is a node that takes keys in. `key` is any name that an import may use.
 fn check_node(node: &mut Link, key: &[u8]) -> Result<(), String> {
     let address = node.address().to_owned();
@@ -193,27 +189,23 @@ fn check_node(node: &mut Link, key: &[u8]) -> Result<(), String> {
 }
 
 /// Copies the masters of a Redis Cluster one after the other, with the source's login.
-fn copy_masters(source: &Source, node: &Server, run: &ImportRun, signals: &Signals, tally: &mut Tally) -> Result<(), String> {
-    let ask = || match Link::connect(&source.server, signals.after(1))?.must(&[b"CLUSTER", b"NODES"])? {
-        Reply::Bulk(text) => masters::masters(&String::from_utf8_lossy(&text)),
-        _ => Err(format!("{} does not tell its masters", source.server.address())),
-    };
-    let masters = ask()?;
-    for (at, master) in masters.iter().enumerate() {
-        let mut part = source.clone();
-        if let Some(address) = master.address.clone() {
-            (part.server.host, part.server.port) = address;
-        }
-        tally.say(&format!("master {} of {}: {}", at + 1, masters.len(), part.server.address().escape_debug()));
-        copy(&part, node, run, signals, tally)?;
+fn copy_masters(job: &Job<'_>, source: &Source, tally: &mut Tally) -> Result<(), String> {
+    let cluster = Cluster::find(&source.server, &job.signals)?;
+    for (at, master) in cluster.masters.iter().enumerate() {
+        tally.say(&format!("master {} of {}: {}", at + 1, cluster.masters.len(), master.server.address().escape_debug()));
+        copy(job, &Source { server: master.server.clone(), database: source.database }, Some(&master.slots), tally)?;
     }
-    if ask()? == masters { Ok(()) } else { Err("slots of the source have moved meanwhile, so keys may be missing".to_owned()) }
+    cluster.masters.iter().try_for_each(|master| cluster.confirm(master, &job.signals))
 }
 
-fn copy(source: &Source, node: &Server, run: &ImportRun, signals: &Signals, tally: &mut Tally) -> Result<(), String> {
+/// `slots`: the source is the master of these in a cluster.
+fn copy(Job { run, node, signals, .. }: &Job<'_>, source: &Source, slots: Option<&Slots>, tally: &mut Tally) -> Result<(), String> {
     let is_over = signals.after(1);
+    let mut link = Link::connect(&source.server, is_over.clone())?;
     let mut import = Import {
-        source: Link::connect(&source.server, is_over.clone())?,
+        began_as: State::await_current(&mut link, &source.server, slots, &is_over)?,
+        source: link,
+        slots,
         node: Link::connect_to_node(node, is_over.clone()).map_err(|why| format!("the node: {why}"))?,
         temporary: Temporary::new(),
         tells_deadlines: true,
@@ -266,6 +258,9 @@ enum Fate {
 
 struct Import<'a> {
     source: Link,
+    /// What the source said about itself before the first key was read.
+    began_as: State,
+    slots: Option<&'a Slots>,
     node: Link,
     temporary: Temporary,
     /// The source knows PEXPIRETIME.
@@ -301,7 +296,7 @@ impl Import<'_> {
         self.is_of_cluster = facts::is_of_cluster(&info);
         if self.is_of_cluster && !run.all_masters {
             if run.delete {
-                return Err("--delete cannot be used: the source is one node of a cluster and has only a part of the keys".to_owned());
+                return Err("--delete cannot be used: the source is one node of a cluster; add --all-masters".to_owned());
             }
             self.tally.say("the source is one node of a Redis Cluster and has a part of the keys; --all-masters copies them all");
         }
@@ -317,17 +312,46 @@ impl Import<'_> {
         let numbers: Vec<(u8, bool)> =
             fitting.clone().map(|database| (database.number as u8, is_uncounted || database.hashes_with_deadlines != Some(0))).collect();
         self.tally.begin(fitting.map(|database| database.keys).sum());
+        if !run.delete {
+            // Later it would also count keys that the source deletes during this pass.
+            self.find_surplus(source, false)?;
+        }
+        if !self.knows_field_times && databases.iter().filter(wanted).any(|database| database.hashes_with_deadlines > Some(0)) {
+            self.tally.leave_out("the expiry times of hash fields", "the source's user may not read them");
+        }
         for (number, has_field_times) in numbers {
             self.has_field_times = self.knows_field_times && has_field_times;
             self.select(number)?;
             self.copy_database()?;
         }
         if run.delete {
-            for number in source.database.map_or(0..DATABASES, |number| number..number + 1) {
-                self.select(number)?;
-                self.delete_vanished()?;
+            self.find_surplus(source, true)?;
+        }
+        self.copy_functions()?;
+        self.check_source()
+    }
+
+    /// Fails if what the source has just answered cannot be trusted.
+    fn check_source(&mut self) -> Result<(), String> {
+        let state = State::ask(&mut self.source, self.slots.is_some())?;
+        state.check(self.slots)?;
+        state.check_same_history(&self.began_as)
+    }
+
+    /// Does nothing if the source is older than Redis 7, or its user may not list functions.
+    fn copy_functions(&mut self) -> Result<(), String> {
+        self.source.bytes_max = VALUE_BYTES_MAX;
+        let Reply::Array(libraries) = self.source.one(&[b"FUNCTION", b"LIST", b"WITHCODE"])? else { return Ok(()) };
+        let mut copied = 0;
+        for library in &libraries {
+            let [name, code] = ["library_name", "library_code"].map(|field| streams::text(library, field).unwrap_or_default());
+            let reply = self.node.one(&[b"FUNCTION", b"LOAD", b"REPLACE", &code])?;
+            match self.node.refusal(&[reply])? {
+                Some(why) => self.tally.leave_out(&format!("the library {}", show(&name)), &why),
+                None => copied += 1,
             }
         }
+        self.tally.libraries = self.tally.libraries.max(copied);
         Ok(())
     }
 
@@ -342,7 +366,10 @@ impl Import<'_> {
                     return Err(self.source.refused(&why));
                 }
                 if forbids_command(&Reply::Error(why)) {
-                    self.tally.say("the source's user may not run SELECT; only database 0 is copied");
+                    if source.database.is_none() {
+                        let why = "the source's user may not run SELECT or INFO; end the URL with /0 if they are empty";
+                        self.tally.leave_out("the databases above 0", why);
+                    }
                     return Ok(vec![Database { number: 0, keys: 0, hashes_with_deadlines: None }]);
                 }
                 // There are no more.
@@ -406,6 +433,7 @@ impl Import<'_> {
             self.source.bytes_max = KEY_BYTES_MAX;
             let keys;
             (cursor, keys) = facts::scanned(self.source.must(&[b"SCAN", &cursor, b"COUNT", SCAN_KEYS])?)?;
+            self.check_source()?;
             // A scan may tell a key twice.
             let mut distinct = BTreeSet::new();
             for key in keys {
@@ -510,31 +538,5 @@ impl Import<'_> {
             item.bytes = if item.kind == Kind::String { item.len } else { next().unwrap_or(guessed) };
         }
         Ok(items)
-    }
-
-    /// Deletes keys of the node that the source does not have.
-    fn delete_vanished(&mut self) -> Result<(), String> {
-        let mut cursor = b"0".to_vec();
-        loop {
-            self.go_on()?;
-            let keys;
-            self.node.bytes_max = KEY_BYTES_MAX;
-            (cursor, keys) = facts::scanned(self.node.must(&[b"SCAN", &cursor, b"COUNT", SCAN_KEYS])?)?;
-            let keys: Vec<Vec<u8>> = keys.into_iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None }).collect();
-            let (mut questions, mut gone) = (Batch::default(), Batch::default());
-            keys.iter().for_each(|key| questions.add(&[b"EXISTS", key]));
-            let answers = self.source.ask(&questions)?;
-            self.source.check(&answers)?;
-            // Another import may be at work.
-            let is_temporary = |key: &Vec<u8>| key.starts_with(temporary::PREFIX.as_bytes());
-            let vanished = keys.iter().zip(answers).filter(|(key, answer)| *answer == Reply::Int(0) && !is_temporary(key));
-            vanished.for_each(|(key, _)| gone.add(&[b"UNLINK", key]));
-            let answers = self.node.ask(&gone)?;
-            self.node.check(&answers)?;
-            self.tally.deleted += answers.iter().filter(|answer| **answer == Reply::Int(1)).count() as u64;
-            if cursor == b"0" {
-                return Ok(());
-            }
-        }
     }
 }

@@ -1,18 +1,25 @@
 //! `ringkv import`: what a node has afterwards is what the source has, and what cannot be done is told. The tests that need `redis-server`
 //! are ignored unless asked for: `cargo test --test import -- --ignored`.
 
+mod cluster;
+mod evictions;
 mod files;
 mod follow;
+mod harm;
+mod trust;
 
 use crate::common::{BINARY, Ended, Folder, Node, becomes, free_ports, run};
 use ringkv::io::host::{self, Nudge};
 use ringkv::wire::number::parse_f64;
 use ringkv::wire::reply::{self, Batch, Reply};
 use std::collections::BTreeMap;
-use std::io::{BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A connection to either server.
 struct Client(BufReader<TcpStream>);
@@ -121,12 +128,32 @@ impl Redis {
         // A master of a cluster listens on a second port.
         let (folder, port) = (Folder::new(), free_ports(1, &[0, 10_000])[0]);
         let mut command = Command::new("redis-server");
+        command.args(["--repl-diskless-sync-delay", "0"]);
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir"]).arg(folder.path()).args(flags);
         let child = command.stdout(Stdio::null()).spawn().expect("redis-server is installed");
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let redis = Redis { child, address, folder };
         assert!(becomes(Duration::from_secs(20), || TcpStream::connect(address).is_ok()), "redis-server does not listen");
         redis
+    }
+
+    /// Starts a replica, and waits until it has the data.
+    fn replica(&self) -> Redis {
+        let replica = Redis::start(&["--replicaof", "127.0.0.1", &self.address.port().to_string()]);
+        replica.shows("info", "master_link_status:up");
+        replica
+    }
+
+    /// Runs a command over a new connection.
+    fn type_in(&self, line: &str) -> Reply {
+        Client::connect(self.address).type_in(line)
+    }
+
+    /// Waits until the text that a command answers has this part.
+    fn shows(&self, line: &str, part: &str) {
+        let mut client = Client::connect(self.address);
+        let has_part = || matches!(client.type_in(line), Reply::Bulk(text) if String::from_utf8_lossy(&text).contains(part));
+        assert!(becomes(PATIENCE, has_part), "`{line}` never shows {part}");
     }
 }
 
@@ -135,6 +162,30 @@ impl Drop for Redis {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// An address that leads to a server. `action` runs once, before the first request with `word` is passed on.
+fn interpose(server: SocketAddr, word: &'static str, action: impl FnOnce() + Send + 'static) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (address, action) = (listener.local_addr().expect("it is bound"), Arc::new(Mutex::new(Some(action))));
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let (mut server, action) = (TcpStream::connect(server).expect("the server listens"), action.clone());
+            let [mut from, mut to] = [&server, &client].map(|stream| stream.try_clone().expect("a stream is cloned"));
+            std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+            std::thread::spawn(move || {
+                let mut buffer = vec![0; 1 << 16];
+                while let Ok(len @ 1..) = client.read(&mut buffer) {
+                    let is_due = String::from_utf8_lossy(&buffer[..len]).contains(word);
+                    if let Some(action) = action.lock().expect("the action succeeds").take_if(|_| is_due) {
+                        action();
+                    }
+                    let _ = server.write_all(&buffer[..len]);
+                }
+            });
+        }
+    });
+    address
 }
 
 fn import(source: SocketAddr, node: &Node, flags: &[&str]) -> Ended {
@@ -224,7 +275,10 @@ fn a_node_has_all_that_a_redis_server_has_and_follows_it() {
     target.type_in("select 7");
     target.type_in("set mine 1");
     let third = import(redis.address, &node, &[]);
-    assert!(third.code == 0 && third.out.contains("copied 10 keys"), "{third:?}");
+    assert!(
+        third.code == 1 && third.err.contains("has 2 keys that the source does not") && third.out.contains("copied 10 keys"),
+        "{third:?}"
+    );
     target.type_in("select 0");
     assert_eq!(target.type_in("get string:2"), Reply::Bulk(b"2".into()), "what vanished stays until it is to be deleted");
     let last = import(redis.address, &node, &["--delete"]);
@@ -326,6 +380,21 @@ fn an_interrupted_import_leaves_no_part_of_a_key() {
     let ended = child.wait().expect("it is our child");
     assert!(has_part && ended.code() == Some(1), "{ended:?}");
     assert_eq!(target.type_in("dbsize"), Reply::Int(0));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_source_with_one_database_is_copied_in_two_passes_with_its_functions() {
+    let (folder, redis) = (Folder::new(), Redis::start(&["--databases", "1"]));
+    let node = Node::start(&folder.data(), &[]);
+    let (mut source, mut target) = (Client::connect(redis.address), Client::connect(node.redis));
+    source.type_in("set kept 1");
+    source.ask(&[b"function", b"load", b"#!lua name=mine\nredis.register_function('seven', function() return 7 end)"]);
+    ["set deleted 1", "select 1", "set mine 1"].iter().for_each(|line| _ = target.type_in(line));
+    let said = import(redis.address, &node, &["--delete"]);
+    assert_eq!(said.code, 0, "{said:?}");
+    assert_eq!(source.all(0), target.all(0));
+    assert_eq!((target.all(1).len(), target.type_in("fcall seven 0")), (1, Reply::Int(7)));
 }
 
 #[test]

@@ -78,6 +78,15 @@ impl Deadlines {
         Deadlines { by_place: BTreeMap::new(), by_time: BTreeSet::new(), bytes: 0, bytes_max: BYTES_MAX, sweep: None, unwatched_ms: None }
     }
 
+    /// One of `count` indexes that share the bound on memory.
+    pub(super) fn one_of(count: usize) -> Deadlines {
+        Deadlines { bytes_max: BYTES_MAX / count, ..Deadlines::new() }
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Deadlines { bytes_max: self.bytes_max, ..Deadlines::new() };
+    }
+
     /// Notes a deadline that is about to be written. Returns what the node is to store.
     pub(super) fn note(&mut self, place: Place, at_ms: WallMs, now_ms: WallMs) -> WallMs {
         self.remove(&place);

@@ -45,6 +45,11 @@ pub(crate) fn scanned(reply: Reply) -> Result<(Vec<u8>, Vec<Reply>), String> {
     Err("a server does not answer SCAN with keys".to_owned())
 }
 
+/// The keys of a node's page. None of them is too long to be read.
+pub(crate) fn names(keys: Vec<Reply>) -> impl Iterator<Item = Vec<u8>> {
+    keys.into_iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

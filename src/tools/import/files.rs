@@ -10,12 +10,12 @@ use super::{Signals, show};
 use ringkv_command::rdb::decoder::Input as _;
 use ringkv_io::{draft, host};
 use ringkv_wire::resp::{OwnedArgs, RequestReader};
-use std::cell::Cell;
 use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
@@ -200,11 +200,11 @@ struct Feed {
     chunks: Receiver<io::Result<Vec<u8>>>,
     signals: Signals,
     /// The bytes of all files so far.
-    read: Rc<Cell<u64>>,
+    read: Arc<AtomicU64>,
 }
 
 impl Feed {
-    fn open(path: Option<PathBuf>, signals: Signals, read: Rc<Cell<u64>>) -> io::Result<Feed> {
+    fn open(path: Option<PathBuf>, signals: Signals, read: Arc<AtomicU64>) -> io::Result<Feed> {
         let (sender, chunks) = sync_channel(CHUNKS_MAX);
         host::spawn_thread("import-read", move || {
             let read_all = || -> io::Result<()> {
@@ -232,7 +232,7 @@ impl Read for Feed {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         while self.signals.count() == 0 {
             match self.chunks.recv_timeout(LOOK_EVERY) {
-                Ok(chunk) => return (&chunk?[..]).read(into).inspect(|len| self.read.set(self.read.get() + *len as u64)),
+                Ok(chunk) => return (&chunk?[..]).read(into).inspect(|len| _ = self.read.fetch_add(*len as u64, Relaxed)),
                 Err(RecvTimeoutError::Disconnected) => return Ok(0),
                 Err(RecvTimeoutError::Timeout) => {}
             }

@@ -1,19 +1,26 @@
 //! `ringkv import --follow`: acts as a replica of a Redis server. It asks with PSYNC, loads the snapshot, and replays what follows.
 //!
 //! After a broken connection it asks for the stream from where it was. If the source has that no more, the node is emptied and copied
-//! again. The source sees a replica without a port, which Sentinel can never promote.
+//! again. `team` starts the followers, `lag` watches the source, and `harm` keeps the source from relying on them.
 
-use super::address::Source;
-use super::deadlines::Deadlines;
+mod harm;
+mod lag;
+mod team;
+
+pub(super) use team::follow;
+
+use super::cluster::Master;
 use super::input::{Fault, Input};
-use super::lag::{Lag, Position};
-use super::link::{Link, PATIENCE, find};
+use super::link::{Link, PATIENCE, Server, find};
 use super::load::{Failure, Then, load};
+use super::masters::MOVED;
 use super::replay::Replay;
 use super::snapshot::Snapshot;
+use super::state::{Goal, State};
 use super::target::{Stop, Target};
 use super::{Signals, facts, show};
-use ringkv_base::time::Mono;
+use lag::{Lag, Position};
+use ringkv_base::time::{Mono, WallMs};
 use ringkv_command::rdb::decoder::Input as _;
 use ringkv_io::host;
 use ringkv_wire::reply::{Batch, Reply};
@@ -22,6 +29,7 @@ use std::cell::Cell;
 use std::io::{self, ErrorKind, Read};
 use std::rc::Rc;
 use std::time::Duration;
+use team::{Progress, Team};
 
 const RETRY_EVERY: Duration = Duration::from_millis(250);
 const ACK_EVERY: Duration = Duration::from_millis(500);
@@ -35,19 +43,14 @@ const COPIES_MAX: u32 = 5;
 const VALKEY_VERSION: &[u8] = b"9.1.0";
 const TWO_PASSES: &str = "import in two passes instead: run `ringkv import URL` now, stop the writers, and run it again with --delete";
 
-/// What the user has asked for.
-#[derive(Clone, Copy)]
-pub(super) struct Options {
-    pub deletes: bool,
-    pub until_idle: Option<Duration>,
-}
-
-/// The connection over which the source sends its stream.
+/// The connection over which the source sends its stream. A read fails with `Unsupported` when the import has to leave the source.
 struct Stream {
     link: Link,
     signals: Signals,
     heard: Mono,
     wait: Wait,
+    lag: Lag,
+    acknowledgement: Batch,
 }
 
 /// What a read does while the source is silent.
@@ -67,6 +70,9 @@ impl Read for Stream {
         loop {
             if self.signals.count() > u32::from(self.wait != Wait::ForSnapshot) {
                 return Err(io::Error::other("interrupted"));
+            }
+            if let Some(why) = self.lag.hindrance.get() {
+                return Err(io::Error::new(ErrorKind::Unsupported, why.clone()));
             }
             match self.link.read(into) {
                 // The link gives up after each moment of silence.
@@ -88,10 +94,14 @@ impl Read for Stream {
 }
 
 struct Follower<'t, 'a> {
-    source: &'t Source,
+    team: &'t Team<'t>,
+    /// Its place in the team.
+    at: usize,
+    /// None: the source is no cluster.
+    master: Option<Master>,
     target: &'t mut Target<'a>,
-    options: Options,
-    lag: Lag,
+    /// The node has all that the source had at this time; 0 if no such time is known.
+    passed_ms: WallMs,
     replay: Replay,
     /// The end of the last command that `replay` has taken. None: the node needs a new copy.
     position: Option<Position>,
@@ -103,29 +113,25 @@ struct Follower<'t, 'a> {
     copies: u32,
 }
 
-/// Follows until a signal, or until the source is idle. Then the node has all that the source had.
-pub(super) fn follow(source: &Source, target: &mut Target<'_>, options: Options) -> Result<(), String> {
-    if !options.deletes {
-        target.check_empty().map_err(Stop::why)?;
+impl<'t, 'a> Follower<'t, 'a> {
+    fn new(team: &'t Team<'t>, at: usize, master: Option<Master>, target: &'t mut Target<'a>) -> Follower<'t, 'a> {
+        let replay = Replay::default();
+        Follower { team, at, master, target, passed_ms: 0, replay, position: None, copied_from: None, has_begun: false, copies: 0 }
     }
-    target.deadlines = Some(Deadlines::new());
-    let (lag, replay) = (Lag::watch(source.server.clone())?, Replay::default());
-    let mut follower = Follower { source, target, options, lag, replay, position: None, copied_from: None, has_begun: false, copies: 0 };
-    let outcome = follower.run();
-    let position = target.finish(outcome)?;
-    target.tally.say(&format!("the node has all writes of {} up to offset {}", source.server.address(), position.offset));
-    Ok(())
-}
 
-impl Follower<'_, '_> {
+    fn server(&self) -> &Server {
+        self.master.as_ref().map_or(&self.team.source.server, |master| &master.server)
+    }
+
     fn run(&mut self) -> Result<Position, String> {
         loop {
             let stop = match self.session() {
                 Ok(position) => return Ok(position),
                 Err(stop) => stop,
             };
+            self.team.report(self.at, Progress::default());
             let why = match stop {
-                Stop::Source(why) if self.has_begun => match self.rest() {
+                Stop::Source(why) if self.has_begun && why != MOVED => match self.rest() {
                     Ok(()) => why,
                     Err(stop) => self.give_up_copy(stop)?,
                 },
@@ -139,6 +145,12 @@ impl Follower<'_, '_> {
             }
             self.target.tally.trouble(&format!("{why}; trying again"));
             host::sleep(RETRY_EVERY);
+            if let (Some(cluster), Some(master)) = (&self.team.cluster, &mut self.master)
+                && let Some(successor) = cluster.successor(master, &self.target.signals)?
+            {
+                self.target.tally.say(&format!("{} has taken over", successor.server.address()));
+                *master = successor;
+            }
         }
     }
 
@@ -148,14 +160,18 @@ impl Follower<'_, '_> {
             return Ok(());
         }
         self.replay.flush(self.target)?;
-        self.target.tend(self.lag.reached.as_ref().map_or(0, |probe| probe.asked_ms))
+        self.target.tend(self.passed_ms)
     }
 
     /// Gives the cause to tell if a new copy can help.
     fn give_up_copy(&mut self, stop: Stop) -> Result<String, String> {
         self.position = None;
         match stop {
-            Stop::Node(why) if self.has_begun => Ok(format!("{why}, so a new copy is needed")),
+            Stop::Node(why) if self.has_begun => match self.team.job.evictions.look() {
+                // The node may have evicted the mark, and would do so again.
+                Ok(Some(evicted)) => Err(evicted),
+                _ => Ok(format!("{why}, so a new copy is needed")),
+            },
             Stop::Fatal(why) if why == "interrupted" => Err("interrupted; the copy is incomplete".to_owned()),
             stop => Err(stop.why()),
         }
@@ -187,7 +203,7 @@ impl Follower<'_, '_> {
     }
 
     fn refusal(&self, answer: &[u8]) -> Stop {
-        let (address, why) = (self.source.server.address(), answer.strip_prefix(b"-").unwrap_or(answer));
+        let (address, why) = (self.server().address(), answer.strip_prefix(b"-").unwrap_or(answer));
         if [&b"LOADING"[..], b"NOMASTERLINK", b"MASTERDOWN", b"BUSY", b"BGSAVE", b"failing over"].iter().any(|word| find(why, word)) {
             return Stop::Source(format!("{address} refuses: {}", show(why)));
         }
@@ -196,10 +212,10 @@ impl Follower<'_, '_> {
 
     /// Logs in and sends PSYNC. Also gives the number of keys that are to be copied.
     fn connect(&mut self) -> Result<(Input<Stream>, u64), Stop> {
-        let (server, signals) = (&self.source.server, self.target.signals.clone());
+        let (server, signals) = (self.server().clone(), self.target.signals.clone());
         let (address, is_streaming) = (server.address(), Rc::new(Cell::new(false)));
         let (gives_up, is_signalled) = (is_streaming.clone(), signals.after(1));
-        let mut link = Link::connect(server, Rc::new(move || gives_up.get() || is_signalled())).map_err(Stop::Source)?;
+        let mut link = Link::connect(&server, Rc::new(move || gives_up.get() || is_signalled())).map_err(Stop::Source)?;
         let info = match link.one(&[b"INFO"]).map_err(Stop::Source)? {
             Reply::Bulk(info) => String::from_utf8_lossy(&info).into_owned(),
             Reply::Error(why) if why.starts_with(b"NOPERM") || why.starts_with(b"ERR") => {
@@ -208,11 +224,15 @@ impl Follower<'_, '_> {
             Reply::Error(why) => return Err(Stop::Source(link.refused(&why))),
             _ => return Err(Stop::Fatal(format!("{address} does not tell what it has"))),
         };
-        if facts::is_of_cluster(&info) || facts::field(&info, "ringkv_version").is_some() {
-            let what = if facts::is_of_cluster(&info) { "one node of a Redis Cluster" } else { "a ringkv node" };
-            let way = "run `ringkv import URL` now, stop the writers, and run it again";
-            return Err(Stop::Fatal(format!("{address} is {what}, which cannot be followed; import in two passes instead: {way}")));
+        if facts::field(&info, "ringkv_version").is_some() {
+            return Err(Stop::Fatal(format!("{address} is a ringkv node, which cannot be followed; {TWO_PASSES}")));
         }
+        if facts::is_of_cluster(&info) && self.master.is_none() {
+            return Err(Stop::Fatal(format!(
+                "{address} is one node of a Redis Cluster, which cannot be followed alone; add --all-masters"
+            )));
+        }
+        let acknowledgement = harm::acknowledgement(&self.check_source(&mut link).map_err(Stop::Source)?);
         let databases = facts::databases(&info).into_iter();
         let keys = databases.filter(|database| self.target.database(database.number).is_some()).map(|database| database.keys).sum();
         let mut batch = Batch::default();
@@ -228,17 +248,40 @@ impl Follower<'_, '_> {
             Some(Position { id, offset }) => batch.add(&[b"PSYNC", id.as_bytes(), (offset + 1).to_string().as_bytes()]),
             None => batch.add(&[b"PSYNC", b"?", b"-1"]),
         }
+        batch.bytes.extend_from_slice(&acknowledgement.bytes);
+        let lag = Lag::watch(server, self.target.slots.clone(), self.team.job.say).map_err(Stop::Fatal)?;
         link.send(&batch).map_err(Stop::Source)?;
         if !self.has_begun {
             self.target.tally.say(&format!("asking {address} for a snapshot"));
         }
         is_streaming.set(true);
-        Ok((Input::new(Stream { link, signals, heard: host::mono(), wait: Wait::ForSnapshot }), keys))
+        Ok((Input::new(Stream { link, signals, heard: host::mono(), wait: Wait::ForSnapshot, lag, acknowledgement }), keys))
+    }
+
+    /// Fails if the source cannot be trusted, or would be harmed by a follower.
+    fn check_source(&self, link: &mut Link) -> Result<State, String> {
+        let state = State::ask(link, self.master.is_some())?;
+        state.check(self.target.slots.as_ref())?;
+        if harm::is_shutting_down(&state) {
+            return Err(format!("{} is shutting down", link.address()));
+        }
+        harm::lack_of_replicas(link, &state)?.map_or(Ok(state), Err)
+    }
+
+    /// The offset that the node has to reach before the import ends.
+    fn goal(&self) -> Result<Goal, String> {
+        if let (Some(cluster), Some(master)) = (&self.team.cluster, &self.master) {
+            cluster.confirm(master, &self.target.signals)?;
+        }
+        let state = State::ask(&mut Link::connect(self.server(), self.target.signals.after(2))?, self.master.is_some())?;
+        state.check(self.target.slots.as_ref())?;
+        Ok(state.goal(self.server()))
     }
 
     fn broken(&self, fault: Fault) -> Stop {
-        let address = self.source.server.address();
+        let address = self.server().address();
         match fault {
+            Fault::Read(error) if error.kind() == ErrorKind::Unsupported => Stop::Source(error.to_string()),
             Fault::Read(error) => Stop::Source(format!("the connection to {address} is lost: {error}")),
             fault => Stop::Fatal(format!("the data from {address}: {fault}")),
         }
@@ -267,18 +310,23 @@ impl Follower<'_, '_> {
             let advice = "raise client-output-buffer-limit for replicas and repl-backlog-size on the source";
             return Err(Stop::Fatal(format!("the node did not catch up after {COPIES_MAX} copies; {advice}")));
         }
-        if self.has_begun {
-            self.target.tally.say("emptying the node and copying the source again");
+        let is_again = self.has_begun;
+        if is_again {
+            let what = if self.master.is_some() { "its slots" } else { "the node" };
+            self.target.tally.say(&format!("emptying {what} and copying the source again"));
         }
         (self.has_begun, self.position, self.copies) = (true, None, self.copies + 1);
         let head = self.line(input)?;
         if !head.starts_with(b"$") {
-            return Err(Stop::Source(format!("{} sends no snapshot: {}", self.source.server.address(), show(&head))));
+            return Err(Stop::Source(format!("{} sends no snapshot: {}", self.server().address(), show(&head))));
         }
         input.begin_counting();
         let mut snapshot = Snapshot::open(input).map_err(|fault| self.broken(fault))?;
         self.target.reconnect().map_err(Stop::node)?;
-        self.target.empty()?;
+        self.team.empty_once(self.target)?;
+        if is_again {
+            self.target.empty_own()?;
+        }
         self.target.mark(self.target.databases.start).map_err(Stop::node)?;
         self.target.tally.begin_again(keys);
         load(&mut snapshot, self.target, Then::Follow).map_err(|failure| match failure {
@@ -305,67 +353,73 @@ impl Follower<'_, '_> {
     fn stream(&mut self, input: &mut Input<Stream>, mut position: Position) -> Result<Position, Stop> {
         let began = host::mono();
         let (mut written, mut acknowledged, mut signalled, mut is_in_sync) = (began, None, None, false);
+        let mut goal: Option<Goal> = None;
         input.from.heard = began;
         loop {
             let writes = self.replay.writes;
-            let is_asked = self.receive(input, &mut position)?;
+            self.receive(input, &mut position)?;
             self.replay.flush(self.target)?;
             let now = host::mono();
             if self.replay.writes != writes {
                 written = now;
             }
             let applied = Position { offset: self.replay.open_at.unwrap_or(position.offset), ..position.clone() };
-            self.lag.advance(&applied);
-            if is_asked || acknowledged.is_none_or(|time| now.since(time) >= ACK_EVERY) {
-                let mut batch = Batch::default();
-                batch.add(&[b"REPLCONF", b"ACK", applied.offset.to_string().as_bytes()]);
-                input.from.link.send(&batch).map_err(Stop::Source)?;
+            let Stream { link, lag, acknowledgement, .. } = &mut input.from;
+            lag.advance(&applied);
+            self.passed_ms = lag.reached.as_ref().map_or(self.passed_ms, |probe| probe.asked_ms);
+            if acknowledged.is_none_or(|time| now.since(time) >= ACK_EVERY) {
+                link.send(acknowledgement).map_err(Stop::Source)?;
                 acknowledged = Some(now);
             }
-            if !is_in_sync && self.lag.has_reached(began) && self.lag.reached.as_ref().is_some_and(|probe| now.since(probe.asked) < IN_SYNC)
-            {
+            if !is_in_sync && lag.has_reached(began) && lag.reached.as_ref().is_some_and(|probe| now.since(probe.asked) < IN_SYNC) {
                 (is_in_sync, self.copies) = (true, 0);
                 self.target.tally.recovered();
-                self.target.tally.say(&format!("in sync with {}", self.source.server.address()));
             }
-            self.target.tally.show_following(|| self.lag.describe(&applied, now));
+            let is_idle = self.team.job.run.until_idle.is_some_and(|idle| lag.has_reached(written.plus(idle)) && !lag.is_behind());
+            self.team.report(self.at, Progress { is_in_sync, is_idle });
+            self.target.tally.show_following(|| lag.describe(&applied, now));
             if self.target.signals.count() > 0 {
-                signalled.get_or_insert(now);
+                let signalled = *signalled.get_or_insert(now);
+                if goal.is_none() && lag.has_reached(signalled) {
+                    goal = Some(self.goal().map_err(Stop::Source)?);
+                }
+                if let Some(goal) = &mut goal {
+                    if goal.is_reached(applied.offset).map_err(Stop::Source)? {
+                        return Ok(applied);
+                    }
+                } else if now.since(signalled) > LAST_ANSWER_PATIENCE && !lag.is_behind() {
+                    return Err(Stop::Source(format!("{} does not answer", link.address())));
+                }
             }
-            let is_idle = self.options.until_idle.is_some_and(|idle| self.lag.has_reached(written.plus(idle)) && !self.lag.is_behind());
-            if is_idle || signalled.is_some_and(|time| self.lag.has_reached(time)) {
-                return Ok(applied);
-            }
-            if signalled.is_some_and(|time| now.since(time) > LAST_ANSWER_PATIENCE) && !self.lag.is_behind() {
-                return Err(Stop::Source(format!("{} does not answer", self.source.server.address())));
+            if lag.reached.as_ref().is_some_and(|probe| probe.is_shutting_down) {
+                return Err(Stop::Source(format!("{} is shutting down", link.address())));
             }
             if self.target.should_tend() {
-                self.target.tend(self.lag.reached.as_ref().map_or(0, |probe| probe.asked_ms))?;
+                self.target.tend(self.passed_ms)?;
             }
         }
     }
 
-    /// Takes the commands that have arrived, waiting only briefly for the first. Returns whether the source asks for an acknowledgement.
-    fn receive(&mut self, input: &mut Input<Stream>, position: &mut Position) -> Result<bool, Stop> {
+    /// Takes the commands that have arrived, waiting only briefly for the first.
+    fn receive(&mut self, input: &mut Input<Stream>, position: &mut Position) -> Result<(), Stop> {
         input.from.wait = Wait::Briefly;
         match input.fill() {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
             filled => filled.map_err(|error| self.broken(Fault::Read(error)))?,
         };
         input.from.wait = Wait::ForRestOfCommand;
         self.target.check_deadlines()?;
-        let (mut words, mut is_asked) = (OwnedArgs::default(), false);
+        let mut words = OwnedArgs::default();
         let end = input.offset() + input.buffered().len() as u64;
         while input.offset() < end {
             let began = input.offset();
             let fits = input.command(&mut words).map_err(|error| self.broken(input.fault(error, began)))?;
-            is_asked |= words.args().is(0, "replconf") && words.args().is(1, "getack");
             self.replay.take(self.target, words.args(), fits, position.offset)?;
             position.offset += input.offset() - began;
             if let Some(taken) = &mut self.position {
                 taken.offset = position.offset;
             }
         }
-        Ok(is_asked)
+        Ok(())
     }
 }

@@ -110,7 +110,7 @@ impl Loader<'_, '_> {
             let name = |key: &[u8]| format!("{} of database {number} at offset {offset}", show(key));
             match (record, database) {
                 (Record::End, _) => return Ok(()),
-                (Record::Key(key), Some(database)) if key.name.len() <= KEY_BYTES_MAX => {
+                (Record::Key(key), Some(database)) if key.name.len() <= KEY_BYTES_MAX && self.target.owns(&key.name) => {
                     if last_database.replace(database) != Some(database) && then == Then::Follow {
                         self.drain()?;
                         self.target.mark(database).map_err(Stop::node)?;
@@ -120,6 +120,7 @@ impl Loader<'_, '_> {
                 (Record::Key(key), _) => {
                     snapshot.value(&key, &mut |_| Ok(()))?;
                     let why = match database {
+                        Some(_) if !self.target.owns(&key.name) => "its slot belongs to another master".to_owned(),
                         Some(_) => format!("its name has {} bytes, and a node takes {KEY_BYTES_MAX}", key.name.len()),
                         None => format!("a node has databases 0 to {}", DATABASES - 1),
                     };
@@ -128,9 +129,9 @@ impl Loader<'_, '_> {
                     }
                 }
                 (Record::Foreign { key: Some(_), .. }, None) if !is_asked_for => {}
-                (Record::Foreign { key, module }, _) => {
+                (Record::Foreign { key, why }, _) => {
                     let what = key.map_or(format!("the data at offset {offset}"), |key| name(&key));
-                    self.target.tally.leave_out(&what, &format!("it has the module type {module}, and a node has no modules"));
+                    self.target.tally.leave_out(&what, &why);
                 }
                 (Record::Library(code), _) => {
                     let skipped = self.target.tally.skipped;

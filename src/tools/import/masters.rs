@@ -1,34 +1,59 @@
 //! The masters of a Redis Cluster, from its answer to CLUSTER NODES. Pure.
 
-use ringkv_base::record::SLOT_BITS;
+use ringkv_base::record::{SLOT_BITS, slot_of};
 
-/// A master that has slots.
+pub(crate) const MOVED: &str = "slots of the source are moving or have moved; import it with --delete when they rest";
+
+/// The first and last slot of each run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Master {
-    /// The first and last slot of each run.
-    slots: Vec<(u32, u32)>,
+pub(crate) struct Slots(pub Vec<(u16, u16)>);
+
+impl Slots {
+    pub(crate) fn have(&self, key: &[u8]) -> bool {
+        let slot = slot_of(key);
+        self.0.iter().any(|(first, last)| (*first..=*last).contains(&slot))
+    }
+}
+
+/// A node of the cluster. A replica has no slots.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Member {
+    pub slots: Slots,
+    pub id: String,
     /// None: the node that was asked, which may not know its own address.
     pub address: Option<(String, u16)>,
+}
+
+/// All nodes that have an address.
+///
+/// # Errors
+/// `MOVED` if a slot is moving to or from the node that was asked. It does not know that of the others.
+pub(crate) fn members(nodes: &str) -> Result<Vec<Member>, String> {
+    let mut members = Vec::new();
+    for line in nodes.lines() {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (Some(&[id, address, flags]), Some(slots)) = (fields.first_chunk(), fields.get(8..)) else { continue };
+        if slots.iter().any(|slot| slot.starts_with('[')) {
+            return Err(MOVED.to_owned());
+        }
+        let is_asked = flags.split(',').any(|flag| flag == "myself");
+        let member = slots.iter().map(|run| run_of(run)).collect::<Option<_>>().zip(address_of(address));
+        let (slots, address) = member.ok_or("the source's answer to CLUSTER NODES makes no sense")?;
+        if is_asked || !address.0.is_empty() {
+            members.push(Member { slots: Slots(slots), id: id.to_owned(), address: (!is_asked).then_some(address) });
+        }
+    }
+    Ok(members)
 }
 
 /// The masters, in the order of their slots.
 ///
 /// # Errors
 /// A copy of these masters would miss keys.
-pub(crate) fn masters(nodes: &str) -> Result<Vec<Master>, String> {
-    let mut masters = Vec::new();
-    for line in nodes.lines() {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (Some(&[_, address, flags]), Some(slots @ [_, ..])) = (fields.first_chunk(), fields.get(8..)) else { continue };
-        if slots.iter().any(|slot| slot.starts_with('[')) {
-            return Err("slots of the source are moving; import it when they rest".to_owned());
-        }
-        let is_asked = flags.split(',').any(|flag| flag == "myself");
-        let master = slots.iter().map(|run| run_of(run)).collect::<Option<_>>().zip(address_of(address));
-        let (slots, address) = master.ok_or("the source's answer to CLUSTER NODES makes no sense")?;
-        masters.push(Master { slots, address: (!is_asked).then_some(address) });
-    }
-    let served: u64 = masters.iter().flat_map(|master| &master.slots).map(|(first, last)| u64::from(last - first) + 1).sum();
+pub(crate) fn masters(nodes: &str) -> Result<Vec<Member>, String> {
+    let mut masters = members(nodes)?;
+    masters.retain(|member| !member.slots.0.is_empty());
+    let served: u64 = masters.iter().flat_map(|master| &master.slots.0).map(|(first, last)| u64::from(last - first) + 1).sum();
     if served != 1 << SLOT_BITS {
         return Err(format!("the masters of the source serve {served} of {} slots", 1 << SLOT_BITS));
     }
@@ -36,9 +61,20 @@ pub(crate) fn masters(nodes: &str) -> Result<Vec<Master>, String> {
     Ok(masters)
 }
 
-fn run_of(text: &str) -> Option<(u32, u32)> {
+/// Whether the node that was asked has these slots. False: it has none, as after a failover.
+///
+/// # Errors
+/// `MOVED` if it has others.
+pub(crate) fn serves(nodes: &str, slots: &Slots) -> Result<bool, String> {
+    match members(nodes)?.iter().find(|member| member.address.is_none() && !member.slots.0.is_empty()) {
+        Some(own) if own.slots != *slots => Err(MOVED.to_owned()),
+        own => Ok(own.is_some()),
+    }
+}
+
+fn run_of(text: &str) -> Option<(u16, u16)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    Some((first.parse().ok()?, last.parse().ok()?)).filter(|(first, last)| first <= last)
+    Some((first.parse().ok()?, last.parse().ok()?)).filter(|(first, last)| first <= last && *last < 1 << SLOT_BITS)
 }
 
 /// From `IP:PORT@BUS[,NAME]`. Certificates have the name, so it is preferred.

@@ -4,6 +4,7 @@
 //! it goes into one batch. A command that involves several databases, or none, runs alone after all that came before it.
 
 use super::deadlines::{Deadlines, Place};
+use super::masters::{MOVED, Slots};
 use super::rewrite::{Rewriter, unchanged};
 use super::target::{Change, Stop, Target, describe};
 use ringkv_base::limits::{DATABASES, REDIS_REQUEST_BYTES_MAX};
@@ -12,6 +13,7 @@ use ringkv_command::table::{self, How, Server};
 use ringkv_io::host;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// The bounds of what is gathered.
 const COMMANDS_MAX: usize = 4096;
@@ -87,6 +89,19 @@ impl Replay {
             return Ok(());
         }
         let (row, database) = (table::find(&args[0]).filter(|row| row.takes(args.len())), target.database(self.database));
+        if let Some(slots) = trimmed_slots(args) {
+            return self.delete_slots(target, target.databases.clone(), &slots);
+        }
+        if let (Some(row), Some(slots)) = (row, &target.slots) {
+            let mut is_foreign = false;
+            row.for_each_key(args, |key| is_foreign |= !slots.have(key));
+            match (row.how, database) {
+                _ if is_foreign => return Err(Stop::Fatal(MOVED.to_owned())),
+                (How::Own(Server::Flushall), _) => return self.delete_slots(target, target.databases.clone(), &slots.clone()),
+                (How::Own(Server::Flushdb), Some(database)) => return self.delete_slots(target, database..database + 1, &slots.clone()),
+                _ => {}
+            }
+        }
         let why = match (row.map(|row| (row.name, row.how)), database) {
             (Some((_, How::Own(Server::Select))), _) => {
                 self.database = number(&args[1]).unwrap_or(u64::MAX);
@@ -100,9 +115,7 @@ impl Replay {
                 return self.alone(target, database, Change::of(&[b"FLUSHDB"]), offset, &[database]);
             }
             (Some((_, How::Own(Server::Function | Server::Script))), _) => {
-                let is_load = args.is(0, "function") && args.is(1, "load");
-                let change = if is_load { Change::of(&[b"FUNCTION", b"LOAD", b"REPLACE", &args[args.len() - 1]]) } else { unchanged(args) };
-                return self.alone(target, target.databases.start, change, offset, &[]);
+                return self.alone(target, target.databases.start, replacing(args), offset, &[]);
             }
             (Some((_, How::Own(Server::Swapdb))), _) => return self.swap(target, args, offset),
             (Some((name, How::Between(_))), _) if destination(args).is_some_and(|to| to != self.database) => {
@@ -138,6 +151,13 @@ impl Replay {
         Ok(())
     }
 
+    fn delete_slots(&mut self, target: &mut Target<'_>, mut databases: Range<u8>, slots: &Slots) -> Result<(), Stop> {
+        self.flush(target)?;
+        self.writes += 1;
+        target.tally.commands += 1;
+        databases.try_for_each(|database| target.delete_slots(database, slots))
+    }
+
     fn swap(&mut self, target: &mut Target<'_>, args: Args<'_>, offset: u64) -> Result<(), Stop> {
         match [1, 2].map(|at| number(&args[at]).and_then(|number| target.database(number))) {
             [Some(one), Some(other)] => {
@@ -169,6 +189,24 @@ impl Replay {
             }
         }
     }
+}
+
+/// FUNCTION or SCRIPT. The node may have a library already, from an earlier import or from another master.
+fn replacing(args: Args<'_>) -> Change {
+    match args.get(2).filter(|_| args.is(0, "function")) {
+        Some(_) if args.is(1, "load") => Change::of(&[b"FUNCTION", b"LOAD", b"REPLACE", &args[args.len() - 1]]),
+        Some(payload) if args.is(1, "restore") && !args.is(3, "flush") => Change::of(&[b"FUNCTION", b"RESTORE", payload, b"REPLACE"]),
+        _ => unchanged(args),
+    }
+}
+
+/// From `TRIMSLOTS RANGES count first last ...`, with which Redis 8.4 deletes the slots that it has handed over.
+fn trimmed_slots(args: Args<'_>) -> Option<Slots> {
+    if !args.is(0, "trimslots") || !args.is(1, "ranges") {
+        return None;
+    }
+    let slot = |at: usize| u16::try_from(number(args.get(at)?)?).ok();
+    (3..args.len()).step_by(2).map(|at| slot(at).zip(slot(at + 1))).collect::<Option<_>>().map(Slots)
 }
 
 /// The database that MOVE or COPY names.

@@ -11,6 +11,7 @@ use ringkv_command::rdb::with_foot;
 use std::io::Read;
 
 const MODULE_VALUE: u8 = 7;
+const ARRAY: u8 = 28;
 /// In a file of Valkey this number stands for the slots of a running migration.
 const KEY_METADATA: u8 = 243;
 const SLOT_SIZES: u8 = 244;
@@ -41,8 +42,8 @@ pub(super) enum Record {
     Library(Vec<u8>),
     /// A cached Lua script.
     Script(Vec<u8>),
-    /// A module's key, or other data of a module. It was passed over.
-    Foreign { key: Option<Vec<u8>>, module: String },
+    /// A key of a type that a node lacks, or other data of a module. It was passed over.
+    Foreign { key: Option<Vec<u8>>, why: String },
     /// The file is the first part of an AOF.
     BaseOfLog,
     /// The checksum is right.
@@ -54,6 +55,8 @@ pub(super) struct Snapshot<'i, R> {
     decoder: Decoder<&'i mut Input<R>>,
     version: u16,
     is_of_valkey: bool,
+    /// The deadline of the next key; 0: none.
+    deadline_ms: WallMs,
     /// The database and the offset of the last record.
     pub database: u64,
     pub offset: u64,
@@ -72,6 +75,37 @@ fn module_name(id: u64) -> String {
     (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize & 63])).collect()
 }
 
+/// Each value of a module follows a number for its type, and 0 ends them.
+fn pass_module_values<R: Read>(decoder: &mut Decoder<&mut Input<R>>) -> Result<(), Malformed> {
+    loop {
+        match decoder.number()? {
+            0 => return Ok(()),
+            1 | 2 => _ = decoder.number()?,
+            3 => decoder.input.skip(4)?,
+            4 => decoder.input.skip(8)?,
+            5 => _ = decoder.text()?,
+            _ => return Err(Malformed("an unknown part of a module's data")),
+        }
+    }
+}
+
+/// An array of Redis 8.8 has a count and an optional cursor. Each element has an index, a tag, and a string or a number of eight bytes.
+fn pass_array<R: Read>(decoder: &mut Decoder<&mut Input<R>>) -> Result<(), Malformed> {
+    let count = decoder.number()?;
+    if decoder.number()? != 0 {
+        decoder.number()?;
+    }
+    for _ in 0..count {
+        decoder.number()?;
+        match decoder.number()? {
+            0 | 3 => _ = decoder.text()?,
+            1 | 2 => decoder.input.skip(8)?,
+            _ => return Err(Malformed("an unknown element of an array")),
+        }
+    }
+    Ok(())
+}
+
 impl<'i, R: Read> Snapshot<'i, R> {
     pub(super) fn open(mut input: &'i mut Input<R>) -> Result<Snapshot<'i, R>, Fault> {
         let offset = input.offset();
@@ -82,11 +116,11 @@ impl<'i, R: Read> Snapshot<'i, R> {
             return Err(Fault::Damaged(format!("it is no RDB file: it has `{}` at offset {offset}", show(&head))));
         };
         let decoder = Decoder::new(input, version);
-        Ok(Snapshot { decoder, version, is_of_valkey: head[0] == b'V', database: 0, offset, stream_database: 0 })
+        Ok(Snapshot { decoder, version, is_of_valkey: head[0] == b'V', deadline_ms: 0, database: 0, offset, stream_database: 0 })
     }
 
     pub(super) fn next(&mut self) -> Result<Record, Fault> {
-        let mut deadline_ms = 0;
+        let mut deadline_ms = std::mem::take(&mut self.deadline_ms);
         loop {
             if deadline_ms == 0 {
                 self.offset = self.decoder.input.offset();
@@ -128,25 +162,28 @@ impl<'i, R: Read> Snapshot<'i, R> {
                 decoder.text()?;
                 decoder.many(|decoder| decoder.number().and_then(|_| decoder.number()).map(drop))?;
             }
-            KEY_METADATA => return Err(Malformed("a module has attached data to a key, which a node cannot read")),
+            KEY_METADATA => {
+                // Each class of data has four bytes for its name.
+                decoder.many(|decoder| decoder.input.skip(4).and_then(|()| pass_module_values(decoder)))?;
+                self.deadline_ms = *deadline_ms;
+                let why = "a module has attached it to the next key, and a node has no modules".to_owned();
+                return Ok(Some(Record::Foreign { key: None, why }));
+            }
+            ARRAY if !self.is_of_valkey => {
+                let key = Some(decoder.text()?.into_owned());
+                pass_array(decoder)?;
+                return Ok(Some(Record::Foreign { key, why: "a node has no type array".to_owned() }));
+            }
             form => return Ok(Some(Record::Key(Key { name: decoder.text()?.into_owned(), deadline_ms: *deadline_ms, form }))),
         }
         Ok(None)
     }
 
-    /// Passes over what a module has written: its id, and values that each follow a number for their type.
+    /// Passes over what a module has written: its id and its values.
     fn foreign(&mut self, key: Option<Vec<u8>>) -> Result<Record, Malformed> {
         let module = module_name(self.decoder.number()?);
-        loop {
-            match self.decoder.number()? {
-                0 => return Ok(Record::Foreign { key, module }),
-                1 | 2 => _ = self.decoder.number()?,
-                3 => self.decoder.input.skip(4)?,
-                4 => self.decoder.input.skip(8)?,
-                5 => _ = self.decoder.text()?,
-                _ => return Err(Malformed("an unknown part of a module's data")),
-            }
-        }
+        pass_module_values(&mut self.decoder)?;
+        Ok(Record::Foreign { key, why: format!("it has the module type {module}, and a node has no modules") })
     }
 
     fn check_sum(&mut self) -> Result<(), Fault> {

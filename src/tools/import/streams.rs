@@ -37,7 +37,7 @@ fn value<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
     words.chunks_exact(2).find_map(|pair| matches!(&pair[0], Reply::Bulk(found) if found == name.as_bytes()).then_some(&pair[1]))
 }
 
-fn text(reply: &Reply, name: &str) -> Option<Vec<u8>> {
+pub(super) fn text(reply: &Reply, name: &str) -> Option<Vec<u8>> {
     match value(reply, name) {
         Some(Reply::Bulk(text)) => Some(text.clone()),
         _ => None,
@@ -115,7 +115,8 @@ fn pending_piece(group: GroupHash, rows: &[Reply], now_ms: u64) -> Result<Vec<u8
         let [Reply::Bulk(id), Reply::Bulk(consumer), Reply::Int(idle_ms), Reply::Int(times)] = &parts[..] else {
             return Err(NO_ENTRY.to_owned());
         };
-        let given_ms = now_ms.saturating_sub(u64::try_from(*idle_ms).unwrap_or(0));
+        // An entry that XNACK gave back shows -1.
+        let given_ms = u64::try_from(*idle_ms).map_or(0, |idle_ms| now_ms.saturating_sub(idle_ms));
         piece::Item::Pending { group, id: id_of(id)?, consumer, given_ms, times: u64::try_from(*times).unwrap_or(0) }.put(&mut piece);
     }
     Ok(piece)
@@ -238,8 +239,12 @@ impl Import<'_> {
         for group in rows(self.ask_end(end, &[b"XINFO", b"GROUPS", key])?) {
             let name = text(&group, "name").unwrap_or_default();
             let consumers = rows(self.ask_end(end, &[b"XINFO", b"CONSUMERS", key, &name])?);
+            let owned = consumers.iter().filter_map(|consumer| number(consumer, "pending")).fold(0, i64::saturating_add);
             let mut consumers: Vec<Vec<u8>> = consumers.iter().filter_map(|consumer| text(consumer, "name")).collect();
+            // Entries that XNACK gave back belong to the consumer without a name, which Redis does not list.
+            consumers.extend((number(&group, "pending") > Some(owned)).then(Vec::new));
             consumers.sort();
+            consumers.dedup();
             let last = text(&group, "last-delivered-id").unwrap_or_default();
             groups.push(Group { name, last, read: number(&group, "entries-read"), consumers });
         }

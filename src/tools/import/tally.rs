@@ -8,19 +8,23 @@ use ringkv_base::bar::bar;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
 use ringkv_io::host;
-use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// How often progress is shown, on a terminal and elsewhere.
 const SHOW_EVERY: Duration = Duration::from_millis(200);
 const LINE_EVERY: Duration = Duration::from_secs(10);
+/// Masters that are followed together share the line of a terminal. Each has it for so long.
+const TURN_MS: u64 = 2_000;
 /// Keys that are named, each with the reason why it was not copied. More are only counted.
 const NAMED_MAX: u64 = 1000;
 
 pub(crate) struct Tally {
     screen: Screen,
     is_terminal: bool,
+    /// The index of the master that is counted here, and the number of those that are followed together.
+    master: (usize, usize),
     began: Mono,
     shown: Mono,
     /// Keys that the source has.
@@ -33,6 +37,8 @@ pub(crate) struct Tally {
     /// Keys that were there no more when they were read.
     pub gone: u64,
     pub deleted: u64,
+    /// Keys of the node that the source does not have, and that were not to be deleted.
+    pub surplus: u64,
     pub skipped: u64,
     /// Keys of a file whose deadline had passed.
     pub expired: u64,
@@ -51,7 +57,7 @@ pub(crate) struct Tally {
 struct FileBytes {
     /// 0: unknown.
     all: u64,
-    read: Rc<Cell<u64>>,
+    read: Arc<AtomicU64>,
 }
 
 impl Tally {
@@ -60,6 +66,7 @@ impl Tally {
         Tally {
             screen,
             is_terminal,
+            master: (0, 1),
             began,
             shown: began,
             all: 0,
@@ -68,6 +75,7 @@ impl Tally {
             same: 0,
             gone: 0,
             deleted: 0,
+            surplus: 0,
             skipped: 0,
             expired: 0,
             libraries: 0,
@@ -79,14 +87,39 @@ impl Tally {
         }
     }
 
+    pub(crate) fn for_master(&self, at: usize, count: usize) -> Tally {
+        Tally { master: (at, count), ..Tally::new(self.screen, self.is_terminal) }
+    }
+
+    /// Adds what a follower has counted.
+    pub(crate) fn add(&mut self, other: &Tally) {
+        self.copied.iter_mut().zip(other.copied).for_each(|(sum, count)| *sum += count);
+        self.skipped += other.skipped;
+        self.expired += other.expired;
+        self.commands += other.commands;
+        self.libraries = self.libraries.max(other.libraries);
+        self.copy_took = self.copy_took.max(other.copy_took);
+        self.has_warned_of_deadlines |= other.has_warned_of_deadlines;
+    }
+
+    /// Whether nothing that was counted makes the node differ from the source.
+    pub(crate) fn is_equal(&self) -> bool {
+        self.skipped + self.surplus == 0 && !self.has_warned_of_deadlines
+    }
+
+    fn labelled(&self, line: &str) -> String {
+        let (at, count) = self.master;
+        if count > 1 { format!("master {} of {count}: {line}", at + 1) } else { line.to_owned() }
+    }
+
     /// A new copy takes the place of all that was counted.
     pub(crate) fn begin_again(&mut self, keys: u64) {
-        *self = Tally { all: keys, ..Tally::new(self.screen, self.is_terminal) };
+        *self = Tally { all: keys, master: self.master, ..Tally::new(self.screen, self.is_terminal) };
     }
 
     /// Gives the count of bytes that were read, for the reader to raise.
-    pub(crate) fn begin_bytes(&mut self, all: u64) -> Rc<Cell<u64>> {
-        self.files.insert(FileBytes { all, read: Rc::default() }).read.clone()
+    pub(crate) fn begin_bytes(&mut self, all: u64) -> Arc<AtomicU64> {
+        self.files.insert(FileBytes { all, read: Arc::default() }).read.clone()
     }
 
     /// The snapshot is loaded, and following begins.
@@ -122,7 +155,7 @@ impl Tally {
     }
 
     pub(crate) fn say(&self, line: &str) {
-        (self.screen.say)(line);
+        (self.screen.say)(&self.labelled(line));
     }
 
     pub(crate) fn copied(&mut self, kind: Kind) {
@@ -160,23 +193,23 @@ impl Tally {
         if is_time {
             self.shown = now;
         }
-        is_time
+        is_time && (!self.is_terminal || (host::wall_ms() / TURN_MS) as usize % self.master.1 == self.master.0)
     }
 
     /// Shows progress, if it is time to.
     pub(crate) fn show(&mut self) {
         if self.is_time_to_show() {
             let took = self.shown.since(self.began);
-            (self.screen.show)(&match &self.files {
+            (self.screen.show)(&self.labelled(&match &self.files {
                 Some(files) => line_of_files(files, self.done(), self.commands, took),
                 None => line(self.done(), self.all, took, self.database),
-            });
+            }));
         }
     }
 
     pub(crate) fn show_following(&mut self, lag: impl FnOnce() -> String) {
         if self.is_time_to_show() {
-            (self.screen.show)(&format!("following: {}; {} commands applied", lag(), self.commands));
+            (self.screen.show)(&self.labelled(&format!("following: {}; {} commands applied", lag(), self.commands)));
         }
     }
 
@@ -187,6 +220,12 @@ impl Tally {
         }
         if is_well || self.done() + self.commands > 0 {
             self.say(&self.summary(self.copy_took.unwrap_or_else(|| host::mono().since(self.began))));
+        }
+        if is_well && self.surplus > 0 {
+            (self.screen.warn)(&format!("the node has {} keys that the source does not have; --delete deletes them", self.surplus));
+        }
+        if self.has_warned_of_deadlines {
+            (self.screen.warn)("keys may have expired on the node too early; a pass over the server with --delete restores them");
         }
     }
 
@@ -222,7 +261,7 @@ fn line(done: u64, all: u64, took: Duration, database: u8) -> String {
 }
 
 fn line_of_files(files: &FileBytes, keys: u64, commands: u64, took: Duration) -> String {
-    let (all, read) = (files.all, files.read.get());
+    let (all, read) = (files.all, files.read.load(Relaxed));
     let rate = (read >> 20) as f64 / took.as_secs_f64().max(0.001);
     let commands = if commands > 0 { format!(", {commands} commands") } else { String::new() };
     let part = match all {

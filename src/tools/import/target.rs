@@ -6,8 +6,9 @@ mod marks;
 
 use super::deadlines::{Deadlines, Place, retimed};
 use super::link::{Link, Server};
+use super::masters::Slots;
 use super::tally::Tally;
-use super::temporary::Temporary;
+use super::temporary::{PREFIX, Temporary};
 use super::{SCAN_KEYS, Signals, check_node, facts, show};
 use marks::Marks;
 use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, REDIS_REQUEST_BYTES_MAX};
@@ -79,6 +80,9 @@ pub(super) struct Target<'a> {
     pub signals: Signals,
     /// The databases that are copied.
     pub databases: Range<u8>,
+    takes_all: bool,
+    /// The slots of the master that is followed. Other followers write the rest. None: all slots.
+    pub slots: Option<Slots>,
     selected: Option<u8>,
     pub temporary: Temporary,
     /// The database in which the temporary key grows.
@@ -101,6 +105,8 @@ impl<'a> Target<'a> {
             tally,
             signals: signals.clone(),
             databases: only.map_or(0..DATABASES, |number| number..number + 1),
+            takes_all: only.is_none(),
+            slots: None,
             selected: None,
             temporary,
             growing_in: 0,
@@ -108,6 +114,17 @@ impl<'a> Target<'a> {
             tended: host::mono(),
             marks: Marks::new(),
         })
+    }
+
+    /// Call it before the first write.
+    pub(super) fn keep_to(&mut self, slots: Slots) {
+        self.marks.move_into(&slots);
+        self.slots = Some(slots);
+    }
+
+    /// Whether the key is in the slots of this follower.
+    pub(super) fn owns(&self, key: &[u8]) -> bool {
+        self.slots.as_ref().is_none_or(|slots| slots.have(key))
     }
 
     pub(super) fn reconnect(&mut self) -> Result<(), String> {
@@ -126,7 +143,7 @@ impl<'a> Target<'a> {
 
     /// Whether the user has asked for all databases.
     pub(super) fn takes_all(&self) -> bool {
-        self.databases.len() > 1
+        self.takes_all
     }
 
     /// Returns true if the caller must send SELECT before its next command.
@@ -155,13 +172,56 @@ impl<'a> Target<'a> {
 
     /// Deletes all keys of the copied databases.
     pub(super) fn empty(&mut self) -> Result<(), Stop> {
-        self.marks.clear();
-        self.deadlines = self.deadlines.take().map(|_| Deadlines::new());
-        self.temporary = Temporary::new();
+        self.forget();
         for database in self.databases.clone() {
             self.select(database).and_then(|()| self.link.must(&[b"FLUSHDB"])).map_err(Stop::node)?;
         }
         Ok(())
+    }
+
+    /// The same, but leaves the keys of other followers.
+    pub(super) fn empty_own(&mut self) -> Result<(), Stop> {
+        let Some(slots) = self.slots.clone() else { return self.empty() };
+        let mut batch = Batch::default();
+        batch.add(&[b"UNLINK", &self.temporary.name]);
+        batch.add(&[b"UNLINK", &self.marks.key]);
+        self.forget();
+        self.databases.clone().try_for_each(|database| self.ask(database, &batch).and_then(|_| self.delete_slots(database, &slots)))
+    }
+
+    fn forget(&mut self) {
+        self.marks.clear();
+        self.deadlines.iter_mut().for_each(Deadlines::clear);
+        self.temporary = Temporary::new();
+    }
+
+    /// Deletes the keys of these slots, except for the import's own.
+    pub(super) fn delete_slots(&mut self, database: u8, slots: &Slots) -> Result<(), Stop> {
+        let mut cursor = b"0".to_vec();
+        while self.signals.count() < 2 {
+            let (keys, mut batch) = (self.scan(database, &mut cursor)?, Batch::default());
+            for key in keys.iter().filter(|key| slots.have(key) && !key.starts_with(PREFIX.as_bytes())) {
+                batch.add(&[b"UNLINK", key]);
+                self.deadlines.iter_mut().for_each(|deadlines| deadlines.delete(&Place::of_key(database, key)));
+            }
+            let replies = self.ask(database, &batch)?;
+            if let Some(why) = self.link.refusal(&replies).map_err(Stop::node)? {
+                return Err(Stop::Fatal(format!("a key cannot be deleted: {why}")));
+            }
+            if cursor == b"0" {
+                return Ok(());
+            }
+        }
+        Err(Stop::Fatal("interrupted".to_owned()))
+    }
+
+    /// The next page of this follower's keys.
+    fn scan(&mut self, database: u8, cursor: &mut Vec<u8>) -> Result<Vec<Vec<u8>>, Stop> {
+        let keys;
+        let mut question = Batch::default();
+        question.add(&[b"SCAN", cursor, b"COUNT", SCAN_KEYS]);
+        (*cursor, keys) = facts::scanned(self.ask(database, &question)?.remove(0)).map_err(Stop::Fatal)?;
+        Ok(facts::names(keys).filter(|key| self.owns(key)).collect())
     }
 
     /// Sends requests that may be repeated.
@@ -192,6 +252,10 @@ impl<'a> Target<'a> {
         self.link.check(replies).map_err(Stop::node)?;
         for (change, reply) in changes.iter().zip(replies) {
             let Reply::Error(why) = reply else { continue };
+            // Each master of a cluster deletes the same library.
+            if self.slots.is_some() && why == b"ERR Library not found" {
+                continue;
+            }
             let mut reader = RequestReader::new(2 * REDIS_REQUEST_BYTES_MAX);
             reader.feed(&change.request.bytes);
             let what = reader.next_request().ok().flatten().map_or("a command".to_owned(), |words| describe(words, change.offset));
@@ -281,21 +345,17 @@ impl<'a> Target<'a> {
     /// Scans for a short while for held keys that the index does not have, and releases them.
     fn sweep(&mut self) -> Result<(), Stop> {
         let began = host::mono();
-        while let Some((database, cursor)) = self.deadlines.as_ref().and_then(|deadlines| deadlines.sweep.clone())
+        while let Some((database, mut cursor)) = self.deadlines.as_ref().and_then(|deadlines| deadlines.sweep.clone())
             && host::mono().since(began) < TEND_EVERY / 2
         {
-            let (mut question, mut next) = (Batch::default(), b"0".to_vec());
             if self.databases.contains(&database) {
-                question.add(&[b"SCAN", &cursor, b"COUNT", SCAN_KEYS]);
-                let keys;
-                (next, keys) = facts::scanned(self.ask(database, &question)?.remove(0)).map_err(Stop::Fatal)?;
-                let keys = keys.iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(Place::of_key(database, key)) } else { None });
+                let keys = self.scan(database, &mut cursor)?.into_iter().map(|key| Place::of_key(database, &key));
                 let unknown = keys.filter(|place| !self.deadlines.as_ref().is_some_and(|deadlines| deadlines.has(place)));
                 self.retime(unknown.collect(), WallMs::MAX)?;
             }
             if let Some(deadlines) = &mut self.deadlines {
-                let database = database + u8::from(next == b"0");
-                deadlines.sweep = (database < DATABASES).then_some((database, next));
+                let database = database + u8::from(cursor == b"0");
+                deadlines.sweep = (database < DATABASES).then_some((database, cursor));
             }
         }
         Ok(())

@@ -156,6 +156,47 @@ fn what_a_node_cannot_hold_is_named_with_its_offset_and_the_rest_is_copied() {
 }
 
 #[test]
+fn arrays_and_data_of_modules_at_keys_are_named_and_the_rest_is_copied() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &[]);
+    let records: [&[u8]; 6] = [
+        b"REDIS0014",
+        // An integer, a float and a string, with a deadline. Then two short strings with a cursor.
+        b"\xfc\x01\0\0\0\0\0\0\0\x1c\x05mixed\x03\x00\x05\x01\x0c\0\0\0\0\0\0\0\x06\x02\0\0\0\0\0\0\xf8?\x07\x00\x0ahellohello",
+        b"\x1c\x04ring\x02\x01\x01\x00\x03\x01p\x01\x03\x01q",
+        b"\x00\x04good\x01v",
+        b"\xfc\0\0\0\0\0\x04\0\0\xf3\x01name\x02\x07\x00\x00\x06tagged\x01v",
+        b"\xff\0\0\0\0\0\0\0\0",
+    ];
+    let said = import_bytes(&folder, &records.concat(), &node, &[]);
+    for part in ["mixed of database 0 at offset 9: a node has no type array", "skipped ring", "has attached", "2 strings; 3 skipped"] {
+        assert!(said.code == 1 && said.out.contains(part), "{part}: {said:?}");
+    }
+    assert_eq!(Client::connect(node.redis).type_in("pexpiretime tagged"), Reply::Int(1 << 42));
+}
+
+#[test]
+fn the_log_of_redis_8_is_replayed() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &[]);
+    let lines = [
+        "xadd s 1-1 f v",
+        "xadd s acked maxlen = 9 limit 5 2-1 f v",
+        "xadd s delref idmp producer message maxlen = 2 3-1 f v",
+        "xadd s idmp producer message * f v",
+        "xgroup create s g 3-1",
+        "xnack s g fail ids 1 2-1 retrycount 4 force",
+        "xtrim s acked maxlen = 0 limit 5",
+        "mset a 1 b 2",
+        "trimslots ranges 1 3300 3300",
+    ];
+    let said = import_bytes(&folder, &log(&lines), &node, &[]);
+    assert_eq!(said.code, 0, "{said:?}");
+    let mut target = Client::connect(node.redis);
+    assert_eq!(["xlen s", "xack s g 2-1", "exists a", "exists b"].map(|line| target.type_in(line)), [1, 1, 1, 0].map(Reply::Int));
+}
+
+#[test]
 fn keys_of_an_old_log_expire_only_when_it_is_through() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &[]);

@@ -1,6 +1,6 @@
 //! `ringkv import --follow`: the node ends up with what the source has, whichever connection breaks.
 
-use super::{Client, Redis, assert_same};
+use super::{Client, PATIENCE, Redis, assert_same};
 use crate::common::{BINARY, Folder, Node, becomes, run};
 use ringkv::io::host::{self, Nudge};
 use ringkv::wire::reply::Reply;
@@ -10,18 +10,15 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const AT_ONCE: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
-
 /// A running import.
-struct Follower {
+pub(super) struct Follower {
     child: Child,
     lines: mpsc::Receiver<String>,
     said: String,
 }
 
 impl Follower {
-    fn start(url: &str, node: SocketAddr, flags: &[&str]) -> Follower {
+    pub(super) fn start(url: &str, node: SocketAddr, flags: &[&str]) -> Follower {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         let mut command = Command::new(BINARY);
         command.args(["import", "--follow", url, "--port", &node.port().to_string()]).args(flags).stdin(Stdio::null());
@@ -31,7 +28,19 @@ impl Follower {
         Follower { child, lines, said: String::new() }
     }
 
-    fn awaits(&mut self, part: &str) {
+    pub(super) fn in_sync(source: &Redis, node: &Node, flags: &[&str]) -> Follower {
+        let mut follower = Follower::start(&format!("redis://{}", source.address), node.redis, flags);
+        follower.awaits("in sync");
+        follower
+    }
+
+    /// Ends it with a signal; all that it said.
+    pub(super) fn stop(self, code: i32) -> String {
+        self.nudge(Nudge::Terminate);
+        self.ends(code)
+    }
+
+    pub(super) fn awaits(&mut self, part: &str) {
         loop {
             let line = self.lines.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("no line has `{part}`:\n{}", self.said));
             self.said += &format!("{line}\n");
@@ -41,12 +50,12 @@ impl Follower {
         }
     }
 
-    fn nudge(&self, nudge: Nudge) {
+    pub(super) fn nudge(&self, nudge: Nudge) {
         host::nudge(self.child.id(), nudge).expect("it runs");
     }
 
     /// Waits for the end with this exit code; all that it said.
-    fn ends(mut self, code: i32) -> String {
+    pub(super) fn ends(mut self, code: i32) -> String {
         assert!(becomes(PATIENCE, || self.child.try_wait().expect("it is our child").is_some()), "it does not end:\n{}", self.said);
         let said = self.said.clone() + &self.lines.iter().collect::<Vec<_>>().join("\n");
         assert_eq!(self.child.wait().expect("it has ended").code(), Some(code), "{said}");
@@ -141,7 +150,7 @@ fn work(source: &mut Client) {
 #[test]
 #[ignore = "needs redis-server"]
 fn nothing_is_lost_or_applied_twice_when_connections_break() {
-    let (folder, redis) = (Folder::new(), Redis::start(&[&AT_ONCE[..], &["--repl-backlog-size", "64kb"]].concat()));
+    let (folder, redis) = (Folder::new(), Redis::start(&["--repl-backlog-size", "64kb"]));
     let node = Node::start(&folder.data(), &[]);
     let (mut source, mut target, relay) = (Client::connect(redis.address), Client::connect(node.redis), Relay::start(node.redis));
     work(&mut source);

@@ -8,13 +8,13 @@
 
 use super::{Change, Stop, Target, add_all};
 use crate::import::link::find;
+use crate::import::masters::Slots;
 use ringkv_base::limits::DATABASES;
 use ringkv_io::host;
 use ringkv_wire::reply::{Batch, Reply};
 use std::time::Duration;
 
-const MARK: &[u8] = b"ringkv-import:follow";
-const READ_MARK: [&[u8]; 4] = [b"HMGET", MARK, b"import", b"batches"];
+const KEY: &str = "ringkv-import:follow";
 /// The pause between two attempts to reach the node.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 /// A change of the leader also aborts a transaction. So a single command counts as refused only after so many attempts.
@@ -23,6 +23,7 @@ const ATTEMPTS: usize = 3;
 pub(super) struct Marks {
     /// Whether batches go through the marks. They do from the end of the snapshot on.
     pub is_on: bool,
+    pub key: Vec<u8>,
     import: Vec<u8>,
     /// The batches of each database. None: it has no mark.
     batches: [Option<u64>; DATABASES as usize],
@@ -32,7 +33,28 @@ pub(super) struct Marks {
 
 impl Marks {
     pub(super) fn new() -> Marks {
-        Marks { is_on: false, import: format!("{:016x}", host::random_u64()).into_bytes(), batches: Default::default(), watched: None }
+        Marks {
+            is_on: false,
+            key: KEY.into(),
+            import: format!("{:016x}", host::random_u64()).into_bytes(),
+            batches: Default::default(),
+            watched: None,
+        }
+    }
+
+    /// Picks a key in these slots, so that each follower of a cluster has a mark of its own.
+    pub(super) fn move_into(&mut self, slots: &Slots) {
+        let mut keys = (0..u32::MAX).map(|number| format!("{KEY}:{number}").into_bytes());
+        self.key = keys.find(|key| slots.have(key)).expect("a master has a slot, and these names reach every slot");
+    }
+
+    fn question(&self) -> [&[u8]; 4] {
+        [b"HMGET", &self.key, b"import", b"batches"]
+    }
+
+    fn watch(&self, batch: &mut Batch) {
+        batch.add(&[b"WATCH", &self.key]);
+        batch.add(&self.question());
     }
 
     pub(super) fn clear(&mut self) {
@@ -43,7 +65,7 @@ impl Marks {
         (0..DATABASES).filter(|database| self.batches[usize::from(*database)].is_some()).collect()
     }
 
-    /// The number in the answer to `READ_MARK`. None: there is no mark.
+    /// The number in the answer to `question`. None: there is no mark.
     fn read(&self, reply: Option<&Reply>) -> Result<Option<u64>, Stop> {
         let Some(Reply::Array(fields)) = reply else { return Ok(None) };
         match &fields[..] {
@@ -67,7 +89,7 @@ impl Target<'_> {
     pub(in crate::import) fn mark(&mut self, database: u8) -> Result<(), String> {
         if self.marks.batches[usize::from(database)].is_none() {
             self.select(database)?;
-            self.link.must(&[b"HSET", MARK, b"import", &self.marks.import, b"batches", b"0"])?;
+            self.link.must(&[b"HSET", &self.marks.key, b"import", &self.marks.import, b"batches", b"0"])?;
             self.marks.batches[usize::from(database)] = Some(0);
             self.marks.watched = None;
         }
@@ -100,8 +122,8 @@ impl Target<'_> {
 
     pub(super) fn remove_marks(&mut self) -> Result<(), Stop> {
         let (mut read, mut remove) = (Batch::default(), Batch::default());
-        read.add(&READ_MARK);
-        remove.add(&[b"UNLINK", MARK]);
+        read.add(&self.marks.question());
+        remove.add(&[b"UNLINK", &self.marks.key]);
         for database in self.marks.marked() {
             let replies = self.ask(database, &read)?;
             self.marks.read(replies.first())?;
@@ -137,17 +159,13 @@ impl Target<'_> {
         const CHANGED: &str = "the import's own key has changed";
         self.mark(database)?;
         let before = self.marks.batches[usize::from(database)];
-        let watch = |batch: &mut Batch| {
-            batch.add(&[b"WATCH", MARK]);
-            batch.add(&READ_MARK);
-        };
         if self.marks.watched != Some(database) {
             let mut batch = Batch::default();
             if self.switches_to(database) {
                 batch.add(&[b"SELECT", database.to_string().as_bytes()]);
             }
             batch.add(&[b"UNWATCH"]);
-            watch(&mut batch);
+            self.marks.watch(&mut batch);
             let replies = self.link.ask(&batch)?;
             self.link.check(&replies)?;
             if self.marks.read(replies.last()).ok() != Some(before) {
@@ -157,9 +175,9 @@ impl Target<'_> {
         let (mut batch, after) = (Batch::default(), before.unwrap_or(0) + 1);
         batch.add(&[b"MULTI"]);
         add_all(&mut batch, changes);
-        batch.add(&[b"HSET", MARK, b"batches", after.to_string().as_bytes()]);
+        batch.add(&[b"HSET", &self.marks.key, b"batches", after.to_string().as_bytes()]);
         batch.add(&[b"EXEC"]);
-        watch(&mut batch);
+        self.marks.watch(&mut batch);
         let mut replies = self.link.ask(&batch)?;
         self.link.check(&replies)?;
         self.marks.watched = Some(database);
@@ -203,8 +221,8 @@ impl Target<'_> {
     fn read_marks(&mut self) -> Result<Vec<(u8, Option<Reply>)>, String> {
         self.reconnect()?;
         let (mut batch, mut marks) = (Batch::default(), Vec::new());
-        batch.add(&[b"HINCRBY", MARK, b"connections", b"1"]);
-        batch.add(&READ_MARK);
+        batch.add(&[b"HINCRBY", &self.marks.key, b"connections", b"1"]);
+        batch.add(&self.marks.question());
         for database in self.marks.marked() {
             self.select(database)?;
             let mut replies = self.link.ask(&batch)?;

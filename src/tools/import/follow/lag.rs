@@ -2,15 +2,19 @@
 //!
 //! When the node has reached an offset, it has all that the source had when it was asked. The lag is the age of the oldest offset that the
 //! node has not reached. Silence of the source never counts as a lag of zero.
+//!
+//! The thread also notices when the import has to leave the source: see `state` and `harm`.
 
-use super::facts;
-use super::link::{Link, Server};
+use super::harm;
+use crate::import::link::{Link, Server};
+use crate::import::masters::Slots;
+use crate::import::state::State;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_io::host;
-use ringkv_wire::reply::Reply;
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::sync::mpsc::{Receiver, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -31,6 +35,7 @@ pub(super) struct Probe {
     position: Position,
     pub asked: Mono,
     pub asked_ms: WallMs,
+    pub is_shutting_down: bool,
 }
 
 pub(super) struct Lag {
@@ -38,34 +43,54 @@ pub(super) struct Lag {
     ahead: VecDeque<Probe>,
     /// The last one that the node has reached.
     pub reached: Option<Probe>,
+    /// Why the import has to leave the source. No probe comes after it.
+    pub hindrance: Arc<OnceLock<String>>,
 }
 
-fn probe(link: &mut Link) -> Option<Probe> {
-    let (asked, asked_ms) = (host::mono(), host::wall_ms());
-    let Ok(Reply::Bulk(info)) = link.one(&[b"INFO", b"replication"]) else { return None };
-    let info = String::from_utf8_lossy(&info);
-    let (id, offset) = (facts::field(&info, "master_replid")?, facts::field(&info, "master_repl_offset")?);
-    Some(Probe { position: Position { id: id.to_owned(), offset: offset.parse().ok()? }, asked, asked_ms })
+struct Prober {
+    slots: Option<Slots>,
+    hindrance: Arc<OnceLock<String>>,
+    say: fn(&str),
+    /// The line about a FAILOVER at the last probe.
+    said: Option<String>,
+}
+
+impl Prober {
+    fn probe(&mut self, link: &mut Link) -> Option<Probe> {
+        let (asked, asked_ms) = (host::mono(), host::wall_ms());
+        let state = State::ask(link, self.slots.is_some()).ok()?;
+        let line = harm::abort_vain_failover(link, &state).ok()?;
+        if let (Some(line), None) = (&line, &self.said) {
+            (self.say)(line);
+        }
+        self.said = line;
+        if let Some(why) = state.check(self.slots.as_ref()).err().or(harm::lack_of_replicas(link, &state).ok()?) {
+            _ = self.hindrance.set(why);
+            return None;
+        }
+        let position = Position { id: state.field("master_replid")?.to_owned(), offset: state.offset()? };
+        Some(Probe { position, asked, asked_ms, is_shutting_down: harm::is_shutting_down(&state) })
+    }
 }
 
 impl Lag {
-    /// The thread ends with the `Lag`, or with the process.
-    pub(super) fn watch(source: Server) -> Result<Lag, String> {
-        let (sender, probes) = sync_channel(PROBES_MAX);
+    /// The thread ends at a hindrance, or with the `Lag`.
+    pub(super) fn watch(source: Server, slots: Option<Slots>, say: fn(&str)) -> Result<Lag, String> {
+        let ((sender, probes), hindrance) = (sync_channel(PROBES_MAX), Arc::new(OnceLock::new()));
+        let mut prober = Prober { slots, hindrance: hindrance.clone(), say, said: None };
         let ask = move || {
             let mut link = None;
-            loop {
+            while Arc::strong_count(&prober.hindrance) > 1 && prober.hindrance.get().is_none() {
                 link = link.or_else(|| Link::connect(&source, Rc::new(|| false)).ok());
-                match link.as_mut().and_then(probe).map(|probe| sender.try_send(probe)) {
-                    Some(Err(TrySendError::Disconnected(_))) => return,
-                    Some(_) => {}
+                match link.as_mut().and_then(|link| prober.probe(link)) {
+                    Some(probe) => _ = sender.try_send(probe),
                     None => link = None,
                 }
                 host::sleep(if link.is_some() { ASK_EVERY } else { 5 * ASK_EVERY });
             }
         };
         host::spawn_thread("import-lag", ask).map_err(|error| format!("no thread can be started: {error}"))?;
-        Ok(Lag { probes, ahead: VecDeque::new(), reached: None })
+        Ok(Lag { probes, ahead: VecDeque::new(), reached: None, hindrance })
     }
 
     /// Takes in the answers so far. The node has the stream up to `applied`.

@@ -1,0 +1,64 @@
+//! A source that is followed never relies on the import as on a replica.
+
+use super::follow::Follower;
+use super::{Client, Redis, assert_same, import};
+use crate::common::{Folder, Node};
+use ringkv::wire::reply::Reply;
+use std::io::Write;
+
+#[test]
+#[ignore = "needs redis-server"]
+fn wait_and_failover_count_only_real_replicas() {
+    let (folder, master) = (Folder::new(), Redis::start(&["--repl-ping-replica-period", "50"]));
+    let node = Node::start(&folder.data(), &[]);
+    let (mut source, mut follower) = (Client::connect(master.address), Follower::in_sync(&master, &node, &[]));
+    // The source is still at offset 0.
+    source.type_in("failover");
+    follower.awaits("the import has aborted it");
+    source.type_in("incr count");
+    assert_eq!(source.type_in("wait 1 300"), Reply::Int(0));
+
+    let replica = master.replica();
+    source.type_in("incr count");
+    assert_eq!(source.type_in("wait 1 0"), Reply::Int(1));
+    source.type_in("failover");
+    replica.shows("info", "role:master");
+    replica.type_in("incr count");
+    follower.awaits("in sync");
+    follower.stop(0);
+    assert_same(&mut Client::connect(replica.address), &mut Client::connect(node.redis));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn the_import_never_makes_up_for_a_missing_replica() {
+    let (folder, master) = (Folder::new(), Redis::start(&["--min-replicas-to-write", "1", "--min-replicas-max-lag", "100"]));
+    let node = Node::start(&folder.data(), &[]);
+    let said = import(master.address, &node, &["--follow", "--until-idle", "100ms"]);
+    assert!(said.code == 1 && said.err.contains("min-replicas-to-write"), "{said:?}");
+
+    let replica = master.replica();
+    master.shows("info", "min_slaves_good_slaves:1");
+    let mut follower = Follower::in_sync(&master, &node, &[]);
+    drop(replica);
+    follower.awaits("too few real replicas");
+    master.shows("info", "min_slaves_good_slaves:0");
+
+    let _replica = master.replica();
+    follower.awaits("in sync");
+    master.type_in("set later 1");
+    follower.stop(0);
+    assert_same(&mut Client::connect(master.address), &mut Client::connect(node.redis));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_shutdown_waits_only_until_the_node_has_all_writes() {
+    let (folder, mut master) = (Folder::new(), Redis::start(&["--shutdown-timeout", "100"]));
+    let node = Node::start(&folder.data(), &[]);
+    let (mut source, mut follower) = (Client::connect(master.address), Follower::in_sync(&master, &node, &[]));
+    source.0.get_mut().write_all(b"set last 1\r\nshutdown\r\n").expect("the server reads");
+    follower.awaits("is shutting down");
+    assert!(master.child.wait().expect("it is our child").success());
+    assert_eq!(Client::connect(node.redis).type_in("exists last"), Reply::Int(1));
+}
