@@ -398,6 +398,21 @@ fn a_source_with_one_database_is_copied_in_two_passes_with_its_functions() {
 }
 
 #[test]
+fn a_server_is_added_to_other_keys_but_a_second_pass_must_not_miss_deletes() {
+    let folder = Folder::new();
+    let [from, to] = ["from", "to"].map(|name| Node::start(&folder.path().join(name), &[]));
+    let (mut source, mut target) = (Client::connect(from.redis), Client::connect(to.redis));
+    source.type_in("mset a 1 b 2");
+    target.type_in("set mine 1");
+    assert_eq!(import(from.redis, &to, &[]).code, 0);
+    target.type_in("del mine");
+    for line in ["del a", "del b"] {
+        source.type_in(line);
+        assert_eq!(import(from.redis, &to, &[]).code, 1, "{line}");
+    }
+}
+
+#[test]
 fn a_node_is_copied_into_another() {
     let folder = Folder::new();
     let (from, into) = (Node::start(&folder.path().join("from"), &[]), Node::start(&folder.path().join("into"), &[]));

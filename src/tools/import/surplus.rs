@@ -48,7 +48,7 @@ impl Import<'_> {
                 // A single node of a cluster does not answer for the keys of others.
                 Reply::Error(why) if !deletes && self.slots.is_none() && (self.is_of_cluster || why.starts_with(b"MOVED")) => {}
                 Reply::Error(why) => return Err(self.source.refused(&why)),
-                _ => {}
+                _ => self.tally.is_second_pass = true,
             }
         }
         if orders.count == 0 {

@@ -39,6 +39,8 @@ pub(crate) struct Tally {
     pub deleted: u64,
     /// Keys of the node that the source does not have, and that were not to be deleted.
     pub surplus: u64,
+    /// Before this pass, the node had a key that the source has too. Otherwise the pass adds a server to other data.
+    pub is_second_pass: bool,
     pub skipped: u64,
     /// Keys of a file whose deadline had passed.
     pub expired: u64,
@@ -76,6 +78,7 @@ impl Tally {
             gone: 0,
             deleted: 0,
             surplus: 0,
+            is_second_pass: false,
             skipped: 0,
             expired: 0,
             libraries: 0,
@@ -104,7 +107,8 @@ impl Tally {
 
     /// Whether nothing that was counted makes the node differ from the source.
     pub(crate) fn is_equal(&self) -> bool {
-        self.skipped + self.surplus == 0 && !self.has_warned_of_deadlines
+        let misses_deletes = self.surplus > 0 && (self.is_second_pass || self.done() == 0);
+        self.skipped == 0 && !misses_deletes && !self.has_warned_of_deadlines
     }
 
     fn labelled(&self, line: &str) -> String {
