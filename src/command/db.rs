@@ -270,6 +270,12 @@ pub trait Keyspace {
     /// Records a key for the next `load`.
     fn want(&mut self, _space: Space, _key: Vec<u8>) {}
 
+    /// The present time, if the command runs over several turns. A shorter command starts again after each disk read, and must ask for
+    /// the same keys then, so its clock stands still.
+    fn running_clock(&self) -> Option<WallMs> {
+        None
+    }
+
     /// Whether the command runs over several turns. Other commands see the state before it meanwhile.
     fn is_long(&self) -> bool {
         false
@@ -864,6 +870,11 @@ impl<'a> Db<'a> {
 
     pub fn want_libraries(&mut self) {
         self.keys.want(Space::Functions, Vec::new());
+    }
+
+    /// What TIME says in a script. Keys expire by `now_ms`, which never advances.
+    pub(crate) fn time_ms(&self) -> WallMs {
+        self.keys.running_clock().map_or(self.now_ms, |clock_ms| clock_ms.max(self.now_ms))
     }
 
     pub fn log(&mut self, line: &str) {

@@ -29,9 +29,10 @@ pub fn in_script(db: &mut Db<'_>, what: Server, args: Args<'_>, out: &mut Answer
             out.count(heard);
         }
         Server::Time => {
+            let time_ms = db.time_ms();
             out.array(2);
-            out.bulk((db.now_ms / 1000).to_string().as_bytes());
-            out.bulk((db.now_ms % 1000 * 1000).to_string().as_bytes());
+            out.bulk((time_ms / 1000).to_string().as_bytes());
+            out.bulk((time_ms % 1000 * 1000).to_string().as_bytes());
         }
         Server::Keys => return whole::keys(db, args, out),
         Server::Scan => return whole::scan(db, args, out),

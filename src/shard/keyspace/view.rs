@@ -382,6 +382,10 @@ impl Keyspace for View<'_> {
         self.database.shared.observer().map_or(0, |observer| observer.listeners(channel, is_sharded))
     }
 
+    fn running_clock(&self) -> Option<WallMs> {
+        self.yielder.map(|_| self.database.io().wall_ms())
+    }
+
     fn ask(&mut self, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
         let observer = self.database.shared.observer().ok_or(NOT_FOR_SCRIPTS)?;
         observer.ask(self.database.volume, what, args, answer)

@@ -1,7 +1,7 @@
 //! Lua scripts at a real node: large inputs, long library calls and `SCRIPT KILL`.
 
 use crate::common::typed::Typed;
-use crate::common::{Folder, Node, run};
+use crate::common::{Folder, Node, one_core, run, two_cores};
 
 /// Takes minutes: the time grows with the square of the length.
 const TRIM: &str = "return #string.match('x' .. string.rep(' ', 150000) .. 'x', '^%s*(.-)%s*$')";
@@ -56,4 +56,21 @@ fn one_long_call_ends_at_the_limit_of_a_strict_namespace() {
     let said = client.answer();
     assert!(said.contains("may take 5 s") || said.starts_with("-TRYAGAIN"), "{said}");
     client.dialogue("exists a -> :0; eval \"return 1\" 1 a -> :1");
+}
+
+#[test]
+fn time_advances_in_a_script_and_no_key_expires_in_it() {
+    // In a spread database these keys lie on several cores.
+    let body = "local function ms() local time = redis.call('time') return time[1] * 1000 + time[2] / 1000 end \
+                for key = 1, 8 do redis.call('set', key, 'v', 'px', 5) end local runs = redis.call('incr', 'runs') \
+                local stop = ms() + 30 repeat until ms() > stop return {runs, redis.call('pttl', 8)}";
+    let cores = two_cores().unwrap_or_else(one_core);
+    for flags in [&[][..], &["--spread", "0", "--cores", &cores]] {
+        let folder = Folder::new();
+        let node = Node::start(&folder.data(), flags);
+        Typed::connect(node.redis).dialogue(&format!(
+            "eval \"{body}\" 0 -> [:1 :5]; multi -> +OK; eval \"{body}\" 0 -> +QUEUED; exec -> [[:2 :5]]; \
+             function load \"#!lua name=clock\\nredis.register_function('wait', function() {body} end)\" -> clock; fcall wait 0 -> [:3 :5]"
+        ));
+    }
 }

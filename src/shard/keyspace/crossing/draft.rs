@@ -276,6 +276,10 @@ impl Keyspace for View<'_> {
         self.databases.shared.observer().map_or(0, |observer| observer.listeners(channel, is_sharded))
     }
 
+    fn running_clock(&self) -> Option<WallMs> {
+        self.yielder.map(|_| self.databases.shared.common.io.wall_ms())
+    }
+
     fn ask(&mut self, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
         self.databases.shared.observer().ok_or(NOT_FOR_SCRIPTS)?.ask(self.volume, what, args, answer)
     }
