@@ -21,6 +21,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} hears no leader of a partition of databases and strict namespaces"
           remedy: "ringkv cluster databases names the nodes that are missing. Start them again."
+      - alert: RingkvPartitionsDown
+        # /health stays 200 while other partitions are served.
+        expr: min by (job) (ringkv_partitions_down) > 0
+        for: 1m
+        annotations:
+          summary: "No node serves all keys: {{ $value }} partitions are down"
+          remedy: "/health names the partitions and their missing nodes. Start those nodes again."
       - alert: RingkvReplicaLags
         expr: min_over_time(ringkv_databases_replica_lag_entries[5m]) > 10000
         annotations:

@@ -91,20 +91,20 @@ fn answer(request: &Request<Incoming>, source: &dyn Source) -> Response<Full<Byt
             text(StatusCode::OK, page::PROMETHEUS, source.metrics() + &source.former_metrics())
         }
         "/metrics" => text(StatusCode::OK, page::PROMETHEUS, source.metrics()),
-        "/health" if request.uri().query() == Some("without=databases") => verdict(source.health_without_databases()),
-        "/health" => verdict(source.health()),
-        "/alive" => verdict(Ok(())),
+        "/health" if request.uri().query() == Some("without=databases") => verdict(source.health_without_databases(), &[]),
+        "/health" => verdict(source.health(), &source.outages()),
+        "/alive" => verdict(Ok(()), &[]),
         "/info" if wants_json(request) => text(StatusCode::OK, page::JSON, page::json(&source.info())),
         "/info" => text(StatusCode::OK, page::PLAIN, source.info()),
         _ => text(StatusCode::NOT_FOUND, page::PLAIN, "there is / and /metrics, /health, /alive, /info\n".to_owned()),
     }
 }
 
-fn verdict(health: Result<(), String>) -> Response<Full<Bytes>> {
-    match health {
-        Ok(()) => text(StatusCode::OK, page::PLAIN, "ok\n".to_owned()),
-        Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, page::PLAIN, format!("{why}\n")),
-    }
+/// The first line is `ok` or the reason. Each outage that it does not name has a line behind it.
+fn verdict(health: Result<(), String>, outages: &[String]) -> Response<Full<Bytes>> {
+    let (status, first) = health.map_or_else(|why| (StatusCode::SERVICE_UNAVAILABLE, why), |()| (StatusCode::OK, "ok".to_owned()));
+    let others = outages.iter().filter(|why| **why != first);
+    text(status, page::PLAIN, others.fold(format!("{first}\n"), |body, why| body + "down: " + why + "\n"))
 }
 
 /// By HTTP's basic authentication, RFC 7617.

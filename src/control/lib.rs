@@ -56,6 +56,10 @@ pub trait Source {
     fn health_without_databases(&self) -> Result<(), String> {
         self.health()
     }
+    /// What is down although the node may be healthy, each in one sentence.
+    fn outages(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// `name:value`, one a line.
     fn info(&self) -> String;
     /// What `metrics` had under other names before.

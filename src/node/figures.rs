@@ -41,6 +41,8 @@ const REFUSED_FOR: Duration = Duration::from_secs(60);
 static UPTIME: Meaning = gauge("uptime_seconds", "How long the node has run.");
 static BUILD: Meaning = Meaning { name: "build_info", help: "1, with the version as its label.", kind: Kind::Gauge };
 static UNHEALTHY: Meaning = gauge("unhealthy", "1 for each reason for which this node cannot serve, and /health says 503.");
+static PARTITIONS_DOWN: Meaning = gauge("partitions_down", "Partitions of the cluster whose keys this node cannot serve.");
+static PARTITION_DOWN: Meaning = gauge("partition_down", "1 for each partition whose keys this node cannot serve; 0 is the first group.");
 static DISK_FREE: Meaning = gauge("disk_free_bytes", "Bytes of the data folder's file system that are free for data.");
 static DISK_USED: Meaning = gauge("disk_used_bytes", "Bytes that the data folder takes on its file system.");
 static DISK_SIZE: Meaning = gauge("disk_size_bytes", "Bytes of the data folder's file system.");
@@ -170,6 +172,11 @@ impl Figures {
         for (cause, name) in Cause::ALL {
             report.count(&UNHEALTHY, &[("reason", name)], u64::from(ailments.iter().any(|ailment| ailment.cause == cause)));
         }
+        let down = self.plan.registry.health.partitions_down();
+        report.count(&PARTITIONS_DOWN, &[], down.len() as u64);
+        for partition in down.keys() {
+            report.count(&PARTITION_DOWN, &[("partition", &partition.to_string())], 1);
+        }
         report.number(&UPTIME, &[], now.since(self.since).as_secs_f64().round());
         report.count(&BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
         report.count(&MEMORY_LIMIT, &[], self.memory_bytes);
@@ -270,6 +277,9 @@ impl Figures {
         // The page says it at once, and `/health` only if it lasts.
         ailments.retain(|ailment| ailment.cause != Cause::CutOff);
         ailments.extend(minority.map(|why| Ailment { cause: Cause::CutOff, why }));
+        if ailments.is_empty() {
+            ailments.extend(self.outages().into_iter().map(|why| Ailment { cause: Cause::Databases, why }));
+        }
         ailments.sort_by_key(|ailment| ailment.cause);
         let trouble = |ailment: &Ailment| Some(Trouble { what: sentence(&ailment.why), remedy: ailment.cause.remedy()?.to_owned() });
         let mut all: Vec<Trouble> = ailments.iter().filter_map(trouble).chain(self.refusals(now, report, is_minority)).collect();
@@ -312,6 +322,10 @@ impl Source for Figures {
 
     fn health_without_databases(&self) -> Result<(), String> {
         self.health_at(host::mono(), Some(Cause::Databases))
+    }
+
+    fn outages(&self) -> Vec<String> {
+        self.plan.registry.health.partitions_down().into_values().collect()
     }
 
     fn info(&self) -> String {

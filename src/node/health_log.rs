@@ -14,11 +14,21 @@ pub(crate) struct HealthLog {
     has_served: bool,
     /// The causes that were told since the node last served. Each is told once.
     told: Vec<Cause>,
+    /// Whether it was told that some partitions are down.
+    has_outage: bool,
 }
 
 impl HealthLog {
     pub(crate) fn look(&mut self, figures: &Figures, now: Mono, warn: &dyn Fn(&str)) {
-        self.turn(now.since(figures.since), &figures.ailments(now), warn);
+        let (ailments, down) = (figures.ailments(now), figures.plan.registry.health.partitions_down());
+        self.turn(now.since(figures.since), &ailments, warn);
+        if ailments.is_empty() && self.has_outage == down.is_empty() {
+            self.has_outage = !down.is_empty();
+            match down.values().next() {
+                Some(why) => warn(&format!("some keys are not served: {why}")),
+                None => warn("all partitions are served again"),
+            }
+        }
     }
 
     fn turn(&mut self, uptime: Duration, ailments: &[Ailment], warn: &dyn Fn(&str)) {

@@ -287,6 +287,20 @@ fn a_node_that_cannot_reach_only_the_leader_refuses_its_clients() {
 }
 
 #[test]
+fn a_node_that_misses_a_partition_which_others_reach_is_unhealthy() {
+    let mut cluster = Cluster::with_strict_namespace();
+    let [leader, one, other] = cluster.roles();
+    cluster.set_cut(one, &[other], true);
+    cluster.stay_healthy(6, &[leader]);
+    for id in [one, other] {
+        assert_eq!(cluster.causes(id), [Cause::Databases]);
+        assert_eq!(cluster.node(id).figures.report(cluster.world.now()).total("partitions_down"), 1.0);
+    }
+    cluster.set_cut(one, &[other], false);
+    cluster.within(3, |it| (1..=3).all(|id| it.causes(id).is_empty()));
+}
+
+#[test]
 fn a_node_that_hears_the_leader_but_gets_no_new_connection_finds_out_without_a_client() {
     let mut cluster = Cluster::healthy();
     let [leader, id, _] = cluster.roles();

@@ -174,6 +174,18 @@ impl Gateway {
         Some(format!("this node cannot connect to node {node}, which runs and has the databases: {hint}"))
     }
 
+    /// Whether other nodes probably reach a leader that this node does not: some replicas run and take none of its connections,
+    /// and either a replica hears a leader, or they are a majority and no other node can tell.
+    pub(crate) fn is_led_elsewhere(&self) -> bool {
+        let (said, blocked, now) = (self.said.borrow(), self.blocked.borrow(), self.io.now());
+        let is_blocked = |node: u64| blocked.get(&node).is_some_and(|(since, _)| now.since(*since) > BLOCKED_MAX);
+        if said.values().flatten().flatten().any(|status| status.has_leader) {
+            return blocked.keys().any(|node| is_blocked(*node));
+        }
+        let has_witness = said.iter().any(|(node, said)| *node != self.nodes.me() && matches!(said, Some(Ok(_))));
+        !has_witness && self.nodes.placement().is_some_and(|placement| placement.most_owners(is_blocked))
+    }
+
     /// The leader, if it takes no new connections of this node, and this node knows of no fault of its own.
     pub(crate) fn blocked_leader(&self) -> Option<u64> {
         self.leader().filter(|_| self.why_blocked().is_some() && self.nodes.why_refused().is_none()).map(|leader| leader.node)

@@ -1,5 +1,6 @@
 //! Why a node cannot serve. `/health`, the metric `ringkv_unhealthy`, the operator's page and the log all show the list that [`ailments`]
-//! gives.
+//! gives. An ailment means that another node would serve better, or that this one serves nothing. A partition that is down for all nodes
+//! is none, while others are served.
 //!
 //! The node's threads leave what they know in [`Health`], and the reader judges it by its own clock. So a thread that blocks in the kernel
 //! shows as one that has fallen silent, and the reader never waits for it.
@@ -9,6 +10,7 @@ use super::plan::Plan;
 use super::summary::DatabasesView;
 use ringkv_base::limits::DISK_WAIT_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::Io;
 use ringkv_io::tls::NodeTls;
 use ringkv_tls::node::date;
@@ -81,6 +83,8 @@ pub(crate) struct Standing {
     /// Set as soon as the node hears no majority. That becomes an ailment only if it lasts.
     pub minority: Option<String>,
     pub databases: DatabasesView,
+    /// The partitions with keys that this node cannot serve, each with a sentence that says why.
+    pub down: BTreeMap<GroupId, String>,
 }
 
 /// A thread's last sign of life.
@@ -90,7 +94,7 @@ struct Heartbeat {
     disk_wait: Duration,
 }
 
-/// See the module. Each lock is held only to copy a few words.
+/// See the module. Each lock is held only to copy its value.
 #[derive(Default)]
 pub struct Health {
     /// By core.
@@ -121,6 +125,17 @@ impl Health {
     /// What this node knows of its cluster's databases.
     pub fn databases(&self) -> DatabasesView {
         lock(&self.standing).databases.clone()
+    }
+
+    /// The partitions with keys that this node cannot serve, each with a sentence that says why.
+    pub fn partitions_down(&self) -> BTreeMap<GroupId, String> {
+        lock(&self.standing).down.clone()
+    }
+
+    /// Whether the first group is down for all nodes, and this node serves other partitions.
+    pub(crate) fn serves_without_first_group(&self) -> bool {
+        let standing = lock(&self.standing);
+        standing.down.contains_key(&FIRST) && standing.ailments.is_empty() && standing.minority.is_none()
     }
 
     fn why_hung(&self, now: Mono) -> Option<String> {

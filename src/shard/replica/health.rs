@@ -5,13 +5,16 @@
 
 use super::cluster::Cluster;
 use super::links::{At, LinkState};
+use crate::common::atlas::Atlas;
 use crate::common::gateway::{Gateway, listed};
 use crate::common::health::{Ailment, Cause, Standing};
 use ringkv_base::time::Mono;
 use ringkv_cluster::gossip::member::State;
+use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::words;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -21,7 +24,7 @@ const MINORITY_MAX: Duration = Duration::from_secs(1);
 
 /// Runs as long as the shard does.
 pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
-    let (mut majority_at, mut is_led) = (None::<Mono>, false);
+    let (mut majority_at, mut outage) = (None::<Mono>, Outage::new(&gateway));
     gateway.begin_probing();
     while !cluster.is_ending() {
         let (now, topology) = (cluster.io.now(), cluster.topology());
@@ -29,25 +32,52 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
         if minority.is_none() && topology.is_founded() {
             majority_at = Some(now);
         }
-        is_led = gateway.why_blocked().is_none() && (gateway.leader().is_some() || is_led && !gateway.is_down());
-        let leaderless = if is_led {
-            gateway.others().into_iter().find(|other| other.is_down() && !other.is_unfounded())
-        } else {
-            Some(gateway.clone())
-        };
+        outage.update(&gateway);
         let found = if topology.is_founded() {
             vec![
                 (Cause::NoMember, topology.index_of(cluster.me).is_none().then(|| "this node is no member of the cluster".to_owned())),
                 (Cause::CutOff, minority.clone().filter(|_| majority_at.is_none_or(|at| now.since(at) > MINORITY_MAX))),
-                (Cause::Databases, leaderless.map(|gateway| gateway.trouble())),
+                (Cause::Databases, outage.why_unhealthy()),
             ]
         } else {
             vec![(Cause::Unfounded, Some(words::waits_for_founders(&topology, cluster.me, |node| cluster.is_alive(node))))]
         };
         let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
-        cluster.node.health().publish(Standing { ailments, minority, databases: gateway.view() });
+        let down = outage.down.iter().map(|group| (group.group(), group.trouble())).collect();
+        cluster.node.health().publish(Standing { ailments, minority, databases: gateway.view(), down });
         cluster.bridge.iter().for_each(|bridge| bridge.first.set_blocked_leader(gateway.blocked_leader()));
         cluster.io.tick(LOOK_EVERY).await;
+    }
+}
+
+/// The partitions with keys that this node cannot serve. An election does not count, unless the group was down before it.
+struct Outage {
+    down: Vec<Rc<Gateway>>,
+    /// No partition is served.
+    is_total: bool,
+}
+
+impl Outage {
+    fn new(first: &Rc<Gateway>) -> Outage {
+        Outage { down: vec![first.clone()], is_total: true }
+    }
+
+    fn update(&mut self, first: &Rc<Gateway>) {
+        let was_down: BTreeSet<GroupId> = self.down.iter().map(|group| group.group()).collect();
+        let in_use: BTreeSet<GroupId> =
+            first.atlas().iter().flat_map(|atlas| &atlas.maps).flat_map(|(_, map)| Atlas::groups_of(map)).collect();
+        let others = first.others().into_iter().filter(|other| in_use.contains(&other.group()) && !other.is_unfounded());
+        let is_down = |group: &Rc<Gateway>| {
+            group.why_blocked().is_some() || group.is_down() || group.leader().is_none() && was_down.contains(&group.group())
+        };
+        let (down, served): (Vec<_>, Vec<_>) = std::iter::once(first.clone()).chain(others).partition(is_down);
+        *self = Outage { down, is_total: served.is_empty() };
+    }
+
+    /// Why clients should go elsewhere. If all nodes said so for one partition, a load balancer would cut off the other partitions, too.
+    fn why_unhealthy(&self) -> Option<String> {
+        let counts = |group: &&Rc<Gateway>| self.is_total || group.why_blocked().is_some() || group.is_led_elsewhere();
+        self.down.iter().find(counts).map(|group| group.trouble())
     }
 }
 
