@@ -3,8 +3,8 @@
     python3 -B scripts/failover_sentinel.py [LIBRARY | FAULT]...
     python3 -B scripts/failover_sentinel.py install
 
-RINGKV_BINARY names the program. Libraries come from pip, npm and cargo; Ruby must have the gems redis and sidekiq. Each fault gets a new
-`ringkv local`. The leader's Sentinel is the first in each client's list, which is the worst case.
+RINGKV_BINARY names the program. Libraries come from pip, npm and cargo; Ruby must have the gems redis and sidekiq, and PHP Predis.
+Each fault gets a new `ringkv local`. The leader's Sentinel is the first in each client's list, which is the worst case.
 
 The programs in failover_sentinel/ count up. They print `sent N` when a number is acknowledged: an element of a list, or a job. Workers
 print `done N`. The exit code is 1 if an acknowledged number is lost, a program pauses for more than 3 s, or one could not be tried.
@@ -47,6 +47,7 @@ LIBRARIES = {
     "node-redis": [[*NODE, "node-redis"]],
     "redis-rs": [[f"{TOOLS}/rust/target/debug/client"]],
     "redis-rb": [[*RUBY, "redis-rb"]],
+    "predis": [["php", f"{SOURCES}/client.php"]],
     "sidekiq": [[*RUBY, "sidekiq"], ["sidekiq", "-r", RUBY[1], "-c", "2"]],
     "celery": [[*PYTHON, "celery"], [*PYTHON, "celery-worker"]],
     "bullmq": [[*NODE, "bullmq"], [*NODE, "bullmq-worker"]],

@@ -5,6 +5,7 @@ mod databases;
 mod dialogue;
 mod folders;
 mod memcached;
+mod outages;
 mod partitions;
 mod restored;
 mod sentinel;

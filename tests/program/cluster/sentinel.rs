@@ -28,8 +28,19 @@ fn start_cluster() -> Cluster {
     cluster
 }
 
+/// The answer is empty while the node hears no majority.
 fn ask(cluster: &Cluster, at: usize, line: &str) -> String {
-    Typed::connect(cluster.node(at).sentinel).ask(line)
+    Typed::connect(cluster.node(at).sentinel).try_ask(line)
+}
+
+/// Asks again while the node hangs up.
+fn answer(cluster: &Cluster, at: usize, line: &str) -> String {
+    let mut said = String::new();
+    becomes(PATIENCE, || {
+        said = ask(cluster, at, line);
+        !said.is_empty()
+    });
+    said
 }
 
 /// Waits until all nodes that run name the same one of them, and returns its place.
@@ -61,13 +72,15 @@ fn is_failover_told(cluster: &Cluster, asked: usize, heard: usize) -> bool {
 }
 
 #[test]
-fn every_node_names_the_leader_and_one_without_a_majority_names_none() {
+fn every_node_names_the_leader_and_one_without_a_majority_hangs_up() {
     let mut cluster = start_cluster();
     let first = master(&cluster);
     let (second, third) = ((first + 1) % NODES, (first + 2) % NODES);
-    let is_whole = |text: String| text.contains(" num-slaves 2 num-other-sentinels 2 quorum 2 ");
+    let is_whole = |text: String| text.contains(" num-slaves 0 num-other-sentinels 2 quorum 2 ");
     assert!(becomes(PATIENCE, || is_whole(ask(&cluster, second, "sentinel master mymaster"))));
-    assert!(ask(&cluster, second, "sentinel sentinels mymaster").contains(&format!(" port {} ", cluster.node(third).sentinel.port())));
+    // Clients reject a replica that says `master` to ROLE, as every node does.
+    assert_eq!(["replicas", "slaves"].map(|word| answer(&cluster, second, &format!("sentinel {word} mymaster"))), ["[]"; 2]);
+    assert!(answer(&cluster, second, "sentinel sentinels mymaster").contains(&format!(" port {} ", cluster.node(third).sentinel.port())));
 
     assert!(becomes(PATIENCE, || is_failover_told(&cluster, third, second)));
 
@@ -75,7 +88,7 @@ fn every_node_names_the_leader_and_one_without_a_majority_names_none() {
     cluster.kill(killed);
     let next = master(&cluster);
     assert!(becomes(PATIENCE, || Typed::connect(cluster.node(next).redis).try_ask("set a 1") == "+OK"));
-    assert!(becomes(PATIENCE, || ask(&cluster, next, "sentinel replicas mymaster").contains("s_down,slave")));
+    assert!(becomes(PATIENCE, || ask(&cluster, next, "sentinel sentinels mymaster").contains("s_down,sentinel")));
 
     let last = (0..NODES).find(|at| ![killed, next].contains(at)).expect("three nodes");
     let mut listener = Typed::connect(cluster.node(last).sentinel);
@@ -83,9 +96,11 @@ fn every_node_names_the_leader_and_one_without_a_majority_names_none() {
     master(&cluster);
     cluster.kill(next);
     assert_eq!(listener.answer(), "", "a subscriber must look for another Sentinel");
-    assert!(becomes(PATIENCE, || ask(&cluster, last, ASK) == "*-1"));
-    Typed::connect(cluster.node(last).sentinel)
-        .dialogue("sentinel masters -> []; sentinel master mymaster -> MASTERDOWN; sentinel ckquorum mymaster -> NOQUORUM");
+    assert!(becomes(PATIENCE, || ask(&cluster, last, "sentinel ckquorum mymaster").starts_with("-NOQUORUM 1 ")));
+    for line in [ASK, "hello 3", "ping", "auth word", "sentinel masters", "sentinel slaves mymaster", "subscribe +switch-master"] {
+        assert_eq!(ask(&cluster, last, line), "", "{line}");
+    }
+    assert!(ask(&cluster, last, "info").contains("status=odown"));
 }
 
 #[test]
@@ -97,9 +112,7 @@ fn what_a_node_announces_is_told_by_the_others_on_every_port() {
     let is_in_ring =
         || cluster.client(0, Level::One).server().nodes.iter().any(|node| node.host == "three.example.net" && node.port == 17400);
     assert!(becomes(PATIENCE, is_in_ring));
-    assert!(ask(&cluster, 0, "sentinel sentinels mymaster").contains(" ip three.example.net port 26379 "));
-    let all_nodes = || ask(&cluster, 0, "sentinel masters") + &ask(&cluster, 0, "sentinel replicas mymaster");
-    assert!(becomes(PATIENCE, || all_nodes().contains(" ip three.example.net port 16379 ")));
+    assert!(answer(&cluster, 0, "sentinel sentinels mymaster").contains(" ip three.example.net port 26379 "));
     let port = cluster.ports[0].to_string();
     assert!(becomes(PATIENCE, || {
         run(&["namespace", "create", "shop", "--strict", "--port", &port]);

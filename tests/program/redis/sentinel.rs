@@ -49,6 +49,20 @@ fn an_open_sentinel_tells_the_announced_address_and_does_nothing_else() {
     assert_eq!((told.host.as_str(), told.port), ("db1.example.net", 17400));
 }
 
+#[test]
+fn the_handshakes_of_libraries_pass_and_tracking_shows_no_keys() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &["--sentinel-port", "0"]);
+    let mut client = Typed::connect_resp3(node.sentinel);
+    client.dialogue(
+        "client tracking on optin -> +OK; client caching yes -> +OK; client no-touch on -> +OK; client no-evict on -> +OK; \
+         client setinfo lib-name rueidis -> +OK; client reply on -> +OK; client tracking -> wrong number; client tracking on bcast -> +OK",
+    );
+    Typed::connect(node.redis).dialogue("set secret 1 -> +OK");
+    client.dialogue("client getredir -> :-1; ping -> +PONG");
+    assert!(client.ask("client info").contains("lib-name=rueidis"));
+}
+
 fn ask_at(path: &Path, request: &str) -> String {
     let (mut stream, mut answer) = (UnixStream::connect(path).expect("the socket is open"), String::new());
     stream.set_read_timeout(Some(PATIENCE)).unwrap();

@@ -102,6 +102,8 @@ pub struct Redis {
     pub(crate) figures: Rc<Figures>,
     /// The last answer to TIME.
     told_us: Cell<u64>,
+    /// The Sentinel port has named this node for want of a leader, and subscribers have not heard of one since.
+    is_stand_in: Cell<bool>,
     pub(crate) started_ms: WallMs,
     function_changes: changes::Changes,
     /// Expired keys, with the indexes of their databases, of which clients have not been notified yet.
@@ -137,6 +139,7 @@ impl Redis {
             settings: settings::Settings::new(&databases),
             figures: shared.figures.clone(),
             told_us: Cell::new(0),
+            is_stand_in: Cell::new(false),
             started_ms: now_ms,
             function_changes: Default::default(),
             expired: RefCell::default(),

@@ -1,7 +1,9 @@
-//! The cluster as clients of Redis Sentinel see it (Redis's "Sentinel client spec"). Each node is a Sentinel, and a master or a replica.
+//! The cluster as clients of Redis Sentinel see it (Redis's "Sentinel client spec"). Each node is a Sentinel.
 //!
 //! The master is the leader of the databases. Every node relays to the leader, so a node names itself if it has no better answer: during an
-//! election, or if the leader has no Redis port. A node that hears no majority names no master, and clients ask the next one.
+//! election, or if the leader has no Redis port. A node that hears no majority names no master: it hangs up, like a dead Sentinel.
+//!
+//! No replicas are listed. Every Redis port takes writes and says `master` to ROLE, and clients reject a replica that does so.
 //!
 //! `answers` has the commands, and `events` what subscribers hear. Both read a `View`. In a cluster all of it runs on core 0.
 
@@ -60,7 +62,9 @@ impl View {
         let others: Vec<_> = announcements.others().iter().map(|(other, it)| Instance::new(*other, it, is_up(*other))).collect();
         let has_majority = placement.as_ref().is_some_and(|placement| placement.most_owners(|owner| gateway.hears(owner)));
         let leader = gateway.leader().filter(|leader| has_majority && gateway.hears(leader.node));
-        let master = if !has_majority {
+        let master = if leader.is_none() && shard.common.node.health().serves_without_first_group() {
+            Ok(me.clone())
+        } else if !has_majority {
             Err("this node hears no majority of the nodes that have the databases".to_owned())
         } else if gateway.is_down() {
             Err(gateway.trouble())
@@ -77,12 +81,6 @@ impl View {
             quorum: majority(owners.len()),
             usable: owners.iter().filter(|owner| gateway.hears(**owner)).count(),
         }
-    }
-
-    /// The nodes with a Redis port, but for the master.
-    fn replicas(&self) -> impl Iterator<Item = &Instance> {
-        let master = self.master.as_ref().ok().map(|master| master.node);
-        std::iter::once(&self.me).chain(&self.others).filter(move |it| it.redis != 0 && Some(it.node) != master)
     }
 
     /// The other nodes with a Sentinel port.

@@ -41,15 +41,19 @@ type Fields = Vec<(&'static str, String)>;
 /// Answers one client from one `View`.
 pub(crate) struct Sentinel<'a> {
     shard: &'a Shard,
-    client: &'a Client,
     name: &'a str,
     view: View,
 }
 
 impl<'a> Sentinel<'a> {
-    pub(crate) fn new(shard: &'a Shard, client: &'a Client) -> Sentinel<'a> {
+    pub(crate) fn new(shard: &'a Shard, client: &Client) -> Sentinel<'a> {
         let view = View::of(shard, client.about.borrow().address.ip());
-        Sentinel { shard, client, name: &shard.common.node.redis().sentinel.name, view }
+        Sentinel { shard, name: &shard.common.node.redis().sentinel.name, view }
+    }
+
+    /// Whether this node knows where clients are served.
+    pub(crate) fn has_master(&self) -> bool {
+        self.view.master.is_ok()
     }
 
     /// SENTINEL. The caller has checked the right to FAILOVER.
@@ -66,24 +70,23 @@ impl<'a> Sentinel<'a> {
         }
         let is_ours = args.get(2).is_none_or(|name| name == self.name.as_bytes());
         match word {
-            "get-master-addr-by-name" => match self.view.master.as_ref().ok().filter(|_| is_ours) {
-                Some(master) => put_words(&[&master.host, &master.redis.to_string()], out),
-                None => out.null_array(),
-            },
+            "get-master-addr-by-name" if !is_ours => out.null_array(),
             _ if !is_ours => return Err(NO_SUCH_MASTER.into()),
-            // redis-py asks the next Sentinel after an empty list, and fails after an error. redis-rs does the opposite.
-            "masters" if self.view.master.is_err() && self.client.about.borrow().library != b"redis-rs" => out.array(0),
-            "masters" => put_all(&[self.master_fields(self.master()?)], out),
-            "master" => put_fields(&self.master_fields(self.master()?), out),
-            "replicas" | "slaves" => {
-                let master = self.view.master.as_ref();
-                let replicas = master.iter().flat_map(|master| self.view.replicas().map(|it| self.replica_fields(it, master)));
-                put_all(&replicas.collect::<Vec<_>>(), out);
+            "get-master-addr-by-name" => {
+                let master = self.name_master()?;
+                put_words(&[&master.host, &master.redis.to_string()], out);
             }
+            "masters" => put_all(&[self.master_fields(self.name_master()?)], out),
+            "master" => put_fields(&self.master_fields(self.name_master()?), out),
+            "replicas" | "slaves" => out.array(0),
             "sentinels" => put_all(&self.view.sentinels().map(|it| self.sentinel_fields(it)).collect::<Vec<_>>(), out),
             "ckquorum" => {
                 let usable = format!("{} usable Sentinels.", self.view.usable);
-                self.view.master.as_ref().map_err(|why| format!("NOQUORUM {usable} Not enough for a failover: {why}"))?;
+                let refusal = |why: &str| format!("NOQUORUM {usable} Not enough for a failover: {why}");
+                self.view.master.as_ref().map_err(|why| refusal(why))?;
+                if self.view.usable < self.view.quorum {
+                    return Err(refusal("only some partitions are served").into());
+                }
                 out.status(&format!("OK {usable} Quorum and failover authorization can be reached"));
             }
             "failover" => {
@@ -123,9 +126,8 @@ impl<'a> Sentinel<'a> {
         let sentinel = format!(
             "# Sentinel\r\nsentinel_masters:1\r\nsentinel_tilt:0\r\nsentinel_tilt_since_seconds:-1\r\nsentinel_running_scripts:0\r\n\
              sentinel_scripts_queue_length:0\r\nsentinel_simulate_failure_flags:0\r\n\
-             master0:name={},status={status},address={address},slaves={},sentinels={}\r\n",
+             master0:name={},status={status},address={address},slaves=0,sentinels={}\r\n",
             self.name,
-            view.replicas().count(),
             view.sentinels().count() + 1
         );
         let is_asked =
@@ -134,13 +136,16 @@ impl<'a> Sentinel<'a> {
         out.text(&sections.map(|(_, text)| text).collect::<Vec<_>>().join("\r\n"));
     }
 
-    fn master(&self) -> Result<&Instance, String> {
+    /// The master, for a client that will connect to it.
+    fn name_master(&self) -> Result<&Instance, String> {
+        if self.view.leader.is_none() {
+            self.shard.redis.is_stand_in.set(true);
+        }
         self.view.master.as_ref().map_err(|why| format!("MASTERDOWN {why}"))
     }
 
     /// Asks the leader to hand over. Subscribers hear `+switch-master` when that is done.
     async fn fail_over(&self) -> Done {
-        self.master()?;
         let leader = self.view.leader.ok_or("INPROG Failover already in progress")?;
         let Some(cluster) = self.shard.cluster.as_ref().filter(|_| self.view.usable > 1) else {
             return Err("NOGOODSLAVE No suitable replica to promote".into());
@@ -169,25 +174,11 @@ impl<'a> Sentinel<'a> {
         fields.extend([
             ("role-reported", "master".to_owned()),
             ("config-epoch", self.view.term.to_string()),
-            ("num-slaves", self.view.replicas().count().to_string()),
+            ("num-slaves", "0".to_owned()),
             ("num-other-sentinels", self.view.sentinels().count().to_string()),
             ("quorum", self.view.quorum.to_string()),
             ("failover-timeout", (2 * GRANTED).as_millis().to_string()),
             ("parallel-syncs", "1".to_owned()),
-        ]);
-        fields
-    }
-
-    fn replica_fields(&self, it: &Instance, master: &Instance) -> Fields {
-        let mut fields = self.fields(it, format!("{}:{}", it.host, it.redis), it.redis, "slave");
-        fields.extend(zeros(&["info-refresh", "role-reported-time", "master-link-down-time", "slave-repl-offset"]));
-        fields.extend([
-            ("role-reported", "slave".to_owned()),
-            ("master-link-status", if it.is_up { "ok" } else { "err" }.to_owned()),
-            ("master-host", master.host.clone()),
-            ("master-port", master.redis.to_string()),
-            ("slave-priority", "100".to_owned()),
-            ("replica-announced", "1".to_owned()),
         ]);
         fields
     }

@@ -1,4 +1,4 @@
-//! What subscribers of the Sentinel port hear: `+switch-master`, `+slave`, `+sdown` and `-sdown`, in the words of Redis Sentinel.
+//! What subscribers of the Sentinel port hear: `+switch-master`, `+sdown` and `-sdown`, in the words of Redis Sentinel.
 //!
 //! These channels are apart from those of the Redis port. No client can publish to them.
 
@@ -8,7 +8,6 @@ use crate::front::redis::client::{Client, Port};
 use crate::front::shard::Shard;
 use ringkv_command::glob::fits;
 use ringkv_wire::resp::Answer;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,38 +19,29 @@ type Event = (&'static str, String);
 #[derive(Default)]
 struct Told {
     master: Option<Instance>,
-    down: BTreeSet<u64>,
 }
 
 impl Told {
     /// The events that lead to `view`. The master changes only when there is a leader, so one failover is one `+switch-master`.
-    fn update(&mut self, name: &str, view: &View) -> Vec<Event> {
+    ///
+    /// `was_stand_in`: clients were sent to this node meanwhile. They must move even if the old leader stays, because no event would tell
+    /// them of this node's death.
+    fn update(&mut self, name: &str, view: &View, was_stand_in: bool) -> Vec<Event> {
         let Ok(master) = &view.master else { return Vec::new() };
         let mut events = Vec::new();
-        let down = view.others.iter().filter(|it| it.redis != 0 && !it.is_up).map(|it| it.node).collect();
-        let was_down = std::mem::replace(&mut self.down, down);
-        if let Some(old) = &self.master {
-            for it in view.others.iter().filter(|it| was_down.contains(&it.node) != self.down.contains(&it.node)) {
-                events.push((if it.is_up { "-sdown" } else { "+sdown" }, describe(name, it, old)));
+        if let Some(old) = &mut self.master
+            && view.others.iter().any(|it| it.node == old.node && it.is_up != old.is_up)
+        {
+            old.is_up = !old.is_up;
+            events.push((if old.is_up { "-sdown" } else { "+sdown" }, format!("master {name} {} {}", old.host, old.redis)));
+        }
+        if view.leader.is_some() {
+            let named = [self.master.replace(master.clone()), was_stand_in.then(|| view.me.clone())];
+            if let Some(old) = named.iter().flatten().find(|old| (&old.host, old.redis) != (&master.host, master.redis)) {
+                events.push(("+switch-master", format!("{name} {} {} {} {}", old.host, old.redis, master.host, master.redis)));
             }
         }
-        if view.leader.is_some()
-            && let Some(old) = self.master.replace(master.clone())
-            && (&old.host, old.redis) != (&master.host, master.redis)
-        {
-            events.push(("+switch-master", format!("{name} {} {} {} {}", old.host, old.redis, master.host, master.redis)));
-            events.extend(view.replicas().map(|it| ("+slave", describe(name, it, master))));
-        }
         events
-    }
-}
-
-/// Sentinel's "instance details".
-fn describe(name: &str, Instance { node, host, redis, .. }: &Instance, master: &Instance) -> String {
-    if *node == master.node {
-        format!("master {name} {host} {redis}")
-    } else {
-        format!("slave {host}:{redis} {host} {redis} @ {name} {} {}", master.host, master.redis)
     }
 }
 
@@ -60,7 +50,8 @@ pub(crate) async fn keep_telling(shard: Rc<Shard>) {
     let (mut told, mut had_master) = (Told::default(), false);
     while !shard.common.is_closing() {
         let view = View::of(&shard, shard.common.node.listen_ip());
-        let events = told.update(&shard.common.node.redis().sentinel.name, &view);
+        let was_stand_in = view.leader.is_some() && shard.redis.is_stand_in.take();
+        let events = told.update(&shard.common.node.redis().sentinel.name, &view, was_stand_in);
         if !events.is_empty() {
             subscribers(&shard).for_each(|client| tell(&client, &events));
         }
@@ -96,5 +87,31 @@ fn tell(client: &Rc<Client>, events: &[Event]) {
     }
     if !out.is_empty() {
         client.push(Receipt::FULFILLED, &mut out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The view of node 1, while node `silent` does not answer.
+    fn view(leader: Option<u64>, silent: u64) -> View {
+        let node = |node| Instance { node, host: format!("db{node}"), redis: 6379, sentinel: 26379, is_up: node != silent };
+        View { me: node(1), others: vec![node(2), node(3)], master: Ok(node(leader.unwrap_or(1))), leader, term: 1, quorum: 2, usable: 2 }
+    }
+
+    #[test]
+    fn subscribers_hear_only_of_the_master_and_leave_a_stand_in() {
+        let mut told = Told::default();
+        for (view, was_stand_in, wanted) in [
+            (view(Some(2), 0), false, ""),
+            (view(Some(2), 3), false, ""),
+            (view(None, 2), false, "+sdown master m db2 6379"),
+            (view(Some(2), 0), true, "-sdown master m db2 6379; +switch-master m db1 6379 db2 6379"),
+            (view(Some(3), 0), true, "+switch-master m db2 6379 db3 6379"),
+        ] {
+            let heard: Vec<_> = told.update("m", &view, was_stand_in).iter().map(|(channel, text)| format!("{channel} {text}")).collect();
+            assert_eq!(heard.join("; "), wanted);
+        }
     }
 }

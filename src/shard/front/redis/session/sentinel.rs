@@ -4,6 +4,7 @@
 
 use super::Session;
 use super::executor::SessionError;
+use super::output::End;
 use crate::front::redis::sentinel::answers::Sentinel;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
@@ -14,12 +15,16 @@ const NO_LOGIN: &str = "NOAUTH Authentication required.";
 /// Bounds on a client's subscriptions. With `--sentinel-open` anybody may have them. Redis Sentinel has about 40 channels.
 const SUBSCRIPTIONS_MAX: usize = 128;
 const CHANNEL_BYTES_MAX: usize = 256;
+/// Subcommands of CLIENT that show or change only the client's own connection.
+const OWN_CONNECTION: [&str; 6] = ["getname", "id", "info", "reply", "getredir", "trackinginfo"];
+/// Subcommands of CLIENT that libraries send on every connection. They do nothing here: tracking would show the names of keys.
+const WITHOUT_EFFECT: [&str; 4] = ["tracking", "caching", "no-evict", "no-touch"];
 
 /// Which command of a Sentinel a row is, if any.
 fn offered(row: &CommandSpec, args: Args<'_>) -> Option<Server> {
     let How::Own(what) = row.how else { return None };
     let is_offered = match what {
-        Server::Client => row.has_flag(Flag::Handshake) || args.is(1, "getname") || args.is(1, "id"),
+        Server::Client => row.has_flag(Flag::Handshake) || OWN_CONNECTION.iter().chain(&WITHOUT_EFFECT).any(|word| args.is(1, word)),
         Server::Auth | Server::Hello | Server::Role | Server::Info => true,
         _ => is_for_subscribers(what),
     };
@@ -33,6 +38,12 @@ fn is_for_subscribers(what: Server) -> bool {
 impl Session {
     /// Answers any request of such a client.
     pub(super) async fn answer_as_sentinel(&mut self, args: Args<'_>) {
+        // No answer makes every library try the next Sentinel. Lettuce does so only if its handshake fails.
+        let is_for_operators = args.is(0, "info") || args.is(0, "sentinel") && args.is(1, "ckquorum");
+        if !is_for_operators && !Sentinel::new(&self.shard, &self.client).has_master() {
+            self.executor.output.end = Some(End::Done);
+            return;
+        }
         let known = self.pipeline.last_row.and_then(|row| Some((row, offered(row, args)?)));
         if known.is_none() && !args.is(0, "sentinel") {
             return self.refuse_unknown(args);
@@ -66,6 +77,7 @@ impl Session {
         }
         client.last_command.set(Some(row));
         match what {
+            Server::Client if WITHOUT_EFFECT.iter().any(|word| args.is(1, word)) => self.answer().ok(),
             Server::Role => Sentinel::new(&shard, &client).role(&mut self.answer()),
             Server::Info => Sentinel::new(&shard, &client).info(args, &mut self.answer()),
             Server::Subscribe | Server::Psubscribe if self.subscribes_too_much(args) => {

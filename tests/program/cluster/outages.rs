@@ -1,0 +1,76 @@
+//! Two of five nodes are down. Some partitions have no majority, and clients must still find the others.
+
+use super::{Cluster, PATIENCE, TURN, free_ports, start_with};
+use crate::common::typed::Typed;
+use crate::common::{Folder, becomes, run};
+use ringkv::config::exit;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::PoisonError;
+
+const NODES: usize = 5;
+
+fn start(cluster: &mut Cluster, at: usize) {
+    cluster.nodes[at] = Some(start_with(cluster, at, &cluster.ports, &["--vnodes", "16"]).expect("the node starts"));
+}
+
+/// What a command of the operator prints once it is no longer refused.
+fn operate(cluster: &Cluster, line: &str) -> String {
+    let (line, mut last) = (format!("{line} --port {}", cluster.ports[0]), None);
+    assert!(becomes(PATIENCE, || last.insert(run(&line.split(' ').collect::<Vec<_>>())).code == exit::CLEAN), "{line}: {last:?}");
+    last.expect("it has run").out
+}
+
+/// The places of each partition's nodes.
+fn holders(cluster: &Cluster) -> BTreeMap<u16, BTreeSet<usize>> {
+    let mut all = BTreeMap::<u16, BTreeSet<usize>>::new();
+    for line in operate(cluster, "cluster databases").lines() {
+        let (partition, rest) = line.strip_prefix("partition ").and_then(|line| line.split_once(": ")).unwrap_or(("0", line));
+        let node: usize = rest.split(' ').nth(1).and_then(|id| id.parse().ok()).expect(line);
+        all.entry(partition.parse().expect(line)).or_default().insert(node - 1);
+    }
+    all
+}
+
+#[test]
+fn nodes_stay_healthy_and_name_the_partitions_that_are_down() {
+    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cluster = Cluster { nodes: (0..NODES).map(|_| None).collect(), ports: free_ports(NODES), folder: Folder::new(), _turn: turn };
+    (0..NODES).for_each(|at| start(&mut cluster, at));
+    operate(&cluster, "database spread 0");
+    for is_first_down in [false, true] {
+        for id in [1, 2] {
+            operate(&cluster, &format!("cluster can-stop {id}"));
+        }
+        assert!(becomes(PATIENCE, || cluster.nodes.iter().flatten().all(|node| node.ask("/health") == (200, "ok\n".to_owned()))));
+        let holders = holders(&cluster);
+        let lost_with = |pair: &[usize; 2]| -> Vec<u16> {
+            holders.iter().filter(|(_, nodes)| pair.iter().all(|at| nodes.contains(at))).map(|(partition, _)| *partition).collect()
+        };
+        let pairs = (0..NODES).flat_map(|one| (0..one).map(move |other| [one, other])).map(|pair| (pair, lost_with(&pair)));
+        let fitting = pairs.filter(|(_, down)| !down.is_empty() && down.contains(&0) == is_first_down);
+        let (pair, down) = fitting.min_by_key(|(_, down)| down.len()).expect("partitions lie on different nodes");
+        pair.iter().for_each(|at| cluster.kill(*at));
+        for node in cluster.nodes.iter().flatten() {
+            let mut health = (0, String::new());
+            let is_told = becomes(PATIENCE, || {
+                health = node.ask("/health");
+                health.0 == 200 && health.1.matches("\ndown: ").count() == down.len()
+            });
+            assert!(is_told, "{health:?}, {down:?}");
+            let metrics = node.ask("/metrics").1;
+            for partition in &down {
+                assert!(*partition == 0 || health.1.contains(&format!("partition {partition} need")), "{health:?}");
+                assert!(metrics.contains(&format!("ringkv_partition_down{{partition=\"{partition}\"}} 1")));
+            }
+            let mut master = String::new();
+            becomes(PATIENCE, || {
+                master = Typed::connect(node.sentinel).try_ask("sentinel get-master-addr-by-name mymaster");
+                !master.is_empty()
+            });
+            assert!(master.starts_with("[127.0.0.1 "), "{master}");
+        }
+        if !is_first_down {
+            pair.iter().for_each(|at| start(&mut cluster, *at));
+        }
+    }
+}
