@@ -35,6 +35,7 @@ TYPED += ["scripts/redis_shapes.py", "scripts/lua_diff.py", "scripts/record_api.
 TYPED += [f"scripts/failover_{name}.py" for name in ["clients", "programs", "redis", "sentinel", "slots"]]
 TYPED += ["scripts/histories.py", "scripts/history_check.py", "scripts/check_deploy.py", "scripts/check_page.py"]
 TYPED += ["scripts/memcached_clients.py", "scripts/memcached_diff.py", "scripts/tail_picture.py", "scripts/upgrade.py"]
+TYPED += ["scripts/check_names.py", "scripts/machines.py"]
 # Steps that mostly wait run so many at once.
 AT_ONCE = (os.cpu_count() or 1) + 3
 # These tests and the group `simulator` use all CPUs that they get. They run one after another, beside the steps that wait.
@@ -289,6 +290,7 @@ def on_a_node() -> list[Step]:
         steps.append(Step("systemd", 300, ["scripts/check_service.sh", NODE], needs=("systemd-nspawn", "dpkg-deb")))
         secured = ["unshare", "--net", "python3", "-B", "tests/secured.py", os.path.dirname(NODE)]
         steps.append(Step("secured", 900, secured, needs=("ip", "redis-server")))
+        steps.append(Step("names", 600, ["python3", "-B", "scripts/check_names.py", NODE], needs=("ip", "nsenter")))
     return steps
 
 

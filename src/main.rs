@@ -65,7 +65,7 @@ fn run() -> i32 {
 /// What this machine offers.
 fn look() -> config::Host {
     config::Host {
-        lookup: host::lookup,
+        network: ringkv::node::NETWORK,
         cpus: host::allowed_cpus(),
         cpu_quota_millis: host::cpu_quota_millis(),
         memory_bytes: host::memory_total_bytes(),

@@ -79,8 +79,8 @@ impl Announce {
 
     /// Without a host, a node announces the name by which it was started: among the founders, or in `--host`. Else its address.
     pub(super) fn or_own_host(self, named: &str, native: SocketAddr, cluster: Option<&ClusterConfig>) -> Announce {
-        let founder = cluster.and_then(|cluster| cluster.founders.iter().find(|founder| Some(founder.node) == cluster.node_id));
-        let names = [founder.map(|founder| founder.native.host.as_str()), Some(named)];
+        let founder = cluster.and_then(|cluster| cluster.listed_as.as_ref());
+        let names = [founder.and_then(|founder| founder.name.as_deref()), Some(named)];
         let name = names.into_iter().flatten().find(|name| parse::is_name(name)).map(str::to_ascii_lowercase);
         let ip = Some(cluster.map_or(native.ip(), |cluster| cluster.ip)).filter(|ip| !ip.is_unspecified());
         Announce { host: self.host.or(ip.map(|ip| name.unwrap_or_else(|| ip.to_string()))), ..self }

@@ -1,6 +1,6 @@
 //! What an operator says about the cluster that a node belongs to: who founds it, or whom to ask.
 
-use super::{Announce, GOSSIP_PORT_DEFAULT, Lookup, Refusal, Settings, parse};
+use super::{Announce, GOSSIP_PORT_DEFAULT, Lookup, OwnAddress, Refusal, Settings, parse};
 use ringkv_base::limits::{RACK_BYTES_MAX, SEEDS_MAX, WEIGHT_MAX};
 use ringkv_io::{IpAddr, SocketAddr};
 use std::fmt;
@@ -51,19 +51,23 @@ pub struct Founder {
     pub node: u64,
     /// Where clients and peers connect.
     pub native: HostPort,
+    /// Its host, if that was given as a name. For `localhost`, `native` has the address.
+    pub name: Option<String>,
 }
 
 /// A node's place in a cluster, checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// `None`: whatever the data folder has, and a new one draws. Founders say it.
+    /// `None`: whatever the data folder has, and a new one draws. A new founder takes that of `listed_as`.
     pub node_id: Option<u64>,
     /// With whom the cluster begins, as they were listed; empty for a node that joins. `may_found` says whether this node can be one of
     /// them.
     pub founders: Vec<Founder>,
+    /// This node among the founders: by its id, or without one by the host that it announces.
+    pub listed_as: Option<Founder>,
     /// Where members are asked for the topology: the native ports of the other founders, or of those whom this node joins by.
     pub seeds: Vec<HostPort>,
-    /// It holds nothing until an operator lets it in.
+    /// As a new node of a running cluster, it holds nothing until an operator lets it in.
     pub standby: bool,
     /// Its folder may be a copy: all nodes are set back to theirs.
     pub restored: bool,
@@ -82,10 +86,10 @@ pub struct ClusterConfig {
 /// `None` where neither founders nor join is said.
 pub(super) fn resolve(
     settings: &Settings,
-    native: SocketAddr,
-    admin: SocketAddr,
+    (native, admin): (SocketAddr, SocketAddr),
     announce: &Announce,
-    (cores, lookup): (usize, Lookup),
+    cores: usize,
+    own_address: &mut OwnAddress,
 ) -> Result<Option<ClusterConfig>, Refusal> {
     let (founders, join) = match (&settings.founders, &settings.join) {
         (Some(_), Some(_)) => return Err(Refusal::config("founders and join contradict each other: a node founds a cluster or joins one")),
@@ -101,17 +105,16 @@ pub(super) fn resolve(
             return Err(Refusal::config(format!("{name} and gossip-port are both {other}; give them different ones")));
         }
     }
-    let (founders, seeds, ip) = match founders {
-        Some(list) => founding(list, settings.node_id, (native, gossip), lookup)?,
-        None => (Vec::new(), joining(join.unwrap_or(""))?, reachable(announced(native, announce, lookup))?),
+    let founders = founders.map(|list| founding(list, native, gossip)).transpose()?.unwrap_or_default();
+    let listed_as = own_entry(&founders, settings.node_id, announce, native)?;
+    let seeds = match join {
+        Some(list) => joining(list)?,
+        None => founders.iter().filter(|founder| Some(*founder) != listed_as.as_ref()).map(|founder| founder.native.clone()).collect(),
     };
     if settings.cluster_key.is_none() && !native.ip().is_loopback() {
         return Err(Refusal::config(format!("host {} is reachable from other machines, so cluster-key must name a key", native.ip())));
     }
     let standby = settings.standby.unwrap_or(false);
-    if standby && join.is_none() {
-        return Err(Refusal::config("standby is for a node that joins; give join as well"));
-    }
     let rack = settings.rack.clone().unwrap_or_default();
     if rack.len() > RACK_BYTES_MAX {
         return Err(Refusal::config(format!("rack `{rack}` is longer than {RACK_BYTES_MAX} bytes")));
@@ -124,7 +127,8 @@ pub(super) fn resolve(
         return Err(Refusal::config(format!("weight must lie between 1 and {WEIGHT_MAX}, and {weight} does not")));
     }
     let (node_id, key_file, restored) = (settings.node_id, settings.cluster_key.clone(), settings.restored.unwrap_or(false));
-    Ok(Some(ClusterConfig { node_id, founders, seeds, standby, restored, gossip, ip, rack, weight, key_file }))
+    let ip = reachable(native, listed_as.as_ref(), announce, own_address)?;
+    Ok(Some(ClusterConfig { node_id, founders, listed_as, seeds, standby, restored, gossip, ip, rack, weight, key_file }))
 }
 
 /// Without a cluster nothing is said about one.
@@ -155,9 +159,9 @@ impl ClusterConfig {
     /// # Errors
     /// A sentence.
     pub fn may_found(&self, native: SocketAddr) -> Result<(), String> {
-        let id = self.node_id.unwrap_or(0);
-        let Some(own) = self.founders.iter().find(|founder| founder.node == id).map(|founder| &founder.native) else {
-            return Err(format!("founders: node-id {id} is not among them, and none of them knows an existing cluster"));
+        let Some(Founder { node: id, native: own, .. }) = &self.listed_as else {
+            let this = self.node_id.map_or("the announced host".to_owned(), |id| format!("node-id {id}"));
+            return Err(format!("founders: {this} is not among them, and none of them knows an existing cluster"));
         };
         let is_elsewhere = own.ip().is_some_and(|ip| ip != native.ip() && !native.ip().is_unspecified());
         if own.port != native.port() || is_elsewhere {
@@ -167,13 +171,16 @@ impl ClusterConfig {
     }
 }
 
-type Place = (Vec<Founder>, Vec<HostPort>, IpAddr);
+/// The nodes in `--founders` or `--join`. `resolve` refuses a list that cannot be read.
+pub(super) fn listed(settings: &Settings) -> Vec<HostPort> {
+    let founders = settings.founders.as_deref().and_then(|list| parse::founders(list).ok()).unwrap_or_default();
+    let seeds = settings.join.as_deref().and_then(|list| joining(list).ok()).unwrap_or_default();
+    founders.into_iter().map(|founder| founder.native).chain(seeds).collect()
+}
 
-/// The founders, where the others are, and this one's own address.
-fn founding(list: &str, node_id: Option<u64>, (native, gossip): (SocketAddr, SocketAddr), lookup: Lookup) -> Result<Place, Refusal> {
+fn founding(list: &str, native: SocketAddr, gossip: SocketAddr) -> Result<Vec<Founder>, Refusal> {
     let refuse = |why: String| Err(Refusal::config(format!("founders: {why}")));
     let founders = parse::founders(list).map_err(|why| Refusal::config(format!("founders: {why}")))?;
-    let Some(id) = node_id else { return refuse("node-id must say which of them this node is".to_owned()) };
     if let Some(founder) = founders.iter().find(|founder| founder.node > u64::from(u16::MAX)) {
         return refuse(format!("ids are at most {}, and {} is not", u16::MAX, founder.node));
     }
@@ -184,16 +191,21 @@ fn founding(list: &str, node_id: Option<u64>, (native, gossip): (SocketAddr, Soc
     if let Some(founder) = founders.iter().find(|founder| founder.native.away(away).is_none()) {
         return refuse(format!("gossip-port is {away} from port, and from {} that leads to no port", founder.native));
     }
-    let own = founders.iter().find(|founder| founder.node == id).map(|founder| &founder.native);
-    let ip = match own {
-        Some(own) if native.ip().is_unspecified() => match own.resolve(lookup) {
-            Some(found) => found.ip(),
-            None => return refuse(format!("the name {} leads to no address yet; the others find this node by it", own.host)),
-        },
-        _ => reachable(native)?,
+    Ok(founders)
+}
+
+/// See `ClusterConfig::listed_as`.
+fn own_entry(founders: &[Founder], node_id: Option<u64>, announce: &Announce, native: SocketAddr) -> Result<Option<Founder>, Refusal> {
+    let found = match (node_id, &announce.host) {
+        (Some(id), _) => founders.iter().find(|founder| founder.node == id),
+        (None, Some(host)) => {
+            let has_host = |founder: &Founder| founder.native.host == *host || founder.name.as_ref() == Some(host);
+            founders.iter().find(|founder| has_host(founder) && founder.native.port == native.port())
+        }
+        (None, None) if founders.is_empty() => None,
+        (None, None) => return Err(Refusal::config("founders: node-id or announce must say which of them this node is")),
     };
-    let seeds = founders.iter().filter(|founder| founder.node != id).map(|founder| founder.native.clone()).collect();
-    Ok((founders, seeds, ip))
+    Ok(found.cloned())
 }
 
 fn joining(list: &str) -> Result<Vec<HostPort>, Refusal> {
@@ -204,18 +216,23 @@ fn joining(list: &str) -> Result<Vec<HostPort>, Refusal> {
     Ok(seeds)
 }
 
-/// A node that listens on every address is called at the host that it announces, unless its native port is another one there.
-fn announced(native: SocketAddr, announce: &Announce, lookup: Lookup) -> SocketAddr {
-    let is_needed = native.ip().is_unspecified() && announce.native.is_none_or(|port| port == native.port());
-    let host = announce.host.clone().filter(|_| is_needed);
-    host.and_then(|host| HostPort { host, port: native.port() }.resolve(lookup)).unwrap_or(native)
-}
-
-/// An address that others can call.
-fn reachable(native: SocketAddr) -> Result<IpAddr, Refusal> {
-    if native.ip().is_unspecified() {
-        let why = "and a node that joins must be told by which of them it is reached: name it in host or announce";
-        return Err(Refusal::config(format!("host {} is every address of this machine, {why}", native.ip())));
+/// The address at which other nodes call this one. A node that listens on every address is called at its host among the founders, or else
+/// at the host that it announces, unless its native port is another one there.
+fn reachable(
+    native: SocketAddr,
+    listed_as: Option<&Founder>,
+    announce: &Announce,
+    own_address: &mut OwnAddress,
+) -> Result<IpAddr, Refusal> {
+    if !native.ip().is_unspecified() {
+        return Ok(native.ip());
     }
-    Ok(native.ip())
+    match (listed_as, &announce.host) {
+        (Some(founder), _) => own_address.find("founders", &founder.native.host, true),
+        (None, Some(host)) if announce.native.is_none_or(|port| port == native.port()) => own_address.find("announce", host, true),
+        _ => {
+            let why = "and a node that joins must be told by which of them it is reached: name it in host or announce";
+            Err(Refusal::config(format!("host {} is every address of this machine, {why}", native.ip())))
+        }
+    }
 }

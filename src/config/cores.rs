@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     fn chosen(list: Option<&str>, cpu_quota_millis: Option<u64>, memory_bytes: u64) -> (usize, bool, String) {
-        let host = Host { lookup: |_| None, cpus: (0..8).collect(), cpu_quota_millis, memory_bytes };
+        let host = Host { network: crate::Network::NONE, cpus: (0..8).collect(), cpu_quota_millis, memory_bytes };
         let cores = choose(list, &host).unwrap();
         (cores.cpus.len(), cores.is_pinned, cores.said)
     }
@@ -95,7 +95,7 @@ mod tests {
     fn a_lone_number_is_a_cpu_and_the_start_says_so() {
         assert_eq!(chosen(Some("4"), None, 1 << 30).2, "1 core on CPU 4; for 4 cores say 0-3");
         assert_eq!(chosen(Some("1"), None, 1 << 30).2, "1 core on CPU 1");
-        let host = Host { lookup: |_| None, cpus: vec![0, 1, 2, 3], cpu_quota_millis: None, memory_bytes: 1 << 30 };
+        let host = Host { network: crate::Network::NONE, cpus: vec![0, 1, 2, 3], cpu_quota_millis: None, memory_bytes: 1 << 30 };
         assert!(choose(Some("4"), &host).unwrap_err().text.contains("for 4 cores say 0-3"));
         assert!(!choose(Some("5"), &host).unwrap_err().text.contains("say"));
     }

@@ -16,6 +16,7 @@ mod file;
 mod guess;
 mod import;
 mod memcached;
+mod own_address;
 pub mod parse;
 mod redis;
 pub mod security;
@@ -26,6 +27,8 @@ pub use cluster::{ClusterConfig, Founder, HostPort};
 pub use command::{Client, Command, ImportRun, Input, Inspect, KeyForm, LocalRun, Namespaces, RingRun, SimRun, Target, Whole, Word};
 pub use conflicts::{Conflicts, MergeTest};
 pub use cores::spell;
+pub use own_address::Network;
+use own_address::OwnAddress;
 pub use redis::Sentinel;
 pub use ringkv_io::driver::Backend;
 pub use ringkv_wire::command::{Condition, Durability};
@@ -99,6 +102,11 @@ impl Refusal {
     fn config(text: impl Into<String>) -> Refusal {
         Refusal { text: text.into(), code: exit::CONFIG }
     }
+
+    /// The network lacks something that may still come, as while a machine boots.
+    fn not_yet(text: String) -> Refusal {
+        Refusal { text, code: exit::FAILED }
+    }
 }
 
 /// A node's configuration, checked.
@@ -116,6 +124,8 @@ pub struct Config {
     pub is_pinned: bool,
     /// Where the cores run and why so many, as people read it.
     pub cores_said: String,
+    /// For the operator, if the node's own name leads to loopback.
+    pub address_note: Option<String>,
     /// The memory budget of the whole node.
     pub memory_bytes: u64,
     /// The part of it that is set aside for a cluster's databases.
@@ -325,7 +335,7 @@ struct Settings {
     /// Port of gossip, UDP and TCP; 0 draws a free one
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     pub gossip_port: Option<u16>,
-    /// With join: hold no data until an operator says `ringkv cluster join` or `ringkv cluster replace`
+    /// As a new node of a running cluster: hold no data until an operator says `ringkv cluster join` or `ringkv cluster replace`
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = CLUSTER)]
     pub standby: Option<bool>,
     /// What this node may fail together with
@@ -414,16 +424,23 @@ impl Settings {
         }
     }
 
-    /// The configuration these settings and defaults give on `host`.
-    fn resolve(mut self, host: &Host) -> Result<Config, Refusal> {
-        self.resolve_paths()?;
-        let named = self.host.as_deref().unwrap_or(HOST_DEFAULT);
-        let ip = address(named, host.lookup)?;
+    /// Where these two ports listen.
+    fn native_and_admin(&self, ip: IpAddr) -> Result<(SocketAddr, SocketAddr), Refusal> {
         let native = SocketAddr::new(ip, self.port.unwrap_or(PORT_DEFAULT));
         let admin = SocketAddr::new(ip, self.admin_port.unwrap_or(ADMIN_PORT_DEFAULT));
         if native.port() == admin.port() && native.port() != 0 {
             return Err(Refusal::config(format!("port and admin-port are both {}; give them different ones", native.port())));
         }
+        Ok((native, admin))
+    }
+
+    /// The configuration these settings and defaults give on `host`.
+    fn resolve(mut self, host: &Host) -> Result<Config, Refusal> {
+        self.resolve_paths()?;
+        let named = self.host.as_deref().unwrap_or(HOST_DEFAULT);
+        let mut own_address = OwnAddress::new(host.network, cluster::listed(&self));
+        let ip = address(named, &mut own_address)?;
+        let (native, admin) = self.native_and_admin(ip)?;
         let redis = self.redis(native, admin)?;
         let redis_cluster = self.redis_cluster(native, admin, redis)?;
         let taken = [("port", Some(native)), ("admin-port", Some(admin)), ("redis-port", redis), ("redis-cluster-port", redis_cluster)];
@@ -441,7 +458,7 @@ impl Settings {
         }
         let cores::Cores { cpus: cores, is_pinned, said: cores_said } = cores::choose(self.cores.as_deref(), host)?;
         let (announce, unixsocket) = (Announce::of(&self)?, redis::unixsocket(&self)?);
-        let cluster = cluster::resolve(&self, native, admin, &announce, (cores.len(), host.lookup))?;
+        let cluster = cluster::resolve(&self, (native, admin), &announce, cores.len(), &mut own_address)?;
         let announce = announce.or_own_host(named, native, cluster.as_ref());
         let redis_settings = redis::settings(&self)?;
         let memory_bytes = check_memory(self.memory.as_deref(), host.memory_bytes, cores.len() as u64)?;
@@ -455,6 +472,7 @@ impl Settings {
             cores,
             is_pinned,
             cores_said,
+            address_note: own_address.note,
             memory_bytes,
             redis_memory_bytes,
             durability: durability.map_err(|why| Refusal::config(format!("durability: {why}")))?,
@@ -562,11 +580,13 @@ fn check_micros(key: &str, us: u64, us_max: u64) -> Result<Duration, Refusal> {
     if us > us_max { Err(Refusal::config(format!("{key} must be at most {us_max}"))) } else { Ok(Duration::from_micros(us)) }
 }
 
-fn address(host: &str, lookup: Lookup) -> Result<IpAddr, Refusal> {
+fn address(host: &str, own_address: &mut OwnAddress) -> Result<IpAddr, Refusal> {
     let numeric = if host == "localhost" { HOST_DEFAULT } else { host };
-    let found = numeric.trim_start_matches('[').trim_end_matches(']').parse().ok();
-    let found = found.or_else(|| parse::is_name(host).then(|| lookup(host)).flatten());
-    found.ok_or_else(|| Refusal::config(format!("host `{host}` is neither an IP address nor a name that this machine can look up")))
+    match numeric.trim_start_matches('[').trim_end_matches(']').parse() {
+        Ok(ip) => Ok(ip),
+        Err(_) if parse::is_name(host) => own_address.find("host", host, false),
+        Err(_) => Err(Refusal::config(format!("host `{host}` is neither an IP address nor a name"))),
+    }
 }
 
 fn check_memory(given: Option<&str>, host_bytes: u64, cores: u64) -> Result<u64, Refusal> {
@@ -617,7 +637,7 @@ type Lookup = fn(&str) -> Option<IpAddr>;
 /// What the host says about itself (the seam's `host` asks it).
 #[derive(Clone, Debug)]
 pub struct Host {
-    pub lookup: Lookup,
+    pub network: Network,
     /// The CPUs this process may run on, ascending; never empty.
     pub cpus: Vec<usize>,
     /// CPU time that the control groups around this process allow, in thousandths of a CPU; `None`: all of its CPUs'.
@@ -642,7 +662,13 @@ pub fn load(args: impl IntoIterator<Item = std::ffi::OsString>, read: Read, host
         }
         None => Settings::default(),
     };
-    Ok(Command::Serve(Box::new(settings.over(under).resolve(&host())?)))
+    let (settings, host) = (settings.over(under), host());
+    loop {
+        match settings.clone().resolve(&host) {
+            Err(Refusal { text, code: exit::FAILED }) => (host.network.wait)(&text).map_err(|code| Refusal { text, code })?,
+            resolved => return Ok(Command::Serve(Box::new(resolved?))),
+        }
+    }
 }
 
 #[cfg(test)]

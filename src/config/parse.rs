@@ -190,7 +190,8 @@ pub(crate) fn founders(text: &str) -> Result<Vec<Founder>, String> {
         if all.iter().any(|other| other.node == node || other.native == native) {
             return Err(format!("`{part}` has an id or an address that another has"));
         }
-        all.push(Founder { node, native });
+        let name = at.rsplit_once(':').filter(|(host, _)| is_name(host)).map(|(host, _)| host.to_ascii_lowercase());
+        all.push(Founder { node, native, name });
     }
     if all.len() > SEEDS_MAX {
         return Err(format!("more than {SEEDS_MAX} of them; the others can join"));
@@ -311,7 +312,7 @@ mod tests {
             assert!(addresses(wrong).is_err_and(|said| said.contains(why)), "{wrong}");
         }
         assert!(addresses("10.0.0.1:1,10.0.0.1:1").is_err_and(|said| said.contains("twice")));
-        let two = [Founder { node: 2, native: at("10.0.0.2:1") }, Founder { node: 1, native: at("10.0.0.1:1") }];
+        let two = [Founder { node: 2, native: at("10.0.0.2:1"), name: None }, Founder { node: 1, native: at("10.0.0.1:1"), name: None }];
         assert_eq!(founders("2=10.0.0.2:1, 1=10.0.0.1:1"), Ok(two.to_vec()));
         let wrong =
             ["", "10.0.0.1:1", "0=10.0.0.1:1", "x=10.0.0.1:1", "1=10.0.0.1:0", "1=10.0.0.1:1,1=10.0.0.2:1", "1=10.0.0.1:1,2=10.0.0.1:1"];

@@ -8,9 +8,12 @@ use std::ffi::OsString;
 fn host() -> Host {
     let lookup = |name: &str| match name {
         "db1.example.net" => "10.0.0.1".parse().ok(),
+        "debian" => "127.0.1.1".parse().ok(),
         _ => None,
     };
-    Host { lookup, cpus: vec![0, 1, 2, 3], cpu_quota_millis: None, memory_bytes: 8 << 30 }
+    let route_to = |ip: IpAddr| "10.0.0.9".parse().ok().filter(|_| ip.is_ipv4());
+    let network = Network { lookup, route_to, main_address: || "10.0.0.8".parse().ok(), ..Network::NONE };
+    Host { network, cpus: vec![0, 1, 2, 3], cpu_quota_millis: None, memory_bytes: 8 << 30 }
 }
 
 fn at(address: &str) -> SocketAddr {
@@ -110,7 +113,7 @@ fn a_refusal_is_one_sentence_that_names_the_key() {
         ("--io kqueue", "", "io"),
         ("--vnodes 1000", "", "vnodes"),
         ("--vnodes 32768", "", "vnodes"),
-        ("--host nowhere", "", "host"),
+        ("--host no/where", "", "host"),
         ("--port 7480", "", "admin-port"),
         ("--config missing", "", "config"),
         ("--config f", "prot = 1", "did you mean port?"),
@@ -129,7 +132,6 @@ fn a_refusal_is_one_sentence_that_names_the_key() {
         ("--gossip-port 2", "", "gossip-port"),
         ("--config f", "cluster-key = \"k\"", "cluster-key"),
         ("--founders 1=127.0.0.1:7400", "", "node-id"),
-        ("--founders 1=nowhere:7400 --node-id 1 --host 0.0.0.0 --insecure --cluster-key k", "", "nowhere"),
         ("--founders 1=127.0.0.1:7400 --node-id 2 --host 0.0.0.0 --insecure --cluster-key k", "", "host 0.0.0.0"),
         ("--founders 1=127.0.0.1:7400 --node-id 1 --gossip-port 0", "", "gossip-port"),
         ("--founders 1=127.0.0.1:7400,2=127.0.0.1:65530 --node-id 1", "", "127.0.0.1:65530"),
@@ -221,6 +223,40 @@ fn names_are_taken_wherever_an_address_is() {
     let every = "--host 0.0.0.0 --insecure --cluster-key k --node-id 1 --founders 1=db1.example.net:7400";
     assert_eq!(self::config(every, &[]).cluster.unwrap().ip, at("10.0.0.1:1").ip());
     assert_eq!(self::config("--join db1:7400", &[]).cluster.unwrap().seeds[0].to_string(), "db1:7400");
+}
+
+#[test]
+fn an_own_name_on_loopback_gives_way_to_an_address_that_the_other_nodes_reach() {
+    for (words, ip) in [
+        ("--host 0.0.0.0 --founders 1=debian:7400,2=late:7400,3=db1.example.net:7400", "10.0.0.9"),
+        ("--host debian --founders 1=debian:7400,2=10.0.0.2:7400", "10.0.0.9"),
+        ("--host debian --join debian:7400,db1.example.net:7400", "10.0.0.9"),
+        ("--host :: --announce debian --join 10.0.0.2:7400", "10.0.0.9"),
+        ("--host 0.0.0.0 --founders 1=debian:7400", "10.0.0.8"),
+        ("--host debian --founders 1=debian:7400", "127.0.1.1"),
+        ("--host 0.0.0.0 --founders 1=debian:7400,2=debian:7500", "127.0.1.1"),
+        ("--host debian --join 127.0.0.1:7500,late:7400", "127.0.1.1"),
+    ] {
+        let config = config(&format!("--insecure --cluster-key k --node-id 1 {words}"), &[]);
+        assert_eq!((config.cluster.unwrap().ip.to_string().as_str(), config.announce.host.as_deref()), (ip, Some("debian")), "{words}");
+        assert!(config.address_note.is_some_and(|note| note.contains("127.0.1.1")), "{words}");
+    }
+    assert_eq!(config("--host debian", &[]).native, at("127.0.1.1:7400"));
+    assert!(refused("--host debian --join 10.0.0.2:7400", "").contains("secret-file"));
+}
+
+#[test]
+fn a_missing_name_or_route_ends_with_a_code_after_which_the_service_starts_again() {
+    for words in [
+        "--host late --join 10.0.0.2:7400",
+        "--host 0.0.0.0 --founders 1=late:7400",
+        "--host 0.0.0.0 --announce late --join 10.0.0.2:7400",
+        "--host 0.0.0.0 --founders 1=debian:7400,2=late:7400",
+        "--host debian --join [fd00::1]:7400",
+    ] {
+        let refusal = run(&format!("--insecure --cluster-key k --node-id 1 {words}"), &[]).expect_err(words);
+        assert_eq!(refusal.code, exit::FAILED, "{}", refusal.text);
+    }
 }
 
 #[test]
@@ -329,6 +365,7 @@ fn a_node_announces_what_is_said_or_its_name_and_never_every_address() {
     let (all, cluster) = ("--host 0.0.0.0 --insecure", "--cluster-key k --node-id 1");
     assert_eq!(host("").as_deref(), Some("127.0.0.1"));
     assert_eq!(host("--host localhost").as_deref(), Some("localhost"));
+    assert_eq!(host("--node-id 1 --founders 1=localhost:7400").as_deref(), Some("localhost"));
     assert_eq!(host(all), None);
     assert_eq!(host(&format!("{all} {cluster} --founders 1=db1.example.net:7400")).as_deref(), Some("db1.example.net"));
     assert_eq!(host(&format!("{all} {cluster} --founders 1=10.0.0.7:7400")).as_deref(), Some("10.0.0.7"));

@@ -25,13 +25,29 @@ impl Drop for Asking {
     }
 }
 
-/// The address of this machine from which packets go to `other`; loopback if there is no route. It sends nothing, and does not wait.
+/// As `route_to`, and loopback if there is no route.
 pub fn own_address_for(other: IpAddr) -> IpAddr {
+    route_to(other).unwrap_or(Ipv4Addr::LOCALHOST.into())
+}
+
+/// The address of this machine from which packets go to `other`. It sends nothing, and does not wait.
+pub fn route_to(other: IpAddr) -> Option<IpAddr> {
     let other = other.to_canonical();
     let any = if other.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
     // Connecting a UDP socket only chooses a route. Any port but 0 will do.
     let routed = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((other, 1)).and_then(|()| socket.local_addr()));
-    routed.map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip())
+    routed.ok().map(|address| address.ip())
+}
+
+/// This machine's address on its default route, or else on its first IPv4 route. The service may not open netlink sockets, so this reads
+/// the kernel's table as a file.
+pub fn main_address() -> Option<IpAddr> {
+    let table = std::fs::read_to_string("/proc/self/net/route").ok()?;
+    table.lines().skip(1).find_map(|line| {
+        let mut fields = line.split_whitespace().skip(1).map(|hex| u32::from_str_radix(hex, 16).ok().map(u32::from_be));
+        let (network, gateway) = (fields.next()??, fields.next()??);
+        route_to(Ipv4Addr::from(if gateway == 0 { network | 1 } else { gateway }).into()).filter(|own| !own.is_loopback())
+    })
 }
 
 /// The address that a name leads to, or that it is. None: there is none, nobody answers in time, or too many others ask.

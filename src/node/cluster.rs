@@ -5,7 +5,7 @@
 
 mod found;
 mod join;
-mod names;
+pub(super) mod names;
 mod newest;
 mod restored;
 

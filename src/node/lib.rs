@@ -28,6 +28,7 @@ mod service;
 mod throttle;
 
 pub use check::check_files;
+pub use cluster::names::NETWORK;
 
 use cluster::Membership;
 use databases::Replicas;
@@ -39,13 +40,12 @@ use ringkv_base::limits::BEGUN_IS_OVER_MS;
 use ringkv_config::{self as config, Config, exit};
 use ringkv_control::{self as control, ControlConfig, ControlHandle, IDLE_MAX};
 use ringkv_engine::{EngineConfig, EngineError};
-use ringkv_io::SocketAddr;
 use ringkv_io::driver::{Backend, Driver};
 use ringkv_io::executor::Executor;
 use ringkv_io::host::{self, PortsWait};
 use ringkv_io::trouble::explain_at;
 use ringkv_io::wakers::Wakers;
-use ringkv_shard::common::announce::{Announcement, Announcements};
+use ringkv_io::{IpAddr, SocketAddr};
 use ringkv_shard::common::bridge::DATABASES_FOLDER;
 use ringkv_shard::common::mailbox;
 use ringkv_shard::common::mailbox::MailboxEnds;
@@ -136,6 +136,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     if let Err(error) = host::raise_nofile() {
         warn(&format!("the limit of open files stays as it is ({error}); ulimit -n raises it"));
     }
+    config.address_note.iter().for_each(|note| warn(note));
     let guard = security::Guard::new(config).map_err(|why| Failure::new(exit::CONFIG, why))?;
     let (held, is_new) = folder::take(config)?;
     let gossip = config.cluster.as_ref().map(|cluster| cluster.gossip);
@@ -270,7 +271,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
     Plan {
         data: config.data.clone(),
         listen: config.native,
-        announcements: announcements(&config.announce),
+        announcements: cluster::names::announcements(config),
         cores: cores as u16,
         vnodes: config.vnodes,
         durability: config.durability,
@@ -313,17 +314,6 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         ready: Box::new(move |address| drop(tell.send(News::Serving(address)))),
         has_census: true,
     }
-}
-
-fn announcements(said: &config::Announce) -> Announcements {
-    Announcements::new(Announcement {
-        host: said.host.clone().unwrap_or_default(),
-        native: said.native.unwrap_or(0),
-        redis: said.redis.unwrap_or(0),
-        redis_cluster: said.redis_cluster.unwrap_or(0),
-        sentinel: said.sentinel.unwrap_or(0),
-        ..Announcement::default()
-    })
 }
 
 /// How a data core's thread runs.
@@ -522,7 +512,11 @@ fn hints(node: &Watched<'_>, native: SocketAddr, admin: &str, redis: Option<Sock
     let ca = |flag| ca.as_ref().map_or(String::new(), |file| format!(" {flag} {}", config::in_shell(&file.to_string_lossy())));
     let (tls, scheme) = if security.has_tls() { (" --tls", "https") } else { ("", "http") };
     let is_on_localhost = native.ip().is_loopback() || native.ip().is_unspecified();
-    let host = |flag| if is_on_localhost { String::new() } else { format!(" {flag} {}", native.ip()) };
+    // A certificate has the announced name, and may lack the address.
+    let name = node.config.announce.host.clone().filter(|host| security.has_tls() && !is_on_localhost && host.parse::<IpAddr>().is_err());
+    let admin = name.as_ref().zip(admin.rsplit_once(':')).map_or(admin.to_owned(), |(name, (_, port))| format!("{name}:{port}"));
+    let name = name.unwrap_or_else(|| native.ip().to_string());
+    let host = |flag| if is_on_localhost { String::new() } else { format!(" {flag} {name}") };
     let flags = format!("{}{port}{secret}{tls}{}", host("--host"), ca("--tls-ca"));
     warn(&format!("try: ringkv put greeting hello{flags}"));
     warn(&format!("     ringkv get greeting{flags}"));

@@ -7,6 +7,7 @@ mod folders;
 mod memcached;
 mod outages;
 mod partitions;
+mod pods;
 mod restored;
 mod sentinel;
 mod slots;

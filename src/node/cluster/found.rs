@@ -1,6 +1,8 @@
 //! A node that is given a list of founders. Where no cluster exists yet, it begins one with them: what they all were told names the
 //! cluster. Once it exists, the list only says where to look for it. So a founder starts with a longer or shorter list, at another address
 //! and with other cores, and a new node of a longer list joins. A node that was alone until now begins a cluster with the data that it has.
+//!
+//! Nodes without `--node-id` can share their flags, as pods do. With `--standby`, one that has lost its folder draws a new id.
 
 use super::join::{self, ask};
 use super::restored::StartKey;
@@ -25,22 +27,35 @@ pub(super) fn settle(
     warn: &dyn Fn(&str),
 ) -> Result<Settled, Failure> {
     let refuse = |why: String| Failure::new(exit::CONFIG, why);
+    let listed_id = cluster.listed_as.as_ref().map(|founder| founder.node);
     if let Some(layout) = layout_of(config, cluster)? {
+        if cluster.node_id.is_none() && words::is_drawn_alone(layout.identity.node) {
+            return Err(refuse("founders: a node by itself has made this data folder, so node-id must give it an id".to_owned()));
+        }
         let is_as_founded = cluster_id(config, cluster, layout.vnodes) == layout.identity.cluster;
-        if !is_as_founded || cluster.may_found(config.native).is_err() {
+        if !is_as_founded || listed_id != Some(layout.identity.node) || cluster.may_found(config.native).is_err() {
             let told = ask(&cluster.seeds, 1, Some(layout.identity.cluster), key, backend)?;
             // Who is alone in the list has nobody to ask.
             let warn: &dyn Fn(&str) = if cluster.seeds.is_empty() { &|_| () } else { warn };
             let settled = join::come_back("founders", &layout, told, warn)?;
-            return Ok(Settled { alone: Some(alone(config, cluster, &layout)?), ..settled });
+            return Ok(Settled { alone: Some(alone(config, cluster, &layout)?), asks_in: !cluster.standby, ..settled });
         }
         let founding = founding_topology(config, cluster, layout.identity.cluster, layout.vnodes)?;
         return Ok(Settled { identity: layout.identity, vnodes: layout.vnodes, founding, alone: None, asks_in: false });
     }
     let vnodes = config.vnodes_at_creation();
-    // Founders say their ids.
-    let identity = Identity { cluster: cluster_id(config, cluster, vnodes), node: cluster.node_id.unwrap_or(1) };
-    match ask(&cluster.seeds, 1, Some(identity.cluster), key, backend)? {
+    let identity = Identity { cluster: cluster_id(config, cluster, vnodes), node: listed_id.or(cluster.node_id).unwrap_or(0) };
+    let told = match listed_id {
+        Some(_) => ask(&cluster.seeds, 1, Some(identity.cluster), key, backend)?,
+        None => join::ask_as_new("founders", cluster, key, backend)?,
+    };
+    match told {
+        Ok(topology) if topology.is_founded() && cluster.standby && cluster.node_id.is_none() => {
+            let settled = join::enter(config, cluster, topology, backend)?;
+            let id = settled.identity.node;
+            warn(&format!("this is the new node {id}, on standby: run `ringkv cluster join {id}` or `ringkv cluster replace DEAD {id}`"));
+            Ok(settled)
+        }
         // The cluster has gone on without this node: what it held is lost, and with it what it has promised (rule M3). Where nobody can
         // tell, it finds out before it may vote (`shard::replica::cluster::lost_disk`).
         Ok(topology) if topology.is_founded() && topology.cluster() == identity.cluster && topology.index_of(identity.node).is_some() => {
@@ -88,7 +103,7 @@ fn founding_topology(config: &Config, cluster: &ClusterConfig, id: u64, vnodes: 
 
 /// The cluster that this list would found.
 fn cluster_id(config: &Config, cluster: &ClusterConfig, vnodes: u32) -> u64 {
-    let founder = |Founder { node, native }: &Founder| match native.ip() {
+    let founder = |Founder { node, native, .. }: &Founder| match native.ip() {
         Some(ip) => founding::Founder { node: *node, native: to_address(SocketAddr::new(ip, native.port)) },
         None => founding::Founder::named(*node, &native.host, native.port),
     };

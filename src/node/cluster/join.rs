@@ -2,7 +2,7 @@
 //! settles who it is. Its folder is made for that cluster, for good.
 
 use super::restored::StartKey;
-use super::{ClusterConfig, Settled, layout_of, make_folder, run_briefly};
+use super::{ClusterConfig, Settled, layout_of, make_folder, names, run_briefly};
 use crate::Failure;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::topology::Topology;
@@ -32,9 +32,25 @@ pub(super) fn settle(
         let settled = come_back("join", &layout, told, warn)?;
         return Ok(Settled { asks_in: !cluster.standby, ..settled });
     }
-    let told = ask(&cluster.seeds, ROUNDS, None, key, backend)?;
+    let told = ask_as_new("join", cluster, key, backend)?;
     let topology = told.map_err(|why| Failure::new(exit::FAILED, format!("join: no member tells the topology: {why}")))?;
     enter(config, cluster, topology, backend)
+}
+
+/// As `ask`, for a node that cannot start without an answer. While none comes and a name is unknown, it waits for DNS.
+pub(super) fn ask_as_new(
+    flag: &str,
+    cluster: &ClusterConfig,
+    key: &StartKey,
+    backend: Backend,
+) -> Result<Result<Topology, String>, Failure> {
+    loop {
+        let unknown = cluster.seeds.iter().find(|seed| seed.resolve(host::lookup).is_none());
+        let told = ask(&cluster.seeds, if unknown.is_some() { 1 } else { ROUNDS }, None, key, backend)?;
+        let (Err(_), Some(unknown)) = (&told, unknown) else { return Ok(told) };
+        let why = format!("{flag}: the name {} leads to no address, and no member answers", unknown.host);
+        names::wait(&why).map_err(|code| Failure::new(code, why))?;
+    }
 }
 
 /// A node that has a folder already. `flag` is what it was given addresses by; where nobody answers there, it goes by what it has stored.

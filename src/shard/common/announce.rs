@@ -117,7 +117,7 @@ impl Announcements {
         if self.wanted.host.is_empty() { ringkv_io::names::own_address_for(client).to_string() } else { self.wanted.host.clone() }
     }
 
-    /// The other nodes that have answered since this one started. A node that is down keeps its entry.
+    /// The other nodes that have answered since this one started, and named founders. A node that is down keeps its entry.
     pub(crate) fn others(&self) -> Arc<Announced> {
         self.others.lock().expect("nobody panics with it").clone()
     }

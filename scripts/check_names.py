@@ -1,0 +1,76 @@
+"""Nodes on machines of their own find each other by name.
+
+    sudo python3 scripts/check_names.py target/release/ringkv
+
+The nodes start before the names are known. Most machines list their own name as 127.0.1.1, as Debian does. Certificates have no addresses.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from check_page import running, wait_for
+from machines import SUBNET, add_machine, attempt, output, run_apart
+
+FOUNDERS = "--founders 1=db1:7400,2=db2:7400,3=db3:7400"
+# The flags of each node, and whether its machine lists its name as 127.0.1.1.
+CLUSTER = {
+    1: (f"--host 0.0.0.0 {FOUNDERS}", True),
+    2: (f"--host db2 {FOUNDERS}", True),
+    3: (f"--host 0.0.0.0 {FOUNDERS}", False),
+    4: (f"--host {SUBNET}.4 --announce db4 --join db1:7400", False),
+}
+GROWN = {
+    5: ("--host 0.0.0.0 --founders 5=db5:7400", True),
+    6: ("--host 0.0.0.0 --announce db6 --join db5:7400", True),
+}
+
+
+def check_cluster(binary: str, folder: Path, nodes: dict[int, tuple[str, bool]], stack: ExitStack) -> None:
+    def set_hosts(node: int, known: list[int]) -> None:
+        addresses = {other: f"{SUBNET}.{other}" for other in known} | ({node: "127.0.1.1"} if nodes[node][1] else {})
+        (folder / f"hosts{node}").write_text("".join(f"{address} db{other}\n" for other, address in addresses.items()))
+
+    def has_begun(node: int) -> bool:
+        return any(word in (folder / f"{node}.log").read_text() for word in ("waiting up to", "ready "))
+
+    def ask(node: int, line: str) -> str | None:
+        return attempt(binary, *line.split(), "--host", f"db{node}", "--secret-file", folder / "secret", "--tls-ca", folder / "ca.crt")
+
+    def is_member(node: int) -> bool:
+        status = ask(min(nodes), "cluster status") or ""
+        return f"{SUBNET}.{node}:7400" in status and "nothing moves" in status and "leads" in status
+
+    (folder / "hosts").write_text("".join(f"{SUBNET}.{node} db{node}\n" for node in nodes))
+    for node, (flags, _) in nodes.items():
+        set_hosts(node, [])
+        files = {"data": node, "tls-dir": f"db{node}", "secret-file": "secret", "cluster-key": "secret"}
+        line = [*add_machine(node, folder / f"hosts{node}", stack), binary, *(f"--{flag}={folder}/{name}" for flag, name in files.items())]
+        line += f"{flags} --node-id {node} --memory 64MiB --vnodes 16 --spin-us 0".split()
+        stack.enter_context(running(line, folder / f"{node}.log"))
+        wait_for(f"node {node} waits for names", partial(has_begun, node))
+    # A node that joins gives up if the names lead to nobody, so it learns them last.
+    for is_joining in (False, True):
+        turn = [node for node, (flags, _) in nodes.items() if ("--join" in flags) == is_joining]
+        for node in turn:
+            set_hosts(node, list(nodes))
+        for node in turn:
+            wait_for(f"node {node} is a member", partial(is_member, node))
+    # A backup connects to each node at the host that it is told.
+    wait_for("a backup works", lambda: ask(max(nodes), f"backup {folder}/backup") is not None)
+
+
+def check(binary: str, folder: Path) -> None:
+    (folder / "secret").write_text("only-for-this-check")
+    output(binary, "certs", "--dir", folder, *(f"db{node}" for node in CLUSTER | GROWN))
+    for nodes in (CLUSTER, GROWN):
+        with ExitStack() as stack:
+            check_cluster(binary, folder, nodes, stack)
+    assert "greeting --host db4 " in (folder / "4.log").read_text(), "the hints name a host that the certificate lacks"
+    print("the nodes find each other")
+
+
+if __name__ == "__main__":
+    run_apart(check, [], __doc__)

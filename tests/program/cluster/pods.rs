@@ -1,0 +1,47 @@
+//! Nodes without `--node-id`, as the pods of a StatefulSet are. `scripts/check_deploy.py` does the same with the flags of that file.
+
+use super::{PATIENCE, TURN, data_of, free_ports};
+use crate::common::{Folder, Node, becomes, run};
+use ringkv::config::exit;
+use std::sync::PoisonError;
+
+#[test]
+fn founders_go_by_their_names_and_an_empty_folder_waits_under_a_new_id() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let (folder, ports) = (Folder::new(), free_ports(3));
+    let founders = format!("1=localhost:{},2=localhost:{},3=localhost:{}", ports[0], ports[1], ports[2]);
+    let start = |at: usize| {
+        let own = format!("--announce localhost --port {} --gossip-port {}", ports[at], ports[at] + 1);
+        let line = format!("{own} --founders {founders} --standby --vnodes 16 --spin-us 0");
+        Node::start(&data_of(folder.path(), at), &line.split(' ').collect::<Vec<_>>())
+    };
+    let await_health = |node: &Node| assert!(becomes(PATIENCE, || node.ask("/health").0 == 200), "{}", node.said());
+    let port = ports[0].to_string();
+    let nodes = [0, 1, 2].map(start);
+    nodes.iter().for_each(await_health);
+    let [first, _second, third] = nodes;
+    assert_eq!(third.client().server().node_id, 3);
+    assert!(becomes(PATIENCE, || run(&["cluster", "status", "--port", &port]).out.contains(&third.native.to_string())));
+    assert!(becomes(PATIENCE, || run(&["cluster", "can-stop", "3", "--port", &port]).code == exit::CLEAN));
+
+    // The first node has not heard the third since its start. A certificate may have only the name.
+    third.kill();
+    first.kill();
+    let first = start(0);
+    assert_eq!(first.client().server().nodes.iter().map(|node| node.host.as_str()).collect::<Vec<_>>(), ["localhost"; 3]);
+
+    std::fs::remove_dir_all(data_of(folder.path(), 2)).unwrap();
+    let new = start(2);
+    let id = new.client().server().node_id;
+    assert!(id > 3 && becomes(PATIENCE, || new.said().contains(&format!("cluster replace DEAD {id}"))), "{}", new.said());
+    new.kill();
+    let new = start(2);
+    assert_eq!((new.client().server().node_id, new.ask("/health").0), (id, 503));
+    // The change is refused until gossip has heard of the new node.
+    let mut last = None;
+    let is_member = becomes(PATIENCE, || {
+        last = Some(run(&["cluster", "replace", "3", &id.to_string(), "--port", &port]));
+        new.ask("/health").0 == 200
+    });
+    assert!(is_member, "{last:?}");
+}
