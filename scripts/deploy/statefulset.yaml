@@ -43,7 +43,7 @@ metadata:
 spec:
   serviceName: ringkv
   replicas: 3
-  # A pod's number is its node's id, and ids begin at 1.
+  # The first three pods found the cluster, as nodes 1 to 3.
   ordinals: {start: 1}
   podManagementPolicy: Parallel
   # During an upgrade, a node has this long to catch up before the next one stops.
@@ -75,9 +75,9 @@ spec:
         - name: ringkv
           image: registry.example.com/ringkv:0.1.1
           env:
-            - name: NODE_ID
+            - name: POD
               valueFrom:
-                fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
+                fieldRef: {fieldPath: metadata.name}
             - name: NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
@@ -86,7 +86,10 @@ spec:
             # For commands such as: kubectl exec ringkv-1 -- ringkv cluster status
             - {name: RINGKV_SECRET_FILE, value: /run/secrets/ringkv/secret}
           args:
-            - --node-id=$(NODE_ID)
+            - --announce=$(POD).$(DOMAIN)
+            # Once the cluster exists, a pod with an empty volume draws a new id and waits for `ringkv cluster join` or `replace`.
+            - --standby
+            # Leave this list as it is when you add pods.
             - --founders=1=ringkv-1.$(DOMAIN):7400,2=ringkv-2.$(DOMAIN):7400,3=ringkv-3.$(DOMAIN):7400
             - --secret-file=/run/secrets/ringkv/secret
             - --cluster-key=/run/secrets/ringkv/cluster-key
