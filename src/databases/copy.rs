@@ -156,10 +156,15 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
         replica.changed.until(|| replica.copy_from.get().is_some()).await;
         let Some(from) = replica.copy_from.get() else { continue };
         let start = Start { data: replica.start().data + 1, ..replica.start() };
-        match fetch(&replica, from, &replica.setup.plan.data.join(start.data_name())).await {
+        let data = replica.setup.plan.data.join(start.data_name());
+        match fetch(&replica, from, &data).await {
             // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
             Ok(Some((applied, members))) if replica.lacks(applied) => replica.end(Over::Replaced(Start { applied, members, ..start })),
-            Ok(_) => replica.copy_from.set(None),
+            Ok(_) => {
+                // If this fails, the next copy or the next life removes it.
+                drop(remove_all(&replica.io, &data).await);
+                replica.copy_from.set(None);
+            }
             Err(error) => replica.end(Over::Failed(error)),
         }
     }

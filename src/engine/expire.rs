@@ -139,7 +139,6 @@ impl DiskExpiry {
     /// A new table's deadlines are counted from `counted_ms` on.
     pub(super) fn start(&self, id: TableId, counted_ms: WallMs) {
         self.counts.borrow_mut().insert(id, Count { counted_ms, cursor: None });
-        self.due_ms.set(0);
     }
 
     /// Up to where the deadlines of all these tables are counted.

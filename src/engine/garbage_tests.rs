@@ -81,3 +81,19 @@ fn dead_data_of_any_size_leaves_the_disk_without_further_writes() {
         }
     }
 }
+
+#[test]
+fn the_last_table_goes_although_its_keys_would_have_expired_much_later() {
+    let world = World::new(1);
+    let files = on(&world, world.add_machine(Faults::default()), |io| async move {
+        let engine = open_alone(&io, EngineConfig { forget_after_ms: Some(3_600_000), ..EngineConfig::new(0, 8 << 20, 7) }).await;
+        let stamp = || engine.stamp(io.wall_ms());
+        write(&engine, |batch| batch.put_value(key(b"only"), &[7; 400_000], stamp(), io.wall_ms() + 86_400_000)).await;
+        engine.flush().await.unwrap();
+        io.sleep(Duration::from_secs(30)).await;
+        write(&engine, |batch| batch.push(key(b"only"), Kind::Head, b"", &Record::tombstone(stamp()))).await;
+        io.sleep(Duration::from_secs(30)).await;
+        io.list("/data/tables".as_ref()).await.unwrap().len()
+    });
+    assert_eq!(files, Some(0));
+}

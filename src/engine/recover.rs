@@ -398,6 +398,10 @@ impl NodeStore {
 
     /// The file of a table that a manifest names; shards that share it hold the same.
     pub(super) fn file(&self, id: TableId) -> Arc<TableFile> {
+        // A replica opens its only engine after `commit`. A file that stayed listed here could never be removed.
+        if self.is_complete() {
+            return TableFile::new(&self.tables_dir(), id);
+        }
         let mut files = self.files.lock().expect("nobody panics with it");
         files.entry(id).or_insert_with(|| TableFile::new(&self.tables_dir(), id)).clone()
     }

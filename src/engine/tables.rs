@@ -335,6 +335,8 @@ impl Tables {
             new.iter().for_each(|new| self.expiry.start(new.record.id, counted_ms));
             let opened = new.into_iter().map(|new| (new.record.id, new.table, new.file)).collect();
             adopted = self.levels.adopt(state, opened);
+            // The next count of deadlines lets go of the tables that are gone.
+            self.expiry.due_ms.set(0);
         });
         match committed.await {
             Err(EngineError::DiskFull) => {

@@ -9,6 +9,7 @@ use ringkv::client::Data;
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::io::Write;
+use std::path::Path;
 
 /// Stores a string, a large collection with a change, and a function, in two databases.
 pub fn fill(node: &Node) {
@@ -189,15 +190,28 @@ fn every_node_shows_its_own_clients_the_databases_and_the_leader() {
     assert!(becomes(PATIENCE, || is_shown(node.ask("/").1)), "the lag of the lost replica: {}", node.ask("/").1);
 }
 
+/// Of all files of tables below a folder.
+fn bytes_of_tables(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| bytes_of_tables(&entry.path())).sum(),
+        Err(_) if path.extension().is_some_and(|end| end == "table") => path.metadata().map_or(0, |file| file.len()),
+        Err(_) => 0,
+    }
+}
+
 #[test]
 fn deleted_and_expired_keys_leave_the_disks_of_all_replicas_without_further_writes() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::start();
     for key in ["deleted", "expired", "expired-too"] {
         answers(cluster.node(0), &[(&format!("setrange {key} 2999999 v"), ":3000000")]);
     }
-    let table_bytes = || (0..NODES).map(|at| cluster.node(at).metric("ringkv_databases_table_bytes"));
-    assert!(becomes(PATIENCE, || table_bytes().all(|bytes| bytes > 6e6)));
+    let folders = [0, 1, 2].map(|at| cluster.data(at));
+    let table_bytes = || folders.iter().map(|folder| bytes_of_tables(folder));
+    assert!(becomes(PATIENCE, || table_bytes().all(|bytes| bytes > 6_000_000)));
+    // Tables that a replica finds at its start must go, too.
+    cluster.kill(1);
+    cluster.restart(1);
     let script = "redis.call('del','deleted') redis.call('pexpire','expired',500) redis.call('pexpire','expired-too',500) return 1";
     answers(cluster.node(0), &[(&format!("eval \"{script}\" 0"), ":1")]);
-    assert!(becomes(PATIENCE, || table_bytes().all(|bytes| bytes < 1e6)), "{:?}", Vec::from_iter(table_bytes()));
+    assert!(becomes(PATIENCE, || table_bytes().all(|bytes| bytes < 1_000_000)), "{:?}", Vec::from_iter(table_bytes()));
 }
