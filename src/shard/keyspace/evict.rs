@@ -76,8 +76,18 @@ impl Database {
     }
 
     async fn ask_home_for_room(&self) -> Result<bool, EngineError> {
-        let (fits, taken) = self.shared.parts()?.make_room(self.volume, self.room.written.take()).await?;
-        self.room.taken.set(if fits { taken.min(self.shared.limit.get().bytes_max) } else { taken });
+        let (written, limit) = (self.room.written.take(), self.shared.limit.get().bytes_max);
+        // While the home is down, writes go on as long as they would fit if every part got as many.
+        let assumed = self.room.taken.get() + written * self.room.parts.get();
+        let (fits, taken) = match self.shared.parts()?.make_room(self.volume, written).await {
+            Ok(answer) => answer,
+            Err(_) if assumed <= limit && self.room.is_known.get() => (true, assumed),
+            Err(error) => {
+                self.room.add_written(written);
+                return Err(error);
+            }
+        };
+        self.room.taken.set(if fits { taken.min(limit) } else { taken });
         self.room.is_known.set(true);
         Ok(fits)
     }
@@ -101,10 +111,21 @@ impl Database {
         Ok(all)
     }
 
-    /// The size of each part. A sum above `trusted_max` is measured again while no key moves.
+    /// The size of each part. One that is down counts with its last size. A sum above `trusted_max` is measured again, with all parts and
+    /// while no key moves.
     async fn sizes(&self, trusted_max: u64) -> Result<Vec<(Part, u64)>, EngineError> {
-        let sizes = self.shared.parts()?.bytes_of_parts(self.volume, false).await?;
-        if sizes.len() > 1 && sum(&sizes) > trusted_max { self.shared.parts()?.bytes_of_parts(self.volume, true).await } else { Ok(sizes) }
+        let mut found = self.shared.parts()?.bytes_of_parts(self.volume, false).await?;
+        if found.len() > 1 {
+            let last = self.room.last_sizes.take();
+            let last_of = |part| last.iter().find(|(known, _)| *known == part).map_or(0, |(_, bytes)| *bytes);
+            let sizes: Vec<_> = found.into_iter().map(|(part, bytes)| (part, bytes.unwrap_or_else(|_| last_of(part)))).collect();
+            self.room.last_sizes.set(sizes.clone());
+            if sum(&sizes) <= trusted_max {
+                return Ok(sizes);
+            }
+            found = self.shared.parts()?.bytes_of_parts(self.volume, true).await?;
+        }
+        found.into_iter().map(|(part, bytes)| Ok((part, bytes?))).collect()
     }
 
     async fn look_and_evict(self: &Rc<Database>) -> Result<bool, EngineError> {

@@ -27,7 +27,7 @@ pub(crate) trait Parts {
     fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>>;
 
     /// The bytes of each part. Unless the look `is_locked`, a key that moves meanwhile may count twice or not at all.
-    fn bytes_of_parts(self: Rc<Self>, volume: u8, is_locked: bool) -> Asked<Vec<(Part, u64)>>;
+    fn bytes_of_parts(self: Rc<Self>, volume: u8, is_locked: bool) -> Asked<Vec<(Part, Result<u64, EngineError>)>>;
 
     /// Has a part free `wanted` of its `taken` bytes.
     fn evict(self: Rc<Self>, part: Part, policy: Policy, wanted: u64, taken: u64) -> Asked<Evicted>;

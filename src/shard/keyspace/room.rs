@@ -1,6 +1,6 @@
 //! What is known of a database's size, against the limit that caches have, and when its keys were used. `evict` makes room.
 
-use super::places::place_of;
+use super::places::{Part, place_of};
 use super::size::Gauge;
 use super::uses::Uses;
 use ringkv_base::eviction::{Limit, Policy};
@@ -49,6 +49,8 @@ pub(crate) struct Room {
     pub refused: Cell<Option<Mono>>,
     /// Where keys are looked at next. It goes round, so that all parts of the database lose about as many.
     pub hand: Cell<u64>,
+    /// At the home of a spread database: what each part has last said of its size.
+    pub last_sizes: Cell<Vec<(Part, u64)>>,
     pub gauge: Gauge,
     pub uses: Uses,
     /// The commands that run now do not count as a use of their keys.
@@ -69,6 +71,7 @@ impl Room {
             made: Signal::default(),
             refused: Cell::default(),
             hand: Cell::default(),
+            last_sizes: Cell::default(),
             gauge: Gauge::default(),
             uses: Uses::new(core_bytes),
             is_untouched: Cell::default(),

@@ -1,5 +1,6 @@
 //! Two of five nodes are down. Some partitions have no majority, and clients must still find the others.
 
+use super::dialogue::answers;
 use super::{Cluster, PATIENCE, TURN, free_ports, start_with};
 use crate::common::typed::Typed;
 use crate::common::{Folder, becomes, run};
@@ -10,7 +11,8 @@ use std::sync::PoisonError;
 const NODES: usize = 5;
 
 fn start(cluster: &mut Cluster, at: usize) {
-    cluster.nodes[at] = Some(start_with(cluster, at, &cluster.ports, &["--vnodes", "16"]).expect("the node starts"));
+    cluster.nodes[at] =
+        Some(start_with(cluster, at, &cluster.ports, &["--vnodes", "16", "--redis-maxmemory", "10MiB"]).expect("the node starts"));
 }
 
 /// What a command of the operator prints once it is no longer refused.
@@ -70,6 +72,10 @@ fn nodes_stay_healthy_and_name_the_partitions_that_are_down() {
             assert!(master.starts_with("[127.0.0.1 "), "{master}");
         }
         if !is_first_down {
+            // Each of these writes has the size measured again, and that must not need the partitions that are down.
+            let node = cluster.nodes.iter().flatten().next().expect("three nodes run");
+            let key = (0..100).find(|key| Typed::connect(node.redis).try_ask(&format!("exists {key}")) == ":0").expect("a served key");
+            answers(node, &[(format!("setrange {key} 399999 v").as_str(), ":400000"); 3]);
             pair.iter().for_each(|at| start(&mut cluster, *at));
         }
     }

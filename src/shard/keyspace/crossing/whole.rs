@@ -58,9 +58,9 @@ impl Crossing {
         self.look(volume, 0..PLACES, async |_| Ok(())).await
     }
 
-    async fn ask_parts(self: &Rc<Crossing>, volume: u8, request: impl Fn() -> Request) -> Result<Vec<(Part, Reply)>, EngineError> {
+    async fn ask_parts(self: &Rc<Crossing>, volume: u8, request: impl Fn() -> Request) -> Vec<(Part, Result<Reply, EngineError>)> {
         let requests = self.databases.map(volume).partitions().into_iter().map(|partition| (Part { partition, volume }, request()));
-        self.ask_all(requests).await.into_iter().map(|(part, answer)| Ok((part, answer?))).collect()
+        self.ask_all(requests).await
     }
 }
 
@@ -72,8 +72,8 @@ impl Parts for Crossing {
     fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>> {
         let count = async move |transaction: &Transaction| {
             let mut sum = Size::default();
-            for (part, reply) in transaction.crossing.ask_parts(volume, || Request::Count).await? {
-                let Reply::Count(Some(size)) = reply else { return Ok(None) };
+            for (part, reply) in transaction.crossing.ask_parts(volume, || Request::Count).await {
+                let Reply::Count(Some(size)) = reply? else { return Ok(None) };
                 if only.as_ref().is_none_or(|groups| groups.contains(&group_of(part.partition))) {
                     sum.add(&size);
                 }
@@ -83,12 +83,12 @@ impl Parts for Crossing {
         Box::pin(async move { self.look(volume, 0..PLACES, count).await })
     }
 
-    fn bytes_of_parts(self: Rc<Self>, volume: u8, is_locked: bool) -> Asked<Vec<(Part, u64)>> {
-        let bytes_of = |(part, reply)| if let Reply::Bytes(bytes) = reply { (part, bytes) } else { unreachable!("the reply to `Measure`") };
+    fn bytes_of_parts(self: Rc<Self>, volume: u8, is_locked: bool) -> Asked<Vec<(Part, Result<u64, EngineError>)>> {
+        let bytes_of = |reply| if let Reply::Bytes(bytes) = reply { bytes } else { unreachable!("the reply to `Measure`") };
         Box::pin(async move {
             let ask = async || self.ask_parts(volume, || Request::Measure).await;
-            let replies = if is_locked { self.look(volume, 0..PLACES, async |_| Ok(ask().await?)).await } else { ask().await };
-            Ok(replies?.into_iter().map(bytes_of).collect())
+            let replies = if is_locked { self.look(volume, 0..PLACES, async |_| Ok(ask().await)).await? } else { ask().await };
+            Ok(replies.into_iter().map(|(part, reply)| (part, reply.map(bytes_of))).collect())
         })
     }
 
