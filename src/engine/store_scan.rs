@@ -102,14 +102,15 @@ fn scan_memory<'m>(
 ) -> (Vec<Source>, Option<Vec<u8>>, Seq) {
     let (mut sources, mut bound, mut seq) = (Vec::new(), None::<Vec<u8>>, 0);
     for table in memtables {
-        let mut heads = table.vnode_entries(namespace, vnode, from).filter(|(place, _)| is_head(place));
-        let entries: Vec<_> = heads.by_ref().take(keys_max).map(|(place, cell)| (place.to_vec(), cell.to_vec())).collect();
+        let mut heads = table.entries_between(namespace, vnode, from, None).filter(|(place, ..)| is_head(place));
+        let mut entries = Vec::new();
+        for (place, cell, written) in heads.by_ref().take(keys_max) {
+            entries.push((place.to_vec(), cell.to_vec()));
+            seq = seq.max(written);
+        }
         if heads.next().is_some() {
             let last = entries.last().map(|(place, _)| place.clone()).unwrap_or_default();
             bound = Some(bound.map_or(last.clone(), |bound| bound.min(last)));
-        }
-        for (place, _) in &entries {
-            seq = seq.max(table.get(place).map_or(0, |(_, seq)| seq));
         }
         sources.push(Source::Memory { entries, at: 0 });
     }

@@ -28,8 +28,8 @@ const STEP_PART: u64 = 128;
 const STEP_BYTES_MAX: u64 = 4 << 20;
 /// At most 1 / this of a database goes before it is measured again, because the error is a share of its size.
 const ROUND_PART: u64 = 4;
-/// At least 1 / this of the keys that are compared may go.
-const EVICTED_PART: u64 = 16;
+/// At least 1 / this of the keys that are compared may go. Reading them is most of the cost; Redis compares five for each.
+const EVICTED_PART: u64 = 8;
 /// Keys that were removed shorten a page. So many pages are put together at most.
 const PAGES_MAX: usize = 8;
 /// Keys among which those are found that go: each look costs some reads from the disk.
