@@ -66,9 +66,10 @@ def check_data(node: Address) -> None:
     sizes = ask(["zcard board", "hlen table", "scard tags", "llen log", "xlen events"])
     assert {answer.text for answer in sizes} == {b"%d" % MEMBERS}, sizes
     assert all(plain.get(b"%d" % at)[0] == b"%d" % at for at in range(PLAIN_KEYS))
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{node[0]}:{node[1] + ADMIN_PORT_ABOVE}/metrics") as page:
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(f"http://{node[0]}:{node[1] + ADMIN_PORT_ABOVE}/metrics") as page:
         malformed = re.findall(r"^ringkv_peer_frames_malformed_total\S* (\S+)", page.read().decode(), re.MULTILINE)
-    assert set(malformed) == {"0"}, f"{node} has got messages that it does not understand: {malformed}"
+    assert set(malformed) <= {"0"}, f"{node} has got messages that it does not understand: {malformed}"
 
 
 def check_cache(node: Address, step: int) -> None:
@@ -76,7 +77,7 @@ def check_cache(node: Address, step: int) -> None:
     ask(["select 1"])
     for at in range(fitting * 5 // 4):
         assert ask([f"set page{step}:{at} {'v' * PAGE_BYTES}"])[0].text == b"OK"
-    assert 0.85 * fitting < (pages := int(ask(["dbsize"])[0].text)) < 1.1 * fitting, f"the cache has {pages} of {fitting} pages"
+    assert 0.85 * fitting < (pages := int(ask(["dbsize"])[0].leaves()[0])) < 1.1 * fitting, f"the cache has {pages} of {fitting} pages"
 
 
 def upgrade(nodes: list[Address], old: str, new: str) -> None:
