@@ -43,7 +43,7 @@ COMPUTING = ["simulator", "ringkv-engine", "ringkv-cluster", "ringkv-command", "
 # Whole nodes run once more on the driver for hosts that forbid io_uring, except for tests that take long and are decided above any driver.
 ON_EPOLL = ["node", "session", "client", "cli", "control", "hostile", "tokio_node", "cluster"]
 NOT_ON_EPOLL = ["a_node_joins_under_load", "a_node_with_another_list_of_founders", "a_copy_of_a_nodes_data", "nodes_are_upgraded"]
-NOT_ON_EPOLL += ["a_backup_has_the_databases", "a_restored_cluster", "deleted_and_expired_keys"]
+NOT_ON_EPOLL += ["a_backup_has_the_databases", "a_restored_cluster", "deleted_and_expired_keys", "maxmemory_holds"]
 # What is locked counts for the user, so two runs of this at a time take it from each other.
 NOT_ON_EPOLL.append("where_little_memory_may_be_locked")
 # What takes longest starts first.

@@ -75,17 +75,18 @@ impl Database {
         }
     }
 
-    async fn ask_home_for_room(&self) -> Result<bool, EngineError> {
+    async fn ask_home_for_room(self: &Rc<Database>) -> Result<bool, EngineError> {
         let (written, limit) = (self.room.written.take(), self.shared.limit.get().bytes_max);
-        // While the home is down, writes go on as long as they would fit if every part got as many.
-        let assumed = self.room.taken.get() + written * self.room.parts.get();
         let (fits, taken) = match self.shared.parts()?.make_room(self.volume, written).await {
             Ok(answer) => answer,
-            Err(_) if assumed <= limit && self.room.is_known.get() => (true, assumed),
-            Err(error) => {
-                self.room.add_written(written);
-                return Err(error);
-            }
+            // While the home is down, writes go on as long as this part stays within its share.
+            Err(error) => match self.own_bytes().await? * self.room.parts.get() {
+                assumed if assumed <= limit => (true, assumed),
+                _ => {
+                    self.room.forget();
+                    return Err(error);
+                }
+            },
         };
         self.room.taken.set(if fits { taken.min(limit) } else { taken });
         self.room.is_known.set(true);

@@ -127,7 +127,7 @@ impl Room {
         self.add_written(bytes);
     }
 
-    /// Bytes were written to this part, or another part has reported them.
+    /// Bytes were written to any part of the database.
     pub(super) fn add_written(&self, bytes: u64) {
         self.written.set(self.written.get() + bytes);
         self.refused.set(None);

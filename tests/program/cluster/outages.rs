@@ -71,11 +71,11 @@ fn nodes_stay_healthy_and_name_the_partitions_that_are_down() {
             });
             assert!(master.starts_with("[127.0.0.1 "), "{master}");
         }
+        // Each of these writes has the size measured again, and that must not need the partitions that are down.
+        let node = cluster.nodes.iter().flatten().next().expect("three nodes run");
+        let key = (0..100).find(|key| Typed::connect(node.redis).try_ask(&format!("exists {key}")) == ":0").expect("a served key");
+        answers(node, &[(format!("setrange {key} 399999 v").as_str(), ":400000"); 3]);
         if !is_first_down {
-            // Each of these writes has the size measured again, and that must not need the partitions that are down.
-            let node = cluster.nodes.iter().flatten().next().expect("three nodes run");
-            let key = (0..100).find(|key| Typed::connect(node.redis).try_ask(&format!("exists {key}")) == ":0").expect("a served key");
-            answers(node, &[(format!("setrange {key} 399999 v").as_str(), ":400000"); 3]);
             pair.iter().for_each(|at| start(&mut cluster, *at));
         }
     }

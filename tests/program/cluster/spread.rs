@@ -143,6 +143,24 @@ fn one_command_reads_large_collections_of_all_groups() {
     }
 }
 
+#[test]
+fn maxmemory_holds_for_a_client_that_writes_only_to_other_partitions() {
+    let (cluster, value) = (spread_cluster(), "v".repeat(10_000));
+    for [own, one, other] in [["a", "b", "c"], ["b", "c", "a"], ["c", "a", "b"]] {
+        without_election(&cluster, |_| {
+            answers(cluster.node(0), &[("flushall", "+OK"), ("config set maxmemory 2000000", "+OK")]);
+            let mut client = Typed::connect(cluster.node(0).redis);
+            // A blocking command takes the session to the partition of its key.
+            client.try_ask(&format!("blpop {own} 0.01"));
+            let mut said = (0..111).map(|at| (at, client.try_ask(&format!("mset {{{one}}}{at} {value} {{{other}}}{at} {value}"))));
+            match said.find(|(_, answer)| answer != "+OK") {
+                Some((95.., answer)) if answer.starts_with("-OOM ") => Ok(()),
+                refusal => Err(format!("{refusal:?}")),
+            }
+        });
+    }
+}
+
 /// The error says what a client has noticed. An election would disconnect the listeners.
 fn listen(cluster: &Cluster, round: u32) -> Result<(), String> {
     let (mut subscriber, mut worker) = (Typed::connect(cluster.node(0).redis), Typed::connect(cluster.node(1).redis));

@@ -91,6 +91,10 @@ impl Transaction {
                 logged => break logged?,
             }
         };
+        // A session checks `maxmemory` at its own part, which must ask again even if all of its writes go elsewhere.
+        for share in posted.iter().filter(|_| crossing.databases.shared.limit.get().bytes_max > 0) {
+            crossing.databases.parts_of(share.part.volume).for_each(|part| part.room.add_written(share.record_bytes() as u64));
+        }
         // These hosts free the locks when they have stored their rows.
         self.visited.retain(|visited| !posted.iter().any(|share| share.part == visited.part));
         self.release();
