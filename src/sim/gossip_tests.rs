@@ -171,7 +171,8 @@ fn a_stranger_is_refused_with_a_sentence_on_both_sides() {
     assert_eq!(clock.0, "refused node 9 at 10.0.0.3:7490: its clock is 3600.0 s ahead of that of this node");
     assert_eq!(clock.1, "refused by node 1 at 10.0.0.1:7490: this node's clock is 3600.0 s ahead of that of the other");
     let key = refused(|start| start.key = b"another");
-    assert_eq!(key, ("refused 10.0.0.3:7490: the cluster keys differ".into(), "refused 10.0.0.1:7490: the cluster keys differ".into()));
+    let why = "the cluster keys differ, or one node is of a restored cluster";
+    assert_eq!(key, (format!("refused 10.0.0.3:7490: {why}"), format!("refused 10.0.0.1:7490: {why}")));
     let cluster = refused(|start| start.cluster = 0xC2);
     assert!(cluster.0.ends_with("its cluster is 00000000000000c2, that of this node 00000000000000c1"), "{}", cluster.0);
     assert!(cluster.1.starts_with("refused by node 1"), "{}", cluster.1);

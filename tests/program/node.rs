@@ -310,7 +310,7 @@ fn bad_configuration_is_one_sentence_that_names_the_key() {
         (&["--memory", "much"], "memory"),
         (&["--durability", "never"], "durability"),
         (&["--vnodes", "100"], "vnodes"),
-        (&["--host", "nowhere"], "host"),
+        (&["--host", "no/where"], "host"),
     ];
     for (flags, key) in rows {
         assert_refused(&refused(&data, flags), 2, &[key]);

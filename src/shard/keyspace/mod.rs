@@ -19,7 +19,7 @@
 //! | `whole`, `counts` | operations on all keys; key counts |
 //! | `reading`, `follower` | reading a strict namespace from an engine alone; a replica's answers to reads at `one` |
 //! | `frozen`, `export` | reading the data of one moment; writing it as an RDB file |
-//! | `room`, `size`, `uses`, `evict` | the size of a database and its limit; eviction |
+//! | `room`, `size`, `gauge`, `uses`, `evict` | the size of a database and its limit; eviction |
 //! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
 //! | `figures`, `values` | statistics; settings |
 
@@ -38,6 +38,7 @@ pub(crate) mod export;
 pub(crate) mod figures;
 pub(crate) mod follower;
 mod frozen;
+mod gauge;
 mod ids;
 pub(crate) mod kept;
 #[cfg(test)]

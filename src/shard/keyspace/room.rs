@@ -1,7 +1,7 @@
 //! What is known of a database's size, against the limit that caches have, and when its keys were used. `evict` makes room.
 
+use super::gauge::Gauge;
 use super::places::{Part, place_of};
-use super::size::Gauge;
 use super::uses::Uses;
 use ringkv_base::eviction::{Limit, Policy};
 use ringkv_base::time::{Mono, WallMs};
