@@ -76,7 +76,8 @@ impl Database {
     }
 
     async fn ask_home_for_room(self: &Rc<Database>) -> Result<bool, EngineError> {
-        let (written, limit) = (self.room.written.take(), self.shared.limit.get().bytes_max);
+        // These bytes count here until the answer includes them. Else writers would pass meanwhile.
+        let (written, limit) = (self.room.written.get(), self.shared.limit.get().bytes_max);
         let (fits, taken) = match self.shared.parts()?.make_room(self.volume, written).await {
             Ok(answer) => answer,
             // While the home is down, writes go on as long as this part stays within its share.
@@ -88,6 +89,7 @@ impl Database {
                 }
             },
         };
+        self.room.written.update(|all| all - written);
         self.room.taken.set(if fits { taken.min(limit) } else { taken });
         self.room.is_known.set(true);
         Ok(fits)
