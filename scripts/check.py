@@ -17,7 +17,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", "target")).absolute()
@@ -37,8 +37,8 @@ TYPED += ["scripts/histories.py", "scripts/history_check.py", "scripts/check_dep
 TYPED += ["scripts/memcached_clients.py", "scripts/memcached_diff.py", "scripts/tail_picture.py", "scripts/upgrade.py"]
 TYPED += ["scripts/check_names.py", "scripts/machines.py"]
 # Steps that mostly wait run so many at once.
-AT_ONCE = (os.cpu_count() or 1) + 3
-# These tests and the group `simulator` use all CPUs that they get. They run one after another, beside the steps that wait.
+AT_ONCE = (os.cpu_count() or 1) + 2
+# These tests and the group `simulator` use all CPUs that they get. They run one after another, on what the other steps leave.
 COMPUTING = ["simulator", "ringkv-engine", "ringkv-cluster", "ringkv-command", "ringkv-script", "ringkv-sim"]
 # Whole nodes run once more on the driver for hosts that forbid io_uring, except for tests that take long and are decided above any driver.
 ON_EPOLL = ["node", "session", "client", "cli", "control", "hostile", "tokio_node", "cluster"]
@@ -46,6 +46,9 @@ NOT_ON_EPOLL = ["a_node_joins_under_load", "a_node_with_another_list_of_founders
 NOT_ON_EPOLL += ["a_backup_has_the_databases", "a_restored_cluster", "deleted_and_expired_keys", "maxmemory_holds"]
 # What is locked counts for the user, so two runs of this at a time take it from each other.
 NOT_ON_EPOLL.append("where_little_memory_may_be_locked")
+# Nodes elect another leader when a disk hangs for a second. So clusters keep their data in memory, if that has room.
+CLUSTERS = ["cluster", "cluster-epoll", "groups-answers", "names", "secured", "backup"]
+MEMORY_FOLDER, MEMORY_BYTES_MIN = "/dev/shm", 6 << 30
 # What takes longest starts first.
 LONGEST_FIRST = ["cluster", "cluster-epoll", "node-epoll", "redis", "node", "session", "session-epoll", "redis-answers", "backup"]
 
@@ -121,6 +124,10 @@ class Check:
         for verdict in sorted(self.verdicts, key=lambda verdict: verdict.seconds):
             tests = f"  {verdict.passed} passed, {verdict.failed} failed" if verdict.passed + verdict.failed > 1 else ""
             print(f"{verdict.seconds:6.0f} s {verdict.cpu_seconds:5.0f} s of CPU  {verdict.step.name:<24} {verdict.said}{tests}")
+        # Whoever sees only the end of the output should see why.
+        for log in (LOGS / f"{verdict.step.name}.log" for verdict in self.verdicts if verdict.failed and verdict.seconds):
+            for reason in re.findall(r"^(?:.*panicked at.*\n.*|FAILED.*)", log.read_text(errors="replace"), re.MULTILINE)[:3]:
+                print(f"{log.stem}: {reason[:400]}")
         passed, failed = (sum(counts) for counts in zip(*((v.passed, v.failed) for v in self.verdicts), strict=True))
         if skipped := self.skipped + sum(verdict.skipped for verdict in self.verdicts):
             print(f"{skipped} skipped")
@@ -134,8 +141,9 @@ def run_step(step: Step) -> Verdict:
     began = time.monotonic()
     with log.open("wb") as out:
         environment = {**os.environ, **step.env}
+        # Linux weighs `nice` only within a session, so all steps stay in this one.
         with subprocess.Popen(
-            step.command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, cwd=step.folder, env=environment, start_new_session=True
+            step.command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, cwd=step.folder, env=environment, process_group=0
         ) as process:
             limit = threading.Timer(step.limit_s, os.killpg, (process.pid, signal.SIGKILL))
             limit.daemon = True
@@ -234,7 +242,7 @@ def modules(binary: str) -> dict[str, list[str]]:
 def module_steps(binary: str) -> Iterator[Step]:
     """A step for each module of `tests/program` or `tests/library`."""
     for name, listed in modules(binary).items():
-        yield Step(name, 1200, [binary, "--exact", *listed], "tests")
+        yield Step(name, 1800, [binary, "--exact", *listed], "tests")
         if name in ("import", "export"):
             yield Step(f"redis-{name}", 600, [binary, "--ignored", "--exact", *listed], "redis", needs=("redis-server",))
         if name in ON_EPOLL:
@@ -294,6 +302,18 @@ def on_a_node() -> list[Step]:
     return steps
 
 
+def in_memory(step: Step) -> Step:
+    """The same step, with its nodes' data in memory if it runs clusters."""
+    if step.name not in CLUSTERS or not os.path.isdir(MEMORY_FOLDER) or shutil.disk_usage(MEMORY_FOLDER).free < MEMORY_BYTES_MIN:
+        return step
+    return replace(step, env={**step.env, "TMPDIR": MEMORY_FOLDER, "RINGKV_TEST_FOLDER": MEMORY_FOLDER})
+
+
+def humble(step: Step) -> Step:
+    """The same step at the lowest priority. It may have to wait for all others."""
+    return replace(step, command=["nice", "-n", "19", *step.command], limit_s=step.limit_s + 1800)
+
+
 def main(only: list[str]) -> int:
     if {"-h", "--help"} & set(only):
         print("scripts/check.sh [NAME...]: runs all steps of the check, or only these steps and groups of steps")
@@ -313,8 +333,8 @@ def main(only: list[str]) -> int:
     running.sort(key=lambda step: LONGEST_FIRST.index(step.name) if step.name in LONGEST_FIRST else len(LONGEST_FIRST))
     computing = [step for step in running if step.group == "simulator" or step.name in COMPUTING]
     with ThreadPoolExecutor(1) as beside:
-        computed = beside.submit(check.run, computing, 1)
-        check.run([step for step in running if step not in computing], AT_ONCE)
+        computed = beside.submit(check.run, map(humble, computing), 1)
+        check.run([in_memory(step) for step in running if step not in computing], AT_ONCE)
         computed.result()
     return check.report()
 

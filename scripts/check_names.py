@@ -43,17 +43,20 @@ def check_cluster(binary: str, folder: Path, nodes: dict[int, tuple[str, bool]],
         status = ask(min(nodes), "cluster status") or ""
         return f"{SUBNET}.{node}:7400" in status and "nothing moves" in status and "leads" in status
 
-    (folder / "hosts").write_text("".join(f"{SUBNET}.{node} db{node}\n" for node in nodes))
-    for node, (flags, _) in nodes.items():
+    def start(node: int) -> None:
         set_hosts(node, [])
         files = {"data": node, "tls-dir": f"db{node}", "secret-file": "secret", "cluster-key": "secret"}
         line = [*add_machine(node, folder / f"hosts{node}", stack), binary, *(f"--{flag}={folder}/{name}" for flag, name in files.items())]
-        line += f"{flags} --node-id {node} --memory 64MiB --vnodes 16 --spin-us 0".split()
+        line += f"{nodes[node][0]} --node-id {node} --memory 64MiB --vnodes 16 --spin-us 0".split()
         stack.enter_context(running(line, folder / f"{node}.log"))
         wait_for(f"node {node} waits for names", partial(has_begun, node))
-    # A node that joins gives up if the names lead to nobody, so it learns them last.
+
+    (folder / "hosts").write_text("".join(f"{SUBNET}.{node} db{node}\n" for node in nodes))
+    # A node that joins waits only a minute for a member, so it starts once there is one.
     for is_joining in (False, True):
         turn = [node for node, (flags, _) in nodes.items() if ("--join" in flags) == is_joining]
+        for node in turn:
+            start(node)
         for node in turn:
             set_hosts(node, list(nodes))
         for node in turn:

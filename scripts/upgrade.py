@@ -72,12 +72,12 @@ def check_data(node: Address) -> None:
     assert set(malformed) <= {"0"}, f"{node} has got messages that it does not understand: {malformed}"
 
 
-def check_cache(node: Address, step: int) -> None:
+def check_cache(node: Address, step: int, least: float) -> None:
     ask, fitting = connect(node), LIMIT_BYTES // PAGE_BYTES
     ask(["select 1"])
     for at in range(fitting * 5 // 4):
         assert ask([f"set page{step}:{at} {'v' * PAGE_BYTES}"])[0].text == b"OK"
-    assert 0.85 * fitting < (pages := int(ask(["dbsize"])[0].leaves()[0])) < 1.1 * fitting, f"the cache has {pages} of {fitting} pages"
+    assert least * fitting < (pages := int(ask(["dbsize"])[0].leaves()[0])) < 1.1 * fitting, f"the cache has {pages} of {fitting} pages"
 
 
 def upgrade(nodes: list[Address], old: str, new: str) -> None:
@@ -87,7 +87,7 @@ def upgrade(nodes: list[Address], old: str, new: str) -> None:
         programs[number - 1] = program
         # The node gets its groups back meanwhile.
         time.sleep(2 * REST_S)
-        check_cache(nodes[number - 1], step)
+        check_cache(nodes[number - 1], step, 0.85 if old in programs else 0.95)
         for node in nodes:
             check_data(node)
         status = tool(new, nodes[programs.index(new)], "cluster", "status")

@@ -33,7 +33,7 @@ impl Folder {
     pub fn new() -> Folder {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("node-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+        let path = Path::new(&std::env::var_os("RINGKV_TEST_FOLDER").unwrap_or(env!("CARGO_TARGET_TMPDIR").into())).join(name);
         std::fs::create_dir_all(&path).expect("a temporary folder can be made");
         Folder(path)
     }
