@@ -18,12 +18,12 @@
 //! 1. The client hashes the key to a token. The token gives the vnode, and the vnode gives the node and core. The client writes a frame on
 //!    its connection to that core.
 //! 2. `io::uring` receives the bytes into a ring buffer. `shard::front::session` cuts them into frames in place.
-//! 3. `shard::front::route` checks the frame. If another core owns the key, the frame goes there through `shard::common::mailbox`.
+//! 3. `shard::front::route` checks the frame. If another core owns the key, the frame goes there through `ringkv_runtime::mailbox`.
 //! 4. `shard::front::execute` looks into memory: the cell cache, the memtables, cached blocks of tables. A hit is encoded straight into the
-//!    connection's outgoing bytes, without an await. `shard::common::conn` sends all answers of a turn with one operation.
+//!    connection's outgoing bytes, without an await. `ringkv_runtime::conn` sends all answers of a turn with one operation.
 //! 5. If memory does not have the key, `shard::front::perform` starts a task. It reads one block of one table (`engine::table`), then
 //!    answers.
-//! 6. If the value is not on disk yet, the answer is the value before it (`engine::busy`), or waits in `shard::flow::commits`. Nobody sees
+//! 6. If the value is not on disk yet, the answer is the value before it (`engine::busy`), or waits in `ringkv_runtime::flow::commits`. Nobody sees
 //!    what a power loss could take back.
 //!
 //! # The life of a PUT
@@ -32,14 +32,14 @@
 //! 4. `shard::front::execute` stamps a version (`base::time::HybridClock`). `engine` appends a record to the WAL's buffer and puts the cell
 //!    into the memtable. Nothing is read first.
 //! 5. The WAL writes one group at a time, which is durable when the write completes. What arrives meanwhile is the next group.
-//! 6. `shard::flow::commits` then answers all writes of the group in one pass.
+//! 6. `ringkv_runtime::flow::commits` then answers all writes of the group in one pass.
 //! 7. Later a full memtable becomes a table, and compaction merges tables, in the background and in slices.
 //!
 //! # In a cluster
 //!
-//! From step 4 on, `shard::replica::quorum` hands the command to a coordinator (`cluster::coordinator`, carried out by
-//! `shard::replica::coordinate`). It asks the key's replicas over links between cores (`shard::replica::peers`), and each replica answers
-//! from its engine (`shard::replica::replicate`). A GET at ONE of a key that the node has itself goes on as above. A request to a strict
+//! From step 4 on, `ringkv_quorum::quorum` hands the command to a coordinator (`cluster::coordinator`, carried out by
+//! `ringkv_quorum::coordinate`). It asks the key's replicas over links between cores (`ringkv_quorum::peers`), and each replica answers
+//! from its engine (`ringkv_quorum::replicate`). A GET at ONE of a key that the node has itself goes on as above. A request to a strict
 //! namespace goes to the leader of its partition instead (`shard::front::strict`).
 
 pub use ringkv_base as base;

@@ -1,4 +1,4 @@
-//! How the code may look, held by a plain scan of the sources: the layers of the shard, names that only one crate may use,
+//! How the code may look, held by a plain scan of the sources: circles of imports, names that only one crate may use,
 //! marks of unfinished work, and sizes. A finding names file, line and rule. The compiler checks which crate imports which.
 //!
 //! The scan knows no types. It blanks comments and literals, cuts the rest into words and signs, and looks at those.
@@ -8,18 +8,6 @@ use std::path::{Path, PathBuf};
 const LINE_CHARS_MAX: usize = 140;
 const FILE_LINES_MAX: usize = 1000;
 const FUNCTION_LINES_MAX: usize = 70;
-
-/// The layers of `src/shard/`, each with the layers that it may import.
-const SHARD_LAYERS: &[(&str, &[&str])] = &[
-    ("flow", &[]),
-    ("common", &["flow"]),
-    ("replica", &["flow", "common"]),
-    ("keyspace", &["flow", "common"]),
-    ("merging", &["flow", "common", "replica"]),
-    ("front", &["flow", "common", "replica", "keyspace", "merging"]),
-    ("adopt", &["common", "replica", "keyspace"]),
-    ("start", &["flow", "common", "replica", "keyspace", "merging", "front", "adopt"]),
-];
 
 /// Where unsafe may stand: the seam, the load generator's own poller, the prefetch instruction and the interface to Lua,
 /// which measurements earn, and a host for tests that forbids system calls.
@@ -187,7 +175,6 @@ fn check(path: &str, text: &str) -> Vec<String> {
     unsafety(&source, &mut found);
     if is_product(path) {
         names(&source, &mut found);
-        layers(&source, &mut found);
     }
     found.sort();
     found.dedup();
@@ -327,50 +314,6 @@ fn names(source: &Source, found: &mut Vec<(usize, String)>) {
     }
 }
 
-fn layers(source: &Source, found: &mut Vec<(usize, String)>) {
-    let Some(layer) = layer_of(source.path) else { return };
-    let Some((_, seen)) = SHARD_LAYERS.iter().find(|(name, _)| *name == layer) else {
-        return found.push((0, format!("{layer} is no layer that this test knows")));
-    };
-    let mut look = |line: usize, head: &str| {
-        let is_layer = SHARD_LAYERS.iter().any(|(name, _)| *name == head);
-        if is_layer && head != layer && !seen.contains(&head) {
-            found.push((line, format!("{layer} does not see {head}")));
-        }
-    };
-    let depth = module_of(source.path).len();
-    // Braces that are open around inline modules.
-    let (mut braces, mut inline): (usize, Vec<usize>) = (0, Vec::new());
-    for at in 0..source.tokens.len() {
-        if source.is(at, '{') {
-            braces += 1;
-            if at >= 2 && source.word(at - 2) == Some("mod") {
-                inline.push(braces);
-            }
-        } else if source.is(at, '}') {
-            inline.pop_if(|level| *level == braces);
-            braces = braces.saturating_sub(1);
-        }
-        if source.word(at) == Some("crate") && source.path_sign(at + 1) {
-            source.heads(at + 3).into_iter().for_each(|(line, head)| look(line, head));
-        }
-        if source.word(at) == Some("super") && !(at >= 3 && source.word(at - 3) == Some("super")) {
-            let (mut up, mut next) = (0, at);
-            while source.word(next) == Some("super") && source.path_sign(next + 1) {
-                (up, next) = (up + 1, next + 3);
-            }
-            if up == depth + inline.len() {
-                source.heads(next).into_iter().for_each(|(line, head)| look(line, head));
-            }
-        }
-    }
-}
-
-/// The layer of a file of the shard.
-fn layer_of(path: &str) -> Option<&str> {
-    path.starts_with("src/shard/").then(|| module_of(path)[0]).filter(|layer| *layer != "lib")
-}
-
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     let Ok(entries) = std::fs::read_dir(folder) else { return };
     for entry in entries {
@@ -434,9 +377,9 @@ fn paths<'a>(source: &'a Source<'_>, mut at: usize, before: &[&'a str], found: &
     at + 1
 }
 
-/// The module of a file, by its words below `src/shard/`.
+/// The module of a file, by its words below its crate.
 fn module_of(path: &str) -> Vec<&str> {
-    let inner = path.strip_prefix("src/shard/").and_then(|path| path.strip_suffix(".rs")).unwrap_or(path);
+    let inner = path.splitn(3, '/').nth(2).and_then(|path| path.strip_suffix(".rs")).unwrap_or(path);
     let words = inner.strip_suffix("/mod").unwrap_or(inner).split('/');
     words.collect()
 }
@@ -466,16 +409,22 @@ fn imports(source: &Source, modules: &[Vec<&str>]) -> Vec<usize> {
 
 /// Files that reach each other over their imports, and how many there may be.
 #[test]
-fn few_files_of_the_shard_import_each_other_in_a_circle() {
+fn few_files_of_a_core_import_each_other_in_a_circle() {
+    for folder in ["src/peers", "src/runtime", "src/quorum", "src/keyspace", "src/shard"] {
+        check_circles(folder);
+    }
+}
+
+fn check_circles(folder: &str) {
     const CIRCLE_MAX: usize = 4;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
-    sources(&root.join("src/shard"), &mut files);
+    sources(&root.join(folder), &mut files);
     let read = |file: &PathBuf| (file.strip_prefix(root).unwrap().display().to_string(), std::fs::read_to_string(file).unwrap());
     let texts: Vec<(String, String)> = files.iter().map(read).filter(|(path, _)| !path.ends_with("_tests.rs")).collect();
     let modules: Vec<Vec<&str>> = texts.iter().map(|(path, _)| module_of(path)).collect();
     let edges: Vec<Vec<usize>> = texts.iter().map(|(path, text)| imports(&Source::new(path, text), &modules)).collect();
-    assert!(edges.iter().map(Vec::len).sum::<usize>() > 500, "imports are found");
+    assert!(edges.iter().map(Vec::len).sum::<usize>() >= texts.len(), "imports are found");
     let reach = |from: usize| {
         let (mut seen, mut next) = (vec![false; edges.len()], edges[from].clone());
         while let Some(at) = next.pop() {
@@ -496,11 +445,6 @@ fn few_files_of_the_shard_import_each_other_in_a_circle() {
 fn planted_violations_are_found_where_they_are() {
     let mark = concat!("// TO", "DO later");
     let planted = [
-        ("src/shard/flow/pace.rs", "use crate::{flow::locks, common::conn::Conn};", "2: flow does not see common"),
-        ("src/shard/flow/pace.rs", "use super::super::front::shard;", "2: flow does not see front"),
-        ("src/shard/flow/mod.rs", "use super::replica;", "2: flow does not see replica"),
-        ("src/shard/adopt.rs", "#[cfg(test)]\nmod tests {\n    use super::super::front;\n}", "4: adopt does not see front"),
-        ("src/shard/attic/mod.rs", "", "1: attic is no layer that this test knows"),
         ("src/engine/wal.rs", "fn f() { std::fs::read(x); }", "2: only src/io names std::fs"),
         ("src/main.rs", "use std::{\n    collections::BTreeMap,\n    net::TcpStream,\n};", "4: only src/io names std::net"),
         ("src/sim/lib.rs", "use std::time::{Duration, Instant};", "2: only src/io reads a clock, so it alone names Instant"),
@@ -538,8 +482,6 @@ fn what_only_looks_like_a_violation_is_let_be() {
             "const A: &str = r#\"dbg!(\"libc\")\"#; const B: &[u8] = b\"libc\"; const C: char = '\"'; const D: char = '\\'';",
         ),
         ("src/engine/wal.rs", "/* libc /* unsafe */ libc */ fn f<'a>(x: &'a str) -> &'a str { x }"),
-        ("src/shard/common/conn.rs", "use super::front;\nuse crate::{flow::front_like, flow::replica::Disk};"),
-        ("src/shard/common/mod.rs", "use super::flow;\n#[cfg(test)]\nmod tests {\n    use super::front;\n}"),
         ("client/src/blocking.rs", "use std::{net::TcpStream, thread};\nuse std::time::Instant;"),
         ("src/shard/lib.rs", "use std::time::Duration;\n#![deny(unsafe_op_in_unsafe_fn)]\npub(crate) fn sim() {}"),
         (

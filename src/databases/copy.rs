@@ -16,7 +16,7 @@ use ringkv_engine::recover::{TABLES, remove_all};
 use ringkv_io::op::OpenHow;
 use ringkv_io::signal::{Either, either};
 use ringkv_io::{File, Io};
-use ringkv_shard::common::line::Line;
+use ringkv_peers::line::Line;
 use ringkv_wire::relay::Purpose;
 use std::collections::BTreeSet;
 use std::path::Path;

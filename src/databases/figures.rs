@@ -2,8 +2,8 @@
 
 use super::replica::Replica;
 use ringkv_base::metrics::{Meaning, Report, gauge};
-use ringkv_shard::common::atlas::Atlas;
-use ringkv_shard::common::summary::{Summary, Traffic};
+use ringkv_peers::atlas::Atlas;
+use ringkv_peers::summary::{Summary, Traffic};
 use ringkv_shard::front::redis::origins::traffic_of;
 use ringkv_shard::front::report::{atlas_of, database_keys, report};
 use ringkv_shard::front::shard::Shard;

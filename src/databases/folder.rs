@@ -18,7 +18,7 @@ use ringkv_engine::wal_segments::segment_number;
 use ringkv_engine::{Engine, EngineConfig, EngineError, Seq};
 use ringkv_io::Io;
 use ringkv_io::op::OpenHow;
-use ringkv_shard::common::bridge::{ADOPTED_FOLDER, folder_of, group_in};
+use ringkv_peers::bridge::{ADOPTED_FOLDER, folder_of, group_in};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;

@@ -8,7 +8,7 @@ use ringkv_cluster::groups::FIRST;
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
 use ringkv_io::signal::all;
-use ringkv_shard::common::line::Line;
+use ringkv_peers::line::Line;
 use ringkv_wire::relay::{Purpose, Status};
 use std::collections::BTreeMap;
 use std::rc::Rc;

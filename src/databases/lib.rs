@@ -1,7 +1,7 @@
 //! The Redis databases of a cluster, replicated by Raft groups on three nodes each (`ringkv_cluster::groups`). There is one group until a
 //! database is spread. Each replica has its own engine and its own thread, beside the node's cores. A leader serves its partition as a
 //! core of a single node would. It answers a write once a majority has it on disk, or under `interval` in memory. Nodes relay their clients
-//! to the leaders (`ringkv_shard::common::upstream`).
+//! to the leaders (`ringkv_shard::front::redis::upstream`).
 //!
 //! A node implements [`Host`], fills a [`Setup`], and calls [`live`] on a new executor. That recovers the replica from its folder and runs
 //! it for one *life*. [`Ended`] then says whether to stop or to call `live` again, as after losing the leadership. [`verify`] checks the
@@ -29,12 +29,12 @@ mod replica;
 
 pub use folder::verify;
 pub use life::{Ended, live};
-pub use ringkv_shard::common::bridge::DATABASES_FOLDER;
+pub use ringkv_peers::bridge::DATABASES_FOLDER;
 
 use ringkv_base::metrics::Report;
-use ringkv_shard::common::bridge::ReplicaInbox;
-use ringkv_shard::common::line::Nodes;
-use ringkv_shard::common::plan::Plan;
+use ringkv_peers::bridge::ReplicaInbox;
+use ringkv_peers::line::Nodes;
+use ringkv_runtime::plan::Plan;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -93,6 +93,6 @@ pub struct Setup {
 impl Setup {
     /// How messages name the replica's group.
     fn name(&self) -> String {
-        ringkv_shard::common::bridge::name_of(self.nodes.group())
+        ringkv_peers::bridge::name_of(self.nodes.group())
     }
 }

@@ -11,7 +11,7 @@ use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Class, Io, Socket};
-use ringkv_shard::common::line::{Line, Nodes};
+use ringkv_peers::line::{Line, Nodes};
 use ringkv_wire::relay::{Disk, Purpose, put_frame};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use ringkv_engine::live_files::LiveFiles;
 use ringkv_engine::recover::lasting_parts;
 use ringkv_io::folder::{HeldFolder, Purpose, Watch, hold};
 use ringkv_io::{host, trouble};
-use ringkv_shard::common::plan::Plan;
+use ringkv_runtime::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

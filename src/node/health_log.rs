@@ -2,7 +2,7 @@
 
 use super::figures::Figures;
 use ringkv_base::time::Mono;
-use ringkv_shard::common::health::{Ailment, Cause};
+use ringkv_runtime::health::{Ailment, Cause};
 use std::time::Duration;
 
 /// Every node of a cluster starts without a majority and without a leader. That is news only if it lasts this long.

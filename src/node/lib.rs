@@ -46,13 +46,13 @@ use ringkv_io::host::{self, PortsWait};
 use ringkv_io::trouble::explain_at;
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{IpAddr, SocketAddr};
-use ringkv_shard::common::bridge::DATABASES_FOLDER;
-use ringkv_shard::common::mailbox;
-use ringkv_shard::common::mailbox::MailboxEnds;
-use ringkv_shard::common::plan::RedisPlan;
-use ringkv_shard::common::plan::SlotsPlan;
-use ringkv_shard::common::plan::{MemcachedPlan, Plan, SentinelPlan, StartFailure};
-use ringkv_shard::common::stats::StatsRegistry;
+use ringkv_peers::bridge::DATABASES_FOLDER;
+use ringkv_runtime::mailbox;
+use ringkv_runtime::mailbox::MailboxEnds;
+use ringkv_runtime::plan::RedisPlan;
+use ringkv_runtime::plan::SlotsPlan;
+use ringkv_runtime::plan::{MemcachedPlan, Plan, SentinelPlan, StartFailure};
+use ringkv_runtime::stats::StatsRegistry;
 use ringkv_shard::start;
 use service::Service;
 use std::cell::OnceCell;
@@ -254,7 +254,7 @@ fn choose_backend(config: &Config, warn: &dyn Fn(&str)) -> Result<Backend, Failu
 }
 
 /// The credentials of the native port and of the Redis port, and the users.
-type Secrets = (Option<Vec<u8>>, Option<Vec<u8>>, Arc<ringkv_shard::common::users::Users>);
+type Secrets = (Option<Vec<u8>>, Option<Vec<u8>>, Arc<ringkv_runtime::users::Users>);
 
 fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<&Membership>, tell: mpsc::Sender<News>) -> Plan {
     let say = tell.clone();

@@ -11,11 +11,11 @@ use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Socket, SocketAddr};
-use ringkv_shard::common::announce::Announcements;
-use ringkv_shard::common::mailbox;
-use ringkv_shard::common::plan::{Plan, RedisPlan, SlotsPlan};
-use ringkv_shard::common::refusals::{REASONS, Reason, Row};
-use ringkv_shard::common::stats::StatsRegistry;
+use ringkv_peers::announce::Announcements;
+use ringkv_runtime::mailbox;
+use ringkv_runtime::plan::{Plan, RedisPlan, SlotsPlan};
+use ringkv_runtime::refusals::{REASONS, Reason, Row};
+use ringkv_runtime::stats::StatsRegistry;
 use ringkv_shard::start;
 use ringkv_wire::command::{
     CORE_ANY, Command, Condition, Durability, Hello, HelloWants, Level, LevelsAsked, List, MultiPut, PROTOCOL_VERSION, Put, PutItem,

@@ -5,7 +5,7 @@
 
 use ringkv_base::time::Mono;
 use ringkv_io::host;
-use ringkv_shard::common::stats::BEYOND_LIMIT_BYTES;
+use ringkv_runtime::stats::BEYOND_LIMIT_BYTES;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);

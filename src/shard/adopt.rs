@@ -3,13 +3,13 @@
 //! Nothing is copied. All cores put a snapshot into `databases.new`, then drop what they have of the databases, and the folder is renamed.
 //! The snapshot's `LAYOUT` says that the first step is complete, so a start after a crash goes on with the second.
 
-use super::common::bridge::{ADOPTED_FOLDER, DATABASES_FOLDER, DatabasesBridge};
-use super::common::plan::{Plan, StartFailure};
-use super::keyspace::places::{NAMESPACE_FIRST, volume_of};
-use super::replica::cluster::Cluster;
 use ringkv_base::limits::{CORES_MAX, DATABASES};
 use ringkv_engine::EngineError;
 use ringkv_engine::recover::{LAYOUT, exists, remove_all};
+use ringkv_keyspace::places::{NAMESPACE_FIRST, volume_of};
+use ringkv_peers::bridge::{ADOPTED_FOLDER, DATABASES_FOLDER, DatabasesBridge};
+use ringkv_quorum::cluster::Cluster;
+use ringkv_runtime::plan::{Plan, StartFailure};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -5,44 +5,39 @@
 //!
 //! # Main types
 //!
-//! - [`Plan`](common::plan::Plan) says what to start: the data folder, the ports, the memory and the cluster.
+//! - [`Plan`](ringkv_runtime::plan::Plan) says what to start: the data folder, the ports, the memory and the cluster.
 //! - [`Shard`](front::shard::Shard) holds the parts of one core, and routes native requests to them.
-//! - [`Common`](common::Common) is the part that all others use: the engine, memory budgets, mail, and the way back to a client.
+//! - [`Common`](ringkv_runtime::Common) is the part that all others use: the engine, memory budgets, mail, and the way back to a client.
 //! - [`Redis`](front::redis::Redis) is the part for the Redis port: its databases, its clients and their subscriptions.
 //!
 //! # Order of calls
 //!
-//! 1. The node makes one `Plan`, connects the cores with `common::mailbox::mesh`, and calls [`start::run`] on each core.
+//! 1. The node makes one `Plan`, connects the cores with `ringkv_runtime::mailbox::mesh`, and calls [`start::run`] on each core.
 //! 2. `run` opens the engine, builds `Common`, then `Redis` and the other parts, and then the `Shard`. Core 0 starts to listen.
 //! 3. Each connection is a task. A native one passes its requests to `Shard::handle_asked`; a Redis one passes them to its `Session`.
 //! 4. An answer waits until the writes that it depends on are durable. At the end of each turn of the core, `start::settle` sends the
 //!    answers that are ready and wakes the cores that have new mail.
 //! 5. When the node stops, `run` answers the requests in flight, closes the engine and returns.
 //!
-//! The leader of a cluster's Redis databases has one more shard, which listens on no port. [`start::serve_alone`] builds it.
+//! The leader of a group of a cluster's databases has one more shard, which listens on no port. [`start::serve_group`] builds it.
 //!
-//! # Layers
-//!
-//! A layer imports only layers below it. `tests/style.rs` has the exact rule.
-//!
-//! | layer | contents |
+//! | module | contents |
 //! | --- | --- |
 //! | `start` | opens, runs and closes a shard |
 //! | `adopt` | hands the databases of a single node over to its new cluster |
 //! | `front` | connections, and the requests of native and Redis clients |
-//! | `keyspace` | Redis databases and strict namespaces: runs commands and stores their writes |
-//! | `merging` | namespaces with a conflict policy: their keys in memory, and commands at a replica |
-//! | `replica` | replication: quorum reads and writes, hinted handoff, repair, and moving vnodes |
-//! | `common` | the engine, pending answers, and mail to other cores |
-//! | `flow` | memory budgets, key locks, write pacing, and receipts of commits |
 
 mod adopt;
-pub mod common;
-mod flow;
 pub mod front;
-mod keyspace;
-mod merging;
-pub mod replica;
 pub mod start;
 
-pub use keyspace::follower::Follower;
+pub use ringkv_keyspace::follower::Follower;
+pub use ringkv_quorum as replica;
+
+/// Other paths to modules of lower crates.
+#[doc(hidden)]
+pub mod common {
+    pub use crate::front::redis::upstream;
+    pub use ringkv_peers::*;
+    pub use ringkv_runtime::*;
+}

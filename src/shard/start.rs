@@ -4,23 +4,6 @@
 //! namespaces are read and told, and core 0 listens. At the end each core answers what is under way, and closes when all have.
 
 use super::adopt::adopt_databases;
-use super::common::Common;
-use super::flow::admit::Admit;
-use super::keyspace::databases::Databases;
-use super::keyspace::shared::Shared;
-use super::keyspace::upkeep;
-use crate::common::announce::Announcement;
-use crate::common::bridge::Leading;
-use crate::common::conn::Conn;
-use crate::common::errand::Errand;
-use crate::common::line::Line;
-use crate::common::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
-use crate::common::namespaces::{Durability, NamespaceTable};
-use crate::common::node::NodeInfo;
-use crate::common::plan::{Plan, StartFailure};
-use crate::common::stats::StatsRegistry;
-use crate::common::table_key;
-use crate::flow::rests::{self, Rests};
 use crate::front::census::Census;
 use crate::front::redis::client::Port;
 use crate::front::redis::count::core_memory;
@@ -38,14 +21,6 @@ use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::strict::{convert, opening};
 use crate::front::{session, welcome};
-use crate::keyspace::crossing::messages::Message;
-use crate::keyspace::figures::Count;
-use crate::keyspace::places::PARTITIONS;
-use crate::merging::Merging;
-use crate::replica;
-use crate::replica::cluster::Cluster;
-use crate::replica::hints::Handoff;
-use crate::replica::{decisions, past, replicate};
 use ringkv_base::limits::{CORE_ANSWER_BYTES_MIN, IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
@@ -57,6 +32,30 @@ use ringkv_engine::recover::{NodeConfig, NodeStore};
 use ringkv_engine::{Engine, EngineConfig, EngineError, Planted};
 use ringkv_io::signal::{Either, either};
 use ringkv_io::{Boxed, Class, Io, SocketAddr};
+use ringkv_keyspace::crossing::messages::Message;
+use ringkv_keyspace::databases::Databases;
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::places::PARTITIONS;
+use ringkv_keyspace::shared::Shared;
+use ringkv_keyspace::upkeep;
+use ringkv_peers::announce::Announcement;
+use ringkv_peers::bridge::Leading;
+use ringkv_peers::line::Line;
+use ringkv_quorum::cluster::Cluster;
+use ringkv_quorum::hints::Handoff;
+use ringkv_quorum::merging::Merging;
+use ringkv_quorum::{decisions, past, replicate};
+use ringkv_runtime::Common;
+use ringkv_runtime::conn::Conn;
+use ringkv_runtime::errand::Errand;
+use ringkv_runtime::flow::admit::Admit;
+use ringkv_runtime::flow::rests::{self, Rests};
+use ringkv_runtime::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
+use ringkv_runtime::namespaces::{Durability, NamespaceTable};
+use ringkv_runtime::node::NodeInfo;
+use ringkv_runtime::plan::{Plan, StartFailure};
+use ringkv_runtime::stats::StatsRegistry;
+use ringkv_runtime::table_key;
 use std::any::Any;
 use std::cell::Cell;
 use std::io::ErrorKind;
@@ -106,7 +105,7 @@ pub fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Boxed<'static, Result<
         };
         spawn_services(&shard, &plan);
         if io.core() == 0 {
-            replica::users::begin(&shard.common, shard.cluster.as_ref()).await;
+            ringkv_quorum::users::begin(&shard.common, shard.cluster.as_ref()).await;
         }
         spawn_errands(&shard);
         if io.core() == 0
@@ -154,7 +153,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         layout.commit(io).await.map_err(|error| no_room(error, layout.previous_cores(), layout.cores()))?;
         let table = load_namespaces(&shard, plan.durability).await?;
         shard.publish_namespaces(Arc::new(table));
-        replica::users::load(&shard.common, plan.cluster.as_ref()).await?;
+        ringkv_quorum::users::load(&shard.common, plan.cluster.as_ref()).await?;
         if let Some(cluster) = &plan.cluster {
             let (namespaces, version) = (&shard.common.namespaces(), shard.common.namespaces_version.get());
             let whose = decisions::Whose { drawn: layout.identity().node, namespaces, version };
@@ -389,7 +388,7 @@ pub fn disconnect(shard: &Shard) {
 
 /// Prepares the databases of a cluster for another leader. Clients are served meanwhile.
 pub fn prepare_hand_over(shard: &Shard) -> ringkv_io::Boxed<'_, ()> {
-    Box::pin(crate::keyspace::ranking::store_orders(&shard.redis.databases))
+    Box::pin(ringkv_keyspace::ranking::store_orders(&shard.redis.databases))
 }
 
 async fn next_mail(io: &Io, mailbox: &Mailbox, plan: &Plan) -> Result<(usize, Mail), StartFailure> {
@@ -471,7 +470,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     io.set_turn_end(Box::new(move |has_worked| weak.upgrade().is_some_and(|shard| settle(&shard, has_worked))));
     drop(io.spawn(Class::Foreground, shard.common.pace.clone().run(io.clone())));
     if let Some(cluster) = &shard.cluster {
-        replica::upkeep::begin(cluster);
+        ringkv_quorum::upkeep::begin(cluster);
         welcome::start(shard);
     }
     drop(io.spawn(Class::Foreground, tick(shard.clone())));
@@ -530,7 +529,7 @@ async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
 /// The upkeep of users, of strict namespaces and of those with a conflict policy, and what other nodes ask about them.
 fn spawn_errands(shard: &Rc<Shard>) {
     if shard.common.core() == 0 {
-        drop(shard.common.io.spawn(Class::Foreground, replica::users::keep(shard.common.clone(), shard.cluster.clone())));
+        drop(shard.common.io.spawn(Class::Foreground, ringkv_quorum::users::keep(shard.common.clone(), shard.cluster.clone())));
     }
     drop(shard.common.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
     drop(shard.common.io.spawn(Class::Foreground, convert::keep_converting(shard.clone())));
@@ -539,16 +538,16 @@ fn spawn_errands(shard: &Rc<Shard>) {
         let _ = cluster.on_errand.set(Box::new(move |ticket, head, bytes| {
             if let Some(shard) = weak.upgrade() {
                 match Errand::decode(bytes) {
-                    Ok(Errand::Users { table }) => replica::users::take(&shard.common, ticket, table),
+                    Ok(Errand::Users { table }) => ringkv_quorum::users::take(&shard.common, ticket, table),
                     Ok(Errand::FetchUsers { hash }) => {
-                        shard.cluster.iter().for_each(|cluster| replica::users::give(cluster, &ticket, hash))
+                        shard.cluster.iter().for_each(|cluster| ringkv_quorum::users::give(cluster, &ticket, hash))
                     }
                     Ok(Errand::Partitions { bytes }) => convert::on_errand(&shard, ticket, bytes),
                     Ok(Errand::DecideNamespaces { bytes }) => {
                         shard.cluster.iter().for_each(|cluster| cluster.answer_about_namespaces(&ticket, head, bytes));
                     }
                     Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| cluster.tell_progress(&ticket)),
-                    Ok(Errand::Announcement) => shard.cluster.iter().for_each(|cluster| replica::announce::give(cluster, &ticket)),
+                    Ok(Errand::Announcement) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::announce::give(cluster, &ticket)),
                     Ok(Errand::HandOver) => {
                         shard.cluster.iter().for_each(|cluster| sentinel::answers::hand_over_for_peer(cluster, &ticket))
                     }
@@ -582,7 +581,7 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
         drop(shard.common.io.spawn(Class::Foreground, opening::keep_opening(shard.redis.clone())));
     }
     if let Some((cluster, bridge)) = shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.bridge.as_ref()?))) {
-        let opened = replica::bridge::open_replicas(cluster, bridge).await.map_err(StartFailure::from);
+        let opened = ringkv_quorum::bridge::open_replicas(cluster, bridge).await.map_err(StartFailure::from);
         opened.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
         drop(shard.common.io.spawn(Class::Foreground, accept::keep_taking_back(shard.clone(), bridge.first.clone())));
     }

@@ -14,7 +14,7 @@ use ringkv_cluster::topology::NodeSpec;
 use ringkv_control::gossip::{GossipSetup, Shell, Todo, to_address};
 use ringkv_io::sim::{MachineId, World};
 use ringkv_io::{Io, SocketAddr};
-use ringkv_shard::common::plan::Plan;
+use ringkv_runtime::plan::Plan;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

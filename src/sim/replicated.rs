@@ -26,7 +26,7 @@ use ringkv_config::SimRun;
 use ringkv_databases::Planted;
 use ringkv_io::sim::{CrashSite, World};
 use ringkv_io::{Class, Task};
-use ringkv_shard::common::gateway::Gateway;
+use ringkv_peers::gateway::Gateway;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use super::scenario::Run;
 use super::workload::{key_name, write_of};
 use ringkv_client::Answer;
 use ringkv_engine::EngineError;
-use ringkv_shard::common::plan::StartFailure;
+use ringkv_runtime::plan::StartFailure;
 use ringkv_wire::command::Command;
 use std::path::PathBuf;
 

@@ -197,7 +197,7 @@ pub enum Message<'a> {
     Namespaces {
         bytes: &'a [u8],
     },
-    /// A question of `shard::common::errand`, or its answer.
+    /// A question of `ringkv_runtime::errand`, or its answer.
     Errand {
         bytes: &'a [u8],
     },

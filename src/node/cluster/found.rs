@@ -57,7 +57,7 @@ pub(super) fn settle(
             Ok(settled)
         }
         // The cluster has gone on without this node: what it held is lost, and with it what it has promised (rule M3). Where nobody can
-        // tell, it finds out before it may vote (`shard::replica::cluster::lost_disk`).
+        // tell, it finds out before it may vote (`ringkv_quorum::cluster::lost_disk`).
         Ok(topology) if topology.is_founded() && topology.cluster() == identity.cluster && topology.index_of(identity.node).is_some() => {
             Err(refuse(words::lost_disk(identity.node, topology.epoch())))
         }

@@ -6,7 +6,7 @@ use ringkv_cluster::registry::MemberRegistry;
 use ringkv_config::{Config, HostPort, Network, exit};
 use ringkv_io::host;
 use ringkv_io::names::{main_address, route_to};
-use ringkv_shard::common::announce::{Announcement, Announcements};
+use ringkv_peers::announce::{Announcement, Announcements};
 use std::io::Write;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -13,7 +13,7 @@ use ringkv_engine::format::layout::Lineage;
 use ringkv_engine::recover::set_lineage;
 use ringkv_io::driver::Backend;
 use ringkv_io::host;
-use ringkv_shard::common::plan::StartFailure;
+use ringkv_runtime::plan::StartFailure;
 use std::cell::Cell;
 
 /// The cluster key of a starting node. Call `new`, then ask other nodes, and call `settle` once the data folder exists.

@@ -3,7 +3,7 @@
 use super::whole;
 use ringkv_base::metrics::Report;
 use ringkv_control::overview::{Cell, Table};
-use ringkv_shard::common::summary::DatabasesView;
+use ringkv_peers::summary::DatabasesView;
 
 /// A node as gossip knows it.
 pub(super) struct NodeRow {

@@ -4,14 +4,14 @@
 //! (`ringkv_cluster::stopping`). Plain values need no waiting: any two of their three replicas have every write that a quorum took.
 
 use super::shard::Shard;
-use crate::common::line::Line;
-use crate::replica::cluster::Cluster;
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId, vnode_of};
 use ringkv_cluster::stopping::{Obstacle, Statuses, goal, obstacle};
 use ringkv_io::signal::all;
 use ringkv_io::within;
+use ringkv_peers::line::Line;
+use ringkv_quorum::cluster::Cluster;
 use ringkv_wire::relay::{Purpose, Status};
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -4,11 +4,11 @@
 //! Few keys are counted exactly; many are estimated from these, with an error of one in their root (1.6 %). Databases of Redis clients have
 //! counts of their own (`redis::counts`).
 
-use crate::common::Common;
-use crate::replica::cluster::Cluster;
 use ringkv_base::record::{NamespaceId, core_of};
 use ringkv_base::time::Mono;
 use ringkv_engine::{EngineError, Seq};
+use ringkv_quorum::cluster::Cluster;
+use ringkv_runtime::Common;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;

@@ -6,12 +6,12 @@
 use super::execute::{Progress, execute};
 use super::perform;
 use super::shard::Shard;
-use crate::common::answers::ANSWER_BYTES_GUESS;
-use crate::common::ticket::{Origin, Ticket};
-use crate::flow::pace;
-use crate::replica::cluster::Cluster;
-use crate::replica::requests::Detail;
 use ringkv_base::record::Token;
+use ringkv_quorum::cluster::Cluster;
+use ringkv_quorum::requests::Detail;
+use ringkv_runtime::answers::ANSWER_BYTES_GUESS;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::command::{Command, Condition, Delete, ErrorCode, Put, Request};
 use ringkv_wire::native::Form;
 use std::rc::Rc;

@@ -2,16 +2,16 @@
 //! ceiling answers `Progress::Wait` and goes to `perform`.
 
 use super::shard::Shard;
-use crate::common::answers::shown_after;
-use crate::common::namespaces::{Compression, Durability, Namespace};
-use crate::common::replies::{ttl_reply, value_bytes, value_reply, wire_namespace};
-use crate::common::ticket::Ticket;
-use crate::flow::pace;
-use crate::replica::replicate::BAD_VERSION;
 use ringkv_base::limits::{CHUNK_BYTES, RF_DEFAULT};
 use ringkv_base::record::{Kind, Record, Token, Version};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_engine::{Batch, EngineError, KeyRef};
+use ringkv_quorum::replicate::BAD_VERSION;
+use ringkv_runtime::answers::shown_after;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::namespaces::{Compression, Durability, Namespace};
+use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply, wire_namespace};
+use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::command::{
     Command, Condition, ErrorCode, LevelsAsked, List, MultiPut, Namespace as WireNamespace, Put, Reply, Request, TTL_NEVER, WriteOptions,
 };

@@ -2,13 +2,13 @@
 
 use super::perform::{MULTI_GET_ROUNDS, MULTI_GROWS, MULTI_TOO_LARGE, multi_value_bytes};
 use super::shard::Shard;
-use crate::common::Common;
-use crate::common::conn::{Conn, Kept, Promise};
-use crate::common::ticket::{Collector, Origin, Ticket};
 use ringkv_base::limits::{FRAME_BYTES_MAX, MULTI_BYTES_MAX};
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_io::signal::Signal;
+use ringkv_runtime::Common;
+use ringkv_runtime::conn::{Conn, Kept, Promise};
+use ringkv_runtime::ticket::{Collector, Origin, Ticket};
 use ringkv_wire::command::{ErrorCode, ErrorReply, List, Reply, VersionedValue};
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::native::{Form, decode_reply, encode_values};

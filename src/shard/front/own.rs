@@ -1,10 +1,10 @@
 //! Requests that a node makes to itself. They take the same way as a client's, to the core and the node that have their key.
 
 use super::shard::Shard;
-use crate::common::ticket::{Collector, Origin, Ticket};
-use crate::merging::failure::Failure;
 use ringkv_base::limits::FRAME_BYTES_MAX;
 use ringkv_io::signal::Signal;
+use ringkv_quorum::merging::failure::Failure;
+use ringkv_runtime::ticket::{Collector, Origin, Ticket};
 use ringkv_wire::call::Item;
 use ringkv_wire::command::{Reply, Request};
 use ringkv_wire::frame::FrameReader;

@@ -5,17 +5,6 @@ use super::catalog::{answer_catalog, change_catalog};
 use super::execute;
 use super::execute::Write;
 use super::shard::Shard;
-use crate::common::answers::{ANSWER_BYTES_GUESS, NO_ROOM, TOO_LATE, TOO_MANY_WAIT, shown_after};
-use crate::common::conn::Promise;
-use crate::common::mailbox::Mail;
-use crate::common::namespaces::{NamespaceError, NamespaceTable};
-use crate::common::replies::{remaining, ttl_reply, value_bytes, value_reply, wire_namespace};
-use crate::common::ticket::{Origin, Ticket};
-use crate::flow::pace;
-use crate::flow::pace::InLine;
-use crate::flow::receipt::Receipt;
-use crate::replica::quorum::Trouble;
-use crate::replica::requests::Detail;
 use ringkv_base::limits::{CHUNK_BYTES, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX};
 use ringkv_base::record::{Body, Record, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
@@ -23,6 +12,17 @@ use ringkv_cluster::coordinator::Levels;
 use ringkv_cluster::words::{self, Words};
 use ringkv_engine::{EngineError, KeyRef, Seq, Value as Found};
 use ringkv_io::{Class, within};
+use ringkv_quorum::quorum::Trouble;
+use ringkv_quorum::requests::Detail;
+use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, NO_ROOM, TOO_LATE, TOO_MANY_WAIT, shown_after};
+use ringkv_runtime::conn::Promise;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::flow::pace::InLine;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::mailbox::Mail;
+use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable};
+use ringkv_runtime::replies::{remaining, ttl_reply, value_bytes, value_reply, wire_namespace};
+use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::command::{
     Access, Command, Compression, Condition, Durability, ErrorCode, LevelsAsked, MultiPut, NamespaceChange, NamespaceSpec, Page, Reply,
     Request, Scan, ScanEntry, Value, VersionedValue, WriteOptions, command_row,

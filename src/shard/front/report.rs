@@ -1,16 +1,16 @@
 //! The figures that a core publishes, for metrics and the operator's page.
 
 use super::shard::Shard;
-use crate::common::atlas::Atlas;
-use crate::common::{refusals, stats};
 use crate::front::redis::spread::shown;
-use crate::keyspace::figures::Count;
 use ringkv_base::limits::{DATABASES, RF_DEFAULT};
 use ringkv_base::metrics::peak;
 use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
 use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::Space;
 use ringkv_io::tls::NodeTls;
+use ringkv_keyspace::figures::Count;
+use ringkv_peers::atlas::Atlas;
+use ringkv_runtime::{refusals, stats};
 use std::collections::BTreeMap;
 
 static CERTIFICATE_END: Meaning =

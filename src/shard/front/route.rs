@@ -8,11 +8,6 @@ use super::several;
 use super::shard::Shard;
 use super::strict::route::route_strict;
 use super::{execute, perform};
-use crate::common::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
-use crate::common::conn::Kept;
-use crate::common::mailbox::{Holds, RequestRow};
-use crate::common::ticket::{Origin, PacedWrite, Ticket};
-use crate::flow::bundle::Bundle;
 use crate::front::redis::session::call::{lacks_password, serve_call};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
@@ -21,6 +16,11 @@ use ringkv_base::time::Mono;
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
+use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
+use ringkv_runtime::conn::Kept;
+use ringkv_runtime::flow::bundle::Bundle;
+use ringkv_runtime::mailbox::{Holds, RequestRow};
+use ringkv_runtime::ticket::{Origin, PacedWrite, Ticket};
 use ringkv_wire::call;
 use ringkv_wire::command::{
     Access, Call, Command, ErrorCode, ErrorReply, Level, LevelsAsked, MultiPut, Put, PutItem, Reply, Request, WriteOptions,

@@ -3,15 +3,15 @@
 
 use super::own::OwnRequest;
 use super::shard::Shard;
-use crate::common::answers::TOO_MANY_WAIT;
-use crate::common::ticket::Ticket;
-use crate::merging::failure::Failure;
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_base::record::{Token, Version, vnode_of};
 use ringkv_command::glob::{self, fits};
 use ringkv_command::scan::{self, ScanOptions};
 use ringkv_conflict::edit::EditError;
 use ringkv_io::Class;
+use ringkv_quorum::merging::failure::Failure;
+use ringkv_runtime::answers::TOO_MANY_WAIT;
+use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::call::{Item, encode_called, items};
 use ringkv_wire::command::{Command, Condition, ErrorCode, Put, PutItem, Reply, Request, Scan, VersionedValue, WriteOptions};
 use ringkv_wire::native::{Form, decode_request, encode_reply, encode_values};

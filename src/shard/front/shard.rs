@@ -4,11 +4,11 @@ use super::census::Census;
 use super::redis::Redis;
 use super::strict::queue::Lanes;
 use super::tls_acceptor::TlsAcceptor;
-use crate::common::Common;
-use crate::common::namespaces::NamespaceTable;
-use crate::merging::Merging;
-use crate::replica::cluster::Cluster;
 use ringkv_base::time::WallMs;
+use ringkv_quorum::cluster::Cluster;
+use ringkv_quorum::merging::Merging;
+use ringkv_runtime::Common;
+use ringkv_runtime::namespaces::NamespaceTable;
 use std::rc::Rc;
 use std::sync::Arc;
 

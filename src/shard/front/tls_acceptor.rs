@@ -3,10 +3,10 @@
 //! Handshakes run behind all requests, and each has a bound in time and bytes. When too many are open, the oldest ends, so those that never
 //! finish keep nobody out.
 
-use crate::common::Common;
 use ringkv_base::limits::{HANDSHAKE_MS_MAX, HANDSHAKES_MAX};
 use ringkv_io::tls::NodeTls;
 use ringkv_io::{Class, Socket, SocketAddr};
+use ringkv_runtime::Common;
 use ringkv_tls::session::is_hello;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,13 +1,13 @@
 //! What a client is told of the cluster: with the answer to its hello, and again when the topology has changed, if it wants that.
 
 use super::shard::Shard;
-use crate::common::announce::{Announced, Announcement};
-use crate::common::conn::Conn;
-use crate::common::replies::wire_namespace;
 use ringkv_base::limits::{DEADLINE_MS_DEFAULT, RF_DEFAULT};
 use ringkv_base::time::Mono;
 use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_io::{Class, Io, IpAddr};
+use ringkv_peers::announce::{Announced, Announcement};
+use ringkv_runtime::conn::Conn;
+use ringkv_runtime::replies::wire_namespace;
 use ringkv_wire::command::{
     FEATURE_CALL, FEATURE_HELLO_WANTS, FEATURE_LEVELS, FEATURE_NAMESPACE_DETAILS, FEATURE_NAMESPACE_LEVELS, FEATURE_NAMESPACE_REPLICAS,
     FEATURE_POLICIES, FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node, PROTOCOL_VERSION, Reply,

@@ -3,8 +3,8 @@
 use super::{Run, Setup};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_io::{Class, Task};
-use ringkv_shard::common::gateway::Gateway;
-use ringkv_shard::common::upstream::{Event, Stranded, Upstream};
+use ringkv_peers::gateway::Gateway;
+use ringkv_shard::front::redis::upstream::{Event, Stranded, Upstream};
 use ringkv_wire::relay::{Introduction, SessionState};
 use std::rc::Rc;
 use std::time::Duration;

@@ -8,13 +8,13 @@ use super::settings::Source;
 use super::spread::database_command;
 use super::swap::{adopt_volumes, answer_swap};
 use super::words::{Question, Told, Word};
-use crate::flow::receipt::Receipt;
 use crate::front::redis::server::clients::{client_lines, kill_clients};
 use crate::front::redis::server::config::{change_settings, keep_settings};
-use crate::keyspace::run::storage_error;
 use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
+use ringkv_keyspace::run::storage_error;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_script::Scripts;
 use std::rc::Rc;
 

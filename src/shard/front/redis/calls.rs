@@ -1,15 +1,15 @@
 //! Calls of native clients that this core carries out, as it keeps them: see `session::call`.
 
-use crate::common::conn::{Conn, Kept};
-use crate::common::ticket::Ticket;
-use crate::common::upstream::Upstream;
-use crate::flow::budget::Reservation;
-use crate::flow::receipt::Receipt;
+use crate::front::redis::upstream::Upstream;
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_command::words::row_of;
 use ringkv_io::signal::Signal;
+use ringkv_runtime::conn::{Conn, Kept};
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::call::{encode_called, items};
 use ringkv_wire::native::encode_reply;
 use ringkv_wire::resp::OwnedArgs;

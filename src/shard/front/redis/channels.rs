@@ -8,10 +8,10 @@
 
 use super::client::{Client, Port, Topic};
 use super::words::{Listened, Word, far_core};
-use crate::common::Common;
-use crate::common::mailbox::Letter;
-use crate::flow::receipt::Receipt;
 use ringkv_command::glob::fits;
+use ringkv_runtime::Common;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::mailbox::Letter;
 use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

@@ -2,7 +2,7 @@
 
 use super::Redis;
 use super::facts::{Facts, Memory};
-use crate::keyspace::room::Measured;
+use ringkv_keyspace::room::Measured;
 
 /// Memory that this core has in use.
 pub(crate) fn core_memory(redis: &Redis) -> Memory {

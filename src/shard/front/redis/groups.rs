@@ -12,11 +12,10 @@ use super::server::config::store_settings_beside;
 use super::settings::Source;
 use super::swap::{adopt_volumes, store_volumes_beside};
 use super::words::{Greeting, News, OperatorQuestion, OperatorWord, Question, Told, Word, far_core};
-use crate::common::coded::{Coded, Decoded, coded_as, coded_enum, coded_struct};
-use crate::keyspace::crossing::tally::{Counted, Tally};
-use crate::keyspace::volumes::Volumes;
 use ringkv_cluster::groups::FIRST;
 use ringkv_engine::EngineError;
+use ringkv_keyspace::coded::{Coded, Decoded, coded_enum, coded_struct};
+use ringkv_keyspace::volumes::Volumes;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -70,9 +69,6 @@ coded_struct!(Facts {
     ..Facts::default()
 });
 coded_struct!(Memory { data, indexes, clients, samples });
-coded_struct!(Tally { prefixes, conflicts });
-coded_struct!(Counted { database, prefix, commands, programs });
-coded_as!(Volumes, Vec<u8>, |volumes| volumes.encode(), |bytes| Volumes::decode(&bytes).ok());
 
 impl Word {
     /// Whether the first group sends it to the others, or else one of those to the first.
@@ -206,7 +202,7 @@ impl Redis {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::coded::try_damaged;
+    use ringkv_keyspace::coded::try_damaged;
 
     #[test]
     fn words_and_answers_come_back_and_damage_is_harmless() {

@@ -5,9 +5,9 @@
 use super::client::Client;
 use super::secrets::{quote, without_secrets};
 use super::words::{OperatorWord, Word, far_core};
-use crate::flow::receipt::Receipt;
-use crate::keyspace::shared::Shared;
 use ringkv_command::table::{CommandSpec, Flag};
+use ringkv_keyspace::shared::Shared;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Args;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,12 +1,12 @@
 //! Reads of a strict namespace at level `one`, in a cluster. They go to the nearest replica that answers (`keyspace::follower`).
 
 use super::shared_lines::Messages;
-use crate::common::gateway::Gateway;
-use crate::common::line::Line;
 use crate::front::shard::Shard;
 use ringkv_base::codec::Reader;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
+use ringkv_peers::gateway::Gateway;
+use ringkv_peers::line::Line;
 use ringkv_wire::relay::Purpose;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;

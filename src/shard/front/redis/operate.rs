@@ -4,9 +4,9 @@
 
 use super::Redis;
 use super::words::{OperatorQuestion, OperatorWord, Question, Told, Word};
-use crate::flow::receipt::Receipt;
 use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::rc::Rc;
 use std::time::Duration;

@@ -4,10 +4,10 @@
 //! Counting knows nothing of this. While a session of another node runs, that node's counters are swapped in for the leader's own.
 
 use super::Redis;
-use crate::common::summary::Traffic;
 use crate::front::shard::Shard;
-use crate::keyspace::figures::Count;
 use ringkv_io::Boxed;
+use ringkv_keyspace::figures::Count;
+use ringkv_peers::summary::Traffic;
 use std::future::poll_fn;
 
 /// Runs the session of a client that another node relays.

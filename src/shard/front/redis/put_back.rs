@@ -4,14 +4,14 @@
 
 use super::Redis;
 use super::wait::Waiter;
-use crate::keyspace::crossing::commands::Commands;
-use crate::keyspace::crossing::messages::Wishes;
-use crate::keyspace::database::Database;
-use crate::keyspace::program::Work;
-use crate::keyspace::unattended::Forwarded;
 use ringkv_command::table::{Action, Command};
 use ringkv_command::{lists, sorted_sets};
 use ringkv_engine::EngineError;
+use ringkv_keyspace::crossing::commands::Commands;
+use ringkv_keyspace::crossing::messages::Wishes;
+use ringkv_keyspace::database::Database;
+use ringkv_keyspace::program::Work;
+use ringkv_keyspace::unattended::Forwarded;
 use ringkv_spread::locks::Mode;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Args, OwnedArgs};

@@ -1,5 +1,5 @@
 //! A Redis client of a node in a cluster. If this node leads the databases, they get the connection itself. Else the client is relayed to
-//! the leader, and stays connected when another node takes over (`common::upstream`). While a database is spread, every client is relayed,
+//! the leader, and stays connected when another node takes over (`redis::upstream`). While a database is spread, every client is relayed,
 //! and `router` says to which group each command goes.
 
 use super::client::{ALL_NODES, About, Client};
@@ -8,16 +8,8 @@ use super::redirects::Redirects;
 use super::router::{Next, Router, Simple, Wish};
 use super::shared_lines::{LineKey, LineUse, Messages, Outcome};
 use super::slot_map::answer_cluster;
-use crate::common::atlas::Atlas;
-use crate::common::bridge::Delivery;
-use crate::common::conn::Conn;
-use crate::common::gateway::Gateway;
-use crate::common::masters::{group_of_slot, reachable_leader};
-use crate::common::refusals::Reason;
-use crate::common::upstream::{Event, Stranded, Upstream};
-use crate::flow::receipt::Receipt;
+use crate::front::redis::upstream::{Event, Stranded, Upstream};
 use crate::front::shard::Shard;
-use crate::keyspace::places::is_named;
 use ringkv_acl::selector::AclRequest;
 use ringkv_base::checksum::hash64;
 use ringkv_base::limits::REDIS_REQUEST_BYTES_MAX;
@@ -29,6 +21,14 @@ use ringkv_command::words::row_of;
 use ringkv_io::Socket;
 use ringkv_io::host::{Nudge, nudge};
 use ringkv_io::signal::{Either, either};
+use ringkv_keyspace::places::is_named;
+use ringkv_peers::atlas::Atlas;
+use ringkv_peers::bridge::Delivery;
+use ringkv_peers::gateway::Gateway;
+use ringkv_peers::masters::{group_of_slot, reachable_leader};
+use ringkv_runtime::conn::Conn;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::refusals::Reason;
 use ringkv_wire::relay::{Introduction, SessionState, Sharing};
 use ringkv_wire::resp::{Answer, Args, RequestReader};
 use std::collections::{BTreeMap, VecDeque};

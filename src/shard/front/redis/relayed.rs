@@ -1,4 +1,4 @@
-//! Exactly once for clients that another node relays to this leader (`common::upstream`).
+//! Exactly once for clients that another node relays to this leader (`redis::upstream`).
 //!
 //! When a round of such a client writes, a *note* goes into the same entry of the log: how many of the round's requests have run, their
 //! answers, and the connection's state. A later leader has both the writes and the note, or neither. It repeats the noted answers, and
@@ -8,12 +8,12 @@
 //!
 //! Reads and waits are not logged. The client's node remembers them instead, from the *marks* that follow answers within a round.
 
-use crate::keyspace::places::NOTES;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::record::token_of;
 use ringkv_base::time::WallMs;
 use ringkv_engine::{Engine, EngineError, KeyRef};
+use ringkv_keyspace::places::NOTES;
 use ringkv_wire::relay::{Introduction, Mark, Reply, SessionState, Sharing, Wait, put_frame};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -10,10 +10,10 @@
 pub(crate) mod answers;
 pub(crate) mod events;
 
-use crate::common::announce::Announcement;
 use crate::front::shard::Shard;
 use ringkv_cluster::quorum::majority;
 use ringkv_io::IpAddr;
+use ringkv_peers::announce::Announcement;
 
 /// One node.
 #[derive(Clone)]

@@ -9,9 +9,9 @@
 mod table;
 
 use super::words::Pairs;
-use crate::common::node::NodeInfo;
-use crate::keyspace::databases::Databases;
-use crate::keyspace::values::{OutputLimit, OutputLimits, SettingValues};
+use ringkv_keyspace::databases::Databases;
+use ringkv_keyspace::values::{OutputLimit, OutputLimits, SettingValues};
+use ringkv_runtime::node::NodeInfo;
 use ringkv_wire::number::parse_i64;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};

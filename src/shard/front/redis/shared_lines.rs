@@ -1,20 +1,20 @@
 //! The lines over which all clients of a core send their single-key commands to a partition of a spread database.
 //!
-//! The leader sees one client with a deep pipeline, and writes one note for each round (`common::upstream`). Reads have lines of their
+//! The leader sees one client with a deep pipeline, and writes one note for each round (`redis::upstream`). Reads have lines of their
 //! own, so they do not wait for commits. The leader ends a round at the first command that would have to wait for a lock, or whose key has
 //! moved. The rest is sent again. If such a command is the first of a round, it is *handed back* with the rest of its client's commands.
 //!
 //! The native requests for strict namespaces take these lines too. They have no line of their own, so some lines are kept for those that
 //! are handed back.
 
-use crate::common::gateway::Gateway;
-use crate::common::line;
-use crate::common::upstream::{Event, Stranded, Upstream};
-use crate::flow::budget::Budget;
+use crate::front::redis::upstream::{Event, Stranded, Upstream};
 use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_cluster::groups::GroupId;
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
+use ringkv_peers::gateway::Gateway;
+use ringkv_peers::line;
+use ringkv_runtime::flow::budget::Budget;
 use ringkv_wire::relay::{Introduction, SessionState, Sharing};
 use ringkv_wire::reply::reply_len;
 use ringkv_wire::resp::{Answer, Args};

@@ -1,17 +1,17 @@
 //! What CLUSTER tells the clients of Redis Cluster. Replicas are not named: every node is one for some slots and a master for others, which
-//! clients do not expect. `common::masters` says who the masters are.
+//! clients do not expect. `ringkv_peers::masters` says who the masters are.
 //!
 //! Silent nodes stay in the map. As in Redis, they are flagged `fail` by a node that has a majority, and `fail?` by one that has none.
 //! CLUSTER SLOTS names such a node as a replica of the silent masters, so that clients still know it if those never come back.
 
 use super::client::Client;
-use crate::common::announce::{Contact, Contacts};
-use crate::common::masters::Masters;
 use crate::front::shard::Shard;
 use ringkv_base::record::{SLOT_BITS, slot_of};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{Action, CommandSpec};
 use ringkv_io::IpAddr;
+use ringkv_peers::announce::{Contact, Contacts};
+use ringkv_peers::masters::Masters;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeMap;
 

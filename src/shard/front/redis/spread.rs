@@ -4,12 +4,12 @@
 use super::Redis;
 use super::facts::Facts;
 use super::words::Question;
-use crate::keyspace::crossing::commands::number_of;
-use crate::keyspace::parts::Parts;
-use crate::keyspace::places::PLACES;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_engine::EngineError;
+use ringkv_keyspace::crossing::commands::number_of;
+use ringkv_keyspace::parts::Parts;
+use ringkv_keyspace::places::PLACES;
 use ringkv_spread::map::{KeyMap, Kind, Rule};
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeSet;

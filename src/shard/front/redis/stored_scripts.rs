@@ -2,9 +2,9 @@
 //! as long as their connection lasts.
 
 use super::Redis;
-use crate::keyspace::places::SCRIPTS;
 use ringkv_base::record::{Kind, Record};
 use ringkv_engine::{EngineError, KeyRef};
+use ringkv_keyspace::places::SCRIPTS;
 
 const PAGE_SCRIPTS: usize = 256;
 

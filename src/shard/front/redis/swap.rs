@@ -12,10 +12,10 @@
 
 use super::Redis;
 use super::words::{Question, SwapQuestion, Told, Word};
-use crate::keyspace::database::Database;
-use crate::keyspace::volumes::Volumes;
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_engine::{EngineError, KeyRef};
+use ringkv_keyspace::database::Database;
+use ringkv_keyspace::volumes::Volumes;
 use std::rc::Rc;
 
 /// Where the table lies: token 0 belongs to core 0 whatever the number of cores.

@@ -9,14 +9,14 @@
 use super::channels::Channels;
 use super::client::{Client, Clients};
 use super::words::{News, Word};
-use crate::flow::receipt::Receipt;
-use crate::keyspace::database::Database;
-use crate::keyspace::program::Step;
 use ringkv_base::checksum::hash64;
 use ringkv_base::record::SLOT_BITS;
 use ringkv_command::db::{Space, Writes};
 use ringkv_command::table::{Flag, find};
 use ringkv_io::Class;
+use ringkv_keyspace::database::Database;
+use ringkv_keyspace::program::Step;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -2,10 +2,10 @@
 //!
 //! Libraries write a whole pipeline before they read its first answer, so answers are kept instead of waiting for a reader. A client that
 //! goes past its limit is disconnected, and so notices. Beside these limits, all clients of a core share its budgets
-//! (`shard::flow::admit`).
+//! (`ringkv_runtime::flow::admit`).
 
-use crate::keyspace::values::OutputLimit;
 use ringkv_base::time::Mono;
+use ringkv_keyspace::values::OutputLimit;
 use std::time::Duration;
 
 /// Whether a client with `bytes` unread goes. `since`: since when it is past the soft limit.

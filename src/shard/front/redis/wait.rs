@@ -3,11 +3,11 @@
 //! `serve` gives them what comes. A write finds those whom it serves by its keys, so it costs nothing however many others wait.
 
 use super::client::Client;
-use crate::flow::receipt::Receipt;
-use crate::keyspace::places::INDEXES;
 use ringkv_command::streams::Reading;
 use ringkv_command::table::{Action, Command, CommandSpec, How};
 use ringkv_io::signal::Signal;
+use ringkv_keyspace::places::INDEXES;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

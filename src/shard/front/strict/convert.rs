@@ -8,15 +8,9 @@
 
 use super::earlier::{self, Holding, Partition};
 use super::opening::are_open;
-use crate::common::errand::{Errand, HOLDINGS};
-use crate::common::namespaces::PAUSED;
-use crate::common::ticket::Ticket;
-use crate::flow::receipt::Receipt;
 use crate::front::catalog::change_catalog;
 use crate::front::own::OwnRequest;
 use crate::front::shard::Shard;
-use crate::keyspace::reading::{Reading, Tried};
-use crate::merging::failure::Failure;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::record::{NamespaceId, core_of};
@@ -28,6 +22,12 @@ use ringkv_command::migrate::piece;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::Class;
 use ringkv_io::signal::all;
+use ringkv_keyspace::reading::{Reading, Tried};
+use ringkv_quorum::merging::failure::Failure;
+use ringkv_runtime::errand::{Errand, HOLDINGS};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::namespaces::PAUSED;
+use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::call::{Item, items};
 use ringkv_wire::command::{Command, LevelsAsked, Request};
 use ringkv_wire::peer::{Message, Refusal};

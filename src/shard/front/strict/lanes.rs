@@ -3,21 +3,21 @@
 
 use super::queue::{Job, Lane};
 use super::translate::frames_of;
-use crate::common::gateway::Gateway;
 use crate::front::redis::nearest;
 use crate::front::redis::session::call::run_apart;
 use crate::front::redis::shared_lines::{self, LineKey, LineUse, Messages, Outcome};
 use crate::front::shard::Shard;
-use crate::keyspace::places::Part;
-use crate::keyspace::program::Work;
-use crate::keyspace::unattended::Forwarded;
-use crate::merging::failure::Failure;
 use ringkv_base::limits::{CHUNK_BYTES, ROUND_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::group_of;
 use ringkv_cluster::quorum::majority;
 use ringkv_command::table::How;
 use ringkv_io::{Class, within};
+use ringkv_keyspace::places::Part;
+use ringkv_keyspace::program::Work;
+use ringkv_keyspace::unattended::Forwarded;
+use ringkv_peers::gateway::Gateway;
+use ringkv_quorum::merging::failure::Failure;
 use ringkv_wire::command::ErrorCode;
 use ringkv_wire::relay::Sharing;
 use std::cell::OnceCell;

@@ -1,10 +1,10 @@
 //! Spreads each strict namespace over all cores, and tells operators about its partitions. Until then its home serves all of its keys.
 
-use crate::common::gateway::Gateway;
 use crate::front::redis::Redis;
 use crate::front::shard::Shard;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, group_of};
+use ringkv_peers::gateway::Gateway;
 use ringkv_spread::PartitionId;
 use ringkv_spread::map::{KeyMap, Kind, Rule};
 use std::collections::BTreeSet;

@@ -1,11 +1,11 @@
 //! The native requests for strict namespaces that wait on one core: see `lanes`.
 
 use super::translate::Shape;
-use crate::common::conn::Kept;
-use crate::common::ticket::Ticket;
 use ringkv_acl::UserId;
 use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag, How};
+use ringkv_runtime::conn::Kept;
+use ringkv_runtime::ticket::Ticket;
 use ringkv_spread::PartitionId;
 use ringkv_wire::resp::OwnedArgs;
 use std::cell::{Cell, RefCell};

@@ -1,15 +1,15 @@
 //! A native scan of one vnode of a strict namespace. Its keys are a range of places, and the cursor is a token.
 
 use super::translate::version_of;
-use crate::common::answers::TOO_MANY_WAIT;
-use crate::common::ticket::Ticket;
 use crate::front::own::OwnRequest;
 use crate::front::shard::Shard;
-use crate::keyspace::places::PLACES;
-use crate::merging::failure::Failure;
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_base::record::{SLOT_BITS, Token, Version, token_of, vnode_of};
 use ringkv_io::Class;
+use ringkv_keyspace::places::PLACES;
+use ringkv_quorum::merging::failure::Failure;
+use ringkv_runtime::answers::TOO_MANY_WAIT;
+use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::call::Item;
 use ringkv_wire::command::{Command, ErrorCode, Page, Reply, Request, Scan, ScanEntry};
 use ringkv_wire::native::{Form, decode_request, encode_reply};

@@ -1,12 +1,12 @@
 //! Turns a native request into a command of `ringkv_command::native`, and that command's reply back. Pure.
 
-use crate::keyspace::run::{CLUSTER_DOWN, DISK_FULL};
-use crate::merging::failure::Failure;
 use ringkv_base::limits::{RF_DEFAULT, TTL_MS_MAX};
 use ringkv_base::record::Version;
 use ringkv_cluster::quorum::majority;
 use ringkv_command::db::{TOO_MUCH, WRONG_TYPE};
 use ringkv_command::native::ANSWER_TOO_LARGE;
+use ringkv_keyspace::run::{CLUSTER_DOWN, DISK_FULL};
+use ringkv_quorum::merging::failure::Failure;
 use ringkv_wire::call::{Item, encode_called, items};
 use ringkv_wire::command::{Command, Condition, ErrorCode, Reply, TTL_NEVER, Value, VersionedValue};
 use ringkv_wire::native::{encode_reply, encode_values};

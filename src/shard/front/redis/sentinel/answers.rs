@@ -1,19 +1,19 @@
 //! SENTINEL, ROLE and INFO on the Sentinel port. Fields and errors are those of Redis Sentinel, because libraries parse them.
 
 use super::{Instance, View};
-use crate::common::bridge::Delivery;
-use crate::common::errand::Errand;
-use crate::common::ticket::Ticket;
-use crate::flow::receipt::Receipt;
 use crate::front::redis::client::Client;
 use crate::front::redis::server::{cut, unknown_word};
 use crate::front::redis::slot_map::run_id;
 use crate::front::shard::Shard;
-use crate::replica::cluster::Cluster;
 use ringkv_base::time::Mono;
 use ringkv_cluster::lease::GRANTED;
 use ringkv_command::REDIS_VERSION;
 use ringkv_command::db::Done;
+use ringkv_peers::bridge::Delivery;
+use ringkv_quorum::cluster::Cluster;
+use ringkv_runtime::errand::Errand;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::peer::Message;
 use ringkv_wire::resp::{Answer, Args};
 

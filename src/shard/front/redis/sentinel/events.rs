@@ -3,10 +3,10 @@
 //! These channels are apart from those of the Redis port. No client can publish to them.
 
 use super::{Instance, View};
-use crate::flow::receipt::Receipt;
 use crate::front::redis::client::{Client, Port};
 use crate::front::shard::Shard;
 use ringkv_command::glob::fits;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::rc::Rc;
 use std::time::Duration;

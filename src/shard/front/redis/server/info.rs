@@ -4,18 +4,18 @@
 //! In a cluster the leader answers. Figures about clients and commands are those of the node that was asked (`origins`).
 
 use super::memory::MemoryUse;
-use crate::flow::receipt::Receipt;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Topic;
 use crate::front::redis::count::{core_facts, good_facts};
 use crate::front::redis::facts::Facts;
 use crate::front::redis::times::Figure;
 use crate::front::redis::words::Question;
-use crate::keyspace::counts::Size;
-use crate::keyspace::figures::Count;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES};
 use ringkv_command::REDIS_VERSION;
 use ringkv_io::usage::{machine_bytes, usage};
+use ringkv_keyspace::counts::Size;
+use ringkv_keyspace::figures::Count;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
 use ringkv_wire::resp::Args;
 use std::fmt::Write as _;

@@ -6,13 +6,13 @@
 //! They also expect that fragmentation far above 1 is waste, and below 1 is swap. A node fills its `--memory` with caches on purpose. So
 //! only what it holds beyond that counts as fragmentation.
 
-use crate::common::stats::BEYOND_LIMIT_BYTES;
 use crate::front::redis::Redis;
 use crate::front::redis::facts::Facts;
 use ringkv_base::metrics::Report;
 use ringkv_command::db::{Done, SYNTAX};
 use ringkv_io::host;
 use ringkv_io::usage::usage;
+use ringkv_runtime::stats::BEYOND_LIMIT_BYTES;
 use ringkv_wire::resp::{Answer, Args};
 
 /// What clients may take in any case.

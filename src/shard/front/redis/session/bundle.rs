@@ -7,18 +7,18 @@
 use super::access::Access;
 use super::executor::{Executor, Steps};
 use super::transaction::Transaction;
-use crate::flow::pace;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Wants;
-use crate::keyspace::database::Database;
-use crate::keyspace::figures::Count;
-use crate::keyspace::program::{Step, Work};
-use crate::keyspace::run::{Attempt, Bundle};
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_command::table::{CommandSpec, How};
 use ringkv_command::tree::is_same;
 use ringkv_command::words::row_of;
 use ringkv_engine::PREFETCH_MAX;
+use ringkv_keyspace::database::Database;
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::run::{Attempt, Bundle};
+use ringkv_runtime::flow::pace;
 use ringkv_wire::resp::{Ahead, RequestReader};
 
 /// The limits of a bundle: its commands, and the bytes of their requests.

@@ -1,18 +1,18 @@
 //! Calls of native clients in a cluster. The core relays them to the leader as a Redis client would send them, those of a lane together.
 
 use super::call::show;
-use crate::common::gateway::Gateway;
-use crate::common::refusals::Reason;
-use crate::common::upstream::{Event, Upstream};
-use crate::flow::receipt::Receipt;
 use crate::front::redis::calls::{Job, Lane};
 use crate::front::redis::client::Client;
+use crate::front::redis::upstream::{Event, Upstream};
 use crate::front::shard::Shard;
 use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_base::time::Mono;
 use ringkv_command::table::How;
 use ringkv_io::signal::{Either, either};
 use ringkv_io::within;
+use ringkv_peers::gateway::Gateway;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::refusals::Reason;
 use ringkv_wire::call::AnswerEnds;
 use ringkv_wire::command::ErrorCode;
 use ringkv_wire::relay::{Introduction, SessionState};

@@ -6,14 +6,14 @@ use super::access::Access;
 use super::executor::Carried;
 use super::output::End;
 use super::{scripting, whole};
-use crate::common::masters::{Masters, SlotShare};
-use crate::common::namespaces::PAUSED;
 use crate::front::redis::client::{ALL_NODES, Port};
 use crate::front::redis::functions::know_functions;
 use crate::front::redis::server::info::{in_cluster_mode, info_text};
 use crate::front::redis::slot_map::{NO_MAP, NO_SELECT, answer_cluster};
 use crate::front::shard::Shard;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
+use ringkv_peers::masters::{Masters, SlotShare};
+use ringkv_runtime::namespaces::PAUSED;
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// The database or strict namespace that the port for Redis Cluster clients shows now. The error is the reply to a command.

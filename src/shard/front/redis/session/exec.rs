@@ -8,12 +8,12 @@ use super::transaction::{Queued, Watched};
 use crate::front::redis::monitor::Giver;
 use crate::front::redis::serve::serve_all_waiters;
 use crate::front::rights::as_it_came;
-use crate::keyspace::crossing::transaction::Stop;
-use crate::keyspace::program::{Portion, Program, Step, Work};
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_io::Class;
+use ringkv_keyspace::crossing::transaction::Stop;
+use ringkv_keyspace::program::{Portion, Program, Step, Work};
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 

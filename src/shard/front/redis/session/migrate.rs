@@ -5,13 +5,13 @@
 
 use super::executor::{Carried, Executor, SessionError, Steps};
 use crate::front::redis::target::{Lost, Target};
-use crate::keyspace::crossing::commands::Commands;
-use crate::keyspace::crossing::messages::Wishes;
-use crate::keyspace::crossing::transaction::Transaction;
-use crate::keyspace::program::{Step, Work};
 use ringkv_command::db::CommandError;
 use ringkv_command::keys::{del, exists};
 use ringkv_command::migrate::{Migrate, depart};
+use ringkv_keyspace::crossing::commands::Commands;
+use ringkv_keyspace::crossing::messages::Wishes;
+use ringkv_keyspace::crossing::transaction::Transaction;
+use ringkv_keyspace::program::{Step, Work};
 use ringkv_spread::locks::Mode;
 use ringkv_wire::resp::{Args, OwnedArgs};
 

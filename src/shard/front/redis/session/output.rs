@@ -1,10 +1,10 @@
 //! The answers that a session has made but not yet handed to its `Client`, and what they wait for.
 
-use crate::flow::budget::Reservation;
-use crate::flow::receipt::Receipt;
 use crate::front::redis::client::Client;
 use ringkv_command::table::Action;
 use ringkv_engine::Engine;
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::rc::Rc;
 

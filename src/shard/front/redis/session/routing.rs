@@ -4,17 +4,17 @@
 //! time.
 
 use super::executor::{Executor, SessionError, Steps};
-use crate::keyspace::crossing::commands::{Commands, Ran};
-use crate::keyspace::crossing::flags::Watch;
-use crate::keyspace::crossing::messages::Wishes;
-use crate::keyspace::parts::Parts;
-use crate::keyspace::places::Part;
-use crate::keyspace::program::{Step, Work};
-use crate::keyspace::run::storage_error;
-use crate::keyspace::unattended::Forwarded;
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_command::table::Flag;
 use ringkv_command::words::row_of;
+use ringkv_keyspace::crossing::commands::{Commands, Ran};
+use ringkv_keyspace::crossing::flags::Watch;
+use ringkv_keyspace::crossing::messages::Wishes;
+use ringkv_keyspace::parts::Parts;
+use ringkv_keyspace::places::Part;
+use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::run::storage_error;
+use ringkv_keyspace::unattended::Forwarded;
 use ringkv_spread::locks::Mode;
 use ringkv_spread::map::Kind;
 

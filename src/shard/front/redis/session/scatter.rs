@@ -9,13 +9,13 @@ use super::bundle::may_bundle;
 use super::executor::{SessionError, Steps};
 use super::routing::Route;
 use crate::front::redis::router::only_key;
-use crate::keyspace::figures::Count;
-use crate::keyspace::places::Part;
-use crate::keyspace::program::{Program, Step, Work};
-use crate::keyspace::run::Bundle;
-use crate::keyspace::unattended::{Forwarded, Replies};
 use ringkv_command::table::{CommandSpec, How};
 use ringkv_command::words::row_of;
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::places::Part;
+use ringkv_keyspace::program::{Program, Step, Work};
+use ringkv_keyspace::run::Bundle;
+use ringkv_keyspace::unattended::{Forwarded, Replies};
 use ringkv_wire::resp::{Ahead, Args, RequestReader};
 
 /// The limits of one round: its commands, and the bytes of their requests.

@@ -2,19 +2,19 @@
 
 use super::executor::{Carried, Executor};
 use super::messages::yield_within;
-use crate::flow::admit::Admit;
-use crate::flow::budget::Reservation;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Client;
-use crate::keyspace::crossing::commands::{number_of, target_of};
-use crate::keyspace::crossing::flags::Watch;
-use crate::keyspace::program::{Program, Step, Work};
-use crate::keyspace::watchers::Touched;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
 use ringkv_command::server::publish;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
+use ringkv_keyspace::crossing::commands::{number_of, target_of};
+use ringkv_keyspace::crossing::flags::Watch;
+use ringkv_keyspace::program::{Program, Step, Work};
+use ringkv_keyspace::watchers::Touched;
+use ringkv_runtime::flow::admit::Admit;
+use ringkv_runtime::flow::budget::Reservation;
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// A transaction reserves memory in steps of this size. The first step is free.

@@ -3,7 +3,6 @@
 use super::access::Access;
 use super::executor::Executor;
 use super::output::End;
-use crate::common::users::Known;
 use crate::front::redis::Redis;
 use crate::front::redis::server::cut;
 use crate::front::rights::{end_forbidden, may_stay};
@@ -19,6 +18,7 @@ use ringkv_command::strings::integer;
 use ringkv_command::table::{Action, CommandSpec};
 use ringkv_command::words::row_of;
 use ringkv_io::host;
+use ringkv_runtime::users::Known;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::time::Duration;
 

@@ -1,14 +1,14 @@
 //! Commands about a whole database or all of them: KEYS, SCAN, DBSIZE, RANDOMKEY and INFO.
 
 use super::executor::{Carried, Executor, SessionError};
-use crate::common::masters::SlotShare;
-use crate::common::replies::remaining;
 use crate::front::redis::server::info::{ask_info, in_cluster_mode};
-use crate::keyspace::places::PLACES;
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_command::db::{CommandError, NOT_INTEGER};
 use ringkv_command::scan::ScanOptions;
 use ringkv_command::table::Server;
+use ringkv_keyspace::places::PLACES;
+use ringkv_peers::masters::SlotShare;
+use ringkv_runtime::replies::remaining;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
 

@@ -3,11 +3,11 @@
 use super::Allowed::{Bytes, Checked, Number, OneOf, Text, YesNo};
 use super::Home::{Cell, Fact, Fixed, Nowhere, Told};
 use super::{OutputLimit, OutputLimits, Refusal, Setting, bytes_of, setting};
-use crate::common::node::NodeInfo;
 use ringkv_acl::DEFAULT;
 use ringkv_base::events;
 use ringkv_base::eviction::{Limit, Policy};
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES, VALUE_BYTES_MAX};
+use ringkv_runtime::node::NodeInfo;
 
 const MAX: i64 = i64::MAX;
 const INT: i64 = i32::MAX as i64;

@@ -1,0 +1,246 @@
+//! Runs the commands of a client over several partitions or databases: one command, a script or a transaction.
+
+use super::Crossing;
+use super::draft::Draft;
+use super::messages::Wishes;
+use super::transaction::{Outcome, Stop, Transaction};
+use crate::places::{VolumeSet, is_named};
+use crate::program::{Portion, Step, Work};
+use crate::run::{is_nothing, note_misses};
+use crate::volumes::Volumes;
+use crate::yielder::Yielder;
+use ringkv_base::limits::DATABASES;
+use ringkv_command::db::{Class, CommandError, Done, NOT_INTEGER, SYNTAX};
+use ringkv_command::keys::{put_copy, take};
+use ringkv_command::server::in_script;
+use ringkv_command::table::{How, Server};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_spread::locks::Mode;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args};
+use std::rc::Rc;
+
+/// The keys of so many commands are collected without a pause.
+const STEPS_AT_ONCE: usize = 1024;
+/// Replies get room for the fetched values from the start, up to this size.
+const REPLIES_BYTES_USUAL: usize = 32 * 1024;
+
+/// Commands that run atomically.
+pub struct Commands<'a> {
+    pub portion: Portion,
+    /// The database in which they begin.
+    pub number: u8,
+    pub is_resp3: bool,
+    /// The id of the client, or 0.
+    pub client: u64,
+    /// Watched keys with their volumes. They are locked, too.
+    pub watched: &'a [(u8, Vec<u8>)],
+    /// Asked once they are. If it says true, nothing runs.
+    pub is_lost: &'a dyn Fn() -> bool,
+}
+
+impl Commands<'_> {
+    /// One command without a client.
+    pub fn one(number: u8, step: Step<'_>) -> Commands<'static> {
+        Commands { portion: Portion::of(&[step]), number, is_resp3: false, client: 0, watched: &[], is_lost: &|| false }
+    }
+}
+
+#[derive(Default)]
+pub struct Ran {
+    pub replies: Vec<u8>,
+    /// The commands about the connection or the server, which the session runs afterwards. Each has its index in the program, and the
+    /// offset in `replies` at which its reply belongs.
+    pub left: Vec<(usize, usize)>,
+    /// The database that is selected in the end.
+    pub number: u8,
+    /// The volumes that were emptied.
+    pub emptied: VolumeSet,
+    pub receipt: Receipt,
+}
+
+impl Crossing {
+    /// Runs commands wherever their keys lie. With `Mode::Shared` they write nothing. Returns `None` if they are lost.
+    pub async fn run(self: &Rc<Crossing>, commands: &Commands<'_>, mode: Mode, wishes: Wishes) -> Result<Option<Ran>, Stop> {
+        let each_try = async |transaction: &mut Transaction| {
+            let Some((ran, outcome)) = transaction.run(commands).await? else { return Ok(None) };
+            if transaction.visited.len() > 1 && ran.emptied.is_empty() {
+                let first = commands.portion.steps().next();
+                let is_program = mode == Mode::Exclusive && commands.portion.range.len() > 1
+                    || first.is_some_and(|step| matches!(step.run, Work::Script(_)));
+                self.tally.borrow_mut().count(commands.number, transaction.fetched.borrow().names().args(), is_program);
+            }
+            Ok(Some(Ran { receipt: transaction.commit(outcome, commands.client).await?, ..ran }))
+        };
+        let ran = Transaction::new(self, mode, wishes).repeat(each_try).await?;
+        // INFO takes no locks, and must not count the keys of an emptied database after the reply.
+        if let Some(Ran { emptied, .. }) = ran
+            && !emptied.is_empty()
+            && self.outbox_rows() > 0
+        {
+            for volume in emptied.iter() {
+                // The command has happened, even if a host cannot be reached now.
+                let _ = Box::pin(self.wait_for_deliveries(volume)).await;
+            }
+        }
+        Ok(ran)
+    }
+}
+
+impl Transaction {
+    /// Locks the keys of commands and runs them, but does not commit.
+    pub async fn run(&mut self, commands: &Commands<'_>) -> Result<Option<(Ran, Outcome)>, Stop> {
+        let volumes = self.crossing.databases.volumes();
+        commands.watched.iter().for_each(|(volume, key)| self.want(*volume, key));
+        let mut number = commands.number;
+        for (step, count) in commands.portion.steps().zip(1_usize..) {
+            let volume = volume_of(&volumes, number);
+            step.for_each_key(|key| self.want(volume, key));
+            match step.run {
+                Work::Own(row) if matches!(row.how, How::Own(Server::Select)) => number = number_of(&step.args[1]).unwrap_or(number),
+                Work::Script(_) if self.has_whole() && self.script.is_none() => {
+                    self.script = Some((volume, step.args.to_owned(), commands.portion.range.len() == 1));
+                }
+                _ => {}
+            }
+            if count.is_multiple_of(STEPS_AT_ONCE) {
+                self.fetch().await?;
+            }
+        }
+        self.fetch().await?;
+        if (commands.is_lost)() {
+            return Ok(None);
+        }
+        let (portion, number, is_resp3) = (commands.portion.clone(), commands.number, commands.is_resp3);
+        let done = self.compute(move |draft| draft.run_all(&portion, &volumes, number, is_resp3)).await?;
+        // SWAPDB cannot begin while the locks are held, and it has told every core before it frees its own.
+        if self.crossing.databases.volumes() == volumes { Ok(Some(done)) } else { Err(Stop::Again) }
+    }
+}
+
+fn volume_of(volumes: &Volumes, number: u8) -> u8 {
+    volumes.of(number).expect("numbers are checked where they come in")
+}
+
+/// Parses the number of a database.
+pub fn number_of(text: &[u8]) -> Result<u8, CommandError> {
+    let number = parse_i64(text).ok_or(NOT_INTEGER)?;
+    u8::try_from(number).ok().filter(|number| *number < DATABASES).ok_or_else(|| "ERR DB index is out of range".into())
+}
+
+/// The database that MOVE or COPY names.
+pub fn target_of(args: Args<'_>) -> Result<Option<u8>, CommandError> {
+    if args.is(0, "move") {
+        return number_of(&args[2]).map(Some);
+    }
+    let (mut target, mut at) = (None, 3);
+    while at < args.len() {
+        if args.is(at, "db") && at + 1 < args.len() {
+            target = Some(number_of(&args[at + 1])?);
+            at += 1;
+        } else if !args.is(at, "replace") {
+            return Err(SYNTAX.into());
+        }
+        at += 1;
+    }
+    Ok(target)
+}
+
+/// Whether a command of the session is about keys or messages, so that it must run within the transaction.
+fn is_about_data(how: How) -> bool {
+    use Server::{Dbsize, Flushall, Flushdb, Keys, Publish, Randomkey, Scan, Select, Spublish};
+    matches!(how, How::Between(_) | How::Own(Dbsize | Flushall | Flushdb | Keys | Publish | Randomkey | Scan | Select | Spublish))
+}
+
+impl Draft<'_> {
+    /// A command that fails gets an error reply, and the others still run: see `Database::run`.
+    fn run_all(&mut self, portion: &Portion, volumes: &Volumes, number: u8, is_resp3: bool) -> Result<Ran, CommandError> {
+        let (mut ran, mut replies) =
+            (Ran { number, ..Ran::default() }, Vec::with_capacity((self.fetched.borrow().bytes * 5 / 4).clamp(64, REPLIES_BYTES_USUAL)));
+        let answer = &mut Answer { out: &mut replies, is_resp3 };
+        let wants_misses = self.databases.shared.events.borrow().contains(Class::Miss as u8 as char);
+        for (Step { run, args }, index) in portion.steps().zip(portion.range.clone()) {
+            let (at, volume) = (answer.out.len(), volume_of(volumes, ran.number));
+            let shared = &self.databases.shared;
+            let done = match run {
+                Work::Own(row) if is_about_data(row.how) => self.run_own(row.how, args, volumes, &mut ran, answer),
+                Work::Own(_) => {
+                    ran.left.push((index, at));
+                    continue;
+                }
+                // A core has one Lua machine. Who holds it must not wait for a lock.
+                Work::Script(_) if self.yielder.is_some() && self.need_whole(VolumeSet::of(volume), false).is_err() => {
+                    Err(CommandError::Retry)
+                }
+                _ => self.with(volume, |db| shared.run_step(db, volume, Step { run, args }, answer)),
+            };
+            match done {
+                Ok(()) if matches!(run, Work::Waiting(_)) && is_nothing(&answer.out[at..]) => self.sections.clear(),
+                Ok(()) if matches!(run, Work::Trial(_)) => self.sections.clear(),
+                Ok(()) => self.ran.looked(args, self.looks),
+                Err(CommandError::Reply(text)) => {
+                    if portion.range.len() == 1 && (!matches!(run, Work::Script(_)) || self.yielder.is_some_and(Yielder::is_ended)) {
+                        self.sections.clear();
+                    }
+                    answer.out.truncate(at);
+                    answer.error(&text);
+                    self.ran.failed(text);
+                }
+                Err(CommandError::Retry) => return Err(CommandError::Retry),
+            }
+            if wants_misses {
+                self.with(volume, |db| note_misses(db, args));
+            }
+            self.check_bounds(at)?;
+        }
+        if is_named(number) {
+            self.with(number, |db| db.write_whole())?;
+        }
+        Ok(Ran { replies, ..ran })
+    }
+
+    fn run_own(&mut self, how: How, args: Args<'_>, volumes: &Volumes, ran: &mut Ran, answer: &mut Answer<'_>) -> Done {
+        let volume = volume_of(volumes, ran.number);
+        self.with(volume, |db| db.work(1))?;
+        match how {
+            How::Own(Server::Select) => ran.number = number_of(&args[1])?,
+            How::Own(what @ (Server::Flushdb | Server::Flushall)) => {
+                if args.len() > 2 || args.len() == 2 && !args.is(1, "sync") && !args.is(1, "async") {
+                    return Err(SYNTAX.into());
+                }
+                let emptied = if what == Server::Flushall && !is_named(volume) { VolumeSet::NUMBERED } else { VolumeSet::of(volume) };
+                self.need_whole(emptied, true)?;
+                emptied.iter().for_each(|volume| self.empty(volume));
+                ran.emptied = ran.emptied.and(emptied);
+            }
+            How::Own(what) => return self.with(volume, |db| in_script(db, what, args, answer)),
+            _ => {
+                let target = target_of(args)?.map_or(volume, |number| volume_of(volumes, number));
+                answer.int(i64::from(self.copy(args, volume, target)?));
+                return Ok(());
+            }
+        }
+        answer.ok();
+        Ok(())
+    }
+
+    /// MOVE or COPY. Returns whether the value has arrived.
+    fn copy(&mut self, args: Args<'_>, source: u8, target: u8) -> Result<bool, CommandError> {
+        let is_move = args.is(0, "move");
+        let (from, to) = (&args[1], &args[if is_move { 1 } else { 2 }]);
+        if source == target && from == to {
+            return Err("ERR source and destination objects are the same".into());
+        }
+        let Some(value) = self.with(source, |db| take(db, from))? else { return Ok(false) };
+        if self.with(target, |db| db.exists(to))? && !(3..args.len()).any(|at| args.is(at, "replace")) {
+            return Ok(false);
+        }
+        self.with(target, |db| {
+            put_copy(db, from, to, value).map(|()| db.event(Class::Generic, if is_move { "move_to" } else { "copy_to" }, to))
+        })?;
+        if is_move {
+            self.with(source, |db| db.remove(from).map(|_| db.event(Class::Generic, "move_from", from)))?;
+        }
+        Ok(true)
+    }
+}

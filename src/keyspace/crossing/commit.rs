@@ -1,0 +1,217 @@
+//! Rule X4: a crossing command commits with one record in its coordinator's log.
+
+use super::Crossing;
+use super::messages::{Delivery, Line, Request};
+use super::share::Share;
+use super::transaction::{Outcome, Stop, Transaction};
+use crate::figures::Count;
+use crate::long::BEHIND_PAUSE;
+use crate::places::PLACES;
+use ringkv_base::record::Version;
+use ringkv_command::db::Writes;
+use ringkv_engine::{Batch, EngineError, Seq};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_spread::locks::{Mode, Owner};
+use ringkv_spread::map::{KeyMap, Order};
+use ringkv_wire::command::Durability;
+use std::ops::Range;
+use std::rc::Rc;
+
+/// A share for a part of this core, with its rows and nodes taken out.
+pub(super) type Prepared = (Share, Writes);
+
+impl Transaction {
+    /// Stores the writes of a job. `by` is the id of its client. The reply may be sent once the receipt is fulfilled.
+    pub async fn commit(&mut self, Outcome { mut shares, sections, ran }: Outcome, by: u64) -> Result<Receipt, Stop> {
+        let shared = self.crossing.databases.shared.clone();
+        self.check_locks()?;
+        shares.retain_mut(|share| {
+            share.is_emptied &= self.visit(share.part).has_data;
+            // A command that only reads may have removed an expired key.
+            self.mode == Mode::Exclusive && (share.is_emptied || share.has_writes())
+        });
+        let receipt = if !shares.is_empty() {
+            Box::pin(self.store(shares, by)).await?
+        } else if self.durability() == Durability::Sync {
+            self.seen
+        } else {
+            Receipt::FULFILLED
+        };
+        // The keys that it has only read are free at once, and their next writers come after all of this.
+        shared.exposed.update(|exposed| exposed.and(receipt));
+        if let Some((first, observer)) = sections.first().zip(shared.observer()) {
+            shared.figures.ran(&ran, &first.writes);
+            sections.iter().for_each(|section| observer.announced(section.volume, &section.writes, receipt));
+        }
+        Ok(receipt)
+    }
+
+    pub(super) async fn store(&mut self, mut shares: Vec<Share>, by: u64) -> Result<Receipt, Stop> {
+        let (crossing, durability) = (self.crossing.clone(), self.durability());
+        let engine = &crossing.common.engine;
+        if shares.iter().map(Share::record_bytes).sum::<usize>() > engine.record_bytes_max() {
+            return Err(Stop::TooLarge);
+        }
+        // A delivery cannot be refused, so a full host refuses now.
+        let is_disk_full = self.visited.iter().any(|visited| visited.is_disk_full);
+        if is_disk_full && shares.iter().any(Share::adds_data) {
+            return Err(Stop::Failed(EngineError::DiskFull));
+        }
+        // Emptying one part is atomic by itself. A full disk may have no room for outbox rows. A cluster has none until a database is
+        // spread, because its other nodes may run an older program.
+        let only_empties = !shares.iter().any(Share::has_writes);
+        let is_near = crossing.groups.is_none() || shares.iter().all(|share| crossing.databases.is_here(share.part.partition));
+        if engine.has_journal() && !engine.has_partitions() || is_near && only_empties && (shares.len() == 1 || is_disk_full) {
+            for share in shares.iter_mut().filter(|share| share.is_emptied) {
+                Box::pin(crossing.ask(share.part, Request::Empty)).await?;
+                share.is_emptied = false;
+            }
+            if only_empties {
+                self.release();
+                return Ok(Receipt::of_all(engine));
+            }
+        }
+        let adds_data = shares.iter().any(Share::adds_data);
+        let (own, mut posted): (Vec<_>, Vec<_>) =
+            shares.into_iter().partition(|share| crossing.databases.is_here(share.part.partition) && !share.is_emptied);
+        if !posted.is_empty() || own.iter().any(|share| share.map.is_some()) {
+            crossing.allow_partitions().await?;
+        }
+        posted.sort_by_key(|share| share.part);
+        let rows = posted.chunk_by(|one, next| one.part.partition == next.part.partition);
+        let rows: Vec<Delivery> = rows.map(|shares| row_of(self.owner, by, shares)).collect();
+        let own = crossing.prepare(own);
+        let (seq, version) = loop {
+            if !rows.is_empty() && !crossing.lines.has_room() {
+                Box::pin(crossing.wait_for_lines()).await.map_err(Stop::Refused)?;
+            }
+            self.check_locks()?;
+            match crossing.log(&own, &rows, (adds_data, durability)) {
+                Err(EngineError::Overloaded) if !crossing.common.is_ending() => crossing.common.io.sleep(BEHIND_PAUSE).await,
+                logged => break logged?,
+            }
+        };
+        // A session checks `maxmemory` at its own part, which must ask again even if all of its writes go elsewhere.
+        for share in posted.iter().filter(|_| crossing.databases.shared.limit.get().bytes_max > 0) {
+            crossing.databases.parts_of(share.part.volume).for_each(|part| part.room.add_written(share.record_bytes() as u64));
+        }
+        // These hosts free the locks when they have stored their rows.
+        self.visited.retain(|visited| !posted.iter().any(|share| share.part == visited.part));
+        self.release();
+        let receipt = crossing.common.receipt(seq, durability);
+        crossing.stored(&own, (seq, version), by, receipt);
+        Ok(receipt)
+    }
+}
+
+/// The outbox row for shares of one partition. It gets its number when it is logged.
+fn row_of(owner: Owner, by: u64, shares: &[Share]) -> Delivery {
+    let mut bytes = Vec::with_capacity(1024);
+    shares.iter().for_each(|share| share.encode(&mut bytes));
+    let line = Line { coordinator: owner.coordinator, host: shares[0].part.partition };
+    Delivery { line, number: 0, owner: Some(owner), by, bytes: bytes.into() }
+}
+
+impl Crossing {
+    /// From now on older programs refuse the folder.
+    pub(super) async fn allow_partitions(&self) -> Result<(), EngineError> {
+        while !self.common.engine.has_partitions() {
+            self.common.engine.allow_partitions().await?;
+            self.common.io.sleep(BEHIND_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    pub(super) fn prepare(&self, shares: Vec<Share>) -> Vec<Prepared> {
+        let prepared = |mut share: Share| {
+            let writes = share.take_writes(self.common.io.wall_ms(), self.databases.shared.seed);
+            (share, writes)
+        };
+        shares.into_iter().map(prepared).collect()
+    }
+
+    fn log(
+        self: &Rc<Crossing>,
+        own: &[Prepared],
+        rows: &[Delivery],
+        (adds_data, durability): (bool, Durability),
+    ) -> Result<(Seq, Version), EngineError> {
+        let is_urgent = !rows.is_empty() || durability == Durability::Sync;
+        // Rows for two partitions of one group share an outbox, so each has a number of its own.
+        let numbered = |row: &Delivery| Delivery { number: self.common.engine.stamp(self.common.io.wall_ms()).hlc(), ..row.clone() };
+        let (rows, mut slots) = (rows.iter().map(numbered).collect::<Vec<_>>(), Vec::with_capacity(rows.len()));
+        let logged = self.write(own, is_urgent, |batch, version| {
+            slots.extend(rows.iter().map(|row| self.put_row(batch, row, version)));
+            if !adds_data {
+                batch.admit_like_deletes();
+            }
+        });
+        for (row, slots) in rows.into_iter().zip(slots) {
+            match logged {
+                Ok((seq, _)) => self.post(row, slots, seq),
+                Err(_) => self.lines.free_slots(slots),
+            }
+        }
+        logged
+    }
+
+    /// Logs one record with the writes of shares, and what `add` puts into it.
+    pub(super) fn write(
+        &self,
+        shares: &[Prepared],
+        is_urgent: bool,
+        add: impl FnOnce(&mut Batch, Version),
+    ) -> Result<(Seq, Version), EngineError> {
+        let engine = &self.common.engine;
+        shares.iter().for_each(|(share, writes)| self.databases.part(share.part).observe_clocks(writes));
+        let (mut batch, version) = (engine.batch(is_urgent), engine.stamp(self.common.io.wall_ms()));
+        for (share, writes) in shares {
+            self.databases.part(share.part).put_share(&mut batch, writes, version);
+            if share.map.is_some() {
+                self.put_map(&mut batch, share, version);
+            }
+        }
+        add(&mut batch, version);
+        let written = engine.write_stamped(&batch);
+        engine.give_back(batch);
+        Ok((written?, version))
+    }
+
+    /// Updates the parts after `write`, and then tells their clients. Blocked ones are served at once, if the locks are free.
+    pub(super) fn stored(&self, shares: &[Prepared], (seq, version): (Seq, Version), by: u64, receipt: Receipt) {
+        let shared = &self.databases.shared;
+        let observer = shared.observer();
+        for (share, writes) in shares {
+            let database = self.databases.part(share.part);
+            database.stored_share(writes, version, seq);
+            let Some(map) = &share.map else { continue };
+            let places = changed_places(&database.map(), map);
+            database.set_map(Rc::new(map.clone()));
+            self.databases.learn_map(database.volume, map);
+            database.watchers.touch_places(&places);
+            if let Some(observer) = &observer {
+                observer.moved(database, &places);
+            }
+        }
+        // A key that only moves has not changed.
+        for (share, writes) in shares.iter().filter(|(share, _)| share.map.is_none()) {
+            let database = self.databases.part(share.part);
+            shared.figures.add(Count::Changes, writes.keys() as u64);
+            database.keep_room();
+            if let Some(observer) = observer.clone() {
+                observer.delivered(database, writes, by, receipt);
+            }
+        }
+    }
+}
+
+/// The places whose keys may have another owner in the next map. All count when a move begins, because sessions then route otherwise.
+fn changed_places(had: &KeyMap, next: &KeyMap) -> Range<u64> {
+    // Watches and cached keys are listed by hash, so their places in another order are not known.
+    match (had.is_moving() && had.order == Order::Hash, next.is_moving()) {
+        (false, _) => 0..PLACES,
+        (true, true) => had.cursor.min(next.cursor)..had.cursor.max(next.cursor),
+        (true, false) if had.is_undoing => 0..had.cursor,
+        (true, false) => had.cursor..PLACES,
+    }
+}

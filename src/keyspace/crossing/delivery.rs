@@ -1,0 +1,300 @@
+//! Rule X5: durable outbox rows go to their hosts in order. A host stores each once, and acknowledges it when that is durable.
+
+use super::Crossing;
+use super::host::empty;
+use super::messages::{Delivery, Line, Message, Request};
+use super::share::Share;
+use crate::long::BEHIND_PAUSE;
+use ringkv_base::record::Version;
+use ringkv_engine::{EngineError, Planted, Seq};
+use ringkv_io::Class;
+use ringkv_io::signal::{Signal, race};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_spread::PartitionId;
+use ringkv_spread::outbox::{Inbox, Outbox};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The bounds on the outboxes of one core. Further commits wait.
+const ROWS_MAX: usize = 16 * 1024;
+const BYTES_MAX: usize = 32 << 20;
+/// How long a commit waits for room in the outboxes, and a snapshot for their delivery.
+const PATIENCE: Duration = Duration::from_secs(60);
+const OUTBOX_FULL: &str = "TRYAGAIN the outbox for other partitions is full: one of them does not store its writes. Nothing has happened";
+
+/// The number in the key of an outbox row. Slots are used again, so most rows are overwritten before they reach a table.
+pub(super) type Slot = u32;
+
+pub(super) struct Posted {
+    pub delivery: Delivery,
+    slots: Vec<Slot>,
+}
+
+struct Incoming {
+    inbox: Inbox,
+    /// A task stores the first row.
+    rows: VecDeque<Delivery>,
+}
+
+/// The outboxes and inboxes of a core's partitions.
+#[derive(Default)]
+pub(super) struct Lines {
+    /// Those for other groups are in their links.
+    outboxes: RefCell<BTreeMap<Line, Outbox<Posted>>>,
+    inboxes: RefCell<BTreeMap<Line, Incoming>>,
+    /// The rows in the log, with their bytes. They are in an outbox, or acknowledged and not yet deleted.
+    rows: Cell<usize>,
+    bytes: Cell<usize>,
+    free: RefCell<Vec<Slot>>,
+    slots_end: Cell<Slot>,
+    /// How many snapshots keep new rows out.
+    holds: Cell<usize>,
+    /// `keep_posting` runs, and waits for `has_work`.
+    is_running: Cell<bool>,
+    has_work: Signal,
+    emptier: Signal,
+}
+
+impl Lines {
+    pub(super) fn has_room(&self) -> bool {
+        self.holds.get() == 0 && self.rows.get() < ROWS_MAX && self.bytes.get() < BYTES_MAX
+    }
+
+    pub(super) fn take_slot(&self) -> Slot {
+        self.free.borrow_mut().pop().unwrap_or_else(|| self.slots_end.replace(self.slots_end.get() + 1))
+    }
+
+    pub(super) fn free_slots(&self, slots: Vec<Slot>) {
+        self.free.borrow_mut().extend(slots);
+    }
+
+    /// Adds a row that the log has at `seq` to an outbox.
+    pub(super) fn add_to(&self, outbox: &mut Outbox<Posted>, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
+        self.rows.update(|rows| rows + 1);
+        self.bytes.update(|bytes| bytes + delivery.bytes.len());
+        outbox.push(delivery.number, seq, delivery.bytes.len(), Posted { delivery, slots });
+    }
+
+    /// The same for a host that is no other group.
+    pub(super) fn add(&self, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
+        self.add_to(self.outboxes.borrow_mut().entry(delivery.line).or_default(), delivery, slots, seq);
+    }
+
+    /// Whether such a row has not been acknowledged.
+    pub(super) fn has_own_rows(&self) -> bool {
+        self.outboxes.borrow().values().any(|outbox| !outbox.is_empty())
+    }
+
+    /// Called at a start with the slots of the rows in the log.
+    pub(super) fn set_taken(&self, taken: &BTreeSet<Slot>) {
+        self.slots_end.set(taken.last().map_or(0, |last| last + 1));
+        self.free.replace((0..self.slots_end.get().min(4 * ROWS_MAX as Slot)).filter(|slot| !taken.contains(slot)).collect());
+    }
+
+    pub(super) fn set_mark(&self, line: Line, mark: u64) {
+        self.inboxes.borrow_mut().insert(line, Incoming { inbox: Inbox::new(mark), rows: VecDeque::new() });
+    }
+}
+
+impl Crossing {
+    /// The rows in this core's outboxes.
+    pub fn outbox_rows(&self) -> usize {
+        self.lines.rows.get()
+    }
+
+    /// Called when more of the log is durable, or with the reason why it has stopped.
+    pub fn on_durable(self: &Rc<Crossing>, failure: Option<&str>) {
+        self.groups.iter().for_each(|groups| groups.on_durable());
+        match failure {
+            Some(_) if self.groups.is_some() => {}
+            Some(why) if self.outbox_rows() > 0 => {
+                (0..self.common.node.cores).for_each(|core| self.tell(core, Message::Failed(why.to_owned())))
+            }
+            _ => self.lines.has_work.raise(),
+        }
+    }
+
+    pub(super) fn post(self: &Rc<Crossing>, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
+        let is_early = self.common.io.planted() == Some(Planted::DeliversEarly);
+        let seq = if is_early { 0 } else { seq };
+        match self.other_group(delivery.line.host) {
+            Some(group) => self.lines.add_to(&mut self.link(group).line.borrow_mut().outbox, delivery, slots, seq),
+            None => self.lines.add(delivery, slots, seq),
+        }
+        if is_early || !self.lines.is_running.get() {
+            self.wake_lines();
+        }
+    }
+
+    /// The group that has a partition, unless this is a single node or that group.
+    pub(super) fn other_group(&self, partition: PartitionId) -> Option<u16> {
+        (self.groups.is_some() && !self.databases.is_here(partition)).then(|| self.databases.core_of_partition(partition))
+    }
+
+    /// The inbox for the rows of a line. Another group has one outbox for all partitions of this one.
+    pub(super) fn inbox_of(&self, line: Line) -> Line {
+        if self.other_group(line.coordinator).is_some() { Line { host: self.databases.here(), ..line } } else { line }
+    }
+
+    /// Waits until all rows that another group has sent are stored.
+    pub(super) async fn wait_for_rows(&self, coordinator: PartitionId) {
+        let line = Line { coordinator, host: self.databases.here() };
+        self.lines.emptier.until(|| self.lines.inboxes.borrow().get(&line).is_none_or(|incoming| incoming.rows.is_empty())).await;
+    }
+
+    pub(super) fn wake_lines(self: &Rc<Crossing>) {
+        if !self.lines.is_running.replace(true) {
+            drop(self.common.io.spawn(Class::Foreground, self.clone().keep_posting()));
+        }
+        self.lines.has_work.raise();
+    }
+
+    /// Sends the rows and acknowledgements that have become durable, and deletes acknowledged rows.
+    async fn keep_posting(self: Rc<Crossing>) {
+        let (lines, mut messages, mut acknowledged) = (&self.lines, Vec::new(), Vec::new());
+        while !self.common.io.is_shutting_down() {
+            let (woken, durable) = (lines.has_work.wait(), self.common.engine.synced());
+            for (line, outbox) in lines.outboxes.borrow_mut().iter_mut() {
+                while let Some((_, row)) = outbox.next_due(durable) {
+                    messages.push((line.host, Message::Deliver(row.delivery.clone())));
+                }
+                acknowledged.extend(std::iter::from_fn(|| outbox.pop_acknowledged()).map(|(_, row)| row));
+            }
+            if let Some(groups) = &self.groups {
+                groups.for_each_link(|link| {
+                    acknowledged.extend(std::iter::from_fn(|| link.line.borrow_mut().outbox.pop_acknowledged()).map(|(_, row)| row))
+                });
+                groups.changed.raise();
+            }
+            for (line, incoming) in lines.inboxes.borrow_mut().iter_mut() {
+                messages.extend(
+                    incoming.inbox.acknowledgement(durable).map(|number| (line.coordinator, Message::Acknowledge { line: *line, number })),
+                );
+            }
+            messages.drain(..).for_each(|(partition, message)| self.tell(self.databases.core_of_partition(partition), message));
+            self.delete(&mut acknowledged);
+            if acknowledged.is_empty() { woken.await } else { race(woken, self.common.io.sleep(BEHIND_PAUSE)).await }
+        }
+    }
+
+    /// The rows stay in the list if the log does not take their deletion now.
+    fn delete(&self, rows: &mut Vec<Posted>) {
+        const AT_ONCE: usize = 1024;
+        while !rows.is_empty() {
+            let first = rows.len().saturating_sub(AT_ONCE);
+            let deleted = self.write(&[], false, |batch, version| {
+                rows[first..].iter().for_each(|row| self.delete_row(batch, row.delivery.line, &row.slots, version));
+            });
+            if deleted.is_err() {
+                return;
+            }
+            for Posted { delivery, slots } in rows.drain(first..) {
+                self.lines.rows.update(|rows| rows - 1);
+                self.lines.bytes.update(|bytes| bytes - delivery.bytes.len());
+                self.lines.free_slots(slots);
+            }
+            self.lines.emptier.raise();
+        }
+    }
+
+    pub(super) fn take_acknowledgement(&self, line: Line, number: u64) {
+        self.lines.outboxes.borrow_mut().get_mut(&line).expect("the row came from there").acknowledge(number);
+        self.lines.has_work.raise();
+    }
+
+    pub(super) fn take_delivery(self: &Rc<Crossing>, delivery: Delivery) {
+        let (line, mut inboxes) = (self.inbox_of(delivery.line), self.lines.inboxes.borrow_mut());
+        let incoming = inboxes.entry(line).or_insert_with(|| Incoming { inbox: Inbox::new(0), rows: VecDeque::new() });
+        incoming.rows.push_back(delivery);
+        if incoming.rows.len() == 1 {
+            drop(self.common.io.spawn(Class::Foreground, self.clone().work_off(line)));
+        }
+    }
+
+    fn incoming<R>(&self, line: Line, look: impl FnOnce(&mut Incoming) -> R) -> R {
+        look(self.lines.inboxes.borrow_mut().get_mut(&line).expect("a row has come"))
+    }
+
+    async fn work_off(self: Rc<Crossing>, line: Line) {
+        while let Some(delivery) = self.incoming(line, |incoming| incoming.rows.front().cloned()) {
+            if self.common.io.slice_is_over() {
+                self.common.io.yield_now().await;
+            }
+            let is_new = self.incoming(line, |incoming| incoming.inbox.is_new(delivery.number));
+            match if is_new || self.common.io.planted() == Some(Planted::DeliversTwice) { self.apply(&delivery).await } else { Ok(()) } {
+                Ok(()) => self.incoming(line, |incoming| {
+                    incoming.inbox.stored(delivery.number, self.common.engine.last());
+                    incoming.rows.pop_front();
+                }),
+                Err(_) if self.common.is_ending() => return,
+                Err(error @ (EngineError::Stopped(_) | EngineError::Corrupt { .. } | EngineError::TooLarge)) => {
+                    // The row stays in its outbox for the next start.
+                    let why = format!("the writes of another partition cannot be stored: {error}");
+                    self.common.engine.give_up(&why);
+                    self.databases.all().for_each(|database| database.turns.fail(&why));
+                    return self.fail_visits(line.coordinator, &why);
+                }
+                Err(_) => self.common.io.sleep(BEHIND_PAUSE).await,
+            }
+        }
+        self.lines.emptier.raise();
+        self.wake_lines();
+    }
+
+    /// Stores a row's writes together with its number, and frees its locks. Emptying is repeated until the number is stored.
+    async fn apply(&self, delivery: &Delivery) -> Result<(), EngineError> {
+        let (engine, shared) = (&self.common.engine, &self.databases.shared);
+        let shares =
+            Share::decode_all(delivery.line.host, &delivery.bytes).map_err(|what| EngineError::corrupt("an outbox row", 0, what))?;
+        engine.observe(Version::put(delivery.number, 0));
+        for share in shares.iter().filter(|share| share.is_emptied) {
+            Box::pin(empty(self.databases.part(share.part))).await?;
+        }
+        let shares = self.prepare(shares);
+        let (seq, version) = self.write(&shares, true, |batch, version| {
+            self.put_mark(batch, delivery, version);
+            if engine.is_disk_full() {
+                batch.admit_like_deletes();
+            }
+        })?;
+        shared.exposed.set(Receipt::of(seq));
+        if let Some(owner) = delivery.owner {
+            shares.iter().for_each(|(share, _)| self.end_visit(owner, share.part));
+        }
+        self.stored(&shares, (seq, version), delivery.by, Receipt::FULFILLED);
+        Ok(())
+    }
+
+    /// The error is the reply for the client.
+    pub(super) async fn wait_for_lines(&self) -> Result<(), String> {
+        let room = self.lines.emptier.until(|| self.lines.has_room());
+        self.common.io.within(PATIENCE, room).await.ok_or_else(|| OUTBOX_FULL.to_owned())
+    }
+
+    pub(super) async fn hold_lines(self: &Rc<Crossing>) -> Result<(), EngineError> {
+        self.lines.holds.update(|holds| holds + 1);
+        if self.outbox_rows() > 0 {
+            self.wake_lines();
+        }
+        let delivered = self.lines.emptier.until(|| self.outbox_rows() == 0);
+        let why = || EngineError::Stopped("a core does not store the writes of other partitions; its disk may be full".to_owned());
+        self.common.io.within(PATIENCE, delivered).await.ok_or_else(why)
+    }
+
+    pub(super) fn let_lines_go(&self) {
+        self.lines.holds.update(|holds| holds - 1);
+        self.lines.emptier.raise();
+    }
+
+    /// Runs `work` while all outboxes of the node are empty. So snapshots of the cores agree on every crossing command.
+    pub async fn while_settled<T>(self: &Rc<Crossing>, work: impl Future<Output = T>) -> Result<T, EngineError> {
+        let done = match self.ask_cores(|| Request::Hold).await {
+            Ok(_) => Ok(work.await),
+            Err(error) => Err(error),
+        };
+        self.ask_cores(|| Request::LetGo).await?;
+        done
+    }
+}

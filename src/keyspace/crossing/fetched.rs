@@ -1,0 +1,257 @@
+//! What one try of a crossing command knows: the values that hosts have returned, and those that it still wants.
+//!
+//! A node does not name its key. So each fetched head and branch tells in which part its children lie. Ids are unique: see `ids`.
+
+use super::messages::{Value, Values};
+use crate::databases::Databases;
+use crate::places::{Part, VolumeSet};
+use hashbrown::HashTable;
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::map::{Map, Seeded};
+use ringkv_base::record::CollectionType;
+use ringkv_command::db::{Content, Page, Stored};
+use ringkv_command::lift::index_of;
+use ringkv_command::roots_of;
+use ringkv_command::tree::child_ids;
+use ringkv_spread::map::KeyMap;
+use ringkv_wire::resp::OwnedArgs;
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+/// Keys and nodes that are asked for in one round.
+const WANTED_AT_ONCE: usize = 1024;
+/// When a value is fetched again, so many of those behind it come along.
+const READ_AHEAD: usize = 256;
+/// There is room for so many keys from the start.
+const USUAL_KEYS: usize = 14;
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Unknown,
+    Wanted,
+    /// The index of its reply in `Fetched::replies`, and the value.
+    Here(u32, Value),
+}
+
+struct Key {
+    hash: u64,
+    part: Part,
+    state: State,
+}
+
+struct Node {
+    part: Part,
+    height: u8,
+    state: State,
+}
+
+/// What one part is asked for.
+pub(super) struct Wanted {
+    pub part: Part,
+    pub keys: Vec<u32>,
+    pub nodes: Vec<u64>,
+}
+
+/// Why a command cannot go on in this try.
+pub(super) enum Need {
+    /// It needs all keys of these volumes. To empty them it must keep readers out, too.
+    Whole { volumes: VolumeSet, empties: bool },
+    /// The order of this sorted set is only in its host's memory.
+    Order(Part, Vec<u8>),
+    /// It writes more than a commit holds.
+    Less,
+}
+
+pub(super) struct Fetched {
+    databases: Rc<Databases>,
+    /// The map by which this try finds the keys of each volume.
+    maps: Vec<(u8, Rc<KeyMap>)>,
+    names: OwnedArgs,
+    keys: Vec<Key>,
+    index: HashTable<u32>,
+    nodes: Map<u64, Node>,
+    /// The keys of sorted sets, by the id of their rank index.
+    indexed: Vec<(u64, u32)>,
+    wanted_keys: VecDeque<u32>,
+    wanted_nodes: VecDeque<u64>,
+    replies: Vec<Vec<u8>>,
+    /// The bytes of `replies`.
+    pub bytes: usize,
+    pub with_versions: bool,
+    pub wants_functions: bool,
+    pub need: Option<Need>,
+    /// The command needs more than one slice.
+    pub is_long: bool,
+    /// The volume, first place and length of a page of keys that the command waits for.
+    pub wanted_page: Option<(u8, u64, usize)>,
+    pub page: Option<Page>,
+    /// The part that gets the nodes that are stored ahead.
+    pub builds_in: Option<Part>,
+}
+
+impl Fetched {
+    pub(super) fn new(databases: &Rc<Databases>, with_versions: bool) -> Fetched {
+        Fetched {
+            databases: databases.clone(),
+            maps: Vec::new(),
+            names: OwnedArgs::with_capacity(USUAL_KEYS, 32 * USUAL_KEYS),
+            keys: Vec::with_capacity(USUAL_KEYS),
+            index: HashTable::with_capacity(USUAL_KEYS),
+            nodes: Map::with_hasher(Seeded(databases.shared.seed)),
+            indexed: Vec::new(),
+            wanted_keys: VecDeque::with_capacity(USUAL_KEYS),
+            wanted_nodes: VecDeque::new(),
+            replies: Vec::new(),
+            bytes: 0,
+            with_versions,
+            wants_functions: false,
+            need: None,
+            is_long: false,
+            wanted_page: None,
+            page: None,
+            builds_in: None,
+        }
+    }
+
+    pub(super) fn map(&mut self, volume: u8) -> &Rc<KeyMap> {
+        let at = self.maps.iter().position(|(known, _)| *known == volume).unwrap_or_else(|| {
+            self.maps.push((volume, self.databases.map(volume)));
+            self.maps.len() - 1
+        });
+        &self.maps[at].1
+    }
+
+    pub(super) fn names(&self) -> &OwnedArgs {
+        &self.names
+    }
+
+    /// The index of a key, which is added if it is new.
+    fn find(&mut self, volume: u8, name: &[u8]) -> usize {
+        let hash = hash64_seeded(name, self.databases.shared.seed);
+        let is_it = |at: &u32| self.keys[*at as usize].part.volume == volume && self.names.args()[*at as usize] == *name;
+        if let Some(at) = self.index.find(hash, is_it) {
+            return *at as usize;
+        }
+        let (at, part) = (self.keys.len(), Part { partition: self.map(volume).owner(name), volume });
+        self.names.push(name);
+        self.keys.push(Key { hash, part, state: State::Unknown });
+        self.index.insert_unique(hash, at as u32, |at| self.keys[*at as usize].hash);
+        at
+    }
+
+    /// The part of a key that the command has looked at, and so has locked.
+    pub(super) fn part_of_locked(&mut self, volume: u8, name: &[u8]) -> Part {
+        let known = self.keys.len();
+        let at = self.find(volume, name);
+        assert!(at < known, "a command looks at a key before it writes it");
+        self.keys[at].part
+    }
+
+    /// The value of a key. If that is not here, it is wanted from now on.
+    pub(super) fn key(&mut self, volume: u8, name: &[u8]) -> Option<(&Value, Option<Stored<'_>>)> {
+        let at = self.find(volume, name);
+        if matches!(self.keys[at].state, State::Unknown) {
+            let behind = self.keys.iter_mut().zip(0..).skip(at).take(READ_AHEAD);
+            for (key, at) in behind.take_while(|(key, _)| matches!(key.state, State::Unknown)) {
+                key.state = State::Wanted;
+                self.wanted_keys.push_back(at);
+            }
+        }
+        let State::Here(reply, value) = &self.keys[at].state else { return None };
+        let stored = bytes_of(&self.replies[*reply as usize], value).map(|bytes| Stored {
+            content: value.collection.map_or(Content::String(bytes), |of| Content::Collection { of, bytes }),
+            deadline_ms: value.deadline_ms,
+        });
+        Some((value, stored))
+    }
+
+    /// The same for a node. One that no fetched parent names does not exist.
+    pub(super) fn node(&mut self, id: u64) -> Option<Option<&[u8]>> {
+        let Some(node) = self.nodes.get_mut(&id) else { return Some(None) };
+        if matches!(node.state, State::Unknown) {
+            node.state = State::Wanted;
+            self.wanted_nodes.push_back(id);
+        }
+        let State::Here(reply, value) = &node.state else { return None };
+        Some(bytes_of(&self.replies[*reply as usize], value))
+    }
+
+    /// The part and the height of a stored node.
+    pub(super) fn home_of(&self, id: u64) -> Option<(Part, u8)> {
+        self.nodes.get(&id).map(|node| (node.part, node.height))
+    }
+
+    pub(super) fn add_nodes(&mut self, part: Part, nodes: impl IntoIterator<Item = (u64, u8)>) {
+        for (id, height) in nodes {
+            let node = self.nodes.entry(id).or_insert(Node { part, height, state: State::Unknown });
+            debug_assert_eq!(node.part.partition, part.partition, "no two partitions give the same id");
+        }
+    }
+
+    /// The part and the key of the sorted set that has a rank index.
+    pub(super) fn set_with_index(&self, index_id: u64) -> Option<(Part, Vec<u8>)> {
+        let at = self.indexed.iter().find(|(known, _)| *known == index_id)?.1 as usize;
+        Some((self.keys[at].part, self.names.args()[at].to_vec()))
+    }
+
+    pub(super) fn wants_more(&self) -> bool {
+        !self.wanted_keys.is_empty() || !self.wanted_nodes.is_empty()
+    }
+
+    /// Takes what the next round asks for.
+    pub(super) fn next_round(&mut self) -> Vec<Wanted> {
+        fn of(round: &mut Vec<Wanted>, part: Part) -> &mut Wanted {
+            let at = round.iter().position(|wanted| wanted.part == part).unwrap_or_else(|| {
+                round.push(Wanted { part, keys: Vec::with_capacity(USUAL_KEYS), nodes: Vec::new() });
+                round.len() - 1
+            });
+            &mut round[at]
+        }
+        let mut round = Vec::new();
+        for at in self.wanted_keys.drain(..self.wanted_keys.len().min(WANTED_AT_ONCE)) {
+            of(&mut round, self.keys[at as usize].part).keys.push(at);
+        }
+        for id in self.wanted_nodes.drain(..self.wanted_nodes.len().min(WANTED_AT_ONCE)) {
+            of(&mut round, self.nodes[&id].part).nodes.push(id);
+        }
+        round
+    }
+
+    /// Takes a reply. What it lacks is wanted again when a command looks at it.
+    pub(super) fn add(&mut self, wanted: &Wanted, Values { rows, bytes, .. }: Values) {
+        let (reply, mut rows) = (self.replies.len() as u32, rows.into_iter());
+        for at in &wanted.keys {
+            let value = rows.next();
+            // A damaged head or branch gets its error from the command that decodes it.
+            if let Some((of, head)) = value.as_ref().and_then(|value| value.collection.zip(bytes_of(&bytes, value))) {
+                self.add_nodes(wanted.part, roots_of(of, head).unwrap_or_default());
+                if of == CollectionType::SortedSet {
+                    self.indexed.extend(index_of(head).map(|index_id| (index_id, *at)));
+                }
+            }
+            self.keys[*at as usize].state = value.map_or(State::Unknown, |value| State::Here(reply, value));
+        }
+        for id in &wanted.nodes {
+            let (value, height) = (rows.next(), self.nodes[id].height);
+            if let Some(branch) = value.as_ref().filter(|_| height > 1).and_then(|value| bytes_of(&bytes, value)) {
+                self.add_nodes(wanted.part, child_ids(branch).unwrap_or_default().into_iter().map(|child| (child, height - 1)));
+            }
+            self.nodes.get_mut(id).expect("it was wanted").state = value.map_or(State::Unknown, |value| State::Here(reply, value));
+        }
+        self.bytes += bytes.len();
+        self.replies.push(bytes);
+    }
+
+    /// Frees the values. Their keys stay locked, so they can be fetched again.
+    pub(super) fn drop_values(&mut self) {
+        let states = self.keys.iter_mut().map(|key| &mut key.state).chain(self.nodes.values_mut().map(|node| &mut node.state));
+        states.filter(|state| matches!(state, State::Here(..))).for_each(|state| *state = State::Unknown);
+        self.replies.clear();
+        self.bytes = 0;
+    }
+}
+
+fn bytes_of<'a>(reply: &'a [u8], value: &Value) -> Option<&'a [u8]> {
+    value.bytes.as_ref().map(|place| &reply[place.start as usize..place.end as usize])
+}

@@ -1,0 +1,302 @@
+//! A coordinator's connection to the leader of one other group, and the lines over it (rule X6).
+//!
+//! The connection follows the leader for as long as this one leads. A *line* is opened when a command needs locks there, and closed when it
+//! has been idle. So the host's next leader waits only for coordinators that have used it lately.
+
+use super::super::delivery::Posted;
+use super::super::messages::{Delivery, Reply, Request};
+use super::super::{Answered, Crossing, Slot};
+use super::cluster_down;
+use super::frames::{Expected, Frame, PULSE_EVERY, expected};
+use crate::places::Part;
+use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_engine::EngineError;
+use ringkv_io::signal::{Signal, either, race};
+use ringkv_io::{Class, Socket};
+use ringkv_peers::gateway::{Gateway, Leader};
+use ringkv_peers::line::Line as Connection;
+use ringkv_spread::line::{Due, Fence, Line};
+use ringkv_spread::map::KeyMap;
+use ringkv_spread::outbox::Outbox;
+use ringkv_wire::relay::Purpose;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+const RETRY: Duration = Duration::from_millis(20);
+const DOWN_PAUSE: Duration = Duration::from_millis(100);
+/// Requests fail if a leader takes no connection for this long.
+const CONNECT_MAX: Duration = Duration::from_secs(15);
+/// A line is closed after so many pulses without a command.
+const IDLE_PULSES: u32 = 5;
+/// Messages for clients are dropped while this many bytes wait. The first group then disconnects its subscribers.
+const WORD_BYTES_MAX: usize = 32 << 20;
+
+/// The locks that a host has granted so far. A command holds this while it relies on them.
+#[derive(Default)]
+pub(in crate::crossing) struct Tenure {
+    /// The line has ended, so the next one frees these locks.
+    pub is_lost: Cell<bool>,
+}
+
+/// A request without an answer.
+struct Asked {
+    slot: Rc<Slot>,
+    expected: Expected,
+    /// Its bytes, if it takes no lock. It is then sent again over the next connection.
+    frame: Option<Vec<u8>>,
+}
+
+/// See the module. `Crossing::link` creates it, and its task does the rest.
+pub(in crate::crossing) struct Link {
+    group: GroupId,
+    pub(super) gateway: Rc<Gateway>,
+    pub line: RefCell<Line<Posted>>,
+    tenure: RefCell<Rc<Tenure>>,
+    is_up: Cell<bool>,
+    /// What is sent next. Without a connection it has only words for the first group.
+    out: RefCell<Vec<u8>>,
+    /// Words have been dropped.
+    has_missed: Cell<bool>,
+    /// Requests that wait until a line is open, and what follows them.
+    held: RefCell<Vec<u8>>,
+    asked: RefCell<BTreeMap<u64, Asked>>,
+    /// At the first group: the maps as of the fence.
+    maps: RefCell<Vec<(u8, KeyMap)>>,
+    idle_pulses: Cell<u32>,
+    work: Signal,
+}
+
+impl Link {
+    pub(super) fn is_up(&self) -> bool {
+        self.is_up.get()
+    }
+
+    pub(in crate::crossing) fn tenure(&self) -> Rc<Tenure> {
+        self.idle_pulses.set(0);
+        self.tenure.borrow().clone()
+    }
+
+    pub(super) fn on_durable(&self) {
+        let line = self.line.borrow();
+        if !line.outbox.is_empty() || line.current().is_none() {
+            self.work.raise();
+        }
+    }
+
+    pub(super) fn want_line(&self) {
+        self.line.borrow_mut().want();
+        self.work.raise();
+    }
+
+    /// It is lost if there is no connection.
+    pub(super) fn send(&self, frame: &Frame) {
+        if self.is_up() {
+            frame.send(&mut self.out.borrow_mut());
+            self.work.raise();
+        }
+    }
+
+    /// Sends a message behind the requests for locks. If their line has ended, the next one does what it asks for.
+    pub(super) fn send_in_line(&self, frame: &Frame) {
+        if !self.held.borrow().is_empty() {
+            frame.send(&mut self.held.borrow_mut());
+        } else if self.line.borrow().current().is_some() || matches!(frame, Frame::Unwatch(_)) {
+            self.send(frame);
+        }
+    }
+
+    /// Words for the first group wait for a connection. Its own words need not: each connection begins with all that it has to say.
+    pub(super) fn send_word(&self, word: &Frame) {
+        if self.out.borrow().len() > WORD_BYTES_MAX {
+            self.has_missed.set(true);
+        } else if self.is_up() || self.group == FIRST {
+            word.send(&mut self.out.borrow_mut());
+        }
+        self.work.raise();
+    }
+
+    pub(super) fn ask(&self, ticket: u64, part: Part, swaps: u64, request: Request) -> Rc<Slot> {
+        let (slot, expected, takes_locks) = (Rc::new(Slot::default()), expected(&request), request.owner().is_some());
+        let (request, mut frame) = (Frame::Request { ticket, part, swaps, request }, None);
+        if !takes_locks {
+            request.send(frame.insert(Vec::new()));
+            self.send(&request);
+        } else if self.line.borrow().current().is_some() {
+            self.send(&request);
+        } else {
+            request.send(&mut self.held.borrow_mut());
+            self.want_line();
+        }
+        self.asked.borrow_mut().insert(ticket, Asked { slot: slot.clone(), expected, frame });
+        slot
+    }
+
+    /// None: it is no answer to that request.
+    fn take_reply(&self, ticket: u64, answer: Answered) -> Option<()> {
+        let mut asked = self.asked.borrow_mut();
+        if asked.get(&ticket).is_some_and(|asked| answer.as_ref().is_ok_and(|reply| !(asked.expected)(reply))) {
+            return None;
+        }
+        if let Some(Asked { slot, .. }) = asked.remove(&ticket) {
+            slot.fill(answer);
+        }
+        Some(())
+    }
+
+    /// The commands that rely on locks of this host begin anew, or fail for a reason. With one, the other requests fail, too.
+    fn end_tenure(&self, why: Option<&str>) {
+        self.tenure.take().is_lost.set(true);
+        self.held.take();
+        self.asked.borrow_mut().retain(|_, Asked { slot, frame, .. }| {
+            match why {
+                Some(why) => slot.fill(Err(EngineError::Stopped(why.to_owned()))),
+                None if frame.is_none() => slot.fill(Ok(Reply::Again)),
+                None => return true,
+            }
+            false
+        });
+    }
+}
+
+impl Crossing {
+    /// The link to another group.
+    pub(in crate::crossing) fn link(self: &Rc<Crossing>, group: GroupId) -> Rc<Link> {
+        let known = self.groups().links.borrow().get(&group).cloned();
+        known.unwrap_or_else(|| self.open_link(group, None, Outbox::default()))
+    }
+
+    /// The same with what earlier leaders have logged.
+    pub(in crate::crossing) fn open_link(self: &Rc<Crossing>, group: GroupId, fence: Option<Fence>, outbox: Outbox<Posted>) -> Rc<Link> {
+        let groups = self.groups();
+        debug_assert_ne!(group, groups.me);
+        let (tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work) = Default::default();
+        let (gateway, line) = (groups.gateway.of(group), RefCell::new(Line::new(groups.leading.term, fence, outbox)));
+        let link = Rc::new(Link { group, gateway, line, tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work });
+        groups.links.borrow_mut().insert(group, link.clone());
+        drop(self.common.io.spawn(Class::Foreground, self.clone().keep_linked(link.clone())));
+        link
+    }
+
+    async fn keep_linked(self: Rc<Crossing>, link: Rc<Link>) {
+        let (io, gateway) = (&self.common.io, &link.gateway);
+        let mut up_at = io.now();
+        while !self.common.is_ending() {
+            let leader = gateway.find().await;
+            if let Some(leader) = leader {
+                let is_over = || gateway.leader().map_or_else(|| gateway.is_down(), |next| next.term > leader.term);
+                let fence = Cell::new(None);
+                either(self.run_link(&link, leader, &fence), gateway.changed.until(is_over)).await;
+                if link.is_up.replace(false) {
+                    up_at = io.now();
+                    link.out.take();
+                    fence.get().inspect(|fence: &Fence| link.line.borrow_mut().broke(fence.line));
+                    link.end_tenure(None);
+                    self.flags.raise_all_at(link.group);
+                }
+            }
+            let is_down = leader.is_none() || io.now().since(up_at) > CONNECT_MAX;
+            if is_down {
+                link.end_tenure(Some(&cluster_down(gateway)));
+            }
+            io.sleep(if is_down { DOWN_PAUSE } else { RETRY }).await;
+        }
+    }
+
+    /// Runs until the connection ends. `fence` gets that of its last line.
+    async fn run_link(self: &Rc<Crossing>, link: &Link, leader: Leader, fence: &Cell<Option<Fence>>) -> Option<()> {
+        let (io, groups) = (&self.common.io, self.groups());
+        let mut connection = Connection::open(&*link.gateway.nodes, leader.node, &Purpose::Group(groups.me)).await.ok()?;
+        let (socket, mut first) = (connection.socket.clone(), Vec::new());
+        Frame::Hello(groups.leading.term).send(&mut first);
+        first = io.send(&socket, first).await.ok()?;
+        let Frame::Hello(host_term) = Frame::receive(io, &mut connection).await? else { return None };
+        if groups.me == FIRST || link.group == FIRST {
+            let words = self.databases.shared.observer()?.greeting(link.has_missed.take());
+            words.into_iter().for_each(|word| Frame::Word(word).send(&mut first));
+        }
+        first.append(&mut link.out.borrow_mut());
+        first.extend(link.asked.borrow().values().flat_map(|asked| asked.frame.iter().flatten()));
+        link.out.replace(first);
+        link.is_up.set(true);
+        if groups.me == FIRST {
+            // A group that has lost all its data gets its maps from this line.
+            link.want_line();
+        }
+        let receiving = async { while self.hear_host(link, Frame::receive(io, &mut connection).await).is_some() {} };
+        race(race(self.keep_sending(link, &socket, host_term, fence), self.keep_pulsing(link)), receiving).await;
+        Some(())
+    }
+
+    async fn keep_sending(&self, link: &Link, socket: &Socket, host_term: u64, fence: &Cell<Option<Fence>>) {
+        while !link.has_missed.get() {
+            let woken = link.work.wait();
+            if link.line.borrow().wants(host_term) {
+                fence.set(Some(self.open_line(link, host_term)));
+            }
+            self.send_due(link);
+            let out = link.out.take();
+            if out.is_empty() {
+                woken.await;
+            } else if self.common.io.send(socket, out).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Logs the fence of a new line.
+    fn open_line(&self, link: &Link, host_term: u64) -> Fence {
+        let engine = &self.common.engine;
+        let fence = link.line.borrow_mut().open(host_term, engine.last() + 1);
+        self.store_fence(link.group, &fence);
+        if self.groups().me == FIRST {
+            let maps = self.databases.changed_maps().into_iter();
+            link.maps.replace(maps.filter(|(_, map)| map.partitions().contains(&link.group)).collect());
+        }
+        fence
+    }
+
+    fn send_due(&self, link: &Link) {
+        let (mut line, out, decided) = (link.line.borrow_mut(), &mut *link.out.borrow_mut(), self.common.engine.synced());
+        while let Some(due) = line.next_due(decided) {
+            match due {
+                Due::Open(fence) => Frame::Open(fence).send(out),
+                Due::Row(number, Posted { delivery: Delivery { line, owner, by, bytes, .. }, .. }) => {
+                    Frame::Row { host: line.host, number, owner: *owner, by: *by, bytes: bytes.clone() }.send(out);
+                }
+                Due::Settle => {
+                    Frame::Settle(link.maps.take()).send(out);
+                    out.append(&mut link.held.borrow_mut());
+                    link.idle_pulses.set(0);
+                }
+            }
+        }
+    }
+
+    /// Also closes the line when it is idle.
+    async fn keep_pulsing(&self, link: &Link) {
+        while !self.common.is_ending() {
+            self.common.io.sleep(PULSE_EVERY).await;
+            let is_used = Rc::strong_count(&link.tenure.borrow()) > 1 || link.asked.borrow().values().any(|asked| asked.frame.is_none());
+            link.idle_pulses.update(|pulses| if is_used { 0 } else { pulses.saturating_add(1) });
+            let closes = link.idle_pulses.get() >= IDLE_PULSES && link.line.borrow_mut().close();
+            link.send(if closes { &Frame::Close } else { &Frame::Pulse });
+        }
+    }
+
+    /// None: the connection ends.
+    fn hear_host(self: &Rc<Crossing>, link: &Link, frame: Option<Frame>) -> Option<()> {
+        match frame? {
+            Frame::Pulse => {}
+            Frame::Reply { ticket, answer } => link.take_reply(ticket, answer)?,
+            Frame::Acknowledge(number) => {
+                link.line.borrow_mut().outbox.acknowledge(number);
+                self.wake_lines();
+            }
+            Frame::Raise(flag) => self.flags.raise(flag),
+            _ => return None,
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,156 @@
+//! Crossing commands between the groups of a cluster. Each group's leader stands where a core stands on a single node, but its messages go
+//! over connections, and it can fail by itself. `ringkv_spread::line` has the rules for that (X3, X6 and X7).
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `frames` | the messages and their bytes |
+//! | `link` | a coordinator's connection to one host, and its lines |
+//! | `guests` | a host's connections from coordinators; the start of a new leader |
+//! | `placing` | at the first group: founding groups, and keeping spread databases even |
+
+mod frames;
+mod guests;
+mod link;
+mod placing;
+
+use super::messages::{Message, Reply, Request};
+use super::{Crossing, Slot};
+use crate::places::Part;
+use frames::Frame;
+use guests::Visitor;
+pub(super) use link::{Link, Tenure};
+use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_io::Io;
+use ringkv_io::signal::{Signal, all};
+use ringkv_peers::bridge::Leading;
+use ringkv_peers::gateway::Gateway;
+use ringkv_runtime::OtherGroups;
+use ringkv_spread::line::Guests;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long the first group waits for another group's answer to a question about clients.
+const ANSWER_MAX: Duration = Duration::from_secs(4);
+
+/// What the leader of one group knows of the others.
+pub struct Groups {
+    pub me: GroupId,
+    pub leading: Leading,
+    /// The first group's gateway, which has the others.
+    pub gateway: Rc<Gateway>,
+    /// At the first group: all others. It only grows.
+    pub(super) roster: RefCell<Vec<GroupId>>,
+    links: RefCell<BTreeMap<GroupId, Rc<Link>>>,
+    pub(super) guests: RefCell<Guests>,
+    visitors: RefCell<BTreeMap<GroupId, Rc<Visitor>>>,
+    /// This leader keeps everybody out until its guests have settled.
+    is_gated: Cell<bool>,
+    /// Raised when more of the log is decided, the lease returns, or a guest's line changes.
+    pub(super) changed: Signal,
+}
+
+impl Groups {
+    pub(super) fn new(io: &Io, leading: Leading) -> Groups {
+        Groups {
+            me: leading.nodes.group(),
+            gateway: Gateway::new(io, leading.nodes.of_group(FIRST)),
+            roster: RefCell::default(),
+            links: RefCell::default(),
+            guests: RefCell::new(Guests::new(leading.term, [])),
+            visitors: RefCell::default(),
+            is_gated: Cell::new(false),
+            changed: Signal::new(),
+            leading,
+        }
+    }
+
+    /// Whether there is another group.
+    pub fn are_several(&self) -> bool {
+        self.me != FIRST || !self.roster.borrow().is_empty()
+    }
+
+    /// The groups that this one tells about its clients.
+    fn partners(&self) -> Vec<GroupId> {
+        if self.me == FIRST { self.roster.borrow().clone() } else { vec![FIRST] }
+    }
+
+    /// Called when more of the log is decided.
+    pub(super) fn on_durable(&self) {
+        self.changed.raise();
+        self.links.borrow().values().for_each(|link| link.on_durable());
+    }
+
+    pub(super) fn for_each_link(&self, each: impl FnMut(&Rc<Link>)) {
+        self.links.borrow().values().for_each(each);
+    }
+}
+
+/// The error of a command that needs a group without a leader. Clients get the text as it is.
+fn cluster_down(gateway: &Gateway) -> String {
+    format!("{}{}", crate::run::CLUSTER_DOWN, gateway.trouble())
+}
+
+impl Crossing {
+    /// Only for the leader of a group.
+    fn groups(&self) -> &Groups {
+        self.groups.as_ref().expect("a single node has no groups")
+    }
+
+    /// At the first group's leader: all other groups.
+    pub fn roster(&self) -> Vec<GroupId> {
+        self.groups.as_ref().map(|groups| groups.roster.borrow().clone()).unwrap_or_default()
+    }
+
+    /// Whether this is a group's leader, and the cluster has other groups.
+    pub fn has_other_groups(&self) -> bool {
+        self.groups.as_ref().is_some_and(Groups::are_several)
+    }
+
+    /// `tell` for another group. Requests go through `ask_group`, and rows through the link's outbox.
+    pub(super) fn tell_group(self: &Rc<Crossing>, group: GroupId, message: Message) {
+        match message {
+            Message::Release { owner, part } => self.link(group).send_in_line(&Frame::Release { owner, part }),
+            Message::Unwatch { flag } => self.link(group).send_in_line(&Frame::Unwatch(flag)),
+            Message::Acknowledge { number, .. } => self.answer_guest(group, &Frame::Acknowledge(number)),
+            Message::Raise { flag } => self.answer_guest(group, &Frame::Raise(flag)),
+            _ => unreachable!("only cores send each other this"),
+        }
+    }
+
+    pub(super) fn ask_group(self: &Rc<Crossing>, group: GroupId, part: Part, request: Request) -> Rc<Slot> {
+        self.link(group).ask(self.next_number(), part, self.databases.volumes().swaps(), request)
+    }
+
+    /// Asks the client side of other groups: see `Observer::answer_group`. The first group asks all, and the others ask the first. Unless
+    /// the question is `needed`, a group that is not connected is left out. Each error names a group that has not answered.
+    pub async fn ask_partners(self: &Rc<Crossing>, question: &[u8], is_needed: bool) -> Vec<Result<Vec<u8>, String>> {
+        let ask = async |group: GroupId| {
+            let link = self.link(group);
+            if !is_needed && !link.is_up() {
+                return Err(cluster_down(&link.gateway));
+            }
+            let asked = self.ask(Part { partition: group, volume: 0 }, Request::Ask(question.to_vec()));
+            let answer = if is_needed { Some(asked.await) } else { self.common.io.within(ANSWER_MAX, asked).await };
+            match answer {
+                Some(Ok(Reply::Told(told))) => Ok(told),
+                _ => Err(cluster_down(&link.gateway)),
+            }
+        };
+        all(self.groups.iter().flat_map(Groups::partners).map(ask).collect()).await
+    }
+}
+
+impl OtherGroups for Crossing {
+    fn is_first(&self) -> bool {
+        self.groups().me == FIRST
+    }
+
+    fn tell(self: Rc<Self>, encode: &dyn Fn() -> Vec<u8>) {
+        if self.has_other_groups() {
+            let word = Frame::Word(encode());
+            self.groups().partners().into_iter().for_each(|group| self.link(group).send_word(&word));
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! A host's answers: it locks and reads keys (rules X1 to X3), and does what a coordinator asks of a whole part.
+
+use super::messages::{Read, Reply, Request, Value, Values};
+use super::{Answered, Crossing};
+use crate::database::Database;
+use crate::ids::GROUP_IDS_FROM;
+use crate::places::Part;
+use crate::run::Attempt;
+use crate::scripting::{Ended, RunningScript};
+use crate::turns::Held;
+use crate::upkeep;
+use crate::view::{Guard, View};
+use ringkv_base::record::{CollectionType, Version};
+use ringkv_command::db::{CommandError, Content, Done, Keyspace, Space};
+use ringkv_engine::{EngineError, PREFETCH_MAX};
+use ringkv_io::Boxed;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_spread::PartitionId;
+use ringkv_spread::locks::{Claim, Mode, Owner, Verdict};
+use ringkv_wire::command::Durability;
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+/// A reply has room for values of this length from the start.
+const USUAL_BYTES: usize = 128;
+
+/// What one try of a crossing command holds in one part.
+pub(super) struct Visit {
+    database: Rc<Database>,
+    held: Held,
+    is_builder: Cell<bool>,
+    script: Cell<Option<Rc<RunningScript>>>,
+}
+
+impl Visit {
+    /// Returns the reply if the claim is refused.
+    async fn acquire(&self, claim: Claim, is_patient: bool) -> Result<Option<Reply>, EngineError> {
+        Ok(match self.held.acquire(&claim, is_patient).await? {
+            Verdict::Granted => None,
+            Verdict::Full => Some(Reply::TooManyLocks),
+            Verdict::Die | Verdict::Wait => Some(Reply::GiveWay(claim)),
+        })
+    }
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        self.database.visits.update(|visits| visits - 1);
+        self.database.builders_ended.update(|ended| ended + u64::from(self.is_builder.get()));
+    }
+}
+
+impl Crossing {
+    /// The visit that a request belongs to, if any.
+    pub(super) fn visit(&self, part: Part, request: &Request) -> Option<Rc<Visit>> {
+        let owner = request.owner()?;
+        let begin = || {
+            let database = self.databases.part(part).clone();
+            database.visits.update(|visits| visits + 1);
+            Rc::new(Visit { held: database.turns.holder(owner), database, is_builder: Cell::new(false), script: Cell::new(None) })
+        };
+        Some(self.visits.borrow_mut().entry((owner, part)).or_insert_with(begin).clone())
+    }
+
+    pub(super) fn end_visit(&self, owner: Owner, part: Part) {
+        self.visits.borrow_mut().remove(&(owner, part));
+    }
+
+    pub(super) fn end_visits_of(&self, coordinator: PartitionId) {
+        let ended: Vec<_> = self.visits.borrow_mut().extract_if(|(owner, _), _| owner.coordinator == coordinator).collect();
+        drop(ended);
+    }
+
+    /// Some owners keep their locks for long. See `Turns::stall`.
+    pub(super) fn stall_visits(&self, is_stuck: impl Fn(&Owner) -> bool, why: &str) {
+        let parts: BTreeSet<Part> = self.visits.borrow().keys().filter(|(owner, _)| is_stuck(owner)).map(|(_, part)| *part).collect();
+        parts.into_iter().for_each(|part| self.databases.part(part).turns.stall(why));
+    }
+
+    /// The locks of a core's commands stay until the next start, so nobody may wait for them.
+    pub(super) fn fail_visits(&self, core: u16, why: &str) {
+        for (_, visit) in self.visits.borrow().iter().filter(|((owner, _), _)| owner.coordinator == core) {
+            visit.held.let_writers_in();
+            visit.database.turns.fail(why);
+        }
+    }
+
+    pub(super) async fn serve(self: &Rc<Crossing>, from: u16, part: Part, visit: Option<Rc<Visit>>, request: Request) -> Answered {
+        match (request, visit) {
+            (Request::Read(read), Some(visit)) => self.read(from, &visit, &read).await,
+            (Request::Run(job), _) => {
+                let mut replies = self.databases.part(part).run_forwarded(&job).await?;
+                replies.receipt = self.decided(from, replies.receipt).await?;
+                Ok(Reply::Ran(replies))
+            }
+            (request, Some(visit)) => Box::pin(self.serve_visit(from, &visit, request)).await,
+            (request, None) => self.serve_others(from, part, request).await,
+        }
+    }
+
+    /// X3: another core gets only what is durable. This core gets the receipt, because its commit follows in the same log.
+    async fn decided(&self, from: u16, seen: Receipt) -> Result<Receipt, EngineError> {
+        let engine = &self.common.engine;
+        if from == self.databases.here() {
+            return Ok(seen);
+        }
+        if !seen.is_synced(engine) {
+            engine.hurry();
+            seen.synced(engine).await?;
+        }
+        Ok(Receipt::FULFILLED)
+    }
+
+    /// Under `interval`, a command that only reads does not wait for the disk.
+    fn must_be_decided(database: &Database, mode: Mode) -> bool {
+        mode == Mode::Exclusive || database.durability() == Durability::Sync
+    }
+
+    async fn read(self: &Rc<Crossing>, from: u16, visit: &Visit, read: &Read) -> Answered {
+        let (database, keys) = (&visit.database, read.keys.args());
+        let claim = Claim { mode: read.mode, places: keys.iter().map(|key| database.place(key)).collect(), range: None, stops_local: true };
+        if let Some(refusal) = visit.acquire(claim, read.is_patient).await? {
+            return Ok(refusal);
+        }
+        if !keys.iter().all(|key| database.owns(key)) {
+            return Ok(Reply::NotOwner((*database.map()).clone()));
+        }
+        if let Some((reader, observer)) = read.wishes.reader.and_then(|reader| Some((reader, database.shared.observer()?))) {
+            keys.iter().for_each(|key| observer.has_read(reader, key));
+        }
+        let mut values = Values {
+            rows: Vec::with_capacity(keys.len() + read.nodes.len()),
+            bytes: Vec::with_capacity(USUAL_BYTES * keys.len()),
+            ..Values::default()
+        };
+        let mut attempt = Attempt::new(database);
+        attempt.guard = Guard::None;
+        values.now_ms = attempt.now_ms;
+        loop {
+            let missing = read_from_memory(attempt.view(database, None), read, &mut values);
+            if missing.is_empty() {
+                break;
+            }
+            Box::pin(database.fetch_some(missing, &attempt.pins)).await?;
+        }
+        if let Some(flag) = read.wishes.flag {
+            for (at, key) in keys.iter().enumerate() {
+                self.watch_for(from, flag, database, key, values.rows.get(at).is_some_and(|value| value.bytes.is_none()));
+            }
+        }
+        values.is_disk_full = self.common.engine.is_disk_full();
+        values.clock = self.common.engine.clock();
+        values.seen =
+            if Crossing::must_be_decided(database, read.mode) { self.decided(from, values.seen).await? } else { Receipt::FULFILLED };
+        Ok(Reply::Values(values))
+    }
+
+    async fn serve_visit(&self, from: u16, visit: &Visit, request: Request) -> Answered {
+        let (database, engine) = (&visit.database, &self.common.engine);
+        match request {
+            Request::Lock { is_patient, claim, .. } => {
+                let takes_range = claim.mode == Mode::Exclusive && claim.range.is_some();
+                let keeps_writers_out = takes_range && !claim.stops_local;
+                if let Some(refusal) = visit.acquire(claim, is_patient).await? {
+                    return Ok(refusal);
+                }
+                if keeps_writers_out {
+                    visit.held.keep_writers_out();
+                }
+                // The coordinator may list the range. A key that is missing there must not come back after a crash.
+                let seen = if takes_range { self.decided(from, Receipt::of_all(engine)).await? } else { Receipt::FULFILLED };
+                let has_data = database.has(Space::Keys) || database.has(Space::Nodes);
+                let (map, is_disk_full) = ((*database.map()).clone(), engine.is_disk_full());
+                return Ok(Reply::Locked { map, has_data, is_disk_full, seen, clock: engine.clock() });
+            }
+            Request::Busy { script, is_only, .. } => {
+                let running = database.shared.scripting.note(database.volume, self.common.io.now(), (script, is_only), &Ended::default());
+                visit.script.set(Some(running));
+            }
+            Request::Build { subtrees, .. } => {
+                database.builders_begun.update(|begun| begun + u64::from(!visit.is_builder.replace(true)));
+                subtrees.nodes.iter().filter(|(id, _)| *id < GROUP_IDS_FROM).for_each(|(id, _)| engine.observe(Version::put(*id, 0)));
+                database.store_ahead(&subtrees).await?;
+            }
+            _ => unreachable!("no other request has a visit"),
+        }
+        Ok(Reply::Done)
+    }
+
+    fn serve_others<'a>(self: &'a Rc<Crossing>, from: u16, part: Part, request: Request) -> Boxed<'a, Answered> {
+        Box::pin(async move {
+            let database = || self.databases.part(part);
+            match request {
+                Request::StoreOrder(key) => database().store_order(&key).await?,
+                Request::Page { from, limit } => {
+                    return database().own_keys_from(from, limit).await.map(|(heads, next)| Reply::Page(heads, next));
+                }
+                Request::Count => return Ok(Reply::Count(database().own_size().await)),
+                Request::Empty => _ = self.decided(from, empty(database()).await?).await?,
+                Request::MakeRoom { written } => {
+                    let room = &database().room;
+                    if written > 0 {
+                        room.add_written(written);
+                    }
+                    let fits = database().make_room().await?;
+                    return Ok(Reply::Room { fits, taken: room.taken.get() + room.written.get() });
+                }
+                Request::Measure => return database().own_bytes().await.map(Reply::Bytes),
+                Request::Evict { policy, wanted, taken } => return database().evict(policy, wanted, taken).await.map(Reply::Evicted),
+                Request::Ask(question) => {
+                    let observer = self.databases.shared.observer().ok_or(EngineError::Overloaded)?;
+                    return observer.answer_group(question).await.map(Reply::Told);
+                }
+                Request::Maps => return Ok(Reply::Maps(self.databases.all().map(|part| (part.volume, (*part.map()).clone())).collect())),
+                Request::Hold => self.hold_lines().await?,
+                Request::LetGo => self.let_lines_go(),
+                Request::Serve(maps) => {
+                    self.adopt_maps(maps);
+                    upkeep::begin(&self.databases);
+                }
+                _ => unreachable!("`serve` answers the others"),
+            }
+            Ok(Reply::Done)
+        })
+    }
+}
+
+/// Removes all keys of a part that a crossing command has locked.
+pub(super) async fn empty(database: &Rc<Database>) -> Result<Receipt, EngineError> {
+    let emptied = database.empty().await;
+    if let Some(observer) = database.shared.observer() {
+        observer.emptied(database);
+    }
+    emptied
+}
+
+/// Appends the next values, up to the first that needs the disk. Returns what must be loaded for it and for later ones.
+fn read_from_memory(mut view: View<'_>, read: &Read, values: &mut Values) -> Vec<(Space, Vec<u8>)> {
+    let keys = read.keys.args();
+    view.set_silent(read.wishes.is_silent);
+    for at in values.rows.len()..keys.len() + read.nodes.len() {
+        if values.bytes.len() >= read.bytes_max {
+            break;
+        }
+        if at.is_multiple_of(PREFETCH_MAX) && at + 1 < keys.len() {
+            view.database.prefetch((at..keys.len().min(at + PREFETCH_MAX)).filter_map(|at| keys.get(at)), false);
+        }
+        let is_next = at == values.rows.len();
+        let mut value = Value::default();
+        let mut keep = |bytes: &[u8]| {
+            let start = values.bytes.len() as u32;
+            values.bytes.extend_from_slice(if is_next { bytes } else { &[] });
+            start..values.bytes.len() as u32
+        };
+        let found = match keys.get(at) {
+            Some(key) => read_key(&mut view, key, read.wishes.with_versions, &mut value, &mut keep),
+            None => view.node(read.nodes[at - keys.len()], &mut |node| value.bytes = node.map(&mut keep)),
+        };
+        debug_assert!(found.is_ok() || found == Err(CommandError::Retry) && !view.missing.is_empty(), "only the disk stops a read");
+        if found.is_ok() && is_next {
+            values.rows.push(value);
+        }
+    }
+    values.seen = values.seen.and(view.seen);
+    view.missing
+}
+
+fn read_key(
+    view: &mut View<'_>,
+    key: &[u8],
+    with_version: bool,
+    value: &mut Value,
+    keep: &mut impl FnMut(&[u8]) -> std::ops::Range<u32>,
+) -> Done {
+    value.used = view.use_of(key);
+    if with_version {
+        value.version = view.version_of(key)?;
+    }
+    let (database, now_ms) = (view.database, view.now_ms);
+    view.look(Space::Keys, key, &mut |stored| {
+        let Some(stored) = stored else { return };
+        let (bytes, collection) = match stored.content {
+            Content::String(bytes) => (bytes, None),
+            Content::Collection { of, bytes } => (bytes, Some(of)),
+        };
+        value.bytes = Some(keep(bytes));
+        value.collection = collection;
+        value.deadline_ms = stored.deadline_ms;
+        if collection == Some(CollectionType::SortedSet)
+            && ringkv_command::roots_of(CollectionType::SortedSet, bytes).is_ok_and(|roots| !roots.is_empty())
+        {
+            database.shared.rank_indexes.borrow_mut().keep_stored(database.index, key, now_ms);
+        }
+    })
+}

@@ -1,0 +1,214 @@
+//! Commands that take long: a script that runs for seconds, a range of a million elements, the transaction of a bulk job.
+//!
+//! Such a command runs as a coroutine and yields after each slice of work, so the core serves other clients meanwhile. It waits for disk
+//! reads instead of starting again. Other writes to its database wait until it ends. Reads go on, and see the state before the command.
+
+use super::computed::Computed;
+use super::database::Database;
+use super::pins::Pins;
+use super::program::{Portion, Work};
+use super::run::{Attempt, Barred, Retry, RunError, TOO_SLOW};
+use super::scripting::Ended;
+use super::view::Guard;
+use super::yielder::{Want, Yielder};
+use corosensei::stack::DefaultStack;
+use corosensei::{Coroutine, CoroutineResult};
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{Done, Space};
+use ringkv_command::nodes::Subtrees;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::race;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::Answer;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The stack of a coroutine. The library functions of scripts can nest deeply.
+const STACK_BYTES: usize = 2 * 1024 * 1024;
+/// The pause before a retry while flushes and compactions are behind.
+pub(super) const BEHIND_PAUSE: Duration = Duration::from_millis(5);
+/// A long command commits as one log record up to this many bytes and writes. Larger commits are written directly as tables.
+const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
+const RECORD_ROWS_MAX: usize = 8192;
+/// How often a blocked writer checks whether the lock's holder has become a busy script.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// A running long command, which ends with a `T`.
+pub(super) struct CommandCoroutine<T: 'static> {
+    coroutine: Coroutine<(), Want, T, DefaultStack>,
+    /// Set to an error reply to make the command stop.
+    pub ended: Ended,
+}
+
+impl<T> CommandCoroutine<T> {
+    pub(super) fn begin(run: impl FnOnce(&Yielder<'_>) -> T + 'static) -> std::io::Result<CommandCoroutine<T>> {
+        let ended = Ended::default();
+        let to_end = ended.clone();
+        let coroutine = Coroutine::with_stack(DefaultStack::new(STACK_BYTES)?, move |inner: &corosensei::Yielder<(), Want>, ()| {
+            run(&Yielder { inner, ended: &to_end })
+        });
+        Ok(CommandCoroutine { coroutine, ended })
+    }
+
+    pub(super) fn resume(&mut self) -> CoroutineResult<Want, T> {
+        self.coroutine.resume(())
+    }
+}
+
+impl<T> Drop for CommandCoroutine<T> {
+    /// Runs the coroutine to its end, so that it drops the values on its stack. Every further step of the command fails.
+    fn drop(&mut self) {
+        self.ended.set(Some("ERR the command was given up"));
+        while !self.coroutine.done() {
+            let _ = self.coroutine.resume(());
+        }
+    }
+}
+
+/// While this guard lives, the sweep skips the database's new nodes.
+struct Unfinished<'a>(&'a Database);
+
+impl<'a> Unfinished<'a> {
+    fn begin(database: &'a Database) -> Unfinished<'a> {
+        database.unfinished_from.set(database.engine().next_version().hlc());
+        Unfinished(database)
+    }
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        self.0.unfinished_from.set(u64::MAX);
+    }
+}
+
+impl Database {
+    /// Runs slow commands atomically, and returns their receipt and replies. Returns `None` without running them if `is_lost` is true once
+    /// other writers are kept out. `is_alone` says that the caller already holds the database exclusively.
+    ///
+    /// # Errors
+    /// Nothing was committed. The only `Retry` is `Barred::Foreign`.
+    pub async fn run_long(
+        self: &Rc<Database>,
+        program: Portion,
+        (is_alone, is_resp3): (bool, bool),
+        guard: Guard,
+        is_lost: &dyn Fn() -> bool,
+    ) -> Result<Option<(Receipt, Vec<u8>)>, RunError> {
+        let _quiet = if is_alone { None } else { Some(self.turns.take_writes(self.io().wall_ms()).await.map_err(RunError::Failed)?) };
+        if is_lost() {
+            return Ok(None);
+        }
+        let done = self.run_in_slices(program, is_resp3, guard).await.map_err(RunError::Failed)?;
+        done.map(Some).ok_or(RunError::Retry(Retry::Barred(Barred::Foreign)))
+    }
+
+    /// Returns `None` if the commands have met a key of another partition.
+    async fn run_in_slices(
+        self: &Rc<Database>,
+        program: Portion,
+        is_resp3: bool,
+        guard: Guard,
+    ) -> Result<Option<(Receipt, Vec<u8>)>, EngineError> {
+        let io = self.io();
+        let mut attempt = Attempt::new(self);
+        attempt.guard = guard;
+        let attempt = Rc::new(attempt);
+        let now_ms = attempt.now_ms;
+        let _unfinished = Unfinished::begin(self);
+        let script = program.steps().find(|step| matches!(step.run, Work::Script(_)));
+        let is_only = program.range.len() == 1;
+        let words = script.map(|step| step.args.to_owned());
+        let (database, its_attempt) = (self.clone(), attempt.clone());
+        let mut running = CommandCoroutine::begin(move |yielder| {
+            let mut out = Vec::new();
+            let computed = database.compute(program.steps(), &its_attempt, Some(yielder), &mut Answer { out: &mut out, is_resp3 });
+            (computed, out)
+        })?;
+        let noted = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
+        let (computed, answers) = loop {
+            match running.resume() {
+                CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(io.now())) => {
+                    return Err(EngineError::Stopped(TOO_SLOW.to_owned()));
+                }
+                CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
+                CoroutineResult::Yield(Want::Load(missing)) => self.fetch_some(missing, &attempt.pins).await?,
+                CoroutineResult::Yield(Want::Store(subtrees)) => self.store_ahead(&subtrees).await?,
+                CoroutineResult::Return(finished) => break finished,
+            }
+        };
+        drop(running);
+        let mut computed = match computed {
+            Ok(computed) => computed,
+            Err(RunError::Failed(error)) => return Err(error),
+            Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(None),
+            Err(_) => return Err(EngineError::Overloaded),
+        };
+        let committed = self.commit_when_possible(&computed, now_ms).await;
+        while computed.writes.dismantle() {
+            io.yield_now().await;
+        }
+        Ok(Some((committed?, answers)))
+    }
+
+    /// Loads the first missing key, and more while memory allows. The command asks again for the rest. No other writer runs, so a released
+    /// value can be read again.
+    pub(super) async fn fetch_some(self: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
+        let bytes_max = self.shared.pinned_bytes_max();
+        if pins.borrow().bytes() > bytes_max {
+            pins.borrow_mut().clear();
+            self.watchers.tidy();
+        }
+        let full_at = pins.borrow().bytes() + bytes_max;
+        self.fetch(missing, pins, full_at).await
+    }
+
+    pub(super) async fn store_ahead(&self, subtrees: &Subtrees) -> Result<(), EngineError> {
+        loop {
+            let stored = if self.engine().is_behind() { Err(EngineError::Overloaded) } else { self.commit_subtrees(subtrees) };
+            match stored {
+                Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
+                other => break other?,
+            }
+        }
+        // Wait for the disk, or the unwritten nodes would pile up in the log's buffer.
+        self.engine().hurry();
+        Receipt::of_all(self.engine()).fulfilled(self.engine()).await
+    }
+
+    async fn commit_when_possible(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+        let writes = &computed.writes;
+        // In a cluster, every write must go through the replicated log.
+        let is_large = !self.engine().has_journal() && (writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);
+        loop {
+            let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit(computed, now_ms) };
+            match committed {
+                Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
+                other => return other,
+            }
+        }
+    }
+
+    /// Waits until the database admits writes.
+    ///
+    /// # Errors
+    /// A script has blocked the database for `busy-reply-threshold`.
+    pub async fn wait_for_script(&self) -> Done {
+        let io = self.io();
+        let threshold_ms = &self.shared.values.busy_reply_ms;
+        while !self.turns.admits(true) {
+            let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0 && !self.is_named()) {
+                Some(running) => {
+                    let until = running.since.plus(Duration::from_millis(threshold_ms.get() as u64));
+                    if io.now() >= until {
+                        return Err(running.busy().into());
+                    }
+                    until
+                }
+                None => io.now().plus(LOOK_AGAIN),
+            };
+            race(self.turns.changed(), io.sleep_until(until)).await;
+        }
+        Ok(())
+    }
+}

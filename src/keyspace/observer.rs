@@ -1,0 +1,69 @@
+//! The interface from databases to the client side: commit notifications, and the questions of scripts about the server.
+
+use super::database::Database;
+use ringkv_base::codec::Malformed;
+use ringkv_command::db::{Done, Writes};
+use ringkv_command::table::Server;
+use ringkv_engine::EngineError;
+use ringkv_io::Boxed;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::{Answer, Args};
+use std::ops::Range;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// What a database needs from the client side. The Redis port implements it.
+pub trait Observer {
+    /// Called after each commit. Clients may be notified of the writes once the receipt is fulfilled.
+    fn committed(self: Rc<Self>, database: &Rc<Database>, writes: &Writes, receipt: Receipt);
+
+    /// Called at the coordinator after a crossing command has committed, with its messages and events.
+    fn announced(&self, volume: u8, writes: &Writes, receipt: Receipt);
+
+    /// Called at each part that has stored writes of a crossing command. `by` is the id of its client.
+    fn delivered(self: Rc<Self>, database: &Rc<Database>, writes: &Writes, by: u64, receipt: Receipt);
+
+    /// Called after all keys of a part were removed.
+    fn emptied(self: Rc<Self>, database: &Rc<Database>);
+
+    /// Called when the keys at these places may have got another owner.
+    fn moved(&self, database: &Database, places: &Range<u64>);
+
+    /// Called when a client that caches its reads has read a key in a crossing command.
+    fn has_read(&self, client: u64, key: &[u8]);
+
+    /// Whether a blocked client waits at one of the written keys.
+    fn is_awaited(&self, index: u16, writes: &Writes) -> bool;
+
+    /// How many clients would receive a message on this channel.
+    fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize;
+
+    /// Runs a server command for a script.
+    ///
+    /// # Errors
+    /// Scripts may not run that command.
+    fn ask(&self, volume: u8, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done;
+
+    /// Writes a script's line to the node's log.
+    fn log(&self, line: &str);
+
+    /// Called when a client has sent a script that this core did not know.
+    fn learned(&self, script: Arc<[u8]>);
+
+    /// Fetches the function libraries, if this core does not have them.
+    fn fetch_functions(self: Rc<Self>) -> Pin<Box<dyn Future<Output = Result<(), EngineError>>>>;
+
+    /// In a cluster: the words with which a connection between the first group and another begins. `has_missed` says that earlier words
+    /// were dropped.
+    fn greeting(&self, has_missed: bool) -> Vec<Vec<u8>>;
+
+    /// Takes a word of another group's client side.
+    fn hear_group(self: Rc<Self>, word: &[u8]) -> Result<(), Malformed>;
+
+    /// Answers a question of another group's client side.
+    fn answer_group(self: Rc<Self>, question: Vec<u8>) -> Boxed<'static, Result<Vec<u8>, EngineError>>;
+
+    /// Called when the connection ends over which such words came. Some may be lost.
+    fn group_lost(&self);
+}

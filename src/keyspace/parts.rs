@@ -1,0 +1,37 @@
+//! The interface from one part of a database to all its parts. `crossing` implements it.
+
+use super::counts::Size;
+use super::places::Part;
+use ringkv_base::eviction::Policy;
+use ringkv_cluster::groups::GroupId;
+use ringkv_engine::EngineError;
+use ringkv_engine::store_scan::Head;
+use ringkv_io::Boxed;
+use std::ops::Range;
+use std::rc::Rc;
+
+pub(crate) type Asked<T> = Boxed<'static, Result<T, EngineError>>;
+
+#[derive(Debug, Default)]
+pub struct Evicted {
+    pub freed: u64,
+    /// `freed` lacks the nodes of a large collection. Only release 0.1.0 answers so.
+    pub has_nodes: bool,
+}
+
+pub trait Parts {
+    /// About `limit` keys from the first of these places on, and the place where the next ones begin. Keys of later places may be missing.
+    fn page(self: Rc<Self>, volume: u8, places: Range<u64>, limit: usize) -> Asked<(Vec<Head>, Option<u64>)>;
+
+    /// See `Database::size`.
+    fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>>;
+
+    /// The bytes of each part. Unless the look `is_locked`, a key that moves meanwhile may count twice or not at all.
+    fn bytes_of_parts(self: Rc<Self>, volume: u8, is_locked: bool) -> Asked<Vec<(Part, Result<u64, EngineError>)>>;
+
+    /// Has a part free `wanted` of its `taken` bytes.
+    fn evict(self: Rc<Self>, part: Part, policy: Policy, wanted: u64, taken: u64) -> Asked<Evicted>;
+
+    /// Has the home of a database make room: see `Database::make_room`. Returns whether there is room, and the size of all parts.
+    fn make_room(self: Rc<Self>, volume: u8, written: u64) -> Asked<(bool, u64)>;
+}

@@ -1,0 +1,134 @@
+//! Commands that run as one: a single one, a script, or all of a transaction.
+
+use ringkv_base::shorten::shorten;
+use ringkv_command::table::{Command, CommandSpec, How};
+use ringkv_command::words::row_of;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Args, OwnedArgs};
+use std::ops::Range;
+use std::rc::Rc;
+
+/// Commands whose memory is given back at a time.
+const DROPPED_AT_ONCE: usize = 1 << 17;
+
+/// What carries out a command.
+#[derive(Clone, Copy)]
+pub enum Work {
+    Pure(Command),
+    /// The same for a client that waits: where there is nothing for it, nothing is written.
+    Waiting(Command),
+    /// Only shows what the answer would be.
+    Trial(Command),
+    Script(ringkv_acl::UserId),
+    /// The session, by itself: a command about the connection, the server or a whole database.
+    Own(&'static CommandSpec),
+}
+
+impl Work {
+    /// They are the same.
+    fn is(self, other: Work) -> bool {
+        match (self, other) {
+            (Work::Pure(one), Work::Pure(other)) => std::ptr::fn_addr_eq(one, other),
+            (Work::Script(one), Work::Script(other)) => one == other,
+            (Work::Own(one), Work::Own(other)) => std::ptr::eq(one, other),
+            _ => false,
+        }
+    }
+}
+
+/// One command of a transaction, or the only one.
+#[derive(Clone, Copy)]
+pub struct Step<'a> {
+    pub run: Work,
+    pub args: Args<'a>,
+}
+
+impl<'a> Step<'a> {
+    /// Calls `each` with the keys that the command names.
+    pub fn for_each_key(&self, each: impl FnMut(&'a [u8])) {
+        match row_of(self.args) {
+            // The form that does not wait has no timeout before the number of its keys.
+            Some(CommandSpec { how: How::Wait(_, 1..), .. }) => {
+                let count = self.args.get(1).and_then(parse_i64).and_then(|count| usize::try_from(count).ok());
+                self.args.iter().skip(2).take(count.unwrap_or(0)).for_each(each);
+            }
+            Some(row) => row.for_each_key(self.args, each),
+            None => {}
+        }
+    }
+}
+
+/// Commands that run as one, with their words in one piece of memory: a bulk job sends a million of them.
+#[derive(Default)]
+pub struct Program {
+    /// Each different one once.
+    works: Vec<Work>,
+    /// The place of each step's first word, and which work it is.
+    steps: Vec<(u32, u16)>,
+    words: OwnedArgs,
+}
+
+impl Program {
+    pub fn with_capacity(steps: usize, words: usize, bytes: usize) -> Program {
+        Program { works: Vec::new(), steps: Vec::with_capacity(steps), words: OwnedArgs::with_capacity(words, bytes) }
+    }
+
+    /// The bytes of all its words.
+    pub(crate) fn word_bytes(&self) -> usize {
+        self.words.args().span_bytes()
+    }
+
+    pub fn push<'a>(&mut self, work: Work, words: impl Iterator<Item = &'a [u8]>) {
+        let known = self.works.iter().position(|known| known.is(work)).unwrap_or_else(|| {
+            self.works.push(work);
+            self.works.len() - 1
+        });
+        self.steps.push((self.words.len() as u32, known as u16));
+        words.for_each(|word| self.words.push(word));
+    }
+
+    pub fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// Memory that it takes.
+    pub fn bytes(&self) -> usize {
+        self.words.memory() + self.steps.capacity() * size_of::<(u32, u16)>()
+    }
+
+    /// Gives a piece of its memory back. False: nothing is left.
+    pub fn dismantle(&mut self) -> bool {
+        shorten(&mut self.steps, DROPPED_AT_ONCE) | self.words.dismantle()
+    }
+
+    pub fn step(&self, at: usize) -> Step<'_> {
+        let (first, work) = self.steps[at];
+        let end = self.steps.get(at + 1).map_or(self.words.len(), |(next, _)| *next as usize);
+        Step { run: self.works[usize::from(work)], args: self.words.args().from(first as usize).first(end - first as usize) }
+    }
+
+    pub fn steps(&self, range: Range<usize>) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
+        range.map(|at| self.step(at))
+    }
+}
+
+/// Some steps of a program.
+#[derive(Clone)]
+pub struct Portion {
+    pub program: Rc<Program>,
+    pub range: Range<usize>,
+}
+
+impl Portion {
+    /// A copy of a few steps.
+    pub fn of(steps: &[Step<'_>]) -> Portion {
+        let (words, bytes) = steps.first().map_or((0, 0), |step| (step.args.len(), step.args.span_bytes()));
+        let mut program = Program::with_capacity(steps.len(), words, bytes);
+        steps.iter().for_each(|step| program.push(step.run, step.args.iter()));
+        Portion { range: 0..program.len(), program: Rc::new(program) }
+    }
+
+    pub fn steps(&self) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
+        self.program.steps(self.range.clone())
+    }
+}

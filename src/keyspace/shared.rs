@@ -1,0 +1,133 @@
+//! What the databases of a core share.
+
+use super::counts::Counts;
+use super::figures::Figures;
+use super::kept::Kept;
+use super::observer::Observer;
+use super::parts::Parts;
+use super::places::ALL_CHANGES;
+use super::scripting::Scripting;
+use super::values::SettingValues;
+use ringkv_base::eviction::Limit;
+use ringkv_base::limits::REDIS_ANSWER_BYTES_MAX;
+use ringkv_command::rank_indexes::RankIndexes;
+use ringkv_engine::EngineError;
+use ringkv_io::signal::Signal;
+use ringkv_runtime::Common;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::command::Durability;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::{Rc, Weak};
+
+/// What parts of collections and orders of sorted sets may take together, in percent of a core's memory. The engine's cache of blocks has
+/// so much to lend.
+const LENT_PERCENT: usize = 28;
+/// Each of the two may take this part of a core's memory. Orders may grow by half beyond it, and parts give way to them.
+const EACH_PART: usize = 6;
+/// A row of changes for so many bytes of memory.
+const CHANGE_ROW_PART: usize = 32 * 1024;
+const CHANGE_ROWS_MIN: usize = 64;
+/// Parts of a core's memory for one command: for what it has loaded, and for its answer.
+const PINNED_PART: usize = 64;
+const PINNED_BYTES_MIN: usize = 2 << 20;
+const QUOTA_PART: usize = 4;
+
+/// See the module.
+pub struct Shared {
+    pub common: Rc<Common>,
+    pub values: Rc<SettingValues>,
+    /// What each database may take.
+    pub limit: Cell<Limit>,
+    /// Which events clients hear of, as the letters of `notify-keyspace-events`.
+    pub events: RefCell<String>,
+    /// Monitors are shown the commands of scripts.
+    pub are_scripts_shown: Cell<bool>,
+    pub figures: Rc<Figures>,
+    pub counts: Counts,
+    /// Parts of collections in memory, and what the engine's cache gives for them.
+    pub kept: Rc<RefCell<Kept>>,
+    pub lent: Cell<usize>,
+    pub(super) core_bytes: usize,
+    /// Seeds hash tables: see `base::map`.
+    pub(super) seed: u64,
+    /// Orders of sorted sets in memory, and a signal that something is to be done for them.
+    pub(crate) rank_indexes: Rc<RefCell<RankIndexes>>,
+    pub(crate) has_ranking: Signal,
+    /// Raised when parts are kept, until rows of changes are allowed.
+    pub(crate) has_parts: Signal,
+    /// A start has memory for so many rows of changes of a database.
+    pub(crate) change_rows: u64,
+    pub scripting: Scripting,
+    /// There is a part of a strict namespace. A group that has one answers nothing before the disk.
+    pub has_named: Rc<Cell<bool>>,
+    /// Covers the writes here that crossing commands have made or read. Clients of other partitions may depend on them before they are
+    /// durable here, so no read may skip them.
+    pub(super) exposed: Cell<Receipt>,
+    pub(super) parts: OnceCell<Weak<dyn Parts>>,
+    observer: OnceCell<Weak<dyn Observer>>,
+}
+
+impl Shared {
+    /// `seed` of the tables, see `base::map`.
+    pub fn new(common: Rc<Common>, seed: u64, core_bytes: usize) -> Shared {
+        common.engine.set_unread(ALL_CHANGES);
+        Shared {
+            common,
+            values: Rc::default(),
+            limit: Cell::default(),
+            events: RefCell::default(),
+            are_scripts_shown: Cell::new(false),
+            figures: Rc::default(),
+            counts: Counts::new(seed, core_bytes),
+            kept: Rc::new(RefCell::new(Kept::new(core_bytes / EACH_PART, seed))),
+            lent: Cell::default(),
+            core_bytes,
+            seed,
+            exposed: Cell::default(),
+            parts: OnceCell::new(),
+            rank_indexes: Rc::new(RefCell::new(RankIndexes::new(core_bytes / EACH_PART, seed))),
+            has_ranking: Signal::new(),
+            has_parts: Signal::new(),
+            change_rows: (core_bytes / CHANGE_ROW_PART).max(CHANGE_ROWS_MIN) as u64,
+            scripting: Scripting::default(),
+            has_named: Rc::default(),
+            observer: OnceCell::new(),
+        }
+    }
+
+    /// What parts of collections may take while orders take so much.
+    pub(super) fn kept_bytes_max(&self, orders: usize) -> usize {
+        (self.core_bytes / 100 * LENT_PERCENT).saturating_sub(orders).min(self.core_bytes / EACH_PART)
+    }
+
+    /// What a command holds of values that it has loaded, before it lets go of them.
+    pub(super) fn pinned_bytes_max(&self) -> usize {
+        (self.core_bytes / PINNED_PART).max(PINNED_BYTES_MIN)
+    }
+
+    /// The size of a command's `Quota`, and the bound on all answers of a transaction.
+    pub(crate) fn quota_bytes(&self) -> usize {
+        (self.core_bytes / QUOTA_PART).max(REDIS_ANSWER_BYTES_MAX)
+    }
+
+    /// Said once, before anything runs.
+    pub fn set_observer(&self, observer: Weak<dyn Observer>) {
+        assert!(self.observer.set(observer).is_ok(), "there is one audience");
+    }
+
+    /// None: the core has ended, or nobody has clients.
+    pub fn observer(&self) -> Option<Rc<dyn Observer>> {
+        self.observer.get()?.upgrade()
+    }
+
+    /// The way to other partitions.
+    pub(super) fn parts(&self) -> Result<Rc<dyn Parts>, EngineError> {
+        self.parts.get().and_then(Weak::upgrade).ok_or_else(|| EngineError::Stopped("the node stops".to_owned()))
+    }
+
+    /// When a write is acknowledged.
+    pub fn durability(&self) -> Durability {
+        // In a cluster, answers always wait for a majority. The journal decides whether its memory is enough.
+        if self.common.engine.has_journal() { Durability::Sync } else { self.values.durability() }
+    }
+}

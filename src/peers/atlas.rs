@@ -1,0 +1,60 @@
+//! What every node of a cluster must know about spread databases. The first group's leader sends it with its status (`summary`).
+
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_cluster::groups::{GroupId, group_of};
+use ringkv_spread::map::KeyMap;
+
+/// It is a hint for routing: each partition checks what it owns.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Atlas {
+    /// All groups beside the first, also those that no database uses any more.
+    pub groups: Vec<GroupId>,
+    /// The spread databases, by their numbers.
+    pub maps: Vec<(u8, KeyMap)>,
+    /// The setting `timeout`.
+    pub idle_seconds: u64,
+}
+
+fn put_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
+    put_varint(out, groups.len() as u64);
+    for group in groups {
+        put_varint(out, u64::from(*group));
+    }
+}
+
+fn read_groups(reader: &mut Reader<'_>) -> Result<Vec<GroupId>, Malformed> {
+    (0..reader.varint()?).map(|_| reader.varint()?.try_into().map_err(|_| Malformed("an impossible group"))).collect()
+}
+
+impl Atlas {
+    pub fn put(&self, out: &mut Vec<u8>) {
+        put_groups(out, &self.groups);
+        put_varint(out, self.maps.len() as u64);
+        for (number, map) in &self.maps {
+            let mut bytes = Vec::new();
+            map.encode(&mut bytes);
+            out.push(*number);
+            put_bytes(out, &bytes);
+        }
+        put_varint(out, self.idle_seconds);
+    }
+
+    pub fn read(reader: &mut Reader<'_>) -> Result<Atlas, Malformed> {
+        let groups = read_groups(reader)?;
+        let maps = (0..reader.varint()?).map(|_| Ok((reader.u8()?, KeyMap::decode(reader.bytes()?)?))).collect::<Result<_, Malformed>>()?;
+        Ok(Atlas { groups, maps, idle_seconds: reader.varint()? })
+    }
+
+    /// None: the database is not spread.
+    #[inline]
+    pub fn map(&self, number: u8) -> Option<&KeyMap> {
+        self.maps.iter().find(|(known, _)| *known == number).map(|(_, map)| map)
+    }
+
+    /// The groups that have keys of a spread database, each once.
+    pub fn groups_of(map: &KeyMap) -> Vec<GroupId> {
+        let mut groups: Vec<GroupId> = map.partitions().into_iter().map(group_of).collect();
+        groups.dedup();
+        groups
+    }
+}

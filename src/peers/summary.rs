@@ -1,0 +1,123 @@
+//! What only the leader of a cluster's databases knows, and other nodes show: the keys, the lag of replicas, and what their clients did.
+//!
+//! The leader appends a `Summary` to each `Status` that it sends. An older node ignores those bytes, and an older leader sends none.
+
+use super::atlas::Atlas;
+use ringkv_base::codec::{Malformed, Reader, put_varint};
+use ringkv_cluster::raft::codec::{put_some, read_some};
+use ringkv_wire::relay::Status;
+
+/// What the clients of one node have done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    pub commands: u64,
+    pub errors: u64,
+}
+
+impl Traffic {
+    pub fn plus(self, more: Traffic) -> Traffic {
+        Traffic { commands: self.commands.saturating_add(more.commands), errors: self.errors.saturating_add(more.errors) }
+    }
+}
+
+/// See the module. A later version may append more.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Of the receiver's clients, since the last summary on this connection. So the receiver's sums outlast leaders.
+    pub traffic: Traffic,
+    /// The numbers of the databases that hold anything, each with its keys if they have been counted.
+    pub keys: Vec<(u8, Option<u64>)>,
+    /// The other voters, each with the number of entries that it lacks.
+    pub lags: Vec<(u64, u64)>,
+    /// From the first group, if it has changed since the last summary on this connection. It is empty before the first.
+    pub atlas: Option<Atlas>,
+}
+
+impl Summary {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.traffic.commands);
+        put_varint(out, self.traffic.errors);
+        put_varint(out, self.keys.len() as u64);
+        for (number, keys) in &self.keys {
+            out.push(*number);
+            put_some(out, *keys);
+        }
+        put_varint(out, self.lags.len() as u64);
+        for (node, entries) in &self.lags {
+            put_varint(out, *node);
+            put_varint(out, *entries);
+        }
+        if let Some(atlas) = &self.atlas {
+            atlas.put(out);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Summary, Malformed> {
+        let traffic = Traffic { commands: reader.varint()?, errors: reader.varint()? };
+        let keys = (0..reader.varint()?).map(|_| Ok((reader.u8()?, read_some(reader)?))).collect::<Result<_, Malformed>>()?;
+        let lags = (0..reader.varint()?).map(|_| Ok((reader.varint()?, reader.varint()?))).collect::<Result<_, Malformed>>()?;
+        let atlas = if reader.is_empty() { None } else { Some(Atlas::read(reader)?) };
+        Ok(Summary { traffic, keys, lags, atlas })
+    }
+}
+
+/// Appends the body of a frame.
+pub fn put_status(out: &mut Vec<u8>, status: &Status, summary: Option<&Summary>) {
+    status.put(out);
+    if let Some(summary) = summary {
+        summary.put(out);
+    }
+}
+
+/// Reads such a body. A summary that cannot be read counts as none, because clients depend on the status.
+pub(crate) fn read_status(body: &[u8]) -> Result<(Status, Option<Summary>), Malformed> {
+    let (status, mut encoded) = (Status::read(body)?, Vec::new());
+    status.put(&mut encoded);
+    Ok((status, body.get(encoded.len()..).and_then(|rest| Summary::read(&mut Reader::new(rest)).ok())))
+}
+
+/// A replica of the databases, as a node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaView {
+    pub node: u64,
+    /// What it does, as the end of a sentence about it.
+    pub state: String,
+    pub is_well: bool,
+    /// None: it leads, or the leader has not said.
+    pub lag_entries: Option<u64>,
+}
+
+/// The databases, as a node sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DatabasesView {
+    pub leader: Option<u64>,
+    pub replicas: Vec<ReplicaView>,
+    /// See `Summary::keys`. None: no leader has said yet.
+    pub keys: Option<Vec<(u8, Option<u64>)>>,
+    /// `keys` come from the present leader.
+    pub is_current: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_versions_read_the_status_and_a_cut_summary_is_none() {
+        let status = Status { term: 300, last: (300, 70_000), serves: true, ..Status::default() };
+        let keys = vec![(0, Some(9)), (3, None)];
+        let summary = Summary { traffic: Traffic { commands: 500, errors: 1 }, keys, lags: vec![(2, 400)], atlas: None };
+        let (mut bare, mut whole) = (Vec::new(), Vec::new());
+        put_status(&mut bare, &status, None);
+        put_status(&mut whole, &status, Some(&summary));
+        assert_eq!(Status::read(&whole), Ok(status.clone()));
+        assert_eq!(read_status(&whole), Ok((status.clone(), Some(summary.clone()))));
+        let (spread, mut longer) = (Summary { atlas: Some(Atlas { groups: vec![300], ..Atlas::default() }), ..summary }, Vec::new());
+        put_status(&mut longer, &status, Some(&spread));
+        assert!(longer.starts_with(&whole), "an older node ignores the atlas");
+        assert_eq!(read_status(&longer), Ok((status.clone(), Some(spread))));
+        for end in bare.len() - 1..whole.len() {
+            assert_eq!(read_status(&whole[..end]), Ok((status.clone(), None)));
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Core 0 watches whether its node can serve as a part of the cluster, and leaves the result in `ringkv_runtime::health`.
+//!
+//! A failover must not take the remaining nodes out of a load balancer. So a healthy node turns unhealthy only when the trouble has lasted.
+//! An unhealthy one, as every node is at its start, turns healthy only when it hears a majority and knows a leader.
+
+use super::cluster::Cluster;
+use ringkv_base::time::Mono;
+use ringkv_cluster::gossip::member::State;
+use ringkv_cluster::groups::GroupId;
+use ringkv_cluster::quorum::majority;
+use ringkv_cluster::topology::Topology;
+use ringkv_cluster::words;
+use ringkv_peers::atlas::Atlas;
+use ringkv_peers::gateway::{Gateway, listed};
+use ringkv_peers::links::{At, LinkState};
+use ringkv_runtime::health::{Ailment, Cause, Standing};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A node counts as cut off when it has heard no majority for this long. A broken link is made anew in less.
+const MINORITY_MAX: Duration = Duration::from_secs(1);
+
+/// Runs as long as the shard does.
+pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
+    let (mut majority_at, mut outage) = (None::<Mono>, Outage::new(&gateway));
+    gateway.begin_probing();
+    while !cluster.is_ending() {
+        let (now, topology) = (cluster.io.now(), cluster.topology());
+        let minority = why_minority(&cluster, &topology);
+        if minority.is_none() && topology.is_founded() {
+            majority_at = Some(now);
+        }
+        outage.update(&gateway);
+        let found = if topology.is_founded() {
+            vec![
+                (Cause::NoMember, topology.index_of(cluster.me).is_none().then(|| "this node is no member of the cluster".to_owned())),
+                (Cause::CutOff, minority.clone().filter(|_| majority_at.is_none_or(|at| now.since(at) > MINORITY_MAX))),
+                (Cause::Databases, outage.why_unhealthy()),
+            ]
+        } else {
+            vec![(Cause::Unfounded, Some(words::waits_for_founders(&topology, cluster.me, |node| cluster.is_alive(node))))]
+        };
+        let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
+        let down = outage.down.iter().map(|group| (group.group(), group.trouble())).collect();
+        cluster.node.health().publish(Standing { ailments, minority, databases: gateway.view(), down });
+        cluster.bridge.iter().for_each(|bridge| bridge.first.set_blocked_leader(gateway.blocked_leader()));
+        cluster.io.tick(LOOK_EVERY).await;
+    }
+}
+
+/// The partitions with keys that this node cannot serve. An election does not count, unless the group was down before it.
+struct Outage {
+    down: Vec<Rc<Gateway>>,
+    /// No partition is served.
+    is_total: bool,
+}
+
+impl Outage {
+    fn new(first: &Rc<Gateway>) -> Outage {
+        Outage { down: vec![first.clone()], is_total: true }
+    }
+
+    fn update(&mut self, first: &Rc<Gateway>) {
+        let was_down: BTreeSet<GroupId> = self.down.iter().map(|group| group.group()).collect();
+        let in_use: BTreeSet<GroupId> =
+            first.atlas().iter().flat_map(|atlas| &atlas.maps).flat_map(|(_, map)| Atlas::groups_of(map)).collect();
+        let others = first.others().into_iter().filter(|other| in_use.contains(&other.group()) && !other.is_unfounded());
+        let is_down = |group: &Rc<Gateway>| {
+            group.why_blocked().is_some() || group.is_down() || group.leader().is_none() && was_down.contains(&group.group())
+        };
+        let (down, served): (Vec<_>, Vec<_>) = std::iter::once(first.clone()).chain(others).partition(is_down);
+        *self = Outage { down, is_total: served.is_empty() };
+    }
+
+    /// Why clients should go elsewhere. If all nodes said so for one partition, a load balancer would cut off the other partitions, too.
+    fn why_unhealthy(&self) -> Option<String> {
+        let counts = |group: &&Rc<Gateway>| self.is_total || group.why_blocked().is_some() || group.is_led_elsewhere();
+        self.down.iter().find(counts).map(|group| group.trouble())
+    }
+}
+
+/// The nodes of the topology that gossip does not hold for alive. Suspects are among them.
+pub(super) fn doubted(cluster: &Cluster, topology: &Topology) -> Vec<u64> {
+    let Some(members) = cluster.registry.as_ref().map(|registry| registry.get()) else { return Vec::new() };
+    let nodes = topology.nodes().iter().map(|node| node.spec.id);
+    nodes.filter(|node| members.get(*node).is_none_or(|member| member.state != State::Alive)).collect()
+}
+
+/// If this node hears no majority of the members, a sentence that says so. Links show a lost path, and gossip a node that stands still.
+fn why_minority(cluster: &Rc<Cluster>, topology: &Topology) -> Option<String> {
+    let doubted = doubted(cluster, topology);
+    let is_linked = |at| cluster.has_place(at) && cluster.link(at).is_ok_and(|link| link.state.get() == LinkState::Up);
+    let is_heard = |node: &u64| *node == cluster.me || is_linked(At { node: *node, core: 0 }) && !doubted.contains(node);
+    let (heard, mut silent): (Vec<u64>, Vec<u64>) = topology.members().map(|node| node.spec.id).partition(is_heard);
+    silent.sort_unstable();
+    (topology.is_founded() && heard.len() < majority(heard.len() + silent.len()))
+        .then(|| format!("this node hears no majority, so it may be the one that is cut off; no answer from {}", listed(silent)))
+}

@@ -1,0 +1,146 @@
+//! One command at a replica of its key. Reading the key, stamping and storing happen in one turn, so a share is never made from an old one.
+
+use super::Merging;
+use super::failure::Failure;
+use super::sync::Work;
+use ringkv_base::checksum::hash64_seeded;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{self, Levels};
+use ringkv_conflict::commands::{Reads, Run, find};
+use ringkv_conflict::edit::{Edit, EditError, Found, Merger, Planted, Writer};
+use ringkv_conflict::merge::merge;
+use ringkv_conflict::policy::Policy;
+use ringkv_conflict::state::ShareCell;
+use ringkv_engine::KeyRef;
+use ringkv_io::signal::{Either, either};
+use ringkv_io::within;
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::namespaces::NamespaceTable;
+use ringkv_wire::command::{ErrorCode, Level};
+use ringkv_wire::resp::{Answer, Args};
+use std::pin::pin;
+
+/// What a command came to.
+pub(super) struct Ran {
+    /// In RESP3.
+    pub answer: Vec<u8>,
+    pub found: Found,
+    pub version: Version,
+    /// For a large answer.
+    pub reservation: Option<Reservation>,
+    cells: Vec<ShareCell>,
+    is_over: bool,
+}
+
+impl Merging {
+    /// Runs a command whose key this core has.
+    pub(super) async fn run(&self, key: KeyRef<'_>, args: Args<'_>, levels: Levels, deadline: Mono) -> Result<Ran, Failure> {
+        let table = self.namespaces();
+        let (row, run) = find(&table.get(key.namespace).ok_or("no namespace of that number")?.policy, args)?;
+        let prepare = async {
+            let open = self.keys.open(self, key).await?;
+            open.was_used.set(true);
+            if let Some(cluster) = self.cluster.as_ref().filter(|_| row.reads != Reads::Nothing && levels.read != Level::One) {
+                let ranges = row.ranges(args, &open.state.borrow());
+                Box::pin(self.sync(cluster, Work { key, open: &open, deadline }, &ranges, levels.read)).await?;
+            }
+            Ok::<_, Failure>(open)
+        };
+        // Commands prepare side by side while they stand in line. Those at ONE do not stand behind those that wait for other nodes.
+        let (mut turn, mut prepare) = (pin!(self.order.lock(key.token ^ u64::from(levels.read == Level::One))), pin!(prepare));
+        let (open, turn) = match either(&mut turn, &mut prepare).await {
+            Either::One(turn) => (prepare.await?, turn),
+            Either::Other(open) => (open?, turn.await),
+        };
+        let (work, mut turn, mut has_written) = (Work { key, open: &open, deadline }, Some(turn), false);
+        loop {
+            let admitted = if row.is_write { self.admit_write(work, levels.write, args.bytes()).await } else { Ok(()) };
+            let ran = admitted.and_then(|()| self.step(&table, work, (run, row.is_write), args));
+            let ran = ran.map_err(|failure| if has_written { Failure::unknown() } else { failure })?;
+            has_written |= row.is_write && !ran.cells.is_empty();
+            turn.take_if(|_| ran.is_over);
+            self.settle(work).await.map_err(|failure| if has_written { Failure::unknown() } else { failure })?;
+            // A merged value that a read has written back is at as many replicas as the siblings that it replaces.
+            if let Some(cluster) = &self.cluster
+                && !cluster.spread(key, &ran.cells, if row.is_write { levels.write } else { levels.read }, deadline).await
+            {
+                return Err(if row.is_write { Failure::unknown() } else { Failure::late() });
+            }
+            if ran.is_over {
+                return Ok(ran);
+            }
+        }
+    }
+
+    /// Waits until merges keep up and stamps may be given. Refuses a write that cannot reach its level.
+    async fn admit_write(&self, work: Work<'_>, level: Level, bytes: usize) -> Result<(), Failure> {
+        let cost = pace::cost(bytes, 1);
+        if !self.may_write(cost) {
+            Box::pin(within(&self.io, work.deadline, self.pace.join(cost, self.io.now(), &self.engine).come())).await;
+        }
+        let lacking = match (&self.cluster, level) {
+            (Some(cluster), _) => {
+                if !cluster.has_compared_clocks() {
+                    Box::pin(cluster.stamps_are_safe()).await?;
+                }
+                cluster.why_not_stamp().map_or(Ok(()), Err)?;
+                cluster.roster(work.key.namespace, work.key.token).lacks_writers(level, |node| cluster.is_alive(node))
+            }
+            (None, Level::Exactly(need @ 2..)) => Some((need.into(), 1)),
+            (None, _) => None,
+        };
+        lacking.map_or(Ok(()), |lacking| Err(Failure::unavailable(lacking)))?;
+        if self.io.now() < work.deadline { Ok(()) } else { Err(Failure::late()) }
+    }
+
+    /// Runs the command on the key as it is now, and stores its shares here.
+    fn step(&self, table: &NamespaceTable, work: Work<'_>, (run, is_write): (Run, bool), args: Args<'_>) -> Result<Ran, Failure> {
+        let Work { key, open, .. } = work;
+        self.check_tenure(key, open)?;
+        let namespace = table.get(key.namespace).expect("the command was found by it");
+        let function = if let Policy::Merge(name) = &namespace.policy { name.as_str() } else { "" };
+        let merger = |values: &[&[u8]]| merge(function, table.functions().get(function).map(Vec::as_slice), key.key, values);
+        let (now_ms, mut answer) = (self.now_ms(), Vec::new());
+        let may_write = is_write || !function.is_empty();
+        let version = if may_write { self.engine.stamp(now_ms) } else { Version::ZERO };
+        let writer = Writer {
+            key: key.key,
+            realm: hash64_seeded(namespace.name.as_bytes(), key.namespace.into()),
+            replica: hash64_seeded(&self.node.node_id.to_le_bytes(), open.tenure.incarnation),
+            version,
+            now_ms,
+            default_ttl_ms: namespace.default_ttl_ms,
+            merger: (!function.is_empty()).then_some(&merger as Merger<'_>),
+            planted: self.planted(),
+        };
+        let mut state = open.state.borrow_mut();
+        let mut edit = Edit::new(&mut state, writer);
+        let done = run(&mut edit, args, &mut Answer { out: &mut answer, is_resp3: true });
+        let (found, cells) = (std::mem::take(&mut edit.found), edit.cells());
+        self.figures.note(self.io.now(), &namespace.name, key.key, &found, state.bytes());
+        drop(state);
+        let is_over = done != Err(EditError::Again);
+        done.or_else(|error| if is_over { Err(error) } else { Ok(()) })?;
+        let busy = || Failure::new(ErrorCode::Overloaded, "too many large answers are under way");
+        let reservation = (answer.len() > CHUNK_BYTES).then(|| self.large.try_take(answer.len()).ok_or_else(busy)).transpose()?;
+        let cells = match self.store(work, &cells) {
+            Ok(()) => cells,
+            // A read goes on without its write-back. Its dot is never given again, so a context may name it.
+            Err(failure) if !is_write && failure.code == ErrorCode::DiskFull => Vec::new(),
+            Err(failure) => return Err(failure),
+        };
+        Ok(Ran { answer, found, version: Version::put(version.hlc(), 0), reservation, cells, is_over })
+    }
+
+    fn planted(&self) -> Option<Planted> {
+        match self.cluster.as_ref()?.planted? {
+            coordinator::Planted::PlainVersionVectors => Some(Planted::PlainVersionVectors),
+            coordinator::Planted::DotUsedTwice => Some(Planted::DotUsedTwice),
+            coordinator::Planted::RemoveTakesUnseen => Some(Planted::RemoveTakesUnseen),
+            _ => None,
+        }
+    }
+}

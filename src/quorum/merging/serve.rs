@@ -1,0 +1,233 @@
+//! Native requests about one key or one vnode. A replica turns them into commands. Any other node passes them to a replica.
+
+use super::Merging;
+use super::failure::Failure;
+use super::run::Ran;
+use crate::cluster::Cluster;
+use ringkv_base::limits::{CHUNK_BYTES, FRAME_BYTES_MAX, SCAN_ENTRIES_MAX};
+use ringkv_base::record::{Token, Version, core_of, token_of, vnode_of};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{BEHIND_RETRY, Levels};
+use ringkv_conflict::commands::needs_order;
+use ringkv_io::Class;
+use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
+use ringkv_runtime::errand::{DECIDES_NAMESPACES, Errand};
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::mailbox::Mail;
+use ringkv_runtime::replies::remaining;
+use ringkv_runtime::ticket::{Origin, Ticket};
+use ringkv_wire::call::{Item, encode_called, items};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Level, Page, Reply, Request, Scan, ScanEntry, TTL_NEVER, Value};
+use ringkv_wire::native::{Form, decode_request, encode_reply};
+use ringkv_wire::peer::{Head, Message, Refusal};
+use ringkv_wire::resp::OwnedArgs;
+use std::rc::Rc;
+
+/// The frames of an answer, and what a large one holds until it is sent.
+type Frames = (Vec<u8>, Option<Reservation>);
+
+/// A request in the words of a command.
+fn words_of(command: &Command<'_>) -> Result<OwnedArgs, Failure> {
+    let of = |words: &[&[u8]]| Ok(words.iter().copied().collect());
+    let ms = |ttl_ms: u64| ttl_ms.min(1 << 62).to_string().into_bytes();
+    match command {
+        Command::NamespaceCall { words } => of(words),
+        Command::Get { key } => of(&[b"get", key]),
+        Command::Ttl { key } => of(&[b"pttl", key]),
+        Command::Put(put) if put.condition == Condition::Always => match put.ttl_ms {
+            0 => of(&[b"set", put.key, put.value]),
+            TTL_NEVER => of(&[b"set", put.key, put.value, b"persist"]),
+            ttl_ms => of(&[b"set", put.key, put.value, b"px", &ms(ttl_ms)]),
+        },
+        Command::Delete(delete) if delete.condition == Condition::Always => of(&[b"del", delete.key]),
+        Command::Persist { key, .. } | Command::Expire { key, ttl_ms: 0, .. } => of(&[b"persist", key]),
+        Command::Expire { key, ttl_ms, .. } => of(&[b"pexpire", key, &ms(*ttl_ms)]),
+        _ => Err(needs_order(b"a condition").into()),
+    }
+}
+
+impl Merging {
+    /// Carries out a request of a vnode that belongs to this core, in a task.
+    pub fn serve(self: &Rc<Merging>, ticket: Ticket, form: Form, body: &[u8]) {
+        if !self.admit.begin() {
+            return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+        }
+        let (merging, body, kept) = (self.clone(), body.to_vec(), self.keep(&ticket, body.len() + ANSWER_BYTES_GUESS));
+        drop(self.io.spawn(Class::Foreground, async move {
+            let _kept = kept;
+            if let Err(failure) = merging.answer_request(&ticket, form, &body).await {
+                failure.tell(&merging, &ticket);
+            }
+            merging.admit.end();
+        }));
+    }
+
+    async fn answer_request(&self, ticket: &Ticket, form: Form, body: &[u8]) -> Result<(), Failure> {
+        let request = decode_request(form, body).expect("decoded once before");
+        let (deadline, vnode) = (self.deadline(request.deadline_ms), self.vnode_asked(&request));
+        let mut forwarded = None;
+        if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.gives_dots(request.namespace, vnode)) {
+            // A backup counts the replicas that answer its scans.
+            if matches!(request.command, Command::Scan(Scan { cursor: [], .. })) {
+                return Err("this node holds no copy of that vnode: scan it at one that does".into());
+            }
+            forwarded = Box::pin(self.forward(cluster, &request, Errand::Forward { form, id: ticket.id, body }, deadline)).await?;
+        }
+        let (frames, _reservation) = match forwarded {
+            Some(frames) => (frames, None),
+            None => self.carry_out(&request, ticket.id, deadline).await?,
+        };
+        // Only reads have large answers.
+        match ticket.origin {
+            Origin::Core { core, ticket, room } if frames.len() > room => {
+                self.mailbox.send(core.into(), Mail::NeedsRoom { ticket, bytes: frames.len() + CHUNK_BYTES, form, body: body.to_vec() });
+            }
+            _ if frames.len() > ANSWER_BYTES_GUESS => {
+                let _room = Box::pin(self.room_for(ticket, frames.len(), deadline)).await.map_err(|(code, why)| Failure::new(code, why))?;
+                self.answer_frame(ticket, frames, true);
+            }
+            _ => self.answer_frame(ticket, frames, true),
+        }
+        Ok(())
+    }
+
+    fn vnode_asked(&self, request: &Request<'_>) -> u32 {
+        match &request.command {
+            Command::Scan(scan) => scan.vnode,
+            command => vnode_of(token_of(command.key().unwrap_or_default()), self.node.vnodes),
+        }
+    }
+
+    /// Asks the first owner that takes the request. A write is not asked twice where it may have happened. None: this node is an owner now.
+    async fn forward(
+        &self,
+        cluster: &Rc<Cluster>,
+        request: &Request<'_>,
+        errand: Errand<'_>,
+        deadline: Mono,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let vnode = self.vnode_asked(request);
+        while !cluster.gives_dots(request.namespace, vnode) {
+            let roster = cluster.roster(request.namespace, self.first_token(vnode));
+            if !roster.owners().iter().any(|node| cluster.is_alive(*node)) {
+                return Err(Failure::unavailable((1, 0)));
+            }
+            for &node in roster.owners().iter().filter(|node| **node != cluster.me && cluster.is_alive(**node)) {
+                match cluster.errand(node, vnode, errand, deadline).await {
+                    Ok(frames) => return Ok(Some(frames)),
+                    Err(None) if request.command.may_write() => return Err(Failure::unknown()),
+                    Err(_) => {}
+                }
+            }
+            if self.io.now() >= deadline {
+                return Err(Failure::late());
+            }
+            self.io.sleep(BEHIND_RETRY).await;
+        }
+        Ok(None)
+    }
+
+    /// Answers another node's question about a key.
+    pub fn on_errand(self: &Rc<Merging>, ticket: Ticket, head: Head, bytes: &[u8]) {
+        let Some(cluster) = self.cluster.clone().filter(|_| self.admit.begin()) else {
+            return self.refuse_peer(&ticket, Refusal::Overloaded);
+        };
+        let (merging, bytes) = (self.clone(), bytes.to_vec());
+        drop(self.io.spawn(Class::Replication, async move {
+            let answer = match Errand::decode(&bytes) {
+                Ok(Errand::Probe) => Ok(vec![DECIDES_NAMESPACES]),
+                Ok(Errand::Compare { namespace, key, above, question }) => {
+                    merging.answer_compare(&cluster, head, merging.key(namespace, key), (above, question)).await
+                }
+                Ok(Errand::Forward { form, id, body }) => Box::pin(merging.answer_forward(&cluster, head, (form, id), body)).await,
+                _ => Err(Refusal::NotReplica),
+            };
+            match answer {
+                Ok(bytes) => merging.answer_peer(&ticket, Receipt::FULFILLED, Mono::default(), &Message::Errand { bytes: &bytes }),
+                Err(why) => merging.refuse_peer(&ticket, why),
+            }
+            merging.admit.end();
+        }));
+    }
+
+    async fn answer_forward(&self, cluster: &Cluster, head: Head, (form, id): (Form, u64), body: &[u8]) -> Result<Vec<u8>, Refusal> {
+        let request = decode_request(form, body).map_err(|_| Refusal::NotReplica)?;
+        let (namespace, vnode) = (request.namespace, self.vnode_asked(&request));
+        let is_here = vnode < self.node.vnodes && core_of(vnode, self.node.cores) == self.core();
+        if !is_here || !self.is_merging(namespace) || !cluster.gives_dots(namespace, vnode) || self.is_closing() {
+            return Err(Refusal::NotReplica);
+        }
+        let failure = match self.carry_out(&request, id, self.deadline(head.deadline_ms)).await {
+            Ok((frames, _)) if frames.len() <= FRAME_BYTES_MAX => return Ok(frames),
+            Ok(_) => Failure::new(ErrorCode::TooLarge, "the answer is over 16 MiB; use SSCAN or HSCAN"),
+            Err(failure) => failure,
+        };
+        let mut frames = Vec::new();
+        encode_reply(&mut frames, id, &failure.reply());
+        Ok(frames)
+    }
+
+    /// As a replica.
+    async fn carry_out(&self, request: &Request<'_>, id: u64, deadline: Mono) -> Result<Frames, Failure> {
+        if let Command::Scan(scan) = &request.command {
+            return Ok((Box::pin(self.scan(request.namespace, scan, id, deadline)).await?, None));
+        }
+        let (words, key) = (words_of(&request.command)?, self.key(request.namespace, request.command.key().unwrap_or_default()));
+        let Ran { answer, found, version, reservation, .. } = self.run(key, words.args(), self.levels(request), deadline).await?;
+        let (items, mut frames) = (items(&answer).map_err(|error| error.what)?, Vec::with_capacity(answer.len() + 64));
+        let reply = match (&request.command, items[0]) {
+            (Command::NamespaceCall { .. }, _) => {
+                encode_called(&mut frames, id, &items);
+                return Ok((frames, reservation));
+            }
+            (Command::Get { .. }, Item::Bytes(value)) => Reply::Value(Value {
+                version: Version::put(found.dot, 0),
+                remaining_ms: remaining(found.deadline_ms, self.now_ms()),
+                value,
+            }),
+            (Command::Ttl { .. }, Item::Number(ms @ -1..)) => Reply::Ttl { remaining_ms: ms.try_into().ok() },
+            (Command::Put(_) | Command::Delete(_), _) => Reply::Done { version },
+            (Command::Expire { .. } | Command::Persist { .. }, _) if found.dot != 0 => Reply::Done { version },
+            _ => Reply::Absent,
+        };
+        encode_reply(&mut frames, id, &reply);
+        Ok((frames, reservation))
+    }
+
+    /// A page of the keys that this replica has. The cursor is a token. Sets and hashes have no value here.
+    async fn scan(&self, namespace: u32, scan: &Scan<'_>, id: u64, deadline: Mono) -> Result<Vec<u8>, Failure> {
+        let from =
+            if scan.cursor.is_empty() { Some(self.first_token(scan.vnode)) } else { scan.cursor.try_into().ok().map(Token::from_be_bytes) };
+        let from = from.filter(|token| vnode_of(*token, self.node.vnodes) == scan.vnode);
+        let from = from.ok_or_else(|| Failure::new(ErrorCode::BadRequest, "that cursor is of another vnode"))?;
+        let (keys, mut next) = self.engine.keys_with_fields(namespace, from).await?;
+        let limit = if scan.limit == 0 { SCAN_ENTRIES_MAX } else { scan.limit as usize };
+        let (mut found, mut bytes, mut last) = (Vec::new(), 0, from);
+        for key in keys.iter().map(|key| self.key(namespace, key)) {
+            if std::mem::replace(&mut last, key.token) != key.token && (found.len() >= limit || bytes > 8 * CHUNK_BYTES) {
+                next = Some(key.token);
+                break;
+            }
+            let ask = async |name: &[u8]| {
+                let words: OwnedArgs = [name, key.key].into_iter().collect();
+                self.run(key, words.args(), Levels::both(Level::One), deadline).await
+            };
+            let Ok([Item::Number(ms @ -1..)]) = <[Item<'_>; 1]>::try_from(items(&ask(b"pttl").await?.answer).unwrap_or_default()) else {
+                continue;
+            };
+            let read = ask(b"get").await.map(|ran| (ran.found.dot, ran.answer)).unwrap_or_default();
+            let value = match items(&read.1).as_deref() {
+                Ok([Item::Bytes(value)]) if scan.with_values => Some(value.to_vec()),
+                _ => None,
+            };
+            bytes += value.as_ref().map_or(0, Vec::len);
+            found
+                .push((ScanEntry { key: key.key, version: Version::put(read.0, 0), remaining_ms: ms.try_into().ok(), value: None }, value));
+        }
+        let entries: Vec<_> = found.iter().map(|(entry, value)| ScanEntry { value: value.as_deref(), ..*entry }).collect();
+        let (cursor, mut frames) = (next.map(|token| token.to_be_bytes().to_vec()).unwrap_or_default(), Vec::new());
+        encode_reply(&mut frames, id, &Reply::Page(Page { cursor: &cursor, entries: entries.into() }));
+        Ok(frames)
+    }
+}

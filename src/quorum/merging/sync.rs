@@ -1,0 +1,162 @@
+//! A read at more than one replica (C3): this replica and the fastest others give each other the shares that they lack.
+
+use super::Merging;
+use super::failure::Failure;
+use super::open::OpenKey;
+use crate::cluster::Cluster;
+use crate::replicate::refusal_of;
+use ringkv_base::record::{Kind, Version};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::BEHIND_RETRY;
+use ringkv_conflict::compare::{self, Differences, RANGES_MAX};
+use ringkv_conflict::state::ShareCell;
+use ringkv_engine::KeyRef;
+use ringkv_io::within;
+use ringkv_runtime::errand::Errand;
+use ringkv_wire::command::{ErrorCode, Level};
+use ringkv_wire::peer::{Head, Refusal};
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::task::Poll;
+
+/// A key that is being worked on, and for how long.
+#[derive(Clone, Copy)]
+pub(super) struct Work<'a> {
+    pub key: KeyRef<'a>,
+    pub open: &'a OpenKey,
+    pub deadline: Mono,
+}
+
+impl Merging {
+    /// Stores shares here. The key in memory hears of them at once.
+    pub(super) fn store(&self, Work { key, open, .. }: Work<'_>, cells: &[ShareCell]) -> Result<(), Failure> {
+        let Some(oldest) = cells.iter().map(|cell| cell.version).min() else { return Ok(()) };
+        self.check_tenure(key, open)?;
+        if self.cluster.as_ref().is_some_and(|cluster| !cluster.passes_fence(key, oldest)) {
+            return Err(Failure::new(ErrorCode::Overloaded, "the replicas of this key are being repaired; try again"));
+        }
+        let mut batch = self.engine.batch(true);
+        cells.iter().for_each(|cell| batch.push(key, Kind::Field, &cell.element, &cell.cell()));
+        let written = self.engine.write(&batch);
+        self.engine.give_back(batch);
+        self.cluster.iter().for_each(|cluster| cluster.repair.trees.mark_dirty(key.namespace, key.token));
+        Ok(written.map(drop)?)
+    }
+
+    /// The vnode has not left this node since the key was opened.
+    pub(super) fn check_tenure(&self, key: KeyRef<'_>, open: &OpenKey) -> Result<(), Failure> {
+        let vnode = self.engine.vnode_of(key);
+        let is_here =
+            |cluster: &Rc<Cluster>| cluster.gives_dots(key.namespace, vnode) && self.engine.tenure(key.namespace, vnode) == open.tenure;
+        self.cluster.as_ref().is_none_or(is_here).then_some(()).ok_or_else(|| Failure::new(ErrorCode::Overloaded, "the key has just moved"))
+    }
+
+    /// Waits until all that the key has now is durable here.
+    pub(super) async fn settle(&self, work: Work<'_>) -> Result<(), Failure> {
+        let seq = work.open.settled.get();
+        if seq <= self.engine.durable() {
+            return Ok(());
+        }
+        Ok(within(&self.io, work.deadline, self.engine.wait_durable(seq)).await.ok_or_else(Failure::late)??)
+    }
+
+    /// Afterwards this replica has what `level` of them had in these ranges, and as many have what it had.
+    pub(super) async fn sync(
+        &self,
+        cluster: &Rc<Cluster>,
+        work: Work<'_>,
+        ranges: &[RangeInclusive<u64>],
+        level: Level,
+    ) -> Result<(), Failure> {
+        while self.io.now() < work.deadline {
+            self.check_tenure(work.key, work.open)?;
+            let roster = cluster.roster(work.key.namespace, work.key.token);
+            let others: Vec<u64> = roster.owners().iter().copied().filter(|node| *node != cluster.me && cluster.is_alive(*node)).collect();
+            let need = roster.readers(level);
+            if others.len() + 1 < need {
+                return Err(Failure::unavailable((need as u16, others.len() as u16 + 1)));
+            }
+            if let Some(lacking) = first(need - 1, others.iter().map(|node| self.pull(cluster, *node, work, ranges))).await {
+                let lacking = lacking.concat();
+                if lacking.is_empty() {
+                    return Ok(());
+                }
+                self.settle(work).await?;
+                if cluster.spread(work.key, &lacking, level, work.deadline).await {
+                    return Ok(());
+                }
+            }
+            self.io.sleep(BEHIND_RETRY).await;
+        }
+        Err(Failure::late())
+    }
+
+    /// Stores what another replica has beyond this one, and gives what that lacks. None: it failed.
+    async fn pull(&self, cluster: &Rc<Cluster>, node: u64, work: Work<'_>, ranges: &[RangeInclusive<u64>]) -> Option<Vec<ShareCell>> {
+        let (mut open, mut lacking) = (ranges.to_vec(), Vec::new());
+        // What is written meanwhile is sent by its own writer.
+        let begun = self.engine.with_clock(|clock| clock.last());
+        while !open.is_empty() {
+            let ranges = open.split_off(open.len().saturating_sub(RANGES_MAX));
+            let found = self.compare(cluster, node, work, &ranges, 0).await?;
+            self.store(work, &found.theirs).ok()?;
+            lacking.extend(found.ours.into_iter().filter(|cell| cell.version.hlc() <= begun));
+            open.extend(found.open);
+        }
+        Some(lacking)
+    }
+
+    /// One question to another replica, which stamps above `above` from then on.
+    pub(super) async fn compare(
+        &self,
+        cluster: &Rc<Cluster>,
+        node: u64,
+        Work { key, open, deadline }: Work<'_>,
+        ranges: &[RangeInclusive<u64>],
+        above: u64,
+    ) -> Option<Differences> {
+        let mut question = Vec::new();
+        compare::ask(&open.state.borrow(), ranges, &mut question);
+        let errand = Errand::Compare { namespace: key.namespace, key: key.key, above, question: &question };
+        let answer = cluster.errand(node, self.engine.vnode_of(key), errand, deadline).await.ok()?;
+        compare::differences(&open.state.borrow(), ranges, &answer).ok()
+    }
+
+    /// The other replica's side.
+    pub(super) async fn answer_compare(
+        &self,
+        cluster: &Cluster,
+        head: Head,
+        key: KeyRef<'_>,
+        (above, question): (u64, &[u8]),
+    ) -> Result<Vec<u8>, Refusal> {
+        if self.owner(key.token) != self.core() || !self.is_merging(key.namespace) {
+            return Err(Refusal::NotReplica);
+        }
+        // Below the ceiling the promise outlasts a restart.
+        self.engine.make_ceiling_durable(Version::put(above, 0)).await.map_err(|error| refusal_of(&error))?;
+        let open = self.keys.open(self, key).await.map_err(|error| refusal_of(&error))?;
+        cluster.may_read(head, key)?;
+        self.check_tenure(key, &open).map_err(|_| Refusal::NotReplica)?;
+        self.engine.with_clock(|clock| clock.observe(above));
+        open.was_used.update(|was_used| was_used || above == 0);
+        let answer = compare::answer(&open.state.borrow(), question).map_err(|_| Refusal::NotReplica)?;
+        self.settle(Work { key, open: &open, deadline: self.deadline(head.deadline_ms) }).await.map_err(|_| Refusal::Stopped)?;
+        Ok(answer)
+    }
+}
+
+/// The results of the first `need` futures that succeed. The others are dropped.
+async fn first<T>(need: usize, futures: impl Iterator<Item = impl Future<Output = Option<T>>>) -> Option<Vec<T>> {
+    let (mut running, mut results): (Vec<_>, _) = (futures.map(Box::pin).collect(), Vec::new());
+    std::future::poll_fn(|context| {
+        running
+            .retain_mut(|future| results.len() < need && future.as_mut().poll(context).map(|result| results.extend(result)).is_pending());
+        match results.len() {
+            done if done >= need => Poll::Ready(Some(std::mem::take(&mut results))),
+            done if done + running.len() < need => Poll::Ready(None),
+            _ => Poll::Pending,
+        }
+    })
+    .await
+}

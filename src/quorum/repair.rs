@@ -1,0 +1,374 @@
+//! Repair in the background, always on: each core keeps the hash trees of its vnodes up to date, compares them with the other replicas'
+//! one pair at a time, and answers those who compare with it. What is compared and copied is decided in `cluster::repair` and
+//! `cluster::repair_plan`; the engine is asked through `antientropy`.
+//!
+//! What it costs is bounded: one page of dirty leaves every `REPAIR_SCAN_MS` and a tenth of the time, one comparison every
+//! `REPAIR_PAUSE_MS`, and `REPAIR_BYTES_A_SECOND` of messages. A comparison that is cut off (no link, no answer, another epoch of the
+//! vnode, a disk that fails) is gone on with later where it had come to. Nothing here ever ends the cluster.
+//!
+//! A session of forgetting (`forget`) makes its comparisons with what is here, and is answered like others once its fence is durable.
+
+use super::antientropy::{list, read, store};
+use super::cluster::Cluster;
+use super::replicate::{PACE_MAX, refusal_of};
+use super::trees::add;
+use ringkv_base::limits::{
+    REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES, REPAIR_PAUSE_MS, REPAIR_SCAN_IDLE_MS, REPAIR_SCAN_MS, REPAIR_SCAN_REST,
+};
+use ringkv_base::record::{Token, core_of};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::forget::{Admit, Session};
+use ringkv_cluster::merkle::{Digest, Tree};
+use ringkv_cluster::repair::{Answer, Ask, CellCopy, Effect, Exchange, Outcome, Place, Question, Reply, Scope, Serve, serve};
+use ringkv_cluster::repair_plan::{Pair, begins};
+use ringkv_engine::EngineError;
+use ringkv_engine::store_repair::FoundCell;
+use ringkv_io::{Class, within};
+use ringkv_peers::links::At;
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::ticket::{Origin, Ticket};
+use ringkv_wire::peer::{Head, Refusal, encode_repair};
+use ringkv_wire::peer_repair::RepairMessage;
+use std::cell::Cell;
+use std::cmp::Ordering;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How often a comparison that has used up its bytes looks whether there are more.
+pub(crate) const CREDIT_EVERY: Duration = Duration::from_millis(10);
+
+/// Bytes that a comparison may send more after so long.
+pub(crate) fn credit(since: Duration, bytes_a_second: usize) -> usize {
+    (since.as_secs_f64() * bytes_a_second as f64) as usize
+}
+
+impl Cluster {
+    /// The vnodes of this core, and who is compared with whom: whenever the topology or the namespaces change.
+    pub(crate) fn set_repair_pairs(&self) {
+        let (core, cores, namespaces) = (self.core(), self.node.cores, self.namespaces());
+        let topology = self.topology();
+        let (mut trees, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
+        for vnode in (0..topology.vnodes()).filter(|vnode| core_of(*vnode, cores) == core) {
+            for namespace in namespaces.rows().iter().map(|row| row.id).filter(|id| !self.is_strict(*id)) {
+                let nodes = self.party(namespace, vnode);
+                if !nodes.contains(&self.me) || !self.moves.is_open(vnode, self.rf(namespace)) {
+                    continue;
+                }
+                trees.push((namespace, vnode));
+                // While a vnode moves nothing of it is forgotten: fences that lead to nothing would refuse what its new owners need.
+                if topology.replicas(vnode, self.rf(namespace)).pending.is_none() {
+                    all.push(self.ours(namespace, vnode, &nodes));
+                }
+                let ours = nodes.into_iter().filter(|peer| *peer != self.me && begins(self.me, *peer, vnode));
+                pairs.extend(ours.map(|peer| Pair { namespace, vnode, peer }));
+            }
+        }
+        self.forget.set_pairs(&all);
+        self.repair.trees.set_pairs(trees);
+        self.repair.plan.borrow_mut().set_pairs(pairs);
+    }
+}
+
+/// Begins to scan and to compare, for as long as the shard lives.
+pub(crate) fn start(cluster: &Rc<Cluster>) {
+    cluster.set_repair_pairs();
+    if cluster.planted == Some(Planted::RepairOff) {
+        return;
+    }
+    let ours = cluster.clone();
+    drop(cluster.io.spawn(Class::Background, async move { keep_trees(&ours).await }));
+    let ours = cluster.clone();
+    drop(cluster.io.spawn(Class::Background, async move { compare_all(&ours).await }));
+}
+
+async fn keep_trees(cluster: &Rc<Cluster>) {
+    while !cluster.io.is_shutting_down() && !cluster.is_closing() {
+        let began = cluster.io.now();
+        let pause = match cluster.repair.trees.scan_step(&cluster.engine, cluster.io.wall_ms()).await {
+            Ok(true) => Duration::from_millis(REPAIR_SCAN_MS).max(cluster.io.now().since(began) * REPAIR_SCAN_REST),
+            // A failure of the disk is told by who serves.
+            Ok(false) | Err(_) => Duration::from_millis(REPAIR_SCAN_IDLE_MS),
+        };
+        cluster.io.sleep(pause).await;
+    }
+}
+
+async fn compare_all(cluster: &Rc<Cluster>) {
+    loop {
+        cluster.io.sleep(Duration::from_millis(REPAIR_PAUSE_MS)).await;
+        if cluster.io.is_shutting_down() || cluster.is_closing() {
+            return;
+        }
+        let next = cluster.repair.plan.borrow_mut().next(cluster.io.now());
+        let Some((pair, resume)) = next else { continue };
+        let ended = match Comparison::new(cluster, pair) {
+            Some(comparison) => comparison.run(resume).await,
+            None => Err(resume),
+        };
+        let mut plan = cluster.repair.plan.borrow_mut();
+        match ended {
+            Ok(differing) => plan.compared(pair, differing),
+            Err(resume) => plan.cut_off(cluster.io.now(), pair, resume),
+        }
+    }
+}
+
+/// A comparison that this core makes.
+pub(crate) struct Comparison<'a> {
+    pub cluster: &'a Rc<Cluster>,
+    pub scope: Scope,
+    /// Of forgetting, if it is for one.
+    pub session: Option<Session>,
+    pub at: At,
+    /// What it sends and gets, in bytes a second.
+    pub bytes_a_second: usize,
+    /// What it may send at once, before that rate counts.
+    pub free_bytes: usize,
+    /// Cells of the other that were refused here.
+    pub refused: Cell<u64>,
+}
+
+impl<'a> Comparison<'a> {
+    /// None: the topology has just changed.
+    pub(crate) fn new(cluster: &'a Rc<Cluster>, pair: Pair) -> Option<Comparison<'a>> {
+        let topology = cluster.topology();
+        let core = cluster.core_of_vnode(pair.peer, pair.vnode)?;
+        let scope = Scope { namespace: pair.namespace, vnode: pair.vnode, epoch: topology.epoch_of(pair.vnode) };
+        let (at, bytes_a_second) = (At { node: pair.peer, core }, REPAIR_BYTES_A_SECOND);
+        Some(Comparison { cluster, scope, session: None, at, bytes_a_second, free_bytes: 0, refused: Cell::new(0) })
+    }
+
+    /// To its end: how many places differed. Err: it was cut off, and is to be gone on with from there.
+    pub(crate) async fn run(&self, resume: Option<Token>) -> Result<u64, Option<Token>> {
+        let (repair, io) = (&self.cluster.repair, &self.cluster.io);
+        add(&repair.exchanges, 1);
+        let depth = repair.trees.with(self.scope.namespace, self.scope.vnode, |tree| tree.leaves_log2()).ok_or(None)?;
+        let mut effects = Vec::new();
+        let mut exchange = Exchange::new(io.now(), repair.exchanges.get(), self.scope, None, depth, resume, &mut effects);
+        exchange.on_tick(io.now(), self.free_bytes, &mut effects);
+        let (mut credited, mut listed) = (io.now(), Vec::new());
+        loop {
+            let went = match effects.pop() {
+                None => {
+                    io.sleep(CREDIT_EVERY).await;
+                    let since = io.now().since(std::mem::replace(&mut credited, io.now()));
+                    exchange.on_tick(io.now(), credit(since, self.bytes_a_second), &mut effects);
+                    (!self.cluster.is_closing()).then_some(())
+                }
+                Some(Effect::Over(Outcome::Compared { differing, .. })) => return Ok(differing),
+                Some(Effect::Over(outcome)) => {
+                    self.is_over(outcome);
+                    None
+                }
+                Some(Effect::Ask(ask)) => match self.ask(ask).await {
+                    None => None,
+                    Some(answer) => self.with_tree(|tree| exchange.on_answer(io.now(), tree, answer, &mut effects)),
+                },
+                Some(Effect::List(span)) => {
+                    repair.trees.mark_listed(self.scope.namespace, self.scope.vnode, &span);
+                    let found = list(&self.cluster.engine, (&self.scope, &span), false, io.wall_ms()).await;
+                    found.ok().map(|(listing, cells)| {
+                        listed = cells;
+                        exchange.on_listed(io.now(), listing, &mut effects);
+                    })
+                }
+                Some(Effect::Copy { store, read }) => match self.copy(&store, &read, &listed).await {
+                    None => None,
+                    Some((refused, looked_at, cells)) => {
+                        self.with_tree(|tree| exchange.on_copied(io.now(), tree, refused, looked_at, cells, &mut effects))
+                    }
+                },
+            };
+            if went.is_none() {
+                return Err(Some(exchange.reached()));
+            }
+        }
+    }
+
+    fn is_over(&self, outcome: Outcome) {
+        if outcome == Outcome::Malformed {
+            self.cluster.stats.malformed();
+            let node = self.at.node;
+            self.cluster.notice(node, "comparison", || format!("a comparison with node {node} is given up: its answers make no sense"));
+        }
+    }
+
+    fn with_tree(&self, step: impl FnOnce(&Tree)) -> Option<()> {
+        self.cluster.repair.trees.with(self.scope.namespace, self.scope.vnode, step)
+    }
+
+    /// None: no answer.
+    pub(crate) async fn ask(&self, ask: Ask) -> Option<Answer> {
+        let cluster = self.cluster;
+        let pushed = if let Question::Push(cells) = &ask.question { cells.len() } else { 0 };
+        let deadline = cluster.io.now().plus(Duration::from_millis(REPAIR_ANSWER_MS_MAX));
+        let (head, answer) = cluster.requests.ask_repair(cluster, self.at, &RepairMessage::Ask(ask), deadline).await?;
+        match head.epoch.cmp(&cluster.epoch()) {
+            Ordering::Greater => cluster.fetch_topology(self.at.node),
+            Ordering::Less => cluster.correct(self.at.node),
+            Ordering::Equal => {}
+        }
+        let RepairMessage::Answer(answer) = answer else { return None };
+        if let Reply::Stored { refused } = &answer.reply {
+            add(&cluster.repair.sent, pushed.saturating_sub(*refused as usize));
+        }
+        Some(answer)
+    }
+
+    /// Stores and reads, for `Exchange::on_copied`: copies that were refused, places looked at, cells found. None: the disk fails.
+    /// `listed` is for `read`.
+    pub(crate) async fn copy(&self, copies: &[CellCopy], places: &[Place], listed: &[FoundCell]) -> Option<(u32, usize, Vec<CellCopy>)> {
+        let cluster = self.cluster;
+        let refused = cluster.store_repaired(&self.scope, self.session, copies).await.ok()?;
+        add(&self.refused, refused as usize);
+        let room = cluster.room_for_copies(places, listed).await.ok()?;
+        let (looked_at, cells) = read(&cluster.engine, places, listed, cluster.io.wall_ms()).await.ok()?;
+        drop(room);
+        Some((refused, looked_at, cells))
+    }
+}
+
+/// The vnode moves to the node, which was none of its owners.
+fn comes_to(cluster: &Cluster, scope: &Scope, node: u64) -> bool {
+    let (topology, rf) = (cluster.topology(), cluster.rf(scope.namespace));
+    topology.replicas(scope.vnode, rf).pending.is_some() && !topology.owns(node, scope.vnode, rf)
+}
+
+/// A place among the disk reads, and how large a value is read in one piece, if one is.
+type ReadPermit = (ringkv_runtime::flow::admit::Permit, Option<usize>);
+
+impl Cluster {
+    /// Stores what is admitted, durable when it returns: how many were refused.
+    async fn store_repaired(&self, scope: &Scope, session: Option<Session>, copies: &[CellCopy]) -> Result<u32, EngineError> {
+        if copies.is_empty() {
+            return Ok(0);
+        }
+        let bytes = copies.iter().map(|copy| pace::cost(copy.place.len() + copy.cell.len(), 1)).sum();
+        let turn = self.pace.join(bytes, self.io.now(), &self.engine);
+        let _ = self.io.within(PACE_MAX, turn.come()).await;
+        let rf = self.rf(scope.namespace);
+        let judge = |cell: Digest, held| {
+            // Behind an await: the vnode may have left meanwhile, or come anew.
+            let has_moved = self.topology().epoch_of(scope.vnode) != scope.epoch || !self.moves.is_open(scope.vnode, rf);
+            if has_moved {
+                return (Admit::RefuseFenced, Admit::RefuseFenced);
+            }
+            self.forget.admit_copy(&self.engine, scope, session, self.moves.is_joining(scope.vnode, rf), (cell, held))
+        };
+        let refused = store(&self.engine, &self.repair.trees, scope, copies, judge).await?;
+        add(&self.repair.received, copies.len().saturating_sub(refused as usize));
+        add(&self.repair.refused, refused as usize);
+        if refused == 0 && self.moves.is_joining(scope.vnode, rf) {
+            self.moves.progress.note_copied(self.io.now());
+        }
+        Ok(refused)
+    }
+
+    async fn room_for_copies(&self, places: &[Place], listed: &[FoundCell]) -> Result<ReadPermit, EngineError> {
+        let is_listed = |place: &Place| listed.binary_search_by(|found| found.place.cmp(place)).is_ok();
+        let large = match places.first() {
+            Some(place) if !is_listed(place) => self.engine.large_at(place).await?,
+            _ => None,
+        };
+        Ok((self.admit.read(large.unwrap_or(REPAIR_PAGE_BYTES)).await, large))
+    }
+
+    /// Somebody compares with this core.
+    pub(crate) fn handle_repair(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, ask: Ask) {
+        let (topology, scope, session, exchange, turn) = (self.topology(), ask.scope, ask.session, ask.exchange, ask.turn);
+        if head.epoch > topology.epoch() {
+            self.fetch_topology(from);
+        }
+        let is_epoch = scope.vnode < topology.vnodes() && scope.epoch == topology.epoch_of(scope.vnode);
+        let is_fenced = session.is_none_or(|session| self.forget.serves(&self.engine, &scope, session));
+        let is_served = is_epoch && is_fenced && head.deadline_ms > 0 && self.planted != Some(Planted::RepairOff);
+        let served = self.repair.trees.with(scope.namespace, scope.vnode, |tree| serve(tree, is_served, ask));
+        let served = match served.unwrap_or(Serve::Answer(Answer { exchange, turn, reply: Reply::Refused })) {
+            Serve::Answer(answer) => return self.answer_repair(&ticket, answer),
+            served => served,
+        };
+        let bytes =
+            if let Serve::Store(cells, _) = &served { cells.iter().map(|copy| copy.place.len() + copy.cell.len()).sum() } else { 0 };
+        let Some(reservation) = self.repair.room_for(bytes).filter(|_| self.admit.begin()) else {
+            return self.refuse_peer(&ticket, Refusal::Overloaded);
+        };
+        let deadline = self.deadline(head.deadline_ms);
+        let cluster = self.clone();
+        drop(self.io.spawn(Class::Background, async move {
+            cluster.serve_repair((&ticket, from), (&scope, session), served, deadline, reservation).await;
+            cluster.admit.end();
+        }));
+    }
+
+    async fn serve_repair(
+        &self,
+        (ticket, from): (&Ticket, u64),
+        (scope, session): (&Scope, Option<Session>),
+        served: Serve,
+        deadline: Mono,
+        reservation: Reservation,
+    ) {
+        let answer = match served {
+            Serve::Answer(answer) => Ok(answer),
+            Serve::Store(cells, then) => {
+                let refused = self.store_repaired(scope, session, &cells).await;
+                refused.map(|refused| then.stored(refused)).map_err(|error| refusal_of(&error))
+            }
+            Serve::List(span, then) => {
+                // What a new owner has says nothing of the hashes here.
+                if !comes_to(self, scope, from) {
+                    self.repair.trees.mark_listed(scope.namespace, scope.vnode, &span);
+                }
+                match list(&self.engine, (scope, &span), then.is_all_wanted(), self.io.wall_ms()).await {
+                    Ok((listing, found)) => {
+                        let (places, then) = then.listed(listing);
+                        return self.serve_copies(ticket, (&places, &found), then, deadline).await;
+                    }
+                    Err(error) => Err(refusal_of(&error)),
+                }
+            }
+        };
+        drop(reservation);
+        match answer {
+            Ok(answer) => self.answer_repair(ticket, answer),
+            Err(why) => self.refuse_peer(ticket, why),
+        }
+    }
+
+    /// Answers with what the asker lacks. A large value waits until there is room for it.
+    async fn serve_copies(
+        &self,
+        ticket: &Ticket,
+        (places, listed): (&[Place], &[FoundCell]),
+        then: ringkv_cluster::repair::Reading,
+        deadline: Mono,
+    ) {
+        let (_permit, large) = match self.room_for_copies(places, listed).await {
+            Ok(room) => room,
+            Err(error) => return self.refuse_peer(ticket, refusal_of(&error)),
+        };
+        let promise = match (&ticket.origin, large) {
+            (Origin::Peer(conn), Some(len)) => match within(&self.io, deadline, conn.promise(len)).await {
+                Some(Some(promise)) => Some(promise),
+                _ => return self.refuse_peer(ticket, Refusal::Overloaded),
+            },
+            _ => None,
+        };
+        match read(&self.engine, places, listed, self.io.wall_ms()).await {
+            Ok((looked_at, cells)) => {
+                add(&self.repair.sent, cells.len());
+                self.answer_repair(ticket, then.read(looked_at, cells));
+            }
+            Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
+        }
+        drop(promise);
+    }
+
+    fn answer_repair(&self, ticket: &Ticket, answer: Answer) {
+        let mut frame = Vec::new();
+        encode_repair(&mut frame, ticket.id, Head { epoch: self.epoch(), deadline_ms: 0 }, &RepairMessage::Answer(answer));
+        self.answer_frame(ticket, frame, true);
+    }
+}

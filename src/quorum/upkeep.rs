@@ -1,0 +1,38 @@
+//! What a core of a cluster does beside answering, for as long as it lives.
+
+use super::cluster::Cluster;
+use super::{announce, bridge, catch_up, forget, health, moves, past, peers, repair};
+use ringkv_io::Class;
+use std::rc::Rc;
+
+/// Begins all of it.
+pub fn begin(cluster: &Rc<Cluster>) {
+    let io = &cluster.io;
+    let ours = cluster.clone();
+    drop(io.spawn(Class::Foreground, async move { ours.requests.keep_time(&ours).await }));
+    drop(io.spawn(Class::Foreground, peers::watch(cluster.clone())));
+    let ours = cluster.clone();
+    drop(io.spawn(Class::Replication, async move { ours.handoff.keep_sending(&ours).await }));
+    let ours = cluster.clone();
+    drop(io.spawn(Class::Background, async move { ours.handoff.keep_tidy(&ours).await }));
+    let ours = cluster.clone();
+    drop(io.spawn(Class::Foreground, async move { ours.keep_ceiling().await }));
+    repair::start(cluster);
+    catch_up::start(cluster);
+    moves::start(cluster);
+    forget::start(cluster);
+    if let Some(bridge) = &cluster.bridge {
+        drop(io.spawn(Class::Foreground, bridge::keep_serving(cluster.clone(), bridge.clone())));
+    }
+    if cluster.core() == 0 {
+        if let Some(gateway) = &cluster.gateway {
+            drop(io.spawn(Class::Foreground, health::keep_watching(cluster.clone(), gateway.clone())));
+            if let Some(registry) = &cluster.registry {
+                drop(io.spawn(Class::Foreground, announce::keep_fetching(cluster.clone(), registry.clone())));
+            }
+        }
+        cluster.registry.iter().for_each(|registry| past::start(cluster, registry));
+        let ours = cluster.clone();
+        drop(io.spawn(Class::Background, async move { ours.compare_with_all().await }));
+    }
+}

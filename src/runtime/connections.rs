@@ -1,0 +1,57 @@
+//! The connections that a core serves.
+
+use super::Common;
+use super::conn::Conn;
+use ringkv_io::Socket;
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+
+/// See the module.
+#[derive(Default)]
+pub struct Connections {
+    count: Cell<usize>,
+    /// To be let go at the end.
+    open: RefCell<Vec<(Weak<Conn>, Socket)>>,
+}
+
+impl Connections {
+    /// How many are open, those among them that have said no hello yet.
+    pub fn count(&self) -> usize {
+        self.count.get()
+    }
+
+    pub fn add(&self, conn: &Rc<Conn>, socket: &Socket) {
+        let mut open = self.open.borrow_mut();
+        open.retain(|(conn, _)| conn.strong_count() > 0);
+        open.push((Rc::downgrade(conn), socket.clone()));
+    }
+
+    pub fn all(&self) -> Vec<(Rc<Conn>, Socket)> {
+        let open = self.open.borrow();
+        open.iter().filter_map(|(conn, socket)| Some((conn.upgrade()?, socket.clone()))).collect()
+    }
+
+    pub fn socket_of(&self, conn: &Rc<Conn>) -> Option<Socket> {
+        let open = self.open.borrow();
+        let found = open.iter().find(|(other, _)| other.upgrade().is_some_and(|other| Rc::ptr_eq(&other, conn)));
+        found.map(|(_, socket)| socket.clone())
+    }
+}
+
+/// Counts a connection for as long as it lives.
+pub struct Counted(Rc<Common>);
+
+impl Counted {
+    pub fn new(common: &Rc<Common>) -> Counted {
+        let count = &common.connections.count;
+        count.set(count.get() + 1);
+        Counted(common.clone())
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let count = &self.0.connections.count;
+        count.set(count.get() - 1);
+    }
+}

@@ -1,0 +1,77 @@
+//! Questions between nodes that are about more than one cell. They travel in `peer::Message::Errand`, and so do their answers.
+
+use ringkv_base::codec::{Malformed, Reader, put_bytes};
+use ringkv_base::record::NamespaceId;
+use ringkv_wire::native::Form;
+
+/// The first byte of the answer to `Errand::Probe`, from a node that understands `Errand::DecideNamespaces`. Older programs send no byte.
+pub const DECIDES_NAMESPACES: u8 = 1;
+
+/// The first byte of `Errand::Partitions`, before the vnodes that it asks about. An older program refuses it, and sends lower numbers.
+pub const HOLDINGS: u8 = 6;
+
+/// See the module.
+#[derive(Clone, Copy, Debug)]
+pub enum Errand<'a> {
+    /// Does the node know conflict policies? An older program ends the link.
+    Probe,
+    /// Compare the shares of a key (`conflict::compare`), and stamp above `above` from now on (C5).
+    Compare { namespace: NamespaceId, key: &'a [u8], above: u64, question: &'a [u8] },
+    /// Carry out a client's request as a replica of its key. The answer is the client's frames.
+    Forward { form: Form, id: u64, body: &'a [u8] },
+    /// Take in these users, if there are any. The answer is the hash of all that the node has on disk.
+    Users { table: &'a [u8] },
+    /// Tell the node's users. The answer is empty if they have this hash.
+    FetchUsers { hash: u64 },
+    /// About the strict namespaces of an earlier release: see `front::strict::convert`.
+    Partitions { bytes: &'a [u8] },
+    /// A proposer's question about the next table of namespaces: see `replica::namespace_changes`.
+    DecideNamespaces { bytes: &'a [u8] },
+    /// Tell when this core last copied data for a move, and what is wrong with its disk (`replica::stalls`). An older program refuses.
+    Progress,
+    /// Tell how clients reach the node (`replica::announce`). An older program refuses.
+    Announcement,
+    /// If the node leads the databases, let another one lead (SENTINEL FAILOVER). An older program refuses.
+    HandOver,
+}
+
+impl Errand<'_> {
+    pub fn encode(&self) -> Vec<u8> {
+        match *self {
+            Errand::Probe => vec![0],
+            Errand::Users { table } => [&[3], table].concat(),
+            Errand::FetchUsers { hash } => [&[5][..], &hash.to_le_bytes()].concat(),
+            Errand::Partitions { bytes } => [&[4], bytes].concat(),
+            Errand::DecideNamespaces { bytes } => [&[7], bytes].concat(),
+            Errand::Progress => vec![6],
+            Errand::Announcement => vec![8],
+            Errand::HandOver => vec![9],
+            Errand::Compare { namespace, key, above, question } => {
+                let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
+                put_bytes(&mut out, key);
+                out.extend_from_slice(question);
+                out
+            }
+            Errand::Forward { form, id, body } => {
+                [&[2][..], &form.kind.to_le_bytes(), &form.flags.to_le_bytes(), &id.to_le_bytes(), body].concat()
+            }
+        }
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Errand<'_>, Malformed> {
+        let mut reader = Reader::new(bytes);
+        Ok(match reader.u8()? {
+            0 => Errand::Probe,
+            3 => Errand::Users { table: reader.rest() },
+            4 => Errand::Partitions { bytes: reader.rest() },
+            5 => Errand::FetchUsers { hash: reader.u64()? },
+            7 => Errand::DecideNamespaces { bytes: reader.rest() },
+            6 => Errand::Progress,
+            8 => Errand::Announcement,
+            9 => Errand::HandOver,
+            1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
+            2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
+            _ => return Err(Malformed("an unknown errand")),
+        })
+    }
+}

@@ -1,0 +1,12 @@
+//! What may run now: budgets for memory and reads, locks of keys, the pace of writes, receipts of commits, and answers that wait for them.
+//! Nothing here knows connections, commands or other nodes.
+
+pub mod admit;
+pub mod budget;
+pub mod bundle;
+pub mod commits;
+pub mod locks;
+pub mod pace;
+pub mod priority;
+pub mod receipt;
+pub mod rests;

@@ -1,0 +1,181 @@
+//! Why a node cannot serve. `/health`, the metric `ringkv_unhealthy`, the operator's page and the log all show the list that [`ailments`]
+//! gives. An ailment means that another node would serve better, or that this one serves nothing. A partition that is down for all nodes
+//! is none, while others are served.
+//!
+//! The node's threads leave what they know in [`Health`], and the reader judges it by its own clock. So a thread that blocks in the kernel
+//! shows as one that has fallen silent, and the reader never waits for it.
+
+use super::plan::Plan;
+use ringkv_base::limits::DISK_WAIT_MS_MAX;
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_io::Io;
+use ringkv_io::tls::NodeTls;
+use ringkv_peers::bridge::group_at;
+use ringkv_peers::summary::DatabasesView;
+use ringkv_tls::node::date;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A write or a thread that takes longer makes the node unhealthy. A leader resigns sooner: that costs less than losing all clients.
+const HUNG_AFTER: Duration = Duration::from_millis(2 * DISK_WAIT_MS_MAX);
+
+/// The kinds of ailments. A cause comes before those that it may bring about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    Stopping,
+    Stopped,
+    DiskFull,
+    DiskHangs,
+    Clock,
+    Certificate,
+    Unfounded,
+    NoMember,
+    CutOff,
+    Databases,
+}
+
+impl Cause {
+    /// Each with its label in `ringkv_unhealthy`.
+    pub const ALL: [(Cause, &str); 10] = [
+        (Cause::Stopping, "stopping"),
+        (Cause::Stopped, "stopped"),
+        (Cause::DiskFull, "disk_full"),
+        (Cause::DiskHangs, "disk_hangs"),
+        (Cause::Clock, "clock"),
+        (Cause::Certificate, "certificate"),
+        (Cause::Unfounded, "unfounded"),
+        (Cause::NoMember, "no_member"),
+        (Cause::CutOff, "cut_off"),
+        (Cause::Databases, "databases"),
+    ];
+
+    /// What helps. None: the page and the log tell of this cause in other ways.
+    pub fn remedy(self) -> Option<&'static str> {
+        match self {
+            Cause::Stopping | Cause::Stopped | Cause::DiskFull | Cause::Clock => None,
+            Cause::DiskHangs => Some("Look at the disk and at the system log. The node goes on when the disk answers."),
+            Cause::Certificate => Some("Replace its files. The node takes them without a restart."),
+            Cause::Unfounded => Some("Start all founders, and check their ports, key and clocks."),
+            Cause::NoMember => Some("Add it with ringkv cluster join or replace, or stop it."),
+            Cause::CutOff => Some("Ask another node with ringkv cluster status. If that one sees a majority, mend this node's network."),
+            Cause::Databases => {
+                Some("Ask the other nodes with ringkv cluster databases. Start those that are down, or mend the way to them.")
+            }
+        }
+    }
+}
+
+/// One reason why a node cannot serve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ailment {
+    pub cause: Cause,
+    /// One sentence.
+    pub why: String,
+}
+
+/// What core 0 has found out about the node's place in its cluster (`replica::health`).
+#[derive(Clone, Debug, Default)]
+pub struct Standing {
+    pub ailments: Vec<Ailment>,
+    /// Set as soon as the node hears no majority. That becomes an ailment only if it lasts.
+    pub minority: Option<String>,
+    pub databases: DatabasesView,
+    /// The partitions with keys that this node cannot serve, each with a sentence that says why.
+    pub down: BTreeMap<GroupId, String>,
+}
+
+/// A thread's last sign of life.
+#[derive(Clone, Copy)]
+struct Heartbeat {
+    at: Mono,
+    disk_wait: Duration,
+}
+
+/// See the module. Each lock is held only to copy its value.
+#[derive(Default)]
+pub struct Health {
+    /// By core.
+    heartbeats: Mutex<BTreeMap<u16, Heartbeat>>,
+    standing: Mutex<Standing>,
+}
+
+impl Health {
+    /// The thread of `core` calls this several times a second.
+    pub fn beat(&self, core: u16, io: &Io) {
+        lock(&self.heartbeats).insert(core, Heartbeat { at: io.now(), disk_wait: io.disk_wait() });
+    }
+
+    /// The thread of `core` has ended.
+    pub fn forget(&self, core: u16) {
+        lock(&self.heartbeats).remove(&core);
+    }
+
+    pub fn publish(&self, standing: Standing) {
+        *lock(&self.standing) = standing;
+    }
+
+    /// If this node hears no majority, a sentence that says so. What it believes of the other nodes may then be wrong.
+    pub fn minority(&self) -> Option<String> {
+        lock(&self.standing).minority.clone()
+    }
+
+    /// What this node knows of its cluster's databases.
+    pub fn databases(&self) -> DatabasesView {
+        lock(&self.standing).databases.clone()
+    }
+
+    /// The partitions with keys that this node cannot serve, each with a sentence that says why.
+    pub fn partitions_down(&self) -> BTreeMap<GroupId, String> {
+        lock(&self.standing).down.clone()
+    }
+
+    /// Whether the first group is down for all nodes, and this node serves other partitions.
+    pub fn serves_without_first_group(&self) -> bool {
+        let standing = lock(&self.standing);
+        standing.down.contains_key(&FIRST) && standing.ailments.is_empty() && standing.minority.is_none()
+    }
+
+    fn why_hung(&self, now: Mono) -> Option<String> {
+        lock(&self.heartbeats).iter().find_map(|(core, heartbeat)| {
+            let thread = || if group_at(*core).is_some() { "the databases' thread".to_owned() } else { format!("core {core}") };
+            let silence = now.since(heartbeat.at);
+            if silence > HUNG_AFTER {
+                return Some(format!("{} has stood still for {} s; the disk may hang", thread(), silence.as_secs()));
+            }
+            let wait = heartbeat.disk_wait;
+            (wait > HUNG_AFTER).then(|| format!("the disk hangs: a write of {} has waited for {} s", thread(), wait.as_secs()))
+        })
+    }
+}
+
+/// Values are replaced whole, so a panic elsewhere leaves nothing half done.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// If this node's certificate has ended, a sentence that says so.
+pub fn ended_certificate(wall_ms: WallMs) -> Option<String> {
+    let ends_s = NodeTls::current()?.credentials.ends_s;
+    ((wall_ms / 1000) as i64 > ends_s)
+        .then(|| format!("this node's certificate ended on {}, so no new connection with TLS works", date(ends_s)))
+}
+
+/// All that keeps the node from serving, in the order of `Cause`.
+pub fn ailments(plan: &Plan, now: Mono, wall_ms: WallMs) -> Vec<Ailment> {
+    let (registry, members) = (&plan.registry, plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref()));
+    let data = plan.data.display();
+    let full = || format!("the disk of {data} is full: writes are refused, reads and deletes go on; make room there, or delete keys");
+    let own = [
+        (Cause::Stopping, plan.stop.load(Ordering::Acquire).then(|| "this node is stopping".to_owned())),
+        (Cause::Stopped, registry.trouble()),
+        (Cause::DiskFull, registry.is_full().then(full)),
+        (Cause::DiskHangs, registry.health.why_hung(now)),
+        (Cause::Clock, members.and_then(|members| members.clock_trouble(now, wall_ms))),
+        (Cause::Certificate, ended_certificate(wall_ms)),
+    ];
+    let in_cluster = lock(&registry.health.standing).ailments.clone();
+    own.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).chain(in_cluster).collect()
+}

@@ -1,0 +1,400 @@
+//! Namespaces: what a name means. Kept as cells of the system's namespace by core 0, known to every core as an immutable table.
+
+use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::{
+    DATABASE_NAMESPACE_FIRST, DATABASES, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX,
+    RF_DEFAULT, RFS, VOLUMES,
+};
+use ringkv_base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, NamespaceId};
+use ringkv_conflict::merge::BUILT_IN;
+use ringkv_conflict::policy::Policy;
+use ringkv_wire::command::{LevelsAsked, NamespaceChange, NamespaceSpec};
+use ringkv_wire::native::{level_flags, levels_of};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// How its tables are kept.
+pub use ringkv_wire::command::Compression;
+/// When a write is acknowledged.
+pub use ringkv_wire::command::Durability;
+
+/// One namespace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Namespace {
+    pub id: NamespaceId,
+    pub name: String,
+    /// Given to puts that name no time to live; 0: none.
+    pub default_ttl_ms: u64,
+    pub durability: Durability,
+    pub compression: Compression,
+    /// Of requests that name none; a quorum where this names none either.
+    pub levels: LevelsAsked,
+    /// How many replicas each of its keys has, where there are so many nodes; never changes.
+    pub replicas: u8,
+    pub policy: Policy,
+    /// The number under which the Redis port shows it; only with a conflict policy.
+    pub database: Option<u8>,
+}
+
+/// The namespaces of the engine in which a strict namespace lies, by its volume. Some are spare.
+pub const fn named_namespaces(volume: u8) -> Range<NamespaceId> {
+    const EACH: u32 = 8;
+    let first = 2 * DATABASE_NAMESPACE_FIRST + (volume - DATABASES) as u32 * EACH;
+    first..first + EACH
+}
+
+/// All namespaces of a node, in order of ids.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamespaceTable {
+    rows: Vec<Namespace>,
+    /// The Lua texts of merge functions, by name.
+    functions: BTreeMap<String, Vec<u8>>,
+    /// Its strict namespaces are databases. In a table of an earlier release they wait for `front::strict::convert`.
+    is_converted: bool,
+}
+
+/// Why a namespace was not made or changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NamespaceError {
+    Exists,
+    Missing,
+    BadName,
+    TooMany,
+    BadReplicas,
+    /// About policies and merge functions.
+    Refused(&'static str),
+}
+
+impl NamespaceError {
+    pub fn sentence(self) -> &'static str {
+        match self {
+            NamespaceError::Exists => "a namespace of that name exists",
+            NamespaceError::Missing => "no namespace of that name",
+            NamespaceError::BadName => "a namespace's name has 1 to 64 letters, digits, '-', '_' or '.'",
+            NamespaceError::TooMany => "no more namespaces fit",
+            NamespaceError::BadReplicas => "a namespace has 1, 3 or 5 replicas",
+            NamespaceError::Refused(why) => why,
+        }
+    }
+}
+
+const ROW_FORMAT: u64 = 1;
+/// Rows end with their compression. Written only where one has some, so that builds that do not know it read the others.
+const ROW_FORMAT_COMPRESSED: u64 = 2;
+/// Rows end with their compression and their levels, two bytes. Written only where one has levels.
+const ROW_FORMAT_LEVELS: u64 = 3;
+/// Rows end with their compression, their levels, two bytes, and their number of replicas. Written only where one has another than usual.
+const ROW_FORMAT_REPLICAS: u64 = 4;
+/// Rows also end with their policy and database, and merge functions follow them. Written only where there is one of these.
+const ROW_FORMAT_POLICIES: u64 = 5;
+/// The same rows. Written once strict namespaces are databases.
+const ROW_FORMAT_CONVERTED: u64 = 6;
+pub const PAUSED: &str = "strict namespaces pause until all nodes are upgraded and their data is converted";
+const NO_DATABASE: u8 = u8::MAX;
+/// A replica that lost its last writes would overwrite them at the others (C1).
+const ALWAYS_SYNC: NamespaceError = NamespaceError::Refused("a strict namespace, and one with a conflict policy, has durability sync");
+/// The key in the system's namespace under which the table lies.
+pub(crate) const TABLE_KEY: &[u8] = b"namespaces";
+
+impl NamespaceTable {
+    /// What a fresh node has: the default namespace.
+    pub fn fresh(durability: Durability) -> NamespaceTable {
+        let (id, name, compression, levels) = (NAMESPACE_DEFAULT, "default".to_owned(), Compression::None, LevelsAsked::default());
+        let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
+        let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None };
+        NamespaceTable { rows: vec![row], functions: BTreeMap::new(), is_converted: false }
+    }
+
+    pub fn rows(&self) -> &[Namespace] {
+        &self.rows
+    }
+
+    pub fn get(&self, id: NamespaceId) -> Option<&Namespace> {
+        // The default namespace is nearly always asked for, and it is the first.
+        self.rows.first().filter(|row| row.id == id).or_else(|| self.rows.iter().find(|row| row.id == id))
+    }
+
+    pub fn by_name(&self, name: &str) -> Option<&Namespace> {
+        self.rows.iter().find(|row| row.name == name)
+    }
+
+    /// The table with one more namespace.
+    pub fn with(&self, spec: &NamespaceSpec<'_>) -> Result<NamespaceTable, NamespaceError> {
+        let NamespaceSpec { name, default_ttl_ms, durability, compression, levels, replicas } = *spec;
+        if !is_name(name) {
+            return Err(NamespaceError::BadName);
+        }
+        if self.by_name(name).is_some() {
+            return Err(NamespaceError::Exists);
+        }
+        if self.rows.len() >= NAMESPACES_MAX {
+            return Err(NamespaceError::TooMany);
+        }
+        if !RFS.contains(&usize::from(replicas)) {
+            return Err(NamespaceError::BadReplicas);
+        }
+        let id = self.rows.iter().map(|row| row.id).max().unwrap_or(NAMESPACE_SYSTEM) + 1;
+        let mut table = self.clone();
+        let (name, policy) = (name.to_owned(), Policy::Newest);
+        table.rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database: None });
+        Ok(table)
+    }
+
+    /// The table with one namespace changed; `None` leaves as it is.
+    pub fn altered(&self, change: &NamespaceChange<'_>) -> Result<NamespaceTable, NamespaceError> {
+        let mut table = self.clone();
+        let row = table.rows.iter_mut().find(|row| row.name == change.name).ok_or(NamespaceError::Missing)?;
+        row.default_ttl_ms = change.default_ttl_ms.unwrap_or(row.default_ttl_ms);
+        row.durability = change.durability.unwrap_or(row.durability);
+        row.compression = change.compression.unwrap_or(row.compression);
+        row.levels = change.levels.or(row.levels);
+        if row.policy != Policy::Newest && row.durability != Durability::Sync { Err(ALWAYS_SYNC) } else { Ok(table) }
+    }
+
+    /// The table with one more namespace, which has a conflict policy.
+    pub fn with_policy(&self, spec: &NamespaceSpec<'_>, policy: Policy) -> Result<NamespaceTable, NamespaceError> {
+        if matches!(&policy, Policy::Merge(name) if !BUILT_IN.contains(&name.as_str()) && !self.functions.contains_key(name)) {
+            let why = "no such merge function: there are max, min, longest, union, json, and those of `ringkv merge store`";
+            return Err(NamespaceError::Refused(why));
+        }
+        if policy != Policy::Newest && spec.durability != Durability::Sync {
+            return Err(ALWAYS_SYNC);
+        }
+        if policy == Policy::Strict && usize::from(spec.replicas) != RF_DEFAULT {
+            return Err(NamespaceError::Refused("a strict namespace has 3 replicas"));
+        }
+        if policy == Policy::Strict && self.is_paused() {
+            return Err(NamespaceError::Refused(PAUSED));
+        }
+        if policy == Policy::Strict && self.volumes().count() >= usize::from(VOLUMES - DATABASES) {
+            return Err(NamespaceError::TooMany);
+        }
+        let mut table = self.with(spec)?;
+        table.is_converted |= policy == Policy::Strict;
+        table.rows.last_mut().expect("just added").policy = policy;
+        Ok(table)
+    }
+
+    /// The table in which a namespace stands behind a number of the Redis port, or behind none.
+    pub fn with_database(&self, name: &str, database: Option<u8>) -> Result<NamespaceTable, NamespaceError> {
+        let mut table = self.clone();
+        let row = table.rows.iter_mut().find(|row| row.name == name).ok_or(NamespaceError::Missing)?;
+        row.database = database;
+        Err(NamespaceError::Refused(match database {
+            Some(DATABASES..) => "a database has a number from 0 to 15",
+            Some(_) if row.policy == Policy::Strict => "Redis clients reach a strict namespace on the port of --redis-cluster-port",
+            Some(_) if row.policy == Policy::Newest => "only a namespace with a conflict policy can stand behind a database",
+            Some(number) if self.behind(number).is_some_and(|other| other.name != name) => "another namespace stands behind that database",
+            _ => return Ok(table),
+        }))
+    }
+
+    /// The table with a merge function stored, replaced, or without a text removed.
+    pub fn with_function(&self, name: &str, text: Option<&[u8]>) -> Result<NamespaceTable, NamespaceError> {
+        let mut table = self.clone();
+        let was_there = table.functions.remove(name).is_some();
+        table.functions.extend(text.map(|text| (name.to_owned(), text.to_vec())));
+        Err(NamespaceError::Refused(match text {
+            _ if !is_name(name) => "a function's name has 1 to 64 letters, digits, '-', '_' or '.'",
+            _ if BUILT_IN.contains(&name) => "a function of that name is built in",
+            _ if table.functions.len() > MERGE_FUNCTIONS_MAX => "at most 32 merge functions can be stored",
+            Some(text) if text.len() > MERGE_FUNCTION_BYTES_MAX => "a merge function has at most 16 KiB",
+            None if !was_there => "no function of that name",
+            None if self.rows.iter().any(|row| row.policy == Policy::Merge(name.to_owned())) => "a namespace uses that function",
+            _ => return Ok(table),
+        }))
+    }
+
+    pub fn functions(&self) -> &BTreeMap<String, Vec<u8>> {
+        &self.functions
+    }
+
+    /// The namespace that stands behind a number of the Redis port.
+    pub fn behind(&self, database: u8) -> Option<&Namespace> {
+        self.rows.iter().find(|row| row.database == Some(database))
+    }
+
+    /// Programs that know no conflict policies cannot read it.
+    pub fn has_policies(&self) -> bool {
+        !self.functions.is_empty() || self.rows.iter().any(|row| row.policy != Policy::Newest)
+    }
+
+    /// The strict namespace of this name, or without a name the oldest.
+    pub fn strict(&self, name: Option<&str>) -> Option<&Namespace> {
+        self.rows.iter().find(|row| row.policy == Policy::Strict && name.is_none_or(|name| row.name == name))
+    }
+
+    pub fn has_strict(&self) -> bool {
+        self.strict(None).is_some()
+    }
+
+    /// The strict namespaces with their volumes. No namespace is ever deleted, so these stay.
+    pub fn volumes(&self) -> impl Iterator<Item = (u8, &Namespace)> {
+        (DATABASES..VOLUMES).zip(self.rows.iter().filter(|row| row.policy == Policy::Strict))
+    }
+
+    pub fn volume_of(&self, id: NamespaceId) -> Option<u8> {
+        self.volumes().find(|(_, row)| row.id == id).map(|(volume, _)| volume)
+    }
+
+    /// Only an earlier release could make so many.
+    pub fn has_strict_without_volume(&self) -> bool {
+        self.rows.iter().filter(|row| row.policy == Policy::Strict).count() > self.volumes().count()
+    }
+
+    /// Whether there are strict namespaces of an earlier release, which serve no client until they are converted.
+    #[inline]
+    pub fn is_paused(&self) -> bool {
+        !self.is_converted && self.has_strict()
+    }
+
+    /// The table after that.
+    pub fn converted(&self) -> NamespaceTable {
+        NamespaceTable { is_converted: true, ..self.clone() }
+    }
+
+    /// The namespaces of the engine whose tables are packed.
+    pub(crate) fn packed(&self) -> Vec<NamespaceId> {
+        let stored_as = |row: &Namespace| self.volume_of(row.id).map_or(row.id..row.id + 1, named_namespaces);
+        self.rows.iter().filter(|row| row.compression != Compression::None).flat_map(stored_as).collect()
+    }
+
+    /// The bytes kept under `TABLE_KEY`.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let format = match self {
+            _ if self.is_converted => ROW_FORMAT_CONVERTED,
+            _ if self.has_policies() => ROW_FORMAT_POLICIES,
+            _ if self.rows.iter().any(|row| usize::from(row.replicas) != RF_DEFAULT) => ROW_FORMAT_REPLICAS,
+            _ if self.rows.iter().any(|row| row.levels != LevelsAsked::default()) => ROW_FORMAT_LEVELS,
+            _ if !self.packed().is_empty() => ROW_FORMAT_COMPRESSED,
+            _ => ROW_FORMAT,
+        };
+        put_varint(&mut out, format);
+        put_varint(&mut out, self.rows.len() as u64);
+        for row in &self.rows {
+            put_varint(&mut out, u64::from(row.id));
+            put_bytes(&mut out, row.name.as_bytes());
+            put_varint(&mut out, row.default_ttl_ms);
+            out.push(row.durability as u8);
+            if format >= ROW_FORMAT_COMPRESSED {
+                out.push(row.compression as u8);
+            }
+            if format >= ROW_FORMAT_LEVELS {
+                out.extend(level_flags(row.levels).to_le_bytes());
+            }
+            if format >= ROW_FORMAT_REPLICAS {
+                out.push(row.replicas);
+            }
+            if format >= ROW_FORMAT_POLICIES {
+                put_bytes(&mut out, row.policy.to_string().as_bytes());
+                out.push(row.database.unwrap_or(NO_DATABASE));
+            }
+        }
+        for (name, text) in &self.functions {
+            put_bytes(&mut out, name.as_bytes());
+            put_bytes(&mut out, text);
+        }
+        out
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
+        let mut reader = Reader::new(bytes);
+        let format = reader.varint()?;
+        if !(ROW_FORMAT..=ROW_FORMAT_CONVERTED).contains(&format) {
+            return Err(Malformed("unknown format of the namespace table"));
+        }
+        let count = reader.varint()?;
+        if count > NAMESPACES_MAX as u64 {
+            return Err(Malformed("too many namespaces"));
+        }
+        let mut rows = Vec::new();
+        for _ in 0..count {
+            // None is ever taken away, so ids are as many as namespaces; what is known of each is kept by its id.
+            let id = u32::try_from(reader.varint()?).map_err(|_| Malformed("namespace id too large"))?;
+            if id == NAMESPACE_SYSTEM || id as usize > NAMESPACES_MAX {
+                return Err(Malformed("a namespace id that none can have"));
+            }
+            let name = std::str::from_utf8(reader.bytes()?).map_err(|_| Malformed("namespace name"))?.to_owned();
+            let default_ttl_ms = reader.varint()?;
+            let durability = match reader.u8()? {
+                0 => Durability::Sync,
+                1 => Durability::Interval,
+                _ => return Err(Malformed("unknown durability")),
+            };
+            let compression = match if format >= ROW_FORMAT_COMPRESSED { reader.u8()? } else { 0 } {
+                0 => Compression::None,
+                1 => Compression::Lz4,
+                _ => return Err(Malformed("unknown compression")),
+            };
+            let flags = if format >= ROW_FORMAT_LEVELS { u16::from_le_bytes([reader.u8()?, reader.u8()?]) } else { 0 };
+            let levels = levels_of(flags).map_err(|_| Malformed("unknown level"))?;
+            let replicas = if format >= ROW_FORMAT_REPLICAS { reader.u8()? } else { RF_DEFAULT as u8 };
+            if !RFS.contains(&usize::from(replicas)) {
+                return Err(Malformed("no number of replicas"));
+            }
+            let (mut policy, mut database) = (Policy::Newest, None);
+            if format >= ROW_FORMAT_POLICIES {
+                policy = String::from_utf8_lossy(reader.bytes()?).parse().map_err(|_| Malformed("unknown conflict policy"))?;
+                database = Some(reader.u8()?).filter(|number| *number < DATABASES);
+            }
+            rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database });
+        }
+        let mut functions = BTreeMap::new();
+        while format >= ROW_FORMAT_POLICIES && !reader.is_empty() && functions.len() < MERGE_FUNCTIONS_MAX {
+            functions.insert(String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
+        }
+        reader.end()?;
+        Ok(NamespaceTable { rows, functions, is_converted: format >= ROW_FORMAT_CONVERTED })
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=NAMESPACE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkv_wire::command::Level;
+
+    #[test]
+    fn the_table_round_trips_and_names_are_checked() {
+        let spec = |name| {
+            let (durability, compression) = (Durability::Interval, Compression::None);
+            NamespaceSpec { name, default_ttl_ms: 60_000, durability, compression, levels: LevelsAsked::default(), replicas: 3 }
+        };
+        let levels = LevelsAsked::default();
+        let nothing = |name| NamespaceChange { name, default_ttl_ms: None, durability: None, compression: None, levels };
+        let table = NamespaceTable::fresh(Durability::Sync).with(&spec("cache")).unwrap();
+        assert_eq!(NamespaceTable::decode(&table.encode()), Ok(table.clone()));
+        assert_eq!(table.by_name("cache").map(|row| row.id), Some(NAMESPACE_DEFAULT + 1));
+        assert_eq!(table.with(&spec("cache")), Err(NamespaceError::Exists));
+        assert_eq!(table.with(&spec("a b")), Err(NamespaceError::BadName));
+        assert_eq!(table.altered(&nothing("nope")), Err(NamespaceError::Missing));
+        let altered = table.altered(&NamespaceChange { default_ttl_ms: Some(5), ..nothing("cache") }).unwrap();
+        assert_eq!(altered.by_name("cache").map(|row| row.default_ttl_ms), Some(5));
+        // A build that knows no compression reads the table until there is some.
+        assert_eq!((altered.encode()[0], altered.packed()), (1, vec![]));
+        let packed = altered.altered(&NamespaceChange { compression: Some(Compression::Lz4), ..nothing("cache") }).unwrap();
+        assert_eq!((packed.encode()[0], packed.packed()), (2, vec![NAMESPACE_DEFAULT + 1]));
+        assert_eq!(NamespaceTable::decode(&packed.encode()), Ok(packed.clone()));
+        // Nor one that knows no levels, until one has some; what is not named stays.
+        let reads = LevelsAsked { read: Some(Level::One), write: None };
+        let fast = packed.altered(&NamespaceChange { levels: reads, ..nothing("default") }).unwrap();
+        let all = LevelsAsked { read: None, write: Some(Level::All) };
+        let fast = fast.altered(&NamespaceChange { levels: all, ..nothing("default") }).unwrap();
+        assert_eq!((fast.encode()[0], fast.rows()[0].levels), (3, LevelsAsked { read: Some(Level::One), write: Some(Level::All) }));
+        assert_eq!(NamespaceTable::decode(&fast.encode()), Ok(fast.clone()));
+        // Nor one that knows no other number of replicas.
+        assert_eq!(fast.with(&NamespaceSpec { replicas: 2, ..spec("two") }), Err(NamespaceError::BadReplicas));
+        let five = fast.with(&NamespaceSpec { replicas: 5, ..spec("five") }).unwrap();
+        assert_eq!((five.encode()[0], five.rows().iter().map(|row| row.replicas).collect()), (4, vec![3, 3, 5]));
+        assert_eq!(NamespaceTable::decode(&five.encode()), Ok(five.clone()));
+        for id in [NAMESPACE_SYSTEM, NAMESPACES_MAX as u32 + 1, u32::MAX] {
+            let mut foreign = five.clone();
+            foreign.rows[0].id = id;
+            assert!(NamespaceTable::decode(&foreign.encode()).is_err(), "{id}");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! What a shard knows of its node.
+
+use super::health::{Health, ailments};
+use super::namespaces::Durability;
+use super::plan::{Plan, RedisPlan};
+use ringkv_base::metrics::Report;
+use ringkv_engine::recover::NodeStore;
+use ringkv_io::{Io, IpAddr};
+use ringkv_peers::announce::Announcements;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// What a shard knows of its node.
+pub struct NodeInfo {
+    pub vnodes: u32,
+    pub cores: u16,
+    pub node_id: u64,
+    pub cluster_id: [u8; 16],
+    pub secret: Option<Vec<u8>>,
+    /// The layout of the data folder.
+    pub store: Arc<NodeStore>,
+    data: PathBuf,
+    plan: Arc<Plan>,
+}
+
+impl NodeInfo {
+    pub fn new(plan: &Arc<Plan>, layout: &Arc<NodeStore>) -> NodeInfo {
+        plan.registry.set_vnodes(layout.vnodes());
+        let identity = layout.identity();
+        let node_id = plan.cluster.as_ref().map_or(identity.node, |cluster| cluster.node);
+        let restores = plan.cluster.as_ref().map_or(0, |cluster| cluster.key.restores());
+        NodeInfo {
+            vnodes: layout.vnodes(),
+            cores: plan.cores,
+            node_id,
+            cluster_id: (u128::from(restores) << 64 | u128::from(identity.cluster)).to_be_bytes(),
+            secret: plan.secret.clone(),
+            store: layout.clone(),
+            data: plan.data.clone(),
+            plan: plan.clone(),
+        }
+    }
+
+    /// What `ringkv info` begins with. Its state is what `/health` says.
+    pub fn info(&self, io: &Io) -> String {
+        let ailments = ailments(&self.plan, io.read_clock(), io.host_wall_ms());
+        let state = ailments.first().map_or("ok", |ailment| &ailment.why);
+        format!("node_id:{:016x}\nvnodes:{}\ncores:{}\nstate:{state}\n{}", self.node_id, self.vnodes, self.cores, self.report().info())
+    }
+
+    /// Of the namespace that a fresh node begins with.
+    pub fn durability(&self) -> Durability {
+        self.plan.durability
+    }
+
+    /// Says a sentence to whoever runs the node.
+    pub fn warn(&self, sentence: &str) {
+        match &self.plan.cluster {
+            Some(cluster) => (cluster.warn)(sentence),
+            None => self.plan.registry.warn(sentence),
+        }
+    }
+
+    /// Every core ends as when it is told to.
+    pub fn stop(&self) {
+        self.plan.stop.store(true, Ordering::Release);
+    }
+
+    /// The port of the native protocol.
+    pub fn port(&self) -> u16 {
+        self.plan.port.load(Ordering::Relaxed)
+    }
+
+    /// The address on which the node listens.
+    pub fn listen_ip(&self) -> IpAddr {
+        self.plan.listen.ip()
+    }
+
+    pub fn announcements(&self) -> &Announcements {
+        &self.plan.announcements
+    }
+
+    /// The port for Redis Cluster clients, as they are told it; 0: there is none.
+    pub fn announced_slots_port(&self) -> u16 {
+        self.plan.announcements.own().map_or(0, |own| own.redis_cluster)
+    }
+
+    /// How the Redis port is to be.
+    pub fn redis(&self) -> &RedisPlan {
+        &self.plan.redis
+    }
+
+    /// The number of the Redis port; 0: there is none.
+    pub fn redis_port(&self) -> u16 {
+        self.plan.redis_port.load(Ordering::Relaxed)
+    }
+
+    pub fn health(&self) -> &Health {
+        &self.plan.registry.health
+    }
+
+    /// `--memory`; 0: unknown.
+    pub fn memory_limit_bytes(&self) -> u64 {
+        self.plan.registry.memory_limit_bytes()
+    }
+
+    /// All figures of the node, as they were published last.
+    pub fn report(&self) -> Report {
+        self.plan.registry.report()
+    }
+
+    /// A figure of the whole node, as it was published last.
+    pub fn figure(&self, name: &str) -> f64 {
+        self.plan.registry.report().total(name)
+    }
+
+    /// The node is to ask to be let into its cluster.
+    pub fn asks_in(&self) -> bool {
+        self.plan.cluster.as_ref().is_some_and(|cluster| cluster.asks_in)
+    }
+
+    /// The data folder.
+    pub fn data(&self) -> &Path {
+        &self.data
+    }
+
+    /// Where snapshots are, each a data folder of its own.
+    pub fn snapshots_dir(&self) -> PathBuf {
+        self.data.join("snapshots")
+    }
+}

@@ -1,0 +1,416 @@
+//! What a shard counts, and the registry on which all shards of a node publish it.
+
+use super::refusals::{Reason, Refusals};
+use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, counter, gauge};
+use ringkv_base::time::Mono;
+use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_engine::live_files::LiveFiles;
+use ringkv_peers::bridge::{group_at, name_of};
+use ringkv_wire::command::{COMMANDS, ErrorCode};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// `tuning.md` promises that resident memory stays within `--memory` plus this.
+pub const BEYOND_LIMIT_BYTES: u64 = 64 << 20;
+/// Kinds of requests are small numbers; those of no command count at 0.
+const KINDS: usize = 64;
+const CODES: usize = 16;
+/// The lines that wait for the log, and the length of one.
+const WARNINGS_MAX: usize = 100;
+const WARNING_CHARS_MAX: usize = 1024;
+/// Where times of requests are counted that came to the Redis port.
+pub const REDIS: u16 = 0;
+/// Bounds of the times of requests, in microseconds.
+const TIMES_US: [u64; 13] = [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 5_000_000];
+
+/// A request whose time is measured: one at a time of each connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Timed {
+    pub id: u64,
+    pub kind: u16,
+    pub since: Mono,
+}
+
+/// Latencies of one kind of request.
+#[derive(Default)]
+struct Latencies {
+    counts: [Cell<u64>; TIMES_US.len() + 1],
+    sum_us: Cell<u64>,
+}
+
+impl Latencies {
+    fn buckets(&self) -> Buckets {
+        let bounds = TIMES_US.iter().map(|us| *us as f64 / 1e6).chain([f64::INFINITY]);
+        Buckets { counts: bounds.zip(self.counts.iter().map(Cell::get)).collect(), sum: self.sum_us.get() as f64 / 1e6 }
+    }
+}
+
+/// Counters of one core. Plain cells: nobody else touches them.
+pub struct Stats {
+    requests: [Cell<u64>; KINDS],
+    errors: [Cell<u64>; CODES],
+    forwarded: Cell<u64>,
+    cut: Cell<u64>,
+    memory_hits: Cell<u64>,
+    memory_misses: Cell<u64>,
+    malformed: Cell<u64>,
+    hints_not_kept: Cell<u64>,
+    times: [Latencies; KINDS],
+    /// Since `take_longest`.
+    longest: Cell<Duration>,
+    pub refusals: Refusals,
+}
+
+impl Default for Stats {
+    fn default() -> Stats {
+        Stats {
+            requests: [const { Cell::new(0) }; KINDS],
+            errors: [const { Cell::new(0) }; CODES],
+            forwarded: Cell::new(0),
+            cut: Cell::new(0),
+            memory_hits: Cell::new(0),
+            memory_misses: Cell::new(0),
+            malformed: Cell::new(0),
+            hints_not_kept: Cell::new(0),
+            times: std::array::from_fn(|_| Latencies::default()),
+            longest: Cell::default(),
+            refusals: Refusals::default(),
+        }
+    }
+}
+
+fn bump(cell: &Cell<u64>) {
+    cell.set(cell.get() + 1);
+}
+
+impl Stats {
+    #[inline]
+    pub fn request(&self, kind: u16) {
+        bump(&self.requests[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }]);
+    }
+
+    /// All native requests so far.
+    pub fn requests(&self) -> u64 {
+        self.requests.iter().map(Cell::get).sum()
+    }
+
+    /// A request was answered so long after it came.
+    #[inline]
+    pub fn took(&self, kind: u16, time: Duration) {
+        let (times, us) = (&self.times[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }], time.as_micros() as u64);
+        bump(&times.counts[TIMES_US.iter().position(|bound| us <= *bound).unwrap_or(TIMES_US.len())]);
+        times.sum_us.set(times.sum_us.get() + us);
+        self.longest.set(self.longest.get().max(time));
+    }
+
+    /// The longest time of a request since this was asked last.
+    pub fn take_longest(&self) -> Duration {
+        self.longest.take()
+    }
+
+    pub fn error(&self, code: ErrorCode) {
+        bump(&self.errors[code as usize % CODES]);
+        Reason::of(code).iter().for_each(|reason| self.refusals.add(*reason));
+    }
+
+    pub fn forwarded(&self) {
+        bump(&self.forwarded);
+    }
+
+    /// A connection was ended because others waited for what it held.
+    pub fn cut(&self) {
+        bump(&self.cut);
+    }
+
+    /// A link was closed because what came over it was no message.
+    pub fn malformed(&self) {
+        bump(&self.malformed);
+    }
+
+    /// A replica missed a write, and nothing was kept for it.
+    pub fn hint_not_kept(&self) {
+        bump(&self.hints_not_kept);
+    }
+
+    /// A read was answered from memory, or had to go on to a disk.
+    #[inline]
+    pub fn peeked(&self, hit: bool) {
+        bump(if hit { &self.memory_hits } else { &self.memory_misses });
+    }
+
+    /// Everything counted so far.
+    pub fn report(&self, report: &mut Report) {
+        for row in COMMANDS {
+            report.count(&REQUESTS, &[("command", row.name)], self.requests[usize::from(row.kind)].get());
+        }
+        let names = COMMANDS.iter().map(|row| (row.name, row.kind)).chain([("redis", REDIS)]);
+        for (name, kind) in names {
+            let buckets = self.times[usize::from(kind)].buckets();
+            if buckets.count() > 0 || name == "get" {
+                report.buckets(&REQUEST_TIMES, &[("command", name)], buckets);
+            }
+        }
+        for code in (1..).map_while(ErrorCode::from_u16) {
+            let count = self.errors[code as usize].get();
+            if count > 0 {
+                report.count(&ERRORS, &[("code", &format!("{code:?}"))], count);
+            }
+        }
+        report.count(&FORWARDED, &[], self.forwarded.get());
+        report.count(&CUT, &[], self.cut.get());
+        report.count(&MEMORY_HITS, &[], self.memory_hits.get());
+        report.count(&MEMORY_MISSES, &[], self.memory_misses.get());
+        if self.malformed.get() + self.hints_not_kept.get() > 0 {
+            report.count(&MALFORMED, &[], self.malformed.get());
+            report.count(&HINTS_NOT_LOGGED, &[], self.hints_not_kept.get());
+        }
+    }
+}
+
+static REQUESTS: Meaning = counter("requests_total", "Requests taken in, by command.");
+static REQUEST_TIMES: Meaning = Meaning {
+    name: "request_duration_seconds",
+    help: "From a request's last byte to its answer, to within a turn of the core; of each connection one request at a time is measured.",
+    kind: Kind::Histogram,
+};
+static ERRORS: Meaning = counter("errors_total", "Requests answered with an error, by code.");
+static FORWARDED: Meaning = counter("forwarded_total", "Requests sent on to the core that owns their key.");
+static CUT: Meaning = counter("connections_cut_total", "Connections ended because others waited for the bytes that they held.");
+static MEMORY_HITS: Meaning = counter("memory_hits_total", "Reads answered from memory.");
+static MEMORY_MISSES: Meaning = counter("memory_misses_total", "Reads that memory could not answer.");
+static MALFORMED: Meaning = counter("peer_frames_malformed_total", "Links closed, or messages dropped, because what came was no message.");
+static HINTS_NOT_LOGGED: Meaning = counter("hints_not_logged_total", "Hints that the log of hints had no room for.");
+/// Writes kept for replicas that missed them.
+pub static HINTS: Meaning = gauge("hints", "Writes kept for replicas that missed them.");
+pub static HINT_BYTES: Meaning = gauge("hint_bytes", "Bytes of the writes kept for replicas that missed them.");
+pub static HINTS_SENT: Meaning = counter("hints_sent_total", "Hints that a replica has taken, or does not want.");
+pub static HINTS_DROPPED: Meaning = counter("hints_dropped_total", "Hints not kept for want of room, or dropped for their age.");
+/// Links to cores of other nodes that are up.
+pub static LINKS: Meaning = gauge("links", "Links to cores of other nodes that are up.");
+pub static COORDINATED: Meaning = gauge("coordinated", "Requests that this core coordinates now.");
+pub static COMING: Meaning =
+    gauge("vnodes_coming", "Vnodes that this node has yet to take over, counted for each replication factor that moves.");
+pub static TAKEN_OVER: Meaning =
+    gauge("vnodes_taken_over", "Vnodes that this node has taken over and that have yet to become its own, counted alike.");
+pub static EPOCH: Meaning = gauge("topology_epoch", "Epoch of the topology in use.");
+pub static VERSION: Meaning =
+    gauge("cluster_version", "Version of what nodes of the cluster keep and say to each other, which all of them know.");
+pub static REDIS_DATABASES: Meaning = gauge("redis_database_in_use", "1 for each database of the Redis port that holds anything.");
+/// Both are estimates where there are many.
+pub static REDIS_KEYS: Meaning = gauge("redis_keys", "Keys of each database of the Redis port.");
+pub static KEYS: Meaning = gauge("keys", "Keys that this node has of each namespace.");
+pub static NAMESPACES: Meaning =
+    gauge("namespace_default_ttl_seconds", "How long keys of a namespace live unless they say; 0: until deleted.");
+/// Connections that are open.
+pub static CONNECTIONS: Meaning = gauge("connections", "Connections open.");
+/// Requests that wait for a disk, a lock, another core or the log.
+pub static WAITING: Meaning = gauge("requests_waiting", "Requests that wait for a disk, a lock, another core or the log.");
+
+/// How fast writes go in.
+pub static WRITE_RATE: Meaning =
+    gauge("write_rate_bytes", "Bytes of writes a second that flushes and merges keep up with; 0 while nothing is slowed.");
+/// Writes that were slowed down.
+pub static WRITES_SLOWED: Meaning = counter("writes_slowed_total", "Writes that waited for flushes and merges.");
+/// Writes that wait for their turn.
+pub static WRITES_WAITING: Meaning = gauge("writes_waiting", "Writes that wait for flushes and merges now.");
+
+const _: () = {
+    let mut index = 0;
+    while index < COMMANDS.len() {
+        assert!((COMMANDS[index].kind as usize) < KINDS);
+        index += 1;
+    }
+};
+
+/// Where the shards of a node publish what they count, for the control core and `info`.
+#[derive(Default)]
+pub struct StatsRegistry {
+    rows: Mutex<Rows>,
+    rest_us: AtomicU64,
+    pub health: super::health::Health,
+}
+
+#[derive(Default)]
+struct Rows {
+    reports: Vec<(u16, Report)>,
+    /// Of the node's replicas of a cluster's databases.
+    databases: std::collections::BTreeMap<GroupId, Report>,
+    stopped: Vec<(u16, String)>,
+    /// Cores that find no room on the disk.
+    full: Vec<u16>,
+    /// Why the data folder counts as lost.
+    lost: Option<String>,
+    /// Lines for the log of a single node.
+    warnings: Vec<String>,
+    /// How often each core published.
+    beats: Vec<u64>,
+    /// What each core has on the disk, and its beats when it said so.
+    files: Vec<(u16, u64, Arc<LiveFiles>)>,
+    /// The longest time of a request since somebody asked.
+    longest: Duration,
+    /// Bytes of the data folder; none: nobody has looked yet.
+    used_bytes: Option<u64>,
+    vnodes: u32,
+    memory_limit_bytes: u64,
+}
+
+impl StatsRegistry {
+    fn rows(&self) -> std::sync::MutexGuard<'_, Rows> {
+        // Rows are replaced whole, so a panic elsewhere leaves nothing half done.
+        self.rows.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Replaces a core's report.
+    pub fn publish(&self, core: u16, report: Report) {
+        let mut rows = self.rows();
+        rows.reports.retain(|(other, _)| *other != core);
+        rows.reports.push((core, report));
+        rows.reports.sort_by_key(|(core, _)| *core);
+        let at = usize::from(core);
+        if rows.beats.len() <= at {
+            rows.beats.resize(at + 1, 0);
+        }
+        rows.beats[at] += 1;
+    }
+
+    pub fn publish_databases(&self, group: GroupId, report: Report) {
+        self.rows().databases.insert(group, report);
+    }
+
+    /// The longest time of a request since a core said so last.
+    pub fn took(&self, longest: Duration) {
+        let mut rows = self.rows();
+        rows.longest = rows.longest.max(longest);
+    }
+
+    /// The same of all cores, since this was asked last.
+    pub fn take_longest(&self) -> Duration {
+        std::mem::take(&mut self.rows().longest)
+    }
+
+    /// How long busy cores may rest (`flow::rests`). It is zero unless the host throttles the node.
+    pub fn set_rest(&self, rest: Duration) {
+        self.rest_us.store(rest.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    pub fn rest(&self) -> Duration {
+        Duration::from_micros(self.rest_us.load(Ordering::Relaxed))
+    }
+
+    /// What the data folder takes on its disk.
+    pub fn set_used_bytes(&self, bytes: u64) {
+        self.rows().used_bytes = Some(bytes);
+    }
+
+    pub fn used_bytes(&self) -> Option<u64> {
+        self.rows().used_bytes
+    }
+
+    /// `--memory` of the whole node.
+    pub fn set_memory_limit_bytes(&self, bytes: u64) {
+        self.rows().memory_limit_bytes = bytes;
+    }
+
+    pub fn memory_limit_bytes(&self) -> u64 {
+        self.rows().memory_limit_bytes
+    }
+
+    /// Of the data folder.
+    pub(crate) fn set_vnodes(&self, vnodes: u32) {
+        self.rows().vnodes = vnodes;
+    }
+
+    /// 0: the data folder is not open yet.
+    pub fn vnodes(&self) -> u32 {
+        self.rows().vnodes
+    }
+
+    /// How often each of `cores` has published: a count that stands still is a core that does not turn.
+    pub fn beats(&self, cores: usize) -> Vec<u64> {
+        let mut beats = self.rows().beats.clone();
+        beats.resize(cores, 0);
+        beats
+    }
+
+    /// Replaces what a core says that it has on the disk.
+    pub fn publish_files(&self, core: u16, files: LiveFiles) {
+        let mut rows = self.rows();
+        let beats = rows.beats.get(usize::from(core)).copied().unwrap_or(0);
+        rows.files.retain(|(other, ..)| *other != core);
+        rows.files.push((core, beats, Arc::new(files)));
+    }
+
+    /// What every core has on the disk, each with a count that rises whenever the core says it anew.
+    pub fn files(&self) -> Vec<(u16, u64, Arc<LiveFiles>)> {
+        self.rows().files.clone()
+    }
+
+    /// Keeps a sentence for the log, as one line. Scripts can say anything, so long ones are cut and a flood is dropped.
+    pub fn warn(&self, sentence: &str) {
+        let mut rows = self.rows();
+        if rows.warnings.len() < WARNINGS_MAX {
+            rows.warnings.push(sentence.chars().take(WARNING_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect());
+        }
+    }
+
+    pub fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.rows().warnings)
+    }
+
+    /// A shard acknowledges nothing any more.
+    pub fn stopped(&self, core: u16, why: &str) {
+        let mut rows = self.rows();
+        if rows.stopped.iter().all(|(other, _)| *other != core) {
+            rows.stopped.push((core, why.to_owned()));
+        }
+    }
+
+    /// A shard finds the disk full, or takes writes again.
+    pub fn full(&self, core: u16, is_full: bool) {
+        let mut rows = self.rows();
+        rows.full.retain(|&other| other != core);
+        rows.full.extend(is_full.then_some(core));
+    }
+
+    /// Some shard refuses writes because the disk is full.
+    pub fn is_full(&self) -> bool {
+        !self.rows().full.is_empty()
+    }
+
+    /// What is written from now on would be lost: every shard is to stop acknowledging.
+    pub fn lose(&self, why: &str) {
+        self.rows().lost.get_or_insert(why.to_owned());
+    }
+
+    /// Why the data folder counts as lost, if it does.
+    pub fn lost(&self) -> Option<String> {
+        self.rows().lost.clone()
+    }
+
+    /// All shards' figures, labelled by core.
+    pub fn report(&self) -> Report {
+        let mut whole = Report::new();
+        for (core, report) in &self.rows().reports {
+            whole.absorb(report.clone(), ("core", &core.to_string()));
+        }
+        for (group, report) in &self.rows().databases {
+            whole.absorb(report.clone(), ("core", &if *group == FIRST { "databases".to_owned() } else { format!("partition-{group}") }));
+        }
+        whole
+    }
+
+    /// Why the node does not acknowledge everything, in words.
+    pub fn trouble(&self) -> Option<String> {
+        let rows = self.rows();
+        if let Some(why) = &rows.lost {
+            return Some(format!("writes are refused: {why}"));
+        }
+        let say = |(core, why): &(u16, String)| match group_at(*core) {
+            Some(group) => format!("the replica of {} has stopped: {why}", name_of(group)),
+            None => format!("core {core} stopped acknowledging: {why}"),
+        };
+        (!rows.stopped.is_empty()).then(|| rows.stopped.iter().map(say).collect::<Vec<_>>().join("; "))
+    }
+}
