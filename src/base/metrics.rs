@@ -122,6 +122,11 @@ pub struct Report {
 pub const PREFIX: &str = "ringkv_";
 
 impl Report {
+    /// Adds the figures of another report, with their own labels.
+    pub fn append(&mut self, other: Report) {
+        self.samples.extend(other.samples);
+    }
+
     pub fn new() -> Report {
         Report::default()
     }

@@ -22,6 +22,9 @@ const OFFSET: GroupId = CORES_MAX as GroupId;
 /// A partition is also a vnode of its replica's engine, which has the default number of them.
 const END: GroupId = VNODES_DEFAULT as GroupId;
 
+/// In the choice of followers, the load of a core counts 1 / this of the load of its node.
+const CORE_WEIGHT_PART: usize = 4;
+
 /// The group that has a partition.
 #[inline]
 pub fn group_of(partition: u16) -> GroupId {
@@ -36,6 +39,11 @@ pub fn is_group(group: GroupId) -> bool {
 /// The vnode whose owners have a group.
 pub fn vnode_of(group: GroupId) -> u32 {
     group.saturating_sub(OFFSET).into()
+}
+
+/// The core that runs a group on a node with so many.
+pub fn core_of_group(group: GroupId, cores: u16) -> u16 {
+    if group == FIRST { cores - 1 } else { core_of(vnode_of(group), cores) }
 }
 
 /// A node, and the groups that it would lead.
@@ -89,13 +97,36 @@ impl Seats {
         Some(Seats { seats, owners: (0..topology.vnodes().min(vnode_of(END))).map(owners_of).collect() })
     }
 
+    /// The same without groups that must not be used again.
+    pub fn without(mut self, is_spent: impl Fn(GroupId) -> bool) -> Seats {
+        for seat in &mut self.seats {
+            seat.candidates.retain(|group| !is_spent(*group));
+        }
+        self
+    }
+
+    /// How many groups may ever end. Their numbers are not used again, and each node must keep enough to choose from.
+    pub fn ended_max(&self) -> usize {
+        self.owners.len() / 3
+    }
+
     fn owners_of(&self, group: GroupId) -> impl Iterator<Item = usize> {
         self.owners[vnode_of(group) as usize].iter().map(|at| usize::from(*at))
     }
 
-    /// How busy the followers of a group would be, if the nodes follow so many groups already.
-    fn follower_load(&self, group: GroupId, followed: &[usize]) -> usize {
-        self.owners_of(group).skip(1).map(|at| (followed[at] + 1) * GROUPS_MAX / self.seats[at].quota.max(1)).sum()
+    /// Counts a node as a follower of a group. `followed` has a count for each core of each node.
+    fn follow(&self, at: usize, group: GroupId, followed: &mut [Vec<usize>]) {
+        followed[at][usize::from(core_of_group(group, self.seats[at].cores))] += 1;
+    }
+
+    /// How busy the followers of a group would be: their nodes and their cores.
+    fn follower_load(&self, group: GroupId, followed: &[Vec<usize>]) -> usize {
+        let load = |at: usize| {
+            let Seat { cores, quota, .. } = self.seats[at];
+            let of_core = followed[at][usize::from(core_of_group(group, cores))] * usize::from(cores) / CORE_WEIGHT_PART;
+            (followed[at].iter().sum::<usize>() + 1 + of_core) * GROUPS_MAX / quota.max(1)
+        };
+        self.owners_of(group).skip(1).map(load).sum()
     }
 
     /// The node that should lead the first group, beside the `current` partitions of a spread database: an owner of it that lacks a group.
@@ -115,10 +146,12 @@ impl Seats {
         let mut led: Vec<Vec<GroupId>> = self.seats.iter().map(|seat| seat.take_from(current).take(seat.quota).collect()).collect();
         let with_first = self.leader_of_first(current, leader);
         let mut room = GROUPS_MAX.saturating_sub(founded.len());
-        let mut followed = vec![0; self.seats.len()];
-        let of_first = self.owners_of(FIRST).filter(|at| with_first != Some(self.seats[*at].node));
-        for at in led.iter().flatten().flat_map(|group| self.owners_of(*group).skip(1)).chain(of_first) {
-            followed[at] += 1;
+        let mut followed: Vec<_> = self.seats.iter().map(|seat| vec![0; seat.cores.into()]).collect();
+        for at in self.owners_of(FIRST).filter(|at| with_first != Some(self.seats[*at].node)) {
+            self.follow(at, FIRST, &mut followed);
+        }
+        for group in led.iter().flatten() {
+            self.owners_of(*group).skip(1).for_each(|at| self.follow(at, *group, &mut followed));
         }
         for (seat, led) in self.seats.iter().zip(&mut led) {
             let leads_first = with_first == Some(seat.node);
@@ -129,7 +162,7 @@ impl Seats {
                 && (room > 0 || founded.contains(&group))
             {
                 room -= usize::from(!founded.contains(&group));
-                self.owners_of(group).skip(1).for_each(|at| followed[at] += 1);
+                self.owners_of(group).skip(1).for_each(|at| self.follow(at, group, &mut followed));
                 led.push(group);
             }
         }
@@ -215,10 +248,12 @@ mod tests {
     fn no_node_has_many_more_replicas_than_its_share() {
         for (nodes, cores) in [(6, 1), (8, 4), (20, 16)] {
             let seats = seats(nodes, cores);
-            let mut replicas = vec![0; nodes as usize];
+            let mut replicas = vec![vec![0; cores.into()]; nodes as usize];
             for group in seats.choose(&[], &[], 1).into_iter().chain([FIRST]) {
-                seats.owners_of(group).for_each(|at| replicas[at] += 1);
+                seats.owners_of(group).for_each(|at| seats.follow(at, group, &mut replicas));
             }
+            assert!(replicas.iter().flatten().all(|count| *count <= RF_DEFAULT + 2), "a core has too many: {replicas:?}");
+            let replicas: Vec<usize> = replicas.iter().map(|cores| cores.iter().sum()).collect();
             let share = RF_DEFAULT * usize::from(cores);
             assert!(replicas.iter().all(|count| *count <= share + share.div_ceil(20)), "{nodes} nodes of {cores} cores: {replicas:?}");
         }

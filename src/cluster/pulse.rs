@@ -6,15 +6,19 @@
 //! only this link is stuck. A slow node keeps its link: it would be slower still if it had to be greeted again and again.
 //!
 //! Silence is counted in looks, not in time: a core that stood still has read nothing, and must not blame the link for it.
+//!
+//! The more nodes a cluster has, the more seldom an unused link is asked. So an idle node sends about the same in clusters of all sizes.
 
 use std::time::Duration;
 
 /// How often each link is looked at.
 pub const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Looks without a byte after which the other side is asked.
-const ASKED_AFTER: u32 = 2;
-/// Looks without a byte after which the link is silent, if little was sent.
-const SILENT_AFTER: u32 = 4;
+/// A link counts as used for so many looks after a message.
+const USED_LOOKS: u32 = 20;
+/// An unused link is asked at most this many times more seldom.
+const STRETCH_MAX: u32 = 10;
+/// An answer is late after so many looks.
+const LATE_AFTER: u32 = 3;
 /// What was sent last may be large, and the answer comes behind it: a link is trusted to carry 8 MiB a second.
 const BYTES_A_LOOK: usize = 8 * 1024 * 1024 / 10;
 
@@ -22,9 +26,25 @@ const BYTES_A_LOOK: usize = 8 * 1024 * 1024 / 10;
 pub const CONNECTED_WITHIN: Duration = Duration::from_millis(250);
 
 const _: () = assert!(
-    LOOK_EVERY.as_millis() * SILENT_AFTER as u128 + CONNECTED_WITHIN.as_millis() < 900,
+    LOOK_EVERY.as_millis() * (QUORUM.asked_after + QUORUM.answered_within) as u128 + CONNECTED_WITHIN.as_millis() < 900,
     "nobody waits a second for a path that is lost"
 );
+
+/// How long a link may bring nothing, in looks.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    pub asked_after: u32,
+    /// So many looks after the question the link is silent, if little was sent.
+    pub answered_within: u32,
+}
+
+/// A quorum can do without a node at once.
+pub const QUORUM: Patience = Patience { asked_after: 2, answered_within: 2 };
+
+/// How many times more seldom an unused link is asked, in a cluster of so many nodes.
+pub fn stretch(nodes: usize) -> u32 {
+    (nodes.saturating_sub(1) as u32 / 2).clamp(1, STRETCH_MAX)
+}
 
 /// What a look at a link says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +60,10 @@ pub enum Beat {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pulse {
     quiet_looks: u32,
+    /// Looks since the other side was asked.
+    asked_looks: Option<u32>,
+    used_looks: u32,
+    is_silent: bool,
     /// Since something came.
     sent_bytes: usize,
 }
@@ -47,7 +71,12 @@ pub struct Pulse {
 impl Pulse {
     /// Something came.
     pub fn heard(&mut self) {
-        *self = Pulse::default();
+        *self = Pulse { used_looks: self.used_looks, ..Pulse::default() };
+    }
+
+    /// A message is sent that is no keepalive.
+    pub fn used(&mut self) {
+        self.used_looks = USED_LOOKS;
     }
 
     pub fn sent(&mut self, bytes: usize) {
@@ -55,19 +84,32 @@ impl Pulse {
     }
 
     /// To be called every `LOOK_EVERY`.
-    pub fn look(&mut self) -> Beat {
+    pub fn look(&mut self, patience: Patience, stretch: u32) -> Beat {
         self.quiet_looks = self.quiet_looks.saturating_add(1);
-        match self.quiet_looks {
-            ASKED_AFTER => Beat::Ask,
-            _ if self.is_silent() => Beat::Silent,
-            _ => Beat::Well,
+        self.used_looks = self.used_looks.saturating_sub(1);
+        self.asked_looks = self.asked_looks.map(|looks| looks.saturating_add(1));
+        self.is_silent = self.is_unanswered_for(patience.answered_within);
+        if self.asked_looks.is_none() && self.quiet_looks >= patience.asked_after * if self.used_looks > 0 { 1 } else { stretch } {
+            self.asked_looks = Some(0);
+            return Beat::Ask;
         }
+        if self.is_silent { Beat::Silent } else { Beat::Well }
+    }
+
+    /// Whether the other side has owed an answer for so many looks.
+    pub fn is_unanswered_for(&self, looks: u32) -> bool {
+        let large = u32::try_from(self.sent_bytes / BYTES_A_LOOK).unwrap_or(u32::MAX);
+        self.asked_looks.is_some_and(|asked| asked >= looks.saturating_add(large))
+    }
+
+    /// New clients had better go to another node.
+    pub fn is_late(&self) -> bool {
+        self.is_unanswered_for(LATE_AFTER)
     }
 
     /// Nothing has come for too long.
     pub fn is_silent(&self) -> bool {
-        let large = u32::try_from(self.sent_bytes / BYTES_A_LOOK).unwrap_or(u32::MAX);
-        self.quiet_looks >= SILENT_AFTER.saturating_add(large)
+        self.is_silent
     }
 }
 
@@ -75,8 +117,21 @@ impl Pulse {
 mod tests {
     use super::*;
 
+    const ASKED_AFTER: u32 = QUORUM.asked_after;
+    const SILENT_AFTER: u32 = ASKED_AFTER + QUORUM.answered_within;
+
+    #[test]
+    fn in_a_large_cluster_only_a_link_in_use_is_asked_soon() {
+        let mut pulse = Pulse::default();
+        let asked_after = |pulse: &mut Pulse| (1..99).find(|_| pulse.look(QUORUM, stretch(12)) == Beat::Ask);
+        assert_eq!(asked_after(&mut pulse), Some(5 * ASKED_AFTER));
+        pulse.used();
+        pulse.heard();
+        assert_eq!(asked_after(&mut pulse), Some(ASKED_AFTER));
+    }
+
     fn looks(pulse: &mut Pulse, count: u32) -> Vec<Beat> {
-        (0..count).map(|_| pulse.look()).collect()
+        (0..count).map(|_| pulse.look(QUORUM, 1)).collect()
     }
 
     #[test]

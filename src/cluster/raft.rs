@@ -168,6 +168,11 @@ impl<P: Clone> Group<P> {
         self.members_index <= self.commit && !self.members.is_joint() && self.members.learners.is_empty()
     }
 
+    /// All replicas are known to have the log up to here.
+    pub fn min_match_index(&self) -> u64 {
+        self.min_match_index
+    }
+
     /// The log in memory has all entries after this index.
     pub fn base(&self) -> u64 {
         self.log.base().index

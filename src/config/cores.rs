@@ -22,6 +22,9 @@ pub(super) fn choose(list: Option<&str>, host: &Host) -> Result<Cores, Refusal> 
     let many = list.trim().parse::<usize>().ok().filter(|&count| count > 1).and_then(|count| host.cpus.get(..count));
     let hint = many.map_or_else(String::new, |many| format!("; for {} cores say {}", many.len(), spell(many)));
     match cpus.iter().find(|cpu| !host.cpus.contains(cpu)) {
+        Some(_) if cpus.len() > host.cpus.len() => {
+            Ok(Cores { said: format!("{} share {}, which is slow", count(&cpus), place(&host.cpus)), cpus, is_pinned: false })
+        }
         Some(cpu) => {
             let allowed = spell(&host.cpus);
             Err(Refusal::config(format!("cores names CPU {cpu}, which this process may not run on (it may on {allowed}{hint})")))

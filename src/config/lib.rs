@@ -202,7 +202,7 @@ struct Settings {
     /// Memory budget of the node, as in 256MiB, 2G or 25%
     #[arg(long, value_name = "SIZE", help_heading = NODE)]
     pub memory: Option<String>,
-    /// CPUs of the data cores, one shard each, as in 0 or 0,2-5
+    /// CPUs of the data cores, one shard each, as in 0 or 0,2-5; more cores than the host has CPUs run unpinned
     #[arg(long, value_name = "LIST", help_heading = NODE)]
     pub cores: Option<String>,
     /// When a write of the default namespace is acknowledged: sync (on disk) or interval (in memory, on disk within 100 ms)
@@ -253,7 +253,7 @@ struct Settings {
     /// When a write of the Redis port is acknowledged: sync (on disk) or interval (in memory, on disk within 100 ms)
     #[arg(long, value_name = "WHEN", help_heading = REDIS)]
     pub redis_durability: Option<String>,
-    /// In a cluster: the part of memory that is for the databases, as in 6GiB or 75%; they borrow up to a quarter unless said
+    /// In a cluster: the most memory that the databases get, as in 6GiB or 75%; all that they use unless said
     #[arg(long, value_name = "SIZE", help_heading = REDIS)]
     pub redis_memory: Option<String>,
     /// What each database of Redis clients may take, as in 10GiB; no limit unless said

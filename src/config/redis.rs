@@ -83,7 +83,7 @@ pub(super) fn settings(said: &Settings) -> Result<Vec<(String, String)>, Refusal
     Ok(found)
 }
 
-/// What `redis-memory` sets aside of a node's memory.
+/// What `redis-memory` lets the databases have of a node's memory.
 pub(super) fn memory(said: &Settings, node_bytes: u64, cores: u64) -> Result<Option<u64>, Refusal> {
     let Some(text) = &said.redis_memory else { return Ok(None) };
     let bytes = match size(text).map_err(|why| Refusal::config(format!("redis-memory: {why}")))? {

@@ -1,12 +1,18 @@
-//! Snapshot transfer: a replica that is too far behind for the log gets a copy of the leader's tables, file by file.
+//! Brings a replica up to date that lacks more entries than the leader has in memory.
 //!
-//! By the time a snapshot is sent, the leader may have dropped the entries after it. It then sends another snapshot, without the tables
-//! that it has sent already. Each pass is shorter than the last, as long as the network is faster than the writes.
+//! The replica names its commit index. If the leader's backlog reaches back that far, the replica gets those entries. Else the leader
+//! offers a copy of its tables, and sends it file by file once both nodes have a turn and the replica's disk has room. A release before
+//! 0.1.2 begins with the copy at once.
+//!
+//! If the leader has lost the entries after a snapshot by the time that it is sent, it sends another one, without the tables that it has
+//! sent already.
 
-use super::folder::Start;
+use super::folder::{START, Start};
 use super::founding;
+use super::replica::backlog::ENTRIES_TAG;
 use super::replica::{Over, Replica};
-use ringkv_base::codec::{Malformed, Reader};
+use super::resources::Direction;
+use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_cluster::raft::codec::{put_id, put_members, read_id, read_members};
 use ringkv_cluster::raft::members::Members;
@@ -15,7 +21,7 @@ use ringkv_engine::EngineError;
 use ringkv_engine::recover::{TABLES, remove_all};
 use ringkv_io::op::OpenHow;
 use ringkv_io::signal::{Either, either};
-use ringkv_io::{File, Io};
+use ringkv_io::{Class, File, Io};
 use ringkv_peers::line::Line;
 use ringkv_wire::relay::Purpose;
 use std::collections::BTreeSet;
@@ -24,11 +30,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Files are sent in parts of this size.
-const PART_BYTES: usize = 1 << 20;
+const PART_BYTES: usize = 256 * 1024;
 const NAME_BYTES_MAX: usize = 255;
 /// A copy is given up when one part takes this long. The first one waits for a flush.
 const PART_MAX: Duration = Duration::from_secs(30);
 const STALLED: Duration = Duration::from_secs(2);
+/// A smaller copy needs no turn. Each new group begins with one.
+const SMALL_BYTES: u64 = 1 << 20;
+/// A replica that has waited this long for its turn asks again.
+const TURN_MAX: Duration = Duration::from_secs(20);
+const TURN_EVERY: Duration = Duration::from_millis(20);
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
 /// A frame of a copy.
 enum Part<'a> {
@@ -38,6 +50,12 @@ enum Part<'a> {
     Bytes(&'a [u8]),
     /// The copy is complete, and includes all entries up to this one.
     End(EntryId, Members),
+    /// From the replica: its commit index. It says so again to accept an offer.
+    Has(u64),
+    /// Frames of the backlog follow, from the leader of this term.
+    Backlog(u64),
+    /// A copy would have about so many bytes.
+    Offer(u64),
 }
 
 impl Part<'_> {
@@ -48,6 +66,18 @@ impl Part<'_> {
             Part::Bytes(bytes) => {
                 out.push(2);
                 out.extend_from_slice(bytes);
+            }
+            Part::Has(index) => {
+                out.push(5);
+                put_varint(out, *index);
+            }
+            Part::Backlog(term) => {
+                out.push(6);
+                put_varint(out, *term);
+            }
+            Part::Offer(bytes) => {
+                out.push(7);
+                put_varint(out, *bytes);
             }
             Part::End(applied, members) => {
                 out.push(3);
@@ -64,15 +94,34 @@ impl Part<'_> {
             (1, name) => Part::File(std::str::from_utf8(name).ok().filter(|name| is_inside(name)).ok_or(Malformed("no file of a copy"))?),
             (2, bytes) if !bytes.is_empty() && bytes.len().is_multiple_of(BLOCK_BYTES) => Part::Bytes(bytes),
             (3, _) => Part::End(read_id(&mut reader)?, read_members(&mut reader)?),
+            (5, _) => Part::Has(reader.varint()?),
+            (6, _) => Part::Backlog(reader.varint()?),
+            (7, _) => Part::Offer(reader.varint()?),
             _ => return Err(Malformed("an unknown part of a copy")),
         })
     }
 
     async fn send(&self, replica: &Replica, line: &Line) -> Result<(), EngineError> {
-        replica.hold_entries();
         let sent = replica.io.within(PART_MAX, line.send(|out| self.put(out))).await;
         sent.flatten().ok_or_else(|| std::io::Error::other("the node does not take it").into())
     }
+}
+
+async fn receive<'a>(io: &Io, line: &'a mut Line) -> Option<Part<'a>> {
+    Part::read(io.within(PART_MAX, line.receive()).await??).ok()
+}
+
+/// Waits for the node's turn, which lasts until the result is dropped. None: it has not come.
+async fn await_turn(replica: &Replica, direction: Direction, bytes: u64) -> Option<Option<impl Drop + '_>> {
+    let until = replica.io.now().plus(TURN_MAX);
+    while bytes >= SMALL_BYTES {
+        if let Some(turn) = replica.setup.resources.begin_copy(direction, bytes) {
+            return Some(Some(turn));
+        }
+        (replica.io.now() < until).then_some(())?;
+        replica.io.sleep(TURN_EVERY).await;
+    }
+    Some(None)
 }
 
 /// Whether this path stays within a data folder, at most one folder deep.
@@ -85,8 +134,20 @@ fn is_inside(name: &str) -> bool {
 ///
 /// # Errors
 /// Of the disk, or of the connection.
-pub(crate) async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(), EngineError> {
-    // A replica that gets no copy asks again when it next hears from the leader.
+pub(crate) async fn send(replica: &Replica, to: NodeId, line: &mut Line) -> Result<(), EngineError> {
+    // A replica that gets nothing asks again when it next hears from the leader.
+    let stats = replica.engine().stats();
+    let bytes = stats.table_bytes + replica.engine().unflushed_bytes() as u64;
+    if !line.is_older() {
+        let has = receive(&replica.io, line).await.filter(|_| replica.leader() == Some(replica.me));
+        let Some(Part::Has(index)) = has else { return Ok(()) };
+        if index > 0 && replica.backlog.reaches_back_to(index) {
+            return send_backlog(replica, line, index).await;
+        }
+        Part::Offer(bytes).send(replica, line).await?;
+        let Some(Part::Has(_)) = receive(&replica.io, line).await else { return Ok(()) };
+    }
+    let Some(_turn) = await_turn(replica, Direction::Sending, bytes).await else { return Ok(()) };
     if founding::ask(replica, to).await.is_none_or(|(_, status)| replica.is_newcomer(to, status.has_data()) && !replica.admits(to)) {
         return Ok(());
     }
@@ -95,12 +156,27 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(
     let snapshot = replica.setup.plan.data.join(format!("copy-{:016x}", io.random_u64()));
     while replica.leader() == Some(replica.me) {
         Part::Pass.send(replica, line).await?;
+        replica.backlog.resume(line.is_older());
         let Start { applied, members, .. } = replica.start();
         let sent = send_snapshot(replica, line, &snapshot, &mut tables).await;
         remove_all(io, &snapshot).await.and(sent)?;
-        if replica.has_entries_behind(applied) {
+        if replica.has_entries_behind(applied) || !line.is_older() && replica.backlog.reaches_back_to(applied.index) {
             return Part::End(applied, members).send(replica, line).await;
         }
+    }
+    Ok(())
+}
+
+/// Sends the entries after an index, up to the newest that is applied. Raft's own messages go on from there.
+async fn send_backlog(replica: &Replica, line: &Line, mut index: u64) -> Result<(), EngineError> {
+    let (io, term) = (&replica.io, replica.status().term);
+    io.set_class(Class::Replication);
+    Part::Backlog(term).send(replica, line).await?;
+    while let Some((frame, last)) = replica.read_backlog(index).await
+        && replica.status().term == term
+        && let Some(Ok(_)) = io.within(PART_MAX, io.send(&line.socket, frame)).await
+    {
+        index = last;
     }
     Ok(())
 }
@@ -108,6 +184,7 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, line: &Line) -> Result<(
 /// `tables` names the tables that earlier passes have sent.
 async fn send_snapshot(replica: &Replica, line: &Line, snapshot: &Path, tables: &mut BTreeSet<String>) -> Result<(), EngineError> {
     let io = &replica.io;
+    io.set_class(Class::Replication);
     let mut files = Vec::new();
     match either(replica.link_data(snapshot), commits_stall(replica)).await {
         Either::One(linked) => linked?,
@@ -157,7 +234,12 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
         let Some(from) = replica.copy_from.get() else { continue };
         let start = Start { data: replica.start().data + 1, ..replica.start() };
         let data = replica.setup.plan.data.join(start.data_name());
-        match fetch(&replica, from, &data).await {
+        let another_leads = replica.changed.until(|| replica.leader().is_some_and(|leader| leader != from));
+        let fetched = match either(catch_up(&replica, from), another_leads).await {
+            Either::One(Some((line, _turn))) => fetch(&replica, from, line, &data).await,
+            _ => Ok(None),
+        };
+        match fetched {
             // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
             Ok(Some((applied, members))) if replica.lacks(applied) => replica.end(Over::Replaced(Start { applied, members, ..start })),
             Ok(_) => {
@@ -170,18 +252,51 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
     }
 }
 
+/// Takes the leader's backlog. If a copy is needed instead, and may begin, returns its stream and this node's turn.
+async fn catch_up(replica: &Replica, from: NodeId) -> Option<(Line, Option<impl Drop + '_>)> {
+    let (io, setup) = (&replica.io, &replica.setup);
+    let mut line = setup.nodes.open(from, &Purpose::Copy).await.ok()?;
+    let mut bytes = 0;
+    if !line.is_older() {
+        Part::Has(replica.commit()).send(replica, &line).await.ok()?;
+        bytes = match receive(io, &mut line).await? {
+            Part::Offer(bytes) => bytes,
+            Part::Backlog(term) => loop {
+                let entries = io.within(PART_MAX, line.receive()).await??.strip_prefix(&[ENTRIES_TAG])?;
+                replica.take_backlog(from, term, entries).await.ok()?;
+                setup.host.note_copied();
+            },
+            _ => return None,
+        };
+    }
+    let turn = await_turn(replica, Direction::Receiving, bytes).await?;
+    let free = io.free_bytes(&io.open(&setup.plan.data.join(START), OpenHow::Read).await.ok()?).await.ok()?;
+    let needed = if turn.is_some() { setup.resources.arriving_bytes() } else { bytes } + replica.spare_bytes();
+    if free < needed {
+        drop((line, turn));
+        if !replica.has_warned_of_room.replace(true) {
+            let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
+            setup.host.warn(&format!("a copy of {} waits for room on the disk: it needs {needed} MiB, and {free} are free", setup.name()));
+        }
+        io.sleep(NO_ROOM_PAUSE).await;
+        return None;
+    }
+    if !line.is_older() {
+        Part::Has(replica.commit()).send(replica, &line).await.ok()?;
+    }
+    Some((line, turn))
+}
+
 /// Returns `None` if the copy is incomplete.
-async fn fetch(replica: &Replica, from: NodeId, data: &Path) -> Result<Option<(EntryId, Members)>, EngineError> {
+async fn fetch(replica: &Replica, from: NodeId, mut line: Line, data: &Path) -> Result<Option<(EntryId, Members)>, EngineError> {
     let io = &replica.io;
-    let Ok(mut line) = Line::open(&*replica.setup.nodes, from, &Purpose::Copy).await else { return Ok(None) };
     remove_all(io, data).await?;
     io.make_durable_dir(data).await?;
     io.make_dir(&data.join(TABLES)).await?;
     let mut open: Option<(File, u64)> = None;
     loop {
         let another_leads = replica.changed.until(|| replica.leader().is_some_and(|leader| leader != from));
-        let Either::One(Some(Some(frame))) = either(io.within(PART_MAX, line.receive()), another_leads).await else { return Ok(None) };
-        let Ok(part) = Part::read(frame) else { return Ok(None) };
+        let Either::One(Some(part)) = either(receive(io, &mut line), another_leads).await else { return Ok(None) };
         if let Some((file, _)) = open.take_if(|_| !matches!(part, Part::Bytes(_))) {
             io.sync(&file).await?;
         }
@@ -198,12 +313,20 @@ async fn fetch(replica: &Replica, from: NodeId, data: &Path) -> Result<Option<(E
             }
             Part::Bytes(bytes) => {
                 let Some((file, at)) = &mut open else { return Ok(None) };
+                // Others may have taken the room meanwhile.
+                if io.free_bytes(file).await? < replica.spare_bytes() / 2 + bytes.len() as u64 {
+                    return Ok(None);
+                }
+                let began = io.read_clock();
                 let mut buf = io.buf_to_fill(bytes.len());
                 buf.copy_from_slice(bytes);
                 io.write(file, *at, buf, false).await?;
                 *at += bytes.len() as u64;
                 replica.setup.host.note_copied();
+                // A copy leaves the disk to the logs for half of the time.
+                io.sleep(io.now().since(began).min(STALLED)).await;
             }
+            Part::Has(_) | Part::Backlog(_) | Part::Offer(_) => return Ok(None),
             Part::End(applied, members) => return sync_folders(io, data).await.map(|()| Some((applied, members))),
         }
     }

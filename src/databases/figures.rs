@@ -4,6 +4,7 @@ use super::replica::Replica;
 use ringkv_base::metrics::{Meaning, Report, gauge};
 use ringkv_peers::atlas::Atlas;
 use ringkv_peers::summary::{Summary, Traffic};
+use ringkv_runtime::stats::{MEMORY_HITS, MEMORY_MISSES};
 use ringkv_shard::front::redis::origins::traffic_of;
 use ringkv_shard::front::report::{atlas_of, database_keys, report};
 use ringkv_shard::front::shard::Shard;
@@ -19,6 +20,7 @@ static TERM: Meaning = gauge("databases_term", "The Raft term of the databases. 
 static INDEX: Meaning = gauge("databases_log_index", "The last entry in this node's log of the databases.");
 static LAG: Meaning = gauge("databases_replica_lag_entries", "At the leader: entries of the log that a replica does not have on disk.");
 static TABLES: Meaning = gauge("databases_table_bytes", "Bytes of the tables of this node's replica of the databases.");
+static BACKLOG: Meaning = gauge("databases_backlog_bytes", "Entries that this node keeps on disk for replicas that are away.");
 static MEMORY: Meaning = gauge("databases_memory_bytes", "Memory that this node's replica of the databases uses.");
 
 /// `shard` is set if this node leads.
@@ -27,8 +29,18 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     let stats = replica.engine().stats();
     let mut figures = shard.map_or_else(Report::new, report);
     figures.retain(|name| {
-        name.starts_with("redis_") || ["refused_total", "request_duration_seconds", "connections", "clients"].contains(&name)
+        name.starts_with("redis_")
+            || ["refused_total", "request_duration_seconds", "connections", "clients"].contains(&name)
+            || name.starts_with("write")
     });
+    let mut of_engine = Report::new();
+    replica.engine().report(&mut of_engine);
+    // The tables have a name of their own, and the log is not the engine's.
+    of_engine.retain(|name| name != "table_bytes" && !name.starts_with("wal_"));
+    figures.append(of_engine);
+    figures.count(&MEMORY_HITS, &[], stats.peeks - stats.peek_misses);
+    figures.count(&MEMORY_MISSES, &[], stats.peek_misses);
+    figures.count(&BACKLOG, &[], replica.backlog.file_bytes());
     for (node, entries) in replica.lags() {
         figures.count(&LAG, &[("replica", &node.to_string())], entries);
     }
@@ -49,7 +61,7 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     figures.count(&INDEX, &[], status.last.1);
     figures.count(&TABLES, &[], stats.table_bytes);
     figures.count(&MEMORY, &[], memory_bytes as u64);
-    replica.setup.host.publish(figures, memory_bytes);
+    replica.setup.host.publish(figures);
 }
 
 /// The summaries that go to one node over one connection.

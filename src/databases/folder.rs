@@ -18,7 +18,7 @@ use ringkv_engine::wal_segments::segment_number;
 use ringkv_engine::{Engine, EngineConfig, EngineError, Seq};
 use ringkv_io::Io;
 use ringkv_io::op::OpenHow;
-use ringkv_peers::bridge::{ADOPTED_FOLDER, folder_of, group_in};
+use ringkv_peers::bridge::{ADOPTED_FOLDER, ENDED_SUFFIX, folder_of, group_in};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;
@@ -154,7 +154,7 @@ pub(crate) async fn open(io: &Io, root: &Path, me: NodeId) -> Result<Start, Engi
 }
 
 /// Turns the snapshot of a formerly single node into the data of a replica: one shard, no plain values, and no log of its own. Returns
-/// false if there is no such snapshot. Otherwise this life must end, because the engine's tasks end only with their executor.
+/// false if there is no such snapshot. Otherwise this life must end, because the engine's tasks end only with their scope.
 ///
 /// # Errors
 /// Damage; of the disk.
@@ -173,6 +173,14 @@ pub(crate) async fn adopt(io: &Io, root: &Path, me: NodeId, config: &EngineConfi
     }
     Start { node: me, applied: EntryId { term: 0, index: 1 }, ..Start::default() }.write(io, root).await?;
     Ok(true)
+}
+
+/// Removes the folder of a replica. A crash leaves it whole, or under a name that the next start removes.
+pub(crate) async fn remove(io: &Io, root: &Path) -> Result<(), EngineError> {
+    let ended = root.with_extension(ENDED_SUFFIX.trim_start_matches('.'));
+    io.rename(root, &ended).await?;
+    io.sync_dir(root.parent().unwrap_or(root)).await?;
+    remove_all(io, &ended).await
 }
 
 /// What was recovered from the log.

@@ -8,7 +8,6 @@ use ringkv_cluster::groups::FIRST;
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
 use ringkv_io::signal::all;
-use ringkv_peers::line::Line;
 use ringkv_wire::relay::{Purpose, Status};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -85,7 +84,7 @@ async fn look(replica: &Replica, placement: &Placement) {
 /// The status of a node's replica, if the node answers in time.
 pub(crate) async fn ask(replica: &Replica, node: NodeId) -> Option<(NodeId, Status)> {
     let asked = async {
-        let mut line = Line::open(&*replica.setup.nodes, node, &Purpose::Status).await.ok()?;
+        let mut line = replica.setup.nodes.open(node, &Purpose::Status).await.ok()?;
         Some((node, Status::read(line.receive().await?).ok()?))
     };
     replica.io.within(ANSWER_MAX, asked).await.flatten()

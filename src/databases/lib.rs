@@ -1,18 +1,19 @@
 //! The Redis databases of a cluster, replicated by Raft groups on three nodes each (`ringkv_cluster::groups`). There is one group until a
-//! database is spread. Each replica has its own engine and its own thread, beside the node's cores. A leader serves its partition as a
-//! core of a single node would. It answers a write once a majority has it on disk, or under `interval` in memory. Nodes relay their clients
-//! to the leaders (`ringkv_shard::front::redis::upstream`).
+//! database is spread. Each replica has its own engine and log, and runs on its group's core. A leader serves its partition as a core of a
+//! single node would. It answers a write once a majority has it on disk, or under `interval` in memory. Nodes relay their clients to the
+//! leaders (`ringkv_shard::front::redis::upstream`).
 //!
-//! A node implements [`Host`], fills a [`Setup`], and calls [`live`] on a new executor. That recovers the replica from its folder and runs
-//! it for one *life*. [`Ended`] then says whether to stop or to call `live` again, as after losing the leadership. [`verify`] checks the
-//! folder of a replica that is not running.
+//! A node fills [`Replicas`], and calls [`run_core`] on each core. That calls [`live`] for each replica, with a [`Setup`] and a [`Host`].
+//! [`verify`] checks the folder of a replica that is not running.
 //!
 //! | module | content |
 //! | --- | --- |
+//! | `supervisor` | starts and ends the replicas of a core |
+//! | `resources`, `memory` | the node's memory, disk and turns for copies; the rule that divides memory |
 //! | `life` | a replica from opening to closing, and its incoming connections |
 //! | `replica` | drives the Raft group: log, elections, leases and clock; applies committed entries to the engine |
 //! | `lines` | outgoing connections to the other replicas |
-//! | `copy` | snapshot transfer to a replica that is too far behind for the log |
+//! | `copy` | brings a replica up to date that is far behind: with the backlog, or with a copy |
 //! | `founding` | founding a new group if none can elect a leader; dropping data that has moved away |
 //! | `folder` | the files of a replica, its snapshots, and their verification |
 //! | `figures` | metrics, and the leader's summary for other nodes |
@@ -25,16 +26,25 @@ mod folder;
 mod founding;
 mod life;
 mod lines;
+mod memory;
 mod replica;
+mod resources;
+mod supervisor;
 
 pub use folder::verify;
 pub use life::{Ended, live};
+pub use memory::Budget;
+pub use resources::Resources;
 pub use ringkv_peers::bridge::DATABASES_FOLDER;
+pub use supervisor::{ReplicaSize, Replicas, run_core};
 
 use ringkv_base::metrics::Report;
-use ringkv_peers::bridge::ReplicaInbox;
-use ringkv_peers::line::Nodes;
+use ringkv_io::Io;
+use ringkv_peers::gateway::Gateway;
+use ringkv_peers::inbox::ReplicaInbox;
+use ringkv_peers::nodes::Nodes;
 use ringkv_runtime::plan::Plan;
+use ringkv_shard::front::shard::Shard;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -49,8 +59,17 @@ pub trait Host {
     /// Says a sentence to the operator.
     fn warn(&self, sentence: &str);
 
-    /// Takes the replica's figures, and the bytes of memory that it uses.
-    fn publish(&self, report: Report, memory_bytes: usize);
+    /// The leader, while this node cannot open connections to it. The replica tells it so over a link that still works.
+    fn blocked_leader(&self) -> Option<u64>;
+
+    /// Takes the replica's figures.
+    fn publish(&self, _report: Report) {}
+
+    /// Called several times a second, with the `Io` of the present life.
+    fn beat(&self, _io: &Io) {}
+
+    /// The replica takes clients in this shard, or no longer does.
+    fn set_leader(&self, _leader: Option<&Rc<Shard>>) {}
 
     /// Whether people look at the nodes, so that a leader sends them a `Summary`. Simulations do without.
     fn has_observers(&self) -> bool {
@@ -83,9 +102,12 @@ pub enum Planted {
 pub struct Setup {
     /// As of a node by itself with one core. Its data folder is the replica's.
     pub plan: Arc<Plan>,
-    pub nodes: Rc<dyn Nodes>,
+    pub nodes: Nodes,
+    /// The core's gateway of the first group.
+    pub gateway: Rc<Gateway>,
     pub host: Rc<dyn Host>,
-    pub inbox: Arc<ReplicaInbox>,
+    pub inbox: Rc<ReplicaInbox>,
+    pub resources: Arc<Resources>,
     /// How the life before this one ended; `Ended::Again` for the first life of a process.
     pub last_life: Ended,
 }

@@ -1,4 +1,4 @@
-//! One *life* of a replica: the time from opening its folder to closing it, on an executor of its own.
+//! One *life* of a replica: the time from opening its folder to closing it, in a scope of its own.
 //!
 //! A leader's engine holds writes before they are committed. So the life ends when the leader is deposed, and the next life recovers from
 //! disk, as after a restart. Tables never hold uncommitted writes. A life also ends when the replica switches to other data.
@@ -7,17 +7,22 @@ use super::figures::Summaries;
 use super::folder::Start;
 use super::lines::keep_pulsing;
 use super::replica::{Over, Replica};
+use super::resources::Role;
 use super::{Planted, Setup, copy, figures, folder, founding};
 use ringkv_base::limits::HELLO_MS_MAX;
+use ringkv_base::metrics::Report;
 use ringkv_cluster::raft::codec::read_envelope;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::{Boxed, Class, Io};
-use ringkv_peers::bridge::{Delivery, Leading};
+use ringkv_keyspace::leading::Leading;
+use ringkv_peers::Order;
+use ringkv_peers::bridge::endpoint_of;
 use ringkv_peers::gateway::STATUS_EVERY;
+use ringkv_peers::inbox::Delivery;
 use ringkv_peers::line::Line;
-use ringkv_peers::summary::put_status;
+use ringkv_peers::summary::{Traffic, put_status};
 use ringkv_runtime::plan::StartFailure;
 use ringkv_shard::Follower;
 use ringkv_shard::front::redis::origins;
@@ -26,7 +31,7 @@ use ringkv_shard::front::shard::Shard;
 use ringkv_shard::start;
 use ringkv_wire::command::Durability;
 use ringkv_wire::relay::{Purpose, Status};
-use std::cell::{Cell, OnceCell};
+use std::cell::OnceCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -36,16 +41,15 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(10);
 const PREPARE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a replica starts again after its disk or log was full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
+const BEAT_EVERY: Duration = Duration::from_millis(100);
 
 /// How a life has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    Stopped,
-    /// The caller must start another life.
     Again,
-    /// The caller must start another life. This one ended because the disk hung or was full.
+    /// The disk hung or was full.
     Sick,
-    /// The caller must start another life, as the first member of a new group.
+    /// The next life is the first member of a new group.
     Founded,
 }
 
@@ -56,25 +60,40 @@ struct Life {
     follower: Follower,
 }
 
-/// Runs a replica until its life ends.
+/// Runs one life of a replica after another, until its inbox is stopped.
 ///
 /// # Errors
 /// Damage; of the disk, unless it is only full.
-pub fn live(io: Io, setup: Setup) -> Boxed<'static, Result<Ended, StartFailure>> {
+pub fn live(io: Io, mut setup: Setup) -> Boxed<'static, Result<(), StartFailure>> {
     Box::pin(async move {
-        match run(&io, &setup).await {
-            Err(StartFailure::Engine(error)) if error.is_disk_full() || matches!(error, EngineError::Overloaded) => {
-                while setup.inbox.take().is_some() {}
-                io.sleep(FULL_PAUSE).await;
-            }
-            Ok(_) if setup.inbox.is_stopping() => {}
-            ended => return ended,
+        while !setup.inbox.is_stopping() {
+            let holders = std::sync::Arc::strong_count(&setup.plan);
+            let ended = io.scoped(async |io| run(&io, &setup).await).await;
+            debug_assert_eq!(std::sync::Arc::strong_count(&setup.plan), holders, "a life has ended, and is still in memory");
+            setup.host.publish(Report::new());
+            setup.last_life = match ended {
+                Err(StartFailure::Engine(error)) if error.is_disk_full() || matches!(error, EngineError::Overloaded) => {
+                    while setup.inbox.take().is_some() {}
+                    setup.host.beat(&io);
+                    io.sleep(FULL_PAUSE).await;
+                    Ended::Sick
+                }
+                ended => ended?,
+            };
         }
-        Ok(if setup.inbox.is_stopping() { Ended::Stopped } else { Ended::Sick })
+        Ok(())
     })
 }
 
+async fn keep_beating(io: Io, setup: Setup) {
+    loop {
+        setup.host.beat(&io);
+        io.tick(BEAT_EVERY).await;
+    }
+}
+
 async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
+    drop(io.spawn(Class::Foreground, keep_beating(io.clone(), setup.clone())));
     if folder::adopt(io, &setup.plan.data, setup.nodes.me(), &setup.plan.engine).await? {
         return Ok(Ended::Again);
     }
@@ -82,7 +101,9 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
     let follower = Follower::new(io, replica.engine(), setup.nodes.group(), replica.store.vnodes());
     let life = Rc::new(Life { replica: replica.clone(), shard: OnceCell::new(), follower });
     let noting = io.spawn(Class::Replication, replica.clone().keep_noting_start());
-    drop(io.spawn(Class::Foreground, replica.clone().keep_time()));
+    drop(io.spawn(Class::Control, replica.clone().keep_time()));
+    drop(io.spawn(Class::Foreground, life.clone().keep_sharing()));
+    drop(io.spawn(Class::Foreground, replica.clone().keep_writing_backlog()));
     drop(io.spawn(Class::Foreground, life.clone().keep_taking_in()));
     drop(io.spawn(Class::Replication, copy::keep_fetching(replica.clone())));
     drop(io.spawn(Class::Replication, founding::keep_looking(replica.clone())));
@@ -102,6 +123,10 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
     // Only one task at a time writes `START`.
     noting.await;
     replica.close_log().await?;
+    // Freeing large caches at once would hold up the core.
+    while !replica.engine().step_cache_bytes(0) {
+        io.yield_now().await;
+    }
     let unmarked = replica.remove_mark().await;
     match replica.take_reason() {
         Over::Resigned => Ok(unmarked.map(|()| if replica.has_given_up() { Ended::Sick } else { Ended::Again })?),
@@ -126,11 +151,12 @@ impl Life {
         replica.changed.until(|| replica.may_serve()).await;
         replica.begin_serving();
         let (setup, term) = (&replica.setup, replica.status().term);
-        let leading = Leading { nodes: setup.nodes.clone(), term, inbox: setup.inbox.clone() };
+        let leading = Leading { nodes: setup.nodes.clone(), gateway: setup.gateway.clone(), term, inbox: setup.inbox.clone() };
         let shard = start::serve_group(&replica.io, &setup.plan, replica.engine().clone(), &replica.store, leading).await?;
         let (values, has_strict) = (shard.redis.shared.values.clone(), shard.redis.shared.has_named.clone());
         replica.follow_setting(move || values.durability() == Durability::Interval && !has_strict.get());
         self.shard.get_or_init(|| shard);
+        setup.host.set_leader(self.serving());
         setup.host.warn(&format!("node {} leads {}, in term {term}", setup.nodes.me(), setup.name()));
         replica.changed.raise();
         Ok(())
@@ -154,21 +180,22 @@ impl Life {
         }
     }
 
+    async fn keep_sharing(self: Rc<Life>) {
+        let replica = &self.replica;
+        let role = || Role { is_replica: true, has_clients: replica.leader() == Some(replica.me), is_disk_full: replica.lacks_room() };
+        let sharing = replica.setup.resources.keep_sharing(&replica.io, endpoint_of(replica.setup.nodes.group()), replica.engine(), role);
+        race(replica.changed.until(|| replica.is_over()), sharing).await;
+    }
+
     async fn keep_taking_in(self: Rc<Life>) {
-        let io = &self.replica.io;
-        let bridge = &self.replica.setup.inbox;
-        let is_told = Rc::new(Cell::new(false));
-        let inbox = bridge.clone();
-        let told = is_told.clone();
-        io.set_inbox(Box::new(move || !told.get() && (inbox.is_stopping() || inbox.has_deliveries())));
-        // Connections that arrive after this life has ended wait for the next one.
-        while !bridge.is_stopping() && !self.replica.is_over() {
-            match bridge.take() {
-                Some(delivery) => drop(io.spawn(Class::Foreground, self.clone().take_in(delivery))),
-                None => io.inbox().await,
+        let inbox = &self.replica.setup.inbox;
+        // Streams that arrive after this life has ended wait for the next one.
+        while !inbox.is_stopping() && !self.replica.is_over() {
+            match inbox.take() {
+                Some(delivery) => drop(self.replica.io.spawn(Class::Foreground, self.clone().take_in(delivery))),
+                None => inbox.changed.wait().await,
             }
         }
-        is_told.set(true);
         self.hand_over().await;
     }
 
@@ -182,22 +209,31 @@ impl Life {
     }
 
     async fn take_in(self: Rc<Life>, delivery: Delivery) {
-        let io = &self.replica.io;
         match delivery {
-            Delivery::Peer { from, parcel, rest } => {
-                if let Ok(socket) = io.attach(parcel).await {
-                    self.serve_line(from, Line::new(io, socket, &rest)).await;
-                }
-            }
-            Delivery::Client { parcel, address, translator, rest } => {
-                if let (Ok(socket), Some(shard)) = (io.attach(parcel).await, self.serving()) {
-                    accept::take_in(shard, socket, address, translator, rest);
-                }
-            }
-            Delivery::HandOver if self.serving().is_some() => self.hand_over().await,
-            Delivery::HandOver => {}
-            Delivery::Snapshot { to, done } => drop(done.send(folder::snapshot(&self.replica, &to).await)),
+            Delivery::Stream { from, line } => _ = self.serve_line(from, line).await,
+            Delivery::Order(Order::HandOver) if self.serving().is_some() => self.hand_over().await,
+            Delivery::Order(Order::HandOver) => {}
+            Delivery::Order(Order::Snapshot { to, done }) => drop(done.send(folder::snapshot(&self.replica, &to).await)),
         }
+    }
+
+    /// Sends the status whenever it has changed.
+    async fn keep_telling(&self, to: u64, line: &Line) -> Option<()> {
+        let (replica, io) = (&self.replica, &self.replica.io);
+        let serves_now = || self.serving().is_some() && !replica.is_alone();
+        let (mut summaries, mut last) = (Summaries::new(to, self.serving().map(|shard| &**shard)), None);
+        while !replica.is_over() && !io.has_ended(&line.socket) {
+            let serves = serves_now();
+            let (status, summary) =
+                (Status { serves, ..replica.status() }, self.serving().and_then(|shard| summaries.next(replica, shard)));
+            let has_traffic = summary.as_ref().is_some_and(|summary| summary.traffic != Traffic::default());
+            if has_traffic || line.is_older() || last.as_ref().is_none_or(|(told, summed)| (told, summed) != (&status, &summary)) {
+                line.send(|out| put_status(out, &status, summary.as_ref())).await?;
+                last = Some((status, summary));
+            }
+            race(replica.changed.until(|| serves_now() != serves), io.tick(STATUS_EVERY)).await;
+        }
+        Some(())
     }
 
     async fn serve_line(&self, from: u64, mut line: Line) -> Option<()> {
@@ -205,27 +241,22 @@ impl Life {
         let io = &self.replica.io;
         match Purpose::read(io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??).ok()? {
             Purpose::Letters => {
-                drop(io.spawn(Class::Foreground, keep_pulsing(replica.clone(), from, line.socket.clone())));
+                io.set_class(Class::Control);
+                drop(io.spawn(Class::Control, keep_pulsing(replica.clone(), from, line.socket.clone())));
                 loop {
                     let frame = line.receive().await?;
                     match Note::read(frame).ok()? {
                         Some(note) => replica.on_note(from, note),
                         None => replica.on_envelope(from, read_envelope(frame).ok()?),
                     }
+                    if io.slice_is_over() {
+                        io.yield_now().await;
+                    }
                 }
             }
-            Purpose::Status => {
-                let serves_now = || self.serving().is_some() && !replica.is_alone();
-                let mut summaries = Summaries::new(from, self.serving().map(|shard| &**shard));
-                while !replica.is_over() {
-                    let serves = serves_now();
-                    let summary = self.serving().and_then(|shard| summaries.next(replica, shard));
-                    line.send(|out| put_status(out, &Status { serves, ..replica.status() }, summary.as_ref())).await?;
-                    race(replica.changed.until(|| serves_now() != serves), io.tick(STATUS_EVERY)).await;
-                }
-            }
+            Purpose::Status => self.keep_telling(from, &line).await?,
             Purpose::Copy => {
-                if let Err(error) = copy::send(replica, from, &line).await {
+                if let Err(error) = copy::send(replica, from, &mut line).await {
                     replica.setup.host.warn(&format!("a copy of {} for node {from} failed: {error}", replica.setup.name()));
                 }
             }

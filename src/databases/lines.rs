@@ -1,9 +1,8 @@
-//! The connections over which a replica sends messages to the others. Messages on a broken connection are lost, and Raft resends what
-//! matters. The receiver sends keepalives (*pulses*) back, so a silent connection is replaced without waiting for TCP's timeout.
+//! The streams over which a replica sends messages to the others. Messages on a broken stream are lost, and Raft resends what matters.
 //!
-//! A pulse also says whether the receiver understands the notes of `interval`, how its disk is doing, whether its node fails to open new
-//! connections to the sender, and whether its clock is off. An older version sends shorter pulses. One that sends empty pulses gets no
-//! notes.
+//! The receiver sends a *pulse* back at the start and at each change. It says whether the receiver understands the notes of `interval`, how
+//! its disk is doing, whether its node fails to open new connections to the sender, and whether its clock is off. A release before 0.1.2
+//! also takes pulses as keepalives. One that sends empty pulses gets no notes.
 
 use super::replica::Replica;
 use ringkv_cluster::raft::codec::{Envelope, put_envelope};
@@ -11,7 +10,7 @@ use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Class, Io, Socket};
-use ringkv_peers::line::{Line, Nodes};
+use ringkv_peers::nodes::Nodes;
 use ringkv_wire::relay::{Disk, Purpose, put_frame};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -46,14 +45,14 @@ struct Outbox {
 /// The connections to all other replicas.
 pub(crate) struct Lines {
     io: Io,
-    nodes: Rc<dyn Nodes>,
+    nodes: Nodes,
     outboxes: RefCell<BTreeMap<NodeId, Rc<Outbox>>>,
     /// A connection is new, so messages may have been lost.
     pub is_renewed: Cell<bool>,
 }
 
 impl Lines {
-    pub(crate) fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Lines> {
+    pub(crate) fn new(io: &Io, nodes: Nodes) -> Rc<Lines> {
         Rc::new(Lines { io: io.clone(), nodes, outboxes: RefCell::default(), is_renewed: Cell::new(false) })
     }
 
@@ -61,7 +60,7 @@ impl Lines {
         let mut outboxes = self.outboxes.borrow_mut();
         let outbox = outboxes.entry(to).or_insert_with(|| {
             let outbox = Rc::new(Outbox::default());
-            drop(self.io.spawn(Class::Foreground, self.clone().keep_up(to, outbox.clone())));
+            drop(self.io.spawn(Class::Control, self.clone().keep_up(to, outbox.clone())));
             outbox
         });
         outbox.clone()
@@ -119,7 +118,7 @@ impl Lines {
         let (io, has_work) = (&self.io, || outbox.work.until(|| !outbox.frames.borrow().is_empty()));
         loop {
             outbox.work.until(|| outbox.is_wanted.get() || !outbox.frames.borrow().is_empty()).await;
-            if let Ok(mut line) = Line::open(&*self.nodes, to, &Purpose::Letters).await {
+            if let Ok(mut line) = self.nodes.open(to, &Purpose::Letters).await {
                 self.is_renewed.set(true);
                 let socket = line.socket.clone();
                 let sending = async {
@@ -129,7 +128,7 @@ impl Lines {
                     }
                 };
                 let listening = async {
-                    while let Some(pulse) = io.within(SILENT_AFTER, line.receive()).await.flatten() {
+                    while let Some(pulse) = line.receive_watched(SILENT_AFTER).await {
                         outbox.reads_notes.set(Some(pulse.first().is_some_and(|byte| *byte >= READS_NOTES)));
                         outbox.disk.set(Disk::of_byte(pulse.get(1).copied()));
                         outbox.is_blocked.set(pulse.get(2) == Some(&1));
@@ -150,12 +149,14 @@ impl Lines {
 
 /// Sends pulses back over an incoming connection, until it ends. A change of the disk's state is sent at once.
 pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socket) {
-    loop {
+    let mut last = Vec::new();
+    while !replica.io.has_ended(&socket) {
         let (disk, mut pulse) = (replica.disk(), Vec::new());
-        let is_blocked = replica.setup.inbox.blocked_leader() == Some(to);
+        let is_blocked = replica.setup.host.blocked_leader() == Some(to);
         let is_clock_off = replica.setup.host.clock_trouble().is_some();
         put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), is_clock_off.into()]));
-        if replica.io.send(&socket, pulse).await.is_err() {
+        let is_due = std::mem::replace(&mut last, pulse.clone()) != pulse || !socket.is_carried();
+        if is_due && replica.io.send(&socket, pulse).await.is_err() {
             return;
         }
         race(replica.io.tick(PULSE_EVERY), replica.changed.until(|| replica.disk() != disk)).await;

@@ -2,9 +2,10 @@
 //!
 //! Every event goes through `drive`, which logs records, sends messages and applies committed entries. `journal` turns the leader's writes
 //! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, `disk` judges the disks, and `early` has
-//! `interval` durability.
+//! `interval` durability. `backlog` keeps the entries that other replicas lack.
 
 mod apply;
+pub(crate) mod backlog;
 mod disk;
 mod early;
 mod journal;
@@ -82,14 +83,16 @@ pub(crate) struct Replica {
     engine: OnceCell<Engine>,
     state: RefCell<State>,
     applied: Applied,
+    pub backlog: backlog::Backlog,
     timers: Timers,
     early: Early,
     watch: DiskWatch,
     /// This node leads, and the engine takes its writes.
     is_serving: Cell<bool>,
     over: RefCell<Option<Over>>,
-    /// Set if the replica is too far behind for the log, and has to copy the data of this node.
+    /// Set if the replica is far behind, and has to ask this node for its backlog or a copy.
     pub copy_from: Cell<Option<NodeId>>,
+    pub has_warned_of_room: Cell<bool>,
     /// Raised when the leader changes, a copy is needed, the mark or the disk's state changes, the replica may serve, or its life is over.
     pub changed: Signal,
 }
@@ -118,6 +121,7 @@ impl Replica {
             segments_max: config.wal_segments_max,
             pending_bytes_max: config.wal_pending_bytes_max,
             gap_max: config.wal_gap_max,
+            begins_short: config.is_shared,
             released: begun.released,
         };
         let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
@@ -135,12 +139,14 @@ impl Replica {
             engine: OnceCell::new(),
             state: RefCell::new(State { group, out, interval, leases, lease_acks, promises, places, pending, heard }),
             applied: Applied::new(&begun),
+            backlog: backlog::Backlog::default(),
             timers: Timers::default(),
             early: Early::default(),
             watch: DiskWatch::new(io.now(), setup.last_life),
             is_serving: Cell::new(false),
             over: RefCell::default(),
             copy_from: Cell::new(None),
+            has_warned_of_room: Cell::new(false),
             changed: Signal::new(),
             written: RefCell::new(begun.clone()),
             begun,
@@ -154,7 +160,11 @@ impl Replica {
             (Some(replica), Err(why)) => replica.end(Over::Failed(EngineError::Stopped(why))),
             (None, _) => {}
         }));
-        replica.apply();
+        let engine = replica.engine().clone();
+        replica.log.on_full(Box::new(move || engine.note_disk_full()));
+        while replica.apply() {
+            io.yield_now().await;
+        }
         Ok(replica)
     }
 
@@ -176,6 +186,11 @@ impl Replica {
     pub(crate) fn lags(&self) -> Vec<(NodeId, u64)> {
         let group = &self.state.borrow().group;
         group.followers().filter(|(_, index)| *index > 0).map(|(node, index)| (node, group.last().index.saturating_sub(index))).collect()
+    }
+
+    /// The commit index.
+    pub(crate) fn commit(&self) -> u64 {
+        self.state.borrow().group.commit()
     }
 
     /// Whether the replica lacks this committed entry.
@@ -223,6 +238,7 @@ impl Replica {
     /// Ends this life. From here on the replica logs and sends nothing. The first reason counts.
     pub(crate) fn end(&self, why: Over) {
         self.over.borrow_mut().get_or_insert(why);
+        self.setup.host.set_leader(None);
         self.changed.raise();
     }
 
@@ -264,8 +280,8 @@ impl Replica {
         let carried_out = {
             let state = &mut *self.state.borrow_mut();
             let carried_out = self.carry_out(state);
-            debug_assert!(state.group.term() >= term, "the term fell from {term} to {}", state.group.term());
-            debug_assert!(state.group.commit() >= commit, "the commit index fell from {commit} to {}", state.group.commit());
+            assert!(state.group.term() >= term, "the term fell from {term} to {}", state.group.term());
+            assert!(state.group.commit() >= commit, "the commit index fell from {commit} to {}", state.group.commit());
             carried_out
         };
         let leader = self.leader();

@@ -10,6 +10,7 @@
 //! is looked through entry by entry as room is needed: what was used is copied to the front of the main log, the rest is forgotten. An
 //! entry is alive while the index names its address.
 
+use super::budget::SHRINK_BYTES;
 use super::cache::CacheStats;
 use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token};
 use ringkv_base::prefetch::prefetch;
@@ -75,6 +76,10 @@ struct State {
     /// How many were.
     chunks: u32,
     free: Vec<u32>,
+    /// So many of the first free chunks were given back to the host.
+    released: usize,
+    /// The largest budget that the index and the logs are made for.
+    capacity_bytes: usize,
     chunk_bytes: usize,
     small: Log,
     main: Log,
@@ -270,9 +275,34 @@ impl CellCache {
     /// Takes everything out.
     pub(crate) fn clear(&self) {
         let mut state = self.state.borrow_mut();
-        let fresh = State::new(state.stats.budget_bytes);
-        let stats = CacheStats { bytes: fresh.stats.bytes, ..state.stats };
-        *state = State { stats, ..fresh };
+        let capacity_bytes = state.capacity_bytes;
+        state.renew(capacity_bytes);
+    }
+
+    /// Moves the budget a step towards `bytes`. Returns whether it is there. Growth beyond the capacity empties the cache, so it is rare.
+    pub(crate) fn step_budget(&self, bytes: usize) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        if bytes > state.capacity_bytes + state.capacity_bytes / 2 {
+            state.renew(2 * bytes);
+        }
+        let used = state.small.bytes + state.main.bytes;
+        let least = used.checked_sub(SHRINK_BYTES).map_or(0, |left| left + state.overhead_bytes());
+        let before = state.log_bytes_max;
+        state.set_budget(bytes.max(least));
+        if state.log_bytes_max == 0 && state.chunks > 0 {
+            state.renew(state.capacity_bytes);
+        } else if state.log_bytes_max < before {
+            state.make_room(0);
+            for chunk in &state.free[std::mem::replace(&mut state.released, state.free.len())..] {
+                state.log.release(*chunk as usize * state.chunk_bytes..(*chunk as usize + 1) * state.chunk_bytes);
+            }
+        }
+        bytes >= least
+    }
+
+    /// With a budget of only this, the cache holds nothing.
+    pub(crate) fn overhead_bytes(&self) -> usize {
+        self.state.borrow().overhead_bytes()
     }
 
     /// What the cache takes while it is empty.
@@ -283,7 +313,7 @@ impl CellCache {
     /// Counters since the start, and the state now.
     pub(crate) fn stats(&self) -> CacheStats {
         let state = self.state.borrow();
-        let chunks = state.chunks as usize * state.chunk_bytes;
+        let chunks = (state.chunks as usize - state.released) * state.chunk_bytes;
         CacheStats { entries: state.entries, bytes: state.stats.bytes + chunks, ..state.stats }
     }
 }
@@ -396,6 +426,8 @@ impl State {
             log: Pages::new((log_bytes_max / chunk_bytes + CHUNKS_OPEN) * chunk_bytes),
             chunks: 0,
             free: Vec::new(),
+            released: 0,
+            capacity_bytes: budget_bytes,
             chunk_bytes,
             small: Log::default(),
             main: Log::default(),
@@ -405,6 +437,27 @@ impl State {
             scratch: Vec::new(),
             stats: CacheStats { budget_bytes, bytes: index_bytes, ..CacheStats::default() },
         }
+    }
+
+    fn index_bytes(&self) -> usize {
+        self.lines.len() + self.ghosts.len() * 2
+    }
+
+    fn overhead_bytes(&self) -> usize {
+        self.index_bytes() + 4 * self.chunk_bytes
+    }
+
+    fn set_budget(&mut self, bytes: usize) {
+        self.stats.budget_bytes = bytes.min(self.capacity_bytes);
+        self.log_bytes_max = self.stats.budget_bytes.saturating_sub(self.overhead_bytes()).min(LOG_BYTES_MAX);
+        // An index that is never touched takes no memory.
+        self.stats.bytes = if self.log_bytes_max == 0 { 0 } else { self.index_bytes() };
+    }
+
+    /// Drops all entries, and keeps the counters and the budget.
+    fn renew(&mut self, capacity_bytes: usize) {
+        *self = State { stats: self.stats, ..State::new(capacity_bytes) };
+        self.set_budget(self.stats.budget_bytes);
     }
 
     fn is_full(&self) -> bool {
@@ -552,6 +605,7 @@ impl State {
                 self.chunks += 1;
                 self.chunks - 1
             });
+            self.released = self.released.min(self.free.len());
             log.chunks.push_back(chunk);
             log.head = 0;
         }
@@ -634,6 +688,20 @@ mod tests {
         let (mut place, key) = (Vec::new(), format!("key:{key:012}"));
         put_place(&mut place, 1, token_of(key.as_bytes()), key.as_bytes(), Kind::Head, b"");
         place
+    }
+
+    #[test]
+    fn a_budget_shrinks_in_steps_and_grows_beyond_the_first_one() {
+        let cache = CellCache::new(8 << 20, 1);
+        let found = |key| cache.with(&place(key), |_| ()).is_some();
+        for mib in [8, 2, 0, 6, 20] {
+            let (had, steps) = (cache.stats().bytes, (1..99).find(|_| cache.step_budget(mib << 20)).unwrap());
+            assert!(cache.stats().bytes <= mib << 20 && steps >= had.saturating_sub(mib << 20) / SHRINK_BYTES / 2, "{mib} MiB");
+            assert_eq!((0..30_000).filter(|key| found(*key)).count(), cache.stats().entries);
+            assert!(mib != 2 || cache.stats().entries > 1_000);
+            (0..30_000).for_each(|key| _ = cache.insert(&place(key), &cell(1, 1_000)));
+            assert!(((mib << 20) / 8 * 7..=mib << 20).contains(&cache.stats().bytes), "{mib} MiB: {:?}", cache.stats());
+        }
     }
 
     fn cell(version: u64, bytes: usize) -> Vec<u8> {

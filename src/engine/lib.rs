@@ -22,6 +22,7 @@
 
 mod batch;
 pub mod block;
+pub mod budget;
 mod bulk;
 #[cfg(test)]
 mod bulk_tests;

@@ -43,24 +43,31 @@ pub(crate) type RoomHook = Box<dyn Fn(bool)>;
 
 /// Whether the disk has room, as far as this shard knows.
 pub(super) struct Room {
-    reserve_bytes: u64,
+    /// The reserve is for memtables of this size.
+    covered: Cell<usize>,
+    /// It is to grow for memtables of this size.
+    wanted: Cell<usize>,
     is_lacking: Cell<bool>,
     /// See `Engine::set_replicas_full`.
     pub are_replicas_full: Cell<bool>,
     /// The last flush found no room, and nothing was given up since.
     is_stuck: Cell<bool>,
-    /// `is_lacking` has changed.
+    /// `is_lacking` or `wanted` has changed.
     changed: Signal,
     hook: RefCell<Option<RoomHook>>,
     /// When the last merge of everything ended, and until when the next one rests.
     merged: Cell<(Mono, Mono)>,
 }
 
+fn reserve_for(memtable_bytes: usize) -> u64 {
+    (memtable_bytes as u64 * RESERVE_HALF_MEMTABLES / 2).next_multiple_of(BLOCK_BYTES as u64)
+}
+
 impl Room {
     pub(crate) fn new(memtable_bytes: usize) -> Room {
-        let reserve_bytes = (memtable_bytes as u64 * RESERVE_HALF_MEMTABLES / 2).next_multiple_of(BLOCK_BYTES as u64);
         Room {
-            reserve_bytes,
+            covered: memtable_bytes.into(),
+            wanted: Cell::new(0),
             is_lacking: Cell::default(),
             are_replicas_full: Cell::default(),
             is_stuck: Cell::default(),
@@ -68,6 +75,15 @@ impl Room {
             hook: RefCell::default(),
             merged: Cell::default(),
         }
+    }
+
+    /// Asks for a reserve for memtables of this size. Returns the size that it allows now.
+    pub(crate) fn cover(&self, memtable_bytes: usize) -> usize {
+        if memtable_bytes > self.covered.get() {
+            self.wanted.set(memtable_bytes);
+            self.changed.raise();
+        }
+        memtable_bytes.min(self.covered.get())
     }
 
     /// Somebody found the disk full, and nobody has found room since.
@@ -83,7 +99,7 @@ impl Room {
     /// Free bytes of the disk that users' data does not get: before writes are taken again, the reserve must fit once more, with as much
     /// beyond it. While a file holds the reserve, the disk does not show it as free.
     pub(crate) fn kept_free_bytes(&self, wanted_by_log: u64) -> u64 {
-        if self.is_lacking() { 2 * self.reserve_bytes + wanted_by_log } else { 0 }
+        if self.is_lacking() { 2 * reserve_for(self.covered.get()) + wanted_by_log } else { 0 }
     }
 
     /// The disk is full.
@@ -164,6 +180,10 @@ pub(super) async fn room_loop(core: Rc<Core>) {
     while !core.closing.get() && core.stopped.borrow().is_none() {
         let wait = room.changed.wait();
         if is_held && !room.is_lacking() {
+            let wanted = room.wanted.take();
+            if wanted > room.covered.get() && grow(io, &path, reserve_for(wanted)).await.is_ok() {
+                room.covered.set(wanted);
+            }
             race(wait, core.progress.wait()).await;
             continue;
         }
@@ -181,7 +201,7 @@ pub(super) async fn room_loop(core: Rc<Core>) {
             core.seal();
         }
         let began = io.now();
-        match hold(io, &path, room.reserve_bytes, beyond_bytes).await {
+        match hold(io, &path, reserve_for(room.covered.get()), beyond_bytes).await {
             Ok(()) => {
                 is_held = true;
                 core.wal.hold(false);
@@ -194,12 +214,13 @@ pub(super) async fn room_loop(core: Rc<Core>) {
             }
             // A shard that cannot have a reserve goes on without one.
             Err(_) => {
+                room.covered.update(|covered| covered.max(room.wanted.take()));
                 room.set(false);
                 core.wal.hold(false);
                 race(wait, io.sleep(REST_MIN)).await;
             }
         }
-        beyond_bytes = room.reserve_bytes + core.wal.wanted_bytes();
+        beyond_bytes = reserve_for(room.covered.get()) + core.wal.wanted_bytes();
     }
 }
 
@@ -221,6 +242,18 @@ async fn hold(io: &Io, path: &Path, bytes: u64, beyond_bytes: u64) -> std::io::R
         drop(io.remove(path).await);
     }
     taken
+}
+
+/// Makes the reserve larger, if the disk has twice that free.
+async fn grow(io: &Io, path: &Path, bytes: u64) -> std::io::Result<()> {
+    let file = io.open(path, OpenHow::ReadWrite).await?;
+    if io.free_bytes(&file).await? < 2 * bytes {
+        return Err(ErrorKind::StorageFull.into());
+    }
+    match io.allocate(&file, bytes).await {
+        Err(error) if !is_disk_full(&error) => fill(io, &file, bytes).await,
+        taken => taken,
+    }
 }
 
 async fn fill(io: &Io, file: &File, bytes: u64) -> std::io::Result<()> {

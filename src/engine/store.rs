@@ -78,6 +78,8 @@ pub struct EngineConfig {
     pub hash_seed: u64,
     /// The compaction policy.
     pub policy: Policy,
+    /// See `EngineConfig::shared`.
+    pub is_shared: bool,
 }
 
 impl EngineConfig {
@@ -102,6 +104,7 @@ impl EngineConfig {
             reclaim_after_ms: 0,
             hash_seed,
             policy: Policy::new(memtable_bytes as u64),
+            is_shared: false,
         }
     }
 }
@@ -163,6 +166,7 @@ pub(super) struct Core {
     pub(super) io: Io,
     pub(super) store: Arc<NodeStore>,
     pub(super) config: EngineConfig,
+    pub(super) budget: super::budget::Budget,
     pub(super) planted: Option<Planted>,
     pub(super) wal: Log,
     pub(super) tables: Tables,
@@ -207,6 +211,7 @@ pub(super) struct Core {
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) peeks: Cell<u64>,
+    pub(super) peek_misses: Cell<u64>,
     pub(super) reads: Cell<u64>,
     /// About the bytes of all cells that were written.
     pub(super) written_bytes: Cell<u64>,
@@ -298,7 +303,7 @@ impl Core {
     /// Whether the memtable should be flushed, because it or the log is full.
     pub(super) fn is_due(&self) -> bool {
         let mems = self.mems.borrow();
-        mems.active.bytes() >= self.config.memtable_bytes || (self.wal.fullness() > LOG_FULL && mems.sealed.is_empty())
+        mems.active.bytes() >= self.budget.memtable_bytes.get() || (self.wal.fullness() > LOG_FULL && mems.sealed.is_empty())
     }
 
     /// Whether the engine runs, and its disk has space.
@@ -309,7 +314,7 @@ impl Core {
 
     /// The bytes per second of writes that flushes keep up with. `None` if no flush is due.
     pub(super) fn rate_by_flushes(&self) -> Option<f64> {
-        let (room, sealed_bytes) = self.mems.borrow().ahead(self.config.memtable_bytes)?;
+        let (room, sealed_bytes) = self.mems.borrow().ahead(self.budget.memtable_bytes.get())?;
         // A flush frees space in the log too.
         let in_log = (1.0 - self.wal.fullness()) * (self.config.wal_segments_max * self.config.wal_segment_bytes) as f64;
         let flushing = &self.tables.flushing;
@@ -319,7 +324,7 @@ impl Core {
     /// The same for merges.
     pub(super) fn rate_by_merges(&self) -> Option<f64> {
         let tables = &self.tables;
-        let memtable_bytes = self.config.memtable_bytes as u64;
+        let memtable_bytes = self.budget.memtable_bytes.get() as u64;
         let in_memory = {
             let mems = self.mems.borrow();
             mems.sealed.len() as u64 * memtable_bytes + mems.active.bytes() as u64
@@ -503,7 +508,7 @@ impl Engine {
         } else {
             self.may_grow()?;
         }
-        let is_full = core.mems.borrow().is_full(core.config.memtable_bytes, 0);
+        let is_full = core.mems.borrow().is_full(core.budget.memtable_bytes.get(), 0);
         if is_full { Err(self.behind()) } else { Ok(()) }
     }
 
@@ -538,9 +543,14 @@ impl Engine {
         self.core.room.is_lacking()
     }
 
-    /// While this is set, writes are refused as on a full disk, because too few replicas could store them.
+    /// While this is set, writes are refused as on a full disk, because other engines or replicas have no room.
     pub fn set_replicas_full(&self, are_full: bool) {
         self.core.room.are_replicas_full.set(are_full);
+    }
+
+    /// The journal has found the disk full. The engine gives up its reserve.
+    pub fn note_disk_full(&self) {
+        self.core.room.lack();
     }
 
     fn behind(&self) -> EngineError {
@@ -577,8 +587,8 @@ impl Engine {
         let core = &self.core;
         // If a flush has run out of disk space or the shard has stopped, writes are refused at once. Waiting would not help.
         let is_refused = core.room.is_stuck() || self.stopped().is_some();
-        let memtable_bytes = core.config.memtable_bytes;
-        let reserve = core.config.memtable_bytes / RESERVE_PART;
+        let memtable_bytes = core.budget.memtable_bytes.get();
+        let reserve = core.budget.memtable_bytes.get() / RESERVE_PART;
         let mems = core.mems.borrow();
         let is_log_full = match core.wal.journal() {
             Some(journal) => matches!(journal.admits(0), Err(EngineError::Overloaded)),
@@ -589,7 +599,7 @@ impl Engine {
 
     /// Whether the memtables can take another record, regardless of the log.
     pub fn has_memory(&self) -> bool {
-        let memtable_bytes = self.core.config.memtable_bytes;
+        let memtable_bytes = self.core.budget.memtable_bytes.get();
         let mems = self.core.mems.borrow();
         mems.sealed.len() <= SEALED_MAX && !mems.is_full(memtable_bytes, memtable_bytes / RESERVE_PART) && !self.core.tables.is_stalled()
     }
@@ -612,11 +622,6 @@ impl Engine {
     /// Whether each cell of the last batch replaced a value, with no deadline on either. Then the number of keys is unchanged.
     pub fn has_only_replaced(&self) -> bool {
         self.core.has_only_replaced.get()
-    }
-
-    /// Shrinks the block cache to its configured size minus `bytes`, which the caller uses instead.
-    pub fn lend(&self, bytes: usize) {
-        self.core.tables.cache.set_budget((self.core.config.cache_bytes / 2).saturating_sub(bytes));
     }
 
     /// All records up to this sequence are durable.

@@ -97,7 +97,7 @@ impl Engine {
                 core.put_into_memory(cell.place, &cell.cell, seq);
             }
         }
-        if core.mems.borrow().active.bytes() >= core.config.memtable_bytes {
+        if core.mems.borrow().active.bytes() >= core.budget.memtable_bytes.get() {
             core.seal();
         }
         Ok(())

@@ -144,6 +144,7 @@ impl Engine {
                 segments_max: config.wal_segments_max,
                 pending_bytes_max: config.wal_pending_bytes_max,
                 gap_max: config.wal_gap_max,
+                begins_short: config.is_shared,
                 released,
             };
             let (wal, wal_report) = Wal::start(io, &dir, wal_config, reader).await?;
@@ -279,7 +280,8 @@ pub(super) fn assemble(
         namespaces: RefCell::new(namespaces),
         has_floors: Cell::new(has_floors),
         remnant_floors: RemnantFloors::new(io.wall_ms().max(hlc_ms(above))),
-        room: Room::new(config.memtable_bytes),
+        room: Room::new(config.memtable_bytes_min()),
+        budget: super::budget::Budget::new(&config),
         stopped: RefCell::default(),
         closing: Cell::new(false),
         flush_work: Signal::new(),

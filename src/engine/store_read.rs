@@ -417,6 +417,9 @@ impl Engine {
         super::format::put_place(&mut place, key.namespace, key.token, key.key, Kind::Head, b"");
         let given = core.peek_place(&place, durable, f);
         core.scratch.replace(place);
+        if given.is_err() {
+            add(&core.counters.peek_misses, 1);
+        }
         given
     }
 

@@ -331,6 +331,7 @@ impl Engine {
         let memory = core.counters.lags.borrow();
         EngineStats {
             peeks: core.counters.peeks.get(),
+            peek_misses: core.counters.peek_misses.get(),
             reads: core.counters.reads.get(),
             flushes: core.counters.flushes.get(),
             flushed_bytes: core.counters.flushed_bytes.get(),
@@ -368,7 +369,9 @@ impl Engine {
 /// What an engine has done and what it holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct EngineStats {
-    pub(crate) peeks: u64,
+    pub peeks: u64,
+    /// Those that memory could not answer.
+    pub peek_misses: u64,
     /// Lookups that went through `read` (they may still have found everything in memory).
     pub(crate) reads: u64,
     /// Reads of blocks for lookups.
@@ -395,7 +398,7 @@ pub struct EngineStats {
     pub(crate) tables: usize,
     pub table_bytes: u64,
     /// Of places and cells before any coding.
-    pub(crate) table_raw_bytes: u64,
+    pub table_raw_bytes: u64,
     pub(crate) table_entries: u64,
     pub(crate) level0_runs: usize,
     pub(crate) filter_and_index_bytes: usize,

@@ -42,6 +42,8 @@ const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
 const GROUP_RETRY: Duration = Duration::from_millis(20);
 /// A log that cannot grow counts as full at this share of its blocks, because the end of a segment may be too short for a group.
 const FULL_PART: f64 = 0.9;
+/// See `WalConfig::begins_short`. So much of the first segment is written ahead. The log is in use once half of that is taken.
+const SHORT_BYTES: usize = 8 << 20;
 /// Free segments kept ready.
 const SEGMENTS_AHEAD: usize = 1;
 /// The clock ceiling is this far above the last issued version: 100 ms, in hybrid clock units. An announced write waits for a group only if
@@ -59,6 +61,8 @@ pub struct WalConfig {
     pub pending_bytes_max: usize,
     /// See `EngineConfig::wal_gap_max`.
     pub gap_max: Duration,
+    /// A new log takes little disk: its first segment ends in a hole, and the second one comes when the log is in use.
+    pub begins_short: bool,
     /// Everything up to here is in tables.
     pub released: Seq,
 }
@@ -318,7 +322,7 @@ impl Wal {
     }
 
     /// Registers a hook that is called whenever a group hits a full disk. The group is retried until it succeeds.
-    pub(crate) fn on_full(&self, hook: FullHook) {
+    pub fn on_full(&self, hook: FullHook) {
         self.inner.state.borrow_mut().full_hook = Some(Rc::from(hook));
     }
 
@@ -358,6 +362,11 @@ impl Wal {
         }
         let live = state.ring.segments.len() - state.ring.free.len();
         live as f64 / self.inner.config.segments_max as f64
+    }
+
+    /// The bytes of the records that wait to be written.
+    pub fn pending_bytes(&self) -> usize {
+        self.inner.state.borrow().pending_bytes
     }
 
     /// The numbers of all its segments.
@@ -513,7 +522,13 @@ impl State {
 
     /// Whether too few segments are free, and the log may still grow.
     fn is_short(&self, config: &WalConfig) -> bool {
-        self.ring.free.len() < SEGMENTS_AHEAD && self.ring.segments.len() < config.segments_max
+        self.ring.free.len() < SEGMENTS_AHEAD && self.ring.segments.len() < config.segments_max && !self.is_unused(config)
+    }
+
+    fn is_unused(&self, config: &WalConfig) -> bool {
+        let is_little =
+            |(_, block): (usize, u32)| block as usize * BLOCK_BYTES + self.pending_bytes < SHORT_BYTES.min(config.segment_bytes) / 2;
+        config.begins_short && self.ring.segments.len() == 1 && self.ring.current.is_some_and(is_little)
     }
 
     /// Whether another segment should be created now.
@@ -718,7 +733,17 @@ impl Inner {
             let is_ahead = state.ring.room_blocks() as usize * BLOCK_BYTES + done / 2 >= self.config.segment_bytes + state.pending_bytes;
             is_ahead && state.stats.groups > 0 && !state.disk_full
         };
-        let segment = prepare(&self.io, &self.dir, number, self.config.segment_bytes, self.config.identity, &may_pause).await?;
+        let (bytes, mut filled_bytes) = (self.config.segment_bytes, self.config.segment_bytes);
+        if self.config.begins_short && bytes > SHORT_BYTES {
+            let segments = self.state.borrow().ring.segments.clone();
+            match &segments[..] {
+                [] => filled_bytes = SHORT_BYTES,
+                // If this fails, a write into the hole finds the disk full, and is tried again.
+                [first] => drop(self.io.allocate(&first.file, first.bytes()).await),
+                _ => {}
+            }
+        }
+        let segment = prepare(&self.io, &self.dir, number, (bytes, filled_bytes), self.config.identity, &may_pause).await?;
         let mut state = self.state.borrow_mut();
         state.stats.prepared_bytes += segment.bytes();
         let index = state.ring.segments.len();

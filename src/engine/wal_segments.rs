@@ -1,7 +1,7 @@
 //! The ring of segment files: which are free, which hold what is not in tables yet, and how a new one is prepared ahead.
 //!
 //! A segment is made whole (zeros, header, sync) under a temporary name, then renamed and its folder synced, so that a durable
-//! write into it never waits for the file system's own records (ANCHORS.md, "The disk": 80 against 140 µs).
+//! write into it never waits for the file system's own records (80 against 140 µs).
 
 use super::format::Identity;
 use super::format::wal::{SegmentSeed, put_segment_header};
@@ -132,19 +132,19 @@ pub fn segment_number(name: &str) -> Option<u64> {
 }
 
 /// Makes a segment file, zero-filled and durable, name included. What it left behind after an error is removed when the log is opened.
-/// `may_pause` gets the bytes that are written so far.
+/// Behind `filled_bytes` it has a hole. `may_pause` gets the bytes that are written so far.
 pub(crate) async fn prepare(
     io: &Io,
     dir: &Path,
     number: u64,
-    bytes: usize,
+    (bytes, filled_bytes): (usize, usize),
     identity: Identity,
     may_pause: &dyn Fn(usize) -> bool,
 ) -> std::io::Result<Segment> {
     let temporary = dir.join(format!("wal-{number}.new"));
     let _ = io.remove(&temporary).await;
     let file = io.open(&temporary, OpenHow::Create).await?;
-    let filled = fill(io, &file, number, bytes, identity, may_pause).await;
+    let filled = fill(io, &file, number, (bytes, filled_bytes), identity, may_pause).await;
     if let Err(error) = filled {
         let _ = io.remove(&temporary).await;
         return Err(error);
@@ -160,7 +160,7 @@ async fn fill(
     io: &Io,
     file: &File,
     number: u64,
-    bytes: usize,
+    (bytes, filled_bytes): (usize, usize),
     identity: Identity,
     may_pause: &dyn Fn(usize) -> bool,
 ) -> std::io::Result<()> {
@@ -168,13 +168,16 @@ async fn fill(
     put_segment_header(&mut header, identity, number, bytes as u64);
     let mut buf = io.buf(PREPARE_BYTES.min(bytes));
     buf[..header.len()].copy_from_slice(&header);
-    for offset in (0..bytes).step_by(PREPARE_BYTES) {
+    for offset in (0..filled_bytes).step_by(PREPARE_BYTES) {
         if offset > 0 && may_pause(offset) {
             io.sleep(PREPARE_PAUSE).await;
         }
         buf.truncate(PREPARE_BYTES.min(bytes - offset));
         buf = io.write(file, offset as u64, buf, false).await?;
         buf[..header.len()].fill(0);
+    }
+    if filled_bytes < bytes {
+        io.resize(file, bytes as u64).await?;
     }
     io.sync(file).await
 }

@@ -25,6 +25,7 @@ const SEGMENT_BYTES: usize = 64 * 1024;
 
 fn config(released: Seq) -> WalConfig {
     WalConfig {
+        begins_short: false,
         identity: Identity { cluster: 5, node: 6 },
         segment_bytes: SEGMENT_BYTES,
         segments_max: 8,

@@ -11,6 +11,7 @@ use super::driver::Driver;
 use super::op::{Completion, Done, Fd, Op, OpId};
 use super::pool::Pool;
 use super::rest::Rest;
+use super::scope::{ROOT, Scope, ScopeId};
 use super::stream::{Arrival, Arrivals, Next};
 use super::tasks::{Task, Tasks};
 use super::turn_times::TurnTimes;
@@ -64,24 +65,24 @@ enum Waiting {
 
 #[derive(Default)]
 struct Operations {
-    /// Generation, what waits, and whether it goes on at shutdown (closes do).
-    slots: Vec<(u32, Option<Waiting>, bool)>,
+    /// Generation, what waits, whether it goes on at shutdown (closes do), and its scope.
+    slots: Vec<(u32, Option<Waiting>, bool, ScopeId)>,
     free: Vec<u32>,
     /// Sockets that are being detached. No handle owns them any more, so the executor closes those that stay.
     leaving: Vec<(OpId, Fd)>,
 }
 
 impl Operations {
-    fn insert(&mut self, waiting: Waiting, survives: bool) -> OpId {
+    fn insert(&mut self, waiting: Waiting, survives: bool, scope: ScopeId) -> OpId {
         let index = self.free.pop().unwrap_or_else(|| {
             assert!(self.slots.len() < OPERATIONS_MAX, "operations without bound");
-            self.slots.push((0, None, false));
+            self.slots.push((0, None, false, ROOT));
             (self.slots.len() - 1) as u32
         });
         let slot = &mut self.slots[index as usize];
         assert!(slot.1.is_none());
         // The top bit of an id is the driver's.
-        *slot = ((slot.0 + 1) & 0x7FFF_FFFF, Some(waiting), survives);
+        *slot = ((slot.0 + 1) & 0x7FFF_FFFF, Some(waiting), survives, scope);
         (u64::from(slot.0) << 32) | u64::from(index)
     }
 
@@ -96,10 +97,12 @@ impl Operations {
         waiting
     }
 
-    fn cancellable(&self) -> Vec<OpId> {
+    /// Those in flight, of one scope or of all.
+    fn cancellable(&self, of: Option<ScopeId>) -> Vec<OpId> {
         let named = self.slots.iter().enumerate();
         named
-            .filter(|(_, (_, waiting, survives))| !survives && !matches!(waiting, None | Some(Waiting::Ended(_))))
+            .filter(|(_, (.., scope))| of.is_none_or(|of| of == *scope))
+            .filter(|(_, (_, waiting, survives, _))| !survives && !matches!(waiting, None | Some(Waiting::Ended(_))))
             .map(|(index, slot)| (u64::from(slot.0) << 32) | index as u64)
             .collect()
     }
@@ -113,7 +116,6 @@ pub(super) struct Timers {
 }
 
 type Pending = Rc<dyn Fn() -> bool>;
-type TurnEnd = Rc<dyn Fn(bool) -> bool>;
 
 pub(super) struct Inner {
     pub(super) driver: RefCell<Driver>,
@@ -122,8 +124,10 @@ pub(super) struct Inner {
     pub(super) now: Cell<Mono>,
     /// Wall time, where somebody asked for it since `now` was read.
     wall_ms: Cell<Option<WallMs>>,
-    /// See `Io::bound_wall`.
-    pub(super) wall_bounds: Cell<(WallMs, WallMs)>,
+    pub(super) root: Rc<Scope>,
+    /// The other scopes.
+    pub(super) scopes: RefCell<Vec<Rc<Scope>>>,
+    pub(super) last_scope: Cell<ScopeId>,
     slice_start: Cell<Mono>,
     pub(super) turn_times: TurnTimes,
     pub(super) tasks: Tasks,
@@ -131,7 +135,6 @@ pub(super) struct Inner {
     timers: RefCell<Timers>,
     inbox: RefCell<Option<Pending>>,
     inbox_waiters: RefCell<Vec<Waker>>,
-    turn_end: RefCell<Option<TurnEnd>>,
     pub(super) stopping: Cell<bool>,
     stopped: Cell<bool>,
     /// The executor is gone: nothing is submitted any more.
@@ -142,8 +145,6 @@ pub(super) struct Inner {
     pub(super) rest: Rest,
     /// Durable writes and syncs in flight.
     pub(super) syncing: Cell<usize>,
-    /// When each awaited write to the disk began, oldest first.
-    pub(super) writing: RefCell<Vec<Mono>>,
     completions: RefCell<Vec<Completion>>,
     pub(super) pool: Rc<Pool>,
     /// Bytes that came in on sockets and were not taken.
@@ -153,13 +154,13 @@ pub(super) struct Inner {
 impl Inner {
     fn start(&self, op: Op, waiting: Waiting) -> OpId {
         let survives = matches!(op, Op::Close { .. });
-        self.submit(op, waiting, survives)
+        self.submit(&self.root, op, waiting, survives)
     }
 
     /// `survives`: a shutdown neither refuses nor cancels it.
-    fn submit(&self, op: Op, waiting: Waiting, survives: bool) -> OpId {
-        let refused = self.dead.get() || (self.stopping.get() && !survives);
-        let id = self.operations.borrow_mut().insert(waiting, survives);
+    fn submit(&self, scope: &Scope, op: Op, waiting: Waiting, survives: bool) -> OpId {
+        let refused = self.dead.get() || scope.has_ended.get() || (self.stopping.get() && !survives);
+        let id = self.operations.borrow_mut().insert(waiting, survives, scope.id);
         if let Op::Detach { socket } = op {
             self.operations.borrow_mut().leaving.push((id, socket));
         }
@@ -172,14 +173,14 @@ impl Inner {
     }
 
     /// Submits a send whose end `sink` is told.
-    pub(super) fn send_to(&self, socket: Fd, bytes: Vec<u8>, sink: Rc<dyn OnSent>) {
-        self.start(Op::Send { socket, bytes }, Waiting::Sent(sink));
+    pub(super) fn send_to(&self, scope: &Scope, socket: Fd, bytes: Vec<u8>, sink: Rc<dyn OnSent>) {
+        self.submit(scope, Op::Send { socket, bytes }, Waiting::Sent(sink), false);
     }
 
     /// Submits the last bytes of a socket that is closed next. They are sent during a shutdown, too: the close ends the operation.
     pub(super) fn send_last(&self, socket: Fd, bytes: Vec<u8>) {
         if !self.dead.get() {
-            self.submit(Op::Send { socket, bytes }, Waiting::Forgotten(None), true);
+            self.submit(&self.root, Op::Send { socket, bytes }, Waiting::Forgotten(None), true);
         }
     }
 
@@ -320,7 +321,7 @@ impl Inner {
             return;
         }
         drop(self.tasks.take_all(true));
-        let ids = self.operations.borrow().cancellable();
+        let ids = self.operations.borrow().cancellable(None);
         for id in ids {
             self.driver.borrow_mut().cancel(id);
         }
@@ -396,8 +397,12 @@ impl Inner {
         if has_worked {
             self.turn_times.has_worked(began);
         }
-        let turn_end = self.turn_end.borrow().clone();
-        let goes_on = turn_end.is_some_and(|end| end(has_worked));
+        // What the scopes leave to send goes out with the root's hook.
+        let mut goes_on = false;
+        for scope in self.scopes.borrow().iter() {
+            goes_on |= scope.end_turn(has_worked);
+        }
+        goes_on |= self.root.end_turn(has_worked);
         if goes_on || self.tasks.any_ready(self.rest.background_waits(self.now.get())) || (self.stopping.get() && !self.stopped.get()) {
             return Turn::Busy;
         }
@@ -450,7 +455,9 @@ impl Executor {
             wakers,
             now: Cell::new(now),
             wall_ms: Cell::new(None),
-            wall_bounds: Cell::new((0, WallMs::MAX)),
+            root: Scope::new(ROOT),
+            scopes: RefCell::default(),
+            last_scope: Cell::new(ROOT),
             slice_start: Cell::new(now),
             turn_times: TurnTimes::default(),
             tasks: Tasks::default(),
@@ -458,7 +465,6 @@ impl Executor {
             timers: RefCell::default(),
             inbox: RefCell::default(),
             inbox_waiters: RefCell::default(),
-            turn_end: RefCell::default(),
             stopping: Cell::new(false),
             stopped: Cell::new(false),
             dead: Cell::new(false),
@@ -466,7 +472,6 @@ impl Executor {
             has_worked: Cell::new(false),
             rest: Rest::default(),
             syncing: Cell::new(0),
-            writing: RefCell::default(),
             completions: RefCell::default(),
             pool,
             unread: Rc::default(),
@@ -481,7 +486,7 @@ impl Executor {
 
     /// The handle that tasks use.
     pub fn handle(&self) -> Io {
-        Io { inner: self.inner.clone() }
+        Io { inner: self.inner.clone(), scope: self.inner.root.clone() }
     }
 
     /// Spawns `main` for who calls `turn`: `shutdown` does not drop it, and its end is a shutdown.
@@ -517,7 +522,9 @@ impl Executor {
         let mut idle_since = None;
         loop {
             let turn = inner.round();
-            if inner.syncing.get() > 0 || inner.driver.borrow().lends_cpu() {
+            // A yield costs the thread the rest of its slice, so a core that is about to sleep does without.
+            let is_to_sleep = turn != Turn::Busy && self.spin.is_zero();
+            if !is_to_sleep && (inner.syncing.get() > 0 || inner.driver.borrow().lends_cpu()) {
                 // The kernel finishes a durable write in a worker of this CPU, and file threads live here. A core that never sleeps
                 // would keep them waiting for a whole scheduler slice (measured: 4 ms instead of 0.1). This round's answers and writes
                 // go first, or they would wait for whoever gets the CPU.
@@ -569,7 +576,7 @@ impl Drop for Executor {
         let timers = std::mem::take(&mut *self.inner.timers.borrow_mut());
         let waiters = std::mem::take(&mut *self.inner.inbox_waiters.borrow_mut());
         let inbox = self.inner.inbox.borrow_mut().take();
-        let turn_end = self.inner.turn_end.borrow_mut().take();
+        let turn_end: Vec<_> = self.inner.scopes.take().iter().chain([&self.inner.root]).map(|scope| scope.turn_end.take()).collect();
         drop((operations, timers, waiters, inbox, turn_end));
     }
 }
@@ -596,18 +603,19 @@ pub(super) struct OpFuture {
     id: OpId,
     file: Option<Rc<FileHandle>>,
     cancel_on_drop: bool,
-    /// Set for a write to the disk: its entry in `Inner::writing`.
-    writing_since: Option<Mono>,
+    /// Set for a write to the disk: its entry in `Scope::writing`.
+    writing_since: Option<(Rc<Scope>, Mono)>,
     taken: bool,
 }
 
 impl OpFuture {
-    pub(super) fn new(inner: &Rc<Inner>, op: Op, file: Option<&Rc<FileHandle>>) -> OpFuture {
+    pub(super) fn new(Io { inner, scope }: &Io, op: Op, file: Option<&Rc<FileHandle>>) -> OpFuture {
         let cancel_on_drop = matches!(op, Op::Connect { .. });
         // Freeing the blocks of a large file takes long on a healthy disk, too.
         let writing_since = (op.changes_disk() && !matches!(op, Op::Unlink { .. } | Op::Punch { .. })).then(|| inner.now.get());
-        inner.writing.borrow_mut().extend(writing_since);
-        let id = inner.start(op, Waiting::Future(None));
+        scope.writing.borrow_mut().extend(writing_since);
+        let writing_since = writing_since.map(|since| (scope.clone(), since));
+        let id = inner.submit(scope, op, Waiting::Future(None), false);
         OpFuture { inner: inner.clone(), id, file: file.cloned(), cancel_on_drop, writing_since, taken: false }
     }
 }
@@ -638,8 +646,8 @@ impl Future for OpFuture {
 
 impl Drop for OpFuture {
     fn drop(&mut self) {
-        if let Some(since) = self.writing_since {
-            let mut writing = self.inner.writing.borrow_mut();
+        if let Some((scope, since)) = self.writing_since.take() {
+            let mut writing = scope.writing.borrow_mut();
             let at = writing.partition_point(|began| *began < since);
             writing.remove(at);
         }
@@ -739,8 +747,7 @@ impl Inner {
         drop(old);
     }
 
-    pub(super) fn set_turn_end(&self, end: Box<dyn Fn(bool) -> bool>) {
-        let old = self.turn_end.borrow_mut().replace(Rc::from(end));
-        drop(old);
+    pub(super) fn operations_of(&self, scope: ScopeId) -> Vec<OpId> {
+        self.operations.borrow().cancellable(Some(scope))
     }
 }

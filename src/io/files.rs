@@ -147,7 +147,11 @@ pub(super) fn list(path: &Path) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
-        let metadata = entry.metadata()?;
+        let metadata = match entry.metadata() {
+            // Another core has removed it meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            other => other?,
+        };
         // Names that are not UTF-8 are not ours.
         if let Ok(name) = entry.file_name().into_string() {
             entries.push(Entry { name, is_dir: metadata.is_dir(), bytes: metadata.len() });

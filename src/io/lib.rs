@@ -13,6 +13,7 @@ pub mod admin;
 pub mod allocator;
 pub mod buffer;
 mod buffer_ring;
+pub mod carried;
 mod cgroup;
 #[cfg(test)]
 mod contract;
@@ -37,6 +38,7 @@ mod pool;
 pub mod probe;
 pub mod recording;
 mod rest;
+mod scope;
 pub mod signal;
 pub mod sim;
 pub mod spsc;
@@ -80,6 +82,8 @@ pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 /// What a task is for: decides its share of the core. Within a class tasks run in FIFO order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
+    /// Elections and leases depend on it. It does not queue behind clients.
+    Control,
     /// A read that memory could not answer, or a connection that only reads. It does not queue behind a burst of other requests.
     Read,
     /// Somebody waits for an answer.
@@ -94,6 +98,7 @@ pub enum Class {
 #[derive(Clone)]
 pub struct Io {
     inner: Rc<Inner>,
+    scope: Rc<scope::Scope>,
 }
 
 /// An open file. Cheap to clone; closed when the last clone is dropped and its operations have ended.
@@ -124,6 +129,8 @@ struct SocketHandle {
     io: Io,
     arrivals: Rc<Arrivals<Chunk>>,
     tls: RefCell<Option<Box<Session>>>,
+    /// Set if it has no descriptor.
+    carrier: Option<Rc<dyn carried::Carrier>>,
 }
 
 /// A connection on its way to another core.
@@ -168,6 +175,9 @@ impl Drop for SocketHandle {
 impl SocketHandle {
     fn close(&self) {
         if self.arrivals.close().is_some() {
+            if let Some(carrier) = &self.carrier {
+                return carrier.close();
+            }
             if let Some(mut session) = self.tls.take() {
                 let mut bytes = Vec::new();
                 session.end();
@@ -200,13 +210,13 @@ impl Io {
     /// Wall time in ms since 1970, read at most once for each reading of `now`: never before what this turn received was sent.
     #[inline]
     pub fn wall_ms(&self) -> WallMs {
-        let (least, most) = self.inner.wall_bounds.get();
+        let (least, most) = self.scope.wall_bounds.get();
         self.inner.wall_ms().min(most).max(least)
     }
 
     /// Keeps `wall_ms` within these bounds from now on: for replicas that judge deadlines by their group's clock.
     pub fn bound_wall(&self, least: WallMs, most: WallMs) {
-        self.inner.wall_bounds.set((least, most));
+        self.scope.wall_bounds.set((least, most));
     }
 
     /// As `wall_ms`, without those bounds.
@@ -230,27 +240,25 @@ impl Io {
 
     /// Runs a future as a task of its own on this core. After `shutdown` it is dropped.
     pub fn spawn<T: 'static>(&self, class: Class, future: impl Future<Output = T> + 'static) -> Task<T> {
-        if self.inner.is_stopping() {
+        if self.is_shutting_down() {
             return Task::never();
         }
-        self.inner.tasks.spawn(class, future)
+        self.inner.tasks.spawn(self.scope.id, class, future)
     }
     /// Moves the calling task to another class, for the wakes that follow this poll.
     #[inline]
     pub fn set_class(&self, class: Class) {
         self.inner.tasks.new_class.set(Some(class));
     }
-    /// Unless `rest` is zero, a real core sleeps that long whenever it has no work, and nothing wakes it sooner.
+    /// Unless `rest` is zero, a real core sleeps that long whenever it has no work, and nothing wakes it sooner. Of several scopes,
+    /// the longest rest counts.
     pub fn set_rest(&self, rest: Duration) {
-        self.inner.rest.length.set(rest);
+        self.scope.rest.set(rest);
+        self.inner.rest.length.set(self.inner.scopes.borrow().iter().fold(self.inner.root.rest.get(), |most, it| most.max(it.rest.get())));
     }
     /// How often the core has rested.
     pub fn rests(&self) -> u64 {
         self.inner.rest.count.get()
-    }
-    /// Whether the executor is gone.
-    pub fn is_finished(&self) -> bool {
-        self.inner.dead.get()
     }
     /// Waits at least so long; ends at once after `shutdown`.
     pub async fn sleep(&self, pause: Duration) {
@@ -290,9 +298,9 @@ impl Io {
     pub fn shutdown(&self) {
         self.inner.stopping.set(true);
     }
-    /// `shutdown` was called or the executor is gone: operations fail from now on.
+    /// `shutdown` was called, or the executor or the scope is gone: operations fail from now on.
     pub fn is_shutting_down(&self) -> bool {
-        self.inner.is_stopping()
+        self.inner.is_stopping() || self.scope.has_ended.get()
     }
 
     /// Another core's executor turns soon (no system call when it is awake). The message must have been published before.
@@ -301,11 +309,6 @@ impl Io {
             self.inner.ring(core);
         }
     }
-    /// The same for an executor of this process that has `wakers` to itself.
-    pub fn wake_thread(&self, wakers: &wakers::Wakers) {
-        let is_simulated = matches!(*self.inner.driver.borrow(), driver::Driver::Sim(_));
-        if is_simulated { self.inner.ring(0) } else { wakers.wake_from_outside(0) }
-    }
     /// `pending` is asked every turn and again before parking (a Dekker pair with `wake`); when it says true, `inbox()` completes.
     pub fn set_inbox(&self, pending: Box<dyn Fn() -> bool>) {
         self.inner.set_inbox(pending);
@@ -313,7 +316,7 @@ impl Io {
     /// `end` is called at the end of every turn, behind the last task: for what all tasks of a turn do together. It is told whether there
     /// was anything to do in this turn, and says whether it wants another one at once.
     pub fn set_turn_end(&self, end: Box<dyn Fn(bool) -> bool>) {
-        self.inner.set_turn_end(end);
+        drop(self.scope.turn_end.replace(Some(Rc::from(end))));
     }
     /// Waits until the inbox's `pending` says true.
     pub async fn inbox(&self) {
@@ -331,16 +334,16 @@ impl Io {
         Buf::stale(&self.inner.pool, bytes)
     }
 
-    /// How long this core's oldest unfinished write to the disk has been waiting; zero if there is none.
+    /// How long this scope's oldest unfinished write to the disk has been waiting; zero if there is none.
     pub fn disk_wait(&self) -> Duration {
-        self.inner.writing.borrow().first().map_or(Duration::ZERO, |began| self.now().since(*began))
+        self.scope.writing.borrow().first().map_or(Duration::ZERO, |began| self.now().since(*began))
     }
 
     async fn perform(&self, op: Op) -> io::Result<Done> {
-        OpFuture::new(&self.inner, op, None).await
+        OpFuture::new(self, op, None).await
     }
     async fn on_file(&self, file: &File, op: impl FnOnce(Fd) -> Op) -> io::Result<Done> {
-        OpFuture::new(&self.inner, op(file.handle.fd), Some(&file.handle)).await
+        OpFuture::new(self, op(file.handle.fd), Some(&file.handle)).await
     }
     /// The same for an operation on this path, which the error names where an operator can mend it.
     async fn perform_at(&self, path: &Path, op: Op) -> io::Result<Done> {
@@ -354,6 +357,7 @@ impl Io {
             handle: Rc::new(SocketHandle {
                 io: self.clone(),
                 tls: RefCell::default(),
+                carrier: None,
                 arrivals: Rc::new(Arrivals::new(fd, &self.inner.unread)),
             }),
         }
@@ -444,7 +448,7 @@ impl Io {
         assert!(step_bytes > 0);
         self.unit_at(path, Op::Unlink { path: path.into(), step_bytes }).await
     }
-    /// Makes a folder; no error if it is there. Blocks the core: at startup only.
+    /// Makes a folder; no error if it is there.
     pub async fn make_dir(&self, path: &Path) -> io::Result<()> {
         self.unit_at(path, Op::MakeDir { path: path.into() }).await
     }
@@ -462,7 +466,7 @@ impl Io {
     pub async fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.unit_at(path, Op::SyncDir { path: path.into() }).await
     }
-    /// Entries in order of names. Blocks the core: at startup only.
+    /// Entries in order of names. Blocks the core, so only for a start or a copy.
     pub async fn list(&self, path: &Path) -> io::Result<Vec<Entry>> {
         match self.perform_at(path, Op::List { path: path.into() }).await? {
             Done::Entries(entries) => Ok(entries),
@@ -514,7 +518,7 @@ impl Io {
     /// The next bytes of the stream: at least one chunk, all that have come. An empty list is the end. Backpressure: when the
     /// reader does not come back, receiving is cancelled at a bound and re-armed when it does. One reader at a time.
     pub async fn receive(&self, socket: &Socket) -> io::Result<Vec<Chunk>> {
-        if socket.handle.tls.borrow().is_some() {
+        if socket.handle.tls.borrow().is_some() || socket.is_carried() {
             return Ok(self.receive_chunk(socket).await?.into_iter().collect());
         }
         let arrivals = &socket.handle.arrivals;
@@ -541,7 +545,12 @@ impl Io {
                     self.inner.arm_receive(arrivals);
                 }
                 return match found {
-                    Found::Taken(chunk) if socket.handle.tls.borrow().is_none() => Poll::Ready(Ok(Some(chunk))),
+                    Found::Taken(chunk) if socket.handle.tls.borrow().is_none() => {
+                        if let Some(carrier) = &socket.handle.carrier {
+                            carrier.took(chunk.len());
+                        }
+                        Poll::Ready(Ok(Some(chunk)))
+                    }
                     Found::Taken(chunk) => match socket.open(chunk) {
                         Ok(Some(plain)) if plain.is_empty() => continue,
                         opened => Poll::Ready(opened),
@@ -572,6 +581,9 @@ impl Io {
         if socket.handle.arrivals.is_closed() {
             return Err(closed_here());
         }
+        if let Some(carrier) = &socket.handle.carrier {
+            return carried::send(&**carrier, bytes).await;
+        }
         self.perform(Op::Send { socket: socket.handle.arrivals.fd, bytes: socket.seal(bytes)? }).await.map(sent_bytes)
     }
     /// The same without a task that waits: `sink` is told in the turn in which it ends, or at once where it cannot begin.
@@ -579,14 +591,20 @@ impl Io {
         if socket.handle.arrivals.is_closed() {
             return sink.sent(Err(closed_here()));
         }
+        if let Some(carrier) = &socket.handle.carrier {
+            return carrier.send(bytes, sink);
+        }
         match socket.seal(bytes) {
-            Ok(bytes) => self.inner.send_to(socket.handle.arrivals.fd, bytes, sink),
+            Ok(bytes) => self.inner.send_to(&self.scope, socket.handle.arrivals.fd, bytes, sink),
             failed => sink.sent(failed),
         }
     }
     /// Takes a connection out of this core, for `attach` on another: with what was received and not taken. Nothing may be in flight on
     /// it but a receive. After an error, or if the future is dropped, the connection is closed.
     pub async fn detach(&self, socket: Socket) -> io::Result<(Parcel, Vec<u8>)> {
+        if socket.is_carried() {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         let arrivals = socket.handle.arrivals.clone();
         if let Some(receiving) = arrivals.pause() {
             self.inner.driver.borrow_mut().cancel(receiving);

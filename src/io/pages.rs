@@ -74,6 +74,18 @@ impl Pages {
         Some(Pages { start, bytes, home: Home::Mapping { bytes: whole_bytes } })
     }
 
+    /// Gives the memory of the whole pages in a range back to the host, if it can. They then read as zeros.
+    pub fn release(&mut self, range: std::ops::Range<usize>) {
+        assert!(range.end <= self.bytes);
+        // SAFETY: this only asks for a number.
+        let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+        let (from, to) = (range.start.next_multiple_of(page), range.end / page * page);
+        if from < to && matches!(self.home, Home::Mapping { .. }) {
+            // SAFETY: whole pages of this private mapping, which is borrowed alone. To the program they are only overwritten with zeros.
+            let _ = unsafe { libc::madvise(self.start.add(from).cast(), to - from, libc::MADV_DONTNEED) };
+        }
+    }
+
     /// The first byte, for an owner that hands out parts and never borrows the whole.
     pub(super) fn start(&self) -> NonNull<u8> {
         NonNull::new(self.start).expect("allocated")

@@ -219,6 +219,21 @@ impl<T: Arrival> Arrivals<T> {
         (orphan, next)
     }
 
+    /// For a carried socket: the next item, or the end.
+    pub(super) fn put(&self, item: Option<T>) {
+        let mut state = self.state.borrow_mut();
+        match item {
+            Some(_) if state.closed => {}
+            Some(item) => state.items.push_back(item),
+            None => state.end = Some(End::Orderly),
+        }
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
     /// Nothing has come that was not taken.
     pub(super) fn is_empty(&self) -> bool {
         self.state.borrow().items.is_empty()

@@ -4,6 +4,7 @@
 //! a park (`Io::wake` does).
 
 use super::Class;
+use super::scope::{ROOT, ScopeId};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::Future;
@@ -14,10 +15,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-const ALL: [Class; 4] = [Class::Read, Class::Foreground, Class::Replication, Class::Background];
+const ALL: [Class; 5] = [Class::Control, Class::Read, Class::Foreground, Class::Replication, Class::Background];
 const CLASSES: usize = ALL.len();
-/// What a microsecond of each class costs it: shares are 16 : 16 : 4 : 1 while all are ready.
-const STRIDES: [u64; CLASSES] = [1, 1, 4, 16];
+/// What a microsecond of each class costs it: shares are 16 : 16 : 16 : 4 : 1 while all are ready.
+const STRIDES: [u64; CLASSES] = [1, 1, 1, 4, 16];
 /// A poll is charged at least this, so that shares hold for the shortest ones too.
 const CHARGE_NS_MIN: u64 = 1000;
 /// And at most this: what took longer was mostly not the poll's doing (the thread was preempted, the machine stood still), and a class
@@ -65,6 +66,7 @@ pub(super) struct Body {
 struct Slot {
     generation: u64,
     is_main: bool,
+    scope: ScopeId,
     body: Option<Body>,
 }
 
@@ -92,26 +94,26 @@ pub(super) struct Tasks {
 }
 
 impl Tasks {
-    pub(super) fn spawn<T: 'static>(&self, class: Class, future: impl Future<Output = T> + 'static) -> Task<T> {
-        self.insert(class, future, false)
+    pub(super) fn spawn<T: 'static>(&self, scope: ScopeId, class: Class, future: impl Future<Output = T> + 'static) -> Task<T> {
+        self.insert(scope, class, future, false)
     }
 
     pub(super) fn spawn_main<T: 'static>(&self, future: impl Future<Output = T> + 'static) -> Task<T> {
-        self.insert(Class::Foreground, future, true)
+        self.insert(ROOT, Class::Foreground, future, true)
     }
 
-    fn insert<T: 'static>(&self, class: Class, future: impl Future<Output = T> + 'static, is_main: bool) -> Task<T> {
+    fn insert<T: 'static>(&self, scope: ScopeId, class: Class, future: impl Future<Output = T> + 'static, is_main: bool) -> Task<T> {
         let join = Rc::new(Join { result: Cell::new(None), waker: RefCell::new(None), done: Cell::new(false) });
         let shared = join.clone();
         // An async block that awaits a captured future has room for it twice.
         let future = Box::pin(future);
         let future = Box::pin(async move { shared.set(future.await) });
-        self.schedule(class, future, is_main);
+        self.schedule(scope, class, future, is_main);
         Task { join }
     }
 
     /// The part of `insert` that is the same for every future, and so is compiled once.
-    fn schedule(&self, class: Class, future: Pin<Box<dyn Future<Output = ()>>>, is_main: bool) {
+    fn schedule(&self, scope: ScopeId, class: Class, future: Pin<Box<dyn Future<Output = ()>>>, is_main: bool) {
         let mut table = self.table.borrow_mut();
         table.generation += 1;
         table.count += 1;
@@ -125,7 +127,7 @@ impl Tasks {
         let header = Arc::new(Header { index, generation, class, queued: AtomicBool::new(false), ready: self.ready.clone() });
         let waker = Waker::from(header);
         waker.wake_by_ref();
-        table.slots[index] = Some(Slot { generation, is_main, body: Some(Body { future, waker }) });
+        table.slots[index] = Some(Slot { generation, is_main, scope, body: Some(Body { future, waker }) });
     }
 
     pub(super) fn count(&self) -> usize {
@@ -134,10 +136,19 @@ impl Tasks {
 
     /// Takes the tasks out (but `main`, if it is to be kept), to be dropped while nothing is borrowed. Not during a poll.
     pub(super) fn take_all(&self, keep_main: bool) -> Vec<Body> {
+        self.take_if(|slot| !(keep_main && slot.is_main))
+    }
+
+    /// The same for the tasks of a scope. None of them may be in its poll.
+    pub(super) fn take_of(&self, scope: ScopeId) -> Vec<Body> {
+        self.take_if(|slot| slot.scope == scope)
+    }
+
+    fn take_if(&self, goes: impl Fn(&Slot) -> bool) -> Vec<Body> {
         let mut table = self.table.borrow_mut();
         let mut bodies = Vec::new();
         for index in 0..table.slots.len() {
-            if table.slots[index].as_ref().is_some_and(|slot| !(keep_main && slot.is_main)) {
+            if table.slots[index].as_ref().is_some_and(&goes) {
                 bodies.extend(table.slots[index].take().and_then(|slot| slot.body));
                 table.free.push(index);
                 table.count -= 1;
@@ -302,28 +313,28 @@ mod tests {
     fn busy() -> Tasks {
         let tasks = Tasks::default();
         for class in ALL {
-            drop(tasks.spawn(class, std::future::pending::<()>()));
+            drop(tasks.spawn(ROOT, class, std::future::pending::<()>()));
         }
         tasks.take_ready();
         tasks
     }
 
     #[test]
-    fn shares_are_16_to_16_to_4_to_1() {
+    fn shares_are_16_to_16_to_16_to_4_to_1() {
         let tasks = busy();
         let mut turns = [0; CLASSES];
-        for _ in 0..37_000 {
+        for _ in 0..53_000 {
             let class = tasks.next_class(false).expect("all are ready");
             tasks.charge(class, Duration::from_micros(10));
             turns[class as usize] += 1;
         }
-        assert!(turns.iter().zip([16_000u32, 16_000, 4_000, 1_000]).all(|(turns, share)| share.abs_diff(*turns) <= 2), "{turns:?}");
+        assert!(turns.iter().zip([16_000u32, 16_000, 16_000, 4_000, 1_000]).all(|(turns, share)| share.abs_diff(*turns) <= 2), "{turns:?}");
     }
 
     #[test]
     fn a_read_goes_ahead_of_a_burst_of_other_requests() {
         let tasks = Tasks::default();
-        let burst: Vec<_> = (0..50).map(|_| tasks.spawn(Class::Foreground, async {})).collect();
+        let burst: Vec<_> = (0..50).map(|_| tasks.spawn(ROOT, Class::Foreground, async {})).collect();
         let poll = || {
             tasks.take_ready();
             let class = tasks.next_class(false).expect("some are ready");
@@ -331,7 +342,7 @@ mod tests {
             tasks.charge(class, Duration::from_micros(10));
         };
         poll();
-        let read = tasks.spawn(Class::Read, async {});
+        let read = tasks.spawn(ROOT, Class::Read, async {});
         poll();
         assert!(read.is_done() && !burst[1].is_done());
     }
@@ -340,7 +351,7 @@ mod tests {
     fn a_task_is_woken_in_the_class_that_it_has_set() {
         let (tasks, signal) = (Rc::new(Tasks::default()), Rc::new(crate::signal::Signal::default()));
         let (ours, awaited) = (tasks.clone(), signal.clone());
-        let task = tasks.spawn(Class::Foreground, async move {
+        let task = tasks.spawn(ROOT, Class::Foreground, async move {
             for class in [Some(Class::Read), None, Some(Class::Foreground)] {
                 ours.new_class.set(class);
                 awaited.wait().await;
@@ -367,7 +378,7 @@ mod tests {
                 tasks.charge(class, took);
                 others += took;
             }
-            assert!(others < Duration::from_millis(40), "{unlucky:?} waits for {others:?} of the others' work");
+            assert!(others < Duration::from_millis(56), "{unlucky:?} waits for {others:?} of the others' work");
         }
     }
 }

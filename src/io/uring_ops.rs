@@ -5,7 +5,7 @@
 
 use super::buffer::{Buf, Chunk};
 use super::driver::Kind;
-use super::files::{PUNCH, list, make_dir, open_flags};
+use super::files::{PUNCH, list, open_flags};
 use super::op::{Done, Fd, Op, OpId, OpenHow, Parcel, Parcelled, cancelled};
 use super::recording::{Recorded, Recording};
 use super::sys::{self, RawAddress, c_path};
@@ -89,6 +89,7 @@ enum Job {
     Rename { from: CString, to: CString, names: (PathBuf, PathBuf) },
     Link { from: CString, to: CString, names: (PathBuf, PathBuf) },
     Unlink { path: CString, name: PathBuf, step: Removal, step_bytes: u64 },
+    MakeDir { path: CString, name: PathBuf },
     RemoveDir { path: CString },
     SyncDir { path: CString, name: PathBuf, covers: usize, folder: Option<OwnedFd> },
     Accept,
@@ -127,6 +128,7 @@ impl UringDriver {
             Op::Unlink { path, step_bytes } => {
                 c_path(&path).map(|c| (None, Job::Unlink { path: c, name: path, step: Removal::Opening, step_bytes }))
             }
+            Op::MakeDir { path } => c_path(&path).map(|c| (None, Job::MakeDir { path: c, name: path })),
             Op::RemoveDir { path } => c_path(&path).map(|path| (None, Job::RemoveDir { path })),
             Op::SyncDir { path } => {
                 let covers = self.recorded_len();
@@ -149,7 +151,6 @@ impl UringDriver {
         let result = match op {
             Op::Size { file } => sys::stat(&self.descriptor(file).raw).map(|stat| Done::Size(stat.bytes)),
             Op::Free { file } => sys::free_bytes(&self.descriptor(file).raw).map(Done::Size),
-            Op::MakeDir { path } => self.make_dir(&path).map(|()| Done::Unit),
             Op::List { path } => list(&path).map(Done::Entries),
             Op::ListenUnix { socket } => {
                 socket.listen().and_then(|raw| self.install(raw, Kind::Listener)).map(|fd| Done::Bound(fd, UNIX_ADDRESS))
@@ -214,6 +215,7 @@ impl UringDriver {
                 Removal::Truncating { file, bytes } => opcode::Ftruncate::new(types::Fd(file.as_raw_fd()), *bytes).build(),
                 Removal::Unlinking => opcode::UnlinkAt::new(HERE, path.as_ptr()).build(),
             },
+            Job::MakeDir { path, .. } => opcode::MkDirAt::new(HERE, path.as_ptr()).mode(0o777).build(),
             Job::RemoveDir { path } => opcode::UnlinkAt::new(HERE, path.as_ptr()).flags(libc::AT_REMOVEDIR).build(),
             Job::SyncDir { path, folder, .. } => match folder {
                 None => opcode::OpenAt::new(HERE, path.as_ptr()).flags(libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC).build(),
@@ -283,6 +285,7 @@ impl UringDriver {
                 Err(error) => Some(Err(error)),
                 Ok(fd) => Some(self.opened(owned(fd), name, *how)),
             },
+            Job::MakeDir { name, .. } if was_there(name, &outcome) => Some(Ok(Done::Unit)),
             Job::Unlink { .. } => self.advance_removal(flight, outcome),
             Job::SyncDir { folder, name, covers, .. } => match outcome {
                 Ok(fd) if folder.is_none() => {
@@ -489,6 +492,7 @@ impl UringDriver {
             Job::Allocate { bytes } => Some(Recorded::Allocate { file, bytes: *bytes }),
             Job::Punch { offset, bytes } => Some(Recorded::Punch { file, offset: *offset, bytes: *bytes }),
             Job::Rename { names, .. } => Some(Recorded::Rename { from: names.0.clone(), to: names.1.clone() }),
+            Job::MakeDir { name, .. } => Some(Recorded::MakeDir { path: name.clone() }),
             Job::Link { names, .. } => Some(Recorded::Link { from: names.0.clone(), to: names.1.clone() }),
             _ => None,
         }
@@ -503,13 +507,10 @@ impl UringDriver {
         }
         self.answer(id, result.map(|()| Done::Unit));
     }
+}
 
-    fn make_dir(&mut self, path: &Path) -> io::Result<()> {
-        if make_dir(path)? {
-            self.note(|log| log.push(Recorded::MakeDir { path: path.into() }));
-        }
-        Ok(())
-    }
+fn was_there(folder: &Path, made: &io::Result<i32>) -> bool {
+    made.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) && folder.is_dir()
 }
 
 /// The operation's result when the end of the buffer or of the file is reached.

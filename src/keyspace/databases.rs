@@ -150,6 +150,16 @@ impl Databases {
         }
     }
 
+    /// Forgets the maps that name a group which has ended. The home then gives the new ones. A partition of a map gets them anyway.
+    pub(crate) fn forget_maps_with(&self, ended: PartitionId) {
+        for volume in (0..VOLUMES).filter(|_| self.core != FIRST) {
+            let partitions = self.map(volume).partitions();
+            if partitions.contains(&ended) && !partitions.contains(&self.core) {
+                self.maps[usize::from(volume)].replace(Rc::new(plain_map(volume, self.vnodes)));
+            }
+        }
+    }
+
     /// One partition on each core, for a volume that is to be spread. Its home comes first.
     pub fn partitions_for(&self, volume: u8) -> Vec<PartitionId> {
         let others = (0..self.cores).filter(|core| u32::from(*core) < self.vnodes && *core != self.core_of_volume(volume));

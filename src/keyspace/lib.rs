@@ -22,7 +22,7 @@
 //! | `room`, `size`, `gauge`, `uses`, `evict` | the size of a database and its limit; eviction |
 //! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
 //! | `figures`, `values` | statistics; settings |
-//! | `coded` | the bytes of messages between the leaders of groups |
+//! | `leading`, `coded` | what a group's leader is given; the bytes of messages between the leaders of groups |
 //!
 //! This crate is internal to ringkv and has no stable API.
 
@@ -47,6 +47,7 @@ mod ids;
 pub(crate) mod kept;
 #[cfg(test)]
 mod kept_tests;
+pub mod leading;
 pub(crate) mod long;
 pub mod observer;
 pub mod parts;

@@ -22,6 +22,8 @@ use std::rc::{Rc, Weak};
 /// What parts of collections and orders of sorted sets may take together, in percent of a core's memory. The engine's cache of blocks has
 /// so much to lend.
 const LENT_PERCENT: usize = 28;
+/// A new leader may use this before its engine has been given any caches.
+const LENT_BYTES_MIN: usize = 4 << 20;
 /// Each of the two may take this part of a core's memory. Orders may grow by half beyond it, and parts give way to them.
 const EACH_PART: usize = 6;
 /// A row of changes for so many bytes of memory.
@@ -97,7 +99,8 @@ impl Shared {
 
     /// What parts of collections may take while orders take so much.
     pub(super) fn kept_bytes_max(&self, orders: usize) -> usize {
-        (self.core_bytes / 100 * LENT_PERCENT).saturating_sub(orders).min(self.core_bytes / EACH_PART)
+        let lendable = self.common.engine.lendable_bytes().map_or(usize::MAX, |bytes| bytes.max(LENT_BYTES_MIN));
+        (self.core_bytes / 100 * LENT_PERCENT).min(lendable).saturating_sub(orders).min(self.core_bytes / EACH_PART)
     }
 
     /// What a command holds of values that it has loaded, before it lets go of them.

@@ -149,7 +149,6 @@ pub(crate) struct Figures {
 
 impl Figures {
     pub(crate) fn new(config: &Config, plan: &Arc<Plan>, gossip: Option<Arc<GossipFigures>>, native: SocketAddr) -> Figures {
-        plan.registry.set_memory_limit_bytes(config.memory_bytes);
         Figures {
             plan: plan.clone(),
             gossip,

@@ -1,25 +1,17 @@
 //! What whole simulated nodes say of themselves under faults: `/health`, the page, refusals, and the map of slots. They have no gossip.
 
-use super::databases::keep_beating;
 use super::figures::Figures;
 use super::refusals_tests::{ALERTS, NATIVE, PATIENCE, REDIS, SLOTS, VNODES, figures, frame, hello, plan};
-use ringkv_base::metrics::Report;
 use ringkv_cluster::gossip::wire::Key;
-use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::topology::{NodeSpec, Topology};
-use ringkv_databases::{Ended, Host, Setup, live};
+use ringkv_databases::{Replicas, run_core};
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Class, Io, SocketAddr, Task};
-use ringkv_peers::bridge::folder_of;
-use ringkv_peers::dial::Published;
+use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_runtime::health::Cause;
 use ringkv_runtime::mailbox;
-use ringkv_runtime::plan::{ClusterPlan, ForgetTimes, Plan, StartFailure};
-use ringkv_shard::start;
+use ringkv_runtime::plan::{ClusterPlan, ForgetTimes, Plan};
 use ringkv_wire::command::{Command, LevelsAsked};
-use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -53,26 +45,6 @@ struct Node {
     id: u64,
     machine: MachineId,
     figures: Figures,
-    /// Of its replicas.
-    lives: BTreeMap<GroupId, Task<Result<Ended, StartFailure>>>,
-}
-
-struct ReplicaHost(Arc<Plan>, GroupId);
-
-impl Host for ReplicaHost {
-    fn clock_trouble(&self) -> Option<String> {
-        None
-    }
-
-    fn folder_trouble(&self) -> Option<String> {
-        None
-    }
-
-    fn warn(&self, _: &str) {}
-
-    fn publish(&self, report: Report, _: usize) {
-        self.0.registry.publish_databases(self.1, report);
-    }
 }
 
 impl Node {
@@ -81,33 +53,9 @@ impl Node {
         plan.publish_every = 2 * STEP;
         join(&mut plan, id);
         let plan = Arc::new(plan);
-        let served = plan.clone();
-        drop(world.start(machine, 0, &Wakers::new(1), move |io| start::run(io, mailbox::mesh(1).remove(0), served)));
-        Node { id, machine, figures: figures(plan), lives: BTreeMap::new() }
-    }
-
-    /// Does what the threads of the replicas do.
-    fn keep_alive(&mut self, world: &World) {
-        let node = self.figures.plan.clone();
-        if node.port.load(Ordering::Acquire) == 0 || !world.is_up(self.machine) {
-            return;
-        }
-        let bridge = node.cluster.as_ref().and_then(|cluster| cluster.bridge.clone()).expect("it has databases");
-        for (group, inbox) in bridge.replicas() {
-            if self.lives.get(&group).is_some_and(|life| !life.is_done()) {
-                continue;
-            }
-            let last = self.lives.remove(&group).and_then(|life| life.take_result());
-            let last_life = last.map_or(Ended::Again, |ended| ended.expect("the replica does not fail"));
-            let mut plan = Plan::of_replica(node.data.join(folder_of(group)), node.listen, node.memory_bytes, node.engine.clone());
-            plan.redis.strict = node.redis.strict.clone();
-            let life = world.start(self.machine, 0, &inbox.wakers.clone(), |io| {
-                drop(io.spawn(Class::Foreground, keep_beating(io.clone(), group, node.clone())));
-                let (nodes, host) = (Published::of(&io, self.id, group, bridge.clone()), Rc::new(ReplicaHost(node.clone(), group)));
-                live(io, Setup { plan: Arc::new(plan), nodes, host, inbox, last_life })
-            });
-            self.lives.insert(group, life);
-        }
+        let (served, replicas) = (plan.clone(), Replicas::alike(&plan, plan.engine.clone()));
+        drop(world.start(machine, 0, &Wakers::new(1), move |io| run_core(io, mailbox::mesh(1).remove(0), served, replicas)));
+        Node { id, machine, figures: figures(plan) }
     }
 }
 
@@ -135,7 +83,6 @@ impl Cluster {
     }
 
     fn step(&mut self) {
-        self.nodes.iter_mut().for_each(|node| node.keep_alive(&self.world));
         self.world.run_for(STEP);
     }
 

@@ -1,12 +1,11 @@
-//! The process of a serving node: its threads, its start and its shutdown. It has one thread for each data core, a control core, and in a
-//! cluster a thread for the replicated databases.
+//! The process of a serving node: its threads, its start and its shutdown. It has one thread for each data core, and a control core.
 //!
 //! The only entry point is [`serve`], which takes these steps:
 //!
 //! - It locks the data folder (`folder`), reads certificates and users (`security`), and chooses io_uring or epoll.
 //! - In a cluster, `Membership` finds the node's identity, the cluster key and the first topology.
 //! - It builds the `Plan` that all cores share, and starts each core's thread, which runs `ringkv_shard::start`.
-//! - In a cluster, `Replicas` runs the node's replicas of the databases.
+//! - In a cluster, each core also runs its replicas of the databases.
 //! - The main thread starts the control core, whose admin port shows the node's `Figures`. It then watches the cores until a signal or a
 //!   failure ends the node, and keeps the service manager informed (`service`).
 //!
@@ -31,7 +30,6 @@ pub use check::check_files;
 pub use cluster::names::NETWORK;
 
 use cluster::Membership;
-use databases::Replicas;
 use figures::Figures;
 use health_log::HealthLog;
 use resident::Resident;
@@ -39,6 +37,7 @@ use ringkv_base::credential;
 use ringkv_base::limits::BEGUN_IS_OVER_MS;
 use ringkv_config::{self as config, Config, exit};
 use ringkv_control::{self as control, ControlConfig, ControlHandle, IDLE_MAX};
+use ringkv_databases::Replicas;
 use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::driver::{Backend, Driver};
 use ringkv_io::executor::Executor;
@@ -53,7 +52,6 @@ use ringkv_runtime::plan::RedisPlan;
 use ringkv_runtime::plan::SlotsPlan;
 use ringkv_runtime::plan::{MemcachedPlan, Plan, SentinelPlan, StartFailure};
 use ringkv_runtime::stats::StatsRegistry;
-use ringkv_shard::start;
 use service::Service;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -112,8 +110,7 @@ impl From<StartFailure> for Failure {
                 format!("cannot listen on {address}: this machine does not have that address; --host names one that it has")
             }
             StartFailure::Listen(address, error) => format!("cannot listen on {address} ({error}); --port moves it"),
-            StartFailure::Engine(error) => error.explain(),
-            other => other.to_string(),
+            other => other.explain(),
         };
         Failure { text, code, follows: matches!(failure, StartFailure::Other(_)) }
     }
@@ -160,10 +157,10 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     folder::tell_of_redis_files(&plan, warn);
     membership.iter().for_each(|membership| membership.go_on_asking(&tell));
     folder::look_after(held, plan.clone(), tell.clone()).map_err(|error| os("a thread", error))?;
-    let mut threads = Vec::new();
+    let (mut threads, replicas) = (Vec::new(), databases::replicas(config));
     for (core, ends) in mailbox::mesh(config.cores.len()).into_iter().enumerate() {
         let (plan, wakers, tell, cpu) = (plan.clone(), wakers.clone(), tell.clone(), config.is_pinned.then_some(config.cores[core]));
-        let how = HowToRun { cpu, strict: config.strict_start, spin: config.spin, backend };
+        let how = HowToRun { cpu, strict: config.strict_start, spin: config.spin, backend, replicas: replicas.clone() };
         let body = move || {
             let outcome = run_core(core, how, ends, plan, wakers, &tell);
             // The main thread has gone only when the process is ending anyway.
@@ -171,9 +168,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
         };
         threads.push(host::spawn_thread(&format!("ringkv-{core}"), body).map_err(|error| os("a core's thread", error))?);
     }
-    if let Some(databases) = Replicas::new(config, &plan, backend) {
-        threads.push(host::spawn_thread("ringkv-replicas", || databases.run()).map_err(|error| os("the databases' thread", error))?);
-    } else if host::names(&config.data.join(DATABASES_FOLDER)).is_ok() {
+    if plan.cluster.is_none() && host::names(&config.data.join(DATABASES_FOLDER)).is_ok() {
         warn("the data folder has a cluster's databases, which a node by itself does not show: start it with the cluster's flags");
     }
     let watched = Watched { config, is_new, plan: &plan, wakers: &wakers, backend, membership, tell, figures: OnceCell::new() };
@@ -260,7 +255,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
     let say = tell.clone();
     let cluster = membership.map(|membership| membership.plan(Box::new(move |line| drop(say.send(News::Said(line.to_owned()))))));
     let cores = config.cores.len();
-    let memory_bytes = (config.memory_bytes - config.redis_memory_bytes.unwrap_or(0)) as usize / cores;
+    let memory_bytes = config.memory_bytes as usize / cores;
     let engine = EngineConfig {
         // In a cluster others may still bring what is older: there the dead are forgotten by floors alone (rules G1 to G6).
         forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| cluster.is_none()),
@@ -268,6 +263,8 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         writer: cluster.as_ref().map_or(0, |cluster| cluster.node as u16),
         ..EngineConfig::new(0, memory_bytes, host::random_u64())
     };
+    let registry = Arc::new(StatsRegistry::default());
+    registry.set_memory_limit_bytes(config.memory_bytes);
     Plan {
         data: config.data.clone(),
         listen: config.native,
@@ -277,8 +274,8 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         durability: config.durability,
         secret,
         memory_bytes,
-        engine,
-        registry: Arc::new(StatsRegistry::default()),
+        engine: if cluster.is_some() { engine.shared() } else { engine },
+        registry,
         cluster,
         redis: RedisPlan {
             spread: config.spread.clone(),
@@ -317,8 +314,8 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
 }
 
 /// How a data core's thread runs.
-#[derive(Clone, Copy)]
 struct HowToRun {
+    replicas: Replicas,
     /// The CPU that it stays on.
     cpu: Option<usize>,
     strict: bool,
@@ -348,7 +345,7 @@ fn run_core(
     let mut executor = Executor::new(driver, core, wakers);
     executor.set_spin(how.spin);
     let io = executor.handle();
-    executor.run(async move { start::run(io, ends, plan).await }).map_err(Failure::from)
+    executor.run(ringkv_databases::run_core(io, ends, plan, how.replicas)).map_err(Failure::from)
 }
 
 fn degrade(strict: bool, line: String, tell: &mpsc::Sender<News>) -> Result<(), Failure> {
@@ -397,7 +394,6 @@ fn watch(
         }
         if !std::mem::replace(&mut stopping, true) {
             plan.stop.store(true, Ordering::Release);
-            plan.cluster.iter().filter_map(|cluster| cluster.bridge.as_ref()).for_each(|bridge| bridge.stop());
             (0..cores).for_each(|core| node.wakers.wake_from_outside(core));
         }
     };

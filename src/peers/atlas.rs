@@ -13,6 +13,10 @@ pub struct Atlas {
     pub maps: Vec<(u8, KeyMap)>,
     /// The setting `timeout`.
     pub idle_seconds: u64,
+    /// Those of `groups` that are to end. Sessions leave them.
+    pub ending: Vec<GroupId>,
+    /// The groups that have ended. This is no hint: they had no keys, and their numbers are never used again.
+    pub ended: Vec<GroupId>,
 }
 
 fn put_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
@@ -37,12 +41,17 @@ impl Atlas {
             put_bytes(out, &bytes);
         }
         put_varint(out, self.idle_seconds);
+        put_groups(out, &self.ending);
+        put_groups(out, &self.ended);
     }
 
     pub fn read(reader: &mut Reader<'_>) -> Result<Atlas, Malformed> {
         let groups = read_groups(reader)?;
         let maps = (0..reader.varint()?).map(|_| Ok((reader.u8()?, KeyMap::decode(reader.bytes()?)?))).collect::<Result<_, Malformed>>()?;
-        Ok(Atlas { groups, maps, idle_seconds: reader.varint()? })
+        let idle_seconds = reader.varint()?;
+        // Releases before 0.1.2 send no more.
+        let (ending, ended) = if reader.is_empty() { (Vec::new(), Vec::new()) } else { (read_groups(reader)?, read_groups(reader)?) };
+        Ok(Atlas { groups, maps, idle_seconds, ending, ended })
     }
 
     /// None: the database is not spread.

@@ -1,28 +1,133 @@
 //! Opens a link to another node: to one of its cores, or to its databases.
 
 use super::announce::Contacts;
-use super::bridge::{Caller, DatabasesBridge, core_of_group};
-use super::line::{Dialled, Line, Nodes, Unreached};
 use ringkv_base::drill;
-use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_CONNECT_MS_MAX, PEER_FRAME_BYTES_MAX};
+use ringkv_base::limits::HELLO_BYTES_MAX;
 use ringkv_cluster::databases::Placement;
-use ringkv_cluster::groups::{GroupId, Seats, vnode_of};
-use ringkv_io::{Io, Socket, SocketAddr};
+use ringkv_cluster::gossip::wire::Key;
+use ringkv_cluster::groups::{GroupId, Seats};
+use ringkv_io::{Boxed, Io, Socket, SocketAddr};
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{FrameReader, HEADER_BYTES};
 use ringkv_wire::native::decode_reply;
 use ringkv_wire::peer_hello::{self, PEER_VERSION_MIN, PeerHello, peer_version, transcript};
-use std::cell::RefCell;
+use ringkv_wire::peer_stream::set_frame_id;
 use std::io::ErrorKind;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// A link, and what came over it already. The error is a sentence where the other side refuses.
-pub type Attempt = Result<(Socket, FrameReader, Vec<u8>), Option<String>>;
+/// What a node says of itself when it calls another.
+#[derive(Clone)]
+pub struct Caller {
+    pub me: u64,
+    /// Tells this process from another that claims the same id.
+    pub boot: u64,
+    pub key: Key,
+    pub cluster: u64,
+    pub vnodes: u32,
+    pub epoch: u64,
+}
+
+/// Each class of streams has its own links, so that leases wait neither for clients nor for copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TrafficClass {
+    /// Raft and status.
+    Control,
+    Requests,
+    Copies,
+}
+
+impl TrafficClass {
+    pub(crate) const ALL: [TrafficClass; 3] = [TrafficClass::Control, TrafficClass::Requests, TrafficClass::Copies];
+}
+
+/// A core asks for a link that carries streams.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkWish {
+    pub core: u16,
+    pub traffic: TrafficClass,
+}
+
+impl LinkWish {
+    /// As the frame id of a hello. It is not 0.
+    pub fn id(self) -> u64 {
+        u64::from(self.core) << 4 | (self.traffic as u64 + 1)
+    }
+
+    pub fn of_id(id: u64) -> Option<LinkWish> {
+        Some(LinkWish { core: (id >> 4).try_into().ok()?, traffic: *TrafficClass::ALL.get((id as usize & 0xF).checked_sub(1)?)? })
+    }
+}
+
+/// A connection behind its hello.
+pub struct Called {
+    pub socket: Socket,
+    /// What came over it already.
+    pub rest: Vec<u8>,
+    /// The node has granted a `LinkWish`.
+    pub has_streams: bool,
+}
+
+/// The error is a sentence where the other side refuses.
+pub type Attempt = Result<Called, Option<String>>;
+
+/// Why there is no stream to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unreached {
+    Silent,
+    /// No connection to it can be made, or it refuses the hello.
+    Blocked,
+    /// The TLS handshake fails.
+    Tls,
+    /// Its program knows no such group.
+    Older,
+}
+
+impl Unreached {
+    pub(crate) fn of(refusal: Option<&str>) -> Unreached {
+        match refusal {
+            // Released programs say it with these words.
+            Some(why) if why.contains(", and core ") && why.ends_with(" is wanted") => Unreached::Older,
+            Some(why) if why.starts_with("TLS: ") => Unreached::Tls,
+            _ => Unreached::Blocked,
+        }
+    }
+}
+
+/// The cluster as one core sees it. Real nodes have `Published`; the simulator can also play the topology.
+pub trait Network {
+    fn me(&self) -> u64;
+
+    /// None until the cluster is founded.
+    fn placement(&self, group: GroupId) -> Option<Arc<Placement>>;
+
+    fn address(&self, node: u64) -> Option<SocketAddr>;
+
+    /// Connects to a node's databases. An older release takes the connection as one stream to `group`.
+    fn call(&self, node: u64, group: GroupId, wish: LinkWish) -> Boxed<'_, Attempt>;
+
+    /// Where groups can be led. None while vnodes move.
+    fn seats(&self) -> Option<Seats> {
+        None
+    }
+
+    /// Why this node gets no new connection to the leader: its wall clock is far off, its certificate has ended, or the way is blocked.
+    fn why_refused(&self) -> Option<String> {
+        None
+    }
+
+    /// Whether a node is known to run, even if this one cannot reach it.
+    fn is_alive(&self, _node: u64) -> bool {
+        false
+    }
+
+    /// Where clients of Redis Cluster reach the nodes. None until that is known.
+    fn contacts(&self) -> Option<Arc<Contacts>> {
+        None
+    }
+}
 
 /// Connects and says hello. The error is a sentence where the other refuses, or is not whom it should be.
-pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16)) -> Attempt {
+pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16), wish: Option<LinkWish>) -> Attempt {
     if drill::is_cut_off() {
         return Err(None);
     }
@@ -47,9 +152,10 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
     };
     let mut bytes = Vec::new();
     peer_hello::encode_hello(&mut bytes, &hello);
+    set_frame_id(&mut bytes, wish.map_or(0, LinkWish::id));
     io.send(&socket, bytes).await.map_err(|_| None)?;
     let mut said = Vec::new();
-    let welcome = loop {
+    let (welcome, granted) = loop {
         // With TLS 1.3, the other side rejects this node's certificate only after the handshake.
         let chunk = io.receive_chunk(&socket).await.map_err(of_tls)?.ok_or(None)?;
         said.extend_from_slice(&chunk);
@@ -64,9 +170,9 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
             return Err(Some(why));
         }
         let welcome = peer_hello::decode_welcome(&frame).map_err(|error| Some(error.what.to_owned()))?;
-        let used = HEADER_BYTES + frame.body.len();
+        let (used, granted) = (HEADER_BYTES + frame.body.len(), LinkWish::of_id(frame.id));
         said.drain(..used);
-        break welcome;
+        break (welcome, granted);
     };
     if welcome.from != node {
         return Err(Some(format!("at {address} is node {}", welcome.from)));
@@ -77,76 +183,5 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
     let mut proof = Vec::new();
     peer_hello::encode_proof(&mut proof, &caller.key.prove(&transcript(true, &hello, &welcome.nonce)));
     io.send(&socket, proof).await.map_err(|_| None)?;
-    Ok((socket, FrameReader::new(PEER_FRAME_BYTES_MAX), said))
-}
-
-/// The nodes of a real cluster, as core 0 has published them.
-pub struct Published {
-    io: Io,
-    me: u64,
-    group: GroupId,
-    bridge: Arc<DatabasesBridge>,
-    /// As of the last topology that was looked at.
-    placement: RefCell<Option<Arc<Placement>>>,
-}
-
-impl Published {
-    pub fn of(io: &Io, me: u64, group: GroupId, bridge: Arc<DatabasesBridge>) -> Rc<dyn Nodes> {
-        Rc::new(Published { io: io.clone(), me, group, bridge, placement: RefCell::default() })
-    }
-}
-
-impl Nodes for Published {
-    fn me(&self) -> u64 {
-        self.me
-    }
-
-    fn group(&self) -> GroupId {
-        self.group
-    }
-
-    fn of_group(&self, group: GroupId) -> Rc<dyn Nodes> {
-        Published::of(&self.io, self.me, group, self.bridge.clone())
-    }
-
-    fn seats(&self) -> Option<Seats> {
-        Seats::of(&self.bridge.directory()?.topology)
-    }
-
-    fn placement(&self) -> Option<Arc<Placement>> {
-        let (directory, mut known) = (self.bridge.directory()?, self.placement.borrow_mut());
-        let (topology, vnode) = (&directory.topology, vnode_of(self.group));
-        if vnode < topology.vnodes() && known.as_ref().is_none_or(|known| known.epoch != topology.epoch()) {
-            *known = Placement::of_vnode(topology, vnode).map(Arc::new);
-        }
-        known.clone()
-    }
-
-    fn why_refused(&self) -> Option<String> {
-        self.bridge.directory()?.why_refused.clone()
-    }
-
-    fn contacts(&self) -> Option<Arc<Contacts>> {
-        Some(self.bridge.directory()?.contacts.clone())
-    }
-
-    fn is_alive(&self, node: u64) -> bool {
-        self.bridge.directory().is_some_and(|directory| !directory.doubted.contains(&node))
-    }
-
-    fn dial(&self, node: u64) -> Dialled<'_> {
-        Box::pin(async move {
-            let directory = self.bridge.directory().ok_or(Unreached::Silent)?;
-            let (_, address) = directory.addresses.iter().find(|(id, _)| *id == node).ok_or(Unreached::Silent)?;
-            let core = core_of_group(self.group);
-            let called = call(&self.io, &directory.caller, *address, (node, core));
-            match self.io.within(Duration::from_millis(LINK_CONNECT_MS_MAX), called).await {
-                Some(Ok((socket, _, rest))) => Ok(Line::new(&self.io, socket, &rest)),
-                // Released programs say it with these words.
-                Some(Err(Some(why))) if why.ends_with(&format!("core {core} is wanted")) => Err(Unreached::Older),
-                Some(Err(Some(why))) if why.starts_with("TLS: ") => Err(Unreached::Tls),
-                _ => Err(Unreached::Blocked),
-            }
-        })
-    }
+    Ok(Called { socket, rest: said, has_streams: wish.is_some() && granted == wish })
 }

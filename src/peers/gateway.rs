@@ -1,33 +1,39 @@
-//! Finds the leader of one group of a cluster's databases, for one thread. The first group's gateway also knows the other groups, and has
+//! Finds the leader of one group of a cluster's databases, for one core. The first group's gateway also knows the other groups, and has
 //! their gateways.
 //!
-//! From its first use on, a core listens to the status of each node that has the databases. The leader is the node that serves in the
-//! highest term. This is only a hint: a leader that was deposed answers nothing.
+//! From the first use on any core, the group's core listens to the status of each node that has the group, and tells the other cores of
+//! changes. The leader is the node that serves in the highest term. This is only a hint: a leader that was deposed answers nothing.
 //!
 //! A leader may serve the others while this node cannot connect to it, as behind a firewall or with a certificate that has ended. No
 //! election mends that, so clients are refused. An old connection may outlive the trouble, so core 0 also dials the leader now and then.
 
 use super::atlas::Atlas;
-use super::bridge::name_of;
-use super::line::{Line, Nodes, Unreached};
-use super::summary::{DatabasesView, ReplicaView, Summary, Traffic, read_status};
+use super::bridge::{DatabasesBridge, name_of};
+use super::dial::Unreached;
+use super::heard::SharedHeard;
+use super::line::Line;
+use super::nodes::Nodes;
+use super::notice::Notice;
+use super::summary::{DatabasesView, ReplicaView, Traffic, read_status};
 use ringkv_base::limits::DATABASES;
-use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_io::signal::Signal;
+use ringkv_io::signal::{Either, Signal, either};
 use ringkv_io::{Class, Io};
 use ringkv_wire::relay::{Disk, Purpose, Status};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a replica sends its status while nothing changes.
+pub use super::heard::Leader;
+
+/// A replica sends small changes of its status at most this often. To an older release it also repeats it this often.
 pub const STATUS_EVERY: Duration = Duration::from_millis(250);
-/// A replica counts as missing after this long without a status.
+/// A replica counts as missing if its first status takes this long, or any status of an older release.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
-/// New clients are not sent to a replica after this long without a status.
+/// New clients are not sent to a replica after this long without a sign of life.
 const LATE_AFTER: Duration = STATUS_EVERY.saturating_mul(3);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const OLDER_PAUSE: Duration = Duration::from_secs(1);
@@ -41,61 +47,56 @@ const BLOCKED_MAX: Duration = SILENT_AFTER.saturating_add(Duration::from_millis(
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 const PROBING_NODES: usize = 50;
 
-/// A node that serves the databases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Leader {
-    pub term: u64,
-    pub node: u64,
-}
-
-/// See the module.
 pub struct Gateway {
     pub io: Io,
-    pub nodes: Rc<dyn Nodes>,
-    /// What each watched node said last. None: it is being dialled, and has not failed yet.
-    said: RefCell<BTreeMap<u64, Option<Result<Status, Unreached>>>>,
-    /// When each watched node sent its last status.
-    heard_at: RefCell<BTreeMap<u64, Mono>>,
+    pub nodes: Nodes,
+    bridge: Arc<DatabasesBridge>,
+    heard: Arc<SharedHeard>,
+    /// This core's copies of what requests need.
     leader: Cell<Option<Leader>>,
-    /// When there last was a leader, and a majority. None before the first use.
-    last_seen: Cell<Option<(Mono, Mono)>>,
-    /// A client has asked for the leader, or there has been one.
+    atlas: RefCell<Option<Rc<Atlas>>>,
+    stage: Cell<Stage>,
+    is_watching: Cell<bool>,
     is_awaited: Cell<bool>,
-    /// Nodes that run, and to which dials fail: since when, and why.
-    blocked: RefCell<BTreeMap<u64, (Mono, Unreached)>>,
-    /// Raised when the leader changes, and again and again while there is none.
+    /// Raised when the leader or the stage changes, and again and again while there is no leader.
     pub changed: Signal,
-    /// The last summary, and the leader that sent it.
-    summary: RefCell<Option<(Leader, Summary)>>,
-    /// What the clients of this node have done at all other leaders.
-    traffic: Cell<Traffic>,
     /// Each relayed client holds a clone.
     clients: Rc<()>,
-    /// None until a leader was heard.
-    atlas: RefCell<Option<Rc<Atlas>>>,
     others: RefCell<BTreeMap<GroupId, Rc<Gateway>>>,
 }
 
+/// What the atlas says of a group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    InUse,
+    Ending,
+    Ended,
+}
+
 impl Gateway {
-    pub fn new(io: &Io, nodes: Rc<dyn Nodes>) -> Rc<Gateway> {
-        let (said, heard_at, leader, last_seen, is_awaited, blocked, changed) = Default::default();
-        let (summary, traffic, clients, atlas, others) = Default::default();
-        Rc::new(Gateway {
-            io: io.clone(),
+    fn new(nodes: Nodes, bridge: &Arc<DatabasesBridge>, stage: Stage) -> Rc<Gateway> {
+        let gateway = Rc::new(Gateway {
+            io: nodes.switch.io.clone(),
+            heard: bridge.heard(nodes.group()),
             nodes,
-            said,
-            heard_at,
-            leader,
-            last_seen,
-            is_awaited,
-            blocked,
-            changed,
-            summary,
-            traffic,
-            clients,
-            atlas,
-            others,
-        })
+            bridge: bridge.clone(),
+            leader: Cell::new(None),
+            atlas: RefCell::default(),
+            stage: Cell::new(stage),
+            is_watching: Cell::new(false),
+            is_awaited: Cell::new(false),
+            changed: Signal::new(),
+            clients: Rc::default(),
+            others: RefCell::default(),
+        });
+        gateway.refresh();
+        gateway
+    }
+
+    pub(crate) fn first(nodes: Nodes, bridge: &Arc<DatabasesBridge>) -> Rc<Gateway> {
+        let first = Gateway::new(nodes, bridge, Stage::InUse);
+        drop(first.io.spawn(Class::Foreground, first.clone().keep_looking()));
+        first
     }
 
     pub fn group(&self) -> GroupId {
@@ -104,14 +105,19 @@ impl Gateway {
 
     /// For the first group's gateway: that of any group. It watches that group from now on.
     pub fn of(self: &Rc<Gateway>, group: GroupId) -> Rc<Gateway> {
-        debug_assert_eq!(self.group(), FIRST);
-        let new = || Gateway::new(&self.io, self.nodes.of_group(group));
-        let gateway = if group == FIRST { self.clone() } else { self.others.borrow_mut().entry(group).or_insert_with(new).clone() };
+        let gateway = self.get(group);
         gateway.begin();
         gateway
     }
 
+    pub(crate) fn get(self: &Rc<Gateway>, group: GroupId) -> Rc<Gateway> {
+        debug_assert_eq!(self.group(), FIRST);
+        let new = || Gateway::new(self.nodes.of_group(group), &self.bridge, self.stage_of(group));
+        if group == FIRST { self.clone() } else { self.others.borrow_mut().entry(group).or_insert_with(new).clone() }
+    }
+
     /// For the first group's gateway: the last atlas that a leader has sent. None until a leader was heard.
+    #[inline]
     pub fn atlas(&self) -> Option<Rc<Atlas>> {
         self.atlas.borrow().clone()
     }
@@ -121,12 +127,52 @@ impl Gateway {
         self.atlas().iter().flat_map(|atlas| &atlas.groups).map(|group| self.of(*group)).collect()
     }
 
+    fn stage_of(&self, group: GroupId) -> Stage {
+        match self.atlas() {
+            Some(atlas) if atlas.ended.contains(&group) => Stage::Ended,
+            Some(atlas) if atlas.ending.contains(&group) => Stage::Ending,
+            _ => Stage::InUse,
+        }
+    }
+
+    /// For the first group's gateway: whether a group is known to have ended.
+    pub fn has_ended(&self, group: GroupId) -> bool {
+        self.stage_of(group) == Stage::Ended
+    }
+
+    /// Whether this group is to end, or has.
+    #[inline]
+    pub fn is_ending(&self) -> bool {
+        self.stage.get() != Stage::InUse
+    }
+
+    /// Takes over what the group's core has found.
+    pub(crate) fn refresh(&self) {
+        let heard = self.heard.get();
+        if self.atlas().as_deref() != heard.atlas.as_deref() {
+            self.atlas.replace(heard.atlas.as_deref().cloned().map(Rc::new));
+            for (group, other) in self.others.borrow().iter() {
+                if other.stage.replace(self.stage_of(*group)) != other.stage.get() {
+                    other.changed.raise();
+                }
+            }
+        }
+        if self.leader.replace(heard.leader) != heard.leader {
+            self.changed.raise();
+        }
+    }
+
     fn begin(self: &Rc<Gateway>) {
+        if self.is_awaited.replace(true) {
+            return;
+        }
         self.begin_watching();
         // The first client of a cluster that is starting gets its full time to wait.
-        if !self.is_awaited.replace(true) {
-            self.last_seen.set(Some((self.io.now(), self.io.now())));
-        }
+        self.heard.update(|heard| {
+            if !std::mem::replace(&mut heard.is_awaited, true) {
+                heard.last_seen = Some((self.io.now(), self.io.now()));
+            }
+        });
     }
 
     /// Watches the replicas without a client, and tries again and again whether the leader takes new connections.
@@ -138,7 +184,7 @@ impl Gateway {
     async fn keep_probing(self: Rc<Gateway>) {
         loop {
             if let Some(Leader { node, .. }) = self.leader().filter(|leader| leader.node != self.nodes.me()) {
-                self.note_dial(node, self.nodes.dial(node)).await.ok();
+                self.note_dial(node, self.nodes.switch.call(node, self.group())).await.ok();
             }
             let nodes = self.nodes.placement().map_or(1, |placement| placement.nodes.len());
             self.io.sleep(PROBE_EVERY * nodes.div_ceil(PROBING_NODES).max(1) as u32).await;
@@ -146,14 +192,16 @@ impl Gateway {
     }
 
     /// Waits for a dial, and remembers whether the way to the node is blocked.
-    async fn note_dial(&self, node: u64, dial: impl Future<Output = Result<Line, Unreached>>) -> Result<Line, Unreached> {
+    async fn note_dial<T>(&self, node: u64, dial: impl Future<Output = Result<T, Unreached>>) -> Result<T, Unreached> {
         let began = self.io.now();
         let dialled = dial.await;
-        let mut blocked = self.blocked.borrow_mut();
-        let since = blocked.remove(&node).map_or(began, |(since, _)| since);
-        if let Err(why @ (Unreached::Blocked | Unreached::Tls)) = dialled {
-            blocked.insert(node, (since, why));
-        }
+        let has_address = self.nodes.switch.network.address(node).is_some();
+        self.heard.update(|heard| {
+            let since = heard.blocked.remove(&node).map_or(began, |(since, _)| since);
+            if has_address && let Err(why @ (Unreached::Blocked | Unreached::Tls)) = dialled {
+                heard.blocked.insert(node, (since, why));
+            }
+        });
         dialled
     }
 
@@ -164,11 +212,11 @@ impl Gateway {
             Some(leader) => leader.node == node,
             // A hand-over between two nodes that answer takes less.
             None => {
-                self.last_seen.get().is_some_and(|(led, _)| now.since(led) > MISSING_MAX)
-                    && self.said.borrow().values().flatten().flatten().any(|status| status.has_leader)
+                self.heard.get().last_seen.is_some_and(|(led, _)| now.since(led) > MISSING_MAX)
+                    && self.heard.get().said.values().flatten().flatten().any(|status| status.has_leader)
             }
         };
-        let blocked = self.blocked.borrow();
+        let blocked = &self.heard.get().blocked;
         let (node, (_, why)) = blocked.iter().find(|(node, (since, _))| now.since(*since) > BLOCKED_MAX && may_lead(**node))?;
         let hint = if *why == Unreached::Tls { "TLS fails; check the certificates of both" } else { "check the network between them" };
         Some(format!("this node cannot connect to node {node}, which runs and has the databases: {hint}"))
@@ -177,7 +225,8 @@ impl Gateway {
     /// Whether other nodes probably reach a leader that this node does not: some replicas run and take none of its connections,
     /// and either a replica hears a leader, or they are a majority and no other node can tell.
     pub fn is_led_elsewhere(&self) -> bool {
-        let (said, blocked, now) = (self.said.borrow(), self.blocked.borrow(), self.io.now());
+        let heard = self.heard.get();
+        let (said, blocked, now) = (&heard.said, &heard.blocked, self.io.now());
         let is_blocked = |node: u64| blocked.get(&node).is_some_and(|(since, _)| now.since(*since) > BLOCKED_MAX);
         if said.values().flatten().flatten().any(|status| status.has_leader) {
             return blocked.keys().any(|node| is_blocked(*node));
@@ -191,78 +240,106 @@ impl Gateway {
         self.leader().filter(|_| self.why_blocked().is_some() && self.nodes.why_refused().is_none()).map(|leader| leader.node)
     }
 
-    fn begin_watching(self: &Rc<Gateway>) {
-        if self.last_seen.get().is_none() {
-            self.last_seen.set(Some((self.io.now(), self.io.now())));
-            drop(self.io.spawn(Class::Foreground, self.clone().keep_watching()));
+    fn is_on_its_core(&self) -> bool {
+        self.nodes.switch.core_of(self.group()) == self.nodes.switch.core()
+    }
+
+    pub(crate) fn begin_watching(self: &Rc<Gateway>) {
+        if self.is_watching.replace(true) {
+            return;
+        }
+        self.heard.update(|heard| _ = heard.last_seen.get_or_insert((self.io.now(), self.io.now())));
+        let switch = &self.nodes.switch;
+        if self.is_on_its_core() { self.look() } else { (switch.post)(switch.core_of(self.group()), Notice::Watch(self.group())) }
+    }
+
+    /// One task of the first group's gateway does this for all.
+    async fn keep_looking(self: Rc<Gateway>) {
+        loop {
+            self.io.tick(LOOK_EVERY).await;
+            for gateway in self.others.borrow().values().chain([&self]).filter(|gateway| gateway.is_watching.get()) {
+                if gateway.is_on_its_core() {
+                    gateway.look();
+                }
+                if gateway.leader().is_none() {
+                    gateway.changed.raise();
+                }
+            }
         }
     }
 
-    async fn keep_watching(self: Rc<Gateway>) {
-        loop {
-            for node in self.nodes.placement().iter().flat_map(|placement| placement.holders()) {
-                self.said.borrow_mut().entry(node).or_insert_with(|| {
-                    drop(self.io.spawn(Class::Foreground, self.clone().watch(node)));
-                    None
-                });
-            }
-            self.judge();
-            self.io.tick(LOOK_EVERY).await;
+    /// The nodes to watch.
+    fn holders(&self) -> BTreeSet<u64> {
+        self.nodes.placement().filter(|_| self.stage.get() != Stage::Ended).map(|placement| placement.holders()).unwrap_or_default()
+    }
+
+    fn look(self: &Rc<Gateway>) {
+        for node in self.holders().into_iter().filter(|node| !self.heard.get().said.contains_key(node)) {
+            self.heard.update(|heard| heard.said.insert(node, None));
+            drop(self.io.spawn(Class::Control, self.clone().watch(node)));
         }
+        self.judge(false);
     }
 
     async fn watch(self: Rc<Gateway>, node: u64) {
-        let is_holder = || self.nodes.placement().is_some_and(|placement| placement.holders().contains(&node));
-        let note = |said| {
-            self.said.borrow_mut().insert(node, Some(said));
-            self.judge();
-        };
-        while is_holder() {
-            let mut opened = self.note_dial(node, Line::open(&*self.nodes, node, &Purpose::Status)).await;
-            let mut atlas = Rc::default();
-            while let Ok(line) = &mut opened
-                && let Some(Ok((status, summary))) = self.io.within(SILENT_AFTER, line.receive()).await.flatten().map(read_status)
-                && (status.serves || is_holder())
-            {
-                let from = Leader { term: status.term, node };
-                if let Some(mut summary) = summary {
-                    atlas = summary.atlas.take().map_or(atlas, Rc::new);
-                    self.take_summary(from, summary);
+        while self.holders().contains(&node) {
+            let why = match self.note_dial(node, self.nodes.open(node, &Purpose::Status)).await {
+                Ok(line) => {
+                    self.listen(node, line).await;
+                    Unreached::Silent
                 }
-                if status.serves && self.leader().is_none_or(|leader| leader <= from) {
-                    self.atlas.replace(Some(Rc::clone(&atlas)));
-                }
-                self.heard_at.borrow_mut().insert(node, self.io.now());
-                note(Ok(status));
-            }
+                Err(why) => why,
+            };
             // This node's replica begins a new life when it stops leading, and is not missing for that.
-            if node == self.nodes.me() && matches!(self.said_by(node), Some(Ok(status)) if status.has_leader) {
-                self.said.borrow_mut().insert(node, None);
-                self.judge();
-                continue;
+            let restarts = node == self.nodes.me() && matches!(self.said_by(node), Some(Ok(status)) if status.has_leader);
+            self.heard.update(|heard| heard.said.insert(node, (!restarts).then_some(Err(why))));
+            self.judge(false);
+            if !restarts {
+                self.io.sleep(if why == Unreached::Older { OLDER_PAUSE } else { LOOK_EVERY }).await;
             }
-            let why = opened.err().unwrap_or(Unreached::Silent);
-            note(Err(why));
-            self.io.sleep(if why == Unreached::Older { OLDER_PAUSE } else { LOOK_EVERY }).await;
         }
-        self.said.borrow_mut().remove(&node);
-        self.heard_at.borrow_mut().remove(&node);
+        self.heard.update(|heard| (heard.said.remove(&node), heard.heard_at.remove(&node)));
     }
 
-    /// Whether a node with the databases sends its status in time. This notices a frozen or cut-off node sooner than an election does.
+    /// Takes a node's status until the stream ends, or the node has nothing to do with the group any more.
+    async fn listen(&self, node: u64, mut line: Line) -> Option<()> {
+        let (mut atlas, mut serves, mut due) = (Arc::<Atlas>::default(), false, Some(self.io.now().plus(SILENT_AFTER)));
+        while serves || self.holders().contains(&node) {
+            let is_older = line.is_older();
+            let Either::One(frame) = either(line.receive(), self.io.tick(LOOK_EVERY)).await else {
+                match due {
+                    Some(due) => (self.io.now() < due).then_some(())?,
+                    None if self.nodes.switch.is_late(node) => _ = self.heard.update(|heard| heard.heard_at.remove(&node)),
+                    None => _ = self.heard.update(|heard| heard.heard_at.insert(node, self.io.now())),
+                }
+                continue;
+            };
+            let (status, mut summary) = read_status(frame?).ok()?;
+            (serves, due) = (status.serves, is_older.then(|| self.io.now().plus(SILENT_AFTER)));
+            atlas = summary.as_mut().and_then(|summary| summary.atlas.take()).map_or(atlas, Arc::new);
+            let from = Leader { term: status.term, node };
+            let is_newest = self.leader().is_none_or(|leader| leader <= from);
+            let has_new_atlas = self.heard.update(|heard| {
+                heard.traffic = summary.as_ref().map_or(heard.traffic, |summary| heard.traffic.plus(summary.traffic));
+                if let Some(summary) = summary.filter(|_| is_newest) {
+                    heard.summary = Some((from, summary));
+                }
+                heard.heard_at.insert(node, self.io.now());
+                heard.said.insert(node, Some(Ok(status)));
+                serves && is_newest && heard.atlas.replace(atlas.clone()).is_none_or(|last| !Arc::ptr_eq(&last, &atlas))
+            });
+            self.judge(has_new_atlas);
+        }
+        None
+    }
+
+    /// Whether a node with the databases answers in time. This notices a frozen or cut-off node sooner than an election does.
     pub fn hears(&self, node: u64) -> bool {
-        node == self.nodes.me() || self.heard_at.borrow().get(&node).is_some_and(|at| self.io.now().since(*at) <= LATE_AFTER)
-    }
-
-    fn take_summary(&self, from: Leader, summary: Summary) {
-        self.traffic.set(self.traffic.get().plus(summary.traffic));
-        if self.leader().is_none_or(|leader| leader <= from) {
-            self.summary.replace(Some((from, summary)));
-        }
+        node == self.nodes.me() || self.heard.get().heard_at.get(&node).is_some_and(|at| self.io.now().since(*at) <= LATE_AFTER)
     }
 
     pub fn traffic(&self) -> Traffic {
-        self.others.borrow().values().fold(self.traffic.get(), |sum, other| sum.plus(other.traffic.get()))
+        self.others.borrow().values().fold(self.heard.get().traffic, |sum, other| sum.plus(other.heard.get().traffic))
     }
 
     /// Counts a relayed client until the result is dropped.
@@ -275,7 +352,7 @@ impl Gateway {
     }
 
     fn said_by(&self, node: u64) -> Option<Result<Status, Unreached>> {
-        self.said.borrow().get(&node).cloned().flatten()
+        self.heard.get().said.get(&node).cloned().flatten()
     }
 
     fn is_missing(&self, node: u64) -> bool {
@@ -293,27 +370,36 @@ impl Gateway {
         placement.most_owners(votes) || placement.most_owners(can_store) && placement.owners.iter().all(|node| !self.is_missing(*node))
     }
 
-    fn judge(&self) {
+    /// On the group's core: finds the leader, and tells all cores of a change.
+    fn judge(&self, has_new_atlas: bool) {
         let serving = |(node, said): (&u64, &Option<Result<Status, Unreached>>)| match said {
             Some(Ok(status)) if status.serves => Some(Leader { term: status.term, node: *node }),
             _ => None,
         };
-        let (leader, now) = (self.said.borrow().iter().filter_map(serving).max(), self.io.now());
+        let (leader, now) = (self.heard.get().said.iter().filter_map(serving).max(), self.io.now());
         let has_majority = self.nodes.placement().is_none_or(|placement| self.has_voters(&placement));
-        let (led, majority) = self.last_seen.get().unwrap_or((now, now));
-        // Time without a majority does not count against the election that follows it.
-        let led = if leader.is_some() || self.leader.get().is_some() || !has_majority { now } else { led };
-        self.last_seen.set(Some((led, if has_majority { now } else { majority })));
-        self.is_awaited.update(|is_awaited| is_awaited || leader.is_some());
-        // Only the leader and missing nodes are dialled again.
-        let is_dialled = |node: u64| self.is_missing(node) || leader.is_some_and(|leader| leader.node == node);
-        self.blocked.borrow_mut().retain(|node, _| is_dialled(*node) && self.nodes.is_alive(*node));
-        if self.leader.replace(leader) != leader || leader.is_none() {
-            self.changed.raise();
+        let switch = &self.nodes.switch;
+        let last = self.heard.update(|heard| {
+            let (led, majority) = heard.last_seen.unwrap_or((now, now));
+            // Time without a majority does not count against the election that follows it.
+            let led = if leader.is_some() || heard.leader.is_some() || !has_majority { now } else { led };
+            heard.last_seen = Some((led, if has_majority { now } else { majority }));
+            heard.is_awaited |= leader.is_some();
+            // Only the leader and missing nodes are dialled again.
+            let is_dialled = |node| matches!(heard.said.get(&node), Some(Some(Err(_)))) || leader.is_some_and(|it| it.node == node);
+            heard.blocked.retain(|node, _| is_dialled(*node) && switch.network.is_alive(*node));
+            std::mem::replace(&mut heard.leader, leader)
+        });
+        if last != leader || has_new_atlas {
+            self.refresh();
+            for core in (0..switch.cores).filter(|core| *core != switch.core()) {
+                (switch.post)(core, Notice::Changed(self.group()));
+            }
         }
     }
 
     /// The leader, as far as this core knows now.
+    #[inline]
     pub fn leader(&self) -> Option<Leader> {
         self.leader.get()
     }
@@ -321,12 +407,13 @@ impl Gateway {
     /// No leader is to be expected soon.
     pub fn is_down(&self) -> bool {
         let is_late = |(led, majority)| self.io.now().since(led) > ELECTION_MAX || self.io.now().since(majority) > MISSING_MAX;
-        self.leader().is_none() && (self.last_seen.get().is_some_and(is_late) || self.has_older() || self.why_blocked().is_some())
+        let is_gone = || self.stage.get() == Stage::Ended || self.heard.get().last_seen.is_some_and(is_late);
+        self.leader().is_none() && (is_gone() || self.has_older() || self.why_blocked().is_some())
     }
 
     /// The group cannot be founded, because a node runs an older program.
     fn has_older(&self) -> bool {
-        self.is_unfounded() && self.said.borrow().values().any(|said| *said == Some(Err(Unreached::Older)))
+        self.is_unfounded() && self.heard.get().said.values().any(|said| *said == Some(Err(Unreached::Older)))
     }
 
     /// Waits for a leader, unless the databases are down.
@@ -339,7 +426,7 @@ impl Gateway {
     /// As `find`, and waits until every holder was tried.
     pub async fn hear_all(self: &Rc<Gateway>) {
         self.find().await;
-        while self.said.borrow().values().any(Option::is_none) {
+        while self.heard.get().said.values().any(Option::is_none) {
             self.io.sleep(LOOK_EVERY).await;
         }
     }
@@ -347,7 +434,7 @@ impl Gateway {
     /// The group does not exist yet: a majority of its owners has no data of it.
     pub fn is_unfounded(&self) -> bool {
         let is_empty = |node| self.said_by(node).is_some_and(|said| said.map_or_else(|why| why == Unreached::Older, |it| !it.has_data()));
-        let has_data = self.said.borrow().values().flatten().flatten().any(Status::has_data);
+        let has_data = self.heard.get().said.values().flatten().flatten().any(Status::has_data);
         !has_data && self.nodes.placement().is_none_or(|placement| placement.most_owners(is_empty))
     }
 
@@ -357,7 +444,7 @@ impl Gateway {
         let is_settled = |status: &Status| status.settled_epoch >= placement.since;
         // A newcomer says so itself, since it may have lost its disk.
         let have_all = placement.newcomers().all(|node| matches!(self.said_by(node), Some(Ok(status)) if is_settled(&status)));
-        let said = self.said.borrow();
+        let said = &self.heard.get().said;
         // A replica that does not know of the move yet may still found the group.
         let stays_unfounded = self.is_unfounded() && said.values().flatten().flatten().all(|status| status.epoch >= placement.since);
         have_all && said.values().flatten().flatten().any(is_settled) || stays_unfounded
@@ -418,9 +505,9 @@ impl Gateway {
 
     /// The keys of each database in all groups, as their leaders last said.
     fn keys(&self) -> Option<Vec<(u8, Option<u64>)>> {
-        let mut sums: BTreeMap<u8, Option<u64>> = self.summary.borrow().as_ref()?.1.keys.iter().copied().collect();
-        for other in self.others.borrow().values() {
-            for (number, keys) in other.summary.borrow().iter().flat_map(|(_, summary)| &summary.keys) {
+        let mut sums: BTreeMap<u8, Option<u64>> = self.heard.get().summary.as_ref()?.1.keys.iter().copied().collect();
+        for other in self.others.borrow().values().filter(|other| !other.is_ending()) {
+            for (number, keys) in other.heard.get().summary.iter().flat_map(|(_, summary)| &summary.keys) {
                 let sum = sums.entry(*number).or_insert(Some(0));
                 *sum = sum.zip(*keys).map(|(sum, keys)| sum + keys);
             }
@@ -436,7 +523,7 @@ impl Gateway {
 
     /// What the operator's page shows.
     pub fn view(&self) -> DatabasesView {
-        let (leader, last) = (self.leader(), self.summary.borrow());
+        let (leader, last) = (self.leader(), &self.heard.get().summary);
         let current = last.as_ref().filter(|(from, _)| Some(*from) == leader).map(|(_, summary)| summary);
         let replica = |node| {
             let (state, is_well) = self.state_of(node);

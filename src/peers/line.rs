@@ -1,66 +1,11 @@
-//! A connection to the databases of a node, in frames (`wire::relay`), and the seam through which such connections are made.
+//! A stream to a replica of the databases, in frames (`wire::relay`). `Nodes::open` makes one.
 
-use super::announce::Contacts;
 use ringkv_base::drill;
-use ringkv_cluster::databases::Placement;
-use ringkv_cluster::groups::{FIRST, GroupId, Seats};
 use ringkv_io::{Io, Socket};
-use ringkv_wire::relay::{Frames, Purpose, put_frame};
-use std::pin::Pin;
-use std::rc::Rc;
-use std::sync::Arc;
+use ringkv_wire::relay::{Frames, put_frame};
+use std::time::Duration;
 
-/// Why there is no line to a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unreached {
-    Silent,
-    /// No connection to it can be made, or it refuses the hello.
-    Blocked,
-    /// The TLS handshake fails.
-    Tls,
-    /// Its program knows no such group.
-    Older,
-}
-
-pub type Dialled<'a> = Pin<Box<dyn Future<Output = Result<Line, Unreached>> + 'a>>;
-
-/// The cluster as one group of the databases sees it. Real nodes and the simulator each have one.
-pub trait Nodes {
-    fn me(&self) -> u64;
-
-    fn group(&self) -> GroupId {
-        FIRST
-    }
-
-    /// The same for another group.
-    fn of_group(&self, group: GroupId) -> Rc<dyn Nodes>;
-
-    /// Where groups can be led. None while vnodes move.
-    fn seats(&self) -> Option<Seats> {
-        None
-    }
-
-    /// None until the cluster is founded.
-    fn placement(&self) -> Option<Arc<Placement>>;
-
-    /// Why this node gets no new connection to the leader: its wall clock is far off, its certificate has ended, or the way is blocked.
-    fn why_refused(&self) -> Option<String>;
-
-    /// Whether a node is known to run, even if this one cannot reach it.
-    fn is_alive(&self, _node: u64) -> bool {
-        false
-    }
-
-    /// Where clients of Redis Cluster reach the nodes. None until that is known.
-    fn contacts(&self) -> Option<Arc<Contacts>> {
-        None
-    }
-
-    /// Connects to a node's replica of the group, within a second.
-    fn dial(&self, node: u64) -> Dialled<'_>;
-}
-
-/// See the module. Dropping it ends the connection.
+/// Dropping it ends the stream.
 pub struct Line {
     io: Io,
     pub socket: Socket,
@@ -75,11 +20,14 @@ impl Line {
         Line { io: io.clone(), socket, frames }
     }
 
-    /// Dials a node and says what for.
-    pub async fn open(nodes: &dyn Nodes, node: u64, purpose: &Purpose) -> Result<Line, Unreached> {
-        let line = nodes.dial(node).await?;
-        line.send(|out| purpose.put(out)).await.ok_or(Unreached::Silent)?;
-        Ok(line)
+    /// Whether the other end runs a release before 0.1.2. The stream then is a connection of its own, and both ends send keepalives.
+    pub fn is_older(&self) -> bool {
+        !self.socket.is_carried()
+    }
+
+    /// As `receive`. The stream of an older release also ends if no frame comes within `silence_max`.
+    pub async fn receive_watched(&mut self, silence_max: Duration) -> Option<&[u8]> {
+        if self.is_older() { self.io.clone().within(silence_max, self.receive()).await? } else { self.receive().await }
     }
 
     /// Sends a frame whose body `fill` appends. None: the connection has ended.
@@ -94,6 +42,10 @@ impl Line {
 
     /// The body of the next frame. None: the connection has ended, or the frame is damaged. Nothing is lost if this is dropped early.
     pub async fn receive(&mut self) -> Option<&[u8]> {
+        if !self.frames.is_ready() {
+            // The last frame may have been large, and the next may be long in coming.
+            self.frames.feed(&[]);
+        }
         while !self.frames.is_ready() {
             self.frames.feed(&self.io.receive_chunk(&self.socket).await.ok()??);
         }

@@ -1,9 +1,9 @@
-//! The state of a core's links to the cores of other nodes. `peers` connects them and reads from them.
+//! The state of a core's links to the cores of other nodes. `dialler` connects them and reads from them.
 
 use ringkv_base::limits::LINKS_MAX;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::time::Mono;
-use ringkv_cluster::pulse::{Beat, Pulse};
+use ringkv_cluster::pulse::{Beat, Patience, Pulse};
 use ringkv_io::signal::Signal;
 use ringkv_io::{Io, OnSent, Socket};
 use std::cell::{Cell, RefCell};
@@ -21,6 +21,7 @@ const SPARE_BYTES_MAX: usize = 1024 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct At {
     pub node: u64,
+    /// For a link with streams, its `TrafficClass`. The other node chooses the core.
     pub core: u16,
 }
 
@@ -42,17 +43,17 @@ pub struct Link {
     pub index: u32,
     pub state: Cell<LinkState>,
     /// Rises when a connection begins or ends, so that a late completion from an old connection can be ignored.
-    pub life: Cell<u32>,
+    pub(crate) life: Cell<u32>,
     pub out: RefCell<Vec<u8>>,
     spare: Cell<Vec<u8>>,
-    pub sending: Cell<usize>,
-    pub socket: RefCell<Option<(Io, Socket)>>,
+    pub(crate) sending: Cell<usize>,
+    pub(crate) socket: RefCell<Option<(Io, Socket)>>,
     dirty: Cell<bool>,
-    pub pulse: Cell<Pulse>,
+    pub(crate) pulse: Cell<Pulse>,
     /// A task is checking why the link is silent.
-    pub doubted: Cell<bool>,
+    pub(crate) doubted: Cell<bool>,
     /// Raised when the node is reported alive, to end the pause before the next attempt.
-    pub redial: Signal,
+    pub(crate) redial: Signal,
 }
 
 /// A send in progress, and the `life` of the link in which it began.
@@ -62,7 +63,39 @@ struct Sending {
 }
 
 impl Link {
-    pub fn flush(self: &Rc<Link>) {
+    pub(crate) fn new(at: At, index: u32) -> Rc<Link> {
+        Rc::new(Link {
+            at,
+            index,
+            state: Cell::new(LinkState::Idle),
+            life: Cell::new(0),
+            out: RefCell::default(),
+            spare: Cell::default(),
+            sending: Cell::new(0),
+            socket: RefCell::default(),
+            dirty: Cell::new(false),
+            pulse: Cell::default(),
+            doubted: Cell::new(false),
+            redial: Signal::default(),
+        })
+    }
+
+    pub(crate) fn begin(&self, io: &Io, socket: &Socket) {
+        self.life.update(|life| life.wrapping_add(1));
+        self.socket.replace(Some((io.clone(), socket.clone())));
+        self.pulse.take();
+    }
+
+    /// Drops the connection, and what was to be sent.
+    pub(crate) fn end(&self) {
+        self.close();
+        self.life.update(|life| life.wrapping_add(1));
+        self.socket.take();
+        self.sending.set(0);
+        self.out.take();
+    }
+
+    pub(crate) fn flush(self: &Rc<Link>) {
         if self.state.get() != LinkState::Up || self.sending.get() > 0 || self.out.borrow().is_empty() {
             return;
         }
@@ -73,7 +106,7 @@ impl Link {
         io.send_to(&socket, out, Rc::new(Sending { link: self.clone(), life: self.life.get() }));
     }
 
-    pub fn feel<T>(&self, what: impl FnOnce(&mut Pulse) -> T) -> T {
+    pub(crate) fn feel<T>(&self, what: impl FnOnce(&mut Pulse) -> T) -> T {
         let mut pulse = self.pulse.get();
         let felt = what(&mut pulse);
         self.pulse.set(pulse);
@@ -81,7 +114,7 @@ impl Link {
     }
 
     /// Closes the connection, if there is one. Its reader then sees the end and reports the broken link.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         if let Some((io, socket)) = &*self.socket.borrow() {
             io.close(socket);
         }
@@ -140,7 +173,7 @@ impl Links {
         self.down.get() == 0 || !self.all.borrow().iter().any(|link| link.at.node == node && link.state.get() == LinkState::Down)
     }
 
-    pub fn set_state(&self, link: &Link, state: LinkState) {
+    pub(crate) fn set_state(&self, link: &Link, state: LinkState) {
         let before = link.state.replace(state);
         self.down.set(self.down.get() + usize::from(state == LinkState::Down) - usize::from(before == LinkState::Down));
     }
@@ -169,20 +202,7 @@ impl Links {
             return None;
         }
         let index = all.len() as u32;
-        all.push(Rc::new(Link {
-            at,
-            index,
-            state: Cell::new(LinkState::Idle),
-            life: Cell::new(0),
-            out: RefCell::default(),
-            spare: Cell::default(),
-            sending: Cell::new(0),
-            socket: RefCell::default(),
-            dirty: Cell::new(false),
-            pulse: Cell::default(),
-            doubted: Cell::new(false),
-            redial: Signal::default(),
-        }));
+        all.push(Link::new(at, index));
         self.by_place.borrow_mut().insert((at.node, u64::from(at.core)), index);
         all.last().cloned()
     }
@@ -191,6 +211,15 @@ impl Links {
         self.all.borrow().get(index as usize).cloned()
     }
 
+    /// A message was written to the link.
+    #[inline]
+    pub fn mark_used(&self, link: &Rc<Link>) {
+        link.feel(Pulse::used);
+        self.mark_dirty(link);
+    }
+
+    /// The same for a keepalive.
+    #[inline]
     pub fn mark_dirty(&self, link: &Rc<Link>) {
         if !link.dirty.replace(true) {
             self.dirty.borrow_mut().push(link.clone());
@@ -219,10 +248,10 @@ impl Links {
     }
 
     /// Checks the pulse of each link that is up. Returns those that need a ping or have gone silent.
-    pub fn look(&self) -> Vec<(Rc<Link>, Beat)> {
+    pub fn look(&self, patience: Patience, stretch: u32) -> Vec<(Rc<Link>, Beat)> {
         let all = self.all.borrow();
         let up = all.iter().filter(|link| link.state.get() == LinkState::Up);
-        up.map(|link| (link.clone(), link.feel(Pulse::look))).filter(|(_, beat)| *beat != Beat::Well).collect()
+        up.map(|link| (link.clone(), link.feel(|pulse| pulse.look(patience, stretch)))).filter(|(_, beat)| *beat != Beat::Well).collect()
     }
 }
 

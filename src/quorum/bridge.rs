@@ -1,71 +1,42 @@
-//! What the cores of a cluster's node do for its databases: see `ringkv_peers::bridge`.
+//! What core 0 does for the databases of its cluster: it says where the nodes are, and passes on the connections that are for them.
 
 use super::cluster::Cluster;
 use super::health;
 use super::replicate::{Proven, prove};
 use ringkv_base::limits::HELLO_MS_MAX;
-use ringkv_cluster::databases::Placement;
-use ringkv_cluster::groups::{GroupId, vnode_of};
+use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::Topology;
-use ringkv_engine::EngineError;
 use ringkv_io::Socket;
 use ringkv_peers::announce::{Contact, Contacts};
-use ringkv_peers::bridge::{DatabasesBridge, Delivery, Directory, group_in};
-use ringkv_peers::line::Line;
+use ringkv_peers::bridge::{DatabasesBridge, Directory};
+use ringkv_peers::dial::LinkWish;
 use ringkv_runtime::health::ended_certificate;
 use ringkv_wire::peer_hello::PeerHello;
-use ringkv_wire::relay::{Purpose, Status};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Finds the replicas that the data folder has. Core 0 calls this before it listens.
-pub async fn open_replicas(cluster: &Cluster, bridge: &DatabasesBridge) -> Result<(), EngineError> {
-    cluster.io.list(cluster.node.data()).await?.iter().filter_map(|entry| group_in(&entry.name)).for_each(|group| bridge.open(group));
-    Ok(())
-}
-
-/// Passes on a link whose hello was answered, once it has shown that it has the cluster's key. The first link for a group starts the
-/// replica on a node that is to have one.
-pub async fn pass_link(cluster: &Rc<Cluster>, group: GroupId, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
-    let io = &cluster.io;
-    let proven = io.within(Duration::from_millis(HELLO_MS_MAX), prove(cluster, &socket, hello, nonce, rest)).await;
-    let (Some(Proven::Yes(rest)), Some(bridge)) = (proven, &cluster.bridge) else { return };
-    let (topology, vnode) = (cluster.topology(), vnode_of(group));
-    if vnode < topology.vnodes() && Placement::of_vnode(&topology, vnode).is_some_and(|it| it.holders().contains(&cluster.me)) {
-        bridge.open(group);
-    }
-    let Some(inbox) = bridge.inbox(group) else {
-        io.within(Duration::from_millis(HELLO_MS_MAX), answer_without_replica(Line::new(io, socket, &rest), topology.epoch())).await;
-        return;
-    };
-    if let Ok((parcel, unread)) = io.detach(socket).await {
-        inbox.deliver(io, Delivery::Peer { from: hello.from, parcel, rest: [rest, unread].concat() });
+/// Passes on a connection whose hello was answered, once it has shown that it has the cluster's key.
+pub async fn pass_link(
+    cluster: &Cluster,
+    wanted: (GroupId, Option<LinkWish>),
+    socket: Socket,
+    hello: &PeerHello,
+    nonce: &[u8; 16],
+    rest: Vec<u8>,
+) {
+    let proven = cluster.io.within(Duration::from_millis(HELLO_MS_MAX), prove(cluster, &socket, hello, nonce, rest)).await;
+    if let (Some(Proven::Yes(rest)), Some(peers)) = (proven, &cluster.peers) {
+        peers.take_connection(hello.from, wanted, socket, rest);
     }
 }
 
-/// A group is founded only when all nodes have said what they have of it.
-async fn answer_without_replica(mut line: Line, epoch: u64) -> Option<()> {
-    (Purpose::read(line.receive().await?) == Ok(Purpose::Status)).then_some(())?;
-    line.send(|out| Status { epoch, ..Status::default() }.put(out)).await
-}
-
-/// Lends the databases memory. Core 0 also tells them what it knows of the cluster.
-pub(crate) async fn keep_serving(cluster: Rc<Cluster>, bridge: Arc<DatabasesBridge>) {
-    let mut lent = 0;
+pub(crate) async fn keep_publishing(cluster: Rc<Cluster>, bridge: Arc<DatabasesBridge>) {
     while !cluster.is_ending() {
-        if cluster.core() == 0 {
-            publish(&cluster, &bridge);
-        }
-        let borrowed: usize = bridge.replicas().iter().map(|(_, inbox)| inbox.borrowed_bytes.load(Ordering::Relaxed)).sum();
-        let wanted = borrowed / usize::from(cluster.node.cores);
-        if std::mem::replace(&mut lent, wanted) != wanted {
-            cluster.engine.lend(wanted);
-        }
+        publish(&cluster, &bridge);
         cluster.io.tick(LOOK_EVERY).await;
     }
 }

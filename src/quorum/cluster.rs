@@ -23,10 +23,10 @@ use ringkv_cluster::takeover::TakenOver;
 use ringkv_cluster::topology::{Change, NodeSpec, Seating, Topology};
 use ringkv_cluster::{topology_codec, words};
 use ringkv_io::SocketAddr;
-use ringkv_peers::bridge::DatabasesBridge;
-use ringkv_peers::dial::Published;
+use ringkv_peers::Peers;
 use ringkv_peers::gateway::Gateway;
 use ringkv_peers::links::{At, Links, Notices};
+use ringkv_peers::published::Published;
 use ringkv_runtime::Common;
 use ringkv_runtime::namespaces::NamespaceTable;
 use ringkv_runtime::plan::{ClusterPlan, Late};
@@ -59,8 +59,8 @@ pub struct Cluster {
     pub moves: Moves,
     pub forget: Forgetting,
     pub late: Option<Late>,
-    /// The thread of the databases, and the way to their leader. Simulated nodes for plain values have neither.
-    pub bridge: Option<Arc<DatabasesBridge>>,
+    /// The way to the replicas of the databases, and the first group's gateway. Simulated nodes for plain values have neither.
+    pub peers: Option<Rc<Peers>>,
     pub gateway: Option<Rc<Gateway>>,
     /// Answers what other nodes ask in `Message::Errand`.
     pub on_errand: OnceCell<ErrandHook>,
@@ -118,9 +118,13 @@ impl Cluster {
         let seed = common.io.random_u64();
         let planted = common.io.planted();
         common.epoch.set(topology.epoch());
-        let nodes = |bridge| Published::of(&common.io, plan.node, ringkv_cluster::groups::FIRST, bridge);
+        let peers = plan.bridge.clone().map(|bridge| {
+            let (network, mailbox) = (Published::of(&common.io, plan.node, bridge.clone()), common.mailbox.clone());
+            let post = Box::new(move |core: u16, notice| mailbox.send_letter(core.into(), Box::new(notice)));
+            Peers::new(&common.io, network, bridge, common.node.cores, post)
+        });
         Cluster {
-            gateway: plan.bridge.clone().map(|bridge| Gateway::new(&common.io, nodes(bridge))),
+            gateway: peers.as_ref().map(|peers| peers.gateway.clone()),
             common,
             me: plan.node,
             key: plan.key.clone(),
@@ -135,7 +139,7 @@ impl Cluster {
             moves: Moves::default(),
             forget: Forgetting::new(plan.forget, planted),
             late: plan.late.clone(),
-            bridge: plan.bridge.clone(),
+            peers,
             on_errand: OnceCell::new(),
             namespaces_acceptor: RefCell::default(),
             detector: RefCell::new(Detector::new(seed)),
@@ -451,6 +455,9 @@ impl Cluster {
         }
         self.requests.flush(self);
         self.links.flush();
+        if let Some(peers) = &self.peers {
+            peers.flush();
+        }
     }
 
     /// A topology that is durable on this node: every request under way hears of it.

@@ -45,7 +45,6 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
         let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
         let down = outage.down.iter().map(|group| (group.group(), group.trouble())).collect();
         cluster.node.health().publish(Standing { ailments, minority, databases: gateway.view(), down });
-        cluster.bridge.iter().for_each(|bridge| bridge.first.set_blocked_leader(gateway.blocked_leader()));
         cluster.io.tick(LOOK_EVERY).await;
     }
 }

@@ -22,6 +22,7 @@ use ringkv_cluster::topology_codec;
 use ringkv_engine::{EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
 use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
+use ringkv_peers::dial::LinkWish;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
 use ringkv_runtime::flow::budget::Reservation;
@@ -35,6 +36,7 @@ use ringkv_wire::peer::{AnyMessage, Head, Holds, Message, OwnedCell, Place, Refu
 use ringkv_wire::peer_hello;
 use ringkv_wire::peer_hello::{PeerHello, PeerWelcome, negotiate, transcript};
 use ringkv_wire::peer_repair::{ForgetBody, RepairMessage};
+use ringkv_wire::peer_stream::set_frame_id;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -87,6 +89,7 @@ pub enum FirstFrame {
         hello: PeerHello,
         nonce: [u8; 16],
         welcome: Vec<u8>,
+        wish: Option<LinkWish>,
     },
 }
 
@@ -115,7 +118,9 @@ impl Cluster {
         let wall_ms = self.io.wall_ms();
         let mut welcome = Vec::new();
         peer_hello::encode_welcome(&mut welcome, &PeerWelcome { version, from: self.me, boot: self.boot, epoch, wall_ms, nonce, proof });
-        FirstFrame::Welcome { hello, nonce, welcome }
+        let wish = LinkWish::of_id(frame.id);
+        set_frame_id(&mut welcome, wish.map_or(0, LinkWish::id));
+        FirstFrame::Welcome { hello, nonce, welcome, wish }
     }
 
     /// Checks whether a link is acceptable. The error is shown on both nodes.
@@ -152,7 +157,7 @@ impl Cluster {
         if hello.from == me && hello.boot != self.boot {
             return Err(format!("node id {me} is taken: this node has it"));
         }
-        let is_for_databases = group_at(hello.core).is_some() && self.bridge.is_some();
+        let is_for_databases = group_at(hello.core).is_some() && self.peers.is_some();
         if !is_for_databases && hello.core >= self.node.cores {
             return Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core));
         }

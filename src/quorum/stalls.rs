@@ -53,7 +53,7 @@ impl Report {
 impl Cluster {
     /// Answers `Errand::Progress`.
     pub fn tell_progress(&self, ticket: &Ticket) {
-        let of_databases = self.bridge.as_ref().map(|bridge| Mono(bridge.copied_at.load(Ordering::Relaxed))).filter(|at| at.0 > 0);
+        let of_databases = self.peers.as_ref().map(|peers| Mono(peers.bridge.copied_at.load(Ordering::Relaxed))).filter(|at| at.0 > 0);
         let idle = self.moves.progress.copied_at.get().max(of_databases).map_or(Duration::MAX, |at| self.io.now().since(at));
         let bytes = Report { idle, disk_fault: self.disk_fault().unwrap_or_default().to_owned() }.encode();
         self.answer_peer(ticket, Receipt::FULFILLED, Mono::default(), &Message::Errand { bytes: &bytes });

@@ -21,12 +21,10 @@ pub fn begin(cluster: &Rc<Cluster>) {
     catch_up::start(cluster);
     moves::start(cluster);
     forget::start(cluster);
-    if let Some(bridge) = &cluster.bridge {
-        drop(io.spawn(Class::Foreground, bridge::keep_serving(cluster.clone(), bridge.clone())));
-    }
     if cluster.core() == 0 {
-        if let Some(gateway) = &cluster.gateway {
-            drop(io.spawn(Class::Foreground, health::keep_watching(cluster.clone(), gateway.clone())));
+        if let Some(peers) = &cluster.peers {
+            drop(io.spawn(Class::Foreground, bridge::keep_publishing(cluster.clone(), peers.bridge.clone())));
+            drop(io.spawn(Class::Foreground, health::keep_watching(cluster.clone(), peers.gateway.clone())));
             if let Some(registry) = &cluster.registry {
                 drop(io.spawn(Class::Foreground, announce::keep_fetching(cluster.clone(), registry.clone())));
             }

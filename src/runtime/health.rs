@@ -11,7 +11,7 @@ use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::Io;
 use ringkv_io::tls::NodeTls;
-use ringkv_peers::bridge::group_at;
+use ringkv_peers::bridge::{group_at, name_of};
 use ringkv_peers::summary::DatabasesView;
 use ringkv_tls::node::date;
 use std::collections::BTreeMap;
@@ -140,7 +140,7 @@ impl Health {
 
     fn why_hung(&self, now: Mono) -> Option<String> {
         lock(&self.heartbeats).iter().find_map(|(core, heartbeat)| {
-            let thread = || if group_at(*core).is_some() { "the databases' thread".to_owned() } else { format!("core {core}") };
+            let thread = || group_at(*core).map_or_else(|| format!("core {core}"), name_of);
             let silence = now.since(heartbeat.at);
             if silence > HUNG_AFTER {
                 return Some(format!("{} has stood still for {} s; the disk may hang", thread(), silence.as_secs()));

@@ -100,7 +100,8 @@ impl Common {
             connections: Connections::default(),
             users: users::CoreUsers::new(&node.redis().users),
             groups: OnceCell::new(),
-            core: io.core() as u16,
+            // The leader of a group is the only core that its engine has.
+            core: if node.cores == 1 { 0 } else { io.core() as u16 },
             namespaces: RefCell::new(Arc::new(NamespaceTable::fresh(node.durability()))),
             node: Rc::new(node),
             namespaces_version: Cell::new(Version::ZERO),

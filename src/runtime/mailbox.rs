@@ -56,6 +56,9 @@ pub trait Letter: Any + Send {
     }
 }
 
+/// The credits of streams bound these.
+impl Letter for ringkv_peers::Notice {}
+
 /// Whether a letter may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sort {

@@ -77,7 +77,7 @@ pub struct ClusterPlan {
     pub taken: Arc<TakenOver>,
     /// When the dead are forgotten.
     pub forget: ForgetTimes,
-    /// The threads beside the cores that have the databases.
+    /// What the cores share about the databases. None: a simulated node has none.
     pub bridge: Option<Arc<DatabasesBridge>>,
     /// In a restored cluster, the addresses that the flags name. No other address of the topology is used: it may be the original's.
     pub trusted: Option<Vec<SocketAddr>>,
@@ -291,6 +291,11 @@ pub enum StartFailure {
 }
 
 impl StartFailure {
+    /// In words for the operator.
+    pub fn explain(&self) -> String {
+        if let StartFailure::Engine(error) = self { error.explain() } else { self.to_string() }
+    }
+
     /// The same; where the disk failed without naming a file, it names the data folder.
     pub fn about(self, data: &Path) -> StartFailure {
         match self {

@@ -178,8 +178,8 @@ static REQUEST_TIMES: Meaning = Meaning {
 static ERRORS: Meaning = counter("errors_total", "Requests answered with an error, by code.");
 static FORWARDED: Meaning = counter("forwarded_total", "Requests sent on to the core that owns their key.");
 static CUT: Meaning = counter("connections_cut_total", "Connections ended because others waited for the bytes that they held.");
-static MEMORY_HITS: Meaning = counter("memory_hits_total", "Reads answered from memory.");
-static MEMORY_MISSES: Meaning = counter("memory_misses_total", "Reads that memory could not answer.");
+pub static MEMORY_HITS: Meaning = counter("memory_hits_total", "Reads answered from memory.");
+pub static MEMORY_MISSES: Meaning = counter("memory_misses_total", "Reads that memory could not answer.");
 static MALFORMED: Meaning = counter("peer_frames_malformed_total", "Links closed, or messages dropped, because what came was no message.");
 static HINTS_NOT_LOGGED: Meaning = counter("hints_not_logged_total", "Hints that the log of hints had no room for.");
 /// Writes kept for replicas that missed them.

@@ -24,23 +24,25 @@ use crate::front::{session, welcome};
 use ringkv_base::limits::{CORE_ANSWER_BYTES_MIN, IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
-use ringkv_cluster::groups::GroupId;
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::words;
 use ringkv_engine::format::Identity;
-use ringkv_engine::recover::{NodeConfig, NodeStore};
+use ringkv_engine::recover::{NodeConfig, NodeStore, remove_all};
 use ringkv_engine::{Engine, EngineConfig, EngineError, Planted};
 use ringkv_io::signal::{Either, either};
-use ringkv_io::{Boxed, Class, Io, SocketAddr};
+use ringkv_io::{Boxed, Class, Io, SocketAddr, Task};
 use ringkv_keyspace::crossing::messages::Message;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::leading::Leading;
 use ringkv_keyspace::places::PARTITIONS;
 use ringkv_keyspace::shared::Shared;
 use ringkv_keyspace::upkeep;
 use ringkv_peers::announce::Announcement;
-use ringkv_peers::bridge::Leading;
+use ringkv_peers::bridge::{ENDED_SUFFIX, group_in};
 use ringkv_peers::line::Line;
+use ringkv_peers::{Notice, Peers};
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::hints::Handoff;
 use ringkv_quorum::merging::Merging;
@@ -72,17 +74,27 @@ const OVERDUE_EVERY: Duration = Duration::from_millis(10);
 const CLOCK_WAIT_MS_MAX: u64 = 250;
 /// The same in a cluster, where the clock's ceiling is laid further ahead.
 const CLUSTER_CLOCK_WAIT_MS_MAX: u64 = 5_000;
+/// A leader's buffers are at least those of a core with this much memory.
+const LEADER_BYTES_MIN: usize = 16 << 20;
 /// How long a closing shard waits for what is under way.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
+/// Runs a core's replicas of the databases. It ends soon after the core has begun to close.
+pub type Supervise = Box<dyn FnOnce(Rc<Shard>, Rc<Peers>) -> Boxed<'static, ()>>;
+
 /// One core's whole life: returns when the node was stopped, or could not start.
 pub fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Boxed<'static, Result<(), StartFailure>> {
+    run_with(io, ends, plan, None)
+}
+
+/// The same with replicas.
+pub fn run_with(io: Io, ends: MailboxEnds, plan: Arc<Plan>, supervise: Option<Supervise>) -> Boxed<'static, Result<(), StartFailure>> {
     Box::pin(async move {
         let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
         let (inbox, stop) = (mailbox.clone(), plan.clone());
         let told = Rc::new(Cell::new(false));
         let heard = told.clone();
-        // While a node starts nobody reads the board, and what is new there must not keep who waits for mail awake.
+        // Ignore membership updates during startup. Nothing consumes them yet, so the mail loop would spin.
         let seen = Rc::new(Cell::new(None));
         let looked = seen.clone();
         io.set_inbox(Box::new(move || {
@@ -115,8 +127,9 @@ pub fn run(io: Io, ends: MailboxEnds, plan: Arc<Plan>) -> Boxed<'static, Result<
             plan.drained.fetch_add(1, Ordering::AcqRel);
             return Err(failure);
         }
+        let replicas = supervise.zip(shard.peers()).map(|(run, peers)| io.spawn(Class::Foreground, run(shard.clone(), peers.clone())));
         read_mail(&shard, &plan, &told, &seen).await;
-        drain(&shard, &plan).await;
+        drain(&shard, &plan, replicas).await;
         if let Err(error) = shard.common.engine.close().await {
             plan.registry.stopped(shard.common.core(), &error.to_string());
         }
@@ -167,7 +180,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
             others.clone().for_each(|core| mailbox.send(core, Mail::Topology(topology.clone())));
             learn_topology(&shard, &topology);
         } else {
-            // Nobody has to be waited for. A full disk keeps no node from starting: it rises another time.
+            // A lone node upgrades its format at once. On a full disk it tries at the next start.
             match layout.raise_format(io, cluster_version()).await {
                 Err(error) if error.is_disk_full() => {}
                 other => other?,
@@ -188,11 +201,26 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
         }
     }
     mailbox.flush();
-    match shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.bridge.as_ref()?))) {
-        Some((cluster, bridge)) => adopt_databases(cluster, bridge, plan).await?,
+    match shard.cluster.as_ref().zip(shard.peers()) {
+        Some((cluster, peers)) => {
+            adopt_databases(cluster, &peers.bridge, plan).await?;
+            find_replicas(io, peers, plan).await?;
+        }
         None => make_changes(&shard).await?,
     }
     Ok(shard)
+}
+
+/// Finds this core's replicas in the data folder. That comes before any stream, which would be told that there is none.
+async fn find_replicas(io: &Io, peers: &Peers, plan: &Plan) -> Result<(), EngineError> {
+    let (entries, is_here) = (io.list(&plan.data).await?, |group: &GroupId| usize::from(peers.core_of(*group)) == io.core());
+    for group in entries.iter().filter_map(|entry| group_in(&entry.name)).chain([FIRST]).filter(is_here) {
+        peers.open(group);
+    }
+    for entry in entries.iter().filter(|entry| entry.name.strip_suffix(ENDED_SUFFIX).and_then(group_in).filter(is_here).is_some()) {
+        remove_all(io, &plan.data.join(&entry.name)).await?;
+    }
+    Ok(())
 }
 
 /// Core 0 opens the data folder, and tells the others of it.
@@ -311,7 +339,9 @@ async fn assemble(
     leading: Option<Leading>,
 ) -> Result<Rc<Shard>, StartFailure> {
     let (seed, memory_bytes) = (io.random_u64(), plan.memory_bytes);
-    let admit = Admit::new(memory_bytes / 4, memory_bytes / 8, (memory_bytes / 4).max(CORE_ANSWER_BYTES_MIN));
+    // A leader's buffers come on top of those of its core.
+    let buffer_bytes = if leading.is_some() { (memory_bytes / 4).max(memory_bytes.min(LEADER_BYTES_MIN)) } else { memory_bytes };
+    let admit = Admit::new(buffer_bytes / 4, buffer_bytes / 8, (buffer_bytes / 4).max(CORE_ANSWER_BYTES_MIN));
     let common = Rc::new(Common::new(io, engine, admit, mailbox.clone(), NodeInfo::new(plan, layout), seed));
     let cluster = open_cluster(&common, plan, layout).await?;
     let (core, node) = (common.core(), common.node.clone());
@@ -328,6 +358,8 @@ async fn assemble(
         redis,
         merging,
         tls_acceptor: Default::default(),
+        leaders: Default::default(),
+        host: Default::default(),
     });
     let observer: Weak<Redis> = Rc::downgrade(&shard.redis);
     shared.set_observer(observer);
@@ -393,7 +425,8 @@ pub fn prepare_hand_over(shard: &Shard) -> ringkv_io::Boxed<'_, ()> {
 
 async fn next_mail(io: &Io, mailbox: &Mailbox, plan: &Plan) -> Result<(usize, Mail), StartFailure> {
     loop {
-        for core in 0..mailbox.cores() {
+        // Core 0 leads the start. The mail of cores that serve already has to wait.
+        for core in 0..if io.core() == 0 { mailbox.cores() } else { 1 } {
             if let Some(mail) = mailbox.pop(core) {
                 return Ok((core, mail));
             }
@@ -402,6 +435,7 @@ async fn next_mail(io: &Io, mailbox: &Mailbox, plan: &Plan) -> Result<(usize, Ma
         if plan.stop.load(Ordering::Acquire) {
             return Err(StartFailure::Stopped);
         }
+        io.yield_now().await;
         io.inbox().await;
     }
 }
@@ -580,11 +614,6 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
         }
         drop(shard.common.io.spawn(Class::Foreground, opening::keep_opening(shard.redis.clone())));
     }
-    if let Some((cluster, bridge)) = shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.bridge.as_ref()?))) {
-        let opened = ringkv_quorum::bridge::open_replicas(cluster, bridge).await.map_err(StartFailure::from);
-        opened.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
-        drop(shard.common.io.spawn(Class::Foreground, accept::keep_taking_back(shard.clone(), bridge.first.clone())));
-    }
     let address = open_ports(shard, plan).await.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
     (plan.ready)(address);
     Ok(())
@@ -731,10 +760,14 @@ fn open_letter(shard: &Rc<Shard>, core: usize, letter: Box<dyn Letter>) {
         Ok(message) => return shard.redis.crossing.hear(core as u16, *message),
         Err(other) => other,
     };
+    let letter = match letter.downcast::<Notice>() {
+        Ok(notice) => return shard.peers().expect("all cores have them").hear(core as u16, *notice),
+        Err(other) => other,
+    };
     match letter.downcast::<Word>() {
         Ok(word) => shard.redis.hear(core, *word),
         Err(letter) => {
-            let moved = letter.downcast::<Moved>().expect("there are three sorts of letters");
+            let moved = letter.downcast::<Moved>().expect("there are four sorts of letters");
             drop(shard.common.io.spawn(Class::Foreground, accept::adopt(shard.clone(), *moved)));
         }
     }
@@ -762,10 +795,18 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
 }
 
 /// Answers what is under way, here and for the other cores, and lets connections go.
-async fn drain(shard: &Rc<Shard>, plan: &Plan) {
+async fn drain(shard: &Rc<Shard>, plan: &Plan, replicas: Option<Task<()>>) {
     let io = &shard.common.io;
-    let until = io.now().plus(DRAIN_MAX);
     let step = Duration::from_millis(1);
+    if let Some(peers) = shard.peers() {
+        peers.opened.raise();
+    }
+    // Leaders hand over meanwhile.
+    while replicas.as_ref().is_some_and(|replicas| !replicas.is_done()) {
+        take_mail(shard);
+        io.sleep(step).await;
+    }
+    let until = io.now().plus(DRAIN_MAX);
     while (shard.common.admit.waiting() > 0 || shard.redis.crossing.is_busy()) && io.now() < until {
         take_mail(shard);
         io.sleep(step).await;

@@ -31,7 +31,6 @@ use super::final_look::Quiet;
 use super::folders::{self, Asking, Folders};
 use super::off_clocks::{CLOCK_OFF, OffClock, Wrong};
 use super::operator::{self, Operator};
-use super::replicas::Replicas;
 use super::revenants::{self, Dead, put_and_delete_all};
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
@@ -45,6 +44,7 @@ use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::registry::MemberRegistry;
 use ringkv_cluster::topology::{NodeSpec, Topology};
+use ringkv_databases::{Replicas, run_core};
 use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
@@ -56,7 +56,6 @@ use ringkv_runtime::plan::ForgetTimes;
 use ringkv_runtime::plan::Late;
 use ringkv_runtime::plan::{Plan, RedisPlan, StartFailure};
 use ringkv_runtime::stats::StatsRegistry;
-use ringkv_shard::start;
 use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -602,13 +601,13 @@ impl Run {
         let (machine, cores) = (self.nodes[node].machine, usize::from(self.nodes[node].cores));
         let wakers = Wakers::new(cores);
         let mut tasks = Vec::new();
+        let engine = self.databases.clone().unwrap_or_else(|| plan.engine.clone());
+        let replicas = Replicas::alike(
+            &plan,
+            EngineConfig { forget_after_ms: Some(10_000), reclaim_after_ms: ringkv_base::limits::RECLAIM_AFTER_MS, ..engine },
+        );
         for (core, ends) in mailbox::mesh(cores).into_iter().enumerate() {
-            let plan = plan.clone();
-            tasks.push(self.world.start(machine, core, &wakers, move |io| start::run(io, ends, plan)));
-        }
-        if let Some(engine) = self.databases.clone() {
-            let replicas = Replicas { world: self.world.clone(), machine, node: plan.clone(), engine };
-            drop(self.world.start(machine, 0, &Wakers::new(1), |io| replicas.run(io)));
+            tasks.push(self.world.start(machine, core, &wakers, |io| run_core(io, ends, plan.clone(), replicas.clone())));
         }
         self.begin_gossip(node, &plan);
         self.nodes[node].life = Some(Life { plan, tasks, ready, _wakers: wakers });

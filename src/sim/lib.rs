@@ -46,7 +46,6 @@ mod one_fault;
 mod operator;
 pub mod partitions;
 mod programs;
-mod replicas;
 pub mod replicated;
 mod revenants;
 mod rot;

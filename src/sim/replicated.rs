@@ -138,8 +138,10 @@ impl Run {
         let world = World::new(prng.next_u64());
         world.plant(setup.planted);
         let history = Rc::new(History::new(&world, setup.seed));
-        let nodes = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), &mut prng)).collect();
+        let nodes: Vec<Node> = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), &mut prng)).collect();
         let sites = (0..SITES).map(|_| Machine::new(&world, 0, &history)).map(|machine| (machine.clone(), machine.gateway())).collect();
+        // Some seeds are rolling upgrades.
+        nodes.iter().for_each(|node| node.machine.is_older.set(setup.seed % 8 == 7));
         let (owners, all) = (vec![1, 2, 3], (1..=NODES as u64).collect());
         let placement = Arc::new(Placement { epoch: 2, since: 1, destination: owners.clone(), owners, nodes: all, leaving: None });
         Run {

@@ -3,6 +3,7 @@
 
 use super::frame::{Frame, FrameReader, HEADER_BYTES};
 use super::native::{decode_reply, decode_request, encode_reply, encode_request};
+use super::peer_stream::StreamMessage;
 use super::{peer, peer_moves, peer_repair};
 use ringkv_base::limits::FRAME_BYTES_MAX;
 
@@ -53,6 +54,11 @@ pub fn peer(bytes: &[u8]) {
     let kind = u16::from_le_bytes(*kind);
     let frame = |body| Frame { kind, flags: 0, id: 1, body };
     let _ = peer::decode(&frame(body));
+    if let Ok(message) = StreamMessage::decode(&frame(body)) {
+        let mut out = Vec::new();
+        message.encode(&mut out, 1);
+        assert_eq!(StreamMessage::decode(&Frame { kind, flags: 0, id: 1, body: &out[HEADER_BYTES..] }), Ok(message));
+    }
     if let Ok((head, message)) = peer::decode_body(kind, body) {
         let mut out = Vec::new();
         peer::encode(&mut out, 1, head, &message);

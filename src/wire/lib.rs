@@ -24,6 +24,7 @@ mod peer_body;
 pub mod peer_hello;
 pub mod peer_moves;
 pub mod peer_repair;
+pub mod peer_stream;
 pub mod relay;
 pub mod reply;
 pub mod resp;

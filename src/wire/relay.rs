@@ -29,6 +29,12 @@ pub fn put_frame(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     header[4..].copy_from_slice(&hash64(body).to_le_bytes());
 }
 
+/// Whether these bytes are exactly one undamaged frame.
+pub fn is_frame(bytes: &[u8]) -> bool {
+    let mut reader = Reader::new(bytes);
+    (reader.u32(), reader.u64()) == (Ok(reader.rest().len() as u32), Ok(hash64(reader.rest())))
+}
+
 /// Frames as they come in.
 #[derive(Debug, Default)]
 pub struct Frames {

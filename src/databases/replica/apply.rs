@@ -3,10 +3,9 @@
 use super::{Over, Replica};
 use crate::folder::Start;
 use ringkv_base::limits::IDLE_TICK_MS;
-use ringkv_base::time::Mono;
 use ringkv_cluster::raft::codec::{Payload, read_batch};
 use ringkv_cluster::raft::members::Members;
-use ringkv_cluster::raft::message::{Data, EntryId};
+use ringkv_cluster::raft::message::{Data, Entry, EntryId};
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::signal::race;
 use std::cell::{Cell, RefCell};
@@ -15,11 +14,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// While a copy is sent and for `HELD` after it, `HELD_FACTOR` times as many bytes of entries are kept in memory.
-const HELD: Duration = Duration::from_secs(30);
-const HELD_FACTOR: usize = 4;
-/// What an entry takes in memory beside its records.
-const ENTRY_BYTES: usize = 64;
+/// After entries of this size, other tasks run.
+const SLICE_BYTES: usize = 128 * 1024;
 const LOOK_EVERY: Duration = Duration::from_millis(IDLE_TICK_MS);
 
 /// An entry that has been applied to the engine.
@@ -37,17 +33,12 @@ pub(super) struct Applied {
     covered: RefCell<VecDeque<Covered>>,
     /// Tables have the engine's records up to here.
     pub flushed: Cell<Seq>,
-    /// Indexes and sizes of the entries that are kept in memory for replicas that lag.
-    kept: RefCell<VecDeque<(u64, usize)>>,
-    kept_bytes: Cell<usize>,
-    held_until: Cell<Mono>,
 }
 
 impl Applied {
     pub(crate) fn new(start: &Start) -> Applied {
         let first = Covered { id: start.applied, last: 0, members: Rc::new(start.members.clone()) };
-        let (flushed, kept, kept_bytes, held_until) = Default::default();
-        Applied { covered: RefCell::new([first].into()), flushed, kept, kept_bytes, held_until }
+        Applied { covered: RefCell::new([first].into()), flushed: Cell::new(0) }
     }
 
     fn newest(&self) -> Covered {
@@ -71,32 +62,38 @@ impl Applied {
 }
 
 impl Replica {
-    /// Applies committed entries while the engine has memory for them. The timer applies the rest later.
-    pub(super) fn apply(&self) {
+    /// Applies a slice of committed entries, while the engine has memory for them. The timer applies the rest. Returns whether the slice
+    /// was full.
+    pub(super) fn apply(&self) -> bool {
         let engine = self.engine();
-        let mut upto = None;
-        while self.is_serving.get() || engine.has_memory() {
+        let (mut upto, mut bytes) = (None, 0);
+        // A leader's engine has the records already.
+        while !self.is_over() && (self.is_serving.get() || bytes < SLICE_BYTES && engine.has_memory()) {
             let next = self.state.borrow_mut().group.next_committed().map(|(id, data)| (id, data.clone()));
             let Some((id, data)) = next else { break };
             let previous = self.applied.newest();
-            debug_assert_eq!(id.index, previous.id.index + 1, "entries are applied out of order");
+            assert_eq!(id.index, previous.id.index + 1, "entries are applied out of order");
             let mut covered = Covered { id, ..previous };
-            let mut bytes = ENTRY_BYTES;
-            match data {
+            match &data {
                 Data::Empty => {}
-                Data::Members(members) => covered.members = members,
-                Data::Batch(payload) => match self.take_batch(&payload) {
-                    Ok(last) => (covered.last, bytes) = (last, bytes + payload.len()),
-                    Err(error) => return self.end(Over::Failed(error)),
+                Data::Members(members) => covered.members = members.clone(),
+                Data::Batch(payload) => match self.take_batch(payload) {
+                    Ok(last) => covered.last = last,
+                    Err(error) => {
+                        self.end(Over::Failed(error));
+                        return false;
+                    }
                 },
             }
             upto = Some(covered.last);
             self.applied.covered.borrow_mut().push_back(covered);
-            self.keep(id.index, bytes);
+            bytes += self.keep(previous.id, Entry { term: id.term, data });
         }
+        self.trim_backlog();
         if let Some(upto) = upto {
             engine.commit(upto);
         }
+        bytes >= SLICE_BYTES
     }
 
     /// Whether the engine has the data of some moment of the group.
@@ -117,27 +114,6 @@ impl Replica {
         read.map_err(|what| EngineError::corrupt("an entry of the databases' log", 0, what)).and(taken)
     }
 
-    /// Keeps an applied entry in memory for replicas that lag, and forgets the oldest entries beyond the bound.
-    fn keep(&self, index: u64, bytes: usize) {
-        let Applied { kept, kept_bytes, held_until, .. } = &self.applied;
-        let config = &self.setup.plan.engine;
-        let most = config.memtable_bytes.max(config.wal_segment_bytes / 8) * if self.io.now() < held_until.get() { HELD_FACTOR } else { 1 };
-        // The newest always stays: the slower follower may not have been sent it yet.
-        while kept_bytes.get() > most
-            && let Some((index, bytes)) = kept.borrow_mut().pop_front()
-        {
-            kept_bytes.set(kept_bytes.get() - bytes);
-            self.state.borrow_mut().group.forget_upto(index);
-        }
-        kept.borrow_mut().push_back((index, bytes));
-        kept_bytes.set(kept_bytes.get() + bytes);
-    }
-
-    /// Keeps more entries for a while: a replica is copying the data, and will need the entries after the copy.
-    pub(crate) fn hold_entries(&self) {
-        self.applied.held_until.set(self.io.now().plus(HELD));
-    }
-
     /// The `Start` of a replica whose tables have all entries that were applied here.
     pub(crate) fn start(&self) -> Start {
         self.start_at(&self.applied.newest())
@@ -150,7 +126,7 @@ impl Replica {
 
     /// Replaces `START`. Only one task at a time may do so.
     pub(super) async fn write_start(&self, start: Start) -> Result<(), EngineError> {
-        debug_assert!(start.ballot.0 >= self.written.borrow().ballot.0, "the term in START would fall to {}", start.ballot.0);
+        assert!(start.ballot.0 >= self.written.borrow().ballot.0, "the term in START would fall to {}", start.ballot.0);
         start.write(&self.io, &self.setup.plan.data).await?;
         self.written.replace(start);
         Ok(())
@@ -178,8 +154,8 @@ impl Replica {
     }
 
     async fn note_start(&self, entry: &Covered) -> Result<(), EngineError> {
-        debug_assert!(entry.id.index > self.written.borrow().applied.index, "START would not advance with {:?}", entry.id);
-        debug_assert!(entry.id.index <= self.state.borrow().group.commit(), "START would name the uncommitted entry {:?}", entry.id);
+        assert!(entry.id.index > self.written.borrow().applied.index, "START would not advance with {:?}", entry.id);
+        assert!(entry.id.index <= self.state.borrow().group.commit(), "START would name the uncommitted entry {:?}", entry.id);
         // Other replicas may have committed the entry before it is durable here. Until it is, a crash could bring back entries that it
         // replaced.
         self.log.wait(self.log.last()).await?;

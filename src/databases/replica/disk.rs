@@ -32,6 +32,8 @@ const SPARE_MEMTABLES: usize = 4;
 pub(super) struct DiskWatch {
     doubtful_until: Cell<Mono>,
     has_little_space: Cell<bool>,
+    /// Any engine of the node had found the disk full at the last tick.
+    is_node_full: Cell<bool>,
     /// The state at the last tick.
     last: Cell<Disk>,
     /// The replica resigns because of its disk.
@@ -42,13 +44,23 @@ impl DiskWatch {
     pub(super) fn new(now: Mono, last_life: Ended) -> DiskWatch {
         let doubtful_until = if last_life == Ended::Sick { now.plus(DOUBTFUL_AFTER_RESIGNING) } else { now };
         let (has_little_space, last, has_given_up) = Default::default();
-        DiskWatch { doubtful_until: Cell::new(doubtful_until), has_little_space, last, has_given_up }
+        DiskWatch { doubtful_until: Cell::new(doubtful_until), has_little_space, is_node_full: Cell::new(false), last, has_given_up }
     }
 }
 
 impl Replica {
-    fn is_disk_full(&self) -> bool {
+    /// Whether this replica itself has found the disk full.
+    pub(crate) fn lacks_room(&self) -> bool {
         self.engine().is_disk_full() || self.log.is_disk_full()
+    }
+
+    fn is_disk_full(&self) -> bool {
+        self.lacks_room() || self.watch.is_node_full.get()
+    }
+
+    /// With less free space the disk is doubtful.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        (self.setup.plan.engine.wal_segment_bytes + SPARE_MEMTABLES * self.engine().memtable_bytes()) as u64
     }
 
     /// The state of this replica's disk.
@@ -79,6 +91,10 @@ impl Replica {
 
     /// Called at each tick.
     pub(super) fn watch_disk(&self, now: Mono) {
+        self.watch.is_node_full.set(self.setup.resources.is_disk_full());
+        if self.is_disk_full() && self.backlog.file_bytes() > 0 {
+            self.give_up_backlog();
+        }
         if self.io.disk_wait() >= HUNG || self.is_disk_full() {
             self.watch.doubtful_until.update(|until| until.max(now.plus(DOUBTFUL)));
         }
@@ -86,7 +102,8 @@ impl Replica {
         if self.watch.last.replace(disk) != disk {
             self.changed.raise();
         }
-        self.engine().set_replicas_full(self.is_serving.get() && !self.members().agree(|node| self.disk_of(node) != Disk::Full));
+        let is_full = self.is_disk_full() || !self.members().agree(|node| self.disk_of(node) != Disk::Full);
+        self.engine().set_replicas_full(self.is_serving.get() && is_full);
     }
 
     /// At the leader: what is wrong with its disk, if the followers for which `is_there` holds would do better without it.
@@ -102,10 +119,9 @@ impl Replica {
     /// Checks the free space now and then. An idle replica would not notice otherwise that its disk is full.
     pub(crate) async fn keep_checking_space(self: Rc<Replica>) {
         let plan = &self.setup.plan;
-        let wanted = (plan.engine.wal_segment_bytes + SPARE_MEMTABLES * plan.engine.memtable_bytes) as u64;
         let Ok(file) = self.io.open(&plan.data.join(START), OpenHow::Read).await else { return };
         while !self.is_over() {
-            self.watch.has_little_space.set(self.io.free_bytes(&file).await.is_ok_and(|free| free < wanted));
+            self.watch.has_little_space.set(self.io.free_bytes(&file).await.is_ok_and(|free| free < self.spare_bytes()));
             self.io.tick(SPACE_CHECK_EVERY).await;
         }
     }

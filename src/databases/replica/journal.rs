@@ -32,7 +32,7 @@ impl Replica {
         pending > 0 && self.log.may_append(pending + ENTRY_BYTES).is_err()
     }
 
-    fn entry_bytes_max(&self) -> usize {
+    pub(super) fn entry_bytes_max(&self) -> usize {
         RECORD_BYTES_MAX.min(self.setup.plan.engine.wal_segment_bytes / 8 * 7) - ENTRY_BYTES
     }
 }
@@ -102,7 +102,7 @@ impl Journal for Replica {
                 self.note_proposed(last + 1);
                 self.drive(|group, out| {
                     let id = group.propose_ahead(payload, out).expect("the group has room");
-                    debug_assert_eq!(id.index, last + 1, "the batch got another index than was noted for it");
+                    assert_eq!(id.index, last + 1, "the batch got another index than was noted for it");
                 });
             }
             Err(EngineError::Overloaded) => {}

@@ -86,7 +86,9 @@ impl Replica {
                 self.follow(now)
             }
             let has_logged = std::mem::replace(&mut last, self.state.borrow().group.last()) != last;
-            if self.is_resigning() || !self.state.borrow().group.has_applied_all() {
+            if self.apply() {
+                self.io.yield_now().await;
+            } else if self.is_resigning() || !self.state.borrow().group.has_applied_all() {
                 self.io.sleep(QUICK_TICK).await;
             } else if has_logged || !self.is_calm() {
                 race(self.io.sleep(TICK), self.changed.until(|| self.is_resigning())).await;
@@ -110,8 +112,8 @@ impl Replica {
 
     /// From here on the engine takes this node's writes.
     pub(crate) fn begin_serving(&self) {
-        debug_assert!(self.state.borrow().group.is_ready(), "a replica serves before it has committed an entry as the leader");
-        debug_assert!(self.state.borrow().group.has_applied_all(), "a leader serves before it has applied all committed entries");
+        assert!(self.state.borrow().group.is_ready(), "a replica serves before it has committed an entry as the leader");
+        assert!(self.state.borrow().group.has_applied_all(), "a leader serves before it has applied all committed entries");
         let last = self.timers.leader_clock.get();
         let reached = last.map_or(0, |(heard, wall_ms)| wall_ms.saturating_add(self.io.now().since(heard).min(GRANTED).as_millis() as u64));
         let reached = reached.max(hlc_ms(self.engine().clock())).min(self.io.host_wall_ms() + 2 * CLOCK_SKEW_MS_MAX);
@@ -134,6 +136,7 @@ impl Replica {
     /// Ends this life soon. A leader takes no more writes, finishes those under way, and names a successor.
     pub(crate) fn resign(&self) {
         self.timers.resigns_by.set(self.timers.resigns_by.get().or(Some(self.io.now().plus(HAND_OVER_MAX))));
+        self.setup.host.set_leader(None);
         self.changed.raise();
     }
 
@@ -239,7 +242,8 @@ impl Replica {
     /// because a hand-over disconnects its subscribers.
     fn preferred(&self) -> Option<NodeId> {
         let (nodes, group) = (&self.setup.nodes, &self.state.borrow().group);
-        let first = if nodes.group() == FIRST { self.setup.inbox.preferred_leader()? } else { *nodes.placement()?.destination.first()? };
+        let first =
+            if nodes.group() == FIRST { self.setup.inbox.preferred_leader.get()? } else { *nodes.placement()?.destination.first()? };
         let is_near = group.followers().any(|(node, index)| node == first && index + NEAR_ENTRIES >= group.commit() && index > 0);
         (is_near && group.is_settled() && self.lines.is_fit(first) && self.has_heard(first, 2 * ASK_EVERY)).then_some(first)
     }

@@ -30,7 +30,8 @@ const NOWHERE: usize = usize::MAX;
 
 #[derive(Default)]
 pub(super) struct Net {
-    conns: BTreeMap<u64, Conn>,
+    pub(super) sends: u64,
+    pub(super) conns: BTreeMap<u64, Conn>,
     conns_made: u64,
     /// By machine and port.
     listeners: BTreeMap<(usize, u16), Listening>,
@@ -68,7 +69,7 @@ struct Listening {
     backlog: VecDeque<u64>,
 }
 
-struct Conn {
+pub(super) struct Conn {
     ends: [End; 2],
     /// `pipes[i]` carries what end `i` sends.
     pipes: [Pipe; 2],
@@ -317,6 +318,7 @@ impl State {
         there.pipes[side].sends.push_back((id, bytes, 0));
         self.cores[slot].ops.insert(id, InFlight::Send { conn, side });
         self.note(word);
+        self.net.sends += 1;
         self.net_pump(conn, side);
         Ok(None)
     }

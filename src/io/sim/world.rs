@@ -566,6 +566,11 @@ impl World {
         self.with(|state| state.machines[machine.0].crash_at = Some((n, site, Some(kind))));
     }
 
+    /// The connections that are open, and all sends so far.
+    pub fn traffic(&self) -> (usize, u64) {
+        self.with(|state| (state.net.conns.len(), state.net.sends))
+    }
+
     /// Operations that the machine's disk was asked for until now.
     pub fn disk_ops(&self, machine: MachineId) -> u64 {
         self.shared.state.borrow().machines[machine.0].disk_ops

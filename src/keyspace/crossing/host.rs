@@ -213,6 +213,7 @@ impl Crossing {
                     return observer.answer_group(question).await.map(Reply::Told);
                 }
                 Request::Maps => return Ok(Reply::Maps(self.databases.all().map(|part| (part.volume, (*part.map()).clone())).collect())),
+                Request::Retire => return self.retire().await,
                 Request::Hold => self.hold_lines().await?,
                 Request::LetGo => self.let_lines_go(),
                 Request::Serve(maps) => {

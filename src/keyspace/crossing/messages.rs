@@ -123,6 +123,8 @@ pub enum Request {
     /// Log no outbox rows from now on, and deliver those that exist.
     Hold,
     LetGo,
+    /// From the first group to one that no map uses: see `groups/ending.rs`.
+    Retire,
     /// Recovery is over, and these are the maps.
     Serve(Vec<(u8, KeyMap)>),
 }

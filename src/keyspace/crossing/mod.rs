@@ -38,12 +38,12 @@ mod whole;
 use super::databases::Databases;
 use super::places::{PARTITIONS, Part};
 use super::unattended::{Forwarded, Replies};
+use crate::leading::Leading;
 use messages::{Message, Reply, Request};
 use ringkv_base::map::{Map, Seeded};
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
-use ringkv_peers::bridge::Leading;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::budget::Budget;
 use ringkv_spread::locks::Owner;
@@ -111,7 +111,7 @@ impl Crossing {
             moves: mover::Moves::default(),
             tally: RefCell::default(),
             needs_recovery: if leading.is_some() { engine.has_namespace(PARTITIONS) } else { engine.has_partitions() },
-            groups: leading.map(|leading| groups::Groups::new(io, leading)),
+            groups: leading.map(|leading| groups::Groups::new(leading)),
         });
         if crossing.groups.is_some() {
             shared.common.groups.get_or_init(|| Rc::<Crossing>::downgrade(&crossing));

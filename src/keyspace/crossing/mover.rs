@@ -68,6 +68,8 @@ impl Crossing {
     /// rule, only the partitions change.
     pub async fn change(self: &Rc<Crossing>, volume: u8, rule: Option<&Rule>, with_queues: bool) -> Result<(), Stop> {
         assert_eq!(self.databases.here(), 0, "one core changes all maps");
+        // No group ends meanwhile.
+        let _changing = self.groups.as_ref().map(|groups| groups.changes.clone());
         let gathers = rule.is_some_and(|rule| rule.kind == Kind::Home && (rule.prefix.is_empty() || self.databases.map(volume).is_plain()));
         let partitions = match self.groups {
             Some(_) if gathers => Vec::new(),

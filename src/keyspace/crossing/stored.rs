@@ -7,7 +7,7 @@
 //! | `o`, slot (4 bytes) | a piece of an outbox row: host (2 bytes), number (8), index of the piece (1), bytes |
 //! | `f`, host (2 bytes) | in a cluster: the fence of the last line to that group, as three varints |
 //! | `g`, coordinator (2 bytes) | in a cluster: nothing; that group is a guest |
-//! | `r` | at a cluster's first group: the number of the other groups, then each, as varints |
+//! | `r` | in a cluster: the three lists of a `Roster`, each as its length and its groups, in varints |
 //!
 //! Numbers are little-endian. The rows lie in the partition's vnode, so they follow it to another core.
 //!
@@ -16,6 +16,7 @@
 
 use super::Crossing;
 use super::delivery::Slot;
+use super::groups::Roster;
 use super::messages::{Delivery, Line, Reply, Request};
 use super::share::Share;
 use crate::coded::Coded;
@@ -51,7 +52,7 @@ struct Loaded {
     pieces: Pieces,
     fences: BTreeMap<GroupId, Fence>,
     guests: Vec<GroupId>,
-    roster: Vec<GroupId>,
+    roster: Roster,
 }
 
 fn key_for(kind: u8, group: GroupId) -> [u8; 3] {
@@ -90,16 +91,16 @@ impl Crossing {
         self.common.store_beside(self.key(self.databases.here(), key), value);
     }
 
-    pub(super) fn store_fence(&self, host: GroupId, fence: &Fence) {
-        self.store_beside(&key_for(FENCE, host), Some(&fence.encoded()));
+    pub(super) fn store_fence(&self, host: GroupId, fence: Option<&Fence>) {
+        self.store_beside(&key_for(FENCE, host), fence.map(Coded::encoded).as_deref());
     }
 
     pub(super) fn store_guest(&self, coordinator: GroupId, is_guest: bool) {
         self.store_beside(&key_for(GUEST, coordinator), is_guest.then_some(b""));
     }
 
-    pub(super) fn store_roster(&self, roster: &Vec<GroupId>) {
-        self.store_beside(&[ROSTER], Some(&roster.encoded()));
+    pub(super) fn store_roster(&self, roster: &Roster) {
+        self.store_beside(&[ROSTER], Some(&[&roster.groups, &roster.ending, &roster.ended].map(Coded::encoded).concat()));
     }
 
     /// Takes the first group's map if a part has an older one, although it has all rows. So its group has lost data.
@@ -165,6 +166,7 @@ impl Crossing {
         let Some(groups) = &self.groups else { return };
         let records = guests.into_iter().map(|guest| (guest, GuestRecord { mark: 0, is_guest: true }));
         groups.guests.replace(Guests::new(groups.leading.term, records));
+        groups.ended_decided.set(roster.ended.len());
         groups.roster.replace(roster);
         outboxes.into_iter().for_each(|(group, outbox)| drop(self.open_link(group, fences.get(&group).copied(), outbox)));
     }
@@ -182,7 +184,13 @@ impl Crossing {
             }
             (FENCE, _) => _ = loaded.fences.insert(key.u16()?, Fence::read(&mut value)?),
             (GUEST, _) => loaded.guests.push(key.u16()?),
-            (ROSTER, _) => loaded.roster = Vec::read(&mut value)?,
+            (ROSTER, _) => {
+                loaded.roster.groups = Vec::read(&mut value)?;
+                // Releases before 0.1.2 write no more, and read no more.
+                if !value.is_empty() {
+                    (loaded.roster.ending, loaded.roster.ended) = Coded::read(&mut value)?;
+                }
+            }
             _ => return Err(Malformed("a row of an unknown kind")),
         }
         Ok(())

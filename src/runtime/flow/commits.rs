@@ -58,7 +58,7 @@ impl<T: Clone> Commits<T> {
 
     /// How many answers wait.
     #[cfg(test)]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.first.len() + self.then.len()
     }
 

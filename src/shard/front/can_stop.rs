@@ -10,7 +10,6 @@ use ringkv_cluster::groups::{FIRST, GroupId, vnode_of};
 use ringkv_cluster::stopping::{Obstacle, Statuses, goal, obstacle};
 use ringkv_io::signal::all;
 use ringkv_io::within;
-use ringkv_peers::line::Line;
 use ringkv_quorum::cluster::Cluster;
 use ringkv_wire::relay::{Purpose, Status};
 use std::collections::BTreeMap;
@@ -101,7 +100,7 @@ async fn statuses(shard: &Shard, cluster: &Cluster, groups: &Groups) -> BTreeMap
         let mut statuses = Vec::new();
         for vnode in vnodes {
             let group = known_groups(cluster).into_iter().find(|group| vnode_of(*group) == *vnode)?;
-            let mut line = Line::open(&*cluster.gateway.as_ref()?.nodes.of_group(group), node, &Purpose::Status).await.ok()?;
+            let mut line = cluster.gateway.as_ref()?.nodes.of_group(group).open(node, &Purpose::Status).await.ok()?;
             statuses.push(Status::read(line.receive().await?).ok()?);
         }
         Some(statuses)

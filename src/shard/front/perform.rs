@@ -588,8 +588,8 @@ impl Task<'_> {
         match Box::pin(shard.redis.crossing.while_settled(async { shard.ask_all(self.ticket, self.request).wait().await })).await? {
             Err((code, why)) => shard.common.fail(self.ticket, code, &why),
             Ok(()) => {
-                if let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref()) {
-                    bridge.snapshot(&shard.common.io, to.clone()).await?;
+                if let Some(peers) = shard.peers() {
+                    peers.snapshot(&to).await?;
                 }
                 // Until the layout is there the folder is no data folder.
                 shard.common.node.store.snapshot_layout(&shard.common.io, &to).await?;

@@ -61,11 +61,11 @@ pub fn atlas_of(shard: &Shard) -> Atlas {
     let databases = &shard.redis.databases;
     let maps = databases.changed_maps().into_iter().filter(|(_, map)| !map.is_plain());
     let maps: Vec<_> = maps.map(|(volume, map)| (databases.volumes().number_of(volume), map)).collect();
-    let groups = shard.redis.crossing.roster();
-    if databases.here() != FIRST || maps.is_empty() && groups.is_empty() {
+    let groups = shard.redis.crossing.atlas_of_groups();
+    if databases.here() != FIRST || maps.is_empty() && groups == Atlas::default() {
         return Atlas::default();
     }
-    Atlas { groups, maps, idle_seconds: shard.redis.settings.values.idle_seconds.get() as u64 }
+    Atlas { maps, idle_seconds: shard.redis.settings.values.idle_seconds.get() as u64, ..groups }
 }
 
 fn report_spread(shard: &Shard, report: &mut Report) {
@@ -92,7 +92,7 @@ fn report_spread(shard: &Shard, report: &mut Report) {
 /// A client and its commands count at the node that has its connection, so the figures of all nodes add up.
 fn report_clients(shard: &Shard, report: &mut Report) {
     let (figures, gateway) = (&shard.redis.figures, shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref()));
-    // Each core hears from the leader what the clients of the whole node have done.
+    // The leaders say what the clients of the whole node have done.
     let relayed = gateway.filter(|_| shard.common.core() == 0).map(|gateway| gateway.traffic()).unwrap_or_default();
     report.count(&REDIS_COMMANDS, &[], figures.current.get(Count::Commands) + relayed.commands);
     report.count(&REDIS_ERRORS, &[], figures.current.get(Count::Errors) + relayed.errors);
@@ -161,6 +161,9 @@ pub fn report(shard: &Shard) -> Report {
     report.count(&stats::WRITES_WAITING, &[], wait as u64);
     shard.common.engine.report(&mut report);
     if let Some(cluster) = &shard.cluster {
+        if let Some(peers) = &cluster.peers {
+            peers.report(&mut report);
+        }
         cluster.repair.report(&mut report);
         cluster.forget.report(&mut report, &shard.common.engine, shard.common.io.wall_ms());
     }

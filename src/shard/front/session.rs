@@ -89,7 +89,7 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
             let _ = within(&io, until, io.send(&socket, bytes)).await;
             io.close(&socket);
         }
-        Welcomed::Peer { hello, nonce, welcome, used } => {
+        Welcomed::Peer { hello, nonce, welcome, used, wish } => {
             let rest = said.split_off(used);
             if !matches!(within(&io, until, io.send(&socket, welcome)).await, Some(Ok(_))) {
                 return io.close(&socket);
@@ -97,7 +97,7 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
             if let Some(group) = group_at(hello.core)
                 && let Some(cluster) = &shard.cluster
             {
-                bridge::pass_link(cluster, group, socket, &hello, &nonce, rest).await;
+                bridge::pass_link(cluster, (group, wish), socket, &hello, &nonce, rest).await;
             } else if hello.core == shard.common.core()
                 && let Some(cluster) = &shard.cluster
             {
@@ -149,6 +149,7 @@ enum Welcomed {
     /// A link of another node.
     Peer {
         hello: Box<PeerHello>,
+        wish: Option<ringkv_peers::dial::LinkWish>,
         nonce: [u8; 16],
         welcome: Vec<u8>,
         used: usize,
@@ -201,7 +202,7 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymo
         let Some(cluster) = &shard.cluster else { return refuse(ErrorCode::Unauthorized, "this node is in no cluster") };
         return Some(match cluster.greet_peer(&frame) {
             FirstFrame::Refuse(bytes) => Welcomed::Refuse(bytes),
-            FirstFrame::Welcome { hello, nonce, welcome } => Welcomed::Peer { hello: Box::new(hello), nonce, welcome, used },
+            FirstFrame::Welcome { hello, nonce, welcome, wish } => Welcomed::Peer { hello: Box::new(hello), nonce, welcome, used, wish },
         });
     }
     let hello = match decode_request(&frame, frame.body) {

@@ -1,25 +1,24 @@
-//! Simulated machines for replicas of the databases and their clients: what core 0 and the databases' thread do on a real node.
+//! Simulated machines for replicas of the databases and their clients: one core each, without plain values or gossip.
 
 use super::clients::History;
 use crate::scenario::small_engine;
 use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS};
-use ringkv_base::metrics::Report;
 use ringkv_base::prng::Prng;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_databases::{Ended, Host, Setup, live};
+use ringkv_databases::{Ended, Host, Replicas, Setup, live};
 use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Class, Io, Socket, SocketAddr, Task};
-use ringkv_peers::bridge::{Delivery, ReplicaInbox};
+use ringkv_io::{Boxed, Class, Io, Socket, SocketAddr, Task};
+use ringkv_peers::Peers;
+use ringkv_peers::dial::{Attempt, Called, LinkWish, Network};
 use ringkv_peers::gateway::Gateway;
-use ringkv_peers::line::{Dialled, Line, Nodes, Unreached};
+use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_runtime::plan::{Plan, StartFailure};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Nodes are the world's first machines.
 fn address_of(node: u64) -> SocketAddr {
@@ -31,6 +30,9 @@ pub(crate) struct Machine {
     /// 0: it has only clients.
     pub me: u64,
     pub placement: RefCell<Option<Arc<Placement>>>,
+    pub blocked_leader: Cell<Option<u64>>,
+    /// Connections to it carry one stream each, as those to a release before 0.1.2 do.
+    pub is_older: Cell<bool>,
     clock_off_ms: Cell<i64>,
     history: Rc<History>,
 }
@@ -39,13 +41,32 @@ impl Machine {
     pub(crate) fn new(world: &World, me: u64, history: &Rc<History>) -> Rc<Machine> {
         let id =
             world.add_machine(Faults { sync_us: 500 + world.random_u64() % 4_000, net_us: 300, chunk_one_in: 20, ..Faults::default() });
-        Rc::new(Machine { id, me, placement: RefCell::default(), clock_off_ms: Cell::new(0), history: history.clone() })
+        Rc::new(Machine {
+            id,
+            me,
+            placement: RefCell::default(),
+            blocked_leader: Cell::new(None),
+            is_older: Cell::new(false),
+            clock_off_ms: Cell::new(0),
+            history: history.clone(),
+        })
     }
 
     /// Starts a core for clients.
     pub(crate) fn gateway(self: Rc<Machine>) -> Rc<Gateway> {
         let io = self.history.world.spawn_core(self.id, 0, &Wakers::new(1));
-        Gateway::new(&io.clone(), Rc::new(Dialler { io, machine: self }))
+        self.peers(&io).gateway.clone()
+    }
+
+    fn peers(self: Rc<Machine>, io: &Io) -> Rc<Peers> {
+        let network = Rc::new(Dialler { io: io.clone(), machine: self });
+        let peers = Peers::new(io, network, Arc::default(), 1, Box::new(|_, _| unreachable!("there is no other core")));
+        let flushed = peers.clone();
+        io.set_turn_end(Box::new(move |_| {
+            flushed.flush();
+            false
+        }));
+        peers
     }
 
     pub(crate) fn set_clock_off(&self, ms: i64) {
@@ -67,26 +88,27 @@ impl Host for Machine {
         self.history.note(&format!("node {}: {sentence}", self.me));
     }
 
-    fn publish(&self, _: Report, _: usize) {}
+    fn blocked_leader(&self) -> Option<u64> {
+        self.blocked_leader.get()
+    }
 }
 
-/// The hello of a link is one byte each way: the id of the node that dials, and any answer.
+/// The hello of a link is one byte each way: the id of the node that dials with its wish, and whether that is granted.
 struct Dialler {
     io: Io,
     machine: Rc<Machine>,
 }
 
-impl Nodes for Dialler {
+impl Network for Dialler {
     fn me(&self) -> u64 {
         self.machine.me
     }
 
-    fn of_group(&self, group: GroupId) -> Rc<dyn Nodes> {
-        assert_eq!(group, FIRST, "without seats no other group is founded");
-        Rc::new(Dialler { io: self.io.clone(), machine: self.machine.clone() })
+    fn address(&self, node: u64) -> Option<SocketAddr> {
+        Some(address_of(node))
     }
 
-    fn placement(&self) -> Option<Arc<Placement>> {
+    fn placement(&self, _: GroupId) -> Option<Arc<Placement>> {
         self.machine.placement.borrow().clone()
     }
 
@@ -94,28 +116,27 @@ impl Nodes for Dialler {
         self.machine.clock_trouble().filter(|_| self.machine.clock_off_ms.get().unsigned_abs() > GOSSIP_CLOCK_MS_MAX)
     }
 
-    fn dial(&self, node: u64) -> Dialled<'_> {
+    fn call(&self, node: u64, _: GroupId, wish: LinkWish) -> Boxed<'_, Attempt> {
         let greeted = async move {
             let socket = self.io.connect(address_of(node)).await.ok()?;
-            self.io.send(&socket, vec![self.me() as u8]).await.ok()?;
-            self.io.receive_chunk(&socket).await.ok()??;
-            Some(Line::new(&self.io, socket, &[]))
+            self.io.send(&socket, vec![(self.me() << 4 | wish.id()) as u8]).await.ok()?;
+            let answer = self.io.receive_chunk(&socket).await.ok()??;
+            Some(Called { socket, rest: answer[1..].to_vec(), has_streams: answer[0] == 1 })
         };
-        Box::pin(async { self.io.within(Duration::from_secs(1), greeted).await.flatten().ok_or(Unreached::Silent) })
+        Box::pin(async { greeted.await.ok_or(None) })
     }
 }
 
-async fn listen(io: Io, me: u64, inbox: Arc<ReplicaInbox>) {
-    let greet = async |io: Io, socket: Socket, inbox: Arc<ReplicaInbox>| {
-        let from = u64::from(io.receive_chunk(&socket).await.ok()??[0]);
-        io.send(&socket, vec![0]).await.ok()?;
-        let (parcel, rest) = io.detach(socket).await.ok()?;
-        inbox.deliver(&io, Delivery::Peer { from, parcel, rest });
+async fn listen(io: Io, me: u64, is_older: bool, peers: Rc<Peers>) {
+    let greet = async |io: Io, socket: Socket, is_older: bool, peers: Rc<Peers>| {
+        let hello = u64::from(io.receive_chunk(&socket).await.ok()??[0]);
+        io.send(&socket, vec![u8::from(!is_older)]).await.ok()?;
+        peers.take_connection(hello >> 4, (FIRST, LinkWish::of_id(hello & 0xF).filter(|_| !is_older)), socket, Vec::new());
         Some(())
     };
     let Ok(listener) = io.listen(address_of(me)).await else { return };
     while let Ok((socket, _)) = io.accept(&listener).await {
-        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, inbox.clone())));
+        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, is_older, peers.clone())));
     }
 }
 
@@ -125,8 +146,8 @@ pub(crate) struct Node {
     /// It is started whenever it does not run.
     pub is_wanted: bool,
     plan: Arc<Plan>,
-    pub inbox: Arc<ReplicaInbox>,
-    life: Option<Task<Result<Ended, StartFailure>>>,
+    inbox: Rc<ReplicaInbox>,
+    life: Option<Task<Result<(), StartFailure>>>,
 }
 
 impl Node {
@@ -134,13 +155,13 @@ impl Node {
         let (writer, forget_after_ms) = (machine.me as u16, Some(10_000));
         let engine = EngineConfig { writer, forget_after_ms, reclaim_after_ms: RECLAIM_AFTER_MS, ..small_engine(prng, 1) };
         let plan = Arc::new(Plan::of_replica("/databases".into(), address_of(machine.me), 4 << 20, engine));
-        Node { machine, is_wanted: true, plan, inbox: Arc::default(), life: None }
+        Node { machine, is_wanted: true, plan, inbox: Rc::default(), life: None }
     }
 
-    /// Begins the next life, if the last one is over.
+    /// Starts the node, unless it runs.
     ///
     /// # Errors
-    /// That one has failed, or has not given back its memory.
+    /// It has failed, or has not given back its memory.
     pub(crate) fn keep_alive(&mut self) -> Result<(), String> {
         let (machine, world) = (self.machine.clone(), &self.machine.history.world);
         if world.cores(machine.id) > 0 {
@@ -151,14 +172,17 @@ impl Node {
             return Err(format!("node {}: a life has ended, and its shard or replica is still in memory", machine.me));
         }
         if self.is_wanted {
-            machine.warn(&format!("begins, after {last:?}"));
+            machine.warn("begins");
             let Plan { data, listen: address, memory_bytes, engine, .. } = &*self.plan;
-            (self.plan, self.inbox) = (Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone())), Arc::default());
-            let (plan, inbox) = (self.plan.clone(), self.inbox.clone());
-            self.life = Some(world.start(machine.id, 0, &self.inbox.wakers, |io| {
-                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, inbox.clone())));
-                let nodes = Rc::new(Dialler { io: io.clone(), machine: machine.clone() });
-                live(io, Setup { plan, nodes, host: machine, inbox, last_life: last.unwrap_or(Ended::Again) })
+            self.plan = Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone()));
+            let (plan, resources) = (self.plan.clone(), Replicas::alike(&self.plan, self.plan.engine.clone()).resources);
+            self.life = Some(world.start(machine.id, 0, &Wakers::new(1), |io| {
+                let peers = machine.clone().peers(&io);
+                // A restart upgrades it.
+                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, machine.is_older.take(), peers.clone())));
+                self.inbox = peers.open(FIRST);
+                let (nodes, gateway, inbox) = (peers.gateway.nodes.clone(), peers.gateway.clone(), self.inbox.clone());
+                live(io, Setup { plan, nodes, gateway, host: machine, inbox, resources, last_life: Ended::Again })
             }));
         }
         Ok(())

@@ -103,14 +103,14 @@ fn a_leader_that_is_heard_and_hears_nothing_gives_way() {
 
 #[test]
 fn a_leader_to_which_no_other_node_can_connect_gives_way() {
-    leader_gives_way(|run, leader| run.nodes.iter().for_each(|node| node.inbox.set_blocked_leader(Some(leader))));
+    leader_gives_way(|run, leader| run.nodes.iter().for_each(|node| node.machine.blocked_leader.set(Some(leader))));
 }
 
 #[test]
 fn a_leader_stays_if_only_one_node_cannot_connect_to_it() {
     let (mut run, leader) = led_with(1);
     let first = term(&run);
-    run.nodes[leader as usize % 3].inbox.set_blocked_leader(Some(leader));
+    run.nodes[leader as usize % 3].machine.blocked_leader.set(Some(leader));
     run.pass(3_000).unwrap();
     assert_eq!(term(&run), first);
     run.world.end();

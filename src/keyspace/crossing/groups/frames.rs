@@ -14,7 +14,6 @@ use ringkv_command::db::Use;
 use ringkv_command::nodes::Subtrees;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
-use ringkv_io::Io;
 use ringkv_peers::line::Line;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
@@ -25,7 +24,7 @@ use ringkv_wire::relay::put_frame;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Each end sends a pulse this often, and ends a connection over which nothing has come for `SILENT_AFTER`.
+/// With a release before 0.1.2, each end sends a pulse this often, and ends a connection over which nothing has come for `SILENT_AFTER`.
 pub(super) const PULSE_EVERY: Duration = Duration::from_millis(1000);
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// A message is sent in pieces of this size. The first byte of each says whether more follow.
@@ -101,6 +100,7 @@ coded_enum!(Request {
     8 => Measure,
     9 => Evict { policy, wanted, taken },
     10 => Ask(question),
+    11 => Retire,
 });
 coded_enum!(Reply {
     0 => Done,
@@ -171,6 +171,7 @@ pub(super) fn expected(request: &Request) -> Expected {
         },
         Request::Lock { .. } => |reply| matches!(reply, Reply::Locked { seen: Receipt::FULFILLED, .. }) || is_refusal(reply),
         Request::Page { .. } => |reply| matches!(reply, Reply::Page(..)),
+        Request::Retire => |reply| matches!(reply, Reply::Done | Reply::Again),
         Request::Count => |reply| matches!(reply, Reply::Count(_)),
         Request::MakeRoom { .. } => |reply| matches!(reply, Reply::Room { .. }),
         Request::Measure => |reply| matches!(reply, Reply::Bytes(_)),
@@ -201,10 +202,10 @@ impl Frame {
     }
 
     /// The next message. None: the connection has ended, is silent, or carries nonsense.
-    pub(super) async fn receive(io: &Io, line: &mut Line) -> Option<Frame> {
+    pub(super) async fn receive(line: &mut Line) -> Option<Frame> {
         let mut pieces = Vec::new();
         while pieces.len() < MESSAGE_BYTES_MAX {
-            let (has_more, piece) = io.within(SILENT_AFTER, line.receive()).await??.split_first()?;
+            let (has_more, piece) = line.receive_watched(SILENT_AFTER).await?.split_first()?;
             if *has_more == 0 && pieces.is_empty() {
                 return Frame::decode(piece).ok();
             }

@@ -7,6 +7,7 @@ use super::super::messages::{Delivery, Line, Reply, Request};
 use super::super::{Answered, Crossing};
 use super::cluster_down;
 use super::frames::{Frame, PULSE_EVERY};
+use crate::leading::Planted;
 use crate::places::Part;
 use crate::turns::{OLDEST, claim_of_all};
 use crate::upkeep;
@@ -15,7 +16,6 @@ use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Class, Socket};
-use ringkv_peers::bridge::Planted;
 use ringkv_peers::line::Line as Connection;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
@@ -95,6 +95,10 @@ impl Crossing {
         while !self.common.is_ending() {
             let missing: Vec<GroupId> = groups.guests.borrow().missing().collect();
             for guest in missing {
+                if groups.has_ended(guest) {
+                    self.dismiss(guest).await;
+                    continue;
+                }
                 let link = self.link(guest);
                 link.send(&Frame::Call);
                 if link.gateway.is_down() {
@@ -113,10 +117,10 @@ impl Crossing {
 
     /// Serves the connection from another group's leader, until it ends or the next one comes.
     pub async fn take_link(self: Rc<Crossing>, from: GroupId, mut connection: Connection) {
-        let (io, groups) = (&self.common.io, self.groups());
-        let Some(Frame::Hello(term)) = Frame::receive(io, &mut connection).await else { return };
+        let groups = self.groups();
+        let Some(Frame::Hello(term)) = Frame::receive(&mut connection).await else { return };
         let last = groups.visitors.borrow().get(&from).cloned();
-        if !is_group(from) || from == groups.me || last.as_ref().is_some_and(|last| last.term > term) {
+        if !is_group(from) || from == groups.me || groups.has_ended(from) || last.as_ref().is_some_and(|last| last.term > term) {
             return;
         }
         last.inspect(|last| self.end_link(from, last));
@@ -126,7 +130,7 @@ impl Crossing {
         visitor.send(&Frame::Hello(groups.leading.term));
         let socket = connection.socket.clone();
         let receiving = async {
-            while let Some(frame) = Frame::receive(io, &mut connection).await
+            while let Some(frame) = Frame::receive(&mut connection).await
                 && !visitor.is_over.get()
                 && self.hear_guest(from, &visitor, frame).await.is_some()
             {}
@@ -149,7 +153,7 @@ impl Crossing {
                 visitor.send(&Frame::Pulse);
             }
         };
-        race(sending, pulsing).await;
+        if socket.is_carried() { sending.await } else { race(sending, pulsing).await }
     }
 
     /// The coordinator's locks stay until its next line settles.
@@ -163,7 +167,7 @@ impl Crossing {
         line.inspect(|line| groups.guests.borrow_mut().broke(from, *line));
         groups.changed.raise();
         self.flags.unwatch_all_of(from);
-        if let Some(observer) = self.databases.shared.observer().filter(|_| from == FIRST || groups.me == FIRST) {
+        if let Some(observer) = self.databases.shared.observer().filter(|_| groups.partners().contains(&from)) {
             observer.group_lost();
         }
     }
@@ -211,7 +215,7 @@ impl Crossing {
     }
 
     /// All rows of the coordinator's older lines are stored, so the rest of its locks belong to commands that never commit.
-    fn settle(&self, from: GroupId, maps: Vec<(u8, KeyMap)>) {
+    pub(super) fn settle(&self, from: GroupId, maps: Vec<(u8, KeyMap)>) {
         let groups = self.groups();
         self.end_visits_of(from);
         if groups.guests.borrow_mut().settle(from, self.common.engine.last() + 1, []) {

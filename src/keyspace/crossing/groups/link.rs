@@ -14,7 +14,6 @@ use ringkv_engine::EngineError;
 use ringkv_io::signal::{Signal, either, race};
 use ringkv_io::{Class, Socket};
 use ringkv_peers::gateway::{Gateway, Leader};
-use ringkv_peers::line::Line as Connection;
 use ringkv_spread::line::{Due, Fence, Line};
 use ringkv_spread::map::KeyMap;
 use ringkv_spread::outbox::Outbox;
@@ -183,6 +182,9 @@ impl Crossing {
         let (io, gateway) = (&self.common.io, &link.gateway);
         let mut up_at = io.now();
         while !self.common.is_ending() {
+            if self.groups().has_ended(link.group) {
+                return self.drop_link(&link).await;
+            }
             let leader = gateway.find().await;
             if let Some(leader) = leader {
                 let is_over = || gateway.leader().map_or_else(|| gateway.is_down(), |next| next.term > leader.term);
@@ -197,21 +199,34 @@ impl Crossing {
                 }
             }
             let is_down = leader.is_none() || io.now().since(up_at) > CONNECT_MAX;
-            if is_down {
+            if is_down && !self.groups().has_ended(link.group) {
                 link.end_tenure(Some(&cluster_down(gateway)));
             }
             io.sleep(if is_down { DOWN_PAUSE } else { RETRY }).await;
         }
     }
 
+    /// The host has ended. Its keys have moved on since it stored the rows that are left.
+    async fn drop_link(self: &Rc<Crossing>, link: &Link) {
+        self.databases.forget_maps_with(link.group);
+        link.line.borrow_mut().outbox.acknowledge(u64::MAX);
+        self.wake_lines();
+        self.common.io.sleep(RETRY).await;
+        self.groups().changed.until(|| link.line.borrow().outbox.is_empty()).await;
+        link.end_tenure(None);
+        link.end_tenure(Some(&cluster_down(&link.gateway)));
+        self.store_fence(link.group, None);
+        self.groups().links.borrow_mut().remove(&link.group);
+    }
+
     /// Runs until the connection ends. `fence` gets that of its last line.
     async fn run_link(self: &Rc<Crossing>, link: &Link, leader: Leader, fence: &Cell<Option<Fence>>) -> Option<()> {
         let (io, groups) = (&self.common.io, self.groups());
-        let mut connection = Connection::open(&*link.gateway.nodes, leader.node, &Purpose::Group(groups.me)).await.ok()?;
+        let mut connection = link.gateway.nodes.open(leader.node, &Purpose::Group(groups.me)).await.ok()?;
         let (socket, mut first) = (connection.socket.clone(), Vec::new());
         Frame::Hello(groups.leading.term).send(&mut first);
         first = io.send(&socket, first).await.ok()?;
-        let Frame::Hello(host_term) = Frame::receive(io, &mut connection).await? else { return None };
+        let Frame::Hello(host_term) = Frame::receive(&mut connection).await? else { return None };
         if groups.me == FIRST || link.group == FIRST {
             let words = self.databases.shared.observer()?.greeting(link.has_missed.take());
             words.into_iter().for_each(|word| Frame::Word(word).send(&mut first));
@@ -224,8 +239,8 @@ impl Crossing {
             // A group that has lost all its data gets its maps from this line.
             link.want_line();
         }
-        let receiving = async { while self.hear_host(link, Frame::receive(io, &mut connection).await).is_some() {} };
-        race(race(self.keep_sending(link, &socket, host_term, fence), self.keep_pulsing(link)), receiving).await;
+        let receiving = async { while self.hear_host(link, Frame::receive(&mut connection).await).is_some() {} };
+        race(race(self.keep_sending(link, &socket, host_term, fence), self.keep_pulsing(link, !socket.is_carried())), receiving).await;
         Some(())
     }
 
@@ -249,7 +264,7 @@ impl Crossing {
     fn open_line(&self, link: &Link, host_term: u64) -> Fence {
         let engine = &self.common.engine;
         let fence = link.line.borrow_mut().open(host_term, engine.last() + 1);
-        self.store_fence(link.group, &fence);
+        self.store_fence(link.group, Some(&fence));
         if self.groups().me == FIRST {
             let maps = self.databases.changed_maps().into_iter();
             link.maps.replace(maps.filter(|(_, map)| map.partitions().contains(&link.group)).collect());
@@ -274,14 +289,16 @@ impl Crossing {
         }
     }
 
-    /// Also closes the line when it is idle.
-    async fn keep_pulsing(&self, link: &Link) {
+    /// Closes the line when it is idle. Only an older release needs pulses.
+    async fn keep_pulsing(&self, link: &Link, is_older: bool) {
         while !self.common.is_ending() {
             self.common.io.sleep(PULSE_EVERY).await;
             let is_used = Rc::strong_count(&link.tenure.borrow()) > 1 || link.asked.borrow().values().any(|asked| asked.frame.is_none());
             link.idle_pulses.update(|pulses| if is_used { 0 } else { pulses.saturating_add(1) });
             let closes = link.idle_pulses.get() >= IDLE_PULSES && link.line.borrow_mut().close();
-            link.send(if closes { &Frame::Close } else { &Frame::Pulse });
+            if closes || is_older {
+                link.send(if closes { &Frame::Close } else { &Frame::Pulse });
+            }
         }
     }
 

@@ -7,7 +7,9 @@
 //! | `link` | a coordinator's connection to one host, and its lines |
 //! | `guests` | a host's connections from coordinators; the start of a new leader |
 //! | `placing` | at the first group: founding groups, and keeping spread databases even |
+//! | `ending` | ending the groups that have no keys |
 
+mod ending;
 mod frames;
 mod guests;
 mod link;
@@ -15,14 +17,13 @@ mod placing;
 
 use super::messages::{Message, Reply, Request};
 use super::{Crossing, Slot};
+use crate::leading::Leading;
 use crate::places::Part;
 use frames::Frame;
 use guests::Visitor;
 pub(super) use link::{Link, Tenure};
 use ringkv_cluster::groups::{FIRST, GroupId};
-use ringkv_io::Io;
 use ringkv_io::signal::{Signal, all};
-use ringkv_peers::bridge::Leading;
 use ringkv_peers::gateway::Gateway;
 use ringkv_runtime::OtherGroups;
 use ringkv_spread::line::Guests;
@@ -34,14 +35,34 @@ use std::time::Duration;
 /// How long the first group waits for another group's answer to a question about clients.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 
+/// The other groups, as the first group has logged them. Another group only names itself as `ending`, once it has retired.
+#[derive(Default)]
+pub(super) struct Roster {
+    pub groups: Vec<GroupId>,
+    /// These are among `groups`.
+    pub ending: Vec<GroupId>,
+    /// It only grows.
+    pub ended: Vec<GroupId>,
+}
+
+impl Roster {
+    fn is_spent(&self, group: GroupId) -> bool {
+        self.ending.contains(&group) || self.ended.contains(&group)
+    }
+}
+
 /// What the leader of one group knows of the others.
 pub struct Groups {
     pub me: GroupId,
     pub leading: Leading,
     /// The first group's gateway, which has the others.
     pub gateway: Rc<Gateway>,
-    /// At the first group: all others. It only grows.
-    pub(super) roster: RefCell<Vec<GroupId>>,
+    pub(super) roster: RefCell<Roster>,
+    /// So many of the roster's ends are decided.
+    pub(super) ended_decided: Cell<usize>,
+    /// Each session holds a clone of the first, and each change of a map one of the second.
+    sessions: Rc<()>,
+    pub(super) changes: Rc<()>,
     links: RefCell<BTreeMap<GroupId, Rc<Link>>>,
     pub(super) guests: RefCell<Guests>,
     visitors: RefCell<BTreeMap<GroupId, Rc<Visitor>>>,
@@ -52,10 +73,13 @@ pub struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(io: &Io, leading: Leading) -> Groups {
+    pub(super) fn new(leading: Leading) -> Groups {
         Groups {
             me: leading.nodes.group(),
-            gateway: Gateway::new(io, leading.nodes.of_group(FIRST)),
+            gateway: leading.gateway.clone(),
+            ended_decided: Cell::new(0),
+            sessions: Rc::default(),
+            changes: Rc::default(),
             roster: RefCell::default(),
             links: RefCell::default(),
             guests: RefCell::new(Guests::new(leading.term, [])),
@@ -68,12 +92,16 @@ impl Groups {
 
     /// Whether there is another group.
     pub fn are_several(&self) -> bool {
-        self.me != FIRST || !self.roster.borrow().is_empty()
+        self.me != FIRST || !self.roster.borrow().groups.is_empty()
+    }
+
+    fn has_ended(&self, group: GroupId) -> bool {
+        self.gateway.has_ended(group) || self.roster.borrow().ended[..self.ended_decided.get()].contains(&group)
     }
 
     /// The groups that this one tells about its clients.
     fn partners(&self) -> Vec<GroupId> {
-        if self.me == FIRST { self.roster.borrow().clone() } else { vec![FIRST] }
+        if self.me == FIRST { self.roster.borrow().groups.clone() } else { vec![FIRST] }
     }
 
     /// Called when more of the log is decided.
@@ -100,7 +128,7 @@ impl Crossing {
 
     /// At the first group's leader: all other groups.
     pub fn roster(&self) -> Vec<GroupId> {
-        self.groups.as_ref().map(|groups| groups.roster.borrow().clone()).unwrap_or_default()
+        self.groups.as_ref().map(|groups| groups.roster.borrow().groups.clone()).unwrap_or_default()
     }
 
     /// Whether this is a group's leader, and the cluster has other groups.

@@ -21,7 +21,8 @@ impl Crossing {
     /// The partitions that a layout should have beside its home. None while vnodes move.
     fn even_partitions(&self, layout: &Layout) -> Option<Vec<PartitionId>> {
         let (groups, nodes) = (self.groups(), &self.groups().leading.nodes);
-        Some(nodes.seats()?.choose(&layout.partitions()[1..], &groups.roster.borrow(), nodes.me()))
+        let roster = groups.roster.borrow();
+        Some(nodes.seats()?.without(|group| roster.is_spent(group)).choose(&layout.partitions()[1..], &roster.groups, nodes.me()))
     }
 
     /// The partitions for a volume that is to be spread. Their groups have leaders when this returns.
@@ -47,7 +48,7 @@ impl Crossing {
                 io.sleep(FOUNDING_PAUSE).await;
             }
         }
-        debug_assert!(partitions.iter().all(|group| groups.roster.borrow().contains(&group_of(*group))));
+        debug_assert!(partitions.iter().all(|group| groups.roster.borrow().groups.contains(&group_of(*group))));
         Ok(partitions)
     }
 
@@ -55,11 +56,10 @@ impl Crossing {
     async fn enlist(&self, wanted: &[GroupId]) -> Result<(), Stop> {
         let (roster, engine) = (&self.groups().roster, &self.common.engine);
         self.allow_partitions().await?;
-        let mut longer = roster.borrow().clone();
-        longer.extend(wanted.iter().filter(|group| !roster.borrow().contains(group)));
-        if longer.len() > roster.borrow().len() {
-            self.store_roster(&longer);
-            roster.replace(longer);
+        let new: Vec<GroupId> = wanted.iter().copied().filter(|group| !roster.borrow().groups.contains(group)).collect();
+        if !new.is_empty() {
+            roster.borrow_mut().groups.extend(new);
+            self.store_roster(&roster.borrow());
         }
         Ok(Receipt::of_all(engine).synced(engine).await?)
     }
@@ -68,11 +68,15 @@ impl Crossing {
     pub(super) async fn keep_even(self: &Rc<Crossing>) {
         let (nodes, mut even_at, mut warned) = (&self.groups().leading.nodes, None, None);
         let inbox = &self.groups().leading.inbox;
-        inbox.set_preferred_leader(None);
+        inbox.preferred_leader.set(None);
         while !self.common.is_ending() {
             self.common.io.tick(LOOK_EVERY).await;
             let epochs = (0..VOLUMES).map(|volume| self.databases.map(volume).epoch).sum::<u64>();
             let state = nodes.placement().map(|placement| (placement.epoch, epochs));
+            // An error means that this leader is at its end.
+            if epochs > 0 && state == even_at && self.end_unused().await.is_err() {
+                return;
+            }
             if epochs == 0 || state == even_at {
                 continue;
             }
@@ -83,7 +87,7 @@ impl Crossing {
                 }
                 Err(_) => {}
             }
-            inbox.set_preferred_leader(self.leader_of_first().filter(|_| state == even_at));
+            inbox.preferred_leader.set(self.leader_of_first().filter(|_| state == even_at));
         }
     }
 

@@ -6,7 +6,6 @@ use ringkv_base::codec::Reader;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_peers::gateway::Gateway;
-use ringkv_peers::line::Line;
 use ringkv_wire::relay::Purpose;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
@@ -25,8 +24,7 @@ pub(crate) fn may_read(row: &CommandSpec, args: Args<'_>, is_unbounded: bool) ->
 fn replicas(shard: &Shard, first: &Rc<Gateway>, group: GroupId) -> Vec<(GroupId, u64)> {
     let (gateway, me) = (first.of(group), shard.me());
     if first.atlas().is_none() {
-        let bridge = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref());
-        return bridge.iter().flat_map(|bridge| bridge.replicas()).map(|(group, _)| (group, me)).collect();
+        return shard.peers().iter().flat_map(|peers| peers.bridge.replicas()).map(|group| (group, me)).collect();
     }
     let mut nodes: Vec<u64> = gateway.nodes.placement().iter().flat_map(|it| it.holders()).filter(|node| gateway.hears(*node)).collect();
     let turn = me as usize % nodes.len().max(1);
@@ -75,7 +73,7 @@ async fn ask(shard: &Shard, first: &Rc<Gateway>, (group, node): (GroupId, u64), 
     let idle = std::iter::from_fn(|| pool.idle.borrow_mut().pop()).find(|line| !first.io.has_ended(&line.socket));
     let mut line = match idle {
         Some(line) => line,
-        None => Line::open(&*first.nodes.of_group(group), node, &Purpose::Reads).await.ok()?,
+        None => first.nodes.of_group(group).open(node, &Purpose::Reads).await.ok()?,
     };
     line.send(|out| out.extend_from_slice(question)).await?;
     let answer = line.receive().await?.to_vec();

@@ -3,6 +3,7 @@
 //! and `router` says to which group each command goes.
 
 use super::client::{ALL_NODES, About, Client};
+use super::local_reads::{LocalReads, has_rights};
 use super::nearest;
 use super::redirects::Redirects;
 use super::router::{Next, Router, Simple, Wish};
@@ -10,7 +11,6 @@ use super::shared_lines::{LineKey, LineUse, Messages, Outcome};
 use super::slot_map::answer_cluster;
 use crate::front::redis::upstream::{Event, Stranded, Upstream};
 use crate::front::shard::Shard;
-use ringkv_acl::selector::AclRequest;
 use ringkv_base::checksum::hash64;
 use ringkv_base::limits::REDIS_REQUEST_BYTES_MAX;
 use ringkv_base::limits::ROUND_BYTES_MAX;
@@ -23,7 +23,6 @@ use ringkv_io::host::{Nudge, nudge};
 use ringkv_io::signal::{Either, either};
 use ringkv_keyspace::places::is_named;
 use ringkv_peers::atlas::Atlas;
-use ringkv_peers::bridge::Delivery;
 use ringkv_peers::gateway::Gateway;
 use ringkv_peers::masters::{group_of_slot, reachable_leader};
 use ringkv_runtime::conn::Conn;
@@ -53,23 +52,10 @@ pub(crate) async fn serve(
     shard: &Rc<Shard>,
     gateway: &Rc<Gateway>,
     socket: Socket,
-    (mut about, is_new): (About, bool),
-    mut said: Vec<u8>,
+    about: About,
+    said: Vec<u8>,
 ) -> Option<(Socket, About, Vec<u8>)> {
     let (io, address) = (&shard.common.io, about.address);
-    // The databases cannot give a connection back.
-    if is_new
-        && gateway.atlas().is_none_or(|atlas| atlas.map(about.database).is_none())
-        && !shard.common.node.redis().has_merging()
-        && gateway.find().await.is_some_and(|leader| leader.node == gateway.nodes.me())
-        && let Some(bridge) = shard.cluster.as_ref().and_then(|cluster| cluster.bridge.as_ref())
-    {
-        if let Ok((parcel, rest)) = io.detach(socket).await {
-            said.append(&mut about.commands_of(&rest));
-            bridge.first.deliver(io, Delivery::Client { parcel, address, translator: about.translator, rest: said });
-        }
-        return None;
-    }
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((io.clone(), socket.clone()))));
     shard.common.connections.add(&conn, &socket);
     let client = Rc::new(Client::new(about, conn.clone(), &shard.redis.clients));
@@ -92,6 +78,7 @@ pub(crate) async fn serve(
         pieces,
         redirects: Redirects::default(),
         abort: None,
+        local_reads: LocalReads::default(),
     };
     let ended = relay.run(&socket).await;
     let Relay { upstream, said, redirects, .. } = relay;
@@ -136,6 +123,7 @@ struct Relay<'a> {
     /// Input that has not been sent.
     said: Vec<u8>,
     router: Router,
+    local_reads: LocalReads,
     pieces: VecDeque<Piece>,
     redirects: Redirects,
     /// The open round is `ABORT`, and the client gets this error in place of its answer.
@@ -235,10 +223,15 @@ impl Relay<'_> {
         !self.upstream.is_busy() && !state.is_bound && !state.is_in_multi && self.upstream.unfinished() < ROUND_BYTES_MAX
     }
 
+    fn takes_sessions(&self, group: GroupId) -> bool {
+        let gateway = self.gateway.of(group);
+        gateway.leader().is_some() && !gateway.is_ending()
+    }
+
     /// A group of the client's database that has a leader. Clients get different ones.
     fn dealt(&self) -> Option<GroupId> {
         let mut groups = Atlas::groups_of(self.gateway.atlas()?.map(self.upstream.state().database)?);
-        groups.retain(|group| self.gateway.of(*group).leader().is_some());
+        groups.retain(|group| self.takes_sessions(*group));
         let number = hash64(&self.client.about.borrow().id.to_le_bytes());
         groups.get(number as usize % groups.len().max(1)).copied()
     }
@@ -258,6 +251,7 @@ impl Relay<'_> {
                 return Ok(true);
             }
             Some(Piece::Requests(requests)) => return self.send(&requests, Wish::Stay).await.map(|()| false),
+            None if self.upstream.must_leave() => self.move_to(self.dealt().unwrap_or(FIRST)),
             None => self.mend().await?,
         }
         if !self.redirects.held().is_empty() && self.redirect() {
@@ -276,6 +270,13 @@ impl Relay<'_> {
         }
         let state = self.upstream.state();
         let map = atlas.as_ref().and_then(|atlas| atlas.map(state.database)).filter(|_| state.is_known);
+        if let Some(map) = map.filter(|_| !state.is_bound && !state.is_in_multi && self.upstream.unfinished() == 0)
+            && let Some(bytes) = self.local_reads.run(self.shard, self.client, state, map, &self.said)
+        {
+            self.said.drain(..bytes);
+            self.keep_alive(atlas.map_or(0, |atlas| atlas.idle_seconds));
+            return Ok(true);
+        }
         let next = if state.is_bound || self.upstream.unfinished() > 0 || own == FIRST && atlas.is_none() && !self.shows_slots() {
             Next::Round(self.said.len(), Wish::Stay)
         } else {
@@ -304,16 +305,6 @@ impl Relay<'_> {
         }
     }
 
-    /// Whether the client's session would run a command. If not, it has the error.
-    fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        let (common, state) = (&self.shard.common, self.upstream.state());
-        let is_allowed = || {
-            let namespace = common.node.redis().strict.name_of(state.database);
-            common.users.check(state.user, AclRequest { row, args, namespace: namespace.as_deref() }).is_ok()
-        };
-        state.is_known && (common.users.is_unbounded(state.user) || is_allowed())
-    }
-
     /// Answers a command about the slots, or a PING, without a leader. False: it is for the session.
     async fn answer_here(&mut self, request: &[u8]) -> bool {
         let (mut reader, mut out) = (RequestReader::new(REDIS_REQUEST_BYTES_MAX), Vec::new());
@@ -322,7 +313,7 @@ impl Relay<'_> {
         let answer = &mut Answer { out: &mut out, is_resp3: self.upstream.state().is_resp3 };
         match row.how {
             How::Own(Server::Reset) => self.client.about.borrow_mut().reads_anywhere = false,
-            _ if row.has_words || !self.has_rights(row, args) => {}
+            _ if row.has_words || !has_rights(self.shard, self.upstream.state(), row, args) => {}
             How::Own(Server::Cluster) => answer_cluster(self.shard, self.client, self.shard.me(), (row, args), answer).await,
             _ if args.len() == 1 => answer.status("PONG"),
             _ => {}
@@ -344,7 +335,8 @@ impl Relay<'_> {
             return false;
         }
         let is_taken = |row: &CommandSpec, args: Args<'_>| {
-            nearest::may_read(row, args, self.shard.common.users.is_unbounded(user)) && self.has_rights(row, args)
+            nearest::may_read(row, args, self.shard.common.users.is_unbounded(user))
+                && has_rights(self.shard, self.upstream.state(), row, args)
         };
         let (group, ends) = Router::default().front_of(&self.said, atlas.and_then(|atlas| atlas.map(database)), is_taken);
         let Some(&end) = ends.last() else { return false };
@@ -388,7 +380,7 @@ impl Relay<'_> {
     /// Begins a round of the client's own line.
     async fn send(&mut self, round: &[u8], wish: Wish) -> Result<(), Stranded> {
         let own = self.upstream.gateway().group();
-        let is_led = |group: &GroupId| self.gateway.of(*group).leader().is_some();
+        let is_led = |group: &GroupId| self.takes_sessions(*group);
         let wanted = match wish {
             _ if !self.can_move() || self.upstream.unfinished() > 0 => None,
             Wish::First => Some(FIRST),

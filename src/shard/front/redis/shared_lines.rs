@@ -27,7 +27,7 @@ use std::time::Duration;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// A job is handed back once its answers have this many bytes, so its client must read them first.
-const JOB_ANSWER_BYTES_MAX: usize = 1 << 20;
+pub(super) const JOB_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The jobs in one round of a line that is not `Shared`.
 const OWN_JOBS_MAX: usize = 4;
 /// The lines of a core to one replica, for reads at `one`.

@@ -145,10 +145,13 @@ pub struct Upstream {
     round: Option<Round>,
 }
 
+fn is_over(gateway: &Gateway, term: u64) -> bool {
+    gateway.leader().map_or_else(|| gateway.is_down(), |leader| leader.term > term)
+}
+
 /// The future's result, unless a leader of a later term comes first, or the databases are down.
 async fn in_term<T>(gateway: &Gateway, term: u64, future: impl Future<Output = Option<T>>) -> Option<T> {
-    let is_over = || gateway.leader().map_or_else(|| gateway.is_down(), |leader| leader.term > term);
-    match either(future, gateway.changed.until(is_over)).await {
+    match either(future, gateway.changed.until(|| is_over(gateway, term))).await {
         Either::One(result) => result,
         Either::Other(()) => None,
     }
@@ -201,6 +204,16 @@ impl Upstream {
 
     pub(crate) fn user(&self) -> ringkv_acl::UserId {
         self.client.state.user
+    }
+
+    /// Whether the session's group is to end, and the session loses nothing by moving now.
+    pub(crate) fn must_leave(&self) -> bool {
+        self.gateway.is_ending() && self.is_at_rest()
+    }
+
+    fn is_at_rest(&self) -> bool {
+        let state = &self.client.state;
+        !(self.is_busy() || state.is_bound || state.is_in_multi || state.watches) && self.unfinished() == 0
     }
 
     /// Whether a round is open.
@@ -271,7 +284,7 @@ impl Upstream {
         loop {
             let wait = self.round.as_ref().and_then(|round| round.wait(io.now()));
             let purpose = Purpose::Client(Introduction { is_repeated: self.is_busy(), wait, ..self.client.clone() });
-            let mut line = Line::open(&*self.gateway.nodes, leader.node, &purpose).await.ok()?;
+            let mut line = self.gateway.nodes.open(leader.node, &purpose).await.ok()?;
             let Ok(Reply::Welcome { term, kept }) = Reply::read(line.receive().await?) else { return Some(Err(Stranded::Ended)) };
             // The same leader may still be at work on the round, or has ended the connection on purpose.
             if term <= self.term || self.round.as_ref().is_some_and(|round| !round.is_young(io.now(), io.wall_ms())) {
@@ -349,8 +362,14 @@ impl Upstream {
 
     /// The next event. Any event may append answers to `out`. Nothing is lost if this is dropped early.
     pub async fn receive(&mut self, out: &mut Vec<u8>) -> Event {
+        let (gateway, is_at_rest) = (&self.gateway, self.is_at_rest());
         let Some(line) = &mut self.line else { return Event::Lost };
-        let Some(reply) = in_term(&self.gateway, self.term, line.receive()).await.map(Reply::read) else { return Event::Lost };
+        let must_leave = || is_at_rest && gateway.is_ending();
+        let reply = match either(line.receive(), gateway.changed.until(|| is_over(gateway, self.term) || must_leave())).await {
+            Either::One(Some(frame)) => Reply::read(frame),
+            Either::Other(()) if must_leave() => return Event::Answers,
+            _ => return Event::Lost,
+        };
         if let Some(round) = &mut self.round
             && !matches!(reply, Ok(Reply::Answers(_)))
         {

@@ -13,7 +13,7 @@ use ringkv_config::SimRun;
 use ringkv_io::sim::{Faults, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr};
-use ringkv_peers::bridge::Planted;
+use ringkv_keyspace::leading::Planted;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -6,10 +6,11 @@ use crate::front::redis::server::{cut, unknown_word};
 use crate::front::redis::slot_map::run_id;
 use crate::front::shard::Shard;
 use ringkv_base::time::Mono;
+use ringkv_cluster::groups::FIRST;
 use ringkv_cluster::lease::GRANTED;
 use ringkv_command::REDIS_VERSION;
 use ringkv_command::db::Done;
-use ringkv_peers::bridge::Delivery;
+use ringkv_peers::Order;
 use ringkv_quorum::cluster::Cluster;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -215,8 +216,8 @@ fn put_all(all: &[Fields], out: &mut Answer<'_>) {
 }
 
 fn hand_over(cluster: &Cluster) {
-    if let Some(bridge) = &cluster.bridge {
-        bridge.first.deliver(&cluster.io, Delivery::HandOver);
+    if let Some(peers) = &cluster.peers {
+        peers.order(FIRST, Order::HandOver);
     }
 }
 

@@ -10,12 +10,12 @@ use crate::front::redis::relay;
 use crate::front::redis::swap::find_database;
 use crate::front::shard::Shard;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_cluster::groups::FIRST;
 use ringkv_command::memcached::Translator;
 use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
 use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_keyspace::figures::Count;
-use ringkv_peers::bridge::ReplicaInbox;
 use ringkv_peers::line::Line;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
@@ -23,14 +23,11 @@ use ringkv_runtime::mailbox::{Letter, Mail};
 use ringkv_runtime::refusals::Reason;
 use ringkv_wire::relay::{Introduction, Reply};
 use ringkv_wire::resp::RequestReader;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 /// While a core takes no more connections, one that is to move there looks again after this long.
 const MOVE_PAUSE: Duration = Duration::from_millis(1);
-
-const TAKE_BACK_EVERY: Duration = Duration::from_millis(50);
 
 /// A client waits so long at a time while this node and the leader know different namespaces.
 const NEWS_PAUSE: Duration = Duration::from_millis(50);
@@ -44,6 +41,8 @@ pub(crate) struct Moved {
     pub about: About,
     session_state: SessionState,
     pub rest: Vec<u8>,
+    /// It is new, and the first group's leader runs on the core to which it goes.
+    is_for_leader: bool,
 }
 
 impl Letter for Moved {}
@@ -93,12 +92,6 @@ async fn deny(shard: Rc<Shard>, socket: Socket, port: Port, reason: Reason) {
     shard.common.io.close(&socket);
 }
 
-/// A new connection that another thread has accepted, and the commands that came over it already.
-pub fn take_in(shard: &Rc<Shard>, socket: Socket, address: SocketAddr, translator: Option<Box<Translator>>, rest: Vec<u8>) {
-    let port = translator.as_ref().map_or(Port::Redis, |translator| Port::Memcached { database: translator.database() });
-    begin_as(shard, socket, About { translator, ..about_new(shard, address, port) }, rest);
-}
-
 /// A new connection, and the bytes that came over it already.
 fn begin(shard: &Rc<Shard>, socket: Socket, (address, port): (SocketAddr, Port), said: Vec<u8>) {
     let mut about = about_new(shard, address, port);
@@ -137,34 +130,39 @@ fn is_relayed_at_once(shard: &Shard, port: Port) -> bool {
     port.shows_databases() && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging()
 }
 
-/// Relays a client, as `send_to_leader` does. While a database is spread, all cores take their share of that work.
+/// Whether a new client can do without a relay, because this node leads its whole database.
+async fn is_led_here(shard: &Shard, about: &About) -> bool {
+    let Some(peers) = shard.peers() else { return false };
+    let is_plain = peers.gateway.atlas().is_none_or(|atlas| atlas.map(about.database).is_none());
+    is_plain && peers.gateway.find().await.is_some_and(|leader| leader.node == shard.me())
+}
+
+/// Takes a client to the core that is to serve it. While a database is spread, all cores take their share of the relaying.
 async fn deal_out(shard: Rc<Shard>, counted: Counted, socket: Socket, (mut about, is_new): (About, bool), mut rest: Vec<u8>) {
     let (common, cores) = (&shard.common, u64::from(shard.common.node.cores));
-    let is_spread = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref()?.atlas()).is_some_and(|it| !it.maps.is_empty());
-    // Core 0 accepts all connections, and its ids are one number of cores apart.
-    let core = (about.id / cores % cores) as usize;
-    if !is_spread || core == usize::from(common.core()) || !common.mailbox.has_room_for_connections(core) {
-        return send_to_leader(shard, counted, socket, (about, is_new), rest);
+    let is_for_leader = is_new && is_led_here(&shard, &about).await;
+    let core = usize::from(match shard.peers() {
+        Some(peers) if is_for_leader => peers.core_of(FIRST),
+        // Core 0 accepts all connections, and its ids are one number of cores apart.
+        Some(peers) if peers.gateway.atlas().is_some_and(|atlas| !atlas.maps.is_empty()) => (about.id / cores % cores) as u16,
+        _ => common.core(),
+    });
+    if core == usize::from(common.core()) || !common.mailbox.has_room_for_connections(core) {
+        return send_to_leader(shard, counted, socket, (about, is_for_leader), rest);
     }
     if let Ok((parcel, unread)) = common.io.detach(socket).await {
         rest.append(&mut about.commands_of(&unread));
-        common.mailbox.send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state: SessionState::none(), rest })));
+        common
+            .mailbox
+            .send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state: SessionState::none(), rest, is_for_leader })));
     }
 }
 
-/// Core 0 takes back the connections of the first group's leader whose database has been spread.
-pub(crate) async fn keep_taking_back(shard: Rc<Shard>, inbox: Arc<ReplicaInbox>) {
-    while !shard.common.is_ending() {
-        for letter in inbox.take_back() {
-            let moved = letter.downcast::<Moved>().expect("only connections come back");
-            drop(shard.common.io.spawn(Class::Foreground, adopt(shard.clone(), *moved)));
-        }
-        shard.common.io.tick(TAKE_BACK_EVERY).await;
+/// Gives a client to the leader on this core if it is for that one. Else relays it, until it goes or comes back.
+fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, (about, is_for_leader): (About, bool), said: Vec<u8>) {
+    if let Some(leader) = shard.leader_of(FIRST).filter(|_| is_for_leader) {
+        return begin_as(&leader, socket, About { translator: about.translator, ..about_new(&leader, about.address, about.port) }, said);
     }
-}
-
-/// Relays a client until it goes or comes back. `about` also says whether it is new.
-fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: (About, bool), said: Vec<u8>) {
     let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.clone()) else { return shard.common.io.close(&socket) };
     drop(shard.common.io.clone().spawn(Class::Foreground, async move {
         if let Some((socket, about, unread)) = relay::serve(&shard, &gateway, socket, about, said).await {
@@ -180,6 +178,10 @@ fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: (Ab
 pub fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, term: u64) -> ringkv_io::Boxed<'_, ()> {
     Box::pin(async move {
         let counted = Counted::new(&shard.common);
+        // The commands of a shared line never cross, so they keep no group from ending.
+        let Some(_session) = (if client.sharing.is_some() { Some(Rc::default()) } else { shard.redis.crossing.admit_session() }) else {
+            return;
+        };
         let Some((about, rounds)) = Rounds::welcome(&shard, line, client, term).await else { return };
         if shard.common.connections.count() <= CORE_CONNECTIONS_MAX {
             return serve(shard, counted, rounds.line.socket.clone(), (about, SessionState::none(), Vec::new()), Some(Box::new(rounds)))
@@ -200,7 +202,7 @@ pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
             deny(shard, socket, moved.about.port, Reason::Connections).await
         }
         Ok(socket) if is_relayed_at_once(&shard, moved.about.port) => {
-            send_to_leader(shard, counted, socket, (moved.about, false), moved.rest)
+            send_to_leader(shard, counted, socket, (moved.about, moved.is_for_leader), moved.rest)
         }
         Ok(socket) => {
             serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest), None).await;
@@ -264,11 +266,7 @@ async fn serve(
         let mut about = client.about_to_leave();
         if let Ok((parcel, unread)) = shard.common.io.detach(socket).await {
             let rest = [reader.rest(), &about.commands_of(&unread)].concat();
-            let moved = Box::new(Moved { parcel, about, session_state, rest });
-            match &shard.redis.crossing.groups {
-                Some(groups) => groups.leading.inbox.give_back(moved),
-                None => shard.common.mailbox.send(core, Mail::Letter(moved)),
-            }
+            send_moved(&shard, core, Moved { parcel, about, session_state, rest, is_for_leader: false });
         }
         return conn.close();
     }
@@ -276,6 +274,15 @@ async fn serve(
     let until = shard.common.io.now().plus(Duration::from_secs(1));
     let _ = within(&shard.common.io, until, conn.drained.until(|| !conn.is_sending())).await;
     shard.common.io.close(&socket);
+}
+
+/// The first group's leader gives a connection back to its own core, when the database has been spread.
+fn send_moved(shard: &Shard, core: usize, moved: Moved) {
+    if shard.redis.crossing.groups.is_none() {
+        shard.common.mailbox.send(core, Mail::Letter(Box::new(moved)));
+    } else if let Some(host) = shard.host.get().and_then(Weak::upgrade) {
+        drop(host.common.io.spawn(Class::Foreground, adopt(host.clone(), moved)));
+    }
 }
 
 /// Waits until a core takes another connection: after SWAPDB, all clients of a database may come at once. False: the client has gone.

@@ -1,0 +1,194 @@
+//! Runs the replicas of one core, on a real node and in the simulator. If a replica fails, the node goes on: it serves plain values, and
+//! relays Redis clients to the other replicas.
+
+use super::resources::{Resources, Role};
+use super::{Ended, Host, Setup, folder, live};
+use ringkv_base::metrics::Report;
+use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_engine::EngineConfig;
+use ringkv_io::signal::race;
+use ringkv_io::{Boxed, Class, Io};
+use ringkv_peers::Peers;
+use ringkv_peers::bridge::{endpoint_of, folder_of, name_of};
+use ringkv_peers::inbox::ReplicaInbox;
+use ringkv_runtime::mailbox::MailboxEnds;
+use ringkv_runtime::plan::{Plan, StartFailure};
+use ringkv_shard::front::shard::Shard;
+use ringkv_shard::start;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const START_EVERY: Duration = Duration::from_millis(5);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A group that has ended still answers for this long, because other nodes hear of it a little later.
+const ENDED_GRACE: Duration = Duration::from_secs(1);
+
+/// The most that one replica may have.
+#[derive(Clone)]
+pub struct ReplicaSize {
+    /// The bounds of a leader's commands follow from it, as from the memory of a core.
+    pub memory_bytes: usize,
+    pub engine: EngineConfig,
+}
+
+/// How a node runs its replicas.
+#[derive(Clone)]
+pub struct Replicas {
+    pub resources: Arc<Resources>,
+    pub first: ReplicaSize,
+    pub other: ReplicaSize,
+}
+
+impl Replicas {
+    /// For simulated nodes: all replicas have this engine, and the budget is enough for about four engines on each core.
+    pub fn alike(node: &Plan, engine: EngineConfig) -> Replicas {
+        let all_bytes = usize::from(node.cores) * (14 * engine.memtable_bytes + 2 * engine.cache_bytes);
+        let (size, budget) =
+            (ReplicaSize { memory_bytes: node.memory_bytes, engine }, super::Budget { all_bytes, replicas_bytes: all_bytes });
+        Replicas { resources: Arc::new(Resources::new(budget)), first: size.clone(), other: size }
+    }
+}
+
+/// One core's whole life, as `ringkv_shard::start::run`, with its replicas.
+pub fn run_core(io: Io, ends: MailboxEnds, plan: Arc<Plan>, replicas: Replicas) -> Boxed<'static, Result<(), StartFailure>> {
+    let node = plan.clone();
+    let supervise = move |shard, peers| Box::pin(Rc::new(Supervisor { shard, peers, node, replicas }).run()) as Boxed<'static, ()>;
+    start::run_with(io, ends, plan, Some(Box::new(supervise)))
+}
+
+struct Supervisor {
+    shard: Rc<Shard>,
+    peers: Rc<Peers>,
+    node: Arc<Plan>,
+    replicas: Replicas,
+}
+
+impl Supervisor {
+    /// Runs until the core closes, and all its replicas have ended.
+    async fn run(self: Rc<Supervisor>) {
+        let (common, io) = (&self.shard.common, &self.shard.common.io);
+        // The cores may still be moving a lone node's databases here.
+        while self.node.port.load(Ordering::Acquire) == 0 && !common.is_ending() {
+            io.sleep(START_EVERY).await;
+        }
+        let mut running = BTreeMap::new();
+        let starting = async {
+            while !common.is_ending() {
+                for (group, inbox) in self.peers.inboxes() {
+                    running.entry(group).or_insert_with(|| io.spawn(Class::Foreground, self.clone().run_replica(group, inbox)));
+                }
+                running.retain(|_, task| !task.is_done());
+                self.peers.opened.wait().await;
+            }
+        };
+        let role = || Role { is_replica: false, has_clients: true, is_disk_full: common.engine.is_disk_full() };
+        race(starting, self.replicas.resources.keep_sharing(io, common.core(), &common.engine, role)).await;
+        self.peers.inboxes().values().for_each(|inbox| inbox.stop());
+        for task in running.into_values() {
+            task.await;
+        }
+    }
+
+    async fn run_replica(self: Rc<Supervisor>, group: GroupId, inbox: Rc<ReplicaInbox>) {
+        let (common, io, gateway) = (&self.shard.common, &self.shard.common.io, &self.peers.gateway);
+        let setup = Setup {
+            plan: Arc::new(self.plan_of(group)),
+            nodes: gateway.nodes.of_group(group),
+            gateway: gateway.clone(),
+            host: Rc::new(NodeHost { core: self.clone(), group }),
+            inbox: inbox.clone(),
+            resources: self.replicas.resources.clone(),
+            last_life: Ended::Again,
+        };
+        let end = || async {
+            while !gateway.has_ended(group) && !common.is_ending() {
+                io.tick(LOOK_EVERY).await;
+            }
+        };
+        let stopping = async {
+            end().await;
+            io.sleep(ENDED_GRACE).await;
+            inbox.stop();
+            std::future::pending().await
+        };
+        let living = async {
+            if let Err(failure) = live(io.clone(), setup.clone()).await {
+                let why = failure.about(&setup.plan.data).explain();
+                setup.host.warn(&format!("this node's replica of {} has stopped: {why}", name_of(group)));
+                self.node.registry.stopped(endpoint_of(group), &why);
+                inbox.stop();
+            }
+        };
+        race(living, stopping).await;
+        self.node.registry.health.forget(endpoint_of(group));
+        end().await;
+        if gateway.has_ended(group) {
+            self.peers.forget(group);
+            setup.host.warn(&match folder::remove(io, &setup.plan.data).await {
+                Ok(()) => format!("partition {group} has ended without keys, so this node has removed its folder"),
+                Err(error) => format!("partition {group} has ended, but its folder stays until the next start: {error}"),
+            });
+        }
+    }
+
+    fn plan_of(&self, group: GroupId) -> Plan {
+        let node = &self.node;
+        let ReplicaSize { memory_bytes, engine } = if group == FIRST { &self.replicas.first } else { &self.replicas.other };
+        let engine = EngineConfig { writer: node.engine.writer, ..engine.clone() }.shared();
+        let plan = Plan {
+            redis: node.redis.clone(),
+            redis_port: node.redis_port.load(Ordering::Relaxed).into(),
+            port: node.port.load(Ordering::Relaxed).into(),
+            ..Plan::of_replica(node.data.join(folder_of(group)), node.listen, *memory_bytes, engine)
+        };
+        plan.registry.set_memory_limit_bytes(node.registry.memory_limit_bytes());
+        plan
+    }
+}
+
+struct NodeHost {
+    core: Rc<Supervisor>,
+    group: GroupId,
+}
+
+impl Host for NodeHost {
+    fn clock_trouble(&self) -> Option<String> {
+        let io = &self.core.shard.common.io;
+        self.core.node.cluster.as_ref()?.registry.as_ref()?.clock_trouble(io.now(), io.host_wall_ms())
+    }
+
+    fn folder_trouble(&self) -> Option<String> {
+        self.core.node.registry.lost()
+    }
+
+    fn blocked_leader(&self) -> Option<u64> {
+        if self.group == FIRST { self.core.peers.gateway.blocked_leader() } else { None }
+    }
+
+    fn warn(&self, sentence: &str) {
+        self.core.shard.common.node.warn(sentence);
+    }
+
+    fn publish(&self, report: Report) {
+        self.core.node.registry.publish_databases(self.group, report);
+    }
+
+    fn beat(&self, io: &Io) {
+        self.core.node.registry.health.beat(endpoint_of(self.group), io);
+    }
+
+    fn has_observers(&self) -> bool {
+        self.core.node.has_census
+    }
+
+    fn note_copied(&self) {
+        self.core.peers.bridge.copied_at.store(self.core.shard.common.io.now().0, Ordering::Relaxed);
+    }
+
+    fn set_leader(&self, leader: Option<&Rc<Shard>>) {
+        self.core.shard.set_leader(self.group, leader);
+    }
+}

@@ -1,0 +1,64 @@
+//! The cluster as one group of the databases sees it from one core.
+
+use super::announce::Contacts;
+use super::dial::{TrafficClass, Unreached};
+use super::line::Line;
+use super::switch::Switch;
+use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::{GroupId, Seats};
+use ringkv_io::Boxed;
+use ringkv_wire::relay::Purpose;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Cheap to clone. `Network` describes the facts.
+#[derive(Clone)]
+pub struct Nodes {
+    pub(crate) switch: Rc<Switch>,
+    pub(crate) group: GroupId,
+}
+
+impl Nodes {
+    pub fn me(&self) -> u64 {
+        self.switch.network.me()
+    }
+
+    pub fn group(&self) -> GroupId {
+        self.group
+    }
+
+    pub fn of_group(&self, group: GroupId) -> Nodes {
+        Nodes { switch: self.switch.clone(), group }
+    }
+
+    pub fn seats(&self) -> Option<Seats> {
+        self.switch.network.seats()
+    }
+
+    pub fn placement(&self) -> Option<Arc<Placement>> {
+        self.switch.network.placement(self.group)
+    }
+
+    pub fn why_refused(&self) -> Option<String> {
+        self.switch.network.why_refused()
+    }
+
+    pub fn contacts(&self) -> Option<Arc<Contacts>> {
+        self.switch.network.contacts()
+    }
+
+    /// Opens a stream to a node's replica, and says what for. It fails within two seconds.
+    pub fn open<'a>(&'a self, node: u64, purpose: &'a Purpose) -> Boxed<'a, Result<Line, Unreached>> {
+        let (traffic, is_watched) = match purpose {
+            Purpose::Letters | Purpose::Status => (TrafficClass::Control, true),
+            Purpose::Group(_) => (TrafficClass::Requests, true),
+            Purpose::Client(_) | Purpose::Reads => (TrafficClass::Requests, false),
+            Purpose::Copy => (TrafficClass::Copies, false),
+        };
+        Box::pin(async move {
+            let line = self.switch.open(node, self.group, traffic, is_watched).await?;
+            line.send(|out| purpose.put(out)).await.ok_or(Unreached::Silent)?;
+            Ok(line)
+        })
+    }
+}
