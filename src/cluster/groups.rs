@@ -60,15 +60,15 @@ struct Seat {
 
 /// Where groups can be led.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seats {
+pub struct PlacementPlan {
     seats: Vec<Seat>,
     /// For each vnode that can have a group: its owners, as indexes of `seats`.
     owners: Vec<Vec<u16>>,
 }
 
-impl Seats {
+impl PlacementPlan {
     /// There is one group for each core of the cluster, and nodes lead them in proportion to their weights. None while vnodes move.
-    pub fn of(topology: &Topology) -> Option<Seats> {
+    pub fn of(topology: &Topology) -> Option<PlacementPlan> {
         let nodes = topology.nodes();
         if !topology.is_founded() || topology.moving().len() > 0 || nodes.iter().any(|node| node.state != NodeState::Member) {
             return None;
@@ -94,11 +94,11 @@ impl Seats {
             }
         }
         let owners_of = |vnode| topology.destination(vnode).iter().copied().take(RF_DEFAULT).collect();
-        Some(Seats { seats, owners: (0..topology.vnodes().min(vnode_of(END))).map(owners_of).collect() })
+        Some(PlacementPlan { seats, owners: (0..topology.vnodes().min(vnode_of(END))).map(owners_of).collect() })
     }
 
     /// The same without groups that must not be used again.
-    pub fn without(mut self, is_spent: impl Fn(GroupId) -> bool) -> Seats {
+    pub fn without(mut self, is_spent: impl Fn(GroupId) -> bool) -> PlacementPlan {
         for seat in &mut self.seats {
             seat.candidates.retain(|group| !is_spent(*group));
         }
@@ -201,13 +201,13 @@ mod tests {
     use super::*;
     use crate::topology::NodeSpec;
 
-    fn seats(nodes: u64, cores: u16) -> Seats {
+    fn seats(nodes: u64, cores: u16) -> PlacementPlan {
         let spec = |id| NodeSpec { id, native: format!("n:{id}"), gossip: format!("g:{id}"), cores, weight: 1, rack: String::new() };
         let topology = Topology::found(7, VNODES_DEFAULT, (1..=nodes).map(spec).collect()).and_then(|topology| topology.founded());
-        Seats::of(&topology.expect("it is sound")).expect("nothing moves")
+        PlacementPlan::of(&topology.expect("it is sound")).expect("nothing moves")
     }
 
-    fn led(seats: &Seats, groups: &[GroupId]) -> Vec<usize> {
+    fn led(seats: &PlacementPlan, groups: &[GroupId]) -> Vec<usize> {
         seats.seats.iter().map(|seat| seat.take_from(groups).count()).collect()
     }
 

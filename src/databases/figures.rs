@@ -2,11 +2,11 @@
 
 use super::replica::Replica;
 use ringkv_base::metrics::{Meaning, Report, gauge};
-use ringkv_peers::atlas::Atlas;
+use ringkv_peers::routing::RoutingTable;
 use ringkv_peers::summary::{Summary, Traffic};
 use ringkv_runtime::stats::{MEMORY_HITS, MEMORY_MISSES};
 use ringkv_shard::front::redis::origins::traffic_of;
-use ringkv_shard::front::report::{atlas_of, database_keys, report};
+use ringkv_shard::front::report::{database_keys, report, routing_of};
 use ringkv_shard::front::shard::Shard;
 
 static PARTITIONS: Meaning = gauge("partitions", "Partitions that this node has a replica of.");
@@ -69,27 +69,27 @@ pub(crate) struct Summaries {
     node: u64,
     /// What was counted before the connection began, or has been sent.
     told: Traffic,
-    /// The last atlas that was sent.
-    atlas: Atlas,
+    /// The last routing table that was sent.
+    routing: RoutingTable,
 }
 
 impl Summaries {
     /// `shard` is set if this node leads.
     pub(crate) fn new(node: u64, shard: Option<&Shard>) -> Summaries {
-        Summaries { node, told: shard.map(|shard| traffic_of(shard, node)).unwrap_or_default(), atlas: Atlas::default() }
+        Summaries { node, told: shard.map(|shard| traffic_of(shard, node)).unwrap_or_default(), routing: RoutingTable::default() }
     }
 
     pub(crate) fn next(&mut self, replica: &Replica, shard: &Shard) -> Option<Summary> {
-        let atlas = Some(atlas_of(shard)).filter(|atlas| *atlas != self.atlas);
-        if !replica.setup.host.has_observers() && atlas.is_none() {
+        let routing = Some(routing_of(shard)).filter(|routing| *routing != self.routing);
+        if !replica.setup.host.has_observers() && routing.is_none() {
             return None;
         }
-        if let Some(atlas) = &atlas {
-            self.atlas.clone_from(atlas);
+        if let Some(routing) = &routing {
+            self.routing.clone_from(routing);
         }
         let all = traffic_of(shard, self.node);
         let before = std::mem::replace(&mut self.told, all);
         let traffic = Traffic { commands: all.commands - before.commands, errors: all.errors - before.errors };
-        Some(Summary { traffic, keys: database_keys(shard), lags: replica.lags(), atlas })
+        Some(Summary { traffic, keys: database_keys(shard), lags: replica.lags(), routing })
     }
 }

@@ -40,9 +40,9 @@ pub use supervisor::{ReplicaSize, Replicas, run_core};
 
 use ringkv_base::metrics::Report;
 use ringkv_io::Io;
-use ringkv_peers::gateway::Gateway;
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::nodes::Nodes;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::plan::Plan;
 use ringkv_shard::front::shard::Shard;
 use std::rc::Rc;
@@ -103,8 +103,8 @@ pub struct Setup {
     /// As of a node by itself with one core. Its data folder is the replica's.
     pub plan: Arc<Plan>,
     pub nodes: Nodes,
-    /// The core's gateway of the first group.
-    pub gateway: Rc<Gateway>,
+    /// The core's watcher of the first group.
+    pub watcher: Rc<LeaderWatcher>,
     pub host: Rc<dyn Host>,
     pub inbox: Rc<ReplicaInbox>,
     pub resources: Arc<Resources>,

@@ -93,18 +93,18 @@ impl Supervisor {
     }
 
     async fn run_replica(self: Rc<Supervisor>, group: GroupId, inbox: Rc<ReplicaInbox>) {
-        let (common, io, gateway) = (&self.shard.common, &self.shard.common.io, &self.peers.gateway);
+        let (common, io, watcher) = (&self.shard.common, &self.shard.common.io, &self.peers.watcher);
         let setup = Setup {
             plan: Arc::new(self.plan_of(group)),
-            nodes: gateway.nodes.of_group(group),
-            gateway: gateway.clone(),
+            nodes: watcher.nodes.of_group(group),
+            watcher: watcher.clone(),
             host: Rc::new(NodeHost { core: self.clone(), group }),
             inbox: inbox.clone(),
             resources: self.replicas.resources.clone(),
             last_life: Ended::Again,
         };
         let end = || async {
-            while !gateway.has_ended(group) && !common.is_ending() {
+            while !watcher.has_ended(group) && !common.is_ending() {
                 io.tick(LOOK_EVERY).await;
             }
         };
@@ -125,7 +125,7 @@ impl Supervisor {
         race(living, stopping).await;
         self.node.registry.health.forget(endpoint_of(group));
         end().await;
-        if gateway.has_ended(group) {
+        if watcher.has_ended(group) {
             self.peers.forget(group);
             setup.host.warn(&match folder::remove(io, &setup.plan.data).await {
                 Ok(()) => format!("partition {group} has ended without keys, so this node has removed its folder"),
@@ -165,7 +165,7 @@ impl Host for NodeHost {
     }
 
     fn blocked_leader(&self) -> Option<u64> {
-        if self.group == FIRST { self.core.peers.gateway.blocked_leader() } else { None }
+        if self.group == FIRST { self.core.peers.watcher.blocked_leader() } else { None }
     }
 
     fn warn(&self, sentence: &str) {

@@ -29,7 +29,7 @@ pub trait Journal {
     fn fullness(&self) -> f64;
 
     /// No other node can have changed the data by now, so what is read here is the newest.
-    fn is_newest(&self) -> bool;
+    fn has_lease(&self) -> bool;
 
     /// How many other replicas have the committed record `seq` on disk, and how many others there are.
     fn copies(&self, seq: Seq) -> (usize, usize);
@@ -52,17 +52,17 @@ struct KeptState {
 }
 
 /// The engine's side of a journal.
-pub(super) struct Kept {
+pub(super) struct ReplicatedLog {
     journal: Weak<dyn Journal>,
     state: RefCell<KeptState>,
     progress: Signal,
 }
 
-impl Kept {
+impl ReplicatedLog {
     /// Tables hold everything up to `released`.
-    pub(crate) fn new(journal: Weak<dyn Journal>, released: Seq) -> Kept {
+    pub(crate) fn new(journal: Weak<dyn Journal>, released: Seq) -> ReplicatedLog {
         let state = KeptState { last: released, committed: released, answered: released, ..KeptState::default() };
-        Kept { journal, state: RefCell::new(state), progress: Signal::new() }
+        ReplicatedLog { journal, state: RefCell::new(state), progress: Signal::new() }
     }
 
     fn append(&self, record: &[u8]) -> Result<Seq, EngineError> {
@@ -132,7 +132,7 @@ impl Kept {
 /// See the module.
 pub(super) enum Log {
     Own(Wal),
-    Kept(Box<Kept>),
+    Replicated(Box<ReplicatedLog>),
 }
 
 impl Log {
@@ -140,7 +140,7 @@ impl Log {
     pub(crate) fn append(&self, record: &[u8], urgent: bool) -> Result<Seq, EngineError> {
         match self {
             Log::Own(wal) => wal.append(record, urgent),
-            Log::Kept(kept) => kept.append(record),
+            Log::Replicated(kept) => kept.append(record),
         }
     }
 
@@ -156,7 +156,7 @@ impl Log {
     pub(crate) fn durable(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.durable(),
-            Log::Kept(kept) => kept.state.borrow().answered,
+            Log::Replicated(kept) => kept.state.borrow().answered,
         }
     }
 
@@ -164,7 +164,7 @@ impl Log {
     pub(crate) fn synced(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.durable(),
-            Log::Kept(kept) => kept.state.borrow().committed,
+            Log::Replicated(kept) => kept.state.borrow().committed,
         }
     }
 
@@ -172,7 +172,7 @@ impl Log {
     pub(crate) fn last(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.last(),
-            Log::Kept(kept) => kept.state.borrow().last,
+            Log::Replicated(kept) => kept.state.borrow().last,
         }
     }
 
@@ -180,18 +180,18 @@ impl Log {
     pub(crate) fn last_group(&self) -> Seq {
         match self {
             Log::Own(wal) => wal.last_group(),
-            Log::Kept(kept) => kept.state.borrow().last,
+            Log::Replicated(kept) => kept.state.borrow().last,
         }
     }
 
-    /// Waits until `seq` is durable, and the engine `is_newest`.
+    /// Waits until `seq` is durable, and the engine `has_lease`.
     ///
     /// # Errors
     /// `Stopped` when it never will be.
     pub(crate) async fn wait(&self, seq: Seq) -> Result<(), EngineError> {
         match self {
             Log::Own(wal) => wal.wait(seq).await,
-            Log::Kept(kept) => kept.wait(|| self.durable() >= seq && self.is_newest()).await,
+            Log::Replicated(kept) => kept.wait(|| self.durable() >= seq && self.has_lease()).await,
         }
     }
 
@@ -202,7 +202,7 @@ impl Log {
     pub(crate) async fn settled(&self, seq: Seq) -> Result<(), EngineError> {
         match self {
             Log::Own(_) => Ok(()),
-            Log::Kept(kept) => kept.wait(|| self.synced() >= seq).await,
+            Log::Replicated(kept) => kept.wait(|| self.synced() >= seq).await,
         }
     }
 
@@ -217,14 +217,14 @@ impl Log {
     pub(crate) fn release(&self, upto: Seq) {
         match self {
             Log::Own(wal) => wal.release(upto),
-            Log::Kept(kept) => kept.journal.upgrade().iter().for_each(|journal| journal.release(upto)),
+            Log::Replicated(kept) => kept.journal.upgrade().iter().for_each(|journal| journal.release(upto)),
         }
     }
 
     pub(crate) fn on_durable(&self, hook: DurableHook) {
         match self {
             Log::Own(wal) => wal.on_durable(hook),
-            Log::Kept(kept) => kept.state.borrow_mut().hook = Some(Rc::from(hook)),
+            Log::Replicated(kept) => kept.state.borrow_mut().hook = Some(Rc::from(hook)),
         }
     }
 
@@ -251,14 +251,14 @@ impl Log {
     pub(crate) fn stopped(&self) -> Option<String> {
         match self {
             Log::Own(wal) => wal.stopped(),
-            Log::Kept(kept) => kept.stopped(),
+            Log::Replicated(kept) => kept.stopped(),
         }
     }
 
     pub(crate) fn fullness(&self) -> f64 {
         match self {
             Log::Own(wal) => wal.fullness(),
-            Log::Kept(kept) => kept.journal.upgrade().map_or(0.0, |journal| journal.fullness()),
+            Log::Replicated(kept) => kept.journal.upgrade().map_or(0.0, |journal| journal.fullness()),
         }
     }
 
@@ -269,7 +269,7 @@ impl Log {
     pub(crate) fn stats(&self) -> WalStats {
         match self {
             Log::Own(wal) => wal.stats(),
-            Log::Kept(kept) => kept.state.borrow().stats,
+            Log::Replicated(kept) => kept.state.borrow().stats,
         }
     }
 
@@ -280,7 +280,7 @@ impl Log {
     pub(crate) async fn close(&self) -> Result<(), EngineError> {
         match self {
             Log::Own(wal) => wal.close().await,
-            Log::Kept(kept) => {
+            Log::Replicated(kept) => {
                 kept.stop("closed");
                 Ok(())
             }
@@ -288,15 +288,15 @@ impl Log {
     }
 
     /// The engine's side of its journal, if it has one.
-    pub(crate) fn kept(&self) -> Option<&Kept> {
-        if let Log::Kept(kept) = self { Some(kept) } else { None }
+    pub(crate) fn kept(&self) -> Option<&ReplicatedLog> {
+        if let Log::Replicated(kept) = self { Some(kept) } else { None }
     }
 
     #[inline]
-    pub(crate) fn is_newest(&self) -> bool {
+    pub(crate) fn has_lease(&self) -> bool {
         match self {
             Log::Own(_) => true,
-            Log::Kept(kept) => kept.journal.upgrade().is_some_and(|journal| journal.is_newest()),
+            Log::Replicated(kept) => kept.journal.upgrade().is_some_and(|journal| journal.has_lease()),
         }
     }
 

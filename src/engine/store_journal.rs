@@ -2,7 +2,7 @@
 
 use super::batch::Batch;
 use super::format::wal::{LogRecord, VoidRecord, parse_record};
-use super::log::{Journal, Kept, Log};
+use super::log::{Journal, Log, ReplicatedLog};
 use super::manifest::{self, Manifest, State};
 use super::recover::NodeStore;
 use super::store::{Engine, EngineConfig};
@@ -38,7 +38,7 @@ impl Engine {
             let above = ceiling(&tables, &replayed, 0);
             // Records that are still to come may give keys other deadlines, so only time up to the newest stamp has surely passed.
             tables.expiry().opened_ms.set(hlc_ms(above).min(io.host_wall_ms()).saturating_sub(config.reclaim_after_ms));
-            let log = Log::Kept(Box::new(Kept::new(journal, released)));
+            let log = Log::Replicated(Box::new(ReplicatedLog::new(journal, released)));
             let engine = Engine { core: Rc::new(assemble(io, store, config, log, tables, replayed, above)) };
             engine.start();
             Ok(engine)
@@ -110,7 +110,7 @@ impl Engine {
         }
     }
 
-    /// The journal's records up to `upto` are committed. Also called when `is_newest` has changed.
+    /// The journal's records up to `upto` are committed. Also called when `has_lease` has changed.
     pub fn commit(&self, upto: Seq) {
         self.core.wal.kept().iter().for_each(|kept| kept.commit(upto));
     }
@@ -140,10 +140,10 @@ impl Engine {
         self.core.wal.kept().is_some()
     }
 
-    /// As `Journal::is_newest`; an engine with a log of its own has the newest of all that it holds.
+    /// As `Journal::has_lease`; an engine with a log of its own has the newest of all that it holds.
     #[inline]
-    pub fn is_newest(&self) -> bool {
-        self.core.wal.is_newest()
+    pub fn has_lease(&self) -> bool {
+        self.core.wal.has_lease()
     }
 
     /// The log that replicas keep together, if this engine has one.

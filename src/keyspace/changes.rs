@@ -8,7 +8,7 @@
 //! restart.
 
 use super::database::Database;
-use super::kept::{Head, Kept, Name, Turn, Whole};
+use super::kept::{CollectionCache, Head, Name, Turn, Whole};
 use super::ring::{Bounds, Slot};
 use ringkv_base::record::{Body, CollectionType, Expiry, Kind, Record, Version};
 use ringkv_base::time::WallMs;
@@ -44,12 +44,12 @@ impl Database {
 
     /// See `Keyspace::has_wide_hashes`. It is false in a cluster: a new leader reads all rows before it serves, and must be fast.
     pub(super) fn has_wide_hashes(&self) -> bool {
-        !self.engine().has_journal() && !self.is_named()
+        !self.engine().has_journal() && !self.is_strict()
     }
 
-    /// Changes a node in memory, if it is there: see `Kept::edit_node`.
+    /// Changes a node in memory, if it is there: see `CollectionCache::edit_node`.
     pub(super) fn edit_node(&self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
-        !self.is_named() && self.shared.kept.borrow_mut().edit_node(Name::node(self.index, id), place, new, self.turn())
+        !self.is_strict() && self.shared.kept.borrow_mut().edit_node(Name::node(self.index, id), place, new, self.turn())
     }
 
     /// Replaces a head in memory, if it is there.
@@ -127,7 +127,7 @@ impl Database {
 
     /// The same for the nodes and heads that were written whole.
     #[inline]
-    pub(super) fn stored_whole(&self, kept: &mut Kept, writes: &Writes, seq: Seq, turn: Turn) {
+    pub(super) fn stored_whole(&self, kept: &mut CollectionCache, writes: &Writes, seq: Seq, turn: Turn) {
         self.watchers.touch_nodes(writes.nodes().iter().map(|node| node.id));
         for node in writes.nodes() {
             let name = Name::node(self.index, node.id);
@@ -142,7 +142,7 @@ impl Database {
         for Write { key, new, deadline_ms, .. } in writes.rows().iter().filter(|write| write.space == Space::Keys) {
             match new {
                 New::Parts => {}
-                New::Collection(of, bytes) if !self.is_named() && (writes.has_nodes() || keeps_hashes && is_long_hash(*of, bytes)) => {
+                New::Collection(of, bytes) if !self.is_strict() && (writes.has_nodes() || keeps_hashes && is_long_hash(*of, bytes)) => {
                     kept.replace_head(self.index, &Head { key, of: *of, deadline_ms: *deadline_ms, bytes }, seq, turn.next);
                 }
                 _ => kept.remove_head(self.index, key),
@@ -155,7 +155,7 @@ impl Database {
     }
 
     /// Divides memory: rank indexes come first, then kept parts, then the engine's block cache.
-    pub(super) fn lend(&self, kept: &mut Kept) {
+    pub(super) fn lend(&self, kept: &mut CollectionCache) {
         let orders = self.shared.rank_indexes.borrow().bytes();
         kept.set_bytes_max(self.shared.kept_bytes_max(orders));
         let lent = (kept.bytes() + orders).next_multiple_of(LENT_STEP);
@@ -177,7 +177,7 @@ impl Database {
         ids.for_each(|id| kept.remove(Name::node(self.index, id)));
     }
 
-    /// Drops all parts for which `is_gone` is true: see `Kept::remove_from`.
+    /// Drops all parts for which `is_gone` is true: see `CollectionCache::remove_from`.
     pub(super) async fn forget_parts(&self, is_gone: impl Fn(Option<&[u8]>) -> bool) {
         let tables = self.shared.kept.borrow().tables();
         for table in 0..tables {

@@ -4,7 +4,7 @@
 //! says when that record is durable. SWAPDB changes which number a database has: see `volumes`.
 
 use super::due::Due;
-use super::places::{Part, is_named, key_in, namespace_of, order_of, plain_map, token_at, vnode_of_volume};
+use super::places::{Part, is_strict, key_in, namespace_of, order_of, plain_map, token_at, vnode_of_volume};
 use super::read_ahead::ReadAhead;
 use super::ring::Ring;
 use super::room::Room;
@@ -79,7 +79,7 @@ impl Database {
             vnode: partition.into(),
             watchers: Watchers::new(seed),
             turns: Rc::new(Turns::new(seed)),
-            room: Room::new(core_bytes, !is_named(volume)),
+            room: Room::new(core_bytes, !is_strict(volume)),
             reads: RefCell::default(),
             fields: Due::default(),
             ends: Due::default(),
@@ -100,14 +100,14 @@ impl Database {
     /// Whether it is a strict namespace. That has no size limit, and each write stores its keys whole, durably and with a new version. So a
     /// follower can read it from its engine alone (`reading`).
     #[inline]
-    pub fn is_named(&self) -> bool {
-        is_named(self.volume)
+    pub fn is_strict(&self) -> bool {
+        is_strict(self.volume)
     }
 
     /// When a write is acknowledged.
     #[inline]
     pub fn durability(&self) -> Durability {
-        if self.is_named() { Durability::Sync } else { self.shared.durability() }
+        if self.is_strict() { Durability::Sync } else { self.shared.durability() }
     }
 
     /// The place of a client's key.

@@ -1,7 +1,7 @@
 //! The databases of a core, and the routing to those of other cores.
 
 use super::database::Database;
-use super::places::{INDEXES, Part, is_named, plain_map, vnode_of_volume};
+use super::places::{INDEXES, Part, is_strict, plain_map, vnode_of_volume};
 use super::shared::Shared;
 use super::volumes::Volumes;
 use ringkv_base::eviction::Limit;
@@ -87,7 +87,7 @@ impl Databases {
             database.room.uses.decay_minutes.set(shared.values.lfu_decay_minutes.get() as u64);
             database.room.uses.log_factor.set(shared.values.lfu_log_factor.get() as u64);
             shared.counts.extend_to(index, shared.seed);
-            if database.is_named() {
+            if database.is_strict() {
                 shared.has_named.set(true);
                 if database.is_home() {
                     shared.counts.forget(index);
@@ -105,7 +105,7 @@ impl Databases {
         let volume = self.volumes.get().of(number)?;
         // The clients of a strict namespace stay on any core.
         let partition = || Some(self.map(volume).home()).filter(|home| self.is_here(*home)).unwrap_or(self.core);
-        self.parts_of(volume).next().or_else(|| is_named(volume).then(|| self.part(Part { partition: partition(), volume })))
+        self.parts_of(volume).next().or_else(|| is_strict(volume).then(|| self.part(Part { partition: partition(), volume })))
     }
 
     /// The database with this `Database::index`.
@@ -127,7 +127,7 @@ impl Databases {
 
     /// The same without strict namespaces.
     pub fn numbered(&self) -> impl Iterator<Item = &Rc<Database>> {
-        self.all().filter(|database| !database.is_named())
+        self.all().filter(|database| !database.is_strict())
     }
 
     pub fn map(&self, volume: u8) -> Rc<KeyMap> {

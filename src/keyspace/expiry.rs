@@ -130,7 +130,7 @@ pub(super) fn begin(database: &Rc<Database>) {
     for list in LISTS {
         drop(database.io().spawn(Class::Background, list.keep_going(database.clone())));
     }
-    if database.is_home() && !database.is_named() {
+    if database.is_home() && !database.is_strict() {
         drop(database.io().spawn(Class::Background, keep_listing(database.clone())));
     }
 }

@@ -9,7 +9,7 @@
 //! | answer | for each of the first commands its reply behind its length; an empty one declines |
 
 use super::crossing::stored::{key_at, map_key};
-use super::places::{Part, is_named, key_in, plain_map};
+use super::places::{Part, is_strict, key_in, plain_map};
 use super::reading::{Reading, Tried};
 use super::scripting::Scripting;
 use ringkv_base::codec::put_bytes;
@@ -60,7 +60,7 @@ impl Follower {
                 && let Some(args) = reader.next_request().ok()?
             {
                 let mut reply = Vec::new();
-                if is_named(volume) && volume < VOLUMES {
+                if is_strict(volume) && volume < VOLUMES {
                     self.read(volume, args, has_data, &mut Answer { out: &mut reply, is_resp3: is_resp3 != 0 }).await;
                 }
                 put_bytes(&mut replies, &reply);

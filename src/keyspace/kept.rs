@@ -130,7 +130,7 @@ impl Part {
 struct Undo {
     name: Name,
     new: Range<usize>,
-    /// The offset of the saved bytes in `Kept::had`.
+    /// The offset of the saved bytes in `CollectionCache::had`.
     had: usize,
     was_closed: bool,
 }
@@ -184,7 +184,7 @@ pub(crate) type Open = VecDeque<(u64, Name)>;
 /// A command reads with `node` and `head`, and edits with the `edit_*` methods. Its commit writes `rows` and `leaving`, then calls `left`
 /// and `store`, and `replace_*` for parts that it wrote whole. If it does not commit, it calls `undo`.
 #[derive(Debug)]
-pub struct Kept {
+pub struct CollectionCache {
     /// The number of tables is a power of two.
     tables: Vec<HashTable<Part>>,
     /// The clock hand of eviction: the table that was visited last.
@@ -202,11 +202,11 @@ pub struct Kept {
     had: Vec<u8>,
 }
 
-impl Kept {
+impl CollectionCache {
     /// `seed` seeds the hashes of keys.
-    pub fn new(bytes_max: usize, seed: u64) -> Kept {
+    pub fn new(bytes_max: usize, seed: u64) -> CollectionCache {
         let tables = 2 * (bytes_max / TABLE_BYTES).clamp(1, TABLES_MAX).next_power_of_two();
-        Kept {
+        CollectionCache {
             tables: std::iter::repeat_with(HashTable::new).take(tables).collect(),
             hand: 0,
             heads: 0,
@@ -646,7 +646,7 @@ fn put_head_name(row: &mut Vec<u8>, part: &Part) {
     put_bytes(row, &part.bytes[HEAD_BYTES..usize::from(part.skip)]);
 }
 
-/// This is a free function, so that it borrows only the tables of `Kept`.
+/// This is a free function, so that it borrows only the tables of `CollectionCache`.
 fn find_mut(tables: &mut [HashTable<Part>], name: Name) -> Option<&mut Part> {
     let hash = name.hash();
     tables[name.table(tables.len())].find_mut(hash, |part| part.name == name)

@@ -1,7 +1,7 @@
 //! Nodes that change at random, of which memory has room for some. What is stored always makes them what they are, whatever happens next.
 
 use super::edit::Change;
-use super::kept::{Head, Kept, Name, Open, Turn, Whole};
+use super::kept::{CollectionCache, Head, Name, Open, Turn, Whole};
 use super::ring::{Bounds, Ring, Slot};
 use ringkv_base::bytes::replace;
 use ringkv_base::codec::Reader;
@@ -65,7 +65,7 @@ fn draw(prng: &mut Prng, truth: &BTreeMap<u64, Vec<u8>>) -> Vec<(u64, Range<usiz
 
 /// Memory and disk of a database, as `changes` has them.
 struct Core {
-    kept: Kept,
+    kept: CollectionCache,
     ring: Ring,
     bounds: Bounds,
     disk: Disk,
@@ -79,7 +79,7 @@ struct Core {
 
 impl Core {
     fn new(bytes_max: usize, bounds: Bounds) -> Core {
-        let (kept, ring, disk, truth) = (Kept::new(bytes_max, 1), Ring::default(), Disk::default(), BTreeMap::new());
+        let (kept, ring, disk, truth) = (CollectionCache::new(bytes_max, 1), Ring::default(), Disk::default(), BTreeMap::new());
         Core { kept, ring, bounds, disk, truth, version: 0, edits: 0, whole: 0, several: 0 }
     }
 
@@ -125,7 +125,7 @@ impl Core {
         self.version += 1;
         self.disk.nodes = self.disk.restored().into_iter().map(|(id, bytes)| (id, (self.version, bytes))).collect();
         self.ring = Ring::of_spare(self.disk.rows.last_key_value().map_or(0, |(slot, _)| slot + 1));
-        self.kept = Kept::new(bytes_max, 1);
+        self.kept = CollectionCache::new(bytes_max, 1);
     }
 }
 
@@ -191,7 +191,7 @@ fn turn(next: u64) -> Turn {
 
 #[test]
 fn heads_are_told_apart_and_go_with_their_volume() {
-    let (mut kept, turn, mut open) = (Kept::new(1 << 20, 7), turn(0), Open::new());
+    let (mut kept, turn, mut open) = (CollectionCache::new(1 << 20, 7), turn(0), Open::new());
     let head = |key, bytes| Head { key, of: CollectionType::List, deadline_ms: 5, bytes };
     kept.replace_head(1, &head(b"one", b"abcdef"), 0, 0);
     kept.replace_head(2, &head(b"one", b"other"), 0, 0);
@@ -218,7 +218,7 @@ fn heads_are_told_apart_and_go_with_their_volume() {
 
 #[test]
 fn long_parts_are_left_to_the_engine() {
-    let (mut kept, turn, name) = (Kept::new(1 << 20, 7), turn(0), Name::node(1, 5));
+    let (mut kept, turn, name) = (CollectionCache::new(1 << 20, 7), turn(0), Name::node(1, 5));
     kept.add_node(name, vec![1; 16_000], 1, 0);
     assert!(!kept.edit_node(name, 0..0, &[2; 900], turn), "it would be too long");
     assert!(kept.edit_node(name, 0..0, &[2; 300], turn));
@@ -229,7 +229,7 @@ fn long_parts_are_left_to_the_engine() {
 
 #[test]
 fn a_full_leaf_is_kept_only_while_somebody_uses_it() {
-    let (mut kept, mut open) = (Kept::new(1 << 20, 7), Open::new());
+    let (mut kept, mut open) = (CollectionCache::new(1 << 20, 7), Open::new());
     let [small, idle, busy] = [1, 2, 3].map(|id| Name::node(1, id));
     kept.replace_node(small, &[1; 500], 1, 0);
     kept.replace_node(idle, &[1; 2_000], 1, 0);
@@ -266,7 +266,7 @@ fn a_commit_stores_only_so_many_bytes_for_rows_that_go() {
 #[test]
 #[should_panic(expected = "no part has pending edits")]
 fn an_edit_that_is_neither_stored_nor_undone_is_caught() {
-    let (mut kept, name) = (Kept::new(1 << 20, 7), Name::node(1, 5));
+    let (mut kept, name) = (CollectionCache::new(1 << 20, 7), Name::node(1, 5));
     kept.add_node(name, vec![1; 100], 1, 0);
     assert!(kept.edit_node(name, 0..1, &[2], turn(0)));
     kept.check_invariants();
@@ -276,7 +276,7 @@ fn an_edit_that_is_neither_stored_nor_undone_is_caught() {
 #[cfg(debug_assertions)]
 #[should_panic(expected = "in the order of their rows")]
 fn a_row_number_that_goes_back_is_caught() {
-    let (mut kept, mut open) = (Kept::new(1 << 20, 7), Open::new());
+    let (mut kept, mut open) = (CollectionCache::new(1 << 20, 7), Open::new());
     for (id, next) in [(1, 5), (2, 4)] {
         kept.add_node(Name::node(1, id), vec![1; 100], 1, 0);
         assert!(kept.edit_node(Name::node(1, id), 0..1, &[2], turn(next)));

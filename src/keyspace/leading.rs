@@ -1,15 +1,15 @@
 //! What the keyspace of a group's leader gets from its replica.
 
-use ringkv_peers::gateway::Gateway;
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::nodes::Nodes;
+use ringkv_peers::watcher::LeaderWatcher;
 use std::rc::Rc;
 
 #[derive(Clone)]
 pub struct Leading {
     pub nodes: Nodes,
-    /// The core's gateway of the first group.
-    pub gateway: Rc<Gateway>,
+    /// The core's watcher of the first group.
+    pub watcher: Rc<LeaderWatcher>,
     pub term: u64,
     pub inbox: Rc<ReplicaInbox>,
 }

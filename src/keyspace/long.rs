@@ -197,7 +197,7 @@ impl Database {
         let io = self.io();
         let threshold_ms = &self.shared.values.busy_reply_ms;
         while !self.turns.admits(true) {
-            let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0 && !self.is_named()) {
+            let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0 && !self.is_strict()) {
                 Some(running) => {
                     let until = running.since.plus(Duration::from_millis(threshold_ms.get() as u64));
                     if io.now() >= until {

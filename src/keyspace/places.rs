@@ -85,14 +85,14 @@ impl VolumeSet {
 
 /// Whether a volume, or the number of a database, is that of a strict namespace.
 #[inline]
-pub fn is_named(volume: u8) -> bool {
+pub fn is_strict(volume: u8) -> bool {
     volume >= DATABASES
 }
 
 /// Native clients scan a strict namespace by vnode, so its keys lie in the order of their tokens.
 #[inline]
 pub(crate) fn order_of(volume: u8) -> Order {
-    if is_named(volume) { Order::Slot } else { Order::Hash }
+    if is_strict(volume) { Order::Slot } else { Order::Hash }
 }
 
 /// The map of a volume that was never spread.
@@ -122,7 +122,7 @@ pub(crate) fn key_in(Part { partition, volume }: Part, vnodes: u32, space: Space
 pub fn namespace_of(volume: u8, space: Space) -> NamespaceId {
     match space {
         Space::Functions | Space::Pages | Space::Ranks => FUNCTIONS,
-        space if is_named(volume) => named_namespaces(volume).start + space as u32,
+        space if is_strict(volume) => named_namespaces(volume).start + space as u32,
         Space::Ends => ENDS + u32::from(volume),
         Space::Changes => CHANGES + u32::from(volume),
         space => NAMESPACE_FIRST + u32::from(volume) * SPACES + space as u32,

@@ -62,7 +62,7 @@ impl Database {
     ///
     /// # Errors
     /// Of the disk; a row that makes no sense.
-    pub async fn make_changes(&self) -> Result<(), EngineError> {
+    pub async fn replay_changes(&self) -> Result<(), EngineError> {
         if !self.has(Space::Changes) {
             return Ok(());
         }

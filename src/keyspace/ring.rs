@@ -4,7 +4,7 @@
 //! slots are then written over in the memtable, and hardly any row reaches a table. With many open parts they live longer, so that each
 //! part is stored whole once for many changes. A start reads all rows and the parts that they name, so both have a bound.
 
-use super::kept::{Kept, Open, Turn};
+use super::kept::{CollectionCache, Open, Turn};
 use ringkv_engine::Seq;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -71,7 +71,7 @@ impl Ring {
     }
 
     /// A commit has stored the rows of `kept`, the parts that were leaving, and the tombstones of `deleted`.
-    pub(crate) fn stored(&mut self, kept: &mut Kept, seq: Seq, bounds: Bounds) {
+    pub(crate) fn stored(&mut self, kept: &mut CollectionCache, seq: Seq, bounds: Bounds) {
         let (turn, rows) = (self.turn(bounds), kept.rows_len());
         debug_assert!(
             self.slots().take(rows as usize).all(|slot| self.deleted().all(|gone| gone != slot)),

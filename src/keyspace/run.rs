@@ -377,7 +377,7 @@ impl Database {
                 attempt.pins.borrow_mut().clear();
             }
         }
-        if self.is_named() && Db::new(&mut view, &mut writes, &mut random, attempt.now_ms).write_whole().is_err() {
+        if self.is_strict() && Db::new(&mut view, &mut writes, &mut random, attempt.now_ms).write_whole().is_err() {
             return Err(RunError::Retry(retry_of(view)));
         }
         check_outcome(&mut view, &writes).map_err(RunError::Retry)?;

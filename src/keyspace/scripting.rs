@@ -1,6 +1,6 @@
 //! The scripts of a core: the machine that runs them, one at a time, and those that take long.
 
-use super::places::is_named;
+use super::places::is_strict;
 use ringkv_acl::UserId;
 use ringkv_acl::selector::AclRequest;
 use ringkv_base::limits::STRICT_RUN_MS_MAX;
@@ -39,7 +39,7 @@ impl RunningScript {
 
     /// Whether it is one of a strict namespace, and has had its time.
     pub(super) fn is_overdue(&self, now: Mono) -> bool {
-        is_named(self.volume) && now.since(self.since) > Duration::from_millis(STRICT_RUN_MS_MAX)
+        is_strict(self.volume) && now.since(self.since) > Duration::from_millis(STRICT_RUN_MS_MAX)
     }
 
     /// What others are told who wait for it.

@@ -2,7 +2,7 @@
 
 use super::counts::Counts;
 use super::figures::Figures;
-use super::kept::Kept;
+use super::kept::CollectionCache;
 use super::observer::Observer;
 use super::parts::Parts;
 use super::places::ALL_CHANGES;
@@ -47,7 +47,7 @@ pub struct Shared {
     pub figures: Rc<Figures>,
     pub counts: Counts,
     /// Parts of collections in memory, and what the engine's cache gives for them.
-    pub kept: Rc<RefCell<Kept>>,
+    pub kept: Rc<RefCell<CollectionCache>>,
     pub lent: Cell<usize>,
     pub(super) core_bytes: usize,
     /// Seeds hash tables: see `base::map`.
@@ -81,7 +81,7 @@ impl Shared {
             are_scripts_shown: Cell::new(false),
             figures: Rc::default(),
             counts: Counts::new(seed, core_bytes),
-            kept: Rc::new(RefCell::new(Kept::new(core_bytes / EACH_PART, seed))),
+            kept: Rc::new(RefCell::new(CollectionCache::new(core_bytes / EACH_PART, seed))),
             lent: Cell::default(),
             core_bytes,
             seed,

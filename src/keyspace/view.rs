@@ -371,7 +371,7 @@ impl Keyspace for View<'_> {
     }
 
     fn rank_indexes(&self) -> Option<(RefMut<'_, RankIndexes>, u16)> {
-        (!self.database.is_named()).then(|| (self.database.shared.rank_indexes.borrow_mut(), self.database.index))
+        (!self.database.is_strict()).then(|| (self.database.shared.rank_indexes.borrow_mut(), self.database.index))
     }
 
     fn saw_change(&mut self, seq: Seq) -> Done {

@@ -177,7 +177,7 @@ impl Database {
         let groups = share.map(|share| share.groups.clone());
         match groups {
             Some(groups) if groups.is_empty() => Some(Size::default()),
-            _ if self.is_named() => self.count_keys(share).await.ok(),
+            _ if self.is_strict() => self.count_keys(share).await.ok(),
             _ if self.needs_locks() => self.shared.parts().ok()?.size(self.volume, groups).await.ok()?,
             _ => self.own_size().await,
         }
@@ -204,7 +204,7 @@ impl Database {
     pub fn estimated_size(&self) -> Option<Size> {
         let bound = Some(self.shared.counts.bound(self.index)).filter(|bound| *bound > 0)?;
         let mut size = Size { database: self.volume.into(), ..self.shared.counts.size(self.index, self.io().wall_ms()) };
-        if self.is_named() && bound < PLACES {
+        if self.is_strict() && bound < PLACES {
             // The part's slots are not spread evenly over the places.
             let (map, end) = (self.map(), slot_at(bound));
             let own = |slots: Range<u16>| slots.filter(|slot| u32::from(map.target().partition_of_slot(*slot)) == self.vnode).count();

@@ -5,7 +5,7 @@ use ringkv_base::drill;
 use ringkv_base::limits::HELLO_BYTES_MAX;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::gossip::wire::Key;
-use ringkv_cluster::groups::{GroupId, Seats};
+use ringkv_cluster::groups::{GroupId, PlacementPlan};
 use ringkv_io::{Boxed, Io, Socket, SocketAddr};
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{FrameReader, HEADER_BYTES};
@@ -106,7 +106,7 @@ pub trait Network {
     fn call(&self, node: u64, group: GroupId, wish: LinkWish) -> Boxed<'_, Attempt>;
 
     /// Where groups can be led. None while vnodes move.
-    fn seats(&self) -> Option<Seats> {
+    fn seats(&self) -> Option<PlacementPlan> {
         None
     }
 

@@ -2,12 +2,12 @@
 
 use super::bridge::DatabasesBridge;
 use super::dial::{LinkWish, Network};
-use super::gateway::Gateway;
 use super::inbox::{Delivery, ReplicaInbox};
 use super::line::Line;
 use super::nodes::Nodes;
 use super::notice::{ConnectionUse, Notice, Order};
 use super::switch::Switch;
+use super::watcher::LeaderWatcher;
 use ringkv_base::limits::HELLO_MS_MAX;
 use ringkv_base::metrics::{Meaning, Report, counter, gauge};
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
@@ -34,7 +34,7 @@ pub struct Peers {
     pub(crate) switch: Rc<Switch>,
     pub bridge: Arc<DatabasesBridge>,
     /// That of the first group, which has the others.
-    pub gateway: Rc<Gateway>,
+    pub watcher: Rc<LeaderWatcher>,
     /// Those of this core's replicas.
     inboxes: RefCell<BTreeMap<GroupId, Rc<ReplicaInbox>>>,
     /// Raised when there is a new inbox. The supervisor then starts its replica.
@@ -53,8 +53,8 @@ impl Peers {
             };
             let switch = Rc::new(Switch::new(io, network, cores, post, Box::new(accept)));
             drop(io.spawn(Class::Control, switch.clone().keep_watching()));
-            let gateway = Gateway::first(Nodes { switch: switch.clone(), group: FIRST }, &bridge);
-            Peers { switch, bridge, gateway, inboxes: RefCell::default(), opened: Signal::new() }
+            let watcher = LeaderWatcher::first(Nodes { switch: switch.clone(), group: FIRST }, &bridge);
+            Peers { switch, bridge, watcher, inboxes: RefCell::default(), opened: Signal::new() }
         })
     }
 
@@ -86,7 +86,7 @@ impl Peers {
 
     /// The first stream for a group starts the replica on a node that is to have one.
     fn accept(&self, group: GroupId, from: u64, mut line: Line) {
-        if !is_group(group) || self.gateway.has_ended(group) {
+        if !is_group(group) || self.watcher.has_ended(group) {
             return;
         }
         let (network, io) = (&self.switch.network, self.switch.io.clone());
@@ -141,8 +141,8 @@ impl Peers {
                 }));
             }
             Notice::Order(group, order) => self.order(group, order),
-            Notice::Watch(group) => self.gateway.get(group).begin_watching(),
-            Notice::Changed(group) => self.gateway.get(group).refresh(),
+            Notice::Watch(group) => self.watcher.get(group).begin_watching(),
+            Notice::Changed(group) => self.watcher.get(group).refresh(),
         }
     }
 

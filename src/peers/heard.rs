@@ -1,7 +1,7 @@
 //! What a node has heard of one group. The group's core writes it, and all cores read it.
 
-use super::atlas::Atlas;
 use super::dial::Unreached;
+use super::routing::RoutingTable;
 use super::summary::{Summary, Traffic};
 use ringkv_base::time::Mono;
 use ringkv_wire::relay::Status;
@@ -33,7 +33,7 @@ pub(crate) struct Heard {
     /// What the clients of this node have done at the leaders on other nodes.
     pub traffic: Traffic,
     /// None until a leader was heard.
-    pub atlas: Option<Arc<Atlas>>,
+    pub routing: Option<Arc<RoutingTable>>,
 }
 
 /// Readers take the whole state and hold no lock. Requests need it only while their group has no leader.

@@ -13,16 +13,14 @@
 //! | `line`, `credits`, `switch` | a stream as its users see it; its flow control; its way over links and mail |
 //! | `nodes`, `published`, `bridge`, `announce` | the cluster as a group sees it; what all cores share; addresses for clients |
 //! | `dispatch`, `notice`, `inbox` | `Peers`; mail between cores; the work that waits for a replica |
-//! | `gateway`, `heard`, `summary`, `atlas`, `masters` | who leads each group; what leaders tell all nodes; where keys and slots are |
+//! | `watcher`, `heard`, `summary`, `routing`, `masters` | who leads each group; what leaders tell all nodes; where keys and slots are |
 
 pub mod announce;
-pub mod atlas;
 pub mod bridge;
 mod credits;
 pub mod dial;
 pub mod dialler;
 mod dispatch;
-pub mod gateway;
 mod heard;
 pub mod inbox;
 pub mod line;
@@ -31,10 +29,12 @@ pub mod masters;
 pub mod nodes;
 mod notice;
 pub mod published;
+pub mod routing;
 pub mod summary;
 mod switch;
 #[cfg(test)]
 mod switch_tests;
+pub mod watcher;
 
 pub use dispatch::Peers;
 pub use notice::{Notice, Order};

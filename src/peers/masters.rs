@@ -4,7 +4,7 @@
 //! clients, since any node serves any key.
 
 use super::announce::Contacts;
-use super::gateway::Gateway;
+use super::watcher::LeaderWatcher;
 use ringkv_base::checksum::hash64;
 use ringkv_base::record::slot_of;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
@@ -29,8 +29,8 @@ pub fn group_of_slot(layout: &Layout, slot: u16) -> GroupId {
 }
 
 /// A group's leader, if it answers in time and clients can reach it.
-pub fn reachable_leader(gateway: &Gateway, contacts: &Contacts) -> Option<u64> {
-    gateway.leader().map(|leader| leader.node).filter(|node| gateway.hears(*node) && contacts.nodes.contains_key(node))
+pub fn reachable_leader(watcher: &LeaderWatcher, contacts: &Contacts) -> Option<u64> {
+    watcher.leader().map(|leader| leader.node).filter(|node| watcher.hears(*node) && contacts.nodes.contains_key(node))
 }
 
 /// The masters of one database, as one thread knows them now.
@@ -41,21 +41,21 @@ pub struct Masters {
 }
 
 impl Masters {
-    /// `first` is the first group's gateway. None: this thread has not heard that group's leader yet.
-    pub async fn of(first: &Rc<Gateway>, database: u8) -> Option<Masters> {
-        if first.atlas().is_none() {
+    /// `first` is the first group's watcher. None: this thread has not heard that group's leader yet.
+    pub async fn of(first: &Rc<LeaderWatcher>, database: u8) -> Option<Masters> {
+        if first.routing().is_none() {
             first.io.within(NEWS_MAX, first.find()).await;
         }
-        let map = first.atlas()?.map(database).cloned().unwrap_or_else(|| KeyMap::plain(FIRST));
-        let gateways: Vec<Rc<Gateway>> = map.partitions().into_iter().map(|partition| first.of(group_of(partition))).collect();
+        let map = first.routing()?.map(database).cloned().unwrap_or_else(|| KeyMap::plain(FIRST));
+        let watchers: Vec<Rc<LeaderWatcher>> = map.partitions().into_iter().map(|partition| first.of(group_of(partition))).collect();
         let news = async {
-            for gateway in &gateways {
-                gateway.find().await;
+            for watcher in &watchers {
+                watcher.find().await;
             }
         };
         first.io.within(NEWS_MAX, news).await;
         let contacts = first.nodes.contacts()?;
-        let of_group = gateways.iter().map(|gateway| Some((gateway.group(), master_of(gateway, &contacts)?))).collect::<Option<_>>()?;
+        let of_group = watchers.iter().map(|watcher| Some((watcher.group(), master_of(watcher, &contacts)?))).collect::<Option<_>>()?;
         Some(Masters { contacts, layout: map.target().clone(), of_group })
     }
 
@@ -71,12 +71,12 @@ impl Masters {
 
 /// A group without a leader gets an owner that answers, or any node that runs. That node holds commands until the election is over.
 /// A node without a majority names a silent owner instead. If it is the one that is cut off, its clients get to the nodes that work.
-fn master_of(gateway: &Gateway, contacts: &Contacts) -> Option<u64> {
-    let owners = gateway.nodes.placement().map(|placement| placement.owners.clone()).unwrap_or_default();
-    let owner = || owners.iter().copied().find(|node| gateway.hears(*node) && contacts.nodes.contains_key(node));
+fn master_of(watcher: &LeaderWatcher, contacts: &Contacts) -> Option<u64> {
+    let owners = watcher.nodes.placement().map(|placement| placement.owners.clone()).unwrap_or_default();
+    let owner = || owners.iter().copied().find(|node| watcher.hears(*node) && contacts.nodes.contains_key(node));
     let any = || contacts.nodes.iter().min_by_key(|(_, contact)| !contact.is_alive).map(|(node, _)| *node);
     let silent = || owners.iter().copied().find(|node| !contacts.has_majority && contacts.nodes.get(node).is_some_and(|it| !it.is_alive));
-    reachable_leader(gateway, contacts).or_else(silent).or_else(owner).or_else(any)
+    reachable_leader(watcher, contacts).or_else(silent).or_else(owner).or_else(any)
 }
 
 /// The slots of one master. Clients ask every master for its keys, and add up the answers.

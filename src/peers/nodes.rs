@@ -5,7 +5,7 @@ use super::dial::{TrafficClass, Unreached};
 use super::line::Line;
 use super::switch::Switch;
 use ringkv_cluster::databases::Placement;
-use ringkv_cluster::groups::{GroupId, Seats};
+use ringkv_cluster::groups::{GroupId, PlacementPlan};
 use ringkv_io::Boxed;
 use ringkv_wire::relay::Purpose;
 use std::rc::Rc;
@@ -31,7 +31,7 @@ impl Nodes {
         Nodes { switch: self.switch.clone(), group }
     }
 
-    pub fn seats(&self) -> Option<Seats> {
+    pub fn seats(&self) -> Option<PlacementPlan> {
         self.switch.network.seats()
     }
 

@@ -20,7 +20,7 @@ pub enum Notice {
     Order(GroupId, Order),
     /// The receiver is to watch this group.
     Watch(GroupId),
-    /// The group has another leader, or that has sent another atlas.
+    /// The group has another leader, or that has sent another routing table.
     Changed(GroupId),
 }
 

@@ -4,7 +4,7 @@ use super::announce::Contacts;
 use super::bridge::{DatabasesBridge, Directory, endpoint_of};
 use super::dial::{Attempt, LinkWish, Network, call};
 use ringkv_cluster::databases::Placement;
-use ringkv_cluster::groups::{GroupId, Seats, vnode_of};
+use ringkv_cluster::groups::{GroupId, PlacementPlan, vnode_of};
 use ringkv_io::{Boxed, Io, SocketAddr};
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -41,8 +41,8 @@ impl Network for Published {
         self.me
     }
 
-    fn seats(&self) -> Option<Seats> {
-        Seats::of(&self.directory()?.topology)
+    fn seats(&self) -> Option<PlacementPlan> {
+        PlacementPlan::of(&self.directory()?.topology)
     }
 
     fn placement(&self, group: GroupId) -> Option<Arc<Placement>> {

@@ -2,7 +2,7 @@
 //!
 //! The leader appends a `Summary` to each `Status` that it sends. An older node ignores those bytes, and an older leader sends none.
 
-use super::atlas::Atlas;
+use super::routing::RoutingTable;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_cluster::raft::codec::{put_some, read_some};
 use ringkv_wire::relay::Status;
@@ -30,7 +30,7 @@ pub struct Summary {
     /// The other voters, each with the number of entries that it lacks.
     pub lags: Vec<(u64, u64)>,
     /// From the first group, if it has changed since the last summary on this connection. It is empty before the first.
-    pub atlas: Option<Atlas>,
+    pub routing: Option<RoutingTable>,
 }
 
 impl Summary {
@@ -47,8 +47,8 @@ impl Summary {
             put_varint(out, *node);
             put_varint(out, *entries);
         }
-        if let Some(atlas) = &self.atlas {
-            atlas.put(out);
+        if let Some(routing) = &self.routing {
+            routing.put(out);
         }
     }
 
@@ -56,8 +56,8 @@ impl Summary {
         let traffic = Traffic { commands: reader.varint()?, errors: reader.varint()? };
         let keys = (0..reader.varint()?).map(|_| Ok((reader.u8()?, read_some(reader)?))).collect::<Result<_, Malformed>>()?;
         let lags = (0..reader.varint()?).map(|_| Ok((reader.varint()?, reader.varint()?))).collect::<Result<_, Malformed>>()?;
-        let atlas = if reader.is_empty() { None } else { Some(Atlas::read(reader)?) };
-        Ok(Summary { traffic, keys, lags, atlas })
+        let routing = if reader.is_empty() { None } else { Some(RoutingTable::read(reader)?) };
+        Ok(Summary { traffic, keys, lags, routing })
     }
 }
 
@@ -106,15 +106,16 @@ mod tests {
     fn both_versions_read_the_status_and_a_cut_summary_is_none() {
         let status = Status { term: 300, last: (300, 70_000), serves: true, ..Status::default() };
         let keys = vec![(0, Some(9)), (3, None)];
-        let summary = Summary { traffic: Traffic { commands: 500, errors: 1 }, keys, lags: vec![(2, 400)], atlas: None };
+        let summary = Summary { traffic: Traffic { commands: 500, errors: 1 }, keys, lags: vec![(2, 400)], routing: None };
         let (mut bare, mut whole) = (Vec::new(), Vec::new());
         put_status(&mut bare, &status, None);
         put_status(&mut whole, &status, Some(&summary));
         assert_eq!(Status::read(&whole), Ok(status.clone()));
         assert_eq!(read_status(&whole), Ok((status.clone(), Some(summary.clone()))));
-        let (spread, mut longer) = (Summary { atlas: Some(Atlas { groups: vec![300], ..Atlas::default() }), ..summary }, Vec::new());
+        let (spread, mut longer) =
+            (Summary { routing: Some(RoutingTable { groups: vec![300], ..RoutingTable::default() }), ..summary }, Vec::new());
         put_status(&mut longer, &status, Some(&spread));
-        assert!(longer.starts_with(&whole), "an older node ignores the atlas");
+        assert!(longer.starts_with(&whole), "an older node ignores the routing table");
         assert_eq!(read_status(&longer), Ok((status.clone(), Some(spread))));
         for end in bare.len() - 1..whole.len() {
             assert_eq!(read_status(&whole[..end]), Ok((status.clone(), None)));

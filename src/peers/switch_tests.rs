@@ -114,7 +114,7 @@ async fn echoes(line: &mut Line, body: &[u8]) -> bool {
 fn streams_share_a_link_and_an_unread_one_holds_up_no_other() {
     for seed in seeds(3) {
         run(seed, async move |peers, _, _| {
-            let (nodes, mut prng) = (&peers.gateway.nodes, Prng::new(seed));
+            let (nodes, mut prng) = (&peers.watcher.nodes, Prng::new(seed));
             let (unread, mut sent) = (nodes.of_group(300).open(2, &Purpose::Reads).await.unwrap(), 0);
             while peers.switch.io.within(100 * STEP, unread.send(|out| out.extend([0; 10_000]))).await.is_some() {
                 sent += 10_000;
@@ -134,7 +134,7 @@ fn streams_share_a_link_and_an_unread_one_holds_up_no_other() {
 #[test]
 fn a_lost_path_ends_streams_and_a_short_loss_does_not() {
     run(1, async |peers, world, [here, there]| {
-        let (nodes, io) = (peers.gateway.nodes.of_group(301), &peers.switch.io);
+        let (nodes, io) = (peers.watcher.nodes.of_group(301), &peers.switch.io);
         let mut lines = [nodes.open(2, &Purpose::Status).await.unwrap(), nodes.open(2, &Purpose::Reads).await.unwrap()];
         for (ms, survives) in [(500, true), (4_000, false)] {
             world.cut(here, there);

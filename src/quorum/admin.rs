@@ -65,9 +65,9 @@ impl Cluster {
         match words::parse(text)? {
             Words::Status => {
                 let status = words::status(&topology, RF_DEFAULT, self.me, |node| self.is_alive(node), |node| self.release_of(node));
-                let leadership = self.gateway.iter().filter(|_| topology.is_founded()).map(|gateway| match gateway.leader() {
+                let leadership = self.watcher.iter().filter(|_| topology.is_founded()).map(|watcher| match watcher.leader() {
                     Some(leader) => format!("node {} leads the databases, in term {}", leader.node, leader.term),
-                    None => format!("no leader: {}", gateway.trouble()),
+                    None => format!("no leader: {}", watcher.trouble()),
                 });
                 let mut notes: Vec<String> = leadership.collect();
                 notes.extend(self.is_restored().then(|| format!("this is restore {} of the cluster", self.key.restores())));
@@ -80,11 +80,11 @@ impl Cluster {
                 Ok(notes.iter().fold(status, |status, trouble| status + trouble + "\n"))
             }
             Words::Databases => {
-                let gateway = self.gateway.as_ref().ok_or("this node has no databases")?;
-                within(&self.io, deadline, gateway.hear_all()).await;
-                let others = gateway.others();
+                let watcher = self.watcher.as_ref().ok_or("this node has no databases")?;
+                within(&self.io, deadline, watcher.hear_all()).await;
+                let others = watcher.others();
                 within(&self.io, deadline, ringkv_io::signal::all(others.iter().map(|other| other.hear_all()).collect())).await;
-                gateway.describe()
+                watcher.describe()
             }
             Words::CanStop(_) => Err("only a client can ask this".to_owned()),
             Words::Topology => {

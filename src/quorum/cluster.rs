@@ -24,9 +24,9 @@ use ringkv_cluster::topology::{Change, NodeSpec, Seating, Topology};
 use ringkv_cluster::{topology_codec, words};
 use ringkv_io::SocketAddr;
 use ringkv_peers::Peers;
-use ringkv_peers::gateway::Gateway;
 use ringkv_peers::links::{At, Links, Notices};
 use ringkv_peers::published::Published;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::Common;
 use ringkv_runtime::namespaces::NamespaceTable;
 use ringkv_runtime::plan::{ClusterPlan, Late};
@@ -59,9 +59,9 @@ pub struct Cluster {
     pub moves: Moves,
     pub forget: Forgetting,
     pub late: Option<Late>,
-    /// The way to the replicas of the databases, and the first group's gateway. Simulated nodes for plain values have neither.
+    /// The way to the replicas of the databases, and the first group's watcher. Simulated nodes for plain values have neither.
     pub peers: Option<Rc<Peers>>,
-    pub gateway: Option<Rc<Gateway>>,
+    pub watcher: Option<Rc<LeaderWatcher>>,
     /// Answers what other nodes ask in `Message::Errand`.
     pub on_errand: OnceCell<ErrandHook>,
     /// Core 0: this node's part in decisions about namespaces.
@@ -124,7 +124,7 @@ impl Cluster {
             Peers::new(&common.io, network, bridge, common.node.cores, post)
         });
         Cluster {
-            gateway: peers.as_ref().map(|peers| peers.gateway.clone()),
+            watcher: peers.as_ref().map(|peers| peers.watcher.clone()),
             common,
             me: plan.node,
             key: plan.key.clone(),

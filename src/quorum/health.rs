@@ -10,9 +10,9 @@ use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::words;
-use ringkv_peers::atlas::Atlas;
-use ringkv_peers::gateway::{Gateway, listed};
 use ringkv_peers::links::{At, LinkState};
+use ringkv_peers::routing::RoutingTable;
+use ringkv_peers::watcher::{LeaderWatcher, listed};
 use ringkv_runtime::health::{Ailment, Cause, Standing};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -23,16 +23,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const MINORITY_MAX: Duration = Duration::from_secs(1);
 
 /// Runs as long as the shard does.
-pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
-    let (mut majority_at, mut outage) = (None::<Mono>, Outage::new(&gateway));
-    gateway.begin_probing();
+pub(crate) async fn keep_watching(cluster: Rc<Cluster>, watcher: Rc<LeaderWatcher>) {
+    let (mut majority_at, mut outage) = (None::<Mono>, Outage::new(&watcher));
+    watcher.begin_probing();
     while !cluster.is_ending() {
         let (now, topology) = (cluster.io.now(), cluster.topology());
         let minority = why_minority(&cluster, &topology);
         if minority.is_none() && topology.is_founded() {
             majority_at = Some(now);
         }
-        outage.update(&gateway);
+        outage.update(&watcher);
         let found = if topology.is_founded() {
             vec![
                 (Cause::NoMember, topology.index_of(cluster.me).is_none().then(|| "this node is no member of the cluster".to_owned())),
@@ -44,29 +44,29 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, gateway: Rc<Gateway>) {
         };
         let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
         let down = outage.down.iter().map(|group| (group.group(), group.trouble())).collect();
-        cluster.node.health().publish(Standing { ailments, minority, databases: gateway.view(), down });
+        cluster.node.health().publish(Standing { ailments, minority, databases: watcher.view(), down });
         cluster.io.tick(LOOK_EVERY).await;
     }
 }
 
 /// The partitions with keys that this node cannot serve. An election does not count, unless the group was down before it.
 struct Outage {
-    down: Vec<Rc<Gateway>>,
+    down: Vec<Rc<LeaderWatcher>>,
     /// No partition is served.
     is_total: bool,
 }
 
 impl Outage {
-    fn new(first: &Rc<Gateway>) -> Outage {
+    fn new(first: &Rc<LeaderWatcher>) -> Outage {
         Outage { down: vec![first.clone()], is_total: true }
     }
 
-    fn update(&mut self, first: &Rc<Gateway>) {
+    fn update(&mut self, first: &Rc<LeaderWatcher>) {
         let was_down: BTreeSet<GroupId> = self.down.iter().map(|group| group.group()).collect();
         let in_use: BTreeSet<GroupId> =
-            first.atlas().iter().flat_map(|atlas| &atlas.maps).flat_map(|(_, map)| Atlas::groups_of(map)).collect();
+            first.routing().iter().flat_map(|routing| &routing.maps).flat_map(|(_, map)| RoutingTable::groups_of(map)).collect();
         let others = first.others().into_iter().filter(|other| in_use.contains(&other.group()) && !other.is_unfounded());
-        let is_down = |group: &Rc<Gateway>| {
+        let is_down = |group: &Rc<LeaderWatcher>| {
             group.why_blocked().is_some() || group.is_down() || group.leader().is_none() && was_down.contains(&group.group())
         };
         let (down, served): (Vec<_>, Vec<_>) = std::iter::once(first.clone()).chain(others).partition(is_down);
@@ -75,7 +75,7 @@ impl Outage {
 
     /// Why clients should go elsewhere. If all nodes said so for one partition, a load balancer would cut off the other partitions, too.
     fn why_unhealthy(&self) -> Option<String> {
-        let counts = |group: &&Rc<Gateway>| self.is_total || group.why_blocked().is_some() || group.is_led_elsewhere();
+        let counts = |group: &&Rc<LeaderWatcher>| self.is_total || group.why_blocked().is_some() || group.is_led_elsewhere();
         self.down.iter().find(counts).map(|group| group.trouble())
     }
 }

@@ -23,8 +23,8 @@ use ringkv_cluster::topology::{Node, NodeState};
 use ringkv_cluster::{databases, decide, groups, takeover, topology_codec, words};
 use ringkv_engine::store_marks::VnodeMarks;
 use ringkv_io::Class;
-use ringkv_peers::gateway::Gateway;
 use ringkv_peers::links::At;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::peer::{Head, Refusal, encode_move};
@@ -282,23 +282,23 @@ async fn inherit_marks(cluster: &Rc<Cluster>) {
     over.into_iter().for_each(|part| _ = cluster.moves.with(part, TakeOver::inherited));
 }
 
-/// The gateway of a group that keeps a vnode from flipping. A group moves before its vnode does: see `cluster::databases`. While it is
+/// The watcher of a group that keeps a vnode from flipping. A group moves before its vnode does: see `cluster::databases`. While it is
 /// unknown which groups exist, every vnode waits for the first one.
-pub(super) fn unmoved_group(cluster: &Cluster, topology: &Topology, vnode: u32) -> Option<Rc<Gateway>> {
-    let first = cluster.gateway.as_ref()?;
-    let group = match first.atlas() {
+pub(super) fn unmoved_group(cluster: &Cluster, topology: &Topology, vnode: u32) -> Option<Rc<LeaderWatcher>> {
+    let first = cluster.watcher.as_ref()?;
+    let group = match first.routing() {
         _ if vnode == groups::vnode_of(groups::FIRST) => groups::FIRST,
-        Some(atlas) => *atlas.groups.iter().find(|group| groups::vnode_of(**group) == vnode)?,
+        Some(routing) => *routing.groups.iter().find(|group| groups::vnode_of(**group) == vnode)?,
         None => return Some(first.of(groups::FIRST)).filter(|first| !first.is_unfounded()),
     };
     let placement = databases::Placement::of_vnode(topology, vnode)?;
-    Some(first.of(group)).filter(|gateway| !gateway.has_moved(&placement))
+    Some(first.of(group)).filter(|watcher| !watcher.has_moved(&placement))
 }
 
 fn have_databases_moved(cluster: &Cluster, topology: &Topology, vnode: u32) -> bool {
-    let Some(gateway) = unmoved_group(cluster, topology, vnode) else { return true };
-    if gateway.is_down() {
-        cluster.notice(0, "databases", || format!("the databases cannot move: {}", gateway.trouble()));
+    let Some(watcher) = unmoved_group(cluster, topology, vnode) else { return true };
+    if watcher.is_down() {
+        cluster.notice(0, "databases", || format!("the databases cannot move: {}", watcher.trouble()));
     }
     false
 }

@@ -127,11 +127,11 @@ async fn awaited(cluster: &Rc<Cluster>, topology: &Topology) -> Vec<String> {
     let copied: BTreeSet<u32> = ready(topology, &taken).iter().map(|of| of.vnode).collect();
     let uncopied: Vec<u32> = topology.moving().filter(|vnode| !copied.contains(vnode)).collect();
     awaited.extend(about(topology, &uncopied).map(|(vnodes, nodes)| format!("plain data of {vnodes} is not copied to {nodes}")));
-    if let Some((vnode, gateway)) =
+    if let Some((vnode, watcher)) =
         topology.moving().find_map(|vnode| Some((vnode, super::moves::unmoved_group(cluster, topology, vnode)?)))
     {
-        let why = if gateway.is_down() { format!(" ({})", gateway.trouble()) } else { String::new() };
-        let name = ringkv_peers::bridge::name_of(gateway.group());
+        let why = if watcher.is_down() { format!(" ({})", watcher.trouble()) } else { String::new() };
+        let name = ringkv_peers::bridge::name_of(watcher.group());
         awaited.extend(about(topology, &[vnode]).map(|(_, nodes)| format!("{name} have not moved to {nodes}{why}")));
     }
     awaited.extend(super::moves::waits_for_conversion(cluster, topology).then(|| ringkv_runtime::namespaces::PAUSED.to_owned()));

@@ -24,7 +24,7 @@ pub fn begin(cluster: &Rc<Cluster>) {
     if cluster.core() == 0 {
         if let Some(peers) = &cluster.peers {
             drop(io.spawn(Class::Foreground, bridge::keep_publishing(cluster.clone(), peers.bridge.clone())));
-            drop(io.spawn(Class::Foreground, health::keep_watching(cluster.clone(), peers.gateway.clone())));
+            drop(io.spawn(Class::Foreground, health::keep_watching(cluster.clone(), peers.watcher.clone())));
             if let Some(registry) = &cluster.registry {
                 drop(io.spawn(Class::Foreground, announce::keep_fetching(cluster.clone(), registry.clone())));
             }

@@ -206,7 +206,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
             adopt_databases(cluster, &peers.bridge, plan).await?;
             find_replicas(io, peers, plan).await?;
         }
-        None => make_changes(&shard).await?,
+        None => replay_changes(&shard).await?,
     }
     Ok(shard)
 }
@@ -247,10 +247,10 @@ async fn agree_on_layout(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Re
 }
 
 /// Collections get the last changes that are stored apart.
-async fn make_changes(shard: &Shard) -> Result<(), EngineError> {
+async fn replay_changes(shard: &Shard) -> Result<(), EngineError> {
     if shard.common.io.planted() != Some(Planted::ChangesForgotten) {
         for database in shard.redis.databases.all() {
-            database.make_changes().await?;
+            database.replay_changes().await?;
         }
     }
     Ok(())
@@ -385,7 +385,7 @@ pub fn serve_group<'a>(
         load_settings(&shard.redis).await?;
         load_scripts(&shard.redis).await?;
         load_volumes(&shard.redis).await?;
-        make_changes(&shard).await?;
+        replay_changes(&shard).await?;
         spawn_services(&shard, plan);
         shard.redis.crossing.begin_leading().await?;
         drop(io.spawn(Class::Foreground, spread_in_cluster(shard.redis.clone())));

@@ -3,7 +3,7 @@
 //! owners but one are given up.
 //! Every third seed has `interval` durability, and in another third a joining node loses its disk.
 //!
-//! Replicas, gateways and upstreams are production code. The topology is played here: each machine learns a placement a little later.
+//! Replicas, watchers and upstreams are production code. The topology is played here: each machine learns a placement a little later.
 
 mod clients;
 mod interval;
@@ -26,7 +26,7 @@ use ringkv_config::SimRun;
 use ringkv_databases::Planted;
 use ringkv_io::sim::{CrashSite, World};
 use ringkv_io::{Class, Task};
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,7 +124,7 @@ struct Run {
     world: World,
     prng: Prng,
     nodes: Vec<Node>,
-    sites: Vec<(Rc<Machine>, Rc<Gateway>)>,
+    sites: Vec<(Rc<Machine>, Rc<LeaderWatcher>)>,
     placement: Arc<Placement>,
     /// A move that is complete does not flip yet.
     is_flip_held: bool,
@@ -139,7 +139,7 @@ impl Run {
         world.plant(setup.planted);
         let history = Rc::new(History::new(&world, setup.seed));
         let nodes: Vec<Node> = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), &mut prng)).collect();
-        let sites = (0..SITES).map(|_| Machine::new(&world, 0, &history)).map(|machine| (machine.clone(), machine.gateway())).collect();
+        let sites = (0..SITES).map(|_| Machine::new(&world, 0, &history)).map(|machine| (machine.clone(), machine.watcher())).collect();
         // Some seeds are rolling upgrades.
         nodes.iter().for_each(|node| node.machine.is_older.set(setup.seed % 8 == 7));
         let (owners, all) = (vec![1, 2, 3], (1..=NODES as u64).collect());
@@ -162,8 +162,8 @@ impl Run {
     }
 
     fn go(&mut self) -> Result<(), String> {
-        let gateways: Vec<_> = self.sites.iter().map(|(_, gateway)| gateway.clone()).collect();
-        let clients = clients::start(&gateways, &self.history, self.has_interval(), &mut self.prng);
+        let watchers: Vec<_> = self.sites.iter().map(|(_, watcher)| watcher.clone()).collect();
+        let clients = clients::start(&watchers, &self.history, self.has_interval(), &mut self.prng);
         let mut calm_ms = self.prng.between(0, 1_500);
         while self.history.commands.get() < self.setup.commands {
             self.pass(calm_ms)?;
@@ -200,8 +200,8 @@ impl Run {
     }
 
     fn look(&mut self) -> Result<(), String> {
-        let gateway = self.sites[0].1.clone();
-        let look = gateway.io.clone().spawn(Class::Foreground, clients::look(gateway, self.history.clone()));
+        let watcher = self.sites[0].1.clone();
+        let look = watcher.io.clone().spawn(Class::Foreground, clients::look(watcher, self.history.clone()));
         self.wait("the last look is not answered", |_| look.is_done())
     }
 

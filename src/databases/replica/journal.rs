@@ -71,8 +71,8 @@ impl Journal for Replica {
         self.log.fullness()
     }
 
-    fn is_newest(&self) -> bool {
-        self.has_lease() || self.planted == Some(Planted::LeaseIgnored)
+    fn has_lease(&self) -> bool {
+        Replica::has_lease(self) || self.planted == Some(Planted::LeaseIgnored)
     }
 
     fn copies(&self, seq: Seq) -> (usize, usize) {

@@ -4,7 +4,7 @@ use super::Crossing;
 use super::draft::Draft;
 use super::messages::Wishes;
 use super::transaction::{Outcome, Stop, Transaction};
-use crate::places::{VolumeSet, is_named};
+use crate::places::{VolumeSet, is_strict};
 use crate::program::{Portion, Step, Work};
 use crate::run::{is_nothing, note_misses};
 use crate::volumes::Volumes;
@@ -193,7 +193,7 @@ impl Draft<'_> {
             }
             self.check_bounds(at)?;
         }
-        if is_named(number) {
+        if is_strict(number) {
             self.with(number, |db| db.write_whole())?;
         }
         Ok(Ran { replies, ..ran })
@@ -208,7 +208,7 @@ impl Draft<'_> {
                 if args.len() > 2 || args.len() == 2 && !args.is(1, "sync") && !args.is(1, "async") {
                     return Err(SYNTAX.into());
                 }
-                let emptied = if what == Server::Flushall && !is_named(volume) { VolumeSet::NUMBERED } else { VolumeSet::of(volume) };
+                let emptied = if what == Server::Flushall && !is_strict(volume) { VolumeSet::NUMBERED } else { VolumeSet::of(volume) };
                 self.need_whole(emptied, true)?;
                 emptied.iter().for_each(|volume| self.empty(volume));
                 ran.emptied = ran.emptied.and(emptied);

@@ -4,7 +4,7 @@ use super::fetched::{Fetched, Need};
 use crate::databases::Databases;
 use crate::figures::{Looks, RunCounts};
 use crate::ids::new_id;
-use crate::places::{Part, VolumeSet, is_named};
+use crate::places::{Part, VolumeSet, is_strict};
 use crate::yielder::Yielder;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::Version;
@@ -180,7 +180,7 @@ impl Keyspace for View<'_> {
     }
 
     fn has_wide_hashes(&self) -> bool {
-        !self.databases.shared.common.engine.has_journal() && !is_named(self.volume)
+        !self.databases.shared.common.engine.has_journal() && !is_strict(self.volume)
     }
 
     fn new_id(&mut self) -> u64 {

@@ -8,7 +8,7 @@ use super::draft::Draft;
 use super::messages::Wishes;
 use super::share::{Share, share_of};
 use super::transaction::{Stop, Transaction};
-use crate::places::{PLACES, Part, is_named, order_of};
+use crate::places::{PLACES, Part, is_strict, order_of};
 use crate::turns::claim_of_all;
 use ringkv_base::limits::VOLUMES;
 use ringkv_command::db::CommandError;
@@ -74,7 +74,9 @@ impl Crossing {
         let partitions = match self.groups {
             Some(_) if gathers => Vec::new(),
             // A strict namespace must serve even if groups cannot be founded now. `keep_even` spreads it later.
-            Some(_) if is_named(volume) && self.databases.map(volume).epoch == 0 => self.found_partitions(volume).await.unwrap_or_default(),
+            Some(_) if is_strict(volume) && self.databases.map(volume).epoch == 0 => {
+                self.found_partitions(volume).await.unwrap_or_default()
+            }
             Some(_) => self.found_partitions(volume).await?,
             None => self.databases.partitions_for(volume),
         };

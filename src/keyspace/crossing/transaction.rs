@@ -12,7 +12,7 @@ use super::{Answered, Crossing};
 use crate::figures::{Looks, RunCounts};
 use crate::leading::Planted;
 use crate::long::CommandCoroutine;
-use crate::places::{PLACES, Part, is_named};
+use crate::places::{PLACES, Part, is_strict};
 use crate::run::{LOADED_BYTES_FREE, TOO_SLOW, storage_error};
 use crate::turns::{LOCKS_MAX, claim_of_all};
 use crate::yielder::{Want, Yielder};
@@ -208,7 +208,7 @@ impl Transaction {
 
     /// When its writes are acknowledged.
     pub(super) fn durability(&self) -> Durability {
-        let is_strict = self.visited.iter().any(|visited| is_named(visited.part.volume));
+        let is_strict = self.visited.iter().any(|visited| is_strict(visited.part.volume));
         if is_strict { Durability::Sync } else { self.crossing.databases.shared.durability() }
     }
 

@@ -39,12 +39,12 @@ impl Receipt {
 
     #[inline]
     pub fn is_fulfilled(self, engine: &Engine) -> bool {
-        self.0 <= engine.durable() && engine.is_newest()
+        self.0 <= engine.durable() && engine.has_lease()
     }
 
     /// It is fulfilled, and on disk. In a cluster under `interval`, it is fulfilled before that.
     pub fn is_synced(self, engine: &Engine) -> bool {
-        self.0 <= engine.synced() && engine.is_newest()
+        self.0 <= engine.synced() && engine.has_lease()
     }
 
     /// Waits until it `is_synced`.

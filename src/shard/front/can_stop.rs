@@ -67,8 +67,8 @@ pub(super) async fn can_stop(shard: &Shard, cluster: &Rc<Cluster>, node: Option<
 
 /// The groups of the databases.
 fn known_groups(cluster: &Cluster) -> Vec<GroupId> {
-    let Some(gateway) = &cluster.gateway else { return Vec::new() };
-    std::iter::once(FIRST).chain(gateway.atlas().iter().flat_map(|atlas| atlas.groups.clone())).collect()
+    let Some(watcher) = &cluster.watcher else { return Vec::new() };
+    std::iter::once(FIRST).chain(watcher.routing().iter().flat_map(|routing| routing.groups.clone())).collect()
 }
 
 /// What keeps these groups from going on without `node`, and how many groups each obstacle concerns.
@@ -100,7 +100,7 @@ async fn statuses(shard: &Shard, cluster: &Cluster, groups: &Groups) -> BTreeMap
         let mut statuses = Vec::new();
         for vnode in vnodes {
             let group = known_groups(cluster).into_iter().find(|group| vnode_of(*group) == *vnode)?;
-            let mut line = cluster.gateway.as_ref()?.nodes.of_group(group).open(node, &Purpose::Status).await.ok()?;
+            let mut line = cluster.watcher.as_ref()?.nodes.of_group(group).open(node, &Purpose::Status).await.ok()?;
             statuses.push(Status::read(line.receive().await?).ok()?);
         }
         Some(statuses)

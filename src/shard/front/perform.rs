@@ -575,8 +575,8 @@ impl Task<'_> {
             shard.common.answer(self.ticket, &Reply::Done { version: Version::ZERO });
             return Ok(());
         }
-        let atlas = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref()?.atlas());
-        if atlas.is_some_and(|atlas| atlas.maps.iter().any(|(_, map)| map.is_moving())) {
+        let routing = shard.cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()?.routing());
+        if routing.is_some_and(|routing| routing.maps.iter().any(|(_, map)| map.is_moving())) {
             shard.common.fail(self.ticket, ErrorCode::Failed, "keys move between partitions; try again when they have arrived");
             return Ok(());
         }

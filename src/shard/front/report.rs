@@ -9,7 +9,7 @@ use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::Space;
 use ringkv_io::tls::NodeTls;
 use ringkv_keyspace::figures::Count;
-use ringkv_peers::atlas::Atlas;
+use ringkv_peers::routing::RoutingTable;
 use ringkv_runtime::{refusals, stats};
 use std::collections::BTreeMap;
 
@@ -52,20 +52,20 @@ fn strict_keys(shard: &Shard, volume: u8) -> Option<u64> {
     let Some(cluster) = &shard.cluster else {
         return shard.redis.databases.parts_of(volume).map(|part| Some(part.estimated_size()?.keys)).sum();
     };
-    let (gateway, members) = (cluster.gateway.as_ref().filter(|_| cluster.core() == 0)?, cluster.topology().members().count().max(1));
-    Some(gateway.keys_of(volume)? * members.min(RF_DEFAULT) as u64 / members as u64)
+    let (watcher, members) = (cluster.watcher.as_ref().filter(|_| cluster.core() == 0)?, cluster.topology().members().count().max(1));
+    Some(watcher.keys_of(volume)? * members.min(RF_DEFAULT) as u64 / members as u64)
 }
 
 /// What the leader of a cluster's first group tells all nodes. It is empty for other groups, and until a database is spread.
-pub fn atlas_of(shard: &Shard) -> Atlas {
+pub fn routing_of(shard: &Shard) -> RoutingTable {
     let databases = &shard.redis.databases;
     let maps = databases.changed_maps().into_iter().filter(|(_, map)| !map.is_plain());
     let maps: Vec<_> = maps.map(|(volume, map)| (databases.volumes().number_of(volume), map)).collect();
-    let groups = shard.redis.crossing.atlas_of_groups();
-    if databases.here() != FIRST || maps.is_empty() && groups == Atlas::default() {
-        return Atlas::default();
+    let groups = shard.redis.crossing.routing_of_groups();
+    if databases.here() != FIRST || maps.is_empty() && groups == RoutingTable::default() {
+        return RoutingTable::default();
     }
-    Atlas { maps, idle_seconds: shard.redis.settings.values.idle_seconds.get() as u64, ..groups }
+    RoutingTable { maps, idle_seconds: shard.redis.settings.values.idle_seconds.get() as u64, ..groups }
 }
 
 fn report_spread(shard: &Shard, report: &mut Report) {
@@ -91,16 +91,16 @@ fn report_spread(shard: &Shard, report: &mut Report) {
 
 /// A client and its commands count at the node that has its connection, so the figures of all nodes add up.
 fn report_clients(shard: &Shard, report: &mut Report) {
-    let (figures, gateway) = (&shard.redis.figures, shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref()));
+    let (figures, watcher) = (&shard.redis.figures, shard.cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()));
     // The leaders say what the clients of the whole node have done.
-    let relayed = gateway.filter(|_| shard.common.core() == 0).map(|gateway| gateway.traffic()).unwrap_or_default();
+    let relayed = watcher.filter(|_| shard.common.core() == 0).map(|watcher| watcher.traffic()).unwrap_or_default();
     report.count(&REDIS_COMMANDS, &[], figures.current.get(Count::Commands) + relayed.commands);
     report.count(&REDIS_ERRORS, &[], figures.current.get(Count::Errors) + relayed.errors);
     report.count(&REDIS_EVICTED, &[], figures.total(Count::Evicted));
     report.count(&REDIS_REFUSED, &[], figures.total(Count::Refused));
     let served = shard.common.connections.all().iter().filter(|(conn, _)| conn.is_client.get() && !conn.closed.get()).count();
     let of_others = shard.redis.clients.all().iter().filter(|client| client.relayed.is_some()).count();
-    report.count(&CLIENTS, &[], (served.saturating_sub(of_others) + gateway.map_or(0, |gateway| gateway.clients())) as u64);
+    report.count(&CLIENTS, &[], (served.saturating_sub(of_others) + watcher.map_or(0, |watcher| watcher.clients())) as u64);
 }
 
 /// All figures of this core.

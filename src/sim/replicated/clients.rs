@@ -16,7 +16,7 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::linearize::{Did, Op, is_linearizable};
 use ringkv_io::sim::World;
 use ringkv_io::{Class, Task};
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_shard::front::redis::upstream::{Event, Upstream};
 use ringkv_wire::relay::{Introduction, SessionState};
 use std::cell::{Cell, RefCell};
@@ -88,7 +88,7 @@ fn add(counter: &Cell<u64>, count: usize) {
 
 /// A connection that is made anew whenever it has ended.
 struct Talker {
-    gateway: Rc<Gateway>,
+    watcher: Rc<LeaderWatcher>,
     history: Rc<History>,
     prng: Prng,
     database: u8,
@@ -98,7 +98,7 @@ struct Talker {
 impl Talker {
     /// Pauses. False: the run is over.
     async fn goes_on(&mut self, pause_ms_max: u64) -> bool {
-        self.gateway.io.sleep(Duration::from_millis(self.prng.below(pause_ms_max))).await;
+        self.watcher.io.sleep(Duration::from_millis(self.prng.below(pause_ms_max))).await;
         !self.history.is_over.get()
     }
 
@@ -107,13 +107,13 @@ impl Talker {
         loop {
             let state = SessionState { is_known: true, ..SessionState::default() };
             let address = format!("10.9.9.{}:1", self.database);
-            let mut upstream = Upstream::new(&self.gateway, Introduction { state, address: address.clone(), ..Introduction::default() });
+            let mut upstream = Upstream::new(&self.watcher, Introduction { state, address: address.clone(), ..Introduction::default() });
             let kill = if self.database == 0 { "ping".to_owned() } else { format!("client kill addr {address}") };
             let first = encoded(&lines(&[&format!("select {}", self.database), &kill]));
             if upstream.connect().await.is_ok() && self.round(&mut upstream, &first, &mut Vec::new()).await.is_some() {
                 return upstream;
             }
-            self.gateway.io.sleep(Duration::from_millis(200)).await;
+            self.watcher.io.sleep(Duration::from_millis(200)).await;
         }
     }
 
@@ -171,7 +171,7 @@ impl Talker {
             if let Some(answer) = self.say(line).await {
                 return answer;
             }
-            self.gateway.io.sleep(Duration::from_millis(100)).await;
+            self.watcher.io.sleep(Duration::from_millis(100)).await;
         }
     }
 
@@ -289,11 +289,11 @@ impl Talker {
 }
 
 /// Starts all clients. They end when the run is over.
-pub(crate) fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, has_interval: bool, prng: &mut Prng) -> Vec<Task<()>> {
+pub(crate) fn start(watchers: &[Rc<LeaderWatcher>], history: &Rc<History>, has_interval: bool, prng: &mut Prng) -> Vec<Task<()>> {
     let start = |number: usize| {
-        let (gateway, database) = (&gateways[number % gateways.len()], [MODEL_DATABASE, 2, 3].get(number).copied().unwrap_or(0));
-        let talker = Talker { gateway: gateway.clone(), history: history.clone(), prng: prng.fork(), database, upstream: None };
-        gateway.io.spawn(Class::Foreground, async move {
+        let (watcher, database) = (&watchers[number % watchers.len()], [MODEL_DATABASE, 2, 3].get(number).copied().unwrap_or(0));
+        let talker = Talker { watcher: watcher.clone(), history: history.clone(), prng: prng.fork(), database, upstream: None };
+        watcher.io.spawn(Class::Foreground, async move {
             match number {
                 0 => talker.use_all_types().await,
                 1 | 2 => talker.count().await,
@@ -310,8 +310,8 @@ pub(crate) fn start(gateways: &[Rc<Gateway>], history: &Rc<History>, has_interva
 }
 
 /// Pushes to a list until the outage begins, and then looks what is left of it.
-pub(crate) async fn write_into(outage: Rc<Outage>, gateway: Rc<Gateway>, history: Rc<History>, prng: Prng) {
-    let mut talker = Talker { gateway, history: history.clone(), prng, database: 0, upstream: None };
+pub(crate) async fn write_into(outage: Rc<Outage>, watcher: Rc<LeaderWatcher>, history: Rc<History>, prng: Prng) {
+    let mut talker = Talker { watcher, history: history.clone(), prng, database: 0, upstream: None };
     talker.insist("del outage").await;
     talker.insist("config set appendfsync everysec").await;
     talker.insist("save").await;
@@ -348,8 +348,8 @@ pub(crate) async fn write_into(outage: Rc<Outage>, gateway: Rc<Gateway>, history
 }
 
 /// Checks everything at rest, and waits until all replicas have it.
-pub(crate) async fn look(gateway: Rc<Gateway>, history: Rc<History>) {
-    let mut talker = Talker { gateway, history: history.clone(), prng: Prng::new(1), database: 0, upstream: None };
+pub(crate) async fn look(watcher: Rc<LeaderWatcher>, history: Rc<History>) {
+    let mut talker = Talker { watcher, history: history.clone(), prng: Prng::new(1), database: 0, upstream: None };
     let left: BTreeSet<String> = talker.insist("lrange queue 0 -1").await.into_iter().collect();
     let (model, permanent) = {
         let known = history.known.borrow();

@@ -48,11 +48,11 @@ impl Run {
 
     /// Most or all owners end at once, several times, while one client writes.
     pub(super) fn suffer_outages(&mut self) -> Result<(), String> {
-        let gateway = self.sites[0].1.clone();
+        let watcher = self.sites[0].1.clone();
         for _ in 0..OUTAGES {
             let outage = Rc::new(Outage { switches_to_sync: self.prng.one_in(4), ..Outage::default() });
-            let writing = clients::write_into(outage.clone(), gateway.clone(), self.history.clone(), self.prng.fork());
-            let writing = gateway.io.spawn(Class::Foreground, writing);
+            let writing = clients::write_into(outage.clone(), watcher.clone(), self.history.clone(), self.prng.fork());
+            let writing = watcher.io.spawn(Class::Foreground, writing);
             let writes = clients::WRITES_BEFORE_SWITCH + self.prng.between(1, 100) as usize;
             self.wait("no write is answered", |_| outage.answered.borrow().len() >= writes)?;
             let is_clean = self.prng.one_in(4);

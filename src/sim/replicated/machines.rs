@@ -13,8 +13,8 @@ use ringkv_io::wakers::Wakers;
 use ringkv_io::{Boxed, Class, Io, Socket, SocketAddr, Task};
 use ringkv_peers::Peers;
 use ringkv_peers::dial::{Attempt, Called, LinkWish, Network};
-use ringkv_peers::gateway::Gateway;
 use ringkv_peers::inbox::ReplicaInbox;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::plan::{Plan, StartFailure};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -53,9 +53,9 @@ impl Machine {
     }
 
     /// Starts a core for clients.
-    pub(crate) fn gateway(self: Rc<Machine>) -> Rc<Gateway> {
+    pub(crate) fn watcher(self: Rc<Machine>) -> Rc<LeaderWatcher> {
         let io = self.history.world.spawn_core(self.id, 0, &Wakers::new(1));
-        self.peers(&io).gateway.clone()
+        self.peers(&io).watcher.clone()
     }
 
     fn peers(self: Rc<Machine>, io: &Io) -> Rc<Peers> {
@@ -181,8 +181,8 @@ impl Node {
                 // A restart upgrades it.
                 drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, machine.is_older.take(), peers.clone())));
                 self.inbox = peers.open(FIRST);
-                let (nodes, gateway, inbox) = (peers.gateway.nodes.clone(), peers.gateway.clone(), self.inbox.clone());
-                live(io, Setup { plan, nodes, gateway, host: machine, inbox, resources, last_life: Ended::Again })
+                let (nodes, watcher, inbox) = (peers.watcher.nodes.clone(), peers.watcher.clone(), self.inbox.clone());
+                live(io, Setup { plan, nodes, watcher, host: machine, inbox, resources, last_life: Ended::Again })
             }));
         }
         Ok(())

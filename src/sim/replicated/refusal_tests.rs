@@ -3,7 +3,7 @@
 use super::{Run, Setup};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_io::{Class, Task};
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_shard::front::redis::upstream::{Event, Stranded, Upstream};
 use ringkv_wire::relay::{Introduction, SessionState};
 use std::rc::Rc;
@@ -16,59 +16,59 @@ fn led() -> (Run, u64) {
 
 pub(super) fn led_with(seed: u64) -> (Run, u64) {
     let mut run = Run::new(&Setup::of(seed, None));
-    let gateway = run.sites[0].1.clone();
-    watch(&gateway);
-    run.wait("nobody leads", |_| gateway.leader().is_some()).unwrap();
+    let watcher = run.sites[0].1.clone();
+    watch(&watcher);
+    run.wait("nobody leads", |_| watcher.leader().is_some()).unwrap();
     run.pass(1_000).unwrap();
-    (run, gateway.leader().expect("it still leads").node)
+    (run, watcher.leader().expect("it still leads").node)
 }
 
-fn watch(gateway: &Rc<Gateway>) {
-    let watching = gateway.clone();
-    drop(gateway.io.spawn(Class::Foreground, async move { watching.find().await }));
+fn watch(watcher: &Rc<LeaderWatcher>) {
+    let watching = watcher.clone();
+    drop(watcher.io.spawn(Class::Foreground, async move { watching.find().await }));
 }
 
 #[test]
 fn a_leader_that_is_left_alone_takes_no_new_clients_and_soon_lets_its_own_go() {
     let (mut run, leader) = led();
-    let gateway = run.sites[0].1.clone();
+    let watcher = run.sites[0].1.clone();
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     others.iter().for_each(|node| run.nodes[*node as usize - 1].fall(false));
 
     run.pass(200).unwrap();
-    assert_eq!(gateway.leader(), None, "a new client would wait at a leader that cannot answer");
+    assert_eq!(watcher.leader(), None, "a new client would wait at a leader that cannot answer");
     run.pass(1_500).unwrap();
-    assert!(gateway.is_down() && gateway.trouble().ends_with(&format!("no answer from {}, {}", others[0], others[1])));
+    assert!(watcher.is_down() && watcher.trouble().ends_with(&format!("no answer from {}, {}", others[0], others[1])));
     assert!(run.history.timeline.borrow().iter().any(|line| line.contains("it hears no majority")));
 
     run.nodes[others[0] as usize - 1].is_wanted = true;
-    run.wait("two nodes elect nobody", |_| gateway.leader().is_some()).unwrap();
+    run.wait("two nodes elect nobody", |_| watcher.leader().is_some()).unwrap();
     run.world.end();
 }
 
 #[test]
 fn a_node_whose_clock_is_far_off_says_so_at_once() {
     let (mut run, _) = led();
-    let (machine, gateway) = run.sites[0].clone();
+    let (machine, watcher) = run.sites[0].clone();
     let mut connect = |clock_off_ms| {
         machine.set_clock_off(clock_off_ms);
-        let mut upstream = Upstream::new(&gateway, Introduction::default());
-        let connecting = gateway.io.spawn(Class::Foreground, async move { upstream.connect().await });
+        let mut upstream = Upstream::new(&watcher, Introduction::default());
+        let connecting = watcher.io.spawn(Class::Foreground, async move { upstream.connect().await });
         run.pass(200).unwrap();
         connecting.take_result()
     };
     assert_eq!(connect(2_000), Some(Ok(())), "the leader's clock is the one that counts");
     assert_eq!(connect(-3_600_000), Some(Err(Stranded::NoLeader)));
-    assert_eq!(gateway.trouble(), "its clock is off");
+    assert_eq!(watcher.trouble(), "its clock is off");
     assert_eq!(connect(0), Some(Ok(())));
     run.world.end();
 }
 
 /// Sends a request as a relay does, to one leader after the other. The task ends with the answers, or with the reason why there are none.
-pub(super) fn relay(gateway: &Rc<Gateway>, request: String) -> Task<Result<Vec<u8>, Stranded>> {
+pub(super) fn relay(watcher: &Rc<LeaderWatcher>, request: String) -> Task<Result<Vec<u8>, Stranded>> {
     let state = SessionState { is_known: true, ..SessionState::default() };
-    let mut upstream = Upstream::new(gateway, Introduction { state, ..Introduction::default() });
-    gateway.io.spawn(Class::Foreground, async move {
+    let mut upstream = Upstream::new(watcher, Introduction { state, ..Introduction::default() });
+    watcher.io.spawn(Class::Foreground, async move {
         upstream.connect().await?;
         upstream.send(request.as_bytes()).await;
         let mut answers = Vec::new();
@@ -96,8 +96,8 @@ fn restart(run: &mut Run, node: usize) {
 #[test]
 fn a_request_ends_at_most_two_leaders() {
     let (mut run, _) = led();
-    let gateway = run.sites[0].1.clone();
-    let (deadly, mut crashes) = (relay(&gateway, format!("eval '{DEADLY_SCRIPT}' 0\r\n")), 0);
+    let watcher = run.sites[0].1.clone();
+    let (deadly, mut crashes) = (relay(&watcher, format!("eval '{DEADLY_SCRIPT}' 0\r\n")), 0);
     while !deadly.is_done() && crashes < 4 {
         if let Some(victim) = next_victim(&run.world, Duration::from_millis(50)) {
             crashes += 1;
@@ -107,7 +107,7 @@ fn a_request_ends_at_most_two_leaders() {
         run.nodes.iter_mut().for_each(|node| node.keep_alive().unwrap());
     }
     assert_eq!((crashes, deadly.take_result()), (2, Some(Err(Stranded::Ended))));
-    let harmless = relay(&gateway, "incr a\r\n".to_owned());
+    let harmless = relay(&watcher, "incr a\r\n".to_owned());
     run.wait("the cluster does not recover", |_| harmless.is_done()).unwrap();
     assert_eq!(harmless.take_result(), Some(Ok(b":1\r\n".to_vec())));
     run.world.end();
@@ -116,15 +116,15 @@ fn a_request_ends_at_most_two_leaders() {
 #[test]
 fn a_client_that_only_waits_outlives_any_number_of_leaders() {
     let (mut run, _) = led();
-    let gateway = run.sites[0].1.clone();
-    let waiting = relay(&gateway, "blpop queue 0\r\n".to_owned());
+    let watcher = run.sites[0].1.clone();
+    let waiting = relay(&watcher, "blpop queue 0\r\n".to_owned());
     for _ in 0..3 {
         run.pass(1_000).unwrap();
-        let leader = gateway.leader().expect("somebody leads");
+        let leader = watcher.leader().expect("somebody leads");
         restart(&mut run, leader.node as usize - 1);
-        run.wait("nobody takes over", |_| gateway.leader().is_some_and(|next| next.term > leader.term)).unwrap();
+        run.wait("nobody takes over", |_| watcher.leader().is_some_and(|next| next.term > leader.term)).unwrap();
     }
-    let _pushing = relay(&gateway, "rpush queue job\r\n".to_owned());
+    let _pushing = relay(&watcher, "rpush queue job\r\n".to_owned());
     run.wait("the client gets nothing", |_| waiting.is_done()).unwrap();
     assert_eq!(waiting.take_result(), Some(Ok(b"*2\r\n$5\r\nqueue\r\n$3\r\njob\r\n".to_vec())));
     run.world.end();

@@ -8,7 +8,7 @@ use crate::databases::{encoded, lines};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_base::limits::ROUND_NOTE_MS;
 use ringkv_io::{Class, Task};
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_shard::front::redis::upstream::{Event, Upstream};
 use ringkv_wire::call::AnswerEnds;
 use ringkv_wire::relay::{Introduction, SessionState};
@@ -31,7 +31,7 @@ type Verdict = Result<(), String>;
 
 /// A connection, as a node relays it.
 struct Client {
-    gateway: Rc<Gateway>,
+    watcher: Rc<LeaderWatcher>,
     upstream: Upstream,
     key: String,
     /// It comes to a new leader this much later than others.
@@ -57,7 +57,7 @@ impl Client {
                 Event::Lost => {
                     self.repeats += 1;
                     if !self.delay.is_zero() {
-                        self.gateway.io.sleep(self.delay).await;
+                        self.watcher.io.sleep(self.delay).await;
                     }
                     self.upstream.connect().await.map_err(|_| ENDED)?;
                     self.upstream.repeat().await;
@@ -95,7 +95,7 @@ fn answers_of(mut bytes: &[u8]) -> Vec<String> {
 
 struct Cluster {
     run: Run,
-    gateway: Rc<Gateway>,
+    watcher: Rc<LeaderWatcher>,
     clients: Vec<(String, Task<Verdict>)>,
     /// Set when the failures are over.
     is_calm: Rc<Cell<bool>>,
@@ -104,9 +104,9 @@ struct Cluster {
 impl Cluster {
     fn new(seed: u64) -> Cluster {
         let run = Run::new(&Setup::of(seed, None));
-        let mut cluster = Cluster { gateway: run.sites[0].1.clone(), run, clients: Vec::new(), is_calm: Rc::default() };
-        let gateway = cluster.gateway.clone();
-        drop(gateway.io.clone().spawn(Class::Foreground, async move { gateway.find().await }));
+        let mut cluster = Cluster { watcher: run.sites[0].1.clone(), run, clients: Vec::new(), is_calm: Rc::default() };
+        let watcher = cluster.watcher.clone();
+        drop(watcher.io.clone().spawn(Class::Foreground, async move { watcher.find().await }));
         cluster.run.wait("nobody leads", |run| run.sites[0].1.leader().is_some()).unwrap();
         cluster.pass(1_000);
         cluster
@@ -118,10 +118,10 @@ impl Cluster {
 
     /// Starts a client with the key `name`.
     fn start(&mut self, name: &str, is_resp3: bool, talk: impl AsyncFnOnce(&mut Client) -> Verdict + 'static) {
-        let (gateway, state) = (self.gateway.clone(), SessionState { is_known: true, is_resp3, ..SessionState::default() });
-        let upstream = Upstream::new(&gateway, Introduction { state, ..Introduction::default() });
-        let mut client = Client { gateway, upstream, key: name.to_owned(), delay: Duration::ZERO, repeats: 0 };
-        let task = self.gateway.io.spawn(Class::Foreground, async move {
+        let (watcher, state) = (self.watcher.clone(), SessionState { is_known: true, is_resp3, ..SessionState::default() });
+        let upstream = Upstream::new(&watcher, Introduction { state, ..Introduction::default() });
+        let mut client = Client { watcher, upstream, key: name.to_owned(), delay: Duration::ZERO, repeats: 0 };
+        let task = self.watcher.io.spawn(Class::Foreground, async move {
             client.upstream.connect().await.map_err(|_| ENDED)?;
             talk(&mut client).await
         });
@@ -130,7 +130,7 @@ impl Cluster {
 
     /// Returns when another node leads, with the index of the old leader. That one stays down.
     fn lose_leader(&mut self, failure: Failure) -> usize {
-        let leader = self.gateway.leader().expect("somebody leads");
+        let leader = self.watcher.leader().expect("somebody leads");
         let at = leader.node as usize - 1;
         match failure {
             Failure::Stop => self.run.nodes[at].stop(),
@@ -161,7 +161,7 @@ impl Cluster {
 
 async fn until(client: &Client, is_set: &Cell<bool>) {
     while !is_set.get() {
-        client.gateway.io.sleep(Duration::from_millis(10)).await;
+        client.watcher.io.sleep(Duration::from_millis(10)).await;
     }
 }
 
@@ -304,9 +304,9 @@ fn timeouts_go_on_counting() {
     ];
     let timed = |requests: &'static str, answers: &'static str| {
         async move |client: &mut Client| {
-            let began = client.gateway.io.now();
+            let began = client.watcher.io.now();
             client.expect(requests, answers).await?;
-            let took_ms = client.gateway.io.now().since(began).as_millis();
+            let took_ms = client.watcher.io.now().since(began).as_millis();
             if (12_000..12_200).contains(&took_ms) && client.repeats > 0 { Ok(()) } else { Err(format!("it took {took_ms} ms")) }
         }
     };
@@ -320,7 +320,7 @@ fn timeouts_go_on_counting() {
 
     // WAIT waits while one of the three nodes is cut off. That one votes for the next leader, and then the old leader is missing.
     let mut cluster = Cluster::new(5);
-    let leader = cluster.gateway.leader().expect("somebody leads").node as usize - 1;
+    let leader = cluster.watcher.leader().expect("somebody leads").node as usize - 1;
     let (world, from, to) =
         (cluster.run.world.clone(), cluster.run.nodes[leader].machine.id, cluster.run.nodes[(leader + 1) % 3].machine.id);
     world.cut(from, to);
@@ -407,10 +407,10 @@ fn a_new_leader_with_a_slow_disk_tells_no_wrong_count_and_serves_others_meanwhil
     let is_counted = Rc::new(Cell::new(false));
     let told = is_counted.clone();
     cluster.start("dbsize", false, async move |client| {
-        let began = client.gateway.io.now();
+        let began = client.watcher.io.now();
         client.expect("dbsize", "2000").await?;
         told.set(true);
-        let took = client.gateway.io.now().since(began);
+        let took = client.watcher.io.now().since(began);
         if took > Duration::from_secs(1) { Ok(()) } else { Err(format!("the disk is too fast for this test: {took:?}")) }
     });
     cluster.start("info", false, async |client| {

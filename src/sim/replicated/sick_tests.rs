@@ -23,21 +23,21 @@ struct Writer {
 
 impl Writer {
     fn start(run: &Run) -> Rc<Writer> {
-        let (writer, gateway) = (Rc::new(Writer::default()), run.sites[0].1.clone());
+        let (writer, watcher) = (Rc::new(Writer::default()), run.sites[0].1.clone());
         writer.last_written.set(run.world.now());
         let seen = writer.clone();
-        drop(gateway.io.clone().spawn(Class::Foreground, async move {
+        drop(watcher.io.clone().spawn(Class::Foreground, async move {
             for number in 0_u64.. {
-                let value: String = (0..60).map(|_| format!("{:016x}", gateway.io.random_u64())).collect();
-                match relay(&gateway, format!("set k{number} {value}\r\n")).await {
+                let value: String = (0..60).map(|_| format!("{:016x}", watcher.io.random_u64())).collect();
+                match relay(&watcher, format!("set k{number} {value}\r\n")).await {
                     Ok(answer) if answer == b"+OK\r\n" => {
-                        let now = gateway.io.now();
+                        let now = watcher.io.now();
                         seen.longest_gap.update(|gap| gap.max(now.since(seen.last_written.replace(now))));
                         seen.written.update(|count| count + 1);
                     }
                     _ => seen.refused.update(|count| count + 1),
                 }
-                gateway.io.sleep(Duration::from_millis(if seen.refused.get() > 20 { 500 } else { 10 })).await;
+                watcher.io.sleep(Duration::from_millis(if seen.refused.get() > 20 { 500 } else { 10 })).await;
             }
         }));
         writer

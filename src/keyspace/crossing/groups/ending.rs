@@ -16,7 +16,7 @@ use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::db::Space;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::all;
-use ringkv_peers::atlas::Atlas;
+use ringkv_peers::routing::RoutingTable;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::line::{Fence, LineId};
 use ringkv_wire::relay::Purpose;
@@ -27,13 +27,13 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 const PAGE_KEYS: usize = 1024;
 
 impl Crossing {
-    /// At the first group's leader: an atlas that has only the groups.
-    pub fn atlas_of_groups(&self) -> Atlas {
-        let Some(groups) = &self.groups else { return Atlas::default() };
+    /// At the first group's leader: a routing table that has only the groups.
+    pub fn routing_of_groups(&self) -> RoutingTable {
+        let Some(groups) = &self.groups else { return RoutingTable::default() };
         let roster = groups.roster.borrow();
         let (ended, undecided) = roster.ended.split_at(groups.ended_decided.get());
         let [groups, ending] = [&roster.groups, &roster.ending].map(|list| [&list[..], undecided].concat());
-        Atlas { groups, ending, ended: ended.to_vec(), ..Atlas::default() }
+        RoutingTable { groups, ending, ended: ended.to_vec(), ..RoutingTable::default() }
     }
 
     /// At a group's leader: counts a session until the result is dropped. None: the group has retired.

@@ -101,9 +101,9 @@ impl Crossing {
                 }
                 let link = self.link(guest);
                 link.send(&Frame::Call);
-                if link.gateway.is_down() {
+                if link.watcher.is_down() {
                     let is_stuck = |owner: &Owner| owner.coordinator == guest || groups.is_gated.get();
-                    self.stall_visits(is_stuck, &cluster_down(&link.gateway));
+                    self.stall_visits(is_stuck, &cluster_down(&link.watcher));
                 }
             }
             self.common.io.sleep(CALL_EVERY).await;
@@ -252,7 +252,7 @@ impl Crossing {
         if builds || matches!(reply, Reply::Locked { .. } | Reply::NotOwner(_) | Reply::Page(..) | Reply::Count(_)) {
             Receipt::of_all(engine).synced(engine).await?;
         }
-        let progress = || Progress { decided: engine.synced(), has_lease: engine.is_newest() };
+        let progress = || Progress { decided: engine.synced(), has_lease: engine.has_lease() };
         groups.changed.until(|| !takes_locks || visitor.is_over.get() || groups.guests.borrow().may_answer(from, 0, progress())).await;
         Ok(reply)
     }

@@ -13,7 +13,7 @@ use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Signal, either, race};
 use ringkv_io::{Class, Socket};
-use ringkv_peers::gateway::{Gateway, Leader};
+use ringkv_peers::watcher::{Leader, LeaderWatcher};
 use ringkv_spread::line::{Due, Fence, Line};
 use ringkv_spread::map::KeyMap;
 use ringkv_spread::outbox::Outbox;
@@ -50,7 +50,7 @@ struct Asked {
 /// See the module. `Crossing::link` creates it, and its task does the rest.
 pub(in crate::crossing) struct Link {
     group: GroupId,
-    pub(super) gateway: Rc<Gateway>,
+    pub(super) watcher: Rc<LeaderWatcher>,
     pub line: RefCell<Line<Posted>>,
     tenure: RefCell<Rc<Tenure>>,
     is_up: Cell<bool>,
@@ -171,25 +171,25 @@ impl Crossing {
         let groups = self.groups();
         debug_assert_ne!(group, groups.me);
         let (tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work) = Default::default();
-        let (gateway, line) = (groups.gateway.of(group), RefCell::new(Line::new(groups.leading.term, fence, outbox)));
-        let link = Rc::new(Link { group, gateway, line, tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work });
+        let (watcher, line) = (groups.watcher.of(group), RefCell::new(Line::new(groups.leading.term, fence, outbox)));
+        let link = Rc::new(Link { group, watcher, line, tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work });
         groups.links.borrow_mut().insert(group, link.clone());
         drop(self.common.io.spawn(Class::Foreground, self.clone().keep_linked(link.clone())));
         link
     }
 
     async fn keep_linked(self: Rc<Crossing>, link: Rc<Link>) {
-        let (io, gateway) = (&self.common.io, &link.gateway);
+        let (io, watcher) = (&self.common.io, &link.watcher);
         let mut up_at = io.now();
         while !self.common.is_ending() {
             if self.groups().has_ended(link.group) {
                 return self.drop_link(&link).await;
             }
-            let leader = gateway.find().await;
+            let leader = watcher.find().await;
             if let Some(leader) = leader {
-                let is_over = || gateway.leader().map_or_else(|| gateway.is_down(), |next| next.term > leader.term);
+                let is_over = || watcher.leader().map_or_else(|| watcher.is_down(), |next| next.term > leader.term);
                 let fence = Cell::new(None);
-                either(self.run_link(&link, leader, &fence), gateway.changed.until(is_over)).await;
+                either(self.run_link(&link, leader, &fence), watcher.changed.until(is_over)).await;
                 if link.is_up.replace(false) {
                     up_at = io.now();
                     link.out.take();
@@ -200,7 +200,7 @@ impl Crossing {
             }
             let is_down = leader.is_none() || io.now().since(up_at) > CONNECT_MAX;
             if is_down && !self.groups().has_ended(link.group) {
-                link.end_tenure(Some(&cluster_down(gateway)));
+                link.end_tenure(Some(&cluster_down(watcher)));
             }
             io.sleep(if is_down { DOWN_PAUSE } else { RETRY }).await;
         }
@@ -214,7 +214,7 @@ impl Crossing {
         self.common.io.sleep(RETRY).await;
         self.groups().changed.until(|| link.line.borrow().outbox.is_empty()).await;
         link.end_tenure(None);
-        link.end_tenure(Some(&cluster_down(&link.gateway)));
+        link.end_tenure(Some(&cluster_down(&link.watcher)));
         self.store_fence(link.group, None);
         self.groups().links.borrow_mut().remove(&link.group);
     }
@@ -222,7 +222,7 @@ impl Crossing {
     /// Runs until the connection ends. `fence` gets that of its last line.
     async fn run_link(self: &Rc<Crossing>, link: &Link, leader: Leader, fence: &Cell<Option<Fence>>) -> Option<()> {
         let (io, groups) = (&self.common.io, self.groups());
-        let mut connection = link.gateway.nodes.open(leader.node, &Purpose::Group(groups.me)).await.ok()?;
+        let mut connection = link.watcher.nodes.open(leader.node, &Purpose::Group(groups.me)).await.ok()?;
         let (socket, mut first) = (connection.socket.clone(), Vec::new());
         Frame::Hello(groups.leading.term).send(&mut first);
         first = io.send(&socket, first).await.ok()?;

@@ -24,7 +24,7 @@ use guests::Visitor;
 pub(super) use link::{Link, Tenure};
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::signal::{Signal, all};
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::OtherGroups;
 use ringkv_spread::line::Guests;
 use std::cell::{Cell, RefCell};
@@ -55,8 +55,8 @@ impl Roster {
 pub struct Groups {
     pub me: GroupId,
     pub leading: Leading,
-    /// The first group's gateway, which has the others.
-    pub gateway: Rc<Gateway>,
+    /// The first group's watcher, which has the others.
+    pub watcher: Rc<LeaderWatcher>,
     pub(super) roster: RefCell<Roster>,
     /// So many of the roster's ends are decided.
     pub(super) ended_decided: Cell<usize>,
@@ -76,7 +76,7 @@ impl Groups {
     pub(super) fn new(leading: Leading) -> Groups {
         Groups {
             me: leading.nodes.group(),
-            gateway: leading.gateway.clone(),
+            watcher: leading.watcher.clone(),
             ended_decided: Cell::new(0),
             sessions: Rc::default(),
             changes: Rc::default(),
@@ -96,7 +96,7 @@ impl Groups {
     }
 
     fn has_ended(&self, group: GroupId) -> bool {
-        self.gateway.has_ended(group) || self.roster.borrow().ended[..self.ended_decided.get()].contains(&group)
+        self.watcher.has_ended(group) || self.roster.borrow().ended[..self.ended_decided.get()].contains(&group)
     }
 
     /// The groups that this one tells about its clients.
@@ -116,8 +116,8 @@ impl Groups {
 }
 
 /// The error of a command that needs a group without a leader. Clients get the text as it is.
-fn cluster_down(gateway: &Gateway) -> String {
-    format!("{}{}", crate::run::CLUSTER_DOWN, gateway.trouble())
+fn cluster_down(watcher: &LeaderWatcher) -> String {
+    format!("{}{}", crate::run::CLUSTER_DOWN, watcher.trouble())
 }
 
 impl Crossing {
@@ -157,13 +157,13 @@ impl Crossing {
         let ask = async |group: GroupId| {
             let link = self.link(group);
             if !is_needed && !link.is_up() {
-                return Err(cluster_down(&link.gateway));
+                return Err(cluster_down(&link.watcher));
             }
             let asked = self.ask(Part { partition: group, volume: 0 }, Request::Ask(question.to_vec()));
             let answer = if is_needed { Some(asked.await) } else { self.common.io.within(ANSWER_MAX, asked).await };
             match answer {
                 Some(Ok(Reply::Told(told))) => Ok(told),
-                _ => Err(cluster_down(&link.gateway)),
+                _ => Err(cluster_down(&link.watcher)),
             }
         };
         all(self.groups.iter().flat_map(Groups::partners).map(ask).collect()).await

@@ -42,7 +42,7 @@ impl Crossing {
             let link = self.link(*group);
             while !link.is_up() {
                 if io.now() >= until || self.common.is_ending() {
-                    let why = link.gateway.trouble();
+                    let why = link.watcher.trouble();
                     return Err(Stop::Refused(format!("TRYAGAIN a new partition needs an answer from every node, and {why}")));
                 }
                 io.sleep(FOUNDING_PAUSE).await;

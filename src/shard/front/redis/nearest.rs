@@ -5,7 +5,7 @@ use crate::front::shard::Shard;
 use ringkv_base::codec::Reader;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_wire::relay::Purpose;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
@@ -21,12 +21,12 @@ pub(crate) fn may_read(row: &CommandSpec, args: Args<'_>, is_unbounded: bool) ->
 }
 
 /// The replicas to ask, in turn. A node that has started without a majority has no map, and tries all of its own.
-fn replicas(shard: &Shard, first: &Rc<Gateway>, group: GroupId) -> Vec<(GroupId, u64)> {
-    let (gateway, me) = (first.of(group), shard.me());
-    if first.atlas().is_none() {
+fn replicas(shard: &Shard, first: &Rc<LeaderWatcher>, group: GroupId) -> Vec<(GroupId, u64)> {
+    let (watcher, me) = (first.of(group), shard.me());
+    if first.routing().is_none() {
         return shard.peers().iter().flat_map(|peers| peers.bridge.replicas()).map(|group| (group, me)).collect();
     }
-    let mut nodes: Vec<u64> = gateway.nodes.placement().iter().flat_map(|it| it.holders()).filter(|node| gateway.hears(*node)).collect();
+    let mut nodes: Vec<u64> = watcher.nodes.placement().iter().flat_map(|it| it.holders()).filter(|node| watcher.hears(*node)).collect();
     let turn = me as usize % nodes.len().max(1);
     nodes.rotate_left(turn);
     nodes.sort_by_key(|node| *node != me);
@@ -36,7 +36,7 @@ fn replicas(shard: &Shard, first: &Rc<Gateway>, group: GroupId) -> Vec<(GroupId,
 /// The replies to the first requests, at least one. None: all replicas have declined, so the leader must answer.
 pub(crate) async fn read(
     shard: &Shard,
-    first: &Rc<Gateway>,
+    first: &Rc<LeaderWatcher>,
     (group, volume): (GroupId, u8),
     is_resp3: bool,
     requests: &Messages,
@@ -67,7 +67,7 @@ pub(crate) async fn read(
     replies
 }
 
-async fn ask(shard: &Shard, first: &Rc<Gateway>, (group, node): (GroupId, u64), question: &[u8]) -> Option<Vec<u8>> {
+async fn ask(shard: &Shard, first: &Rc<LeaderWatcher>, (group, node): (GroupId, u64), question: &[u8]) -> Option<Vec<u8>> {
     let pool = shard.redis.shared_lines.to_replica(group, node);
     let _turn = pool.turns.take(1).await;
     let idle = std::iter::from_fn(|| pool.idle.borrow_mut().pop()).find(|line| !first.io.has_ended(&line.socket));

@@ -21,10 +21,10 @@ use ringkv_command::words::row_of;
 use ringkv_io::Socket;
 use ringkv_io::host::{Nudge, nudge};
 use ringkv_io::signal::{Either, either};
-use ringkv_keyspace::places::is_named;
-use ringkv_peers::atlas::Atlas;
-use ringkv_peers::gateway::Gateway;
+use ringkv_keyspace::places::is_strict;
 use ringkv_peers::masters::{group_of_slot, reachable_leader};
+use ringkv_peers::routing::RoutingTable;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::refusals::Reason;
@@ -50,7 +50,7 @@ const ABORT: &[u8] = b"*1\r\n$5\r\nMOVED\r\n";
 /// back with its state and its unread bytes.
 pub(crate) async fn serve(
     shard: &Rc<Shard>,
-    gateway: &Rc<Gateway>,
+    watcher: &Rc<LeaderWatcher>,
     socket: Socket,
     about: About,
     said: Vec<u8>,
@@ -59,16 +59,16 @@ pub(crate) async fn serve(
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((io.clone(), socket.clone()))));
     shard.common.connections.add(&conn, &socket);
     let client = Rc::new(Client::new(about, conn.clone(), &shard.redis.clients));
-    let _counted = gateway.count_client();
+    let _counted = watcher.count_client();
     let password = shard.common.node.redis().password_hash();
     let state = client.state();
     let slots_node = client.about.borrow().port.slots_node();
     let introduction = Introduction { address: address.to_string(), password, state, slots_node, ..Introduction::default() };
-    let upstream = Upstream::new(gateway, introduction).with_budget(&shard.common.admit.queued);
+    let upstream = Upstream::new(watcher, introduction).with_budget(&shard.common.admit.queued);
     let (router, pieces) = (Router::new(slots_node.is_some_and(|node| node != ALL_NODES)), VecDeque::new());
     let mut relay = Relay {
         shard,
-        gateway,
+        watcher,
         client: &client,
         upstream,
         lost_at: None,
@@ -85,7 +85,7 @@ pub(crate) async fn serve(
     // An error would say that an open round has not happened, and nobody knows that.
     if ended == Err(Stranded::NoLeader) && !upstream.is_busy() {
         shard.common.stats.refusals.add(Reason::NoLeader);
-        client.give(Receipt::FULFILLED, &mut format!("-CLUSTERDOWN {}\r\n", upstream.gateway().trouble()).into_bytes());
+        client.give(Receipt::FULFILLED, &mut format!("-CLUSTERDOWN {}\r\n", upstream.watcher().trouble()).into_bytes());
         io.within(LINGER, async { while let Ok(Some(_)) = io.receive_chunk(&socket).await {} }).await;
     }
     let back = upstream
@@ -112,7 +112,7 @@ enum Piece {
 struct Relay<'a> {
     shard: &'a Shard,
     /// That of the first group.
-    gateway: &'a Rc<Gateway>,
+    watcher: &'a Rc<LeaderWatcher>,
     client: &'a Rc<Client>,
     /// The client's own line.
     upstream: Upstream,
@@ -214,7 +214,7 @@ impl Relay<'_> {
     }
 
     fn is_spread(&self) -> bool {
-        self.gateway.atlas().is_some_and(|atlas| atlas.map(self.upstream.state().database).is_some())
+        self.watcher.routing().is_some_and(|routing| routing.map(self.upstream.state().database).is_some())
     }
 
     /// Whether the session can go on at another group. Watched keys would make its next transaction fail there.
@@ -224,13 +224,13 @@ impl Relay<'_> {
     }
 
     fn takes_sessions(&self, group: GroupId) -> bool {
-        let gateway = self.gateway.of(group);
-        gateway.leader().is_some() && !gateway.is_ending()
+        let watcher = self.watcher.of(group);
+        watcher.leader().is_some() && !watcher.is_ending()
     }
 
     /// A group of the client's database that has a leader. Clients get different ones.
     fn dealt(&self) -> Option<GroupId> {
-        let mut groups = Atlas::groups_of(self.gateway.atlas()?.map(self.upstream.state().database)?);
+        let mut groups = RoutingTable::groups_of(self.watcher.routing()?.map(self.upstream.state().database)?);
         groups.retain(|group| self.takes_sessions(*group));
         let number = hash64(&self.client.about.borrow().id.to_le_bytes());
         groups.get(number as usize % groups.len().max(1)).copied()
@@ -238,7 +238,7 @@ impl Relay<'_> {
 
     /// The next round, or the next look at the lost line, connects.
     fn move_to(&mut self, group: GroupId) {
-        let unfinished = self.upstream.moved_to(&self.gateway.of(group));
+        let unfinished = self.upstream.moved_to(&self.watcher.of(group));
         self.said.splice(..0, unfinished);
         self.lost_at = Some(Mono::default());
     }
@@ -261,23 +261,23 @@ impl Relay<'_> {
             return Ok(false);
         }
         self.client.asked.set(self.shard.common.io.now());
-        let (own, atlas) = (self.upstream.gateway().group(), self.gateway.atlas().filter(|atlas| !atlas.maps.is_empty()));
-        if atlas.is_some() && self.upstream.unfinished() > 0 && self.can_move() {
+        let (own, routing) = (self.upstream.watcher().group(), self.watcher.routing().filter(|routing| !routing.maps.is_empty()));
+        if routing.is_some() && self.upstream.unfinished() > 0 && self.can_move() {
             self.move_to(own);
         }
-        if self.client.about.borrow().reads_anywhere && Box::pin(self.read_nearest(atlas.as_deref())).await {
+        if self.client.about.borrow().reads_anywhere && Box::pin(self.read_nearest(routing.as_deref())).await {
             return Ok(true);
         }
         let state = self.upstream.state();
-        let map = atlas.as_ref().and_then(|atlas| atlas.map(state.database)).filter(|_| state.is_known);
+        let map = routing.as_ref().and_then(|routing| routing.map(state.database)).filter(|_| state.is_known);
         if let Some(map) = map.filter(|_| !state.is_bound && !state.is_in_multi && self.upstream.unfinished() == 0)
             && let Some(bytes) = self.local_reads.run(self.shard, self.client, state, map, &self.said)
         {
             self.said.drain(..bytes);
-            self.keep_alive(atlas.map_or(0, |atlas| atlas.idle_seconds));
+            self.keep_alive(routing.map_or(0, |routing| routing.idle_seconds));
             return Ok(true);
         }
-        let next = if state.is_bound || self.upstream.unfinished() > 0 || own == FIRST && atlas.is_none() && !self.shows_slots() {
+        let next = if state.is_bound || self.upstream.unfinished() > 0 || own == FIRST && routing.is_none() && !self.shows_slots() {
             Next::Round(self.said.len(), Wish::Stay)
         } else {
             self.router.next(&self.said, map, own, state.is_in_multi)
@@ -299,7 +299,7 @@ impl Relay<'_> {
             }
             Next::Scatter(simple) => {
                 self.scatter(&simple).await?;
-                self.keep_alive(atlas.map_or(0, |atlas| atlas.idle_seconds));
+                self.keep_alive(routing.map_or(0, |routing| routing.idle_seconds));
                 Ok(true)
             }
         }
@@ -320,35 +320,35 @@ impl Relay<'_> {
         }
         if !out.is_empty() {
             self.add_piece(true, &out);
-            self.keep_alive(self.gateway.atlas().map_or(0, |atlas| atlas.idle_seconds));
+            self.keep_alive(self.watcher.routing().map_or(0, |routing| routing.idle_seconds));
         }
         !out.is_empty()
     }
 
     /// After READONLY: lets a replica answer the next reads of a strict namespace. Returns whether it has answered any.
-    async fn read_nearest(&mut self, atlas: Option<&Atlas>) -> bool {
+    async fn read_nearest(&mut self, routing: Option<&RoutingTable>) -> bool {
         let SessionState { database, is_resp3, user, is_in_multi, watches, is_bound, .. } = *self.upstream.state();
         // The requests of a bound client pass unseen, and READWRITE may be among them.
         self.client.about.borrow_mut().reads_anywhere &= !is_bound;
         // EXEC promises that the reads since WATCH were current.
-        if !is_named(database) || is_in_multi || watches || is_bound || self.upstream.unfinished() > 0 {
+        if !is_strict(database) || is_in_multi || watches || is_bound || self.upstream.unfinished() > 0 {
             return false;
         }
         let is_taken = |row: &CommandSpec, args: Args<'_>| {
             nearest::may_read(row, args, self.shard.common.users.is_unbounded(user))
                 && has_rights(self.shard, self.upstream.state(), row, args)
         };
-        let (group, ends) = Router::default().front_of(&self.said, atlas.and_then(|atlas| atlas.map(database)), is_taken);
+        let (group, ends) = Router::default().front_of(&self.said, routing.and_then(|routing| routing.map(database)), is_taken);
         let Some(&end) = ends.last() else { return false };
         let requests = Messages::new(ends, self.said[..end].to_vec());
-        let replies = nearest::read(self.shard, self.gateway, (group, database), is_resp3, &requests).await;
+        let replies = nearest::read(self.shard, self.watcher, (group, database), is_resp3, &requests).await;
         let mut taken = 0;
         for (request, reply) in requests.iter().zip(replies.into_iter().map_while(|reply| reply)) {
             self.add_piece(true, &reply);
             taken += request.len();
         }
         self.said.drain(..taken);
-        self.keep_alive(atlas.map_or(0, |atlas| atlas.idle_seconds));
+        self.keep_alive(routing.map_or(0, |routing| routing.idle_seconds));
         taken > 0
     }
 
@@ -357,15 +357,15 @@ impl Relay<'_> {
         if self.lost_at.is_none_or(|at| self.shard.common.io.now().since(at) < LOST_PAUSE) {
             return Ok(());
         }
-        let gateway = self.upstream.gateway().clone();
-        if gateway.leader().is_some() {
+        let watcher = self.upstream.watcher().clone();
+        if watcher.leader().is_some() {
             match self.connect().await {
                 // The leader has gone meanwhile. No command waits for this line, so the client stays.
-                Err(Stranded::NoLeader) if gateway.leader().is_none() => {}
+                Err(Stranded::NoLeader) if watcher.leader().is_none() => {}
                 connected => return connected,
             }
         }
-        if let Some(group) = self.dealt().filter(|_| gateway.is_down()) {
+        if let Some(group) = self.dealt().filter(|_| watcher.is_down()) {
             self.move_to(group);
         }
         Ok(())
@@ -379,7 +379,7 @@ impl Relay<'_> {
 
     /// Begins a round of the client's own line.
     async fn send(&mut self, round: &[u8], wish: Wish) -> Result<(), Stranded> {
-        let own = self.upstream.gateway().group();
+        let own = self.upstream.watcher().group();
         let is_led = |group: &GroupId| self.takes_sessions(*group);
         let wanted = match wish {
             _ if !self.can_move() || self.upstream.unfinished() > 0 => None,
@@ -417,7 +417,7 @@ impl Relay<'_> {
         let SessionState { database, is_resp3, user, .. } = *self.upstream.state();
         let send = |(group, sharing, messages)| {
             let key = LineKey { group, used: LineUse::Shared(sharing), database, is_resp3, user };
-            (group, self.shard.redis.shared_lines.send(self.gateway, key, messages))
+            (group, self.shard.redis.shared_lines.send(self.watcher, key, messages))
         };
         let mut jobs = Vec::with_capacity(requests.len());
         for (group, job) in requests.into_iter().map(send).collect::<Vec<_>>() {
@@ -446,12 +446,12 @@ impl Relay<'_> {
 
     /// For a client of Redis Cluster: gives the `MOVED` of a slot, if another node leads it.
     fn mover(&self) -> impl Fn(u16) -> Option<String> + use<> {
-        let (gateway, database) = (self.gateway.clone(), self.upstream.state().database);
-        let known = gateway.nodes.contacts().zip(gateway.atlas());
+        let (watcher, database) = (self.watcher.clone(), self.upstream.state().database);
+        let known = watcher.nodes.contacts().zip(watcher.routing());
         move |slot| {
-            let (contacts, atlas) = known.as_ref()?;
-            let leader = reachable_leader(&gateway.of(group_of_slot(atlas.map(database)?.target(), slot)), contacts);
-            let contact = &contacts.nodes[&leader.filter(|node| *node != gateway.nodes.me())?];
+            let (contacts, routing) = known.as_ref()?;
+            let leader = reachable_leader(&watcher.of(group_of_slot(routing.map(database)?.target(), slot)), contacts);
+            let contact = &contacts.nodes[&leader.filter(|node| *node != watcher.nodes.me())?];
             Some(format!("-MOVED {slot} {}:{}\r\n", contact.host, contact.port))
         }
     }
@@ -474,7 +474,7 @@ impl Relay<'_> {
     /// Lets input pass `redirects`. Returns whether the next request is redirected.
     fn redirect(&mut self) -> bool {
         let (mover, state) = (self.mover(), self.upstream.state());
-        let reads_here = self.client.about.borrow().reads_anywhere && is_named(state.database);
+        let reads_here = self.client.about.borrow().reads_anywhere && is_strict(state.database);
         let moved = |row: &CommandSpec, slot| mover(slot).filter(|_| !reads_here || !row.has_flag(Flag::ReadOnly));
         let Some(error) = self.redirects.next(&mut self.said, self.shard.common.io.now(), moved) else { return false };
         if state.is_in_multi {

@@ -53,21 +53,21 @@ impl View {
         let (node, announcements) = (shard.common.node.node_id, shard.common.node.announcements());
         let own = announcements.own().cloned().unwrap_or_default();
         let me = Instance { host: announcements.own_host(client), ..Instance::new(node, &own, true) };
-        let Some((cluster, gateway)) = shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.gateway.as_ref()?))) else {
+        let Some((cluster, watcher)) = shard.cluster.as_ref().and_then(|cluster| Some((cluster, cluster.watcher.as_ref()?))) else {
             return View { master: Ok(me.clone()), me, others: Vec::new(), leader: Some(node), term: 0, quorum: 1, usable: 1 };
         };
-        let placement = gateway.nodes.placement();
+        let placement = watcher.nodes.placement();
         let owners = placement.as_ref().map_or(&[][..], |placement| &placement.owners);
-        let is_up = |other: u64| if owners.contains(&other) { gateway.hears(other) } else { cluster.is_alive(other) };
+        let is_up = |other: u64| if owners.contains(&other) { watcher.hears(other) } else { cluster.is_alive(other) };
         let others: Vec<_> = announcements.others().iter().map(|(other, it)| Instance::new(*other, it, is_up(*other))).collect();
-        let has_majority = placement.as_ref().is_some_and(|placement| placement.most_owners(|owner| gateway.hears(owner)));
-        let leader = gateway.leader().filter(|leader| has_majority && gateway.hears(leader.node));
+        let has_majority = placement.as_ref().is_some_and(|placement| placement.most_owners(|owner| watcher.hears(owner)));
+        let leader = watcher.leader().filter(|leader| has_majority && watcher.hears(leader.node));
         let master = if leader.is_none() && shard.common.node.health().serves_without_first_group() {
             Ok(me.clone())
         } else if !has_majority {
             Err("this node hears no majority of the nodes that have the databases".to_owned())
-        } else if gateway.is_down() {
-            Err(gateway.trouble())
+        } else if watcher.is_down() {
+            Err(watcher.trouble())
         } else {
             let leads = |other: &&Instance| other.redis != 0 && leader.is_some_and(|leader| leader.node == other.node);
             Ok(others.iter().find(leads).unwrap_or(&me).clone())
@@ -79,7 +79,7 @@ impl View {
             leader: leader.map(|leader| leader.node),
             term: leader.map_or(0, |leader| leader.term),
             quorum: majority(owners.len()),
-            usable: owners.iter().filter(|owner| gateway.hears(**owner)).count(),
+            usable: owners.iter().filter(|owner| watcher.hears(**owner)).count(),
         }
     }
 

@@ -61,7 +61,7 @@ use ringkv_command::words::row_of;
 use ringkv_io::{Io, Socket};
 use ringkv_keyspace::database::Database;
 use ringkv_keyspace::figures::Count;
-use ringkv_keyspace::places::is_named;
+use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -446,7 +446,7 @@ impl Session {
             self.refuse(&format!("ERR in a spread database, a transaction with '{}' must be sent in one piece", row.name));
             return false;
         }
-        if is_named(self.client.about.borrow().database) && leaves_namespace(row, args) {
+        if is_strict(self.client.about.borrow().database) && leaves_namespace(row, args) {
             self.refuse(&format!("ERR {} is about the numbered databases, and not allowed in cluster mode", row.name.to_ascii_uppercase()));
             return false;
         }

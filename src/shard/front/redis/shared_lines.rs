@@ -12,8 +12,8 @@ use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_cluster::groups::GroupId;
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
-use ringkv_peers::gateway::Gateway;
 use ringkv_peers::line;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::flow::budget::Budget;
 use ringkv_wire::relay::{Introduction, SessionState, Sharing};
 use ringkv_wire::reply::reply_len;
@@ -185,12 +185,12 @@ impl SharedLines {
         self.to_replicas.borrow_mut().entry((group, node)).or_insert_with(new).clone()
     }
 
-    /// `gateway` is that of the first group.
-    pub(crate) fn send(self: &Rc<SharedLines>, gateway: &Rc<Gateway>, key: LineKey, requests: Messages) -> Rc<Job> {
+    /// `watcher` is that of the first group.
+    pub(crate) fn send(self: &Rc<SharedLines>, watcher: &Rc<LeaderWatcher>, key: LineKey, requests: Messages) -> Rc<Job> {
         let mut lines = self.lines.borrow_mut();
         let line = lines.entry(key).or_insert_with(|| {
             let line = Rc::new(Line::default());
-            drop(gateway.io.spawn(Class::Foreground, self.clone().keep_sending(gateway.of(key.group), key, line.clone())));
+            drop(watcher.io.spawn(Class::Foreground, self.clone().keep_sending(watcher.of(key.group), key, line.clone())));
             line
         });
         let (answers, outcome, ended, is_sent) = Default::default();
@@ -200,19 +200,19 @@ impl SharedLines {
         job
     }
 
-    async fn keep_sending(self: Rc<SharedLines>, gateway: Rc<Gateway>, key: LineKey, line: Rc<Line>) {
+    async fn keep_sending(self: Rc<SharedLines>, watcher: Rc<LeaderWatcher>, key: LineKey, line: Rc<Line>) {
         let LineKey { used, database, is_resp3, user, .. } = key;
         let state = SessionState { database, is_resp3, user, is_known: true, ..SessionState::default() };
         let sharing = if let LineUse::Shared(sharing) = used { Some(sharing) } else { None };
         let client = Introduction { state, sharing, patience_ms: (used == LineUse::Impatient).into(), ..Introduction::default() };
         let (mut upstream, mut round, mut answers) = (None::<Upstream>, Vec::new(), Vec::new());
-        while gateway.io.within(IDLE_MAX, line.work.until(|| !line.jobs.borrow().is_empty())).await.is_some() {
+        while watcher.io.within(IDLE_MAX, line.work.until(|| !line.jobs.borrow().is_empty())).await.is_some() {
             let current = match upstream.take().filter(Upstream::is_current) {
                 Some(current) => upstream.insert(current),
                 None => {
-                    let mut new = Upstream::new(&gateway, client.clone());
+                    let mut new = Upstream::new(&watcher, client.clone());
                     if new.connect().await.is_err() {
-                        line.end_jobs(usize::MAX, &refusal(&gateway));
+                        line.end_jobs(usize::MAX, &refusal(&watcher));
                         continue;
                     }
                     upstream.insert(new)
@@ -231,7 +231,7 @@ impl SharedLines {
             match ran {
                 Ok(()) => line.take_answers(jobs, &answers),
                 Err(_) if sharing != Some(Sharing::Reads) => line.end_jobs(jobs, &Outcome::Unknown),
-                Err(Stranded::NoLeader) => line.end_jobs(jobs, &refusal(&gateway)),
+                Err(Stranded::NoLeader) => line.end_jobs(jobs, &refusal(&watcher)),
                 // Reads can be repeated. After a second failure their clients find out by themselves.
                 Err(Stranded::Ended) if line.has_failed.replace(true) => line.end_jobs(jobs, &Outcome::Returned),
                 Err(Stranded::Ended) => {}
@@ -242,8 +242,8 @@ impl SharedLines {
     }
 }
 
-fn refusal(gateway: &Gateway) -> Outcome {
-    Outcome::Refused(format!("CLUSTERDOWN {}", gateway.trouble()))
+fn refusal(watcher: &LeaderWatcher) -> Outcome {
+    Outcome::Refused(format!("CLUSTERDOWN {}", watcher.trouble()))
 }
 
 async fn run_round(upstream: &mut Upstream, requests: &[u8], answers: &mut Vec<u8>) -> Result<(), Stranded> {

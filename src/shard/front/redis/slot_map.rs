@@ -164,10 +164,10 @@ pub(super) async fn answer_cluster(shard: &Shard, client: &Client, me: u64, (row
         return out.ok();
     }
     let (database, address) = (client.about.borrow().database, client.about.borrow().address.ip());
-    let of_node = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref());
-    let map = match of_node.or(shard.redis.crossing.groups.as_ref().map(|groups| &groups.gateway)) {
+    let of_node = shard.cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref());
+    let map = match of_node.or(shard.redis.crossing.groups.as_ref().map(|groups| &groups.watcher)) {
         _ if row.action == Action::ClusterKeyslot => None,
-        Some(gateway) => Masters::of(gateway, database).await.map(|masters| SlotMap::of_database(&masters, me)),
+        Some(watcher) => Masters::of(watcher, database).await.map(|masters| SlotMap::of_database(&masters, me)),
         None => Some(SlotMap::of_single_node(shard, address)),
     };
     if let Err(CommandError::Reply(text)) = answer_from(map.as_ref(), row, args, out) {

@@ -13,8 +13,8 @@
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, ROUND_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_io::signal::{Either, either};
-use ringkv_peers::gateway::{Gateway, Leader};
 use ringkv_peers::line::Line;
+use ringkv_peers::watcher::{Leader, LeaderWatcher};
 use ringkv_runtime::conn::move_behind;
 use ringkv_runtime::flow::budget::{Budget, Reservation};
 use ringkv_wire::relay::{Introduction, Mark, Purpose, Reply, SessionState, Wait};
@@ -52,7 +52,7 @@ pub enum Event {
 /// Why a client cannot go on. If a round is open, nobody knows what became of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stranded {
-    /// There is no leader; `Gateway::trouble` says why.
+    /// There is no leader; `LeaderWatcher::trouble` says why.
     NoLeader,
     /// The connection cannot be taken up again.
     Ended,
@@ -130,7 +130,7 @@ impl Round {
 
 /// See the module. Call `connect`; then `send`, and `receive` until `Event::End`, again and again.
 pub struct Upstream {
-    gateway: Rc<Gateway>,
+    watcher: Rc<LeaderWatcher>,
     client: Introduction,
     line: Option<Line>,
     /// The term in which the client was last served.
@@ -145,13 +145,13 @@ pub struct Upstream {
     round: Option<Round>,
 }
 
-fn is_over(gateway: &Gateway, term: u64) -> bool {
-    gateway.leader().map_or_else(|| gateway.is_down(), |leader| leader.term > term)
+fn is_over(watcher: &LeaderWatcher, term: u64) -> bool {
+    watcher.leader().map_or_else(|| watcher.is_down(), |leader| leader.term > term)
 }
 
 /// The future's result, unless a leader of a later term comes first, or the databases are down.
-async fn in_term<T>(gateway: &Gateway, term: u64, future: impl Future<Output = Option<T>>) -> Option<T> {
-    match either(future, gateway.changed.until(|| is_over(gateway, term))).await {
+async fn in_term<T>(watcher: &LeaderWatcher, term: u64, future: impl Future<Output = Option<T>>) -> Option<T> {
+    match either(future, watcher.changed.until(|| is_over(watcher, term))).await {
         Either::One(result) => result,
         Either::Other(()) => None,
     }
@@ -159,11 +159,11 @@ async fn in_term<T>(gateway: &Gateway, term: u64, future: impl Future<Output = O
 
 impl Upstream {
     /// The client's id is drawn here.
-    pub fn new(gateway: &Rc<Gateway>, client: Introduction) -> Upstream {
-        let id = u128::from(gateway.io.random_u64()) << 64 | u128::from(gateway.io.random_u64());
+    pub fn new(watcher: &Rc<LeaderWatcher>, client: Introduction) -> Upstream {
+        let id = u128::from(watcher.io.random_u64()) << 64 | u128::from(watcher.io.random_u64());
         let client = Introduction { id, reads_marks: true, ..client };
         Upstream {
-            gateway: gateway.clone(),
+            watcher: watcher.clone(),
             client,
             line: None,
             term: 0,
@@ -182,14 +182,14 @@ impl Upstream {
 
     /// The same client at the leader of another group, with the beginning of a request that it has sent here. Only while no round is
     /// open.
-    pub(crate) fn moved_to(&mut self, gateway: &Rc<Gateway>) -> Vec<u8> {
+    pub(crate) fn moved_to(&mut self, watcher: &Rc<LeaderWatcher>) -> Vec<u8> {
         debug_assert!(!self.is_busy() && !self.has_gap);
-        let moved = Upstream { budget: self.budget.take(), ..Upstream::new(gateway, Introduction { round: 0, ..self.client.clone() }) };
+        let moved = Upstream { budget: self.budget.take(), ..Upstream::new(watcher, Introduction { round: 0, ..self.client.clone() }) };
         std::mem::replace(self, moved).said
     }
 
-    pub(crate) fn gateway(&self) -> &Rc<Gateway> {
-        &self.gateway
+    pub(crate) fn watcher(&self) -> &Rc<LeaderWatcher> {
+        &self.watcher
     }
 
     /// As of the last round.
@@ -208,7 +208,7 @@ impl Upstream {
 
     /// Whether the session's group is to end, and the session loses nothing by moving now.
     pub(crate) fn must_leave(&self) -> bool {
-        self.gateway.is_ending() && self.is_at_rest()
+        self.watcher.is_ending() && self.is_at_rest()
     }
 
     fn is_at_rest(&self) -> bool {
@@ -233,8 +233,8 @@ impl Upstream {
 
     /// Whether the connection is open, and leads to the present leader.
     pub(crate) fn is_current(&self) -> bool {
-        let is_open = self.line.as_ref().is_some_and(|line| !self.gateway.io.has_ended(&line.socket));
-        is_open && self.gateway.leader().is_some_and(|leader| leader.term == self.term)
+        let is_open = self.line.as_ref().is_some_and(|line| !self.watcher.io.has_ended(&line.socket));
+        is_open && self.watcher.leader().is_some_and(|leader| leader.term == self.term)
     }
 
     /// Connects to the leader.
@@ -248,15 +248,15 @@ impl Upstream {
             return Err(Stranded::Ended);
         }
         self.rewrite_waiting_request();
-        let gateway = self.gateway.clone();
-        let (io, until) = (&gateway.io, gateway.io.now().plus(CONNECT_MAX));
-        while let Some(leader) = gateway.find().await.filter(|_| io.now() < until && gateway.nodes.why_refused().is_none()) {
-            let introduced = io.within(CONNECT_MAX, in_term(&gateway, leader.term, self.introduce(leader))).await;
+        let watcher = self.watcher.clone();
+        let (io, until) = (&watcher.io, watcher.io.now().plus(CONNECT_MAX));
+        while let Some(leader) = watcher.find().await.filter(|_| io.now() < until && watcher.nodes.why_refused().is_none()) {
+            let introduced = io.within(CONNECT_MAX, in_term(&watcher, leader.term, self.introduce(leader))).await;
             if let Some(welcomed) = introduced.flatten() {
                 self.line = Some(welcomed?);
                 return Ok(());
             }
-            either(gateway.changed.wait(), io.sleep(CONNECT_PAUSE)).await;
+            either(watcher.changed.wait(), io.sleep(CONNECT_PAUSE)).await;
         }
         Err(Stranded::NoLeader)
     }
@@ -280,11 +280,11 @@ impl Upstream {
 
     /// None: that node does not lead.
     async fn introduce(&mut self, leader: Leader) -> Option<Result<Line, Stranded>> {
-        let io = self.gateway.io.clone();
+        let io = self.watcher.io.clone();
         loop {
             let wait = self.round.as_ref().and_then(|round| round.wait(io.now()));
             let purpose = Purpose::Client(Introduction { is_repeated: self.is_busy(), wait, ..self.client.clone() });
-            let mut line = self.gateway.nodes.open(leader.node, &purpose).await.ok()?;
+            let mut line = self.watcher.nodes.open(leader.node, &purpose).await.ok()?;
             let Ok(Reply::Welcome { term, kept }) = Reply::read(line.receive().await?) else { return Some(Err(Stranded::Ended)) };
             // The same leader may still be at work on the round, or has ended the connection on purpose.
             if term <= self.term || self.round.as_ref().is_some_and(|round| !round.is_young(io.now(), io.wall_ms())) {
@@ -311,7 +311,7 @@ impl Upstream {
         if let Some(wait) = &mut mark.wait {
             wait.request = 0;
         }
-        round.since = self.gateway.io.now();
+        round.since = self.watcher.io.now();
         round.delivered = 0;
         Some(())
     }
@@ -332,13 +332,13 @@ impl Upstream {
     }
 
     async fn open_round(&mut self, from: usize) {
-        let round = self.round.get_or_insert_with(|| Round { since: self.gateway.io.now(), ..Round::default() });
+        let round = self.round.get_or_insert_with(|| Round { since: self.watcher.io.now(), ..Round::default() });
         round.received = 0;
         round.held.clear();
         round.is_passing = self.client.state.is_bound;
         round.is_at_work = self.line.is_some();
         let Some(line) = &self.line else { return };
-        if in_term(&self.gateway, self.term, line.send(|out| out.extend_from_slice(&self.said[from..]))).await.is_none() {
+        if in_term(&self.watcher, self.term, line.send(|out| out.extend_from_slice(&self.said[from..]))).await.is_none() {
             self.line = None;
         }
     }
@@ -362,10 +362,10 @@ impl Upstream {
 
     /// The next event. Any event may append answers to `out`. Nothing is lost if this is dropped early.
     pub async fn receive(&mut self, out: &mut Vec<u8>) -> Event {
-        let (gateway, is_at_rest) = (&self.gateway, self.is_at_rest());
+        let (watcher, is_at_rest) = (&self.watcher, self.is_at_rest());
         let Some(line) = &mut self.line else { return Event::Lost };
-        let must_leave = || is_at_rest && gateway.is_ending();
-        let reply = match either(line.receive(), gateway.changed.until(|| is_over(gateway, self.term) || must_leave())).await {
+        let must_leave = || is_at_rest && watcher.is_ending();
+        let reply = match either(line.receive(), watcher.changed.until(|| is_over(watcher, self.term) || must_leave())).await {
             Either::One(Some(frame)) => Reply::read(frame),
             Either::Other(()) if must_leave() => return Event::Answers,
             _ => return Event::Lost,
@@ -385,7 +385,7 @@ impl Upstream {
             }
             Ok(Reply::Mark(mark)) => {
                 if let Some(round) = &mut self.round {
-                    round.take_mark(mark, self.gateway.io.now());
+                    round.take_mark(mark, self.watcher.io.now());
                 }
                 Event::Answers
             }

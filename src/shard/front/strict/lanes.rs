@@ -16,7 +16,7 @@ use ringkv_io::{Class, within};
 use ringkv_keyspace::places::Part;
 use ringkv_keyspace::program::Work;
 use ringkv_keyspace::unattended::Forwarded;
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_wire::command::ErrorCode;
 use ringkv_wire::relay::Sharing;
@@ -56,15 +56,15 @@ struct Worker {
 impl Worker {
     async fn run(self) {
         while let Some(batch) = self.next_batch() {
-            match self.gateway().filter(|_| self.lane.is_nearest) {
-                Some(gateway) => Box::pin(self.read_nearest(gateway, batch)).await,
+            match self.watcher().filter(|_| self.lane.is_nearest) {
+                Some(watcher) => Box::pin(self.read_nearest(watcher, batch)).await,
                 None => self.run_at_leader(batch).await,
             }
         }
     }
 
-    fn gateway(&self) -> Option<&Rc<Gateway>> {
-        self.shard.cluster.as_ref()?.gateway.as_ref()
+    fn watcher(&self) -> Option<&Rc<LeaderWatcher>> {
+        self.shard.cluster.as_ref()?.watcher.as_ref()
     }
 
     fn queued<R>(&self, look: impl FnOnce(&mut VecDeque<Job>) -> R) -> R {
@@ -118,7 +118,7 @@ impl Worker {
                 return Some(ran);
             }
             self.expire_queued();
-            let is_late = |job: &&Job| io.now() >= job.deadline || self.shard.common.is_closing() && self.gateway().is_some();
+            let is_late = |job: &&Job| io.now() >= job.deadline || self.shard.common.is_closing() && self.watcher().is_some();
             if open().any(|job| is_late(&job)) && withdraw() {
                 return None;
             }
@@ -152,9 +152,9 @@ impl Worker {
     async fn run_at_leader(&self, mut batch: Vec<Job>) {
         let sent = OnceCell::new();
         let running = async {
-            match self.gateway() {
-                Some(gateway) => {
-                    let job = sent.get_or_init(|| self.send(gateway, &batch));
+            match self.watcher() {
+                Some(watcher) => {
+                    let job = sent.get_or_init(|| self.send(watcher, &batch));
                     let outcome = job.outcome().await;
                     (job.answers.take(), outcome)
                 }
@@ -190,14 +190,14 @@ impl Worker {
             // The replicas have declined a write that was not committed. Its leader is gone by now.
             return push(&self.shard, Lane { is_nearest: true, ..self.lane }, job);
         }
-        let gateway = self.gateway().expect("only a cluster refuses").of(group_of(self.lane.partition));
-        let owners = gateway.nodes.placement().map(|placement| placement.owners.clone()).unwrap_or_default();
-        let (need, alive) = (majority(owners.len()), owners.iter().filter(|node| gateway.hears(**node)).count());
+        let watcher = self.watcher().expect("only a cluster refuses").of(group_of(self.lane.partition));
+        let owners = watcher.nodes.placement().map(|placement| placement.owners.clone()).unwrap_or_default();
+        let (need, alive) = (majority(owners.len()), owners.iter().filter(|node| watcher.hears(**node)).count());
         let failure = if alive < need { Failure::unavailable((need as u16, alive as u16)) } else { Failure::late() };
         self.fail(&job, &Failure { message: why.trim_start_matches("CLUSTERDOWN ").to_owned().into(), ..failure });
     }
 
-    fn send(&self, gateway: &Rc<Gateway>, batch: &[Job]) -> Rc<shared_lines::Job> {
+    fn send(&self, watcher: &Rc<LeaderWatcher>, batch: &[Job]) -> Rc<shared_lines::Job> {
         let used = match &batch[0] {
             first if first.may_block() => LineUse::Impatient,
             first if first.is_apart => LineUse::Own(self.lane.connection % OWN_LINES),
@@ -206,7 +206,7 @@ impl Worker {
             _ => LineUse::Shared(Sharing::Reads),
         };
         let key = LineKey { group: group_of(self.lane.partition), used, database: self.lane.volume, is_resp3: true, user: batch[0].user };
-        self.shard.redis.shared_lines.send(gateway, key, Messages::of_commands(batch.iter().map(|job| job.args.args())))
+        self.shard.redis.shared_lines.send(watcher, key, Messages::of_commands(batch.iter().map(|job| job.args.args())))
     }
 
     /// On a single node.
@@ -238,9 +238,9 @@ impl Worker {
         (answers, Outcome::Returned)
     }
 
-    async fn read_nearest(&self, gateway: &Rc<Gateway>, mut batch: Vec<Job>) {
+    async fn read_nearest(&self, watcher: &Rc<LeaderWatcher>, mut batch: Vec<Job>) {
         let (shard, requests) = (&self.shard, Messages::of_commands(batch.iter().map(|job| job.args.args())));
-        let reading = nearest::read(shard, gateway, (group_of(self.lane.partition), self.lane.volume), true, &requests);
+        let reading = nearest::read(shard, watcher, (group_of(self.lane.partition), self.lane.volume), true, &requests);
         let answers = self.await_batch(&batch, reading, || false).await.unwrap_or_default();
         self.put_back(batch.split_off(answers.len()).into_iter());
         for (job, answer) in batch.into_iter().zip(answers) {

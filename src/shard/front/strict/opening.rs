@@ -4,7 +4,7 @@ use crate::front::redis::Redis;
 use crate::front::shard::Shard;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, group_of};
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_spread::PartitionId;
 use ringkv_spread::map::{KeyMap, Kind, Rule};
 use std::collections::BTreeSet;
@@ -34,14 +34,14 @@ pub(crate) async fn keep_opening(redis: Rc<Redis>) {
     }
 }
 
-/// The first group's gateway. It watches that group from now on.
-fn gateway_of(shard: &Shard) -> Option<Rc<Gateway>> {
-    Some(shard.cluster.as_ref()?.gateway.as_ref()?.of(FIRST))
+/// The first group's watcher. It watches that group from now on.
+fn watcher_of(shard: &Shard) -> Option<Rc<LeaderWatcher>> {
+    Some(shard.cluster.as_ref()?.watcher.as_ref()?.of(FIRST))
 }
 
 /// Shows the newest map of a volume that this core knows.
 pub(super) fn map_of<R>(shard: &Shard, volume: u8, look: impl FnOnce(&KeyMap) -> R) -> R {
-    match gateway_of(shard).and_then(|gateway| gateway.atlas()).as_ref().and_then(|atlas| atlas.map(volume)) {
+    match watcher_of(shard).and_then(|watcher| watcher.routing()).as_ref().and_then(|routing| routing.map(volume)) {
         Some(map) => look(map),
         None => look(&shard.redis.databases.map(volume)),
     }
@@ -51,7 +51,7 @@ pub(super) fn map_of<R>(shard: &Shard, volume: u8, look: impl FnOnce(&KeyMap) ->
 fn leaders(shard: &Shard) -> Vec<(PartitionId, Option<u64>)> {
     let table = shard.common.namespaces();
     let partitions: BTreeSet<PartitionId> = table.volumes().flat_map(|(volume, _)| map_of(shard, volume, KeyMap::partitions)).collect();
-    let leader = |partition| gateway_of(shard).map_or(Some(shard.me()), |first| Some(first.of(group_of(partition)).leader()?.node));
+    let leader = |partition| watcher_of(shard).map_or(Some(shard.me()), |first| Some(first.of(group_of(partition)).leader()?.node));
     partitions.into_iter().map(|partition| (partition, leader(partition))).collect()
 }
 
@@ -70,9 +70,9 @@ pub(crate) async fn await_open(shard: &Shard, until: Mono) {
 /// What `ringkv cluster partitions` says.
 pub(crate) async fn describe(shard: &Shard) -> String {
     let mut nodes = vec![shard.me()];
-    if let Some((cluster, gateway)) = shard.cluster.as_ref().zip(gateway_of(shard)) {
-        gateway.find().await;
-        for other in gateway.others() {
+    if let Some((cluster, watcher)) = shard.cluster.as_ref().zip(watcher_of(shard)) {
+        watcher.find().await;
+        for other in watcher.others() {
             other.find().await;
         }
         nodes = cluster.topology().nodes().iter().map(|node| node.spec.id).collect();

@@ -133,8 +133,8 @@ fn is_relayed_at_once(shard: &Shard, port: Port) -> bool {
 /// Whether a new client can do without a relay, because this node leads its whole database.
 async fn is_led_here(shard: &Shard, about: &About) -> bool {
     let Some(peers) = shard.peers() else { return false };
-    let is_plain = peers.gateway.atlas().is_none_or(|atlas| atlas.map(about.database).is_none());
-    is_plain && peers.gateway.find().await.is_some_and(|leader| leader.node == shard.me())
+    let is_plain = peers.watcher.routing().is_none_or(|routing| routing.map(about.database).is_none());
+    is_plain && peers.watcher.find().await.is_some_and(|leader| leader.node == shard.me())
 }
 
 /// Takes a client to the core that is to serve it. While a database is spread, all cores take their share of the relaying.
@@ -144,7 +144,7 @@ async fn deal_out(shard: Rc<Shard>, counted: Counted, socket: Socket, (mut about
     let core = usize::from(match shard.peers() {
         Some(peers) if is_for_leader => peers.core_of(FIRST),
         // Core 0 accepts all connections, and its ids are one number of cores apart.
-        Some(peers) if peers.gateway.atlas().is_some_and(|atlas| !atlas.maps.is_empty()) => (about.id / cores % cores) as u16,
+        Some(peers) if peers.watcher.routing().is_some_and(|routing| !routing.maps.is_empty()) => (about.id / cores % cores) as u16,
         _ => common.core(),
     });
     if core == usize::from(common.core()) || !common.mailbox.has_room_for_connections(core) {
@@ -163,9 +163,9 @@ fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, (about, is
     if let Some(leader) = shard.leader_of(FIRST).filter(|_| is_for_leader) {
         return begin_as(&leader, socket, About { translator: about.translator, ..about_new(&leader, about.address, about.port) }, said);
     }
-    let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.clone()) else { return shard.common.io.close(&socket) };
+    let Some(watcher) = shard.cluster.as_ref().and_then(|cluster| cluster.watcher.clone()) else { return shard.common.io.close(&socket) };
     drop(shard.common.io.clone().spawn(Class::Foreground, async move {
-        if let Some((socket, about, unread)) = relay::serve(&shard, &gateway, socket, about, said).await {
+        if let Some((socket, about, unread)) = relay::serve(&shard, &watcher, socket, about, said).await {
             if !shard.common.node.redis().is_merging(about.database) {
                 shard.common.io.sleep(NEWS_PAUSE).await;
             }

@@ -227,11 +227,11 @@ async fn work_off(shard: &Rc<Shard>, lane: Lane, mut job: Job) {
     let mut running = Box::pin(async move {
         let shard = &owned;
         // SHUTDOWN means this node. Until the cluster has databases, the node answers what needs none.
-        if let Some(gateway) = shard.cluster.as_ref().and_then(|cluster| cluster.gateway.as_ref())
+        if let Some(watcher) = shard.cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref())
             && job.row().is_none_or(|row| !matches!(row.how, How::Own(Server::Shutdown)))
-            && (within(&shard.common.io, job.deadline, gateway.find()).await.flatten().is_some() || !gateway.is_unfounded())
+            && (within(&shard.common.io, job.deadline, watcher.find()).await.flatten().is_some() || !watcher.is_unfounded())
         {
-            return relay_calls(shard, gateway, lane, job, &asked_by).await;
+            return relay_calls(shard, watcher, lane, job, &asked_by).await;
         }
         let Some((receipt, answer)) = Session::run_call(shard, asked_by, job.deadline, &job.args).await else {
             return shard.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);

@@ -10,7 +10,7 @@ use ringkv_base::time::Mono;
 use ringkv_command::table::How;
 use ringkv_io::signal::{Either, either};
 use ringkv_io::within;
-use ringkv_peers::gateway::Gateway;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::refusals::Reason;
 use ringkv_wire::call::AnswerEnds;
@@ -34,12 +34,12 @@ fn is_plain(job: &Job) -> bool {
 }
 
 /// Has the leader carry out a call, and the plain ones behind it in its lane. `client` says when the call waits for others.
-pub(super) async fn relay_calls(shard: &Rc<Shard>, gateway: &Rc<Gateway>, lane: Lane, first: Job, client: &Client) {
+pub(super) async fn relay_calls(shard: &Rc<Shard>, watcher: &Rc<LeaderWatcher>, lane: Lane, first: Job, client: &Client) {
     let may_wait = first.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_)));
-    let Some(mut upstream) = within(&shard.common.io, first.deadline, upstream_for(shard, gateway, &first, may_wait)).await.flatten()
+    let Some(mut upstream) = within(&shard.common.io, first.deadline, upstream_for(shard, watcher, &first, may_wait)).await.flatten()
     else {
         shard.common.stats.refusals.add(Reason::NoLeader);
-        return shard.common.fail(&first.ticket, ErrorCode::Failed, &format!("CLUSTERDOWN {}", gateway.trouble()));
+        return shard.common.fail(&first.ticket, ErrorCode::Failed, &format!("CLUSTERDOWN {}", watcher.trouble()));
     };
     let (mut jobs, mut requests, mut next) = (VecDeque::new(), Vec::new(), Some(first));
     while let Some(job) = next {
@@ -70,7 +70,7 @@ pub(super) async fn relay_calls(shard: &Rc<Shard>, gateway: &Rc<Gateway>, lane: 
     }
 }
 
-async fn upstream_for(shard: &Shard, gateway: &Rc<Gateway>, job: &Job, may_wait: bool) -> Option<Upstream> {
+async fn upstream_for(shard: &Shard, watcher: &Rc<LeaderWatcher>, job: &Job, may_wait: bool) -> Option<Upstream> {
     if !may_wait {
         let mut idle = shard.redis.calls.upstreams.borrow_mut();
         idle.retain(|(_, upstream)| upstream.is_current());
@@ -80,7 +80,7 @@ async fn upstream_for(shard: &Shard, gateway: &Rc<Gateway>, job: &Job, may_wait:
     }
     let patience_ms = if may_wait { job.deadline.since(shard.common.io.now()).as_millis().max(1) as u32 } else { 0 };
     let state = SessionState { database: job.database, is_resp3: true, is_known: true, user: job.user, ..SessionState::default() };
-    let mut upstream = Upstream::new(gateway, Introduction { patience_ms, state, ..Introduction::default() });
+    let mut upstream = Upstream::new(watcher, Introduction { patience_ms, state, ..Introduction::default() });
     upstream.connect().await.ok().map(|()| upstream)
 }
 

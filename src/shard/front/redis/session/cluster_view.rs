@@ -20,7 +20,7 @@ use ringkv_wire::resp::{Args, OwnedArgs};
 fn shown_database(shard: &Shard) -> Result<u8, String> {
     let (plan, table) = (shard.common.node.redis(), shard.common.namespaces());
     let is_spread = || match &shard.cluster {
-        Some(cluster) => cluster.gateway.as_ref().and_then(|gateway| gateway.atlas()).is_some_and(|atlas| atlas.map(0).is_some()),
+        Some(cluster) => cluster.watcher.as_ref().and_then(|watcher| watcher.routing()).is_some_and(|routing| routing.map(0).is_some()),
         None => shard.redis.databases.volumes().of(0).is_some_and(|volume| !shard.redis.databases.map(volume).is_plain()),
     };
     let name = plan.slots.namespace.as_deref();
@@ -95,7 +95,7 @@ impl Session {
     }
 
     async fn share_of(&self, node: u64) -> Option<SlotShare> {
-        Some(Masters::of(&self.redis.crossing.groups.as_ref()?.gateway, self.executor.database.number.get()).await?.share_of(node))
+        Some(Masters::of(&self.redis.crossing.groups.as_ref()?.watcher, self.executor.database.number.get()).await?.share_of(node))
     }
 
     /// Clients load and delete a library at each master, and all masters share the functions. So a repeat is no error.

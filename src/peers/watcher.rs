@@ -1,5 +1,5 @@
-//! Finds the leader of one group of a cluster's databases, for one core. The first group's gateway also knows the other groups, and has
-//! their gateways.
+//! Finds the leader of one group of a cluster's databases, for one core. The first group's watcher also knows the other groups, and has
+//! their watchers.
 //!
 //! From the first use on any core, the group's core listens to the status of each node that has the group, and tells the other cores of
 //! changes. The leader is the node that serves in the highest term. This is only a hint: a leader that was deposed answers nothing.
@@ -7,13 +7,13 @@
 //! A leader may serve the others while this node cannot connect to it, as behind a firewall or with a certificate that has ended. No
 //! election mends that, so clients are refused. An old connection may outlive the trouble, so core 0 also dials the leader now and then.
 
-use super::atlas::Atlas;
 use super::bridge::{DatabasesBridge, name_of};
 use super::dial::Unreached;
 use super::heard::SharedHeard;
 use super::line::Line;
 use super::nodes::Nodes;
 use super::notice::Notice;
+use super::routing::RoutingTable;
 use super::summary::{DatabasesView, ReplicaView, Traffic, read_status};
 use ringkv_base::limits::DATABASES;
 use ringkv_cluster::databases::Placement;
@@ -47,14 +47,14 @@ const BLOCKED_MAX: Duration = SILENT_AFTER.saturating_add(Duration::from_millis(
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 const PROBING_NODES: usize = 50;
 
-pub struct Gateway {
+pub struct LeaderWatcher {
     pub io: Io,
     pub nodes: Nodes,
     bridge: Arc<DatabasesBridge>,
     heard: Arc<SharedHeard>,
     /// This core's copies of what requests need.
     leader: Cell<Option<Leader>>,
-    atlas: RefCell<Option<Rc<Atlas>>>,
+    routing: RefCell<Option<Rc<RoutingTable>>>,
     stage: Cell<Stage>,
     is_watching: Cell<bool>,
     is_awaited: Cell<bool>,
@@ -62,10 +62,10 @@ pub struct Gateway {
     pub changed: Signal,
     /// Each relayed client holds a clone.
     clients: Rc<()>,
-    others: RefCell<BTreeMap<GroupId, Rc<Gateway>>>,
+    others: RefCell<BTreeMap<GroupId, Rc<LeaderWatcher>>>,
 }
 
-/// What the atlas says of a group.
+/// What the routing table says of a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     InUse,
@@ -73,15 +73,15 @@ enum Stage {
     Ended,
 }
 
-impl Gateway {
-    fn new(nodes: Nodes, bridge: &Arc<DatabasesBridge>, stage: Stage) -> Rc<Gateway> {
-        let gateway = Rc::new(Gateway {
+impl LeaderWatcher {
+    fn new(nodes: Nodes, bridge: &Arc<DatabasesBridge>, stage: Stage) -> Rc<LeaderWatcher> {
+        let watcher = Rc::new(LeaderWatcher {
             io: nodes.switch.io.clone(),
             heard: bridge.heard(nodes.group()),
             nodes,
             bridge: bridge.clone(),
             leader: Cell::new(None),
-            atlas: RefCell::default(),
+            routing: RefCell::default(),
             stage: Cell::new(stage),
             is_watching: Cell::new(false),
             is_awaited: Cell::new(false),
@@ -89,12 +89,12 @@ impl Gateway {
             clients: Rc::default(),
             others: RefCell::default(),
         });
-        gateway.refresh();
-        gateway
+        watcher.refresh();
+        watcher
     }
 
-    pub(crate) fn first(nodes: Nodes, bridge: &Arc<DatabasesBridge>) -> Rc<Gateway> {
-        let first = Gateway::new(nodes, bridge, Stage::InUse);
+    pub(crate) fn first(nodes: Nodes, bridge: &Arc<DatabasesBridge>) -> Rc<LeaderWatcher> {
+        let first = LeaderWatcher::new(nodes, bridge, Stage::InUse);
         drop(first.io.spawn(Class::Foreground, first.clone().keep_looking()));
         first
     }
@@ -103,39 +103,39 @@ impl Gateway {
         self.nodes.group()
     }
 
-    /// For the first group's gateway: that of any group. It watches that group from now on.
-    pub fn of(self: &Rc<Gateway>, group: GroupId) -> Rc<Gateway> {
-        let gateway = self.get(group);
-        gateway.begin();
-        gateway
+    /// For the first group's watcher: that of any group. It watches that group from now on.
+    pub fn of(self: &Rc<LeaderWatcher>, group: GroupId) -> Rc<LeaderWatcher> {
+        let watcher = self.get(group);
+        watcher.begin();
+        watcher
     }
 
-    pub(crate) fn get(self: &Rc<Gateway>, group: GroupId) -> Rc<Gateway> {
+    pub(crate) fn get(self: &Rc<LeaderWatcher>, group: GroupId) -> Rc<LeaderWatcher> {
         debug_assert_eq!(self.group(), FIRST);
-        let new = || Gateway::new(self.nodes.of_group(group), &self.bridge, self.stage_of(group));
+        let new = || LeaderWatcher::new(self.nodes.of_group(group), &self.bridge, self.stage_of(group));
         if group == FIRST { self.clone() } else { self.others.borrow_mut().entry(group).or_insert_with(new).clone() }
     }
 
-    /// For the first group's gateway: the last atlas that a leader has sent. None until a leader was heard.
+    /// For the first group's watcher: the last routing table that a leader has sent. None until a leader was heard.
     #[inline]
-    pub fn atlas(&self) -> Option<Rc<Atlas>> {
-        self.atlas.borrow().clone()
+    pub fn routing(&self) -> Option<Rc<RoutingTable>> {
+        self.routing.borrow().clone()
     }
 
-    /// For the first group's gateway: those of all other groups that are known to exist.
-    pub fn others(self: &Rc<Gateway>) -> Vec<Rc<Gateway>> {
-        self.atlas().iter().flat_map(|atlas| &atlas.groups).map(|group| self.of(*group)).collect()
+    /// For the first group's watcher: those of all other groups that are known to exist.
+    pub fn others(self: &Rc<LeaderWatcher>) -> Vec<Rc<LeaderWatcher>> {
+        self.routing().iter().flat_map(|routing| &routing.groups).map(|group| self.of(*group)).collect()
     }
 
     fn stage_of(&self, group: GroupId) -> Stage {
-        match self.atlas() {
-            Some(atlas) if atlas.ended.contains(&group) => Stage::Ended,
-            Some(atlas) if atlas.ending.contains(&group) => Stage::Ending,
+        match self.routing() {
+            Some(routing) if routing.ended.contains(&group) => Stage::Ended,
+            Some(routing) if routing.ending.contains(&group) => Stage::Ending,
             _ => Stage::InUse,
         }
     }
 
-    /// For the first group's gateway: whether a group is known to have ended.
+    /// For the first group's watcher: whether a group is known to have ended.
     pub fn has_ended(&self, group: GroupId) -> bool {
         self.stage_of(group) == Stage::Ended
     }
@@ -149,8 +149,8 @@ impl Gateway {
     /// Takes over what the group's core has found.
     pub(crate) fn refresh(&self) {
         let heard = self.heard.get();
-        if self.atlas().as_deref() != heard.atlas.as_deref() {
-            self.atlas.replace(heard.atlas.as_deref().cloned().map(Rc::new));
+        if self.routing().as_deref() != heard.routing.as_deref() {
+            self.routing.replace(heard.routing.as_deref().cloned().map(Rc::new));
             for (group, other) in self.others.borrow().iter() {
                 if other.stage.replace(self.stage_of(*group)) != other.stage.get() {
                     other.changed.raise();
@@ -162,7 +162,7 @@ impl Gateway {
         }
     }
 
-    fn begin(self: &Rc<Gateway>) {
+    fn begin(self: &Rc<LeaderWatcher>) {
         if self.is_awaited.replace(true) {
             return;
         }
@@ -176,12 +176,12 @@ impl Gateway {
     }
 
     /// Watches the replicas without a client, and tries again and again whether the leader takes new connections.
-    pub fn begin_probing(self: &Rc<Gateway>) {
+    pub fn begin_probing(self: &Rc<LeaderWatcher>) {
         self.begin_watching();
         drop(self.io.spawn(Class::Foreground, self.clone().keep_probing()));
     }
 
-    async fn keep_probing(self: Rc<Gateway>) {
+    async fn keep_probing(self: Rc<LeaderWatcher>) {
         loop {
             if let Some(Leader { node, .. }) = self.leader().filter(|leader| leader.node != self.nodes.me()) {
                 self.note_dial(node, self.nodes.switch.call(node, self.group())).await.ok();
@@ -244,7 +244,7 @@ impl Gateway {
         self.nodes.switch.core_of(self.group()) == self.nodes.switch.core()
     }
 
-    pub(crate) fn begin_watching(self: &Rc<Gateway>) {
+    pub(crate) fn begin_watching(self: &Rc<LeaderWatcher>) {
         if self.is_watching.replace(true) {
             return;
         }
@@ -253,16 +253,16 @@ impl Gateway {
         if self.is_on_its_core() { self.look() } else { (switch.post)(switch.core_of(self.group()), Notice::Watch(self.group())) }
     }
 
-    /// One task of the first group's gateway does this for all.
-    async fn keep_looking(self: Rc<Gateway>) {
+    /// One task of the first group's watcher does this for all.
+    async fn keep_looking(self: Rc<LeaderWatcher>) {
         loop {
             self.io.tick(LOOK_EVERY).await;
-            for gateway in self.others.borrow().values().chain([&self]).filter(|gateway| gateway.is_watching.get()) {
-                if gateway.is_on_its_core() {
-                    gateway.look();
+            for watcher in self.others.borrow().values().chain([&self]).filter(|watcher| watcher.is_watching.get()) {
+                if watcher.is_on_its_core() {
+                    watcher.look();
                 }
-                if gateway.leader().is_none() {
-                    gateway.changed.raise();
+                if watcher.leader().is_none() {
+                    watcher.changed.raise();
                 }
             }
         }
@@ -273,7 +273,7 @@ impl Gateway {
         self.nodes.placement().filter(|_| self.stage.get() != Stage::Ended).map(|placement| placement.holders()).unwrap_or_default()
     }
 
-    fn look(self: &Rc<Gateway>) {
+    fn look(self: &Rc<LeaderWatcher>) {
         for node in self.holders().into_iter().filter(|node| !self.heard.get().said.contains_key(node)) {
             self.heard.update(|heard| heard.said.insert(node, None));
             drop(self.io.spawn(Class::Control, self.clone().watch(node)));
@@ -281,7 +281,7 @@ impl Gateway {
         self.judge(false);
     }
 
-    async fn watch(self: Rc<Gateway>, node: u64) {
+    async fn watch(self: Rc<LeaderWatcher>, node: u64) {
         while self.holders().contains(&node) {
             let why = match self.note_dial(node, self.nodes.open(node, &Purpose::Status)).await {
                 Ok(line) => {
@@ -303,7 +303,7 @@ impl Gateway {
 
     /// Takes a node's status until the stream ends, or the node has nothing to do with the group any more.
     async fn listen(&self, node: u64, mut line: Line) -> Option<()> {
-        let (mut atlas, mut serves, mut due) = (Arc::<Atlas>::default(), false, Some(self.io.now().plus(SILENT_AFTER)));
+        let (mut routing, mut serves, mut due) = (Arc::<RoutingTable>::default(), false, Some(self.io.now().plus(SILENT_AFTER)));
         while serves || self.holders().contains(&node) {
             let is_older = line.is_older();
             let Either::One(frame) = either(line.receive(), self.io.tick(LOOK_EVERY)).await else {
@@ -316,19 +316,19 @@ impl Gateway {
             };
             let (status, mut summary) = read_status(frame?).ok()?;
             (serves, due) = (status.serves, is_older.then(|| self.io.now().plus(SILENT_AFTER)));
-            atlas = summary.as_mut().and_then(|summary| summary.atlas.take()).map_or(atlas, Arc::new);
+            routing = summary.as_mut().and_then(|summary| summary.routing.take()).map_or(routing, Arc::new);
             let from = Leader { term: status.term, node };
             let is_newest = self.leader().is_none_or(|leader| leader <= from);
-            let has_new_atlas = self.heard.update(|heard| {
+            let has_new_routing = self.heard.update(|heard| {
                 heard.traffic = summary.as_ref().map_or(heard.traffic, |summary| heard.traffic.plus(summary.traffic));
                 if let Some(summary) = summary.filter(|_| is_newest) {
                     heard.summary = Some((from, summary));
                 }
                 heard.heard_at.insert(node, self.io.now());
                 heard.said.insert(node, Some(Ok(status)));
-                serves && is_newest && heard.atlas.replace(atlas.clone()).is_none_or(|last| !Arc::ptr_eq(&last, &atlas))
+                serves && is_newest && heard.routing.replace(routing.clone()).is_none_or(|last| !Arc::ptr_eq(&last, &routing))
             });
-            self.judge(has_new_atlas);
+            self.judge(has_new_routing);
         }
         None
     }
@@ -371,7 +371,7 @@ impl Gateway {
     }
 
     /// On the group's core: finds the leader, and tells all cores of a change.
-    fn judge(&self, has_new_atlas: bool) {
+    fn judge(&self, has_new_routing: bool) {
         let serving = |(node, said): (&u64, &Option<Result<Status, Unreached>>)| match said {
             Some(Ok(status)) if status.serves => Some(Leader { term: status.term, node: *node }),
             _ => None,
@@ -390,7 +390,7 @@ impl Gateway {
             heard.blocked.retain(|node, _| is_dialled(*node) && switch.network.is_alive(*node));
             std::mem::replace(&mut heard.leader, leader)
         });
-        if last != leader || has_new_atlas {
+        if last != leader || has_new_routing {
             self.refresh();
             for core in (0..switch.cores).filter(|core| *core != switch.core()) {
                 (switch.post)(core, Notice::Changed(self.group()));
@@ -417,14 +417,14 @@ impl Gateway {
     }
 
     /// Waits for a leader, unless the databases are down.
-    pub async fn find(self: &Rc<Gateway>) -> Option<Leader> {
+    pub async fn find(self: &Rc<LeaderWatcher>) -> Option<Leader> {
         self.begin();
         self.changed.until(|| self.leader().is_some() || self.is_down()).await;
         self.leader()
     }
 
     /// As `find`, and waits until every holder was tried.
-    pub async fn hear_all(self: &Rc<Gateway>) {
+    pub async fn hear_all(self: &Rc<LeaderWatcher>) {
         self.find().await;
         while self.heard.get().said.values().any(Option::is_none) {
             self.io.sleep(LOOK_EVERY).await;
@@ -439,7 +439,7 @@ impl Gateway {
     }
 
     /// Whether the databases' vnode may flip: the group has the members that `placement` is on its way to, or there is no group.
-    pub fn has_moved(self: &Rc<Gateway>, placement: &Placement) -> bool {
+    pub fn has_moved(self: &Rc<LeaderWatcher>, placement: &Placement) -> bool {
         self.begin();
         let is_settled = |status: &Status| status.settled_epoch >= placement.since;
         // A newcomer says so itself, since it may have lost its disk.
@@ -489,7 +489,7 @@ impl Gateway {
     }
 
     /// What `ringkv cluster databases` says.
-    pub fn describe(self: &Rc<Gateway>) -> Result<String, String> {
+    pub fn describe(self: &Rc<LeaderWatcher>) -> Result<String, String> {
         let mut text = self.describe_group("")?;
         for other in self.others() {
             let name = format!("partition {}: ", other.group());
@@ -516,7 +516,7 @@ impl Gateway {
     }
 
     /// The same for one strict namespace. Its groups are watched from now on.
-    pub fn keys_of(self: &Rc<Gateway>, volume: u8) -> Option<u64> {
+    pub fn keys_of(self: &Rc<LeaderWatcher>, volume: u8) -> Option<u64> {
         self.others();
         self.keys()?.into_iter().find(|(number, _)| *number == volume).map_or(Some(0), |(_, keys)| keys)
     }

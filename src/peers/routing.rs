@@ -6,7 +6,7 @@ use ringkv_spread::map::KeyMap;
 
 /// It is a hint for routing: each partition checks what it owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Atlas {
+pub struct RoutingTable {
     /// All groups beside the first, also those that no database uses any more.
     pub groups: Vec<GroupId>,
     /// The spread databases, by their numbers.
@@ -30,7 +30,7 @@ fn read_groups(reader: &mut Reader<'_>) -> Result<Vec<GroupId>, Malformed> {
     (0..reader.varint()?).map(|_| reader.varint()?.try_into().map_err(|_| Malformed("an impossible group"))).collect()
 }
 
-impl Atlas {
+impl RoutingTable {
     pub fn put(&self, out: &mut Vec<u8>) {
         put_groups(out, &self.groups);
         put_varint(out, self.maps.len() as u64);
@@ -45,13 +45,13 @@ impl Atlas {
         put_groups(out, &self.ended);
     }
 
-    pub fn read(reader: &mut Reader<'_>) -> Result<Atlas, Malformed> {
+    pub fn read(reader: &mut Reader<'_>) -> Result<RoutingTable, Malformed> {
         let groups = read_groups(reader)?;
         let maps = (0..reader.varint()?).map(|_| Ok((reader.u8()?, KeyMap::decode(reader.bytes()?)?))).collect::<Result<_, Malformed>>()?;
         let idle_seconds = reader.varint()?;
         // Releases before 0.1.2 send no more.
         let (ending, ended) = if reader.is_empty() { (Vec::new(), Vec::new()) } else { (read_groups(reader)?, read_groups(reader)?) };
-        Ok(Atlas { groups, maps, idle_seconds, ending, ended })
+        Ok(RoutingTable { groups, maps, idle_seconds, ending, ended })
     }
 
     /// None: the database is not spread.
