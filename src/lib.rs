@@ -10,6 +10,7 @@
 //! | [`base`], [`wire`], `tls`, `client` | records, limits and protocols; the client |
 //! | `io`, `engine` | the executor and its drivers; the storage of one core |
 //! | `cluster`, `command`, `script`, `acl`, `conflict` | rules without I/O: replication, Redis commands, Lua, users, CRDTs |
+//! | `peers`, `runtime`, `quorum`, `keyspace` | links between nodes; what a core shares; plain values; Redis databases |
 //! | `shard`, `databases` | one core of a node; the replicated databases of a cluster |
 //! | `config`, `control`, `node`, `tools`, `sim` | flags, the admin port, the process, the other commands, the simulator |
 //!
@@ -23,8 +24,8 @@
 //!    connection's outgoing bytes, without an await. `ringkv_runtime::conn` sends all answers of a turn with one operation.
 //! 5. If memory does not have the key, `shard::front::perform` starts a task. It reads one block of one table (`engine::table`), then
 //!    answers.
-//! 6. If the value is not on disk yet, the answer is the value before it (`engine::busy`), or waits in `ringkv_runtime::flow::commits`. Nobody sees
-//!    what a power loss could take back.
+//! 6. If the value is not on disk yet, the answer is the value before it (`engine::busy`), or waits in `ringkv_runtime::flow::commits`.
+//!    Nobody sees what a power loss could take back.
 //!
 //! # The life of a PUT
 //!

@@ -16,6 +16,8 @@ mod cluster;
 mod databases;
 mod figures;
 mod folder;
+#[cfg(test)]
+mod groups_tests;
 mod health_log;
 #[cfg(test)]
 mod health_tests;
@@ -24,6 +26,8 @@ mod refusals_tests;
 mod resident;
 mod security;
 mod service;
+#[cfg(test)]
+mod simulated;
 mod throttle;
 
 pub use check::check_files;

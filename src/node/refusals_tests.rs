@@ -2,7 +2,7 @@
 //! metric, and an alert with the same remedy.
 
 use super::figures::{Figures, History};
-use super::health_tests::join;
+use super::simulated::{founding, join};
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, FRAME_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_control::Source;
@@ -261,7 +261,7 @@ fn provoke(reason: Reason) -> Stage {
             let answer = stage.ask(hello(), LevelsAsked { read: None, write: Some(Level::Exactly(3)) }, 0);
             (stage, answer, "there is one replica")
         }
-        Reason::NoLeader => write_to(|plan| join(plan, 1), "-CLUSTERDOWN the cluster waits for its founders"),
+        Reason::NoLeader => write_to(|plan| drop(join(plan, 1, founding(3, 1, VNODES))), "-CLUSTERDOWN the cluster waits for its founders"),
         Reason::NoNamespace => {
             let stage = Stage::new(|_| {});
             let answer = stage.say(&stage.connect(SLOTS), b"get a\r\n".to_vec());

@@ -1,0 +1,164 @@
+//! What the groups of whole simulated nodes share: links, cores and disks.
+
+use super::refusals_tests::{REDIS, VNODES};
+use super::simulated::{Cluster, founding};
+use ringkv_base::limits::VNODES_DEFAULT;
+use ringkv_base::prng::Prng;
+use ringkv_wire::reply::Batch;
+use std::time::Duration;
+
+const OK: &str = "+OK\r\n";
+const VALUE_BYTES: usize = 16 * 1024;
+
+fn request(words: &[&[u8]]) -> Vec<u8> {
+    let mut batch = Batch::default();
+    batch.add(words);
+    batch.bytes
+}
+
+impl Cluster {
+    /// Each core leads a partition of database 0.
+    fn spread(nodes: u64, cores: u16, vnodes: u32) -> Cluster {
+        let mut cluster = Cluster::of(founding(nodes, cores, vnodes));
+        assert_eq!(cluster.say(1, "database spread 0"), OK);
+        cluster.await_answer("database show 0", "state:spread");
+        cluster.within(60, |it| it.members().all(|id| it.total(id, "partitions_leading") == u64::from(cores)));
+        cluster.pass(3);
+        cluster
+    }
+
+    fn pass(&self, seconds: u64) {
+        self.world.run_for(Duration::from_secs(seconds));
+    }
+
+    #[track_caller]
+    fn say(&mut self, id: u64, line: &str) -> String {
+        self.talk(60, (id, REDIS), vec![request(&Vec::from_iter(line.split(' ').map(str::as_bytes)))])
+    }
+
+    #[track_caller]
+    fn await_answer(&mut self, line: &str, part: &str) {
+        let has_come = (0..120).any(|_| {
+            self.pass(1);
+            self.say(1, line).contains(part)
+        });
+        assert!(has_come, "{}", self.say(1, line));
+    }
+
+    /// Sets these keys to random bytes, and returns the last answer.
+    fn fill(&mut self, id: u64, keys: std::ops::Range<u64>) -> String {
+        let set = |key: u64| {
+            let mut prng = Prng::new(key);
+            request(&[b"set", key.to_string().as_bytes(), &Vec::from_iter((0..VALUE_BYTES).map(|_| prng.below(256) as u8))])
+        };
+        self.talk(60, (id, REDIS), keys.map(set).collect())
+    }
+
+    fn sum(&self, name: &str) -> u64 {
+        self.members().map(|id| self.total(id, name)).sum()
+    }
+
+    /// The names of the files and folders on a node's disk that begin so.
+    fn names(&self, id: u64, prefix: &str) -> std::collections::BTreeSet<String> {
+        let tree = self.world.tree(self.node(id).machine);
+        tree.keys().flat_map(|path| path.split('/')).filter(|name| name.starts_with(prefix)).map(str::to_owned).collect()
+    }
+
+    /// The sockets of a node, and the messages that it sends in a second.
+    fn idle_cost(&self) -> (u64, u64) {
+        self.world.kill(self.node(self.members().end() + 1).machine);
+        self.pass(8);
+        let (nodes, (_, before)) = (*self.members().end(), self.world.traffic());
+        self.pass(10);
+        let (connections, sent) = self.world.traffic();
+        (2 * connections as u64 / nodes, (sent - before) / 10 / nodes)
+    }
+}
+
+#[test]
+fn an_idle_node_costs_little_more_in_a_larger_cluster() {
+    let [small, large] = [3, 12].map(|nodes| Cluster::spread(nodes, 2, 256).idle_cost());
+    assert!(large.0 <= 160 && 2 * large.1 <= 3 * small.1, "{small:?}, {large:?}");
+}
+
+#[test]
+#[ignore = "it simulates 320 cores; `scripts/bench.sh groups` runs it"]
+fn twenty_nodes_of_sixteen_cores_need_few_sockets() {
+    let (sockets, messages) = Cluster::spread(20, 16, VNODES_DEFAULT).idle_cost();
+    println!("{sockets} sockets, {messages} messages a second");
+    assert!(sockets <= 2_000);
+}
+
+#[test]
+fn a_long_script_costs_no_group_of_its_core_the_leadership() {
+    let mut cluster = Cluster::spread(3, 1, VNODES);
+    // Simulated time passes only when a core reads its clock.
+    for id in cluster.members() {
+        cluster.world.faults(cluster.node(id).machine, |faults| (faults.pause_one_in, faults.pause_us_max) = (1, 200));
+    }
+    let (terms, began) = (cluster.sum("partition_terms"), cluster.world.now());
+    let script = b"for n = 1, 20000000 do end for n = 1, 3000 do redis.call('rpush', KEYS[1], n) end return redis.call('llen', KEYS[1])";
+    assert_eq!(cluster.talk(600, (1, REDIS), vec![request(&[b"eval", script, b"1", b"list"])]), ":3000\r\n");
+    let took = cluster.world.now().since(began);
+    cluster.pass(3);
+    assert!(took > Duration::from_secs(3), "{took:?} is too short for an election");
+    assert_eq!(cluster.sum("partition_terms"), terms);
+}
+
+#[test]
+fn a_node_that_was_away_catches_up_without_a_copy() {
+    let mut cluster = Cluster::healthy();
+    let [leader, away, other] = cluster.roles();
+    assert_eq!(cluster.fill(leader, 0..600), OK);
+    cluster.pass(2);
+    cluster.world.kill(cluster.node(away).machine);
+    let data = cluster.names(away, "data-");
+    // This is more than the whole log holds.
+    assert_eq!(cluster.fill(leader, 600..900), OK);
+    cluster.pass(1);
+    assert!(cluster.total(leader, "databases_backlog_bytes") > 4 << 20);
+    cluster.restart(away);
+    cluster.within(30, |it| it.sum("databases_backlog_bytes") == 0 && it.sum("databases_replica_lag_entries") == 0);
+    assert!(data.len() == 1 && cluster.names(away, "data-") == data, "a copy has another name than {data:?}");
+    // Only the node that was away has the last write, so it must lead.
+    cluster.world.kill(cluster.node(other).machine);
+    assert_eq!(cluster.fill(leader, 900..901), OK);
+    cluster.world.kill(cluster.node(leader).machine);
+    cluster.restart(other);
+    cluster.within(30, |it| it.total(away, "databases_leading") == 1);
+    cluster.pass(1);
+    assert_eq!(cluster.say(away, "dbsize"), ":901\r\n");
+}
+
+#[test]
+fn a_copy_waits_for_room_on_the_disk() {
+    let mut cluster = Cluster::healthy();
+    let [leader, away, _] = cluster.roles();
+    let machine = cluster.node(away).machine;
+    cluster.world.kill(machine);
+    // The same keys again and again: the entries become larger than a copy.
+    (0..6).for_each(|_| assert_eq!(cluster.fill(leader, 0..200), OK));
+    let (used, data) = (cluster.world.disk_bytes(machine), cluster.names(away, "data-"));
+    cluster.world.set_capacity(machine, used + (3 << 20));
+    cluster.restart(away);
+    cluster.within(30, |it| it.node(away).log.lock().unwrap().contains("waits for room on the disk"));
+    assert_eq!(cluster.names(away, "data-"), data);
+    cluster.world.set_capacity(machine, 1 << 30);
+    cluster.within(60, |it| it.total(leader, "databases_replica_lag_entries") == 0);
+    assert_ne!(cluster.names(away, "data-"), data);
+}
+
+#[test]
+fn groups_without_keys_end_and_others_take_their_place() {
+    let mut cluster = Cluster::spread(3, 2, 64);
+    assert_eq!(cluster.fill(1, 0..60), OK);
+    let folders = cluster.names(1, "databases");
+    assert_eq!(folders.len(), 6);
+    assert_eq!(cluster.say(1, "database gather 0"), OK);
+    cluster.within(120, |it| it.members().all(|id| it.names(id, "databases").len() == 1));
+    assert_eq!(cluster.say(2, "dbsize"), ":60\r\n");
+    assert_eq!(cluster.say(1, "database spread 0"), OK);
+    cluster.await_answer("database show 0", "state:spread");
+    assert_eq!(cluster.say(3, "dbsize"), ":60\r\n");
+    assert_eq!(cluster.names(1, "databases").difference(&folders).count(), 5);
+}
